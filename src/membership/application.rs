@@ -4,7 +4,7 @@
 
 use std::fmt;
 
-use aspen_model::{Joiner, NodeId, SecretHash};
+use aspen_model::{ClusterError, ClusterId, Joiner, NodeId, Peer, SecretHash};
 use aspen_store::mvcc::machine::Machine;
 use aspen_store::types::LogId;
 use serde::{Deserialize, Serialize};
@@ -106,4 +106,24 @@ pub enum Decision {
     },
     /// It holds committed writes that the cluster lacks.
     Diverged,
+}
+
+/// What a node answers to a machine that applies. Variants are only added at the end.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub enum Answer {
+    /// It takes part in no cluster.
+    NoCluster,
+    /// It is a member.
+    Cluster {
+        /// Its cluster.
+        cluster_id: ClusterId,
+        /// Whether it can reach a leader.
+        has_leader: bool,
+        /// Whether the cluster has ever admitted the caller's key.
+        knows_caller: bool,
+    },
+    /// The leader's decision, with the members if the caller is admitted.
+    Decided(Decision, Vec<Peer>),
+    /// The leader has not decided.
+    Failed(ClusterError),
 }

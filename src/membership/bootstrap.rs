@@ -2,3 +2,4 @@
 
 pub mod by_name;
 pub mod founding;
+pub mod names;

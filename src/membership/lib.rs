@@ -8,6 +8,7 @@ pub mod bootstrap;
 pub mod history;
 pub mod known;
 pub mod members;
+pub mod entry;
 pub mod reconciler;
 pub mod recovery;
 pub mod vouchers;

@@ -1,6 +1,3 @@
-//! How a node without a cluster founds or joins one.
+//! A node that bootstraps a cluster by itself. `entry` has the other ways.
 
 pub(crate) mod auto;
-pub(crate) mod by_name;
-pub mod join;
-pub(crate) mod static_cluster;

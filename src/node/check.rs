@@ -13,13 +13,12 @@ use iroh::SecretKey;
 
 use crate::config::{Config, Storage};
 use crate::data_dir::{DataDir, HIQLITE_DIR};
+use crate::entry::{has_new_key, ticket_of};
 use crate::error::NodeError;
-use crate::healing::stopped::has_new_key;
 use crate::identity::Identity;
 use crate::medium::Medium;
 use crate::startup::peers::{apply_peers, book, check_id, listed_id};
-use crate::startup::resources::{configured_access, load_tls, read_join_ticket};
-use crate::startup::settling::{refuse_missing_metadata, ticket_of};
+use crate::startup::resources::{configured_access, load_tls, read_join_ticket, refuse_missing_metadata};
 
 /// Refuses settings, and files that they name, with which the node would not start. Returns the entries of `peers` that it
 /// would ignore. It blocks.
@@ -64,18 +63,18 @@ fn check_member(
         return Err(MetadataError::OtherKey { stored, given: key }.into());
     }
     let has_joined = stored.as_ref().is_some_and(|stored| stored.is_named() && stored.cluster_id().is_some());
-    let come_in = match read_join_ticket(config) {
+    let ticket = match read_join_ticket(config) {
         Err(_) if has_joined => None,
         read => read?,
     };
     let node_id = match config.node_id {
-        None if come_in.is_none() && stored.is_none() => listed_id(config, key)?,
+        None if ticket.is_none() && stored.is_none() => listed_id(config, key)?,
         given => given,
     };
-    Medium::new(config.storage).check(&Config { node_id, ..config.clone() }, dir, come_in.is_some())?;
+    Medium::new(config.storage).check(&Config { node_id, ..config.clone() }, dir, ticket.is_some())?;
     match stored {
         Some(stored) if stored.is_named() => {
-            ticket_of(config, &stored, come_in)?;
+            ticket_of(config, &stored, ticket)?;
             check_id(config, &stored)?;
             if stored.recovery().is_some() {
                 return Err(NodeError::RecoveryUnfinished { dir: dir.to_owned() });
@@ -83,7 +82,7 @@ fn check_member(
             book(config, &stored).map(|(_, ignored)| ignored)
         }
         // The cluster assigns the ID.
-        _ if come_in.is_some() || !config.initial_cluster.is_empty() => Ok(Vec::new()),
+        _ if ticket.is_some() || !config.initial_cluster.is_empty() => Ok(Vec::new()),
         Some(_) => Err(MetadataError::Unnamed.into()),
         None => check_peers(config, AddressBook::new(node_id.unwrap_or(NodeId(1)), key)),
     }

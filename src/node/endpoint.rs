@@ -4,17 +4,18 @@ use std::net::SocketAddr;
 
 use aspen_access::{AccessList, listener};
 use aspen_transport::endpoint::reach::Reach;
+use aspen_transport::endpoint::relay_pass::RelayPass;
+use aspen_transport::ticket::join::JoinTicket;
 use aspen_transport::{EndpointSettings, LinkTimeouts};
 use tokio::net::TcpListener;
 
-use crate::bootstrap::join::ComeIn;
 use crate::config::{Config, NetworkProfile};
 use crate::error::NodeError;
 use crate::identity::Identity;
 
 /// How the node reaches others.
-pub(crate) fn reach(config: &Config, identity: &Identity, come_in: Option<&ComeIn>) -> Reach {
-    let pass = come_in.map(|come_in| come_in.relay_pass(identity));
+pub(crate) fn reach(config: &Config, identity: &Identity, ticket: Option<&JoinTicket>) -> Reach {
+    let pass = ticket.map(|ticket| RelayPass::of(ticket, &identity.public_key()));
     Reach { bind_addr: config.iroh_addr, relay: config.relay(), paths: config.iroh_paths, pass }
 }
 
@@ -37,7 +38,7 @@ pub(crate) fn endpoint_settings(
     }
 }
 
-pub(crate) fn link_timeouts(config: &Config) -> LinkTimeouts {
+fn link_timeouts(config: &Config) -> LinkTimeouts {
     match config.network_profile {
         NetworkProfile::Lan => LinkTimeouts::lan(),
         NetworkProfile::Wan => LinkTimeouts::wan(),

@@ -5,8 +5,10 @@ use std::path::{Path, PathBuf};
 
 use aspen_client::token::HttpTokenError;
 use aspen_membership::known::DeclareError;
+use aspen_membership::entry::Failure;
 use aspen_model::{ClusterError, NodeId};
 use aspen_raft::consensus::start::RaftStartError;
+use aspen_raft::service::membership::stored_admission::AdmissionError;
 use aspen_store::StorageError;
 use aspen_store::corruption::what_to_do;
 use aspen_store::disk;
@@ -17,13 +19,12 @@ use aspen_store::suggest::offline_command;
 use aspen_store::wal::OpenLogError;
 use aspen_transport::BindError;
 use aspen_transport::cause::bind_advice;
+use aspen_transport::ticket::join::ParseJoinTicketError;
 use aspen_transport::ticket::node::ParseTicketError;
 
 use super::data_dir::DataDirError;
 use super::identity::IdentityError;
 use super::medium::MediumError;
-use crate::bootstrap::by_name::newcomer::NewcomerError;
-use crate::bootstrap::join::ComeInError;
 use crate::config::secret_file::SecretFileError;
 
 /// Why a node did not start, or ended.
@@ -44,12 +45,17 @@ pub enum NodeError {
     /// The key.
     #[error(transparent)]
     Identity(#[from] IdentityError),
-    /// Coming into a cluster with a ticket.
+    /// The join ticket as such.
+    #[error("the join ticket cannot be used: {0}")]
+    JoinTicket(#[from] ParseJoinTicketError),
+    /// The node has not got into its cluster.
     #[error(transparent)]
-    ComeIn(#[from] ComeInError),
-    /// Finding a cluster by host names.
-    #[error(transparent)]
-    Newcomer(#[from] NewcomerError),
+    Entry(Failure),
+    /// iroh closed the endpoint.
+    #[error(
+        "the peer port closed while the node waited for its cluster. Check that the machine still has the address in iroh_addr"
+    )]
+    PortClosed,
     /// What the data directory says about itself.
     #[error(transparent)]
     Metadata(#[from] MetadataError),
@@ -251,11 +257,28 @@ pub enum NodeError {
     PartFailed(String),
 }
 
+impl From<AdmissionError> for NodeError {
+    fn from(error: AdmissionError) -> Self {
+        match error {
+            AdmissionError::Io { path, source } => DataDirError::of(&path, source).into(),
+            AdmissionError::Metadata(error) => error.into(),
+            AdmissionError::Log(error) => error.into(),
+        }
+    }
+}
+
 impl NodeError {
+    pub(super) fn entry(dir: &Path, failure: Failure) -> Self {
+        match failure {
+            Failure::UnusedId => Self::UnusedId { dir: dir.to_owned() },
+            failure => Self::Entry(failure),
+        }
+    }
+
     /// Whether corrupt or missing files in `dir` may be the cause. Data of another cluster or of release 0.1.0 never heals.
     pub(super) fn may_be_damage(&self, dir: &Path) -> bool {
         match self {
-            Self::Metadata(error) | Self::ComeIn(ComeInError::Metadata(error)) => {
+            Self::Metadata(error) => {
                 matches!(
                     error,
                     MetadataError::Database(_) | MetadataError::Record { .. } | MetadataError::Missing { .. }

@@ -3,17 +3,17 @@
 //! Nothing opens before the configuration is valid, no port before the data directory is this node's
 //! alone. A part that fails for good ends the node with the reason.
 
-pub mod bootstrap;
+mod bootstrap;
 mod check;
 pub mod config;
 pub mod data_dir;
 mod declaration;
 mod endpoint;
+mod entry;
 mod error;
 #[cfg(any(test, feature = "fuzzing"))]
 #[doc(hidden)]
 pub mod fuzz;
-mod healing;
 #[cfg(feature = "hiqlite")]
 mod hiqlite;
 mod host;
@@ -217,16 +217,18 @@ impl Node {
         let (http_stop, drained) = (stop.child_token(), CancellationToken::new());
         let tasks = Tasks { supervision: &supervision, stop: &stop, http_stop: &http_stop };
         let (port, tunnels) = ClientPort::new(listeners.client, resources.tls.clone());
-        let peer_port = ports::serve_peers(&tasks, &resources, &started, &running, tunnels, listeners.relay)?;
+        let restart = Restart::default();
+        let peer_port =
+            ports::serve_peers(&tasks, &resources, &started, &running, tunnels, listeners.relay, &restart)?;
         let api = ports::api_state(&resources, &started, &running, &figures, http_stop.clone());
 
         let is_on_disk = matches!(resources.medium, Medium::DataDir);
         let presence = is_on_disk.then(|| Presence::of(data_dir.path(), METADATA_FILE)).transpose()?;
-        let (restart, scrubber) = (Restart::default(), started.scrubber.clone());
+        let scrubber = started.scrubber.clone();
         let reload = Reload {
             metadata: metadata.clone(),
             members: resources.members.clone(),
-            come_in: resources.come_in.clone(),
+            ticket: resources.ticket.clone(),
             restart: restart.clone(),
             source,
             access: resources.access.clone(),
@@ -249,11 +251,10 @@ impl Node {
             metrics: figures,
             reload,
             presence: presence.clone(),
-            static_start: peer_port.static_start,
             systemd: Systemd::find(Some(started.raft.clone()), cluster.clone(), logs),
         };
         tasks::list::start(&tasks, &member);
-        if bootstrap::auto::founds_by_itself(config, resources.come_in.is_some()) {
+        if bootstrap::auto::founds_by_itself(config, resources.ticket.is_some()) {
             tasks.once("founder", &started.raft, bootstrap::auto::warn_once_there_are_others);
             found_if_new(&started.raft, metadata, cluster).await?;
         }
@@ -282,7 +283,7 @@ impl Node {
     }
 
     fn banner(&self) -> Banner {
-        let Resources { config, data_dir, endpoint, http_addr, come_in, founders, .. } = &self.resources;
+        let Resources { config, data_dir, endpoint, http_addr, ticket, founders, .. } = &self.resources;
         Banner {
             peer: endpoint.own_peer(),
             name: Some(self.running.services.replica.declarations.own().name),
@@ -292,7 +293,7 @@ impl Node {
             data_dir: data_dir.path().to_owned(),
             status: self.running.cluster.status(),
             in_memory: config.storage == Storage::Memory,
-            makes_no_cluster: founders.is_some() || come_in.is_some(),
+            makes_no_cluster: founders.is_some() || ticket.is_some(),
             hiqlite: None,
         }
     }

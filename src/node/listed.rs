@@ -1,17 +1,17 @@
 //! Finds the machines that the settings name and the membership lacks. A node that was rolled back may have forgotten them.
 
+use aspen_membership::bootstrap::by_name::{Reached, Standing};
 use aspen_model::NodeInfo;
 use aspen_store::metadata::Metadata;
 use aspen_transport::Dialer;
-use aspen_transport::bootstrap::by_name::Standing;
 use aspen_transport::bootstrap::by_name::caller::Caller;
 use aspen_transport::split::watch::Listed;
 use futures::FutureExt;
 use futures::future::ready;
 use tokio::sync::watch;
 
-use crate::bootstrap::by_name::poll::{self, Reached};
 use crate::declaration::MemberSettings;
+use crate::entry::poll;
 
 pub(crate) fn machines(
     dialer: Dialer,

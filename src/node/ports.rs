@@ -6,6 +6,7 @@ use aspen_access::tunneled::Tunneled;
 use aspen_api::ApiState;
 use aspen_cluster::connections::Connections;
 use aspen_cluster::legacy::Forwarded;
+use aspen_raft::service::membership::name_ticket::NameTickets;
 use aspen_transport::bootstrap::static_cluster::StaticBootstrap;
 use aspen_transport::handlers::Handlers;
 use aspen_transport::relay::RelayServer;
@@ -18,33 +19,28 @@ use tokio::net::TcpListener;
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
-use crate::bootstrap::by_name::member::{self, NamedMember};
-use crate::bootstrap::static_cluster::StaticStart;
 use crate::data_dir::DataDirError;
+use crate::entry::{self, Running};
 use crate::error::NodeError;
 use crate::medium::Medium;
 use crate::metrics::Metrics;
 use crate::peer_api::Exchange;
+use crate::restart::Restart;
 use crate::startup::raft::StartedRaft;
 use crate::startup::resources::Resources;
 use crate::startup::services::StartedServices;
 use crate::tasks::Tasks;
 
-/// What background tasks need of the peer port.
-pub(crate) struct PeerPort {
-    pub sessions: Connections,
-    pub static_start: Option<StaticStart>,
-}
-
-/// Begins to answer other nodes, and to relay for them if there is a listener for that.
+/// Begins to answer other nodes, and to relay for them if there is a listener for that. Returns the sessions of the actors.
 pub(crate) fn serve_peers(
     tasks: &Tasks<'_>,
-    Resources { data_dir, endpoint, founders, medium, metadata, members, .. }: &Resources,
+    Resources { data_dir, endpoint, founders, medium, metadata, members, ticket, .. }: &Resources,
     started: &StartedRaft,
     StartedServices { services, cluster, actors, progress, .. }: &StartedServices,
     connections: mpsc::Sender<Tunneled>,
     relay: Option<TcpListener>,
-) -> Result<PeerPort, NodeError> {
+    restart: &Restart,
+) -> Result<Connections, NodeError> {
     match data_dir.write_endpoint_file(&NodeTicket(endpoint.own_peer()).to_string()) {
         // A background task tries again.
         Err(full @ DataDirError::Full { .. }) => tracing::warn!("{full}"),
@@ -74,44 +70,30 @@ pub(crate) fn serve_peers(
         control,
     };
     let bootstrap = StaticBootstrap::new(dialer.clone(), founders.clone());
-    let named = {
-        let parts = (
-            members.subscribe(),
-            metadata.clone(),
-            raft.clone(),
-            dialer.clone(),
-            cluster.clone(),
-            services.clone(),
-        );
-        move |names| {
-            let (settings, metadata, raft, dialer, cluster, services) = parts.clone();
-            NamedMember { names, settings, metadata, raft, dialer, cluster, services }
-        }
-    };
     let (names, name_server) = watch::channel(None);
-    tasks.vital("the check of initial_cluster", member::keep(named, members.subscribe(), names));
-    let server = Server::new(dialer.clone(), bootstrap.clone(), handlers)
-        .with_names(name_server)
-        .with_split_watch(split);
+    let node = Running {
+        dialer: dialer.clone(),
+        raft,
+        bootstrap: bootstrap.clone(),
+        tickets: NameTickets {
+            cluster: cluster.clone(),
+            services: services.clone(),
+            metadata: metadata.clone(),
+        },
+        progress: progress.clone(),
+    };
+    let (ticket, founders) = (ticket.clone(), founders.clone());
+    tasks.vital(
+        "the check of the membership",
+        entry::keep_member(node, members.subscribe(), names, ticket, founders, restart.clone()),
+    );
+    let server = Server::new(dialer, bootstrap, handlers).with_names(name_server).with_split_watch(split);
     tasks.serve("transport", server.run(tasks.stop.clone()).map(|ended| Ok(ended?)));
     if let Some(listener) = relay {
         let relay = RelayServer { endpoint: endpoint.clone(), reader: Some(reader), listener };
         tasks.serve("relay", relay.run(tasks.stop.clone()).map(Ok));
     }
-    let static_start = founders.clone().zip(progress.clone()).map(|(founders, progress)| {
-        let (metadata, cluster) = (metadata.clone(), cluster.clone());
-        StaticStart {
-            dialer,
-            bootstrap,
-            raft,
-            metadata,
-            cluster,
-            founders,
-            progress,
-            replica: services.replica.clone(),
-        }
-    });
-    Ok(PeerPort { sessions, static_start })
+    Ok(sessions)
 }
 
 /// What the client port answers from.

@@ -15,17 +15,17 @@ use aspen_raft::service::membership::RaftCluster;
 use aspen_raft::service::membership::applicant::WAITS_TO_JOIN;
 use aspen_store::metadata::Metadata;
 use aspen_transport::Dialer;
+use aspen_transport::ticket::join::JoinTicket;
 use tokio::sync::{Notify, watch};
 
-use crate::bootstrap::join::ComeIn;
 use crate::config::{Config, KEYS, Loaded};
 use crate::declaration::MemberSettings;
+use crate::entry::ticket_of;
 use crate::logging::LogControl;
 use crate::os::systemd;
 use crate::restart::Restart;
 use crate::startup::peers::apply_peers;
 use crate::startup::resources::{configured_access, read_join_ticket};
-use crate::startup::settling::ticket_of;
 
 /// Reads all settings from where they came.
 pub type LoadSettings = Arc<dyn Fn() -> Result<Loaded, anyhow::Error> + Send + Sync>;
@@ -105,7 +105,7 @@ pub(super) struct Reload {
     pub metadata: Metadata,
     pub members: watch::Sender<MemberSettings>,
     /// The join ticket that the node has started with.
-    pub come_in: Option<ComeIn>,
+    pub ticket: Option<JoinTicket>,
     pub restart: Restart,
 }
 
@@ -145,7 +145,7 @@ impl Reload {
         }
         let new = read_join_ticket(config).and_then(|given| ticket_of(config, &self.metadata, given));
         let new = new.inspect_err(|error| tracing::warn!("the reload ignores the join ticket: {error}"));
-        new.ok().flatten().is_some_and(|new| self.come_in.as_ref().is_none_or(|old| old.ticket != new.ticket))
+        new.ok().flatten().is_some_and(|new| self.ticket.as_ref() != Some(&new))
     }
 
     fn put_in_force(

@@ -6,4 +6,3 @@ pub(crate) mod peers;
 pub(crate) mod raft;
 pub(crate) mod resources;
 pub(crate) mod services;
-pub(crate) mod settling;

@@ -183,6 +183,7 @@ impl Services {
             reports,
             unpolled_ms: 0.into(),
             starts: Default::default(),
+            entry: Default::default(),
             findings: Default::default(),
             replaced: AtomicBool::new(false),
         });

@@ -54,6 +54,14 @@ pub trait Disk: fmt::Debug + Send + Sync {
     /// Where it is there, or cannot be made.
     fn create(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>>;
 
+    /// The same for a file that only its owner may read.
+    ///
+    /// # Errors
+    /// Those of [`Self::create`].
+    fn create_private(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
+        self.create(path)
+    }
+
     /// Opens a file for reading.
     ///
     /// # Errors
@@ -112,7 +120,7 @@ pub trait Disk: fmt::Debug + Send + Sync {
     /// Those of [`Self::open`].
     fn open_database(&self, path: &Path) -> io::Result<Box<dyn StorageBackend>>;
 
-    /// Gives a file another name in the same directory, instead of the file that has it now.
+    /// Gives a file or a directory another name, instead of the file that has it now.
     ///
     /// # Errors
     /// Where the file is not there, or cannot be renamed.
@@ -123,6 +131,12 @@ pub trait Disk: fmt::Debug + Send + Sync {
     /// # Errors
     /// Where there is no such file, or it cannot be removed.
     fn remove(&self, path: &Path) -> io::Result<()>;
+
+    /// Removes a directory with all that it holds.
+    ///
+    /// # Errors
+    /// If there is no such directory, or a part of it cannot be removed.
+    fn remove_dir_all(&self, dir: &Path) -> io::Result<()>;
 
     /// Removes a file if it is there. A task does not wait for it; a thread outside the runtime does.
     fn discard(&self, path: &Path);
@@ -255,11 +269,41 @@ pub(crate) fn with_room(
 ///
 /// # Errors
 /// Those of [`Disk::remove`], but for a missing file.
-pub(crate) fn remove_if_there(disk: &dyn Disk, path: &Path) -> io::Result<()> {
+pub fn remove_if_there(disk: &dyn Disk, path: &Path) -> io::Result<()> {
     match disk.remove(path) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
         _ => Ok(()),
     }
+}
+
+/// Replaces a small file durably, and in one step. Only its owner may read it.
+///
+/// # Errors
+/// Those of the disk. The file then has its old content or the new one.
+pub fn replace_file(disk: &dyn Disk, path: &Path, bytes: &[u8]) -> io::Result<()> {
+    let new = path.with_extension("new");
+    // A stale file would keep its mode.
+    remove_if_there(disk, &new)
+        .map_err(|error| io::Error::new(error.kind(), format!("cannot remove {}: {error}", new.display())))?;
+    let file = disk.create_private(&new)?;
+    file.write_all_at(0, bytes)?;
+    file.sync()?;
+    disk.rename(&new, path)?;
+    disk.sync_dir(parent(path))
+}
+
+/// Reads a small file, if it is there.
+///
+/// # Errors
+/// Those of the disk.
+pub fn read_if_there(disk: &dyn Disk, path: &Path) -> io::Result<Option<Vec<u8>>> {
+    let file = match disk.open(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+        opened => opened?,
+    };
+    let mut bytes = vec![0; usize::try_from(file.len()?).map_err(io::Error::other)?];
+    file.read_exact_at(0, &mut bytes)?;
+    Ok(Some(bytes))
 }
 
 /// The directory that a name stands in.

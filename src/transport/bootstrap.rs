@@ -4,3 +4,4 @@ pub mod apply;
 pub mod by_name;
 pub mod join;
 pub mod static_cluster;
+pub mod unnamed;

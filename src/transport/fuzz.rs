@@ -7,6 +7,7 @@ use std::fmt::Display;
 use std::str::FromStr;
 
 use aspen_client::Address;
+use aspen_membership::application;
 use aspen_membership::bootstrap::by_name::Standing;
 use aspen_membership::bootstrap::founding::{FoundingRefusal, FoundingView};
 use aspen_membership::members::Members;
@@ -205,7 +206,7 @@ pub fn wire_join(input: &[u8]) -> bool {
         4 => further(&mut recv, VOUCHERS_MAX_BYTES, drop::<Vec<Voucher>>),
         // The two sides of `aspen/apply/1`.
         5 => further(&mut recv, JOIN_REQUEST_MAX_BYTES, drop::<apply::Ask>),
-        6 => further(&mut recv, apply::ANSWER_MAX_BYTES, drop::<apply::Answer>),
+        6 => further(&mut recv, apply::ANSWER_MAX_BYTES, drop::<application::Answer>),
         // Either side of `aspen/recovery/1`.
         7 => further(&mut recv, STATEMENT_MAX_BYTES, drop::<Statement>),
         _ => false,

@@ -1,8 +1,13 @@
-//! What the nodes of a static cluster tell each other before it exists.
+//! What the initial members of a cluster send each other before it exists, and what follows from that.
+//!
+//! # Invariants
+//! - A node without a log votes only in the cluster that it agreed to bootstrap. A node that lost its disk has agreed to
+//!   nothing, so it cannot elect a leader that lacks what was acknowledged.
+//! - A node agrees only if it has no log, and both sides name the same initial members.
 
 use std::collections::BTreeMap;
 
-use aspen_model::{ClusterId, Founders, NodeId};
+use aspen_model::{ClusterId, Founders, Founding, NodeId};
 use serde::{Deserialize, Serialize};
 
 /// How a node stands to founding a cluster.
@@ -41,6 +46,38 @@ pub enum FoundingRefusal {
     /// It could not be written down.
     #[error("it could not store its agreement: {0}")]
     NotNoted(String),
+}
+
+/// Decides whether the node `own_id` agrees to a bootstrap that the node `caller` proposes.
+///
+/// # Errors
+/// Why it does not.
+pub fn ensure_agrees(
+    own: &FoundingView,
+    own_id: NodeId,
+    caller: Option<NodeId>,
+    founding: &Founding,
+) -> Result<(), FoundingRefusal> {
+    let founders = own.founders.as_ref().filter(|founders| **founders == founding.founders);
+    let first = founders.ok_or(FoundingRefusal::OtherFounders)?.first();
+    if caller != Some(first) {
+        return Err(FoundingRefusal::NotFirst(first));
+    }
+    if own.has_log {
+        return Err(FoundingRefusal::HasLog);
+    }
+    if let Some(other) = own.cluster_id.filter(|own| *own != founding.cluster_id) {
+        return Err(FoundingRefusal::OtherCluster(other));
+    }
+    if founding.incarnations.get(&own_id) != Some(&own.incarnation) {
+        return Err(FoundingRefusal::OtherIncarnation);
+    }
+    Ok(())
+}
+
+/// Whether a node without a log may vote. Its agreement is stored in the directory that would hold the log, so neither was lost.
+pub fn may_vote_without_log(agreed: Option<&Founding>, cluster_id: Option<ClusterId>) -> bool {
+    agreed.is_some_and(|agreed| cluster_id.is_none_or(|own| own == agreed.cluster_id))
 }
 
 /// The view of each other initial member, or why it has not answered.
@@ -151,6 +188,25 @@ mod tests {
         assert!(
             reason(of(&all, &[(2, Ok(all.clone())), (3, Ok(manual))])).contains("node 3 was not started")
         );
+    }
+
+    #[test]
+    fn a_node_agrees_only_to_the_first_member_for_its_own_empty_directory_and_then_votes() {
+        let (own, cluster_id) = (view(&[1, 2]), ClusterId::random());
+        let founding =
+            Founding { cluster_id, founders: founders(&[1, 2]), incarnations: [(NodeId(2), 1)].into() };
+        let agrees =
+            |own: &FoundingView, caller| ensure_agrees(own, NodeId(2), Some(NodeId(caller)), &founding);
+        assert_eq!(agrees(&own, 1), Ok(()));
+        assert_eq!(agrees(&own, 2), Err(FoundingRefusal::NotFirst(NodeId(1))));
+        assert_eq!(agrees(&FoundingView { has_log: true, ..own.clone() }, 1), Err(FoundingRefusal::HasLog));
+        assert_eq!(
+            agrees(&FoundingView { incarnation: 2, ..own }, 1),
+            Err(FoundingRefusal::OtherIncarnation)
+        );
+        assert!(may_vote_without_log(Some(&founding), Some(cluster_id)));
+        assert!(!may_vote_without_log(Some(&founding), Some(ClusterId::random())));
+        assert!(!may_vote_without_log(None, Some(cluster_id)));
     }
 
     #[test]

@@ -1,11 +1,10 @@
 //! The hosts and the secret by which nodes find each other.
 
-use aspen_membership::bootstrap::by_name::Standing;
 use aspen_transport::address_book::host_names::HostName;
 use aspen_transport::bootstrap::by_name::caller::PolledName;
 use aspen_transport::bootstrap::by_name::secret::ClusterSecret;
 
-use crate::config::{Bootstrap, Config, ConfigError};
+use crate::config::{Config, ConfigError};
 
 /// The settings `initial_cluster` and `cluster_secret_file`.
 #[derive(Clone)]
@@ -13,8 +12,6 @@ pub(crate) struct InitialCluster {
     /// The names, sorted.
     pub(crate) names: Vec<HostName>,
     pub(crate) secret: ClusterSecret,
-    /// False with `bootstrap = "manual"`: the node only joins.
-    pub(crate) may_bootstrap: bool,
 }
 
 impl InitialCluster {
@@ -24,7 +21,6 @@ impl InitialCluster {
         Ok(Some(Self {
             names: config.member_names(),
             secret: ClusterSecret::new(secret.expose().as_bytes()),
-            may_bootstrap: config.bootstrap != Bootstrap::Manual,
         }))
     }
 
@@ -34,10 +30,5 @@ impl InitialCluster {
 
     pub(crate) fn texts(&self) -> Vec<String> {
         self.names.iter().map(ToString::to_string).collect()
-    }
-
-    /// The standing of a node that has no log.
-    pub(crate) fn standing(&self, founders: Option<aspen_model::Founders>) -> Standing {
-        if self.may_bootstrap { Standing::New { names: self.texts(), founders } } else { Standing::Manual }
     }
 }

@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use aspen_access::notify_socket::{self, NOTIFY_SOCKET};
 use aspen_client::printable;
+use aspen_membership::entry::STATE_LABEL;
 use aspen_model::{ClusterStatus, NodeState};
 use aspen_raft::RaftHandle;
 use aspen_raft::backend::ClusterController;
@@ -63,6 +64,11 @@ pub(crate) async fn keep_waiting(status: BootstrapStatus) {
         notify(&[NotifyState::Ready, NotifyState::Watchdog, NotifyState::Status(&sentence)]);
         aspen_raft::ticks::pause(Duration::from_millis(SYSTEMD_STATUS_INTERVAL_MS)).await;
     }
+}
+
+/// Shows the progress of a start that the unit's timeout limits.
+pub(crate) fn show(progress: &str) {
+    notify(&[NotifyState::Status(progress)]);
 }
 
 /// The node reads its settings again.
@@ -151,14 +157,16 @@ fn sentence(status: &ClusterStatus) -> String {
         (Some(committed), applied) => committed.saturating_sub(applied.unwrap_or(0)),
         (None, _) => 0,
     };
-    let mut text = status.detail.clone();
+    let (detail, state) =
+        status.detail.split_at(status.detail.rfind(STATE_LABEL).unwrap_or(status.detail.len()));
+    let mut text = detail.to_owned();
     if matches!(status.state, NodeState::Serving | NodeState::NoLeader | NodeState::Recovering) {
         text.push_str(&format!(", at revision {}", status.revision));
     }
     if behind > 0 {
         text.push_str(&format!(", {behind} entries behind"));
     }
-    text
+    text + state
 }
 
 fn notify(state: &[NotifyState<'_>]) {

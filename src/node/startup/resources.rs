@@ -2,6 +2,7 @@
 //! and its ports are open.
 
 use std::net::SocketAddr;
+use std::path::Path;
 use std::sync::Arc;
 
 use aspen_access::listener;
@@ -10,24 +11,25 @@ use aspen_access::{AccessList, Configured};
 use aspen_api::{ClientListener, Tls, TlsPaths};
 use aspen_client::token::HttpToken;
 use aspen_model::Founders;
-use aspen_store::disk::METADATA_FILE;
+use aspen_raft::service::membership::stored_admission;
+use aspen_store::disk::{METADATA_FILE, RealDisk};
 use aspen_store::metadata::Metadata;
+use aspen_store::state::store::STATE_FILE;
+use aspen_store::wal::LOG_DIR;
 use aspen_transport::NodeEndpoint;
+use aspen_transport::ticket::join::JoinTicket;
 use futures::future::LocalBoxFuture;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use super::peers::{book, check_id, founders, listed_id};
-use super::settling::Settling;
-use crate::bootstrap::join::ComeIn;
 use crate::config::{Config, ExtraAddr};
 use crate::data_dir::{DataDir, HIQLITE_DIR};
 use crate::declaration::MemberSettings;
 use crate::endpoint::{endpoint_settings, listen_for_relay, reach};
+use crate::entry::{self, Starting};
 use crate::error::NodeError;
-use crate::healing::admission;
-use crate::healing::stopped::Stopped;
 use crate::identity::Identity;
 use crate::medium::Medium;
 
@@ -47,7 +49,7 @@ pub(crate) struct Resources {
     pub(crate) access: AccessList,
     pub(crate) tls: Option<Tls>,
     /// The ticket to join a cluster with, if the node was given one.
-    pub(crate) come_in: Option<ComeIn>,
+    pub(crate) ticket: Option<JoinTicket>,
     pub(crate) http_addr: SocketAddr,
 }
 
@@ -76,7 +78,7 @@ impl Resources {
         // Only a node on `Medium::DataDir` may migrate or otherwise change the data that the directory holds.
         let medium = Medium::new(config.storage);
         let is_on_disk = matches!(medium, Medium::DataDir);
-        if is_on_disk && failure.is_none() && !admission::is_stored(data_dir.path()) {
+        if is_on_disk && failure.is_none() && !stored_admission::is_stored(&RealDisk, data_dir.path()) {
             super::migration::run(data_dir.path(), asked_to_stop).await?;
         }
         let identity = Identity::resolve(
@@ -88,15 +90,12 @@ impl Resources {
             (MemberSettings::of(&config, config.listed_peers()?)?, read_join_ticket(&config));
         let mut repaired = None;
         if is_on_disk {
-            admission::carry_out(data_dir.path(), identity.public_key())?;
-            let come_in = ticket.as_ref().ok().and_then(Option::as_ref);
-            repaired = unless(
-                &mut interrupted,
-                Stopped { settings: &members, identity: &identity, come_in }.heal(failure),
-            )
-            .await?;
+            entry::carry_out_admission(data_dir.path(), identity.public_key())?;
+            let starting =
+                Starting::new(&members, &identity, &medium, ticket.as_ref().ok().cloned().flatten());
+            repaired = unless(&mut interrupted, starting.heal(failure)).await?;
         }
-        let come_in = match ticket {
+        let ticket = match ticket {
             // The ticket is a secret, which is deleted once it was used.
             Err(error) if has_joined(&medium, &data_dir, &identity)? => {
                 tracing::info!("the node has already joined, so it starts without its join ticket: {error}");
@@ -105,18 +104,17 @@ impl Resources {
             read => read?,
         };
         // A stored ID, or one that the cluster assigns, takes precedence: the entry may be from before the key joined again.
-        if config.node_id.is_none()
-            && come_in.is_none()
-            && !medium.holds(&data_dir.path().join(METADATA_FILE))
+        if config.node_id.is_none() && ticket.is_none() && !medium.holds(&data_dir.path().join(METADATA_FILE))
         {
             config.node_id = listed_id(&config, identity.public_key())?;
         }
         // Before the node waits for its cluster, or uses its ticket.
         let (access, tls) = (AccessList::new(configured_access(&config)?), load_tls(&config)?);
-        medium.claim(&config, data_dir.path(), come_in.is_some())?;
-        let settling = Settling { settings: &members, medium: &medium, identity: &identity };
-        let come_in = unless(&mut interrupted, settling.settle(come_in)).await?;
-        let reach = reach(&config, &identity, come_in.as_ref());
+        medium.claim(&config, data_dir.path(), ticket.is_some())?;
+        refuse_missing_metadata(&medium, data_dir.path())?;
+        let ticket =
+            unless(&mut interrupted, Starting::new(&members, &identity, &medium, ticket).settle()).await?;
+        let reach = reach(&config, &identity, ticket.as_ref());
         let metadata = metadata(&config, &medium, &data_dir, &identity)?;
         let (book, ignored) = book(&config, &metadata)?;
         ignored.iter().for_each(|entry| tracing::warn!("{entry}"));
@@ -139,7 +137,7 @@ impl Resources {
             repaired,
             access,
             tls,
-            come_in,
+            ticket,
             http_addr,
         };
         Ok((resources, Listeners { client, metrics, relay }))
@@ -153,6 +151,17 @@ fn has_joined(medium: &Medium, data_dir: &DataDir, identity: &Identity) -> Resul
     }
     let metadata = Metadata::open_unnamed(data_dir.path(), identity.public_key())?;
     Ok(metadata.is_named() && metadata.cluster_id().is_some())
+}
+
+pub(crate) fn refuse_missing_metadata(medium: &Medium, dir: &Path) -> Result<(), NodeError> {
+    let path = dir.join(METADATA_FILE);
+    // The metadata is created first. To create it again beside a log would give that log another owner.
+    let mut others = [LOG_DIR, STATE_FILE].into_iter();
+    let left = others.find(|name| medium.holds(&dir.join(name)));
+    if let Some(holds) = left.filter(|_| !medium.holds(&path)) {
+        return Err(NodeError::MetadataMissing { path, holds });
+    }
+    Ok(())
 }
 
 /// Reads the tokens, clients and passwords that the settings name. It blocks.
@@ -175,9 +184,9 @@ pub(crate) fn load_tls(config: &Config) -> Result<Option<Tls>, NodeError> {
     Ok(Some(Tls::load(TlsPaths { certificate, key, client_authorities: config.client_ca.clone() })?))
 }
 
-pub(crate) fn read_join_ticket(config: &Config) -> Result<Option<ComeIn>, NodeError> {
+pub(crate) fn read_join_ticket(config: &Config) -> Result<Option<JoinTicket>, NodeError> {
     let ticket = config.read_join_ticket()?;
-    Ok(ticket.map(|ticket| ComeIn::new(ticket.expose(), config)).transpose()?)
+    Ok(ticket.map(|ticket| ticket.expose().parse()).transpose()?)
 }
 
 fn metadata(

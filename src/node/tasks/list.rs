@@ -27,9 +27,7 @@ use aspen_transport::discovery::vouchers;
 use super::scrub_schedule::scrub;
 use super::self_check::SelfCheck;
 use super::{Tasks, peers, presence};
-use crate::bootstrap::static_cluster::StaticStart;
 use crate::data_dir::Presence;
-use crate::healing::running::Running;
 use crate::medium::{self, Medium};
 use crate::metrics::{Metrics, gauges};
 use crate::os::systemd::Systemd;
@@ -50,7 +48,6 @@ pub(crate) struct Member<'a> {
     pub metrics: Metrics,
     pub reload: Reload,
     pub presence: Option<Presence>,
-    pub static_start: Option<StaticStart>,
     pub systemd: Option<Systemd>,
 }
 
@@ -122,7 +119,7 @@ fn storage(
 }
 
 fn membership(tasks: &Tasks<'_>, member: &Member<'_>) {
-    let Member { resources, started, services, sessions, static_start, .. } = member;
+    let Member { resources, started, services, sessions, .. } = member;
 
     tasks.keep_fallible("membership", *started, |started| {
         peers::follow_membership(started.raft, started.dialer)
@@ -149,19 +146,6 @@ fn membership(tasks: &Tasks<'_>, member: &Member<'_>) {
         observe::log_leaders(raft, move |leader| replica.name_of(leader))
     });
     tasks.keep("sessions", sessions, |sessions| async move { sessions.run().await });
-    let running = Running {
-        dialer: started.dialer.clone(),
-        raft: started.raft.clone(),
-        services: (*services).clone(),
-        metadata: resources.metadata.clone(),
-        settings: resources.members.subscribe(),
-        come_in: resources.come_in.clone(),
-        restart: member.reload.restart.clone(),
-    };
-    tasks.once("come-in", &running, Running::run);
-    if let Some(start) = static_start {
-        tasks.once("static-start", start, |start| async move { start.run().await });
-    }
 }
 
 fn addresses(tasks: &Tasks<'_>, Member { resources, started, services, api, .. }: &Member<'_>) {

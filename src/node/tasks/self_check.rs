@@ -10,12 +10,12 @@ use aspen_api::Tls;
 use aspen_membership::reconciler::report::NO_DISK_SPACE;
 use aspen_model::clock::now_ms;
 use aspen_model::{DiskState, Finding, NodeId, Severity};
+use aspen_raft::service::membership::stored_admission::SET_ASIDE_DIR;
 use aspen_raft::service::replica::Replica;
 use aspen_store::disk_space::NoRoom;
 use aspen_store::state::store::SNAPSHOT_DIR;
 use bytesize::ByteSize;
 
-use crate::healing::admission::SET_ASIDE_DIR;
 use crate::os::statvfs;
 
 /// Pause between two checks. Each lists a few small directories.

@@ -1,10 +1,15 @@
 //! Forming the cluster and changing its members: the first control backend's other half.
 
+pub mod answers;
 pub mod applicant;
 pub mod bootstrap_status;
+pub mod diverged;
+pub mod facts;
+pub mod name_ticket;
 pub mod reconciler;
 pub mod removal;
 pub(crate) mod status;
+pub mod stored_admission;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -61,6 +61,8 @@ pub struct Replica {
     pub(super) unpolled_ms: AtomicU64,
     /// The last recorded start of each member, and when this node first saw it.
     pub(super) starts: Mutex<BTreeMap<NodeId, (u64, tokio::time::Instant)>>,
+    /// How far this machine has got in joining its cluster.
+    pub(super) entry: Mutex<aspen_membership::entry::State>,
     /// What the settings of this node declare.
     pub declarations: Declarations,
     /// What the members have reported.

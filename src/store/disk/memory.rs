@@ -179,6 +179,13 @@ impl Disk for MemoryDisk {
         lock(&self.names).files.remove(path).map(drop).ok_or_else(|| io::ErrorKind::NotFound.into())
     }
 
+    fn remove_dir_all(&self, dir: &Path) -> io::Result<()> {
+        let mut names = lock(&self.names);
+        names.files.retain(|path, _| !path.starts_with(dir));
+        names.dirs.retain(|path| !path.starts_with(dir));
+        Ok(())
+    }
+
     fn discard(&self, path: &Path) {
         self.remove(path).ok();
     }

@@ -3,14 +3,13 @@
 //! The handshake proves the keys of both sides. There is no hello, because the caller's ID is what is in doubt.
 //!
 //! # Invariants
-//! - A connection has one request of at most `JOIN_REQUEST_MAX_BYTES`, and every wait has a timeout.
-//! - An application reaches the leader only if this member knows its key or its ticket.
+//! A connection has one request of at most `JOIN_REQUEST_MAX_BYTES`, and every wait has a timeout.
 
 use std::time::Duration;
 
-use aspen_membership::application::{Application, ApplyCall, Decision};
-use aspen_model::{ClusterError, ClusterId, JoinRefusal, NodeInfo, Peer, PublicKey, limits};
-use aspen_raft::consensus::observe;
+use aspen_membership::application::{Answer, Application, ApplyCall, Decision};
+use aspen_model::{ClusterId, NodeInfo, PublicKey, limits};
+use aspen_raft::service::membership::answers::{self, Machine};
 use futures::future::BoxFuture;
 use iroh::endpoint::{Connection, VarInt};
 use serde::{Deserialize, Serialize};
@@ -48,26 +47,6 @@ pub struct ApplyRequest {
     pub own_secret: JoinSecret,
     /// The secret of a join ticket.
     pub ticket: Option<JoinSecret>,
-}
-
-/// What a node answers. Variants are only added at the end.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub enum Answer {
-    /// It takes part in no cluster.
-    NoCluster,
-    /// It is a member.
-    Cluster {
-        /// Its cluster.
-        cluster_id: ClusterId,
-        /// Whether it can reach a leader.
-        has_leader: bool,
-        /// Whether the cluster has ever admitted the caller's key.
-        knows_caller: bool,
-    },
-    /// The leader's decision, with the members if the caller is admitted.
-    Decided(Decision, Vec<Peer>),
-    /// The leader has not decided.
-    Failed(ClusterError),
 }
 
 /// Asks one node. Returns `None` if it does not answer, or runs a release without this protocol.
@@ -122,34 +101,18 @@ async fn answer(
     if handlers.tunnels.as_ref()?.service.replica.is_replaced() {
         return None;
     }
-    let (services, reader) = (&handlers.tunnels.as_ref()?.service, &handlers.reader);
-    let cluster_id =
-        endpoint.metadata.cluster_id().filter(|_| observe::look(&handlers.raft, observe::is_initialized))?;
-    let knows_caller = endpoint.book.was_member(&key)
-        || reader.admitted().is_ok_and(|all| all.iter().any(|(_, node)| node.public_key == key));
-    let Ask::Apply(request) = request else {
-        return Some(Answer::Cluster { cluster_id, has_leader: services.replica.has_leader(), knows_caller });
-    };
-    let ApplyRequest { cluster_id: given, mut application, own_secret, ticket } = *request;
-    if given != cluster_id {
-        return Some(Answer::Failed(JoinRefusal::OtherCluster { given, own: Some(cluster_id) }.into()));
+    let (services, metadata) = (&handlers.tunnels.as_ref()?.service, &endpoint.metadata);
+    let caller =
+        Machine { key, was_member: endpoint.book.was_member(&key), is_listed: endpoint.book.is_listed(&key) };
+    let Ask::Apply(request) = request else { return Some(answers::cluster(services, metadata, caller)) };
+    let ApplyRequest { cluster_id, application, own_secret, ticket } = *request;
+    let call =
+        ApplyCall { application, own_secret: own_secret.hash(), ticket: ticket.map(|secret| secret.hash()) };
+    let mut answer = answers::application(services, metadata, caller, cluster_id, call).await;
+    if let Answer::Decided(Decision::Admitted { .. }, members) = &mut answer {
+        endpoint.stranger_log.expect_call_of(key);
+        *members = endpoint.some_members(PEER_ADDRESSES_MAX_COUNT);
+        members.retain(|member| member.info.public_key != key);
     }
-    application.joiner.public_key = key;
-    let ticket = ticket.map(|secret| secret.hash()).filter(|hash| reader.knows_ticket(hash).unwrap_or(false));
-    if !knows_caller && !endpoint.book.is_listed(&key) && ticket.is_none() {
-        return Some(Answer::Decided(Decision::NotDeclared(None), Vec::new()));
-    }
-    Some(
-        match services.forwarded.apply(ApplyCall { application, own_secret: own_secret.hash(), ticket }).await
-        {
-            Ok(admitted @ Decision::Admitted { .. }) => {
-                endpoint.stranger_log.expect_call_of(key);
-                let mut members = endpoint.some_members(PEER_ADDRESSES_MAX_COUNT);
-                members.retain(|member| member.info.public_key != key);
-                Answer::Decided(admitted, members)
-            }
-            Ok(decision) => Answer::Decided(decision, Vec::new()),
-            Err(error) => Answer::Failed(error),
-        },
-    )
+    Some(answer)
 }

@@ -12,7 +12,6 @@ pub mod caller;
 mod key_scan;
 pub mod secret;
 pub mod server;
-pub mod waiting_port;
 
 use aspen_membership::bootstrap::by_name::Standing;
 use aspen_model::PublicKey;

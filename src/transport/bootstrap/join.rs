@@ -6,17 +6,17 @@
 //! - At most `JOIN_RUNNING_MAX_COUNT` strangers are served at a time; a further one is turned away.
 //! - Without a ticket that this cluster knows, nothing is written anywhere.
 
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use aspen_membership::entry::JoinError;
 use aspen_model::{
     ClusterError, ClusterId, ClusterVersion, JoinCall, JoinRefusal, Joiner, NodeId, NodeInfo, Peer,
     PublicKey, limits,
 };
 use futures::future::BoxFuture;
+use iroh::Endpoint;
 use iroh::endpoint::{Connection, VarInt};
-use iroh::{Endpoint, SecretKey};
 use irpc::WithChannels;
 use irpc::channel::oneshot;
 use irpc::rpc::RemoteService;
@@ -25,13 +25,11 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::Semaphore;
 
 use crate::connection::call::{CallError, Callee, call};
+use crate::endpoint::NodeEndpoint;
 use crate::endpoint::quic::WIRE_UNKNOWN_WINDOW_BYTES;
-use crate::endpoint::reach::Reach;
-use crate::endpoint::{NodeEndpoint, netwatch};
 use crate::handlers::Handlers;
-use crate::outbound::Outbound;
 pub(crate) use crate::protocols::JOIN_REQUEST_MAX_BYTES;
-use crate::ticket::join::{JoinSecret, JoinTicket};
+use crate::ticket::join::JoinSecret;
 use crate::ticket::node::{endpoint_addr, public_key};
 use crate::wire::frame::{StreamError, WIRE_REQUEST_READ_TIMEOUT_MS};
 use crate::wire::messages::PEER_ADDRESSES_MAX_COUNT;
@@ -79,23 +77,6 @@ pub struct Welcomed {
     pub node_id: NodeId,
     /// The members.
     pub members: Vec<Peer>,
-}
-
-/// Why a new node was not let in.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum JoinError {
-    /// The cluster says no, and will.
-    #[error("{refusal}; {}", refusal.action())]
-    Refused {
-        /// Its reason.
-        refusal: JoinRefusal,
-    },
-    /// No member has let it in so far.
-    #[error("{0}")]
-    NotYet(String),
-    /// The cluster runs a release that this build cannot join.
-    #[error("{0}")]
-    Legacy(String),
 }
 
 /// Why a member gave no answer.
@@ -194,7 +175,7 @@ impl JoinServer {
     }
 }
 
-/// Asks members, one after the other, to be made one of them.
+/// Takes a ticket to members, one after the other: for an ID, or to be added as a member if this node has one.
 ///
 /// # Errors
 /// [`JoinError`], of the last one that was asked.
@@ -203,61 +184,19 @@ pub fn ask_to_join<'a>(
     members: &'a [Peer],
     request: JoinRequest,
 ) -> BoxFuture<'a, Result<Welcomed, JoinError>> {
-    Box::pin(async move {
-        let request = JoinRequest { info: Some(endpoint.own_peer().info), ..request };
-        let own = endpoint.node_id();
-        let dialable = |info: &NodeInfo| endpoint.dialable(info);
-        let others: Vec<Peer> = members.iter().filter(|peer| peer.node_id != own).cloned().collect();
-        ask_in_turn(
-            &endpoint.iroh,
-            &endpoint.outbound,
-            &dialable,
-            &others,
-            &request,
-            endpoint.timeouts.connect,
-        )
-        .await
-    })
-}
-
-/// Takes a ticket to the members that it names, before the node has an id: from an endpoint of its own, at
-/// any port.
-///
-/// # Errors
-/// [`JoinError`], of the last one that was asked.
-pub fn redeem<'a>(
-    secret_key: SecretKey,
-    reach: &'a Reach,
-    ticket: &'a JoinTicket,
-    request: &'a JoinRequest,
-) -> BoxFuture<'a, Result<Welcomed, JoinError>> {
-    Box::pin(async move {
-        let failed = |reason: String| JoinError::NotYet(format!("no iroh endpoint: {reason}"));
-        let reach = Reach { bind_addr: SocketAddr::new(reach.bind_addr.ip(), 0), ..reach.clone() };
-        let outbound = reach.relay.outbound().await.map_err(|error| failed(error.to_string()))?;
-        let builder = reach.builder(secret_key, &outbound).map_err(failed)?;
-        let endpoint = netwatch::bind(builder).await.map_err(|error| failed(format!("{error:#}")))?;
-        let patience = Duration::from_millis(WIRE_CONNECT_TIMEOUT_MS);
-        let answer =
-            ask_in_turn(&endpoint, &outbound, &NodeInfo::clone, &ticket.members, request, patience).await;
-        // A second is enough to say goodbye: members must not send to this port once the node has another.
-        tokio::time::timeout(Duration::from_secs(1), endpoint.close()).await.ok();
-        answer
-    })
+    let info = endpoint.metadata.is_named().then(|| endpoint.own_peer().info);
+    Box::pin(ask_in_turn(endpoint, members, JoinRequest { info, ..request }))
 }
 
 async fn ask_in_turn(
-    endpoint: &Endpoint,
-    outbound: &Outbound,
-    dialable: &(dyn Fn(&NodeInfo) -> NodeInfo + Sync),
+    endpoint: &NodeEndpoint,
     members: &[Peer],
-    request: &JoinRequest,
-    connect_within: Duration,
+    request: JoinRequest,
 ) -> Result<Welcomed, JoinError> {
     let mut failure = JoinError::NotYet("the ticket names no other member".to_owned());
-    for Peer { node_id, info } in members {
-        let dialed = dialable(info);
-        match ask(endpoint, &dialed, request.clone(), connect_within).await {
+    for Peer { node_id, info } in members.iter().filter(|peer| peer.node_id != endpoint.node_id()) {
+        let dialed = endpoint.dialable(info);
+        match ask(&endpoint.iroh, &dialed, request.clone(), endpoint.timeouts.connect).await {
             Ok(Ok(welcomed)) => return Ok(welcomed),
             Ok(Err(ClusterError::JoinRefused(refusal))) => return Err(JoinError::Refused { refusal }),
             Ok(Err(error)) => failure = JoinError::NotYet(format!("node {node_id} answers: {error}")),
@@ -268,8 +207,7 @@ async fn ask_in_turn(
                 )));
             }
             Err(NoAnswer::Unreached(reason)) => {
-                let reason =
-                    cause::append(reason, &outbound.causes_of_dial(endpoint, info, &dialed.addresses).await);
+                let reason = cause::append(reason, &endpoint.causes_of(info).await);
                 failure = JoinError::NotYet(format!("node {node_id} does not answer: {reason}"));
             }
             Err(NoAnswer::Failed(reason)) => {

@@ -1,18 +1,14 @@
 //! Founding a cluster with the nodes that the configuration names: what the founders ask each other, and
 //! when one may vote for another that has no log yet.
-//!
-//! # Invariants
-//! - A node without a log votes only in the cluster that it agreed to found. A node that lost its disk has
-//!   agreed to nothing, so it cannot elect a leader that lacks what was acknowledged.
-//! - A node agrees only if it has no log, and both sides name the same founders.
 
 use std::time::Duration;
 
-use aspen_membership::bootstrap::founding::{FoundingRefusal, FoundingView};
+use aspen_membership::bootstrap::founding::{FoundingRefusal, FoundingView, may_vote_without_log};
 use aspen_model::Founders;
 use aspen_model::{Founding, NodeId, Peer};
 use aspen_raft::RaftHandle;
 use aspen_raft::consensus::observe;
+use aspen_raft::service::membership::answers;
 use futures::future::BoxFuture;
 use iroh::endpoint::Connection;
 
@@ -38,15 +34,7 @@ impl StaticBootstrap {
 
     /// How this node stands to founding a cluster.
     pub async fn founding_view(&self, raft: &RaftHandle) -> FoundingView {
-        let metadata = &self.dialer.endpoint.metadata;
-        FoundingView {
-            founders: self.founders.clone(),
-            cluster_id: metadata.cluster_id(),
-            agreed: metadata.founding().map(|founding| founding.cluster_id),
-            // A node whose Raft has stopped must not pass for a new one.
-            has_log: raft.is_initialized().await.unwrap_or(true),
-            incarnation: metadata.incarnation(),
-        }
+        answers::founding_view(raft, &self.dialer.endpoint.metadata, self.founders.clone()).await
     }
 
     /// Asks another node the same.
@@ -102,37 +90,18 @@ impl StaticBootstrap {
         raft: &RaftHandle,
         founding: Founding,
     ) -> Result<(), FoundingRefusal> {
-        let FoundingView { founders, cluster_id, has_log, incarnation, .. } = self.founding_view(raft).await;
-        let founders = founders.filter(|founders| *founders == founding.founders);
-        let first = founders.ok_or(FoundingRefusal::OtherFounders)?.first();
-        if self.dialer.endpoint.book.admitted(&public_key(&connection.remote_id())) != Some(first) {
-            return Err(FoundingRefusal::NotFirst(first));
-        }
-        if has_log {
-            return Err(FoundingRefusal::HasLog);
-        }
-        if let Some(other) = cluster_id.filter(|own| *own != founding.cluster_id) {
-            return Err(FoundingRefusal::OtherCluster(other));
-        }
-        if founding.incarnations.get(&self.dialer.endpoint.node_id()) != Some(&incarnation) {
-            return Err(FoundingRefusal::OtherIncarnation);
-        }
-        let metadata = self.dialer.endpoint.metadata.clone();
-        let agreed = tokio::task::spawn_blocking(move || metadata.agree_to(&founding)).await;
-        let agreed = agreed.map_err(|error| FoundingRefusal::NotNoted(error.to_string()))?;
-        agreed.map_err(|error| FoundingRefusal::NotNoted(error.to_string()))
+        let (own, endpoint) = (self.founding_view(raft).await, &self.dialer.endpoint);
+        let caller = endpoint.book.admitted(&public_key(&connection.remote_id()));
+        answers::agree(&own, endpoint.metadata.clone(), caller, founding).await
     }
 
     /// Whether this node has a say in who leads. One without a log would grant anybody anything, also where
     /// it lost its disk and with it what it has acknowledged.
     pub(crate) fn ensure_may_vote(&self, raft: &RaftHandle) -> Result<(), String> {
-        if observe::look(raft, observe::is_initialized) {
-            return Ok(());
-        }
-        // The note stands in the directory that would hold the log: neither was lost.
-        let (agreed, belongs) =
-            (self.dialer.endpoint.metadata.founding(), self.dialer.endpoint.metadata.cluster_id());
-        if agreed.is_some_and(|agreed| belongs.is_none_or(|cluster_id| cluster_id == agreed.cluster_id)) {
+        let metadata = &self.dialer.endpoint.metadata;
+        if observe::look(raft, observe::is_initialized)
+            || may_vote_without_log(metadata.founding().as_ref(), metadata.cluster_id())
+        {
             return Ok(());
         }
         Err(format!(

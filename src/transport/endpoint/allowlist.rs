@@ -137,7 +137,8 @@ impl HandshakeCheck {
 impl EndpointHooks for HandshakeCheck {
     async fn after_handshake(&self, connection: &Connection) -> AfterHandshakeOutcome {
         // Whom this node calls itself is checked by key already.
-        if connection.side() == Side::Client {
+        // A node without an ID turns callers away by itself, because a member that is refused here suspects its own removal.
+        if connection.side() == Side::Client || !self.metadata.is_named() {
             return AfterHandshakeOutcome::Accept;
         }
         let key = public_key(&connection.remote_id());

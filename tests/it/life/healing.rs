@@ -279,3 +279,51 @@ fn a_listed_permanent_learner_does_not_keep_a_dropped_voter() {
     fleet.deploy_hosts(&[1, 0], &[0, 2], &secret);
     wait_within(PATIENCE * 2, "the dropped voter is removed", || voters(&fleet.nodes[0]) == [1]);
 }
+
+#[test]
+fn a_machine_with_data_keeps_it_if_only_a_fork_that_never_knew_it_answers() {
+    let (mut fleet, alone) = (Fleet::new(3), temporary_directory());
+    fleet.deploy_keys(&[0], &[0]);
+    fleet.settles(&[(0, 1)]);
+    fleet.nodes[0].kill();
+    copy(&fleet.nodes[0].dir, alone.path());
+    fleet.deploy_keys(&[0, 1, 2], &[0, 1, 2]);
+    fleet.settles(&[(0, 1), (1, 2), (2, 3)]);
+
+    println!("phase: the first machine returns to the time when it was alone, and the third one is corrupt");
+    fleet.nodes.iter_mut().for_each(Node::kill);
+    put_back(&fleet.nodes[0], alone.path());
+    fleet.nodes[0].start_serving();
+    let log = fleet.nodes[2].dir.join("raft-log/1.segment");
+    let mut corrupt = fs::read(&log).unwrap();
+    let at = corrupt.windows(5).position(|bytes| bytes == b"key 0").unwrap();
+    corrupt[at] ^= 1;
+    fs::write(&log, &corrupt).unwrap();
+    fleet.nodes[2].spawn();
+    wait_for_log(&fleet.nodes[2], &["do not know its key", "(state: applying)"]);
+    assert!(fs::read(&log).unwrap() == corrupt && !fleet.nodes[2].dir.join("set-aside").exists());
+}
+
+#[test]
+fn members_that_have_exchanged_their_hosts_heal_after_a_wipe() {
+    let mut fleet = Fleet::new(3);
+    let secret = fleet.secret("cluster_secret", &"a".repeat(32));
+    let (machines, members) = ([0, 1, 2], [(0, 1), (1, 2), (2, 3)]);
+    for count in 1..=3 {
+        fleet.deploy_hosts(&machines[..count], &machines[..count], &secret);
+        fleet.settles(&members[..count]);
+    }
+
+    println!("phase: two machines exchange their data directories, with the keys in them");
+    fleet.nodes[1..].iter_mut().for_each(Node::kill);
+    let (one, other, between) = (&fleet.nodes[1].dir, &fleet.nodes[2].dir, &fleet.dir.path().join("between"));
+    for (from, to) in [(one, between), (other, one), (between, other)] {
+        fs::rename(from, to).unwrap();
+    }
+    fleet.nodes[1..].iter_mut().for_each(Node::spawn);
+    fleet.settles(&[(0, 1), (2, 2), (1, 3)]);
+    wait_for_log(&fleet.nodes[0], &["members have exchanged their names"]);
+    fleet.wipe(1);
+    fleet.nodes[1].spawn();
+    fleet.settles(&[(0, 1), (2, 2), (1, 4)]);
+}

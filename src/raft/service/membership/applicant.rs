@@ -4,7 +4,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use aspen_membership::application::{Application, Cause, Decision, Held};
-use aspen_membership::reconciler::verdict::DIVERGED_ACTION;
+use aspen_membership::entry::{State, obstacle};
 use aspen_model::{ClusterVersion, Finding, Joiner, Severity};
 use aspen_store::metadata::Metadata;
 
@@ -51,40 +51,16 @@ pub async fn application(
     })
 }
 
-/// Why a decision keeps a machine out, and what to do.
-pub fn obstacle(decision: &Decision) -> Option<Finding> {
-    let declare = "add it to the lists of the members, or start it on an empty data directory with a ticket from `aspen ticket new`";
-    let (message, action) = match decision {
-        Decision::Admitted { .. } | Decision::Member => return None,
-        Decision::Barred(node_id) => (
-            format!("this machine was removed from the cluster by an operator, as node {node_id}"),
-            "stop it. To admit it again, start it on an empty data directory with a ticket from `aspen ticket new`",
-        ),
-        Decision::NotDeclared(Some(node_id)) => (
-            format!("this machine was removed from the cluster as node {node_id}, and is not declared"),
-            declare,
-        ),
-        Decision::NotDeclared(None) => {
-            ("a cluster exists, but most of its voters do not declare this machine".to_owned(), declare)
-        }
-        Decision::Diverged => (
-            "this machine holds committed writes that its cluster lacks, so it does not heal".to_owned(),
-            DIVERGED_ACTION,
-        ),
-        Decision::Wait { reason, action } => (reason.clone(), action.as_str()),
-    };
-    Some(Finding::new(Severity::Critical, WAITS_TO_JOIN, message, action))
-}
-
 /// Shows the last decision in this node's status, report and log.
 pub fn note(replica: &Replica, decision: &Decision) {
     // An empty node runs under an ID from its settings, and was never that member.
     let has_log = observe::look(&replica.raft, observe::is_initialized);
     let is_removed = matches!(decision, Decision::Barred(_) | Decision::NotDeclared(Some(_)));
     replica.is_told_removed.store(has_log && is_removed, Ordering::Release);
-    for Finding { message, action, .. } in
-        replica.findings.set(WAITS_TO_JOIN, obstacle(decision).into_iter().collect())
+    let finding = obstacle(decision)
+        .map(|(message, action)| Finding::new(Severity::Critical, WAITS_TO_JOIN, message, action));
+    for Finding { message, action, .. } in replica.findings.set(WAITS_TO_JOIN, finding.into_iter().collect())
     {
-        tracing::warn!("waiting for its cluster: {message}; {action}");
+        tracing::warn!("{}", State::Applying.label(&format!("waiting for its cluster: {message}; {action}")));
     }
 }

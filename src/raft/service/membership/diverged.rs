@@ -2,21 +2,56 @@
 //!
 //! A leader can tell that only until it purges those entries of its log.
 
+use std::io;
 use std::path::Path;
 
 use aspen_model::ClusterId;
+use aspen_store::disk::{self, Disk};
 
 /// It holds the cluster's ID, so it does not outlast a recovery. The name must stay stable.
 const FILE: &str = "diverged";
 
-pub(crate) async fn note(dir: &Path, cluster_id: ClusterId) {
-    if !is_noted(dir, cluster_id).await
-        && let Err(error) = tokio::fs::write(dir.join(FILE), cluster_id.to_string()).await
-    {
-        tracing::warn!("cannot write {}: {error}", dir.join(FILE).display());
-    }
+/// Stores the marker durably. It blocks.
+///
+/// # Errors
+/// Those of the disk, with the path.
+pub fn write(disk: &dyn Disk, dir: &Path, cluster_id: ClusterId) -> io::Result<()> {
+    let path = dir.join(FILE);
+    // A marker that is there may be from a release that did not sync it, or from a process that was killed.
+    let written = match read(disk, dir) == Some(cluster_id) {
+        true => disk.open(&path).and_then(|file| file.sync()).and_then(|()| disk.sync_dir(dir)),
+        false => disk::replace_file(disk, &path, cluster_id.to_string().as_bytes()),
+    };
+    written.map_err(|error| io::Error::new(error.kind(), format!("cannot write {}: {error}", path.display())))
 }
 
-pub(super) async fn is_noted(dir: &Path, cluster_id: ClusterId) -> bool {
-    tokio::fs::read_to_string(dir.join(FILE)).await.is_ok_and(|noted| noted == cluster_id.to_string())
+/// The cluster that the marker names, if there is one. It blocks.
+pub fn read(disk: &dyn Disk, dir: &Path) -> Option<ClusterId> {
+    String::from_utf8(disk::read_if_there(disk, &dir.join(FILE)).ok()??).ok()?.parse().ok()
+}
+
+/// Removes the marker durably, if there is one. It blocks.
+///
+/// # Errors
+/// Those of the disk.
+pub fn remove(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
+    disk::remove_if_there(disk, &dir.join(FILE))?;
+    disk.sync_dir(dir)
+}
+
+#[cfg(test)]
+mod tests {
+    use aspen_store::disk::SimulatedDisk;
+
+    use super::*;
+
+    #[test]
+    fn the_marker_and_its_removal_survive_a_power_cut() {
+        let (dir, cluster_id) = (Path::new("/data"), ClusterId::random());
+        let disk = SimulatedDisk::new(dir, 0);
+        write(&*disk.mount(), dir, cluster_id).unwrap();
+        assert_eq!(read(&*disk.after_power_cut().mount(), dir), Some(cluster_id));
+        remove(&*disk.mount(), dir).unwrap();
+        assert_eq!(read(&*disk.after_power_cut().mount(), dir), None);
+    }
 }

@@ -107,6 +107,9 @@ pub(super) fn status(
     {
         state = NodeState::DiskExhausted;
     }
+    if state != NodeState::Serving || waits.is_some() {
+        detail = replica.entry_state().label(&detail);
+    }
     let applied_index = replica.reader.applied_index();
     ClusterStatus {
         node_id: metrics.id,

@@ -3,129 +3,127 @@
 //! # Invariants
 //! Every step can be repeated after a crash. The file is renamed once the old files are set aside, so that no new file follows them.
 
-use std::fs::{self, OpenOptions};
-use std::io::{self, Write};
-use std::os::unix::fs::OpenOptionsExt;
-use std::path::Path;
+use std::io;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use aspen_model::{NodeId, PublicKey};
-use aspen_store::disk::{Disk, METADATA_FILE, RealDisk};
-use aspen_store::metadata::Metadata;
+use aspen_membership::entry::{Admission, Ticket};
+use aspen_model::{ClusterId, NodeId, PublicKey};
+use aspen_store::disk::{self, Disk, METADATA_FILE};
 use aspen_store::metadata::roster::Roster;
+use aspen_store::metadata::{Metadata, MetadataError};
 use aspen_store::state::store::{SNAPSHOT_DIR, STATE_FILE};
-use aspen_store::wal::{DiskLog, LOG_DIR};
-use aspen_transport::ticket::join::{JOIN_TICKET_MEMBERS_MAX_COUNT, JoinTicket};
-use serde::{Deserialize, Serialize};
-
-use crate::data_dir::DataDirError;
-use crate::error::NodeError;
+use aspen_store::wal::{self, DiskLog, LOG_DIR, OpenLogError};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 
 // These names must stay stable.
 const FILE: &str = "admission";
 const MOVED_FILE: &str = "admission.moved";
-pub(crate) const SET_ASIDE_DIR: &str = "set-aside";
+/// The directory with the files of earlier IDs.
+pub const SET_ASIDE_DIR: &str = "set-aside";
 const COPY_PREFIX: &str = "before-node-";
 
 /// Copies that are kept. Without a limit, a machine that keeps failing would fill its disk.
 const COPIES_KEPT_COUNT: usize = 2;
 
-/// Why a node that has stored its admission starts again.
-pub(crate) const ADMITTED: &str = "this machine has a new node ID";
-
-/// What the cluster has assigned. It is stored as JSON, and must stay stable.
-#[derive(Debug, Serialize, Deserialize)]
-pub(super) struct Admission {
-    pub node_id: NodeId,
-    pub incarnation: u64,
-    /// The redeemed ticket, with all members that the answer named.
-    pub ticket: JoinTicket,
-    /// This machine's entry in `initial_cluster`.
-    pub host: Option<String>,
-    /// Whether the directory holds the files of an earlier ID.
-    pub has_data: bool,
+/// Why an admission was not stored, or not carried out.
+#[derive(Debug, thiserror::Error)]
+pub enum AdmissionError {
+    /// A file or a directory.
+    #[error("cannot use {}: {source}", path.display())]
+    Io {
+        /// Its path.
+        path: PathBuf,
+        /// The disk's error.
+        source: io::Error,
+    },
+    /// The new metadata.
+    #[error(transparent)]
+    Metadata(#[from] MetadataError),
+    /// The new log.
+    #[error(transparent)]
+    Log(#[from] OpenLogError),
 }
 
-impl Admission {
-    /// Stores it durably.
-    pub async fn store(&self, dir: &Path) -> Result<(), DataDirError> {
-        let (path, dir) = (dir.join(FILE), dir.to_owned());
-        let bytes = serde_json::to_vec(self).expect("an admission is JSON");
-        let write = move || {
-            let new = dir.join(FILE).with_extension("new");
-            // A stale file would keep its mode.
-            if let Err(error) = fs::remove_file(&new)
-                && error.kind() != io::ErrorKind::NotFound
-            {
-                return Err(io::Error::new(
-                    error.kind(),
-                    format!("cannot remove {}: {error}", new.display()),
-                ));
-            }
-            let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&new)?;
-            file.write_all(&bytes)?;
-            file.sync_all()?;
-            fs::rename(new, dir.join(FILE))?;
-            RealDisk.sync_dir(&dir)
-        };
-        let written = tokio::task::spawn_blocking(write).await.expect("writing a file does not panic");
-        written.map_err(|source| DataDirError::of(&path, source))
-    }
+fn at(path: &Path) -> impl Fn(io::Error) -> AdmissionError {
+    |source| AdmissionError::Io { path: path.to_owned(), source }
+}
 
-    fn read(path: &Path) -> Result<Option<Self>, DataDirError> {
-        let unfit = |_| io::Error::other("it is corrupt. Delete it, and the node asks its cluster again");
-        match fs::read(path).and_then(|bytes| serde_json::from_slice(&bytes).map_err(unfit)) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-            read => read.map(Some).map_err(|source| DataDirError::of(path, source)),
-        }
-    }
+/// Stores an admission durably. `S` is the secret of its ticket. It blocks.
+///
+/// # Errors
+/// Those of the disk.
+pub fn store<S: Serialize>(
+    disk: &dyn Disk,
+    dir: &Path,
+    admission: &Admission<S>,
+) -> Result<(), AdmissionError> {
+    let (path, bytes) = (dir.join(FILE), serde_json::to_vec(admission).expect("an admission is JSON"));
+    disk::replace_file(disk, &path, &bytes).map_err(at(&path))
+}
+
+fn read<S: DeserializeOwned>(disk: &dyn Disk, path: &Path) -> Result<Option<Admission<S>>, AdmissionError> {
+    let unfit =
+        |_| at(path)(io::Error::other("it is corrupt. Delete it, and the node asks its cluster again"));
+    let bytes = disk::read_if_there(disk, path).map_err(at(path))?;
+    bytes.map(|bytes| serde_json::from_slice(&bytes).map_err(unfit)).transpose()
 }
 
 /// Whether a data directory holds an admission that is not carried out yet.
-pub(crate) fn is_stored(dir: &Path) -> bool {
-    [FILE, MOVED_FILE].iter().any(|name| dir.join(name).exists())
+pub fn is_stored(disk: &dyn Disk, dir: &Path) -> bool {
+    [FILE, MOVED_FILE].iter().any(|name| disk.exists(&dir.join(name)).unwrap_or(false))
 }
 
 /// Gives the locked data directory the ID of a stored admission, if there is one. It blocks.
-pub(crate) fn carry_out(dir: &Path, key: PublicKey) -> Result<(), NodeError> {
-    let failed = |source| DataDirError::of(dir, source);
+///
+/// `own_cluster` reads the cluster from the old metadata, which may be corrupt or another key's. `text` encodes the ticket for
+/// the new metadata.
+///
+/// # Errors
+/// Those of the disk. The next call continues.
+pub fn carry_out<S: DeserializeOwned>(
+    disk: &Arc<dyn Disk>,
+    dir: &Path,
+    key: PublicKey,
+    own_cluster: impl FnOnce() -> Option<ClusterId>,
+    text: impl FnOnce(Ticket<S>) -> String,
+) -> Result<(), AdmissionError> {
     let moved = dir.join(MOVED_FILE);
-    if let Some(admission) = Admission::read(&dir.join(FILE))? {
-        let stored = Metadata::read_only(dir).ok().flatten().and_then(|stored| stored.cluster_id());
-        if admission.has_data && stored.is_some_and(|own| own != admission.ticket.cluster_id) {
+    if let Some(admission) = read::<S>(&**disk, &dir.join(FILE))? {
+        if admission.has_data && own_cluster().is_some_and(|own| own != admission.ticket.cluster_id) {
             // `aspen-node recover` has made a new cluster of these files since.
-            return Ok(fs::remove_file(dir.join(FILE)).map_err(failed)?);
+            return disk.remove(&dir.join(FILE)).map_err(at(dir));
         }
         if admission.has_data {
-            set_aside(dir, admission.node_id).map_err(failed)?;
+            set_aside(&**disk, dir, admission.node_id).map_err(at(dir))?;
         }
-        fs::rename(dir.join(FILE), &moved).and_then(|()| RealDisk.sync_dir(dir)).map_err(failed)?;
+        disk.rename(&dir.join(FILE), &moved).and_then(|()| disk.sync_dir(dir)).map_err(at(dir))?;
     }
-    let Some(Admission { node_id, incarnation, mut ticket, host, .. }) = Admission::read(&moved)? else {
+    let Some(Admission { node_id, incarnation, ticket, host, .. }) = read(&**disk, &moved)? else {
         return Ok(());
     };
-    let metadata = Metadata::open_unnamed(dir, key)?;
+    let metadata = Metadata::open_unnamed_on(&**disk, dir, key)?;
     // First, an empty log: once the directory belongs to a cluster, one that is missing was lost.
-    if !aspen_store::wal::is_there(&RealDisk, &dir.join(LOG_DIR)).map_err(failed)? {
-        drop(DiskLog::open_on(Arc::new(RealDisk), &dir.join(LOG_DIR), Arc::default())?);
+    if !wal::is_there(&**disk, &dir.join(LOG_DIR)).map_err(at(dir))? {
+        drop(DiskLog::open_on(disk.clone(), &dir.join(LOG_DIR), Arc::default())?);
     }
-    let members = ticket.members.clone();
-    ticket.members.truncate(JOIN_TICKET_MEMBERS_MAX_COUNT);
+    let (cluster_id, members) = (ticket.cluster_id, ticket.members.clone());
     let keys = host.map(|host| (host, key)).into_iter().collect();
-    let roster = Roster { keys, ticket: Some(ticket.to_string()), ..Roster::default() };
-    metadata.assign((node_id, incarnation), ticket.cluster_id, &members, &roster)?;
-    Ok(fs::remove_file(moved).and_then(|()| RealDisk.sync_dir(dir)).map_err(failed)?)
+    let roster = Roster { keys, ticket: Some(text(ticket)), ..Roster::default() };
+    metadata.assign((node_id, incarnation), cluster_id, &members, &roster)?;
+    disk.remove(&moved).and_then(|()| disk.sync_dir(dir)).map_err(at(dir))
 }
 
-fn set_aside(dir: &Path, node_id: NodeId) -> io::Result<()> {
+fn set_aside(disk: &dyn Disk, dir: &Path, node_id: NodeId) -> io::Result<()> {
     let copies = dir.join(SET_ASIDE_DIR);
     let copy = copies.join(format!("{COPY_PREFIX}{node_id}"));
-    fs::create_dir_all(&copy)?;
-    RealDisk.sync_dir(&copies)?;
-    RealDisk.sync_dir(dir)?;
-    for name in names_in(dir)? {
+    disk.create_dir_all(&copy)?;
+    disk.sync_dir(&copies)?;
+    disk.sync_dir(dir)?;
+    for name in names_in(disk, dir)? {
         if [METADATA_FILE, LOG_DIR, STATE_FILE, SNAPSHOT_DIR].contains(&&*name) || is_corrupt_state(&name) {
-            fs::rename(dir.join(&name), copy.join(&name)).map_err(|error| {
+            disk.rename(&dir.join(&name), &copy.join(&name)).map_err(|error| {
                 io::Error::new(
                     error.kind(),
                     format!(
@@ -136,16 +134,18 @@ fn set_aside(dir: &Path, node_id: NodeId) -> io::Result<()> {
             })?;
         }
     }
-    RealDisk.sync_dir(&copy)?;
-    RealDisk.sync_dir(dir)?;
+    disk.sync_dir(&copy)?;
+    disk.sync_dir(dir)?;
     tracing::warn!("moved the files of this machine's earlier node to {}", copy.display());
-    let mut older: Vec<NodeId> =
-        names_in(&copies)?.iter().filter_map(|name| name.strip_prefix(COPY_PREFIX)?.parse().ok()).collect();
+    let mut older: Vec<NodeId> = names_in(disk, &copies)?
+        .iter()
+        .filter_map(|name| name.strip_prefix(COPY_PREFIX)?.parse().ok())
+        .collect();
     older.retain(|id| *id != node_id);
     older.sort();
     for id in older.iter().rev().skip(COPIES_KEPT_COUNT - 1) {
         let path = copies.join(format!("{COPY_PREFIX}{id}"));
-        match fs::remove_dir_all(&path) {
+        match disk.remove_dir_all(&path) {
             Ok(()) => tracing::info!(
                 "deleted {}, because {COPIES_KEPT_COUNT} newer copies are kept",
                 path.display()
@@ -157,63 +157,72 @@ fn set_aside(dir: &Path, node_id: NodeId) -> io::Result<()> {
 }
 
 /// Whether a file is one that a repair has kept.
-pub(super) fn is_corrupt_state(name: &str) -> bool {
+fn is_corrupt_state(name: &str) -> bool {
     name.strip_prefix(&format!("{STATE_FILE}.damaged-")).is_some_and(|number| number.parse::<u32>().is_ok())
 }
 
-/// The names in a directory.
-pub(super) fn names_in(dir: &Path) -> io::Result<Vec<String>> {
-    fs::read_dir(dir)?.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned())).collect()
+/// The corrupt states that repairs have kept in a data directory. It blocks.
+pub fn corrupt_states_count(disk: &dyn Disk, dir: &Path) -> usize {
+    names_in(disk, dir).unwrap_or_default().iter().filter(|name| is_corrupt_state(name)).count()
+}
+
+fn names_in(disk: &dyn Disk, dir: &Path) -> io::Result<Vec<String>> {
+    Ok(disk
+        .list(dir)?
+        .iter()
+        .filter_map(|path| Some(path.file_name()?.to_string_lossy().into_owned()))
+        .collect())
 }
 
 #[cfg(test)]
 mod tests {
-    use aspen_model::{ClusterId, NodeInfo, Peer};
-    use aspen_transport::ticket::join::JoinSecret;
+    use aspen_store::disk::SimulatedDisk;
 
     use super::*;
 
     const KEY: PublicKey = PublicKey([1; 32]);
 
-    async fn admit(dir: &Path, cluster_id: ClusterId, id: u64) {
-        let members = vec![Peer { node_id: NodeId(1), info: NodeInfo::default() }];
-        let ticket = JoinTicket { cluster_id, members, secret: JoinSecret::random() };
+    fn admit(disk: &dyn Disk, dir: &Path, cluster_id: ClusterId, id: u64) {
+        let ticket = Ticket { cluster_id, members: Vec::new(), secret: "secret" };
         let admission =
             Admission { node_id: NodeId(id), incarnation: id, ticket, host: None, has_data: true };
-        admission.store(dir).await.unwrap();
+        store(disk, dir, &admission).unwrap();
     }
 
-    #[tokio::test]
-    async fn an_interrupted_admission_is_completed_and_the_last_two_copies_are_kept() {
-        let (dir, cluster_id) = (tempfile::tempdir().unwrap(), ClusterId::random());
-        let dir = dir.path();
-        fs::write(dir.join("state.redb.bak"), "an operator's").unwrap();
-        for (steps_done, id) in (8..12).enumerate() {
-            fs::write(dir.join(STATE_FILE), format!("before {id}")).unwrap();
-            admit(dir, cluster_id, id).await;
-            let steps: [&dyn Fn(); 3] = [
-                &|| set_aside(dir, NodeId(id)).unwrap(),
-                &|| fs::rename(dir.join(FILE), dir.join(MOVED_FILE)).unwrap(),
-                &|| drop(Metadata::open_unnamed(dir, KEY).unwrap()),
-            ];
-            steps[..steps_done].iter().for_each(|step| step());
-            carry_out(dir, KEY).unwrap();
-            let stored = Metadata::read_only(dir).unwrap().unwrap();
-            assert_eq!((stored.node_id(), stored.incarnation()), (NodeId(id), id));
-            let kept = dir.join(format!("set-aside/before-node-{id}/state.redb"));
-            assert_eq!(fs::read_to_string(kept).unwrap(), format!("before {id}"));
-            assert!(!dir.join(STATE_FILE).exists() && dir.join("state.redb.bak").exists());
+    #[test]
+    fn an_admission_is_completed_after_any_power_cut_and_the_last_two_copies_are_kept() {
+        let (dir, cluster_id) = (Path::new("/data"), ClusterId::random());
+        let run = |disk: &SimulatedDisk| {
+            carry_out(&disk.mount(), dir, KEY, || Some(cluster_id), |it: Ticket<String>| it.secret)
+        };
+        let owner =
+            |disk: &SimulatedDisk| Metadata::open_unnamed_on(&*disk.mount(), dir, KEY).unwrap().node_id();
+        for operation in 1.. {
+            let (disk, mut is_cut) = (SimulatedDisk::new(dir, operation), false);
+            disk::replace_file(&*disk.mount(), &dir.join("state.redb.bak"), b"an operator's").unwrap();
+            for id in 8..11 {
+                disk::replace_file(&*disk.mount(), &dir.join(STATE_FILE), id.to_string().as_bytes()).unwrap();
+                admit(&*disk.mount(), dir, cluster_id, id);
+                disk.cut_power_at(operation);
+                run(&disk).ok();
+                is_cut |= disk.restore_power().is_some();
+                run(&disk).unwrap();
+                assert_eq!(owner(&disk), NodeId(id));
+                let kept = dir.join(format!("set-aside/before-node-{id}/state.redb"));
+                assert_eq!(disk.read_file(&kept).unwrap(), id.to_string().as_bytes());
+            }
+            assert!(
+                disk.read_file(&dir.join(STATE_FILE)).is_err()
+                    && disk.read_file(&dir.join("state.redb.bak")).is_ok()
+            );
+            if !is_cut {
+                let copies = names_in(&*disk.mount(), &dir.join(SET_ASIDE_DIR)).unwrap();
+                assert_eq!(copies, ["before-node-10", "before-node-9"]);
+                admit(&*disk.mount(), dir, ClusterId::random(), 11);
+                run(&disk).unwrap();
+                assert_eq!(owner(&disk), NodeId(10), "it is another cluster's");
+                return;
+            }
         }
-        let mut copies = names_in(&dir.join(SET_ASIDE_DIR)).unwrap();
-        copies.sort();
-        assert_eq!(copies, ["before-node-10", "before-node-11"]);
-
-        admit(dir, ClusterId::random(), 12).await;
-        carry_out(dir, KEY).unwrap();
-        assert_eq!(
-            Metadata::read_only(dir).unwrap().unwrap().node_id(),
-            NodeId(11),
-            "it is another cluster's"
-        );
     }
 }

@@ -136,6 +136,14 @@ impl Disk for Mount {
         })
     }
 
+    fn remove_dir_all(&self, dir: &Path) -> io::Result<()> {
+        self.change(Operation::Remove, dir, |state| {
+            state.names.remove_tree(dir)?;
+            state.forget_unused();
+            Ok(())
+        })
+    }
+
     fn discard(&self, path: &Path) {
         // Without power it cannot be removed, and the next start does it.
         disk::remove_if_there(self, path).ok();

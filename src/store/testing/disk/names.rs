@@ -1,7 +1,8 @@
 //! The names of files: as they are seen, and as they are on disk.
 //!
 //! Changes of names are journaled: after a power cut, each directory holds the first few of those since
-//! its last sync, in order.
+//! its last sync, in order. A change that concerns several directories is ordered with all others: those before it are on
+//! disk first, and those after it are lost with it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -34,8 +35,16 @@ struct Tree {
 enum Change {
     MakeDir(PathBuf),
     Link(PathBuf, FileId),
-    Rename { from: PathBuf, to: PathBuf },
+    Rename {
+        from: PathBuf,
+        to: PathBuf,
+    },
     Unlink(PathBuf),
+    /// Moves a file to another directory, or a directory with all that it holds. Without `to`, it removes that.
+    Move {
+        from: PathBuf,
+        to: Option<PathBuf>,
+    },
 }
 
 impl Change {
@@ -43,6 +52,7 @@ impl Change {
         match self {
             Self::MakeDir(path) | Self::Link(path, _) | Self::Unlink(path) => parent(path),
             Self::Rename { to, .. } => parent(to),
+            Self::Move { from, to } => parent(to.as_ref().unwrap_or(from)),
         }
     }
 }
@@ -62,6 +72,18 @@ impl Tree {
             }
             Change::Unlink(path) => {
                 self.files.remove(path);
+            }
+            Change::Move { from, to } => {
+                let moved = |path: PathBuf| match path.strip_prefix(from) {
+                    Ok(below) => Some(to.as_ref()?.iter().chain(below).collect()),
+                    Err(_) => Some(path),
+                };
+                let (inside, outside): (Vec<_>, Vec<_>) =
+                    std::mem::take(&mut self.files).into_iter().partition(|(path, _)| path.starts_with(from));
+                self.files.extend(
+                    outside.into_iter().chain(inside).filter_map(|(path, id)| Some((moved(path)?, id))),
+                );
+                self.dirs = std::mem::take(&mut self.dirs).into_iter().filter_map(moved).collect();
             }
         }
     }
@@ -125,13 +147,31 @@ impl Names {
     }
 
     pub(super) fn rename(&mut self, from: &Path, to: &Path) -> io::Result<()> {
-        self.file(from)?;
-        if parent(from) != parent(to) {
-            let message = "the simulated disk renames inside a directory only";
-            return Err(io::Error::new(io::ErrorKind::Unsupported, message));
+        if self.file(from).is_ok() && parent(from) == parent(to) {
+            self.change(Change::Rename { from: from.to_owned(), to: to.to_owned() });
+            return Ok(());
         }
-        self.change(Change::Rename { from: from.to_owned(), to: to.to_owned() });
+        if !self.exists(from) {
+            return Err(io::ErrorKind::NotFound.into());
+        }
+        self.require_dir(parent(to))?;
+        if self.now.dirs.contains(to) {
+            return Err(io::ErrorKind::DirectoryNotEmpty.into());
+        }
+        self.move_tree(from, Some(to));
         Ok(())
+    }
+
+    pub(super) fn remove_tree(&mut self, dir: &Path) -> io::Result<()> {
+        self.require_dir(dir)?;
+        self.move_tree(dir, None);
+        Ok(())
+    }
+
+    /// A pending move is therefore always the first pending change.
+    fn move_tree(&mut self, from: &Path, to: Option<&Path>) {
+        std::mem::take(&mut self.pending).iter().for_each(|change| self.on_disk.apply(change));
+        self.change(Change::Move { from: from.to_owned(), to: to.map(Path::to_owned) });
     }
 
     pub(super) fn unlink(&mut self, path: &Path) -> io::Result<()> {
@@ -143,6 +183,11 @@ impl Names {
     pub(super) fn sync(&mut self, dir: &Path) -> io::Result<()> {
         self.require_dir(dir)?;
         let on_disk = &mut self.on_disk;
+        if matches!(self.pending.first(), Some(Change::Move { .. }))
+            && self.pending.iter().any(|change| change.dir() == dir)
+        {
+            on_disk.apply(&self.pending.remove(0));
+        }
         self.pending.retain(|change| {
             let synced = change.dir() == dir;
             if synced {
@@ -156,12 +201,13 @@ impl Names {
     /// Goes back to what is on disk when the power fails. Returns how many changes were lost.
     pub(super) fn cut(&mut self, survival: Survival, rng: &mut Xoshiro256PlusPlus) -> u64 {
         let mut ended: BTreeSet<PathBuf> = BTreeSet::new();
-        let mut lost = 0;
+        let (mut lost, mut is_move_lost) = (0, false);
         for change in std::mem::take(&mut self.pending) {
-            if !ended.contains(change.dir()) && survival.keeps(rng) {
+            if !is_move_lost && !ended.contains(change.dir()) && survival.keeps(rng) {
                 self.on_disk.apply(&change);
             } else {
                 ended.insert(change.dir().to_owned());
+                is_move_lost |= matches!(change, Change::Move { .. });
                 lost += 1;
             }
         }

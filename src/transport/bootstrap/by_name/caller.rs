@@ -43,14 +43,14 @@ impl PolledName {
 /// The calling side of an endpoint.
 #[derive(Clone)]
 pub struct Caller {
-    pub(super) iroh: Endpoint,
-    pub(super) bind_addr: SocketAddr,
-    pub(super) connect_timeout: Duration,
-    pub(super) secret: ClusterSecret,
+    iroh: Endpoint,
+    bind_addr: SocketAddr,
+    connect_timeout: Duration,
+    secret: ClusterSecret,
 }
 
 impl Caller {
-    /// Calls from the endpoint of a running node.
+    /// Calls from the endpoint of a node.
     pub fn new(endpoint: &NodeEndpoint, secret: ClusterSecret) -> Self {
         let (bind_addr, connect_timeout) = (endpoint.reach.bind_addr, endpoint.timeouts.connect);
         Self { iroh: endpoint.iroh.clone(), bind_addr, connect_timeout, secret }

@@ -1,0 +1,213 @@
+//! What a running node answers to calls by name, and which member's key each name gets.
+//!
+//! # Invariants
+//! - A member loses its name only in exchange for another one. Stale DNS therefore leaves no member without a name.
+//! - The secret admits no key that an operator has removed.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use aspen_model::{ClusterError, ClusterId, ClusterVersion, KvError, Member, NodeId, PublicKey, Role};
+
+use super::by_name::{Reached, Standing};
+use crate::entry::{Directory, Settings};
+
+/// Time for which the leader must not have heard from a member before another node gets its name: several heartbeats.
+const UNRESPONSIVE_AFTER_MS: u64 = 3_000;
+
+/// A key for each name.
+pub type Keys = BTreeMap<String, PublicKey>;
+
+/// Why a caller by name gets no answer, or no ticket. The texts contain no times, so that the caller logs each once.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub enum NameRefusal {
+    /// It must pass neither for a cluster to join, nor for a new node to bootstrap one with.
+    #[error("it has stopped serving, because `aspen-node recover` replaced its cluster")]
+    Replaced,
+    /// Its Raft has stopped before it had a cluster.
+    #[error("it is stopping")]
+    Stopping,
+    /// The caller's name is not in its list.
+    #[error("its initial_cluster does not list {0}. Give it the new list, and reload it")]
+    NotListed(String),
+    /// An operator has removed the caller's key.
+    #[error(
+        "an operator has removed the key {0}. Start the node with a ticket from `aspen ticket new`, or on an empty data directory with a new key"
+    )]
+    Barred(PublicKey),
+    /// Such a leader would give the new node a vote beside the old one.
+    #[error("the leader runs an older release, so only it can replace a member")]
+    OlderLeader,
+    /// The member with that name still runs.
+    #[error(
+        "{0} is the name of node {1}, which has responded within the last seconds. If that node still runs, stop it, or give the new one its own name"
+    )]
+    Taken(String, NodeId),
+    /// No leader can issue a ticket.
+    #[error(
+        "the cluster has no quorum. Start the members that still have their data. If a majority has lost it, stop one of the remaining members and run `aspen-node recover` on it"
+    )]
+    NoQuorum,
+    /// The cluster or the disk has failed.
+    #[error("{0}")]
+    Failed(String),
+}
+
+impl From<ClusterError> for NameRefusal {
+    fn from(error: ClusterError) -> Self {
+        match error {
+            ClusterError::Kv(KvError::NoQuorum { .. }) => Self::NoQuorum,
+            other => Self::Failed(other.to_string()),
+        }
+    }
+}
+
+/// The standing of a running node.
+///
+/// # Errors
+/// It has a log, and no cluster.
+pub fn standing(settings: &Settings, directory: Directory, has_log: bool) -> Result<Standing, NameRefusal> {
+    match (directory.cluster_id, directory.node_id) {
+        _ if directory.is_new(has_log) => Ok(match directory.initial.filter(|_| settings.may_bootstrap) {
+            Some(founders) => Standing::New { names: settings.names.clone(), founders: Some(founders) },
+            None => Standing::Manual,
+        }),
+        (Some(cluster_id), Some(node_id)) => {
+            Ok(Standing::Member { cluster_id, node_id, keys: directory.keys })
+        }
+        _ => Err(NameRefusal::Stopping),
+    }
+}
+
+/// A node that has proved the secret, and asks for a ticket.
+pub struct Claim<'a> {
+    /// Its key.
+    pub key: PublicKey,
+    /// The name that leads to it.
+    pub name: &'a str,
+    /// The keys that are recorded under that name, by any member or in the state.
+    pub holders: &'a [PublicKey],
+    /// Whether an operator has removed its key.
+    pub is_barred: bool,
+}
+
+/// Decides whether the member `own_id` issues a ticket for a listed name.
+///
+/// # Errors
+/// Why it does not.
+pub fn ensure_may_issue(claim: &Claim<'_>, own_id: NodeId, members: &[Member]) -> Result<(), NameRefusal> {
+    if claim.is_barred {
+        return Err(NameRefusal::Barred(claim.key));
+    }
+    let has_name =
+        |it: &&Member| it.public_key.is_some_and(|key| key != claim.key && claim.holders.contains(&key));
+    let is_older =
+        |it: &Member| it.supports_version.is_some_and(|supports| supports < ClusterVersion::FOURTH);
+    for old in members.iter().filter(has_name) {
+        if members.iter().any(|it| it.role == Role::Leader && is_older(it)) {
+            return Err(NameRefusal::OlderLeader);
+        }
+        let responds = old.role == Role::Leader
+            || old.node_id == own_id
+            || old.last_heard_ms.is_some_and(|ago_ms| ago_ms < UNRESPONSIVE_AFTER_MS);
+        if responds {
+            return Err(NameRefusal::Taken(claim.name.to_owned(), old.node_id));
+        }
+    }
+    Ok(())
+}
+
+/// The key of the one node of this cluster that a name leads to. A node that knows itself by another name counts only for a
+/// name that has a member already, which only an exchange of names changes.
+pub(crate) fn member_at(
+    settings: &Settings,
+    cluster: Option<ClusterId>,
+    (name, is_taken): (&str, bool),
+    reached: &[Reached],
+) -> Option<PublicKey> {
+    match reached {
+        [Reached::Own] => Some(settings.key),
+        [Reached::Other(info, Standing::Member { cluster_id, keys, .. })] if Some(*cluster_id) == cluster => {
+            let is_elsewhere = keys.iter().any(|(other, key)| {
+                *key == info.public_key && other != name && settings.names.contains(other)
+            });
+            (is_taken || !is_elsewhere).then_some(info.public_key)
+        }
+        _ => None,
+    }
+}
+
+/// Records the keys that some of the listed `names` lead to.
+pub fn assign(keys: &mut Keys, names: &[String], members: &[PublicKey], leads: &Keys) {
+    keys.retain(|name, _| names.contains(name));
+    let is_moved = |(name, key): &(&String, &PublicKey)| {
+        members.contains(key)
+            && keys.get(*name).is_some_and(|holder| holder != *key && members.contains(holder))
+    };
+    let moved: Keys = leads.iter().filter(is_moved).map(|(name, key)| (name.clone(), *key)).collect();
+    if moved.keys().map(|name| &keys[name]).collect::<BTreeSet<_>>() == moved.values().collect() {
+        keys.extend(moved);
+    }
+    for (name, key) in leads {
+        let is_taken = keys.get(name).is_some_and(|holder| members.contains(holder));
+        if names.contains(name) && !is_taken && !keys.values().any(|known| known == key) {
+            keys.insert(name.clone(), *key);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn keys(pairs: &[(&str, u8)]) -> Keys {
+        pairs.iter().map(|(name, key)| ((*name).to_owned(), PublicKey([*key; 32]))).collect()
+    }
+
+    /// What becomes of the names a, b and c of the keys 1, 2 and 3.
+    fn assigned(members: &[u8], leads: &[(&str, u8)]) -> Vec<u8> {
+        let mut recorded = keys(&[("a", 1), ("b", 2), ("c", 3)]);
+        let members: Vec<PublicKey> = members.iter().map(|key| PublicKey([*key; 32])).collect();
+        assign(&mut recorded, &["a", "b", "c"].map(String::from), &members, &keys(leads));
+        recorded.values().map(|key| key.0[0]).collect()
+    }
+
+    #[test]
+    fn a_name_gets_a_new_key_only_after_its_member_was_removed() {
+        assert_eq!(assigned(&[1, 2, 3], &[("a", 4)]), [1, 2, 3]);
+        assert_eq!(assigned(&[2, 3], &[("a", 2), ("unlisted", 4)]), [1, 2, 3]);
+        assert_eq!(assigned(&[2, 3], &[("a", 4)]), [4, 2, 3]);
+    }
+
+    #[test]
+    fn members_exchange_names_only_if_each_keeps_one() {
+        assert_eq!(assigned(&[1, 2, 3], &[("b", 3), ("c", 2)]), [1, 3, 2]);
+        assert_eq!(assigned(&[1, 2, 3], &[("a", 2), ("b", 3), ("c", 1)]), [2, 3, 1]);
+        assert_eq!(assigned(&[1, 2, 3], &[("b", 3), ("c", 3)]), [1, 2, 3]);
+        assert_eq!(assigned(&[1, 2, 3], &[("a", 2), ("b", 3), ("c", 2)]), [1, 2, 3]);
+    }
+
+    #[test]
+    fn no_ticket_is_issued_for_a_barred_key_or_the_name_of_a_member_that_responds() {
+        let (key, old) = (PublicKey([9; 32]), PublicKey([2; 32]));
+        let member = |last_heard_ms| Member {
+            node_id: NodeId(2),
+            role: Role::Follower,
+            public_key: Some(old),
+            addresses: Vec::new(),
+            relay_url: None,
+            http_addr: None,
+            backend: None,
+            matched_index: None,
+            last_heard_ms: Some(last_heard_ms),
+            supports_version: None,
+            name: None,
+        };
+        let issue = |is_barred, last_heard_ms| {
+            let claim = Claim { key, name: "b", holders: &[old], is_barred };
+            ensure_may_issue(&claim, NodeId(1), &[member(last_heard_ms)])
+        };
+        assert_eq!(issue(false, UNRESPONSIVE_AFTER_MS), Ok(()));
+        assert_eq!(issue(false, 0), Err(NameRefusal::Taken("b".to_owned(), NodeId(2))));
+        assert_eq!(issue(true, UNRESPONSIVE_AFTER_MS), Err(NameRefusal::Barred(key)));
+    }
+}

@@ -1,0 +1,175 @@
+//! The machine's side of membership: how it gets a node ID, becomes a member, and returns after it has lost its data.
+//!
+//! A driver passes each [`Event`] to [`Entry::step`], and carries out the [`Action`]s in order. It completes those without an
+//! answer before the next one. The others run side by side, and each ends with one event.
+//!
+//! ```text
+//! Booted   examining -> Open | applying -> Restart                          (repair.rs)
+//! Opened   redeeming -> seeking -> redeeming -> applying, or Start           (newcomer.rs)
+//! Started  bootstrapping | seeking | joining -> member -> applying -> Restart (running.rs)
+//! ```
+//!
+//! # Invariants
+//! - No file is set aside before the cluster has committed the removal of the old ID.
+//! - A directory that knows its cluster applies to no other one.
+//! - Nothing here holds a secret, or changes the membership: the leader's reconciler does that.
+
+mod action;
+mod applicant;
+mod facts;
+mod failure;
+mod founder;
+mod name_watch;
+mod newcomer;
+mod repair;
+mod running;
+#[cfg(test)]
+mod tests;
+
+use std::time::Duration;
+
+pub use self::action::{Action, Admission, Event, Level, Record, Secret, Ticket};
+pub use self::applicant::{Found, OTHERS_TIMEOUT, Probe, obstacle};
+pub use self::facts::{Directory, Examination, Observation, Settings};
+pub use self::failure::{Failure, JoinError};
+use self::newcomer::Newcomer;
+pub use self::newcomer::ticket_of;
+use self::repair::Repair;
+pub use self::repair::has_new_key;
+use self::running::Running;
+use crate::bootstrap::by_name::Standing;
+
+/// Begins the name of the state at the end of a sentence.
+pub const STATE_LABEL: &str = " (state: ";
+
+/// How far a machine has got.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum State {
+    /// It checks or repairs its data directory.
+    Examining,
+    /// It takes a ticket to the members, for an ID.
+    Redeeming,
+    /// It looks for a cluster, or waits to be added to one.
+    Seeking,
+    /// It forms a cluster with the other initial members.
+    Bootstrapping,
+    /// It asks its cluster for a new ID.
+    Applying,
+    /// It has an ID, and asks to be added.
+    Joining,
+    /// It is a member, as far as it knows.
+    #[default]
+    Member,
+}
+
+impl State {
+    /// The word that the log and the status show.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Examining => "examining",
+            Self::Redeeming => "redeeming",
+            Self::Seeking => "seeking",
+            Self::Bootstrapping => "bootstrapping",
+            Self::Applying => "applying",
+            Self::Joining => "joining",
+            Self::Member => "member",
+        }
+    }
+
+    /// Ends a sentence with the state, unless the node is a member.
+    pub fn label(self, sentence: &str) -> String {
+        match self {
+            Self::Member => sentence.to_owned(),
+            state => format!("{sentence}{STATE_LABEL}{})", state.name()),
+        }
+    }
+}
+
+/// The state machine of one process.
+pub struct Entry {
+    cx: Context,
+    phase: Phase,
+}
+
+/// Each phase begins with its own event, and needs none of the earlier ones.
+enum Phase {
+    Idle,
+    Booted(Box<Repair>),
+    Opened(Box<Newcomer>),
+    Started(Box<Running>),
+}
+
+/// What all phases share.
+struct Context {
+    settings: Settings,
+    /// The incarnation of the next data directory.
+    fresh: u64,
+    now: Duration,
+    state: State,
+    actions: Vec<Action>,
+    /// The last reason for waiting that was logged.
+    said: String,
+}
+
+impl Entry {
+    /// `fresh` is a random number: the incarnation that a new data directory gets.
+    pub fn new(settings: Settings, fresh: u64) -> Self {
+        let (now, state) = (Duration::ZERO, State::Examining);
+        let cx = Context { settings, fresh, now, state, actions: Vec::new(), said: String::new() };
+        Self { cx, phase: Phase::Idle }
+    }
+
+    /// Its state after the last step.
+    pub fn state(&self) -> State {
+        self.cx.state
+    }
+
+    /// What a node without an ID answers to callers by name. With `None` it turns them away.
+    pub fn standing(&self) -> Option<Standing> {
+        match &self.phase {
+            Phase::Opened(newcomer) => newcomer.standing(&self.cx),
+            _ => None,
+        }
+    }
+
+    /// Takes one event. `now` is the time on a monotonic clock.
+    pub fn step(&mut self, now: Duration, event: Event) -> Vec<Action> {
+        let cx = &mut self.cx;
+        cx.now = now;
+        match (event, &mut self.phase) {
+            (Event::Booted { directory, ticket, has_failed }, phase) => {
+                *phase = Phase::Booted(Box::new(Repair::begin(cx, directory, ticket, has_failed)));
+            }
+            (Event::Opened { directory, stored, given }, phase) => {
+                *phase = Phase::Opened(Box::new(Newcomer::begin(cx, directory.as_ref(), stored, given)));
+            }
+            (Event::Started { ticket, founders }, phase) => {
+                *phase = Phase::Started(Box::new(Running::begin(cx, ticket, founders)));
+            }
+            (event, Phase::Booted(repair)) => repair.step(cx, event),
+            (event, Phase::Opened(newcomer)) => newcomer.step(cx, event),
+            (event, Phase::Started(running)) => running.step(cx, event),
+            (_, Phase::Idle) => {}
+        }
+        std::mem::take(&mut cx.actions)
+    }
+}
+
+impl Context {
+    fn act(&mut self, action: Action) {
+        self.actions.push(action);
+    }
+
+    fn say(&mut self, level: Level, sentence: String) {
+        self.act(Action::Say(level, sentence));
+    }
+
+    /// Shows a status, and logs it if it is new.
+    fn wait(&mut self, sentence: String) {
+        if self.said != sentence {
+            self.said.clone_from(&sentence);
+            self.say(Level::Warn, sentence.clone());
+            self.act(Action::Show(sentence));
+        }
+    }
+}

@@ -1,0 +1,224 @@
+//! What passes between the state machine and its driver.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use aspen_model::{ClusterId, Finding, Founders, Founding, NodeId, NodeInfo, Peer, PublicKey};
+use aspen_store::metadata::roster::Roster;
+use serde::{Deserialize, Serialize};
+
+use super::{Directory, Examination, Failure, Found, JoinError, Observation, Probe, Settings};
+use crate::application::{Answer, Application, Decision};
+use crate::bootstrap::by_name::Polled;
+use crate::bootstrap::founding::{Answers, FoundingView};
+use crate::bootstrap::names::Keys;
+
+/// The name of a secret that the driver holds.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Secret {
+    /// That of the ticket with which the node was started.
+    Given,
+    /// That of the ticket in the metadata.
+    Stored,
+    /// That of the last ticket that a member has issued for this machine's name.
+    Issued,
+    /// The one that the driver has generated for its applications.
+    Own,
+}
+
+/// A join ticket. The state machine knows only the name of its secret. It is stored as JSON, and must stay stable.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Ticket<S = Secret> {
+    /// The cluster.
+    pub cluster_id: ClusterId,
+    /// Some of its members.
+    pub members: Vec<Peer>,
+    /// What admits a node.
+    pub secret: S,
+}
+
+/// What the cluster has assigned to a machine that has applied. It is stored as JSON, and must stay stable.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Admission<S = Secret> {
+    /// Its new ID.
+    pub node_id: NodeId,
+    /// The incarnation of its new data directory.
+    pub incarnation: u64,
+    /// The redeemed ticket, with all members that the answer named.
+    pub ticket: Ticket<S>,
+    /// This machine's entry in `initial_cluster`.
+    pub host: Option<String>,
+    /// Whether the directory holds the files of an earlier ID.
+    pub has_data: bool,
+}
+
+impl<S> Admission<S> {
+    /// The same with another form of the secret.
+    pub fn with_secret<T>(self, secret: T) -> Admission<T> {
+        let Self { node_id, incarnation, ticket: Ticket { cluster_id, members, .. }, host, has_data } = self;
+        Admission { node_id, incarnation, ticket: Ticket { cluster_id, members, secret }, host, has_data }
+    }
+}
+
+/// An observation, or the answer to an action.
+#[derive(Clone, Debug)]
+pub enum Event {
+    /// The process has begun, and has carried out any stored admission.
+    Booted {
+        /// The metadata, if it can be read.
+        directory: Option<Directory>,
+        /// The ticket in the settings.
+        ticket: Option<Ticket>,
+        /// Whether the last start has failed in a way that corruption may explain.
+        has_failed: bool,
+    },
+    /// Answers [`Action::Open`]. A node in memory begins with it.
+    Opened {
+        /// The metadata, if there is any.
+        directory: Option<Directory>,
+        /// The ticket in it, if a cluster has assigned its ID.
+        stored: Option<Ticket>,
+        /// The ticket in the settings.
+        given: Option<Ticket>,
+    },
+    /// Answers [`Action::Start`].
+    Started {
+        /// The ticket of that action.
+        ticket: Option<Ticket>,
+        /// The initial members, if the node is one of them.
+        founders: Option<Founders>,
+    },
+    /// The settings of a running node have changed.
+    Reloaded(Settings),
+    /// Answers [`Action::Pause`].
+    Paused,
+    /// Answers [`Action::Observe`].
+    Observed(Box<Observation>),
+    /// Answers [`Action::Examine`].
+    Examined(Examination),
+    /// Answers [`Action::Repair`], with whether the state was rebuilt.
+    Repaired(bool),
+    /// Answers [`Action::Poll`], also with the names under which others have reached this node since the last poll.
+    Polled(Vec<Polled>, BTreeSet<String>),
+    /// Answers [`Action::AskForTicket`]. The reason is a phrase that follows the member's name.
+    Issued(Result<(), String>),
+    /// Answers [`Action::Join`], with the node's ID and the members.
+    Joined(Result<(NodeId, Vec<Peer>), JoinError>),
+    /// Answers [`Action::Probe`], also with the cluster that the marker `diverged` names.
+    Probed(Vec<Found>, Option<ClusterId>),
+    /// Answers [`Action::Apply`].
+    Answered(Option<Answer>),
+    /// Answers [`Action::AskFounders`].
+    Viewed {
+        /// This node's view, taken after the answers.
+        own: FoundingView,
+        /// The views of the others.
+        answers: Answers,
+        /// A random ID for a new cluster.
+        fresh: ClusterId,
+    },
+    /// Answers [`Action::Propose`].
+    Agreed(Result<(), String>),
+    /// Answers [`Action::Bootstrap`].
+    Bootstrapped(Result<(), String>),
+    /// An [`Action::Store`] of a running node has failed, and the actions after it were dropped. Before the start, the
+    /// process exits instead.
+    NotStored(Record, String),
+}
+
+/// What the driver does.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Action {
+    /// Waits.
+    Pause(Duration),
+    /// Waits, and then observes the running node.
+    Observe(Duration),
+    /// Checks all files.
+    Examine,
+    /// Rebuilds the state.
+    Repair,
+    /// Asks the nodes at these names for their standing.
+    Poll(Vec<String>),
+    /// Asks a member for a ticket, with the cluster secret. The driver keeps it as [`Secret::Issued`].
+    AskForTicket {
+        /// The member.
+        member: NodeInfo,
+        /// This machine's name.
+        name: String,
+        /// The keys that members have recorded under it.
+        replaces: Vec<PublicKey>,
+    },
+    /// Takes a ticket to its members: for an ID, or to be added if the node runs.
+    Join(Ticket),
+    /// Asks nodes for their cluster.
+    Probe(Probe),
+    /// Takes an application to a member, with [`Secret::Own`].
+    Apply {
+        /// The member.
+        member: Found,
+        /// The application.
+        application: Application,
+        /// The ticket to show.
+        ticket: Option<Secret>,
+    },
+    /// Asks these initial members for their views.
+    AskFounders(Vec<NodeId>),
+    /// Asks an initial member to agree.
+    Propose(NodeId, Founding),
+    /// Initializes Raft with the initial members, who have all agreed.
+    Bootstrap(Founding),
+    /// Stores something durably. It has no answer unless it fails.
+    Store(Record),
+    /// Replaces [`Secret::Own`]. It has no answer.
+    RenewSecret,
+    /// Logs a sentence, with [`State::label`](super::State::label). It has no answer.
+    Say(Level, String),
+    /// Shows what the node waits for in its status. It has no answer.
+    Show(String),
+    /// Shows the cluster's last decision in the status and the log of a running node. It has no answer.
+    Note(Decision),
+    /// Replaces this node's findings with one code. It has no answer.
+    Report(&'static str, Vec<Finding>),
+    /// Opens the metadata.
+    Open,
+    /// Starts Raft, with the ticket by which the node asks to be added.
+    Start(Option<Ticket>),
+    /// Executes the program again, because only the end of the process closes all files and threads.
+    Restart,
+    /// Exits.
+    Fail(Failure),
+}
+
+/// What is stored.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Record {
+    /// An empty log, and then the ID for a ticket, with its cluster and the members.
+    Id(NodeId, ClusterId, Vec<Peer>),
+    /// The ID of an initial member that has found the others by name.
+    InitialMember(NodeId, Roster),
+    /// The initial members, after one of them has got a new key.
+    Roster(Roster),
+    /// This machine's name, and the ticket that was issued for it.
+    Ticket(String, Ticket),
+    /// The keys that names lead to, for [`assign`](crate::bootstrap::names::assign).
+    Names(Keys),
+    /// This node's own agreement to a bootstrap.
+    Founding(Founding),
+    /// An admission, which the next start carries out.
+    Admission(Admission),
+    /// The members of an admission, as peers of the running node. It fails if they contradict the known ones.
+    Peers(Admission),
+    /// The marker `diverged`. A failure is only logged.
+    Diverged(ClusterId),
+}
+
+/// The level of a log line.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Level {
+    /// All goes as expected.
+    Info,
+    /// The node waits, or falls back on another way.
+    Warn,
+    /// Data is corrupt.
+    Error,
+}

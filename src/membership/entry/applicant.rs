@@ -1,0 +1,337 @@
+//! Finds the members of this machine's cluster, takes an application to them, and reads their answers (ADR 0056).
+
+use std::collections::{BTreeSet, VecDeque};
+use std::time::Duration;
+
+use aspen_model::{ClusterError, ClusterId, ClusterVersion, Joiner, KvError, NodeInfo, Peer};
+
+use super::{Action, Admission, Context, Event, Failure, Level, Record, Secret, State, Ticket};
+use crate::application::{Answer, Application, Cause, Decision, Held};
+use crate::reconciler::verdict::DIVERGED_ACTION;
+
+/// Time for which the other nodes may answer a probe after one member has. They may belong to another cluster.
+pub const OTHERS_TIMEOUT: Duration = Duration::from_millis(400);
+
+/// Pause between two applications, and the pause after the first `QUICK_ATTEMPTS_COUNT` of them.
+const PAUSES: [Duration; 2] = [Duration::from_millis(500), Duration::from_secs(3)];
+const QUICK_ATTEMPTS_COUNT: u32 = 20;
+
+const NO_QUORUM_ACTION: &str = "start the members that still have their data. If a majority has lost it, stop one that has it, and see `aspen-node recover --help`";
+
+/// A member that has answered a probe.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Found {
+    /// Its key and addresses.
+    pub info: NodeInfo,
+    /// Its cluster.
+    pub cluster_id: ClusterId,
+    /// Whether it can reach a leader.
+    pub has_leader: bool,
+    /// Whether its cluster has ever admitted this machine's key.
+    pub knows_caller: bool,
+}
+
+/// Whom to ask for their cluster, beside the nodes that the driver knows.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Probe {
+    /// The nodes that the directory, the settings and the ticket name.
+    pub nodes: Vec<NodeInfo>,
+    /// Whether to also ask the nodes at all host names. One that is down takes seconds.
+    pub resolves: bool,
+    own: Option<ClusterId>,
+    cause: Cause,
+}
+
+impl Probe {
+    /// Whether an answer ends the probe, after [`OTHERS_TIMEOUT`].
+    pub fn is_ended_by(&self, member: &Found) -> bool {
+        member.has_leader && self.concerns(member) && may_apply_to(self.cause, member)
+    }
+
+    fn concerns(&self, member: &Found) -> bool {
+        self.own.is_none_or(|own| own == member.cluster_id)
+    }
+}
+
+/// A cluster that has this machine's cluster ID and has never admitted its key is a fork, which must not get it to set its
+/// data aside.
+fn may_apply_to(cause: Cause, member: &Found) -> bool {
+    member.knows_caller || matches!(cause, Cause::Empty | Cause::NewKey)
+}
+
+/// Why a decision keeps a machine out, and what to do.
+pub fn obstacle(decision: &Decision) -> Option<(String, &str)> {
+    let declare = "add it to the lists of the members, or start it on an empty data directory with a ticket from `aspen ticket new`";
+    Some(match decision {
+        Decision::Admitted { .. } | Decision::Member => return None,
+        Decision::Barred(node_id) => (
+            format!("this machine was removed from the cluster by an operator, as node {node_id}"),
+            "stop it. To admit it again, start it on an empty data directory with a ticket from `aspen ticket new`",
+        ),
+        Decision::NotDeclared(Some(node_id)) => (
+            format!("this machine was removed from the cluster as node {node_id}, and is not declared"),
+            declare,
+        ),
+        Decision::NotDeclared(None) => {
+            ("a cluster exists, but most of its voters do not declare this machine".to_owned(), declare)
+        }
+        Decision::Diverged => (
+            "this machine holds committed writes that its cluster lacks, so it does not heal".to_owned(),
+            DIVERGED_ACTION,
+        ),
+        Decision::Wait { reason, action } => (reason.clone(), action.as_str()),
+    })
+}
+
+fn wait(cause: Cause, reason: &str, action: &str) -> Decision {
+    let reason = format!("this machine needs a new node ID, because {cause}, but {reason}");
+    Decision::Wait { reason, action: action.to_owned() }
+}
+
+/// What an application has come to.
+pub(super) enum Outcome {
+    /// No member of a cluster that concerns this machine has answered.
+    NoCluster,
+    /// Only members that do not know this machine have answered.
+    Unknown,
+    /// Members have answered, but no leader has.
+    Undecided(Decision),
+    Decided(Decision),
+    Admitted(Admission),
+}
+
+/// What a machine applies with.
+#[derive(Clone)]
+pub(super) struct Request {
+    pub application: Application,
+    /// Its cluster. Without one, it applies to the only cluster that answers.
+    pub own: Option<ClusterId>,
+    /// Its entry in `initial_cluster`.
+    pub host: Option<String>,
+    /// The members that its files name, unless it runs.
+    pub peers: Vec<Peer>,
+}
+
+/// The calling side of applications.
+pub(super) struct Applicant {
+    /// A join ticket to show.
+    pub ticket: Option<Ticket>,
+    /// The applications so far for the present cause.
+    pub attempts: u32,
+    round: Option<Round>,
+}
+
+/// One application in progress.
+struct Round {
+    request: Request,
+    probe: Probe,
+    diverged: Option<ClusterId>,
+    /// The members that have a leader. The first one is being asked.
+    members: VecDeque<Found>,
+    /// The outcome if none of them decides.
+    outcome: Outcome,
+}
+
+impl Applicant {
+    pub fn new(ticket: Option<Ticket>) -> Self {
+        Self { ticket, attempts: 0, round: None }
+    }
+
+    pub fn pause(&self) -> Duration {
+        PAUSES[usize::from(self.attempts >= QUICK_ATTEMPTS_COUNT)]
+    }
+
+    pub fn begin(&mut self, cx: &mut Context, request: Request) {
+        self.attempts = self.attempts.saturating_add(1);
+        let of_ticket = self.ticket.iter().flat_map(|ticket| &ticket.members);
+        let nodes = request.peers.iter().chain(&cx.settings.peers).chain(of_ticket);
+        let nodes = nodes.map(|peer| peer.info.clone()).collect();
+        let probe = Probe { nodes, resolves: false, own: request.own, cause: request.application.cause };
+        cx.act(Action::Probe(probe.clone()));
+        self.round = Some(Round {
+            request,
+            probe,
+            diverged: None,
+            members: VecDeque::new(),
+            outcome: Outcome::NoCluster,
+        });
+    }
+
+    /// Returns the outcome once the application has one.
+    pub fn step(&mut self, cx: &mut Context, event: Event) -> Option<Outcome> {
+        let mut round = self.round.take()?;
+        let outcome = match event {
+            Event::Probed(found, diverged) => {
+                round.diverged = diverged;
+                self.choose(cx, &mut round, found)
+            }
+            Event::Answered(answer) => self.read(cx, &mut round, answer),
+            Event::Issued(issued) => {
+                if let Some(Found { cluster_id, .. }) = round.members.pop_front().filter(|_| issued.is_ok()) {
+                    self.ticket = Some(Ticket { cluster_id, members: Vec::new(), secret: Secret::Issued });
+                }
+                self.ask(cx, &mut round)
+            }
+            _ => None,
+        };
+        self.round = outcome.is_none().then_some(round);
+        outcome
+    }
+
+    fn choose(&self, cx: &mut Context, round: &mut Round, mut found: Vec<Found>) -> Option<Outcome> {
+        let (probe, cause) = (&mut round.probe, round.request.application.cause);
+        let has_names = cx.settings.has_host_names || !cx.settings.names.is_empty();
+        if has_names && !probe.resolves && !found.iter().any(|member| probe.is_ended_by(member)) {
+            probe.resolves = true;
+            cx.act(Action::Probe(probe.clone()));
+            return None;
+        }
+        found.retain(|member| probe.concerns(member));
+        if !found.is_empty() && !found.iter().any(|member| may_apply_to(cause, member)) {
+            return Some(Outcome::Unknown);
+        }
+        // Without a list or a ticket, a new node waits for an operator to add it.
+        let seeks_cluster = cx.settings.declares_members || self.ticket.is_some();
+        found.retain(|member| may_apply_to(cause, member) && (seeks_cluster || member.knows_caller));
+        match found.iter().map(|member| member.cluster_id).collect::<BTreeSet<_>>().len() {
+            0 => Some(Outcome::NoCluster),
+            1 => {
+                round.outcome =
+                    Outcome::Undecided(wait(cause, "its cluster has no quorum", NO_QUORUM_ACTION));
+                round.members = found.into_iter().filter(|member| member.has_leader).collect();
+                self.ask(cx, round)
+            }
+            _ => Some(Outcome::Undecided(wait(
+                cause,
+                "its peers belong to different clusters",
+                "stop the nodes of the wrong one",
+            ))),
+        }
+    }
+
+    fn ask(&self, cx: &mut Context, round: &mut Round) -> Option<Outcome> {
+        let Some(member) = round.members.front().cloned() else {
+            return Some(std::mem::replace(&mut round.outcome, Outcome::NoCluster));
+        };
+        let mut application = round.request.application;
+        if let Some(committed) = &mut application.held.committed
+            && round.diverged == Some(member.cluster_id)
+        {
+            // No log has this entry, so the leader keeps reporting the machine.
+            committed.index = u64::MAX;
+        }
+        cx.act(Action::Apply { member, application, ticket: self.secret() });
+        None
+    }
+
+    fn secret(&self) -> Option<Secret> {
+        self.ticket.as_ref().map(|ticket| ticket.secret)
+    }
+
+    fn read(&self, cx: &mut Context, round: &mut Round, answer: Option<Answer>) -> Option<Outcome> {
+        let Found { info, cluster_id, .. } = round.members.front()?.clone();
+        let (Application { joiner, cause, .. }, host) =
+            (round.request.application, round.request.host.clone());
+        let undecided = |reason: &str, action: &str| Outcome::Undecided(wait(cause, reason, action));
+        match answer {
+            Some(Answer::Decided(Decision::Admitted { node_id, by_ticket }, members)) => {
+                cx.say(Level::Info, format!("admitted to cluster {cluster_id} as node {node_id}"));
+                let secret = self.secret().filter(|_| by_ticket).unwrap_or(Secret::Own);
+                let (ticket, incarnation) = (Ticket { cluster_id, members, secret }, joiner.incarnation);
+                let has_data = cause != Cause::Empty;
+                return Some(Outcome::Admitted(Admission { node_id, incarnation, ticket, host, has_data }));
+            }
+            // Another member may have a newer list.
+            Some(Answer::Decided(decision @ Decision::NotDeclared(_), _)) => {
+                round.outcome = Outcome::Decided(decision);
+                if let Some(name) = host.filter(|host| cx.settings.names.contains(host)) {
+                    cx.act(Action::AskForTicket { member: info, name, replaces: Vec::new() });
+                    return None;
+                }
+            }
+            Some(Answer::Decided(decision, _)) => {
+                if decision == Decision::Diverged {
+                    cx.act(Action::Store(Record::Diverged(cluster_id)));
+                }
+                return Some(Outcome::Decided(decision));
+            }
+            Some(Answer::Failed(ClusterError::JoinRefused(refusal))) => {
+                cx.act(Action::RenewSecret);
+                round.outcome = undecided(&refusal.to_string(), "wait for the next attempt");
+            }
+            Some(Answer::Failed(ClusterError::Kv(KvError::LeaderVersion { .. }))) => {
+                return Some(undecided(
+                    "the leader runs an older release",
+                    "make an upgraded member the leader, with `aspen member transfer-leader`",
+                ));
+            }
+            _ => {
+                round.outcome =
+                    undecided("the leader has not answered", "if this lasts, run `aspen doctor` on a member");
+            }
+        }
+        round.members.pop_front();
+        self.ask(cx, round)
+    }
+}
+
+/// A machine that cannot run, and applies until it is admitted.
+pub(super) struct Stopped {
+    applicant: Applicant,
+    request: Request,
+    /// The failure of its ticket, with which it exits if the cluster does not take its key by that time.
+    pub refusal: Option<(Failure, Duration)>,
+}
+
+impl Stopped {
+    /// The application of such a machine.
+    pub fn application(cx: &Context, cause: Cause, held: Held) -> Application {
+        let (public_key, wants_vote) = (cx.settings.key, cx.settings.wants_vote);
+        let joiner =
+            Joiner { public_key, incarnation: cx.fresh, wants_vote, supports: ClusterVersion::NEWEST };
+        Application { joiner, cause, held, refused_boot: None, forbids_healing: !cx.settings.heals }
+    }
+
+    pub fn begin(cx: &mut Context, request: Request, ticket: Option<Ticket>) -> Self {
+        cx.state = State::Applying;
+        let mut applicant = Applicant::new(ticket);
+        applicant.begin(cx, request.clone());
+        Self { applicant, request, refusal: None }
+    }
+
+    pub fn step(&mut self, cx: &mut Context, event: Event) {
+        if let Event::Paused = event {
+            return self.applicant.begin(cx, self.request.clone());
+        }
+        let Some(outcome) = self.applicant.step(cx, event) else { return };
+        let gives_up = |(_, until): &mut (Failure, Duration)| match outcome {
+            Outcome::Admitted(_) | Outcome::Decided(Decision::Wait { .. }) => false,
+            Outcome::Decided(_) => true,
+            Outcome::Undecided(_) | Outcome::NoCluster | Outcome::Unknown => cx.now >= *until,
+        };
+        if let Some((refusal, _)) = self.refusal.take_if(gives_up) {
+            return cx.act(Action::Fail(refusal));
+        }
+        let cause = self.request.application.cause;
+        let decision = match outcome {
+            Outcome::Admitted(admission) => {
+                return cx.actions.extend([Action::Store(Record::Admission(admission)), Action::Restart]);
+            }
+            Outcome::Decided(decision) | Outcome::Undecided(decision) => decision,
+            Outcome::NoCluster => wait(
+                cause,
+                "no member of its cluster answers",
+                "start the other members, with release 0.1.3 or later",
+            ),
+            Outcome::Unknown => wait(
+                cause,
+                "the members that answer do not know its key, so it keeps its files",
+                "start the members that know it. To join these ones without its data, start it on an empty data directory",
+            ),
+        };
+        if let Some((message, action)) = obstacle(&decision) {
+            cx.wait(format!("waiting for its cluster: {message}; {action}"));
+        }
+        cx.act(Action::Pause(self.applicant.pause()));
+    }
+}

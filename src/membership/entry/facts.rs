@@ -1,0 +1,113 @@
+//! What a driver observes for the state machine.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+
+use aspen_model::{ClusterId, Founders, Founding, NodeId, Peer, PublicKey};
+use aspen_store::types::LogId;
+
+use crate::application::Application;
+use crate::bootstrap::names::Keys;
+
+/// What the settings say about this machine and its members.
+#[derive(Clone, Debug, Default)]
+pub struct Settings {
+    /// This machine's key.
+    pub key: PublicKey,
+    /// The setting `peers`.
+    pub peers: Vec<Peer>,
+    /// The setting `initial_cluster`, sorted.
+    pub names: Vec<String>,
+    /// Whether an entry of `peers` has a host name.
+    pub has_host_names: bool,
+    /// False with `bootstrap = "manual"`.
+    pub may_bootstrap: bool,
+    /// Whether one of the lists declares the members.
+    pub declares_members: bool,
+    /// Whether the machine may heal by itself.
+    pub heals: bool,
+    /// False for a permanent learner.
+    pub wants_vote: bool,
+    /// False for a node in memory, which never applies.
+    pub is_on_disk: bool,
+    /// Whether it serves a relay.
+    pub serves_relay: bool,
+}
+
+/// What the metadata of a data directory holds.
+#[derive(Clone, Debug, Default)]
+pub struct Directory {
+    /// The key that it belongs to.
+    pub key: PublicKey,
+    /// Its ID, once it has one.
+    pub node_id: Option<NodeId>,
+    /// Its incarnation.
+    pub incarnation: u64,
+    /// Its cluster.
+    pub cluster_id: Option<ClusterId>,
+    /// Whether a cluster has assigned its ID.
+    pub came_in: bool,
+    /// The nodes that it knows.
+    pub peers: Vec<Peer>,
+    /// The keys that it has ever known as members.
+    pub past_members: Vec<PublicKey>,
+    /// The bootstrap that it has agreed to.
+    pub founding: Option<Founding>,
+    /// The key that each name last led to.
+    pub keys: Keys,
+    /// The initial members that it has found by name.
+    pub initial: Option<Founders>,
+}
+
+impl Directory {
+    /// Whether it neither has a log, nor was admitted to a cluster.
+    pub fn is_new(&self, has_log: bool) -> bool {
+        !self.came_in && !has_log
+    }
+
+    /// The entry of `initial_cluster` that it has recorded for its own key.
+    pub(super) fn host(&self) -> Option<String> {
+        self.keys.iter().find(|(_, key)| **key == self.key).map(|(host, _)| host.clone())
+    }
+
+    pub(super) fn has_other_members(&self) -> bool {
+        let is_joining = self.came_in && self.past_members.is_empty();
+        self.peers.iter().any(|peer| is_joining || self.past_members.contains(&peer.info.public_key))
+    }
+}
+
+/// The result of a check of all files.
+#[derive(Clone, Debug, Default)]
+pub struct Examination {
+    /// The first corruption, if data is lost. A file that only cannot be read may be intact.
+    pub corruption: Option<String>,
+    /// Whether the state can be rebuilt without a loss.
+    pub is_lossless: bool,
+    /// The corrupt states that earlier repairs have kept.
+    pub repairs_count: usize,
+    /// The members that the files name.
+    pub members: Vec<Peer>,
+    /// The last entry that is known to be committed.
+    pub committed: Option<LogId>,
+}
+
+/// A running node at one moment.
+#[derive(Clone, Debug, Default)]
+pub struct Observation {
+    /// Its metadata.
+    pub directory: Directory,
+    /// Whether it has a log. A node whose Raft has stopped counts as having one.
+    pub has_log: bool,
+    /// Whether a committed entry has added it. Having a log is not enough: a new leader may discard that entry.
+    pub has_joined: bool,
+    /// Whether its status says why its cluster keeps it out.
+    pub is_kept_out: bool,
+    /// Whether a recovery has replaced its cluster.
+    pub is_replaced: bool,
+    /// Its application, if it has a cause.
+    pub application: Option<Application>,
+    /// The members in its log.
+    pub members: BTreeMap<PublicKey, NodeId>,
+    /// This node and the connected members, each with the addresses that it announces.
+    pub connected: BTreeMap<PublicKey, Vec<SocketAddr>>,
+}

@@ -1,0 +1,77 @@
+//! Why a machine gives up.
+
+use aspen_model::{ClusterId, JoinRefusal, NodeId};
+
+use super::newcomer::JOIN_TIMEOUT;
+
+/// Why a new node was not admitted.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum JoinError {
+    /// The cluster refuses it permanently.
+    #[error("{refusal}; {}", refusal.action())]
+    Refused {
+        /// Its reason.
+        refusal: JoinRefusal,
+    },
+    /// No member has admitted it so far.
+    #[error("{0}")]
+    NotYet(String),
+    /// The cluster runs a release that this build cannot join.
+    #[error("{0}")]
+    Legacy(String),
+}
+
+/// Why the process exits.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Failure {
+    /// A member has refused the ticket.
+    #[error("this node was not admitted to cluster {cluster_id}: {source}")]
+    Refused {
+        /// The ticket's cluster.
+        cluster_id: ClusterId,
+        /// Why.
+        source: JoinError,
+    },
+    /// No member has admitted it in time.
+    #[error(
+        "this node could not join cluster {cluster_id} within {} s: {source}. Check that the cluster has a quorum and that its UDP ports or its relay are reachable, then restart the node",
+        JOIN_TIMEOUT.as_secs()
+    )]
+    TimedOut {
+        /// The ticket's cluster.
+        cluster_id: ClusterId,
+        /// The last reason.
+        source: JoinError,
+    },
+    /// The directory is another cluster's.
+    #[error(
+        "the data directory belongs to cluster {own}, but the join ticket is for cluster {given}: give the node an empty data directory"
+    )]
+    OtherCluster {
+        /// The directory's.
+        own: ClusterId,
+        /// The ticket's.
+        given: ClusterId,
+    },
+    /// The directory was created without a ticket.
+    #[error(
+        "the data directory belongs to node {node_id}, which was started without a join ticket and is not in a cluster: give the new node an empty data directory"
+    )]
+    HasId {
+        /// Whose it is.
+        node_id: NodeId,
+    },
+    /// The directory has an ID from a start without `initial_cluster`, and no cluster. Its node would wait forever, and
+    /// `aspen init` would create a second cluster there.
+    #[error("the data directory has a node ID from a start without initial_cluster")]
+    UnusedId,
+    /// The failure of the last start stands. The driver knows its text.
+    #[error("the data directory cannot be healed")]
+    Unhealed,
+    /// The node has stored other initial members than it runs with.
+    #[error("an initial member was replaced before the cluster was bootstrapped: start this node again")]
+    InitialMemberReplaced,
+    /// The names could not be stored.
+    #[error("{0}")]
+    NotStored(String),
+}

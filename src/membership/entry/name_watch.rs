@@ -1,0 +1,194 @@
+//! Follows which member each name of `initial_cluster` leads to.
+//!
+//! A name whose member is unknown or not connected is polled often, which also gives a new node there its name. The others
+//! are polled at the start, when a member connects or moves, and once a minute.
+//!
+//! # Invariants
+//! Only a node without a log changes its initial members, and only if all of them answer that they have none either.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use aspen_model::{Finding, PublicKey, Severity};
+
+use super::newcomer::{DIALED_AS_VALID, RETRY_INTERVAL};
+use super::{Action, Context, Failure, Level, Observation, Record};
+use crate::bootstrap::by_name::{Decision, Polled, Reached, Standing, decide};
+use crate::bootstrap::names::{Keys, assign, member_at};
+
+/// The codes of the findings about listed names.
+pub(super) const OTHER_CLUSTER: &str = "other_cluster";
+pub(super) const NAME_MISMATCH: &str = "name_mismatch";
+
+/// Pause between two polls of a name whose member is not connected.
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
+
+const _: () = assert!(4 * POLL_INTERVAL.as_millis() < DIALED_AS_VALID.as_millis());
+
+/// Pause between two polls of all names. It is long, so that an idle cluster stays quiet.
+pub(super) const ALL_INTERVAL: Duration = Duration::from_secs(60);
+
+/// The same while a name does not lead to its member.
+const MISMATCH_INTERVAL: Duration = Duration::from_secs(5);
+
+/// Time after which such a name is reported. DNS may follow a move a little later.
+pub(super) const MISMATCH_REPORTED_AFTER: Duration = Duration::from_secs(30);
+
+/// The names, as a running node has last seen them.
+#[derive(Default)]
+pub(super) struct NameWatch {
+    is_polling: bool,
+    /// A finished poll. It waits for the next observation, because the node may have got a log meanwhile.
+    poll: Option<Vec<Polled>>,
+    due: Duration,
+    /// When all names were last polled by a member.
+    polled_all_at: Option<Duration>,
+    /// The connected members at that time, without those that have left or moved since.
+    connected: BTreeMap<PublicKey, Vec<SocketAddr>>,
+    reached: BTreeMap<String, Vec<Reached>>,
+    mismatched_since: BTreeMap<String, Duration>,
+    reported: BTreeMap<&'static str, Vec<Finding>>,
+}
+
+impl NameWatch {
+    pub fn polled(&mut self, poll: Vec<Polled>) {
+        (self.is_polling, self.poll) = (false, Some(poll));
+    }
+
+    pub fn reloaded(&mut self) {
+        (self.due, self.polled_all_at) = (Duration::ZERO, None);
+        self.reached.clear();
+    }
+
+    pub fn tick(&mut self, cx: &mut Context, node: &Observation) {
+        let is_new = node.directory.is_new(node.has_log);
+        self.connected.retain(|key, addresses| node.connected.get(key) == Some(addresses));
+        if let Some(poll) = self.poll.take() {
+            if is_new {
+                check_initial_members(cx, node, &poll);
+            } else {
+                self.due = cx.now + POLL_INTERVAL;
+                record(cx, node, &poll);
+                self.reached.extend(poll);
+            }
+        }
+        self.report(cx, node);
+        if self.is_polling || cx.now < self.due {
+            return;
+        }
+        let interval = if self.mismatched_since.is_empty() { ALL_INTERVAL } else { MISMATCH_INTERVAL };
+        let mut names = cx.settings.names.clone();
+        if is_new {
+            self.due = cx.now + RETRY_INTERVAL;
+        } else if self.connected != node.connected
+            || self.polled_all_at.is_none_or(|at| cx.now >= at + interval)
+        {
+            (self.polled_all_at, self.connected) = (Some(cx.now), node.connected.clone());
+        } else {
+            names.retain(|name| connected_holder(node, name).is_none());
+        }
+        if !names.is_empty() {
+            self.is_polling = true;
+            cx.act(Action::Poll(names));
+        }
+    }
+
+    fn report(&mut self, cx: &mut Context, node: &Observation) {
+        let (mut split, mut mismatches, mut since) = (Vec::new(), Vec::new(), BTreeMap::new());
+        let is_foreign = |it: &Reached| matches!(it, Reached::Other(_, Standing::Member { cluster_id, .. }) if Some(*cluster_id) != node.directory.cluster_id);
+        self.reached.retain(|name, _| cx.settings.names.contains(name));
+        for (name, reached) in self.reached.iter().filter(|_| !node.is_replaced) {
+            if connected_holder(node, name).is_none() && reached.iter().any(is_foreign) {
+                let message = format!(
+                    "{name} is listed in initial_cluster, but its node belongs to another cluster, so the two hold different data"
+                );
+                let action =
+                    "keep one of the clusters, and start the other's nodes with empty data directories";
+                split.push(Finding::new(Severity::Critical, OTHER_CLUSTER, message, action));
+            }
+            if let Some(message) = mismatch(node, name, reached) {
+                let began = self.mismatched_since.get(name).copied().unwrap_or(cx.now);
+                since.insert(name.clone(), began);
+                if cx.now >= began + MISMATCH_REPORTED_AFTER {
+                    let action = "make the name lead to that member, or list the member's present name in initial_cluster on all nodes. Until then it may not heal after a loss of its data";
+                    mismatches.push(Finding::new(Severity::Warning, NAME_MISMATCH, message, action));
+                }
+            }
+        }
+        self.mismatched_since = since;
+        for (code, findings) in [(OTHER_CLUSTER, split), (NAME_MISMATCH, mismatches)] {
+            if self.reported.insert(code, findings.clone()).unwrap_or_default() != findings {
+                cx.act(Action::Report(code, findings));
+            }
+        }
+    }
+}
+
+/// The key that is recorded for a name, if it is this node's or a connected member's.
+fn connected_holder(node: &Observation, name: &str) -> Option<PublicKey> {
+    node.directory.keys.get(name).copied().filter(|key| node.connected.contains_key(key))
+}
+
+/// Says how a name fails to lead to its member. A member that is not connected has other findings.
+fn mismatch(node: &Observation, name: &str, reached: &[Reached]) -> Option<String> {
+    let (holder, own) = (connected_holder(node, name)?, node.directory.key);
+    let key_of = |reached: &Reached| match reached {
+        Reached::Own => Some(own),
+        Reached::Other(info, _) => Some(info.public_key),
+        Reached::Failed(_) => None,
+    };
+    let keys: Vec<PublicKey> = reached.iter().filter_map(key_of).collect();
+    let instead = match (keys.first().map(|key| node.members.get(key)), reached) {
+        _ if keys.contains(&holder) => return None,
+        (Some(Some(other)), _) => format!("leads to node {other}"),
+        (Some(None), _) => "leads to a node that is not a member".to_owned(),
+        // Behind NAT, a node may not reach itself under its name.
+        (None, [Reached::Failed(reason), ..]) if holder != own => reason.clone(),
+        (None, _) => return None,
+    };
+    Some(format!(
+        "{name} is the name of node {} in initial_cluster, but {instead}",
+        node.members.get(&holder)?
+    ))
+}
+
+fn record(cx: &mut Context, node: &Observation, poll: &[Polled]) {
+    let directory = &node.directory;
+    // A node that joins keeps its name, although its log does not have it yet.
+    let members: Vec<PublicKey> = node.members.keys().copied().chain([directory.key]).collect();
+    let lead = |(name, reached): &Polled| {
+        let is_taken = directory.keys.get(name).is_some_and(|holder| members.contains(holder));
+        Some((name.clone(), member_at(&cx.settings, directory.cluster_id, (name, is_taken), reached)?))
+    };
+    let (leads, mut keys): (Keys, Keys) = (poll.iter().filter_map(lead).collect(), directory.keys.clone());
+    assign(&mut keys, &cx.settings.names, &members, &leads);
+    if !leads.is_empty() && keys != directory.keys {
+        cx.act(Action::Store(Record::Names(leads)));
+    }
+    for (name, key) in &keys {
+        if let Some(node_id) = node.members.get(key)
+            && directory.keys.get(name).is_some_and(|before| before != key && members.contains(before))
+        {
+            cx.say(
+                Level::Info,
+                format!("members have exchanged their names: {name} now leads to node {node_id}"),
+            );
+        }
+    }
+}
+
+/// Fails if an initial member lost its data directory before the bootstrap, after storing that member's new key.
+fn check_initial_members(cx: &mut Context, node: &Observation, poll: &[Polled]) {
+    let stored = &node.directory;
+    if poll.iter().map(|(name, _)| name).eq(&cx.settings.names)
+        && let Decision::Bootstrap(node_id, found) =
+            decide(stored.key, &stored.host().into_iter().collect(), poll)
+        && stored.initial.is_some()
+        && stored.initial != found.founders()
+        && stored.node_id == Some(node_id)
+    {
+        cx.actions
+            .extend([Action::Store(Record::Roster(found)), Action::Fail(Failure::InitialMemberReplaced)]);
+    }
+}

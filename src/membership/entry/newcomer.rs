@@ -1,0 +1,290 @@
+//! Gets a new data directory its ID from the cluster: by a ticket, by the names and the secret (ADR 0052), or by its key.
+//!
+//! A ticket that was left in the settings fails one day, and must not keep the other two from working. Without a ticket the
+//! node waits without a timeout, because the other machines may be installed days later.
+//!
+//! # Invariants
+//! - The ID and the cluster are on disk, in one step, before anything else of the node is.
+//! - A cluster is bootstrapped only if every name leads to its own node, and none of them has a log.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use aspen_model::{JoinRefusal, NodeId, Peer};
+
+use super::applicant::{Request, Stopped};
+use super::{
+    Action, Context, Directory, Event, Failure, JoinError, Level, Record, Secret, Settings, State, Ticket,
+};
+use crate::application::{Cause, Held};
+use crate::bootstrap::by_name::{Decision, Existing, Polled, Standing, decide, disagreeing};
+
+/// Time for a ticket to be redeemed, and for each way that is tried in its place.
+pub(super) const JOIN_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Pause before a node without a cluster asks again.
+pub(super) const RETRY_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Time for which a node believes that a name leads to it, after another node reached it under that name. It is longer
+/// than the pause between two polls of a member.
+pub(super) const DIALED_AS_VALID: Duration = Duration::from_secs(20);
+
+/// The ticket of a directory that has an ID: the `stored` one, which has got it that ID, or the `given` one.
+///
+/// # Errors
+/// The directory does not fit the settings or the given ticket.
+pub fn ticket_of(
+    settings: &Settings,
+    directory: &Directory,
+    stored: Option<Ticket>,
+    given: Option<Ticket>,
+) -> Result<Option<Ticket>, Failure> {
+    let is_unused =
+        directory.cluster_id.is_none() && directory.past_members.is_empty() && directory.initial.is_none();
+    if !settings.names.is_empty() && is_unused {
+        return Err(Failure::UnusedId);
+    }
+    if let Some(given) = given.as_ref().filter(|_| !settings.declares_members && stored.is_none()) {
+        match (directory.cluster_id, directory.node_id) {
+            (Some(own), _) if own != given.cluster_id => {
+                return Err(Failure::OtherCluster { own, given: given.cluster_id });
+            }
+            (None, Some(node_id)) => return Err(Failure::HasId { node_id }),
+            _ => {}
+        }
+    }
+    Ok(stored.into_iter().chain(given).find(|it| directory.cluster_id.is_none_or(|own| own == it.cluster_id)))
+}
+
+/// A machine whose data directory may have no ID.
+pub(super) struct Newcomer {
+    way: Way,
+    /// Its entry in `initial_cluster`.
+    host: Option<String>,
+    /// When other nodes last reached this one under each name.
+    dialed_as: BTreeMap<String, Duration>,
+    /// Why its ticket has failed, and until when it tries the names instead. The next start tries the ticket again.
+    fallback: Option<(Failure, Duration)>,
+}
+
+enum Way {
+    Ended,
+    Redeeming {
+        ticket: Ticket,
+        until: Duration,
+    },
+    Polling,
+    /// It asks the members in turn for a ticket, and has the reasons of those that refused.
+    Asking(Existing, Vec<String>),
+    Applying(Box<Stopped>),
+}
+
+impl Newcomer {
+    pub fn begin(
+        cx: &mut Context,
+        directory: Option<&Directory>,
+        stored: Option<Ticket>,
+        given: Option<Ticket>,
+    ) -> Self {
+        let host = directory.and_then(Directory::host);
+        let mut newcomer = Self { way: Way::Ended, host, dialed_as: BTreeMap::new(), fallback: None };
+        newcomer.way = match (directory.filter(|it| it.node_id.is_some()), given) {
+            (Some(named), given) => end(
+                cx,
+                ticket_of(&cx.settings, named, stored, given).map_or_else(Action::Fail, Action::Start),
+            ),
+            (None, Some(given)) => redeem(cx, given),
+            (None, None) if cx.settings.names.is_empty() => end(cx, Action::Start(None)),
+            (None, None) => seek(cx),
+        };
+        newcomer
+    }
+
+    pub fn standing(&self, cx: &Context) -> Option<Standing> {
+        matches!(self.way, Way::Polling | Way::Asking(..)).then(|| match self.may_bootstrap(cx) {
+            true => Standing::New { names: cx.settings.names.clone(), founders: None },
+            false => Standing::Manual,
+        })
+    }
+
+    /// A ticket shows that a cluster exists.
+    fn may_bootstrap(&self, cx: &Context) -> bool {
+        cx.settings.may_bootstrap && self.fallback.is_none()
+    }
+
+    pub fn step(&mut self, cx: &mut Context, event: Event) {
+        let expired = self.fallback.take_if(|(_, until)| matches!(event, Event::Paused) && cx.now >= *until);
+        self.way = match (std::mem::replace(&mut self.way, Way::Ended), event, expired) {
+            (_, _, Some((refusal, _))) => end(cx, Action::Fail(refusal)),
+            (Way::Redeeming { ticket, until }, Event::Paused, _) => {
+                cx.act(Action::Join(ticket.clone()));
+                Way::Redeeming { ticket, until }
+            }
+            (Way::Redeeming { ticket, until }, Event::Joined(answer), _) => {
+                self.redeemed(cx, ticket, until, answer)
+            }
+            (Way::Polling, Event::Paused, _) => poll(cx),
+            (Way::Polling, Event::Polled(poll, dialed), _) => {
+                self.dialed_as.retain(|_, at| cx.now < *at + DIALED_AS_VALID);
+                self.dialed_as.extend(dialed.into_iter().map(|name| (name, cx.now)));
+                self.polled(cx, &poll)
+            }
+            (Way::Asking(existing, reasons), Event::Issued(issued), _) => {
+                self.issued(cx, existing, reasons, issued)
+            }
+            (Way::Applying(mut stopped), event, _) => {
+                stopped.step(cx, event);
+                Way::Applying(stopped)
+            }
+            (way, ..) => way,
+        };
+    }
+
+    fn redeemed(
+        &mut self,
+        cx: &mut Context,
+        ticket: Ticket,
+        until: Duration,
+        answer: Result<(NodeId, Vec<Peer>), JoinError>,
+    ) -> Way {
+        let cluster_id = ticket.cluster_id;
+        let refusal = match answer {
+            Ok((node_id, members)) => {
+                cx.state = State::Joining;
+                cx.act(Action::Store(Record::Id(node_id, cluster_id, members)));
+                cx.say(Level::Info, format!("admitted to cluster {cluster_id} as node {node_id}"));
+                return end(cx, Action::Start(Some(ticket)));
+            }
+            // No other way helps against these.
+            Err(
+                source @ (JoinError::Legacy(_) | JoinError::Refused { refusal: JoinRefusal::TooOld { .. } }),
+            ) => {
+                return end(cx, Action::Fail(Failure::Refused { cluster_id, source }));
+            }
+            Err(source @ JoinError::Refused { .. }) => Failure::Refused { cluster_id, source },
+            Err(source) if cx.now >= until => Failure::TimedOut { cluster_id, source },
+            Err(source) => {
+                cx.wait(format!("not admitted to the cluster yet: {source}"));
+                cx.act(Action::Pause(RETRY_INTERVAL));
+                return Way::Redeeming { ticket, until };
+            }
+        };
+        if !cx.settings.is_on_disk {
+            return end(cx, Action::Fail(refusal));
+        }
+        if ticket.secret == Secret::Given && !cx.settings.names.is_empty() {
+            cx.say(Level::Warn, format!("the node tries initial_cluster instead of its ticket: {refusal}"));
+            self.fallback = Some((refusal, cx.now + JOIN_TIMEOUT));
+            return seek(cx);
+        }
+        self.apply_by_key(cx, ticket, refusal)
+    }
+
+    /// Its key may be declared, or still be a member's.
+    fn apply_by_key(&self, cx: &mut Context, ticket: Ticket, refusal: Failure) -> Way {
+        if cx.settings.declares_members {
+            cx.say(Level::Warn, format!("the node applies by its key instead of a ticket: {refusal}"));
+        }
+        let is_member = matches!(
+            refusal,
+            Failure::Refused {
+                source: JoinError::Refused { refusal: JoinRefusal::AlreadyMember { .. } },
+                ..
+            }
+        );
+        // The members may reach each other only once they have found this relay again.
+        let until = if is_member || cx.settings.serves_relay { cx.now + JOIN_TIMEOUT } else { cx.now };
+        let application = Stopped::application(cx, Cause::Empty, Held::default());
+        let request = Request { application, own: None, host: self.host.clone(), peers: Vec::new() };
+        let mut stopped = Stopped::begin(cx, request, Some(ticket));
+        stopped.refusal = (!cx.settings.declares_members).then_some((refusal, until));
+        Way::Applying(Box::new(stopped))
+    }
+
+    fn polled(&self, cx: &mut Context, poll: &[Polled]) -> Way {
+        let reason = match decide(cx.settings.key, &self.dialed_as.keys().cloned().collect(), poll) {
+            Decision::Wait(reason) => reason,
+            Decision::Join(existing) => return ask(cx, existing, Vec::new()),
+            Decision::Bootstrap(..) if !self.may_bootstrap(cx) => {
+                "no listed node has a cluster, and bootstrap is \"manual\"".to_owned()
+            }
+            Decision::Bootstrap(node_id, roster) => match disagreeing(&roster, poll) {
+                Some(name) => format!("{name} has stored different initial members, and must restart"),
+                None => {
+                    cx.state = State::Bootstrapping;
+                    cx.act(Action::Store(Record::InitialMember(node_id, roster)));
+                    cx.say(Level::Info, format!("all listed nodes are new, so this one bootstraps a cluster with them as node {node_id}"));
+                    return end(cx, Action::Start(None));
+                }
+            },
+        };
+        poll_again(cx, &reason)
+    }
+
+    fn issued(
+        &mut self,
+        cx: &mut Context,
+        existing: Existing,
+        mut reasons: Vec<String>,
+        issued: Result<(), String>,
+    ) -> Way {
+        let (name, member) = &existing.members[reasons.len()];
+        if let Err(reason) = issued {
+            reasons.push(format!("{name} {reason}"));
+            return ask(cx, existing, reasons);
+        }
+        let ticket =
+            Ticket { cluster_id: existing.cluster_id, members: vec![member.clone()], secret: Secret::Issued };
+        cx.act(Action::Store(Record::Ticket(existing.own_name.clone(), ticket.clone())));
+        self.host = Some(existing.own_name);
+        redeem(cx, ticket)
+    }
+}
+
+fn end(cx: &mut Context, action: Action) -> Way {
+    cx.act(action);
+    Way::Ended
+}
+
+fn redeem(cx: &mut Context, ticket: Ticket) -> Way {
+    cx.state = State::Redeeming;
+    let sentence = format!("joining cluster {} with a ticket", ticket.cluster_id);
+    cx.say(Level::Info, sentence.clone());
+    cx.actions.extend([Action::Show(sentence), Action::Join(ticket.clone())]);
+    Way::Redeeming { ticket, until: cx.now + JOIN_TIMEOUT }
+}
+
+fn seek(cx: &mut Context) -> Way {
+    cx.state = State::Seeking;
+    cx.say(
+        Level::Info,
+        format!("this node is new, and looks for its cluster at {}", cx.settings.names.join(", ")),
+    );
+    cx.act(Action::Show("looking for its cluster".to_owned()));
+    poll(cx)
+}
+
+fn poll(cx: &mut Context) -> Way {
+    cx.act(Action::Poll(cx.settings.names.clone()));
+    Way::Polling
+}
+
+fn poll_again(cx: &mut Context, reason: &str) -> Way {
+    cx.wait(format!("waiting for its cluster: {reason}"));
+    cx.act(Action::Pause(RETRY_INTERVAL));
+    Way::Polling
+}
+
+/// Asks the first member that has not refused.
+fn ask(cx: &mut Context, existing: Existing, reasons: Vec<String>) -> Way {
+    let Existing { cluster_id, own_name, members, replaces } = &existing;
+    let Some((_, member)) = members.get(reasons.len()) else {
+        return poll_again(
+            cx,
+            &format!("cluster {cluster_id} exists, but has not admitted this node. {}", reasons.join(". ")),
+        );
+    };
+    let replaces = replaces.iter().copied().collect();
+    cx.act(Action::AskForTicket { member: member.info.clone(), name: own_name.clone(), replaces });
+    Way::Asking(existing, reasons)
+}

@@ -1,0 +1,213 @@
+//! Keeps a running node a member: it completes its bootstrap or its join, and applies for a new ID whenever it has a cause.
+//!
+//! The node is observed at short intervals. Each observation begins the rounds that are due, and they run side by side, so
+//! that a host that is down delays only the round that calls it.
+
+use std::time::Duration;
+
+use aspen_model::Founders;
+
+use super::applicant::{Applicant, Outcome, Request, obstacle};
+use super::founder::Founder;
+use super::name_watch::NameWatch;
+use super::{Action, Admission, Context, Event, Failure, Level, Observation, Record, Secret, State, Ticket};
+use crate::application::{Cause, Decision};
+
+/// Pause between two observations.
+const OBSERVE_INTERVAL: Duration = Duration::from_millis(500);
+
+/// The same while the node bootstraps, with one round of requests to the other initial members each.
+const BOOTSTRAP_INTERVAL: Duration = Duration::from_millis(250);
+
+/// Time for which a node with an assigned ID only asks to be added. The cluster may have forgotten that ID.
+const JOIN_ALONE_FOR: Duration = Duration::from_secs(10);
+
+/// A node whose Raft runs.
+pub(super) struct Running {
+    began: Duration,
+    /// The last observation, once there is one.
+    node: Option<Observation>,
+    founder: Option<Founder>,
+    names: NameWatch,
+    applicant: Applicant,
+    /// The ticket with which it asks to be added, until it is.
+    joining: Option<Ticket>,
+    /// Whether a round is in progress: an application if the node has a cause, and then a request to be added.
+    is_calling: bool,
+    /// When the next round is due.
+    due: Duration,
+    /// Whether the node that applies may only lack a leader, which its status says already.
+    may_be_member: bool,
+    /// Whether it applies without a log.
+    is_empty: bool,
+}
+
+impl Running {
+    pub fn begin(cx: &mut Context, ticket: Option<Ticket>, founders: Option<Founders>) -> Self {
+        cx.state = State::Member;
+        cx.act(Action::Observe(Duration::ZERO));
+        let applicant = Applicant::new(ticket);
+        Self {
+            began: cx.now,
+            node: None,
+            founder: founders.map(Founder::new),
+            names: NameWatch::default(),
+            due: cx.now + applicant.pause(),
+            applicant,
+            joining: None,
+            is_calling: false,
+            may_be_member: false,
+            is_empty: false,
+        }
+    }
+
+    pub fn step(&mut self, cx: &mut Context, event: Event) {
+        match event {
+            Event::Observed(node) => self.tick(cx, *node),
+            Event::Reloaded(settings) => {
+                (cx.settings, self.applicant.attempts) = (settings, 0);
+                self.names.reloaded();
+            }
+            Event::Polled(poll, _) => self.names.polled(poll),
+            Event::Viewed { .. }
+            | Event::Agreed(_)
+            | Event::Bootstrapped(_)
+            | Event::NotStored(Record::Founding(_), _) => {
+                if let Some((founder, node)) = self.founder.as_mut().zip(self.node.as_ref()) {
+                    founder.step(cx, node, event);
+                }
+            }
+            Event::Joined(answer) => {
+                self.is_calling = false;
+                match answer {
+                    Ok(_) => self.joined(),
+                    Err(error) => {
+                        let sentence = format!("not admitted to the cluster yet: {error}");
+                        if std::mem::replace(&mut cx.said, sentence.clone()) != sentence {
+                            cx.say(Level::Warn, sentence);
+                        }
+                    }
+                }
+            }
+            Event::NotStored(Record::Peers(admission), _) => self.restart_as(cx, admission),
+            Event::NotStored(Record::Admission(_), reason) => {
+                note(cx, Decision::Wait { reason, action: "the node then joins".to_owned() });
+                self.join(cx);
+            }
+            Event::NotStored(_, reason) => cx.act(Action::Fail(Failure::NotStored(reason))),
+            event => {
+                // The new secret replaces the one with which the node has asked to be added.
+                let is_issued = matches!(event, Event::Issued(Ok(())));
+                self.joining.take_if(|ticket| is_issued && ticket.secret == Secret::Issued);
+                if let Some(outcome) = self.applicant.step(cx, event) {
+                    self.applied(cx, outcome);
+                }
+            }
+        }
+    }
+
+    fn tick(&mut self, cx: &mut Context, node: Observation) {
+        let is_first = self.node.is_none();
+        if is_first && node.directory.came_in {
+            self.joining.clone_from(&self.applicant.ticket);
+        }
+        if self.joining.is_some() && node.has_joined {
+            self.joined();
+        }
+        cx.state = self.state(&node);
+        cx.act(Action::Observe(if cx.state == State::Bootstrapping {
+            BOOTSTRAP_INTERVAL
+        } else {
+            OBSERVE_INTERVAL
+        }));
+        if is_first {
+            self.join(cx);
+        } else if !self.is_calling && cx.now >= self.due {
+            self.apply(cx, &node);
+            self.due = cx.now + self.applicant.pause();
+        }
+        if let Some(founder) = &mut self.founder {
+            founder.tick(cx, &node);
+        }
+        // It comes last, because a failure to store the names drops the actions after it.
+        self.names.tick(cx, &node);
+        self.node = Some(node);
+    }
+
+    fn state(&self, node: &Observation) -> State {
+        let has_cause =
+            node.application.is_some_and(|it| !matches!(it.cause, Cause::Empty | Cause::NoLeader));
+        match node {
+            _ if node.is_kept_out || has_cause => State::Applying,
+            _ if self.joining.is_some() => State::Joining,
+            Observation { has_log: true, .. } => State::Member,
+            _ if node.directory.came_in => State::Joining,
+            _ if self.founder.is_some() => State::Bootstrapping,
+            _ => State::Seeking,
+        }
+    }
+
+    /// A ticket with uses left must not undo a later removal.
+    fn joined(&mut self) {
+        (self.joining, self.applicant.ticket) = (None, None);
+    }
+
+    /// Ends the round, with a request to be added if the node needs one.
+    fn join(&mut self, cx: &mut Context) {
+        self.is_calling = self.joining.is_some();
+        cx.actions.extend(self.joining.clone().map(Action::Join));
+    }
+
+    fn apply(&mut self, cx: &mut Context, node: &Observation) {
+        if !cx.settings.is_on_disk || self.joining.is_some() && cx.now < self.began + JOIN_ALONE_FOR {
+            return self.join(cx);
+        }
+        let Some(application) = node.application else {
+            cx.act(Action::Note(Decision::Member));
+            self.applicant.attempts = 0;
+            return self.join(cx);
+        };
+        let (directory, cause) = (&node.directory, application.cause);
+        let is_expected = directory.came_in || directory.founding.is_some();
+        self.may_be_member = application.refused_boot.is_none() && (cause == Cause::NoLeader || is_expected);
+        (self.is_calling, self.is_empty) = (true, cause == Cause::Empty);
+        // An empty directory takes the ID of the first cluster that calls it, which may be one that was lost.
+        let own = directory.cluster_id.filter(|_| !self.is_empty);
+        self.applicant.begin(cx, Request { application, own, host: directory.host(), peers: Vec::new() });
+    }
+
+    fn applied(&mut self, cx: &mut Context, outcome: Outcome) {
+        match outcome {
+            Outcome::Admitted(admission) if self.has_id_of(&admission) => {
+                self.applicant.ticket = Some(admission.ticket.clone());
+                self.joining = Some(admission.ticket.clone());
+                cx.actions.extend([Action::Store(Record::Peers(admission)), Action::Note(Decision::Member)]);
+            }
+            Outcome::Admitted(admission) => return self.restart_as(cx, admission),
+            Outcome::Decided(decision) => note(cx, decision),
+            Outcome::Undecided(decision) if !self.may_be_member => note(cx, decision),
+            Outcome::NoCluster if self.is_empty => cx.act(Action::Note(Decision::Member)),
+            Outcome::Undecided(_) | Outcome::NoCluster | Outcome::Unknown => {}
+        }
+        self.join(cx);
+    }
+
+    fn has_id_of(&self, Admission { node_id, incarnation, ticket, .. }: &Admission) -> bool {
+        self.node.as_ref().is_some_and(|Observation { directory, .. }| {
+            (Some(*node_id), *incarnation) == (directory.node_id, directory.incarnation)
+                && directory.cluster_id.is_none_or(|own| own == ticket.cluster_id)
+        })
+    }
+
+    fn restart_as(&mut self, cx: &mut Context, admission: Admission) {
+        self.joining.take_if(|ticket| *ticket == admission.ticket);
+        cx.actions.extend([Action::Store(Record::Admission(admission)), Action::Restart]);
+    }
+}
+
+fn note(cx: &mut Context, decision: Decision) {
+    if obstacle(&decision).is_some() {
+        cx.state = State::Applying;
+    }
+    cx.act(Action::Note(decision));
+}

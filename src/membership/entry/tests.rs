@@ -1,0 +1,172 @@
+use std::collections::BTreeSet;
+
+use aspen_model::{ClusterId, Founders, JoinRefusal, NodeId, NodeInfo, Peer, PublicKey};
+
+use super::name_watch::{ALL_INTERVAL, MISMATCH_REPORTED_AFTER, NAME_MISMATCH};
+use super::newcomer::JOIN_TIMEOUT;
+use super::repair::REPAIRS_MAX_COUNT;
+use super::*;
+use crate::application::{Answer, Decision};
+use crate::bootstrap::by_name::Reached;
+use crate::bootstrap::founding::FoundingView;
+
+const NAMES: [&str; 3] = ["a:1", "b:1", "c:1"];
+const START: Duration = Duration::ZERO;
+
+fn key(number: u8) -> PublicKey {
+    PublicKey([number; 32])
+}
+
+fn peer(number: u8) -> Peer {
+    Peer { node_id: NodeId(number.into()), info: NodeInfo { public_key: key(number), ..NodeInfo::default() } }
+}
+
+/// The machine with key 1.
+fn machine(names: &[&str]) -> Entry {
+    let names = names.iter().map(|name| (*name).to_owned()).collect();
+    let (may_bootstrap, declares_members, heals, is_on_disk) = (true, true, true, true);
+    Entry::new(
+        Settings {
+            key: key(1),
+            names,
+            may_bootstrap,
+            declares_members,
+            heals,
+            is_on_disk,
+            ..Settings::default()
+        },
+        7,
+    )
+}
+
+/// The directory of node 1 in a cluster of three.
+fn directory(cluster_id: ClusterId) -> Directory {
+    Directory {
+        key: key(1),
+        node_id: Some(NodeId(1)),
+        cluster_id: Some(cluster_id),
+        peers: vec![peer(2), peer(3)],
+        past_members: vec![key(2), key(3)],
+        keys: NAMES.map(String::from).into_iter().zip([1, 2, 3].map(key)).collect(),
+        ..Directory::default()
+    }
+}
+
+fn examined(
+    entry: &mut Entry,
+    cluster_id: ClusterId,
+    is_lossless: bool,
+    repairs_count: usize,
+) -> Vec<Action> {
+    entry.step(
+        START,
+        Event::Booted { directory: Some(directory(cluster_id)), ticket: None, has_failed: true },
+    );
+    let corruption = Some("corrupt".to_owned());
+    entry.step(
+        START,
+        Event::Examined(Examination { corruption, is_lossless, repairs_count, ..Examination::default() }),
+    )
+}
+
+#[test]
+fn the_state_is_repaired_only_without_a_loss_and_not_forever() {
+    let last =
+        |is_lossless, count| examined(&mut machine(&[]), ClusterId::random(), is_lossless, count).pop();
+    assert_eq!(last(true, 0), Some(Action::Repair));
+    assert!(matches!(last(true, REPAIRS_MAX_COUNT), Some(Action::Probe(_))));
+    assert!(matches!(last(false, 0), Some(Action::Probe(_))));
+}
+
+#[test]
+fn a_machine_with_data_applies_only_to_members_that_know_its_key() {
+    let (mut entry, cluster_id) = (machine(&[]), ClusterId::random());
+    let found =
+        |number, knows_caller| Found { info: peer(number).info, cluster_id, has_leader: true, knows_caller };
+    examined(&mut entry, cluster_id, false, 0);
+    let actions = entry.step(START, Event::Probed(vec![found(2, false)], None));
+    assert!(
+        matches!(&actions[..], [_, Action::Show(status), Action::Pause(_)] if status.contains("do not know its key"))
+    );
+    assert_eq!(entry.state().label("waiting"), "waiting (state: applying)");
+
+    entry.step(START, Event::Paused);
+    let actions = entry.step(START, Event::Probed(vec![found(2, false), found(3, true)], None));
+    assert!(matches!(&actions[..], [Action::Apply { member, .. }] if *member == found(3, true)));
+    let admitted = Decision::Admitted { node_id: NodeId(4), by_ticket: false };
+    let actions = entry.step(START, Event::Answered(Some(Answer::Decided(admitted, vec![peer(3)]))));
+    assert!(
+        matches!(&actions[..], [_, Action::Store(Record::Admission(it)), Action::Restart] if it.has_data)
+    );
+}
+
+#[test]
+fn a_refused_ticket_gives_way_to_the_names_for_a_while_and_never_to_a_bootstrap() {
+    let mut entry = machine(&NAMES);
+    let given = Ticket { cluster_id: ClusterId::random(), members: vec![peer(2)], secret: Secret::Given };
+    entry.step(START, Event::Opened { directory: None, stored: None, given: Some(given) });
+    assert_eq!((entry.state(), entry.standing()), (State::Redeeming, None));
+    entry.step(START, Event::Joined(Err(JoinError::Refused { refusal: JoinRefusal::UsedUp })));
+    assert_eq!((entry.state(), entry.standing()), (State::Seeking, Some(Standing::Manual)));
+    assert!(matches!(entry.step(JOIN_TIMEOUT, Event::Paused)[..], [Action::Fail(Failure::Refused { .. })]));
+}
+
+#[test]
+fn the_first_initial_member_agrees_itself_and_bootstraps_once_the_others_have() {
+    let (mut entry, fresh) = (machine(&[]), ClusterId::random());
+    let founders = Some(Founders::new((NodeId(1), key(1)), [(NodeId(2), key(2))]));
+    entry.step(START, Event::Started { ticket: None, founders: founders.clone() });
+    let directory = Directory { node_id: Some(NodeId(1)), ..Directory::default() };
+    let actions =
+        entry.step(START, Event::Observed(Box::new(Observation { directory, ..Observation::default() })));
+    assert!(actions.contains(&Action::AskFounders(vec![NodeId(2)])) && entry.state() == State::Bootstrapping);
+    let own = FoundingView { founders, cluster_id: None, agreed: None, has_log: false, incarnation: 1 };
+    let actions =
+        entry.step(START, Event::Viewed { answers: [(NodeId(2), Ok(own.clone()))].into(), own, fresh });
+    assert!(matches!(actions[..], [Action::Store(Record::Founding(_)), Action::Propose(NodeId(2), _)]));
+    let actions = entry.step(START, Event::Agreed(Ok(())));
+    assert!(matches!(&actions[..], [Action::Bootstrap(founding)] if founding.cluster_id == fresh));
+}
+
+/// Runs a member whose names lead to these keys, with all members connected. Returns its actions.
+fn follow(leads: [u8; 3], time: Duration) -> Vec<Action> {
+    let (mut entry, cluster_id) = (machine(&NAMES), ClusterId::random());
+    let node = Observation {
+        directory: directory(cluster_id),
+        has_log: true,
+        members: (1..=3).map(|number| (key(number), peer(number).node_id)).collect(),
+        connected: (1..=3).map(|number| (key(number), Vec::new())).collect(),
+        ..Observation::default()
+    };
+    let reached = |number| {
+        let Peer { node_id, info } = peer(number);
+        let standing = Standing::Member { cluster_id, node_id, keys: node.directory.keys.clone() };
+        vec![if number == 1 { Reached::Own } else { Reached::Other(info, standing) }]
+    };
+    let mut all = entry.step(START, Event::Started { ticket: None, founders: None });
+    for now in (0..=time.as_secs()).map(Duration::from_secs) {
+        let actions = entry.step(now, Event::Observed(Box::new(node.clone())));
+        if actions.iter().any(|action| matches!(action, Action::Poll(_))) {
+            let poll = NAMES.map(String::from).into_iter().zip(leads.map(reached)).collect();
+            entry.step(now, Event::Polled(poll, BTreeSet::new()));
+        }
+        all.extend(actions);
+    }
+    all.retain(|action| !matches!(action, Action::Observe(_) | Action::Note(_) | Action::Say(..)));
+    all
+}
+
+#[test]
+fn an_idle_member_polls_the_names_at_its_start_and_once_a_minute() {
+    assert!(matches!(follow([1, 2, 3], ALL_INTERVAL)[..], [Action::Poll(_), Action::Poll(_)]));
+}
+
+#[test]
+fn exchanged_names_are_adopted_and_another_lasting_mismatch_is_reported() {
+    let exchanged = follow([1, 3, 2], Duration::from_secs(1));
+    assert!(matches!(exchanged[..], [Action::Poll(_), Action::Store(Record::Names(_))]), "{exchanged:?}");
+    let mut stale = follow([1, 3, 3], MISMATCH_REPORTED_AFTER + Duration::from_secs(1));
+    stale.retain(|action| !matches!(action, Action::Poll(_)));
+    let [Action::Report(NAME_MISMATCH, findings)] = &stale[..] else { panic!("{stale:?}") };
+    assert_eq!(findings[0].message, "b:1 is the name of node 2 in initial_cluster, but leads to node 3");
+}

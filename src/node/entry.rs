@@ -1,0 +1,288 @@
+//! Drives the state machine of [`aspen_membership::entry`], which decides how this machine gets into its cluster and stays there.
+//!
+//! The driver holds the secrets, and carries out actions: on the parts of a node that is `starting`, or of one that is
+//! `running`. It must never decide anything, because the simulation does not run it.
+
+mod calls;
+pub(crate) mod poll;
+mod running;
+mod starting;
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, MutexGuard};
+
+use aspen_membership::entry::{self, Action, Entry, Event, Level, Record, Secret, Settings, State, Ticket};
+use aspen_model::{ClusterId, PublicKey};
+use aspen_raft::service::membership::{diverged, facts, stored_admission};
+use aspen_store::disk::{Disk, RealDisk};
+use aspen_store::metadata::Metadata;
+use aspen_transport::address_book::host_names::HostName;
+use aspen_transport::bootstrap::by_name::caller::PolledName;
+use aspen_transport::bootstrap::by_name::server::NameServer;
+use aspen_transport::ticket::join::{JOIN_TICKET_MEMBERS_MAX_COUNT, JoinSecret, JoinTicket};
+use futures::stream::{FuturesUnordered, StreamExt};
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep};
+
+pub(crate) use self::running::{Running, keep_member};
+pub(crate) use self::starting::Starting;
+use crate::config::{Bootstrap, Config, Storage};
+use crate::declaration::MemberSettings;
+use crate::error::NodeError;
+
+/// Why a node that has stored its admission starts again.
+const ADMITTED: &str = "this machine has a new node ID";
+
+/// Who answers callers by name, if anything does.
+type NameServers = watch::Sender<Option<Arc<NameServer>>>;
+
+struct Driver<'a> {
+    node: Node<'a>,
+    key: PublicKey,
+    settings: watch::Receiver<MemberSettings>,
+    secrets: Mutex<BTreeMap<Secret, JoinSecret>>,
+    /// The host names that no call uses at the moment.
+    lookups: Mutex<BTreeMap<HostName, PolledName>>,
+    /// The incarnation of the next data directory.
+    fresh: u64,
+}
+
+#[derive(Clone, Copy)]
+enum Node<'a> {
+    Starting(&'a Starting),
+    Running(&'a Running, &'a NameServers),
+}
+
+impl<'a> Driver<'a> {
+    fn new(node: Node<'a>, key: PublicKey, settings: watch::Receiver<MemberSettings>) -> Self {
+        let (secrets, fresh) =
+            (Mutex::new([(Secret::Own, JoinSecret::random())].into()), ClusterId::random().number());
+        Self { node, key, settings, secrets, lookups: Mutex::default(), fresh }
+    }
+
+    /// Runs until the node is to open its metadata, or to start with the ticket that it returns.
+    async fn run(&self, mut event: Event) -> Result<Option<JoinTicket>, NodeError> {
+        let (mut entry, began) = (Entry::new(self.settings(), self.fresh), Instant::now());
+        let (mut calls, mut reloads) = (FuturesUnordered::new(), self.settings.clone());
+        'events: loop {
+            let (actions, state) = (entry.step(began.elapsed(), event), entry.state());
+            match self.node {
+                Node::Starting(node) => node.answer_with(entry.standing()),
+                Node::Running(node, _) => node.replica().show_entry_state(state),
+            }
+            for action in actions {
+                match action {
+                    Action::Open => return Ok(None),
+                    Action::Start(ticket) => return Ok(ticket.map(|ticket| self.reveal(ticket))),
+                    Action::Restart => return Err(NodeError::Restart(ADMITTED)),
+                    Action::Fail(failure) => return Err(NodeError::entry(&self.dir(), failure)),
+                    Action::Store(record) => match (self.store(record.clone()).await, self.node) {
+                        (Err(error), Node::Running(..)) => {
+                            event = Event::NotStored(record, error.to_string());
+                            continue 'events;
+                        }
+                        (stored, _) => stored?,
+                    },
+                    Action::RenewSecret => self.keep(Secret::Own, JoinSecret::random()),
+                    Action::Say(level, sentence) => log(level, &state.label(&sentence)),
+                    Action::Show(sentence) => self.show(state, &sentence),
+                    Action::Note(decision) => self.running().note(&decision),
+                    Action::Report(code, findings) => self.running().report(code, findings),
+                    call => calls.push(Box::pin(self.call(call))),
+                }
+            }
+            event = tokio::select! {
+                answer = calls.next() => answer.expect("the state machine waits for an answer until it ends")?,
+                Ok(()) = reloads.changed() => self.reloaded(),
+            };
+        }
+    }
+
+    /// Carries out an action that has an answer.
+    async fn call(&self, action: Action) -> Result<Event, NodeError> {
+        Ok(match action {
+            Action::Pause(time) => {
+                sleep(time).await;
+                Event::Paused
+            }
+            Action::Observe(time) => {
+                sleep(time).await;
+                Event::Observed(Box::new(self.running().observe(&self.settings(), self.fresh).await))
+            }
+            Action::Examine => Event::Examined(self.starting().examine().await?),
+            Action::Repair => Event::Repaired(self.starting().repair().await),
+            Action::Poll(names) => self.poll(&names).await?,
+            Action::AskForTicket { member, name, replaces } => {
+                self.ask_for_ticket(&member, name, replaces).await?
+            }
+            Action::Join(ticket) => self.join(ticket).await?,
+            Action::Probe(probe) => self.probe(&probe).await?,
+            Action::Apply { member, application, ticket } => self.apply(&member, application, ticket).await?,
+            Action::AskFounders(others) => self.running().ask_founders(others).await,
+            Action::Propose(node_id, founding) => {
+                Event::Agreed(self.running().bootstrap.propose_founding(node_id, &founding).await)
+            }
+            Action::Bootstrap(founding) => Event::Bootstrapped(self.running().initialize(founding).await),
+            other => panic!("{other:?} has no answer"),
+        })
+    }
+
+    async fn store(&self, record: Record) -> Result<(), NodeError> {
+        let dir = self.dir();
+        match (record, self.node) {
+            (Record::Diverged(cluster_id), _) => mark_diverged(dir, cluster_id).await,
+            (Record::Admission(admission), _) => {
+                let secret = self.secret(admission.ticket.secret);
+                blocking(move || stored_admission::store(&RealDisk, &dir, &admission.with_secret(secret)))
+                    .await?;
+            }
+            (Record::Ticket(name, ticket), _) => self.starting().store_ticket(name, &self.reveal(ticket))?,
+            (record, Node::Starting(node)) => node.store(record)?,
+            (record, Node::Running(node, _)) => node.store(record, &self.settings).await?,
+        }
+        Ok(())
+    }
+
+    fn show(&self, state: State, sentence: &str) {
+        match self.node {
+            Node::Starting(node) => node.show(state, sentence),
+            Node::Running(node, _) => node.show(sentence),
+        }
+    }
+
+    fn reloaded(&self) -> Event {
+        if let Node::Running(node, servers) = self.node {
+            node.follow_names(&self.settings, servers);
+        }
+        Event::Reloaded(self.settings())
+    }
+
+    fn starting(&self) -> &Starting {
+        let Node::Starting(node) = self.node else { panic!("this action comes only before the start") };
+        node
+    }
+
+    fn running(&self) -> &Running {
+        let Node::Running(node, _) = self.node else { panic!("this action comes only after the start") };
+        node
+    }
+
+    fn settings(&self) -> Settings {
+        self.settings.borrow().for_entry(self.key)
+    }
+
+    fn dir(&self) -> PathBuf {
+        self.settings.borrow().config.data_dir.clone()
+    }
+
+    fn keep(&self, name: Secret, secret: JoinSecret) {
+        lock(&self.secrets).insert(name, secret);
+    }
+
+    fn secret(&self, name: Secret) -> JoinSecret {
+        lock(&self.secrets)
+            .get(&name)
+            .expect("the state machine names only secrets that it was told of")
+            .clone()
+    }
+
+    /// Keeps the secret of a ticket, and returns the rest.
+    fn conceal(&self, name: Secret, ticket: Option<JoinTicket>) -> Option<Ticket> {
+        let ticket = ticket?;
+        self.keep(name, ticket.secret.clone());
+        Some(without_secret(&ticket, name))
+    }
+
+    fn reveal(&self, Ticket { cluster_id, members, secret }: Ticket) -> JoinTicket {
+        JoinTicket { cluster_id, members, secret: self.secret(secret) }
+    }
+}
+
+impl MemberSettings {
+    fn for_entry(&self, key: PublicKey) -> Settings {
+        Settings { peers: self.peers.clone(), ..settings_of(&self.config, key) }
+    }
+}
+
+/// All settings but the parsed `peers`.
+fn settings_of(config: &Config, key: PublicKey) -> Settings {
+    Settings {
+        key,
+        peers: Vec::new(),
+        names: config.member_names().iter().map(ToString::to_string).collect(),
+        has_host_names: config.peers.iter().any(|peer| !peer.host_names().is_empty()),
+        may_bootstrap: config.bootstrap != Bootstrap::Manual,
+        declares_members: config.declares_members(),
+        heals: config.heals(),
+        wants_vote: !config.learner,
+        is_on_disk: config.storage != Storage::Memory,
+        serves_relay: config.serve_relay.is_some(),
+    }
+}
+
+/// See [`entry::has_new_key`].
+pub(crate) fn has_new_key(config: &Config, stored: &Metadata, key: PublicKey) -> bool {
+    let settings = Settings { peers: config.listed_peers().unwrap_or_default(), ..settings_of(config, key) };
+    entry::has_new_key(&settings, &facts::directory(stored))
+}
+
+/// See [`entry::ticket_of`].
+pub(crate) fn ticket_of(
+    config: &Config,
+    metadata: &Metadata,
+    given: Option<JoinTicket>,
+) -> Result<Option<JoinTicket>, NodeError> {
+    let stored = stored_ticket(metadata)?;
+    let chosen = entry::ticket_of(
+        &settings_of(config, metadata.public_key()),
+        &facts::directory(metadata),
+        stored.as_ref().map(|ticket| without_secret(ticket, Secret::Stored)),
+        given.as_ref().map(|ticket| without_secret(ticket, Secret::Given)),
+    );
+    let chosen = chosen.map_err(|failure| NodeError::entry(&config.data_dir, failure))?;
+    Ok(chosen.and_then(|ticket| if ticket.secret == Secret::Stored { stored } else { given }))
+}
+
+/// The ticket that has got a directory its ID.
+fn stored_ticket(metadata: &Metadata) -> Result<Option<JoinTicket>, NodeError> {
+    Ok(metadata.roster().ticket.filter(|_| metadata.came_in()).map(|text| text.parse()).transpose()?)
+}
+
+fn without_secret(ticket: &JoinTicket, secret: Secret) -> Ticket {
+    Ticket { cluster_id: ticket.cluster_id, members: ticket.members.clone(), secret }
+}
+
+/// Gives the locked data directory the ID of a stored admission, if there is one. It blocks.
+pub(crate) fn carry_out_admission(dir: &Path, key: PublicKey) -> Result<(), NodeError> {
+    let own_cluster = || Metadata::read_only(dir).ok()??.cluster_id();
+    let text = |Ticket { cluster_id, mut members, secret }: Ticket<JoinSecret>| {
+        members.truncate(JOIN_TICKET_MEMBERS_MAX_COUNT);
+        JoinTicket { cluster_id, members, secret }.to_string()
+    };
+    let disk: Arc<dyn Disk> = Arc::new(RealDisk);
+    Ok(stored_admission::carry_out(&disk, dir, key, own_cluster, text)?)
+}
+
+/// Stores that the data directory holds committed writes which its cluster lacks.
+pub(crate) async fn mark_diverged(dir: PathBuf, cluster_id: ClusterId) {
+    if let Err(error) = blocking(move || diverged::write(&RealDisk, &dir, cluster_id)).await {
+        tracing::warn!("{error}");
+    }
+}
+
+fn log(level: Level, sentence: &str) {
+    match level {
+        Level::Info => tracing::info!("{sentence}"),
+        Level::Warn => tracing::warn!("{sentence}"),
+        Level::Error => tracing::error!("{sentence}"),
+    }
+}
+
+async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
+    tokio::task::spawn_blocking(work).await.expect("storage reports a panic as corruption")
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().expect("no code panics while it holds this lock")
+}

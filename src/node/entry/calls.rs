@@ -1,0 +1,177 @@
+//! The calls to other nodes that are the same before and after the start.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use aspen_membership::application::{Answer, Application};
+use aspen_membership::bootstrap::by_name::{Polled, Reached};
+use aspen_membership::entry::{Event, Found, OTHERS_TIMEOUT, Probe, Secret, Ticket};
+use aspen_model::{ClusterVersion, NodeInfo, PublicKey};
+use aspen_raft::service::membership::diverged;
+use aspen_store::disk::RealDisk;
+use aspen_transport::NodeEndpoint;
+use aspen_transport::address_book::host_names::HostName;
+use aspen_transport::bootstrap::apply::{ApplyRequest, Ask, ask};
+use aspen_transport::bootstrap::by_name::caller::{Caller, PolledName};
+use aspen_transport::bootstrap::by_name::{self, Request};
+use aspen_transport::bootstrap::join::{JoinRequest, ask_to_join};
+use futures::future::join_all;
+use futures::stream::{FuturesUnordered, StreamExt};
+
+use super::{Driver, Node, blocking, lock, poll};
+use crate::declaration::InitialCluster;
+use crate::error::NodeError;
+
+impl Driver<'_> {
+    async fn endpoint(&self) -> Result<Arc<NodeEndpoint>, NodeError> {
+        match self.node {
+            Node::Starting(node) => node.endpoint().await,
+            Node::Running(node, _) => Ok(node.dialer.endpoint.clone()),
+        }
+    }
+
+    /// There is none if a reload has just removed the names.
+    fn caller(&self, endpoint: &NodeEndpoint) -> Option<Caller> {
+        Some(Caller::new(endpoint, self.settings.borrow().names.as_ref()?.secret.clone()))
+    }
+
+    pub(super) async fn poll(&self, names: &[String]) -> Result<Event, NodeError> {
+        let Node::Starting(node) = self.node else {
+            return Ok(Event::Polled(self.standings(names).await?, BTreeSet::new()));
+        };
+        // With metadata that has no ID, a start that lacks the names bootstraps no cluster of one.
+        node.incarnation()?;
+        Ok(Event::Polled(self.standings(names).await?, node.take_dialed()))
+    }
+
+    async fn standings(&self, names: &[String]) -> Result<Vec<Polled>, NodeError> {
+        let Some(caller) = self.caller(&*self.endpoint().await?) else { return Ok(Vec::new()) };
+        let mut polled =
+            self.settings.borrow().names.as_ref().map(InitialCluster::polled).unwrap_or_default();
+        polled.retain(|it| names.contains(&it.name.to_string()));
+        polled.iter_mut().for_each(|it| *it = self.take_lookup(it.name.clone()));
+        let standings = poll::all(&caller, &mut polled).await;
+        lock(&self.lookups).extend(polled.into_iter().map(|it| (it.name.clone(), it)));
+        Ok(standings)
+    }
+
+    fn take_lookup(&self, name: HostName) -> PolledName {
+        lock(&self.lookups).remove(&name).unwrap_or_else(|| PolledName::new(name))
+    }
+
+    pub(super) async fn ask_for_ticket(
+        &self,
+        member: &NodeInfo,
+        name: String,
+        replaces: Vec<PublicKey>,
+    ) -> Result<Event, NodeError> {
+        let Some(caller) = self.caller(&*self.endpoint().await?) else {
+            return Ok(Event::Issued(Err("is no longer listed".to_owned())));
+        };
+        Ok(Event::Issued(match caller.call(member, Request::Admit { name, replaces }).await {
+            Ok(by_name::Answer::Admitted(secret)) => {
+                self.keep(Secret::Issued, secret);
+                Ok(())
+            }
+            Ok(by_name::Answer::Refused(reason)) => Err(format!("answers: {reason}")),
+            Ok(by_name::Answer::Standing(_)) => Err("answered a different request".to_owned()),
+            Err(reason) => Err(reason),
+        }))
+    }
+
+    pub(super) async fn join(
+        &self,
+        Ticket { cluster_id, members, secret }: Ticket,
+    ) -> Result<Event, NodeError> {
+        let (incarnation, members) = match self.node {
+            Node::Starting(node) => {
+                node.declare(members.iter().map(|member| &member.info));
+                (node.incarnation()?, members)
+            }
+            Node::Running(node, _) => (node.tickets.metadata.incarnation(), node.known_members(&members)),
+        };
+        let (secret, wants_vote, supports) =
+            (self.secret(secret), self.settings().wants_vote, ClusterVersion::NEWEST);
+        let request = JoinRequest { cluster_id, secret, incarnation, wants_vote, supports, info: None };
+        let answer = ask_to_join(&*self.endpoint().await?, &members, request).await;
+        Ok(Event::Joined(answer.map(|welcomed| (welcomed.node_id, welcomed.members))))
+    }
+
+    pub(super) async fn probe(&self, probe: &Probe) -> Result<Event, NodeError> {
+        let endpoint = self.endpoint().await?;
+        if let Node::Starting(node) = self.node {
+            node.declare(&probe.nodes);
+            node.serve_relay(&endpoint)?;
+        }
+        let mut nodes: Vec<NodeInfo> = endpoint.book().all().into_iter().map(|peer| peer.info).collect();
+        nodes.extend(probe.nodes.iter().cloned());
+        if probe.resolves {
+            nodes.extend(self.nodes_at_host_names().await?);
+        }
+        let mut by_key: BTreeMap<PublicKey, NodeInfo> = BTreeMap::new();
+        for node in nodes.into_iter().filter(|node| node.public_key != self.key) {
+            by_key
+                .entry(node.public_key)
+                .and_modify(|it| it.addresses.extend(&node.addresses))
+                .or_insert(node);
+        }
+        let mut probes: FuturesUnordered<_> =
+            by_key.into_values().map(|info| member_at(&endpoint, info)).collect();
+        let mut found: Vec<Found> = Vec::new();
+        while !found.iter().any(|member| probe.is_ended_by(member))
+            && let Some(answer) = probes.next().await
+        {
+            found.extend(answer);
+        }
+        while let Ok(Some(answer)) = tokio::time::timeout(OTHERS_TIMEOUT, probes.next()).await {
+            found.extend(answer);
+        }
+        let dir = self.dir();
+        Ok(Event::Probed(found, blocking(move || diverged::read(&RealDisk, &dir)).await))
+    }
+
+    /// The nodes at the host names in `peers`, and at those in `initial_cluster`.
+    async fn nodes_at_host_names(&self) -> Result<Vec<NodeInfo>, NodeError> {
+        let (settings, mut hosts) = (self.settings.borrow().clone(), Vec::new());
+        for (peer, entry) in settings.peers.iter().zip(&settings.config.peers) {
+            hosts.extend(
+                entry.host_names().iter().map(|host| self.resolve(peer.info.public_key, host.clone())),
+            );
+        }
+        let mut nodes = join_all(hosts).await;
+        for reached in
+            self.standings(&self.settings().names).await?.into_iter().flat_map(|(_, reached)| reached)
+        {
+            if let Reached::Other(info, _) = reached {
+                nodes.push(info);
+            }
+        }
+        Ok(nodes)
+    }
+
+    async fn resolve(&self, public_key: PublicKey, host: HostName) -> NodeInfo {
+        let mut polled = self.take_lookup(host.clone());
+        let addresses = polled.addresses().await;
+        lock(&self.lookups).insert(host, polled);
+        NodeInfo { public_key, addresses, ..NodeInfo::default() }
+    }
+
+    pub(super) async fn apply(
+        &self,
+        member: &Found,
+        application: Application,
+        ticket: Option<Secret>,
+    ) -> Result<Event, NodeError> {
+        let (own_secret, ticket) = (self.secret(Secret::Own), ticket.map(|name| self.secret(name)));
+        let request = ApplyRequest { cluster_id: member.cluster_id, application, own_secret, ticket };
+        Ok(Event::Answered(ask(&*self.endpoint().await?, &member.info, Ask::Apply(Box::new(request))).await))
+    }
+}
+
+async fn member_at(endpoint: &NodeEndpoint, info: NodeInfo) -> Option<Found> {
+    let Answer::Cluster { cluster_id, has_leader, knows_caller } = ask(endpoint, &info, Ask::Cluster).await?
+    else {
+        return None;
+    };
+    Some(Found { info, cluster_id, has_leader, knows_caller })
+}

@@ -1,0 +1,215 @@
+//! What the driver works on once Raft runs.
+
+use std::future::pending;
+use std::sync::Arc;
+
+use aspen_membership::application::Decision;
+use aspen_membership::bootstrap::names::NameRefusal;
+use aspen_membership::entry::{Event, Failure, Observation, Record, Secret, Settings};
+use aspen_model::{ClusterId, Finding, Founders, Founding, NodeId, Peer, PublicKey, Severity};
+use aspen_raft::RaftHandle;
+use aspen_raft::service::membership::bootstrap_status::BootstrapStatus;
+use aspen_raft::service::membership::name_ticket::NameTickets;
+use aspen_raft::service::membership::{applicant, facts};
+use aspen_raft::service::replica::Replica;
+use aspen_transport::Dialer;
+use aspen_transport::bootstrap::by_name::server::NameServer;
+use aspen_transport::bootstrap::by_name::{Answer, Request};
+use aspen_transport::bootstrap::static_cluster::StaticBootstrap;
+use aspen_transport::ticket::join::{JoinSecret, JoinTicket};
+use futures::future::join_all;
+use tokio::sync::watch;
+
+use super::{Driver, NameServers, Node, blocking};
+use crate::declaration::MemberSettings;
+use crate::error::NodeError;
+use crate::restart::Restart;
+
+/// A node whose Raft runs.
+#[derive(Clone)]
+pub(crate) struct Running {
+    pub dialer: Dialer,
+    pub raft: RaftHandle,
+    pub bootstrap: StaticBootstrap,
+    pub tickets: NameTickets,
+    /// What it waits for, unless it may start a cluster by itself.
+    pub progress: Option<BootstrapStatus>,
+}
+
+/// Keeps a node a member. Runs until it is dropped, or until the node must exit.
+pub(crate) async fn keep_member(
+    node: Running,
+    settings: watch::Receiver<MemberSettings>,
+    servers: NameServers,
+    ticket: Option<JoinTicket>,
+    founders: Option<Founders>,
+    restart: Restart,
+) -> Result<(), anyhow::Error> {
+    node.follow_names(&settings, &servers);
+    let driver = Driver::new(Node::Running(&node, &servers), node.key(), settings);
+    let ticket = driver.conceal(Secret::Given, ticket);
+    match Box::pin(driver.run(Event::Started { ticket, founders })).await {
+        Err(NodeError::Restart(reason)) => restart.ask(reason),
+        ended => drop(ended?),
+    }
+    // A task that ends before the others would be taken for one that failed.
+    pending().await
+}
+
+impl Running {
+    pub(super) fn replica(&self) -> &Replica {
+        &self.tickets.services.replica
+    }
+
+    fn key(&self) -> PublicKey {
+        self.tickets.metadata.public_key()
+    }
+
+    pub(super) async fn observe(&self, settings: &Settings, fresh: u64) -> Observation {
+        let mut node = facts::observation(self.replica(), &self.tickets.metadata, settings, fresh).await;
+        if !settings.names.is_empty() {
+            for (key, node_id) in &node.members {
+                if !self.dialer.connections_of(*key).is_empty() {
+                    node.connected
+                        .insert(*key, self.dialer.book().heard_of(*node_id).unwrap_or_default().addresses);
+                }
+            }
+            node.connected.insert(self.key(), self.dialer.endpoint.own_peer().info.addresses);
+        }
+        node
+    }
+
+    pub(super) fn note(&self, decision: &Decision) {
+        applicant::note(self.replica(), decision);
+    }
+
+    pub(super) fn show(&self, sentence: &str) {
+        if let Some(progress) = &self.progress {
+            progress.say(sentence);
+        }
+    }
+
+    pub(super) fn report(&self, code: &'static str, findings: Vec<Finding>) {
+        for Finding { severity, message, action, .. } in self.replica().findings.set(code, findings) {
+            match severity {
+                Severity::Critical => tracing::error!("two clusters run: {message}; {action}"),
+                _ => tracing::warn!("{message}; {action}"),
+            }
+        }
+    }
+
+    pub(super) async fn store(
+        &self,
+        record: Record,
+        settings: &watch::Receiver<MemberSettings>,
+    ) -> Result<(), NodeError> {
+        let metadata = self.tickets.metadata.clone();
+        match record {
+            Record::Founding(founding) => blocking(move || metadata.agree_to(&founding)).await?,
+            Record::Roster(roster) => {
+                blocking(move || metadata.change_roster(|stored| *stored = roster)).await?
+            }
+            Record::Peers(admission) => admission
+                .ticket
+                .members
+                .into_iter()
+                .try_for_each(|member| self.dialer.book().declare(member))?,
+            Record::Names(leads) => {
+                let listed = settings.borrow().for_entry(self.key());
+                let recorded = self.tickets.record(&listed, leads).await;
+                recorded.map_err(|error| NodeError::Entry(Failure::NotStored(error.to_string())))?;
+                self.publish_names(&settings.borrow());
+            }
+            other => panic!("{other:?} is stored only before the start"),
+        }
+        Ok(())
+    }
+
+    /// The nodes to ask to be added. A ticket begins with the member that has answered last.
+    pub(super) fn known_members(&self, of_ticket: &[Peer]) -> Vec<Peer> {
+        let mut members = self.dialer.book().all();
+        let known: Vec<PublicKey> = members.iter().map(|peer| peer.info.public_key).collect();
+        members.extend(of_ticket.iter().filter(|peer| !known.contains(&peer.info.public_key)).cloned());
+        let rank = |peer: &Peer| of_ticket.iter().position(|it| it.info.public_key == peer.info.public_key);
+        members.sort_by_key(|peer| rank(peer).unwrap_or(usize::MAX));
+        members
+    }
+
+    pub(super) async fn ask_founders(&self, others: Vec<NodeId>) -> Event {
+        let asked = others
+            .into_iter()
+            .map(|node_id| async move { (node_id, self.bootstrap.ask_founding(node_id).await) });
+        let answers = join_all(asked).await.into_iter().collect();
+        Event::Viewed {
+            own: self.bootstrap.founding_view(&self.raft).await,
+            answers,
+            fresh: ClusterId::random(),
+        }
+    }
+
+    pub(super) async fn initialize(
+        &self,
+        Founding { cluster_id, founders, .. }: Founding,
+    ) -> Result<(), String> {
+        let known = |node_id| {
+            self.dialer
+                .book()
+                .lookup(node_id)
+                .ok_or_else(|| format!("node {node_id} is no longer a known peer"))
+        };
+        let others = founders.ids().filter(|node_id| *node_id != self.dialer.node_id());
+        let others: Vec<Peer> = others.map(known).collect::<Result<_, _>>()?;
+        let metadata = self.tickets.metadata.clone();
+        blocking(move || metadata.adopt_cluster_id(cluster_id)).await.map_err(|error| error.to_string())?;
+        others.iter().for_each(|peer| self.bootstrap.meet_anew(peer));
+        self.tickets.cluster.found(cluster_id, others).await.map_err(|error| error.to_string())
+    }
+
+    /// Serves the names in force, which a reload can change.
+    pub(super) fn follow_names(&self, settings: &watch::Receiver<MemberSettings>, servers: &NameServers) {
+        let in_force = settings.borrow().clone();
+        self.resolve_names(&in_force);
+        servers.send_replace(in_force.names.map(|names| {
+            let (node, settings) = (self.clone(), settings.clone());
+            Arc::new(NameServer::new(names.secret, move |key, request| {
+                let (node, settings) = (node.clone(), settings.clone());
+                async move {
+                    let answer = node.answer(&settings, key, request).await;
+                    answer.unwrap_or_else(|refusal| Answer::Refused(refusal.to_string()))
+                }
+            }))
+        }));
+    }
+
+    async fn answer(
+        &self,
+        settings: &watch::Receiver<MemberSettings>,
+        key: PublicKey,
+        request: Request,
+    ) -> Result<Answer, NameRefusal> {
+        let listed = settings.borrow().for_entry(self.key());
+        let Request::Admit { name, replaces } = request else {
+            return self.tickets.standing(&listed).await.map(Answer::Standing);
+        };
+        let secret = JoinSecret::random();
+        self.tickets.issue(&listed, (name, key), replaces, secret.hash()).await?;
+        self.publish_names(&settings.borrow());
+        Ok(Answer::Admitted(secret))
+    }
+
+    /// Passes the recorded names on to the leader and the transport.
+    fn publish_names(&self, settings: &MemberSettings) {
+        settings.declare(&self.tickets.metadata, self.replica());
+        self.resolve_names(settings);
+    }
+
+    /// Has the transport follow each name to its member's new addresses.
+    fn resolve_names(&self, settings: &MemberSettings) {
+        let keys = self.tickets.metadata.roster().keys;
+        for name in settings.names.iter().flat_map(|listed| &listed.names) {
+            if let Some(key) = keys.get(&name.to_string()) {
+                self.dialer.book().set_host_names(*key, std::slice::from_ref(name));
+            }
+        }
+    }
+}

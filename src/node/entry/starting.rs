@@ -1,0 +1,280 @@
+//! What the driver works on before Raft runs: a data directory that is locked and not open, and one endpoint without an ID.
+//!
+//! The endpoint is bound when it is first needed, so a member starts without it.
+
+use std::collections::BTreeSet;
+use std::future::ready;
+use std::path::Path;
+use std::sync::{Arc, Mutex, OnceLock};
+
+use aspen_access::AccessList;
+use aspen_membership::bootstrap::by_name::Standing;
+use aspen_membership::entry::{Event, Examination, Failure, Record, Secret, State};
+use aspen_model::{NodeId, NodeInfo, Peer, PublicKey};
+use aspen_raft::service::membership::bootstrap_status::BootstrapStatus;
+use aspen_raft::service::membership::{facts, stored_admission};
+use aspen_store::corruption::Corruption;
+use aspen_store::disk::{Disk, METADATA_FILE, MemoryDisk};
+use aspen_store::metadata::Metadata;
+use aspen_store::metadata::roster::Roster;
+use aspen_store::offline::repair::{self, Action, Plan};
+use aspen_store::wal::{DiskLog, LOG_DIR};
+use aspen_transport::address_book::AddressBook;
+use aspen_transport::bootstrap::by_name::server::NameServer;
+use aspen_transport::bootstrap::by_name::{Answer, Request};
+use aspen_transport::bootstrap::unnamed;
+use aspen_transport::relay::RelayServer;
+use aspen_transport::ticket::join::JoinTicket;
+use aspen_transport::{EndpointSettings, NodeEndpoint};
+use tokio::sync::{OnceCell, watch};
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::AbortOnDropHandle;
+
+use super::{Driver, NameServers, Node, blocking, lock, stored_ticket};
+use crate::declaration::MemberSettings;
+use crate::endpoint::{endpoint_settings, listen_for_relay, reach};
+use crate::error::NodeError;
+use crate::identity::Identity;
+use crate::medium::Medium;
+use crate::os::systemd;
+
+/// Capacity for the metadata of an endpoint without storage.
+const METADATA_MAX_BYTES: u64 = 16 * 1024 * 1024;
+
+/// A node whose Raft does not run yet.
+pub(crate) struct Starting {
+    settings: MemberSettings,
+    key: PublicKey,
+    ticket: Option<JoinTicket>,
+    disk: Arc<dyn Disk>,
+    has_metadata: bool,
+    incarnation: OnceLock<u64>,
+    /// The error that has ended the last start.
+    failure: Option<String>,
+    plan: Mutex<Option<Plan>>,
+    /// The corruption that was repaired.
+    repaired: OnceLock<String>,
+    for_endpoint: EndpointSettings,
+    book: AddressBook,
+    /// The endpoint, and the task that answers its callers.
+    port: OnceCell<(Arc<NodeEndpoint>, AbortOnDropHandle<()>)>,
+    relay: OnceLock<AbortOnDropHandle<()>>,
+    servers: NameServers,
+    /// The names under which other nodes have reached this one since the last poll.
+    dialed: Arc<Mutex<BTreeSet<String>>>,
+    status: BootstrapStatus,
+    waiting: OnceLock<AbortOnDropHandle<()>>,
+}
+
+impl Starting {
+    /// `ticket` is the one in the settings.
+    pub fn new(
+        settings: &MemberSettings,
+        identity: &Identity,
+        medium: &Medium,
+        ticket: Option<JoinTicket>,
+    ) -> Box<Self> {
+        let (config, key) = (&settings.config, identity.public_key());
+        let reach = reach(config, identity, ticket.as_ref());
+        Box::new(Self {
+            settings: settings.clone(),
+            key,
+            ticket,
+            disk: medium.disk(),
+            has_metadata: medium.holds(&config.data_dir.join(METADATA_FILE)),
+            incarnation: OnceLock::new(),
+            failure: None,
+            plan: Mutex::default(),
+            repaired: OnceLock::new(),
+            for_endpoint: endpoint_settings(config, identity, reach, config.http_addr, AccessList::default()),
+            // It takes no part in Raft, so the IDs only tell the nodes apart.
+            book: AddressBook::new(NodeId(u64::MAX), key),
+            port: OnceCell::new(),
+            relay: OnceLock::new(),
+            servers: watch::Sender::new(None),
+            dialed: Arc::default(),
+            status: BootstrapStatus::new(""),
+            waiting: OnceLock::new(),
+        })
+    }
+
+    /// Heals after the `failure` of the last start, or after a change of the key. Returns what it has repaired.
+    ///
+    /// # Errors
+    /// That failure if it cannot be healed, and [`NodeError::Restart`] once the machine has a new ID.
+    pub async fn heal(mut self: Box<Self>, failure: Option<String>) -> Result<Option<String>, NodeError> {
+        self.failure.clone_from(&failure);
+        let directory = Metadata::read_only(self.dir()).ok().flatten().as_ref().map(facts::directory);
+        let driver = self.driver();
+        let ticket = driver.conceal(Secret::Given, self.ticket.clone());
+        let ended = driver.run(Event::Booted { directory, ticket, has_failed: failure.is_some() }).await;
+        if let Some((endpoint, _)) = self.port.get() {
+            endpoint.close().await;
+        }
+        match (ended, failure) {
+            (Err(NodeError::Entry(Failure::Unhealed)), Some(failure)) => Err(NodeError::PartFailed(failure)),
+            (ended, _) => ended.map(|_| self.repaired.get().cloned()),
+        }
+    }
+
+    /// Gets the data directory an ID if its cluster must assign one. Returns the ticket with which the node asks to be added.
+    pub async fn settle(mut self: Box<Self>) -> Result<Option<JoinTicket>, NodeError> {
+        let (directory, stored) = match self.has_metadata.then(|| self.open()).transpose()? {
+            Some(metadata) => (Some(facts::directory(&metadata)), stored_ticket(&metadata)?),
+            None => (None, None),
+        };
+        let driver = self.driver();
+        let (stored, given) =
+            (driver.conceal(Secret::Stored, stored), driver.conceal(Secret::Given, self.ticket.clone()));
+        let ended = driver.run(Event::Opened { directory, stored, given }).await;
+        match self.port.take() {
+            Some((endpoint, serving)) if ended.is_ok() => {
+                drop(serving);
+                unnamed::release(endpoint).await;
+            }
+            Some((endpoint, _)) => endpoint.close().await,
+            None => {}
+        }
+        ended
+    }
+
+    fn driver(&self) -> Driver<'_> {
+        Driver::new(Node::Starting(self), self.key, watch::channel(self.settings.clone()).1)
+    }
+
+    fn dir(&self) -> &Path {
+        &self.settings.config.data_dir
+    }
+
+    /// Opens the metadata, or creates it without an ID.
+    fn open(&self) -> Result<Metadata, NodeError> {
+        Ok(Metadata::open_unnamed_on(&*self.disk, self.dir(), self.key)?)
+    }
+
+    pub(super) fn incarnation(&self) -> Result<u64, NodeError> {
+        if let Some(incarnation) = self.incarnation.get() {
+            return Ok(*incarnation);
+        }
+        self.open().map(|metadata| *self.incarnation.get_or_init(|| metadata.incarnation()))
+    }
+
+    pub(super) fn store(&self, record: Record) -> Result<(), NodeError> {
+        match record {
+            Record::Id(node_id, cluster_id, members) => {
+                // First, an empty log: once the directory belongs to a cluster, one that is missing was lost.
+                drop(DiskLog::open_on(self.disk.clone(), &self.dir().join(LOG_DIR), Arc::default())?);
+                Ok(self.open()?.name(node_id, cluster_id, &members)?)
+            }
+            Record::InitialMember(node_id, roster) => {
+                Ok(self.open()?.name_initial_member(node_id, &roster)?)
+            }
+            other => panic!("{other:?} is stored only after the start"),
+        }
+    }
+
+    pub(super) fn store_ticket(&self, name: String, ticket: &JoinTicket) -> Result<(), NodeError> {
+        let roster =
+            Roster { keys: [(name, self.key)].into(), ticket: Some(ticket.to_string()), ..Roster::default() };
+        Ok(self.open()?.change_roster(|stored| *stored = roster)?)
+    }
+
+    pub(super) async fn examine(&self) -> Result<Examination, NodeError> {
+        let dir = self.dir().to_owned();
+        let plan = blocking(move || repair::plan(&dir)).await;
+        let plan = plan.map_err(|error| {
+            NodeError::PartFailed(self.failure.clone().unwrap_or_else(|| error.to_string()))
+        })?;
+        let is_lost = matches!(plan.action, Action::RebuildState { .. } | Action::Rejoin { .. })
+            && plan.report.damage.iter().all(Corruption::is_damage);
+        let found = Examination {
+            corruption: plan.report.damage.first().filter(|_| is_lost).map(ToString::to_string),
+            is_lossless: plan.is_lossless(),
+            repairs_count: stored_admission::corrupt_states_count(&*self.disk, self.dir()),
+            members: plan.members.clone(),
+            committed: plan.committed,
+        };
+        *lock(&self.plan) = Some(plan);
+        Ok(found)
+    }
+
+    /// Rebuilds the state, and returns whether it has.
+    pub(super) async fn repair(&self) -> bool {
+        let plan = lock(&self.plan).take().expect("a repair follows an examination");
+        let corruption = plan.report.damage.first().map(ToString::to_string).unwrap_or_default();
+        let repaired = blocking(move || plan.carry_out(|_, _| {})).await;
+        match &repaired {
+            Ok(_) => {
+                tracing::warn!("rebuilt the state from the log, and kept any corrupt file beside it");
+                self.repaired.set(corruption).ok();
+            }
+            Err(error) => tracing::error!("cannot repair the state: {error}"),
+        }
+        repaired.is_ok()
+    }
+
+    pub(super) fn show(&self, state: State, sentence: &str) {
+        self.status.say(&state.label(sentence));
+        match state {
+            // This has a timeout, so systemd's start waits for the outcome.
+            State::Redeeming => systemd::show(&self.status.sentence()),
+            _ => {
+                self.waiting.get_or_init(|| spawn(systemd::keep_waiting(self.status.clone())));
+            }
+        }
+    }
+
+    pub(super) async fn endpoint(&self) -> Result<Arc<NodeEndpoint>, NodeError> {
+        let (endpoint, serving) = self.port.get_or_try_init(|| self.bind()).await?;
+        if serving.is_finished() { Err(NodeError::PortClosed) } else { Ok(endpoint.clone()) }
+    }
+
+    async fn bind(&self) -> Result<(Arc<NodeEndpoint>, AbortOnDropHandle<()>), NodeError> {
+        let metadata = Metadata::open_unnamed_on(&MemoryDisk::new(METADATA_MAX_BYTES), self.dir(), self.key)?;
+        let endpoint = NodeEndpoint::bind(self.for_endpoint.clone(), metadata, self.book.clone()).await?;
+        Ok((endpoint.clone(), spawn(unnamed::serve(endpoint, self.servers.subscribe()))))
+    }
+
+    /// Has the endpoint use the relays of these nodes, and admit them to its own.
+    pub(super) fn declare<'n>(&self, nodes: impl IntoIterator<Item = &'n NodeInfo>) {
+        for info in nodes {
+            let node_id = NodeId(self.book.all().len() as u64 + 1);
+            self.book.declare(Peer { node_id, info: info.clone() }).ok();
+        }
+    }
+
+    /// The other members may need the relay for their quorum. A node that has applied never starts in this process.
+    pub(super) fn serve_relay(&self, endpoint: &Arc<NodeEndpoint>) -> Result<(), NodeError> {
+        if self.relay.get().is_none()
+            && let Some(listener) = listen_for_relay(&self.settings.config)?
+        {
+            let relay = RelayServer { endpoint: endpoint.clone(), reader: None, listener };
+            self.relay.set(spawn(relay.run(CancellationToken::new()))).ok();
+        }
+        Ok(())
+    }
+
+    /// Answers callers by name with a standing, or turns them away. A standing changes only by way of `None`.
+    pub(super) fn answer_with(&self, standing: Option<Standing>) {
+        if standing.is_some() == self.servers.borrow().is_some() {
+            return;
+        }
+        self.servers.send_replace(standing.zip(self.settings.names.as_ref()).map(|(standing, listed)| {
+            let (dialed_as, names) = (self.dialed.clone(), listed.texts());
+            Arc::new(NameServer::new(listed.secret.clone(), move |_, request| {
+                let Request::Standing { dialed } = request else {
+                    return ready(Answer::Refused("it is not a member".to_owned()));
+                };
+                lock(&dialed_as).extend(dialed.filter(|name| names.contains(name)));
+                ready(Answer::Standing(standing.clone()))
+            }))
+        }));
+    }
+
+    pub(super) fn take_dialed(&self) -> BTreeSet<String> {
+        std::mem::take(&mut lock(&self.dialed))
+    }
+}
+
+fn spawn(task: impl Future<Output = ()> + Send + 'static) -> AbortOnDropHandle<()> {
+    AbortOnDropHandle::new(tokio::spawn(task))
+}
