@@ -5,10 +5,10 @@
 
 pub mod application;
 pub mod bootstrap;
+pub mod entry;
 pub mod history;
 pub mod known;
 pub mod members;
-pub mod entry;
 pub mod reconciler;
 pub mod recovery;
 pub mod vouchers;

@@ -265,7 +265,7 @@ pub(crate) fn carry_out_admission(dir: &Path, key: PublicKey) -> Result<(), Node
 }
 
 /// Stores that the data directory holds committed writes which its cluster lacks.
-pub(crate) async fn mark_diverged(dir: PathBuf, cluster_id: ClusterId) {
+async fn mark_diverged(dir: PathBuf, cluster_id: ClusterId) {
     if let Err(error) = blocking(move || diverged::write(&RealDisk, &dir, cluster_id)).await {
         tracing::warn!("{error}");
     }

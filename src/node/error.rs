@@ -4,8 +4,8 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 use aspen_client::token::HttpTokenError;
-use aspen_membership::known::DeclareError;
 use aspen_membership::entry::Failure;
+use aspen_membership::known::DeclareError;
 use aspen_model::{ClusterError, NodeId};
 use aspen_raft::consensus::start::RaftStartError;
 use aspen_raft::service::membership::stored_admission::AdmissionError;

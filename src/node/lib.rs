@@ -218,7 +218,7 @@ impl Node {
         let tasks = Tasks { supervision: &supervision, stop: &stop, http_stop: &http_stop };
         let (port, tunnels) = ClientPort::new(listeners.client, resources.tls.clone());
         let restart = Restart::default();
-        let peer_port =
+        let sessions =
             ports::serve_peers(&tasks, &resources, &started, &running, tunnels, listeners.relay, &restart)?;
         let api = ports::api_state(&resources, &started, &running, &figures, http_stop.clone());
 
@@ -247,7 +247,7 @@ impl Node {
             api: &api,
             agents: running.agents.clone(),
             comparison: Comparison { actors: running.actors.clone(), cluster: cluster.clone() },
-            sessions: peer_port.sessions,
+            sessions,
             metrics: figures,
             reload,
             presence: presence.clone(),
