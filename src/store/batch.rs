@@ -200,7 +200,7 @@ pub(crate) fn apply(tables: &mut TableWriter, entries: &[BatchEntry]) -> Result<
 
 fn apply_entries(tables: &mut TableWriter, entries: &[BatchEntry]) -> Result<AppliedBatch, StateError> {
     let mut applied = head::load_applied(tables)?;
-    let mut lineage = Lineage::load(tables)?;
+    let mut lineage = load_lineage(tables, applied)?;
     let mut results = Vec::with_capacity(entries.len());
     let mut replies_bytes = 0;
     let mut applier = Applier::begin(tables)?;
@@ -245,10 +245,24 @@ fn apply_entries(tables: &mut TableWriter, entries: &[BatchEntry]) -> Result<App
     if let Some(applied) = applied {
         head::store_applied(tables, applied);
     }
-    if let Some(lineage) = lineage {
-        lineage.store(tables);
-    }
+    Lineage::store(lineage, tables);
     Ok(AppliedBatch { results, marks: Marks::new(&head, applied), leases })
+}
+
+/// The lineage at the last applied entry. It is begun here if release 0.1.3 has applied the rise to version 5, and stopped.
+fn load_lineage(tables: &mut TableWriter, applied: Option<LogId>) -> Result<Option<Lineage>, StateError> {
+    let stored = Lineage::load(tables)?;
+    let (None, Some(applied)) = (stored, applied) else { return Ok(stored) };
+    match admissions::cluster_version(tables) {
+        Ok(version) if version >= ClusterVersion::FIFTH => {
+            let lineage = Lineage::begin(applied);
+            lineage::add_anchor(tables, lineage.anchor)?;
+            Ok(Some(lineage))
+        }
+        // The lack of a lineage is in memory only once an earlier batch has read the version.
+        Ok(_) | Err(StateError::NotInMemory) => Ok(None),
+        Err(error) => Err(error),
+    }
 }
 
 /// The lineage after an entry that was just applied. It stores the entry if that is an anchor.
@@ -260,7 +274,7 @@ fn extend_lineage(
     let after = match before {
         Some(before) => before.then(entry.fingerprint),
         None if entry.raises_version() && admissions::cluster_version(tables)? >= ClusterVersion::FIFTH => {
-            Lineage::begin(entry.fingerprint)
+            Lineage::begin(entry.log_id)
         }
         None => return Ok(None),
     };

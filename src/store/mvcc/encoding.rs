@@ -294,7 +294,9 @@ mod tests {
         let (request, trailer) =
             (Request::put("k", "v"), Trailer { proposed_at_ms: 7, original_bytes: 9, salt: 11 });
         let (plain, time, length) = (encode_request(&request).unwrap().0, [0x80, 2, 7], [0x88, 2, 9]);
-        let with = |first: [u8; 3], second: [u8; 3]| Proposal([&plain[..], &first, &second].concat().into());
+        let salt = [0x91, 2, 11, 0, 0, 0, 0, 0, 0, 0];
+        let with =
+            |first: [u8; 3], second: [u8; 3]| Proposal([&plain[..], &first, &second, &salt].concat().into());
         assert_eq!(encode_with(&request, trailer).unwrap().0, with(time, length).0);
         assert_eq!(decode_request(&with(length, time)), Ok(LoggedRequest { request, trailer }));
         assert!(decode_request(&with(time, time)).is_err());

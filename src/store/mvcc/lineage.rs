@@ -56,11 +56,14 @@ impl Fingerprint {
                 crc32c::crc32c(&postcard::to_stdvec(membership).expect("the log encodes memberships alike"))
             }
         };
-        let LogId { leader_id, index } = entry.log_id;
-        let words = [leader_id.term, leader_id.node_id.0, index, checksum.into()];
-        let hash = words.into_iter().fold(0, |hash, word| mix(hash ^ word));
+        let hash = hash_of(entry.log_id, checksum);
         Self { log_id: entry.log_id, hash, is_request: matches!(entry.payload, EntryPayload::Normal(_)) }
     }
+}
+
+fn hash_of(LogId { leader_id, index }: LogId, checksum: u32) -> u64 {
+    let words = [leader_id.term, leader_id.node_id.0, index, checksum.into()];
+    words.into_iter().fold(0, |hash, word| mix(hash ^ word))
 }
 
 /// One step of SplitMix64. Without it, two changes of a sum of checksums could cancel each other.
@@ -81,9 +84,10 @@ pub(crate) struct Lineage {
 }
 
 impl Lineage {
-    /// The lineage that begins with this entry.
-    pub(crate) fn begin(Fingerprint { log_id, hash, .. }: Fingerprint) -> Self {
-        Self { hash, anchor: Anchor { log_id, hash }, has_request: true }
+    /// The lineage that begins with this entry. It needs only the ID, which is all that an earlier release leaves of it.
+    pub(crate) fn begin(log_id: LogId) -> Self {
+        let hash = hash_of(log_id, 0);
+        Self { hash, anchor: Anchor { log_id, hash }, has_request: false }
     }
 
     /// The lineage after the next entry.
@@ -100,8 +104,12 @@ impl Lineage {
         head::load(tables, LINEAGE)
     }
 
-    pub(crate) fn store(self, tables: &mut TableWriter) {
-        tables.put_header(Table::Meta, LINEAGE, &Some(self));
+    /// Stores it. The removal of none keeps in memory that there is none, so that the next batch needs no disk.
+    pub(crate) fn store(lineage: Option<Self>, tables: &mut TableWriter) {
+        match lineage {
+            Some(_) => tables.put_header(Table::Meta, LINEAGE, &lineage),
+            None => tables.remove(Table::Meta, LINEAGE),
+        }
     }
 }
 
