@@ -104,6 +104,8 @@ pub struct RecoveryPlan {
     pub is_unfinished: bool,
     /// Whether the lost cluster had begun to remove the survivor.
     is_departing: bool,
+    /// Whether it may no longer serve in that cluster.
+    is_excluded: bool,
     applied: Option<LogId>,
     to: Option<ClusterId>,
     public_key: PublicKey,
@@ -144,6 +146,7 @@ pub fn plan(dir: &Path) -> Result<RecoveryPlan, RecoverError> {
     // A snapshot that has just come is ahead of the log, and of what the log says to be committed.
     let last = log.facts.last.max(facts.applied);
     let committed = log.facts.committed.max(facts.applied);
+    let proofs = Metadata::read_only(dir)?.map(|stored| stored.proofs()).unwrap_or_default();
     let is_unfinished = recovery.is_some();
     let to = recovery.map(|recovery| recovery.to);
     Ok(RecoveryPlan {
@@ -157,6 +160,7 @@ pub fn plan(dir: &Path) -> Result<RecoveryPlan, RecoverError> {
         keys,
         is_unfinished,
         is_departing: departures.contains_key(&node_id),
+        is_excluded: proofs.exclusion.is_some() && proofs.owner == from.map(|from| (from, node_id)),
         applied: facts.applied,
         to,
         public_key,
@@ -204,10 +208,10 @@ fn members(membership: &StoredMembership) -> Vec<LastMember> {
 }
 
 impl RecoveryPlan {
-    /// Whether the node is the only member as it is, also by an earlier recovery.
+    /// Whether the node serves as the only member as it is, also by an earlier recovery.
     pub fn is_alone(&self) -> bool {
         let is_other = |member: &LastMember| member.node_id != self.node_id || !member.is_voter;
-        !self.is_unfinished && !self.members.iter().any(is_other)
+        !self.is_unfinished && !self.is_excluded && !self.members.iter().any(is_other)
     }
 
     /// Entries that the survivor holds and does not know to be committed, first and last.
