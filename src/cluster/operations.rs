@@ -6,6 +6,7 @@ use aspen_model::{AgentError, ClusterError, Election, FilesCompacted, LogFilterS
 use aspen_raft::RaftHandle;
 use aspen_raft::consensus::observe::{self, Metrics};
 use aspen_raft::consensus::snapshot_policy::snapshot_up_to;
+use aspen_raft::guard::Stage;
 use openraft::ServerState;
 use openraft::async_runtime::WatchReceiver;
 
@@ -52,6 +53,11 @@ pub(crate) async fn compact_files(parts: &Agent, bound: Duration) -> Result<File
 /// majority hears stays.
 pub(crate) async fn elect(parts: &Agent, bound: Duration) -> Result<Election, AgentError> {
     let node_id = parts.node_id();
+    let stage = parts.dialer.guard().stage();
+    if stage != Stage::Member {
+        let reason = format!("it may not campaign while its state is {}; see `aspen status`", stage.name());
+        return Err(failed(node_id, "an election", reason));
+    }
     let begun = parts.raft.trigger().elect(true).await;
     begun.map_err(|fatal| failed(node_id, "an election", fatal))?;
     // It is won within an election's time, or not at all.
