@@ -58,7 +58,7 @@ groups:
             Run `aspen doctor`. It names the member that differs, and says how to refill it. Keep clients away from
             that member. See docs/operating/troubleshooting.md#members-that-hold-different-data.
       - alert: AspenMemberDiverged
-        expr: max by (job) (aspen_cluster_findings{code="member_diverged"}) > 0
+        expr: max by (job) (aspen_cluster_findings{code=~"member_diverged|node_diverged|members_differ|too_many_rolled_back"}) > 0
         for: 1m
         labels: {severity: critical}
         annotations:

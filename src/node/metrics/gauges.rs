@@ -24,6 +24,9 @@ const REPORT_MAX_AGE_MS: u64 = 500;
 const ALERTED_CODES: &[&str] = &[
     "hashes_differ",
     "member_diverged",
+    "node_diverged",
+    "members_differ",
+    "too_many_rolled_back",
     "membership_waits",
     "repeated_healing",
     "cluster_replaced",
