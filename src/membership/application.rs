@@ -5,6 +5,7 @@
 use std::fmt;
 
 use aspen_model::{ClusterError, ClusterId, Joiner, NodeId, Peer, SecretHash};
+use aspen_store::history::Position;
 use aspen_store::mvcc::machine::Machine;
 use aspen_store::types::LogId;
 use serde::{Deserialize, Serialize};
@@ -55,6 +56,14 @@ pub struct Held {
     pub committed: Option<LogId>,
 }
 
+impl Held {
+    /// Names an entry that no log has, so that a leader of any release keeps reporting the machine as diverged.
+    #[must_use]
+    pub fn diverged(self) -> Self {
+        Self { committed: self.committed.map(|committed| LogId { index: u64::MAX, ..committed }), ..self }
+    }
+}
+
 /// A machine's request for a new node ID.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Application {
@@ -79,6 +88,9 @@ pub struct ApplyCall {
     pub own_secret: SecretHash,
     /// A join ticket that it has.
     pub ticket: Option<SecretHash>,
+    /// The running hash at [`Held::committed`], if the machine runs. Release 0.1.3 sends none.
+    #[serde(default)]
+    pub position: Option<Position>,
 }
 
 /// The leader's answer to an application.

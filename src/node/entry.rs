@@ -131,7 +131,8 @@ impl<'a> Driver<'a> {
     async fn store(&self, record: Record) -> Result<(), NodeError> {
         let dir = self.dir();
         match (record, self.node) {
-            (Record::Diverged(cluster_id), _) => mark_diverged(dir, cluster_id).await,
+            (Record::Diverged(cluster_id), _) => mark_diverged(dir, Some(cluster_id)).await,
+            (Record::NotDiverged, _) => mark_diverged(dir, None).await,
             (Record::Admission(admission), _) => {
                 let secret = self.secret(admission.ticket.secret);
                 blocking(move || stored_admission::store(&RealDisk, &dir, &admission.with_secret(secret)))
@@ -264,9 +265,14 @@ pub(crate) fn carry_out_admission(dir: &Path, key: PublicKey) -> Result<(), Node
     Ok(stored_admission::carry_out(&disk, dir, key, own_cluster, text)?)
 }
 
-/// Stores that the data directory holds committed writes which its cluster lacks.
-async fn mark_diverged(dir: PathBuf, cluster_id: ClusterId) {
-    if let Err(error) = blocking(move || diverged::write(&RealDisk, &dir, cluster_id)).await {
+/// Stores which cluster lacks committed writes of the data directory, if any does.
+async fn mark_diverged(dir: PathBuf, cluster_id: Option<ClusterId>) {
+    let mark = move || match cluster_id {
+        Some(cluster_id) => diverged::write(&RealDisk, &dir, cluster_id),
+        None if diverged::read(&RealDisk, &dir).is_some() => diverged::remove(&RealDisk, &dir),
+        None => Ok(()),
+    };
+    if let Err(error) = blocking(mark).await {
         tracing::warn!("{error}");
     }
 }

@@ -210,6 +210,8 @@ pub enum Record {
     Peers(Admission),
     /// The marker `diverged`. A failure is only logged.
     Diverged(ClusterId),
+    /// The removal of that marker, if there is one. A failure is only logged.
+    NotDiverged,
 }
 
 /// The level of a log line.

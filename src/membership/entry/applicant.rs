@@ -214,11 +214,8 @@ impl Applicant {
             return Some(std::mem::replace(&mut round.outcome, Outcome::NoCluster));
         };
         let mut application = round.request.application;
-        if let Some(committed) = &mut application.held.committed
-            && round.diverged == Some(member.cluster_id)
-        {
-            // No log has this entry, so the leader keeps reporting the machine.
-            committed.index = u64::MAX;
+        if round.diverged == Some(member.cluster_id) {
+            application.held = application.held.diverged();
         }
         cx.act(Action::Apply { member, application, ticket: self.secret() });
         None

@@ -104,6 +104,8 @@ pub struct Observation {
     pub is_kept_out: bool,
     /// Whether a recovery has replaced its cluster.
     pub is_replaced: bool,
+    /// Whether it has caught up with a leader.
+    pub has_caught_up: bool,
     /// Its application, if it has a cause.
     pub application: Option<Application>,
     /// The members in its log.

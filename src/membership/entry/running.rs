@@ -126,6 +126,10 @@ impl Running {
             self.apply(cx, &node);
             self.due = cx.now + self.applicant.pause();
         }
+        // The history that lacked its writes was a fork, and the marker would keep it from ever healing.
+        if node.has_caught_up && self.node.as_ref().is_none_or(|before| !before.has_caught_up) {
+            cx.act(Action::Store(Record::NotDiverged));
+        }
         if let Some(founder) = &mut self.founder {
             founder.tick(cx, &node);
         }

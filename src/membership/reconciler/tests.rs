@@ -106,7 +106,7 @@ impl View {
         let application = Application { joiner, cause, held, refused_boot: None, forbids_healing: false };
         let answer = match verdict(
             self,
-            &ApplyCall { application, own_secret: SecretHash([0; 32]), ticket: None },
+            &ApplyCall { application, own_secret: SecretHash([0; 32]), ticket: None, position: None },
             dossier,
         ) {
             Verdict::Take(step) => format!("step: {}", step.describe(self)),
@@ -245,6 +245,41 @@ fn a_removed_key_returns_by_the_lists_only_if_the_leader_has_removed_it() {
     listed.answers(3, Cause::NoLeader, &dropped, "Admit");
     unlisted.answers(3, Cause::NoLeader, &dropped, "NotDeclared");
     unlisted.listing(&[1], &[1, 2, 3]).answers(3, Cause::Empty, &Dossier::default(), "NotDeclared");
+}
+
+#[test]
+fn a_machine_with_data_joins_only_a_history_that_has_known_it() {
+    let fork = declared(1, 1).listing(&[1], &[1, 2, 3]);
+    for cause in [Cause::Corrupt, Cause::RolledBack, Cause::NewKey, Cause::NoLeader] {
+        fork.answers(3, cause, &Dossier::default(), "it keeps its files");
+    }
+    fork.answers(3, Cause::Empty, &Dossier::default(), "Admit");
+    fork.answers(3, Cause::NewKey, &Dossier { is_owner_removed: true, ..Dossier::default() }, "Admit");
+}
+
+#[test]
+fn one_of_two_answering_voters_is_not_removed() {
+    let verdict_among = |voters, old| {
+        let view = declared(voters, voters).with(old, |it| it.boot = Some(7));
+        let joiner = Joiner {
+            public_key: key(old),
+            incarnation: 2,
+            wants_vote: true,
+            supports: ClusterVersion::NEWEST,
+        };
+        let held = Held { owner: Some((id(old), 1)), committed: None };
+        let application = Application {
+            joiner,
+            cause: Cause::RolledBack,
+            held,
+            refused_boot: Some(7),
+            forbids_healing: false,
+        };
+        let call = ApplyCall { application, own_secret: SecretHash([0; 32]), ticket: None, position: None };
+        verdict(&view, &call, &Dossier::default())
+    };
+    assert!(matches!(verdict_among(3, 3), Verdict::Take(_)));
+    assert!(matches!(verdict_among(2, 2), Verdict::Wait(finding) if finding.message.contains("too few")));
 }
 
 #[test]

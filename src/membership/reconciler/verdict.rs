@@ -3,6 +3,7 @@
 //! # Invariants
 //! - A machine is admitted only once no member has its key or the ID of its data.
 //! - A machine whose committed entries the leader's log contradicts is never admitted, so it keeps them where they are.
+//! - A machine with data is admitted only by a history that has admitted its key or its ID before.
 //! - A member is not replaced while another process answers under its ID.
 //! - A key that an operator has removed returns only with a ticket and an empty data directory.
 
@@ -26,19 +27,28 @@ const _: () = assert!(
     "the manual says that the pause doubles four times"
 );
 
-pub const DIVERGED_ACTION: &str = "to read them, copy its data directory and run `aspen-node recover` on the copy. Then empty the directory";
+pub const DIVERGED_ACTION: &str = "to read them, copy its data directory and run `aspen-node recover` on the copy. Then move the directory aside, and start the node again";
 
 /// What the leader's state and log say about an applicant.
 #[derive(Clone, Debug, Default)]
 pub struct Dossier {
     /// The last ID of its key, if that was removed.
     pub former: Option<NodeId>,
+    /// Whether the ID of its data directory was removed, under any key.
+    pub is_owner_removed: bool,
     pub machine: Option<Machine>,
     /// Its admission, if it has redeemed a ticket that is not revoked, and is no member yet.
     pub pending: Option<(NodeId, Admitted)>,
     pub has_open_ticket: bool,
     /// Whether the leader's log contradicts its last committed entry.
     pub has_diverged: bool,
+}
+
+impl Dossier {
+    /// Whether this history has admitted the applicant. One that has not may be a fork from before it joined.
+    fn knows_data(&self) -> bool {
+        self.former.is_some() || self.pending.is_some() || self.is_owner_removed
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -110,13 +120,21 @@ pub fn verdict(view: &View, call: &ApplyCall, dossier: &Dossier) -> Verdict {
     }
     let (old, why) = match (of_key, of_data) {
         (None, None) if forbids_healing && cause != Cause::Empty => {
-            return wait(("`healing` is off".to_owned(), "empty its data directory".to_owned()));
+            return wait(("`healing` is off".to_owned(), "move its data directory aside".to_owned()));
+        }
+        (None, None) if cause != Cause::Empty && !dossier.knows_data() => {
+            let action =
+                "start the members that know it. To join without its data, move its data directory aside";
+            return wait((
+                "this cluster has never had it as a member, so it keeps its files".to_owned(),
+                action.to_owned(),
+            ));
         }
         (None, None) => return admission,
         (Some(old), other) if other.is_none_or(|other| other.id == old.id) => (old, Why::Applied(cause)),
         (None, Some(old)) if has_directory(old) && view.is_unlisted(old) => (old, Why::NewKey),
         _ => {
-            let action = "take that member's key off all lists. If the directory is a copy, empty it";
+            let action = "take that member's key off all lists. If the directory is a copy, move it aside";
             return wait((
                 "its data directory is that of a member with another key".to_owned(),
                 action.to_owned(),
@@ -138,7 +156,9 @@ pub fn verdict(view: &View, call: &ApplyCall, dossier: &Dossier) -> Verdict {
     if view.is_joint || view.is_departing(old) {
         return wait(("another membership change comes first".to_owned(), "wait for it".to_owned()));
     }
-    if old.answers() && !view.voting().all(Seen::answers) || view.tolerance(&[], &[old.id]).is_none() {
+    // A voter that still takes part is worth more than a new one, unless the others are safe without it.
+    let is_spare = view.voting().all(Seen::answers) && (!view.votes(old) || view.voting().count() > 2);
+    if old.answers() && !is_spare || view.tolerance(&[], &[old.id]).is_none() {
         return wait(("too few other voters answer".to_owned(), "start them".to_owned()));
     }
     obstacle(view, old, forbids_healing)

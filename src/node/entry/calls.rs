@@ -163,7 +163,18 @@ impl Driver<'_> {
         ticket: Option<Secret>,
     ) -> Result<Event, NodeError> {
         let (own_secret, ticket) = (self.secret(Secret::Own), ticket.map(|name| self.secret(name)));
-        let request = ApplyRequest { cluster_id: member.cluster_id, application, own_secret, ticket };
+        let position = match (self.node, application.held.committed) {
+            (Node::Running(node, _), Some(committed)) if application.held != application.held.diverged() => {
+                match node.dialer.guard().history().position(committed).await {
+                    Ok(position) => Some(position),
+                    // Without the hash, the leader could take another history for its own.
+                    Err(_) => return Ok(Event::Answered(None)),
+                }
+            }
+            _ => None,
+        };
+        let request =
+            ApplyRequest { cluster_id: member.cluster_id, application, own_secret, ticket, position };
         Ok(Event::Answered(ask(&*self.endpoint().await?, &member.info, Ask::Apply(Box::new(request))).await))
     }
 }

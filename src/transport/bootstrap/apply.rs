@@ -10,6 +10,7 @@ use std::time::Duration;
 use aspen_membership::application::{Answer, Application, ApplyCall, Decision};
 use aspen_model::{ClusterId, NodeInfo, PublicKey, limits};
 use aspen_raft::service::membership::answers::{self, Machine};
+use aspen_store::history::Position;
 use futures::future::BoxFuture;
 use iroh::endpoint::{Connection, VarInt};
 use serde::{Deserialize, Serialize};
@@ -47,6 +48,9 @@ pub struct ApplyRequest {
     pub own_secret: JoinSecret,
     /// The secret of a join ticket.
     pub ticket: Option<JoinSecret>,
+    /// See [`ApplyCall::position`].
+    #[serde(deserialize_with = "messages::or_empty")]
+    pub position: Option<Position>,
 }
 
 /// Asks one node. Returns `None` if it does not answer, or runs a release without this protocol.
@@ -105,9 +109,9 @@ async fn answer(
     let caller =
         Machine { key, was_member: endpoint.book.was_member(&key), is_listed: endpoint.book.is_listed(&key) };
     let Ask::Apply(request) = request else { return Some(answers::cluster(services, metadata, caller)) };
-    let ApplyRequest { cluster_id, application, own_secret, ticket } = *request;
-    let call =
-        ApplyCall { application, own_secret: own_secret.hash(), ticket: ticket.map(|secret| secret.hash()) };
+    let ApplyRequest { cluster_id, application, own_secret, ticket, position } = *request;
+    let (own_secret, ticket) = (own_secret.hash(), ticket.map(|secret| secret.hash()));
+    let call = ApplyCall { application, own_secret, ticket, position };
     let mut answer = answers::application(services, metadata, caller, cluster_id, call).await;
     if let Answer::Decided(Decision::Admitted { .. }, members) = &mut answer {
         endpoint.stranger_log.expect_call_of(key);

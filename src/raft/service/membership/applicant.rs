@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use aspen_membership::application::{Application, Cause, Decision, Held};
 use aspen_membership::entry::{State, obstacle};
+use aspen_membership::history::testimony::Stage;
 use aspen_model::{ClusterVersion, Finding, Joiner, Severity};
 use aspen_store::metadata::Metadata;
 
@@ -29,8 +30,10 @@ pub async fn application(
     if replica.is_replaced() || !is_refused && replica.has_leader() {
         return None;
     }
+    let has_diverged = replica.peers.guard().is_some_and(|guard| guard.stage() == Stage::Diverged);
     let cause = match replica.raft.is_initialized().await.ok()? {
         false => Cause::Empty,
+        true if has_diverged => Cause::NoLeader,
         true if is_refused => Cause::RolledBack,
         true if unheard >= NO_LEADER_AFTER => Cause::NoLeader,
         true => return None,
@@ -38,10 +41,11 @@ pub async fn application(
     let (public_key, own) = (metadata.public_key(), metadata.incarnation());
     let incarnation = if cause == Cause::Empty && !is_refused { own } else { fresh };
     let committed = observe::look(&replica.raft, |metrics| metrics.local_committed.max(metrics.last_applied));
+    let held = Held { owner: Some((metadata.node_id(), own)), committed };
     Some(Application {
         joiner: Joiner { public_key, incarnation, wants_vote, supports: ClusterVersion::NEWEST },
         cause,
-        held: Held { owner: Some((metadata.node_id(), own)), committed },
+        held: if has_diverged { held.diverged() } else { held },
         refused_boot: replica
             .peers
             .process_of(&public_key)

@@ -58,6 +58,10 @@ pub fn observation<'a>(
             has_joined: is_member || was_member(),
             is_kept_out: replica.findings.first_of(WAITS_TO_JOIN).is_some(),
             is_replaced: replica.is_replaced(),
+            has_caught_up: application.is_none()
+                && replica.has_leader()
+                && (replica.is_leader()
+                    || replica.freshness.fresh_at(replica.reader.applied_index()).is_some()),
             application,
             members,
             connected: BTreeMap::new(),

@@ -10,6 +10,7 @@ use aspen_membership::reconciler::view::{Seen, View};
 use aspen_model::{
     Admission, ClusterError, ClusterVersion, Finding, Joiner, KvError, NodeId, PublicKey, limits,
 };
+use aspen_store::history::Relation;
 use tokio::time::Instant;
 
 use super::count_step;
@@ -141,12 +142,19 @@ async fn dossier(services: &Services, view: &View, call: &ApplyCall) -> Result<D
             None => state.log_ids.purged().is_none_or(|purged| held.index > purged.index || held > *purged),
         })
     });
+    let mut has_diverged = has_diverged.await.map_err(|fatal| stopping(&fatal.to_string()))?;
+    if let Some((guard, position)) = services.replica.peers.guard().zip(call.position) {
+        has_diverged |= guard.history().relation(&position).await.map_err(unreadable)? != Relation::Contains;
+    }
+    let former = reader.former_ids().map_err(unreadable)?;
+    let owner = call.application.held.owner;
     Ok(Dossier {
-        former: reader.former_ids().map_err(unreadable)?.get(&key).copied(),
+        former: former.get(&key).copied(),
+        is_owner_removed: owner.is_some_and(|(id, _)| former.values().any(|former| *former == id)),
         machine: services.reconfiguration.admissions.machine(&key)?,
         pending: pending
             .find(|(_, it)| it.ticket.is_some_and(|hash| reader.knows_ticket(&hash).unwrap_or(false))),
         has_open_ticket: call.ticket.is_some_and(|hash| open.contains(&hash)),
-        has_diverged: has_diverged.await.map_err(|fatal| stopping(&fatal.to_string()))?,
+        has_diverged,
     })
 }
