@@ -156,7 +156,7 @@ pub enum NodeError {
     },
     /// The log is gone, and with it the votes that this node gave.
     #[error(
-        "{path} is missing, although this directory belongs to a cluster. Without its log and votes the node must not vote again. Run `aspen member remove {node_id}` and `aspen ticket new` on another member, empty the directory, and start the node with `--join TICKET` and without node_id"
+        "{path} is missing, although this directory belongs to a cluster. Without its log and votes the node must not vote again. Run `aspen member remove {node_id}` and `aspen ticket new` on another member, move the directory aside, and start the node with `--join TICKET` and without node_id"
     )]
     LogMissing {
         /// The file.

@@ -76,7 +76,7 @@ pub fn decide(own_key: PublicKey, dialed_as: &BTreeSet<String>, poll: &[Polled])
             let each: Vec<String> =
                 members(poll).map(|(name, id, ..)| format!("{name} is in {id}")).collect();
             Err(format!(
-                "the names lead to different clusters ({}). Stop the nodes of the wrong cluster, and empty their data directories",
+                "the names lead to different clusters ({}). Stop the nodes of the wrong cluster, and move their data directories aside",
                 each.join(", ")
             ))
         }

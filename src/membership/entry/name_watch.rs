@@ -103,8 +103,7 @@ impl NameWatch {
                 let message = format!(
                     "{name} is listed in initial_cluster, but its node belongs to another cluster, so the two hold different data"
                 );
-                let action =
-                    "keep one of the clusters, and start the other's nodes with empty data directories";
+                let action = "keep one of the clusters: move the data directories of the other's nodes aside, and start them again";
                 split.push(Finding::new(Severity::Critical, OTHER_CLUSTER, message, action));
             }
             if let Some(message) = mismatch(node, name, reached) {

@@ -29,7 +29,7 @@ pub(super) fn recovered_node(recovered: &str) -> Finding {
     let message = format!(
         "`aspen-node recover` made a second cluster of node {recovered} or of a copy of it, and both clusters accept writes"
     );
-    let action = "keep clients away from the recovered node, and stop it. Unless it is a copy, join its machine again with an empty data directory";
+    let action = "keep clients away from the recovered node, and stop it. Unless it is a copy, move its data directory aside, and join its machine again";
     Finding::new(Severity::Critical, "recovered_node_runs", message, action)
 }
 
@@ -40,7 +40,7 @@ pub(super) fn old_member(own: &str, old: NodeId, has_stopped: bool) -> Finding {
         "node {old} still runs with the data of the cluster that node {own} was recovered from, and {state}"
     );
     let action = format!(
-        "choose one cluster. To keep this one, join the machine of node {old} again with an empty data directory. To keep the other, or if this one is a copy, stop this one and run `aspen doctor` on node {old}"
+        "choose one cluster. To keep this one, move the data directory of node {old} aside, and join its machine again. To keep the other, or if this one is a copy, stop this one and run `aspen doctor` on node {old}"
     );
     Finding::new(Severity::Critical, "old_member_runs", message, action)
 }

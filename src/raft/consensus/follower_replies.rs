@@ -146,7 +146,7 @@ impl ReplyCheck {
             *logged_at = Some(Instant::now());
             tracing::error!(
                 peer = %node_id,
-                "node {node_id} {reply}, so the leader continues without it. If its data directory was lost or rolled back, remove it (`aspen member remove {node_id}`) and join it again with an empty one"
+                "node {node_id} {reply}, so the leader continues without it. If its data directory was lost or rolled back, remove it (`aspen member remove {node_id}`), move the directory aside, and join it again"
             );
         }
         Unreachable::new(&reply)

@@ -63,7 +63,7 @@ pub(crate) enum LinkError {
 
 fn began_anew(node_id: &NodeId) -> String {
     format!(
-        "has lost its data directory. With a list or a valid ticket it joins again by itself. Without one it may have bootstrapped a cluster of its own: stop it and restore the directory, or remove it (`aspen member remove {node_id}`) move its directory aside, and join it again (`aspen ticket new`, then `aspen-node --join TICKET`)"
+        "has lost its data directory. With a list or a valid ticket it joins again by itself. Without one it may have bootstrapped a cluster of its own: stop it and restore the directory, or remove it (`aspen member remove {node_id}`), move its directory aside, and join it again (`aspen ticket new`, then `aspen-node --join TICKET`)"
     )
 }
 
