@@ -19,12 +19,13 @@ use super::replica::Replica;
 use super::{REQUEST_RETRY_INTERVAL_MS, unreadable};
 
 /// What each version adds, for operators.
-const FEATURES: [(ClusterVersion, &str); 5] = [
+const FEATURES: [(ClusterVersion, &str); 6] = [
     (ClusterVersion::SECOND, "long keys and large deletes"),
     (ClusterVersion::THIRD, "restores of users"),
     (ClusterVersion::THIRD, "imports that keep revisions"),
     (ClusterVersion::FOURTH, "removal of members by list"),
     (ClusterVersion::FOURTH, "completion of an interrupted removal or replacement"),
+    (ClusterVersion::FIFTH, "comparison of histories by hash"),
 ];
 
 /// Time for which a request waits for the version of a new cluster, whose leader must first ask for pins.
