@@ -20,7 +20,8 @@ use aspen_membership::history::findings::rolled_back;
 use aspen_membership::history::participation::{
     Action, Event, Meeting, Own, Participation, Refusal, Timing, Verdict,
 };
-use aspen_membership::history::testimony::{Introduction, Response, Stage};
+pub use aspen_membership::history::testimony::Stage;
+use aspen_membership::history::testimony::{Introduction, Response};
 use aspen_membership::recovery;
 use aspen_model::{ClusterId, ClusterVersion, NodeId, PublicKey};
 use aspen_store::history::{History, Position};
@@ -103,8 +104,6 @@ pub struct Caller {
     pub is_connected: bool,
     /// It made its introduction after this moment.
     pub began: Instant,
-    /// Whether that answers a statement of this node.
-    pub is_answer: bool,
 }
 
 /// See the module.
@@ -299,7 +298,7 @@ impl Guard {
 
     async fn meeting<'a>(&self, caller: Caller, other: &'a Introduction) -> Meeting<'a> {
         let GuardParts { metadata, storage: OpenedStorage { reader, .. }, raft, .. } = &self.parts;
-        let Caller { key, admitted, is_connected, began, is_answer } = caller;
+        let Caller { key, admitted, is_connected, began } = caller;
         let acknowledged = observe::look(raft, |metrics| observe::acknowledged_by(metrics, other.node_id));
         let committed = other.testimony.as_ref().and_then(|testimony| testimony.committed);
         let relation = match committed.filter(|_| other.cluster_id == metadata.cluster_id()) {
@@ -322,7 +321,6 @@ impl Guard {
             key,
             other,
             began,
-            is_answer,
             admitted,
             incarnation,
             is_unknown: known.is_none() && !is_member && !was_member(),

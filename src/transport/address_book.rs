@@ -19,7 +19,6 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use aspen_membership::known::{DeclareError, Dismissed, KnownNodes};
 use aspen_membership::members::Members;
 use aspen_model::{NodeId, NodeInfo, Peer, PublicKey};
-use aspen_store::metadata::PEERS_MAX_COUNT;
 use iroh::address_lookup::MemoryLookup;
 use tokio::sync::{Notify, watch};
 

@@ -6,6 +6,7 @@
 //! - A protocol that anyone may call reads one message of limited size before its caller is proven.
 //! - Any other protocol reads nothing from a key that may not call it.
 
+use aspen_membership::recovery::notices::NOTICES_MAX_BYTES;
 use aspen_membership::vouchers::VOUCHERS_MAX_BYTES;
 
 /// Raft's messages and forwarded requests.
@@ -38,8 +39,8 @@ pub(crate) const NAME_REQUEST_MAX_BYTES: u64 = 4 * 1024;
 /// Largest hello of a client.
 pub(crate) const CLIENT_HELLO_MAX_BYTES: u64 = 256;
 
-/// Largest statement about recoveries: 128 bytes for each of 32 recoveries, and 256 for the rest.
-pub(crate) const RECOVERY_STATEMENT_MAX_BYTES: u64 = 128 * 34;
+/// Largest statement. Release 0.1.3 reads only [`NOTICES_MAX_BYTES`], which is enough unless there are 16 notices.
+pub(crate) const STATEMENT_MAX_BYTES: u64 = NOTICES_MAX_BYTES + 2 * 1024;
 
 /// One protocol of the peer port.
 #[derive(Debug)]
@@ -159,7 +160,7 @@ pub(crate) static PROTOCOLS: [Protocol; 10] = [
         name: ALPN_RECOVERY,
         alias: None,
         callers: Callers::Anyone,
-        unadmitted_max_bytes: RECOVERY_STATEMENT_MAX_BYTES,
+        unadmitted_max_bytes: STATEMENT_MAX_BYTES,
         proof: Proof::SignedStatement,
         handler: Handler::Recovery,
     },
@@ -213,7 +214,7 @@ mod tests {
             "aspen/name/1 Anyone 4096 ClusterSecret Name",
             "aspen/apply/1 Anyone 4096 MachineKey Apply",
             "aspen/voucher/1 Anyone 32768 Vouchers Vouchers",
-            "aspen/recovery/1 Anyone 4352 SignedStatement Recovery",
+            "aspen/recovery/1 Anyone 6400 SignedStatement Recovery",
             "aspen/actor/2 Members 0 KeyAndHello Control",
             "aspen/agent/1 Members 0 KeyAndHello Control",
             "aspen/raft/1 MembersAndDeclaredPeers 0 KeyAndHello Rpc",

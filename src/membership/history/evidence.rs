@@ -22,6 +22,8 @@ pub(super) struct Evidence {
     pub known: Option<Process>,
     /// A later process that was accepted while it asked.
     asking: Option<Process>,
+    /// Whether `known` has itself told of its commit. A power cut may take that back from its predecessor, but not the entry.
+    has_told: bool,
     /// When either last changed.
     changed_at: Option<Instant>,
 }
@@ -62,7 +64,7 @@ impl Evidence {
         let is_behind = if next.boot == known.boot {
             // A machine that is set back with its memory goes on with the same process, and may have appended since.
             let committed = other.testimony.as_ref().map(|it| it.committed.map(|position| position.log_id));
-            let committed = committed.map(|log| Reached { log, ..next.reached });
+            let committed = committed.filter(|_| self.has_told).map(|log| Reached { log, ..next.reached });
             [Some(next.reached), committed].iter().flatten().any(|now| now.lacks(&known.reached))
         } else {
             // Once a process is accepted, it may acknowledge more than its introduction says.
@@ -112,7 +114,7 @@ impl Evidence {
         // Another process of the node may have been accepted since.
         let Some(known) = self.known.as_mut().filter(|known| known.boot == boot) else { return reached };
         if !reached.lacks(&known.reached) {
-            known.reached = reached;
+            (known.reached, self.has_told) = (reached, true);
         }
         let furthest = known.reached;
         if before != self.known {
@@ -125,6 +127,7 @@ impl Evidence {
         // The end of the log at a start need not be committed.
         let log =
             self.known.filter(|known| known.incarnation == next.incarnation).and_then(|it| it.reached.log);
+        self.has_told = false;
         (self.known, self.asking) =
             (Some(Process { reached: Reached { log, ..next.reached }, ..next }), None);
     }

@@ -17,6 +17,7 @@ mod meeting;
 #[cfg(test)]
 pub(crate) mod tests;
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -340,6 +341,7 @@ impl Participation {
         if let Some(proof) = self.proofs.known.iter().find(|proof| own.introduction.is_bound_by(proof)) {
             self.proofs.exclusion.get_or_insert(Exclusion::RolledBack { witness: proof.witness });
         }
+        self.forget_old_proofs(own);
         self.stop_if_outvoted(own);
         let has_answered = |id: &NodeId| self.witnessed.values().any(|it| it.introduction.node_id == *id);
         // The unresponsive voters get one heartbeat, because they may have just returned.
@@ -366,7 +368,11 @@ impl Participation {
 
     /// Stops this node if another history is served, and the voters that hold it leave this one no majority.
     fn stop_if_outvoted(&mut self, own: &Own) {
-        let serving = self.differing().find(|(_, testimony)| testimony.prospect == Prospect::Serves);
+        // One with an older membership may be a sole voter of the past, which stops once it has heard this node.
+        let index = |membership: Option<LogId>| membership.map(|it| it.index);
+        let serving = self.differing().find(|(_, it)| {
+            it.prospect == Prospect::Serves && index(it.membership) >= index(own.committed_membership)
+        });
         let Some((other, revision)) = serving.map(|(other, testimony)| (other, testimony.revision)) else {
             return;
         };
@@ -405,10 +411,17 @@ impl Participation {
         if planted::has(Bug::ProofLapses) {
             return;
         }
+        self.proofs.known.insert(proof);
+    }
+
+    /// Keeps the proofs within their limit. Those against removed nodes go first, then those of the node that has most.
+    fn forget_old_proofs(&mut self, own: &Own) {
         let known = &mut self.proofs.known;
-        known.insert(proof);
-        if known.len() > PROOFS_MAX_COUNT {
-            known.pop_first();
+        while known.len() > PROOFS_MAX_COUNT {
+            let is_member = |proof: &&Proof| own.membership.get_node(&proof.node_id).is_some();
+            let oldest = known.iter().min_by_key(|proof| (is_member(proof), Reverse(count_of(known, proof))));
+            let oldest = *oldest.expect("there are proofs");
+            known.remove(&oldest);
         }
     }
 
@@ -429,4 +442,8 @@ impl Participation {
         actions.extend(new.into_iter().filter(|proof| proof.node_id != own.node_id()).map(Action::Report));
         actions
     }
+}
+
+fn count_of(known: &BTreeSet<Proof>, proof: &Proof) -> usize {
+    known.iter().filter(|other| other.node_id == proof.node_id).count()
 }

@@ -1,6 +1,8 @@
 //! What the setting `peers` means for the address book, the node's ID and the initial members.
 
-use aspen_membership::known::{AppliedPeers, IgnoredPeer, KnownNodes, Origin, PeerList, Stored};
+use aspen_membership::known::{
+    AppliedPeers, DeclareError, IgnoredPeer, KnownNodes, Origin, PeerList, Stored,
+};
 use aspen_model::{Founders, NodeId, Peer, PublicKey};
 use aspen_store::metadata::{Metadata, MetadataError};
 use aspen_transport::address_book::AddressBook;

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Metadata, MetadataError, PROOFS};
 
-/// One start of a node that a member has shown to run on a rolled-back directory. The oldest proofs sort first.
+/// One start of a node that a member has shown to run on a rolled-back directory. A node's oldest proof sorts first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Proof {
     /// The node.

@@ -26,7 +26,10 @@ impl Reached {
     /// This progress, or that of the log by now if it is further.
     #[must_use]
     pub fn or_further(self, now: Self) -> Self {
-        Self { log: self.log.max(now.log), vote: now.vote }
+        // An end that was truncated may have a later term than the longer log that has replaced it.
+        let index = |log: Option<LogId>| log.map(|it| it.index);
+        let is_further = self.log > now.log && index(self.log) > index(now.log);
+        Self { log: if is_further { self.log } else { now.log }, vote: now.vote }
     }
 
     /// Whether this log or vote is behind `before`.

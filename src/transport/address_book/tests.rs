@@ -25,20 +25,6 @@ fn ports(book: &AddressBook) -> Vec<u16> {
 }
 
 #[test]
-fn a_hello_that_a_later_message_has_overtaken_is_no_rollback() {
-    let (book, key) = (book(), PublicKey([2; 32]));
-    let voted = |term| {
-        let reached = Reached { log: None, vote: Some(aspen_store::types::Vote::new(term, NodeId(1))) };
-        Process { incarnation: 1, starts: 1, boot: 7, reached, ..Process::default() }
-    };
-    let began = Instant::now();
-    assert!(book.met(key, voted(2), None, began));
-    assert!(book.met(key, voted(1), None, began));
-    let later = Instant::now() + std::time::Duration::from_millis(1);
-    assert!(!book.met(key, voted(1), None, later), "this hello was made after the node had said more");
-}
-
-#[test]
 fn an_id_that_comes_back_with_another_key_is_not_looked_for_where_the_old_node_was() {
     let book = book();
     let (old, new) = (peer(2, 2, 1), peer(2, 3, 8));

@@ -59,7 +59,7 @@ impl Hellos {
     pub(super) fn caller(&self, key: PublicKey, began: Instant) -> Caller {
         let (admitted, is_connected) =
             (self.endpoint.book.admitted(&key), !self.links.connections_of(key).is_empty());
-        Caller { key, admitted, is_connected, began, is_answer: false }
+        Caller { key, admitted, is_connected, began }
     }
 
     /// What this node says first on a connection to `target`.
@@ -195,7 +195,7 @@ impl Hellos {
             return Err(Refusal::NotMe { own: node_id, asked: target });
         }
         // A node that is about to be added is not admitted yet. A node adopts a cluster when that calls it, and not here.
-        let caller = Caller { admitted: Some(target), is_answer: true, ..self.caller(key, began) };
+        let caller = Caller { admitted: Some(target), ..self.caller(key, began) };
         let other = Introduction { node_id, cluster_id, process, boots, testimony };
         match self.guard.wait().await.greet(caller, &other).await {
             Err(Reason::OtherCluster { own, theirs }) => {

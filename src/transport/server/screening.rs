@@ -21,14 +21,12 @@ use crate::discovery::vouchers;
 use crate::endpoint::NodeEndpoint;
 use crate::endpoint::allowlist::STRANGER;
 use crate::handlers::Handlers;
-use crate::protocols::{Proof, Protocol, RECOVERY_STATEMENT_MAX_BYTES};
-use crate::split::statement::{STATEMENT_MAX_BYTES, Statement};
+use crate::protocols::{Proof, Protocol};
+use crate::split::statement::Statement;
 use crate::ticket::node::public_key;
 use crate::tunnel::Hello;
 use crate::wire::frame::read_first_within;
 use crate::wire::messages::REFUSED;
-
-const _: () = assert!(STATEMENT_MAX_BYTES == RECOVERY_STATEMENT_MAX_BYTES);
 
 /// Connections of unknown keys that iroh is given, which take 4 MB. A flood at the rate limit needs 17 minutes for them.
 pub(crate) const UNSCREENED_MAX_COUNT: u64 = 20_000;

@@ -14,7 +14,6 @@ use aspen_membership::recovery::watch::Event;
 use aspen_model::clock::now_ms;
 use aspen_model::{NodeId, NodeInfo, PublicKey};
 use aspen_raft::consensus::observe;
-use aspen_raft::guard::Caller;
 use aspen_raft::service::membership::applicant::WAITS_TO_JOIN;
 use futures::future::join_all;
 use iroh::endpoint::{Connection, VarInt};
@@ -99,7 +98,8 @@ impl SplitWatch {
         let began = Instant::now();
         let Some(answer) = self.exchange(&connection, &statement).await else { return Some(false) };
         let Some(other) = answer.introduction() else { return Some(false) };
-        dialer.guard().meet(Caller { is_answer: true, ..dialer.caller(key, began) }, other).await;
+        // The verdict is for hellos. An answer only informs the guard.
+        drop(dialer.guard().meet(dialer.caller(key, began), other).await);
         Some(true)
     }
 

@@ -1,16 +1,14 @@
 //! The one message that each side sends on `aspen/recovery/1`. Fields are only added at its end.
 
 use aspen_membership::history::testimony::Introduction;
-use aspen_membership::recovery::notices::{NOTICES_MAX_BYTES, Notices};
+use aspen_membership::recovery::notices::Notices;
 use aspen_model::PublicKey;
 use iroh::{SecretKey, Signature};
 use serde::{Deserialize, Serialize};
 
+pub(crate) use crate::protocols::STATEMENT_MAX_BYTES;
 use crate::ticket::node::{endpoint_id, public_key};
 use crate::wire::messages::or_empty;
-
-/// The length of a statement. Release 0.1.3 reads only [`NOTICES_MAX_BYTES`], which is enough unless it has 16 notices.
-pub(crate) const STATEMENT_MAX_BYTES: u64 = NOTICES_MAX_BYTES + 2 * 1024;
 
 /// Starts whose numbers a statement has. A hello has all that are known.
 const BOOTS_MAX_COUNT: usize = 64;

@@ -6,7 +6,6 @@ use aspen_model::{ClusterId, ClusterVersion, NodeId};
 use aspen_raft::forward::{ForwardRequest, Forwarder};
 use aspen_raft::peers::{Acquaintance, Peers};
 use aspen_store::metadata::rollback::Process;
-use aspen_store::types::Vote;
 
 use super::support::{
     Caller, Identity, PATIENCE, TestNode, closed, counted, framed, introduce, members, recorder, say,

@@ -98,3 +98,16 @@ fn a_message_that_was_overtaken_proves_nothing() {
     evidence.advance(104, reached(2, 12, 2), later);
     assert_eq!(evidence.weigh(&started(4, reached(2, 10, 2)), None, began), Weight::UpToDate);
 }
+
+#[test]
+fn a_commit_index_that_a_power_cut_took_back_is_no_rollback() {
+    let (mut evidence, mut next) = (remembered(), started(4, reached(2, 10, 2)));
+    next.testimony = introduction(2, 9).testimony;
+    for _ in 0..2 {
+        assert!(!is_behind(&evidence, &next, None));
+        evidence.accept(&next, Instant::now(), Instant::now());
+        evidence.advance(104, reached(2, 9, 2), Instant::now());
+    }
+    evidence.advance(104, reached(2, 10, 2), Instant::now());
+    assert!(is_behind(&evidence, &next, None), "the same process has told of more");
+}

@@ -23,8 +23,6 @@ pub struct Meeting<'a> {
     pub other: &'a Introduction,
     /// It said so after this moment.
     pub began: Instant,
-    /// Whether that answers a testimony of this node, which it has therefore received.
-    pub is_answer: bool,
     /// The ID under which the key is admitted.
     pub admitted: Option<NodeId>,
     /// The data directory that the cluster has recorded for that ID and key.
@@ -149,7 +147,9 @@ impl Participation {
             key,
             Witnessed { introduction: other.clone(), at: own.now, no_quorum_since, differed_at },
         );
-        let knows_proofs = |it: &Testimony| meeting.is_answer || it.proofs.is_superset(&self.proofs.known);
+        let knows_proofs = |it: &Testimony| {
+            it.proofs.is_superset(&self.proofs.known) || it.response.as_ref().is_some_and(|it| it.differs)
+        };
         if meeting.testimony().is_none_or(knows_proofs) {
             self.untold.remove(&key);
         }

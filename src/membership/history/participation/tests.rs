@@ -121,7 +121,6 @@ impl Node {
             key: key(other.node_id.0),
             other,
             began: self.own.now,
-            is_answer: true,
             admitted: Some(other.node_id),
             incarnation: Some(other.node_id.0),
             is_unknown: false,
