@@ -20,7 +20,7 @@ BULK = b"bulk/"
 LEASED = b"leased/"
 NEW = "aspen-node"
 # The newest cluster version of this build. An upgrade from a release that has it opens no rollback window.
-NEWEST_VERSION = 4
+NEWEST_VERSION = 5
 WRITES_EACH = 20
 
 
