@@ -60,6 +60,10 @@ const MODULES: &[(&str, &[&str])] = &[
     ("aspen_raft", &["aspen::raft", "aspen_raft"]),
     ("aspen_raft::consensus::membership", &["aspen::raft::membership", "aspen_raft::membership"]),
     ("aspen_raft::consensus::observe", &["aspen::raft::observe", "aspen_raft::observe"]),
+    (
+        "aspen_raft::guard",
+        &["aspen::transport::rollback", "aspen_node::transport::rollback", "aspen_transport::rollback"],
+    ),
     ("aspen_raft::service", &["aspen::kv::service", "aspen_raft::service"]),
     ("aspen_raft::service::compactor", &["aspen::kv::service::history", "aspen_raft::service::history"]),
     ("aspen_raft::service::disk::monitor", &["aspen::kv::service::disk", "aspen_raft::service::disk"]),

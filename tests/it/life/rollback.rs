@@ -122,6 +122,11 @@ async fn a_copy_from_the_time_of_one_voter_admits_the_later_members_and_is_refus
     grown.nodes[0].start();
     wait_for_log(&grown.nodes[0], &["has signed a membership that its log lacks"]);
     wait_for_log(&grown.nodes[1], &["the data directory of node 1 was rolled back"]);
+    wait_until("it knows that it was rolled back", || {
+        cluster(&grown.nodes[0])["detail"].as_str().is_some_and(|detail| detail.contains("was rolled back"))
+    });
+    let put = json!({ "put": { "key": "a", "value": "second cluster" } });
+    assert_eq!(grown.nodes[0].post("/write", &put).status, 503);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -143,7 +148,7 @@ async fn an_old_copy_stays_refused_when_it_has_caught_up_in_starts() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_member_ends_when_the_others_went_on_without_its_committed_writes() {
+async fn a_member_stops_serving_when_the_others_went_on_without_its_committed_writes() {
     let mut three = Cluster::start(3, &[]).await;
     let first = three.leader().await;
     three.nodes.rotate_left(first);
@@ -168,14 +173,17 @@ async fn a_member_ends_when_the_others_went_on_without_its_committed_writes() {
         away.put("other", "value");
     }
     leader.spawn();
-    assert_eq!(leader.wait_for_end().code(), Some(1));
-    assert!(leader.last_log().contains("has committed writes that the leader"), "{}", leader.last_log());
+    wait_for_log(leader, &["holds committed writes that its cluster lacks", "the only copy"]);
+    wait_until("the doctor says so", || away.get("/doctor").body.contains("member_diverged"));
+    wait_until("the marker is stored", || leader.dir.join("diverged").exists());
+    assert_eq!(leader.post("/read", &json!({ "get": { "key": "key" } })).status, 503);
+    assert_eq!(away.value("key").as_deref(), Some("old"));
 
     println!("phase: it does not heal when it loses its log too");
+    leader.kill();
     fs::remove_dir_all(leader.dir.join("raft-log")).unwrap();
     leader.spawn();
-    wait_for_log(leader, &["holds committed writes that its cluster lacks"]);
-    wait_until("the doctor says so", || away.get("/doctor").body.contains("member_diverged"));
+    wait_until("it says so", || leader.last_log().contains("holds committed writes that its cluster lacks"));
     assert!(leader.dir.join("diverged").exists() && !leader.dir.join("set-aside").exists());
 }
 
@@ -226,6 +234,45 @@ async fn copy_taken_while_a_member_ran_is_recognized_after_the_leader_was_lost_a
     three.nodes[leader].start();
     three.nodes[other].wait_until_ready();
     assert_eq!(three.nodes[other].value("written").as_deref(), Some("after the copy"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_refused_member_elects_no_member_that_lacks_a_write_even_after_restarts() {
+    let mut three = Cluster::start(3, &[]).await;
+    let first = three.leader().await;
+    three.nodes.rotate_left(first);
+    let [witness, member, away] = &mut three.nodes[..] else { unreachable!() };
+    let earlier = temporary_directory();
+    away.kill();
+    member.signal("STOP");
+    copy(&member.dir, earlier.path());
+    member.signal("CONT");
+    // A start that the copy lacks is a proof at any speed of the machine.
+    member.kill();
+    member.start_serving();
+    witness.wait_until_writable();
+    witness.put("key", "acknowledged");
+    member.kill();
+    put_back(member, earlier.path());
+    member.start();
+    assert_refused(member, witness);
+
+    println!("phase: the witness is gone, and the two that lack the write are a majority");
+    witness.kill();
+    member.kill();
+    member.start();
+    away.start();
+    wait_for_log(away, &[&format!("the data directory of node {} was rolled back", member.id)]);
+    assert_eq!(away.post("/read", &json!({ "get": { "key": "key" } })).status, 503);
+
+    witness.start_serving();
+    away.wait_until_ready();
+    assert_eq!(away.value("key").as_deref(), Some("acknowledged"));
+    let old = member.id;
+    wait_until("the machine votes under a new ID", || {
+        let voters = voters(away);
+        voters.len() == 3 && !voters.contains(&old)
+    });
 }
 
 #[tokio::test(flavor = "multi_thread")]
