@@ -2,4 +2,3 @@
 
 pub mod by_name;
 pub mod founding;
-pub mod names;

@@ -20,7 +20,9 @@ mod facts;
 mod failure;
 mod founder;
 mod name_watch;
+pub mod names;
 mod newcomer;
+mod probe;
 mod repair;
 mod running;
 #[cfg(test)]
@@ -29,11 +31,12 @@ mod tests;
 use std::time::Duration;
 
 pub use self::action::{Action, Admission, Event, Level, Record, Secret, Ticket};
-pub use self::applicant::{Found, OTHERS_TIMEOUT, Probe, obstacle};
-pub use self::facts::{Directory, Examination, Observation, Settings};
+pub use self::applicant::obstacle;
+pub use self::facts::{Directory, Examination, Keys, Observation, Settings};
 pub use self::failure::{Failure, JoinError};
 use self::newcomer::Newcomer;
 pub use self::newcomer::ticket_of;
+pub use self::probe::{Found, OTHERS_TIMEOUT, Probe};
 use self::repair::Repair;
 pub use self::repair::has_new_key;
 use self::running::Running;

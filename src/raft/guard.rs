@@ -38,7 +38,7 @@ use openraft::ServerState;
 use tokio::sync::{Notify, watch};
 
 pub use self::inbound::{LeaderCheck, Withheld};
-pub use self::upkeep::REACHED_TELL_INTERVAL_MS;
+pub use self::upkeep::{REACHED_TELL_INTERVAL_MS, Report};
 use crate::RaftHandle;
 use crate::consensus::observe::{self, Metrics, Route};
 use crate::consensus::staleness::Freshness;

@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::Mutex;
 
 pub use crate::mvcc::lineage::Anchor;
-use crate::mvcc::lineage::{Fingerprint, Lineage};
+use crate::mvcc::lineage::{Applied, Fingerprint};
 use crate::state::StateReader;
 use crate::types::LogId;
 use crate::wal::{DiskLogReader, Slot};
@@ -52,13 +52,6 @@ pub enum Relation {
     Lacks,
     /// It has the same ID, but other entries lead to it.
     Twin,
-}
-
-/// The last applied entry, with the lineage up to it.
-pub(crate) struct Applied {
-    pub(crate) last: Option<LogId>,
-    pub(crate) lineage: Option<Lineage>,
-    pub(crate) anchors: Vec<Anchor>,
 }
 
 impl Applied {

@@ -1,7 +1,5 @@
 //! Carries the calls by which members notice a rolled-back data directory. The [`Guard`](aspen_raft::guard::Guard) makes them.
 
-use std::time::Duration;
-
 use aspen_membership::history::comparison::{Question, Reply};
 use aspen_model::{NodeId, PublicKey};
 use aspen_raft::guard::Wire;
@@ -11,10 +9,6 @@ use async_trait::async_trait;
 use crate::connection::call::call;
 use crate::connection::dialer::Dialer;
 use crate::wire::messages::{Compare, TellReached};
-
-/// Time for which a node waits for the answers of the others. It covers a lost packet or a relay's handshake, and delays the
-/// first election if a member is down.
-pub(crate) const ASK_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The other members, over this node's connections.
 pub(crate) struct Witnesses(pub Dialer);

@@ -7,11 +7,10 @@ use aspen_model::{ClusterId, Finding, Founders, Founding, NodeId, NodeInfo, Peer
 use aspen_store::metadata::roster::Roster;
 use serde::{Deserialize, Serialize};
 
-use super::{Directory, Examination, Failure, Found, JoinError, Observation, Probe, Settings};
+use super::{Directory, Examination, Failure, Found, JoinError, Keys, Observation, Probe, Settings};
 use crate::application::{Answer, Application, Decision};
 use crate::bootstrap::by_name::Polled;
 use crate::bootstrap::founding::{Answers, FoundingView};
-use crate::bootstrap::names::Keys;
 
 /// The name of a secret that the driver holds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -200,7 +199,7 @@ pub enum Record {
     Roster(Roster),
     /// This machine's name, and the ticket that was issued for it.
     Ticket(String, Ticket),
-    /// The keys that names lead to, for [`assign`](crate::bootstrap::names::assign).
+    /// The keys that names lead to, for [`assign`](super::names::assign).
     Names(Keys),
     /// This node's own agreement to a bootstrap.
     Founding(Founding),

@@ -3,61 +3,18 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
-use aspen_model::{ClusterError, ClusterId, ClusterVersion, Joiner, KvError, NodeInfo, Peer};
+use aspen_model::{ClusterError, ClusterId, ClusterVersion, Joiner, KvError, Peer};
 
+use super::probe::{Found, Probe, may_apply_to};
 use super::{Action, Admission, Context, Event, Failure, Level, Record, Secret, State, Ticket};
 use crate::application::{Answer, Application, Cause, Decision, Held};
 use crate::reconciler::verdict::DIVERGED_ACTION;
-
-/// Time for which the other nodes may answer a probe after one member has. They may belong to another cluster.
-pub const OTHERS_TIMEOUT: Duration = Duration::from_millis(400);
 
 /// Pause between two applications, and the pause after the first `QUICK_ATTEMPTS_COUNT` of them.
 const PAUSES: [Duration; 2] = [Duration::from_millis(500), Duration::from_secs(3)];
 const QUICK_ATTEMPTS_COUNT: u32 = 20;
 
 const NO_QUORUM_ACTION: &str = "start the members that still have their data. If a majority has lost it, stop one that has it, and see `aspen-node recover --help`";
-
-/// A member that has answered a probe.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Found {
-    /// Its key and addresses.
-    pub info: NodeInfo,
-    /// Its cluster.
-    pub cluster_id: ClusterId,
-    /// Whether it can reach a leader.
-    pub has_leader: bool,
-    /// Whether its cluster has ever admitted this machine's key.
-    pub knows_caller: bool,
-}
-
-/// Whom to ask for their cluster, beside the nodes that the driver knows.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Probe {
-    /// The nodes that the directory, the settings and the ticket name.
-    pub nodes: Vec<NodeInfo>,
-    /// Whether to also ask the nodes at all host names. One that is down takes seconds.
-    pub resolves: bool,
-    own: Option<ClusterId>,
-    cause: Cause,
-}
-
-impl Probe {
-    /// Whether an answer ends the probe, after [`OTHERS_TIMEOUT`].
-    pub fn is_ended_by(&self, member: &Found) -> bool {
-        member.has_leader && self.concerns(member) && may_apply_to(self.cause, member)
-    }
-
-    fn concerns(&self, member: &Found) -> bool {
-        self.own.is_none_or(|own| own == member.cluster_id)
-    }
-}
-
-/// A cluster that has this machine's cluster ID and has never admitted its key is a fork, which must not get it to set its
-/// data aside.
-fn may_apply_to(cause: Cause, member: &Found) -> bool {
-    member.knows_caller || matches!(cause, Cause::Empty | Cause::NewKey)
-}
 
 /// Why a decision keeps a machine out, and what to do.
 pub fn obstacle(decision: &Decision) -> Option<(String, &str)> {

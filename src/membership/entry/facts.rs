@@ -7,7 +7,9 @@ use aspen_model::{ClusterId, Founders, Founding, NodeId, Peer, PublicKey};
 use aspen_store::types::LogId;
 
 use crate::application::Application;
-use crate::bootstrap::names::Keys;
+
+/// A key for each name.
+pub type Keys = BTreeMap<String, PublicKey>;
 
 /// What the settings say about this machine and its members.
 #[derive(Clone, Debug, Default)]

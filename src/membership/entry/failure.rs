@@ -1,8 +1,11 @@
 //! Why a machine gives up.
 
+use std::time::Duration;
+
 use aspen_model::{ClusterId, JoinRefusal, NodeId};
 
-use super::newcomer::JOIN_TIMEOUT;
+/// Time for a ticket to be redeemed, and for each way that is tried in its place.
+pub(super) const JOIN_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Why a new node was not admitted.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

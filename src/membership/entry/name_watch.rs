@@ -12,10 +12,11 @@ use std::time::Duration;
 
 use aspen_model::{Finding, PublicKey, Severity};
 
+use super::Keys;
+use super::names::{assign, member_at};
 use super::newcomer::{DIALED_AS_VALID, RETRY_INTERVAL};
 use super::{Action, Context, Failure, Level, Observation, Record};
 use crate::bootstrap::by_name::{Decision, Polled, Reached, Standing, decide};
-use crate::bootstrap::names::{Keys, assign, member_at};
 
 /// The codes of the findings about listed names.
 pub(super) const OTHER_CLUSTER: &str = "other_cluster";

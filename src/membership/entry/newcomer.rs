@@ -13,14 +13,12 @@ use std::time::Duration;
 use aspen_model::{JoinRefusal, NodeId, Peer};
 
 use super::applicant::{Request, Stopped};
+use super::failure::JOIN_TIMEOUT;
 use super::{
     Action, Context, Directory, Event, Failure, JoinError, Level, Record, Secret, Settings, State, Ticket,
 };
 use crate::application::{Cause, Held};
 use crate::bootstrap::by_name::{Decision, Existing, Polled, Standing, decide, disagreeing};
-
-/// Time for a ticket to be redeemed, and for each way that is tried in its place.
-pub(super) const JOIN_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Pause before a node without a cluster asks again.
 pub(super) const RETRY_INTERVAL: Duration = Duration::from_millis(500);

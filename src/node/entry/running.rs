@@ -4,7 +4,7 @@ use std::future::pending;
 use std::sync::Arc;
 
 use aspen_membership::application::Decision;
-use aspen_membership::bootstrap::names::NameRefusal;
+use aspen_membership::entry::names::NameRefusal;
 use aspen_membership::entry::{Event, Failure, Observation, Record, Secret, Settings};
 use aspen_model::{ClusterId, Finding, Founders, Founding, NodeId, Peer, PublicKey, Severity};
 use aspen_raft::RaftHandle;

@@ -18,7 +18,6 @@ use aspen_store::runtime;
 use futures::future::{BoxFuture, join_all};
 
 use super::{Guard, Wire};
-use crate::service::replica::{HISTORY_FINDINGS, Replica};
 
 /// Pause between two messages to a member about how far this node's log is on disk. If the leader is lost, the others cannot
 /// prove that a member was rolled back by less than this time.
@@ -28,30 +27,38 @@ pub const REACHED_TELL_INTERVAL_MS: u64 = 1_000;
 /// after a restart.
 const REACHED_SAVE_INTERVAL_MS: u64 = 60_000;
 
+/// The node's own report, as the guard needs it.
+pub trait Report: Send + Sync {
+    /// Whether the settings list the members.
+    fn has_list(&self) -> bool;
+
+    /// Replaces the guard's findings, and returns the new ones.
+    fn show(&self, findings: Vec<Finding>) -> Vec<Finding>;
+}
+
 impl Guard {
     /// Runs until it is dropped. `dir` is the data directory, which the findings name.
-    pub fn run<'a>(&'a self, wire: &'a dyn Wire, replica: &'a Replica, dir: &'a Path) -> BoxFuture<'a, ()> {
+    pub fn run<'a>(&'a self, wire: &'a dyn Wire, report: &'a dyn Report, dir: &'a Path) -> BoxFuture<'a, ()> {
         Box::pin(async move {
-            futures::join!(self.keep_time(replica, dir), self.keep_telling(wire), self.keep_stored(wire));
+            futures::join!(self.keep_time(report, dir), self.keep_telling(wire), self.keep_stored(wire));
         })
     }
 
     /// Puts what an operator must know into this node's report, and logs what is new.
-    pub fn publish(&self, replica: &Replica, dir: &Path) {
-        let (own, mut has_list) = (self.own(), false);
-        replica.declarations.change(|own| has_list = own.list.is_some());
+    pub fn publish(&self, report: &dyn Report, dir: &Path) {
+        let (own, has_list) = (self.own(), report.has_list());
         let findings = self.lock().findings(&own, Setting { dir, has_list });
-        for Finding { message, action, .. } in replica.findings.set(HISTORY_FINDINGS, findings) {
+        for Finding { message, action, .. } in report.show(findings) {
             tracing::error!("{message}; {action}");
         }
     }
 
-    async fn keep_time(&self, replica: &Replica, dir: &Path) {
+    async fn keep_time(&self, report: &dyn Report, dir: &Path) {
         let (began, mut stages, mut before) = (Instant::now(), self.stages.subscribe(), Stage::Asking);
         loop {
             self.step(Event::Tick).await;
             let stage = stages.borrow_and_update().0;
-            self.publish(replica, dir);
+            self.publish(report, dir);
             if std::mem::replace(&mut before, stage) != stage && self.parts.freshness.gate.may_campaign() {
                 self.campaign_if_overdue(began.elapsed()).await;
             }

@@ -71,6 +71,16 @@ pub struct Replica {
     pub findings: OwnFindings,
 }
 
+impl crate::guard::Report for Replica {
+    fn has_list(&self) -> bool {
+        self.declarations.own().list.is_some()
+    }
+
+    fn show(&self, findings: Vec<Finding>) -> Vec<Finding> {
+        self.findings.set(HISTORY_FINDINGS, findings)
+    }
+}
+
 impl Replica {
     /// Waits until the state includes all that was applied before the last stop, however long that
     /// takes; local reads are refused until then.

@@ -113,6 +113,13 @@ impl Lineage {
     }
 }
 
+/// The last applied entry, with the lineage up to it.
+pub(crate) struct Applied {
+    pub(crate) last: Option<LogId>,
+    pub(crate) lineage: Option<Lineage>,
+    pub(crate) anchors: Vec<Anchor>,
+}
+
 /// The anchors, the oldest first.
 pub(crate) fn anchors(tables: &Tables) -> Result<Vec<Anchor>, StateError> {
     head::load(tables, ANCHORS)

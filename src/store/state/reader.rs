@@ -26,7 +26,6 @@ use crate::cluster_clock::ClusterClock;
 use crate::disk_space::Space;
 use crate::etcd_snapshot::Export;
 use crate::format::blocks::BlockError;
-use crate::history;
 use crate::mvcc::auth::AuthView;
 use crate::mvcc::error::StateError;
 use crate::mvcc::head::{self, AuthMark, Revisions};
@@ -317,10 +316,10 @@ impl StateReader {
     }
 
     /// The last applied entry, with the lineage up to it.
-    pub(crate) async fn lineage(&self) -> Result<history::Applied, StateError> {
+    pub(crate) async fn lineage(&self) -> Result<lineage::Applied, StateError> {
         let read = self.state.look_in_task(Turn::First, |tables, _| {
             let (lineage, anchors) = (Lineage::load(tables)?, lineage::anchors(tables)?);
-            Ok(history::Applied { last: head::load_applied(tables)?, lineage, anchors })
+            Ok(lineage::Applied { last: head::load_applied(tables)?, lineage, anchors })
         });
         read.await
     }

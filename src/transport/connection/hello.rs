@@ -3,7 +3,7 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use aspen_membership::history::findings::rolled_back;
 use aspen_membership::history::participation::Refusal as Reason;
@@ -20,10 +20,13 @@ use tokio::sync::SetOnce;
 use super::links::Links;
 use crate::endpoint::NodeEndpoint;
 use crate::legacy::read_opening;
-use crate::rollback::ASK_TIMEOUT;
 use crate::ticket::node::public_key;
 use crate::wire::frame::{StreamError, WIRE_MESSAGE_MAX_BYTES};
 use crate::wire::messages::{Hello, HelloMessage, HelloProtocol, Refusal, Welcome};
+
+/// Time for which a node waits for the answers of the others. It covers a lost packet or a relay's handshake, and delays the
+/// first election if a member is down.
+pub(crate) const ASK_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Writes this node's hellos, and checks those of others.
 pub(crate) struct Hellos {

@@ -22,11 +22,11 @@ use tokio::time::{sleep, timeout, timeout_at};
 
 use super::statement::{STATEMENT_MAX_BYTES, Statement};
 use super::watch::SplitWatch;
+use crate::connection::hello::ASK_TIMEOUT;
 use crate::connection::links::ConnectionClass;
 use crate::endpoint::reach::{Paths, Reach, Relay};
 use crate::endpoint::{close_endpoint, netwatch};
 use crate::outbound::Outbound;
-use crate::rollback::ASK_TIMEOUT;
 use crate::ticket::node::{endpoint_addr, public_key};
 use crate::wire::frame::{read_first_within, write_message};
 use crate::wire::messages::{ALPN_RECOVERY, connect};

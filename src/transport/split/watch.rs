@@ -21,8 +21,9 @@ use tokio_util::sync::CancellationToken;
 
 use super::record_file::{self, RECORD_FILE};
 use crate::connection::dialer::{Dialer, STOPPED};
+use crate::connection::hello::ASK_TIMEOUT;
 use crate::endpoint::close_endpoint;
-use crate::rollback::{ASK_TIMEOUT, Witnesses};
+use crate::rollback::Witnesses;
 
 /// Pause between two checks of the quorum, about one heartbeat.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
@@ -79,7 +80,7 @@ impl SplitWatch {
         let watch = Mutex::new(Watch::new(record, cluster_id, Instant::now(), ASK_TIMEOUT, election_ms));
         let watch = Arc::new(Self { parts, watch });
         watch.step(Event::Asked(&Default::default()));
-        watch.parts.dialer.guard().publish(&watch.parts.replica, &watch.parts.dir);
+        watch.parts.dialer.guard().publish(&*watch.parts.replica, &watch.parts.dir);
         watch
     }
 
@@ -89,7 +90,7 @@ impl SplitWatch {
             let (SplitParts { dialer, replica, dir, .. }, mut temporary) = (&self.parts, None);
             let witnesses = Witnesses(dialer.clone());
             let calls = Box::pin(async {
-                let guarding = dialer.guard().run(&witnesses, replica, dir);
+                let guarding = dialer.guard().run(&witnesses, &**replica, dir);
                 tokio::join!(
                     guarding,
                     self.keep_checking(),

@@ -5,8 +5,9 @@
 use std::sync::Arc;
 
 use aspen_membership::bootstrap::by_name::Standing;
-use aspen_membership::bootstrap::names::{self, Claim, Keys, NameRefusal};
+use aspen_membership::entry::Keys;
 use aspen_membership::entry::Settings;
+use aspen_membership::entry::names::{self, Claim, NameRefusal};
 use aspen_model::{PublicKey, SecretHash};
 use aspen_store::metadata::Metadata;
 use aspen_store::mvcc::error::StateError;

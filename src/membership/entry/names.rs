@@ -4,18 +4,15 @@
 //! - A member loses its name only in exchange for another one. Stale DNS therefore leaves no member without a name.
 //! - The secret admits no key that an operator has removed.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use aspen_model::{ClusterError, ClusterId, ClusterVersion, KvError, Member, NodeId, PublicKey, Role};
 
-use super::by_name::{Reached, Standing};
-use crate::entry::{Directory, Settings};
+use super::facts::{Directory, Keys, Settings};
+use crate::bootstrap::by_name::{Reached, Standing};
 
 /// Time for which the leader must not have heard from a member before another node gets its name: several heartbeats.
 const UNRESPONSIVE_AFTER_MS: u64 = 3_000;
-
-/// A key for each name.
-pub type Keys = BTreeMap<String, PublicKey>;
 
 /// Why a caller by name gets no answer, or no ticket. The texts contain no times, so that the caller logs each once.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]

@@ -1,0 +1,51 @@
+//! The search for members to which a machine may apply.
+
+use std::time::Duration;
+
+use aspen_model::{ClusterId, NodeInfo};
+
+use crate::application::Cause;
+
+/// Time for which the other nodes may answer a probe after one member has. They may belong to another cluster.
+pub const OTHERS_TIMEOUT: Duration = Duration::from_millis(400);
+
+/// A member that has answered a probe.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Found {
+    /// Its key and addresses.
+    pub info: NodeInfo,
+    /// Its cluster.
+    pub cluster_id: ClusterId,
+    /// Whether it can reach a leader.
+    pub has_leader: bool,
+    /// Whether its cluster has ever admitted this machine's key.
+    pub knows_caller: bool,
+}
+
+/// Whom to ask for their cluster, beside the nodes that the driver knows.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Probe {
+    /// The nodes that the directory, the settings and the ticket name.
+    pub nodes: Vec<NodeInfo>,
+    /// Whether to also ask the nodes at all host names. One that is down takes seconds.
+    pub resolves: bool,
+    pub(super) own: Option<ClusterId>,
+    pub(super) cause: Cause,
+}
+
+impl Probe {
+    /// Whether an answer ends the probe, after [`OTHERS_TIMEOUT`].
+    pub fn is_ended_by(&self, member: &Found) -> bool {
+        member.has_leader && self.concerns(member) && may_apply_to(self.cause, member)
+    }
+
+    pub(super) fn concerns(&self, member: &Found) -> bool {
+        self.own.is_none_or(|own| own == member.cluster_id)
+    }
+}
+
+/// A cluster that has this machine's cluster ID and has never admitted its key is a fork, which must not get it to set its
+/// data aside.
+pub(super) fn may_apply_to(cause: Cause, member: &Found) -> bool {
+    member.knows_caller || matches!(cause, Cause::Empty | Cause::NewKey)
+}
