@@ -2,8 +2,8 @@ use std::collections::BTreeSet;
 
 use aspen_model::{ClusterId, Founders, JoinRefusal, NodeId, NodeInfo, Peer, PublicKey};
 
+use super::failure::JOIN_TIMEOUT;
 use super::name_watch::{ALL_INTERVAL, MISMATCH_REPORTED_AFTER, NAME_MISMATCH};
-use super::newcomer::JOIN_TIMEOUT;
 use super::repair::REPAIRS_MAX_COUNT;
 use super::*;
 use crate::application::{Answer, Decision};
