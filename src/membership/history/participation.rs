@@ -236,7 +236,7 @@ impl Participation {
             }
             // A power cut may take back how far the log says that it is committed, so its end counts.
             Event::Reminded(by, furthest) if own.introduction.process.reached.lacks(&furthest) => {
-                self.bar_itself(own, by)
+                self.bar_itself(own, by);
             }
             Event::Reminded(..) => {}
             Event::Compared(key, leader, outcome) => self.act_on_comparison(own, key, leader, outcome),

@@ -218,7 +218,7 @@ impl Watch {
         let at_ms = own.now_ms.saturating_sub(age_ms);
         match self.quorum_at_ms.replace(at_ms) {
             Some(before_ms) if before_ms.abs_diff(at_ms) < self.election_ms => {
-                self.record.extend_quorum(at_ms)
+                self.record.extend_quorum(at_ms);
             }
             _ => self.record.begin_quorum(at_ms),
         }

@@ -107,7 +107,7 @@ impl Running {
         match record {
             Record::Founding(founding) => blocking(move || metadata.agree_to(&founding)).await?,
             Record::Roster(roster) => {
-                blocking(move || metadata.change_roster(|stored| *stored = roster)).await?
+                blocking(move || metadata.change_roster(|stored| *stored = roster)).await?;
             }
             Record::Peers(admission) => admission
                 .ticket

@@ -1,8 +1,6 @@
 //! What the setting `peers` means for the address book, the node's ID and the initial members.
 
-use aspen_membership::known::{
-    AppliedPeers, DeclareError, IgnoredPeer, KnownNodes, Origin, PeerList, Stored,
-};
+use aspen_membership::known::{AppliedPeers, IgnoredPeer, KnownNodes, Origin, PeerList, Stored};
 use aspen_model::{Founders, NodeId, Peer, PublicKey};
 use aspen_store::metadata::{Metadata, MetadataError};
 use aspen_transport::address_book::AddressBook;
@@ -29,18 +27,6 @@ pub(crate) fn book(
     let ignored = apply_peers(config, &book, Some(metadata))?.ignored;
     stored.check_list(&ignored)?;
     Ok((book, ignored))
-}
-
-/// Declares the initial members to a node that has never known a membership.
-fn declare_initial_members(book: &AddressBook, metadata: &Metadata) -> Result<(), DeclareError> {
-    if !metadata.once_members().is_empty() {
-        return Ok(());
-    }
-    let others = metadata.roster().initial.into_iter().filter(|(node_id, _)| *node_id != metadata.node_id());
-    let others: Vec<Peer> = others.map(|(node_id, info)| Peer { node_id, info }).collect();
-    // The peers of the last run may have keys that were replaced since.
-    others.iter().for_each(|peer| book.forget(peer.node_id));
-    others.into_iter().try_for_each(|peer| book.declare(peer))
 }
 
 /// Puts the setting `peers` into the address book.

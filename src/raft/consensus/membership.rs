@@ -270,7 +270,7 @@ async fn await_log_at(
         };
         match wait.metrics(reached, "the node catches up").await {
             Ok(metrics) if chosen.elapsed() > CAUGHT_UP_WITHIN => {
-                index = metrics.last_log_index.unwrap_or(index)
+                index = metrics.last_log_index.unwrap_or(index);
             }
             Ok(_) => return Ok(()),
             Err(error) => break error,

@@ -128,10 +128,10 @@ impl SplitWatch {
         }
         match (guard.set_recovery(watch.stage()) == Stage::Stopped, watch.stage() == Stage::Stopped) {
             (false, true) => {
-                own.members.keys().for_each(|key| dialer.links.close_all_of(*key, STOPPED.as_bytes()))
+                own.members.keys().for_each(|key| dialer.links.close_all_of(*key, STOPPED.as_bytes()));
             }
             (true, false) => {
-                tracing::warn!("this node serves again, because another member has kept the cluster")
+                tracing::warn!("this node serves again, because another member has kept the cluster");
             }
             _ => {}
         }

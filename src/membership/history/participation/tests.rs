@@ -292,7 +292,7 @@ fn a_sole_voter_stops_only_for_a_node_from_its_own_future() {
     let stage = |other: Introduction, relation, is_unknown| {
         let mut node = Node::among(&[1]);
         node.meets_so(&other, |it| {
-            (it.admitted, it.relation, it.is_unknown) = (None, Some(relation), is_unknown)
+            (it.admitted, it.relation, it.is_unknown) = (None, Some(relation), is_unknown);
         });
         node.after(SECOND, Event::Asked)
     };
