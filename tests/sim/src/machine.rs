@@ -315,6 +315,7 @@ impl Machine {
             snapshot_every_entries: self.settings.snapshot_every,
             log_kept_entries: self.settings.log_kept,
             replication_lag_max_entries: self.settings.lag_max,
+            is_guarded: false,
         };
         let network = SimulatedNetwork::new(self.id, self.network.clone());
         let log_reader = log.reader();

@@ -4,9 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use aspen_membership::application::{ApplyCall, Decision};
-use aspen_model::{ClusterError, Declaration, JoinCall, NodeId, limits};
+use aspen_model::{ClusterError, JoinCall, NodeId, limits};
 use aspen_raft::forward::ForwardHandler;
-use aspen_raft::service::membership::reconciler::Poll;
+use aspen_raft::service::membership::reconciler::{Poll, Report};
 use futures::FutureExt;
 use futures::future::{BoxFuture, join_all};
 
@@ -32,12 +32,13 @@ impl Network {
         })
     }
 
-    async fn report(&self, own: NodeId, member: NodeId) -> Option<(NodeId, Declaration)> {
+    async fn report(&self, own: NodeId, member: NodeId) -> Option<(NodeId, Report)> {
         let json = self
             .call((own, member, Lane::Control), "report", &(), REPORT_TIMEOUT, serve_report)
             .await
             .ok()?;
-        Some((member, serde_json::from_str(&json).expect("what was encoded can be decoded")))
+        let declaration = serde_json::from_str(&json).expect("what was encoded can be decoded");
+        Some((member, Report { declaration, ..Report::default() }))
     }
 
     /// Takes an application to a member. Returns nothing if that does not answer.

@@ -230,7 +230,8 @@ impl Host {
     }
 
     async fn apply(&self, applicant: &mut Applicant, application: Application) -> Option<Admission> {
-        let call = ApplyCall { application, own_secret: applicant.own_secret, ticket: applicant.ticket };
+        let (own_secret, ticket) = (applicant.own_secret, applicant.ticket);
+        let call = ApplyCall { application, own_secret, ticket, position: None };
         let answer = self.cluster.network().apply(self.find_member()?, call).await?;
         if matches!(answer, Err(ClusterError::JoinRefused(_))) {
             applicant.own_secret = SecretHash(random());
