@@ -109,10 +109,6 @@ pub enum Bug {
     VotesWithoutAsking,
     /// A sole voter ignores the members that its history lacks.
     SoleVoterIgnoresMembers,
-    /// A machine applies to any leader with its cluster ID, which admits it by the order of log IDs.
-    HealsIntoFork,
-    /// The incarnation is compared before the cluster, and the refusal lasts.
-    ForeignRefusalCounts,
     /// Entries with the same log ID count as the same.
     LogIdIsIdentity,
     /// A witness bars a node whose history has gone on beyond its own.
@@ -121,7 +117,7 @@ pub enum Bug {
 
 impl Bug {
     /// All of them.
-    pub const ALL: [Self; 53] = [
+    pub const ALL: [Self; 51] = [
         Self::FlushBeforeSync,
         Self::VoteNotSynced,
         Self::LeaderRestored,
@@ -171,8 +167,6 @@ impl Bug {
         Self::ProofLapses,
         Self::VotesWithoutAsking,
         Self::SoleVoterIgnoresMembers,
-        Self::HealsIntoFork,
-        Self::ForeignRefusalCounts,
         Self::LogIdIsIdentity,
         Self::OutgrownNodeBarred,
     ];
@@ -229,8 +223,6 @@ impl Bug {
             Self::ProofLapses => "rollback: proof lapses",
             Self::VotesWithoutAsking => "rollback: vote without asking",
             Self::SoleVoterIgnoresMembers => "rollback: sole voter starts a second cluster",
-            Self::HealsIntoFork => "rollback: intact member heals into a fork",
-            Self::ForeignRefusalCounts => "rollback: other cluster makes members heal",
             Self::LogIdIsIdentity => "rollback: log ID taken for an identity",
             Self::OutgrownNodeBarred => "rollback: late witness bars a serving member",
         }

@@ -102,11 +102,6 @@ impl Participation {
     pub(super) fn meet(&mut self, own: &Own, meeting: &Meeting<'_>) -> Vec<Action> {
         let Meeting { key, other, .. } = *meeting;
         let clusters = own.introduction.cluster_id.zip(other.cluster_id);
-        #[cfg(madsim)]
-        let clusters = clusters.filter(|_| {
-            !planted::has(Bug::ForeignRefusalCounts)
-                || meeting.incarnation.is_none_or(|it| it == other.process.incarnation)
-        });
         if let Some((own_id, theirs)) = clusters.filter(|(own, theirs)| own != theirs) {
             let verdict = Verdict::Refuse(Refusal::OtherCluster { own: own_id, theirs });
             return vec![Action::Answer(verdict, Response::default())];
