@@ -200,6 +200,9 @@ impl Cluster {
     /// Shows all nodes to the invariants now.
     pub fn look(&self) {
         self.0.world.saw(&Event::Looked(&self.views()));
+        if self.settings().is_guarded {
+            self.machines().iter().for_each(|machine| machine.check_stage());
+        }
     }
 
     /// Shows the invariants the states of all nodes now.

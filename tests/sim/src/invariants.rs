@@ -198,6 +198,20 @@ impl Default for Invariants {
 }
 
 impl Invariants {
+    /// Those that hold although disks are rolled back, while no second history begins.
+    pub fn of_one_history() -> Self {
+        let all: Vec<Box<dyn Invariant>> = vec![
+            Box::<state_machine_safety::StateMachineSafety>::default(),
+            Box::<identical_replicas::IdenticalReplicas>::default(),
+        ];
+        Self { known: Known::default(), all }
+    }
+
+    /// For a time in which a second history may begin.
+    pub fn none() -> Self {
+        Self { known: Known::default(), all: Vec::new() }
+    }
+
     /// Shows an event to every invariant.
     ///
     /// # Errors

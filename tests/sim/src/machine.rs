@@ -3,16 +3,20 @@
 //! A process is what a real node is made of: log, state, Raft, service and housekeeping. When its Raft
 //! stops, the process ends and is started again, as systemd does it.
 
+mod past;
+
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use aspen_membership::history::testimony::Stage;
 use aspen_model::{ClusterId, ClusterVersion, Declaration, NodeId, NodeInfo, Peer, PublicKey};
 use aspen_raft::RaftHandle;
 use aspen_raft::consensus::operations::Operations;
 use aspen_raft::consensus::staleness::Freshness;
 use aspen_raft::consensus::start::{self, RaftSettings, Started};
+use aspen_raft::guard::OpenedStorage;
 use aspen_raft::service::membership::RaftCluster;
 use aspen_raft::service::membership::reconciler::{self, Reconciler};
 use aspen_raft::service::{ServiceParts, Services, compactor, timers};
@@ -32,6 +36,7 @@ use madsim::runtime::Handle;
 use openraft::async_runtime::WatchReceiver;
 use openraft::storage::{RaftLogReader, RaftLogStorage};
 
+pub use self::past::{Image, Past};
 use crate::chance;
 use crate::invariants::{Event, Found, View};
 use crate::network::{Handlers, Members, Network, SimulatedForwarder, SimulatedNetwork, Station, node_name};
@@ -41,6 +46,9 @@ use crate::world::{Violation, World, lock};
 
 /// Page cache of one database: small, so that reads come from the disk as well.
 const CACHE_BYTES: usize = 256 * 1024;
+
+/// The cluster of all nodes. Only guards compare it.
+const CLUSTER_ID: ClusterId = ClusterId(uuid::Uuid::from_u128(1));
 
 /// How a process ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -68,7 +76,7 @@ pub struct Machine {
     world: World,
     network: Network,
     settings: Arc<Settings>,
-    disk: SimulatedDisk,
+    disk: Mutex<SimulatedDisk>,
     state: Mutex<State>,
 }
 
@@ -86,6 +94,9 @@ struct State {
     known: BTreeSet<NodeId>,
     /// How far the last process was on disk, as it would have told the others.
     reached: Reached,
+    past: Past,
+    /// The stage of its guard at the last look.
+    stage: Option<Stage>,
     running: Option<Running>,
 }
 
@@ -125,7 +136,7 @@ impl Machine {
         let disk = SimulatedDisk::new("/data", madsim::rand::random());
         disk.set_sync_time(millis(settings.sync_ms.0), millis(settings.sync_ms.1));
         let state = Mutex::new(State { known, ..State::default() });
-        Arc::new(Self { id, identity, world, network, settings, disk, state })
+        Arc::new(Self { id, identity, world, network, settings, disk: Mutex::new(disk), state })
     }
 
     /// Its id.
@@ -134,8 +145,8 @@ impl Machine {
     }
 
     /// Its disk.
-    pub fn disk(&self) -> &SimulatedDisk {
-        &self.disk
+    pub fn disk(&self) -> SimulatedDisk {
+        lock(&self.disk).clone()
     }
 
     /// How others know it.
@@ -163,7 +174,7 @@ impl Machine {
 
     /// Sets the bounds of the time that a sync takes, in milliseconds.
     pub fn set_sync_ms(&self, (from, to): (u64, u64)) {
-        self.disk.set_sync_time(millis(from), millis(to));
+        self.disk().set_sync_time(millis(from), millis(to));
     }
 
     /// Whether a process runs or starts.
@@ -203,7 +214,7 @@ impl Machine {
             state.life
         };
         self.world.milestone(self.id, format_args!("starts process {life}"));
-        self.disk.restore_power();
+        self.disk().restore_power();
         let (handle, name) = (Handle::current(), node_name(self.id));
         handle.restart(name.as_str());
         let node = handle.get_node(name.as_str()).expect("the node was made with the machine");
@@ -231,8 +242,8 @@ impl Machine {
         }
         // Before the tasks are dropped: what they would still write must not count.
         match end {
-            End::Kill => self.disk.kill_process(),
-            End::PowerCut => self.disk.cut_power(),
+            End::Kill => self.disk().kill_process(),
+            End::PowerCut => self.disk().cut_power(),
         }
         if let Some(running) = running {
             lock(&self.state).known = running.station.known();
@@ -289,9 +300,10 @@ impl Machine {
     async fn run(self: Arc<Self>, life: u64) -> anyhow::Result<()> {
         let known = lock(&self.state).known.clone();
         let station = Arc::new(Station::new(self.id, life, known));
-        self.network.connect_station(station.clone());
+        self.network.connect_station(station.clone(), self.peer().info.public_key);
+        station.hellos().listed = self.listed();
 
-        let (disk, dir) = (self.disk.mount(), PathBuf::from("/data"));
+        let (disk, dir) = (self.disk().mount(), PathBuf::from("/data"));
         disk.create_dir_all(&dir)?;
         let metadata = self.open_metadata(&*disk, &dir)?;
         let progress = Arc::new(Progress::default());
@@ -302,7 +314,8 @@ impl Machine {
         };
         let mut state = store::open_on(disk, &dir, options, progress.clone())?;
         log_gap::cover_with_snapshot(&log, &mut state).await?;
-        self.check_progress(&Reached::found_in(&log, &mut state).await?);
+        let reached = Reached::found_in(&log, &mut state).await?;
+        self.check_progress(&reached);
         let (reader, inbox) = (state.reader(), state.inbox());
         let found = found(&mut log, &reader).await?;
         self.world.note(self.id, format_args!("found {} entries, {:?}", found.entries.len(), found.state));
@@ -315,12 +328,16 @@ impl Machine {
             snapshot_every_entries: self.settings.snapshot_every,
             log_kept_entries: self.settings.log_kept,
             replication_lag_max_entries: self.settings.lag_max,
-            is_guarded: false,
+            is_guarded: self.settings.is_guarded,
         };
         let network = SimulatedNetwork::new(self.id, self.network.clone());
         let log_reader = log.reader();
         let log = ObservedLog::new(log, self.id, self.world.clone());
         let Started { raft, freshness, voters } = start::start(&settings, network, log, state).await?;
+        if self.settings.is_guarded {
+            let storage = OpenedStorage { reader: reader.clone(), found: reached, log: log_reader.clone() };
+            station.set_guard(self.new_guard(&metadata, storage, &raft, &freshness));
+        }
         let disk = Arc::new(DiskHealth::new(Arc::new(Space::endless()), progress.clone(), reader.clone()));
         let service = Services::start(ServiceParts {
             raft: raft.clone(),
@@ -347,6 +364,7 @@ impl Machine {
             service: service.clone(),
             freshness: freshness.clone(),
             reader: reader.clone(),
+            checks: None,
         });
         lock(&self.state).running = Some(Running {
             life,
@@ -365,6 +383,9 @@ impl Machine {
         tokio::spawn(async move { recovering.replica.recover().await });
         tokio::spawn(timers::campaign(service.replica.clone()));
         self.start_reconciler(&service, &station, &metadata);
+        if self.settings.is_guarded {
+            tokio::spawn(self.clone().keep_guard(station.clone(), service.clone()));
+        }
         let keeper = service.lease_keeper.clone();
         tokio::spawn(async move { keeper.expire().await });
         tokio::spawn(compactor::keep_bounded(service.state, self.settings.keep_revisions));
@@ -374,12 +395,17 @@ impl Machine {
 
     fn open_metadata(&self, disk: &dyn Disk, dir: &Path) -> anyhow::Result<Metadata> {
         let open = || Metadata::open_on(disk, dir, Some(self.id), self.peer().info.public_key);
-        let metadata = open()?;
+        let mut metadata = open()?;
         let assigned = self.identity.as_ref().and_then(|identity| identity.incarnation);
-        let Some(incarnation) = assigned.filter(|_| !metadata.came_in()) else { return Ok(metadata) };
-        // The simulated network does not compare cluster IDs.
-        metadata.assign((self.id, incarnation), ClusterId::random(), &[], &Roster::default())?;
-        Ok(open()?)
+        if let Some(incarnation) = assigned.filter(|_| !metadata.came_in()) {
+            metadata.assign((self.id, incarnation), CLUSTER_ID, &[], &Roster::default())?;
+            metadata = open()?;
+        }
+        if self.settings.is_guarded {
+            metadata.adopt_cluster_id(CLUSTER_ID)?;
+            metadata.count_start()?;
+        }
+        Ok(metadata)
     }
 
     fn start_reconciler(&self, services: &Services, station: &Station, metadata: &Metadata) {
@@ -406,6 +432,9 @@ impl Machine {
 
     /// A disk that only lost its power never looks as if it had been rolled back: members would shut the node out.
     fn check_progress(&self, found: &Reached) {
+        if matches!(lock(&self.state).past, Past::RolledBack | Past::Outgrown) {
+            return;
+        }
         let said = lock(&self.state).reached;
         let acknowledged = self.network.acknowledged_by(self.id).into_iter();
         let acknowledged = acknowledged.map(|log_id| Reached { log: Some(log_id), vote: None });
@@ -459,7 +488,7 @@ impl Machine {
     fn stopped(&self, life: u64, reason: &str) {
         self.world.milestone(self.id, format_args!("process {life} stopped: {reason}"));
         self.world.count("processes stopped by their disk");
-        let excused = lock(&self.state).disk_faults > 0 || !self.disk.is_on();
+        let excused = lock(&self.state).disk_faults > 0 || !self.disk().is_on();
         if !excused {
             let what = format!("the process of node {} stopped although its disk works", self.id);
             let expected = "it runs until it is stopped";

@@ -11,6 +11,7 @@
 mod call;
 mod counters;
 mod forward;
+mod guard;
 mod membership;
 mod peer;
 mod snapshot;
@@ -21,8 +22,9 @@ mod weather;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
+use std::time::Instant;
 
-use aspen_model::NodeId;
+use aspen_model::{NodeId, PublicKey};
 use aspen_raft::consensus::observe;
 use aspen_raft::consensus::timings::LinkTimeouts;
 use aspen_store::testing::planted::{self, Bug};
@@ -32,6 +34,7 @@ use openraft::async_runtime::WatchReceiver;
 
 pub use self::call::{CallError, Changes, ClientReply, ClientRequest, Told};
 pub use self::forward::SimulatedForwarder;
+pub use self::guard::ASK_TIMEOUT;
 pub use self::peer::SimulatedNetwork;
 pub use self::station::{Handlers, Members, Station};
 pub use self::weather::Weather;
@@ -64,6 +67,8 @@ struct Inner {
     way: NodeHandle,
     weather: Mutex<Weather>,
     stations: Mutex<BTreeMap<NodeId, Arc<Station>>>,
+    /// The key of each node that has ever run.
+    keys: Mutex<BTreeMap<NodeId, PublicKey>>,
     /// Open connections.
     links: Mutex<BTreeMap<(NodeId, NodeId, Lane), Lives>>,
     streams: Mutex<Vec<Weak<stream::Session>>>,
@@ -78,6 +83,7 @@ impl Network {
             way: Handle::current().create_node().name("network").build(),
             weather: Mutex::default(),
             stations: Mutex::default(),
+            keys: Mutex::default(),
             links: Mutex::default(),
             streams: Mutex::default(),
         }))
@@ -89,7 +95,8 @@ impl Network {
     }
 
     /// Brings a node onto the network.
-    pub fn connect_station(&self, station: Arc<Station>) {
+    pub fn connect_station(&self, station: Arc<Station>, key: PublicKey) {
+        lock(&self.0.keys).insert(station.id(), key);
         lock(&self.0.stations).insert(station.id(), station);
     }
 
@@ -107,10 +114,13 @@ impl Network {
 
     /// Closes the connections between a node and another one that it does not let in any more.
     pub fn cut_off(&self, own: NodeId, removed: NodeId) {
-        if planted::has(Bug::OldSessionAdmitted) {
-            return;
+        if !planted::has(Bug::OldSessionAdmitted) {
+            self.close_between(own, removed);
         }
-        let between = |from: NodeId, to: NodeId| (from, to) == (own, removed) || (from, to) == (removed, own);
+    }
+
+    fn close_between(&self, one: NodeId, other: NodeId) {
+        let between = |from: NodeId, to: NodeId| (from, to) == (one, other) || (from, to) == (other, one);
         lock(&self.0.links).retain(|(from, to, _), _| !between(*from, *to));
         lock(&self.0.streams).retain(|stream| {
             let Some(stream) = stream.upgrade() else { return false };
@@ -161,6 +171,9 @@ impl Network {
 
     async fn dial(&self, own: &Station, to: NodeId) -> Result<u64, String> {
         let from = own.id();
+        if let Some(reason) = own.exclusion() {
+            return Err(reason);
+        }
         if !own.admits(to) {
             self.ask_about_strangers(from);
             return Err("nothing is known about it".to_owned());
@@ -174,9 +187,11 @@ impl Network {
             self.ask_about_strangers(to);
             return Err("it refused the connection".to_owned());
         }
+        let dialed_at = Instant::now();
         if !self.hop(to, from).await {
             return lost.await;
         }
+        self.exchange_hellos(own, &theirs, dialed_at).await?;
         own.meet(&theirs);
         theirs.meet(own);
         Ok(theirs.life())
@@ -189,7 +204,11 @@ impl Network {
     /// Where a message that has arrived is handled, if its target still runs.
     fn arrive(&self, from: NodeId, to: NodeId, kind: &'static str) -> Option<(NodeHandle, Handlers)> {
         let station = self.station(to)?;
-        let handlers = station.handlers()?;
+        let mut handlers = station.handlers()?;
+        handlers.checks = self.checks(&station, from);
+        if from != CLIENTS && handlers.checks.is_some() && !station.hellos().accepted.contains_key(&from) {
+            return None;
+        }
         // What a removed node had sent goes down with its connections.
         if from != CLIENTS && !station.admits(from) && !planted::has(Bug::OldSessionAdmitted) {
             return None;

@@ -9,7 +9,7 @@ use comfy_table::presets::UTF8_FULL_CONDENSED;
 use crate::invariants::{committed_entries, follower_commits, leases, watches};
 use crate::many::{self, Plan};
 use crate::scenario::Scenario;
-use crate::scenarios::healing::rule_and_seed_for;
+use crate::scenarios::healing::{rollbacks, rule_and_seed_for};
 use crate::world::lock;
 
 /// Seeds in which each bug must be found.
@@ -30,6 +30,7 @@ fn scenario_for(bug: Bug) -> &'static str {
         | Bug::CommitByOldVoters => "sites",
         Bug::JointNotFinished | Bug::TransferNeverEnds | Bug::SlowVoteAbandoned => "majority",
         _ if rule_and_seed_for(bug).is_some() => "healing",
+        _ if rollbacks::BUGS.contains(&bug) => "rollbacks",
         _ => "mixed",
     }
 }

@@ -2,6 +2,7 @@
 
 mod churn;
 mod elections;
+mod guarded;
 pub(crate) mod healing;
 mod hiqlite_flow;
 pub mod liveness;
@@ -25,6 +26,8 @@ pub const ALL: &[Scenario] = &[
     slow_disks::SCENARIO,
     majority::SCENARIO,
     healing::SCENARIO,
+    healing::rollbacks::SCENARIO,
+    guarded::SCENARIO,
     sites::SCENARIO,
     short_terms::SCENARIO,
     hiqlite_flow::SCENARIO,

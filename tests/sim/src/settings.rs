@@ -43,6 +43,9 @@ pub struct Settings {
     /// Whether the network has the real transport's timeouts. Shorter ones fit more faults into a run.
     #[serde(default)]
     pub has_real_timeouts: bool,
+    /// Whether each node has a guard, which notices rollbacks and delays its first election.
+    #[serde(default)]
+    pub is_guarded: bool,
 }
 
 impl Settings {

@@ -21,7 +21,9 @@ pub async fn raise(cluster: &Cluster) {
             if leader.reader.cluster_version().is_ok_and(|version| version == ClusterVersion::NEWEST) {
                 return;
             }
-            for admission in [records(cluster), Admission::raise_version(ClusterVersion::NEWEST)] {
+            let admissions = [records(cluster), Admission::raise_version(ClusterVersion::NEWEST)];
+            // A leader with a guard has heard the members' hellos, and records them itself.
+            for admission in admissions.into_iter().filter(|_| !cluster.settings().is_guarded) {
                 let proposal = encode_request(&Request::new(admission)).expect("it is small");
                 let (responder, _completed) = ProgressResponder::complete_only();
                 // A leader that is paused takes nothing. The next attempt repeats what was lost.

@@ -89,6 +89,11 @@ impl World {
         }
     }
 
+    /// Replaces the invariants, and so forgets all earlier events.
+    pub fn check_only(&self, invariants: Invariants) {
+        *lock(&self.0.invariants) = invariants;
+    }
+
     /// Notes that a leader has logged a membership.
     pub fn membership_logged(&self) {
         self.0.membership_logged.notify_waiters();

@@ -1,9 +1,11 @@
 //! Requests of a node's clients, carried to the leader.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use aspen_model::{ClusterError, NodeId, Peer, PublicKey};
 use aspen_raft::forward::{ForwardError, ForwardHandler, ForwardReply, ForwardRequest, Forwarder};
+use aspen_raft::guard::Guard;
 use aspen_raft::leader_read::LeaderReadReply;
 use aspen_store::metadata::rollback::Process;
 use async_trait::async_trait;
@@ -49,7 +51,11 @@ impl Peers for SimulatedForwarder {
     }
 
     fn refusal(&self) -> Option<String> {
-        self.network.station(self.own)?.hellos().is_refused.then(|| "it was rolled back".to_owned())
+        self.network.station(self.own)?.refusal()
+    }
+
+    fn guard(&self) -> Option<Arc<Guard>> {
+        self.network.station(self.own)?.guard().cloned()
     }
 
     fn forget(&self, peer: &Peer) {

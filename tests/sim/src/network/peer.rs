@@ -119,6 +119,9 @@ fn unreachable(reason: &str) -> RpcError {
 
 fn serve_beat(handlers: Handlers, request: AppendRequest) -> BoxFuture<'static, Answer<AppendResult>> {
     async move {
+        if let Some(mut check) = handlers.check_leader() {
+            check.append(&request).await.map_err(|withheld| withheld.to_string())?;
+        }
         let beat = futures::stream::iter([request]);
         let mut results = inbound::appends(handlers.raft, handlers.freshness, handlers.disk, beat);
         match results.next().await {
@@ -176,7 +179,15 @@ impl NetVote<TypeConfig> for PeerClient {
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RpcError> {
         self.call(Rpc::Vote, &rpc, option.soft_ttl(), |handlers, rpc| {
-            async move { handlers.raft.vote(rpc).await.map_err(|error| error.to_string()) }.boxed()
+            async move {
+                handlers.may_vote(&rpc).await?;
+                let response = handlers.raft.vote(rpc).await.map_err(|error| error.to_string())?;
+                if response.vote_granted {
+                    handlers.prepare_for(response.vote);
+                }
+                Ok(response)
+            }
+            .boxed()
         })
         .await
     }
@@ -188,6 +199,7 @@ impl NetVote<TypeConfig> for PeerClient {
     ) -> Result<VoteResponse<TypeConfig>, RpcError> {
         self.call(Rpc::PreVote, &rpc, option.soft_ttl(), |handlers, rpc| {
             async move {
+                handlers.may_vote(&rpc).await?;
                 inbound::pre_vote(&handlers.raft, &handlers.freshness, rpc)
                     .await
                     .map_err(|error| error.to_string())
@@ -205,8 +217,11 @@ impl NetTransferLeader<TypeConfig> for PeerClient {
         option: RPCOption,
     ) -> Result<TransferLeaderResponse<TypeConfig>, RpcError> {
         self.call(Rpc::TransferLeader, &req, option.soft_ttl(), |handlers, req| {
-            async move { handlers.raft.handle_transfer_leader(req).await.map_err(|error| error.to_string()) }
-                .boxed()
+            async move {
+                handlers.takes_part().await?;
+                handlers.raft.handle_transfer_leader(req).await.map_err(|error| error.to_string())
+            }
+            .boxed()
         })
         .await
     }

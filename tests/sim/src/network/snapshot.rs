@@ -81,6 +81,9 @@ async fn receive(
     mut arriving: mpsc::UnboundedReceiver<Bytes>,
     idle: Duration,
 ) -> Result<SnapshotResponse<TypeConfig>, String> {
+    if let Some(mut check) = handlers.check_leader() {
+        check.snapshot(vote, &meta).await.map_err(|withheld| withheld.to_string())?;
+    }
     let mut incoming = handlers.inbox.begin().await.map_err(|error| error.to_string())?;
     let mut received = 0;
     loop {

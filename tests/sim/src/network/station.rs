@@ -7,6 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use aspen_model::{NodeId, PublicKey};
 use aspen_raft::RaftHandle;
 use aspen_raft::consensus::staleness::Freshness;
+use aspen_raft::guard::Guard;
 use aspen_raft::service::Services;
 use aspen_store::metadata::rollback::Process;
 use aspen_store::snapshot::SnapshotInbox;
@@ -15,6 +16,7 @@ use aspen_store::state::disk_health::DiskHealth;
 use aspen_store::types::{LogId, StoredMembership};
 use serde::{Deserialize, Serialize};
 
+use super::guard::Checks;
 use crate::world::lock;
 
 /// Who answers.
@@ -32,6 +34,8 @@ pub struct Handlers {
     pub reader: StateReader,
     /// The health of its disk.
     pub disk: Arc<DiskHealth>,
+    /// What checks the sender of a message. The network sets it for each, if the node has a guard.
+    pub checks: Option<Checks>,
 }
 
 /// See the module. It lasts as long as one process.
@@ -39,6 +43,7 @@ pub struct Station {
     id: NodeId,
     life: u64,
     handlers: OnceLock<Handlers>,
+    guard: OnceLock<Arc<Guard>>,
     book: Mutex<Book>,
     hellos: Mutex<Hellos>,
     /// Whether the members are being asked about a stranger.
@@ -52,6 +57,10 @@ pub struct Hellos {
     pub own: Option<(PublicKey, Process)>,
     /// Whether a member has answered that this process has lost data.
     pub is_refused: bool,
+    /// The keys in the node's settings, whose statements count although they are not members.
+    pub listed: Vec<PublicKey>,
+    /// The life of each node whose hello the guard has accepted, while their connections are open.
+    pub(super) accepted: BTreeMap<NodeId, u64>,
     heard: BTreeMap<PublicKey, Process>,
 }
 
@@ -96,6 +105,7 @@ impl Station {
             id,
             life,
             handlers: OnceLock::new(),
+            guard: OnceLock::new(),
             book,
             hellos: Mutex::default(),
             is_asking: AtomicBool::new(false),
@@ -115,6 +125,27 @@ impl Station {
     /// Begins to answer.
     pub fn open(&self, handlers: Handlers) {
         assert!(self.handlers.set(handlers).is_ok(), "a process begins to answer once");
+    }
+
+    /// Has a guard decide on all hellos, before the station opens.
+    pub fn set_guard(&self, guard: Arc<Guard>) {
+        assert!(self.guard.set(guard).is_ok(), "a process has one guard");
+    }
+
+    /// That guard.
+    pub fn guard(&self) -> Option<&Arc<Guard>> {
+        self.guard.get()
+    }
+
+    /// Why members refuse this process, if they do.
+    pub fn refusal(&self) -> Option<String> {
+        let told = self.hellos().is_refused.then(|| "it was rolled back".to_owned());
+        told.or_else(|| self.guard()?.reason())
+    }
+
+    /// Why it dials nobody, if its guard has excluded it.
+    pub(super) fn exclusion(&self) -> Option<String> {
+        self.guard().filter(|guard| guard.stage().is_excluded())?.reason()
     }
 
     /// Whether it answers.
@@ -202,6 +233,9 @@ impl Station {
     }
 
     pub(super) fn process_of(&self, key: &PublicKey) -> Option<Process> {
+        if let Some(guard) = self.guard() {
+            return guard.process_of(key);
+        }
         let hellos = self.hellos();
         let own = hellos.own.filter(|(own, _)| own == key).map(|(_, process)| process);
         own.or(hellos.heard.get(key).copied())

@@ -176,11 +176,15 @@ async fn serve_appends(
     arriving: mpsc::UnboundedReceiver<Bytes>,
     mut answers: WireSender,
 ) {
-    let network = network.clone();
-    let requests = futures::stream::unfold((arriving, network), move |(mut arriving, network)| async move {
+    let state = (arriving, network.clone(), handlers.check_leader());
+    let requests = futures::stream::unfold(state, move |(mut arriving, network, mut check)| async move {
         let message = arriving.recv().await?;
         network.arrive(from, to, "append")?;
-        Some((decode::<AppendRequest>(&message), (arriving, network)))
+        let request: AppendRequest = decode(&message);
+        if let Some(check) = &mut check {
+            check.append(&request).await.ok()?;
+        }
+        Some((request, (arriving, network, check)))
     });
     let mut results = inbound::appends(handlers.raft, handlers.freshness, handlers.disk, requests);
     while let Some(Ok(result)) = results.next().await {

@@ -6,7 +6,9 @@
 mod fleet;
 mod host;
 mod incident;
+mod ledger;
 mod lists;
+pub(crate) mod rollbacks;
 mod rules;
 
 use std::ops::Range;

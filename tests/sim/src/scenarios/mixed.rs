@@ -67,6 +67,7 @@ pub(super) fn settings() -> Settings {
         delay_ms: chance::one_of(&[(1, 4), (1, 12), (5, 40)]),
         sync_ms: chance::one_of(&[(1, 3), (1, 10), (5, 30)]),
         has_real_timeouts: false,
+        is_guarded: false,
     }
 }
 

@@ -112,7 +112,7 @@ impl Fleet {
                     view.membership == view.settled
                         && view.settled.get_joint_config() == std::slice::from_ref(&wanted)
                         && view.settled.nodes().count() == wanted.len()
-                        && !node.station.hellos().is_refused
+                        && node.station.refusal().is_none()
                 },
             )
         };

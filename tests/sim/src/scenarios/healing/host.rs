@@ -1,6 +1,6 @@
 //! A machine that keeps its key and its settings across node IDs. It does what `src/node/healing` does on a real one.
 //!
-//! The transport and the offline check, which detect lost data, are not simulated: a host is told what it has lost.
+//! Only a node with a guard notices a rollback itself. Of any other loss, its host is told.
 
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
@@ -10,6 +10,7 @@ use aspen_model::{
     ClusterError, ClusterVersion, Declaration, JoinCall, Joiner, Listed, NodeId, PublicKey, SecretHash,
 };
 use aspen_raft::service::membership::applicant;
+use aspen_store::history::Position;
 use madsim::rand::random;
 use madsim::time::sleep;
 use tokio::task::JoinHandle;
@@ -92,6 +93,7 @@ impl Host {
         self.tell(format!("lists {:?}", Vec::from_iter(list.iter().filter_map(|it| Some(it.node_id?.0)))));
         lock(&self.declaration).list = Some(list.to_vec());
         if let Some(running) = self.node().and_then(|node| node.running()) {
+            running.station.hellos().listed = list.iter().filter_map(|it| it.public_key).collect();
             running.services.replica.declarations.change(|own| own.list = Some(list.to_vec()));
         }
         lock(&self.rules).listed(list);
@@ -231,7 +233,8 @@ impl Host {
 
     async fn apply(&self, applicant: &mut Applicant, application: Application) -> Option<Admission> {
         let (own_secret, ticket) = (applicant.own_secret, applicant.ticket);
-        let call = ApplyCall { application, own_secret, ticket, position: None };
+        let call =
+            ApplyCall { application, own_secret, ticket, position: self.position(application.held).await };
         let answer = self.cluster.network().apply(self.find_member()?, call).await?;
         if matches!(answer, Err(ClusterError::JoinRefused(_))) {
             applicant.own_secret = SecretHash(random());
@@ -246,6 +249,13 @@ impl Host {
         checked.map_err(|violation| self.cluster.world().broken(violation)).ok()?;
         let ticket = call.ticket.filter(|_| by_ticket).unwrap_or(call.own_secret);
         Some(Admission { node_id, joiner: application.joiner, ticket })
+    }
+
+    /// The running hash at the committed entry, if its node runs with a guard.
+    async fn position(&self, held: Held) -> Option<Position> {
+        let (node, committed) = self.node().zip(held.committed)?;
+        let guard = node.running()?.station.guard()?.clone();
+        node.in_process(|_| async move { guard.history().position(committed).await.ok() }).await?
     }
 
     /// Another node that it reaches, and that knows a leader.
