@@ -181,7 +181,7 @@ impl Server {
                 }
             }
             Handler::Recovery => match &self.split {
-                Some(split) if split.serve(&connection).await => self.gate.note_admitted(source),
+                Some(split) if split.serve(&connection, began).await => self.gate.note_admitted(source),
                 _ => self.gate.note_stranger(source, Instant::now()),
             },
         }

@@ -160,8 +160,9 @@ impl SplitWatch {
     }
 
     /// Answers a caller. Returns whether it is a current or a past member, or a listed machine.
-    pub(crate) async fn serve(&self, connection: &Connection) -> bool {
-        let began = Instant::now();
+    ///
+    /// The connection `began` before its handshake. The caller may make its statement before that ends on this side.
+    pub(crate) async fn serve(&self, connection: &Connection, began: Instant) -> bool {
         let exchange = async {
             let (mut send, mut recv) = connection.accept_bi().await.ok()?;
             let statement: Statement = read_first_within(&mut recv, STATEMENT_MAX_BYTES).await.ok()?;
