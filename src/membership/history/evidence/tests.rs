@@ -71,7 +71,9 @@ fn an_acknowledged_entry_counts_until_the_process_is_accepted() {
 #[test]
 fn a_resumed_leader_is_recognized_although_it_has_appended_since() {
     let resumed = Introduction { testimony: introduction(2, 8).testimony, ..started(3, reached(2, 30, 2)) };
-    assert!(is_behind(&remembered(), &resumed, None));
+    let mut evidence = remembered();
+    evidence.advance(103, reached(2, 10, 2), Instant::now());
+    assert!(is_behind(&evidence, &resumed, None));
 }
 
 #[test]
