@@ -19,7 +19,7 @@ use super::{Action, Context, Failure, Level, Observation, Record};
 use crate::bootstrap::by_name::{Decision, Polled, Reached, Standing, decide};
 
 /// The codes of the findings about listed names.
-pub(super) const OTHER_CLUSTER: &str = "other_cluster";
+pub(super) const LISTS_OTHER_CLUSTER: &str = "other_cluster";
 pub(super) const NAME_MISMATCH: &str = "name_mismatch";
 
 /// Pause between two polls of a name whose member is not connected.
@@ -105,7 +105,7 @@ impl NameWatch {
                     "{name} is listed in initial_cluster, but its node belongs to another cluster, so the two hold different data"
                 );
                 let action = "keep one of the clusters: move the data directories of the other's nodes aside, and start them again";
-                split.push(Finding::new(Severity::Critical, OTHER_CLUSTER, message, action));
+                split.push(Finding::new(Severity::Critical, LISTS_OTHER_CLUSTER, message, action));
             }
             if let Some(message) = mismatch(node, name, reached) {
                 let began = self.mismatched_since.get(name).copied().unwrap_or(cx.now);
@@ -117,7 +117,7 @@ impl NameWatch {
             }
         }
         self.mismatched_since = since;
-        for (code, findings) in [(OTHER_CLUSTER, split), (NAME_MISMATCH, mismatches)] {
+        for (code, findings) in [(LISTS_OTHER_CLUSTER, split), (NAME_MISMATCH, mismatches)] {
             if self.reported.insert(code, findings.clone()).unwrap_or_default() != findings {
                 cx.act(Action::Report(code, findings));
             }
