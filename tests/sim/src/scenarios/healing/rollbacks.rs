@@ -8,6 +8,7 @@
 //! ```
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use aspen_membership::history::testimony::Stage;
 use aspen_store::testing::planted::Bug;
@@ -42,6 +43,9 @@ pub(crate) const BUGS: &[Bug] = &[
     Bug::OutgrownNodeBarred,
 ];
 
+/// Time after which a node that only defers to a longer log has campaigned.
+const OUTLASTS_DEFERRING: Duration = Duration::from_secs(40);
+
 /// B is rolled back in each schedule. A holds the writes that B forgets, and C lacks them if it was down.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Schedule {
@@ -53,7 +57,7 @@ enum Schedule {
     WitnessLeaves,
     /// A has restarted, and may have no proof.
     Unproven,
-    /// B returns to the time when it was the only voter.
+    /// B returns to the time when it was the only voter. An operator may have removed it since.
     SoleVoter,
     /// B and C go on while A is down, which excuses the loss. B may win its term again, and reuse log IDs.
     Fork,
@@ -149,6 +153,11 @@ async fn return_to_one_voter(fleet: &mut Fleet, ledger: &Ledger) {
     lock(&fleet.rules).begin_incident(fleet.declared.len());
     start_writers(fleet, ledger);
     ledger.write(&b, chance::between(1, 20)).await;
+    // The members weigh no process of a removed node, so they have no proof against it.
+    let is_removed = chance::happens(0.5);
+    if is_removed {
+        fleet.remove(node(&b).id()).await;
+    }
     roll_back(fleet, &b, &image);
     if chance::happens(0.5) {
         added.iter().for_each(|host| restart(host));
@@ -156,6 +165,10 @@ async fn return_to_one_voter(fleet: &mut Fleet, ledger: &Ledger) {
     }
     sleep(chance::millis(0, chance::one_of(&[0, 3_000]))).await;
     node(&b).start();
+    if is_removed {
+        sleep(OUTLASTS_DEFERRING).await;
+        b.start_empty(Some(fleet.ticket().await));
+    }
 }
 
 async fn fork(fleet: &Fleet, ledger: &Ledger) {
@@ -210,7 +223,7 @@ fn shuffled(fleet: &Fleet) -> [Arc<Host>; 3] {
 }
 
 fn node(host: &Host) -> Arc<Machine> {
-    host.node().expect("a host that is never wiped always has a node")
+    host.node().expect("a host has a node until it is wiped")
 }
 
 fn stop(host: &Host) {
