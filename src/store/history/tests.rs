@@ -35,8 +35,9 @@ impl Node {
             payload: if value.is_empty() { EntryPayload::Blank } else { request(Request::put("k", value)) },
         });
         let entries: Vec<Entry> = [first].into_iter().chain(rest).collect();
-        let (dir, progress) = (Path::new("/log"), Arc::new(Progress::default()));
-        let mut log = DiskLog::open_on(SimulatedDisk::new(dir, 0).mount(), dir, progress.clone()).unwrap();
+        let (dir, progress) = (Path::new("/data/log"), Arc::new(Progress::default()));
+        let mut log =
+            DiskLog::open_on(SimulatedDisk::new("/data", 0).mount(), dir, progress.clone()).unwrap();
         let mut state = store::in_memory(progress);
         log.blocking_append(entries.clone()).await.unwrap();
         let applied = entries.into_iter().take(applied_count + 1).map(|entry| Ok((entry, None)));
