@@ -214,6 +214,14 @@ impl TestNode {
         tokio::spawn(server.run(stop.clone()));
         let (asking, stopped) = (crate::discovery::gossip::Gossip::new(transport.clone()), stop.clone());
         tokio::spawn(async move { stopped.run_until_cancelled(asking.ask_members()).await });
+        // A node's guard learns that it has caught up, and that an answer is stale, at the end of each round of questions.
+        let (guard, stopped) = (transport.guard().clone(), stop.clone());
+        tokio::spawn(async move {
+            while stopped.run_until_cancelled(tokio::time::sleep(Duration::from_millis(100))).await.is_some()
+            {
+                guard.has_asked().await;
+            }
+        });
         Self {
             identity,
             forwarding: Forwarding::new(transport.clone()),
