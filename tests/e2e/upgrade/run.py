@@ -2,6 +2,7 @@
 
 import os
 import secrets
+import shutil
 import sys
 from pathlib import Path
 from typing import Any
@@ -21,6 +22,8 @@ LEASED = b"leased/"
 NEW = "aspen-node"
 # The newest cluster version of this build. An upgrade from a release that has it opens no rollback window.
 NEWEST_VERSION = 5
+# Release 0.1.3 has this cluster version, and is the first in which a wiped member returns by itself.
+HEALING_VERSION = 4
 WRITES_EACH = 20
 
 
@@ -73,8 +76,10 @@ def assert_finalize_changes_nothing(store: Aspen, member: int) -> None:
 
 
 def make_leader(store: Aspen, member: int) -> None:
+    node_id = status(store, member)["node_id"]
+
     def leads() -> bool:
-        store.request(store.leader(), "/transfer-leader", {"to": member})
+        store.request(store.leader(), "/transfer-leader", {"to": node_id})
         return store.leader() == member
 
     wait_for(f"member {member} to lead", leads)
@@ -108,6 +113,34 @@ def upgrade_all(store: Aspen, load: Load) -> None:
     for member in store.members:
         stop(store, member)
         start(store, load, member, NEW)
+
+
+def wipe(store: Aspen, load: Load, member: int) -> None:
+    lost_id = status(store, member)["node_id"]
+
+    def is_replaced(asked: int) -> bool:
+        roles = {it["node_id"]: it["role"] for it in status(store, asked)["members"]}
+        return lost_id not in roles and sorted(roles.values()) == ["follower", "follower", "leader"]
+
+    store.programs[member].crash()
+    shutil.rmtree(f"aspen{member}")
+    store.start([member])
+    wait_for(f"member {member} to vote under a new ID", lambda: all(map(is_replaced, store.members)))
+    load.await_writes(WRITES_EACH)
+    load.check()
+
+
+def heal_mixed_cluster(store: Aspen, load: Load, old_version: int) -> None:
+    """The first member is new, and the last one old. Each heals while the other leads."""
+    if old_version < HEALING_VERSION:
+        return
+    new, old = store.members[0], store.members[-1]
+    with phase(f"member {new} (new) is wiped while member {old} (old) leads, and heals"):
+        make_leader(store, old)
+        wipe(store, load, new)
+    with phase(f"member {old} (old) is wiped while member {new} (new) leads, and heals"):
+        make_leader(store, new)
+        wipe(store, load, old)
 
 
 def roll_back_and_forward(store: Aspen, load: Load, old_program: str, old_version: int) -> None:
@@ -244,6 +277,7 @@ def play(old_program: str) -> None:
                 start(store, load, member, NEW)
             if member != store.members[-1]:
                 use_mixed_cluster(store, load, clients, old_version)
+                heal_mixed_cluster(store, load, old_version)
         roll_back_and_forward(store, load, old_program, old_version)
         finalize(store, load, old_version)
         with phase(f"one request deletes {BULK_COUNT} keys at one revision"):
@@ -256,9 +290,14 @@ def play(old_program: str) -> None:
 
 def play_with_names(old_program: str, old_version: int) -> None:
     with NamedAspen(Host(os.getpid()), old_program) as store, Load(store) as load:
-        with phase("three members that know each other by host are upgraded"):
+        with phase("three members of the earlier release know each other by host"):
             wait_for(f"version {old_version}", lambda: cluster_versions(store) == {old_version})
-            upgrade_all(store, load)
+        for member in store.members:
+            with phase(f"member {member} is upgraded"):
+                stop(store, member)
+                start(store, load, member, NEW)
+            if member != store.members[-1]:
+                heal_mixed_cluster(store, load, old_version)
         roll_back_and_forward(store, load, old_program, old_version)
         finalize(store, load, old_version)
         check_writes(load)
