@@ -7,7 +7,8 @@ use std::fmt;
 use aspen_model::{ClusterError, ClusterId, Joiner, NodeId, Peer, SecretHash};
 use aspen_store::history::Position;
 use aspen_store::mvcc::machine::Machine;
-use aspen_store::types::LogId;
+use aspen_store::types::{LogId, TypeConfig};
+use openraft::alias::LeaderIdOf;
 use serde::{Deserialize, Serialize};
 
 /// Time for which an admission, or the removal of its old ID at its own request, lets a key join. No command can bar a key
@@ -60,7 +61,9 @@ impl Held {
     /// Names an entry that no log has, so that a leader of any release keeps reporting the machine as diverged.
     #[must_use]
     pub fn diverged(self) -> Self {
-        Self { committed: self.committed.map(|committed| LogId { index: u64::MAX, ..committed }), ..self }
+        let unknown = LeaderIdOf::<TypeConfig> { term: 0, node_id: NodeId(0) };
+        let leader_id = self.committed.map_or(unknown, |committed| committed.leader_id);
+        Self { committed: Some(LogId { leader_id, index: u64::MAX }), ..self }
     }
 }
 

@@ -171,7 +171,8 @@ impl Applicant {
             return Some(std::mem::replace(&mut round.outcome, Outcome::NoCluster));
         };
         let mut application = round.request.application;
-        if round.diverged == Some(member.cluster_id) {
+        // An empty directory holds no writes, even if the marker was left in it.
+        if round.diverged == Some(member.cluster_id) && application.cause != Cause::Empty {
             application.held = application.held.diverged();
         }
         cx.act(Action::Apply { member, application, ticket: self.secret() });

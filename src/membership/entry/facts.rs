@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
 use aspen_model::{ClusterId, Founders, Founding, NodeId, Peer, PublicKey};
+use aspen_store::metadata::proofs::{Exclusion, Proofs};
 use aspen_store::types::LogId;
 
 use crate::application::Application;
@@ -59,6 +60,8 @@ pub struct Directory {
     pub keys: Keys,
     /// The initial members that it has found by name.
     pub initial: Option<Founders>,
+    /// What its guard has stored about rollbacks.
+    pub proofs: Proofs,
 }
 
 impl Directory {
@@ -70,6 +73,13 @@ impl Directory {
     /// The entry of `initial_cluster` that it has recorded for its own key.
     pub(super) fn host(&self) -> Option<String> {
         self.keys.iter().find(|(_, key)| **key == self.key).map(|(host, _)| host.clone())
+    }
+
+    /// Its cluster, if its guard has found that it holds writes which that cluster lacks.
+    pub(super) fn diverged_from(&self) -> Option<ClusterId> {
+        let is_own = self.proofs.owner == self.cluster_id.zip(self.node_id);
+        self.cluster_id
+            .filter(|_| is_own && matches!(self.proofs.exclusion, Some(Exclusion::Diverged { .. })))
     }
 
     pub(super) fn has_other_members(&self) -> bool {

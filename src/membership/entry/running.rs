@@ -126,9 +126,10 @@ impl Running {
             self.apply(cx, &node);
             self.due = cx.now + self.applicant.pause();
         }
-        // The history that lacked its writes was a fork, and the marker would keep it from ever healing.
-        if node.has_caught_up && self.node.as_ref().is_none_or(|before| !before.has_caught_up) {
-            cx.act(Action::Store(Record::NotDiverged));
+        let before = self.node.as_ref().and_then(marker);
+        if let Some(record) = marker(&node).filter(|it| cx.settings.is_on_disk && Some(it) != before.as_ref())
+        {
+            cx.act(Action::Store(record));
         }
         if let Some(founder) = &mut self.founder {
             founder.tick(cx, &node);
@@ -206,6 +207,16 @@ impl Running {
     fn restart_as(&mut self, cx: &mut Context, admission: Admission) {
         self.joining.take_if(|ticket| *ticket == admission.ticket);
         cx.actions.extend([Action::Store(Record::Admission(admission)), Action::Restart]);
+    }
+}
+
+/// What an observation means for the marker `diverged`.
+fn marker(node: &Observation) -> Option<Record> {
+    match node.directory.diverged_from() {
+        // The marker outlasts a corruption of the metadata.
+        Some(cluster_id) => Some(Record::Diverged(cluster_id)),
+        // The history that lacked its writes was a fork, and the marker would keep it from ever healing.
+        None => node.has_caught_up.then_some(Record::NotDiverged),
     }
 }
 

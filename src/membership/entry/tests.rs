@@ -1,14 +1,17 @@
 use std::collections::BTreeSet;
 
 use aspen_model::{ClusterId, Founders, JoinRefusal, NodeId, NodeInfo, Peer, PublicKey};
+use aspen_store::metadata::proofs::{Exclusion, Proofs};
+use aspen_store::types::LogId;
 
 use super::failure::JOIN_TIMEOUT;
 use super::name_watch::{ALL_INTERVAL, MISMATCH_REPORTED_AFTER, NAME_MISMATCH};
 use super::repair::REPAIRS_MAX_COUNT;
 use super::*;
-use crate::application::{Answer, Decision};
+use crate::application::{Answer, Application, Cause, Decision};
 use crate::bootstrap::by_name::Reached;
 use crate::bootstrap::founding::FoundingView;
+use crate::history::participation::tests::entry as log_id;
 
 const NAMES: [&str; 3] = ["a:1", "b:1", "c:1"];
 const START: Duration = Duration::ZERO;
@@ -98,6 +101,87 @@ fn a_machine_with_data_applies_only_to_members_that_know_its_key() {
     assert!(
         matches!(&actions[..], [_, Action::Store(Record::Admission(it)), Action::Restart] if it.has_data)
     );
+}
+
+const DIVERGED: Exclusion = Exclusion::Diverged { other: NodeId(2), revision: None };
+
+/// The directory of node 1, with an exclusion that its guard has stored under the ID `owner`.
+fn excluded(cluster_id: ClusterId, owner: u64, exclusion: Exclusion) -> Directory {
+    let owner = Some((cluster_id, NodeId(owner)));
+    Directory {
+        proofs: Proofs { owner, exclusion: Some(exclusion), ..Proofs::default() },
+        ..directory(cluster_id)
+    }
+}
+
+/// What a machine that cannot run applies with. Its files are corrupt, unless the directory has another key.
+fn application(directory: Directory, committed: Option<LogId>, marker: Option<ClusterId>) -> Application {
+    let (cluster_id, has_failed) = (directory.cluster_id.unwrap(), directory.key == key(1));
+    let mut entry = machine(&[]);
+    entry.cx.settings.peers = vec![peer(1)];
+    entry.step(START, Event::Booted { directory: Some(directory), ticket: None, has_failed });
+    let corruption = has_failed.then(|| "corrupt".to_owned());
+    entry.step(START, Event::Examined(Examination { corruption, committed, ..Examination::default() }));
+    let member = Found { info: peer(2).info, cluster_id, has_leader: true, knows_caller: true };
+    match entry.step(START, Event::Probed(vec![member], marker)).pop() {
+        Some(Action::Apply { application, .. }) => application,
+        last => panic!("it does not apply: {last:?}"),
+    }
+}
+
+#[test]
+fn a_diverged_machine_applies_as_one_whatever_it_can_still_read() {
+    let cluster_id = ClusterId::random();
+    let diverged = excluded(cluster_id, 1, DIVERGED);
+    for committed in [Some(log_id(2, 10)), None] {
+        for (directory, marker, cause) in [
+            (diverged.clone(), None, Cause::Corrupt),
+            (Directory { key: key(9), ..diverged.clone() }, None, Cause::NewKey),
+            (directory(cluster_id), Some(cluster_id), Cause::Corrupt),
+        ] {
+            let sent = application(directory, committed, marker);
+            assert_eq!((sent.cause, sent.held.committed.map(|it| it.index)), (cause, Some(u64::MAX)));
+        }
+    }
+}
+
+#[test]
+fn a_rollback_or_an_earlier_divergence_does_not_keep_a_machine_from_healing() {
+    let (cluster_id, earlier, committed) = (ClusterId::random(), ClusterId::random(), Some(log_id(2, 10)));
+    for directory in [
+        excluded(cluster_id, 1, Exclusion::RolledBack { witness: NodeId(2) }),
+        excluded(cluster_id, 7, DIVERGED),
+        Directory { cluster_id: Some(cluster_id), ..excluded(earlier, 1, DIVERGED) },
+    ] {
+        assert_eq!(application(directory, committed, Some(earlier)).held.committed, committed);
+    }
+}
+
+/// What a running node stores after an observation.
+fn stored_after(entry: &mut Entry, directory: Directory, has_caught_up: bool) -> Vec<Record> {
+    let node = Observation { directory, has_log: true, has_caught_up, ..Observation::default() };
+    let actions = entry.step(START, Event::Observed(Box::new(node))).into_iter();
+    actions
+        .filter_map(|action| if let Action::Store(record) = action { Some(record) } else { None })
+        .collect()
+}
+
+#[test]
+fn the_marker_is_stored_once_the_guard_has_found_a_divergence_and_then_stays() {
+    let (mut entry, cluster_id) = (machine(&[]), ClusterId::random());
+    entry.step(START, Event::Started { ticket: None, founders: None });
+    let diverged = excluded(cluster_id, 1, DIVERGED);
+    assert_eq!(stored_after(&mut entry, diverged.clone(), false), [Record::Diverged(cluster_id)]);
+    assert!(stored_after(&mut entry, diverged, true).is_empty());
+}
+
+#[test]
+fn the_marker_is_removed_when_the_node_has_caught_up_with_a_leader() {
+    let (mut entry, cluster_id) = (machine(&[]), ClusterId::random());
+    entry.step(START, Event::Started { ticket: None, founders: None });
+    assert!(stored_after(&mut entry, directory(cluster_id), false).is_empty());
+    assert_eq!(stored_after(&mut entry, directory(cluster_id), true), [Record::NotDiverged]);
+    assert!(stored_after(&mut entry, directory(cluster_id), true).is_empty());
 }
 
 #[test]

@@ -25,6 +25,7 @@ pub fn directory(metadata: &Metadata) -> Directory {
         founding: metadata.founding(),
         initial: roster.founders(),
         keys: roster.keys,
+        proofs: metadata.proofs(),
     }
 }
 
