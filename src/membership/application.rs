@@ -91,9 +91,17 @@ pub struct ApplyCall {
     pub own_secret: SecretHash,
     /// A join ticket that it has.
     pub ticket: Option<SecretHash>,
-    /// The running hash at [`Held::committed`], if the machine runs. Release 0.1.3 sends none.
+    /// The running hash at the machine's last committed entry, if it can read its state. Release 0.1.3 sends none.
     #[serde(default)]
     pub position: Option<Position>,
+}
+
+impl ApplyCall {
+    /// What the leader's history must contain: [`Held::committed`], with the running hash if that is of the same entry.
+    pub fn committed(&self) -> Option<Position> {
+        let log_id = self.application.held.committed?;
+        Some(self.position.filter(|position| position.log_id == log_id).unwrap_or(log_id.into()))
+    }
 }
 
 /// The leader's answer to an application.
@@ -141,4 +149,36 @@ pub enum Answer {
     Decided(Decision, Vec<Peer>),
     /// The leader has not decided.
     Failed(ClusterError),
+}
+
+#[cfg(test)]
+mod tests {
+    use aspen_model::{ClusterVersion, PublicKey};
+    use aspen_store::history::Anchor;
+
+    use super::*;
+    use crate::history::participation::tests::entry;
+
+    #[test]
+    fn a_running_hash_counts_only_for_the_entry_that_the_application_names() {
+        let log_id = entry(2, 10);
+        let position = Some(Position { log_id, lineage: Some((7, Anchor { log_id, hash: 7 })) });
+        let committed = |held, position| {
+            let (public_key, supports) = (PublicKey([1; 32]), ClusterVersion::NEWEST);
+            let joiner = Joiner { public_key, incarnation: 1, wants_vote: true, supports };
+            let application = Application {
+                joiner,
+                cause: Cause::Corrupt,
+                held,
+                refused_boot: None,
+                forbids_healing: false,
+            };
+            ApplyCall { application, own_secret: SecretHash([0; 32]), ticket: None, position }.committed()
+        };
+        let held = Held { owner: None, committed: Some(log_id) };
+        assert_eq!(committed(held, position), position);
+        assert_eq!(committed(held, None), Some(Position::from(log_id)));
+        assert_eq!(committed(held.diverged(), position), Some(Position::from(entry(2, u64::MAX))));
+        assert_eq!(committed(Held::default(), None), None);
+    }
 }

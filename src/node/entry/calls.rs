@@ -171,7 +171,8 @@ impl Driver<'_> {
                     Err(_) => return Ok(Event::Answered(None)),
                 }
             }
-            _ => None,
+            (Node::Running(..), _) => None,
+            (Node::Starting(node), _) => *lock(&node.committed),
         };
         let request =
             ApplyRequest { cluster_id: member.cluster_id, application, own_secret, ticket, position };

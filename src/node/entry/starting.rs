@@ -15,6 +15,7 @@ use aspen_raft::service::membership::bootstrap_status::BootstrapStatus;
 use aspen_raft::service::membership::{facts, stored_admission};
 use aspen_store::corruption::Corruption;
 use aspen_store::disk::{Disk, METADATA_FILE, MemoryDisk};
+use aspen_store::history::Position;
 use aspen_store::metadata::Metadata;
 use aspen_store::metadata::roster::Roster;
 use aspen_store::offline::repair::{self, Action, Plan};
@@ -52,6 +53,8 @@ pub(crate) struct Starting {
     /// The error that has ended the last start.
     failure: Option<String>,
     plan: Mutex<Option<Plan>>,
+    /// The last committed entry that the examination has found.
+    pub(super) committed: Mutex<Option<Position>>,
     /// The corruption that was repaired.
     repaired: OnceLock<String>,
     for_endpoint: EndpointSettings,
@@ -85,6 +88,7 @@ impl Starting {
             incarnation: OnceLock::new(),
             failure: None,
             plan: Mutex::default(),
+            committed: Mutex::default(),
             repaired: OnceLock::new(),
             for_endpoint: endpoint_settings(config, identity, reach, config.http_addr, AccessList::default()),
             // It takes no part in Raft, so the IDs only tell the nodes apart.
@@ -191,8 +195,9 @@ impl Starting {
             is_lossless: plan.is_lossless(),
             repairs_count: stored_admission::corrupt_states_count(&*self.disk, self.dir()),
             members: plan.members.clone(),
-            committed: plan.committed,
+            committed: plan.committed.map(|position| position.log_id),
         };
+        *lock(&self.committed) = plan.committed;
         *lock(&self.plan) = Some(plan);
         Ok(found)
     }

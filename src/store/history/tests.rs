@@ -115,6 +115,14 @@ async fn below_version_5_only_the_ids_and_their_order_decide() {
 }
 
 #[tokio::test]
+async fn no_history_has_the_entry_that_a_diverged_applicant_names() {
+    let mut node = Node::new(&PUTS, PUTS.len()).await;
+    assert_eq!(node.relation(id(0, u64::MAX).into()).await, Lacks);
+    node.purge(id(3, 6)).await;
+    assert_eq!(node.relation(id(0, u64::MAX).into()).await, Lacks);
+}
+
+#[tokio::test]
 async fn the_tail_has_the_last_uncommitted_entry_of_each_leader() {
     let mut node = Node::new(&PUTS, 1).await;
     node.purge(id(1, 1)).await;

@@ -16,11 +16,14 @@ use std::path::{Path, PathBuf};
 use aspen_model::Peer;
 
 use super::verify::snapshots::SnapshotFacts;
+use super::verify::state::StateFacts;
 use super::verify::{self, Check, Outcome, Report, Survey, VerifyError, state};
 use crate::corruption::Corruption;
 use crate::disk::METADATA_FILE;
 use crate::disk::{self, Disk, RealDisk};
+use crate::history::Position;
 use crate::mvcc::error::StateError;
+use crate::mvcc::lineage::Fingerprint;
 use crate::snapshot::SnapshotData;
 use crate::snapshot::files::open_finished;
 use crate::state::store::{NEW_STATE_FILE, Rebuild, STATE_FILE};
@@ -67,8 +70,8 @@ pub struct Plan {
     pub report: Report,
     /// What to do about it.
     pub action: Action,
-    /// The last entry that the intact files show to be committed.
-    pub committed: Option<LogId>,
+    /// The last entry that the intact files show to be committed. It has a lineage only if the state is intact.
+    pub committed: Option<Position>,
     /// The members in the state, if that is intact.
     pub members: Vec<Peer>,
     log: Option<LogSurvey>,
@@ -128,9 +131,26 @@ pub fn plan(dir: &Path) -> Result<Plan, VerifyError> {
     let (action, base) = decide(&survey);
     let (state, log) = (survey.state.as_ref(), survey.log.as_ref());
     let committed = state.and_then(|state| state.applied).max(log.and_then(|log| log.facts.committed));
+    let committed =
+        committed.map(|log_id| state.and_then(|state| position(state, log, log_id)).unwrap_or(log_id.into()));
     let members = state.into_iter().flat_map(|state| state.membership.nodes());
     let members = members.map(|(node_id, info)| Peer { node_id: *node_id, info: info.clone() }).collect();
     Ok(Plan { report: survey.report, action, committed, members, log: survey.log, base })
+}
+
+/// The position of an entry with its lineage, if the state has one and the log leads from the state to that entry.
+fn position(state: &StateFacts, log: Option<&LogSurvey>, log_id: LogId) -> Option<Position> {
+    let (mut last, mut lineage) = state.applied.zip(state.lineage)?;
+    while last.index < log_id.index {
+        let entries = log?.entries(last.index + 1..log_id.index + 1).ok()?;
+        if entries.first()?.log_id.index != last.index + 1 {
+            return None;
+        }
+        for entry in &entries {
+            (last, lineage) = (entry.log_id, lineage.then(Fingerprint::of(entry)));
+        }
+    }
+    (last == log_id).then_some(Position { log_id, lineage: Some((lineage.hash, lineage.anchor)) })
 }
 
 /// Whether what a file held cannot be had from it.
@@ -303,4 +323,45 @@ fn rename(from: &Path, to: &Path) -> Result<(), RepairError> {
         path: from.to_owned(),
         source,
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use aspen_model::{Admission, ClusterVersion, NodeId, Request};
+    use openraft::EntryPayload;
+    use openraft::storage::{RaftLogStorage, RaftLogStorageExt, RaftStateMachine};
+
+    use super::*;
+    use crate::history::History;
+    use crate::mvcc::encoding::encode_request;
+    use crate::offline::verify::tests::store::{Open, id, run};
+    use crate::types::{Entry, Vote};
+
+    #[test]
+    fn a_stopped_node_has_the_running_hash_of_a_running_one_even_without_its_log() {
+        let raise = Request::new(Admission::raise_version(ClusterVersion::FIFTH));
+        let requests = [raise, Request::put("k", "a"), Request::put("k", "b"), Request::put("k", "c")];
+        let entry = |(index, request): (u64, Request)| Entry {
+            log_id: id(index),
+            payload: EntryPayload::Normal(encode_request(&request).unwrap()),
+        };
+        let entries: Vec<Entry> = (0..).zip(requests).map(entry).collect();
+        let dir = tempfile::tempdir().unwrap();
+        let mut open = Open::at(dir.path()).unwrap();
+        let (applied, committed) = run(async {
+            open.log.save_vote(&Vote::new_committed(2, NodeId(1))).await.unwrap();
+            open.log.save_committed(Some(id(3))).await.unwrap();
+            open.log.blocking_append(entries.clone()).await.unwrap();
+            let applied = entries.into_iter().take(2).map(|entry| Ok((entry, None)));
+            open.state.apply(futures::stream::iter(applied)).await.unwrap();
+            assert!(open.state.reader().save().unwrap());
+            let history = History::new(open.log.reader(), open.state.reader());
+            (history.position(id(1)).await.unwrap(), history.position(id(3)).await.unwrap())
+        });
+        drop(open);
+        assert!(applied.lineage.is_some() && committed.lineage.is_some());
+        assert_eq!(plan(dir.path()).unwrap().committed, Some(committed));
+        fs::remove_dir_all(dir.path().join(LOG_DIR)).unwrap();
+        assert_eq!(plan(dir.path()).unwrap().committed, Some(applied));
+    }
 }

@@ -15,6 +15,7 @@ use crate::mvcc::admissions;
 use crate::mvcc::check::check_row;
 use crate::mvcc::error::StateError;
 use crate::mvcc::head::{self, Head};
+use crate::mvcc::lineage::Lineage;
 use crate::mvcc::table::Table;
 use crate::mvcc::tables::{DiskTables, TableWriter, Tables};
 use crate::types::{LogId, StoredMembership};
@@ -24,6 +25,7 @@ use crate::wal::verify::LogSurvey;
 #[derive(Clone, Debug, Default)]
 pub(crate) struct StateFacts {
     pub(crate) applied: Option<LogId>,
+    pub(crate) lineage: Option<Lineage>,
     pub(crate) revision: Revision,
     pub(crate) compacted: Revision,
     pub(crate) keys: u64,
@@ -92,6 +94,7 @@ fn look(path: &Path, tables: &Tables, damage: &mut Vec<Corruption>) -> Result<St
     let head = Head::load(tables)?;
     let mut facts = StateFacts {
         applied: head::load_applied(tables)?,
+        lineage: Lineage::load(tables)?,
         revision: head.revisions.current,
         compacted: head.revisions.compacted,
         membership,

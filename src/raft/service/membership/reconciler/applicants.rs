@@ -134,18 +134,7 @@ async fn dossier(services: &Services, view: &View, call: &ApplyCall) -> Result<D
         .into_iter()
         .filter(|(_, it)| it.public_key == key && !it.is_member);
     let open = reader.open_secrets(view.now_ms).map_err(unreadable)?;
-    let committed = call.application.held.committed;
-    let has_diverged = services.replica.raft.with_raft_state(move |state| {
-        // Of purged entries, only the order is known.
-        committed.is_some_and(|held| match state.log_ids.get(held.index) {
-            Some(own) => own != held,
-            None => state.log_ids.purged().is_none_or(|purged| held.index > purged.index || held > *purged),
-        })
-    });
-    let mut has_diverged = has_diverged.await.map_err(|fatal| stopping(&fatal.to_string()))?;
-    if let Some((guard, position)) = services.replica.peers.guard().zip(call.position) {
-        has_diverged |= guard.history().relation(&position).await.map_err(unreadable)? != Relation::Contains;
-    }
+    let has_diverged = has_diverged(services, call).await?;
     let former = reader.former_ids().map_err(unreadable)?;
     let owner = call.application.held.owner;
     Ok(Dossier {
@@ -157,4 +146,19 @@ async fn dossier(services: &Services, view: &View, call: &ApplyCall) -> Result<D
         has_open_ticket: call.ticket.is_some_and(|hash| open.contains(&hash)),
         has_diverged,
     })
+}
+
+/// Whether this leader's history lacks an entry that the applicant has committed.
+async fn has_diverged(services: &Services, call: &ApplyCall) -> Result<bool, KvError> {
+    let Some(position) = call.committed() else { return Ok(false) };
+    if let Some(guard) = services.replica.peers.guard() {
+        return Ok(guard.history().relation(&position).await.map_err(unreadable)? != Relation::Contains);
+    }
+    // A simulated leader may have no guard. It compares log IDs, and knows only the order of purged entries.
+    let held = position.log_id;
+    let lacks = services.replica.raft.with_raft_state(move |state| match state.log_ids.get(held.index) {
+        Some(own) => own != held,
+        None => state.log_ids.purged().is_none_or(|purged| held.index > purged.index || held > *purged),
+    });
+    lacks.await.map_err(|fatal| stopping(&fatal.to_string()))
 }
