@@ -404,3 +404,31 @@ impl PublishedMarks {
         self.applied.load(Ordering::Acquire).checked_sub(1)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use aspen_model::{Admission, NodeId, Request};
+
+    use super::*;
+    use crate::mvcc::table::Table;
+
+    fn entry(index: u64, request: &Request) -> Entry {
+        let log_id = openraft::testing::log_id::<TypeConfig>(1, NodeId(1), index);
+        Entry { log_id, payload: EntryPayload::Normal(encoding::encode_request(request).unwrap()) }
+    }
+
+    #[test]
+    fn the_lineage_is_the_same_if_release_d3cc058_has_applied_the_rise_to_version_5() {
+        let rise = entry(0, &Request::new(Admission::raise_version(ClusterVersion::FIFTH)));
+        let (mut current, mut upgraded) = (TableWriter::default(), TableWriter::default());
+        upgraded.put_header(Table::Admissions, admissions::VERSION_KEY, &ClusterVersion::FIFTH);
+        head::store_applied(&mut upgraded, rise.log_id);
+        replay(&mut current, vec![rise]).unwrap();
+        let [current, upgraded] = [current, upgraded].map(|mut tables| {
+            replay(&mut tables, vec![entry(1, &Request::put("k", "v"))]).unwrap();
+            (Lineage::load(&tables).unwrap(), lineage::anchors(&tables).unwrap())
+        });
+        assert!(current.0.is_some());
+        assert_eq!(upgraded, current);
+    }
+}

@@ -59,3 +59,22 @@ pub struct Process {
     /// How far the node had got when the process started or, where others remember it, what it has said since.
     pub reached: Reached,
 }
+
+#[cfg(test)]
+mod tests {
+    use aspen_model::NodeId;
+
+    use super::*;
+    use crate::types::TypeConfig;
+
+    fn reached(term: u64, index: u64) -> Reached {
+        Reached { log: Some(openraft::testing::log_id::<TypeConfig>(term, NodeId(1), index)), vote: None }
+    }
+
+    #[test]
+    fn a_truncated_end_of_a_later_term_does_not_hide_the_longer_log_that_replaced_it() {
+        let (found, now) = (reached(3, 10), reached(2, 12));
+        assert_eq!(found.or_further(now), now);
+        assert_eq!(found.or_further(reached(2, 8)), found);
+    }
+}

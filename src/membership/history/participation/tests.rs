@@ -218,6 +218,48 @@ fn a_witness_that_the_others_have_left_behind_bars_nobody_and_stops() {
 }
 
 #[test]
+fn a_history_with_an_older_membership_stops_no_node() {
+    for (membership, has_diverged) in [(entry(1, 0), false), (entry(1, 1), true)] {
+        let mut node = Node::new();
+        for id in [2, 3] {
+            let serving = introduction(id, 9)
+                .restarted(20)
+                .with(|it| (it.prospect, it.membership) = (Prospect::Serves, Some(membership)));
+            node.meets_so(&serving, |it| it.relation = Some(Relation::Twin));
+        }
+        assert_eq!(node.machine.stage() == Stage::Diverged, has_diverged);
+    }
+}
+
+#[test]
+fn a_member_is_asked_until_it_shows_the_proof_or_has_another_history() {
+    let answer = |differs| {
+        introduction(3, 10).with(|it| it.response = Some(Response { differs, ..Response::default() }))
+    };
+    for differs in [false, true] {
+        let mut node = Node::new();
+        node.meets(&introduction(2, 8).restarted(20));
+        node.meets(&answer(differs));
+        assert_eq!(node.machine.is_untold(&key(3)), !differs);
+        let known = node.machine.proofs().known.clone();
+        node.meets(&answer(false).with(|it| it.proofs = known));
+        assert!(!node.machine.is_untold(&key(3)));
+    }
+}
+
+#[test]
+fn proofs_against_removed_nodes_are_evicted_first_and_then_the_oldest_of_the_node_with_most() {
+    let against =
+        |node, starts| Proof { node_id: NodeId(node), starts, boot: 100 + starts, ..against_itself() };
+    let newer = (2..).take(PROOFS_MAX_COUNT - 1).map(|starts| against(3, starts));
+    let kept: BTreeSet<Proof> = newer.chain([against(2, 1)]).collect();
+    let all: BTreeSet<Proof> = kept.iter().copied().chain([against(3, 1), against(9, 1)]).collect();
+    let mut node = Node::new();
+    node.meets(&introduction(3, 10).with(|it| it.proofs = all));
+    assert_eq!(node.machine.proofs().known, kept);
+}
+
+#[test]
 fn the_proof_of_a_witness_that_this_log_has_left_behind_is_ignored() {
     let mut node = Node::new();
     node.own.end = Some(entry(3, 11));

@@ -7,6 +7,7 @@ use openraft::vote::RaftLeaderId;
 
 use super::*;
 use crate::apply::RESTORE_REVISION_GAP;
+use crate::metadata::proofs::{Exclusion, Proofs};
 use crate::offline::verify::tests::store::{Closed, KEY, Open, Store, id, run};
 use crate::types::Entry;
 
@@ -110,6 +111,18 @@ fn recovery_that_was_cut_short_is_completed_under_the_id_that_it_had_drawn() {
         let opened = Metadata::open(store.dir(), None, KEY).unwrap();
         assert_eq!((opened.recovery(), opened.cluster_id()), (None, Some(drawn)));
     }
+}
+
+#[test]
+fn an_excluded_sole_voter_needs_a_recovery_and_serves_after_it() {
+    let store = Store::written(Closed::Cleanly);
+    assert!(plan(store.dir()).unwrap().is_alone());
+    let exclusion = Some(Exclusion::RolledBack { witness: NodeId(2) });
+    let proofs = Proofs { owner: Some((old_cluster(), NodeId(1))), exclusion, ..Proofs::default() };
+    Metadata::open_existing(store.dir()).unwrap().save_proofs(proofs).unwrap();
+    assert!(!plan(store.dir()).unwrap().is_alone());
+    plan(store.dir()).unwrap().carry_out().unwrap();
+    assert!(plan(store.dir()).unwrap().is_alone());
 }
 
 #[test]
