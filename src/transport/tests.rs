@@ -16,6 +16,7 @@ mod screening;
 mod silence;
 mod slow_disk;
 mod snapshots;
+mod statements;
 mod streams;
 mod support;
 mod whole_members;

@@ -10,6 +10,7 @@ use aspen_raft::RaftHandle;
 use aspen_raft::backend::KeyValueStore;
 use aspen_raft::consensus::observe;
 use aspen_raft::consensus::operations::Operations;
+use aspen_raft::consensus::staleness::Freshness;
 use aspen_raft::consensus::start::Started;
 use aspen_raft::service::disk::monitor;
 use aspen_raft::service::membership::RaftCluster;
@@ -34,6 +35,7 @@ use crate::handlers::Handlers;
 use crate::raft::forward::Forwarding;
 use crate::raft::start::start_raft;
 use crate::server::Server;
+use crate::split::watch::{SplitParts, SplitWatch};
 use crate::ticket::node::public_key;
 use crate::{Dialer, EndpointSettings, LinkTimeouts, NodeEndpoint, OpenedStorage};
 
@@ -41,6 +43,7 @@ use crate::{Dialer, EndpointSettings, LinkTimeouts, NodeEndpoint, OpenedStorage}
 pub(super) struct Member {
     pub transport: Dialer,
     raft: RaftHandle,
+    freshness: Arc<Freshness>,
     pub service: Services,
     pub cluster: RaftCluster,
     pub disk: SimulatedDisk,
@@ -50,7 +53,7 @@ pub(super) struct Member {
 }
 
 impl Member {
-    async fn start(id: u64) -> Self {
+    pub async fn start(id: u64) -> Self {
         let node_id = NodeId(id);
         let secret_key = iroh::SecretKey::generate();
         let key = public_key(&secret_key.public());
@@ -100,7 +103,7 @@ impl Member {
             inbox,
             forward,
             tunnels: None,
-            freshness,
+            freshness: freshness.clone(),
             reader,
             disk: pressure.clone(),
             control: tokio::sync::mpsc::channel(1).0,
@@ -115,11 +118,35 @@ impl Member {
         tokio::spawn(async move { recovering.replica.recover().await });
         let watching = AbortOnDropHandle::new(tokio::spawn(monitor::watch(service.clone())));
         let serving = stop.drop_guard();
-        Self { transport, raft, service, cluster, disk, pressure, _serving: serving, _watching: watching }
+        Self {
+            transport,
+            raft,
+            freshness,
+            service,
+            cluster,
+            disk,
+            pressure,
+            _serving: serving,
+            _watching: watching,
+        }
     }
 
     pub fn id(&self) -> NodeId {
         self.transport.node_id()
+    }
+
+    /// What answers the statements of other nodes. It does not run, so it asks no node.
+    pub fn split_watch(&self) -> Arc<SplitWatch> {
+        SplitWatch::new(SplitParts {
+            dialer: self.transport.clone(),
+            raft: self.raft.clone(),
+            replica: self.service.replica.clone(),
+            freshness: self.freshness.clone(),
+            timings: raft_settings(self.id()).timings,
+            dir: "/disk".into(),
+            is_on_disk: false,
+            listed: Box::new(|_| Vec::new()),
+        })
     }
 
     pub fn leader(&self) -> Option<NodeId> {
