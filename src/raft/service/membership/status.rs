@@ -97,9 +97,6 @@ pub(super) fn status(
     if state == NodeState::Serving && awaits_vote(replica) {
         detail.push_str("; it is not ready until it has been promoted to voter");
     }
-    if stage != Stage::Member && state != NodeState::Stopping {
-        detail = format!("{detail} (state: {})", stage.name());
-    }
     // It takes no entries, so it would answer with what is older than the read.
     if disk.state == DiskState::Exhausted
         && state == NodeState::Serving
@@ -107,7 +104,9 @@ pub(super) fn status(
     {
         state = NodeState::DiskExhausted;
     }
-    if state != NodeState::Serving || waits.is_some() {
+    if stage != Stage::Member && state != NodeState::Stopping {
+        detail = format!("{detail} (state: {})", stage.name());
+    } else if state != NodeState::Serving || waits.is_some() {
         detail = replica.entry_state().label(&detail);
     }
     let applied_index = replica.reader.applied_index();
