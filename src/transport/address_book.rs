@@ -105,12 +105,6 @@ impl AddressBook {
         self.notify();
     }
 
-    /// Recalls who was a member before this process started. Those who are none when the own log tells are
-    /// forgotten as declared peers.
-    pub fn recall_members(&self, keys: &[PublicKey]) {
-        self.lock().known.remember_members(keys);
-    }
-
     /// All who were members at some time, to be kept; who was it longest ago comes first.
     pub fn once_members(&self) -> Vec<PublicKey> {
         self.lock().known.past_members().to_vec()

@@ -78,7 +78,7 @@ impl KnownNodes {
     }
 
     /// Sets the keys that the settings declare as members. A key that leaves the list without having joined is forgotten.
-    pub fn set_listed(&mut self, keys: BTreeSet<PublicKey>) {
+    fn set_listed(&mut self, keys: BTreeSet<PublicKey>) {
         let mut declared = std::mem::take(&mut self.declared);
         declared.retain(|id, info| {
             keys.contains(&info.public_key) || !self.is_only_listed(*id, &info.public_key)
@@ -94,7 +94,7 @@ impl KnownNodes {
     /// Gives the entries of members their current IDs, because a machine that has healed keeps its entry. It drops the
     /// listed keys that cannot have the ID of their entry, and must apply for one. A node that `came_in` and has no log yet
     /// takes its stored peers for the members.
-    pub fn renumber(&self, peers: &mut Vec<Peer>, came_in: bool) {
+    fn renumber(&self, peers: &mut Vec<Peer>, came_in: bool) {
         let was_member = |key: &PublicKey| self.was_member(key) || came_in && self.past_members.is_empty();
         peers.retain_mut(|Peer { node_id, info }| {
             let key = info.public_key;
@@ -110,7 +110,7 @@ impl KnownNodes {
     }
 
     /// Declares the nodes that `peers` lists. Of two entries that contradict only each other, the first counts.
-    pub fn configure(&mut self, mut peers: Vec<Peer>) -> AppliedPeers {
+    fn configure(&mut self, mut peers: Vec<Peer>) -> AppliedPeers {
         let key_of = |known: &Self, node_id| known.recorded_info(node_id).map(|info| info.public_key);
         let before: Vec<_> = self.ids().into_iter().filter_map(|id| Some((id, key_of(self, id)?))).collect();
         self.configured.clear();

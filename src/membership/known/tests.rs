@@ -193,7 +193,8 @@ fn no_list_is_too_long_to_be_stored() {
         peer.info.public_key.0[..8].copy_from_slice(&id.to_be_bytes());
         peer
     });
-    assert!(matches!(known.configure(list.collect()).ignored[0].reason, DeclareError::TooMany(_)));
+    let list = PeerList { peers: list.collect(), declares_members: false };
+    assert!(matches!(known.apply_list(list, Origin::NoCluster).ignored[0].reason, DeclareError::TooMany(_)));
     assert!(known.to_store().len() < PEERS_MAX_COUNT);
 }
 
@@ -238,7 +239,8 @@ fn a_healed_machine_keeps_its_entry_in_the_list() {
 
 #[test]
 fn a_contradictory_list_stops_only_a_node_that_was_never_in_a_cluster() {
-    let ignored = first_node().configure(vec![peer(2, 2, 1), peer(2, 3, 1)]).ignored;
+    let list = PeerList { peers: vec![peer(2, 2, 1), peer(2, 3, 1)], declares_members: false };
+    let ignored = first_node().apply_list(list, Origin::NoCluster).ignored;
     assert!(stored(Vec::new(), &[], Origin::NoCluster).check_list(&ignored).is_err());
     assert_eq!(stored(Vec::new(), &[2], Origin::NoCluster).check_list(&ignored), Ok(()));
     assert_eq!(stored(Vec::new(), &[], Origin::OwnId).check_list(&ignored), Ok(()));

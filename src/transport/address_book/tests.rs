@@ -1,3 +1,4 @@
+use aspen_membership::known::{Origin, PeerList, Stored};
 use aspen_store::types::{LogId, TypeConfig};
 use openraft::alias::LeaderIdOf;
 
@@ -17,6 +18,10 @@ fn members<const N: usize>(index: u64, peers: [Peer; N]) -> Members {
 
 fn book() -> AddressBook {
     AddressBook::new(NodeId(1), PublicKey([1; 32]))
+}
+
+fn list(peers: Vec<Peer>) -> PeerList {
+    PeerList { peers, declares_members: false }
 }
 
 fn ports(book: &AddressBook) -> Vec<u16> {
@@ -93,7 +98,7 @@ fn the_address_that_works_is_kept_and_no_source_displaces_another_from_a_dial() 
 #[test]
 fn a_listed_key_is_disconnected_when_a_member_gets_its_id() {
     let (book, listed) = (book(), PublicKey([9; 32]));
-    assert!(book.configure(vec![peer(2, 9, 1), peer(7, 3, 1)]).ignored.is_empty());
+    assert!(book.apply_list(list(vec![peer(2, 9, 1), peer(7, 3, 1)]), Origin::NoCluster).ignored.is_empty());
     assert_eq!(book.set_members(members(1, [peer(2, 2, 1)])), [], "it is from before this node's time");
     assert_eq!(book.set_members(members(2, [peer(1, 1, 1), peer(2, 2, 1), peer(3, 3, 1)])), [listed]);
     assert_eq!(book.admitted(&listed), None);
@@ -102,11 +107,15 @@ fn a_listed_key_is_disconnected_when_a_member_gets_its_id() {
 
 #[test]
 fn the_list_overrides_stored_peers_but_neither_members_nor_their_last_addresses() {
-    let book = book();
-    book.declare(peer(2, 2, 7)).unwrap();
-    book.declare(peer(4, 4, 1)).unwrap();
-    book.recall_members(&[PublicKey([2; 32])]);
-    let applied = book.configure(vec![peer(2, 9, 1), peer(2, 2, 1), peer(4, 5, 1), peer(4, 6, 1)]);
+    let stored = Stored {
+        peers: vec![peer(2, 2, 7), peer(4, 4, 1)],
+        past_members: vec![PublicKey([2; 32])],
+        initial_members: BTreeMap::new(),
+        origin: Origin::OwnId,
+    };
+    let book = AddressBook::from(KnownNodes::restore(NodeId(1), PublicKey([1; 32]), &stored).unwrap().0);
+    let peers = vec![peer(2, 9, 1), peer(2, 2, 1), peer(4, 5, 1), peer(4, 6, 1)];
+    let applied = book.apply_list(list(peers), stored.origin);
     assert_eq!((applied.ignored.len(), applied.replaced), (2, vec![PublicKey([4; 32])]));
     let ids = [2, 9, 4, 5, 6].map(|key| book.admitted(&PublicKey([key; 32])).map(|id| id.0));
     assert_eq!(ids, [Some(2), None, None, Some(4), None]);
