@@ -10,25 +10,25 @@ use std::collections::BTreeMap;
 use aspen_model::{ClusterId, Founders, Founding, NodeId};
 use serde::{Deserialize, Serialize};
 
-/// How a node stands to founding a cluster.
+/// What a node knows about the bootstrap of its cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FoundingView {
-    /// Whom it is to found a cluster with, if it is to found one.
+    /// The initial members, if it is one of them.
     pub founders: Option<Founders>,
     /// The cluster that it belongs to.
     pub cluster_id: Option<ClusterId>,
-    /// The cluster that it agreed to found last.
+    /// The last cluster that it agreed to bootstrap.
     pub agreed: Option<ClusterId>,
-    /// Whether it has a log: then a cluster has been founded.
+    /// Whether it has a log, which shows that a cluster was bootstrapped.
     pub has_log: bool,
-    /// Drawn when its data directory was made.
+    /// A random number that was generated with its data directory.
     pub incarnation: u64,
 }
 
-/// Why a node does not agree to a founding.
+/// Why a node does not agree to a bootstrap.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
 pub enum FoundingRefusal {
-    /// It founds nothing, or with others.
+    /// It has other initial members, or none.
     #[error("its settings name other initial members, or none")]
     OtherFounders,
     /// It has a log.
@@ -40,7 +40,7 @@ pub enum FoundingRefusal {
     /// It was started on another directory since it was asked.
     #[error("its data directory has changed")]
     OtherIncarnation,
-    /// Somebody else than the first founder asks.
+    /// The caller is not the first initial member.
     #[error("only node {0} may start the bootstrap")]
     NotFirst(NodeId),
     /// It could not be written down.
@@ -83,12 +83,12 @@ pub fn may_vote_without_log(agreed: Option<&Founding>, cluster_id: Option<Cluste
 /// The view of each other initial member, or why it has not answered.
 pub type Answers = BTreeMap<NodeId, Result<FoundingView, String>>;
 
-/// What the answers of the other founders come to.
+/// What the answers of the other initial members come to.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Verdict {
     /// Not yet, or never, for this reason.
     Wait(String),
-    /// All is as it must be. The cluster keeps the id that somebody has taken for it already.
+    /// All is as it must be. The cluster keeps any ID that a node has already taken for it.
     Ready(Option<ClusterId>),
 }
 
@@ -171,12 +171,12 @@ mod tests {
     fn reason(verdict: Verdict) -> String {
         match verdict {
             Verdict::Wait(reason) => reason,
-            Verdict::Ready(taken) => panic!("it would be founded, with {taken:?}"),
+            Verdict::Ready(taken) => panic!("it would be bootstrapped, with {taken:?}"),
         }
     }
 
     #[test]
-    fn all_must_have_answered_and_name_the_same_founders() {
+    fn all_must_have_answered_and_name_the_same_initial_members() {
         let all = view(&[1, 2, 3]);
         assert_eq!(of(&all, &[(2, Ok(all.clone())), (3, Ok(all.clone()))]), Verdict::Ready(None));
         let gone = Err("gone".to_owned());
@@ -210,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_founded_where_somebody_has_a_log() {
+    fn nothing_is_bootstrapped_if_a_node_has_a_log() {
         let (all, cluster_id) = (view(&[1, 2, 3]), Some(ClusterId::random()));
         let old = FoundingView { has_log: true, cluster_id, agreed: cluster_id, ..all.clone() };
         assert!(reason(of(&old, &[])).contains("this node already has a log"));

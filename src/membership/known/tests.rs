@@ -67,7 +67,7 @@ fn a_removed_member_that_the_configuration_still_names_stays_out_after_a_restart
     known.declare(second.clone()).unwrap();
     let third = peer(3, 3, 7);
     known.set_members(members(3, [third.clone()]));
-    assert_eq!(known.admitted(&PublicKey([2; 32])), Some(NodeId(2)), "it was declared anew");
+    assert_eq!(known.admitted(&PublicKey([2; 32])), Some(NodeId(2)), "it was declared again");
     known.set_members(members(4, [second, third.clone()]));
     known.set_members(members(5, [third]));
     assert_eq!(known.admitted(&PublicKey([2; 32])), None, "and removed again");
@@ -144,7 +144,7 @@ fn a_members_word_lets_others_in_until_the_own_log_is_as_new() {
     known.vouched(NodeId(2), members(4, [fourth.clone()]));
     assert_eq!(known.admitted(&PublicKey([4; 32])), None, "older than what is known");
     known.vouched(NodeId(9), members(9, [fourth.clone()]));
-    assert_eq!(known.admitted(&PublicKey([4; 32])), None, "a stranger's word");
+    assert_eq!(known.admitted(&PublicKey([4; 32])), None, "an unknown node has reported it");
 
     assert_eq!(known.set_members(members(3, [fourth])).keys, vec![]);
     assert_eq!(known.admitted(&PublicKey([3; 32])), Some(NodeId(3)), "the own log is behind");
@@ -172,17 +172,17 @@ fn tickets_that_contradict_what_is_known_are_refused() {
 }
 
 #[test]
-fn stranger_knows_a_node_that_is_alone_from_elsewhere_unless_it_was_a_member_here() {
+fn a_caller_knows_a_node_that_is_alone_from_elsewhere_unless_it_was_a_member_here() {
     let mut known = first_node();
-    let (stranger, former) = (PublicKey([9; 32]), PublicKey([2; 32]));
-    assert!(!known.is_alone_and_never_knew(&stranger), "it is in no cluster yet");
+    let (unknown, former) = (PublicKey([9; 32]), PublicKey([2; 32]));
+    assert!(!known.is_alone_and_never_knew(&unknown), "it is in no cluster yet");
     known.set_members(members(1, [peer(2, 2, 1)]));
-    assert!(!known.is_alone_and_never_knew(&stranger));
+    assert!(!known.is_alone_and_never_knew(&unknown));
     known.set_members(members(2, []));
-    assert!(known.is_alone_and_never_knew(&stranger));
+    assert!(known.is_alone_and_never_knew(&unknown));
     assert!(!known.is_alone_and_never_knew(&former));
     known.declare(peer(3, 3, 1)).unwrap();
-    assert!(!known.is_alone_and_never_knew(&stranger), "there is one that is to join");
+    assert!(!known.is_alone_and_never_knew(&unknown), "there is one that is to join");
 }
 
 #[test]
