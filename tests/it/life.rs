@@ -1,6 +1,7 @@
 //! The life of a member, on real processes: founding, joining, leaving, being replaced, handing over.
 
 mod elections;
+mod excluded;
 mod founder;
 mod healing;
 mod join;
