@@ -103,14 +103,16 @@ fn scrubbing_often(node: Node) -> Node {
 #[test]
 fn a_member_with_another_value_under_valid_checksums_is_named_until_it_agrees() {
     let dir = tempfile::tempdir().unwrap();
-    let mut odd = scrubbing_often(Node::new(1, dir.path(), &["--name", "berlin"]));
+    // From cluster version 5 on, the running hash would keep the node with the state of its copy from connecting.
+    let pinned = |node: Node| node.with_env("ASPEN_CLUSTER_VERSION_MAX", "4");
+    let mut odd = scrubbing_often(pinned(Node::new(1, dir.path(), &["--name", "berlin"])));
     odd.start_serving();
     // The difference is not in the first chunk.
     (0..3).for_each(|key| odd.put(&key.to_string(), &"x".repeat(600_000)));
     assert!(odd.terminate().success());
 
     println!("a copy of the node applies another write at the same revision");
-    let mut copy = Node::new(2, dir.path(), &[]).without_id().at_http_addr(free_tcp_port());
+    let mut copy = pinned(Node::new(2, dir.path(), &[])).without_id().at_http_addr(free_tcp_port());
     assert!(Command::new("cp").arg("-a").args([&odd.dir, &copy.dir]).status().unwrap().success());
     copy.start_serving();
     copy.put("key", "wrong");
