@@ -38,9 +38,9 @@ fn assert_refused(node: &Node, by: &Node) {
     let verdict = format!("the data directory of node {} was rolled back", node.id);
     wait_for_log(by, &[&verdict]);
     wait_for_log(node, &[&verdict, "aspen ticket new", "--join"]);
-    wait_until("its status says so", || {
-        cluster(node)["detail"].as_str().is_some_and(|detail| detail.contains("was rolled back"))
-    });
+    // If the other voters are no majority, the status names all nodes that were rolled back.
+    let says_so = |detail: &str| detail.contains("rolled back") && detail.ends_with("(state: barred)");
+    wait_until("its status says so", || cluster(node)["detail"].as_str().is_some_and(says_so));
 }
 
 #[tokio::test(flavor = "multi_thread")]
