@@ -273,5 +273,8 @@ fn is_sole_voters_future(own: &Own, meeting: &Meeting<'_>, testimony: &Testimony
     // A node with an earlier membership and a shorter log may itself be left over from a history that was given up.
     let comes_later =
         meeting.is_unknown || testimony.membership.is_some_and(is_later) || testimony.end > own.end;
-    is_sole_voter && meeting.is_ahead_or_apart() && comes_later
+    // Without a lineage, a purged entry counts as contained. But a history has no membership after its last one.
+    let index = |membership: Option<LogId>| membership.map(|it| it.index);
+    let lacks_membership = index(testimony.membership) > index(*own.membership.log_id());
+    is_sole_voter && (lacks_membership || meeting.is_ahead_or_apart() && comes_later)
 }

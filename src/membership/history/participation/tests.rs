@@ -350,6 +350,8 @@ fn a_sole_voter_stops_only_for_a_node_from_its_own_future() {
         Stage::Member,
         "a former member has diverged"
     );
+    let grown = introduction(3, 9).with(|it| it.membership = Some(entry(1, 5)));
+    assert_eq!(stage(grown, Relation::Contains, true), Stage::Barred, "it has purged that index since");
 }
 
 #[test]
