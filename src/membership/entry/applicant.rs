@@ -18,12 +18,12 @@ const NO_QUORUM_ACTION: &str = "start the members that still have their data. If
 
 /// Why a decision keeps a machine out, and what to do.
 pub fn obstacle(decision: &Decision) -> Option<(String, &str)> {
-    let declare = "add it to the lists of the members, or start it on an empty data directory with a ticket from `aspen ticket new`";
+    let declare = "add it to the lists of the members, or move its data directory aside and start it with a ticket from `aspen ticket new`";
     Some(match decision {
         Decision::Admitted { .. } | Decision::Member => return None,
         Decision::Barred(node_id) => (
             format!("this machine was removed from the cluster by an operator, as node {node_id}"),
-            "stop it. To admit it again, start it on an empty data directory with a ticket from `aspen ticket new`",
+            "stop it. To admit it again, move its data directory aside and start it with a ticket from `aspen ticket new`",
         ),
         Decision::NotDeclared(Some(node_id)) => (
             format!("this machine was removed from the cluster as node {node_id}, and is not declared"),
@@ -281,7 +281,7 @@ impl Stopped {
             Outcome::Unknown => wait(
                 cause,
                 "the members that answer do not know its key, so it keeps its files",
-                "start the members that know it. To join these ones without its data, start it on an empty data directory",
+                "start the members that know it. To join these ones without its data, move its data directory aside",
             ),
         };
         if let Some((message, action)) = obstacle(&decision) {

@@ -224,6 +224,7 @@ fn a_removed_key_returns_by_the_lists_only_if_the_leader_has_removed_it() {
     let (listed, unlisted) = (declared(2, 2).listing(&[1, 2], &[1, 2, 3]), declared(2, 2));
     let barred = Dossier { former: Some(id(3)), has_open_ticket: true, ..Dossier::default() };
     listed.answers(3, Cause::NoLeader, &barred, "Barred");
+    listed.answers(3, Cause::NoLeader, &Dossier { has_diverged: true, ..barred.clone() }, "member_diverged");
     listed.answers(3, Cause::Empty, &barred, "by_ticket: true");
     let barred = Dossier { has_open_ticket: false, ..barred };
     listed.answers(3, Cause::Empty, &barred, "Barred");

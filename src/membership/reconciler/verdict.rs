@@ -82,13 +82,6 @@ pub fn verdict(view: &View, call: &ApplyCall, dossier: &Dossier) -> Verdict {
         let message = format!("the machine of {who} needs a new ID, because {cause}, but {reason}");
         Verdict::Wait(Finding::new(Severity::Warning, "membership_waits", message, action))
     };
-    let admission = match of_key {
-        Some(_) => Verdict::Answer(Decision::Member),
-        None => match proof(view, call, dossier) {
-            Verdict::Answer(refusal) => return Verdict::Answer(refusal),
-            admission => admission,
-        },
-    };
     #[cfg(madsim)]
     let dossier = Dossier {
         has_diverged: dossier.has_diverged && !planted::has(Bug::DivergedNodeHeals),
@@ -105,6 +98,13 @@ pub fn verdict(view: &View, call: &ApplyCall, dossier: &Dossier) -> Verdict {
             DIVERGED_ACTION,
         ));
     }
+    let admission = match of_key {
+        Some(_) => Verdict::Answer(Decision::Member),
+        None => match proof(view, call, dossier) {
+            Verdict::Answer(refusal) => return Verdict::Answer(refusal),
+            admission => admission,
+        },
+    };
     let is_intact = matches!(cause, Cause::Empty | Cause::NoLeader) && refused_boot.is_none();
     let has_joined = |member: &Seen| {
         member.admitted.is_some_and(|it| it.incarnation == joiner.incarnation && it.starts > 0)
