@@ -25,7 +25,7 @@ pub(crate) fn machines(
         let by_key = by_key.map(|peer| {
             // The address book has the addresses that its host names resolve to.
             let known = dialer.book().admitted(&peer.info.public_key).and_then(|id| dialer.book().lookup(id));
-            ready(vec![known.unwrap_or_else(|| peer.clone()).info]).boxed()
+            ready(Some(vec![known.unwrap_or_else(|| peer.clone()).info])).boxed()
         });
         let by_name = settings.names.iter().flat_map(|names| {
             let caller = Caller::new(&dialer.endpoint, names.secret.clone());
@@ -35,17 +35,32 @@ pub(crate) fn machines(
                 .filter(|it| recorded.get(&it.name.to_string()).copied().is_none_or(is_other));
             unknown.map(move |mut name| {
                 let caller = caller.clone();
-                async move { poll::one(&caller, &mut name).await.1.into_iter().filter_map(member).collect() }
-                    .boxed()
+                async move { members_among(poll::one(&caller, &mut name).await.1) }.boxed()
             })
         });
         by_key.chain(by_name).collect()
     })
 }
 
-fn member(reached: Reached) -> Option<NodeInfo> {
-    match reached {
+fn members_among(reached: Vec<Reached>) -> Option<Vec<NodeInfo>> {
+    let has_answered = reached.iter().any(|it| !matches!(it, Reached::Failed(_)));
+    let member = |reached| match reached {
         Reached::Other(info, Standing::Member { .. }) => Some(info),
         _ => None,
+    };
+    has_answered.then(|| reached.into_iter().filter_map(member).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_name_that_does_not_resolve_is_no_answer_but_a_new_node_is() {
+        assert_eq!(members_among(vec![Reached::Failed("does not resolve".to_owned())]), None);
+        assert_eq!(
+            members_among(vec![Reached::Other(NodeInfo::default(), Standing::Manual)]),
+            Some(Vec::new())
+        );
     }
 }

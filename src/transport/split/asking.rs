@@ -5,10 +5,11 @@
 //! - Nothing is sent while this node has a leader, all members are connected, and no proof or recovery is new.
 //! - A testimony counts only from a member, or from a machine that the settings name.
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
-use aspen_membership::history::testimony::Response;
+use aspen_membership::history::testimony::{Response, Stage};
 use aspen_membership::recovery::notices::Notices;
 use aspen_membership::recovery::watch::Event;
 use aspen_model::clock::now_ms;
@@ -52,10 +53,8 @@ impl SplitWatch {
             let is_due = |key: &PublicKey| asks_all || guard.is_untold(key) || !self.is_connected(key);
             let due =
                 members.iter().filter(|(key, _)| is_due(key)).map(|(_, node_id)| self.ask_member(*node_id));
-            let listed = if guard.asks_listed() { (self.parts.listed)(&members) } else { Vec::new() };
-            let listed = listed
-                .into_iter()
-                .map(|found| async { join_all(found.await.into_iter().map(|it| self.ask(it))).await });
+            let listed_count = if guard.asks_listed() { (self.parts.listed)(&members).len() } else { 0 };
+            let listed = (0..listed_count).map(|number| self.ask_listed(&members, number));
             timeout(ASK_TIMEOUT, Box::pin(async { tokio::join!(join_all(due), join_all(listed)) }))
                 .await
                 .ok();
@@ -82,6 +81,22 @@ impl SplitWatch {
                 || self.is_connected(&key)
                 || greeted.is_err_and(|error| !error.is_lost())
             {
+                return;
+            }
+            sleep(REDIAL_PAUSE).await;
+        }
+    }
+
+    /// Asks one of the listed machines that are not `members`. A resolver that fails at a boot must not end the first round.
+    async fn ask_listed(&self, members: &BTreeMap<PublicKey, NodeId>, number: usize) {
+        while let Some(search) = (self.parts.listed)(members).into_iter().nth(number) {
+            let is_reached = match search.await {
+                Some(found) => {
+                    join_all(found.into_iter().map(|it| self.ask(it))).await.iter().all(Option::is_some)
+                }
+                None => false,
+            };
+            if is_reached || self.parts.dialer.guard().stage() != Stage::Asking {
                 return;
             }
             sleep(REDIAL_PAUSE).await;

@@ -31,9 +31,12 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// A quorum counts as lost after this many election timeouts without a leader. A failover takes two or three.
 const ELECTION_TIMEOUTS_MAX_COUNT: u64 = 8;
 
-/// For each machine in the settings that is not one of these members, a search for the nodes that run on it.
-pub type Listed =
-    Box<dyn Fn(&BTreeMap<PublicKey, NodeId>) -> Vec<BoxFuture<'static, Vec<NodeInfo>>> + Send + Sync>;
+/// For each machine in the settings that is not one of these members, a search for the members that run on it. A search that
+/// has not reached the machine returns nothing.
+pub type Listed = Box<dyn Fn(&BTreeMap<PublicKey, NodeId>) -> Vec<Search> + Send + Sync>;
+
+/// See [`Listed`].
+pub type Search = BoxFuture<'static, Option<Vec<NodeInfo>>>;
 
 /// What the watch works on.
 pub struct SplitParts {
