@@ -3,6 +3,8 @@
 use std::time::Duration;
 
 use aspen_model::{ClusterId, NodeInfo};
+#[cfg(madsim)]
+use aspen_store::testing::planted::{self, Bug};
 
 use crate::application::Cause;
 
@@ -47,5 +49,9 @@ impl Probe {
 /// A cluster that has this machine's cluster ID and has never admitted its key is a fork, which must not get it to set its
 /// data aside.
 pub(super) fn may_apply_to(cause: Cause, member: &Found) -> bool {
+    #[cfg(madsim)]
+    if planted::has(Bug::HealsIntoFork) {
+        return true;
+    }
     member.knows_caller || matches!(cause, Cause::Empty | Cause::NewKey)
 }

@@ -8,6 +8,8 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use aspen_model::{DiskStatus, NodeId};
+#[cfg(madsim)]
+use aspen_store::testing::planted::{self, Bug};
 
 use super::report::Condition;
 use super::view::Contact;
@@ -78,6 +80,9 @@ impl Contacts {
             let has_data = matched_index >= Some(needed) && !condition.is_behind(needed);
             let is_caught_up =
                 answers_within(election_timeout) && has_data && !condition.lacks_space(&sample.disk);
+            #[cfg(madsim)]
+            let is_caught_up =
+                is_caught_up || planted::has(Bug::PromotedWithoutData) && answers_within(election_timeout);
             known.caught_up_since = is_caught_up.then(|| known.caught_up_since.unwrap_or(now));
             match known.caught_up_since {
                 Some(since) if since + PROMOTION_AFTER <= now => Contact::Steady,

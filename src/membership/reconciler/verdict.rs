@@ -47,6 +47,10 @@ pub struct Dossier {
 impl Dossier {
     /// Whether this history has admitted the applicant. One that has not may be a fork from before it joined.
     fn knows_data(&self) -> bool {
+        #[cfg(madsim)]
+        if planted::has(Bug::HealsIntoFork) {
+            return true;
+        }
         self.former.is_some() || self.pending.is_some() || self.is_owner_removed
     }
 }

@@ -113,11 +113,17 @@ pub enum Bug {
     LogIdIsIdentity,
     /// A witness bars a node whose history has gone on beyond its own.
     OutgrownNodeBarred,
+    /// A machine heals into any history that has the ID of its cluster.
+    HealsIntoFork,
+    /// A node takes a refusal by another cluster for a loss of its data.
+    ForeignRefusalCounts,
+    /// A learner is promoted if it lacks only few entries, whatever its disk says.
+    PromotedWithoutData,
 }
 
 impl Bug {
     /// All of them.
-    pub const ALL: [Self; 51] = [
+    pub const ALL: [Self; 54] = [
         Self::FlushBeforeSync,
         Self::VoteNotSynced,
         Self::LeaderRestored,
@@ -169,6 +175,9 @@ impl Bug {
         Self::SoleVoterIgnoresMembers,
         Self::LogIdIsIdentity,
         Self::OutgrownNodeBarred,
+        Self::HealsIntoFork,
+        Self::ForeignRefusalCounts,
+        Self::PromotedWithoutData,
     ];
 
     /// The bug in a few words.
@@ -225,6 +234,9 @@ impl Bug {
             Self::SoleVoterIgnoresMembers => "rollback: sole voter starts a second cluster",
             Self::LogIdIsIdentity => "rollback: log ID taken for an identity",
             Self::OutgrownNodeBarred => "rollback: late witness bars a serving member",
+            Self::HealsIntoFork => "rollback: intact member heals into a fork",
+            Self::ForeignRefusalCounts => "rollback: another cluster makes intact members heal",
+            Self::PromotedWithoutData => "healing: learner promoted without the data",
         }
     }
 }
@@ -233,9 +245,9 @@ thread_local! {
     static PLANTED: Cell<Option<Bug>> = const { Cell::new(None) };
 }
 
-/// Plants a bug in this thread's runs, or none.
-pub fn plant(bug: Option<Bug>) {
-    PLANTED.set(bug);
+/// Plants a bug in this thread's runs, or none. Returns the one that it replaces.
+pub fn plant(bug: Option<Bug>) -> Option<Bug> {
+    PLANTED.replace(bug)
 }
 
 /// Whether a bug is planted here.

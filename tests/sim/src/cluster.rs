@@ -7,11 +7,11 @@ use std::time::Duration;
 use aspen_model::{ClusterError, KeyRange, MembershipChange, NodeId};
 use aspen_raft::backend::ClusterController;
 use aspen_store::types::StoredMembership;
-use madsim::runtime::{Handle, NodeHandle};
+use madsim::runtime::Handle;
 
 use crate::invariants::{Event, View};
-use crate::machine::{End, Identity, Machine};
-use crate::network::{Network, Weather};
+use crate::machine::{Host, Machine, Site, peer};
+use crate::network::{Address, Network, Weather};
 use crate::settings::Settings;
 use crate::world::{World, lock};
 
@@ -26,13 +26,9 @@ const FORMING_TIMEOUT: Duration = Duration::from_secs(30);
 pub struct Cluster(Arc<Inner>);
 
 struct Inner {
-    world: World,
-    network: Network,
-    settings: Arc<Settings>,
-    machines: Mutex<BTreeMap<NodeId, Arc<Machine>>>,
+    site: Site,
+    machines: Mutex<BTreeMap<Address, Arc<Machine>>>,
     changing: tokio::sync::Mutex<()>,
-    /// What looks after the machines belongs to none of them.
-    warden: NodeHandle,
 }
 
 impl Cluster {
@@ -42,58 +38,60 @@ impl Cluster {
         *network.weather() = Weather::fair(settings.delay_ms);
         let warden = Handle::current().create_node().name("warden").build();
         let (machines, changing) = (Mutex::default(), tokio::sync::Mutex::default());
-        Self(Arc::new(Inner { world, network, settings, machines, changing, warden }))
+        Self(Arc::new(Inner { site: Site { world, network, settings, warden }, machines, changing }))
     }
 
     /// What all parts of the run share.
     pub fn world(&self) -> &World {
-        &self.0.world
+        &self.0.site.world
     }
 
     /// The network between the machines.
     pub fn network(&self) -> &Network {
-        &self.0.network
+        &self.0.site.network
     }
 
     /// What the run is made of.
     pub fn settings(&self) -> &Settings {
-        &self.0.settings
+        &self.0.site.settings
     }
 
-    /// All machines that still exist, by id.
+    /// The machines that stand for a node ID, in the order of the IDs.
     pub fn machines(&self) -> Vec<Arc<Machine>> {
-        lock(&self.0.machines).values().filter(|machine| !machine.is_gone()).cloned().collect()
+        let (addresses, machines) = (self.world().register().addresses(), lock(&self.0.machines));
+        addresses.iter().map(|address| machines[address].clone()).collect()
     }
 
-    /// One machine.
+    /// The machine that stands for an ID.
     pub fn machine(&self, id: NodeId) -> Option<Arc<Machine>> {
-        lock(&self.0.machines).get(&id).filter(|machine| !machine.is_gone()).cloned()
+        let address = self.world().register().address_of(id)?;
+        lock(&self.0.machines).get(&address).cloned()
     }
 
     /// Adds a machine under the next id and starts it. It knows all others.
     pub fn add_machine(&self) -> Arc<Machine> {
-        let id = NodeId(lock(&self.0.machines).len() as u64 + 1);
-        self.add_machine_as(id, None)
+        let id = lock(&self.0.machines).len() as u64 + 1;
+        let machine =
+            self.add(Machine::with_id(&self.0.site, NodeId(id), (1..id).map(NodeId).map(peer).collect()));
+        machine.start();
+        machine
     }
 
-    /// The same under an ID that no machine has had.
-    pub fn add_machine_as(&self, id: NodeId, identity: Option<Identity>) -> Arc<Machine> {
-        let mut machines = lock(&self.0.machines);
-        let known: BTreeSet<NodeId> = machines.keys().copied().collect();
-        let inner = &self.0;
-        let machine = Machine::new(
-            id,
-            identity,
-            inner.world.clone(),
-            inner.network.clone(),
-            inner.settings.clone(),
-            known,
-        );
-        machines.insert(id, machine.clone());
-        drop(machines);
-        machine.start();
-        inner.warden.spawn(machine.clone().supervise());
+    /// Adds the machine of a host, which is off. It finds its ID and its cluster by itself.
+    pub fn add_host(&self, host: Arc<Host>) -> Arc<Machine> {
+        self.add(Machine::of_host(&self.0.site, host))
+    }
+
+    fn add(&self, machine: Arc<Machine>) -> Arc<Machine> {
+        lock(&self.0.machines).insert(machine.address(), machine.clone());
+        self.0.site.warden.spawn(machine.clone().supervise());
         machine
+    }
+
+    /// Begins to show the machines to the invariants.
+    pub fn begin_watching(&self) {
+        let watched = self.clone();
+        self.0.site.warden.spawn(async move { watched.watch().await });
     }
 
     /// Forms the cluster of the settings' size, with any machines that were added before, and begins to look at it.
@@ -101,10 +99,9 @@ impl Cluster {
     /// # Errors
     /// If it does not come into being in time.
     pub async fn form(&self) -> Result<(), String> {
-        let watched = self.clone();
-        self.0.warden.spawn(async move { watched.watch().await });
+        self.begin_watching();
         let mut machines = self.machines();
-        machines.extend((machines.len() as u64..self.0.settings.voters).map(|_| self.add_machine()));
+        machines.extend((machines.len() as u64..self.0.site.settings.voters).map(|_| self.add_machine()));
         let formed = async {
             let first = self.until_up(&machines[0]).await;
             first.init().await.map_err(|error| error.to_string())?;
@@ -142,12 +139,12 @@ impl Cluster {
         join: Option<NodeId>,
         change: MembershipChange,
     ) -> Result<(), String> {
-        let running = self.machine(through).and_then(|machine| machine.running());
-        let cluster = running.ok_or("the node is down")?.cluster;
+        let running =
+            self.machine(through).and_then(|machine| machine.running()).ok_or("the node is down")?;
+        let cluster = running.cluster;
         let join = join.and_then(|id| self.machine(id)).map(|machine| machine.peer());
         // On the node, so that it ends with it.
-        let node = Handle::current().get_node(crate::network::node_name(through).as_str());
-        let task = node.expect("the node was made with the machine").spawn(async move {
+        let task = running.station.address.node().spawn(async move {
             if let Some(peer) = join {
                 cluster.add_learner(peer).await?;
             }
@@ -175,6 +172,11 @@ impl Cluster {
         leaders.max_by_key(|view| (view.vote.leader_id().term, view.node)).map(|view| view.node)
     }
 
+    /// The highest index that some running node knows to be committed.
+    pub fn committed_index(&self) -> Option<u64> {
+        self.views().iter().filter_map(|view| Some(view.committed?.index)).max()
+    }
+
     /// The voters of the newest membership that some running node knows to be committed.
     pub fn voters(&self) -> BTreeSet<NodeId> {
         self.settled().map(|settled| settled.voter_ids().collect()).unwrap_or_default()
@@ -199,9 +201,9 @@ impl Cluster {
 
     /// Shows all nodes to the invariants now.
     pub fn look(&self) {
-        self.0.world.saw(&Event::Looked(&self.views()));
+        self.0.site.world.saw(&Event::Looked(&self.views()));
         if self.settings().is_guarded {
-            self.machines().iter().for_each(|machine| machine.check_stage());
+            lock(&self.0.machines).values().for_each(|machine| machine.check_stage());
         }
     }
 
@@ -211,10 +213,10 @@ impl Cluster {
             let Some(running) = machine.running() else { continue };
             // A disk that fails ends the process by other ways.
             if let Ok(digest) = running.reader.digest() {
-                self.0.world.saw(&Event::Digested { node: machine.id(), digest: &digest });
+                self.0.site.world.saw(&Event::Digested { node: machine.id(), digest: &digest });
             }
             if let Ok((_, all)) = running.reader.read(&KeyRange::all().into()) {
-                self.0.world.saw(&Event::LeasesRead {
+                self.0.site.world.saw(&Event::LeasesRead {
                     node: machine.id(),
                     applied: running.reader.applied_index(),
                     leases: &running.reader.leases().unrevoked(),
@@ -236,10 +238,10 @@ impl Cluster {
 
     /// Ends everything, so that nothing is left in memory.
     pub fn close(&self) {
-        for machine in self.machines() {
-            machine.end(End::Kill);
+        for machine in std::mem::take(&mut *lock(&self.0.machines)).into_values() {
+            machine.destroy();
         }
-        Handle::current().kill(self.0.warden.id());
-        self.0.network.close();
+        Handle::current().kill(self.0.site.warden.id());
+        self.0.site.network.close();
     }
 }

@@ -1,6 +1,6 @@
 //! Whole clusters of Aspen under a seed, with virtual time, network and disks.
 //!
-//! What runs is the real thing: construction of Raft, storage on redb, service, apply. Only the network,
+//! What runs is the real thing: construction of Raft, storage on redb, service, apply, membership. Only the network,
 //! the disk and the clock are simulated, and all chance comes from the seed. So a run that fails can be
 //! run again, and fails again.
 //!
@@ -11,7 +11,7 @@
 //! | [`client`], `watcher`, `holder`, [`oracle`], [`history`] | clients, and what they may be told |
 //! | [`nemesis`] | faults |
 //! | [`invariants`] | what must hold |
-//! | [`world`], [`trace`], [`chance`] | what is shared |
+//! | [`world`], [`register`], [`trace`], [`chance`] | what is shared |
 //! | [`many`], [`artifact`], [`planted`] | many runs, and what is kept of them |
 
 #[cfg(not(madsim))]
@@ -31,6 +31,7 @@ pub mod network;
 mod observed_log;
 pub mod oracle;
 pub mod planted;
+pub mod register;
 pub mod runner;
 pub mod scenario;
 pub mod scenarios;

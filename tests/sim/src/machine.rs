@@ -1,54 +1,46 @@
-//! One simulated node: a disk that outlives its processes, and the processes, one after the other.
+//! One simulated machine: a disk that outlives its processes, and the processes, one after the other.
 //!
-//! A process is what a real node is made of: log, state, Raft, service and housekeeping. When its Raft
-//! stops, the process ends and is started again, as systemd does it.
+//! A machine is given its node ID, or is a [`Host`] that finds one by itself. When its process stops, it is started again, as
+//! systemd does it.
 
+mod entry;
+mod host;
 mod past;
+mod process;
 
-use std::collections::BTreeSet;
-use std::path::{Path, PathBuf};
+use std::fmt::Display;
+use std::future::pending;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use aspen_membership::application::Decision;
 use aspen_membership::history::testimony::Stage;
-use aspen_model::{ClusterId, ClusterVersion, Declaration, NodeId, NodeInfo, Peer, PublicKey};
+use aspen_model::{NodeId, NodeInfo, Peer, PublicKey};
 use aspen_raft::RaftHandle;
-use aspen_raft::consensus::operations::Operations;
 use aspen_raft::consensus::staleness::Freshness;
-use aspen_raft::consensus::start::{self, RaftSettings, Started};
-use aspen_raft::guard::OpenedStorage;
+use aspen_raft::service::Services;
 use aspen_raft::service::membership::RaftCluster;
-use aspen_raft::service::membership::reconciler::{self, Reconciler};
-use aspen_raft::service::{ServiceParts, Services, compactor, timers};
-use aspen_store::StorageOptions;
-use aspen_store::disk::{Disk, SimulatedDisk};
-use aspen_store::disk_space::Space;
+use aspen_store::disk::SimulatedDisk;
 use aspen_store::durability::watermarks::Progress;
-use aspen_store::integrity::log_gap;
 use aspen_store::metadata::Metadata;
-use aspen_store::metadata::rollback::{Process, Reached};
-use aspen_store::metadata::roster::Roster;
-use aspen_store::state::disk_health::DiskHealth;
-use aspen_store::state::{StateReader, store};
-use aspen_store::types::StoredMembership;
-use aspen_store::wal::{DiskLog, DiskLogReader, LOG_DIR};
-use madsim::runtime::Handle;
+use aspen_store::metadata::rollback::Reached;
+use aspen_store::state::StateReader;
+use aspen_store::wal::DiskLogReader;
+use madsim::runtime::{Handle, NodeHandle};
 use openraft::async_runtime::WatchReceiver;
-use openraft::storage::{RaftLogReader, RaftLogStorage};
 
-pub use self::past::{Image, Past};
+pub use self::host::{Config, Host};
+pub use self::past::{Corruption, Image, Past};
 use crate::chance;
-use crate::invariants::{Event, Found, View};
-use crate::network::{Handlers, Members, Network, SimulatedForwarder, SimulatedNetwork, Station, node_name};
-use crate::observed_log::ObservedLog;
+use crate::invariants::{Event, View};
+use crate::network::{Address, CLIENTS, Network, Station};
 use crate::settings::Settings;
 use crate::world::{Violation, World, lock};
 
-/// Page cache of one database: small, so that reads come from the disk as well.
-const CACHE_BYTES: usize = 256 * 1024;
+const DATA_DIR: &str = "/data";
 
-/// The cluster of all nodes. Only guards compare it.
-const CLUSTER_ID: ClusterId = ClusterId(uuid::Uuid::from_u128(1));
+/// Share of a driver's actions before which its process ends, while it has crashes left.
+const CRASH_PROBABILITY: f64 = 0.2;
 
 /// How a process ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -59,31 +51,37 @@ pub enum End {
     PowerCut,
 }
 
-/// What a node gets from a host that outlives it. A node without one declares nothing, and has a key of its own.
-pub struct Identity {
-    /// The host's key.
-    pub key: PublicKey,
-    /// The incarnation with which it was admitted; absent for an initial member.
-    pub incarnation: Option<u64>,
-    /// The host's settings, which each process reads when it starts.
-    pub declaration: Arc<Mutex<Declaration>>,
+/// What all machines share.
+#[derive(Clone)]
+pub struct Site {
+    /// The run.
+    pub world: World,
+    /// The network between them.
+    pub network: Network,
+    /// What the run is made of.
+    pub settings: Arc<Settings>,
+    /// What looks after the machines belongs to none of them.
+    pub warden: NodeHandle,
 }
 
 /// See the module.
 pub struct Machine {
-    id: NodeId,
-    identity: Option<Identity>,
-    world: World,
-    network: Network,
-    settings: Arc<Settings>,
+    address: Address,
+    key: PublicKey,
+    host: Option<Arc<Host>>,
+    site: Site,
     disk: Mutex<SimulatedDisk>,
     state: Mutex<State>,
 }
 
 #[derive(Default)]
 struct State {
+    /// The node ID of the current process, or of the last one that had any.
+    id: NodeId,
     /// Number of the current process, or of the last one.
     life: u64,
+    /// How often it was told to end. A restart that was due before then is void.
+    ends_count: u64,
     /// Whether it shall run.
     is_on: bool,
     is_paused: bool,
@@ -91,12 +89,22 @@ struct State {
     is_gone: bool,
     /// Faults under way of the disk, which may end the process.
     disk_faults: u32,
-    known: BTreeSet<NodeId>,
+    /// How often its process may still end between two actions of its driver.
+    crashes_left: u64,
+    /// The peers and the past members of the last process. A host has them on its disk instead.
+    known: (Vec<Peer>, Vec<PublicKey>),
     /// How far the last process was on disk, as it would have told the others.
     reached: Reached,
     past: Past,
+    corruption: Option<Corruption>,
+    /// The free space that its disk reports, if that is small.
+    free_bytes: Option<u64>,
+    /// Whether the next process continues the one whose disk it has.
+    resumes: bool,
     /// The stage of its guard at the last look.
     stage: Option<Stage>,
+    /// The last answer to an application for its data directory.
+    decision: Option<Decision>,
     running: Option<Running>,
 }
 
@@ -124,24 +132,37 @@ pub struct Running {
 
 impl Machine {
     /// A machine with an empty disk, which does not run yet and knows other nodes.
-    pub fn new(
-        id: NodeId,
-        identity: Option<Identity>,
-        world: World,
-        network: Network,
-        settings: Arc<Settings>,
-        known: BTreeSet<NodeId>,
-    ) -> Arc<Self> {
-        Handle::current().create_node().name(node_name(id)).build();
-        let disk = SimulatedDisk::new("/data", madsim::rand::random());
-        disk.set_sync_time(millis(settings.sync_ms.0), millis(settings.sync_ms.1));
-        let state = Mutex::new(State { known, ..State::default() });
-        Arc::new(Self { id, identity, world, network, settings, disk: Mutex::new(disk), state })
+    pub fn with_id(site: &Site, id: NodeId, known: Vec<Peer>) -> Arc<Self> {
+        let state = State { id, known: (known, Vec::new()), ..State::default() };
+        let machine = Self::new(site, peer(id).info.public_key, None, state);
+        site.world.register().claim(id, 0, machine.address);
+        machine
     }
 
-    /// Its id.
+    /// The machine of a host, with an empty disk. It does not run yet.
+    pub fn of_host(site: &Site, host: Arc<Host>) -> Arc<Self> {
+        assert!(site.settings.is_guarded, "a host always has a guard");
+        Self::new(site, host.key, Some(host), State { id: CLIENTS, ..State::default() })
+    }
+
+    fn new(site: &Site, key: PublicKey, host: Option<Arc<Host>>, state: State) -> Arc<Self> {
+        let (address, disk) = (site.network.add_machine(key), Mutex::new(empty_disk(&site.settings)));
+        Arc::new(Self { address, key, host, site: site.clone(), disk, state: Mutex::new(state) })
+    }
+
+    /// Its node ID. A host has that of its last node.
     pub fn id(&self) -> NodeId {
-        self.id
+        lock(&self.state).id
+    }
+
+    /// Where it is.
+    pub fn address(&self) -> Address {
+        self.address
+    }
+
+    /// Its settings, if it is a host.
+    pub fn host(&self) -> Option<&Arc<Host>> {
+        self.host.as_ref()
     }
 
     /// Its disk.
@@ -151,11 +172,17 @@ impl Machine {
 
     /// How others know it.
     pub fn peer(&self) -> Peer {
-        let mut peer = peer(self.id);
-        if let Some(identity) = &self.identity {
-            peer.info.public_key = identity.key;
-        }
-        peer
+        self.peer_as(self.id())
+    }
+
+    /// How others know it under an ID.
+    pub fn peer_as(&self, node_id: NodeId) -> Peer {
+        Peer { node_id, info: NodeInfo { public_key: self.key, ..NodeInfo::default() } }
+    }
+
+    /// The last answer to an application for its data directory.
+    pub fn decision(&self) -> Option<Decision> {
+        lock(&self.state).decision.clone()
     }
 
     /// Its process, if it has come up.
@@ -168,8 +195,7 @@ impl Machine {
     where
         F: Future<Output: Send> + Send + 'static,
     {
-        let spawned = Handle::current().get_node(node_name(self.id).as_str())?.spawn(task(self.running()?));
-        spawned.await.ok()
+        self.address.node().spawn(task(self.running()?)).await.ok()
     }
 
     /// Sets the bounds of the time that a sync takes, in milliseconds.
@@ -210,18 +236,16 @@ impl Machine {
                 return;
             }
             state.is_on = true;
-            state.life += 1;
+            state.life = self.site.world.next_life();
             state.life
         };
-        self.world.milestone(self.id, format_args!("starts process {life}"));
+        self.tell(format_args!("starts process {life}"));
         self.disk().restore_power();
-        let (handle, name) = (Handle::current(), node_name(self.id));
-        handle.restart(name.as_str());
-        let node = handle.get_node(name.as_str()).expect("the node was made with the machine");
+        Handle::current().restart(self.address.node().id());
         let machine = self.clone();
-        node.spawn(async move {
+        self.address.node().spawn(async move {
             if let Err(error) = machine.clone().run(life).await {
-                machine.stopped(life, &format!("{error:#}"));
+                machine.stopped(life, &format!("{error:#}")).await;
             }
         });
     }
@@ -230,13 +254,14 @@ impl Machine {
     pub fn end(&self, end: End) {
         let running = {
             let mut state = lock(&self.state);
+            state.ends_count += 1;
             if !state.is_on {
                 return;
             }
             (state.is_on, state.is_paused) = (false, false);
             state.running.take()
         };
-        self.world.milestone(self.id, format_args!("ends: {end:?}"));
+        self.tell(format_args!("ends: {end:?}"));
         if let Some(running) = &running {
             lock(&self.state).reached = running.log.reached();
         }
@@ -245,34 +270,70 @@ impl Machine {
             End::Kill => self.disk().kill_process(),
             End::PowerCut => self.disk().cut_power(),
         }
-        if let Some(running) = running {
-            lock(&self.state).known = running.station.known();
-            let (flushed, durable) = (running.progress.flushed(), running.progress.durable());
-            self.world.saw(&Event::Ended { node: self.id, flushed, durable });
+        if let Some(Running { station, progress, .. }) = running {
+            let known = station.book.known().clone();
+            lock(&self.state).known = (known.to_store(), known.past_members().to_vec());
+            let (flushed, durable) = (progress.flushed(), progress.durable());
+            station.world.saw(&Event::Ended { node: station.id, flushed, durable });
         }
-        self.network.disconnect_station(self.id);
-        let (handle, name) = (Handle::current(), node_name(self.id));
-        handle.resume(name.as_str());
-        handle.kill(name.as_str());
+        self.site.network.disconnect_station(self.address);
+        let (handle, node) = (Handle::current(), self.address.node().id());
+        handle.resume(node);
+        handle.kill(node);
     }
 
     /// Ends it for good, with its disk.
     pub fn destroy(&self) {
         self.end(End::PowerCut);
         lock(&self.state).is_gone = true;
+        self.site.world.register().release(self.address);
     }
 
     /// Lets it stand still.
     pub fn pause(&self) {
         lock(&self.state).is_paused = true;
-        Handle::current().pause(node_name(self.id).as_str());
+        Handle::current().pause(self.address.node().id());
     }
 
     /// Lets it go on.
     pub fn resume(&self) {
         if std::mem::take(&mut lock(&self.state).is_paused) {
-            Handle::current().resume(node_name(self.id).as_str());
+            Handle::current().resume(self.address.node().id());
         }
+    }
+
+    /// Lets its processes end between two actions of their drivers, up to this often.
+    pub fn crash_between_actions(&self, count: u64) {
+        lock(&self.state).crashes_left = count;
+    }
+
+    /// Ends the process that calls it, by chance.
+    async fn may_crash(self: &Arc<Self>) {
+        if lock(&self.state).crashes_left > 0 && chance::happens(CRASH_PROBABILITY) {
+            lock(&self.state).crashes_left -= 1;
+            self.site.world.count("crashes between two actions");
+            self.end_and_start(chance::one_of(&[End::Kill, End::PowerCut]), chance::millis(100, 2_000)).await;
+        }
+    }
+
+    /// Replaces the process that calls it with a new one.
+    async fn restart(self: &Arc<Self>) {
+        self.end_and_start(End::Kill, chance::millis(100, 200)).await;
+    }
+
+    /// Never returns, because the process that calls it ends.
+    async fn end_and_start(self: &Arc<Self>, end: End, pause: Duration) {
+        let (machine, before) = (self.clone(), lock(&self.state).ends_count);
+        self.site.warden.spawn(async move {
+            if lock(&machine.state).ends_count == before {
+                machine.end(end);
+                madsim::time::sleep(pause).await;
+                if lock(&machine.state).ends_count == before + 1 {
+                    machine.start();
+                }
+            }
+        });
+        pending().await
     }
 
     /// The running process as it is right now.
@@ -281,7 +342,7 @@ impl Machine {
         let metrics = running.raft.metrics();
         let metrics = metrics.borrow_watched();
         Some(View {
-            node: self.id,
+            node: running.station.id,
             life: running.life,
             vote: metrics.vote,
             leads: metrics.state == openraft::ServerState::Leader && metrics.vote.is_committed(),
@@ -297,202 +358,39 @@ impl Machine {
         })
     }
 
-    async fn run(self: Arc<Self>, life: u64) -> anyhow::Result<()> {
-        let known = lock(&self.state).known.clone();
-        let station = Arc::new(Station::new(self.id, life, known));
-        self.network.connect_station(station.clone(), self.peer().info.public_key);
-        station.hellos().listed = self.listed();
-
-        let (disk, dir) = (self.disk().mount(), PathBuf::from("/data"));
-        disk.create_dir_all(&dir)?;
-        let metadata = self.open_metadata(&*disk, &dir)?;
-        let progress = Arc::new(Progress::default());
-        let mut log = DiskLog::open_on(disk.clone(), &dir.join(LOG_DIR), progress.clone())?;
-        let options = StorageOptions {
-            cache_bytes: CACHE_BYTES as u64,
-            checkpoint_interval: millis(self.settings.checkpoint_ms),
-        };
-        let mut state = store::open_on(disk, &dir, options, progress.clone())?;
-        log_gap::cover_with_snapshot(&log, &mut state).await?;
-        let reached = Reached::found_in(&log, &mut state).await?;
-        self.check_progress(&reached);
-        let (reader, inbox) = (state.reader(), state.inbox());
-        let found = found(&mut log, &reader).await?;
-        self.world.note(self.id, format_args!("found {} entries, {:?}", found.entries.len(), found.state));
-        self.world.saw(&Event::Started { node: self.id, life, found: &found });
-
-        let settings = RaftSettings {
-            node_id: self.id,
-            timings: self.settings.timings(),
-            heartbeat_timeout_ms: self.settings.timings().heartbeat_timeout_ms(),
-            snapshot_every_entries: self.settings.snapshot_every,
-            log_kept_entries: self.settings.log_kept,
-            replication_lag_max_entries: self.settings.lag_max,
-            is_guarded: self.settings.is_guarded,
-        };
-        let network = SimulatedNetwork::new(self.id, self.network.clone());
-        let log_reader = log.reader();
-        let log = ObservedLog::new(log, self.id, self.world.clone());
-        let Started { raft, freshness, voters } = start::start(&settings, network, log, state).await?;
-        if self.settings.is_guarded {
-            let storage = OpenedStorage { reader: reader.clone(), found: reached, log: log_reader.clone() };
-            station.set_guard(self.new_guard(&metadata, storage, &raft, &freshness));
-        }
-        let disk = Arc::new(DiskHealth::new(Arc::new(Space::endless()), progress.clone(), reader.clone()));
-        let service = Services::start(ServiceParts {
-            raft: raft.clone(),
-            operations: Operations::on(raft.clone()),
-            control: None,
-            reader: reader.clone(),
-            timings: settings.timings,
-            forwarder: Arc::new(SimulatedForwarder::new(self.id, self.network.clone())),
-            peers: Arc::new(SimulatedForwarder::new(self.id, self.network.clone())),
-            freshness: freshness.clone(),
-            voters,
-            disk: disk.clone(),
-            limits: Default::default(),
-            // Replicas must agree although their settings differ.
-            compresses_values: !self.id.0.is_multiple_of(3),
-        });
-        let own = self.peer();
-        let cluster =
-            RaftCluster::new(service.state.clone(), metadata.clone(), Arc::new(move || own.clone()));
-        station.open(Handlers {
-            raft: raft.clone(),
-            inbox,
-            disk,
-            service: service.clone(),
-            freshness: freshness.clone(),
-            reader: reader.clone(),
-            checks: None,
-        });
-        lock(&self.state).running = Some(Running {
-            life,
-            station: station.clone(),
-            raft: raft.clone(),
-            cluster: Arc::new(cluster),
-            services: service.clone(),
-            reader,
-            metadata: metadata.clone(),
-            freshness,
-            progress,
-            log: log_reader,
-        });
-
-        let recovering = service.clone();
-        tokio::spawn(async move { recovering.replica.recover().await });
-        tokio::spawn(timers::campaign(service.replica.clone()));
-        self.start_reconciler(&service, &station, &metadata);
-        if self.settings.is_guarded {
-            tokio::spawn(self.clone().keep_guard(station.clone(), service.clone()));
-        }
-        let keeper = service.lease_keeper.clone();
-        tokio::spawn(async move { keeper.expire().await });
-        tokio::spawn(compactor::keep_bounded(service.state, self.settings.keep_revisions));
-        self.follow(life, raft, station).await;
-        Ok(())
-    }
-
-    fn open_metadata(&self, disk: &dyn Disk, dir: &Path) -> anyhow::Result<Metadata> {
-        let open = || Metadata::open_on(disk, dir, Some(self.id), self.peer().info.public_key);
-        let mut metadata = open()?;
-        let assigned = self.identity.as_ref().and_then(|identity| identity.incarnation);
-        if let Some(incarnation) = assigned.filter(|_| !metadata.came_in()) {
-            metadata.assign((self.id, incarnation), CLUSTER_ID, &[], &Roster::default())?;
-            metadata = open()?;
-        }
-        if self.settings.is_guarded {
-            metadata.adopt_cluster_id(CLUSTER_ID)?;
-            metadata.count_start()?;
-        }
-        Ok(metadata)
-    }
-
-    fn start_reconciler(&self, services: &Services, station: &Station, metadata: &Metadata) {
-        let Some(identity) = &self.identity else {
-            tokio::spawn(reconciler::reconcile(services.clone()));
-            return;
-        };
-        let process = Process {
-            incarnation: metadata.incarnation(),
-            starts: station.life(),
-            boot: madsim::rand::random(),
-            supports: ClusterVersion::NEWEST,
-            ..Process::default()
-        };
-        station.hellos().own = Some((identity.key, process));
-        services.replica.declarations.change(|own| own.clone_from(&lock(&identity.declaration)));
-        let mut reconciler = Reconciler::new(services.clone(), self.network.poll(self.id));
-        tokio::spawn(async move {
-            loop {
-                reconciler.round().await;
-            }
-        });
-    }
-
-    /// A disk that only lost its power never looks as if it had been rolled back: members would shut the node out.
-    fn check_progress(&self, found: &Reached) {
-        if matches!(lock(&self.state).past, Past::RolledBack | Past::Outgrown) {
-            return;
-        }
-        let said = lock(&self.state).reached;
-        let acknowledged = self.network.acknowledged_by(self.id).into_iter();
-        let acknowledged = acknowledged.map(|log_id| Reached { log: Some(log_id), vote: None });
-        for before in acknowledged.chain([said]).filter(|before| found.lacks(before)) {
-            let what = format!("node {} comes back with less than others know it to have had", self.id);
-            let (expected, found) = (format!("{before:?}"), format!("{found:?}"));
-            self.world.broken(Violation::new("no node loses what others remember", what, expected, found));
-        }
-    }
-
-    /// Follows Raft: lets members in, tells of leaders, and of its end.
-    async fn follow(&self, life: u64, raft: RaftHandle, station: Arc<Station>) {
-        let mut metrics = raft.metrics();
-        let (mut members, mut leads) = (None, None);
-        loop {
-            let (membership, leader, fatal) = {
-                let now = metrics.borrow_and_update();
-                let leads = now.state == openraft::ServerState::Leader;
-                let leader = now.current_leader.filter(|_| leads).map(|leader| (now.current_term, leader));
-                (now.membership_config.clone(), leader, now.running_state.clone().err())
-            };
-            if let Some(fatal) = fatal {
-                self.stopped(life, &fatal.to_string());
-                return;
-            }
-            if leads != leader {
-                if let Some((term, _)) = leader {
-                    self.world.count("leaderships");
-                    self.world.milestone(self.id, format_args!("leads in term {term}"));
-                }
-                leads = leader;
-            }
-            if members.as_ref() != Some(&membership) {
-                self.world.milestone(self.id, membership_text(&membership));
-                if leads.is_some() {
-                    self.world.membership_logged();
-                }
-                for removed in station.set_members(Members::of(&membership)) {
-                    self.network.cut_off(self.id, removed);
-                }
-                members = Some(membership);
-            }
-            if metrics.changed().await.is_err() {
-                self.stopped(life, "Raft has ended");
-                return;
-            }
-        }
-    }
-
     /// A process has come to its end by itself.
-    fn stopped(&self, life: u64, reason: &str) {
-        self.world.milestone(self.id, format_args!("process {life} stopped: {reason}"));
-        self.world.count("processes stopped by their disk");
+    async fn stopped(self: &Arc<Self>, life: u64, reason: &str) {
+        self.tell(format_args!("process {life} stopped: {reason}"));
+        if self.host.is_some() && !self.is_member() {
+            self.site.world.count("machines that gave up");
+            return self.end_and_start(End::Kill, chance::millis(1_000, 2_000)).await;
+        }
+        self.site.world.count("processes stopped by their disk");
         let excused = lock(&self.state).disk_faults > 0 || !self.disk().is_on();
         if !excused {
-            let what = format!("the process of node {} stopped although its disk works", self.id);
+            let what = format!("the process of node {} stopped although its disk works", self.id());
             let expected = "it runs until it is stopped";
-            self.world.broken(Violation::new("a node stops only for its disk", what, expected, reason));
+            self.site.world.broken(Violation::new("a node stops only for its disk", what, expected, reason));
+        }
+    }
+
+    /// Whether its data directory stands for its ID.
+    pub fn is_observed(&self) -> bool {
+        self.site.world.register().address_of(self.id()) == Some(self.address)
+    }
+
+    /// Whether that directory also has a log.
+    fn is_member(&self) -> bool {
+        self.is_observed() && self.site.world.register().has_log(self.id())
+    }
+
+    /// Notes something that changes what follows.
+    pub fn tell(&self, what: impl Display) {
+        match &self.host {
+            Some(host) => {
+                self.site.world.milestone(self.id(), format_args!("{} {what}", host.config.borrow().name));
+            }
+            None => self.site.world.milestone(self.id(), what),
         }
     }
 
@@ -516,24 +414,10 @@ impl Machine {
     }
 }
 
-/// What a process finds before it begins.
-async fn found(log: &mut DiskLog, reader: &StateReader) -> anyhow::Result<Found> {
-    let mut entries = log.reader();
-    Ok(Found {
-        vote: entries.read_vote().await?,
-        purged: log.get_log_state().await?.last_purged_log_id,
-        entries: entries.try_get_log_entries(0..u64::MAX).await?,
-        state: reader.digest()?,
-    })
-}
-
-/// A membership by its ids: while it changes, with both sets of voters.
-fn membership_text(membership: &StoredMembership) -> String {
-    let ids = |nodes: BTreeSet<NodeId>| nodes.iter().map(|id| format!("n{id}")).collect::<Vec<_>>().join(" ");
-    let joint = membership.membership().get_joint_config();
-    let voters: Vec<String> = joint.iter().map(|voters| ids(voters.clone())).collect();
-    let learners = ids(membership.membership().learner_ids().collect());
-    format!("membership: voters [{}], learners [{learners}]", voters.join("] and ["))
+fn empty_disk(settings: &Settings) -> SimulatedDisk {
+    let disk = SimulatedDisk::new(DATA_DIR, madsim::rand::random());
+    disk.set_sync_time(millis(settings.sync_ms.0), millis(settings.sync_ms.1));
+    disk
 }
 
 /// How others know a node.

@@ -5,6 +5,8 @@
 //! holds streams back, which their senders give up after a while; what they had sent may still arrive.
 //! Each node lets in its members and those that were declared to it, and cuts a removed one off.
 //!
+//! A node dials the key that it knows for an ID. That leads to a machine, whose process may have another ID or another cluster.
+//!
 //! # Invariants
 //! Every wait for an answer has a bound, as in the real transport.
 
@@ -13,6 +15,7 @@ mod counters;
 mod forward;
 mod guard;
 mod membership;
+mod names;
 mod peer;
 mod snapshot;
 mod station;
@@ -21,8 +24,9 @@ mod vouching;
 mod weather;
 
 use std::collections::BTreeMap;
+use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use aspen_model::{NodeId, PublicKey};
 use aspen_raft::consensus::observe;
@@ -36,13 +40,41 @@ pub use self::call::{CallError, Changes, ClientReply, ClientRequest, Told};
 pub use self::forward::SimulatedForwarder;
 pub use self::guard::ASK_TIMEOUT;
 pub use self::peer::SimulatedNetwork;
-pub use self::station::{Handlers, Members, Station};
+pub use self::station::{Book, Handlers, Station};
 pub use self::weather::Weather;
 use crate::invariants::Event;
 use crate::world::{World, lock};
 
 /// Where clients are. It is no member of anything.
 pub const CLIENTS: NodeId = NodeId(0);
+
+/// Where a machine is. It stays the same when the machine gets another node ID.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Address(pub u64);
+
+impl Address {
+    const CLIENTS: Self = Self(0);
+
+    /// The simulator's node that runs the machine's process.
+    pub fn node(self) -> NodeHandle {
+        Handle::current().get_node(self.to_string().as_str()).expect("the node was made with the machine")
+    }
+}
+
+impl fmt::Display for Address {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "m{}", self.0)
+    }
+}
+
+/// Who may send a message.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Door {
+    /// Only a node that the receiver admits.
+    Members,
+    /// Any client or machine.
+    Open,
+}
 
 /// What a connection is for; each purpose has its own.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -57,8 +89,13 @@ enum Lane {
 #[derive(Clone)]
 pub struct Network(Arc<Inner>);
 
-/// Which processes of its two nodes a connection is between.
-type Lives = (u64, u64);
+/// An open connection.
+#[derive(Clone, Copy)]
+struct Link {
+    to: Address,
+    /// The process there.
+    life: u64,
+}
 
 struct Inner {
     world: World,
@@ -66,11 +103,12 @@ struct Inner {
     /// Messages on their way belong to no node: they arrive although their sender is gone.
     way: NodeHandle,
     weather: Mutex<Weather>,
-    stations: Mutex<BTreeMap<NodeId, Arc<Station>>>,
-    /// The key of each node that has ever run.
-    keys: Mutex<BTreeMap<NodeId, PublicKey>>,
-    /// Open connections.
-    links: Mutex<BTreeMap<(NodeId, NodeId, Lane), Lives>>,
+    stations: Mutex<BTreeMap<Address, Arc<Station>>>,
+    /// The key of each machine, and the last node ID that it has run under. The weather knows it by that ID.
+    machines: Mutex<BTreeMap<Address, (PublicKey, NodeId)>>,
+    names: Mutex<names::Names>,
+    /// The connections that each machine has opened.
+    links: Mutex<BTreeMap<(Address, NodeId, Lane), Link>>,
     streams: Mutex<Vec<Weak<stream::Session>>>,
 }
 
@@ -83,7 +121,8 @@ impl Network {
             way: Handle::current().create_node().name("network").build(),
             weather: Mutex::default(),
             stations: Mutex::default(),
-            keys: Mutex::default(),
+            machines: Mutex::new([(Address::CLIENTS, (PublicKey::default(), CLIENTS))].into()),
+            names: Mutex::default(),
             links: Mutex::default(),
             streams: Mutex::default(),
         }))
@@ -94,16 +133,27 @@ impl Network {
         lock(&self.0.weather)
     }
 
-    /// Brings a node onto the network.
-    pub fn connect_station(&self, station: Arc<Station>, key: PublicKey) {
-        lock(&self.0.keys).insert(station.id(), key);
-        lock(&self.0.stations).insert(station.id(), station);
+    /// Gives a machine with this key an address.
+    pub fn add_machine(&self, key: PublicKey) -> Address {
+        let mut machines = lock(&self.0.machines);
+        let address = Address(machines.len() as u64);
+        machines.insert(address, (key, CLIENTS));
+        Handle::current().create_node().name(address.to_string()).build();
+        address
     }
 
-    /// Takes a node off the network; its connections are gone.
-    pub fn disconnect_station(&self, id: NodeId) {
-        lock(&self.0.stations).remove(&id);
-        lock(&self.0.links).retain(|(from, to, _), _| *from != id && *to != id);
+    /// Brings a process onto the network.
+    pub fn connect_station(&self, station: Arc<Station>) {
+        lock(&self.0.names).newcomers.remove(&station.address);
+        lock(&self.0.machines).insert(station.address, (station.key, station.id));
+        lock(&self.0.stations).insert(station.address, station);
+    }
+
+    /// Takes a machine's process off the network; its connections are gone.
+    pub fn disconnect_station(&self, address: Address) {
+        lock(&self.0.names).newcomers.remove(&address);
+        lock(&self.0.stations).remove(&address);
+        lock(&self.0.links).retain(|(from, ..), link| *from != address && link.to != address);
     }
 
     /// Takes all nodes off, and ends what is on its way.
@@ -112,16 +162,28 @@ impl Network {
         Handle::current().kill(self.0.way.id());
     }
 
-    /// Closes the connections between a node and another one that it does not let in any more.
-    pub fn cut_off(&self, own: NodeId, removed: NodeId) {
-        if !planted::has(Bug::OldSessionAdmitted) {
-            self.close_between(own, removed);
+    /// Closes the connections between a process and the owners of keys that it does not let in any more.
+    pub fn cut_off(&self, own: Address, keys: &[PublicKey]) {
+        for key in keys.iter().filter(|_| !planted::has(Bug::OldSessionAdmitted)) {
+            self.disconnect_key(own, key);
         }
     }
 
-    fn close_between(&self, one: NodeId, other: NodeId) {
-        let between = |from: NodeId, to: NodeId| (from, to) == (one, other) || (from, to) == (other, one);
-        lock(&self.0.links).retain(|(from, to, _), _| !between(*from, *to));
+    /// Closes the connections between a process and the owners of a key.
+    pub fn disconnect_key(&self, own: Address, key: &PublicKey) {
+        for other in self.machines_with(key) {
+            for (one, other) in [(own, other), (other, own)] {
+                if let Some(station) = self.station(one) {
+                    station.hellos().accepted.retain(|_, (at, _)| *at != other);
+                }
+            }
+            self.close_between(own, other);
+        }
+    }
+
+    fn close_between(&self, one: Address, other: Address) {
+        let between = |from: Address, to: Address| (from, to) == (one, other) || (from, to) == (other, one);
+        lock(&self.0.links).retain(|(from, ..), link| !between(*from, link.to));
         lock(&self.0.streams).retain(|stream| {
             let Some(stream) = stream.upgrade() else { return false };
             if between(stream.from, stream.to) {
@@ -133,101 +195,128 @@ impl Network {
 
     /// What a node has acknowledged, by the word of each that leads.
     pub fn acknowledged_by(&self, id: NodeId) -> Vec<LogId> {
-        let stations: Vec<Arc<Station>> = lock(&self.0.stations).values().cloned().collect();
-        let handlers = stations.iter().filter_map(|station| station.handlers());
+        let addresses = self.0.world.register().addresses();
+        let handlers = addresses.into_iter().filter_map(|address| self.station(address)?.handlers());
         let look = |handlers: Handlers| {
             observe::look(&handlers.raft, |metrics| observe::acknowledged_by(metrics, id))
         };
         handlers.filter_map(look).collect()
     }
 
-    fn station(&self, id: NodeId) -> Option<Arc<Station>> {
-        lock(&self.0.stations).get(&id).cloned()
+    fn station(&self, address: Address) -> Option<Arc<Station>> {
+        lock(&self.0.stations).get(&address).cloned()
+    }
+
+    /// Whether a process runs there, with or without a node ID.
+    fn is_up(&self, address: Address) -> bool {
+        self.station(address).is_some() || lock(&self.0.names).newcomers.contains_key(&address)
+    }
+
+    fn key_at(&self, address: Address) -> PublicKey {
+        lock(&self.0.machines)[&address].0
+    }
+
+    /// The last node ID that a machine has run under.
+    pub fn id_at(&self, address: Address) -> NodeId {
+        lock(&self.0.machines)[&address].1
+    }
+
+    fn machines_with(&self, key: &PublicKey) -> Vec<Address> {
+        lock(&self.0.machines).iter().filter(|(_, (it, _))| it == key).map(|(address, _)| *address).collect()
+    }
+
+    /// The running machine that a key leads to: the one that has last connected with it, or else the oldest.
+    fn route(&self, from: Address, key: &PublicKey) -> Option<Address> {
+        let last = self.station(from).and_then(|own| own.hellos().accepted.get(key).map(|(at, _)| *at));
+        last.into_iter().chain(self.machines_with(key)).find(|address| self.is_up(*address))
+    }
+
+    fn delay(&self, from: Address, to: Address) -> Duration {
+        self.weather().draw_delay(self.id_at(from), self.id_at(to))
+    }
+
+    fn is_cut(&self, from: Address, to: Address) -> bool {
+        self.weather().is_cut(self.id_at(from), self.id_at(to))
     }
 
     /// One message's way. Says whether it arrives.
-    async fn hop(&self, from: NodeId, to: NodeId) -> bool {
-        let delay = self.weather().draw_delay(from, to);
-        madsim::time::sleep(delay).await;
-        let weather = self.weather();
-        !weather.is_cut(from, to) && !weather.draw_loss()
+    async fn hop(&self, from: Address, to: Address) -> bool {
+        madsim::time::sleep(self.delay(from, to)).await;
+        !self.is_cut(from, to) && !self.weather().draw_loss()
     }
 
-    /// Makes sure of a connection, as a dial and a hello do.
-    async fn connect(&self, from: NodeId, to: NodeId, lane: Lane) -> Result<(), String> {
+    /// Makes sure of a connection, as a dial and a hello do. Returns the machine that it leads to.
+    async fn connect(&self, from: Address, to: NodeId, lane: Lane) -> Result<Address, String> {
         let own = self.station(from).ok_or("this node is off the network")?;
         let open = lock(&self.0.links).get(&(from, to, lane)).copied();
-        let their_life = self.station(to).map(|station| station.life());
-        if open.is_some() && open == their_life.map(|life| (own.life(), life)) {
-            return Ok(());
+        if let Some(link) = open.filter(|link| self.station(link.to).is_some_and(|it| it.life == link.life)) {
+            return Ok(link.to);
         }
         let dialed = tokio::time::timeout(self.0.timeouts.connect, self.dial(&own, to)).await;
         let dialed = dialed.unwrap_or_else(|_| Err("no connection in time".to_owned()));
         self.count_dial(dialed.is_ok());
-        let life = dialed?;
-        lock(&self.0.links).insert((from, to, lane), (own.life(), life));
-        Ok(())
+        let link = dialed?;
+        lock(&self.0.links).insert((from, to, lane), link);
+        Ok(link.to)
     }
 
-    async fn dial(&self, own: &Station, to: NodeId) -> Result<u64, String> {
-        let from = own.id();
+    async fn dial(&self, own: &Station, target: NodeId) -> Result<Link, String> {
+        let from = own.address;
         if let Some(reason) = own.exclusion() {
             return Err(reason);
         }
-        if !own.admits(to) {
-            self.ask_about_strangers(from);
+        let Some(key) = own.key_of(target) else {
+            self.ask_for_members(from);
             return Err("nothing is known about it".to_owned());
-        }
+        };
         let lost = std::future::pending();
+        let Some(to) = self.route(from, &key) else { return lost.await };
         if !self.hop(from, to).await {
             return lost.await;
         }
         let Some(theirs) = self.station(to).filter(|station| station.is_open()) else { return lost.await };
-        if !theirs.admits(from) {
-            self.ask_about_strangers(to);
+        if theirs.admitted(&own.key).is_none() {
+            own.hellos().shut_out_by.insert(target);
+            self.ask_for_members(to);
             return Err("it refused the connection".to_owned());
         }
         let dialed_at = Instant::now();
         if !self.hop(to, from).await {
             return lost.await;
         }
-        self.exchange_hellos(own, &theirs, dialed_at).await?;
-        own.meet(&theirs);
-        theirs.meet(own);
-        Ok(theirs.life())
+        self.exchange_hellos(own, (&theirs, target), dialed_at).await?;
+        Ok(Link { to, life: theirs.life })
     }
 
-    fn drop_link(&self, from: NodeId, to: NodeId, lane: Lane) {
+    fn drop_link(&self, from: Address, to: NodeId, lane: Lane) {
         lock(&self.0.links).remove(&(from, to, lane));
     }
 
-    /// Where a message that has arrived is handled, if its target still runs.
-    fn arrive(&self, from: NodeId, to: NodeId, kind: &'static str) -> Option<(NodeHandle, Handlers)> {
-        let station = self.station(to)?;
+    /// Who handles a message that has arrived, if its target still runs.
+    fn arrive(&self, (from, to, door): (Address, Address, Door), kind: &'static str) -> Option<Handlers> {
+        let (station, sender, key) = (self.station(to)?, self.id_at(from), self.key_at(from));
         let mut handlers = station.handlers()?;
-        handlers.checks = self.checks(&station, from);
-        if from != CLIENTS && handlers.checks.is_some() && !station.hellos().accepted.contains_key(&from) {
-            return None;
+        if door == Door::Members {
+            handlers.checks = self.checks(&station, key);
+            let is_greeted = station.hellos().accepted.get(&key).is_some_and(|(at, _)| *at == from);
+            if handlers.checks.is_some() && !is_greeted {
+                return None;
+            }
+            // What a removed node had sent goes down with its connections.
+            if station.admitted(&key).is_none() && !planted::has(Bug::OldSessionAdmitted) {
+                return None;
+            }
         }
-        // What a removed node had sent goes down with its connections.
-        if from != CLIENTS && !station.admits(from) && !planted::has(Bug::OldSessionAdmitted) {
-            return None;
-        }
-        self.0.world.note(to, format_args!("{kind} from n{from}"));
-        if from != CLIENTS {
+        self.0.world.note(station.id, format_args!("{kind} from n{sender}"));
+        if door == Door::Members {
             // The log can name it since the last look at all nodes.
             let is_member =
-                handlers.raft.metrics().borrow_watched().membership_config.get_node(&from).is_some();
-            let is_declared = is_member || station.has_declared(from);
-            self.0.world.saw(&Event::Delivered { from, to, kind, is_declared });
+                handlers.raft.metrics().borrow_watched().membership_config.get_node(&sender).is_some();
+            let is_declared = is_member || station.has_declared(sender);
+            station.world.saw(&Event::Delivered { from: sender, to: station.id, kind, is_declared });
         }
-        Some((Handle::current().get_node(node_name(to).as_str())?, handlers))
+        Some(handlers)
     }
-}
-
-/// The name of a node in the simulator.
-pub fn node_name(id: NodeId) -> String {
-    format!("n{id}")
 }
 
 fn encode(message: &impl serde::Serialize) -> bytes::Bytes {

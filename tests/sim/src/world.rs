@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use aspen_model::NodeId;
@@ -9,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 
 use crate::invariants::{Event, Invariants};
+use crate::register::Register;
 use crate::trace::{Trace, Weight};
 
 /// Something that must never be, with both sides of the contradiction.
@@ -43,7 +45,15 @@ impl Violation {
 
 /// The shared part of a run. Clones share it.
 #[derive(Clone, Default)]
-pub struct World(Arc<Inner>);
+pub struct World(Arc<Inner>, Sight);
+
+/// Whether the invariants are shown what happens.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+enum Sight {
+    #[default]
+    Observed,
+    Unobserved,
+}
 
 #[derive(Default)]
 struct Inner {
@@ -51,6 +61,8 @@ struct Inner {
     figures: Mutex<BTreeMap<String, u64>>,
     violation: Mutex<Option<Violation>>,
     invariants: Mutex<Invariants>,
+    register: Mutex<Register>,
+    processes_count: AtomicU64,
     ended: Notify,
     membership_logged: Notify,
 }
@@ -81,8 +93,35 @@ impl World {
         lock(&self.0.trace)
     }
 
+    /// The same world for a process that does not stand for its node ID. The invariants see none of its events.
+    #[must_use]
+    pub fn unobserved(&self) -> Self {
+        Self(self.0.clone(), Sight::Unobserved)
+    }
+
+    /// Whether the invariants see the events that it is shown.
+    pub fn is_observed(&self) -> bool {
+        self.1 == Sight::Observed
+    }
+
+    /// Which data directory stands for each node ID.
+    pub fn register(&self) -> MutexGuard<'_, Register> {
+        lock(&self.0.register)
+    }
+
+    /// A number that no process has had.
+    pub fn next_life(&self) -> u64 {
+        self.0.processes_count.fetch_add(1, Ordering::Relaxed) + 1
+    }
+
     /// Shows an event to every invariant.
     pub fn saw(&self, event: &Event<'_>) {
+        if !self.is_observed() {
+            return;
+        }
+        if let Event::Appended { node, .. } | Event::SnapshotArrived { node, .. } = event {
+            self.register().note_log(*node);
+        }
         let checked = lock(&self.0.invariants).check(event);
         if let Err(violation) = checked {
             self.broken(violation);

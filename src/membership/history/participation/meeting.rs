@@ -103,6 +103,10 @@ impl Participation {
         let Meeting { key, other, .. } = *meeting;
         let clusters = own.introduction.cluster_id.zip(other.cluster_id);
         if let Some((own_id, theirs)) = clusters.filter(|(own, theirs)| own != theirs) {
+            #[cfg(madsim)]
+            if planted::has(Bug::ForeignRefusalCounts) && meeting.incarnation.is_some() {
+                return vec![Action::Answer(Verdict::Refuse(Refusal::OtherIncarnation), Response::default())];
+            }
             let verdict = Verdict::Refuse(Refusal::OtherCluster { own: own_id, theirs });
             return vec![Action::Answer(verdict, Response::default())];
         }

@@ -1,19 +1,20 @@
-//! Rollbacks of a machine's disk, and the guard that must notice them.
+//! What becomes of a machine's disk, and the guard that must notice a rollback.
 
-use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
 
 use aspen_membership::history::testimony::Stage;
-use aspen_model::{ClusterVersion, NodeId, PublicKey};
+use aspen_model::ClusterVersion;
 use aspen_raft::RaftHandle;
 use aspen_raft::consensus::staleness::Freshness;
 use aspen_raft::guard::{Guard, GuardParts, OpenedStorage};
 use aspen_raft::service::Services;
 use aspen_store::disk::SimulatedDisk;
 use aspen_store::metadata::Metadata;
+use aspen_store::metadata::rollback::Reached;
+use aspen_store::types::LogId;
 
-use super::{End, Machine};
+use super::{DATA_DIR, End, Machine, empty_disk};
 use crate::network::{ASK_TIMEOUT, Station};
 use crate::world::{Violation, lock};
 
@@ -29,28 +30,75 @@ pub enum Past {
     Outgrown,
     /// It is intact, but a majority has gone on without its last writes. It may be diverged, but is never barred.
     Abandoned,
+    /// It is a copy, or a fork that no member could prevent. The invariants do not see it.
+    Stray,
+}
+
+/// The file that a start finds corrupt.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Corruption {
+    /// The state.
+    State,
+    /// The log.
+    Log,
+    /// The metadata, so that the directory's ID and cluster are unknown.
+    Metadata,
+    /// The state, and the log has this committed entry.
+    Claims(LogId),
 }
 
 /// A copy of what a disk had synced at one moment.
-pub struct Image {
-    disk: SimulatedDisk,
-    known: BTreeSet<NodeId>,
-}
+pub struct Image(SimulatedDisk);
 
 impl Machine {
     /// Copies its disk.
     pub fn image(&self) -> Image {
-        let known = self.running().map_or_else(|| lock(&self.state).known.clone(), |it| it.station.known());
-        Image { disk: self.disk().after_power_cut(), known }
+        Image(self.disk().after_power_cut())
     }
 
-    /// Ends its process, and puts its disk back.
-    pub fn roll_back(&self, image: &Image) {
+    /// Ends its process, and gives it an empty disk.
+    pub fn wipe(&self) {
+        self.replace_disk(empty_disk(&self.site.settings), "FAULT its disk is empty");
+    }
+
+    /// Ends its process, and gives it a copy of a disk.
+    pub fn mount(&self, image: &Image, past: Past) {
+        self.replace_disk(image.0.after_power_cut(), &format!("FAULT it gets a disk that is {past:?}"));
+        self.set_past(past);
+    }
+
+    /// Has its next process continue the one that wrote its disk, as after a snapshot with memory: it keeps the number of that
+    /// start, asks no member, and leads on. It lacks what that process had not stored.
+    pub fn resume_next(&self) {
+        lock(&self.state).resumes = true;
+    }
+
+    /// Ends its process. No further one can start on its files.
+    pub fn corrupt(&self, corruption: Corruption) {
         self.end(End::PowerCut);
-        self.world.milestone(self.id, "FAULT its disk is rolled back");
-        *lock(&self.disk) = image.disk.after_power_cut();
-        let mut state = lock(&self.state);
-        (state.past, state.known) = (Past::RolledBack, image.known.clone());
+        self.tell(format_args!("FAULT corruption: {corruption:?}"));
+        self.forget_directory();
+        lock(&self.state).corruption = Some(corruption);
+    }
+
+    /// Sets the free space that its disk reports, or makes that ample.
+    pub fn set_free_bytes(&self, free_bytes: Option<u64>) {
+        self.tell(format_args!("has free bytes: {free_bytes:?}"));
+        lock(&self.state).free_bytes = free_bytes;
+    }
+
+    fn replace_disk(&self, disk: SimulatedDisk, fault: &str) {
+        self.end(End::PowerCut);
+        self.tell(fault);
+        *lock(&self.disk) = disk;
+        self.forget_directory();
+    }
+
+    /// Notes that its next process runs on other files.
+    pub(super) fn forget_directory(&self) {
+        self.site.world.register().release(self.address);
+        let state = &mut *lock(&self.state);
+        (state.past, state.reached, state.corruption, state.stage, state.decision) = Default::default();
     }
 
     /// Says what has become of its history.
@@ -69,18 +117,18 @@ impl Machine {
         if lock(&self.state).stage.replace(stage) == Some(stage) {
             return;
         }
-        self.world.milestone(self.id, format_args!("is {}", stage.name()));
-        self.world.count(format!("stage: {}", stage.name()));
+        self.tell(format_args!("is {}", stage.name()));
+        self.site.world.count(format!("stage: {}", stage.name()));
         let past = lock(&self.state).past;
         let is_allowed = match past {
             Past::Intact | Past::Outgrown => !stage.is_excluded(),
             Past::Abandoned => stage != Stage::Barred,
-            Past::RolledBack => true,
+            Past::RolledBack | Past::Stray => true,
         };
         if !is_allowed {
-            let what = format!("node {} is {}, and its past is {past:?}", self.id, stage.name());
+            let what = format!("node {} is {}, and its past is {past:?}", self.id(), stage.name());
             let found = self.running().and_then(|it| it.station.refusal()).unwrap_or_default();
-            self.world.broken(Violation::new(
+            self.site.world.broken(Violation::new(
                 "rollbacks: no needless exclusion",
                 what,
                 "it takes part",
@@ -96,7 +144,7 @@ impl Machine {
         raft: &RaftHandle,
         freshness: &Arc<Freshness>,
     ) -> Arc<Guard> {
-        let (network, own) = (self.network.clone(), self.id);
+        let (network, own) = (self.site.network.clone(), self.address);
         Guard::new(GuardParts {
             metadata: metadata.clone(),
             storage,
@@ -104,7 +152,7 @@ impl Machine {
             supports: ClusterVersion::NEWEST,
             raft: raft.clone(),
             freshness: freshness.clone(),
-            timings: self.settings.timings(),
+            timings: self.site.settings.timings(),
             ask_timeout: ASK_TIMEOUT,
             disconnect: Box::new(move |key| network.disconnect_key(own, &key)),
         })
@@ -112,14 +160,30 @@ impl Machine {
 
     /// Runs the rounds of statements and the guard's upkeep, if there is a guard.
     pub(super) async fn keep_guard(self: Arc<Self>, station: Arc<Station>, services: Services) {
-        let (Some(guard), wire) = (station.guard(), self.network.witnesses(self.id)) else { return };
-        let asking = self.network.keep_asking(&station);
-        futures::join!(asking, guard.run(&wire, &*services.replica, Path::new("/data")));
+        let (Some(guard), wire) = (station.guard(), self.site.network.witnesses(self.address)) else {
+            return;
+        };
+        let asking = self.site.network.keep_asking(&station);
+        futures::join!(asking, guard.run(&wire, &*services.replica, Path::new(DATA_DIR)));
     }
 
-    /// The keys that its settings name.
-    pub(super) fn listed(&self) -> Vec<PublicKey> {
-        let list = self.identity.as_ref().and_then(|identity| lock(&identity.declaration).list.clone());
-        list.into_iter().flatten().filter_map(|listed| listed.public_key).collect()
+    /// A disk that only lost its power never looks as if it had been rolled back: members would shut the node out.
+    pub(super) fn check_progress(&self, found: &Reached) {
+        if !self.is_observed() || matches!(lock(&self.state).past, Past::RolledBack | Past::Outgrown) {
+            return;
+        }
+        let said = lock(&self.state).reached;
+        let acknowledged = self.site.network.acknowledged_by(self.id()).into_iter();
+        let acknowledged = acknowledged.map(|log_id| Reached { log: Some(log_id), vote: None });
+        for before in acknowledged.chain([said]).filter(|before| found.lacks(before)) {
+            let what = format!("node {} comes back with less than others know it to have had", self.id());
+            let (expected, found) = (format!("{before:?}"), format!("{found:?}"));
+            self.site.world.broken(Violation::new(
+                "no node loses what others remember",
+                what,
+                expected,
+                found,
+            ));
+        }
     }
 }

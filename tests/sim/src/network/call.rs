@@ -3,7 +3,9 @@
 use std::pin::pin;
 use std::time::{Duration, Instant};
 
-use aspen_model::{Event, KeyRange, KvError, NodeId, RangeRequest, ReadReply, Reply, Request, Revision};
+use aspen_model::{
+    Event, KeyRange, KvError, NodeId, PublicKey, RangeRequest, ReadReply, Reply, Request, Revision,
+};
 use aspen_raft::backend::KeyValueStore;
 use aspen_store::state::watch::{News, Watched};
 use bytes::Bytes;
@@ -14,7 +16,8 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
 
-use super::{CLIENTS, Handlers, Lane, Network, decode, encode};
+use super::membership::KNOCK_TIMEOUT;
+use super::{Address, Door, Handlers, Lane, Network, decode, encode};
 use crate::chance;
 use crate::invariants::watches::FIRST_CHANGE;
 
@@ -103,13 +106,50 @@ impl Network {
         request: &ClientRequest,
         patience: Duration,
     ) -> Result<ClientReply, CallError> {
-        self.send(CLIENTS, to, "client", request, patience, serve_client).await
+        let address = self.0.world.register().address_of(to);
+        self.ask_machine(address.unwrap_or(Address::CLIENTS), request, patience).await
+    }
+
+    /// The same with whichever node runs on a machine.
+    ///
+    /// # Errors
+    /// The same.
+    pub async fn ask_machine(
+        &self,
+        to: Address,
+        request: &ClientRequest,
+        patience: Duration,
+    ) -> Result<ClientReply, CallError> {
+        self.send((Address::CLIENTS, to, Door::Open), "client", request, patience, serve_client).await
+    }
+
+    /// Asks the owner of a key without a hello. Returns nothing if no node answers.
+    pub(super) async fn knock<Q, A>(
+        &self,
+        from: Address,
+        key: PublicKey,
+        kind: &'static str,
+        request: &Q,
+        serve: Serve<Q, A>,
+    ) -> Option<A>
+    where
+        Q: Serialize + DeserializeOwned + Send + 'static,
+        A: Serialize + DeserializeOwned + Send + 'static,
+    {
+        let to = self.route(from, &key).filter(|to| !self.is_cut(from, *to) && !self.is_cut(*to, from));
+        let Some(to) = to else {
+            madsim::time::sleep(self.0.timeouts.connect).await;
+            return None;
+        };
+        // A process without a node ID turns the caller away.
+        (self.hop(from, to).await && self.hop(to, from).await && self.station(to)?.is_open()).then_some(())?;
+        self.send((from, to, Door::Open), kind, request, KNOCK_TIMEOUT, serve).await.ok()
     }
 
     /// Asks one node on behalf of another.
     pub(super) async fn call<Q, A>(
         &self,
-        (from, to, lane): (NodeId, NodeId, Lane),
+        (from, to, lane): (Address, NodeId, Lane),
         kind: &'static str,
         request: &Q,
         patience: Duration,
@@ -120,8 +160,8 @@ impl Network {
         A: Serialize + DeserializeOwned + Send + 'static,
     {
         let called = async {
-            self.connect(from, to, lane).await.map_err(CallError::NotSent)?;
-            self.send(from, to, kind, request, patience, serve).await
+            let to = self.connect(from, to, lane).await.map_err(CallError::NotSent)?;
+            self.send((from, to, Door::Members), kind, request, patience, serve).await
         };
         match tokio::time::timeout(patience, called).await {
             Ok(answer) => answer,
@@ -131,8 +171,7 @@ impl Network {
 
     pub(super) async fn send<Q, A>(
         &self,
-        from: NodeId,
-        to: NodeId,
+        way @ (from, to, _): (Address, Address, Door),
         kind: &'static str,
         request: &Q,
         patience: Duration,
@@ -154,10 +193,10 @@ impl Network {
                 let (network, request) = (network.clone(), request.clone());
                 tokio::spawn(async move {
                     madsim::time::sleep(chance::millis(1, 100)).await;
-                    network.serve(from, to, kind, request, serve).await;
+                    network.serve(way, kind, request, serve).await;
                 });
             }
-            let Some(answer) = network.serve(from, to, kind, request, serve).await else { return };
+            let Some(answer) = network.serve(way, kind, request, serve).await else { return };
             if network.hop(to, from).await {
                 reply.send(answer).ok();
             }
@@ -175,8 +214,7 @@ impl Network {
 
     async fn serve<Q, A>(
         &self,
-        from: NodeId,
-        to: NodeId,
+        way @ (_, to, _): (Address, Address, Door),
         kind: &'static str,
         request: Bytes,
         serve: Serve<Q, A>,
@@ -185,8 +223,8 @@ impl Network {
         Q: DeserializeOwned + Send + 'static,
         A: Serialize + Send + 'static,
     {
-        let (node, handlers) = self.arrive(from, to, kind)?;
-        let served = node.spawn(async move { encode(&serve(handlers, decode(&request)).await) });
+        let handlers = self.arrive(way, kind)?;
+        let served = to.node().spawn(async move { encode(&serve(handlers, decode(&request)).await) });
         // An error is the death of the node.
         served.await.ok()
     }

@@ -3,16 +3,15 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use aspen_model::{ClusterError, NodeId, Peer, PublicKey};
+use aspen_model::{ClusterError, NodeId, Peer};
 use aspen_raft::forward::{ForwardError, ForwardHandler, ForwardReply, ForwardRequest, Forwarder};
 use aspen_raft::guard::Guard;
 use aspen_raft::leader_read::LeaderReadReply;
-use aspen_store::metadata::rollback::Process;
 use async_trait::async_trait;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 
-use super::{CallError, Handlers, Lane, Network};
+use super::{Address, CallError, Handlers, Lane, Network};
 use aspen_raft::peers::{Acquaintance, Peers};
 
 /// The least time that a forwarded request gets.
@@ -20,13 +19,13 @@ const FORWARD_TIMEOUT_MIN: Duration = Duration::from_millis(300);
 
 /// The way from one node to other members.
 pub struct SimulatedForwarder {
-    own: NodeId,
+    own: Address,
     network: Network,
 }
 
 impl SimulatedForwarder {
     /// That of a node.
-    pub fn new(own: NodeId, network: Network) -> Self {
+    pub fn new(own: Address, network: Network) -> Self {
         Self { own, network }
     }
 }
@@ -37,17 +36,22 @@ impl Peers for SimulatedForwarder {
         let node_id = peer.node_id;
         let unreachable = |reason: &str| ForwardError::Unreachable { node_id, reason: reason.to_owned() };
         let station = self.network.station(self.own).ok_or_else(|| unreachable("off the network"))?;
-        let before = if station.admits(node_id) { Acquaintance::Known } else { Acquaintance::New };
-        station.declare(node_id);
+        let before = if station.key_of(node_id).is_some() { Acquaintance::Known } else { Acquaintance::New };
+        let declared = station.book.change(|known| known.declare(peer.clone()));
+        declared.map_err(|error| unreachable(&error.to_string()))?;
         let met = self.network.connect(self.own, node_id, Lane::Control).await;
-        if met.is_err() && before == Acquaintance::New {
-            station.forget(node_id);
+        match (&met, before) {
+            (Ok(_), _) => self.network.tell_members(&station, node_id).await,
+            (Err(_), Acquaintance::New) => self.forget(peer),
+            (Err(_), Acquaintance::Known) => {}
         }
         met.map(|_| before).map_err(|reason| unreachable(&reason))
     }
 
-    fn process_of(&self, key: &PublicKey) -> Option<Process> {
-        self.network.station(self.own)?.process_of(key)
+    fn make_way_for(&self, peer: &Peer) {
+        if let Some(station) = self.network.station(self.own) {
+            self.network.cut_off(self.own, &station.book.change(|known| known.make_way_for(peer)));
+        }
     }
 
     fn refusal(&self) -> Option<String> {
@@ -60,7 +64,7 @@ impl Peers for SimulatedForwarder {
 
     fn forget(&self, peer: &Peer) {
         if let Some(station) = self.network.station(self.own) {
-            station.forget(peer.node_id);
+            station.book.change(|known| known.forget(peer.node_id));
         }
     }
 }

@@ -1,64 +1,188 @@
-//! The calls that the reconciler depends on: its poll of the members, and the requests of machines that are not members.
+//! The calls on membership: the members' reports, those of the initial members, and the requests of machines that are not members.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use aspen_membership::application::{ApplyCall, Decision};
-use aspen_model::{ClusterError, JoinCall, NodeId, limits};
+use aspen_membership::application::{Answer, ApplyCall, Decision};
+use aspen_membership::bootstrap::founding::{FoundingRefusal, FoundingView};
+use aspen_membership::entry::{Found, JoinError};
+use aspen_membership::reconciler::report::NO_DISK_SPACE;
+use aspen_model::{
+    ClusterError, ClusterId, Finding, Founding, JoinCall, JoinRefusal, NodeId, NodeInfo, NodeReport,
+    NodeView, NodeVitals, Peer, PublicKey, Severity, limits,
+};
+use aspen_raft::backend::ClusterController;
+use aspen_raft::doctor;
 use aspen_raft::forward::ForwardHandler;
-use aspen_raft::service::membership::reconciler::{Poll, Report};
+use aspen_raft::service::membership::answers::{self, Machine};
+use aspen_raft::service::reports::Call;
 use futures::FutureExt;
-use futures::future::{BoxFuture, join_all};
+use futures::future::BoxFuture;
+use futures::stream::{FuturesUnordered, StreamExt};
 
-use super::{CLIENTS, Handlers, Lane, Network};
+use super::{Address, Handlers, Lane, Network, Station};
 
-/// Time for a member's report, which [`Poll`] prescribes.
+/// Time for a member's report, as in the node.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Time for an applicant's call, a little more than the member takes to ask the leader.
-const APPLICANT_TIMEOUT: Duration = Duration::from_millis(limits::REQUEST_TIMEOUT_MS + 500);
+/// Time for the answer to a machine, a little more than the member takes to ask the leader.
+pub(super) const KNOCK_TIMEOUT: Duration = Duration::from_millis(limits::REQUEST_TIMEOUT_MS + 500);
+
+/// An assigned ID, with the members.
+type Welcomed = (NodeId, Vec<Peer>);
 
 impl Network {
-    /// The poll of a node's reconciler.
-    pub fn poll(&self, own: NodeId) -> Poll {
-        let network = self.clone();
-        Arc::new(move || {
-            let network = network.clone();
-            Box::pin(async move {
-                let members = network.station(own).map(|station| station.members()).unwrap_or_default();
-                let reports = members.into_iter().map(|member| network.report(own, member));
-                join_all(reports).await.into_iter().flatten().collect()
-            })
-        })
+    /// Makes the calls that a node's table of reports asks for, until it is dropped.
+    pub async fn keep_polling(self, own: Arc<Station>) {
+        let Some(handlers) = own.handlers() else { return };
+        let (reports, mut calls) = (&handlers.service.replica.reports, FuturesUnordered::new());
+        let ask = async |call: Call| {
+            let report = if call.node_id == own.id {
+                Some(report(&handlers))
+            } else {
+                self.report(&own, call.node_id).await
+            };
+            let (node_id, reachable) = (call.node_id, report.is_some());
+            reports.note(
+                call,
+                (NodeView { node_id, reachable, unreachable_since_ms: None, reason: None, report }, None),
+            );
+        };
+        loop {
+            tokio::select! {
+                biased;
+                Some(()) = calls.next() => {}
+                due = reports.due_calls() => calls.extend(due.into_iter().map(|call| ask(call).boxed())),
+            }
+        }
     }
 
-    async fn report(&self, own: NodeId, member: NodeId) -> Option<(NodeId, Report)> {
-        let json = self
-            .call((own, member, Lane::Control), "report", &(), REPORT_TIMEOUT, serve_report)
-            .await
-            .ok()?;
-        let declaration = serde_json::from_str(&json).expect("what was encoded can be decoded");
-        Some((member, Report { declaration, ..Report::default() }))
+    async fn report(&self, own: &Station, member: NodeId) -> Option<NodeReport> {
+        let json =
+            self.call((own.address, member, Lane::Control), "report", &(), REPORT_TIMEOUT, |handlers, ()| {
+                async move { serde_json::to_string(&report(&handlers)).expect("a report is JSON") }.boxed()
+            });
+        Some(serde_json::from_str(&json.await.ok()?).expect("what was encoded can be decoded"))
+    }
+
+    /// Asks another initial member for its view.
+    pub async fn ask_founder(&self, own: &Station, to: NodeId) -> Result<FoundingView, String> {
+        let (way, limit) = ((own.address, to, Lane::Control), self.0.timeouts.connect);
+        let view = self.call(way, "founding", &(), limit, |handlers, ()| {
+            async move { handlers.founding_view().await }.boxed()
+        });
+        view.await.map_err(|error| error.to_string())
+    }
+
+    /// Has it agree to a bootstrap.
+    pub async fn propose(&self, own: &Station, to: NodeId, founding: Founding) -> Result<(), String> {
+        let (way, limit, request) =
+            ((own.address, to, Lane::Control), self.0.timeouts.stall, (own.id, founding));
+        let answer = self.call(way, "agree", &request, limit, |handlers, (caller, founding)| {
+            async move {
+                answers::agree(&handlers.founding_view().await, handlers.metadata, Some(caller), founding)
+                    .await
+            }
+            .boxed()
+        });
+        let agreed: Result<(), FoundingRefusal> = answer.await.map_err(|error| error.to_string())?;
+        agreed.map_err(|refusal| refusal.to_string())
+    }
+
+    /// Asks a node for its cluster.
+    pub async fn probe(&self, own: Address, info: NodeInfo) -> Option<Found> {
+        let key = self.key_at(own);
+        let answer = self.knock(own, info.public_key, "probe", &key, |handlers, key| {
+            async move { answers::cluster(&handlers.service, &handlers.metadata, handlers.caller(key)) }
+                .boxed()
+        });
+        let Answer::Cluster { cluster_id, has_leader, knows_caller } = answer.await? else { return None };
+        Some(Found { info, cluster_id, has_leader, knows_caller })
     }
 
     /// Takes an application to a member. Returns nothing if that does not answer.
-    pub async fn apply(&self, to: NodeId, call: ApplyCall) -> Option<Result<Decision, ClusterError>> {
-        let answer = self.send(CLIENTS, to, "apply", &call, APPLICANT_TIMEOUT, |handlers, call| {
-            async move { handlers.service.forwarded.apply(call).await }.boxed()
-        });
-        answer.await.ok()
+    pub async fn apply(&self, own: Address, member: &Found, call: ApplyCall) -> Option<Answer> {
+        self.knock(own, member.info.public_key, "apply", &(member.cluster_id, call), serve_application).await
     }
 
-    /// Asks a member to add a node, which learns the outcome from its own log.
-    pub async fn join(&self, to: NodeId, call: JoinCall) {
-        let answer = self.send(CLIENTS, to, "join", &call, APPLICANT_TIMEOUT, |handlers, call| {
-            async move { handlers.service.forwarded.join(call).await }.boxed()
-        });
-        answer.await.ok();
+    /// Takes a ticket to its members, one after the other.
+    ///
+    /// # Errors
+    /// A refusal, or the reason of the last one.
+    pub async fn join(
+        &self,
+        own: Address,
+        members: Vec<PublicKey>,
+        request: (ClusterId, JoinCall),
+    ) -> Result<Welcomed, JoinError> {
+        let mut failure = "no member answers".to_owned();
+        for key in members.into_iter().filter(|key| *key != request.1.joiner.public_key) {
+            match self.knock(own, key, "join", &request, serve_join).await {
+                Some(Ok(welcomed)) => return Ok(welcomed),
+                Some(Err(ClusterError::JoinRefused(refusal))) => return Err(JoinError::Refused { refusal }),
+                Some(Err(error)) => failure = error.to_string(),
+                None => {}
+            }
+        }
+        Err(JoinError::NotYet(failure))
     }
 }
 
-fn serve_report(handlers: Handlers, (): ()) -> BoxFuture<'static, String> {
-    let declaration = handlers.service.replica.declarations.own();
-    async move { serde_json::to_string(&declaration).expect("a declaration is JSON") }.boxed()
+impl Handlers {
+    /// This node's view of a bootstrap.
+    pub async fn founding_view(&self) -> FoundingView {
+        answers::founding_view(&self.raft, &self.metadata, self.founders.clone()).await
+    }
+
+    fn caller(&self, key: PublicKey) -> Machine {
+        let known = self.book.known();
+        Machine { key, was_member: known.was_member(&key), is_listed: known.is_listed(&key) }
+    }
+}
+
+fn report(Handlers { service, cluster, disk, reader, .. }: &Handlers) -> NodeReport {
+    let no_space = |_| Finding::new(Severity::Warning, NO_DISK_SPACE, "its disk lacks space", "add space");
+    let vitals = NodeVitals {
+        leader_priority: 0,
+        is_stopping: false,
+        restart: None,
+        serve_relay: None,
+        clock_ms: reader.clock().now_ms(),
+        fsync_us: None,
+        lag_ms: 0,
+        declaration: Some(service.replica.declarations.own()),
+        findings: disk.refusal(Instant::now()).map(no_space).into_iter().collect(),
+    };
+    NodeReport { vitals: Some(vitals), ..doctor::report_of(cluster.status()) }
+}
+
+fn serve_application(
+    handlers: Handlers,
+    (given, call): (ClusterId, ApplyCall),
+) -> BoxFuture<'static, Answer> {
+    async move {
+        let caller = handlers.caller(call.application.joiner.public_key);
+        let mut answer =
+            answers::application(&handlers.service, &handlers.metadata, caller, given, call).await;
+        if let Answer::Decided(Decision::Admitted { .. }, members) = &mut answer {
+            *members = handlers.book.members();
+            members.retain(|member| member.info.public_key != caller.key);
+        }
+        answer
+    }
+    .boxed()
+}
+
+fn serve_join(
+    handlers: Handlers,
+    (given, call): (ClusterId, JoinCall),
+) -> BoxFuture<'static, Result<Welcomed, ClusterError>> {
+    async move {
+        let own = handlers.metadata.cluster_id();
+        if own != Some(given) {
+            return Err(JoinRefusal::OtherCluster { given, own }.into());
+        }
+        Ok((handlers.service.forwarded.join(call).await?, handlers.book.members()))
+    }
+    .boxed()
 }

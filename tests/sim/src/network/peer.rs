@@ -24,7 +24,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::call::Serve;
-use super::{CallError, Handlers, Lane, Network};
+use super::{Address, CallError, Handlers, Lane, Network};
 
 type RpcError = RPCError<TypeConfig>;
 type AppendRequest = AppendEntriesRequest<TypeConfig>;
@@ -35,13 +35,13 @@ type Answer<A> = Result<A, String>;
 /// Makes clients of other nodes for one node's Raft.
 #[derive(Clone)]
 pub struct SimulatedNetwork {
-    own: NodeId,
+    own: Address,
     network: Network,
 }
 
 impl SimulatedNetwork {
     /// That of a node.
-    pub fn new(own: NodeId, network: Network) -> Self {
+    pub fn new(own: Address, network: Network) -> Self {
         Self { own, network }
     }
 
@@ -64,7 +64,7 @@ impl RaftNetworkFactory<TypeConfig> for SimulatedNetwork {
 
 /// One node's client of another.
 pub struct PeerClient {
-    own: NodeId,
+    own: Address,
     target: NodeId,
     network: Network,
     /// Whether all that is appended here are heartbeats.
@@ -72,7 +72,7 @@ pub struct PeerClient {
 }
 
 impl PeerClient {
-    fn way(&self) -> (NodeId, NodeId) {
+    fn way(&self) -> (Address, NodeId) {
         (self.own, self.target)
     }
 

@@ -12,7 +12,7 @@ use openraft::alias::SnapshotOf;
 use openraft::raft::SnapshotResponse;
 use tokio::sync::{mpsc, oneshot};
 
-use super::{Handlers, Lane, Network, decode, encode};
+use super::{Address, Door, Handlers, Lane, Network, decode, encode};
 use crate::invariants::Event;
 use crate::world::World;
 
@@ -28,7 +28,7 @@ impl Network {
     /// Sends a snapshot and waits until it is installed.
     pub(super) async fn send_snapshot(
         &self,
-        from: NodeId,
+        from: Address,
         to: NodeId,
         vote: Vote,
         snapshot: Snapshot,
@@ -39,21 +39,21 @@ impl Network {
 
     async fn transfer(
         &self,
-        from: NodeId,
+        from: Address,
         to: NodeId,
         vote: Vote,
         snapshot: Snapshot,
     ) -> Result<SnapshotResponse<TypeConfig>, String> {
-        self.connect(from, to, Lane::Snapshot).await?;
+        let (own, to) = (to, self.connect(from, to, Lane::Snapshot).await?);
         let session = self.open_session(from, to);
         let (mut requests, arriving) = self.wire(&session, from, to);
         let (answer, answered) = oneshot::channel();
-        let (node, handlers) = self.arrive(from, to, "snapshot").ok_or("it is gone")?;
+        let handlers = self.arrive((from, to, Door::Members), "snapshot").ok_or("it is gone")?;
         let header: (Vote, SnapshotMeta, u64) =
             decode(&encode(&(vote, snapshot.meta, snapshot.snapshot.len())));
-        let (world, idle) = (self.0.world.clone(), self.0.timeouts.idle);
-        node.spawn(async move {
-            answer.send(receive(&world, to, &handlers, header, arriving, idle).await).ok();
+        let (world, idle) = (self.station(to).ok_or("it is gone")?.world.clone(), self.0.timeouts.idle);
+        to.node().spawn(async move {
+            answer.send(receive(&world, own, &handlers, header, arriving, idle).await).ok();
         });
         let mut pieces = std::pin::pin!(snapshot.snapshot.pieces());
         while let Some(piece) = pieces.next().await {
@@ -84,6 +84,7 @@ async fn receive(
     if let Some(mut check) = handlers.check_leader() {
         check.snapshot(vote, &meta).await.map_err(|withheld| withheld.to_string())?;
     }
+    handlers.disk.room_for_snapshot(len).map_err(|_| "not enough disk space")?;
     let mut incoming = handlers.inbox.begin().await.map_err(|error| error.to_string())?;
     let mut received = 0;
     loop {

@@ -16,7 +16,7 @@ use futures::{Stream, StreamExt};
 use openraft::raft::{AppendEntriesRequest, StreamAppendResult};
 use tokio::sync::mpsc;
 
-use super::{Handlers, Lane, Network, decode, encode};
+use super::{Address, Door, Handlers, Lane, Network, decode, encode};
 use crate::chance;
 use crate::world::lock;
 
@@ -28,8 +28,8 @@ const HELD_POLL: Duration = Duration::from_millis(10);
 
 /// One stream, as the node that lets it in sees it.
 pub(super) struct Session {
-    pub(super) from: NodeId,
-    pub(super) to: NodeId,
+    pub(super) from: Address,
+    pub(super) to: Address,
     closed: AtomicBool,
 }
 
@@ -47,7 +47,7 @@ impl Session {
 /// The sending end of one direction. If it is dropped without [`Self::finish`], what is on its way arrives or not.
 pub(super) struct WireSender {
     network: Network,
-    way: (NodeId, NodeId),
+    way: (Address, Address),
     queue: mpsc::UnboundedSender<(Instant, Bytes)>,
     last_arrival: Instant,
     /// Whether the end of the stream takes along what is on its way.
@@ -57,7 +57,7 @@ pub(super) struct WireSender {
 
 impl WireSender {
     pub(super) fn send(&mut self, message: Bytes) {
-        let delay = self.network.weather().draw_delay(self.way.0, self.way.1);
+        let delay = self.network.delay(self.way.0, self.way.1);
         self.last_arrival = self.last_arrival.max(Instant::now() + delay);
         // A receiver that is gone is silent.
         self.queue.send((self.last_arrival, message)).ok();
@@ -78,7 +78,7 @@ impl Drop for WireSender {
 }
 
 impl Network {
-    pub(super) fn open_session(&self, from: NodeId, to: NodeId) -> Arc<Session> {
+    pub(super) fn open_session(&self, from: Address, to: Address) -> Arc<Session> {
         let session = Arc::new(Session { from, to, closed: AtomicBool::new(false) });
         lock(&self.0.streams).push(Arc::downgrade(&session));
         session
@@ -88,8 +88,8 @@ impl Network {
     pub(super) fn wire(
         &self,
         session: &Arc<Session>,
-        from: NodeId,
-        to: NodeId,
+        from: Address,
+        to: Address,
     ) -> (WireSender, mpsc::UnboundedReceiver<Bytes>) {
         let (queue, queued) = mpsc::unbounded_channel();
         let (out, received) = mpsc::unbounded_channel();
@@ -111,23 +111,24 @@ impl Network {
     /// Opens a stream of appends to a node.
     pub(super) async fn open_appends<S>(
         &self,
-        from: NodeId,
-        to: NodeId,
+        from: Address,
+        target: NodeId,
         input: S,
     ) -> Result<AppendPipe, String>
     where
         S: Stream<Item = AppendRequest> + Send + Unpin + 'static,
     {
-        self.connect(from, to, Lane::Append).await?;
+        let to = self.connect(from, target, Lane::Append).await?;
         let session = self.open_session(from, to);
         let (requests, arriving) = self.wire(&session, from, to);
         let (answers, results) = self.wire(&session, to, from);
-        let (node, handlers) = self.arrive(from, to, "stream").ok_or("it is gone")?;
+        let handlers = self.arrive((from, to, Door::Members), "stream").ok_or("it is gone")?;
         let network = self.clone();
-        node.spawn(async move { serve_appends(&network, (from, to), handlers, arriving, answers).await });
+        to.node()
+            .spawn(async move { serve_appends(&network, (from, to), handlers, arriving, answers).await });
         let sent = Arc::new(AtomicU64::new(0));
         let pump = tokio::spawn(pump(input, requests, sent.clone()));
-        Ok(AppendPipe { network: self.clone(), way: (from, to), results, sent, received: 0, pump })
+        Ok(AppendPipe { network: self.clone(), way: (from, target), results, sent, received: 0, pump })
     }
 }
 
@@ -135,8 +136,8 @@ struct Wire {
     network: Network,
     session: Arc<Session>,
     is_reset: Arc<AtomicBool>,
-    from: NodeId,
-    to: NodeId,
+    from: Address,
+    to: Address,
 }
 
 impl Wire {
@@ -151,7 +152,7 @@ impl Wire {
             }
             // What is cut is sent again until it gets through, in order.
             let held_since = Instant::now();
-            while self.network.weather().is_cut(self.from, self.to) {
+            while self.network.is_cut(self.from, self.to) {
                 if held_since.elapsed() > self.network.0.timeouts.idle || self.is_over() {
                     return;
                 }
@@ -171,7 +172,7 @@ impl Wire {
 /// Feeds a stream of appends to Raft, and its results back, in order.
 async fn serve_appends(
     network: &Network,
-    (from, to): (NodeId, NodeId),
+    (from, to): (Address, Address),
     handlers: Handlers,
     arriving: mpsc::UnboundedReceiver<Bytes>,
     mut answers: WireSender,
@@ -179,10 +180,13 @@ async fn serve_appends(
     let state = (arriving, network.clone(), handlers.check_leader());
     let requests = futures::stream::unfold(state, move |(mut arriving, network, mut check)| async move {
         let message = arriving.recv().await?;
-        network.arrive(from, to, "append")?;
+        let handlers = network.arrive((from, to, Door::Members), "append")?;
         let request: AppendRequest = decode(&message);
         if let Some(check) = &mut check {
             check.append(&request).await.ok()?;
+        }
+        if !request.entries.is_empty() && !handlers.disk.room_for_entries(message.len() as u64).await {
+            return None;
         }
         Some((request, (arriving, network, check)))
     });
@@ -209,7 +213,7 @@ where
 /// An open stream of appends.
 pub(super) struct AppendPipe {
     network: Network,
-    way: (NodeId, NodeId),
+    way: (Address, NodeId),
     results: mpsc::UnboundedReceiver<Bytes>,
     sent: Arc<AtomicU64>,
     received: u64,

@@ -4,25 +4,26 @@
 //! The [`rules`] hold throughout. After each incident, the voters must be exactly the machines that the operator wants.
 
 mod fleet;
-mod host;
 mod incident;
 mod ledger;
 mod lists;
 pub(crate) mod rollbacks;
 mod rules;
+mod server;
 
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 use std::time::Duration;
 
+use aspen_model::ClusterVersion;
 use aspen_store::testing::planted::Bug;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use madsim::runtime::Handle;
 use madsim::time::sleep;
 
-use self::fleet::Fleet;
+use self::fleet::{Fleet, Form};
 use self::incident::Incident;
 use self::lists::Late;
 use super::{liveness, mixed};
@@ -61,7 +62,7 @@ const PLAIN_SEEDS: Range<u64> = Incident::CYCLE.len() as u64..2 * Incident::CYCL
 /// The rule that an injected bug of the reconciler breaks, and the seed that shows it.
 pub(crate) fn rule_and_seed_for(bug: Bug) -> Option<(&'static str, u64)> {
     let (rule, incident) = match bug {
-        Bug::OldIdAssignedAgain => (rules::NEW_ID, Incident::DataLoss),
+        Bug::OldIdAssignedAgain => (rules::NEW_ID, Incident::RepeatedWipes),
         Bug::AdmittedBeforeRemoval => (rules::REMOVAL_FIRST, Incident::Refusal),
         Bug::DivergedNodeHeals => (rules::DIVERGED, Incident::Divergence),
         Bug::CloneReplacesMember => (rules::CLONE, Incident::Clone),
@@ -72,6 +73,7 @@ pub(crate) fn rule_and_seed_for(bug: Bug) -> Option<(&'static str, u64)> {
         Bug::OneListRemoves => (rules::ALL_LISTS, Incident::Swap(Late::Staying)),
         Bug::RunningMemberDropped => (rules::CONSENT, Incident::Swap(Late::Dropped)),
         Bug::RemovedBeforeSuccessor => (rules::TOLERANCE, Incident::Swap(Late::Added)),
+        Bug::PromotedWithoutData => (rules::PROMOTION, Incident::SmallDisk),
         _ => return None,
     };
     PLAIN_SEEDS.zip(Incident::CYCLE).find(|(_, first)| *first == incident).map(|(seed, _)| (rule, seed))
@@ -89,6 +91,7 @@ fn settings() -> Settings {
         heartbeat_ms: 200,
         election_ms: (600, 1_200),
         has_real_timeouts: true,
+        is_guarded: true,
         checkpoint_ms: 2_000,
         ..mixed::settings()
     }
@@ -97,7 +100,7 @@ fn settings() -> Settings {
 fn script(run: Run) -> BoxFuture<'static, Result<(), Violation>> {
     async move {
         let incidents = Incident::choose(Handle::current().seed());
-        let mut fleet = Fleet::new(&run.cluster);
+        let mut fleet = fleet_for(&run, &incidents);
         within_time(&run, "the declared cluster is not formed", fleet.form()).await?;
         let clients = run.start_clients();
         for incident in incidents {
@@ -116,6 +119,19 @@ fn script(run: Run) -> BoxFuture<'static, Result<(), Violation>> {
         run.finish(clients).await
     }
     .boxed()
+}
+
+/// Hosts that can go through these incidents. Those of a plain seed have the first such form, and the newest version.
+fn fleet_for(run: &Run, incidents: &[Incident]) -> Fleet {
+    let mut forms = Form::ALL.to_vec();
+    forms.retain(|form| incidents.iter().all(|incident| incident.forms().contains(form)));
+    let newest = ClusterVersion::NEWEST;
+    if PLAIN_SEEDS.contains(&Handle::current().seed()) {
+        return Fleet::new(&run.cluster, forms[0], newest);
+    }
+    let oldest = incidents.iter().map(|incident| incident.oldest_version()).max().unwrap_or(newest);
+    let version = chance::one_of(&[newest, newest, ClusterVersion::FOURTH, oldest]);
+    Fleet::new(&run.cluster, chance::one_of(&forms), version)
 }
 
 /// Injects random faults for a while, and kills a few leaders that have just logged a membership.
@@ -138,7 +154,7 @@ async fn disturb(cluster: Cluster, under_way: Arc<AtomicUsize>) {
     futures::future::join(random.map(drop), aimed).await;
 }
 
-async fn within_time(run: &Run, failure: &str, step: impl Future<Output = ()>) -> Result<(), Violation> {
+async fn within_time<T>(run: &Run, failure: &str, step: impl Future<Output = T>) -> Result<T, Violation> {
     tokio::time::timeout(INCIDENT_TIMEOUT, step).await.map_err(|_| {
         let findings = fleet::findings(&run.cluster).into_iter().map(|finding| finding.message);
         let found = format!("{}; {:?}", liveness::standing(run), Vec::from_iter(findings));

@@ -15,7 +15,7 @@ use tokio::time::Instant;
 
 use super::count_step;
 use crate::service::reconfiguration::applications::Pending;
-use crate::service::{Services, stopping, unreadable};
+use crate::service::{Services, unreadable};
 
 /// Time for which a waiting machine is reported after it has last applied. It applies several times within it.
 const REPORTED_FOR: Duration = Duration::from_secs(15);
@@ -151,14 +151,6 @@ async fn dossier(services: &Services, view: &View, call: &ApplyCall) -> Result<D
 /// Whether this leader's history lacks an entry that the applicant has committed.
 async fn has_diverged(services: &Services, call: &ApplyCall) -> Result<bool, KvError> {
     let Some(position) = call.committed() else { return Ok(false) };
-    if let Some(guard) = services.replica.peers.guard() {
-        return Ok(guard.history().relation(&position).await.map_err(unreadable)? != Relation::Contains);
-    }
-    // A simulated leader may have no guard. It compares log IDs, and knows only the order of purged entries.
-    let held = position.log_id;
-    let lacks = services.replica.raft.with_raft_state(move |state| match state.log_ids.get(held.index) {
-        Some(own) => own != held,
-        None => state.log_ids.purged().is_none_or(|purged| held.index > purged.index || held > *purged),
-    });
-    lacks.await.map_err(|fatal| stopping(&fatal.to_string()))
+    let guard = services.replica.peers.guard().expect("a node that takes applications has a guard");
+    Ok(guard.history().relation(&position).await.map_err(unreadable)? != Relation::Contains)
 }

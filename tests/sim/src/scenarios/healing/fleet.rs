@@ -4,16 +4,19 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use aspen_model::{Finding, Listed, MembershipChange, NodeId, PublicKey, SecretHash};
+use aspen_membership::entry::Ticket;
+use aspen_model::{ClusterVersion, Finding, MembershipChange, NodeId, PublicKey, SecretHash};
 use aspen_raft::backend::ClusterController;
 use madsim::rand::random;
 use madsim::time::sleep;
 
-use super::host::Host;
-use super::rules::Rules;
-use super::{POLL_INTERVAL, until};
+use super::rules::{BACKOFF_S, Rules};
+use super::server::{List, Server};
+use super::{POLL_INTERVAL, lists, until};
+use crate::chance;
 use crate::cluster::Cluster;
-use crate::machine::Running;
+use crate::machine::{Config, Host, Running};
+use crate::network::CLIENTS;
 use crate::world::lock;
 
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(8);
@@ -23,37 +26,52 @@ const TICKET_TTL_MS: u64 = 3_600_000;
 /// Time in which a step that was decided before shows: a poll and a round.
 const REST: Duration = Duration::from_millis(1_500);
 
+/// How the machines prove that they belong together.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Form {
+    /// Each lists the keys of all.
+    Keys,
+    /// Each lists the host names of all, and has the cluster's secret.
+    Names,
+    /// One starts alone, and the others join with tickets.
+    Tickets,
+}
+
+impl Form {
+    pub const ALL: &[Self] = &[Self::Keys, Self::Names, Self::Tickets];
+}
+
 /// See the module.
 pub(super) struct Fleet {
     pub cluster: Cluster,
+    pub form: Form,
+    /// The version that the settings hold the cluster at.
+    version: ClusterVersion,
     pub rules: Arc<Mutex<Rules>>,
     /// The hosts in the newest list.
-    pub declared: Vec<Arc<Host>>,
+    pub declared: Vec<Arc<Server>>,
     /// The hosts that have joined by ticket, and are in no list.
-    pub guests: Vec<Arc<Host>>,
+    pub guests: Vec<Arc<Server>>,
     /// The hosts that were taken off the list, and may still run.
-    pub dropped: Vec<Arc<Host>>,
+    pub dropped: Vec<Arc<Server>>,
     /// The keys of a list that was rolled back. They may have joined too late to be recorded as declared.
     pub withdrawn: BTreeSet<PublicKey>,
     hosts_count: u64,
 }
 
 impl Fleet {
-    pub fn new(cluster: &Cluster) -> Self {
+    pub fn new(cluster: &Cluster, form: Form, version: ClusterVersion) -> Self {
+        cluster.world().milestone(CLIENTS, format_args!("a cluster of version {version} by {form:?}"));
+        cluster.world().count(format!("form: {form:?}"));
+        cluster.world().count(format!("version: {version}"));
         let (declared, guests, dropped, withdrawn) = Default::default();
-        let rules = Arc::new(Mutex::new(Rules::new(cluster.clone())));
-        Self { cluster: cluster.clone(), rules, declared, guests, dropped, withdrawn, hosts_count: 0 }
+        let (rules, cluster) = (Arc::new(Mutex::new(Rules::new(cluster.clone()))), cluster.clone());
+        Self { cluster, form, version, rules, declared, guests, dropped, withdrawn, hosts_count: 0 }
     }
 
     /// Forms the cluster, whose reconciler raises the version and records the members as declared.
     pub async fn form(&mut self) {
-        self.declared = (0..self.cluster.settings().voters).map(|_| self.new_host()).collect();
-        for host in &self.declared {
-            host.set_list(&self.list());
-            host.start_node(NodeId(host.number), None);
-        }
-        self.cluster.form().await.expect("a cluster forms without faults");
-        self.declared.iter().for_each(Host::supervise);
+        self.cluster.begin_watching();
         let rules = self.rules.clone();
         tokio::spawn(async move {
             loop {
@@ -61,24 +79,104 @@ impl Fleet {
                 sleep(POLL_INTERVAL).await;
             }
         });
+        let mut count = self.cluster.settings().voters;
+        if self.form == Form::Tickets {
+            let first = self.new_server();
+            first.configure(|config| config.starts_alone = true);
+            first.machine.start();
+            (self.declared, count) = (vec![first], count - 1);
+            self.settle().await;
+        }
+        self.grow(count).await;
+        let has_risen = |node: Running| node.reader.cluster_version().is_ok_and(|it| it == self.version);
+        until(|| leader(&self.cluster).is_some_and(has_risen)).await;
+    }
+
+    /// Declares more hosts, starts them in any order, and returns them once they vote.
+    pub async fn grow(&mut self, count: u64) -> Vec<Arc<Server>> {
+        let added = Vec::from_iter((0..count).map(|_| self.new_server()));
+        self.declared.extend(added.clone());
+        self.declared.iter().for_each(|server| server.set_list(&self.list()));
+        let mut waiting = added.clone();
+        while !waiting.is_empty() {
+            let ticket = if self.form == Form::Tickets { Some(self.ticket().await) } else { None };
+            lists::take_any(&mut waiting).start_empty(ticket);
+            sleep(chance::millis(0, 1_000)).await;
+        }
         self.settle().await;
+        // Once the first has lost its data, it must not form another cluster.
+        if self.form == Form::Tickets && count > 0 {
+            let ticket = Some(self.ticket().await);
+            self.declared[0].configure(|config| (config.starts_alone, config.ticket) = (false, ticket));
+        }
+        added
     }
 
-    pub fn new_host(&mut self) -> Arc<Host> {
+    pub fn new_server(&mut self) -> Arc<Server> {
         self.hosts_count += 1;
-        self.host(self.hosts_count, PublicKey(random()))
+        self.successor(self.hosts_count, format!("host{}", self.hosts_count))
     }
 
-    pub fn host(&self, number: u64, key: PublicKey) -> Arc<Host> {
-        Host::new(self.cluster.clone(), self.rules.clone(), number, key)
+    /// A host with a new key, which is off and takes this name.
+    pub fn successor(&self, number: u64, name: String) -> Arc<Server> {
+        let version_max = Some(self.version);
+        let config = Config { name, version_max, healing_backoff_s: BACKOFF_S, ..Config::default() };
+        let server = self.server(number, PublicKey(random()), config);
+        self.cluster.network().point(&server.name(), server.machine.address());
+        if !self.cluster.settings().faults.is_empty() {
+            server.machine.crash_between_actions(chance::between(0, 4));
+        }
+        server
     }
 
-    pub fn list(&self) -> Vec<Listed> {
-        self.declared.iter().map(|host| host.listed()).collect()
+    /// A host with the key and the settings of another, which is off. No name leads to it.
+    pub fn copy_of(&self, original: &Server) -> Arc<Server> {
+        let config = original.host.config.borrow().clone();
+        self.server(original.number, original.key, config)
+    }
+
+    fn server(&self, number: u64, key: PublicKey, config: Config) -> Arc<Server> {
+        let (rules, checking) = (self.rules.clone(), Arc::downgrade(&self.rules));
+        let check = move |application: &_, id| {
+            if let Some(rules) = checking.upgrade() {
+                lock(&rules).check_admission(application, id);
+            }
+        };
+        let host = Host::new(key, config, Box::new(check));
+        Arc::new(Server { number, key, machine: self.cluster.add_host(host.clone()), host, rules })
+    }
+
+    pub fn list(&self) -> List {
+        let (all, mut list) = (self.declared.iter(), List::default());
+        match self.form {
+            Form::Keys => list.peers.extend(all.map(|it| it.machine.peer_as(NodeId(it.number)))),
+            Form::Names => list.names.extend(all.map(|it| it.name())),
+            Form::Tickets => {}
+        }
+        list.names.sort();
+        list
+    }
+
+    /// Waits until a declared host leads.
+    pub async fn leader(&self) -> Arc<Server> {
+        loop {
+            let leader = self.cluster.leader();
+            match self.declared.iter().find(|it| it.machine.is_observed() && Some(it.machine.id()) == leader)
+            {
+                Some(server) => return server.clone(),
+                None => sleep(POLL_INTERVAL).await,
+            }
+        }
+    }
+
+    /// Waits until the logs of all running nodes have all committed entries on disk.
+    pub async fn converge(&self) {
+        let committed = self.cluster.committed_index();
+        until(|| self.cluster.views().iter().all(|view| view.flushed >= committed)).await;
     }
 
     /// The hosts that are to vote.
-    pub fn wanted(&self) -> Vec<Arc<Host>> {
+    pub fn wanted(&self) -> Vec<Arc<Server>> {
         [&self.declared[..], &self.guests[..]].concat()
     }
 
@@ -116,7 +214,9 @@ impl Fleet {
                 },
             )
         };
-        wanted.iter().all(agrees) && self.declared.iter().all(|host| self.is_recorded(host.key) == Some(true))
+        let has_records = self.form != Form::Tickets && self.version >= ClusterVersion::FOURTH;
+        wanted.iter().all(agrees)
+            && (!has_records || self.declared.iter().all(|host| self.is_recorded(host.key) == Some(true)))
     }
 
     /// Whether the leader's record of a machine calls it declared, if there is such a record.
@@ -154,15 +254,20 @@ impl Fleet {
     }
 
     /// Repeats `aspen ticket new` until it succeeds.
-    pub async fn ticket(&self) -> SecretHash {
-        let hash = SecretHash(random());
+    pub async fn ticket(&self) -> Ticket<SecretHash> {
+        let secret = SecretHash(random());
         loop {
             if let Some(leader) = self.cluster.leader().and_then(|id| self.cluster.machine(id)) {
                 let issued = leader.in_process(|node| async move {
-                    node.cluster.issue_ticket(hash, TICKET_TTL_MS, 1).await
+                    node.cluster.issue_ticket(secret, TICKET_TTL_MS, 1).await.ok()?;
+                    Some(Ticket {
+                        cluster_id: node.metadata.cluster_id()?,
+                        members: node.station.book.members(),
+                        secret,
+                    })
                 });
-                if matches!(issued.await, Some(Ok(_))) {
-                    return hash;
+                if let Some(ticket) = issued.await.flatten() {
+                    return ticket;
                 }
             }
             sleep(COMMAND_RETRY_INTERVAL).await;

@@ -1,19 +1,15 @@
 //! What happens to the hosts. No incident destroys the data of a majority.
 
-use std::sync::Arc;
-
-use aspen_membership::application::{Cause, Held};
-use aspen_model::PublicKey;
-use madsim::rand::random;
+use aspen_model::{ClusterVersion, NodeId};
 use madsim::time::sleep;
 
-use super::fleet::{Fleet, findings};
-use super::host::Host;
+use super::fleet::{Fleet, Form, findings};
 use super::lists::{self, Late};
 use super::rules::FREE_HEALINGS_COUNT;
+use super::server::Server;
 use super::{linger, until};
 use crate::chance;
-use crate::machine::End;
+use crate::machine::{Corruption, End, Past};
 use crate::network::CLIENTS;
 use crate::world::lock;
 
@@ -22,7 +18,7 @@ const FAR_AHEAD: u64 = 1_000_000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Incident {
-    /// A minority of the hosts is wiped, corrupted or rolled back.
+    /// A minority of the hosts is wiped or corrupted.
     DataLoss,
     /// A host is wiped whenever it has joined again.
     RepeatedWipes,
@@ -38,6 +34,12 @@ pub(super) enum Incident {
     Removal,
     /// A host that is in no list joins by ticket.
     Guest { has_list: bool },
+    /// A host boots without its volume, and gets that back at any stage of its healing.
+    Volume,
+    /// A wiped host has too little disk space for a while.
+    SmallDisk,
+    /// Two hosts exchange their names, and one of them is then installed again with a new key.
+    SwappedNames,
     /// A host is off for a while.
     Silence,
     /// The lists swap a host, and reach one host late.
@@ -48,7 +50,7 @@ pub(super) enum Incident {
 
 impl Incident {
     /// The first incidents of consecutive seeds.
-    pub const CYCLE: [Self; 20] = [
+    pub const CYCLE: [Self; 23] = [
         Self::RepeatedWipes,
         Self::DataLoss,
         Self::DataLoss,
@@ -60,6 +62,9 @@ impl Incident {
         Self::Removal,
         Self::Guest { has_list: true },
         Self::Guest { has_list: false },
+        Self::Volume,
+        Self::SmallDisk,
+        Self::SwappedNames,
         Self::Silence,
         Self::Swap(Late::Staying),
         Self::Swap(Late::Dropped),
@@ -77,8 +82,30 @@ impl Incident {
         match first {
             Self::RepeatedWipes => vec![first],
             Self::Guest { .. } => vec![first, chance::one_of(&[Self::Lists, Self::DataLoss])],
-            _ if chance::happens(0.15) => vec![first, chance::one_of(&Self::CYCLE[1..])],
+            _ if chance::happens(0.15) => {
+                let mut others = Self::CYCLE[1..].to_vec();
+                others.retain(|other| other.forms().contains(&first.forms()[0]));
+                vec![first, chance::one_of(&others)]
+            }
             _ => vec![first],
+        }
+    }
+
+    /// The clusters that it can happen to. The rules follow only lists of keys through their changes.
+    pub fn forms(self) -> &'static [Form] {
+        match self {
+            Self::SwappedNames => &[Form::Names],
+            Self::NewKey => &[Form::Keys, Form::Names],
+            Self::Guest { .. } | Self::Swap(_) | Self::Lists => &[Form::Keys],
+            _ => Form::ALL,
+        }
+    }
+
+    /// The oldest cluster version that copes with it. Lists and backoffs need the records of version 4.
+    pub fn oldest_version(self) -> ClusterVersion {
+        match self {
+            Self::DataLoss | Self::Volume | Self::SmallDisk | Self::Silence => ClusterVersion::THIRD,
+            _ => ClusterVersion::FOURTH,
         }
     }
 
@@ -88,10 +115,10 @@ impl Incident {
         fleet.cluster.world().count(format!("incident: {self:?}"));
         lock(&fleet.rules).begin_incident(fleet.declared.len());
         let host = chance::one_of(&fleet.wanted());
-        let node = host.node().expect("the fleet has settled");
+        let node = host.machine.clone();
         match self {
             Self::DataLoss => {
-                damage(&host).await;
+                damage(&host);
                 // The same host may lose its data at any stage of its healing.
                 let next = if fleet.wanted().len() >= 5 { chance::one_of(&fleet.wanted()) } else { host };
                 if chance::happens(0.5) {
@@ -108,20 +135,37 @@ impl Incident {
             }
             Self::Refusal => {
                 lock(&fleet.rules).released(node.id());
-                node.running().expect("the fleet has settled").station.hellos().is_refused = true;
+                until(|| node.running().is_some()).await;
+                node.running().expect("it runs").station.hellos().refused_by.insert(NodeId(u64::MAX));
             }
             Self::NewKey => change_key(fleet).await,
             Self::Divergence => diverge(fleet, &host).await,
             Self::Clone => clone(fleet, &host).await,
             Self::Removal => remove_and_admit(fleet, &host).await,
             Self::Guest { has_list } => {
-                let guest = fleet.new_host();
+                let guest = fleet.new_server();
                 if has_list {
                     guest.set_list(&fleet.list());
                 }
                 guest.start_empty(Some(fleet.ticket().await));
                 fleet.guests.push(guest);
             }
+            Self::Volume => {
+                let volume = host.unmount();
+                host.start_empty(None);
+                sleep(chance::millis(0, 10_000)).await;
+                host.start_on(&volume, Past::Intact);
+            }
+            Self::SmallDisk => {
+                lock(&fleet.rules).small = Some(host.key);
+                node.set_free_bytes(Some(chance::one_of(&[0, 512 * 1024])));
+                host.start_empty(None);
+                until(|| host.member_id().is_some()).await;
+                linger().await;
+                lock(&fleet.rules).small = None;
+                node.set_free_bytes(None);
+            }
+            Self::SwappedNames => swap_names(fleet).await,
             Self::Silence => {
                 node.end(End::PowerCut);
                 sleep(chance::millis(5_000, 15_000)).await;
@@ -133,71 +177,91 @@ impl Incident {
     }
 }
 
-/// Wipes a host, corrupts its data, or rolls that back.
-pub(super) async fn damage(host: &Arc<Host>) {
-    let earlier = host.held().await;
-    sleep(chance::millis(0, 2_000)).await;
-    match chance::between(0, 3) {
-        0 => host.start_empty(None),
-        1 => host.start_on(Cause::RolledBack, earlier, None),
-        _ => {
-            let now = host.held().await;
-            let readable = [now, Held { owner: None, ..now }, Held { committed: None, ..now }];
-            host.start_on(Cause::Corrupt, chance::one_of(&readable), None);
+/// Wipes a host, or corrupts one of its files.
+pub(super) fn damage(host: &Server) {
+    match chance::happens(0.5) {
+        true => host.start_empty(None),
+        false => {
+            host.start_corrupt(chance::one_of(&[Corruption::State, Corruption::Log, Corruption::Metadata]))
         }
     }
 }
 
 async fn change_key(fleet: &mut Fleet) {
     let old = lists::take_any(&mut fleet.declared);
-    let (new, held) = (fleet.host(old.number, PublicKey(random())), old.held().await);
+    let (old_id, volume) = (old.machine.id(), old.unmount());
     old.lose_data();
+    old.stop();
+    let new = fleet.successor(old.number, old.name());
     fleet.declared.push(new.clone());
     new.set_list(&fleet.list());
+    if fleet.form == Form::Names {
+        return new.start_empty(None);
+    }
     if chance::happens(0.3) {
-        new.start_on(Cause::NewKey, held, None);
+        new.start_on(&volume, Past::Stray);
     } else {
         new.start_empty(Some(fleet.ticket().await));
         if chance::happens(0.5) {
             // Its name alone must be enough to replace the old member.
-            until(|| held.owner.is_some_and(|(id, _)| !lock(&fleet.rules).is_member(id))).await;
+            until(|| !lock(&fleet.rules).is_member(old_id)).await;
         }
     }
     lists::deploy(&fleet.list(), fleet.wanted()).await;
 }
 
-async fn diverge(fleet: &Fleet, host: &Arc<Host>) {
-    let mut held = host.held().await;
-    let committed = held.committed.as_mut().expect("the fleet has settled");
+async fn swap_names(fleet: &mut Fleet) {
+    let (old, other) = (lists::take_any(&mut fleet.declared), chance::one_of(&fleet.declared));
+    let names = [old.name(), other.name()];
+    for (host, name) in [&other, &old].into_iter().zip(&names) {
+        host.configure(|config| config.name.clone_from(name));
+        fleet.cluster.network().point(name, host.machine.address());
+        host.restart();
+    }
+    let has_followed = |host: &Server| {
+        let keys = host.machine.running().map(|node| node.metadata.roster().keys).unwrap_or_default();
+        [other.key, old.key].iter().zip(&names).all(|(key, name)| keys.get(name) == Some(key))
+    };
+    until(|| fleet.declared.iter().all(|host| has_followed(host))).await;
+    old.lose_data();
+    old.stop();
+    let new = fleet.successor(old.number, old.name());
+    fleet.declared.push(new.clone());
+    new.set_list(&fleet.list());
+    new.start_empty(None);
+}
+
+async fn diverge(fleet: &Fleet, host: &Server) {
+    let committed = || host.machine.view()?.committed;
+    until(|| committed().is_some()).await;
+    let mut claimed = committed().expect("it has just had one");
     if chance::happens(0.5) {
-        committed.index += FAR_AHEAD;
+        claimed.index += FAR_AHEAD;
     } else {
-        committed.leader_id.term += FAR_AHEAD;
+        claimed.leader_id.term += FAR_AHEAD;
     }
     lock(&fleet.rules).diverged = Some(host.key);
-    host.start_on(chance::one_of(&[Cause::Corrupt, Cause::RolledBack]), held, None);
+    host.start_corrupt(Corruption::Claims(claimed));
     linger().await;
     lock(&fleet.rules).diverged = None;
     host.start_empty(None);
 }
 
-async fn clone(fleet: &Fleet, host: &Host) {
-    let copy = fleet.host(host.number, host.key);
-    copy.set_list(&fleet.list());
+async fn clone(fleet: &Fleet, host: &Server) {
+    let copy = fleet.copy_of(host);
     lock(&fleet.rules).cloned(host.key);
-    match chance::happens(0.5) {
-        true => copy.start_empty(None),
-        false => copy.start_on(Cause::RolledBack, host.held().await, None),
-    }
+    copy.machine.mount(&host.machine.image(), Past::Stray);
+    damage(&copy);
     linger().await;
     copy.lose_data();
+    copy.stop();
 }
 
-async fn remove_and_admit(fleet: &Fleet, host: &Arc<Host>) {
+async fn remove_and_admit(fleet: &Fleet, host: &Server) {
     lock(&fleet.rules).barred = Some(host.key);
     fleet.remove(host.member_id().expect("the fleet has settled")).await;
     if chance::happens(0.5) {
-        damage(host).await;
+        damage(host);
     }
     linger().await;
     let ticket = fleet.ticket().await;

@@ -15,7 +15,7 @@ use madsim::rand::random;
 use madsim::time::sleep;
 
 use super::POLL_INTERVAL;
-use super::host::Host;
+use super::server::Server;
 use crate::chance;
 use crate::cluster::Cluster;
 use crate::network::{ClientReply, ClientRequest};
@@ -42,36 +42,46 @@ impl Ledger {
     }
 
     /// Returns once a host has acknowledged this many writes.
-    pub async fn write(&self, host: &Host, count: u64) {
+    pub async fn write(&self, server: &Server, count: u64) {
         for _ in 0..count {
-            while !self.try_write(host).await {
+            while !self.try_write(server).await {
                 sleep(POLL_INTERVAL).await;
             }
         }
     }
 
     /// Writes through a host until it is dropped.
-    pub async fn keep_writing(self, host: Arc<Host>) {
+    pub async fn keep_writing(self, server: Arc<Server>) {
         loop {
             sleep(chance::millis(100, 1_200)).await;
-            self.try_write(&host).await;
+            self.try_write(&server).await;
         }
     }
 
-    async fn try_write(&self, host: &Host) -> bool {
-        let Some(node) = host.node().map(|node| node.id()) else { return false };
+    async fn try_write(&self, server: &Server) -> bool {
         let key = Bytes::from(format!("{PREFIX}{:016x}", random::<u64>()));
         let before = lock(&self.acknowledged).last_key_value().map_or(0, |(revision, _)| *revision);
         let request = ClientRequest::Write(Request::put(key.clone(), Bytes::new()));
-        let answer = self.cluster.network().ask(node, &request, REQUEST_TIMEOUT).await;
+        let answer =
+            self.cluster.network().ask_machine(server.machine.address(), &request, REQUEST_TIMEOUT).await;
         let Ok(ClientReply::Written(Ok(reply))) = answer else { return false };
         let is_taken = lock(&self.acknowledged).insert(reply.revision, key).is_some();
         if is_taken || reply.revision <= before {
-            let what = format!("node {node} has acknowledged a write in another history");
+            let what = format!("{} has acknowledged a write in another history", server.name());
             let (expected, found) = (format!("a new revision above {before}"), reply.revision.to_string());
             self.cluster.world().broken(Violation::new(NAME, what, expected, found));
         }
         true
+    }
+
+    /// Whether a host's own state has any of the writes.
+    pub fn is_held_by(&self, server: &Server) -> bool {
+        let read =
+            server.machine.running().and_then(|it| it.reader.read(&KeyRange::prefix(PREFIX).into()).ok());
+        let acknowledged = lock(&self.acknowledged);
+        read.is_some_and(|(_, range)| {
+            range.kvs.iter().any(|kv| acknowledged.values().any(|key| *key == kv.key))
+        })
     }
 
     /// Reads all writes through each member.

@@ -2,12 +2,11 @@
 
 use std::sync::Arc;
 
-use aspen_model::Listed;
 use madsim::time::sleep;
 
 use super::fleet::Fleet;
-use super::host::Host;
 use super::incident::damage;
+use super::server::{List, Server};
 use super::{linger, until};
 use crate::chance;
 use crate::machine::End;
@@ -23,7 +22,7 @@ pub(super) enum Late {
 /// Swaps one host for a new one. The swap may be undone once it is complete, so that the old host returns with its data.
 pub(super) async fn swap(fleet: &mut Fleet, late: Late) {
     let (before, mut early) = (fleet.declared.clone(), fleet.wanted());
-    let (old, new) = (take_any(&mut fleet.declared), fleet.new_host());
+    let (old, new) = (take_any(&mut fleet.declared), fleet.new_server());
     let last = match late {
         Late::Staying => chance::one_of(&fleet.declared),
         Late::Dropped => old.clone(),
@@ -39,14 +38,14 @@ pub(super) async fn swap(fleet: &mut Fleet, late: Late) {
     new.set_list(&fleet.list());
     new.start_empty(None);
     until(|| new.member_id().is_some()).await;
-    if let Some(node) = new.node().filter(|_| late != Late::Added) {
+    if late != Late::Added {
         if late == Late::Staying {
             // Before its promotion, it is then silent while one list lacks it.
             sleep(chance::millis(1_000, 2_000)).await;
-            node.end(End::PowerCut);
+            new.machine.end(End::PowerCut);
         }
         linger().await;
-        node.start();
+        new.machine.start();
         last.set_list(&fleet.list());
     }
     if chance::happens(0.3) {
@@ -67,7 +66,7 @@ pub(super) async fn change(fleet: &mut Fleet) {
     fleet.cluster.world().count(format!("lists: {more} added, {fewer} dropped"));
     fleet.dropped = (0..fewer).map(|_| take_any(&mut fleet.declared)).collect();
     let staying = chance::one_of(&fleet.declared);
-    let added: Vec<_> = (0..more).map(|_| fleet.new_host()).collect();
+    let added: Vec<_> = (0..more).map(|_| fleet.new_server()).collect();
     fleet.declared.extend(added.clone());
     waiting.extend(added.clone());
 
@@ -75,8 +74,8 @@ pub(super) async fn change(fleet: &mut Fleet) {
     // A voter without a list abstains, so the majority for a removal may need the dropped hosts.
     let may_stop = !has_damage && fleet.guests.iter().all(|guest| guest.has_list());
     let late: Vec<_> = (0..chance::one_of(&[0, 1, 1, 1, 2])).map(|_| take_any(&mut waiting)).collect();
-    let reach = |fleet: &Fleet, host: &Arc<Host>, may_stop: bool| {
-        let is_among = |hosts: &[Arc<Host>]| hosts.iter().any(|it| it.key == host.key);
+    let reach = |fleet: &Fleet, host: &Arc<Server>, may_stop: bool| {
+        let is_among = |hosts: &[Arc<Server>]| hosts.iter().any(|it| it.key == host.key);
         if is_among(&fleet.dropped) && may_stop && chance::happens(0.5) {
             host.stop();
         } else if host.has_list() {
@@ -88,7 +87,7 @@ pub(super) async fn change(fleet: &mut Fleet) {
     };
     in_any_order(waiting, |host| reach(fleet, host, may_stop && !is_rolled_back)).await;
     if has_damage {
-        damage(&staying).await;
+        damage(&staying);
     }
     if is_rolled_back {
         sleep(chance::millis(0, 7_000)).await;
@@ -103,18 +102,18 @@ pub(super) async fn change(fleet: &mut Fleet) {
 }
 
 /// Gives a list to those of the hosts that have one.
-pub(super) async fn deploy(list: &[Listed], mut hosts: Vec<Arc<Host>>) {
+pub(super) async fn deploy(list: &List, mut hosts: Vec<Arc<Server>>) {
     hosts.retain(|host| host.has_list());
     in_any_order(hosts, |host| host.set_list(list)).await;
 }
 
-async fn in_any_order(mut hosts: Vec<Arc<Host>>, act: impl Fn(&Arc<Host>)) {
+async fn in_any_order(mut hosts: Vec<Arc<Server>>, act: impl Fn(&Arc<Server>)) {
     while !hosts.is_empty() {
         act(&take_any(&mut hosts));
         sleep(chance::millis(0, 1_000)).await;
     }
 }
 
-pub(super) fn take_any(hosts: &mut Vec<Arc<Host>>) -> Arc<Host> {
-    hosts.remove(chance::one_of(&Vec::from_iter(0..hosts.len())))
+pub(super) fn take_any<T>(all: &mut Vec<T>) -> T {
+    all.remove(chance::one_of(&Vec::from_iter(0..all.len())))
 }

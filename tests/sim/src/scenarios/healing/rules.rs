@@ -9,22 +9,23 @@
 //!                         if a clone applies, and the member may have been silent, or
 //!                         if it was declared, all other reachable voters (a majority) have dropped it,
 //!                             and it may have been silent or has agreed
+//! a learner gets a vote   only with disk space, and with all that was committed before the incident
 //! the voters survive      as many failures as those before the incident would, or as a shorter list does
 //! ```
 //!
 //! A step can be committed long after it was decided, so a condition counts if it has held at any time in the incident.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use aspen_membership::application::{Application, Cause};
-use aspen_model::{Declaration, Listed, NodeId, PublicKey};
+use aspen_model::{NodeId, Peer, PublicKey};
 use aspen_store::types::StoredMembership;
 
 use crate::cluster::Cluster;
-use crate::machine::Machine;
-use crate::world::{Violation, lock};
+use crate::machine::{Host, Machine};
+use crate::world::Violation;
 
 pub const NEW_ID: &str = "healing: an ID is never used again";
 pub const REMOVAL_FIRST: &str = "healing: no file moves before the removal";
@@ -36,6 +37,7 @@ pub const SILENCE: &str = "healing: silence removes nobody";
 pub const UNDECLARED: &str = "healing: lists remove only declared members";
 pub const ALL_LISTS: &str = "healing: a removal needs all reachable lists";
 pub const CONSENT: &str = "healing: a dropped member is silent or agrees";
+pub const PROMOTION: &str = "healing: a new voter has the data";
 pub const TOLERANCE: &str = "healing: no step lowers the fault tolerance";
 
 /// The hosts' setting `healing_backoff_s`. Two healings without a backoff take less.
@@ -53,8 +55,10 @@ pub(super) struct Rules {
     pub barred: Option<PublicKey>,
     /// The key whose host holds entries that the cluster lacks.
     pub diverged: Option<PublicKey>,
+    /// The key whose host lacks disk space.
+    pub small: Option<PublicKey>,
     cluster: Cluster,
-    /// All nodes that have ever run.
+    /// All nodes that have ever stood for their IDs.
     nodes: BTreeMap<NodeId, Node>,
     ever_listed: BTreeSet<PublicKey>,
     committed: Arc<StoredMembership>,
@@ -62,9 +66,8 @@ pub(super) struct Rules {
 }
 
 struct Node {
-    machine: Arc<Machine>,
     key: PublicKey,
-    declaration: Arc<Mutex<Declaration>>,
+    host: Arc<Host>,
     /// When a fault last kept it from answering.
     troubled_at: Option<Instant>,
 }
@@ -76,7 +79,8 @@ impl Node {
 
     /// Whether its list has a key, if it has a list.
     fn lists(&self, key: PublicKey) -> Option<bool> {
-        Some(lock(&self.declaration).list.as_ref()?.iter().any(|listed| listed.public_key == Some(key)))
+        let peers = &self.host.config.borrow().peers;
+        (!peers.is_empty()).then(|| peers.iter().any(|peer| peer.info.public_key == key))
     }
 }
 
@@ -85,6 +89,7 @@ impl Node {
 struct Facts {
     voters_before: BTreeSet<NodeId>,
     listed_before: usize,
+    committed_before: Option<u64>,
     shorter_list: Option<usize>,
     cloned: Option<PublicKey>,
     lost: BTreeMap<NodeId, Instant>,
@@ -98,24 +103,20 @@ struct Facts {
 impl Rules {
     pub fn new(cluster: Cluster) -> Self {
         let (nodes, ever_listed, committed, incident) = Default::default();
-        Self { barred: None, diverged: None, cluster, nodes, ever_listed, committed, incident }
+        Self { barred: None, diverged: None, small: None, cluster, nodes, ever_listed, committed, incident }
     }
 
     pub fn begin_incident(&mut self, listed_before: usize) {
         self.observe();
-        self.incident =
-            Facts { voters_before: self.committed.voter_ids().collect(), listed_before, ..Facts::default() };
+        let committed_before = self.cluster.committed_index();
+        let voters_before = self.committed.voter_ids().collect();
+        self.incident = Facts { voters_before, listed_before, committed_before, ..Facts::default() };
     }
 
-    pub fn started(&mut self, machine: Arc<Machine>, declaration: Arc<Mutex<Declaration>>) {
-        let key = machine.peer().info.public_key;
-        self.nodes.insert(machine.id(), Node { machine, key, declaration, troubled_at: None });
-    }
-
-    /// A host has got a list.
-    pub fn listed(&mut self, list: &[Listed]) {
-        self.ever_listed.extend(list.iter().filter_map(|listed| listed.public_key));
-        if list.len() < self.incident.listed_before {
+    /// A host has got a list of keys.
+    pub fn listed(&mut self, list: &[Peer]) {
+        self.ever_listed.extend(list.iter().map(|peer| peer.info.public_key));
+        if (1..self.incident.listed_before).contains(&list.len()) {
             self.incident.shorter_list = Some(list.len());
         }
         self.note_lists();
@@ -123,6 +124,7 @@ impl Rules {
 
     /// A node has lost its data, and its host asks to replace it.
     pub fn lost(&mut self, id: NodeId) {
+        self.observe();
         self.incident.lost.insert(id, Instant::now());
     }
 
@@ -141,26 +143,30 @@ impl Rules {
     }
 
     /// Checks an answer on which a host sets its files aside, and starts a node.
-    pub fn check_admission(&mut self, application: &Application, id: NodeId) -> Result<(), Violation> {
+    pub fn check_admission(&mut self, application: &Application, id: NodeId) {
         self.observe();
         let Application { joiner, cause, held, .. } = *application;
         let key = Some(joiner.public_key);
-        let (rule, found) = if self.nodes.contains_key(&id) && held.owner != Some((id, joiner.incarnation)) {
-            (NEW_ID, "another data directory has had that ID")
-        } else if cause != Cause::Empty && held.owner.is_some_and(|(old, _)| self.is_member(old)) {
+        let is_taken = self.cluster.world().register().is_taken(id, joiner.incarnation);
+        let (rule, found) = if cause != Cause::Empty && held.owner.is_some_and(|(old, _)| self.is_member(old))
+        {
             (REMOVAL_FIRST, "its old ID is a member")
+        } else if is_taken {
+            (NEW_ID, "another data directory has had that ID")
         } else if self.diverged == key {
             (DIVERGED, "it holds entries that the cluster lacks")
         } else if self.barred == key {
             (BARRED, "an operator has removed it")
         } else {
-            return Ok(());
+            return;
         };
-        Err(Violation::new(rule, format!("a host was admitted as node {id}"), "it waits", found))
+        let what = format!("a host was admitted as node {id}");
+        self.cluster.world().broken(Violation::new(rule, what, "it waits", found));
     }
 
     /// Notes what holds now, and checks a membership that was committed since the last call.
     pub fn observe(&mut self) {
+        self.note_nodes();
         self.note_faults();
         self.note_lists();
         let Some(now) = self.cluster.settled().filter(|now| now.log_id() > self.committed.log_id()) else {
@@ -171,8 +177,19 @@ impl Rules {
         let demoted = before.voter_ids().filter(|id| !now.voter_ids().any(|voter| voter == *id));
         let removed = before.nodes().map(|(id, _)| *id).filter(|id| !self.is_member(*id));
         let checked = demoted.chain(removed).try_for_each(|id| self.check_departure(id));
+        let mut promoted = now.voter_ids().filter(|id| !before.voter_ids().any(|voter| voter == *id));
+        let checked = checked.and_then(|()| promoted.try_for_each(|id| self.check_promotion(id)));
         if let Err(violation) = checked.and_then(|()| self.check_tolerance()) {
             self.cluster.world().broken(violation);
+        }
+    }
+
+    fn note_nodes(&mut self) {
+        for machine in self.cluster.machines() {
+            let host = machine.host().expect("all machines of these scenarios are hosts").clone();
+            if self.nodes.get(&machine.id()).is_none_or(|node| node.key != host.key) {
+                self.nodes.insert(machine.id(), Node { key: host.key, host, troubled_at: None });
+            }
         }
     }
 
@@ -185,7 +202,8 @@ impl Rules {
             let misses = |leader: &Arc<Machine>| {
                 leader.is_paused() || weather.is_cut(id, leader.id()) || weather.is_cut(leader.id(), id)
             };
-            if !node.machine.is_on() || node.machine.is_paused() || leaders.iter().any(misses) {
+            let runs = self.cluster.machine(id).is_some_and(|it| it.running().is_some() && !it.is_paused());
+            if !runs || leaders.iter().any(misses) {
                 node.troubled_at = Some(Instant::now());
             }
             if node.may_be_silent() {
@@ -195,7 +213,7 @@ impl Rules {
     }
 
     fn note_lists(&mut self) {
-        let voters: Vec<&Node> = self.committed.voter_ids().map(|id| &self.nodes[&id]).collect();
+        let voters: Vec<&Node> = self.committed.voter_ids().filter_map(|id| self.nodes.get(&id)).collect();
         for (&id, node) in &self.nodes {
             let without = voters.iter().filter(|voter| voter.lists(node.key) == Some(false)).count();
             let is_kept = voters.iter().any(|voter| {
@@ -231,12 +249,26 @@ impl Rules {
         ensure(is_silent || facts.agreed.contains(&id), CONSENT, "it runs with the old list")
     }
 
+    fn check_promotion(&self, id: NodeId) -> Result<(), Violation> {
+        let Some(view) = self.cluster.machine(id).and_then(|machine| machine.view()) else { return Ok(()) };
+        let reached = view.flushed.max(view.applied.map(|applied| applied.index));
+        let found = if self.small == Some(self.nodes[&id].key) {
+            "it lacks disk space".to_owned()
+        } else if reached < self.incident.committed_before {
+            format!("it has the entries up to {reached:?}")
+        } else {
+            return Ok(());
+        };
+        Err(Violation::new(PROMOTION, format!("node {id} was promoted"), "it stays a learner", found))
+    }
+
     fn check_tolerance(&self) -> Result<(), Violation> {
         let facts = &self.incident;
         let [voters] = &self.committed.get_joint_config()[..] else { return Ok(()) };
         let is_failed = |id: &&NodeId| {
-            let node = &self.nodes[*id];
-            node.machine.is_gone() || facts.released.contains(*id) || facts.cloned == Some(node.key)
+            let is_cloned = self.nodes.get(*id).is_some_and(|node| facts.cloned == Some(node.key));
+            let is_lost = facts.lost.contains_key(*id) || self.cluster.machine(**id).is_none();
+            is_lost || is_cloned || facts.released.contains(*id)
         };
         let tolerance = |count: usize, failed: usize| (count.saturating_sub(1) / 2).saturating_sub(failed);
         let failed = facts.voters_before.union(voters).filter(is_failed).count();

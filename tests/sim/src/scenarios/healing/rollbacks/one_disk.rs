@@ -1,0 +1,204 @@
+//! Schedules in which the disk of B is put back. A holds the writes that B forgets, and C lacks them if it was down.
+
+use std::time::Duration;
+
+use aspen_membership::application::Decision;
+use aspen_membership::history::testimony::Stage;
+use madsim::time::sleep;
+
+use super::super::fleet::{Fleet, Form};
+use super::super::ledger::Ledger;
+use super::super::{POLL_INTERVAL, linger, until};
+use super::{Schedule, roll_back, shuffled, start_writers, wipe_diverged};
+use crate::chance;
+use crate::invariants::Invariants;
+use crate::machine::Past;
+use crate::world::lock;
+
+/// Time after which a node that only defers to a longer log has campaigned.
+const OUTLASTS_DEFERRING: Duration = Duration::from_secs(40);
+
+/// Time in which members tell each other how far they have got, and collect vouchers.
+const TELLING: Duration = Duration::from_secs(3);
+
+pub(super) async fn forget_writes(fleet: &Fleet, ledger: &Ledger, schedule: Schedule) {
+    let [a, b, c] = shuffled(fleet);
+    start_writers(&fleet.declared, ledger);
+    sleep(chance::millis(0, 2_000)).await;
+    if schedule != Schedule::AmongAll {
+        c.crash();
+    }
+    let image = b.machine.image();
+    if chance::happens(0.3) {
+        b.restart();
+    }
+    ledger.write(&a, chance::between(1, 20)).await;
+    sleep(chance::millis(0, chance::one_of(&[0, 3_000]))).await;
+    roll_back(&b, &image, Past::RolledBack);
+    if schedule == Schedule::Unproven {
+        a.restart();
+        until(|| a.machine.running().is_some()).await;
+    }
+    sleep(chance::millis(0, chance::one_of(&[0, 2_000]))).await;
+    b.machine.start();
+    if schedule == Schedule::WitnessLeaves {
+        linger().await;
+        a.crash();
+        if chance::happens(0.5) {
+            b.restart();
+        }
+        c.machine.start();
+        linger().await;
+        a.machine.start();
+    } else {
+        sleep(chance::millis(0, chance::one_of(&[0, 3_000]))).await;
+        c.machine.start();
+    }
+}
+
+/// The leader resumes from a snapshot with memory, while the others run.
+pub(super) async fn resume_leader(fleet: &Fleet, ledger: &Ledger) {
+    sleep(TELLING).await;
+    let b = fleet.leader().await;
+    let image = b.machine.image();
+    ledger.write(&b, chance::between(1, 20)).await;
+    fleet.converge().await;
+    roll_back(&b, &image, Past::RolledBack);
+    start_writers(&fleet.declared, ledger);
+    sleep(chance::millis(0, chance::one_of(&[0, 2_000]))).await;
+    b.machine.resume_next();
+    b.machine.start();
+}
+
+/// The disk is from before B or C got a new ID, and the leader may have purged its last entry.
+pub(super) async fn return_to_earlier_members(fleet: &Fleet, ledger: &Ledger) {
+    let [a, b, c] = shuffled(fleet);
+    start_writers(&fleet.declared, ledger);
+    let image = b.machine.image();
+    chance::one_of(&[&b, &c]).start_empty(None);
+    fleet.settle().await;
+    ledger.write(&a, chance::one_of(&[1, 150])).await;
+    lock(&fleet.rules).begin_incident(fleet.declared.len());
+    roll_back(&b, &image, Past::RolledBack);
+    b.machine.start();
+}
+
+/// The right disk follows a wrong snapshot, and must not be barred.
+pub(super) async fn correct_a_mistake(fleet: &Fleet, ledger: &Ledger) {
+    let [a, b, _] = shuffled(fleet);
+    start_writers(&fleet.declared, ledger);
+    let wrong = b.machine.image();
+    ledger.write(&a, chance::between(1, 20)).await;
+    sleep(TELLING).await;
+    let right = b.unmount();
+    roll_back(&b, &wrong, Past::RolledBack);
+    b.machine.start();
+    sleep(chance::millis(0, chance::one_of(&[300, 6_000]))).await;
+    b.start_on(&right, Past::Intact);
+}
+
+pub(super) async fn return_to_one_voter(fleet: &mut Fleet, ledger: &Ledger) {
+    let b = fleet.declared[0].clone();
+    ledger.write(&b, chance::between(0, 5)).await;
+    let image = b.machine.image();
+    let added = fleet.grow(2).await;
+    lock(&fleet.rules).begin_incident(fleet.declared.len());
+    // Without a list it knows of no other node, and is found out only when one of them calls.
+    let asks = fleet.form != Form::Tickets;
+    start_writers(if asks { &fleet.declared } else { &added }, ledger);
+    ledger.write(&b, chance::between(1, 20)).await;
+    sleep(if asks { Duration::ZERO } else { TELLING }).await;
+    // The members weigh no process of a removed node, so they have no proof against it.
+    let is_removed = asks && chance::happens(0.5);
+    if is_removed {
+        fleet.remove(b.machine.id()).await;
+    }
+    roll_back(&b, &image, if asks { Past::RolledBack } else { Past::Stray });
+    if chance::happens(0.5) {
+        added.iter().for_each(|server| server.restart());
+        until(|| added.iter().all(|server| server.machine.running().is_some())).await;
+    }
+    sleep(chance::millis(0, chance::one_of(&[0, 3_000]))).await;
+    b.machine.start();
+    if is_removed {
+        sleep(OUTLASTS_DEFERRING).await;
+        b.start_empty(Some(fleet.ticket().await));
+    } else if !asks {
+        // It may have committed the first entry of a new term before the others called.
+        until(|| b.machine.decision() == Some(Decision::Diverged) || b.machine.is_observed()).await;
+        if !b.machine.is_observed() {
+            wipe_diverged(&b).await;
+        }
+    }
+}
+
+/// B is a sole voter again while the others are down, and its fork gets further than they are. Then A returns alone.
+pub(super) async fn hide_a_fork(fleet: &mut Fleet, ledger: &Ledger) {
+    let b = fleet.declared[0].clone();
+    let image = b.machine.image();
+    let added = fleet.grow(2).await;
+    lock(&fleet.rules).begin_incident(fleet.declared.len());
+    ledger.write(&b, chance::between(1, 10)).await;
+    sleep(TELLING).await;
+    let end = fleet.cluster.views().into_iter().filter_map(|view| view.committed).max();
+    let end = end.expect("writes were acknowledged");
+    added.iter().for_each(|server| server.crash());
+    roll_back(&b, &image, Past::Stray);
+    let fork = Ledger::new(&fleet.cluster);
+    while b.machine.view().and_then(|view| view.purged).is_none_or(|it| it <= end || it.index <= end.index) {
+        if b.machine.view().is_none_or(|view| view.vote.leader_id().term <= end.leader_id.term) {
+            b.restart();
+        }
+        fork.write(&b, 10).await;
+    }
+    lock(&fleet.rules).diverged = Some(b.key);
+    added[0].machine.start();
+    until(|| b.machine.stage().is_some_and(Stage::is_excluded)).await;
+    linger().await;
+    added[1].machine.start();
+    wipe_diverged(&b).await;
+}
+
+/// B and C go on while A is down. B may win its term again, or resume as its leader, and so reuse log IDs.
+pub(super) async fn fork(fleet: &Fleet, ledger: &Ledger) {
+    let (cluster, [one, other, c]) = (&fleet.cluster, shuffled(fleet));
+    ledger.write(&c, chance::between(1, 5)).await;
+    sleep(chance::millis(1_000, 2_000)).await;
+    fleet.declared.iter().for_each(|server| server.crash());
+    let mut pair = [one, other].map(|server| (server.machine.image(), server));
+    pair.iter().for_each(|(_, server)| server.machine.start());
+    cluster.world().check_only(Invariants::none());
+    let leader = fleet.leader().await;
+    pair.sort_by_key(|(_, server)| server.key == leader.key);
+    let ([(_, a), (mut image, b)], resumes) = (pair, chance::happens(0.3));
+    if resumes {
+        sleep(TELLING).await;
+        image = b.machine.image();
+    }
+    let lost = Ledger::new(cluster);
+    lost.write(&b, chance::between(1, 4)).await;
+    sleep(chance::millis(0, chance::one_of(&[0, 0, 2_000]))).await;
+    a.crash();
+    roll_back(&b, &image, Past::RolledBack);
+    if resumes {
+        b.machine.resume_next();
+    }
+    b.machine.start();
+    c.machine.start();
+    ledger.write(&c, chance::between(10, 30)).await;
+    sleep(POLL_INTERVAL * 10).await;
+
+    b.machine.set_past(Past::Outgrown);
+    a.machine.set_past(Past::Abandoned);
+    lock(&fleet.rules).released(a.machine.id());
+    cluster.world().check_only(Invariants::of_one_history());
+    start_writers(&fleet.declared, ledger);
+    a.machine.start();
+    let has_shown_writes = tokio::time::timeout(TELLING, until(|| lost.is_held_by(&a))).await.is_ok();
+    lock(&fleet.rules).diverged = has_shown_writes.then_some(a.key);
+    linger().await;
+    if has_shown_writes || a.machine.stage() == Some(Stage::Diverged) {
+        cluster.world().count("diverged nodes wiped");
+        wipe_diverged(&a).await;
+    }
+}
