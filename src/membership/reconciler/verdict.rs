@@ -87,7 +87,7 @@ pub fn verdict(view: &View, call: &ApplyCall, dossier: &Dossier) -> Verdict {
         Verdict::Wait(Finding::new(Severity::Warning, "membership_waits", message, action))
     };
     #[cfg(madsim)]
-    let dossier = Dossier {
+    let dossier = &Dossier {
         has_diverged: dossier.has_diverged && !planted::has(Bug::DivergedNodeHeals),
         ..dossier.clone()
     };
