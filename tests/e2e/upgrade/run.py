@@ -168,7 +168,8 @@ def roll_back_and_forward(store: Aspen, load: Load, old_program: str, old_versio
     if has_window:
         with phase("the window begins again"):
             wait_for("the window", lambda: timer(store, 1)["elapsed_ms"] > 0)
-            assert all(start > first_starts[node_id] for node_id, start in timer(store, 1)["old_starts"])
+            # The earlier release has not run under an ID that a member got when it healed with this one.
+            assert all(start > first_starts.get(node_id, 0) for node_id, start in timer(store, 1)["old_starts"])
     assert cluster_versions(store) == {old_version}
 
 
