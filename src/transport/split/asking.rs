@@ -38,7 +38,8 @@ const ROUND_INTERVAL: Duration = Duration::from_secs(1);
 /// The same on a node that its cluster does not admit, which needs that limit for its applications.
 const OUTSIDE_ROUND_INTERVAL: Duration = Duration::from_secs(4);
 
-/// Pause before a member that could not be dialed is dialed again in the same round. The network may just be coming up.
+/// Pause before a member that could not be dialed is dialed again in the first round. The network may just be coming up.
+/// Later rounds dial once, because each dial costs a handshake if another node has taken the member's address.
 const REDIAL_PAUSE: Duration = Duration::from_millis(400);
 
 impl SplitWatch {
@@ -78,6 +79,7 @@ impl SplitWatch {
             // A release without testimony judges this node by its hello.
             let greeted = dialer.connection(node_id, ConnectionClass::Control).await;
             if has_testified.is_some()
+                || dialer.guard().stage() != Stage::Asking
                 || self.is_connected(&key)
                 || greeted.is_err_and(|error| !error.is_lost())
             {
