@@ -78,12 +78,11 @@ fn three_nodes_form_one_cluster_in_whatever_order_they_start() {
         let last = order[2] + 1;
         for early in &order[..2] {
             wait_for_log(&nodes[*early], &["no cluster yet", &format!("initial member {last}")]);
+            wait_until("its status says so too", || {
+                cluster(&nodes[*early])["detail"].to_string().contains("waiting for initial member")
+            });
             let waits = cluster(&nodes[*early]);
             assert_eq!(waits["state"], "waiting_for_init", "{waits}");
-            assert!(
-                waits["detail"].as_str().is_some_and(|detail| detail.contains("waiting for initial member")),
-                "{waits}"
-            );
             assert_eq!(waits["cluster_id"], json!(null), "two of three found nothing");
             let refused =
                 nodes[*early].post("/write", &json!({ "put": { "key": "a", "value": "b" } })).json();
