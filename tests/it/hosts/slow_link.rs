@@ -7,7 +7,7 @@ use serde_json::json;
 
 use crate::support::hosts::Hosts;
 use crate::support::writers::{Load, check};
-use crate::support::{eventually, noise, wait_until};
+use crate::support::{PATIENCE, eventually, noise, wait_until, wait_within};
 
 const SNAPSHOT_EVERY_ENTRIES: u64 = 100;
 const RECEIVED: &str = "aspen_snapshot_received_bytes_total";
@@ -78,6 +78,7 @@ async fn append_that_takes_longer_than_any_timeout_arrives() {
     let ticket = leader.post("/tickets", &json!({})).ok();
     let mut member = hosts[1].node(2, dir.path(), &["--join", ticket["ticket"].as_str().unwrap()]);
     member.start();
-    wait_until("it votes", || leader.log().contains("was promoted to voter"));
+    // The usual time remains for applying the values, and for the promotion.
+    wait_within(PATIENCE * 3 / 2, "it votes", || leader.log().contains("was promoted to voter"));
     assert_eq!(member.value("large/3").map(|value| value.len()), Some(1_000_000));
 }
