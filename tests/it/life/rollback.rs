@@ -121,9 +121,14 @@ async fn a_copy_from_the_time_of_one_voter_admits_the_later_members_and_is_refus
     put_back(&grown.nodes[0], earlier.path());
     grown.nodes[0].start();
     wait_for_log(&grown.nodes[0], &["has signed a membership that its log lacks"]);
-    wait_for_log(&grown.nodes[1], &["the data directory of node 1 was rolled back"]);
+    // It knows of nobody and elects itself, so a member that does not call it may only find that their histories differ.
+    wait_until("a member is told that it was rolled back", || {
+        grown.nodes[1..]
+            .iter()
+            .any(|node| node.log().contains("the data directory of node 1 was rolled back"))
+    });
     wait_until("it knows that it was rolled back", || {
-        cluster(&grown.nodes[0])["detail"].as_str().is_some_and(|detail| detail.contains("was rolled back"))
+        cluster(&grown.nodes[0])["detail"].as_str().is_some_and(|detail| detail.ends_with("(state: barred)"))
     });
     let put = json!({ "put": { "key": "a", "value": "second cluster" } });
     assert_eq!(grown.nodes[0].post("/write", &put).status, 503);
