@@ -10,7 +10,7 @@ use aspen_store::types::StoredMembership;
 use madsim::runtime::Handle;
 
 use crate::invariants::{Event, View};
-use crate::machine::{Host, Machine, Site, peer};
+use crate::machine::{End, Host, Machine, Site, peer};
 use crate::network::{Address, Network, Weather};
 use crate::settings::Settings;
 use crate::world::{World, lock};
@@ -238,8 +238,8 @@ impl Cluster {
 
     /// Ends everything, so that nothing is left in memory.
     pub fn close(&self) {
-        for machine in std::mem::take(&mut *lock(&self.0.machines)).into_values() {
-            machine.destroy();
+        for machine in lock(&self.0.machines).values() {
+            machine.end(End::Kill);
         }
         Handle::current().kill(self.0.site.warden.id());
         self.0.site.network.close();

@@ -15,7 +15,7 @@ pub(crate) mod leases;
 mod log_matching;
 mod monotonic;
 mod revisions;
-mod state_machine_safety;
+pub(crate) mod state_machine_safety;
 pub(crate) mod watches;
 
 use std::collections::BTreeSet;

@@ -30,7 +30,7 @@ use madsim::runtime::{Handle, NodeHandle};
 use openraft::async_runtime::WatchReceiver;
 
 pub use self::host::{Config, Host};
-pub use self::past::{Corruption, Image, Past};
+pub use self::past::{Corruption, Image, NEEDLESS_EXCLUSION, Past};
 use crate::chance;
 use crate::invariants::{Event, View};
 use crate::network::{Address, CLIENTS, Network, Station};

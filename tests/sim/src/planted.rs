@@ -30,7 +30,7 @@ fn scenario_for(bug: Bug) -> &'static str {
         | Bug::CommitByOldVoters => "sites",
         Bug::JointNotFinished | Bug::TransferNeverEnds | Bug::SlowVoteAbandoned => "majority",
         _ if rule_and_seed_for(bug).is_some() => "healing",
-        _ if rollbacks::BUGS.contains(&bug) => "rollbacks",
+        _ if rollbacks::rule_and_seed_for(bug).is_some() => "rollbacks",
         _ => "mixed",
     }
 }
@@ -54,13 +54,16 @@ fn invariant_for(bug: Bug) -> Option<&'static str> {
         Bug::LeaseNeverExpires | Bug::LeaseOutlivesSnapshot | Bug::IdleTimesNotLearned => leases::GONE,
         Bug::LeaseLeavesKeys => leases::KEYS_DELETED,
         Bug::JointNotFinished | Bug::TransferNeverEnds | Bug::SlowVoteAbandoned => "liveness",
-        _ => return rule_and_seed_for(bug).map(|(rule, _)| rule),
+        _ => return rule_and_seed_for(bug).or(rollbacks::rule_and_seed_for(bug)).map(|(rule, _)| rule),
     })
 }
 
 /// Where the search for a bug begins: at its known seed, unless only later ones are asked for.
 fn first_seed(bug: Bug, from: u64) -> u64 {
-    rule_and_seed_for(bug).map_or(from, |(_, seed)| seed.max(from))
+    match rollbacks::rule_and_seed_for(bug) {
+        Some((_, seed)) => from.next_multiple_of(rollbacks::SCHEDULES_COUNT) + seed,
+        None => rule_and_seed_for(bug).map_or(from, |(_, seed)| seed.max(from)),
+    }
 }
 
 /// What became of one bug.
@@ -82,9 +85,13 @@ pub fn hunt(bugs: &[Bug], from: u64, jobs: usize, begins: impl Fn(Bug)) -> Vec<C
         let end = from + SEEDS_MAX;
         let (mut next, mut found) = (from, None);
         while next < end && found.is_none() {
-            let plan = Plan { from: next, seeds: end - next, until: None, jobs, stops_at_failure: true };
-            let Some(first) = first_failure(scenario, plan, Some(bug)) else { break };
-            next = first.0 + 1;
+            // A bug of one schedule is looked for only in the seeds of that schedule.
+            let has_schedule = rollbacks::rule_and_seed_for(bug).is_some();
+            let (seeds, step) = if has_schedule { (1, rollbacks::SCHEDULES_COUNT) } else { (end - next, 1) };
+            let plan = Plan { from: next, seeds, until: None, jobs, stops_at_failure: true };
+            let first = first_failure(scenario, plan, Some(bug));
+            next = first.as_ref().map_or(next + seeds - 1, |(seed, ..)| *seed) + step;
+            let Some(first) = first else { continue };
             if invariant_for(bug).is_some_and(|invariant| invariant != first.1) {
                 continue;
             }

@@ -12,7 +12,7 @@ use aspen_store::types::LogId;
 use super::{Event, Invariant, Known};
 use crate::world::Violation;
 
-const NAME: &str = "state-machine safety";
+pub const NAME: &str = "state-machine safety";
 
 /// See the module.
 #[derive(Default)]

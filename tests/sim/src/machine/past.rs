@@ -18,6 +18,9 @@ use super::{DATA_DIR, End, Machine, empty_disk};
 use crate::network::{ASK_TIMEOUT, Station};
 use crate::world::{Violation, lock};
 
+/// The rule that a node is excluded only if its past calls for that.
+pub const NEEDLESS_EXCLUSION: &str = "rollbacks: no needless exclusion";
+
 /// What has become of a disk's history, which says whether its node may be excluded.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Past {
@@ -128,12 +131,7 @@ impl Machine {
         if !is_allowed {
             let what = format!("node {} is {}, and its past is {past:?}", self.id(), stage.name());
             let found = self.running().and_then(|it| it.station.refusal()).unwrap_or_default();
-            self.site.world.broken(Violation::new(
-                "rollbacks: no needless exclusion",
-                what,
-                "it takes part",
-                found,
-            ));
+            self.site.world.broken(Violation::new(NEEDLESS_EXCLUSION, what, "it takes part", found));
         }
     }
 

@@ -24,10 +24,10 @@ use self::many_disks::Quorum;
 use super::fleet::{Fleet, Form};
 use super::ledger::Ledger;
 use super::server::Server;
-use super::{INCIDENT_TIMEOUT, linger, lists, until, within_time};
+use super::{INCIDENT_TIMEOUT, linger, lists, rules, until, within_time};
 use crate::chance;
-use crate::invariants::Invariants;
-use crate::machine::{Corruption, Image, Past};
+use crate::invariants::{Invariants, state_machine_safety};
+use crate::machine::{Corruption, Image, NEEDLESS_EXCLUSION, Past};
 use crate::network::CLIENTS;
 use crate::scenario::{Run, Scenario};
 use crate::scenarios::liveness;
@@ -37,17 +37,25 @@ use crate::world::{Violation, lock};
 pub(in crate::scenarios) const SCENARIO: Scenario =
     Scenario { name: "rollbacks", purpose: "disks that are put back to earlier moments", settings, script };
 
-/// The injected bugs that this scenario looks for.
-pub(crate) const BUGS: &[Bug] = &[
-    Bug::BarredNodeVotes,
-    Bug::ProofLapses,
-    Bug::VotesWithoutAsking,
-    Bug::SoleVoterIgnoresMembers,
-    Bug::LogIdIsIdentity,
-    Bug::OutgrownNodeBarred,
-    Bug::HealsIntoFork,
-    Bug::ForeignRefusalCounts,
-];
+/// The number of schedules, which consecutive seeds take in turn.
+pub(crate) const SCHEDULES_COUNT: u64 = Schedule::CYCLE.len() as u64;
+
+/// The rule that an injected bug of this scenario breaks, and the first seed of the schedule that shows it.
+pub(crate) fn rule_and_seed_for(bug: Bug) -> Option<(&'static str, u64)> {
+    let (rule, schedule) = match bug {
+        Bug::BarredNodeVotes => (state_machine_safety::NAME, Schedule::Refused),
+        Bug::ProofLapses => ("liveness", Schedule::AmongAll),
+        Bug::VotesWithoutAsking | Bug::SoleVoterIgnoresMembers => {
+            (state_machine_safety::NAME, Schedule::SoleVoter)
+        }
+        Bug::LogIdIsIdentity => ("liveness", Schedule::Resumed),
+        Bug::OutgrownNodeBarred => (NEEDLESS_EXCLUSION, Schedule::Fork),
+        Bug::HealsIntoFork => (rules::REMOVAL_FIRST, Schedule::HiddenFork),
+        Bug::ForeignRefusalCounts => (rules::SILENCE, Schedule::NoVolumes),
+        _ => return None,
+    };
+    (0..).zip(Schedule::CYCLE).find(|(_, it)| *it == schedule).map(|(seed, _)| (rule, seed))
+}
 
 /// B is rolled back in most schedules. A holds the writes that B forgets, and C lacks them if it was down.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -101,7 +109,7 @@ impl Schedule {
     ];
 
     fn of_this_seed() -> Self {
-        Self::CYCLE[(Handle::current().seed() % Self::CYCLE.len() as u64) as usize]
+        Self::CYCLE[(Handle::current().seed() % SCHEDULES_COUNT) as usize]
     }
 
     /// Machines that have joined by ticket form no cluster when they are empty.
