@@ -160,6 +160,11 @@ impl Guard {
         self.lock().reason(self.parts.metadata.node_id())
     }
 
+    /// See [`Participation::is_taken_for_copy`].
+    pub fn is_taken_for_copy(&self) -> bool {
+        self.lock().is_taken_for_copy()
+    }
+
     /// The last accepted process of a key, which may be this node's.
     pub fn process_of(&self, key: &PublicKey) -> Option<Process> {
         if *key == self.parts.metadata.public_key() {

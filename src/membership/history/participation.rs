@@ -254,6 +254,11 @@ impl Participation {
         self.stage
     }
 
+    /// Whether its only obstacle is a member that still hears an earlier process. That shows no loss of data.
+    pub fn is_taken_for_copy(&self) -> bool {
+        self.proofs.exclusion.is_none() && matches!(self.objection, Some((Objection::Copy(_), _)))
+    }
+
     /// What must be on disk.
     pub fn proofs(&self) -> &Proofs {
         &self.proofs

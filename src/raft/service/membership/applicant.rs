@@ -27,7 +27,9 @@ pub async fn application(
 ) -> Option<Application> {
     let is_refused = replica.peers.refusal().is_some();
     let unheard = replica.freshness.last_heard().unwrap_or(replica.started_at.elapsed());
-    if replica.is_replaced() || !is_refused && replica.has_leader() {
+    // After a quick restart, a member that was paused may still read messages of the last process.
+    let only_waits = replica.peers.guard().is_some_and(|guard| guard.is_taken_for_copy());
+    if replica.is_replaced() || only_waits || !is_refused && replica.has_leader() {
         return None;
     }
     let has_diverged = replica.peers.guard().is_some_and(|guard| guard.stage() == Stage::Diverged);
