@@ -135,7 +135,7 @@ impl Machine {
     pub fn with_id(site: &Site, id: NodeId, known: Vec<Peer>) -> Arc<Self> {
         let state = State { id, known: (known, Vec::new()), ..State::default() };
         let machine = Self::new(site, peer(id).info.public_key, None, state);
-        site.world.register().claim(id, 0, machine.address);
+        site.world.register().give(id, machine.address);
         machine
     }
 

@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 
 use aspen_model::NodeId;
+use aspen_store::metadata::Metadata;
 
 use crate::network::Address;
 
@@ -18,18 +19,29 @@ struct Holder {
     address: Option<Address>,
     incarnation: u64,
     has_log: bool,
+    is_assigned: bool,
 }
 
 impl Register {
-    /// Lets a machine's directory stand for an ID, unless another one has had a log under it. Returns whether it does.
-    pub fn claim(&mut self, id: NodeId, incarnation: u64, address: Address) -> bool {
+    /// Lets a machine's directory stand for its ID, and returns whether it does. One that has had a log under the ID comes first,
+    /// and then one to which the cluster has assigned it.
+    pub fn claim(&mut self, directory: &Metadata, address: Address) -> bool {
+        let (id, incarnation, is_assigned) =
+            (directory.node_id(), directory.incarnation(), directory.came_in());
         self.release(address);
-        if self.is_taken(id, incarnation) {
+        let is_others = self.0.get(&id).is_some_and(|holder| holder.is_assigned && holder.address.is_some());
+        if self.is_taken(id, incarnation) || is_others && !is_assigned {
             return false;
         }
         let has_log = self.has_log(id);
-        self.0.insert(id, Holder { address: Some(address), incarnation, has_log });
+        self.0.insert(id, Holder { address: Some(address), incarnation, has_log, is_assigned });
         true
+    }
+
+    /// Lets a machine that is given its ID stand for it.
+    pub fn give(&mut self, id: NodeId, address: Address) {
+        self.0
+            .insert(id, Holder { address: Some(address), incarnation: 0, has_log: false, is_assigned: true });
     }
 
     /// Notes that a machine no longer has its directory.

@@ -94,8 +94,7 @@ impl Machine {
         let (mut known, _) = KnownNodes::restore(id, self.key, &stored)?;
         let is_observed = self.host.as_ref().is_none_or(|host| {
             host.apply_list(&mut known, metadata);
-            lock(&self.state).past != Past::Stray
-                && world.register().claim(id, metadata.incarnation(), self.address)
+            lock(&self.state).past != Past::Stray && world.register().claim(metadata, self.address)
         });
         lock(&self.state).id = id;
         let world = if is_observed { world.clone() } else { world.unobserved() };

@@ -184,6 +184,7 @@ pub(super) async fn fork(fleet: &Fleet, ledger: &Ledger) {
         b.machine.resume_next();
     }
     b.machine.start();
+    until(|| b.machine.running().is_some()).await;
     c.machine.start();
     ledger.write(&c, chance::between(10, 30)).await;
     sleep(POLL_INTERVAL * 10).await;
@@ -196,8 +197,11 @@ pub(super) async fn fork(fleet: &Fleet, ledger: &Ledger) {
     a.machine.start();
     let has_shown_writes = tokio::time::timeout(TELLING, until(|| lost.is_held_by(&a))).await.is_ok();
     lock(&fleet.rules).diverged = has_shown_writes.then_some(a.key);
+    let end = a.machine.view().and_then(|view| view.applied);
     linger().await;
-    if has_shown_writes || a.machine.stage() == Some(Stage::Diverged) {
+    // A leader that has resumed keeps its random number, so only the entries in its log tell the two histories apart.
+    let is_hidden = resumes && cluster.views().iter().any(|view| view.leads && view.purged >= end);
+    if has_shown_writes && !is_hidden || a.machine.stage() == Some(Stage::Diverged) {
         cluster.world().count("diverged nodes wiped");
         wipe_diverged(&a).await;
     }
