@@ -102,7 +102,9 @@ impl Participation {
         barred.sort_unstable();
         // A node with an old membership may be a voter of nothing else.
         let is_served = self.testimonies().any(|(_, it)| it.prospect == Prospect::Serves);
-        if own.is_quorum(|voter| !barred.contains(&voter)) || is_served || own.has_leader {
+        // A sole voter is barred only by a later history, whose members may no longer call it.
+        let is_alone = own.membership.voter_ids().eq([own.node_id()]);
+        if own.is_quorum(|voter| !barred.contains(&voter)) || is_served || own.has_leader || is_alone {
             return None;
         }
         let logs = self.testimonies().map(|(other, it)| (it.end, other.introduction.node_id));

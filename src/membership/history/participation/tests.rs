@@ -368,3 +368,11 @@ fn the_newest_directory_is_named_when_proofs_leave_no_majority() {
         node.says().contains("no majority: 2, 3") && node.says().contains("`aspen-node recover` on node 1")
     );
 }
+
+#[test]
+fn a_barred_sole_voter_is_not_named_for_a_recovery() {
+    let mut node = Node::among(&[1]);
+    node.meets_so(&introduction(3, 5), |it| (it.relation, it.is_unknown) = (Some(Relation::Twin), true));
+    node.restart();
+    assert!(node.says().contains("was rolled back") && !node.says().contains("has the newest data"));
+}
