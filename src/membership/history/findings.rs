@@ -114,7 +114,7 @@ impl Participation {
             "the data directories of these nodes were rolled back, and the other voters are no majority: {barred}. Of the nodes that answer, node {newest} has the newest data"
         );
         let action = format!(
-            "if the current directories still exist, put them back. Otherwise start any member that is down, stop all, run `aspen-node recover` on node {newest}, and start it. Then move the data directories of the others aside, and start them"
+            "if the current directories still exist, put them back. Otherwise start any member that is down, stop all, run `aspen-node recover` on node {newest}, and start it. Then move the data directories of the others aside, and start them, with `--join TICKET` unless their settings list the members"
         );
         Some(Finding::new(Severity::Critical, TOO_MANY_ROLLED_BACK, message, action))
     }
@@ -142,7 +142,7 @@ fn excluded(own: &Own, exclusion: Exclusion, setting: Setting<'_>) -> Finding {
             );
             let recover = offline_command("recover", setting.dir);
             let action = format!(
-                "this directory may hold the only copy of those writes. To keep the cluster's history, {rejoin}. To read the lost writes, run `aspen-node recover` on a copy of the old directory, and start a node on that. To keep this node's history instead, stop all members, run `{recover}`, and join the others again"
+                "this directory may hold the only copy of those writes. To keep the cluster's history, {rejoin}. To read the lost writes, run `aspen-node recover` on a copy of the old directory while the cluster serves, and start a node on that. To keep this node's history instead, stop all members, run `{recover}`, and join the others again"
             );
             Finding::new(Severity::Critical, NODE_DIVERGED, message, action)
         }

@@ -27,7 +27,7 @@ const _: () = assert!(
     "the manual says that the pause doubles four times"
 );
 
-pub const DIVERGED_ACTION: &str = "to read them, copy its data directory and run `aspen-node recover` on the copy. Then move the directory aside, and start the node again";
+pub const DIVERGED_ACTION: &str = "to read them, copy its data directory and run `aspen-node recover` on the copy while the cluster serves. Then move the directory aside, and start the node again, with `--join TICKET` unless its settings list the members";
 
 /// What the leader's state and log say about an applicant.
 #[derive(Clone, Debug, Default)]
