@@ -285,6 +285,7 @@ impl Network {
             return lost.await;
         }
         self.exchange_hellos(own, (&theirs, target), dialed_at).await?;
+        own.hellos().shut_out_by.remove(&target);
         own.admitted(&key).ok_or("it was removed meanwhile")?;
         Ok(Link { to, life: theirs.life })
     }

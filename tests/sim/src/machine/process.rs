@@ -37,12 +37,13 @@ use super::{DATA_DIR, Host, Machine, Past, Running, Site, millis};
 use crate::invariants::{Event, Found};
 use crate::network::{Handlers, SimulatedForwarder, SimulatedNetwork, Station};
 use crate::observed_log::ObservedLog;
+use crate::settings::Settings;
 use crate::world::lock;
 
 /// Page cache of one database: small, so that reads come from the disk as well.
 const CACHE_BYTES: usize = 256 * 1024;
 
-/// The cluster of the machines that are given their IDs. Only guards compare it.
+/// The cluster of the machines that are given their IDs. Guards and vouchers need one.
 const CLUSTER_ID: ClusterId = ClusterId(uuid::Uuid::from_u128(1));
 
 /// The space that a node keeps free on a small disk.
@@ -55,6 +56,9 @@ impl Machine {
         disk.create_dir_all(Path::new(DATA_DIR))?;
         let Some(host) = &self.host else {
             let station = self.start_node(life, &disk, self.open_metadata(&*disk, Some(self.id()))?).await?;
+            if self.site.settings.has_vouchers {
+                tokio::spawn(self.site.network.clone().keep_vouchers(station.clone()));
+            }
             return self.follow(&station).await;
         };
         let driver = || Driver::new(self.clone(), host.clone(), disk.clone());
@@ -73,10 +77,11 @@ impl Machine {
 
     fn open_metadata(&self, disk: &dyn Disk, id: Option<NodeId>) -> anyhow::Result<Metadata> {
         let metadata = Metadata::open_on(disk, Path::new(DATA_DIR), id, self.key)?;
-        if self.site.settings.is_guarded && self.host.is_none() {
+        let Settings { is_guarded, has_vouchers, .. } = *self.site.settings;
+        if (is_guarded || has_vouchers) && self.host.is_none() {
             metadata.adopt_cluster_id(CLUSTER_ID)?;
         }
-        if self.site.settings.is_guarded && !lock(&self.state).resumes {
+        if is_guarded && !lock(&self.state).resumes {
             metadata.count_start()?;
         }
         Ok(metadata)

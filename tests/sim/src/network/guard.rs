@@ -228,7 +228,6 @@ impl Network {
         if !guard.still_accepts(&theirs.key) || !callee.still_accepts(&own.key) {
             return Err("one of the two nodes takes no part".to_owned());
         }
-        own.hellos().shut_out_by.remove(&target);
         if !planted::has(Bug::ForeignRefusalCounts) {
             own.hellos().refused_by.remove(&target);
         }

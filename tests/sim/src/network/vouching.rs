@@ -18,7 +18,8 @@ use madsim::time::sleep;
 
 use super::{Address, Handlers, Lane, Network, Station};
 
-/// Pause between two checks for a missing voucher, or for a member that rejects this node, as in the transport.
+/// Pause between two checks for a missing voucher, or for a member that rejects this node, as in the transport. Shortened timeouts
+/// shorten it too.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 impl Network {
@@ -65,10 +66,10 @@ impl Network {
             if collection.kept() != metadata.vouchers() {
                 metadata.save_vouchers(collection.kept().to_vec()).ok();
             }
-            sleep(CHECK_INTERVAL).await;
+            sleep(CHECK_INTERVAL.min(self.0.timeouts.connect)).await;
             let logged = own.book.known().logged_members().clone();
-            let due = collection
-                .due(&logged, |_, key| self.is_connected(&own, &key).then_some(ClusterVersion::NEWEST));
+            let is_connected = |key| own.guard().is_none() || self.is_connected(&own, &key);
+            let due = collection.due(&logged, |_, key| is_connected(key).then_some(ClusterVersion::NEWEST));
             let asked = due.into_iter().map(|member| {
                 self.call((own.address, member, Lane::Control), "vouchers", &(), self.0.timeouts.rpc, issue)
             });

@@ -26,6 +26,7 @@ fn settings() -> Settings {
         ],
         voters: 5,
         fault_every_ms: (200, 900),
+        has_vouchers: true,
         ..mixed::settings()
     }
 }

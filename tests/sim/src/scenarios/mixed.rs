@@ -68,6 +68,7 @@ pub(super) fn settings() -> Settings {
         sync_ms: chance::one_of(&[(1, 3), (1, 10), (5, 30)]),
         has_real_timeouts: false,
         is_guarded: false,
+        has_vouchers: false,
     }
 }
 
