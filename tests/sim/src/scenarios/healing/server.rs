@@ -52,7 +52,7 @@ impl Server {
         Some(self.machine.id()).filter(|id| self.machine.is_observed() && lock(&self.rules).is_member(*id))
     }
 
-    /// Switches it off for good.
+    /// Switches it off permanently.
     pub fn stop(&self) {
         lock(&self.rules).observe();
         self.machine.destroy();
