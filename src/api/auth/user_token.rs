@@ -3,6 +3,10 @@
 //! Any member can check a token: it is authenticated with a key that members share. It ends after a day, and with the
 //! user or the password. Its parts are the time of the login, the user's name and the code that authenticates both, each
 //! in hexadecimal digits and with a dot between them.
+//!
+//! # Invariants
+//! Every data directory has the key, so the key alone must not make a token. The code also covers the salted hash of the
+//! user's password, and a user without a password has no token. New passwords therefore make a stolen key useless.
 
 use aspen_model::messages::authpb::User;
 use aspen_store::mvcc::auth::AuthView;
@@ -32,7 +36,8 @@ pub(crate) fn user_of(view: &AuthView, token: &[u8], arrived_at_ms: u64) -> Resu
     else {
         return Ok(None);
     };
-    let (Some(user), Some(key)) = (view.user(&name)?, view.token_key()?) else { return Ok(None) };
+    let user = view.user(&name)?.filter(|user| !user.password.is_empty());
+    let (Some(user), Some(key)) = (user, view.token_key()?) else { return Ok(None) };
     let issued_at_ms = u64::from_be_bytes(issued_at);
     // In both directions: a token that was issued by a clock far ahead must not live until that date.
     let lives = arrived_at_ms.abs_diff(issued_at_ms) < TOKEN_TTL_MS;
