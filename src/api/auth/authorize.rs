@@ -76,9 +76,14 @@ impl Shared {
             self.ensure_admitted(&caller)?;
         }
         let may_be_operator = !self.api.access.needs_token() && caller.clients().next().is_none();
+        let has_only_socket =
+            matches!((&caller.who, &sender.connection.channel), (Who::Anyone, Channel::Unix));
         match audience {
+            _ if has_only_socket && audience.exceeds_keys() && self.api.access.needs_token() => {
+                self.ensure_administrator(&caller).await?;
+            }
             Audience::Login | Audience::Admitted => {}
-            Audience::Users => caller.ensure_user()?,
+            Audience::Users | Audience::Accounts => caller.ensure_user()?,
             Audience::AllKeys(access) => self.ensure_all_keys(&caller, access)?,
             Audience::Root => caller.ensure_root()?,
             Audience::Operators if may_be_operator && caller.ensure_root().is_err() => {

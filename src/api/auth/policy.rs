@@ -19,6 +19,8 @@ pub(super) enum Audience {
     Admitted,
     /// Every user and client, and every admitted sender while authentication is off.
     Users,
+    /// The same, for a method that shows a user or a role. Its handler decides whose the sender may see.
+    Accounts,
     /// Of those, users only with the role root, and clients only with this access to all keys.
     AllKeys(Access),
     /// Of those, users and clients only with the role root.
@@ -28,6 +30,14 @@ pub(super) enum Audience {
     Administrators,
     /// The same, but the machine's operators are also accepted while authentication is on.
     Operators,
+}
+
+impl Audience {
+    /// Whether its routes do more than use keys and show the status. On a node with a token, the Unix socket alone does not
+    /// suffice for them. A certificate does, as in etcd.
+    pub(super) fn exceeds_keys(self) -> bool {
+        matches!(self, Self::Accounts | Self::AllKeys(Access::Write) | Self::Root)
+    }
 }
 
 /// How a member that may lag behind a revocation treats a route.
@@ -92,7 +102,7 @@ impl Policy {
 
     /// The policy of one of etcd's methods, such as `etcdserverpb.KV/Range`, as gRPC and as JSON.
     pub(crate) fn of_method(name: &str) -> Self {
-        use Audience::{Administrators, Admitted, AllKeys, Login, Root, Users};
+        use Audience::{Accounts, Administrators, Admitted, AllKeys, Login, Root, Users};
         use Class::{Change, Diagnosis, Read, Repair};
         let (_package, name) = name.rsplit_once('.').expect("the name of a method has a package");
         match name.split_once('/').expect("the name of a method has a service") {
@@ -104,9 +114,8 @@ impl Policy {
             // etcd's clients expect the refusal of a watch as a message of the stream.
             ("Watch", "Watch") => Self(Admitted, Diagnosis),
             ("Lease", "LeaseKeepAlive" | "LeaseRevoke") => Self(Users, Change),
-            ("Lease", "LeaseTimeToLive" | "LeaseLeases")
-            | ("Election", "Observe")
-            | ("Auth", "UserGet" | "RoleGet") => Self(Users, Read),
+            ("Lease", "LeaseTimeToLive" | "LeaseLeases") | ("Election", "Observe") => Self(Users, Read),
+            ("Auth", "UserGet" | "RoleGet") => Self(Accounts, Read),
             ("Cluster", "MemberList") | ("Maintenance", "Status" | "Alarm") => Self(Users, Diagnosis),
             ("Maintenance", "Hash" | "HashKV") => Self(AllKeys(Access::Read), Diagnosis),
             ("Maintenance", "Defragment") => Self(AllKeys(Access::Write), Repair),

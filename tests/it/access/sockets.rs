@@ -1,18 +1,32 @@
 //! Further addresses, and the Unix socket.
 
 use std::fs;
-use std::io::{Read, Write};
+use std::io::{BufRead, BufReader, Read, Write};
 use std::os::unix::fs::{MetadataExt, symlink};
 use std::os::unix::net::UnixStream;
+use std::path::Path;
 
 use aspen_access::unix_socket::{SocketError, SocketFile};
 use aspen_client::Address;
+use serde_json::json;
 
 use super::{put, write_secret};
+use crate::support::bearer::{headers, post};
 use crate::support::http::{connect, request};
 use crate::support::node::{Node, free_tcp_port};
 use crate::support::tunnel::aspen;
 use crate::support::{PATIENCE, wait_until};
+
+/// Calls one of etcd's methods through a socket, and returns the status.
+fn call(socket: &Path, token: &str, method: &str, body: &str) -> String {
+    let mut stream = UnixStream::connect(socket).unwrap();
+    stream.set_read_timeout(Some(PATIENCE)).unwrap();
+    let head = format!("host: localhost\r\n{}content-length: {}", headers(token), body.len());
+    stream.write_all(format!("POST /v3/{method} HTTP/1.1\r\n{head}\r\n\r\n{body}").as_bytes()).unwrap();
+    let mut line = String::new();
+    BufReader::new(stream).read_line(&mut line).unwrap();
+    line.split(' ').nth(1).unwrap().to_owned()
+}
 
 #[test]
 fn every_port_needs_the_token_and_the_socket_only_for_administration() {
@@ -40,6 +54,25 @@ fn every_port_needs_the_token_and_the_socket_only_for_administration() {
     assert_eq!(exit_code(&["put", "a", "1"]), Some(0));
     assert_eq!(exit_code(&["ticket", "new"]), Some(4));
     assert_eq!(exit_code(&["ticket", "new", "--token-file", token.to_str().unwrap()]), Some(0));
+
+    println!("phase: the socket alone neither shows users and roles nor defragments");
+    for path in ["/v3/auth/user/add", "/v3/auth/role/add"] {
+        post(extra, "a-token-of-enough-bytes", path, &json!({"name": "ann"})).ok();
+    }
+    for (method, body) in [
+        ("auth/status", "{}"),
+        ("auth/user/list", "{}"),
+        ("auth/role/list", "{}"),
+        ("auth/user/get", r#"{"name": "ann"}"#),
+        ("auth/role/get", r#"{"role": "ann"}"#),
+        ("maintenance/defragment", "{}"),
+    ] {
+        let statuses = ["", "a-token-of-enough-bytes"].map(|token| call(&socket, token, method, body));
+        assert_eq!(statuses, ["401", "200"], "{method}");
+    }
+    for method in ["maintenance/status", "maintenance/hashkv", "cluster/member/list"] {
+        assert_eq!(call(&socket, "", method, "{}"), "200", "{method}");
+    }
 
     println!("phase: load balancers probe the ports");
     for method in ["HEAD", "OPTIONS"] {
