@@ -15,11 +15,16 @@ use super::report;
 /// Collects a bundle within a bound. Only the list of files needs the disk, and is missing where that hangs.
 pub(crate) async fn of(parts: &Agent, bound: Duration) -> Value {
     let host = &parts.host;
+    let mut report = report::of(parts);
+    if let Some(declaration) = report.vitals.as_mut().and_then(|vitals| vitals.declaration.as_mut()) {
+        // A bundle is passed on to people who do not administer the cluster.
+        declaration.secret_check = None;
+    }
     let mut bundle = json!({
         "collected_at_ms": now_ms(),
         "version": env!("CARGO_PKG_VERSION"),
         "node_id": parts.node_id(),
-        "report": report::of(parts),
+        "report": report,
         "cluster": parts.cluster.status(),
         "settings": host.settings(),
         "files": null,

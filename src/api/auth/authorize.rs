@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use aspen_model::{AuthError, KvError};
+use aspen_model::{AuthError, KvError, NodeReport};
 use aspen_raft::service::Services;
 use futures::FutureExt;
 
@@ -67,6 +67,22 @@ impl Shared {
             Channel::Unix | Channel::Tunnel { .. } => false,
         };
         if needs_identity || matches!(reason, AuthError::NotAdmitted) { Err(reason.clone()) } else { Ok(()) }
+    }
+
+    /// Removes the checks of the cluster secret from reports, unless the sender administers the cluster. They would let any
+    /// client rule out guesses of the secret.
+    pub(crate) async fn redact(&self, sender: &Credentials, reports: Vec<&mut NodeReport>) {
+        let mut checks: Vec<&mut Option<u16>> = Vec::new();
+        for report in reports {
+            let declaration = report.vitals.as_mut().and_then(|vitals| vitals.declaration.as_mut());
+            checks.extend(declaration.map(|it| &mut it.secret_check).filter(|check| check.is_some()));
+        }
+        // Finding the user of a local connection takes milliseconds, which a cluster without a secret is spared.
+        if !checks.is_empty() && self.caller_among(Audience::Operators, sender).await.is_err() {
+            for check in checks {
+                *check = None;
+            }
+        }
     }
 
     /// Identifies a sender by the permissions that this node has now, and refuses one outside the audience.

@@ -12,13 +12,14 @@ use aspen_model::{
     ClusterError, ClusterOverview, ClusterStatus, Diagnosis, KvError, MembershipChange, MembershipChanged,
     TicketId, limits,
 };
-use axum::Json;
 use axum::extract::State;
+use axum::{Extension, Json};
 
 use super::extract::Named;
 use super::peers::name;
 use crate::Shared;
 use crate::auth::audit::Audit;
+use crate::auth::authenticate::Credentials;
 use crate::error::ApiError;
 use crate::middleware::body::JsonBody;
 
@@ -131,8 +132,13 @@ pub(crate) async fn change_membership(
 }
 
 /// The cluster as this node sees it, and each member by its own word.
-pub(crate) async fn cluster(State(shared): State<Arc<Shared>>) -> Json<ClusterOverview> {
-    let nodes = shared.api.agents.overview().await;
+pub(crate) async fn cluster(
+    State(shared): State<Arc<Shared>>,
+    Extension(sender): Extension<Credentials>,
+) -> Json<ClusterOverview> {
+    let mut nodes = shared.api.agents.overview().await;
+    let reports = nodes.iter_mut().filter_map(|node| node.report.as_mut()).collect();
+    shared.redact(&sender, reports).await;
     Json(ClusterOverview { status: shared.api.cluster.status(), nodes })
 }
 

@@ -7,14 +7,15 @@ use aspen_model::{
     Activity, AgentError, AgentReply, AgentRequest, Election, FilesCompacted, LogFilterSet, NodeId,
     NodeReport, SnapshotMade,
 };
-use axum::Json;
 use axum::extract::{FromRequestParts, State};
 use axum::http::request::Parts;
+use axum::{Extension, Json};
 use serde_json::Value;
 
 use super::extract::Named;
 use crate::Shared;
 use crate::auth::audit::Audit;
+use crate::auth::authenticate::Credentials;
 use crate::auth::policy::Policy;
 use crate::error::ApiError;
 use crate::middleware::body::JsonBody;
@@ -40,10 +41,13 @@ impl FromRequestParts<Arc<Shared>> for Operated {
 /// How a node is.
 pub(crate) async fn report(
     State(shared): State<Arc<Shared>>,
+    Extension(sender): Extension<Credentials>,
     Named(id): Named,
 ) -> Result<Json<NodeReport>, ApiError> {
     let take = |reply| if let AgentReply::Report(report) = reply { Ok(*report) } else { Err(reply) };
-    ask(&shared, &id, AgentRequest::Report, take).await
+    let Json(mut report) = ask(&shared, &id, AgentRequest::Report, take).await?;
+    shared.redact(&sender, vec![&mut report]).await;
+    Ok(Json(report))
 }
 
 /// A node's load in the last minutes.
