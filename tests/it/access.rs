@@ -3,6 +3,7 @@
 mod audit;
 mod connect;
 mod declared;
+mod logs;
 mod rights;
 mod sockets;
 mod tls;

@@ -4,7 +4,8 @@
 //! credentials. The gateway leaves each connection to [`Upstream`] instead.
 //!
 //! # Invariants
-//! It serves only callers with its random password, so other users of the machine cannot borrow the real credentials.
+//! It serves only callers with its random password, so other users of the machine cannot borrow the real credentials. The
+//! node's log drops the lines in which iroh prints that password.
 
 use std::io;
 use std::net::Ipv4Addr;
