@@ -60,6 +60,21 @@ pub fn ensure_declared_users(api: ApiState, services: Services, data_dir: PathBu
     })
 }
 
+/// Refuses the deletion of a user that a running member declares, because that member would create it again at once.
+pub(crate) async fn ensure_undeclared(api: &ApiState, user: &str) -> Result<(), Status> {
+    let entry = findings::user_entry(user);
+    for view in api.agents.overview().await {
+        let Some(declaration) = view.report.and_then(|report| report.vitals?.declaration) else { continue };
+        if declaration.users.is_some_and(|users| users.entries.contains(&entry)) {
+            let node = view.node_id.named(Some(declaration.name.as_str()));
+            return Err(Status::failed_precondition(format!(
+                "node {node} declares the user {user}, and would create it again. Remove it from `users` on every member, reload them (`systemctl reload aspen`), and then delete it"
+            )));
+        }
+    }
+    Ok(())
+}
+
 struct Rounds {
     api: ApiState,
     services: Services,
@@ -147,9 +162,10 @@ impl Rounds {
         }
 
         let entries = findings::entries(declared);
+        let names = declared.users.keys().map(|name| findings::user_entry(name));
         let report = UsersReport {
             auth_revision: Some(stored.revision),
-            entries: entries.iter().map(|(digest, _)| *digest).collect(),
+            entries: entries.iter().map(|(digest, _)| *digest).chain(names).collect(),
             held: self.passwords.stamps(Some(true)),
             unverified: self.passwords.stamps(None),
         };

@@ -21,7 +21,7 @@ use aspen_store::mvcc::auth::AuthView;
 use tonic::Status;
 
 use super::{Caller, Etcd};
-use crate::auth::{password, user_token};
+use crate::auth::{declared, password, user_token};
 use crate::middleware;
 use crate::refusal::Refusal;
 use aspen_access::declared::PASSWORD_MAX_BYTES;
@@ -152,6 +152,16 @@ pub(super) async fn change_password(
     Ok(AuthUserChangePasswordResponse { header: etcd.header(revision)? })
 }
 
+pub(super) async fn delete_user(
+    etcd: Etcd,
+    caller: Caller,
+    request: AuthUserDeleteRequest,
+) -> Result<AuthUserDeleteResponse, Refusal> {
+    declared::ensure_undeclared(&etcd.api, &request.name).await?;
+    let revision = etcd.change(&caller, Change::DeleteUser(request)).await?;
+    Ok(AuthUserDeleteResponse { header: etcd.header(revision)? })
+}
+
 pub(super) async fn grant_permission(
     etcd: Etcd,
     caller: Caller,
@@ -179,7 +189,6 @@ macro_rules! changes {
 }
 
 changes! {
-    delete_user: AuthUserDeleteRequest => DeleteUser -> AuthUserDeleteResponse;
     grant_role: AuthUserGrantRoleRequest => GrantRole -> AuthUserGrantRoleResponse;
     revoke_role: AuthUserRevokeRoleRequest => RevokeRole -> AuthUserRevokeRoleResponse;
     add_role: AuthRoleAddRequest => AddRole -> AuthRoleAddResponse;

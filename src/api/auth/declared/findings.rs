@@ -25,6 +25,11 @@ pub(super) fn entries(declared: &Declared) -> Vec<(u32, String)> {
     auth.into_iter().chain(users).chain(roles).collect()
 }
 
+/// The digest by which a report shows that a user is declared, with whatever roles. It must stay stable.
+pub(super) fn user_entry(name: &str) -> u32 {
+    digest(json!(["user", name]).to_string().as_bytes())
+}
+
 pub(super) fn all(
     own: &str,
     entries: &[(u32, String)],
