@@ -33,6 +33,12 @@ pub(crate) struct IssuedTicket {
     pub(crate) uses_left: u32,
 }
 
+impl IssuedTicket {
+    fn is_open(&self, now_ms: u64) -> bool {
+        self.uses_left > 0 && self.expires_at_ms > now_ms
+    }
+}
+
 /// A member that was removed. Its key stands in the row's.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct FormerMember {
@@ -119,16 +125,22 @@ pub(crate) fn tickets(tables: &Tables) -> Result<Vec<(Vec<u8>, IssuedTicket)>, S
     Ok(tickets)
 }
 
-/// Those that nodes can still come in with, at a time in milliseconds of the Unix epoch.
+/// The tickets with which nodes can still join, at a time in milliseconds of the Unix epoch.
+///
+/// A node that has redeemed a ticket can complete its join after that is used up or has expired. Only a revocation stops it,
+/// so such a ticket counts too.
 pub(crate) fn outstanding(tables: &Tables, now_ms: u64) -> Result<Vec<OutstandingTicket>, StateError> {
-    let open = open_tickets(tables, now_ms)?.into_iter();
-    Ok(open
-        .map(|(hash, IssuedTicket { expires_at_ms, uses_left })| OutstandingTicket {
-            id: TicketId::of(&hash),
-            expires_at_ms,
-            uses_left,
-        })
-        .collect())
+    let joining = nodes(tables)?.into_iter().filter(|(_, node)| !node.is_member);
+    let redeemed: Vec<SecretHash> = joining.filter_map(|(_, node)| node.ticket).collect();
+    let mut outstanding = Vec::new();
+    for (key, ticket) in tickets(tables)? {
+        let hash = ticket_hash(&key)?;
+        if ticket.is_open(now_ms) || redeemed.contains(&hash) {
+            let IssuedTicket { expires_at_ms, uses_left } = ticket;
+            outstanding.push(OutstandingTicket { id: TicketId::of(&hash), expires_at_ms, uses_left });
+        }
+    }
+    Ok(outstanding)
 }
 
 /// The id of the ticket in a row.
@@ -136,16 +148,10 @@ pub(crate) fn ticket_id(key: &[u8]) -> Result<TicketId, StateError> {
     ticket_hash(key).map(|hash| TicketId::of(&hash))
 }
 
-/// The hashes of their secrets.
+/// The hashes of the secrets that a further node can redeem.
 pub(crate) fn open_secrets(tables: &Tables, now_ms: u64) -> Result<Vec<SecretHash>, StateError> {
-    Ok(open_tickets(tables, now_ms)?.into_iter().map(|(hash, _)| hash).collect())
-}
-
-/// The tickets that can still be used, each with the hash of its secret.
-fn open_tickets(tables: &Tables, now_ms: u64) -> Result<Vec<(SecretHash, IssuedTicket)>, StateError> {
-    let is_open = |ticket: &IssuedTicket| ticket.uses_left > 0 && ticket.expires_at_ms > now_ms;
-    let open = tickets(tables)?.into_iter().filter(|(_, ticket)| is_open(ticket));
-    open.map(|(key, ticket)| Ok((ticket_hash(&key)?, ticket))).collect()
+    let open = tickets(tables)?.into_iter().filter(|(_, ticket)| ticket.is_open(now_ms));
+    open.map(|(key, _)| ticket_hash(&key)).collect()
 }
 
 /// What is known of one node.

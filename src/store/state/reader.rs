@@ -203,7 +203,7 @@ impl StateReader {
         admissions::outstanding(&self.state.admissions(), now_ms)
     }
 
-    /// The hashes of their secrets.
+    /// The hashes of the secrets that a further node can redeem.
     ///
     /// # Errors
     /// Where the state cannot be read.

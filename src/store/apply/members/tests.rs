@@ -102,6 +102,22 @@ fn a_ticket_that_is_revoked_lets_nobody_in_and_whoever_came_in_stays() {
 }
 
 #[test]
+fn a_redeemed_ticket_is_outstanding_until_its_node_is_a_member() {
+    let mut tables = TableWriter::default();
+    become_members(&mut tables, 1, &[(1, 1)], &[]);
+    issue(&mut tables, 1, 0, 1).unwrap();
+    assert_eq!(redeem(&mut tables, 1, 1, joiner(2, 1)), Ok(2));
+    for now_ms in [1, 9 * HOUR_MS] {
+        let outstanding = admissions::outstanding(&tables, now_ms).unwrap();
+        let ids: Vec<_> = outstanding.iter().map(|ticket| (ticket.id, ticket.uses_left)).collect();
+        assert_eq!(ids, [(TicketId::of(&hash(1)), 0)]);
+        assert!(admissions::open_secrets(&tables, now_ms).unwrap().is_empty());
+    }
+    become_members(&mut tables, 2, &[(1, 1)], &[(2, 2)]);
+    assert!(admissions::outstanding(&tables, 1).unwrap().is_empty());
+}
+
+#[test]
 fn a_learner_whose_admission_was_displaced_gets_its_vote_from_version_4_on() {
     for version in [3, 4] {
         let mut tables = TableWriter::default();
