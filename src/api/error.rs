@@ -98,6 +98,7 @@ impl ApiError {
             Self::Cluster(error) => cluster_status(error),
             Self::Agent(error) => agent_status(error),
             Self::Peer(PeerError::BadTicket { .. }) => StatusCode::BAD_REQUEST,
+            Self::Peer(PeerError::NotRemovable { .. }) => StatusCode::CONFLICT,
             Self::Peer(PeerError::UnsupportedByBackend { .. }) => StatusCode::NOT_IMPLEMENTED,
             Self::Peer(PeerError::NotSaved { .. }) | Self::Panicked => StatusCode::INTERNAL_SERVER_ERROR,
             Self::Form(FormError::Limit { error, .. }) => kv_status(error),
@@ -440,7 +441,7 @@ impl IntoResponse for ApiError {
     }
 }
 
-/// Why tickets were not taken.
+/// Why the peers were not changed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PeerError {
     /// A string that is no ticket, or one of a node that cannot be a peer here.
@@ -455,6 +456,14 @@ pub enum PeerError {
         /// What failed.
         reason: String,
     },
+    /// The node is not a peer that was only declared at runtime.
+    #[error(
+        "cannot remove the peer {node_id}: it is a member, is in the setting `peers`, or is not known to this node"
+    )]
+    NotRemovable {
+        /// The node.
+        node_id: NodeId,
+    },
     /// The chosen control backend knows no peers beside its members.
     #[error("the backend '{backend}' does not support peers that are not members")]
     UnsupportedByBackend {
@@ -468,6 +477,7 @@ impl PeerError {
         match self {
             Self::BadTicket { .. } => "bad_ticket",
             Self::NotSaved { .. } => "peers_not_saved",
+            Self::NotRemovable { .. } => "peer_not_removable",
             Self::UnsupportedByBackend { .. } => "unsupported_by_backend",
         }
     }
@@ -478,6 +488,9 @@ impl PeerError {
                 "run `aspen ticket` on the other node, or copy the file 'endpoint' from its data directory. A new node needs a `--node-id` that no current or past member has used"
             }
             Self::NotSaved { .. } => "check the node's log and its disk",
+            Self::NotRemovable { .. } => {
+                "check the ID with `aspen peer list`. Remove a member with `aspen member remove ID`. If `peers` has the node, take it out and reload first"
+            }
             Self::UnsupportedByBackend { .. } => "add the node as a learner, or use the backend 'raft'",
         }
     }

@@ -339,7 +339,8 @@ fn routes(shared: Arc<Shared>) -> Router {
         .route("/nodes/{id}/transfer-leader", post(http::nodes::transfer_leader))
         .route("/nodes/{id}/log-filter", post(http::nodes::set_log_filter))
         .route("/nodes/{id}/support-bundle", get(http::nodes::support_bundle))
-        .route("/peers", get(http::peers::list).post(http::peers::add));
+        .route("/peers", get(http::peers::list).post(http::peers::add))
+        .route("/peers/{id}", delete(http::peers::remove));
     probes
         .merge(counted)
         .route("/", get(console::page))

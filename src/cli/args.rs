@@ -217,7 +217,7 @@ pub enum Command {
     /// Inspect and maintain a single node, through any member
     #[command(subcommand)]
     Node(NodeCommand),
-    /// List the peers of the node at --addr, or give it their new addresses
+    /// List or remove the peers of the node at --addr, or give it their new addresses
     #[command(subcommand)]
     Peer(PeerCommand),
     /// Bootstrap a new cluster with the node at --addr as its only member; exits with 3 if it is not serving yet

@@ -19,6 +19,7 @@ pub(super) async fn peer(
         PeerCommand::Add { tickets } => {
             client.add_peers(tickets.iter().map(|ticket| ticket.trim().to_owned()).collect()).await?
         }
+        PeerCommand::Remove { id } => client.remove_peer(id).await?,
     };
     if json {
         terminal.json(&known)?;

@@ -76,6 +76,18 @@ impl KvClient {
         self.inner.http.call(&Call::new(Method::POST, "/peers", body, Repeat::Freely, deadline)).await
     }
 
+    /// Makes the answering node disconnect and forget a peer that is not a member.
+    ///
+    /// # Errors
+    /// See [`ClientError`].
+    pub async fn remove_peer(&self, node_id: NodeId) -> Result<PeersForm, ClientError> {
+        let deadline = Deadline::after(self.inner.timeout);
+        // A second attempt would be refused, because the node no longer knows the peer.
+        let call =
+            Call::new(Method::DELETE, format!("/peers/{node_id}"), Bytes::new(), Repeat::Never, deadline);
+        self.inner.http.call(&Call { effect: Effect::Change, ..call }).await
+    }
+
     /// Makes a new cluster of the answering node: give the client one address, or another node may be the one.
     ///
     /// # Errors

@@ -123,6 +123,12 @@ impl KnownNodes {
         self.declared.remove(&node_id);
     }
 
+    /// The key of a declared node that is neither a member nor in the settings, so that [`Self::forget`] keeps it out.
+    pub fn removable(&self, node_id: NodeId) -> Option<PublicKey> {
+        let key = self.declared.get(&node_id)?.public_key;
+        (!self.is_member(&key) && !self.configured.contains(&key)).then_some(key)
+    }
+
     /// Removes the declarations that have only the ID or only the key of a node, and returns their keys.
     pub fn make_way_for(&mut self, peer: &Peer) -> Vec<PublicKey> {
         let is_in_the_way = |id: &NodeId, info: &mut NodeInfo| {

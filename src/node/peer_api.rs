@@ -2,7 +2,7 @@
 
 use aspen_api::{PeerError, PeerExchange};
 use aspen_model::json::{Connection, KnownPeer};
-use aspen_model::{Peer, SecretHash};
+use aspen_model::{NodeId, Peer, SecretHash};
 use aspen_store::metadata::Metadata;
 use aspen_transport::Dialer;
 use aspen_transport::ticket::join::{JOIN_TICKET_MEMBERS_MAX_COUNT, JoinSecret, JoinTicket};
@@ -24,6 +24,13 @@ impl Exchange {
     fn client_ticket(&self, secret: Option<JoinSecret>) -> Option<String> {
         let members = self.dialer.endpoint.some_members(JOIN_TICKET_MEMBERS_MAX_COUNT);
         Some(ClientTicket { cluster_id: Some(self.metadata.cluster_id()?), members, secret }.to_string())
+    }
+
+    async fn save(&self) -> Result<(), PeerError> {
+        let book = self.dialer.book();
+        let (metadata, peers, once_members) = (self.metadata.clone(), book.to_keep(), book.once_members());
+        let saved = tokio::task::spawn_blocking(move || metadata.save_peers(&peers, &once_members)).await;
+        saved.map_err(not_saved)?.map_err(not_saved)
     }
 }
 
@@ -74,13 +81,19 @@ impl PeerExchange for Exchange {
     }
 
     async fn add_peers(&self, peers: Vec<Peer>) -> Result<(), PeerError> {
-        let not_saved = |reason: String| PeerError::NotSaved { reason };
-        let book = self.dialer.book();
         for peer in peers {
-            book.declare(peer).map_err(|error| not_saved(error.to_string()))?;
+            self.dialer.book().declare(peer).map_err(not_saved)?;
         }
-        let (metadata, peers, once_members) = (self.metadata.clone(), book.to_keep(), book.once_members());
-        let saved = tokio::task::spawn_blocking(move || metadata.save_peers(&peers, &once_members)).await;
-        saved.map_err(|error| not_saved(error.to_string()))?.map_err(|error| not_saved(error.to_string()))
+        self.save().await
     }
+
+    async fn remove_peer(&self, node_id: NodeId) -> Result<(), PeerError> {
+        let key = self.dialer.book().remove(node_id).ok_or(PeerError::NotRemovable { node_id })?;
+        self.dialer.cut_off(&[key]);
+        self.save().await
+    }
+}
+
+fn not_saved(error: impl std::error::Error) -> PeerError {
+    PeerError::NotSaved { reason: error.to_string() }
 }

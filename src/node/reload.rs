@@ -168,7 +168,7 @@ impl Reload {
         let gone = in_force.config.peers.iter().filter(|peer| !loaded.config.peers.contains(peer)).count();
         if gone > 0 && !loaded.config.declares_members() {
             tracing::warn!(
-                "{gone} peers were removed from the configuration, but stay known until the next restart; `aspen member remove ID` disconnects a member immediately"
+                "{gone} peers were removed from the configuration, but stay admitted; disconnect a member with `aspen member remove ID`, and any other peer with `aspen peer remove ID`"
             );
         }
         self.members.send_replace(members);

@@ -105,6 +105,13 @@ impl AddressBook {
         self.notify();
     }
 
+    /// Forgets a node that is [`KnownNodes::removable`], and returns its key, which must be disconnected.
+    pub fn remove(&self, node_id: NodeId) -> Option<PublicKey> {
+        let key = self.lock().known.removable(node_id)?;
+        self.forget(node_id);
+        Some(key)
+    }
+
     /// All who were members at some time, to be kept; who was it longest ago comes first.
     pub fn once_members(&self) -> Vec<PublicKey> {
         self.lock().known.past_members().to_vec()

@@ -4,11 +4,12 @@
 use std::sync::Arc;
 
 use aspen_model::json::{AddPeersForm, KnownPeer, PeersForm};
-use aspen_model::{Peer, SecretHash};
+use aspen_model::{NodeId, Peer, SecretHash};
 use async_trait::async_trait;
 use axum::extract::State;
 use axum::{Extension, Json};
 
+use super::extract::Named;
 use crate::Shared;
 use crate::auth::audit::Audit;
 use crate::auth::authenticate::Credentials;
@@ -50,6 +51,14 @@ pub trait PeerExchange: Send + Sync + 'static {
     /// # Errors
     /// [`PeerError::NotSaved`].
     async fn add_peers(&self, peers: Vec<Peer>) -> Result<(), PeerError>;
+
+    /// Disconnects and forgets a declared peer. A backend that knows only members has none.
+    ///
+    /// # Errors
+    /// [`PeerError::NotRemovable`] and [`PeerError::NotSaved`].
+    async fn remove_peer(&self, node_id: NodeId) -> Result<(), PeerError> {
+        Err(PeerError::NotRemovable { node_id })
+    }
 }
 
 /// The own ticket and all known peers.
@@ -77,6 +86,17 @@ pub(crate) async fn add(
     }
     let detail = peers.iter().map(name).collect::<Vec<_>>().join(", ");
     audit.run("peer add", &detail, shared.api.peers.add_peers(peers)).await?;
+    Ok(Json(known(&shared)))
+}
+
+/// Removes a declared peer from this node.
+pub(crate) async fn remove(
+    State(shared): State<Arc<Shared>>,
+    audit: Audit,
+    Named(id): Named,
+) -> Result<Json<PeersForm>, ApiError> {
+    let node_id: NodeId = id.parse()?;
+    audit.run("peer remove", &format!("node {node_id}"), shared.api.peers.remove_peer(node_id)).await?;
     Ok(Json(known(&shared)))
 }
 

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use aspen_client::Address;
-use aspen_model::{TicketId, limits};
+use aspen_model::{NodeId, TicketId, limits};
 use clap::{Args, Subcommand};
 
 use super::duration::ticket_ttl_s;
@@ -177,5 +177,11 @@ pub enum PeerCommand {
         /// The nodes' tickets: run `aspen ticket` on each, or read the file 'endpoint' in its data directory
         #[arg(required = true, value_name = "TICKET")]
         tickets: Vec<String>,
+    },
+    /// Disconnect and forget a peer that is not a member; repeat it on each node that lists the peer
+    Remove {
+        /// The node ID, as shown by `aspen peer list`
+        #[arg(value_name = "ID")]
+        id: NodeId,
     },
 }

@@ -34,6 +34,20 @@ fn only_declared_peers_and_members_are_let_in() {
 }
 
 #[test]
+fn only_a_peer_that_is_neither_a_member_nor_configured_is_removable() {
+    let mut known = first_node();
+    known.declare(peer(2, 2, 1)).unwrap();
+    known.declare(peer(3, 3, 1)).unwrap();
+    known.declare_configured(peer(4, 4, 1)).unwrap();
+    known.set_members(members(1, [peer(2, 2, 1)]));
+    let removable = [1, 2, 3, 4, 5].map(|id| known.removable(NodeId(id)));
+    assert_eq!(removable, [None, None, Some(PublicKey([3; 32])), None, None]);
+
+    known.apply_list(PeerList::default(), Origin::OwnId);
+    assert_eq!(known.removable(NodeId(4)), Some(PublicKey([4; 32])), "the settings have dropped it");
+}
+
+#[test]
 fn a_removed_member_is_let_in_no_more_even_if_it_was_declared() {
     let mut known = first_node();
     let second = peer(2, 2, 1);

@@ -89,6 +89,8 @@ def keys_and_leases(api):
 def members(api, second, third):
     assert not api("POST /upgrade/finalize")["raised"]
     api("POST /peers", {"peers": [third]})
+    assert not api("DELETE /peers/{id}", id=3)["peers"]
+    api("POST /peers", {"peers": [third]})
     api("POST /add-learner", {"ticket": second})
     api("POST /change-membership", {"promote": [2]})
     api("GET /peers")
