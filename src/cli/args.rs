@@ -70,7 +70,7 @@ pub struct Globals {
     #[arg(long, global = true, env = "ASPEN_CLUSTER_ID", value_name = "ID")]
     pub cluster_id: Option<ClusterId>,
 
-    /// File that contains the bearer token
+    /// File that contains the bearer token [default: without --addr and --cert, that of the local node, if it is readable]
     #[arg(long, global = true, env = "ASPEN_TOKEN_FILE", value_name = "FILE", value_parser = home_path())]
     pub token_file: Option<PathBuf>,
 

@@ -51,6 +51,7 @@ use std::pin::Pin;
 
 use self::error::CliError;
 use self::hints::Reach;
+use self::local_node::LocalNode;
 use self::outage::Outage;
 use aspen_bench::http::HttpNodes;
 use aspen_client::token::HttpToken;
@@ -94,7 +95,12 @@ async fn run_command(cli: Cli, known: Option<KnownClusters>, mut terminal: Termi
 }
 
 fn token_of(globals: &Globals) -> Result<Option<HttpToken>, CliError> {
-    Ok(globals.token_file.as_deref().map(HttpToken::read).transpose()?)
+    match &globals.token_file {
+        Some(path) => Ok(Some(HttpToken::read(path)?)),
+        // The node's token goes to no other address, and does not override the user of a certificate.
+        None if globals.addr.is_empty() && globals.cert.is_none() => Ok(LocalNode::find().token()),
+        None => Ok(None),
+    }
 }
 
 fn client_of(globals: &Globals, known: Option<KnownClusters>) -> Result<KvClient, CliError> {

@@ -1,4 +1,4 @@
-//! Finds the client port of this machine's node in the node's settings.
+//! Finds the client port of this machine's node, and its token, in the node's settings.
 //!
 //! A file that cannot be read or understood counts as absent: it is the node's job to report it.
 
@@ -7,11 +7,16 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 
 use aspen_client::tls::read_certificates;
+use aspen_client::token::HttpToken;
 use aspen_client::{Address, home, text};
 use serde::Deserialize;
 
 /// The settings of the systemd unit.
 const SETTINGS_FILE: &str = "/etc/aspen/aspen.toml";
+
+/// The token that systemd has passed to that unit, from wherever it is kept. Only root can read it, and only while the unit
+/// runs, so it is not sent to a program that has taken the port of a stopped node.
+const TOKEN_CREDENTIAL: &str = "/run/credentials/aspen.service/http-token";
 
 /// Largest file that a node accepts.
 const SETTINGS_MAX_BYTES: u64 = 1024 * 1024;
@@ -24,6 +29,7 @@ pub(super) const DEFAULT_ADDR: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr:
 #[serde(default)]
 pub(super) struct LocalNode {
     http_addr: String,
+    http_token_file: Option<PathBuf>,
     tls_cert: Option<PathBuf>,
     advertise_client_urls: Vec<String>,
 }
@@ -54,6 +60,13 @@ impl LocalNode {
         self.tls_cert
             .clone()
             .filter(|path| path.is_absolute() && path.is_file() && read_certificates(path).is_ok())
+    }
+
+    /// The node's token, if this user can read it.
+    pub fn token(&self) -> Option<HttpToken> {
+        let credential = || Self::is_of_unit().then(|| PathBuf::from(TOKEN_CREDENTIAL));
+        let path = self.http_token_file.clone().or_else(credential);
+        HttpToken::read(&path.filter(|path| path.is_absolute() && path.is_file())?).ok()
     }
 
     /// Where the node listens.

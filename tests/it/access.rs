@@ -3,6 +3,7 @@
 mod audit;
 mod connect;
 mod declared;
+mod local_node;
 mod logs;
 mod rights;
 mod sockets;
