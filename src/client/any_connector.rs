@@ -7,11 +7,11 @@ use hyper::Uri;
 use hyper::rt::{Read, Write};
 use hyper_util::client::legacy::connect::{Connected, Connection};
 use hyper_util::rt::TokioIo;
-use tokio::net::UnixStream;
 use tower::{BoxError, Service, ServiceExt};
 
 use crate::address::socket_path;
 use crate::tls::Connector;
+use crate::unix_socket;
 
 /// An open connection.
 pub trait AnyStream: Read + Write + Send + Unpin {}
@@ -37,7 +37,7 @@ impl AnyConnector {
         Box::pin(async move {
             let stream: Box<dyn AnyStream> = if uri.scheme_str() == Some("unix") {
                 let path = socket_path(uri.host().unwrap_or_default());
-                Box::new(TokioIo::new(UnixStream::connect(path).await?))
+                Box::new(TokioIo::new(unix_socket::connect(&path).await?))
             } else {
                 Box::new(tcp.oneshot(uri).await?)
             };

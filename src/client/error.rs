@@ -6,6 +6,7 @@ use bytes::Bytes;
 
 use super::Address;
 use crate::codes::NO_QUORUM;
+use crate::unix_socket::is_denial;
 
 /// Failures whose sentence says that the outcome is not known.
 const SAY_SO: [&str; 2] = ["outcome_unknown", "timeout"];
@@ -190,6 +191,9 @@ impl ClientError {
             Self::Refused { error, .. } => &error.action,
             Self::OtherCluster { is_remembered: true, .. } => CHANGED_CLUSTER_ACTION,
             Self::OtherCluster { .. } => OTHER_CLUSTER_ACTION,
+            Self::Unreachable { reason, .. } if is_denial(reason) => {
+                "add this user to the socket's group and log in again, or use sudo. The node's setting `unix_socket_group` gives the socket a group"
+            }
             Self::Unreachable { tried, .. } if tried.iter().any(Address::has_tls) => {
                 "check that the nodes serve TLS at these addresses, that their CA is trusted (--ca-cert), and that they accept this client's certificate if they require one (--cert)"
             }

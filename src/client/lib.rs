@@ -38,6 +38,7 @@ mod tests;
 pub mod text;
 pub mod tls;
 pub mod token;
+mod unix_socket;
 mod watch;
 
 use std::panic::{RefUnwindSafe, UnwindSafe};

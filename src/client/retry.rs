@@ -12,6 +12,7 @@ use super::address::hinted;
 use super::{Address, ClientError};
 use crate::codes::{NO_QUORUM, REMOVED, UNCERTAIN, may_pass};
 use crate::error::Stray;
+use crate::unix_socket::is_denial;
 
 /// Transient failures that the node itself does not get over by waiting: only another node may do better.
 const LASTING: [&str; 5] = ["not_initialized", "disk_stalled", "member_refused", REMOVED, OTHER_CLUSTER];
@@ -48,7 +49,7 @@ pub(super) enum Verdict<R> {
 /// Whether a further attempt at a node may do better, from never to likely.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Hope {
-    /// No amount of waiting forms a cluster, or brings a removed node back.
+    /// No amount of waiting forms a cluster, brings a removed node back, or opens a socket to this user.
     #[default]
     None,
     /// Nobody listens there, or the node has used up its time for the request already.
@@ -75,6 +76,7 @@ impl Again {
         match &self.error {
             Some(error) if LASTING.contains(&error.code()) => Hope::None,
             Some(error) if [NO_QUORUM, "read_timed_out"].contains(&error.code()) => Hope::Little,
+            None if is_denial(&self.reason) => Hope::None,
             // No node got to see it.
             None if !self.unsure => Hope::Little,
             _ => Hope::Fair,

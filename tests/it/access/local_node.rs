@@ -1,10 +1,19 @@
 //! `aspen` on the machine of a node.
 
-use std::fs;
+use std::fs::{self, Permissions};
+use std::os::unix::fs::PermissionsExt;
+use std::os::unix::process::CommandExt;
+use std::path::Path;
+use std::process::Command;
+use std::time::Instant;
 
 use super::write_secret;
 use crate::support::node::Node;
 use crate::support::tunnel::aspen;
+use crate::support::{PATIENCE, skipped};
+
+/// A user that owns nothing here.
+const OTHER_USER: u32 = 47_110;
 
 #[test]
 fn the_token_of_the_local_node_is_sent_to_it_and_to_no_given_address() {
@@ -28,5 +37,39 @@ fn the_token_of_the_local_node_is_sent_to_it_and_to_no_given_address() {
     assert_eq!(exit_code(token, &["--token-file", other.to_str().unwrap()]), Some(4));
     for unusable in ["token", dir.to_str().unwrap(), dir.join("missing").to_str().unwrap()] {
         assert_eq!(exit_code(unusable, &[]), Some(4), "the node refuses the request for {unusable}");
+    }
+}
+
+#[test]
+fn a_user_outside_the_group_of_the_socket_learns_that_group_without_a_wait() {
+    if !rustix::process::geteuid().is_root() {
+        return skipped("a_user_outside_the_group_of_the_socket", "needs root, to connect as another user");
+    }
+    let temporary = tempfile::tempdir().unwrap();
+    let dir = temporary.path();
+    let (program, run, socket) = (dir.join("aspen"), dir.join("run"), dir.join("run/socket"));
+    // The other user may be unable to enter the build directory.
+    fs::copy(env!("CARGO_BIN_EXE_aspen"), &program).unwrap();
+    fs::create_dir(&run).unwrap();
+    let mut node = Node::new(1, dir, &["--unix-socket", socket.to_str().unwrap(), "--unix-socket-group=0"]);
+    node.start_serving();
+    let set_mode = |path: &Path, mode: u32| fs::set_permissions(path, Permissions::from_mode(mode)).unwrap();
+    set_mode(dir, 0o755);
+    set_mode(&program, 0o755);
+    for (of_directory, of_socket, reason) in [
+        (0o755, 0o660, "it is for the group root"),
+        (0o755, 0o600, "only its owner, uid 0, may"),
+        (0o700, 0o660, "its directory cannot be entered"),
+    ] {
+        set_mode(&run, of_directory);
+        set_mode(&socket, of_socket);
+        let mut command = Command::new(&program);
+        command.env_clear().current_dir("/").uid(OTHER_USER).gid(OTHER_USER);
+        command.arg(format!("--addr=unix://{}", socket.display())).args(["--timeout=10m", "get", "a"]);
+        let (began, output) = (Instant::now(), command.output().unwrap());
+        assert!(began.elapsed() < PATIENCE, "it does not wait for its timeout");
+        let error = String::from_utf8(output.stderr).unwrap();
+        assert!(error.contains(reason) && error.contains("add this user to the socket's group"), "{error}");
+        assert_eq!(output.status.code(), Some(3));
     }
 }
