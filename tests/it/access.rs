@@ -5,6 +5,7 @@ mod connect;
 mod declared;
 mod local_node;
 mod logs;
+mod remedies;
 mod rights;
 mod sockets;
 mod tls;

@@ -1,6 +1,7 @@
 //! TLS on the client port.
 
 mod kinds;
+mod remedies;
 
 use std::path::Path;
 
