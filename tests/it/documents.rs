@@ -307,3 +307,31 @@ fn every_workaround_on_the_page_on_dependencies_has_guards_that_exist() {
         assert!(exists, "docs/internals/dependencies.md names the guard {guard}, which does not exist");
     }
 }
+
+#[test]
+fn the_security_page_names_exactly_the_files_with_unsafe_code() {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let page = fs::read_to_string(root.join("SECURITY.md")).unwrap();
+    let rows = page.lines().filter(|line| line.starts_with("| `src/"));
+    let listed: BTreeSet<_> = rows.map(|row| root.join(row.split('`').nth(1).unwrap())).collect();
+    let mut files = Vec::new();
+    files_below(&root.join("src"), &mut files);
+    files.retain(|file| file.extension().is_some_and(|extension| extension == "rs"));
+    // The lint refuses all unsafe code without an attribute that names it.
+    files.retain(|file| fs::read_to_string(file).unwrap().contains("unsafe_code"));
+    assert_eq!(listed, BTreeSet::from_iter(files));
+}
+
+#[test]
+fn the_security_page_names_exactly_the_protocols_that_unknown_peers_may_open() {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let page = fs::read_to_string(root.join("SECURITY.md")).unwrap();
+    let listed: BTreeSet<_> = page.split('`').filter_map(|span| span.strip_prefix("aspen/")).collect();
+    // The unit test in that file compares these lines with the table.
+    let source = fs::read_to_string(root.join("src/transport/protocols.rs")).unwrap();
+    let rows = source.lines().filter_map(|line| line.trim_start().strip_prefix("\"aspen/"));
+    let open: BTreeSet<_> =
+        rows.filter(|row| row.contains(" Anyone ")).filter_map(|row| row.split('/').next()).collect();
+    assert!(!open.is_empty());
+    assert_eq!(listed, open);
+}
