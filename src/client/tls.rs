@@ -128,7 +128,8 @@ pub fn identity(
     possession::pair(chain, key, &provider())
 }
 
-/// Reads the certificates of authorities. Unlike [`CaFile`], the result lets each of them sign others.
+/// Reads the certificates of authorities. Unlike [`CaFile`], the result lets each of them sign others, whatever
+/// its dates and limits.
 ///
 /// # Errors
 /// If the file cannot be read, or one of them is malformed.

@@ -3,7 +3,8 @@
 //! webpki verifies every chain, name and signature. A certificate that the file lists needs no chain.
 //!
 //! # Invariants
-//! * A listed certificate is still held to its dates, its purposes and its names.
+//! * A listed certificate is held to its dates, purposes, path length and critical extensions, also as the end of a chain,
+//!   of which webpki knows only the name, the key and the name constraints.
 //! * Only a CA signs others, whether it is listed or an intermediate.
 
 use std::path::Path;
@@ -16,9 +17,8 @@ use rustls::server::ParsedCertificate;
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{DigitallySignedStruct, DistinguishedName, Error, RootCertStore, SignatureScheme};
 use webpki::{EndEntityCert, VerifiedPath};
-use x509_parser::parse_x509_certificate;
 
-use super::usage::{Purpose, check_listed, is_ca};
+use super::usage::{Purpose, check_extensions, check_listed, is_ca, parse};
 use super::{TlsFileError, possession, provider, read_certificates, refusal};
 
 /// Verifies the certificates of servers or of clients against a PEM file. The default trusts none.
@@ -28,6 +28,8 @@ pub struct CaFile {
     /// Go's clients show a certificate only if its issuer is among these.
     hints: Vec<DistinguishedName>,
     issuers: RootCertStore,
+    /// The certificate of each of `issuers`, in their order.
+    issuer_certificates: Vec<CertificateDer<'static>>,
     leaves: RootCertStore,
     algorithms: WebPkiSupportedAlgorithms,
 }
@@ -38,6 +40,7 @@ impl Default for CaFile {
             listed: Vec::new(),
             hints: Vec::new(),
             issuers: RootCertStore::empty(),
+            issuer_certificates: Vec::new(),
             leaves: RootCertStore::empty(),
             algorithms: provider().signature_verification_algorithms,
         }
@@ -81,7 +84,10 @@ impl CaFile {
         let is_issuer = is_ca(&certificate);
         let store = if is_issuer { &mut self.issuers } else { &mut self.leaves };
         store.add(certificate.clone())?;
-        if let Ok((_, parsed)) = parse_x509_certificate(&certificate) {
+        if is_issuer {
+            self.issuer_certificates.push(certificate.clone());
+        }
+        if let Ok(parsed) = parse(&certificate) {
             let hint = if is_issuer { parsed.subject() } else { parsed.issuer() }.as_raw();
             if !self.hints.iter().any(|known| known.as_ref() == hint) {
                 self.hints.push(hint.to_vec().into());
@@ -99,36 +105,55 @@ impl CaFile {
         purpose: Purpose,
     ) -> Result<(), webpki::Error> {
         if self.certificates().contains(shown) {
-            return check_listed(shown, now, purpose);
+            return check_listed(shown, 0, now, purpose);
         }
         let (shown, algorithms) = (EndEntityCert::try_from(shown)?, self.algorithms.all);
-        let chain_to = |anchors: &RootCertStore| {
-            shown
-                .verify_for_usage(
-                    algorithms,
-                    &anchors.roots,
-                    intermediates,
-                    now,
-                    purpose,
-                    None,
-                    Some(&check_intermediates),
-                )
-                .map(drop)
-        };
-        match chain_to(&self.issuers) {
+        let check =
+            |path: &VerifiedPath<'_>| check_shown(path).and_then(|()| self.check_anchor(path, now, purpose));
+        let (issuers, leaves) = (&self.issuers.roots, &self.leaves.roots);
+        match shown.verify_for_usage(algorithms, issuers, intermediates, now, purpose, None, Some(&check)) {
             // An operator who has listed the issuer would not understand that it is unknown.
-            Err(webpki::Error::UnknownIssuer) if chain_to(&self.leaves).is_ok() => {
+            Err(webpki::Error::UnknownIssuer)
+                if shown
+                    .verify_for_usage(algorithms, leaves, intermediates, now, purpose, None, None)
+                    .is_ok() =>
+            {
                 Err(webpki::Error::EndEntityUsedAsCa)
             }
-            result => result,
+            result => result.map(drop),
         }
+    }
+
+    /// A CA that was renewed with its key may be listed twice, and one of its certificates suffices.
+    fn check_anchor(
+        &self,
+        path: &VerifiedPath<'_>,
+        now: UnixTime,
+        purpose: Purpose,
+    ) -> Result<(), webpki::Error> {
+        let intermediates_count = path.intermediate_certificates().count();
+        let mut result = Err(webpki::Error::UnknownIssuer);
+        for (anchor, certificate) in self.issuers.roots.iter().zip(&self.issuer_certificates) {
+            if result.is_err() && anchor == path.anchor() {
+                result = check_listed(certificate, intermediates_count, now, purpose);
+            }
+        }
+        result
     }
 }
 
-/// webpki ignores their key usage.
-fn check_intermediates(path: &VerifiedPath<'_>) -> Result<(), webpki::Error> {
-    let are_cas = path.intermediate_certificates().all(|issuer| is_ca(&issuer.der()));
-    if are_cas { Ok(()) } else { Err(webpki::Error::EndEntityUsedAsCa) }
+/// webpki ignores the key usage of intermediates, and accepts critical names of kinds that etcd does not know.
+fn check_shown(path: &VerifiedPath<'_>) -> Result<(), webpki::Error> {
+    for issuer in path.intermediate_certificates() {
+        let issuer = issuer.der();
+        if !is_ca(&issuer) {
+            return Err(webpki::Error::EndEntityUsedAsCa);
+        }
+        check_extensions(&parse(&issuer)?)?;
+    }
+    let leaf = path.end_entity().der();
+    let leaf = parse(&leaf)?;
+    check_extensions(&leaf)
 }
 
 impl ServerCertVerifier for CaFile {

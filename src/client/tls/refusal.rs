@@ -4,9 +4,8 @@ use std::sync::Arc;
 
 use rustls::{CertificateError, OtherError};
 use webpki::Error;
-use x509_parser::parse_x509_certificate;
 
-use super::usage::Purpose;
+use super::usage::{Purpose, check_dates, parse};
 
 /// Characters of a subject that an error quotes. An unauthenticated client chooses them.
 const SUBJECT_MAX_CHARS: usize = 200;
@@ -21,15 +20,20 @@ struct Refused {
 
 /// The error for rustls, which chooses the alert by it.
 pub(super) fn of(cause: Error, certificate: &[u8], purpose: Purpose) -> rustls::Error {
+    let parsed = parse(certificate).ok();
+    // rustls' errors for dates would blame a valid certificate for those of its CA.
+    let is_valid_at = |time| parsed.as_ref().is_some_and(|parsed| check_dates(parsed, time).is_ok());
     let error = match cause {
         Error::UnknownIssuer => CertificateError::UnknownIssuer,
         Error::InvalidSignatureForPublicKey => CertificateError::BadSignature,
-        Error::CertExpired { time, not_after } => CertificateError::ExpiredContext { time, not_after },
-        Error::CertNotValidYet { time, not_before } => {
+        Error::CertExpired { time, not_after } if !is_valid_at(time) => {
+            CertificateError::ExpiredContext { time, not_after }
+        }
+        Error::CertNotValidYet { time, not_before } if !is_valid_at(time) => {
             CertificateError::NotValidYetContext { time, not_before }
         }
         cause => {
-            let subject = parse_x509_certificate(certificate).map(|(_, parsed)| parsed.subject().to_string());
+            let subject = parsed.as_ref().map(|parsed| parsed.subject().to_string());
             let subject = subject.unwrap_or_default().chars().take(SUBJECT_MAX_CHARS).collect();
             let refused = OtherError(Arc::new(Refused { subject, advice: advice(&cause, purpose), cause }));
             match purpose {
@@ -44,6 +48,15 @@ pub(super) fn of(cause: Error, certificate: &[u8], purpose: Purpose) -> rustls::
 
 fn advice(cause: &Error, purpose: Purpose) -> &'static str {
     match (cause, purpose) {
+        (Error::CertExpired { .. } | Error::CertNotValidYet { .. }, _) => {
+            "a CA of its chain, or the one in the CA file, has expired or is not valid yet. Renew that CA, or correct this machine's clock"
+        }
+        (Error::PathLenConstraintViolated, _) => {
+            "its chain has more intermediate CAs than the pathlen of a CA allows. Have it signed by a CA further up"
+        }
+        (Error::NameConstraintViolation, _) => {
+            "a CA of its chain does not permit one of its names, or constrains email addresses, URIs or directory names, which Aspen cannot check. Issue it again with other names, or add the certificate itself to the CA file"
+        }
         (Error::UnsupportedCertVersion, Purpose::Client) => {
             "it is X.509 version 1. Add the certificate itself to the CA file, or issue it again with basicConstraints=CA:FALSE"
         }
@@ -54,19 +67,19 @@ fn advice(cause: &Error, purpose: Purpose) -> &'static str {
             "it is marked CA:TRUE. Issue it again with basicConstraints=CA:FALSE, or add the certificate itself to the CA file"
         }
         (Error::UnsupportedCriticalExtension, Purpose::Client) => {
-            "it or an intermediate CA has an unsupported critical extension. If that is certificatePolicies, add that certificate itself to the CA file. Otherwise issue it again without `critical`"
+            "it or a CA of its chain has an unsupported critical extension. If that is certificatePolicies, add that certificate itself to the CA file. Otherwise issue it again without `critical`"
         }
         (Error::UnsupportedCriticalExtension, Purpose::Server) => {
-            "it or an intermediate CA has an unsupported critical extension, such as certificatePolicies. Issue it again without `critical`"
+            "it or a CA of its chain has an unsupported critical extension, such as certificatePolicies. Issue it again without `critical`"
         }
         (Error::EndEntityUsedAsCa, _) => {
             "its issuer is not a CA. Have it signed by a certificate with CA:TRUE and keyCertSign, or add the certificate itself to the CA file"
         }
         (Error::RequiredEkuNotFoundContext(_), Purpose::Client) => {
-            "it is not meant for clients. Issue it again with extendedKeyUsage=clientAuth"
+            "it or a CA of its chain is not meant for clients. Issue that one again with extendedKeyUsage=clientAuth"
         }
         (Error::RequiredEkuNotFoundContext(_), Purpose::Server) => {
-            "it is not meant for servers. Issue it again with extendedKeyUsage=serverAuth"
+            "it or a CA of its chain is not meant for servers. Issue that one again with extendedKeyUsage=serverAuth"
         }
         _ => "examine it with `openssl verify`, and issue it again",
     }

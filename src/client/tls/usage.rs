@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use rustls::pki_types::UnixTime;
 use webpki::{Error, ExtendedKeyUsageValidator, KeyPurposeIdIter, KeyUsage, RequiredEkuNotFoundContext};
-use x509_parser::extensions::{ParsedExtension, X509Extension};
+use x509_parser::certificate::X509Certificate;
+use x509_parser::extensions::{GeneralName, ParsedExtension, X509Extension};
 use x509_parser::parse_x509_certificate;
 use x509_parser::x509::X509Version;
 
@@ -43,7 +44,7 @@ impl ExtendedKeyUsageValidator for Purpose {
 /// Whether a certificate may sign others (RFC 5280, 4.2.1.9). Version 1 cannot say so, and counts if it is its own issuer,
 /// as in OpenSSL.
 pub(super) fn is_ca(certificate: &[u8]) -> bool {
-    let Ok((_, certificate)) = parse_x509_certificate(certificate) else { return false };
+    let Ok(certificate) = parse(certificate) else { return false };
     if certificate.version() == X509Version::V1 {
         return certificate.subject().as_raw() == certificate.issuer().as_raw();
     }
@@ -51,14 +52,38 @@ pub(super) fn is_ca(certificate: &[u8]) -> bool {
         && certificate.key_usage().is_ok_and(|usage| usage.is_none_or(|usage| usage.value.key_cert_sign()))
 }
 
-/// Checks a certificate that is trusted without a chain.
-pub(super) fn check_listed(certificate: &[u8], time: UnixTime, purpose: Purpose) -> Result<(), Error> {
-    let (_, certificate) = parse_x509_certificate(certificate).map_err(|_| Error::BadDer)?;
+/// Checks a listed certificate, whether it is shown itself or has signed the chain. `intermediates_count` is the number of
+/// CAs below it.
+pub(super) fn check_listed(
+    certificate: &[u8],
+    intermediates_count: usize,
+    time: UnixTime,
+    purpose: Purpose,
+) -> Result<(), Error> {
+    let certificate = parse(certificate)?;
+    check_dates(&certificate, time)?;
     let usage = certificate.extended_key_usage().map_err(|_| Error::BadDer)?;
     let has_purpose = usage.is_none_or(|usage| match purpose {
         Purpose::Server => usage.value.any || usage.value.server_auth,
         Purpose::Client => usage.value.any || usage.value.client_auth,
     });
+    if !has_purpose {
+        let missing = RequiredEkuNotFoundContext { required: purpose.usage(), present: Vec::new() };
+        return Err(Error::RequiredEkuNotFoundContext(missing));
+    }
+    let constraints = certificate.basic_constraints().map_err(|_| Error::BadDer)?;
+    let path_length = constraints.and_then(|constraints| constraints.value.path_len_constraint);
+    if path_length.is_some_and(|max| intermediates_count > max as usize) {
+        return Err(Error::PathLenConstraintViolated);
+    }
+    check_extensions(&certificate)
+}
+
+pub(super) fn parse(certificate: &[u8]) -> Result<X509Certificate<'_>, Error> {
+    parse_x509_certificate(certificate).map(|(_, parsed)| parsed).map_err(|_| Error::BadDer)
+}
+
+pub(super) fn check_dates(certificate: &X509Certificate<'_>, time: UnixTime) -> Result<(), Error> {
     let validity = certificate.validity();
     let [not_before, not_after] = [validity.not_before, validity.not_after]
         .map(|at| UnixTime::since_unix_epoch(Duration::from_secs(at.timestamp().try_into().unwrap_or(0))));
@@ -66,26 +91,44 @@ pub(super) fn check_listed(certificate: &[u8], time: UnixTime, purpose: Purpose)
         Err(Error::CertNotValidYet { time, not_before })
     } else if time > not_after {
         Err(Error::CertExpired { time, not_after })
-    } else if !has_purpose {
-        let missing = RequiredEkuNotFoundContext { required: purpose.usage(), present: Vec::new() };
-        Err(Error::RequiredEkuNotFoundContext(missing))
-    } else if certificate.extensions().iter().any(|extension| extension.critical && !is_known(extension)) {
-        Err(Error::UnsupportedCriticalExtension)
     } else {
         Ok(())
     }
 }
 
-/// Whether webpki knows an extension, or it lists policies. Like etcd, Aspen accepts any policy.
+/// Refuses the critical extensions that etcd refuses.
+pub(super) fn check_extensions(certificate: &X509Certificate<'_>) -> Result<(), Error> {
+    let are_known =
+        certificate.extensions().iter().all(|extension| !extension.critical || is_known(extension));
+    if are_known { Ok(()) } else { Err(Error::UnsupportedCriticalExtension) }
+}
+
 fn is_known(extension: &X509Extension<'_>) -> bool {
-    matches!(
-        extension.parsed_extension(),
+    match extension.parsed_extension() {
+        ParsedExtension::SubjectAlternativeName(names) => names.general_names.iter().any(is_known_name),
+        ParsedExtension::NameConstraints(names) => {
+            let mut subtrees = names.permitted_subtrees.iter().chain(&names.excluded_subtrees).flatten();
+            subtrees.all(|subtree| is_known_name(&subtree.base))
+        }
         ParsedExtension::BasicConstraints(_)
-            | ParsedExtension::CertificatePolicies(_)
-            | ParsedExtension::CRLDistributionPoints(_)
-            | ParsedExtension::ExtendedKeyUsage(_)
-            | ParsedExtension::KeyUsage(_)
-            | ParsedExtension::NameConstraints(_)
-            | ParsedExtension::SubjectAlternativeName(_)
+        | ParsedExtension::CRLDistributionPoints(_)
+        | ParsedExtension::ExtendedKeyUsage(_)
+        | ParsedExtension::KeyUsage(_) => true,
+        // etcd ignores the policies of a listed certificate. In any other, webpki refuses critical ones.
+        ParsedExtension::CertificatePolicies(_)
+        | ParsedExtension::InhibitAnyPolicy(_)
+        | ParsedExtension::PolicyConstraints(_)
+        | ParsedExtension::PolicyMappings(_) => true,
+        _ => false,
+    }
+}
+
+fn is_known_name(name: &GeneralName<'_>) -> bool {
+    matches!(
+        name,
+        GeneralName::DNSName(_)
+            | GeneralName::IPAddress(_)
+            | GeneralName::RFC822Name(_)
+            | GeneralName::URI(_)
     )
 }
