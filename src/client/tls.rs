@@ -16,6 +16,7 @@ use std::time::Duration;
 use hyper_rustls::{HttpsConnector, MaybeHttpsStream};
 use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::rt::TokioIo;
+use rustls::client::Resumption;
 use rustls::client::danger::ServerCertVerifier;
 use rustls::crypto::{CryptoProvider, ring};
 use rustls::pki_types::pem::{self, PemObject};
@@ -225,6 +226,8 @@ impl Connector {
             }
         };
         config.alpn_protocols = protocols;
+        // A resumed session skips the certificate, and renews itself, so it would outlive any expiry.
+        config.resumption = Resumption::disabled();
         let mut tcp = HttpConnector::new();
         tcp.enforce_http(false);
         tcp.set_nodelay(true);

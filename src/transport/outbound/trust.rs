@@ -4,6 +4,7 @@ use std::sync::{Arc, OnceLock};
 
 use aspen_client::tls::{CaFile, provider};
 use iroh_relay::tls::CaTlsConfig;
+use rustls::client::Resumption;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::{CertificateError, ClientConfig, DigitallySignedStruct, Error, SignatureScheme};
@@ -29,7 +30,10 @@ impl SystemTrust {
     }
 
     pub(super) fn client_config(self: &Arc<Self>) -> ClientConfig {
-        self.for_iroh().client_config(provider()).expect("the verifier exists already")
+        let mut config = self.for_iroh().client_config(provider()).expect("the verifier exists already");
+        // A resumed session would outlive the expiry of the server's certificate.
+        config.resumption = Resumption::disabled();
+        config
     }
 
     fn verifier(&self) -> &CaFile {

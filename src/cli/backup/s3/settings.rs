@@ -7,6 +7,7 @@ use std::sync::Arc;
 use aspen_client::tls::{CaFile, provider};
 use reqwest::{Client, Url, redirect};
 use rustls::ClientConfig;
+use rustls::client::Resumption;
 use rusty_s3::{Bucket, Credentials, UrlStyle};
 
 use super::retry::Limits;
@@ -137,7 +138,10 @@ pub(super) fn route(bucket: &Bucket, args: &S3Args, variable: Variables<'_>) -> 
     }
     let tls = ClientConfig::builder_with_provider(provider());
     let tls = tls.with_safe_default_protocol_versions().expect("ring supports the default versions");
-    let tls = tls.dangerous().with_custom_certificate_verifier(Arc::new(authorities)).with_no_client_auth();
+    let mut tls =
+        tls.dangerous().with_custom_certificate_verifier(Arc::new(authorities)).with_no_client_auth();
+    // A resumed session would outlive the expiry of the store's certificate.
+    tls.resumption = Resumption::disabled();
     let builder = || {
         Client::builder()
             .tls_backend_preconfigured(tls.clone())
