@@ -69,9 +69,7 @@ impl CaFile {
                 "cannot read all CA certificates of the system: {error}. Check SSL_CERT_FILE and SSL_CERT_DIR"
             );
         }
-        for certificate in system.certs {
-            file.add(certificate).ok();
-        }
+        file.extend(system.certs);
         file
     }
 
@@ -139,6 +137,15 @@ impl CaFile {
             }
         }
         result
+    }
+}
+
+/// Lists further certificates, and skips those that are malformed.
+impl Extend<CertificateDer<'static>> for CaFile {
+    fn extend<I: IntoIterator<Item = CertificateDer<'static>>>(&mut self, certificates: I) {
+        for certificate in certificates {
+            self.add(certificate).ok();
+        }
     }
 }
 

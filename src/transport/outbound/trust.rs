@@ -1,4 +1,4 @@
-//! Verifies certificates against the system's CAs and the public ones that iroh embeds, and notes each result.
+//! Verifies certificates against the system's CAs and the public ones that are built in, and notes each result.
 
 use std::sync::{Arc, OnceLock};
 
@@ -7,7 +7,8 @@ use iroh_relay::tls::CaTlsConfig;
 use rustls::client::Resumption;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
-use rustls::{CertificateError, ClientConfig, DigitallySignedStruct, Error, SignatureScheme};
+use rustls::{ClientConfig, DigitallySignedStruct, Error, SignatureScheme};
+use webpki_root_certs::TLS_SERVER_ROOT_CERTS;
 
 use super::failures::{Failures, Step};
 use crate::cause::Cause;
@@ -37,7 +38,11 @@ impl SystemTrust {
     }
 
     fn verifier(&self) -> &CaFile {
-        self.verifier.get_or_init(CaFile::of_system)
+        self.verifier.get_or_init(|| {
+            let mut cas = CaFile::of_system();
+            cas.extend(TLS_SERVER_ROOT_CERTS.iter().cloned());
+            cas
+        })
     }
 }
 
@@ -50,16 +55,7 @@ impl ServerCertVerifier for SystemTrust {
         ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        let verify = |by: &dyn ServerCertVerifier| {
-            by.verify_server_cert(certificate, intermediates, name, ocsp_response, now)
-        };
-        let result = verify(self.verifier()).or_else(|of_system| {
-            let embedded = CaTlsConfig::embedded().server_cert_verifier(provider());
-            let result = verify(&*embedded.expect("iroh embeds at least one CA"));
-            result.map_err(|error| {
-                if of_system == CertificateError::UnknownIssuer.into() { error } else { of_system }
-            })
-        });
+        let result = self.verifier().verify_server_cert(certificate, intermediates, name, ocsp_response, now);
         let host = name.to_str();
         let cause = result.as_ref().err().map(|error| Cause::certificate(&host, error));
         self.failures.note(&host, Step::Certificate, cause);
@@ -86,5 +82,18 @@ impl ServerCertVerifier for SystemTrust {
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
         self.verifier().supported_verify_schemes()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_public_cas_are_trusted_beside_those_of_the_system() {
+        let trust = SystemTrust::new(Failures::default());
+        let (all, of_system) =
+            (trust.verifier().certificates().len(), CaFile::of_system().certificates().len());
+        assert_eq!(all, of_system + TLS_SERVER_ROOT_CERTS.len());
     }
 }
