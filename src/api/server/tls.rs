@@ -4,6 +4,8 @@
 //! Files that cannot be used never replace those in force, and an invalid certificate never replaces a valid one. An expired
 //! certificate does not stop the node from starting, because the cluster may need its vote.
 
+mod summary;
+
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -20,9 +22,9 @@ use tokio::sync::{Notify, watch};
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 use x509_parser::certificate::Validity;
-use x509_parser::parse_x509_certificate;
 use x509_parser::time::ASN1Time;
 
+use self::summary::Summary;
 use crate::HTTP_HEADER_MAX_BYTES;
 
 /// Pause between two reads of the files. Reading them also works where a link or a mount is replaced.
@@ -68,7 +70,7 @@ struct Loaded {
 /// The verified certificate of a client.
 #[derive(Debug)]
 pub(crate) struct ClientCertificate {
-    /// The common name, which is the user's name while authentication is on.
+    /// The last common name, which is the user's name while authentication is on.
     pub(crate) name: String,
     chain: Vec<CertificateDer<'static>>,
 }
@@ -192,9 +194,8 @@ async fn linger(stream: &mut TcpStream) -> io::Result<()> {
 impl Loaded {
     fn read(paths: &TlsPaths) -> Result<Self, TlsFileError> {
         let chain = read_certificates(&paths.certificate)?;
-        let (_, own) = parse_x509_certificate(&chain[0])
-            .map_err(|error| TlsFileError::new(&paths.certificate, error))?;
-        let (validity, mut certificates) = (own.validity().clone(), chain.clone());
+        let own = Summary::of(&chain[0]).map_err(|error| TlsFileError::new(&paths.certificate, error))?;
+        let (validity, mut certificates) = (own.validity, chain.clone());
         let verifier: Arc<dyn ClientCertVerifier> = match &paths.client_authorities {
             None => WebPkiClientVerifier::no_client_auth(),
             Some(path) => {
@@ -217,9 +218,7 @@ impl Loaded {
 
 impl ClientCertificate {
     fn of(chain: &[CertificateDer<'static>]) -> Option<Self> {
-        let name = parse_x509_certificate(chain.first()?).ok().and_then(|(_, certificate)| {
-            Some(certificate.subject().iter_common_name().next()?.as_str().ok()?.to_owned())
-        });
+        let name = Summary::of(chain.first()?).map(|own| own.user);
         Some(Self { name: name.unwrap_or_default(), chain: chain.to_vec() })
     }
 }

@@ -1,0 +1,31 @@
+//! What the node reads from a certificate: its user and its dates. Nothing here decides whether it is trusted.
+
+use x509_parser::asn1_rs::{BmpString, Tag};
+use x509_parser::certificate::Validity;
+use x509_parser::error::X509Error;
+use x509_parser::x509::X509Name;
+use x509_parser::{nom, parse_x509_certificate};
+
+pub(super) struct Summary {
+    /// Empty if the certificate has no readable common name. No user has that name.
+    pub user: String,
+    pub validity: Validity,
+}
+
+impl Summary {
+    pub fn of(certificate: &[u8]) -> Result<Self, nom::Err<X509Error>> {
+        let (_, parsed) = parse_x509_certificate(certificate)?;
+        Ok(Self { user: user(parsed.subject()).unwrap_or_default(), validity: parsed.validity().clone() })
+    }
+}
+
+/// As in etcd, the last common name counts. Active Directory's subjects have two, as in `CN=Users, CN=ann`.
+fn user(subject: &X509Name<'_>) -> Option<String> {
+    let name = subject.iter_common_name().last()?;
+    match name.attr_value().tag() {
+        Tag::BmpString => BmpString::try_from(name.attr_value()).ok().map(|text| text.string()),
+        // etcd reads it as Latin-1.
+        Tag::TeletexString => Some(name.as_slice().iter().copied().map(char::from).collect()),
+        _ => name.as_str().ok().map(str::to_owned),
+    }
+}
