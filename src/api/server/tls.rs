@@ -1,7 +1,7 @@
 //! TLS on the client port, with files that are read again when they change.
 //!
 //! # Invariants
-//! Files that cannot be used never replace those in force, and an invalid certificate never replaces a valid one. An expired
+//! Files that cannot be used never replace those in force, and an invalid chain never replaces a valid one. An expired
 //! certificate does not stop the node from starting, because the cluster may need its vote.
 
 mod summary;
@@ -62,7 +62,8 @@ struct Inner {
 struct Loaded {
     acceptor: TlsAcceptor,
     verifier: Arc<dyn ClientCertVerifier>,
-    validity: Validity,
+    /// The node's certificate, and then its CAs.
+    chain: Vec<Summary>,
     /// The node's certificates and the authorities of clients, to tell whether the files have changed.
     certificates: Vec<CertificateDer<'static>>,
 }
@@ -87,7 +88,7 @@ impl Tls {
 
     /// When the certificate in use expires.
     pub fn expiry(&self) -> ASN1Time {
-        self.0.in_force.borrow().validity.not_after
+        self.0.in_force.borrow().chain[0].validity.not_after
     }
 
     /// Has the files read now.
@@ -119,13 +120,18 @@ impl Tls {
         const KEPT: &str = "The previous certificate stays in use until the files are fixed";
         let Inner { paths, in_force, .. } = &*self.0;
         let new = Loaded::read(paths).map_err(|error| format!("{error}. {KEPT}"))?;
-        let (path, Validity { not_before, not_after }) = (paths.certificate.display(), new.validity.clone());
-        let invalid = (!new.validity.is_valid())
-            .then(|| format!("the certificate in {path} has expired or is not valid yet: it is valid from {not_before} to {not_after}"));
-        if let Some(invalid) = invalid.as_ref().filter(|_| in_force.borrow().validity.is_valid()) {
+        let (path, first_invalid) = (paths.certificate.display(), new.first_invalid());
+        let invalid = first_invalid.map(|position| {
+            let Summary { subject, validity: Validity { not_before, not_after }, .. } = &new.chain[position];
+            format!("the certificate '{subject}' in {path} has expired or is not valid yet: it is valid from {not_before} to {not_after}")
+        });
+        // Clients may not need an expired CA at the end of both chains, so that one does not prevent a renewal.
+        let is_worse = in_force.borrow().first_invalid().is_none_or(|old| first_invalid < Some(old));
+        if let Some(invalid) = invalid.as_ref().filter(|_| is_worse) {
             return Err(format!("{invalid}. {KEPT}"));
         }
         if new.certificates != in_force.borrow().certificates {
+            let not_after = new.chain[0].validity.not_after;
             in_force.send_replace(new);
             tracing::info!("reloaded the TLS files; the certificate in {path} is valid until {not_after}");
         }
@@ -195,7 +201,9 @@ impl Loaded {
     fn read(paths: &TlsPaths) -> Result<Self, TlsFileError> {
         let chain = read_certificates(&paths.certificate)?;
         let own = Summary::of(&chain[0]).map_err(|error| TlsFileError::new(&paths.certificate, error))?;
-        let (validity, mut certificates) = (own.validity, chain.clone());
+        let issuers = chain[1..].iter().filter_map(|issuer| Summary::of(issuer).ok());
+        let summaries = std::iter::once(own).chain(issuers).collect();
+        let mut certificates = chain.clone();
         let verifier: Arc<dyn ClientCertVerifier> = match &paths.client_authorities {
             None => WebPkiClientVerifier::no_client_auth(),
             Some(path) => {
@@ -212,7 +220,12 @@ impl Loaded {
             .with_client_cert_verifier(verifier.clone())
             .with_cert_resolver(own);
         config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
-        Ok(Self { acceptor: Arc::new(config).into(), verifier, validity, certificates })
+        Ok(Self { acceptor: Arc::new(config).into(), verifier, chain: summaries, certificates })
+    }
+
+    /// The position in the chain of the first certificate that is outside its dates.
+    fn first_invalid(&self) -> Option<usize> {
+        self.chain.iter().position(|certificate| !certificate.validity.is_valid())
     }
 }
 

@@ -1,4 +1,4 @@
-//! What the node reads from a certificate: its user and its dates. Nothing here decides whether it is trusted.
+//! What the node reads from a certificate: its user, its subject and its dates. Nothing here decides whether it is trusted.
 
 use x509_parser::asn1_rs::{BmpString, Tag};
 use x509_parser::certificate::Validity;
@@ -6,17 +6,31 @@ use x509_parser::error::X509Error;
 use x509_parser::x509::X509Name;
 use x509_parser::{nom, parse_x509_certificate};
 
+/// Characters of a name that a message or a label quotes. A client chooses the CAs that it sends, and so their names.
+const QUOTED_MAX_CHARS: usize = 200;
+
 pub(super) struct Summary {
     /// Empty if the certificate has no readable common name. No user has that name.
     pub user: String,
+    /// For messages only.
+    pub subject: String,
     pub validity: Validity,
 }
 
 impl Summary {
     pub fn of(certificate: &[u8]) -> Result<Self, nom::Err<X509Error>> {
         let (_, parsed) = parse_x509_certificate(certificate)?;
-        Ok(Self { user: user(parsed.subject()).unwrap_or_default(), validity: parsed.validity().clone() })
+        Ok(Self {
+            user: user(parsed.subject()).unwrap_or_default(),
+            subject: quotable(&parsed.subject().to_string()),
+            validity: parsed.validity().clone(),
+        })
     }
+}
+
+/// A name that cannot forge or flood a line of the log.
+pub(super) fn quotable(name: &str) -> String {
+    name.chars().filter(|c| !c.is_control()).take(QUOTED_MAX_CHARS).collect()
 }
 
 /// As in etcd, the last common name counts. Active Directory's subjects have two, as in `CN=Users, CN=ann`.
