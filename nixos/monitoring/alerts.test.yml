@@ -42,6 +42,7 @@ tests:
       - {series: 'aspen_scrub_last_pass_timestamp_seconds{job="aspen", instance="a"}', values: 0x120}
       - {series: 'process_start_time_seconds{job="aspen", instance="a"}', values: -999999x120}
       - {series: 'aspen_tls_certificate_expiry_timestamp_seconds{job="aspen", instance="a"}', values: 2592000x120}
+      - {series: 'aspen_tls_client_certificate_expiry_timestamp_seconds{job="aspen", instance="a"}', values: 0x120}
       - {series: 'process_open_fds{job="aspen", instance="a"}', values: 100x120}
       - {series: 'process_max_fds{job="aspen", instance="a"}', values: 1024x120}
       - {series: 'aspen_uptime_seconds{job="aspen", instance="a"}', values: 0+60x120}
@@ -305,8 +306,36 @@ tests:
         exp_alerts:
           - exp_labels: {job: aspen, instance: a, severity: warning}
             exp_annotations:
-              summary: The TLS certificate of a expires in 1d 0h 10m 0s.
-              description: Replace the files named by tls_cert and tls_key. The node reloads them without a restart.
+              summary: A TLS certificate or CA of a expires in 1d 0h 10m 0s.
+              description: Run `aspen doctor`, which names it, and renew it in tls_cert or client_ca. The node needs no restart.
+
+  - name: the certificates of clients run out and are renewed
+    interval: 1m
+    input_series:
+      - series: 'aspen_tls_client_certificate_expiry_timestamp_seconds{job="aspen", instance="a", client="scheduler"}'
+        values: 3600x10 0x20
+      - {series: 'aspen_tls_client_certificate_expiry_timestamp_seconds{job="aspen", instance="a"}', values: 0x10 3600x5 0x10}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 5m
+        exp_samples:
+          - {labels: '{alertname="AspenClientCertificateExpires"}', value: 1}
+      - {expr: *firing, eval_time: 20m, exp_samples: []}
+    alert_rule_test:
+      - alertname: AspenClientCertificateExpires
+        eval_time: 5m
+        exp_alerts:
+          - exp_labels: {job: aspen, instance: a, client: scheduler, severity: warning}
+            exp_annotations:
+              summary: The certificate of scheduler, which connects to a, expires in 55m 0s.
+              description: Renew it, and have the client connect again. `aspen doctor` names the certificate of its chain.
+      - alertname: AspenClientCertificateExpires
+        eval_time: 15m
+        exp_alerts:
+          - exp_labels: {job: aspen, instance: a, severity: warning}
+            exp_annotations:
+              summary: The certificate of a client, which connects to a, expires in 45m 0s.
+              description: Renew it, and have the client connect again. `aspen doctor` names the certificate of its chain.
 
   - name: a recovered node meets its old members
     interval: 1m

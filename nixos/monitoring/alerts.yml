@@ -236,16 +236,25 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: The TLS certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}.
-          description: Replace the files named by tls_cert and tls_key. The node reloads them without a restart.
+          summary: A TLS certificate or CA of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}.
+          description: Run `aspen doctor`, which names it, and renew it in tls_cert or client_ca. The node needs no restart.
       - alert: AspenCertificateExpires
         expr: aspen_tls_certificate_expiry_timestamp_seconds - time() < 86400
         labels: {severity: critical}
         annotations:
-          summary: The TLS certificate of {{ $labels.instance }} expires within a day, or has expired.
+          summary: A TLS certificate or CA of {{ $labels.instance }} expires within a day, or has expired.
           description: >-
-            Replace the files named by tls_cert and tls_key now. If they are already renewed, the node's log says why
-            it cannot load them.
+            Run `aspen doctor`, which names it, and renew it in tls_cert or client_ca now. Remove a CA that no client
+            needs. If the files are already renewed, the node's log says why it cannot load them.
+      # It does not wait, because a client that connects briefly has its series for only a minute.
+      - alert: AspenClientCertificateExpires
+        expr: (aspen_tls_client_certificate_expiry_timestamp_seconds > 0) - time() < 14 * 86400
+        labels: {severity: warning}
+        annotations:
+          summary: >-
+            The certificate of {{ or $labels.client "a client" }}, which connects to {{ $labels.instance }}, expires in
+            {{ $value | humanizeDuration }}.
+          description: Renew it, and have the client connect again. `aspen doctor` names the certificate of its chain.
       - alert: AspenOpenFilesRunOut
         expr: process_open_fds / process_max_fds > 0.8 and aspen_uptime_seconds
         for: 10m

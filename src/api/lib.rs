@@ -59,6 +59,7 @@ use self::metrics::requests::{RequestFigures, TunnelMetrics};
 use self::middleware::body::BodyMemory;
 use self::middleware::cluster_id::OwnCluster;
 use self::server::connection::Connection;
+pub use self::server::tls::expiry::{CertificateRole, Expiry};
 pub use self::server::tls::{Tls, TlsPaths};
 pub use client_urls::ClientUrls;
 use error::ApiError;

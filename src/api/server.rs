@@ -110,6 +110,7 @@ struct Server {
     api: Api,
     tls: Option<Tls>,
     failed_handshakes: Mutex<LogThrottle>,
+    withdrawn_certificates: Mutex<LogThrottle>,
     shutdown: CancellationToken,
 }
 
@@ -124,7 +125,13 @@ pub fn serve(
         let _files = tls
             .clone()
             .map(|tls| AbortOnDropHandle::new(tokio::spawn(async move { tls.follow_files().await })));
-        let server = Arc::new(Server { api, tls, failed_handshakes: Mutex::default(), shutdown });
+        let server = Arc::new(Server {
+            api,
+            tls,
+            failed_handshakes: Mutex::default(),
+            withdrawn_certificates: Mutex::default(),
+            shutdown,
+        });
         let max_count = open_files::connections_max_count();
         let mut places = ConnectionPlaces::new(max_count);
         let (mut closed, mut full) = (LogThrottle::default(), LogThrottle::default());
@@ -268,7 +275,13 @@ async fn serve_tls(stream: TcpStream, tls: &Tls, known: Connection, server: &Ser
     let Channel::Tls(Some(certificate)) = &known.channel else { return served.await };
     tokio::select! {
         biased;
-        () = tls.withdrawn(certificate) => tracing::debug!("closing a connection whose client certificate is no longer accepted"),
+        reason = tls.withdrawn(certificate) => {
+            let mut withdrawn = server.withdrawn_certificates.lock().unwrap_or_else(PoisonError::into_inner);
+            if let Some(count) = withdrawn.note(Instant::now()) {
+                let name = certificate.name.escape_debug();
+                tracing::warn!(count, "disconnected the client '{name}' at {addr}, which needs a new certificate: {reason}");
+            }
+        }
         () = served => {}
     }
 }

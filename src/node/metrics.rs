@@ -6,8 +6,8 @@
 //! # Invariants
 //!
 //! Samples of histograms pile up until they are folded into buckets, so [`Metrics::keep_sampling`] must run on every
-//! backend. Labels hold node ids, operations and
-//! codes, never keys or addresses, so the number of series is bounded.
+//! backend. Labels hold node ids, operations, codes and a limited number of clients' names,
+//! never keys or addresses, so the number of series is bounded.
 
 pub mod catalog;
 pub mod etcd_names;

@@ -4,12 +4,13 @@
 //! Files that cannot be used never replace those in force, and an invalid chain never replaces a valid one. An expired
 //! certificate does not stop the node from starting, because the cluster may need its vote.
 
+pub(crate) mod expiry;
 mod summary;
 
 use std::io;
 use std::path::PathBuf;
-use std::sync::Arc;
-use std::time::Duration;
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::{Duration, Instant};
 
 use aspen_client::tls::{CaFile, TlsFileError, identity, provider, read_certificates, read_key};
 use rustls::pki_types::{CertificateDer, UnixTime};
@@ -22,16 +23,13 @@ use tokio::sync::{Notify, watch};
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 use x509_parser::certificate::Validity;
-use x509_parser::time::ASN1Time;
 
-use self::summary::Summary;
+use self::expiry::{CLIENT_CHECK_INTERVAL_MS, CertificateRole, ExpiringClients, Expiry};
+use self::summary::{Summary, quotable};
 use crate::HTTP_HEADER_MAX_BYTES;
 
 /// Pause between two reads of the files. Reading them also works where a link or a mount is replaced.
 const FILES_CHECK_INTERVAL_MS: u64 = 1_000;
-
-/// Pause between two checks of a connected client's certificate. Each one verifies a signature.
-const EXPIRY_CHECK_INTERVAL_MS: u64 = 30_000;
 
 /// The first byte of every TLS handshake.
 const HANDSHAKE: u8 = 0x16;
@@ -57,6 +55,7 @@ struct Inner {
     paths: TlsPaths,
     in_force: watch::Sender<Loaded>,
     asked: Notify,
+    clients: Mutex<ExpiringClients>,
 }
 
 struct Loaded {
@@ -64,6 +63,8 @@ struct Loaded {
     verifier: Arc<dyn ClientCertVerifier>,
     /// The node's certificate, and then its CAs.
     chain: Vec<Summary>,
+    /// Of the chain and of the CAs of clients, the first one first.
+    expiries: Vec<Expiry>,
     /// The node's certificates and the authorities of clients, to tell whether the files have changed.
     certificates: Vec<CertificateDer<'static>>,
 }
@@ -83,12 +84,16 @@ impl Tls {
     /// If one of them cannot be used.
     pub fn load(paths: TlsPaths) -> Result<Self, TlsFileError> {
         let in_force = watch::Sender::new(Loaded::read(&paths)?);
-        Ok(Self(Arc::new(Inner { paths, in_force, asked: Notify::new() })))
+        Ok(Self(Arc::new(Inner { paths, in_force, asked: Notify::new(), clients: Mutex::default() })))
     }
 
-    /// When the certificate in use expires.
-    pub fn expiry(&self) -> ASN1Time {
-        self.0.in_force.borrow().chain[0].validity.not_after
+    /// The certificates that have expired, or will within two weeks: those of the files and then those of connected clients,
+    /// each in the order of their ends.
+    pub fn expiring(&self) -> Vec<Expiry> {
+        let mut clients = self.clients().expiries();
+        clients.sort_by_key(|expiry| expiry.at);
+        let in_force = self.0.in_force.borrow();
+        in_force.expiries.iter().filter(|expiry| expiry.is_due()).cloned().chain(clients).collect()
     }
 
     /// Has the files read now.
@@ -108,12 +113,25 @@ impl Tls {
                 logged.clone_from(&problem);
             }
             seen = problem;
-            let expires_at_s = self.expiry().timestamp();
-            metrics::gauge!("aspen_tls_certificate_expiry_timestamp_seconds").set(expires_at_s as f64);
+            self.publish_expiries();
             tokio::time::timeout(Duration::from_millis(FILES_CHECK_INTERVAL_MS), self.0.asked.notified())
                 .await
                 .ok();
         }
+    }
+
+    fn publish_expiries(&self) {
+        let first_at_s = self.0.in_force.borrow().expiries[0].at.timestamp();
+        metrics::gauge!("aspen_tls_certificate_expiry_timestamp_seconds").set(first_at_s as f64);
+        let mut clients = self.clients();
+        for (name, at_s) in clients.sample(Instant::now()) {
+            metrics::gauge!("aspen_tls_client_certificate_expiry_timestamp_seconds", "client" => name.clone())
+                .set(*at_s as f64);
+        }
+    }
+
+    fn clients(&self) -> MutexGuard<'_, ExpiringClients> {
+        self.0.clients.lock().expect("no code panics while it holds this lock")
     }
 
     fn refresh(&self) -> Result<(), String> {
@@ -163,14 +181,35 @@ impl Tls {
         Ok((stream, certificate))
     }
 
-    /// Ends once a certificate has expired, or the files in force no longer admit it.
-    pub(crate) async fn withdrawn(&self, ClientCertificate { chain, .. }: &ClientCertificate) {
-        let is_refused = |loaded: &Loaded| {
-            loaded.verifier.verify_client_cert(&chain[0], &chain[1..], UnixTime::now()).is_err()
-        };
+    /// Ends with the reason once a certificate has expired, or the files in force no longer admit it. Until then, it keeps
+    /// the client among those that [`Self::expiring`] knows.
+    pub(crate) async fn withdrawn(&self, certificate: &ClientCertificate) -> io::Error {
         let (mut in_force, interval) =
-            (self.0.in_force.subscribe(), Duration::from_millis(EXPIRY_CHECK_INTERVAL_MS));
-        while tokio::time::timeout(interval, in_force.wait_for(is_refused)).await.is_err() {}
+            (self.0.in_force.subscribe(), Duration::from_millis(CLIENT_CHECK_INTERVAL_MS));
+        loop {
+            let verifier = in_force.borrow_and_update().verifier.clone();
+            if let Err(refusal) = self.check_client(&*verifier, certificate) {
+                return readable(io::Error::other(refusal));
+            }
+            tokio::time::timeout(interval, in_force.changed()).await.ok();
+        }
+    }
+
+    fn check_client(
+        &self,
+        verifier: &dyn ClientCertVerifier,
+        ClientCertificate { name, chain }: &ClientCertificate,
+    ) -> Result<(), rustls::Error> {
+        verifier.verify_client_cert(&chain[0], &chain[1..], UnixTime::now())?;
+        // The chain was accepted, so it does not depend on any certificate that is outside its dates.
+        let valid = chain
+            .iter()
+            .filter_map(|shown| Summary::of(shown).ok())
+            .filter(|shown| shown.validity.is_valid());
+        if let Some(first) = valid.min_by_key(|shown| shown.validity.not_after) {
+            self.clients().note(&quotable(name), &first, Instant::now());
+        }
+        Ok(())
     }
 }
 
@@ -201,7 +240,9 @@ impl Loaded {
     fn read(paths: &TlsPaths) -> Result<Self, TlsFileError> {
         let chain = read_certificates(&paths.certificate)?;
         let own = Summary::of(&chain[0]).map_err(|error| TlsFileError::new(&paths.certificate, error))?;
-        let issuers = chain[1..].iter().filter_map(|issuer| Summary::of(issuer).ok());
+        let issuers: Vec<_> = chain[1..].iter().filter_map(|issuer| Summary::of(issuer).ok()).collect();
+        let mut expiries = vec![Expiry::of(&own, CertificateRole::Node)];
+        expiries.extend(issuers.iter().map(|issuer| Expiry::of(issuer, CertificateRole::NodeCa)));
         let summaries = std::iter::once(own).chain(issuers).collect();
         let mut certificates = chain.clone();
         let verifier: Arc<dyn ClientCertVerifier> = match &paths.client_authorities {
@@ -209,9 +250,12 @@ impl Loaded {
             Some(path) => {
                 let file = CaFile::read(path)?;
                 certificates.extend(file.certificates().iter().map(|listed| listed.clone().into_owned()));
+                let listed = file.certificates().iter().filter_map(|listed| Summary::of(listed).ok());
+                expiries.extend(listed.map(|listed| Expiry::of(&listed, CertificateRole::ClientCa)));
                 Arc::new(file)
             }
         };
+        expiries.sort_by_key(|expiry| expiry.at);
         let own = identity(chain, read_key(&paths.key)?)
             .map_err(|error| TlsFileError::of_pair(&paths.certificate, &paths.key, &error))?;
         let mut config = ServerConfig::builder_with_provider(provider())
@@ -220,7 +264,7 @@ impl Loaded {
             .with_client_cert_verifier(verifier.clone())
             .with_cert_resolver(own);
         config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
-        Ok(Self { acceptor: Arc::new(config).into(), verifier, chain: summaries, certificates })
+        Ok(Self { acceptor: Arc::new(config).into(), verifier, chain: summaries, expiries, certificates })
     }
 
     /// The position in the chain of the first certificate that is outside its dates.

@@ -102,8 +102,13 @@ const NODE: &[Metric] = &[
     gauge("aspen_is_serving", "1 if the node serves reads and writes, as /health reports"),
     gauge(
         "aspen_tls_certificate_expiry_timestamp_seconds",
-        "Unix time at which the TLS certificate in use expires",
+        "Unix time at which the first of the certificates in `tls_cert` and `client_ca` expires",
     ),
+    gauge(
+        "aspen_tls_client_certificate_expiry_timestamp_seconds",
+        "Unix time at which the chain of a connected client expires, if that is within 14 days; otherwise 0",
+    )
+    .by(&["client"]),
     gauge(
         "aspen_cluster_is_fault_tolerant",
         "1 if `aspen doctor` on this node finds that the cluster survives the loss of any one member or relay, and has no critical finding",

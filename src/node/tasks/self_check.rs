@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use aspen_api::Tls;
+use aspen_api::{CertificateRole, Expiry, Tls};
 use aspen_membership::reconciler::report::NO_DISK_SPACE;
 use aspen_model::clock::now_ms;
 use aspen_model::{DiskState, Finding, NodeId, Severity};
@@ -21,8 +21,8 @@ use crate::os::statvfs;
 /// Pause between two checks. Each lists a few small directories.
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Remaining validity below which a certificate is reported, as by the alert `AspenCertificateExpiresSoon`.
-const CERTIFICATE_LEFT_MIN_S: i64 = 14 * 24 * 60 * 60;
+/// Certificates that a node reports, so that a fleet of clients does not bury the other findings.
+const CERTIFICATE_FINDINGS_MAX_COUNT: usize = 20;
 
 /// What is checked.
 #[derive(Clone)]
@@ -58,7 +58,6 @@ impl SelfCheck {
         let (disk, now) = (self.replica.disk(), Instant::now());
         let is_full = matches!(disk.status(now).state, DiskState::Full | DiskState::Exhausted);
         let findings = [
-            self.tls.as_ref().and_then(|tls| certificate(&node, tls)),
             self.unix_socket.as_deref().and_then(|path| missing_socket(&node, path)),
             dir.and_then(|dir| volatile(&node, dir)),
             match disk.refusal(now) {
@@ -67,24 +66,38 @@ impl SelfCheck {
                 None => dir.and_then(|dir| kept_copies(&node, dir)),
             },
         ];
-        findings.into_iter().flatten().collect()
+        let expiring = self.tls.iter().flat_map(Tls::expiring).take(CERTIFICATE_FINDINGS_MAX_COUNT);
+        expiring.map(|expiry| certificate(&node, expiry)).chain(findings.into_iter().flatten()).collect()
     }
 }
 
-fn certificate(node: &str, tls: &Tls) -> Option<Finding> {
-    let expiry = tls.expiry();
-    let (severity, code, verb) = match expiry.timestamp() - (now_ms() / 1_000).cast_signed() {
-        ..0 => (Severity::Critical, "certificate_expired", "expired"),
-        0..CERTIFICATE_LEFT_MIN_S => (Severity::Warning, "certificate_expires", "expires"),
-        _ => return None,
+fn certificate(node: &str, Expiry { at, role, subject }: Expiry) -> Finding {
+    let has_expired = at.timestamp() < (now_ms() / 1_000).cast_signed();
+    let (severity, code) = match role {
+        CertificateRole::Client(_) => (Severity::Warning, "client_certificate_expires"),
+        _ if has_expired => (Severity::Critical, "certificate_expired"),
+        _ => (Severity::Warning, "certificate_expires"),
     };
-    let action = "replace the files named by tls_cert and tls_key. The node reloads them without a restart";
-    Some(Finding::new(
-        severity,
-        code,
-        format!("the TLS certificate of node {node} {verb} on {expiry}"),
-        action,
-    ))
+    let (what, action) = match role {
+        CertificateRole::Node => (
+            format!("the TLS certificate of node {node}"),
+            "replace the files named by tls_cert and tls_key. The node reloads them without a restart",
+        ),
+        CertificateRole::NodeCa => (
+            format!("the CA '{subject}' in tls_cert of node {node}"),
+            "renew that CA in the file, or get a certificate from another one. The node reloads the file without a restart",
+        ),
+        CertificateRole::ClientCa => (
+            format!("the certificate '{subject}' in client_ca of node {node}"),
+            "list its successor, and remove it once no client depends on it. The node reloads the file without a restart",
+        ),
+        CertificateRole::Client(name) => (
+            format!("the certificate '{subject}', with which the client '{name}' connects to node {node},"),
+            "renew it, and have the client connect again. The node closes the connections of an expired certificate",
+        ),
+    };
+    let verb = if has_expired { "expired" } else { "expires" };
+    Finding::new(severity, code, format!("{what} {verb} on {at}"), action)
 }
 
 fn missing_socket(node: &str, path: &Path) -> Option<Finding> {

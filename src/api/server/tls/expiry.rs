@@ -1,0 +1,151 @@
+//! The certificates that are about to expire, for `aspen doctor` and the metrics.
+//!
+//! # Invariants
+//! However many names the clients have, those that are remembered and those that become labels are limited.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use x509_parser::time::ASN1Time;
+
+use super::summary::Summary;
+
+/// Remaining validity below which a certificate is reported, as by the alert `AspenCertificateExpiresSoon`.
+const NOTICE_S: i64 = 14 * 24 * 60 * 60;
+
+/// Pause between two checks of a connected client's certificate. Each one verifies a signature.
+pub(super) const CLIENT_CHECK_INTERVAL_MS: u64 = 30_000;
+
+/// Time after its last check at which a client counts as gone. A connected one is checked again before that.
+const CLIENT_GONE_AFTER_MS: u64 = 2 * CLIENT_CHECK_INTERVAL_MS;
+
+/// Names of clients that are remembered. Further ones get their turn as these are renewed.
+const EXPIRING_CLIENTS_MAX_COUNT: usize = 1_000;
+
+/// Names of clients that get a series of their own. The registry never forgets a series.
+const CLIENT_SERIES_MAX_COUNT: usize = 100;
+
+/// What a certificate is to the node.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum CertificateRole {
+    /// The first one in `tls_cert`.
+    Node,
+    /// A further one in `tls_cert`.
+    NodeCa,
+    /// One in `client_ca`.
+    ClientCa,
+    /// One that the client of this name has shown.
+    Client(String),
+}
+
+/// The end of a certificate that the client port depends on.
+#[derive(Clone, Debug)]
+pub struct Expiry {
+    /// The last second in which it is valid.
+    pub at: ASN1Time,
+    /// What it is to the node.
+    pub role: CertificateRole,
+    /// Its subject, for messages.
+    pub subject: String,
+}
+
+impl Expiry {
+    pub(super) fn of(certificate: &Summary, role: CertificateRole) -> Self {
+        Self { at: certificate.validity.not_after, role, subject: certificate.subject.clone() }
+    }
+
+    /// Whether it has passed, or is near enough to be reported.
+    pub(super) fn is_due(&self) -> bool {
+        self.at.timestamp() - ASN1Time::now().timestamp() < NOTICE_S
+    }
+}
+
+/// The clients whose certificates are due, by name.
+#[derive(Default)]
+pub(super) struct ExpiringClients {
+    /// The first expiry of each name, and when a connection last showed it.
+    seen: BTreeMap<String, (Expiry, Instant)>,
+    /// The value of each series. The empty name stands for clients that have none of their own.
+    series: BTreeMap<String, i64>,
+}
+
+impl ExpiringClients {
+    /// Notes a client that is connected now. A renewed certificate does not hide an older one of the same name.
+    pub fn note(&mut self, name: &str, certificate: &Summary, now: Instant) {
+        let expiry = Expiry::of(certificate, CertificateRole::Client(name.to_owned()));
+        let is_kept = match self.seen.get(name) {
+            Some((known, _)) => expiry.at <= known.at,
+            None => self.seen.len() < EXPIRING_CLIENTS_MAX_COUNT,
+        };
+        if is_kept && expiry.is_due() {
+            self.seen.insert(name.to_owned(), (expiry, now));
+        }
+    }
+
+    /// In no order of time.
+    pub fn expiries(&self) -> Vec<Expiry> {
+        self.seen.values().map(|(expiry, _)| expiry.clone()).collect()
+    }
+
+    /// Forgets the clients that are gone, and returns the Unix time of each series, or 0 if it has no client left.
+    pub fn sample(&mut self, now: Instant) -> &BTreeMap<String, i64> {
+        let gone_after = Duration::from_millis(CLIENT_GONE_AFTER_MS);
+        self.seen.retain(|_, (_, seen_at)| now.saturating_duration_since(*seen_at) < gone_after);
+        self.series.values_mut().for_each(|at_s| *at_s = 0);
+        self.series.entry(String::new()).or_default();
+        for (name, (expiry, _)) in &self.seen {
+            let has_series = self.series.contains_key(name) || self.series.len() <= CLIENT_SERIES_MAX_COUNT;
+            let at_s = self.series.entry(if has_series { name.clone() } else { String::new() }).or_default();
+            if *at_s == 0 || expiry.at.timestamp() < *at_s {
+                *at_s = expiry.at.timestamp();
+            }
+        }
+        &self.series
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use x509_parser::certificate::Validity;
+
+    use super::*;
+
+    const DAY_S: i64 = 24 * 60 * 60;
+
+    fn ending(at_s: i64) -> Summary {
+        let [not_before, not_after] = [0, at_s].map(|at_s| ASN1Time::from_timestamp(at_s).unwrap());
+        Summary { user: String::new(), subject: String::new(), validity: Validity { not_before, not_after } }
+    }
+
+    #[test]
+    fn a_name_has_its_first_expiry_until_that_certificate_is_no_longer_shown() {
+        let (mut clients, start) = (ExpiringClients::default(), Instant::now());
+        let after_checks = |count: u64| start + Duration::from_millis(count * CLIENT_CHECK_INTERVAL_MS);
+        let [old, new, distant] = [1, 13, 15].map(|days| ASN1Time::now().timestamp() + days * DAY_S);
+        for (name, at_s) in [("ann", new), ("ann", old), ("ann", new), ("bob", distant)] {
+            clients.note(name, &ending(at_s), start);
+        }
+        assert_eq!(*clients.sample(start), BTreeMap::from([(String::new(), 0), ("ann".to_owned(), old)]));
+
+        clients.note("ann", &ending(old), after_checks(1));
+        assert_eq!(clients.sample(after_checks(2))["ann"], old);
+        clients.note("ann", &ending(new), after_checks(2));
+        assert_eq!(clients.sample(after_checks(3))["ann"], 0);
+        assert!(clients.expiries().is_empty());
+        clients.note("ann", &ending(new), after_checks(3));
+        assert_eq!(clients.sample(after_checks(3))["ann"], new);
+    }
+
+    #[test]
+    fn names_beyond_the_limit_share_one_series_with_their_first_expiry() {
+        let (mut clients, now) = (ExpiringClients::default(), Instant::now());
+        let soon = ASN1Time::now().timestamp() + DAY_S;
+        for number in 0..2 * EXPIRING_CLIENTS_MAX_COUNT {
+            let is_first = number == EXPIRING_CLIENTS_MAX_COUNT / 2;
+            clients.note(&format!("{number:04}"), &ending(soon - i64::from(is_first)), now);
+        }
+        assert_eq!(clients.expiries().len(), EXPIRING_CLIENTS_MAX_COUNT);
+        let series = clients.sample(now);
+        assert_eq!((series.len(), series[""]), (CLIENT_SERIES_MAX_COUNT + 1, soon - 1));
+    }
+}
