@@ -3,6 +3,7 @@
 pub mod bearer;
 pub mod cluster;
 pub mod disk;
+pub mod etcd;
 pub mod grpc;
 pub mod grpc_stream;
 #[cfg(feature = "hiqlite")]

@@ -1,85 +1,24 @@
 //! Imports from a real etcd.
 
-use std::fs::{self, File, Permissions};
-use std::net::SocketAddr;
+use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;
-use std::process::{Child, Command, Output, Stdio};
 
 use aspen_model::{KeyRange, Revision, limits};
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
 use rustix::process::Signal;
 use serde_json::json;
-use tempfile::TempDir;
 
 use super::Import;
-use crate::etcd_snapshot::is_installed;
 use crate::support::bearer::{post, text};
 use crate::support::cluster::Cluster;
-use crate::support::node::free_tcp_port;
-use crate::support::{eventually, skipped, wait_until};
+use crate::support::etcd::Etcd;
+use crate::support::eventually;
 
 const PLAIN_FLAGS: &str = "--enable-grpc-gateway=false";
 const TLS_FLAGS: &str =
     "--cert-file server --key-file server.key --trusted-ca-file ca --client-cert-auth --bcrypt-cost 4";
 
-struct Etcd {
-    dir: TempDir,
-    address: SocketAddr,
-    url: String,
-    process: Option<Child>,
-}
-
 impl Etcd {
-    fn find(scheme: &str, test: &str) -> Option<Self> {
-        if !is_installed("etcd") || !is_installed("etcdctl") {
-            skipped(test, "etcd and etcdctl are not on the PATH");
-            return None;
-        }
-        let (dir, address) = (tempfile::tempdir().unwrap(), free_tcp_port());
-        Some(Self { dir, address, url: format!("{scheme}://{address}"), process: None })
-    }
-
-    fn start(&mut self, flags: &str) {
-        let (url, peer) = (&self.url, format!("http://{}", free_tcp_port()));
-        let flags = format!(
-            "--data-dir data --listen-client-urls {url} --advertise-client-urls {url} --listen-peer-urls {peer} \
-             --initial-advertise-peer-urls unix://peer:0 --initial-cluster default=unix://peer:0 \
-             --heartbeat-interval 20 --election-timeout 200 {flags}"
-        );
-        let mut command = Command::new("etcd");
-        command.args(flags.split(' ')).current_dir(&self.dir).stderr(File::create(self.path("log")).unwrap());
-        self.process = Some(command.spawn().unwrap());
-        wait_until("etcd listens", || std::net::TcpStream::connect(self.address).is_ok());
-        wait_until("etcd serves", || self.attempt("get key").status.success());
-    }
-
-    fn kill(&mut self) {
-        if let Some(mut process) = self.process.take() {
-            process.kill().ok();
-            process.wait().ok();
-        }
-    }
-
-    fn attempt(&self, line: &str) -> Output {
-        let mut command = Command::new("etcdctl");
-        command.args(["--endpoints", &self.url, "--dial-timeout=30s", "--command-timeout=30s"]);
-        if self.url.starts_with("https") {
-            command.args(["--cacert=ca", "--cert=root", "--key=root.key"]);
-        }
-        command.args(line.split(' ')).current_dir(&self.dir).stdin(Stdio::null()).output().unwrap()
-    }
-
-    fn run(&self, lines: &[&str]) {
-        for line in lines {
-            let output = self.attempt(line);
-            assert!(output.status.success(), "{line}: {output:?}");
-        }
-    }
-
-    fn path(&self, name: &str) -> String {
-        self.dir.path().join(name).display().to_string()
-    }
-
     /// Writes a CA, and a certificate and a key for each name.
     fn issue(&self, ca: &str, names: &[&str]) {
         let named = |name: &str| {
@@ -107,12 +46,6 @@ impl Etcd {
     fn import(&self, into: &Cluster, flags: &str) -> Import {
         let flags: Vec<_> = flags.split(' ').map(|flag| flag.replace('@', &self.path(""))).collect();
         Import::with_flags(&self.url, &into.nodes[0], &flags.iter().map(String::as_str).collect::<Vec<_>>())
-    }
-}
-
-impl Drop for Etcd {
-    fn drop(&mut self) {
-        self.kill();
     }
 }
 
