@@ -3,10 +3,13 @@
 mod kinds;
 mod remedies;
 
+use std::io::{Read, Write};
+use std::net::SocketAddr;
 use std::path::Path;
+use std::sync::Arc;
 
 use aspen_client::KvClient;
-use aspen_client::tls::{Connector, TlsFiles};
+use aspen_client::tls::{CaFile, Connector, TlsFiles, provider, read_certificates, read_key};
 use bytes::Bytes;
 use http_body_util::Full;
 use hyper::client::conn::http1::{self, SendRequest};
@@ -14,14 +17,19 @@ use rcgen::{
     BasicConstraints, CertificateParams, CertifiedIssuer, DnType, ExtendedKeyUsagePurpose, IsCa, KeyPair,
     date_time_ymd,
 };
+use tokio_rustls::rustls::sign::{CertifiedKey, SingleCertAndKey};
+use tokio_rustls::rustls::{ALL_VERSIONS, ClientConfig, ClientConnection, StreamOwned};
 
 use super::write_secret;
+use crate::support::http::connect;
 use crate::support::node::Node;
 use crate::support::tunnel::aspen;
 use crate::support::{eventually, wait_until};
 
 const VALID: i32 = 2100;
 const EXPIRED: i32 = 2001;
+
+const CA: IsCa = IsCa::Ca(BasicConstraints::Unconstrained);
 
 struct Authority(CertifiedIssuer<'static, KeyPair>);
 
@@ -48,6 +56,21 @@ impl Authority {
         write_secret(&dir.join(name), &params.signed_by(&key, &self.0).unwrap().pem());
         write_secret(&dir.join(format!("{name}.key")), &key.serialize_pem());
     }
+}
+
+fn signed(dir: &Path, by: &Authority, name: &str, change: fn(&mut CertificateParams)) -> Authority {
+    let (mut params, key) = (named(name), KeyPair::generate().unwrap());
+    change(&mut params);
+    write_secret(&dir.join(format!("{name}.key")), &key.serialize_pem());
+    let issuer = CertifiedIssuer::signed_by(params, key, &by.0).unwrap();
+    write_secret(&dir.join(name), &issuer.pem());
+    Authority(issuer)
+}
+
+/// Writes the certificates of several files into one.
+fn join(dir: &Path, into: &str, names: &[&str]) {
+    let all: String = names.iter().map(|name| std::fs::read_to_string(dir.join(name)).unwrap()).collect();
+    write_secret(&dir.join(into), &all);
 }
 
 fn copy_fixtures(dir: &Path) {
@@ -83,6 +106,26 @@ async fn put(node: &Node, files: TlsFiles) -> Result<(), String> {
         .await
         .map(drop)
         .map_err(|error| error.to_string())
+}
+
+/// For each version of TLS, whether a server answers a client that shows this certificate and signs with this key.
+fn answers(server: SocketAddr, dir: &Path, certificate: &str, key: &str) -> Vec<bool> {
+    let key = read_key(&dir.join(format!("{key}.key"))).unwrap();
+    let key = provider().key_provider.load_private_key(key).unwrap();
+    let pair = CertifiedKey::new(read_certificates(&dir.join(certificate)).unwrap(), key);
+    let pair = Arc::new(SingleCertAndKey::from(pair));
+    let answers = ALL_VERSIONS.iter().map(|version| {
+        let config = ClientConfig::builder_with_provider(provider())
+            .with_protocol_versions(&[version])
+            .unwrap()
+            .dangerous()
+            .with_custom_certificate_verifier(Arc::new(CaFile::read(&dir.join("server")).unwrap()))
+            .with_client_cert_resolver(pair.clone());
+        let connection = ClientConnection::new(Arc::new(config), server.ip().into()).unwrap();
+        let mut stream = StreamOwned::new(connection, connect(server));
+        stream.write_all(b"GET /version HTTP/1.0\r\n\r\n").and_then(|()| stream.read_exact(&mut [0])).is_ok()
+    });
+    answers.collect()
 }
 
 /// One connection, which is never opened again.

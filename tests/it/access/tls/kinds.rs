@@ -1,67 +1,19 @@
 //! Certificates that only some verifiers accept, and certificates that must not sign others.
 
-use std::fs;
-use std::io::{Read, Write};
-use std::path::Path;
-use std::sync::Arc;
-
-use aspen_client::tls::{CaFile, provider, read_certificates, read_key};
-use rcgen::{
-    BasicConstraints, CertificateParams, CertifiedIssuer, CustomExtension, ExtendedKeyUsagePurpose, IsCa,
-    KeyPair, KeyUsagePurpose,
-};
+use aspen_client::tls::{CaFile, read_certificates};
+use rcgen::{CustomExtension, ExtendedKeyUsagePurpose, KeyUsagePurpose};
 use tokio_rustls::rustls::client::danger::ServerCertVerifier;
 use tokio_rustls::rustls::pki_types::{ServerName, UnixTime};
 use tokio_rustls::rustls::server::danger::ClientCertVerifier;
-use tokio_rustls::rustls::sign::{CertifiedKey, SingleCertAndKey};
-use tokio_rustls::rustls::{ALL_VERSIONS, ClientConfig, ClientConnection, StreamOwned};
 
-use super::{Authority, VALID, copy_fixtures, files, named, put, start, write_secret};
-use crate::support::http::connect;
-use crate::support::node::Node;
+use super::{Authority, CA, VALID, answers, copy_fixtures, files, join, put, signed, start};
 use crate::support::wait_until;
-
-const CA: IsCa = IsCa::Ca(BasicConstraints::Unconstrained);
-
-fn signed(dir: &Path, by: &Authority, name: &str, change: fn(&mut CertificateParams)) -> Authority {
-    let (mut params, key) = (named(name), KeyPair::generate().unwrap());
-    change(&mut params);
-    write_secret(&dir.join(format!("{name}.key")), &key.serialize_pem());
-    let issuer = CertifiedIssuer::signed_by(params, key, &by.0).unwrap();
-    write_secret(&dir.join(name), &issuer.pem());
-    Authority(issuer)
-}
 
 /// A critical extension whose value is a list with the policy 1.2.3.
 fn critical(oid: &[u64]) -> Vec<CustomExtension> {
     let mut extension = CustomExtension::from_oid_content(oid, vec![0x30, 6, 0x30, 4, 6, 2, 0x2a, 3]);
     extension.set_criticality(true);
     vec![extension]
-}
-
-fn list(dir: &Path, names: &[&str]) {
-    let all: String = names.iter().map(|name| fs::read_to_string(dir.join(name)).unwrap()).collect();
-    write_secret(&dir.join("clients"), &all);
-}
-
-/// For each version of TLS, whether the node answers a client that shows this certificate and signs with this key.
-fn answers(node: &Node, dir: &Path, certificate: &str, key: &str) -> Vec<bool> {
-    let key = read_key(&dir.join(format!("{key}.key"))).unwrap();
-    let key = provider().key_provider.load_private_key(key).unwrap();
-    let pair = CertifiedKey::new(read_certificates(&dir.join(certificate)).unwrap(), key);
-    let pair = Arc::new(SingleCertAndKey::from(pair));
-    let answers = ALL_VERSIONS.iter().map(|version| {
-        let config = ClientConfig::builder_with_provider(provider())
-            .with_protocol_versions(&[version])
-            .unwrap()
-            .dangerous()
-            .with_custom_certificate_verifier(Arc::new(CaFile::read(&dir.join("server")).unwrap()))
-            .with_client_cert_resolver(pair.clone());
-        let connection = ClientConnection::new(Arc::new(config), node.http().ip().into()).unwrap();
-        let mut stream = StreamOwned::new(connection, connect(node.http()));
-        stream.write_all(b"GET /version HTTP/1.0\r\n\r\n").and_then(|()| stream.read_exact(&mut [0])).is_ok()
-    });
-    answers.collect()
 }
 
 #[test]
@@ -111,7 +63,7 @@ async fn unusual_clients_are_refused_with_advice_and_accepted_with_their_key_onc
     signed(dir, &ca, "marked", |params| params.is_ca = CA);
     signed(dir, &ca, "policies", |params| params.custom_extensions = critical(&[2, 5, 29, 32]));
     signed(dir, &ca, "unknown", |params| params.custom_extensions = critical(&[1, 2, 3, 4]));
-    list(dir, &["ca", "v1-root"]);
+    join(dir, "clients", &["ca", "v1-root"]);
     let node = start(dir, &["--client-ca", dir.join("clients").to_str().unwrap()]);
 
     let error = put(&node, files(dir, "server", Some("v1"))).await.unwrap_err();
@@ -120,15 +72,15 @@ async fn unusual_clients_are_refused_with_advice_and_accepted_with_their_key_onc
         node.log().contains("'CN=v1' is refused (UnsupportedCertVersion): it is X.509 version 1. Add")
     });
     for name in ["any", "web", "marked", "policies"] {
-        assert_eq!(answers(&node, dir, name, name), [name == "any"; 2], "{name}");
+        assert_eq!(answers(node.http(), dir, name, name), [name == "any"; 2], "{name}");
     }
 
-    list(dir, &["v1", "marked", "policies", "unknown"]);
-    wait_until("the file is in force", || answers(&node, dir, "v1", "v1") == [true; 2]);
+    join(dir, "clients", &["v1", "marked", "policies", "unknown"]);
+    wait_until("the file is in force", || answers(node.http(), dir, "v1", "v1") == [true; 2]);
     for name in ["v1", "marked", "policies"] {
         assert_eq!(put(&node, files(dir, "server", Some(name))).await, Ok(()), "{name}");
-        assert_eq!(answers(&node, dir, name, name), [true; 2], "{name}");
-        assert_eq!(answers(&node, dir, name, "any"), [false; 2], "{name} with another key");
+        assert_eq!(answers(node.http(), dir, name, name), [true; 2], "{name}");
+        assert_eq!(answers(node.http(), dir, name, "any"), [false; 2], "{name} with another key");
     }
-    assert_eq!(answers(&node, dir, "unknown", "unknown"), [false; 2]);
+    assert_eq!(answers(node.http(), dir, "unknown", "unknown"), [false; 2]);
 }
