@@ -1,6 +1,8 @@
 //! TLS on the client port.
 
+mod chains;
 mod kinds;
+mod like_etcd;
 mod remedies;
 
 use std::io::{Read, Write};
