@@ -1,6 +1,7 @@
 //! TLS on the client port.
 
 mod chains;
+mod expiry;
 mod kinds;
 mod like_etcd;
 mod remedies;
@@ -135,11 +136,15 @@ struct Kept(SendRequest<Full<Bytes>>);
 
 impl Kept {
     async fn open(node: &Node, files: TlsFiles) -> Self {
+        Self::through(&Connector::new(&files, &[]).unwrap(), node).await.unwrap()
+    }
+
+    async fn through(connector: &Connector, node: &Node) -> Result<Self, String> {
         let address = format!("https://{}", node.http()).parse().unwrap();
-        let stream = Connector::new(&files, &[]).unwrap().open(&address).await.unwrap();
+        let stream = connector.open(&address).await.map_err(|error| error.to_string())?;
         let (sender, connection) = http1::handshake(stream).await.unwrap();
         tokio::spawn(connection);
-        Self(sender)
+        Ok(Self(sender))
     }
 
     async fn post(&mut self, method: &str, body: &'static str) -> Option<u16> {
