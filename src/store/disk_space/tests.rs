@@ -1,0 +1,127 @@
+use std::sync::atomic::AtomicU64;
+
+use super::*;
+
+const MIB: u64 = 1024 * 1024;
+const TOTAL: u64 = 64 * MIB;
+
+/// A disk of 64 MiB, of which 16 are the reserve and 4 the last part of it.
+fn disk(free_bytes: u64) -> (Arc<Space>, Arc<AtomicU64>) {
+    let (space, free, _) = disk_and_progress(free_bytes);
+    (space, free)
+}
+
+fn disk_and_progress(free_bytes: u64) -> (Arc<Space>, Arc<AtomicU64>, Arc<Progress>) {
+    let (free, progress) = (Arc::new(AtomicU64::new(free_bytes)), Arc::new(Progress::default()));
+    let asked = free.clone();
+    let probe = move || {
+        let free_bytes = asked.load(Ordering::Relaxed);
+        if free_bytes > TOTAL {
+            return Err(io::Error::other("no answer"));
+        }
+        Ok(Room { total_bytes: TOTAL, free_bytes })
+    };
+    (Arc::new(Space::watch(Box::new(probe), None, progress.clone()).unwrap()), free, progress)
+}
+
+fn set(space: &Space, free: &AtomicU64, bytes: u64) -> Fullness {
+    free.store(bytes, Ordering::Relaxed);
+    space.look().unwrap().fullness
+}
+
+#[test]
+fn data_keeps_off_the_reserve_and_deletes_off_the_last_part_of_it() {
+    let (space, free) = disk(40 * MIB);
+    drop(space.reserve(Growth::Adds, 0).unwrap());
+    assert_eq!(set(&space, &free, 16 * MIB - 1), Fullness::Reserve);
+    let refused = space.reserve(Growth::Adds, 1).unwrap_err();
+    assert_eq!(refused, NoRoom { free_bytes: 16 * MIB - 1, kept_bytes: 16 * MIB, needed_bytes: 1 });
+    assert_eq!(space.reserve(Growth::Frees, 12 * MIB).unwrap_err().kept_bytes, 4 * MIB);
+    drop(space.reserve(Growth::Frees, 11 * MIB).unwrap());
+    assert_eq!(set(&space, &free, 4 * MIB - 1), Fullness::LastReserve);
+    assert!(space.reserve(Growth::Frees, 0).is_err());
+}
+
+#[test]
+fn refusal_ends_by_itself_but_not_at_the_mark_where_it_began() {
+    let (space, free) = disk(40 * MIB);
+    for (bytes, expected) in [
+        (16 * MIB, Fullness::Roomy),
+        (15 * MIB, Fullness::Reserve),
+        (17 * MIB, Fullness::Reserve),
+        (20 * MIB - 1, Fullness::Reserve),
+        (20 * MIB, Fullness::Roomy),
+        (16 * MIB, Fullness::Roomy),
+    ] {
+        assert_eq!(set(&space, &free, bytes), expected, "{bytes} bytes free");
+        assert_eq!(space.reserve(Growth::Adds, 0).is_ok(), expected == Fullness::Roomy);
+    }
+}
+
+#[test]
+fn writers_that_are_faster_than_the_looks_do_not_pass_the_reserve() {
+    let (space, free, progress) = disk_and_progress(26 * MIB);
+    let mut held = Vec::new();
+    while let Ok(room) = space.reserve(Growth::Adds, MIB) {
+        held.push(room);
+    }
+    assert_eq!(held.len(), 11, "ten down to the mark, and the one that reaches it");
+    assert!(!space.would_a_save_help(Growth::Adds), "they are still at it");
+    // They have finished and took a tenth of what they might have, as far as the disk knows.
+    held.clear();
+    free.fetch_sub(MIB, Ordering::Relaxed);
+    assert!(space.reserve(Growth::Adds, MIB).is_err(), "the rest may wait in memory");
+    assert!(space.would_a_save_help(Growth::Adds));
+    progress.count_save();
+    assert!(space.reserve(Growth::Adds, MIB).is_err(), "it may have begun before they finished");
+    progress.count_save();
+    assert!(space.reserve(Growth::Adds, MIB).is_ok());
+}
+
+#[test]
+fn entries_from_a_leader_stop_at_the_last_reserve_however_fast_they_come() {
+    let (space, free, progress) = disk_and_progress(10 * MIB);
+    let mut taken = 0;
+    while space.take_entries(MIB) {
+        taken += 1;
+    }
+    assert_eq!(taken, 6, "down to four");
+    free.fetch_sub(2 * MIB, Ordering::Relaxed);
+    assert!(!space.take_entries(MIB));
+    progress.count_save();
+    progress.count_save();
+    assert!(space.take_entries(MIB), "they took a third of what they might have");
+}
+
+#[test]
+fn one_change_never_reaches_into_the_last_reserve() {
+    let (space, _) = disk(20 * MIB);
+    assert!(space.reserve(Growth::Adds, 16 * MIB + 1).is_err());
+    assert!(space.reserve(Growth::Adds, 16 * MIB).is_ok());
+    assert!(!space.fits_any_request(), "the largest is larger than this disk");
+}
+
+#[test]
+fn disk_that_gives_no_answer_counts_as_it_was_less_what_was_admitted() {
+    let (space, free, progress) = disk_and_progress(24 * MIB);
+    assert_eq!(set(&space, &free, u64::MAX), Fullness::Roomy);
+    for _ in 0..9 {
+        drop(space.reserve(Growth::Adds, MIB).unwrap());
+    }
+    progress.count_save();
+    progress.count_save();
+    assert!(space.reserve(Growth::Adds, MIB).is_err(), "nobody saw what they took");
+    assert_eq!(set(&space, &free, 24 * MIB), Fullness::Roomy);
+    assert!(space.reserve(Growth::Adds, MIB).is_ok());
+}
+
+#[test]
+fn reserve_is_in_proportion_and_leaves_most_of_a_small_disk() {
+    for (total, reserve) in
+        [(12 * MIB, 3 * MIB), (64 * MIB, 16 * MIB), (1024 * MIB, 128 * MIB), (1 << 40, 1024 * MIB)]
+    {
+        assert_eq!(default_reserve(total), reserve, "of {total}");
+    }
+    let endless = Arc::new(Space::endless());
+    assert!(endless.reserve(Growth::Adds, u64::MAX).is_ok() && endless.found().is_none());
+}
