@@ -10,10 +10,11 @@
 //!   Nothing that is admitted passes the last reserve.
 //! - Writes that add data keep off the reserve; deletes and compaction keep off the last part of it.
 //! - Once refused, writes that add data stay refused until there is clearly more than the reserve.
+//! - A network file system may never answer. So no task asks it, and the state is not locked while a thread does.
 
 use std::io;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
 
 use aspen_model::limits;
 use tokio::sync::Notify;
@@ -21,6 +22,7 @@ use tokio::sync::Notify;
 use crate::apply::{COPY_CEILING_BYTES, DELETE_CEILING_BYTES};
 use crate::disk::Room;
 use crate::durability::watermarks::Progress;
+use crate::runtime;
 
 /// Part of the disk, as a divisor, that is kept free by default. It is room for deletes, which write
 /// before they free anything, for compaction, and for requests that were accepted before the disk was found to be full.
@@ -57,13 +59,16 @@ const REQUEST_GROWTH_MAX_BYTES: u64 = limits::ENTRY_MAX_BYTES as u64 * DISK_BYTE
         as u64
         * DISK_BYTES_PER_DELETED_BYTE;
 
-/// Disk space that accepted requests may take before the free space is read again, because other programs use
-/// the disk as well. Reading it costs a microsecond.
+/// Disk space that accepted requests may take on a nearly full disk before the free space is read again, because other
+/// programs use the disk as well.
 const DISK_LOOK_EVERY_BYTES: u64 = 256 * 1024;
+
+/// Time for which a task waits for the free space, before it continues with the last result. A file server answers sooner.
+pub(crate) const DISK_LOOK_WAIT_MS: u64 = 200;
 
 const _: () = assert!(DISK_RESERVE_DEFAULT_MIN_BYTES < DISK_RESERVE_DEFAULT_MAX_BYTES);
 
-/// Asks the file system. It must answer from memory, as `statvfs` does.
+/// Asks the file system. It may block.
 pub type Probe = Box<dyn Fn() -> io::Result<Room> + Send + Sync>;
 
 /// What a change does to the disk in the end.
@@ -118,8 +123,10 @@ struct Watched {
     /// Says when the state was saved.
     progress: Arc<Progress>,
     state: Mutex<State>,
-    /// Whether the last look failed, which is said once.
-    blind: AtomicBool,
+    /// Whether the last look failed, which is logged once. It is locked during a look, so that no result replaces a newer one.
+    blind: Mutex<bool>,
+    /// Held by the thread that looks for a task, so that a disk that hangs holds up no second one.
+    refreshing: Arc<tokio::sync::Mutex<()>>,
     /// Told when the refusal begins or ends.
     turned: Notify,
 }
@@ -148,7 +155,7 @@ impl Space {
         Self(None)
     }
 
-    /// Watches a file system.
+    /// Watches a file system. It blocks.
     ///
     /// # Errors
     /// Where it cannot be asked.
@@ -163,18 +170,44 @@ impl Space {
             refusing: false,
             is_use_temporary: false,
         };
-        let (state, blind) = (Mutex::new(state), AtomicBool::new(false));
-        let watched = Watched { probe, reserve_bytes, progress, state, blind, turned: Notify::new() };
-        watched.look(&mut watched.lock());
+        let watched = Watched {
+            probe,
+            reserve_bytes,
+            progress,
+            state: Mutex::new(state),
+            blind: Mutex::new(false),
+            refreshing: Arc::default(),
+            turned: Notify::new(),
+        };
+        watched.look();
         Ok(Self(Some(watched)))
     }
 
-    /// Looks at the disk, to be done every so often. Nothing where there is no file system.
+    /// Reads the free space. Nothing where there is no file system. It blocks.
     pub fn look(&self) -> Option<Found> {
-        let watched = self.0.as_ref()?;
-        let mut state = watched.lock();
-        watched.look(&mut state);
-        Some(watched.found(&state))
+        self.0.as_ref()?.look();
+        self.found()
+    }
+
+    /// Has another thread read the free space, and waits for it for a limited time. To be done every so often.
+    pub async fn refresh(self: &Arc<Self>) {
+        let Some(watched) = &self.0 else { return };
+        let look = async {
+            let (turn, space) = (watched.refreshing.clone().lock_owned().await, Arc::clone(self));
+            let look = move || {
+                let _turn = turn;
+                space.look();
+            };
+            runtime::blocking(look).await
+        };
+        tokio::time::timeout(Duration::from_millis(DISK_LOOK_WAIT_MS), look).await.ok();
+    }
+
+    /// Refreshes the free space if the last result is not good enough to admit or refuse this change.
+    pub(crate) async fn refresh_for(self: &Arc<Self>, growth: Growth, needed_bytes: u64) {
+        if self.0.as_ref().is_some_and(|watched| watched.needs_look(growth, needed_bytes)) {
+            self.refresh().await;
+        }
     }
 
     /// Whether the log may take entries from a leader, which will take `needed_bytes` at the most. They
@@ -182,7 +215,7 @@ impl Space {
     pub fn take_entries(&self, needed_bytes: u64) -> bool {
         let Some(watched) = &self.0 else { return true };
         let mut state = watched.lock();
-        if watched.let_in(&mut state, Growth::Frees, needed_bytes).is_err() {
+        if watched.fits(&state, Growth::Frees, needed_bytes).is_err() {
             return false;
         }
         state.unsaved[0] = state.unsaved[0].saturating_add(needed_bytes);
@@ -214,11 +247,7 @@ impl Space {
 
     /// Whether every request fits, whatever it does.
     pub fn fits_any_request(&self) -> bool {
-        let Some(watched) = &self.0 else { return true };
-        let state = watched.lock();
-        let (reserve, last) = watched.marks(&state);
-        let free = state.free();
-        !state.refusing && free >= reserve && free >= last.saturating_add(REQUEST_GROWTH_MAX_BYTES)
+        self.0.as_ref().is_none_or(|watched| watched.fits_any_request(&watched.lock()))
     }
 
     /// Reserves room for a change, which takes `needed_bytes` at the most, until the answer is dropped.
@@ -228,28 +257,32 @@ impl Space {
     pub fn reserve(self: &Arc<Self>, growth: Growth, needed_bytes: u64) -> Result<ReservedRoom, NoRoom> {
         if let Some(watched) = &self.0 {
             let mut state = watched.lock();
-            watched.let_in(&mut state, growth, needed_bytes)?;
+            watched.fits(&state, growth, needed_bytes)?;
             state.in_work = state.in_work.saturating_add(needed_bytes);
         }
         Ok(ReservedRoom { space: Arc::clone(self), bytes: needed_bytes })
     }
 
-    /// Whether something of this size fits beside the last reserve, by a new look.
+    /// Whether something of this size fits beside the last reserve, by the last look.
+    pub(crate) fn fits(&self, needed_bytes: u64) -> Result<(), NoRoom> {
+        let Some(watched) = &self.0 else { return Ok(()) };
+        watched.fits(&watched.lock(), Growth::Frees, needed_bytes)
+    }
+
+    /// Whether something of this size fits beside the last reserve, by a new look. It blocks.
     ///
     /// # Errors
     /// [`NoRoom`], with what is free and what is kept.
     pub fn fits_now(&self, needed_bytes: u64) -> Result<(), NoRoom> {
-        let Some(watched) = &self.0 else { return Ok(()) };
-        let mut state = watched.lock();
-        watched.look(&mut state);
-        watched.fits(&state, Growth::Frees, needed_bytes)
+        self.look();
+        self.fits(needed_bytes)
     }
 
-    /// Whether something of this size fits and leaves room for writes that add data, by a new look.
+    /// Whether something of this size fits and leaves room for writes that add data, by a new look. It blocks.
     pub(crate) fn fits_beside_writes(&self, needed_bytes: u64) -> bool {
         let Some(watched) = &self.0 else { return true };
-        let mut state = watched.lock();
-        watched.look(&mut state);
+        watched.look();
+        let state = watched.lock();
         state.free() >= watched.recovered_mark(&state).saturating_add(needed_bytes)
     }
 
@@ -273,43 +306,46 @@ impl Watched {
         self.state.lock().expect("no code panics while it holds this lock")
     }
 
-    /// Whether a change fits, by what is known if that is recent.
-    fn let_in(&self, state: &mut State, growth: Growth, needed_bytes: u64) -> Result<(), NoRoom> {
+    /// Counts a change that asks for room, and returns whether the free space must be read first.
+    fn needs_look(&self, growth: Growth, needed_bytes: u64) -> bool {
+        let mut state = self.lock();
         state.since_look = state.since_look.saturating_add(needed_bytes);
-        // Others fill the disk, too.
-        if state.since_look >= DISK_LOOK_EVERY_BYTES {
-            self.look(state);
+        if state.since_look >= DISK_LOOK_EVERY_BYTES && !self.fits_any_request(&state) {
+            // The changes that follow need not wait for the same look.
+            state.since_look = 0;
+            return true;
         }
-        self.fits(state, growth, needed_bytes).or_else(|_| {
-            // Some of what was counted may be saved by now.
-            self.look(state);
-            self.fits(state, growth, needed_bytes)
-        })
+        // Some of what was counted may be saved by now.
+        self.fits(&state, growth, needed_bytes).is_err()
     }
 
-    fn look(&self, state: &mut State) {
-        state.since_look = 0;
+    fn look(&self) {
+        let mut blind = self.blind.lock().expect("no code panics while it holds this lock");
         // Before the disk is asked, so that what is not counted any more is seen there.
-        let saves = self.progress.saves();
+        let (saves, before) = (self.progress.saves(), self.lock().unsaved[0]);
         let asked = (self.probe)();
+        let mut state = self.lock();
+        let was_blind = std::mem::replace(&mut *blind, asked.is_err());
         match asked {
             Ok(room) => {
+                let meanwhile = state.unsaved[0] - before;
                 state.room = room;
                 state.unsaved = match saves - state.saves {
                     0 => state.unsaved,
-                    1 => [0, state.unsaved[0]],
-                    _ => [0; 2],
+                    1 => [meanwhile, before],
+                    _ => [meanwhile, 0],
                 };
                 state.saves = saves;
-                self.blind.store(false, Ordering::Relaxed);
             }
-            Err(error) => {
-                // What is admitted is counted on, so this errs on the safe side.
-                if !self.blind.swap(true, Ordering::Relaxed) {
-                    tracing::warn!("cannot determine the free space of the data directory: {error}");
-                }
-            }
+            // What is admitted is counted on, so this errs on the safe side.
+            Err(_) if was_blind => {}
+            Err(error) => tracing::warn!("cannot determine the free space of the data directory: {error}"),
         }
+        state.since_look = 0;
+        self.update_refusal(&mut state);
+    }
+
+    fn update_refusal(&self, state: &mut State) {
         let (reserve, _) = self.marks(state);
         state.is_use_temporary &= state.room.free_bytes < self.recovered_mark(state);
         let recovered = if state.is_use_temporary { reserve } else { self.recovered_mark(state) };
@@ -319,6 +355,10 @@ impl Watched {
             state.is_use_temporary &= refusing;
             self.turned.notify_one();
         }
+    }
+
+    fn fits_any_request(&self, state: &State) -> bool {
+        self.fits(state, Growth::Adds, REQUEST_GROWTH_MAX_BYTES).is_ok()
     }
 
     fn fits(&self, state: &State, growth: Growth, needed_bytes: u64) -> Result<(), NoRoom> {

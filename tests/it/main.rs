@@ -32,6 +32,7 @@ mod etcd_snapshot;
 mod examples;
 mod exhaustion;
 mod failover;
+mod file_systems;
 mod hanging_disk;
 #[cfg(feature = "hiqlite")]
 mod hiqlite_flow;

@@ -6,7 +6,7 @@ use std::path::Path;
 use aspen_store::disk::Room;
 use aspen_store::disk_space::Probe;
 
-/// Asks for the room below a directory. The kernel answers from memory.
+/// Asks for the room below a directory. A network file system waits for its server.
 pub(crate) fn probe(dir: &Path) -> Probe {
     let dir = dir.to_owned();
     Box::new(move || room(&dir))

@@ -1,4 +1,5 @@
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::mpsc;
 
 use super::*;
 
@@ -73,8 +74,10 @@ fn writers_that_are_faster_than_the_looks_do_not_pass_the_reserve() {
     assert!(space.reserve(Growth::Adds, MIB).is_err(), "the rest may wait in memory");
     assert!(space.would_a_save_help(Growth::Adds));
     progress.count_save();
+    space.look();
     assert!(space.reserve(Growth::Adds, MIB).is_err(), "it may have begun before they finished");
     progress.count_save();
+    space.look();
     assert!(space.reserve(Growth::Adds, MIB).is_ok());
 }
 
@@ -90,6 +93,7 @@ fn entries_from_a_leader_stop_at_the_last_reserve_however_fast_they_come() {
     assert!(!space.take_entries(MIB));
     progress.count_save();
     progress.count_save();
+    space.look();
     assert!(space.take_entries(MIB), "they took a third of what they might have");
 }
 
@@ -110,6 +114,7 @@ fn disk_that_gives_no_answer_counts_as_it_was_less_what_was_admitted() {
     }
     progress.count_save();
     progress.count_save();
+    space.look();
     assert!(space.reserve(Growth::Adds, MIB).is_err(), "nobody saw what they took");
     assert_eq!(set(&space, &free, 24 * MIB), Fullness::Roomy);
     assert!(space.reserve(Growth::Adds, MIB).is_ok());
@@ -124,4 +129,50 @@ fn reserve_is_in_proportion_and_leaves_most_of_a_small_disk() {
     }
     let endless = Arc::new(Space::endless());
     assert!(endless.reserve(Growth::Adds, u64::MAX).is_ok() && endless.found().is_none());
+}
+
+#[test]
+fn change_needs_a_look_only_on_a_nearly_full_disk_or_before_a_refusal() {
+    let needs_look = |space: &Space, bytes| space.0.as_ref().unwrap().needs_look(Growth::Adds, bytes);
+    let (small, free) = disk(40 * MIB);
+    let half = DISK_LOOK_EVERY_BYTES / 2;
+    assert_eq!([half; 3].map(|bytes| needs_look(&small, bytes)), [false, true, false]);
+    assert_eq!(set(&small, &free, 15 * MIB), Fullness::Reserve);
+    assert!(needs_look(&small, 1));
+
+    let probe = || Ok(Room { total_bytes: 1 << 40, free_bytes: 1 << 40 });
+    let large = Space::watch(Box::new(probe), None, Arc::default()).unwrap();
+    assert!(!needs_look(&large, 2 * DISK_LOOK_EVERY_BYTES));
+}
+
+#[tokio::test]
+async fn disk_that_hangs_holds_up_one_thread_and_what_is_written_meanwhile_stays_counted() {
+    // Each look takes one answer, and the start takes two.
+    let (answers, answered) = mpsc::channel();
+    let (answered, looks) = (Mutex::new(answered), Arc::new(AtomicU64::new(0)));
+    let (counted, progress) = (looks.clone(), Arc::new(Progress::default()));
+    let probe = move || -> io::Result<Room> {
+        counted.fetch_add(1, Ordering::Relaxed);
+        let free_bytes = answered.lock().unwrap().recv().map_err(io::Error::other)?;
+        Ok(Room { total_bytes: TOTAL, free_bytes })
+    };
+    answers.send(40 * MIB).unwrap();
+    answers.send(40 * MIB).unwrap();
+    let space = Arc::new(Space::watch(Box::new(probe), None, progress.clone()).unwrap());
+    let watched = space.0.as_ref().unwrap();
+    progress.count_save();
+    progress.count_save();
+
+    while looks.load(Ordering::Relaxed) < 3 {
+        space.refresh().await;
+    }
+    space.refresh().await;
+    assert_eq!(Arc::strong_count(&space), 2, "only one thread has it");
+    assert_eq!(space.found().unwrap().free_bytes, 40 * MIB);
+    drop(space.reserve(Growth::Adds, MIB).unwrap());
+    assert!(space.take_entries(MIB) && space.fits(MIB).is_ok());
+
+    answers.send(30 * MIB).unwrap();
+    drop(watched.refreshing.lock().await);
+    assert_eq!(watched.lock().free(), 28 * MIB);
 }

@@ -7,12 +7,14 @@ use aspen_model::{DiskState, DiskStatus, limits};
 use tokio::sync::OwnedMutexGuard;
 
 use super::StateReader;
-use crate::disk_space::{DISK_BYTES_PER_REQUEST_BYTE, Fullness, Growth, NoRoom, ReservedRoom, Space};
+use crate::disk_space::{
+    DISK_BYTES_PER_REQUEST_BYTE, DISK_LOOK_WAIT_MS, Fullness, Growth, NoRoom, ReservedRoom, Space,
+};
 use crate::durability::fsync_monitor::{HEARTBEAT_GAP_MAX_MS, SYNC_SLOW_MS, SYNC_STALLED_MS, Syncs};
 use crate::durability::watermarks::Progress;
 use crate::runtime;
 
-/// Pause between two reads of the free disk space while nothing is written. In between, writes are counted.
+/// Pause between two periodic reads of the free disk space. In between, writes are counted.
 pub const DISK_WATCH_INTERVAL_MS: u64 = 500;
 
 /// Time that entries from a leader wait for room on a nearly full disk. Then they are refused, and sent
@@ -22,7 +24,7 @@ const DISK_APPEND_WAIT_MS: u64 = 2_000;
 /// Time for which a refusal of the leader's data counts. A leader that still has that data sends it again much sooner.
 const REFUSAL_VALID: Duration = Duration::from_secs(60);
 
-const _: () = assert!(DISK_WATCH_INTERVAL_MS < HEARTBEAT_GAP_MAX_MS);
+const _: () = assert!(DISK_WATCH_INTERVAL_MS + DISK_LOOK_WAIT_MS < HEARTBEAT_GAP_MAX_MS);
 const _: () = assert!(SYNC_STALLED_MS + DISK_WATCH_INTERVAL_MS < limits::REQUEST_TIMEOUT_MS);
 
 /// The disk of one data directory.
@@ -61,6 +63,7 @@ impl DiskHealth {
     /// # Errors
     /// [`NoRoom`].
     pub async fn reserve(&self, growth: Growth, needed_bytes: u64) -> Result<ReservedRoom, NoRoom> {
+        self.space.refresh_for(growth, needed_bytes).await;
         let refused = self.space.reserve(growth, needed_bytes);
         if refused.is_ok() || !self.space.would_a_save_help(growth) {
             return refused;
@@ -77,12 +80,14 @@ impl DiskHealth {
     /// Puts on disk what was applied, so that only what is there counts. Where that fails, the next
     /// batch that is applied does so too, and says why.
     async fn save(&self, saving: OwnedMutexGuard<()>) {
-        let state = self.state.clone();
+        let (state, space) = (self.state.clone(), self.space.clone());
         let saved = runtime::blocking(move || {
             let _saving = saving;
             // Twice: what finished while a save was under way is not counted as saved by it. The second
             // one has little to do, if anything.
-            state.save().and_then(|_| state.save())
+            let saved = state.save().and_then(|_| state.save());
+            space.look();
+            saved
         });
         match saved.await {
             Ok(Ok(_)) => {}
@@ -135,20 +140,21 @@ impl DiskHealth {
     /// Waits until there is room for entries from a leader, for a bounded time. Returns whether there is.
     pub async fn room_for_entries(&self, bytes: u64) -> bool {
         let needed_bytes = bytes.saturating_mul(DISK_BYTES_PER_REQUEST_BYTE);
+        self.space.refresh_for(Growth::Frees, needed_bytes).await;
         // A save is within the bound, too: the disk may hang in it.
         let bound = Duration::from_millis(DISK_APPEND_WAIT_MS);
         let has_room = self.space.take_entries(needed_bytes)
             || tokio::time::timeout(bound, self.take_once_there_is_room(needed_bytes)).await.is_ok();
-        self.note_refusal(if has_room { None } else { self.space.fits_now(needed_bytes).err() });
+        self.note_refusal(if has_room { None } else { self.space.fits(needed_bytes).err() });
         has_room
     }
 
-    /// Checks that a snapshot from a leader fits, which takes `needed_bytes` at most.
+    /// Checks that a snapshot from a leader, which takes `needed_bytes` at most, fits by the last look.
     ///
     /// # Errors
     /// [`NoRoom`].
     pub fn room_for_snapshot(&self, needed_bytes: u64) -> Result<(), NoRoom> {
-        let fits = self.space.fits_now(needed_bytes);
+        let fits = self.space.fits(needed_bytes);
         self.note_refusal(fits.err());
         fits
     }
@@ -158,7 +164,7 @@ impl DiskHealth {
         let mut refused = self.refused();
         refused.take_if(|(first, last)| {
             now.saturating_duration_since(*last) >= REFUSAL_VALID
-                || self.space.fits_now(first.needed_bytes).is_ok()
+                || self.space.fits(first.needed_bytes).is_ok()
         });
         refused.map(|(first, _)| first)
     }
@@ -182,6 +188,7 @@ impl DiskHealth {
                 return;
             }
             tokio::time::sleep(Duration::from_millis(DISK_WATCH_INTERVAL_MS)).await;
+            self.space.refresh().await;
         }
     }
 }

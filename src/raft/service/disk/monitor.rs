@@ -38,6 +38,7 @@ pub fn watch(services: Services) -> BoxFuture<'static, ()> {
                 () = services.replica.disk.space().turned() => {}
                 _ = ticks.tick() => {}
             }
+            services.replica.disk.space().refresh().await;
             let now = Instant::now();
             heartbeats.0.heartbeat(now);
             watch.look(&services, now).await;
@@ -85,7 +86,6 @@ impl Watch {
 
     async fn look(&mut self, services: &Services, now: Instant) {
         let disk = &services.replica.disk;
-        disk.space().look();
         let status = disk.status(now);
         publish(&status, services.replica.reader().last_file_bytes());
         if let Some(before) = self.note(status.state, now) {

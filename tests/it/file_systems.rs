@@ -1,0 +1,37 @@
+//! Nodes on file systems that lack what a local disk has.
+
+use std::path::Path;
+
+use crate::support::node::Node;
+use crate::support::{preload, wait_until};
+
+fn library(dir: &Path) -> String {
+    preload::build(dir, include_str!("file_systems/faults.c"), &[]).display().to_string()
+}
+
+/// A node on a file system that `faults.c` imitates.
+fn node_with(fault: &str, dir: &Path) -> Node {
+    Node::new(1, dir, &[]).with_env("LD_PRELOAD", &library(dir)).with_env("FAULT", fault)
+}
+
+#[test]
+fn node_answers_while_its_file_server_does_not_report_the_free_space() {
+    let dir = tempfile::tempdir().unwrap();
+    let hang = dir.path().join("hang");
+    let mut node = node_with("hangs", dir.path())
+        .with_env("HANG_ONCE", hang.to_str().unwrap())
+        .with_env("ASPEN_THREADS", "1");
+    node.start_serving();
+    node.put("key", "value");
+    std::fs::write(&hang, "").unwrap();
+    wait_until("a call hangs", || !hang.exists());
+    // Every periodic check runs in this time.
+    let until_s = node.figure("aspen_uptime_seconds") + 4.0;
+    wait_until("the node has answered for a while", || {
+        for path in ["/livez", "/readyz", "/version", "/cluster", "/doctor"] {
+            assert_eq!(node.get(path).status, 200, "{path}");
+        }
+        node.figure("aspen_uptime_seconds") >= until_s
+    });
+    assert_eq!(node.value("key").as_deref(), Some("value"));
+}
