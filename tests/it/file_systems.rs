@@ -35,3 +35,11 @@ fn node_answers_while_its_file_server_does_not_report_the_free_space() {
     });
     assert_eq!(node.value("key").as_deref(), Some("value"));
 }
+
+#[test]
+fn blocks_that_are_kept_for_root_do_not_count_as_free() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut node = node_with("reserved-blocks", dir.path());
+    node.start_serving();
+    assert_eq!(node.get("/cluster").ok()["disk"]["free_bytes"], 2_u64 << 30);
+}

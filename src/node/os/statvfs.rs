@@ -25,9 +25,8 @@ pub(crate) fn volatile_kind(dir: &Path) -> Option<&'static str> {
 fn room(dir: &Path) -> io::Result<Room> {
     let found = rustix::fs::statvfs(dir)?;
     let bytes = |blocks: u64| blocks.saturating_mul(found.f_frsize);
-    // Blocks kept for root count as free for root alone, as this process would find out.
-    let free = if rustix::process::geteuid().is_root() { found.f_bfree } else { found.f_bavail };
-    Ok(Room { total_bytes: bytes(found.f_blocks), free_bytes: bytes(free) })
+    // The blocks that are kept for root never count, because root cannot use them in a user namespace or on NFS.
+    Ok(Room { total_bytes: bytes(found.f_blocks), free_bytes: bytes(found.f_bavail) })
 }
 
 #[cfg(test)]
