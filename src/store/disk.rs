@@ -93,7 +93,7 @@ pub trait Disk: fmt::Debug + Send + Sync {
     /// Where it is not there, or that cannot be told.
     fn allocated_bytes(&self, path: &Path) -> io::Result<u64>;
 
-    /// What this process may still write to the file system on which a file is.
+    /// What this process may still write to the file system on which a file is. One that reports no size has no limit.
     ///
     /// # Errors
     /// Where that cannot be told.

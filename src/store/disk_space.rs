@@ -155,12 +155,18 @@ impl Space {
         Self(None)
     }
 
-    /// Watches a file system. It blocks.
+    /// Watches a file system. One that reports no size, as ramfs and some of FUSE do, always has room. It blocks.
     ///
     /// # Errors
     /// Where it cannot be asked.
     pub fn watch(probe: Probe, reserve_bytes: Option<u64>, progress: Arc<Progress>) -> io::Result<Self> {
         let room = probe()?;
+        if room.total_bytes == 0 {
+            tracing::warn!(
+                "the file system of the data directory reports no size, so the node cannot refuse writes before it is full, and exits then. Monitor its free space"
+            );
+            return Ok(Self::endless());
+        }
         let state = State {
             room,
             in_work: 0,

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use crate::support::node::Node;
-use crate::support::{preload, wait_until};
+use crate::support::{noise, preload, wait_until};
 
 fn library(dir: &Path) -> String {
     preload::build(dir, include_str!("file_systems/faults.c"), &[]).display().to_string()
@@ -42,4 +42,14 @@ fn blocks_that_are_kept_for_root_do_not_count_as_free() {
     let mut node = node_with("reserved-blocks", dir.path());
     node.start_serving();
     assert_eq!(node.get("/cluster").ok()["disk"]["free_bytes"], 2_u64 << 30);
+}
+
+#[test]
+fn file_system_that_reports_no_size_takes_writes() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut node = node_with("no-size", dir.path());
+    node.start_serving();
+    // More than the first segments of the log hold.
+    (0..8).for_each(|number| node.put(&format!("k{number}"), &noise(number, 500_000)));
+    wait_until("the node warns", || node.log().contains("reports no size"));
 }
