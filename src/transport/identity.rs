@@ -135,7 +135,7 @@ pub fn keygen(out: &Path) -> Result<PublicKey, IdentityError> {
 }
 
 /// Writes the key whole or not at all: a crash half way must not leave a file that looks like a
-/// broken key. Linking the finished file into its place fails where there is one already.
+/// broken key.
 fn write_new(path: &Path, secret_key: &SecretKey) -> Result<(), IdentityError> {
     let failed = |source: io::Error| match source.kind() {
         io::ErrorKind::AlreadyExists => IdentityError::Exists { path: path.to_owned() },
@@ -145,10 +145,20 @@ fn write_new(path: &Path, secret_key: &SecretKey) -> Result<(), IdentityError> {
     unfinished.push(".new");
     let unfinished = PathBuf::from(unfinished);
     remove_if_there(&unfinished).map_err(failed)?;
-    let linked = write_private(&unfinished, secret_key).and_then(|()| fs::hard_link(&unfinished, path));
+    let written = write_private(&unfinished, secret_key).and_then(|()| rename_new(&unfinished, path));
     remove_if_there(&unfinished).map_err(failed)?;
-    linked.map_err(failed)?;
+    written.map_err(failed)?;
     sync_parent(path).map_err(failed)
+}
+
+/// Renames a file unless the name is taken. Many shares have neither hard links nor `RENAME_NOREPLACE`, which would do that
+/// in one step.
+fn rename_new(from: &Path, to: &Path) -> io::Result<()> {
+    match fs::symlink_metadata(to) {
+        Ok(_) => Err(io::ErrorKind::AlreadyExists.into()),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => fs::rename(from, to),
+        Err(error) => Err(error),
+    }
 }
 
 fn write_private(path: &Path, secret_key: &SecretKey) -> io::Result<()> {

@@ -53,3 +53,14 @@ fn file_system_that_reports_no_size_takes_writes() {
     (0..8).for_each(|number| node.put(&format!("k{number}"), &noise(number, 500_000)));
     wait_until("the node warns", || node.log().contains("reports no size"));
 }
+
+#[test]
+fn node_starts_and_restarts_without_hard_links() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut node = node_with("no-links", dir.path());
+    node.start_serving();
+    node.put("key", "value");
+    assert!(node.terminate().success());
+    node.start_serving();
+    assert_eq!(node.value("key").as_deref(), Some("value"));
+}
