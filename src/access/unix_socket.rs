@@ -57,6 +57,11 @@ pub enum SocketError {
         "its group cannot be set: {0}; add the node's user to unix_socket_group, or set Group= in its systemd unit"
     )]
     Group(io::Error),
+    /// The file has kept a mode that admits more users.
+    #[error(
+        "its file system ignores unix_socket_mode, and shows mode {0:04o}; set unix_socket to a path below /run"
+    )]
+    FixedMode(u32),
     /// The system refused the path.
     #[error("{0}; check that its directory exists, and that the node's user may write there")]
     Io(#[from] io::Error),
@@ -119,6 +124,10 @@ impl SocketFile {
             lchown(path, None, *gid).map_err(SocketError::Group)?;
         }
         fs::set_permissions(path, Permissions::from_mode(*mode))?;
+        let found = fs::symlink_metadata(path)?.mode() & 0o777;
+        if found & !mode != 0 {
+            return Err(SocketError::FixedMode(found));
+        }
         let listener = socket.listen(BACKLOG_MAX_COUNT)?;
         Ok(Self { listener, settings, file_id: (file.dev(), file.ino()), logged: None })
     }

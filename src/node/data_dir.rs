@@ -131,7 +131,7 @@ pub enum DataDirError {
     },
     /// It belongs to root, who would follow the links that others can leave in it.
     #[error(
-        "data_dir {} belongs to root, but other users can write to it. Run `chmod go-w {}`, then check it for files that others created",
+        "data_dir {} belongs to root, but other users can write to it. Run `chmod go-w {}`, then check it for files that others created. If its file system has fixed modes, run this command as another user",
         path.display(), aspen_store::suggest::quoted(path)
     )]
     OpenToAll {

@@ -47,6 +47,17 @@ pub enum IdentityError {
         /// The file.
         path: PathBuf,
     },
+    /// A new key would be readable by others.
+    #[error(
+        "cannot keep a secret key in {}: its file system shows a private file with mode {mode:04o}. Mount it so that only the owner can read files, or create a key on another file system with `aspen-node keygen --out FILE`, and name it in secret_key_file (for `aspen connect`, in --key-file)",
+        dir.display()
+    )]
+    FixedModes {
+        /// The directory.
+        dir: PathBuf,
+        /// The permissions that the file got.
+        mode: u32,
+    },
     /// A new key cannot be written.
     #[error("cannot write the secret key file {}: {source}. Check the directory, its owner and free space", path.display())]
     Write {
@@ -70,7 +81,7 @@ impl Identity {
     ) -> Result<Self, IdentityError> {
         match Self::find(data_dir, secret_key_file, credentials_dir)? {
             Some(identity) => Ok(identity),
-            None => Self::generate(data_dir.join(SECRET_KEY_FILE_NAME)),
+            None => Self::generate_in(data_dir),
         }
     }
 
@@ -101,6 +112,18 @@ impl Identity {
         match secret.to_key() {
             Some(secret_key) => Ok(Self { secret_key, path }),
             None => Err(IdentityError::NotAKey { path }),
+        }
+    }
+
+    /// Reads the new key back, so that a file system on which the next start would refuse it fails this start.
+    fn generate_in(dir: &Path) -> Result<Self, IdentityError> {
+        let new = Self::generate(dir.join(SECRET_KEY_FILE_NAME))?;
+        match Self::read(new.path, Some(dir)) {
+            Err(IdentityError::SecretFile(SecretFileError::Exposed { path, mode })) => {
+                fs::remove_file(path).ok();
+                Err(IdentityError::FixedModes { dir: dir.to_owned(), mode })
+            }
+            read => read,
         }
     }
 

@@ -71,7 +71,8 @@ pub enum SecretFileError {
     /// Others can read it.
     #[error(
         "the secret file {} can be read by others (mode {mode:04o}), so the secret may have leaked. Run \
-         `chmod 600 {}`, and replace the secret if other users had access to this machine",
+         `chmod 600 {}`, and replace the secret if other users had access to this machine. If its file system \
+         has fixed modes, keep the file on another one",
         path.display(),
         shell_word(path)
     )]

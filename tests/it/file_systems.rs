@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use crate::support::node::Node;
+use crate::support::tunnel::keygen;
 use crate::support::{noise, preload, wait_until};
 
 fn library(dir: &Path) -> String {
@@ -58,6 +59,30 @@ fn file_system_that_reports_no_size_takes_writes() {
 fn node_starts_and_restarts_without_hard_links() {
     let dir = tempfile::tempdir().unwrap();
     let mut node = node_with("no-links", dir.path());
+    node.start_serving();
+    node.put("key", "value");
+    assert!(node.terminate().success());
+    node.start_serving();
+    assert_eq!(node.value("key").as_deref(), Some("value"));
+}
+
+#[test]
+fn fixed_modes_refuse_the_first_start_until_key_and_socket_are_elsewhere() {
+    let dir = tempfile::tempdir().unwrap();
+    let assert_refused = |mut node: Node, cause: &str| {
+        node.spawn();
+        assert!(!node.wait_for_end().success());
+        assert!(node.last_log().contains(cause), "{}", node.last_log());
+    };
+    for _ in 0..2 {
+        assert_refused(node_with("fixed-modes", dir.path()), "secret_key_file");
+    }
+    let (key, _) = keygen(dir.path(), "key");
+    let with_key = || node_with("fixed-modes", dir.path()).with_flags(["--secret-key-file", key.as_str()]);
+    let socket = format!("--unix-socket={}/socket", dir.path().display());
+    assert_refused(with_key().with_flags([socket]), "ignores unix_socket_mode");
+
+    let mut node = with_key();
     node.start_serving();
     node.put("key", "value");
     assert!(node.terminate().success());
