@@ -350,7 +350,7 @@ pub(super) fn find(path: &Path) -> Result<File, DataDirError> {
 pub(super) fn lock(dir: &File, path: &Path) -> Result<File, DataDirError> {
     let failed = |source| DataDirError::of(&path.join(LOCK_FILE_NAME), source);
     let mut file = open_lock(dir, OFlags::RDWR | OFlags::CREATE).map_err(failed)?;
-    try_lock(path, &file)?;
+    file.try_lock().map_err(|error| not_locked(path, &file, error))?;
     // In place: a full disk may have no room for what it had room for a moment ago.
     let pid = format!("{}\n", std::process::id());
     match file.write_all(pid.as_bytes()).and_then(|()| file.set_len(pid.len() as u64)) {
@@ -363,7 +363,11 @@ pub(super) fn lock(dir: &File, path: &Path) -> Result<File, DataDirError> {
 /// The same without a change to the directory. A copy of one, in which no node has run, has no lock.
 pub(super) fn lock_if_there(dir: &File, path: &Path) -> Result<Option<File>, DataDirError> {
     match open_lock(dir, OFlags::RDONLY) {
-        Ok(file) => try_lock(path, &file).map(|()| Some(file)),
+        // NFS grants an exclusive lock only on a file that is open for writing.
+        Ok(file) => match file.try_lock_shared() {
+            Ok(()) => Ok(Some(file)),
+            Err(error) => Err(not_locked(path, &file, error)),
+        },
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         Err(source) => Err(DataDirError::of(&path.join(LOCK_FILE_NAME), source)),
     }
@@ -390,11 +394,11 @@ fn open_lock(dir: &File, access: OFlags) -> io::Result<File> {
     if file.metadata()?.is_file() { Ok(file) } else { Err(strange()) }
 }
 
-fn try_lock(dir: &Path, file: &File) -> Result<(), DataDirError> {
-    file.try_lock().map_err(|error| match error {
+fn not_locked(dir: &Path, file: &File, error: TryLockError) -> DataDirError {
+    match error {
         TryLockError::WouldBlock => DataDirError::InUse { path: dir.to_owned(), pid: read_pid(file) },
         TryLockError::Error(source) => DataDirError::of(&dir.join(LOCK_FILE_NAME), source),
-    })
+    }
 }
 
 fn read_pid(file: &File) -> Option<u32> {
@@ -470,7 +474,8 @@ mod tests {
         let error = lock_if_there(&open, dir.path()).unwrap_err();
         assert!(matches!(error, DataDirError::InUse { .. }), "{error}");
         drop(held);
-        assert!(lock_if_there(&open, dir.path()).unwrap().is_some());
+        let _reading = lock_if_there(&open, dir.path()).unwrap().unwrap();
+        assert!(matches!(lock(&open, dir.path()), Err(DataDirError::InUse { .. })));
     }
 
     #[test]

@@ -1,6 +1,7 @@
 //! Nodes on file systems that lack what a local disk has.
 
 use std::path::Path;
+use std::process::Command;
 
 use crate::support::node::Node;
 use crate::support::tunnel::keygen;
@@ -88,4 +89,19 @@ fn fixed_modes_refuse_the_first_start_until_key_and_socket_are_elsewhere() {
     assert!(node.terminate().success());
     node.start_serving();
     assert_eq!(node.value("key").as_deref(), Some("value"));
+}
+
+#[test]
+fn directory_on_nfs_is_verified_only_while_its_node_is_stopped() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut verify = Command::new(env!("CARGO_BIN_EXE_aspen-node"));
+    verify.env("LD_PRELOAD", library(dir.path())).env("FAULT", "nfs-locks");
+    let mut node = node_with("nfs-locks", dir.path());
+    verify.args(["verify", "--data-dir"]).arg(&node.dir);
+    node.start_serving();
+    let refused = verify.output().unwrap();
+    assert!(String::from_utf8_lossy(&refused.stderr).contains("is in use"), "{refused:?}");
+    assert!(node.terminate().success());
+    let verified = verify.output().unwrap();
+    assert!(verified.status.success(), "{verified:?}");
 }
