@@ -99,6 +99,7 @@ impl Medium {
         if record != before {
             record.write(dir)?;
         }
+        limit::warn_if_low(self.cache_bytes(config.storage_options.cache_bytes));
         if let Self::Memory(disk) = self {
             tracing::warn!(
                 "storage is \"memory\": this node loses all data and its votes when it exits. It can use {} for its log, state and snapshots",

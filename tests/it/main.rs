@@ -49,6 +49,7 @@ mod life;
 mod load;
 mod long_commands;
 mod memory;
+mod memory_limit;
 mod prefix_restore;
 mod recover;
 mod reference;

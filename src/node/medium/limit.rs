@@ -1,11 +1,12 @@
-//! How much memory a node in memory may fill with its files.
+//! The memory limit of the process: whether it is enough, and how much of it a node in memory may fill with its files.
 //!
-//! The lowest limit on the process counts: the machine's memory, its control groups, and its resource limits. The files get
-//! half of what the process itself leaves of that. The other half is for requests, replies and caches.
+//! The lowest limit counts: the machine's memory, the control groups, and the resource limits. The files get half of what the
+//! process itself leaves of that. The other half is for requests, replies and caches.
 
 use std::fs;
 use std::path::Path;
 
+use bytesize::ByteSize;
 use rustix::process::{Resource, getrlimit};
 
 /// Part of the memory, as a divisor, that the files may take.
@@ -17,20 +18,40 @@ const PROCESS_BYTES: u64 = 128 * 1024 * 1024;
 /// Smallest capacity. An empty node needs a few megabytes to start.
 const CAPACITY_MIN_BYTES: u64 = 16 * 1024 * 1024;
 
+/// Memory that a node needs beside its page cache under a steady load of small writes, with its requests in flight.
+const BESIDE_CACHE_BYTES: u64 = PROCESS_BYTES + 64 * 1024 * 1024;
+
+/// Warns if the kernel may kill a node with this page cache, which could not log anything then. It blocks for a moment.
+pub(super) fn warn_if_low(cache_bytes: u64) {
+    let (limit, needed) = (ByteSize(limit_bytes()), ByteSize(BESIDE_CACHE_BYTES + cache_bytes));
+    if limit < needed {
+        tracing::warn!(
+            "the memory limit of {limit} is too low: with a page cache of {}, the node needs at least {needed}, and may be killed under load. Raise the limit, or lower storage_options.cache_bytes",
+            ByteSize(cache_bytes)
+        );
+    }
+}
+
 /// The capacity for files that have taken `held_bytes` so far. It blocks for a moment.
 pub(super) fn capacity_bytes(held_bytes: u64) -> u64 {
-    let read = |path| fs::read_to_string(path).unwrap_or_default();
+    // Other programs take memory too. A unit with `ProcSubset=pid` cannot see how much.
+    let available = available_bytes(&read("/proc/meminfo")).unwrap_or(u64::MAX);
+    let of_limit = limit_bytes().saturating_sub(PROCESS_BYTES) / FILES_DIVISOR;
+    of_limit.min(held_bytes.saturating_add(available / FILES_DIVISOR)).max(CAPACITY_MIN_BYTES)
+}
+
+fn limit_bytes() -> u64 {
     let limits = [
         physical_bytes(),
         cgroup_limit(Path::new("/sys/fs/cgroup"), &read("/proc/self/cgroup")),
         getrlimit(Resource::Data).current,
         getrlimit(Resource::As).current,
     ];
-    let limit = limits.into_iter().flatten().min().unwrap_or(u64::MAX);
-    // Other programs take memory too. A unit with `ProcSubset=pid` cannot see how much.
-    let available = available_bytes(&read("/proc/meminfo")).unwrap_or(u64::MAX);
-    let of_limit = limit.saturating_sub(PROCESS_BYTES) / FILES_DIVISOR;
-    of_limit.min(held_bytes.saturating_add(available / FILES_DIVISOR)).max(CAPACITY_MIN_BYTES)
+    limits.into_iter().flatten().min().unwrap_or(u64::MAX)
+}
+
+fn read(path: &str) -> String {
+    fs::read_to_string(path).unwrap_or_default()
 }
 
 fn physical_bytes() -> Option<u64> {
