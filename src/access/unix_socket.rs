@@ -77,6 +77,19 @@ impl SocketFile {
         spawn_blocking(move || Self::create(settings)).await.map_err(io::Error::from)?
     }
 
+    /// Refuses a group or a file for which [`SocketFile::listen`] would fail, and changes nothing. The directory may be missing,
+    /// because systemd creates it at the start. It blocks.
+    ///
+    /// # Errors
+    /// If the group is unknown, or another kind of file has the path.
+    pub fn check(path: &Path, group: Option<&str>) -> Result<(), SocketError> {
+        group.map(group_id).transpose()?;
+        match fs::symlink_metadata(path) {
+            Ok(file) if !file.file_type().is_socket() => Err(SocketError::NotASocket),
+            _ => Ok(()),
+        }
+    }
+
     /// Waits for a client. Meanwhile it creates the file again if that is deleted, and logs why it cannot.
     ///
     /// # Errors

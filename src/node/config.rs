@@ -445,8 +445,14 @@ impl Config {
         if self.join.is_some() {
             return Ok(self.join.clone());
         }
+        let read = |path: PathBuf| secret_file::read(&path, self.credentials_dir.as_deref());
+        self.join_ticket_path().map(read).transpose()
+    }
+
+    /// Where that ticket is, unless the flag has it.
+    pub(crate) fn join_ticket_path(&self) -> Option<PathBuf> {
         let path = self.join_ticket_file.clone().or_else(|| self.credential(JOIN_TICKET_CREDENTIAL));
-        path.map(|path| secret_file::read(&path, self.credentials_dir.as_deref())).transpose()
+        path.filter(|_| self.join.is_none())
     }
 
     /// The token that HTTP requests must carry, where one is configured.

@@ -45,6 +45,20 @@ pub enum NodeError {
     /// The key.
     #[error(transparent)]
     Identity(#[from] IdentityError),
+    /// The file of the key that the settings name.
+    #[error("secret_key_file cannot be used: {0}")]
+    SecretKeyFile(#[source] IdentityError),
+    /// The file of the join ticket.
+    #[error("join_ticket_file cannot be used: {0}")]
+    JoinTicketFile(#[source] SecretFileError),
+    /// The text in that file.
+    #[error("the join ticket in join_ticket_file {} cannot be used: {source}", path.display())]
+    JoinTicketText {
+        /// The file.
+        path: PathBuf,
+        /// What is wrong with its text.
+        source: ParseJoinTicketError,
+    },
     /// The join ticket as such.
     #[error("the join ticket cannot be used: {0}")]
     JoinTicket(#[from] ParseJoinTicketError),
@@ -73,12 +87,17 @@ pub enum NodeError {
         /// This node's key.
         key: aspen_model::PublicKey,
     },
-    /// The file of the HTTP token or of the join ticket.
-    #[error(transparent)]
+    /// The file of the HTTP token.
+    #[error("http_token_file cannot be used: {0}")]
     TokenFile(#[from] SecretFileError),
     /// The HTTP token.
-    #[error("invalid HTTP token: {0}")]
-    Token(#[from] HttpTokenError),
+    #[error("invalid HTTP token in http_token_file {}: {source}", path.display())]
+    Token {
+        /// Its file.
+        path: PathBuf,
+        /// What is wrong with it.
+        source: HttpTokenError,
+    },
     /// The HTTP address.
     #[error(
         "cannot listen on the HTTP address {addr}: {source}; {}", bind_advice(addr, source.kind(), "--http-addr")

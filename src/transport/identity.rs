@@ -91,10 +91,8 @@ impl Identity {
         secret_key_file: Option<&Path>,
         credentials_dir: Option<&Path>,
     ) -> Result<Option<Self>, IdentityError> {
-        let credential = credentials_dir.map(|dir| dir.join(SECRET_KEY_FILE_NAME));
-        let credential = credential.filter(|path| path.exists());
-        if let Some(path) = secret_key_file.map(Path::to_owned).or(credential) {
-            return Self::read(path, credentials_dir).map(Some);
+        if let Some(configured) = Self::configured(secret_key_file, credentials_dir)? {
+            return Ok(Some(configured));
         }
         // The group may have access, as to a credential: Kubernetes grants it to a pod's `fsGroup` at each mount.
         match Self::read(data_dir.join(SECRET_KEY_FILE_NAME), Some(data_dir)) {
@@ -105,6 +103,16 @@ impl Identity {
             }
             outcome => outcome.map(Some),
         }
+    }
+
+    /// Like [`Identity::find`], but only in the configured file and among the credentials.
+    pub fn configured(
+        secret_key_file: Option<&Path>,
+        credentials_dir: Option<&Path>,
+    ) -> Result<Option<Self>, IdentityError> {
+        let credential = credentials_dir.map(|dir| dir.join(SECRET_KEY_FILE_NAME));
+        let path = secret_key_file.map(Path::to_owned).or(credential.filter(|path| path.exists()));
+        path.map(|path| Self::read(path, credentials_dir)).transpose()
     }
 
     fn read(path: PathBuf, credentials_dir: Option<&Path>) -> Result<Self, IdentityError> {

@@ -122,7 +122,7 @@ pub enum ConfigError {
     ClusterSecret(#[source] SecretFileError),
     /// A cluster secret that could be guessed, or that differs between editors.
     #[error(
-        "the cluster secret in {} must be one line of {min_bytes} or more random ASCII characters without spaces. Generate one with `head -c 32 /dev/urandom | base64`, and copy it to all nodes",
+        "the cluster secret in cluster_secret_file {} must be one line of {min_bytes} or more random ASCII characters without spaces. Generate one with `head -c 32 /dev/urandom | base64`, and copy it to all nodes",
         path.display()
     )]
     ClusterSecretUnfit {
@@ -205,7 +205,7 @@ pub enum ConfigError {
         source: SecretFileError,
     },
     /// A password file whose text is no password.
-    #[error("the password of the user {user} in {} cannot be used: {source}", path.display())]
+    #[error("the password_file {} of the user {user} cannot be used: {source}", path.display())]
     Password {
         /// The user.
         user: String,

@@ -167,10 +167,11 @@ pub(crate) fn refuse_missing_metadata(medium: &Medium, dir: &Path) -> Result<(),
 /// Reads the tokens, clients and passwords that the settings name. It blocks.
 pub(crate) fn configured_access(config: &Config) -> Result<Configured, NodeError> {
     let file = config.read_http_token()?;
-    let tokens =
-        file.iter().flat_map(|file| file.expose().lines()).map(HttpToken::new).collect::<Result<_, _>>()?;
+    let tokens: Result<Vec<_>, _> =
+        file.iter().flat_map(|file| file.expose().lines()).map(HttpToken::new).collect();
+    let invalid = |source| NodeError::Token { path: config.http_token_path().unwrap_or_default(), source };
     Ok(Configured {
-        tokens,
+        tokens: tokens.map_err(invalid)?,
         clients: config.client_keys.iter().map(|client| Arc::new(client.into())).collect(),
         declared: Arc::new(config.read_users()?),
     })
@@ -185,8 +186,12 @@ pub(crate) fn load_tls(config: &Config) -> Result<Option<Tls>, NodeError> {
 }
 
 pub(crate) fn read_join_ticket(config: &Config) -> Result<Option<JoinTicket>, NodeError> {
-    let ticket = config.read_join_ticket()?;
-    Ok(ticket.map(|ticket| ticket.expose().parse()).transpose()?)
+    let ticket = config.read_join_ticket().map_err(NodeError::JoinTicketFile)?;
+    let parsed = ticket.map(|ticket| ticket.expose().parse::<JoinTicket>()).transpose();
+    parsed.map_err(|source| match config.join_ticket_path() {
+        Some(path) => NodeError::JoinTicketText { path, source },
+        None => NodeError::JoinTicket(source),
+    })
 }
 
 fn metadata(

@@ -224,3 +224,29 @@ fn check_config_refuses_what_the_start_refuses_and_changes_nothing() {
     assert_check(dir.path(), &["--data-dir", "new/below"], 0, "configuration OK");
     assert!(!Path::new(&new).exists());
 }
+
+#[test]
+fn check_config_names_the_setting_and_the_path_of_each_unusable_file() {
+    let dir = temporary_directory();
+    let unfit = save(dir.path(), "unfit", "one\ntwo\n");
+    let missing = dir.path().join("missing").display().to_string();
+    let names = "initial_cluster = ['a', 'b']\niroh_addr = '127.0.0.1:4601'";
+    for (setting, more, paths) in [
+        ("secret_key_file", "", [&unfit, &missing].as_slice()),
+        ("http_token_file", "", &[&unfit, &missing]),
+        ("join_ticket_file", "", &[&unfit, &missing]),
+        ("cluster_secret_file", names, &[&unfit, &missing]),
+        ("tls_cert", "tls_key = 'key'", &[&unfit, &missing]),
+        ("users.ann.password_file", "", &[&unfit]),
+        ("unix_socket", "", &[&unfit]),
+        ("unix_socket", "unix_socket_group = 'no-such-group'", &[&missing]),
+    ] {
+        for path in paths {
+            let config = save(dir.path(), "aspen.toml", format!("{setting} = '{path}'\n{more}\n"));
+            let (code, said) = check(dir.path(), &["--config", &config]);
+            let is_named =
+                said.contains(setting.trim_start_matches("users.ann.")) && said.contains(path.as_str());
+            assert!(code == REFUSED && is_named, "{setting} = {path}: {code}: {said}");
+        }
+    }
+}
