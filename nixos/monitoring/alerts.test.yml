@@ -11,6 +11,7 @@ tests:
       - {series: 'aspen_is_serving{job="aspen", instance="a"}', values: 1x30 0 1x89}
       - {series: 'aspen_raft_leader_changes_total{job="aspen", instance="a"}', values: 1x30 2 3 4 5 6x86}
       - {series: 'aspen_cluster_is_fault_tolerant{job="aspen", instance="a"}', values: 1x30 0x5 1x84}
+      - {series: 'aspen_reload_is_refused{job="aspen", instance="a"}', values: 0x30 1x2 0x86}
       - {series: 'aspen_raft_term{job="aspen", instance="a"}', values: 6x120}
       - {series: 'aspen_raft_committed_index{job="aspen", instance="a"}', values: 600000+600000x120}
       - {series: 'aspen_raft_applied_index{job="aspen", instance="b"}', values: 0+600000x120}
@@ -348,6 +349,18 @@ tests:
         eval_time: 1m
         exp_samples:
           - {labels: '{alertname="AspenClusterSplit"}', value: 3}
+
+  - name: a reload is refused, and a later one succeeds
+    interval: 1m
+    input_series:
+      - {series: 'aspen_reload_is_refused{job="aspen", instance="a"}', values: 0 1x9 0x5}
+      - {series: 'aspen_reload_is_refused{job="aspen", instance="b"}', values: 0x16}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 8m
+        exp_samples:
+          - {labels: '{alertname="AspenReloadRefused"}', value: 1}
+      - {expr: *firing, eval_time: 12m, exp_samples: []}
 
   - name: connections leak
     interval: 1m

@@ -38,6 +38,15 @@ groups:
         annotations:
           summary: Node {{ $labels.instance }} is running but not serving requests.
           description: Run `aspen status` against this node. It prints the reason and what to do.
+      - alert: AspenReloadRefused
+        expr: aspen_reload_is_refused == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: Node {{ $labels.instance }} has refused its new settings, and may not survive a restart.
+          description: >-
+            Read the reason with `journalctl -u aspen` on its machine, correct it, and run `systemctl reload aspen`.
+            Restart no member before that.
       - alert: AspenNotFaultTolerant
         # A node that is cut off sees a worse cluster than there is, so the best view counts. A single node is taken to be
         # alone on purpose. `for` waits out a rolling restart.

@@ -17,6 +17,9 @@ use super::output::{Terminal, time_of};
 
 pub(super) const NONE: &str = "-";
 
+/// The findings that the status prints below its table.
+const SHOWN_CODES: [&str; 2] = ["volatile_data_dir", "reload_refused"];
+
 /// A line for each member, by its own word, or since when there is none.
 pub(super) fn print_table(terminal: &mut Terminal<'_>, overview: &ClusterOverview) -> Result<(), CliError> {
     let own = overview.nodes.iter().find(|view| view.node_id == overview.status.node_id);
@@ -42,10 +45,10 @@ pub(super) fn print_table(terminal: &mut Terminal<'_>, overview: &ClusterOvervie
         {
             terminal.line(&format!("node {}: {reason}", view.node_id))?;
         }
-        // Nothing else in the status shows that a reboot would erase the data.
+        // Nothing else in the status shows that a reboot would erase the data, or that a restart would fail.
         let findings =
             view.report.iter().flat_map(|report| &report.vitals).flat_map(|vitals| &vitals.findings);
-        for finding in findings.filter(|finding| finding.code == "volatile_data_dir") {
+        for finding in findings.filter(|finding| SHOWN_CODES.contains(&finding.code.as_str())) {
             terminal.line(&format!("warning: {}; {}", finding.message, finding.action))?;
         }
     }

@@ -2,7 +2,10 @@
 //! leader priority, and what the node declares.
 //!
 //! Everything else takes effect with the next start, and the log says what that is. Settings that are refused
-//! change nothing.
+//! change nothing, and the node reports that until a reload succeeds. A reload also refuses files that only the next start
+//! would use, so that a mistake shows while the node still serves.
+
+mod findings;
 
 use std::sync::{Arc, Mutex};
 
@@ -13,11 +16,13 @@ use aspen_raft::backend::ClusterController;
 use aspen_raft::service::Services;
 use aspen_raft::service::membership::RaftCluster;
 use aspen_raft::service::membership::applicant::WAITS_TO_JOIN;
+use aspen_raft::service::own_findings::RELOAD_REFUSED;
 use aspen_store::metadata::Metadata;
 use aspen_transport::Dialer;
 use aspen_transport::ticket::join::JoinTicket;
 use tokio::sync::{Notify, watch};
 
+use crate::check::check_files;
 use crate::config::{Config, KEYS, Loaded};
 use crate::declaration::MemberSettings;
 use crate::entry::ticket_of;
@@ -25,7 +30,7 @@ use crate::logging::LogControl;
 use crate::os::systemd;
 use crate::restart::Restart;
 use crate::startup::peers::apply_peers;
-use crate::startup::resources::{configured_access, read_join_ticket};
+use crate::startup::resources::read_join_ticket;
 
 /// Reads all settings from where they came.
 pub type LoadSettings = Arc<dyn Fn() -> Result<Loaded, anyhow::Error> + Send + Sync>;
@@ -44,18 +49,36 @@ pub struct SettingsSource {
 /// Why a node starts again after a reload.
 pub(super) const RELOADED: &str = "the node has new settings while it waits for its cluster";
 
+/// The reasons in [`SettingsSource::unapplied`].
+const RELOADING: &str = "it is reloading its settings";
+const REFUSED: &str = "its last reload was refused, and its log says why";
+
 impl SettingsSource {
     async fn begin(&self) {
         self.asked.notified().await;
-        self.unapplied.send_replace(Some("it is reloading its settings"));
+        self.unapplied.send_replace(Some(RELOADING));
     }
 
-    fn finish(&self) {
+    /// Reads the settings, and the files that they name.
+    async fn read(&self) -> Result<(Loaded, Configured), anyhow::Error> {
+        let load = self.load.clone();
+        let read = move || -> Result<_, anyhow::Error> {
+            let loaded = load()?;
+            let access = check_files(&loaded.config)?;
+            Ok((loaded, access))
+        };
+        tokio::task::spawn_blocking(read).await?
+    }
+
+    /// Notes that the settings that were read last are in force.
+    pub(super) fn finish(&self) {
         self.unapplied.send_replace(None);
+        metrics::gauge!("aspen_reload_is_refused").set(0.0);
     }
 
     fn refuse(&self, error: &anyhow::Error) {
-        self.unapplied.send_replace(Some("its last reload was refused, and its log says why"));
+        self.unapplied.send_replace(Some(REFUSED));
+        metrics::gauge!("aspen_reload_is_refused").set(1.0);
         tracing::error!(
             "cannot reload the configuration: {error}. The current settings stay in effect; fix the configuration, then send SIGHUP again (`systemctl reload aspen`)"
         );
@@ -65,7 +88,7 @@ impl SettingsSource {
     pub(super) async fn asked_with_valid_settings(&self) {
         loop {
             self.begin().await;
-            let Err(error) = (self.load)() else { return };
+            let Err(error) = self.read().await else { return };
             self.refuse(&error);
         }
     }
@@ -76,9 +99,7 @@ impl SettingsSource {
 pub(super) async fn tokens(source: SettingsSource, access: AccessList) {
     loop {
         source.begin().await;
-        let (load, access) = (source.load.clone(), access.clone());
-        let reload = move || anyhow::Ok(access.reload(configured_access(&load()?.config)?)?);
-        match tokio::task::spawn_blocking(reload).await.unwrap_or_else(|panic| Err(panic.into())) {
+        match source.read().await.and_then(|(_, new)| access.reload(new).map_err(anyhow::Error::from)) {
             Ok(_) => {
                 source.finish();
                 tracing::info!(
@@ -112,28 +133,43 @@ pub(super) struct Reload {
 impl Reload {
     /// Never ends.
     pub(super) async fn run(self) {
+        // The start may have ended while it was reading the settings again.
+        if *self.source.unapplied.borrow() == Some(RELOADING) {
+            self.source.asked.notify_one();
+        }
         loop {
+            self.report();
             self.source.begin().await;
             systemd::reloading();
-            let (load, reload) = (self.source.load.clone(), self.clone());
             self.tls.iter().for_each(Tls::reload);
-            let read = move || {
-                let loaded = load()?;
-                loaded.config.file_warnings().iter().for_each(|warning| tracing::warn!("{warning}"));
-                anyhow::Ok((
-                    configured_access(&loaded.config)?,
-                    MemberSettings::of(&loaded.config, loaded.config.listed_peers()?)?,
-                    reload.has_new_ticket(&loaded.config),
-                    loaded,
-                ))
-            };
-            let loaded = tokio::task::spawn_blocking(read).await;
-            match loaded.map_err(anyhow::Error::from).and_then(|loaded| self.put_in_force(loaded?)) {
+            match self.read().await.and_then(|read| self.put_in_force(read)) {
                 Ok(()) => self.source.finish(),
                 Err(error) => self.source.refuse(&error),
             }
             systemd::ready(&self.cluster.status());
         }
+    }
+
+    /// Reads all that [`Self::put_in_force`] needs.
+    async fn read(&self) -> Result<(Configured, MemberSettings, bool, Loaded), anyhow::Error> {
+        let (loaded, access) = self.source.read().await?;
+        let reload = self.clone();
+        let read = move || -> Result<_, anyhow::Error> {
+            loaded.config.file_warnings().iter().for_each(|warning| tracing::warn!("{warning}"));
+            let members = MemberSettings::of(&loaded.config, loaded.config.listed_peers()?)?;
+            Ok((access, members, reload.has_new_ticket(&loaded.config), loaded))
+        };
+        tokio::task::spawn_blocking(read).await?
+    }
+
+    /// Shows in this node's reports which of its settings are not in force.
+    fn report(&self) {
+        let (replica, own) = (&self.service.replica, self.metadata.node_id());
+        let node = own.named(replica.name_of(own).as_deref());
+        let is_refused = *self.source.unapplied.borrow() == Some(REFUSED);
+        replica
+            .findings
+            .set(RELOAD_REFUSED, is_refused.then(|| findings::refused(&node)).into_iter().collect());
     }
 
     /// Whether the node waits to join, and a start would use another ticket. It blocks.

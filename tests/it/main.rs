@@ -55,6 +55,7 @@ mod recover;
 mod reference;
 mod relay;
 mod releases;
+mod reloads;
 mod revocation;
 mod s3_faults;
 mod shell;

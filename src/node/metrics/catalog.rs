@@ -101,6 +101,10 @@ const NODE: &[Metric] = &[
     gauge("aspen_node_id", "ID of this node"),
     gauge("aspen_is_serving", "1 if the node serves reads and writes, as /health reports"),
     gauge(
+        "aspen_reload_is_refused",
+        "1 if the node has refused its last reload, and runs with earlier settings",
+    ),
+    gauge(
         "aspen_tls_certificate_expiry_timestamp_seconds",
         "Unix time at which the first of the certificates in `tls_cert` and `client_ca` expires",
     ),

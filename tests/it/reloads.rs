@@ -1,0 +1,63 @@
+//! Settings that a running node refuses.
+
+use std::fs;
+
+use crate::support::cluster::Cluster;
+use crate::support::node::Node;
+use crate::support::tunnel::aspen;
+use crate::support::wait_until;
+
+const REFUSAL: &str = "has refused its last reload";
+
+fn write_settings(node: &Node, text: &str) {
+    fs::write(node.dir.with_extension("toml"), text).unwrap();
+}
+
+fn with_settings(node: Node, text: &str) -> Node {
+    write_settings(&node, text);
+    let flag = format!("--config={}", node.dir.with_extension("toml").display());
+    node.with_flags([flag])
+}
+
+fn reload(node: &Node, text: &str) {
+    write_settings(node, text);
+    node.signal("HUP");
+}
+
+/// The exit code and the output of `aspen doctor`.
+fn doctor(node: &Node) -> (Option<i32>, String) {
+    let mut command = aspen(&node.dir.with_extension("home"));
+    let output = command.args(["--addr", &node.http().to_string(), "doctor"]).output().unwrap();
+    (output.status.code(), String::from_utf8(output.stdout).unwrap())
+}
+
+async fn three_voters() -> Cluster {
+    let dir = tempfile::tempdir().unwrap();
+    let notify = format!("{}/notify", dir.path().display());
+    let node = |id| with_settings(Node::new(id, dir.path(), &[]), "").with_env("NOTIFY_SOCKET", &notify);
+    let nodes = (1..=3).map(node).collect();
+    Cluster::form(dir, nodes).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn refused_reload_shows_on_every_member_until_one_succeeds() {
+    let cluster = three_voters().await;
+    let (other, node) = (&cluster.nodes[0], &cluster.nodes[1]);
+    assert!(node.get("/metrics").body.contains("\naspen_reload_is_refused 0"));
+    for settings in ["no_such_setting = 1", "tls_cert = 'missing'\ntls_key = 'missing'"] {
+        println!("phase: {settings}");
+        reload(node, settings);
+        wait_until("the doctor fails", || {
+            let (code, text) = doctor(other);
+            code == Some(1) && text.contains(REFUSAL)
+        });
+        wait_until("the status shows it", || other.aspen("status").contains(REFUSAL));
+        assert!(node.figure("aspen_reload_is_refused") > 0.5);
+        node.put("key", "value");
+
+        reload(node, "");
+        wait_until("the doctor is content", || doctor(other).0 == Some(0));
+        assert!(!other.aspen("status").contains(REFUSAL));
+        assert!(node.figure("aspen_reload_is_refused") < 0.5);
+    }
+}
