@@ -15,11 +15,12 @@ use std::time::Duration;
 use aspen_model::clock::now_ms;
 use aspen_model::{NodeState, RestartTurn, Role};
 use aspen_raft::backend::{ClusterController, NodeAgents};
+use aspen_raft::service::own_findings::{OwnFindings, RELOAD_REFUSED};
 use futures::future::BoxFuture;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
-use self::decision::{Condition, Decision, Voter, decide};
+use self::decision::{Condition, Decision, Voter, decide, restarts_with_valid_settings};
 
 /// Longest wait: half of the unit's `TimeoutStopSec`, and enough for six others that take seven seconds each.
 const WAIT_MAX_MS: u64 = 45_000;
@@ -34,10 +35,17 @@ const LEADER_DELAY_MS: u64 = 500;
 pub fn wait<'a>(
     cluster: &'a dyn ClusterController,
     agents: &'a dyn NodeAgents,
+    findings: &'a OwnFindings,
     turn: &'a watch::Sender<Option<RestartTurn>>,
 ) -> BoxFuture<'a, ()> {
     Box::pin(async move {
-        match timeout(Duration::from_millis(WAIT_MAX_MS), poll(cluster, agents, turn)).await {
+        let wait = async {
+            if findings.first_of(RELOAD_REFUSED).is_some() && cluster.status().role != Role::Learner {
+                let_others_go_first(agents).await;
+            }
+            poll(cluster, agents, turn).await
+        };
+        match timeout(Duration::from_millis(WAIT_MAX_MS), wait).await {
             Ok(reason) => tracing::info!("the node restarts now, because {reason}"),
             Err(_) => tracing::warn!(
                 "the node restarts out of turn after waiting for {} s, so writes may pause",
@@ -45,6 +53,16 @@ pub fn wait<'a>(
             ),
         }
     })
+}
+
+/// A node that has refused its settings may not return, and the others need its vote during their turns. It shows no turn
+/// meanwhile, so that no release waits for it.
+async fn let_others_go_first(agents: &dyn NodeAgents) {
+    tracing::warn!("the node restarts last, because it has refused its last reload and may not start again");
+    sleep(Duration::from_millis(LEADER_DELAY_MS)).await;
+    while agents.overview().await.iter().any(restarts_with_valid_settings) {
+        sleep(Duration::from_millis(POLL_INTERVAL_MS)).await;
+    }
 }
 
 async fn poll(

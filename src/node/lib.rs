@@ -279,7 +279,9 @@ impl Node {
     /// Returns when the node is to stop, which for a restart is in its turn.
     async fn await_stop(&self, stop: &Stop) {
         stop.asked.cancelled().await;
-        stop.now.run_until_cancelled(turns::wait(&*self.api.cluster, &*self.api.agents, &self.turn)).await;
+        let findings = &self.running.services.replica.findings;
+        let turn = turns::wait(&*self.api.cluster, &*self.api.agents, findings, &self.turn);
+        stop.now.run_until_cancelled(turn).await;
         stop.now.cancel();
     }
 

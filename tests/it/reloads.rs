@@ -61,3 +61,23 @@ async fn refused_reload_shows_on_every_member_until_one_succeeds() {
         assert!(node.figure("aspen_reload_is_refused") < 0.5);
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn voter_with_a_refused_reload_restarts_after_the_others() {
+    let mut cluster = three_voters().await;
+    cluster.leader().await;
+    let has_turn = |node: &Node| node.last_log().contains("the node restarts now");
+    // As the first follower, it would otherwise go first.
+    reload(&cluster.nodes[1], "no_such_setting = 1");
+    wait_until("it is refused", || doctor(&cluster.nodes[0]).1.contains(REFUSAL));
+    [0, 2, 1].into_iter().for_each(|index| cluster.nodes[index].signal("INT"));
+    for _ in 0..2 {
+        wait_until("a node has its turn", || cluster.nodes.iter().any(has_turn));
+        assert!(!has_turn(&cluster.nodes[1]));
+        let next = cluster.nodes.iter().position(has_turn).unwrap();
+        assert!(cluster.nodes[next].wait_for_end().success());
+        cluster.nodes[next].start();
+    }
+    assert!(cluster.nodes[1].wait_for_end().success());
+    cluster.client().put("key", "value").await.unwrap();
+}

@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use aspen_model::{NodeId, NodeReport, NodeState, RestartTurn};
+use aspen_model::{NodeId, NodeReport, NodeState, NodeView, RestartTurn};
+use aspen_raft::service::own_findings::RELOAD_REFUSED;
 
 /// Time for a voter to restart and catch up. After it, the voter is awaited only if the quorum needs it and it has
 /// answered during this wait.
@@ -92,8 +93,16 @@ pub(super) fn decide(own: NodeId, voters: &[Voter]) -> Decision {
     }
 }
 
+/// Whether a member waits for its turn or takes it, and has not refused its last reload.
+pub(super) fn restarts_with_valid_settings(view: &NodeView) -> bool {
+    let Some(vitals) = view.report.as_ref().and_then(|report| report.vitals.as_ref()) else { return false };
+    vitals.restart.is_some() && vitals.findings.iter().all(|finding| finding.code != RELOAD_REFUSED)
+}
+
 #[cfg(test)]
 mod tests {
+    use aspen_model::{Finding, Severity};
+
     use super::Condition::{Absent, Behind, Serving, Stopping, Waiting};
     use super::*;
     use crate::test_reports::{healthy, report, vitals};
@@ -158,5 +167,15 @@ mod tests {
             [100, 101].map(|index| Condition::of(view.report.as_ref(), Some(index))),
             [Serving, Behind]
         );
+    }
+
+    #[test]
+    fn members_with_refused_settings_do_not_wait_for_each_other() {
+        let view = &mut healthy(1)[0];
+        assert!(!restarts_with_valid_settings(view));
+        vitals(view).restart = Some(RestartTurn::Waiting);
+        assert!(restarts_with_valid_settings(view));
+        vitals(view).findings.push(Finding::new(Severity::Critical, RELOAD_REFUSED, "", ""));
+        assert!(!restarts_with_valid_settings(view));
     }
 }
