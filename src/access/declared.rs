@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+use std::path::PathBuf;
 
 use crate::{CLIENT_TOKEN_PREFIX, looks_like_client_token};
 
@@ -13,6 +14,8 @@ pub const PASSWORD_MAX_BYTES: usize = 1024;
 pub struct Declared {
     /// The users, by name.
     pub users: BTreeMap<String, DeclaredUser>,
+    /// The users that are left out of `users`, each with its password file, which is missing or empty.
+    pub skipped: BTreeMap<String, PathBuf>,
     /// The roles, by name.
     pub roles: BTreeMap<String, DeclaredRole>,
     /// Whether authentication must be on.

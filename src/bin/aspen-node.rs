@@ -74,7 +74,7 @@ fn main() -> ExitCode {
         }
         if flags.check_config {
             match check_start(&loaded.config) {
-                Ok(ignored) => ignored.into_iter().for_each(|entry| complain(&entry.into())),
+                Ok(warnings) => warnings.into_iter().for_each(|text| complain(&anyhow::Error::msg(text))),
                 Err(error) => {
                     complain(&error.into());
                     return ExitCode::from(REFUSED);

@@ -22,15 +22,26 @@ use crate::medium::Medium;
 use crate::startup::peers::{apply_peers, book, check_id, listed_id};
 use crate::startup::resources::{configured_access, load_tls, read_join_ticket, refuse_missing_metadata};
 
-/// Refuses settings, and files that they name, with which the node would not start. Returns the entries of `peers` that it
-/// would ignore. It blocks.
+/// Refuses settings, and files that they name, with which the node would not start. Returns a warning for each user and
+/// each entry of `peers` that it would ignore. It blocks.
 ///
 /// # Errors
 /// The [`NodeError`] with which the start would fail.
-pub fn check_start(config: &Config) -> Result<Vec<IgnoredPeer>, NodeError> {
+pub fn check_start(config: &Config) -> Result<Vec<String>, NodeError> {
+    DataDir::check(&config.data_dir)?;
+    let (access, ignored) = (check_files(config)?, check_data_dir(config)?);
+    let skipped = access.declared.skipped.iter().map(|(user, path)| {
+        format!(
+            "the user {user} is skipped, because its password_file {} is missing or empty",
+            path.display()
+        )
+    });
+    Ok(skipped.chain(ignored.iter().map(ToString::to_string)).collect())
+}
+
+/// Checks the settings against what the data directory holds.
+fn check_data_dir(config: &Config) -> Result<Vec<IgnoredPeer>, NodeError> {
     let dir = config.data_dir.as_path();
-    DataDir::check(dir)?;
-    check_files(config)?;
     #[cfg(feature = "hiqlite")]
     if config.control_backend == ControlBackend::Hiqlite {
         return crate::hiqlite::check(config).map(|()| Vec::new());

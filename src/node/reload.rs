@@ -11,7 +11,7 @@ use std::sync::{Arc, Mutex};
 
 use aspen_access::{AccessList, Configured};
 use aspen_api::Tls;
-use aspen_model::NodeState;
+use aspen_model::{Finding, NodeState};
 use aspen_raft::backend::ClusterController;
 use aspen_raft::service::Services;
 use aspen_raft::service::membership::RaftCluster;
@@ -166,6 +166,10 @@ impl Reload {
     fn report(&self) {
         let (replica, own) = (&self.service.replica, self.metadata.node_id());
         let node = own.named(replica.name_of(own).as_deref());
+        let skipped = findings::skipped_users(&node, &self.access.declared());
+        for Finding { message, action, .. } in replica.findings.set("skipped_users", skipped) {
+            tracing::warn!("{message}; {action}");
+        }
         let is_refused = *self.source.unapplied.borrow() == Some(REFUSED);
         replica
             .findings

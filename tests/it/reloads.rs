@@ -1,6 +1,11 @@
-//! Settings that a running node refuses.
+//! Settings that a running node refuses, or cannot put in force.
 
-use std::fs;
+use std::fs::{self, Permissions};
+use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
+use std::process::Command;
+
+use serde_json::json;
 
 use crate::support::cluster::Cluster;
 use crate::support::node::Node;
@@ -80,4 +85,48 @@ async fn voter_with_a_refused_reload_restarts_after_the_others() {
     }
     assert!(cluster.nodes[1].wait_for_end().success());
     cluster.client().put("key", "value").await.unwrap();
+}
+
+#[test]
+fn missing_password_stops_no_node_and_changes_no_user() {
+    let dir = tempfile::tempdir().unwrap();
+    let [of_ann, of_bob] = ["ann", "bob"].map(|name| dir.path().join(name));
+    let settings = format!(
+        "auth_enabled = true\nusers.root = {{}}\nusers.ann.password_file = '{}'\nusers.bob.password_file = '{}'",
+        of_ann.display(),
+        of_bob.display()
+    );
+    let save_password = |path: &Path| {
+        fs::write(path, "hunter").unwrap();
+        fs::set_permissions(path, Permissions::from_mode(0o600)).unwrap();
+    };
+    let logs_in = |node: &Node, name: &str| {
+        node.post("/v3/auth/authenticate", &json!({"name": name, "password": "hunter"})).status == 200
+    };
+    let skipped = |name: &str| {
+        format!("user {name}, because its password_file {} is missing", dir.path().join(name).display())
+    };
+    save_password(&of_ann);
+    let mut node = with_settings(Node::new(1, dir.path(), &[]), &settings);
+    node.start_serving();
+    wait_until("the doctor names bob", || doctor(&node).1.contains(&skipped("bob")));
+    assert!(logs_in(&node, "ann") && !logs_in(&node, "bob"));
+
+    println!("phase: the check only warns");
+    let mut check = Command::new(env!("CARGO_BIN_EXE_aspen-node"));
+    check.args(["--check-config", "--config"]).arg(node.dir.with_extension("toml"));
+    let checked = check.arg("--data-dir").arg(&node.dir).output().unwrap();
+    let warns = String::from_utf8_lossy(&checked.stderr).contains("the user bob is skipped");
+    assert!(checked.status.success() && warns, "{checked:?}");
+
+    println!("phase: one file appears, and the other disappears");
+    save_password(&of_bob);
+    fs::remove_file(&of_ann).unwrap();
+    node.signal("HUP");
+    wait_until("bob logs in", || logs_in(&node, "bob"));
+    let (_, found) = doctor(&node);
+    assert!(found.contains(&skipped("ann")) && !found.contains(&skipped("bob")), "{found}");
+    assert!(node.terminate().success());
+    node.start_serving();
+    assert!(logs_in(&node, "ann"));
 }

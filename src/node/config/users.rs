@@ -4,12 +4,14 @@
 //! settings reads no password file, so that they can be validated on a machine without the secrets.
 
 use std::collections::BTreeSet;
-use std::path::PathBuf;
+use std::io;
+use std::path::{Path, PathBuf};
 
 use aspen_access::declared::{Declared, DeclaredRole, DeclaredUser, Password};
 use aspen_model::{KeyRange, ROOT};
 use serde::Deserialize;
 
+use super::secret_file::SecretFileError;
 use super::{Config, ConfigError, ControlBackend, Loaded, secret_file};
 
 /// Longest name that the store accepts for a user or a role.
@@ -38,7 +40,8 @@ pub struct RoleSetting {
 }
 
 impl Config {
-    /// Reads the password files. It blocks.
+    /// Reads the password files. A user whose password is missing is skipped, because the cluster may need this node's vote.
+    /// It blocks.
     pub(crate) fn read_users(&self) -> Result<Declared, ConfigError> {
         let mut declared = Declared { enables_auth: self.auth_enabled, ..Declared::default() };
         for (name, RoleSetting { read, write, read_write }) in &self.roles {
@@ -47,7 +50,14 @@ impl Config {
                 .insert(name.clone(), DeclaredRole { read: read | read_write, write: write | read_write });
         }
         for (name, user) in &self.users {
-            let password = self.password_path(user).map(|path| self.read_password(name, path)).transpose()?;
+            let mut password = None;
+            if let Some(path) = self.password_path(user) {
+                password = self.read_password(name, &path)?;
+                if password.is_none() {
+                    declared.skipped.insert(name.clone(), path);
+                    continue;
+                }
+            }
             let mut roles = user.roles.clone();
             roles.extend((name == ROOT).then(|| ROOT.to_owned()));
             declared.users.insert(name.clone(), DeclaredUser { password, roles });
@@ -60,14 +70,19 @@ impl Config {
         Some(path.to_str().and_then(|name| self.credential(name)).unwrap_or_else(|| path.clone()))
     }
 
-    fn read_password(&self, user: &str, path: PathBuf) -> Result<Password, ConfigError> {
-        let secret = secret_file::read(&path, self.credentials_dir.as_deref())
-            .map_err(|source| ConfigError::PasswordFile { user: user.to_owned(), source })?;
-        Password::new(secret.expose()).map_err(|source| ConfigError::Password {
-            user: user.to_owned(),
-            path,
-            source,
-        })
+    /// Returns `None` for a missing file, and for an empty one, which a unit may get in place of a missing credential.
+    fn read_password(&self, user: &str, path: &Path) -> Result<Option<Password>, ConfigError> {
+        let user = user.to_owned();
+        match secret_file::read(path, self.credentials_dir.as_deref()) {
+            Ok(secret) => Password::new(secret.expose()).map(Some).map_err(|source| ConfigError::Password {
+                user,
+                path: path.to_owned(),
+                source,
+            }),
+            Err(SecretFileError::Read { source, .. }) if source.kind() == io::ErrorKind::NotFound => Ok(None),
+            Err(SecretFileError::Empty { .. }) => Ok(None),
+            Err(source) => Err(ConfigError::PasswordFile { user, source }),
+        }
     }
 }
 

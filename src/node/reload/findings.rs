@@ -1,7 +1,11 @@
 //! What `aspen doctor` says about settings that are not in force.
 
+use aspen_access::declared::Declared;
 use aspen_model::{Finding, Severity};
 use aspen_raft::service::own_findings::RELOAD_REFUSED;
+
+/// Skipped users that are reported. Each report of the node carries their findings.
+const SKIPPED_USERS_MAX_COUNT: usize = 16;
 
 /// The reason stays in the log, because it may quote a setting, and clients without any right to those can read findings.
 pub(super) fn refused(node: &str) -> Finding {
@@ -10,4 +14,16 @@ pub(super) fn refused(node: &str) -> Finding {
     );
     let action = "before you restart any member, read the reason in that node's log (`journalctl -u aspen`), correct it, and reload again (`systemctl reload aspen`)";
     Finding::new(Severity::Critical, RELOAD_REFUSED, message, action)
+}
+
+pub(super) fn skipped_users(node: &str, declared: &Declared) -> Vec<Finding> {
+    let action = "put the password into that file or systemd credential, and reload the node (`systemctl reload aspen`). Until then, the node neither creates nor changes that user";
+    let findings = declared.skipped.iter().take(SKIPPED_USERS_MAX_COUNT).map(|(user, path)| {
+        let message = format!(
+            "node {node} skips the declared user {user}, because its password_file {} is missing or empty",
+            path.display()
+        );
+        Finding::new(Severity::Warning, "password_missing", message, action)
+    });
+    findings.collect()
 }

@@ -21,7 +21,6 @@ fn password_file_is_read_as_people_save_it() {
 #[test]
 fn unusable_password_file_is_refused_without_its_text() {
     for (text, reason) in [
-        ("\r\n", "is empty"),
         ("#hunter", "only comments"),
         ("hunter\nhunter", "several lines"),
         ("aspentokenhunter", "tokens of clients"),
@@ -30,11 +29,18 @@ fn unusable_password_file_is_refused_without_its_text() {
         let error = password_in(text).unwrap_err();
         assert!(error.contains(reason) && error.contains("ann.b") && !error.contains("hunter"), "{error}");
     }
-    let error = Given::file("users.ann.password_file = 'missing'").config().read_users().unwrap_err();
-    assert!(
-        error.to_string().contains("user ann cannot be used: cannot read the secret file missing"),
-        "{error}"
-    );
+}
+
+#[test]
+fn user_whose_password_is_missing_or_blank_is_skipped() {
+    let (dir, _) = private_file(" \r\n");
+    let given =
+        Given::file("users.ann.password_file = 'missing'\nusers.bob.password_file = 'secret'\nusers.cy = {}");
+    let loaded = given.and_env("CREDENTIALS_DIRECTORY", dir.path().to_str().unwrap()).load().unwrap();
+    let declared = loaded.config.read_users().unwrap();
+    assert_eq!(Vec::from_iter(declared.users.keys()), ["cy"]);
+    assert_eq!(declared.skipped["ann"].to_str(), Some("missing"));
+    assert_eq!(declared.skipped["bob"], dir.path().join("secret"));
 }
 
 #[test]
