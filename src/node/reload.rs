@@ -171,9 +171,7 @@ impl Reload {
             tracing::warn!("{message}; {action}");
         }
         let is_refused = *self.source.unapplied.borrow() == Some(REFUSED);
-        replica
-            .findings
-            .set(RELOAD_REFUSED, is_refused.then(|| findings::refused(&node)).into_iter().collect());
+        replica.findings.set(RELOAD_REFUSED, Vec::from_iter(is_refused.then(|| findings::refused(&node))));
     }
 
     /// Whether the node waits to join, and a start would use another ticket. It blocks.

@@ -7,7 +7,7 @@ use aspen_raft::service::own_findings::RELOAD_REFUSED;
 /// Skipped users that are reported. Each report of the node carries their findings.
 const SKIPPED_USERS_MAX_COUNT: usize = 16;
 
-/// The reason stays in the log, because it may quote a setting, and clients without any right to those can read findings.
+/// The reason stays in the log, because it may quote a setting, and every client can read findings.
 pub(super) fn refused(node: &str) -> Finding {
     let message = format!(
         "node {node} has refused its last reload. It runs with its earlier settings, and may not start again with the new ones"
