@@ -5,22 +5,21 @@
 
 use std::path::Path;
 
-use aspen_access::Configured;
-use aspen_access::unix_socket::SocketFile;
 use aspen_membership::known::{IgnoredPeer, refuse_contradictions};
 use aspen_model::{NodeId, PublicKey};
 use aspen_store::metadata::{Metadata, MetadataError};
 use aspen_transport::address_book::AddressBook;
 use iroh::SecretKey;
 
-use crate::config::{Config, ControlBackend, Storage};
+use crate::config::{Config, Storage};
 use crate::data_dir::{DataDir, HIQLITE_DIR};
 use crate::entry::{has_new_key, ticket_of};
 use crate::error::NodeError;
 use crate::identity::Identity;
 use crate::medium::Medium;
+use crate::startup::files::check_files;
 use crate::startup::peers::{apply_peers, book, check_id, listed_id};
-use crate::startup::resources::{configured_access, load_tls, read_join_ticket, refuse_missing_metadata};
+use crate::startup::resources::{read_join_ticket, refuse_missing_metadata};
 
 /// Refuses settings, and files that they name, with which the node would not start. Returns a warning for each user and
 /// each entry of `peers` that it would ignore. It blocks.
@@ -43,7 +42,7 @@ pub fn check_start(config: &Config) -> Result<Vec<String>, NodeError> {
 fn check_data_dir(config: &Config) -> Result<Vec<IgnoredPeer>, NodeError> {
     let dir = config.data_dir.as_path();
     #[cfg(feature = "hiqlite")]
-    if config.control_backend == ControlBackend::Hiqlite {
+    if config.control_backend == crate::config::ControlBackend::Hiqlite {
         return crate::hiqlite::check(config).map(|()| Vec::new());
     }
     if dir.join(HIQLITE_DIR).exists() {
@@ -60,21 +59,6 @@ fn check_data_dir(config: &Config) -> Result<Vec<IgnoredPeer>, NodeError> {
         // A running node may be writing it.
         Err(_) => Ok(Vec::new()),
     }
-}
-
-/// Checks the files that the settings name outside of the data directory, and returns whom they admit. It blocks.
-pub(crate) fn check_files(config: &Config) -> Result<Configured, NodeError> {
-    let access = configured_access(config)?;
-    load_tls(config)?;
-    if config.control_backend == ControlBackend::Raft {
-        Identity::configured(config.secret_key_file.as_deref(), config.credentials_dir.as_deref())
-            .map_err(NodeError::SecretKeyFile)?;
-    }
-    if let Some(path) = &config.unix_socket {
-        SocketFile::check(path, config.unix_socket_group.as_deref())
-            .map_err(|source| NodeError::UnixSocket { path: path.clone(), source })?;
-    }
-    Ok(access)
 }
 
 /// Checks the join ticket, the node ID, the key and the peers against each other, and against the stored metadata.

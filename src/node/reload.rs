@@ -22,13 +22,13 @@ use aspen_transport::Dialer;
 use aspen_transport::ticket::join::JoinTicket;
 use tokio::sync::{Notify, watch};
 
-use crate::check::check_files;
 use crate::config::{Config, KEYS, Loaded};
 use crate::declaration::MemberSettings;
 use crate::entry::ticket_of;
 use crate::logging::LogControl;
 use crate::os::systemd;
 use crate::restart::Restart;
+use crate::startup::files::check_files;
 use crate::startup::peers::apply_peers;
 use crate::startup::resources::read_join_ticket;
 

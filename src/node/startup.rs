@@ -1,6 +1,7 @@
 //! The steps of a start, before any background task runs.
 
 pub(crate) mod banner;
+pub(crate) mod files;
 mod migration;
 pub(crate) mod peers;
 pub(crate) mod raft;

@@ -1,0 +1,24 @@
+//! The files outside of the data directory that a start needs. `--check-config` and a reload check them, and change none.
+
+use aspen_access::Configured;
+use aspen_access::unix_socket::SocketFile;
+
+use super::resources::{configured_access, load_tls};
+use crate::config::{Config, ControlBackend};
+use crate::error::NodeError;
+use crate::identity::Identity;
+
+/// Checks the files that the settings name, and returns whom they admit. It blocks.
+pub(crate) fn check_files(config: &Config) -> Result<Configured, NodeError> {
+    let access = configured_access(config)?;
+    load_tls(config)?;
+    if config.control_backend == ControlBackend::Raft {
+        Identity::configured(config.secret_key_file.as_deref(), config.credentials_dir.as_deref())
+            .map_err(NodeError::SecretKeyFile)?;
+    }
+    if let Some(path) = &config.unix_socket {
+        SocketFile::check(path, config.unix_socket_group.as_deref())
+            .map_err(|source| NodeError::UnixSocket { path: path.clone(), source })?;
+    }
+    Ok(access)
+}
