@@ -18,14 +18,14 @@
       packages = eachSystem (
         pkgs: own: {
           default = own.aspen-node;
-          aspen-node = pkgs.callPackage ./nixos/package.nix { };
-          aspen-tools = pkgs.callPackage ./nixos/tools.nix { };
-          aspen-documents = pkgs.callPackage ./nixos/documents.nix { };
+          aspen-node = pkgs.callPackage ./nixos/packages/aspen-node.nix { };
+          aspen-tools = pkgs.callPackage ./nixos/packages/tools.nix { };
+          aspen-documents = pkgs.callPackage ./nixos/packages/documents.nix { };
         }
       );
 
       overlays.default = final: _: {
-        aspen-node = final.callPackage ./nixos/package.nix { };
+        aspen-node = final.callPackage ./nixos/packages/aspen-node.nix { };
       };
 
       nixosModules = {
@@ -41,11 +41,11 @@
           };
       };
 
-      apps = eachSystem (pkgs: own: import ./nixos/apps.nix { inherit lib pkgs own; });
+      apps = eachSystem (pkgs: own: import ./nixos/packages/apps.nix { inherit lib pkgs own; });
 
       checks = eachSystem (
         pkgs: own:
-        import ./nixos/checks.nix {
+        import ./nixos/checks {
           inherit
             lib
             pkgs
@@ -68,7 +68,7 @@
         pkgs: own: {
           default = pkgs.mkShell {
             inputsFrom = [ own.aspen-node ];
-            # Debug builds need this; see nixos/checks.nix.
+            # Debug builds need this; see nixos/checks/default.nix.
             hardeningDisable = [ "fortify" ];
             packages = [
               own.aspen-tools

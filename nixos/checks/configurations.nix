@@ -7,7 +7,7 @@
   module,
 }:
 let
-  keys = lib.importJSON ./tests/keys.json;
+  keys = lib.importJSON ../tests/keys.json;
 
   evaluate =
     hostName: configuration:
@@ -35,7 +35,7 @@ let
   recipient = "age1example";
 
   threeSites = {
-    imports = [ ./examples/three-sites.nix ];
+    imports = [ ../examples/three-sites.nix ];
     services.aspen = {
       secretKeyFile = "/etc/aspen-key";
       peers = {
@@ -60,7 +60,7 @@ let
     berlin = evaluate "berlin" threeSites;
     home = evaluate "home" threeSites;
     named = evaluate "paris" {
-      imports = [ ./examples/patroni.nix ];
+      imports = [ ../examples/patroni.nix ];
       services.patroni.scope = "main";
       services.aspen = {
         initialCluster = names;

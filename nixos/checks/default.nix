@@ -46,7 +46,7 @@ let
     name:
     pkgs.runCommand "aspen-vm-${name}" { } ''
       ln -s ${
-        (import ./tests {
+        (import ../tests {
           inherit lib;
           inherit (pkgs) testers;
           module = self.nixosModules.aspen;
@@ -82,8 +82,8 @@ in
 
   # The documents that are made out of the options.
   documents = pkgs.runCommand "aspen-documents-are-current" { } ''
-    diff --unified ${../docs/nixos-options.md} ${own.aspen-documents}/nixos-options.md
-    diff --unified ${../tests/fixtures/nixos-settings.toml} ${own.aspen-documents}/nixos-settings.toml
+    diff --unified ${../../docs/nixos-options.md} ${own.aspen-documents}/nixos-options.md
+    diff --unified ${../../tests/fixtures/nixos-settings.toml} ${own.aspen-documents}/nixos-settings.toml
     touch $out
   '';
 
@@ -98,7 +98,7 @@ in
 
   configurations = pkgs.callPackage ./configurations.nix { module = self.nixosModules.aspen; };
 
-  monitoring = pkgs.callPackage ./monitoring/check.nix { module = self.nixosModules.aspen; };
+  monitoring = pkgs.callPackage ../monitoring/check.nix { module = self.nixosModules.aspen; };
 
   # The units, by the systemd of this nixpkgs.
   units =

@@ -428,7 +428,7 @@ let
     };
     # It is copied there as soon as it is looked at.
     "a file of the configuration as a key" = {
-      secretKeyFile = ./tests/keys.json;
+      secretKeyFile = ../tests/keys.json;
     };
     "a public key that is too short" = {
       peers.berlin = peers.berlin // {

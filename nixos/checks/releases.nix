@@ -29,7 +29,7 @@ let
   options = aspen: (evaluate aspen).config.services.aspen;
   written = aspen: (evaluate aspen).config.environment.etc."aspen/aspen.toml".source.settings;
 
-  fixtures = ../tests/fixtures;
+  fixtures = ../../tests/fixtures;
   releases = lib.filter (lib.hasPrefix "release-") (lib.attrNames (builtins.readDir fixtures));
   optionsOf =
     release:

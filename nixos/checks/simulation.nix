@@ -2,10 +2,10 @@
 { lib, rustPlatform }:
 rustPlatform.buildRustPackage {
   pname = "aspen-simulation";
-  inherit ((lib.importTOML ../Cargo.toml).workspace.package) version;
+  inherit ((lib.importTOML ../../Cargo.toml).workspace.package) version;
 
-  src = import ./source.nix { inherit lib; };
-  cargoLock.lockFile = ../tests/sim/Cargo.lock;
+  src = import ../packages/source.nix { inherit lib; };
+  cargoLock.lockFile = ../../tests/sim/Cargo.lock;
   cargoRoot = "tests/sim";
   buildAndTestSubdir = "tests/sim";
   # As scripts/simulate.sh builds it: with all assertions, and with the simulator instead of Tokio.

@@ -132,7 +132,7 @@ in
             };
           }
         ];
-        ruleFiles = lib.optional prometheus.alerts ./monitoring/alerts.yml;
+        ruleFiles = lib.optional prometheus.alerts ../monitoring/alerts.yml;
         # The full check opens the secrets, which do not exist while the system is built.
         checkConfig = lib.mkIf (secrets != { }) (lib.mkDefault "syntax-only");
       };
@@ -154,7 +154,7 @@ in
         dashboards.settings.providers = [
           {
             name = "aspen";
-            options.path = pkgs.writeTextDir "aspen.json" (builtins.readFile ./monitoring/dashboard.json);
+            options.path = pkgs.writeTextDir "aspen.json" (builtins.readFile ../monitoring/dashboard.json);
           }
         ];
         datasources.settings = lib.mkIf (grafana.prometheusUrl != null) {

@@ -6,10 +6,10 @@
 }:
 let
   scripts = lib.fileset.toSource {
-    root = ../scripts;
+    root = ../../scripts;
     fileset = lib.fileset.unions [
-      ../scripts/lib/cluster.sh
-      ../scripts/local-cluster.sh
+      ../../scripts/lib/cluster.sh
+      ../../scripts/local-cluster.sh
     ];
   };
   localCluster = pkgs.writeShellApplication {

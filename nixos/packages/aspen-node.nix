@@ -11,11 +11,11 @@
   features ? [ "hiqlite" ],
 }:
 let
-  cargo = lib.importTOML ../Cargo.toml;
+  cargo = lib.importTOML ../../Cargo.toml;
   manifest = cargo.package // cargo.workspace.package;
   units = lib.fileset.toSource {
-    root = ./.;
-    fileset = lib.fileset.fileFilter (file: file.hasExt "service" || file.hasExt "timer") ./.;
+    root = ../units;
+    fileset = lib.fileset.fileFilter (file: file.hasExt "service" || file.hasExt "timer") ../units;
   };
 in
 rustPlatform.buildRustPackage (finalAttrs: {
@@ -23,7 +23,7 @@ rustPlatform.buildRustPackage (finalAttrs: {
   inherit (manifest) version;
 
   src = import ./source.nix { inherit lib; };
-  cargoLock.lockFile = ../Cargo.lock;
+  cargoLock.lockFile = ../../Cargo.lock;
 
   buildType = "packages";
   buildFeatures = features;
@@ -41,7 +41,7 @@ rustPlatform.buildRustPackage (finalAttrs: {
     for unit in aspen{,-ready,-connect,-backup,-backup-follow}.service aspen-backup.timer; do
       install -D --mode=444 ${units}/$unit $out/lib/systemd/system/$unit
     done
-    install -D --mode=555 ${./aspen-backup.sh} $out/libexec/aspen-backup
+    install -D --mode=555 ${../units/aspen-backup.sh} $out/libexec/aspen-backup
     substituteInPlace $out/lib/systemd/system/aspen.service \
       --replace-fail /usr/bin/aspen-node $out/bin/aspen-node \
       --replace-fail /bin/kill ${lib.getExe' util-linux "kill"}
@@ -49,10 +49,10 @@ rustPlatform.buildRustPackage (finalAttrs: {
       --replace-fail /usr/bin/aspen $out/bin/aspen
     substituteInPlace $out/lib/systemd/system/aspen-backup{,-follow}.service \
       --replace-fail /usr/libexec/aspen-backup $out/libexec/aspen-backup
-    install -D --mode=444 ${../aspen.example.toml} $out/share/doc/aspen/aspen.example.toml
-    install -D --mode=444 ${../docs/reference/configuration.md} $out/share/doc/aspen/docs/reference/configuration.md
-    install -D --mode=444 ${./monitoring/dashboard.json} $out/share/aspen/monitoring/dashboard.json
-    install -D --mode=444 ${./monitoring/alerts.yml} $out/share/aspen/monitoring/alerts.yml
+    install -D --mode=444 ${../../aspen.example.toml} $out/share/doc/aspen/aspen.example.toml
+    install -D --mode=444 ${../../docs/reference/configuration.md} $out/share/doc/aspen/docs/reference/configuration.md
+    install -D --mode=444 ${../monitoring/dashboard.json} $out/share/aspen/monitoring/dashboard.json
+    install -D --mode=444 ${../monitoring/alerts.yml} $out/share/aspen/monitoring/alerts.yml
     mv $out/bin/man-pages .
   ''
   + lib.optionalString (stdenv.buildPlatform.canExecute stdenv.hostPlatform) ''
@@ -69,10 +69,10 @@ rustPlatform.buildRustPackage (finalAttrs: {
   passthru = {
     inherit features;
     # Clusters of virtual machines.
-    tests = import ./tests {
+    tests = import ../tests {
       inherit lib testers;
       module = {
-        imports = [ ./module.nix ];
+        imports = [ ../module.nix ];
         services.aspen.package = lib.mkDefault finalAttrs.finalPackage;
       };
     };

@@ -9,7 +9,7 @@
 let
   evaluated = lib.evalModules {
     modules = [
-      ./module.nix
+      ../module.nix
       {
         # What the module sets elsewhere is not of interest here.
         _module.check = false;

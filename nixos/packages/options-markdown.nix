@@ -43,7 +43,7 @@ in
 ''
   # Options of the NixOS module
 
-  Made out of `nixos/module.nix` by `nix build .#aspen-documents`; edit that, and copy the outcome.
+  Made out of `nixos/module` by `nix build .#aspen-documents`; edit that, and copy the outcome.
 
 ''
 + lib.concatMapStringsSep "\n\n" section options

@@ -71,7 +71,7 @@ let
   tables = lib.filterAttrs (_: lib.isAttrs) all;
 in
 ''
-  # Made out of nixos/module.nix by `nix build .#aspen-documents`; edit that, and copy the outcome.
+  # Made out of nixos/module by `nix build .#aspen-documents`; edit that, and copy the outcome.
   ${lines (removeAttrs all (lib.attrNames tables))}
 ''
 + lib.concatStrings (lib.mapAttrsToList (name: table: "\n[${name}]\n${lines table}\n") tables)

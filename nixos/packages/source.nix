@@ -2,15 +2,15 @@
 # Cargo also needs every member of the workspace, and the targets whose paths it has to find.
 { lib }:
 lib.fileset.toSource {
-  root = ../.;
+  root = ../..;
   fileset = lib.fileset.unions [
-    ../Cargo.lock
-    ../Cargo.toml
-    ../benches/storage
-    ../scripts/tools
-    ../src
-    ../tests/messages
-    ../tests/router
-    ../tests/sim
+    ../../Cargo.lock
+    ../../Cargo.toml
+    ../../benches/storage
+    ../../scripts/tools
+    ../../src
+    ../../tests/messages
+    ../../tests/router
+    ../../tests/sim
   ];
 }

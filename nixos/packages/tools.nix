@@ -1,14 +1,14 @@
 # What people use beside the product: netwatch.
 { lib, rustPlatform }:
 let
-  manifest = (lib.importTOML ../Cargo.toml).workspace.package;
+  manifest = (lib.importTOML ../../Cargo.toml).workspace.package;
 in
 rustPlatform.buildRustPackage {
   pname = "aspen-tools";
   inherit (manifest) version;
 
   src = import ./source.nix { inherit lib; };
-  cargoLock.lockFile = ../Cargo.lock;
+  cargoLock.lockFile = ../../Cargo.lock;
 
   cargoBuildFlags = [ "--package=aspen-netwatch" ];
   # It has no tests.

@@ -119,7 +119,7 @@ units() {
     ((version >= ${SINCE[$directive]})) || unknown+="/^$directive=/d;"
   done
   mkdir -p "$WORK/units"
-  for unit in nixos/*.service nixos/*.timer; do
+  for unit in nixos/units/*.service nixos/units/*.timer; do
     sed -E "s#^(Exec[A-Za-z]+=)/usr/[^ ]+#\1/bin/true#; $unknown" "$unit" >"$WORK/units/${unit##*/}"
   done
 }
@@ -181,7 +181,7 @@ released_options_in_source() {
   local option code=0
   while read -r option; do
     if ! sed 's/\\//g' docs/nixos-options.md | grep -xF "## $option" >/dev/null ||
-      ! grep -qE "(^ +|\.)${option##*.} =( |$)" nixos/{module,backup,clients,connect,monitoring,ready,socket,tls,users}.nix; then
+      ! grep -qE "(^ +|\.)${option##*.} =( |$)" nixos/module/*.nix; then
       echo "$option is gone"
       code=1
     fi

@@ -4,8 +4,8 @@
 # install_shared_files ARCH MANUALS PREFIX: installs everything but the programs.
 install_shared_files() {
   local arch=$1 manuals=$2 prefix=$3 folder
-  install -D -m 644 -t "$prefix/lib/systemd/system" nixos/*.service nixos/*.timer
-  install -D nixos/aspen-backup.sh "$prefix/libexec/aspen-backup"
+  install -D -m 644 -t "$prefix/lib/systemd/system" nixos/units/*.service nixos/units/*.timer
+  install -D nixos/units/aspen-backup.sh "$prefix/libexec/aspen-backup"
   install -D -m 644 -t "$prefix/share/aspen" scripts/packages/aspen.toml
   install -D -m 644 -t "$prefix/share/aspen/monitoring" nixos/monitoring/{dashboard.json,alerts.yml}
   install -D -m 644 -t "$prefix/share/doc/aspen" aspen.example.toml {README,CHANGELOG,SECURITY}.md LICENSE-{APACHE,MIT}

@@ -1,4 +1,4 @@
-"""A machine with its key, settings and disk, and a node that is run as nixos/aspen.service runs it."""
+"""A machine with its key, settings and disk, and a node that is run as nixos/units/aspen.service runs it."""
 
 import json
 import mmap

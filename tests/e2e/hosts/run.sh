@@ -77,5 +77,5 @@ if [[ -n $vm ]]; then find_release_binaries; else find_binaries; fi
 
 scratch="$(mktemp -d "$CACHE/run-XXXXXX")"
 trap 'rm -rf --one-file-system "$scratch"' EXIT
-python3 tests/e2e/hosts/run.py --debian "$DEBIAN" --binaries "$ASPEN_BINARIES" --units nixos --scratch "$scratch" \
+python3 tests/e2e/hosts/run.py --debian "$DEBIAN" --binaries "$ASPEN_BINARIES" --units nixos/units --scratch "$scratch" \
   --logs "${ASPEN_HOSTS_LOGS:-$CACHE/logs}" ${vm:+"$vm"} "$@"

@@ -117,7 +117,7 @@ class Scenario:
 
     def follow(self, name: str) -> Program:
         """Runs the script of the systemd unit."""
-        program = self.host.start(name, f"sh {ROOT}/nixos/aspen-backup.sh --follow")
+        program = self.host.start(name, f"sh {ROOT}/nixos/units/aspen-backup.sh --follow")
         wait_for("a chain", lambda: program.assert_running() or program.lines())
         return program
 

@@ -169,7 +169,7 @@ def timer(s: Scenario) -> None:
     def script(**variables: str) -> None:
         clean = {name: value for name, value in os.environ.items() if not name.startswith("AWS_")}
         clean |= {"BACKUP_DIRECTORY": "timer", "BACKUP_KEEP": "2", "CREDENTIALS_DIRECTORY": f"{Path.cwd()}/credentials"}
-        command = ["sh", ROOT / "nixos/aspen-backup.sh"]
+        command = ["sh", ROOT / "nixos/units/aspen-backup.sh"]
         subprocess.run(command, env=clean | variables, check=True, capture_output=True, timeout=PATIENCE_S)
 
     for directory in ("timer", "credentials"):

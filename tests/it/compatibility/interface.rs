@@ -11,7 +11,7 @@
 //! series /metrics aspen_http_requests_total route status
 //! metric aspen_tunnels                          it has no series until an event occurs
 //! log-target aspen::transport
-//! nixos-option services.aspen.enable            checked by nixos/releases.nix
+//! nixos-option services.aspen.enable            checked by nixos/checks/releases.nix
 //! ```
 
 use std::collections::BTreeSet;

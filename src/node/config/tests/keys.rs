@@ -90,8 +90,12 @@ fn keys_agree_with_the_constants_of_other_modules() {
 
 #[test]
 fn the_nixos_module_knows_the_reloadable_settings() {
-    let listed: Vec<&str> = serde_json::from_str(include_str!("../../../../nixos/reloadable.json")).unwrap();
+    let listed: Vec<&str> =
+        serde_json::from_str(include_str!("../../../../nixos/module/reloadable.json")).unwrap();
     let mut reloadable: Vec<&str> = KEYS.iter().filter(|key| key.reloadable).map(|key| key.name).collect();
     reloadable.sort_unstable();
-    assert_eq!(listed, reloadable, "list them in nixos/reloadable.json, so that a switch reloads the node");
+    assert_eq!(
+        listed, reloadable,
+        "list them in nixos/module/reloadable.json, so that a switch reloads the node"
+    );
 }

@@ -1,0 +1,1 @@
+units/aspen-backup.sh

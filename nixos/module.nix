@@ -1,0 +1,4 @@
+# The module's released path.
+{
+  imports = [ ./module ];
+}

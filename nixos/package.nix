@@ -1,0 +1,2 @@
+# The package's released path.
+import ./packages/aspen-node.nix
