@@ -1,4 +1,4 @@
-# services.aspen.backup: its units, chains, encryption, and a store away from this machine.
+# services.aspen.backup: its units, schedule, chains, TLS, encryption, and a store away from this machine.
 { config, lib, ... }:
 let
   inherit (lib) types;
@@ -18,6 +18,26 @@ let
       default = null;
       inherit example description;
     };
+
+  # Refuses most mistakes in a schedule during evaluation. systemd would only ignore the timer's line.
+  schedule =
+    let
+      names = "(minute|hour|dai|week|month|quarter|(semi|bi)-?annual|year|ann?ual)ly";
+      days = "((mon|tue|wed|thu|fri|sat|sun)[a-z]*([,-]|\\.\\.)?)+";
+      numbers = "(@ *[+]?[0-9]+|[0-9*][0-9*/.,~:-]*( +[0-9*][0-9*/.,:]*)?)";
+      timeZone = "( +[a-z][a-z0-9/_+-]*)?";
+      pattern = " *(${names}|${days}( +${numbers})?|${numbers})${timeZone} *";
+    in
+    types.addCheck types.str (value: builtins.match pattern (lib.toLower value) != null)
+    // {
+      description = "time as systemd.time(7) writes it, such as daily or Mon *-*-* 03:00";
+    };
+
+  # A certificate alone makes no administrator. The token does, as do a user's roles, and being root on loopback.
+  mayBackUp =
+    cfg.httpTokenFile != null
+    || cfg.settings.auth_enabled == true
+    || address.isLoopback cfg.settings.http_addr;
 
   # systemd takes a single percent sign for the beginning of a specifier.
   escape = lib.replaceStrings [ "%" ] [ "%%" ];
@@ -52,6 +72,44 @@ let
 in
 {
   options.services.aspen.backup = {
+    enable = lib.mkEnableOption "backups of the cluster by this node's machine";
+
+    directory = lib.mkOption {
+      type = types.coercedTo types.path toString types.externalPath // {
+        inherit (types.externalPath) description;
+      };
+      default = "/var/lib/aspen-backup";
+      example = "/mnt/backup/aspen";
+      description = "Where backups go. It is created if it is missing, and only root can read it.";
+    };
+
+    schedule = lib.mkOption {
+      type = schedule;
+      default = "daily";
+      example = "*-*-* 03:00:00";
+      description = "When backups are made.";
+    };
+
+    keep = lib.mkOption {
+      type = types.ints.positive;
+      default = 7;
+      example = 30;
+      description = "How many backups are kept, or how many chains with {option}`backup.follow`.";
+    };
+
+    url = optional (types.strMatching "https://.+") "https://berlin.example.com:4600" ''
+      The node's address, by a name that is in its certificate. Needed with {option}`tls.certFile`.
+    '';
+    caFile = optional types.path "/etc/aspen/ca.pem" ''
+      PEM file with the CA of the node's certificate, if the system does not trust it.
+    '';
+    clientCertFile = optional types.externalPath "/run/secrets/aspen-backup.pem" ''
+      PEM file with a client certificate and its private key. Needed with {option}`tls.clientCaFile`.
+    '';
+    clientKeyFile = optional types.externalPath "/run/secrets/aspen-backup-key.pem" ''
+      PEM file with the private key, if {option}`backup.clientCertFile` has only the certificate.
+    '';
+
     follow = lib.mkOption {
       type = types.bool;
       default = false;
@@ -96,6 +154,20 @@ in
 
   config = lib.mkIf (cfg.enable && cfg.backup.enable) {
     assertions = [
+      {
+        assertion = cfg.tls.certFile != null -> cfg.backup.url != null;
+        message = ''
+          services.aspen.backup.url is not set, and the node takes TLS only. Set it to
+          https://NAME:PORT, with a name that is in the node's certificate.
+        '';
+      }
+      {
+        assertion = cfg.tls.clientCaFile != null -> cfg.backup.clientCertFile != null && mayBackUp;
+        message = ''
+          services.aspen.tls.clientCaFile is set, so a backup needs services.aspen.backup.clientCertFile. Unless the node
+          listens on loopback or has settings.auth_enabled, also set services.aspen.httpTokenFile.
+        '';
+      }
       {
         assertion = s3.url != null -> s3.credentialsFile != null;
         message = ''

@@ -57,20 +57,6 @@ let
   # A secret is never taken from the Nix store, which everyone can read.
   secretFile = types.nullOr types.externalPath;
 
-  # Refuses most mistakes in a schedule during evaluation. systemd would only ignore the timer's line.
-  schedule =
-    let
-      names = "(minute|hour|dai|week|month|quarter|(semi|bi)-?annual|year|ann?ual)ly";
-      days = "((mon|tue|wed|thu|fri|sat|sun)[a-z]*([,-]|\\.\\.)?)+";
-      numbers = "(@ *[+]?[0-9]+|[0-9*][0-9*/.,~:-]*( +[0-9*][0-9*/.,:]*)?)";
-      timeZone = "( +[a-z][a-z0-9/_+-]*)?";
-      pattern = " *(${names}|${days}( +${numbers})?|${numbers})${timeZone} *";
-    in
-    types.addCheck types.str (value: builtins.match pattern (lib.toLower value) != null)
-    // {
-      description = "time as systemd.time(7) writes it, such as daily or Mon *-*-* 03:00";
-    };
-
   extraAddress =
     types.addCheck types.str (value: address.type.check (lib.removePrefix "http://" value))
     // {
@@ -426,33 +412,6 @@ in
             IP address and TCP port at which Hiqlite's clients and management reach this node. It never changes.
           '';
         };
-      };
-    };
-
-    backup = {
-      enable = lib.mkEnableOption "backups of the cluster by this node's machine";
-
-      directory = mkOption {
-        type = types.coercedTo types.path toString types.externalPath // {
-          inherit (types.externalPath) description;
-        };
-        default = "/var/lib/aspen-backup";
-        example = "/mnt/backup/aspen";
-        description = "Where backups go. It is created if it is missing, and only root can read it.";
-      };
-
-      schedule = mkOption {
-        type = schedule;
-        default = "daily";
-        example = "*-*-* 03:00:00";
-        description = "When backups are made.";
-      };
-
-      keep = mkOption {
-        type = types.ints.positive;
-        default = 7;
-        example = 30;
-        description = "How many backups are kept, or how many chains with {option}`backup.follow`.";
       };
     };
   };

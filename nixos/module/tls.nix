@@ -1,4 +1,4 @@
-# services.aspen.tls: TLS on the client port, and what backups need then.
+# services.aspen.tls: TLS on the client port.
 #
 # The node reads its files in place. systemd copies a credential only at a start or a reload, so a renewal would go unseen.
 { config, lib, ... }:
@@ -6,8 +6,7 @@ let
   inherit (lib) types;
 
   cfg = config.services.aspen;
-  inherit (cfg) tls backup;
-  address = import ./address.nix { inherit lib; };
+  inherit (cfg) tls;
 
   optional =
     type: example: description:
@@ -23,11 +22,6 @@ let
     tls_key = tls.keyFile;
     client_ca = tls.clientCaFile;
   };
-  # A certificate alone makes no administrator. The token does, as do a user's roles, and being root on loopback.
-  mayBackUp =
-    cfg.httpTokenFile != null
-    || cfg.settings.auth_enabled == true
-    || address.isLoopback cfg.settings.http_addr;
   setDirectly = lib.filter (name: files.${name} == null && cfg.settings.${name} or null != null) (
     lib.attrNames files
   );
@@ -48,21 +42,6 @@ in
       group = optional types.str "acme" ''
         Group that may read the TLS files. The node runs as a member of it. The node cannot see files in home
         directories or in {file}`/tmp`.
-      '';
-    };
-
-    backup = {
-      url = optional (types.strMatching "https://.+") "https://berlin.example.com:4600" ''
-        The node's address, by a name that is in its certificate. Needed with {option}`tls.certFile`.
-      '';
-      caFile = optional types.path "/etc/aspen/ca.pem" ''
-        PEM file with the CA of the node's certificate, if the system does not trust it.
-      '';
-      clientCertFile = optional types.externalPath "/run/secrets/aspen-backup.pem" ''
-        PEM file with a client certificate and its private key. Needed with {option}`tls.clientCaFile`.
-      '';
-      clientKeyFile = optional types.externalPath "/run/secrets/aspen-backup-key.pem" ''
-        PEM file with the private key, if {option}`backup.clientCertFile` has only the certificate.
       '';
     };
   };
@@ -86,20 +65,6 @@ in
         message = ''
           services.aspen.settings has ${lib.concatStringsSep ", " setDirectly}. Use services.aspen.tls, which also
           lets the node read the files.
-        '';
-      }
-      {
-        assertion = backup.enable && tls.certFile != null -> backup.url != null;
-        message = ''
-          services.aspen.backup.url is not set, and the node takes TLS only. Set it to
-          https://NAME:PORT, with a name that is in the node's certificate.
-        '';
-      }
-      {
-        assertion = backup.enable && tls.clientCaFile != null -> backup.clientCertFile != null && mayBackUp;
-        message = ''
-          services.aspen.tls.clientCaFile is set, so a backup needs services.aspen.backup.clientCertFile. Unless the node
-          listens on loopback or has settings.auth_enabled, also set services.aspen.httpTokenFile.
         '';
       }
     ];
