@@ -96,6 +96,8 @@ in
   # Options and values of the releases.
   releases = pkgs.callPackage ./releases.nix { module = self.nixosModules.aspen; };
 
+  schedules = pkgs.callPackage ./schedules.nix { };
+
   configurations = pkgs.callPackage ./configurations.nix { module = self.nixosModules.aspen; };
 
   monitoring = pkgs.callPackage ../monitoring/check.nix { module = self.nixosModules.aspen; };

@@ -458,19 +458,7 @@ let
     "a port of nought" = {
       settings.iroh_addr = "0.0.0.0:0";
     };
-    "a schedule in other words" = {
-      backup.schedule = "every day";
-    };
   };
-
-  schedules = [
-    "daily"
-    "Weekly Europe/Berlin"
-    "Sat,Mon..Wed"
-    "Monday *-*-* 03:00:00 UTC"
-    "*:0/15"
-    "2027-01~03 5:30"
-  ];
 
   backupUnit =
     (evaluate (
@@ -627,9 +615,6 @@ let
       "test: importing twice" =
         expect (evaluateWith module { }).services.aspen.package.pname
           "aspen-node";
-      "test: good schedules" = expect (lib.filter (
-        schedule: !hasRightTypes { backup.schedule = schedule; }
-      ) schedules) [ ];
       "test: the highest port" = expect (hasRightTypes { settings.http_addr = "[::1]:65535"; }) true;
       "test: a public key in capitals that another node has" =
         expect

@@ -47,14 +47,6 @@ let
     publicKey = key "aa";
   };
 
-  schedules = [
-    "@1700000000"
-    "@1700000000 UTC"
-    "biannually"
-    "Wed, 17:48"
-    "Mon  *-*-*  03:00 "
-  ];
-
   expect = expr: expected: { inherit expr expected; };
   failures = lib.runTests {
     "test: the releases list options" = expect (lib.elem "services.aspen.enable" released) true;
@@ -66,9 +58,6 @@ let
           backup.directory = /mnt/backup;
         }).config.systemd.services.aspen-backup.environment.BACKUP_DIRECTORY
         "/mnt/backup";
-    "test: schedules" = expect (map (
-      schedule: (options { backup.schedule = schedule; }).backup.schedule
-    ) schedules) schedules;
     "test: null leaves a setting to the daemon" = expect (written {
       settings.log_filter = null;
       settings.kv.history_revisions = null;

@@ -1,5 +1,10 @@
 # services.aspen.backup: its units, schedule, chains, TLS, encryption, and a store away from this machine.
-{ config, lib, ... }:
+{
+  config,
+  lib,
+  pkgs,
+  ...
+}:
 let
   inherit (lib) types;
 
@@ -17,20 +22,6 @@ let
       type = types.nullOr type;
       default = null;
       inherit example description;
-    };
-
-  # Refuses most mistakes in a schedule during evaluation. systemd would only ignore the timer's line.
-  schedule =
-    let
-      names = "(minute|hour|dai|week|month|quarter|(semi|bi)-?annual|year|ann?ual)ly";
-      days = "((mon|tue|wed|thu|fri|sat|sun)[a-z]*([,-]|\\.\\.)?)+";
-      numbers = "(@ *[+]?[0-9]+|[0-9*][0-9*/.,~:-]*( +[0-9*][0-9*/.,:]*)?)";
-      timeZone = "( +[a-z][a-z0-9/_+-]*)?";
-      pattern = " *(${names}|${days}( +${numbers})?|${numbers})${timeZone} *";
-    in
-    types.addCheck types.str (value: builtins.match pattern (lib.toLower value) != null)
-    // {
-      description = "time as systemd.time(7) writes it, such as daily or Mon *-*-* 03:00";
     };
 
   # A certificate alone makes no administrator. The token does, as do a user's roles, and being root on loopback.
@@ -84,10 +75,10 @@ in
     };
 
     schedule = lib.mkOption {
-      type = schedule;
+      type = types.str;
       default = "daily";
       example = "*-*-* 03:00:00";
-      description = "When backups are made.";
+      description = "When backups are made, as a calendar event of {manpage}`systemd.time(7)`.";
     };
 
     keep = lib.mkOption {
@@ -206,6 +197,10 @@ in
         '';
       }
     ];
+
+    system.checks = lib.optional (!follow) (
+      pkgs.buildPackages.callPackage ./schedule.nix { inherit (cfg.backup) schedule; }
+    );
 
     systemd.services.aspen-backup = service;
 
