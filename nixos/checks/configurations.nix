@@ -32,7 +32,7 @@ let
     "paris.example.com"
     "rome.example.com:4611"
   ];
-  recipient = "age1example";
+  recipient = "age1y7qmav4e6vjltlpx7a3zaknddf24fd2ugt8tkqra6e38d25329uqsr8ynz";
 
   threeSites = {
     imports = [ ../examples/three-sites.nix ];

@@ -151,6 +151,8 @@ let
     Hiqlite cluster prove that they know its secrets. Set it to the path of a file with 16 or more characters, the
     same on all nodes.
   '';
+  recipient = "age1y7qmav4e6vjltlpx7a3zaknddf24fd2ugt8tkqra6e38d25329uqsr8ynz";
+  mistyped = lib.replaceStrings [ "y7q" ] [ "7yq" ] recipient;
   stored = "${builtins.storeDir}/00000000000000000000000000000000-secret";
 
   # What is refused, by the sentence.
@@ -290,6 +292,19 @@ let
         services.aspen.backup.follow watches the keys, and with settings.auth_enabled even root needs credentials for
         that. Set services.aspen.httpTokenFile, or set backup.clientCertFile to the certificate of a user with the
         role root.
+      '';
+    };
+    "a mistyped recipient" = {
+      given.backup = {
+        enable = true;
+        recipients = [
+          recipient
+          mistyped
+        ];
+      };
+      says = ''
+        services.aspen.backup.recipients has ${mistyped}, which is mistyped or is no public key of age. Copy it from
+        the output of `age-keygen -y`.
       '';
     };
     "backups to S3 without credentials" = {
@@ -476,7 +491,7 @@ let
       enable = true;
       follow = true;
       fullEveryHours = 6;
-      recipients = [ "age1qqq" ];
+      recipients = [ recipient ];
     };
   };
 

@@ -16,6 +16,9 @@ let
     inherit (cfg) package;
   };
 
+  age = import ./age.nix { inherit lib; };
+  mistyped = lib.filter (recipient: !age.isRecipient recipient) recipients;
+
   optional =
     type: example: description:
     lib.mkOption {
@@ -145,6 +148,13 @@ in
 
   config = lib.mkIf (cfg.enable && cfg.backup.enable) {
     assertions = [
+      {
+        assertion = mistyped == [ ];
+        message = ''
+          services.aspen.backup.recipients has ${toString mistyped}, which is mistyped or is no public key of age. Copy
+          it from the output of `age-keygen -y`.
+        '';
+      }
       {
         assertion = cfg.tls.certFile != null -> cfg.backup.url != null;
         message = ''
