@@ -21,6 +21,7 @@ let
           options.warnings = lib.mkOption { type = lib.types.listOf lib.types.str; };
           # Lists of several modules are joined, as NixOS does.
           options.systemd = lib.mkOption { inherit (pkgs.formats.json { }) type; };
+          options.networking.hostName = lib.mkOption { default = "paris"; };
           options.environment.etc = lib.mkOption { type = lib.types.attrsOf lib.types.raw; };
           config = {
             systemd.package.version = lib.mkDefault pkgs.systemd.version;
@@ -504,6 +505,7 @@ let
   olderPackage.package = withoutHiqlite // {
     version = "0.1.0";
   };
+  warningsOf = initialCluster: lib.length (evaluate (byName // { inherit initialCluster; })).warnings;
   peerNames = aspen: lib.catAttrs "name" (evaluate aspen).services.aspen.settings.peers;
 
   expect = expr: expected: { inherit expr expected; };
@@ -536,6 +538,42 @@ let
       "test: a list of one host" = expect (sentences (byName // { initialCluster = [ "berlin" ]; })) [ ];
       "test: a node that leaves the list is accepted" = expect (sentences unlisted) [ ];
       "test: a node that leaves the list is warned" = expect (lib.length (evaluate unlisted).warnings) 1;
+      "test: a listed port that the node does not bind" =
+        expect
+          (map warningsOf [
+            [
+              "berlin:4601"
+              "paris.example.com:4611"
+            ]
+            [
+              "192.0.2.1:4611"
+              "[2001:db8::1]:4611"
+            ]
+            [
+              "berlin:4611"
+              "paris:4601"
+            ]
+            [
+              "192.0.2.1:4611"
+              "2001:db8::1"
+            ]
+          ])
+          [
+            1
+            1
+            0
+            0
+          ];
+      "test: a relay among the settings" =
+        expect
+          (lib.catAttrs "relay_url"
+            (evaluate (lib.recursiveUpdate good { settings.iroh_relay = "https://relay"; }))
+            .services.aspen.settings.peers
+          )
+          [
+            "https://relay"
+            "https://relay"
+          ];
       "test: peers have their names" = expect (peerNames good) (lib.attrNames peers);
       "test: an older package gets no names" = expect (peerNames (good // olderPackage)) [ ];
       "test: invalid names are left out" = expect (peerNames {

@@ -3,7 +3,7 @@
 let
   split = address: builtins.match "(.*):([0-9]+)" address;
   host = address: builtins.elemAt (split address) 0;
-  port = address: lib.toInt (builtins.elemAt (split address) 1);
+  port = address: lib.toIntBase10 (builtins.elemAt (split address) 1);
 in
 rec {
   inherit port;

@@ -40,13 +40,24 @@ let
     && cfg.joinTicketFile == null
     && !lib.any (peer: peer.nodeId == cfg.nodeId) (lib.attrValues cfg.peers);
 
+  relay = cfg.settings.iroh_relay or cfg.relay;
+
+  # If no entry has this machine's host name, any of them may be its own.
+  namedEntries = lib.filter (
+    entry: lib.head (lib.split "[.:]" entry) == config.networking.hostName or null
+  ) cfg.initialCluster;
+  ownEntries = if namedEntries == [ ] then cfg.initialCluster else namedEntries;
+  peerPort = address.port cfg.settings.iroh_addr;
+  hasOtherPort =
+    entry: builtins.match "([^:]+|\\[.*]):[0-9]+" entry != null && address.port entry != peerPort;
+
   # Nothing says that another machine will call this one.
   isAlone =
     cfg.settings.node_id or null == null
     && cfg.initialCluster == [ ]
     && cfg.joinTicketFile == null
     && cfg.secretKeyFile == null
-    && cfg.relay == "disabled"
+    && relay == "disabled"
     && !cfg.openFirewall
     && cfg.settings.peers or [ ] == [ ]
     && cfg.settings.client_keys == [ ]
@@ -224,7 +235,7 @@ in
             };
             relayUrl = mkOption {
               type = types.nullOr types.str;
-              default = if lib.hasPrefix "http" cfg.relay then cfg.relay else null;
+              default = if lib.hasPrefix "http" relay then relay else null;
               defaultText = lib.literalMD "{option}`services.aspen.relay`, if that is a URL";
               example = "https://relay.example.com";
               description = "The relay over which the node can be reached.";
@@ -428,16 +439,21 @@ in
         ;
     };
 
-    # This is no assertion, because a machine that is to leave gets the list without its entry too.
-    warnings = lib.optional isUnlisted ''
-      services.aspen.peers has no entry with nodeId = ${toString cfg.nodeId}, this node's own. Unless the node is to leave
-      the cluster, add it, with the public key that `aspen-node keygen` printed.
-    '';
+    warnings =
+      # This is no assertion, because a machine that is to leave gets the list without its entry too.
+      lib.optional isUnlisted ''
+        services.aspen.peers has no entry with nodeId = ${toString cfg.nodeId}, this node's own. Unless the node is to leave
+        the cluster, add it, with the public key that `aspen-node keygen` printed.
+      ''
+      ++ lib.optional (ownEntries != [ ] && lib.all hasOtherPort ownEntries) ''
+        services.aspen.initialCluster has ${toString ownEntries}, but this node listens on UDP port ${toString peerPort}.
+        Unless a router forwards the port, correct the list or set services.aspen.settings.iroh_addr.
+      '';
 
     services.aspen.settings = {
       node_id = lib.mkIf (cfg.nodeId != null) cfg.nodeId;
       initial_cluster = lib.mkIf (cfg.initialCluster != [ ]) cfg.initialCluster;
-      iroh_relay = cfg.relay;
+      iroh_relay = if cfg.relay == "disabled" then lib.mkDefault cfg.relay else cfg.relay;
       peers = lib.mapAttrsToList (
         name: peer:
         {
@@ -451,7 +467,7 @@ in
     };
 
     networking.firewall = lib.mkIf cfg.openFirewall {
-      allowedUDPPorts = [ (address.port cfg.settings.iroh_addr) ];
+      allowedUDPPorts = [ peerPort ];
       allowedTCPPorts =
         lib.optional listensBeyondLoopback (address.port cfg.settings.http_addr)
         ++ map address.port extraBeyondLoopback
