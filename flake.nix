@@ -37,7 +37,10 @@
             key = "${toString ./flake.nix}#nixosModules.aspen";
             _file = ./flake.nix;
             imports = [ ./nixos/module.nix ];
-            services.aspen.package = lib.mkDefault self.packages.${pkgs.stdenv.hostPlatform.system}.aspen-node;
+            # The overlay's package is built with the machine's nixpkgs, which may cross-compile.
+            services.aspen.package = lib.mkDefault (
+              pkgs.aspen-node or self.packages.${pkgs.stdenv.hostPlatform.system}.aspen-node
+            );
           };
       };
 

@@ -26,7 +26,7 @@ let
           config = {
             systemd.package.version = lib.mkDefault pkgs.systemd.version;
             _module.check = false;
-            _module.args = { inherit pkgs; };
+            _module.args.pkgs = pkgs;
             services.aspen = {
               enable = true;
             }
@@ -665,6 +665,11 @@ let
       "test: a node that waits to be added is reachable" =
         expect (evaluate { settings.bootstrap = "manual"; }).services.aspen.settings.iroh_addr
           "0.0.0.0:4601";
+      "test: the overlay's package is preferred" =
+        expect
+          (evaluateWith { _module.args.pkgs = lib.mkForce (pkgs // { aspen-node = withoutHiqlite; }); } { })
+          .services.aspen.package.features
+          [ ];
       "test: importing twice" =
         expect (evaluateWith module { }).services.aspen.package.pname
           "aspen-node";
