@@ -65,6 +65,14 @@ with subtest("another machine's restart waits for that one, which a rollback rep
     wait_until_all_are_ready()
     assert get(node3, "without") == "node3"
 
+with subtest("a refused reload fails, and the node keeps serving"):
+    pid = unit_property(node1, "aspen", "MainPID")
+    node1.succeed("cd /etc/aspen; mv aspen.toml good; { echo 'leader_priority = -1'; cat good; } >aspen.toml")
+    node1.fail("systemctl reload aspen")
+    wait(node1, "journalctl --unit=aspen --output=cat | grep 'cannot reload the configuration'")
+    node1.succeed("mv /etc/aspen/good /etc/aspen/aspen.toml", "systemctl reload aspen")
+    assert unit_property(node1, "aspen", "MainPID") == pid
+
 with subtest("all stop at the same moment, and none waits for its turn or is killed"):
     runs = [(machine, unit_property(machine, "aspen", "InvocationID")) for machine in FLEET]
     run_everywhere_at_once("systemctl stop aspen")
