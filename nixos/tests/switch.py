@@ -91,8 +91,17 @@ with subtest("a node that cannot start pauses before its restart, and holds up n
     assert unit_property(node3, "aspen", "NRestarts") == "0"
     node3.succeed("systemctl stop aspen", f"rm {override}", "systemctl daemon-reload")
 
-with subtest("they start again as the same members, and become ready"):
-    run_everywhere_at_once("systemctl start aspen")
-    wait_until_all_are_ready()
+with subtest("a node that starts long before the others is not ready"):
+    override = "/run/systemd/system/aspen-ready.service.d/very-short.conf"
+    node1.succeed(f"mkdir -p $(dirname {override})", f"printf '[Service]\\nEnvironment=READY_TIMEOUT=1' >{override}")
+    node1.succeed("systemctl daemon-reload", "systemctl start aspen")
+    wait(node1, "journalctl --unit=aspen-ready --output=cat | grep 'not ready after 1 s: .'")
+    node1.succeed(f"rm {override}", "systemctl daemon-reload")
+
+with subtest("the others start as the same members, and all become ready without help"):
+    for machine in [node2, node3]:
+        machine.succeed("systemctl start --no-block aspen")
+    for machine in FLEET:
+        wait(machine, "systemctl is-active aspen-ready")
     assert voters(node2) == founders
     assert get(node2, "without") == "node3"
