@@ -119,7 +119,6 @@ let
     "test: the unit of readiness" = expectLines "aspen-ready.service" [
       ''Environment="READY_TIMEOUT=120"''
     ];
-    "test: a disabled part is masked" = expect named.systemd.units."aspen-connect.service".enable false;
     "test: Patroni and the node read one password" =
       expect named.environment.etc."credstore/aspen.password.patroni".source
         named.services.patroni.environmentFiles.PATRONI_ETCD3_PASSWORD;

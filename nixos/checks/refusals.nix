@@ -496,8 +496,7 @@ let
     };
   };
 
-  masked =
-    system: lib.attrNames (lib.filterAttrs (_: unit: !unit.enable or true) system.systemd.units);
+  installed = system: lib.concatLists (lib.catAttrs "used" system.systemd.packages);
 
   unlisted = good // {
     peers = { inherit (peers) paris; };
@@ -622,19 +621,16 @@ let
           users.ann.passwordFile = "/etc/credstore/aspen.password.ann";
         }).environment.etc
       ) [ "aspen/aspen.toml" ];
-      "test: disabled parts are masked" = expect (masked (evaluate (withConnect { }))) [
-        "aspen-backup-follow.service"
-        "aspen-backup.service"
-        "aspen-backup.timer"
-        "aspen-ready.service"
-        "aspen.service"
+      "test: disabled parts are not installed" = expect (installed (evaluate (withConnect { }))) [
+        "aspen-connect.service"
       ];
-      "test: a timer that is started by hand is not masked" =
-        expect (masked (evaluateWith { systemd.timers.aspen-backup.wantedBy = [ "timers.target" ]; } good))
+      "test: a timer that is started by hand is installed" =
+        expect
+          (installed (evaluateWith { systemd.timers.aspen-backup.wantedBy = [ "timers.target" ]; } good))
           [
-            "aspen-backup-follow.service"
-            "aspen-connect.service"
-            "aspen-ready.service"
+            "aspen-backup.service"
+            "aspen-backup.timer"
+            "aspen.service"
           ];
       "test: authentication allows chains with credentials, and single backups without" = expect (
         lib.concatMap
@@ -650,10 +646,10 @@ let
           { backup.follow = false; }
         ]
       ) [ ];
-      "test: chains replace the timer" = expect (masked withChains) [
-        "aspen-backup.timer"
-        "aspen-connect.service"
-        "aspen-ready.service"
+      "test: chains replace the timer" = expect (installed withChains) [
+        "aspen-backup-follow.service"
+        "aspen-backup.service"
+        "aspen.service"
       ];
       "test: chains have the settings of backups" =
         expect withChains.systemd.services.aspen-backup-follow.environment

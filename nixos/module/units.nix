@@ -1,6 +1,11 @@
-# Installs the package with its units, and masks those that nothing starts. A switch stops a masked unit, whereas it
+# Installs the package, and those of its units that something starts. A switch stops a unit that is gone, whereas it
 # would restart one that has only lost its settings.
-{ config, lib, ... }:
+{
+  config,
+  lib,
+  pkgs,
+  ...
+}:
 let
   cfg = config.services.aspen;
   inherit (config) systemd;
@@ -19,11 +24,17 @@ let
     "aspen-backup.timer" = hasTimer;
     "aspen-backup-follow.service" = isWanted systemd.services.aspen-backup-follow or { };
   };
+  used = lib.attrNames (lib.filterAttrs (_: lib.id) isUsed);
+  units = pkgs.runCommand "aspen-used-units" { passthru = { inherit used; }; } ''
+    mkdir -p $out/lib/systemd/system
+    ln -s ${
+      lib.concatMapStringsSep " " (unit: "${cfg.package}/lib/systemd/system/${unit}") used
+    } $out/lib/systemd/system
+  '';
 in
 {
   config = lib.mkIf (cfg.enable || cfg.connect.enable) {
     environment.systemPackages = [ cfg.package ];
-    systemd.packages = [ cfg.package ];
-    systemd.units = lib.mapAttrs (_: used: { enable = lib.mkIf (!used) (lib.mkForce false); }) isUsed;
+    systemd.packages = [ units ];
   };
 }
