@@ -11,10 +11,6 @@ let
   cfg = config.services.aspen;
   inherit (cfg.backup) follow recipients s3;
   address = import ./address.nix { inherit lib; };
-  capabilities = import ./capabilities.nix {
-    inherit lib;
-    inherit (cfg) package;
-  };
 
   age = import ./age.nix { inherit lib; };
   mistyped = lib.filter (recipient: !age.isRecipient recipient) recipients;
@@ -187,13 +183,6 @@ in
         message = ''
           services.aspen.backup.s3.url is not set, so backups would stay on this machine. Set it to
           s3://BUCKET/DIRECTORY.
-        '';
-      }
-      {
-        assertion = follow -> capabilities.hasBackupChains;
-        message = ''
-          services.aspen.backup.follow is set, and services.aspen.package has no aspen-backup-follow.service. Disable it,
-          or use Aspen 0.1.3 or later.
         '';
       }
       {

@@ -27,10 +27,6 @@ let
       cfg.settings.hiqlite.api_addr
     ]
   );
-  capabilities = import ./capabilities.nix {
-    inherit lib;
-    inherit (cfg) package;
-  };
   # Any attribute name is allowed in `peers`, but the daemon refuses some.
   isMemberName =
     name: builtins.match "[A-Za-z0-9_.:@-]{1,253}" name != null && builtins.match "[0-9]+" name == null;
@@ -92,6 +88,7 @@ in
     ./backup.nix
     ./clients.nix
     ./connect.nix
+    ./earlier-packages.nix
     ./monitoring.nix
     ./ready.nix
     ./socket.nix
@@ -461,7 +458,7 @@ in
           public_key = peer.publicKey;
           inherit (peer) addresses;
         }
-        // lib.optionalAttrs (capabilities.followsLists && isMemberName name) { inherit name; }
+        // lib.optionalAttrs (cfg.namesPeers && isMemberName name) { inherit name; }
         // lib.optionalAttrs (peer.relayUrl != null) { relay_url = peer.relayUrl; }
       ) cfg.peers;
     };

@@ -2,10 +2,6 @@
 { config, lib, ... }:
 let
   cfg = config.services.aspen;
-  capabilities = import ./capabilities.nix {
-    inherit lib;
-    inherit (cfg) package;
-  };
 in
 {
   options.services.aspen.ready = {
@@ -29,16 +25,6 @@ in
   };
 
   config = lib.mkIf (cfg.enable && cfg.ready.enable) {
-    assertions = [
-      {
-        assertion = capabilities.hasReadyUnit;
-        message = ''
-          services.aspen.ready.enable is set, and services.aspen.package has no aspen-ready.service. Disable it, or use
-          Aspen 0.1.3 or later.
-        '';
-      }
-    ];
-
     systemd.services.aspen-ready = {
       wantedBy = [
         "aspen.service"

@@ -10,10 +10,6 @@
 }:
 let
   cfg = config.services.aspen;
-  capabilities = import ./capabilities.nix {
-    inherit lib;
-    inherit (cfg) package;
-  };
 
   # These stay out of the file, where they would override the unit's environment variables.
   daemonDefaults = {
@@ -34,16 +30,10 @@ let
       [ "client_keys" ]
     else
       lib.subtractLists restartingSettings (lib.importJSON ./reloadable.json);
-  restartingSettings =
-    if capabilities.followsLists then
-      # Other peers are only contacts, which stay admitted until a restart.
-      lib.optional (cfg.settings.bootstrap != "static" && settings.peers != [ ]) "peers"
-    else
-      [
-        "bootstrap"
-        "initial_cluster"
-        "peers"
-      ];
+  # Other peers are only contacts, which stay admitted until a restart.
+  restartingSettings = lib.optional (
+    cfg.settings.bootstrap != "static" && settings.peers != [ ]
+  ) "peers";
 
   given = lib.filterAttrs (_: path: path != null);
   startSecrets = given {
@@ -69,8 +59,7 @@ let
     passwords = given (lib.mapAttrs (_: user: user.passwordFile) cfg.users);
   };
   # Before RefreshOnReload=, systemd copies credentials only at a start.
-  refreshesSecrets =
-    capabilities.refreshesSecrets && lib.versionAtLeast config.systemd.package.version "260";
+  refreshesSecrets = lib.versionAtLeast config.systemd.package.version "260";
 
   # Refused here rather than at the next start. Each credential that systemd will hand over has a stand-in, of
   # the 32 characters that a cluster secret needs. --check-config would need the real secrets and certificates.
