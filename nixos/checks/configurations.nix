@@ -111,17 +111,9 @@ let
     "test: the initial cluster" = expect (settings named).initial_cluster names;
     "test: the peer port is open" = expect named.networking.firewall.allowedUDPPorts [ 4601 ];
     "test: the client port is open" = expect named.networking.firewall.allowedTCPPorts [ 4600 ];
-    "test: the node's unit" = expectLines "aspen.service" [
-      "LoadCredential=cluster-secret:/etc/aspen/credentials/cluster-secret"
-      "LoadCredential=http-token:/etc/aspen/credentials/http-token"
-      "X-StopIfChanged=false"
-    ];
     "test: the unit of readiness" = expectLines "aspen-ready.service" [
       ''Environment="READY_TIMEOUT=120"''
     ];
-    "test: Patroni and the node read one password" =
-      expect named.environment.etc."credstore/aspen.password.patroni".source
-        named.services.patroni.environmentFiles.PATRONI_ETCD3_PASSWORD;
     "test: the backup's unit" = expectLines "aspen-backup.service" [
       ''Environment="ASPEN_ADDR=http://127.0.0.1:4600"''
       ''Environment="AWS_ENDPOINT_URL=https://s3.example.com"''
@@ -136,6 +128,14 @@ assert lib.debug.throwTestFailures { inherit failures; } == null;
 runCommand "aspen-configurations" { } ''
   mkdir $out
   ${lib.concatLines (lib.mapAttrsToList (name: system: "cp ${file system} $out/${name}") systems)}
+  units=${named.environment.etc."systemd/system".source}
+  for unit in aspen.service.d/10-switch.conf aspen-switch.service; do
+    grep -Fx LoadCredential=cluster-secret:/run/secrets/cluster $units/$unit
+    grep -Fx LoadCredential=http-token:/run/secrets/token $units/$unit
+    grep -Fx LoadCredential=aspen.password.patroni:${named.services.patroni.environmentFiles.PATRONI_ETCD3_PASSWORD} $units/$unit
+  done
+  grep -Fx ProtectSystem=strict $units/aspen-switch.service
+  test ! -e $units/aspen-connect.service
   # Generators of TOML differ in their spaces and line breaks.
   has() { tr -d ' \n' < $out/$1 | grep --fixed-strings --quiet "$2" || { echo "$1 lacks $2" && false; }; }
   has named 'advertise_client_urls=["http://paris.example.com:4600"'

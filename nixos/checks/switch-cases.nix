@@ -1,10 +1,12 @@
 # Whether a change of the configuration restarts the node, reloads it or leaves it alone. refusals.nix runs these cases.
+# The content of secrets counts too, which only the scenarios can show.
 {
   lib,
   evaluateWith,
   expect,
   good,
   hiqlite,
+  olderPackage,
   unlisted,
   withClient,
   withS3,
@@ -41,12 +43,11 @@ in
     log_filter = "debug";
   })) "reload";
   "test: a new user" = expect (switch withUser) "reload";
-  "test: a new user under an older systemd" = expect (switchWith {
-    systemd.package.version = "259";
-  } withUser) "restart";
-  "test: another token file" = expect (switch (good // { httpTokenFile = "/etc/token"; })) "reload";
+  "test: a new list with an earlier package" = expect (switchWith {
+    services.aspen = olderPackage;
+  } unlisted) "restart";
+  "test: another token file" = expect (switch (good // { httpTokenFile = "/etc/token"; })) "nothing";
   "test: a removed token" = expect (switch (good // { httpTokenFile = null; })) "restart";
-  "test: another key file" = expect (switch (good // { secretKeyFile = "/etc/key"; })) "restart";
   "test: other settings" = expect (switch (withTls { })) "restart";
   "test: new backups" = expect (switch (withS3 { })) "nothing";
   "test: a new log filter on Hiqlite" = expect (switchWith { services.aspen = hiqlite; }

@@ -91,6 +91,7 @@ in
     ./earlier-packages.nix
     ./monitoring.nix
     ./ready.nix
+    ./settings-file.nix
     ./socket.nix
     ./switch.nix
     ./tls.nix
@@ -136,7 +137,7 @@ in
       example = "/run/secrets/aspen-cluster-secret";
       description = ''
         File with the secret that the nodes of {option}`initialCluster` share: 32 or more random ASCII characters.
-        Anyone who has it can become a member. Reload the node after its content changes.
+        Anyone who has it can become a member. If its content changes outside a switch, reload the node.
       '';
     };
 
@@ -176,7 +177,7 @@ in
       example = "/run/secrets/aspen-join-ticket";
       description = ''
         File with a ticket from `aspen ticket new`, with which a new node joins a running cluster. The node
-        reads it only at its first start, but systemd needs the file at every start and reload. To drop this option
+        reads it only at its first start, but the unit needs the file at every start and reload. To drop this option
         later, set `settings.bootstrap = "manual"`.
       '';
     };

@@ -30,6 +30,8 @@ in
         "aspen.service"
         "multi-user.target"
       ];
+      wants = [ "aspen-switch.service" ];
+      after = [ "aspen-switch.service" ];
       # A switch waits only for the units that it starts itself.
       restartTriggers = [ config.systemd.units."aspen.service".text ];
       environment.READY_TIMEOUT = toString cfg.ready.timeout;

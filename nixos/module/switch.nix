@@ -1,7 +1,9 @@
-# How settings and secrets reach the node, and whether a switch reloads or restarts it.
+# How secrets reach the node, and how a switch reloads or restarts it.
 #
-# A switch restarts a service if any line of its unit changes, other than the reload triggers. So the unit must name
-# nothing that the node can reload.
+# NixOS would stop the node before the new one has seen its secrets, and system.preSwitchChecks runs before sops-nix or
+# agenix install them. So NixOS leaves aspen.service alone, and every switch runs aspen-switch.service after the
+# activation. That compares the configuration and the secrets with those that the node has recorded, has the new build
+# check them in the node's sandbox, and only then restarts the node.
 {
   config,
   lib,
@@ -10,96 +12,100 @@
 }:
 let
   cfg = config.services.aspen;
+  service = config.systemd.services.aspen;
+  overrides = config.systemd.units."aspen.service";
+  secrets = import ./secrets.nix { inherit lib cfg; };
 
-  # These stay out of the file, where they would override the unit's environment variables.
-  daemonDefaults = {
-    bootstrap = "auto";
-    client_keys = [ ];
-    iroh_mdns = false;
-    learner = false;
-    network_profile = "lan";
-  };
-  settings = lib.filterAttrs (name: value: value != daemonDefaults.${name} or { }) (
-    lib.filterAttrsRecursive (_: value: value != null) cfg.settings
-  );
-
-  # A unit test of the node compares the list with its own.
-  reloadedSettings =
-    if cfg.settings.control_backend == "hiqlite" then
-      # That backend reloads only who may connect.
-      [ "client_keys" ]
-    else
-      lib.subtractLists restartingSettings (lib.importJSON ./reloadable.json);
-  # Other peers are only contacts, which stay admitted until a restart.
-  restartingSettings = lib.optional (
-    cfg.settings.bootstrap != "static" && settings.peers != [ ]
-  ) "peers";
-
-  given = lib.filterAttrs (_: path: path != null);
-  startSecrets = given {
-    iroh-secret-key = cfg.secretKeyFile;
-    hiqlite-secret-raft = cfg.hiqlite.secretRaftFile;
-    hiqlite-secret-api = cfg.hiqlite.secretApiFile;
-  };
-  reloadedSecrets = given {
-    http-token = cfg.httpTokenFile;
-    join-ticket = cfg.joinTicketFile;
-    cluster-secret = cfg.clusterSecretFile;
-  };
-  # The unit names these by links, which stay when a file moves. Only systemd can expand a specifier such as %H.
-  linkedSecrets = lib.filterAttrs (
-    name: path: path != "/etc/${link name}" && !lib.hasInfix "%" path
-  ) reloadedSecrets;
-  link = name: "aspen/credentials/${name}";
-  credentials =
-    startSecrets // reloadedSecrets // lib.mapAttrs (name: _: "/etc/${link name}") linkedSecrets;
-
-  secretPaths = builtins.toJSON {
-    inherit reloadedSecrets;
-    passwords = given (lib.mapAttrs (_: user: user.passwordFile) cfg.users);
-  };
+  digest = lines: builtins.hashString "sha256" (lib.concatLines ([ "${cfg.package}" ] ++ lines));
+  lines = lib.splitString "\n" overrides.text;
   # Before RefreshOnReload=, systemd copies credentials only at a start.
   refreshesSecrets = lib.versionAtLeast config.systemd.package.version "260";
 
-  # Refused here rather than at the next start. Each credential that systemd will hand over has a stand-in, of
-  # the 32 characters that a cluster secret needs. --check-config would need the real secrets and certificates.
-  unchecked = (pkgs.formats.toml { }).generate "aspen.toml" settings;
-  checked =
-    pkgs.runCommand "aspen.toml" { passthru = { inherit settings; }; }
+  script = lib.getExe (
+    pkgs.writeShellApplication {
+      name = "aspen-switch";
+      runtimeInputs = [
+        cfg.package
+        config.systemd.package
+        pkgs.coreutils
+        pkgs.gnugrep
+      ];
+      runtimeEnv = {
+        START_DIGEST = digest (lib.filter (line: !lib.hasPrefix "X-Reload-Triggers=" line) lines);
+        RELOAD_DIGEST = digest lines;
+        START_CREDENTIALS = if refreshesSecrets then "^(iroh-secret-key|hiqlite-secret-.*)$" else ".";
+        MAY_RESTART = lib.boolToString (service.restartIfChanged && !service.reloadIfChanged);
+        SECRETS = "${pkgs.writeText "aspen-secret-options" (
+          lib.concatMapStrings (secret: ''
+            ${secret.credential} ${lib.boolToString secret.isRequired} services.aspen.${secret.option} is ${secret.path}
+          '') secrets
+        )}";
+      };
+      text = builtins.readFile ./switch.sh;
+    }
+  );
+
+  # Without the blank fallback, systemd would fail on a missing file and not say which. The node refuses a blank secret,
+  # so a missing token leaves no port open.
+  credentials = lib.concatMapStrings (secret: ''
+    LoadCredential=${secret.credential}:${secret.path}
+    SetCredential=${secret.credential}:\n
+  '') secrets;
+
+  # These lines are not in the overrides, because the script has the digest of those.
+  dropIn = pkgs.writeText "aspen-switch.conf" ''
+    [Service]
+    X-RestartIfChanged=false
+    RuntimeDirectory=aspen
+    ExecStartPre=${script} start
+    ExecReload=
+    ExecReload=${script} reload
+    ExecStartPost=${forgetRefusal}
+    ExecReload=${forgetRefusal}
+    ${credentials}
+  '';
+  forgetRefusal = "-+${config.systemd.package}/bin/systemctl reset-failed aspen-switch.service";
+
+  # The check gets the node's user, sandbox, environment and credentials, with whatever the configuration adds to them.
+  units =
+    pkgs.runCommand "aspen-switch-units" { }
       # bash
       ''
-        umask 077
-        mkdir credentials
-        for name in ${toString (lib.attrNames credentials)}; do
-          echo stand-in-of-a-secret-of-the-machine > credentials/$name
-        done
-        CREDENTIALS_DIRECTORY=$PWD/credentials \
-          ${lib.getExe' cfg.package "aspen-node"} --config ${unchecked} --print-config >/dev/null
-        cp ${unchecked} $out
+        install -D --mode=444 ${dropIn} $out/lib/systemd/system/aspen.service.d/10-switch.conf
+        {
+          printf '[Service]\nUser=aspen\n'
+          for file in ${cfg.package}/lib/systemd/system/aspen.service ${dropIn} ${pkgs.writeText "aspen-overrides.conf" overrides.text}; do
+            sed --quiet '/^\[Service]/,/^\[/p' $file
+          done | grep --invert-match --extended-regexp \
+            '^([[#]|X-|Type=|Exec(Condition|Start|Reload|Stop)|Restart|RefreshOnReload|Runtime|Timeout|Watchdog)'
+        } >$out/lib/systemd/system/aspen-switch.service
       '';
-  configFile =
-    if pkgs.stdenv.buildPlatform.canExecute pkgs.stdenv.hostPlatform then checked else unchecked;
 in
 {
   config = lib.mkIf cfg.enable {
-    environment.etc = {
-      "aspen/aspen.toml".source = configFile;
-    }
-    // lib.mapAttrs' (name: source: lib.nameValuePair (link name) { inherit source; }) linkedSecrets;
+    systemd.packages = [ units ];
 
-    systemd.services.aspen = {
-      # The node serves throughout the activation, and restarts after it.
-      stopIfChanged = lib.mkDefault false;
-      restartTriggers = [
-        (builtins.toJSON (removeAttrs settings reloadedSettings))
-      ]
-      ++ lib.optional (!refreshesSecrets) secretPaths;
-      reloadTriggers = [
-        configFile
-        secretPaths
-      ];
-      # With an absolute path, a missing token fails the start instead of leaving the port open.
-      serviceConfig.LoadCredential = lib.mapAttrsToList (name: path: "${name}:${path}") credentials;
+    # A switch starts each active target again, and waits for it. multi-user.target is not active until a boot has ended.
+    systemd.targets.aspen-switch = {
+      description = "Configuration of Aspen";
+      wantedBy = [ "multi-user.target" ];
+    };
+
+    systemd.services.aspen-switch = {
+      description = "Check and apply the configuration of Aspen";
+      wantedBy = [ "aspen-switch.target" ];
+      after = service.after ++ [ "aspen.service" ];
+      startLimitIntervalSec = 0;
+      # The node's own PATH comes with its environment.
+      enableDefaultPath = false;
+      serviceConfig = {
+        Type = "oneshot";
+        ExecCondition = "+${script} is-started";
+        ExecStart = [
+          "${script} check"
+          "+${script} apply"
+        ];
+      };
     };
   };
 }

@@ -19,8 +19,8 @@ let
       default = null;
       example = "/run/secrets/aspen-patroni-password";
       description = ''
-        File with the user's password, which only root has to read. Reload the node after its content changes. The
-        user of a client certificate needs none.
+        File with the user's password, which only root has to read. If its content changes outside a switch, reload the
+        node. While it is missing or empty, the node skips this user. The user of a client certificate needs none.
       '';
     };
     roles = strings [ "patroni" ] "The user's roles. `root` may do everything.";
@@ -44,9 +44,6 @@ let
       else
         builtins.hashString "sha256" name
     );
-  # A link must not replace a file that is already in its place.
-  needsLink =
-    name: user: user.passwordFile != null && user.passwordFile != "/etc/credstore/${credential name}";
 in
 {
   options.services.aspen = {
@@ -89,10 +86,5 @@ in
         read_write = role.readWrite;
       }) cfg.roles;
     };
-
-    # The unit imports these links by a pattern, so a new user does not change it.
-    environment.etc = lib.mapAttrs' (
-      name: user: lib.nameValuePair "credstore/${credential name}" { source = user.passwordFile; }
-    ) (lib.filterAttrs needsLink cfg.users);
   };
 }

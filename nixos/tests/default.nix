@@ -126,6 +126,28 @@ lib.mapAttrs scenario {
     };
   });
 
+  # The scenario replaces the secret, so it is a file that the activation does not write.
+  refused = lib.genAttrs fleet (name: {
+    imports = [ named ];
+    services.aspen.clusterSecretFile = lib.mkForce "/var/lib/cluster-secret";
+    systemd.tmpfiles.rules = [
+      "f /var/lib/cluster-secret 0600 - - - for-tests-alone-as-everyone-can-read-it"
+    ];
+    specialisation = lib.optionalAttrs (name == "node1") {
+      tuned.configuration.services.aspen.settings.storage_options.cache_bytes = 64 * 1024 * 1024;
+    };
+  });
+
+  secrets.node = {
+    imports = [ (mkNode { secretKeyFile = "/var/lib/secrets/key"; }) ];
+    specialisation.token.configuration.services.aspen.httpTokenFile = "/var/lib/secrets/token";
+    specialisation.users.configuration.services.aspen = {
+      settings.auth_enabled = true;
+      users.root = { };
+      users.app.passwordFile = "/var/lib/secrets/app";
+    };
+  };
+
   replace =
     let
       swapped = nodes: {

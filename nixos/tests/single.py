@@ -34,7 +34,7 @@ with subtest("once a switch has declared users, the user nobody is refused"):
     node.succeed(switch_command("first"), "systemctl is-active aspen-ready")
     for command in ["get app/open", "put app/open no"]:
         node.succeed(f"{NOBODY} aspen {command} && exit 1; test $? = 4")
-    node.fail(f"{NOBODY} cat /etc/credstore/aspen.password.app")
+    node.fail(f"{NOBODY} cat /run/credentials/aspen.service/aspen.password.app")
 
 with subtest("a declared user writes only under its prefix"):
     node.succeed(write_as("app", "app", "app/key"))

@@ -15,7 +15,7 @@ NIXFMT_VERSION=0.5.3
 EXPOSURE_MAX=15
 # Scenarios for NixOS alone: the hosts have neither Kubernetes nor the module.
 # tests/e2e/healing covers the events of `replace`.
-NIXOS_ONLY='^(k3s|kubernetes|replace|single)$'
+NIXOS_ONLY='^(k3s|kubernetes|refused|replace|secrets|single)$'
 # Directives by the version of systemd that introduced them. Older ones pass them over, with a warning.
 declare -A SINCE=([RestartSteps]=254 [RestartMaxDelaySec]=254 [ImportCredential]=254 [RefreshOnReload]=260)
 
@@ -92,7 +92,7 @@ scenarios_are_tests() {
     <(tests/e2e/hosts/run.sh --list | grep -vx untidy | sort) ||
     { echo "tests/e2e/hosts/machines.py has other scenarios"; return 1; }
   for scenario in "${scenarios[@]}"; do
-    grep -qE "^  $(basename "$scenario" .py) =( |$)" nixos/tests/default.nix ||
+    grep -qE "^  $(basename "$scenario" .py)(\.node)? =( |$)" nixos/tests/default.nix ||
       { echo "nixos/tests/default.nix has no test for $scenario"; return 1; }
   done
 }

@@ -1,0 +1,72 @@
+# shellcheck shell=bash
+# The steps of aspen.service and aspen-switch.service on NixOS. switch.nix explains them, and defines these:
+: "${START_DIGEST:?}" "${RELOAD_DIGEST:?}" "${START_CREDENTIALS:?}" "${MAY_RESTART:?}" "${SECRETS:?}"
+
+# The node's runtime directory, which systemd removes when the node ends.
+STARTED=/run/aspen/nixos-started
+LOADED=/run/aspen/nixos-loaded
+
+# digest PREFIX PATTERN: identifies a configuration together with the credentials whose names match.
+digest() {
+  local file
+  echo "$1"
+  for file in "${CREDENTIALS_DIRECTORY:-/nonexistent}"/*; do
+    if [[ -f $file && ${file##*/} =~ $2 ]]; then echo "${file##*/} $(sha256sum <"$file")"; fi
+  done
+}
+start_digest() { digest "$START_DIGEST" "$START_CREDENTIALS"; }
+reload_digest() { digest "$RELOAD_DIGEST" .; }
+needs_restart() { [[ ! -r $STARTED || $(<"$STARTED") != "$(start_digest)" ]]; }
+needs_reload() { [[ ! -r $LOADED || $(<"$LOADED") != "$(reload_digest)" ]]; }
+
+# Names each secret that systemd has replaced by a blank one, and fails if the node needs it.
+find_secrets() {
+  local credential is_required name code=0
+  while read -r credential is_required name; do
+    if grep --quiet '[^[:space:]]' "$CREDENTIALS_DIRECTORY/$credential"; then continue; fi
+    if [[ $is_required == true ]]; then
+      echo "<3>$name, which is missing or empty. Put the secret there, or correct the option." >&2
+      code=1
+    else
+      echo "<4>$name, which is missing or empty. Put the password there, and run 'systemctl reload aspen'." >&2
+    fi
+  done <"$SECRETS"
+  return "$code"
+}
+
+check() { find_secrets && aspen-node --config /etc/aspen/aspen.toml --check-config; }
+
+case $1 in
+  start)
+    find_secrets
+    start_digest >"$STARTED"
+    reload_digest >"$LOADED"
+    ;;
+  reload)
+    rm --force "$LOADED"
+    # The signal comes first, so that the node itself reports a refusal.
+    kill -HUP "$MAINPID"
+    check || exit
+    reload_digest >"$LOADED"
+    ;;
+  check)
+    if needs_restart; then
+      check
+    elif needs_reload; then
+      # This only shows the reason in the switch's output. The reload decides.
+      check || true
+    fi
+    ;;
+  apply)
+    # systemd restarts a failing node by itself, after a pause.
+    systemctl is-active --quiet aspen.service || exit 0
+    if needs_restart; then
+      if [[ $MAY_RESTART == true ]]; then systemctl restart aspen.service; fi
+    elif needs_reload; then
+      systemctl reload aspen.service
+    fi
+    ;;
+  is-started)
+    [[ $(systemctl show --value --property=ActiveState aspen.service) != inactive ]]
+    ;;
+esac

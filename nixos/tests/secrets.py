@@ -1,0 +1,56 @@
+# The driver and common.py define the other names. scripts/check/nix.sh checks them.
+# ruff: noqa: F821
+#
+# Secret files are missing at a boot, a switch and a reload.
+SECRETS = "/var/lib/secrets"
+LOGIN = "curl --silent --fail http://127.0.0.1:4600/v3/auth/authenticate --data '{}'".format(
+    json.dumps({"name": "app", "password": "app-password"})
+)
+
+
+def missing(option: str, file: str) -> str:
+    return f"services.aspen.{option} is {SECRETS}/{file}, which is missing"
+
+
+def wait_for_message(message: str) -> None:
+    wait(node, f"journalctl --unit=aspen --output=cat | grep --fixed-strings '{message}'")
+
+
+with subtest("a node without its key names the option and the path, and a switch fails"):
+    start_all()
+    wait_for_message(missing("secretKeyFile", "key"))
+    node.wait_for_unit("aspen-switch.target")
+    assert missing("secretKeyFile", "key") in node.fail(f"{switch_command()} 2>&1")
+
+with subtest("it starts by itself once the key is there"):
+    node.succeed(f"mkdir -m 700 {SECRETS}", f"aspen-node keygen --out {SECRETS}/key")
+    wait(node, "systemctl is-active aspen && systemctl is-system-running")
+    put(node, "key", "kept")
+    pid = unit_property(node, "aspen", "MainPID")
+
+with subtest("a switch to a missing token fails, names it, and leaves the node running"):
+    assert missing("httpTokenFile", "token") in node.fail(f"{switch_command('token')} 2>&1")
+    assert unit_property(node, "aspen", "MainPID") == pid
+    assert get(node, "key") == "kept"
+
+with subtest("the same switch succeeds with the token"):
+    node.succeed(f"umask 077; echo for-tests-alone-as-everyone-can-read-it >{SECRETS}/token", switch_command("token"))
+    node.succeed(f"aspen --token-file {SECRETS}/token --timeout {PATIENCE} get key")
+
+with subtest("a reload without the token fails, and does not open the port"):
+    node.succeed(f"rm {SECRETS}/token")
+    node.fail("systemctl reload aspen")
+    wait_for_message(missing("httpTokenFile", "token"))
+    wait_for_message("cannot reload the configuration")
+    node.succeed("setpriv --reuid=nobody env --unset=HOME aspen get key && exit 1; test $? = 4")
+
+with subtest("a missing password is named, and stops neither a switch nor a restart"):
+    node.succeed(switch_command("users"), "systemctl restart aspen")
+    wait_for_message(missing("users.app.passwordFile", "app"))
+    wait_until_serving(node)
+    node.fail(LOGIN)
+
+with subtest("the next switch creates the user once its password is there"):
+    node.succeed(f"umask 077; echo app-password >{SECRETS}/app")
+    switch_without_restart(node, "users")
+    wait(node, LOGIN)
