@@ -140,8 +140,7 @@ jobs:
             system-features = nixos-test benchmark big-parallel kvm
       # Ubuntu keeps namespaces from users who are not root, and the checks `tests` and `units` run bubblewrap.
       - run: sudo sysctl --write kernel.apparmor_restrict_unprivileged_userns=0
-      # One check at a time: the tests depend on timing, and the guests of several scenarios exceed the memory.
-      - run: nix flake check --print-build-logs --keep-going --max-jobs 1
+      - run: nix flake check --print-build-logs --keep-going
       # The scenarios that are not checks, Kubernetes among them. A process for each one limits the evaluation's memory.
       - run: |
           nix eval --json .#aspen-node.tests --apply builtins.attrNames >scenarios.json

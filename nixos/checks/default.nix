@@ -35,29 +35,53 @@ let
   # Each machine and specialisation takes over 200 MiB to evaluate, and these fit in 4 GiB. The public CI builds every
   # scenario, as .#aspen-node.tests.NAME.
   scenarios = [
-    "crash"
+    "cluster"
+    "names"
     "partition"
+    "crash"
     "single"
   ];
 
   # A test refers to the evaluated NixOS of each of its machines, and `nix flake check` holds all checks in memory. So
-  # each check imports the tests again and keeps only a store path, which lets Nix free the machines.
-  scenario =
+  # each scenario imports the tests again and keeps only what it takes to run them, which lets Nix free the machines.
+  runs = lib.genAttrs scenarios (
     name:
-    pkgs.runCommand "aspen-vm-${name}" { } ''
-      ln -s ${
+    let
+      test =
         (import ../tests {
           inherit lib;
           inherit (pkgs) testers;
           module = self.nixosModules.aspen;
-        }).${name}
-      } $out
-    '';
-in
-{
-  package = own.aspen-node;
-  tools = own.aspen-tools;
-  simulation = pkgs.callPackage ./simulation.nix { };
+        }).${name};
+      run = {
+        driver = "${test.driver}";
+        inherit (test.config.rawTestDerivation) buildCommand requiredSystemFeatures;
+      };
+    in
+    builtins.deepSeq run run
+  );
+
+  # Nix builds in parallel whatever does not depend on each other. So each check that depends on timing waits for the one
+  # before it, and the first waits for all other builds.
+  timed =
+    lib.foldl'
+      (
+        earlier: name:
+        earlier
+        // {
+          "vm-${name}" = pkgs.stdenvNoCC.mkDerivation {
+            name = "aspen-vm-${name}";
+            inherit (runs.${name}) buildCommand requiredSystemFeatures;
+            builtAfter = lib.attrValues earlier;
+          };
+        }
+      )
+      {
+        tests = tests.overrideAttrs {
+          builtAfter = lib.attrValues untimed ++ lib.catAttrs "driver" (lib.attrValues runs);
+        };
+      }
+      scenarios;
 
   # All Rust tests, in one build. Tests that need root, etcd or libfaketime skip themselves.
   # With a progress bar, Nix's log would show nothing of nextest's output.
@@ -69,50 +93,56 @@ in
     cargo test --offline ${features} --doc
   '';
 
-  lints = cargo "lints" [ pkgs.clippy ] ''
-    cargo clippy --offline ${features} --all-targets -- --deny warnings
-    RUSTDOCFLAGS='--deny warnings' cargo doc --offline ${features} --no-deps
-  '';
-  fmt = cargo "fmt" [ pkgs.rustfmt ] ''
-    cargo fmt --check
-    cargo fmt --check --manifest-path src/netdev/Cargo.toml
-    cargo fmt --check --manifest-path tests/sim/Cargo.toml
-    cargo fmt --check --manifest-path benches/compare-etcd/Cargo.toml
-  '';
+  untimed = {
+    package = own.aspen-node;
+    tools = own.aspen-tools;
+    simulation = pkgs.callPackage ./simulation.nix { };
 
-  # The documents that are made out of the options.
-  documents = pkgs.runCommand "aspen-documents-are-current" { } ''
-    diff --unified ${../../docs/nixos-options.md} ${own.aspen-documents}/nixos-options.md
-    diff --unified ${../../tests/fixtures/nixos-settings.toml} ${own.aspen-documents}/nixos-settings.toml
-    touch $out
-  '';
+    lints = cargo "lints" [ pkgs.clippy ] ''
+      cargo clippy --offline ${features} --all-targets -- --deny warnings
+      RUSTDOCFLAGS='--deny warnings' cargo doc --offline ${features} --no-deps
+    '';
+    fmt = cargo "fmt" [ pkgs.rustfmt ] ''
+      cargo fmt --check
+      cargo fmt --check --manifest-path src/netdev/Cargo.toml
+      cargo fmt --check --manifest-path tests/sim/Cargo.toml
+      cargo fmt --check --manifest-path benches/compare-etcd/Cargo.toml
+    '';
 
-  # What the module refuses. That is known once this is evaluated.
-  refusals = pkgs.callPackage ./refusals.nix {
-    module = self.nixosModules.aspen;
-    withoutHiqlite = own.aspen-node.override { features = [ ]; };
+    # The documents that are made out of the options.
+    documents = pkgs.runCommand "aspen-documents-are-current" { } ''
+      diff --unified ${../../docs/nixos-options.md} ${own.aspen-documents}/nixos-options.md
+      diff --unified ${../../tests/fixtures/nixos-settings.toml} ${own.aspen-documents}/nixos-settings.toml
+      touch $out
+    '';
+
+    # What the module refuses. That is known once this is evaluated.
+    refusals = pkgs.callPackage ./refusals.nix {
+      module = self.nixosModules.aspen;
+      withoutHiqlite = own.aspen-node.override { features = [ ]; };
+    };
+
+    # Options and values of the releases.
+    releases = pkgs.callPackage ./releases.nix { module = self.nixosModules.aspen; };
+
+    schedules = pkgs.callPackage ./schedules.nix { };
+
+    configurations = pkgs.callPackage ./configurations.nix { module = self.nixosModules.aspen; };
+
+    monitoring = pkgs.callPackage ../monitoring/check.nix { module = self.nixosModules.aspen; };
+
+    # The units, by the systemd of this nixpkgs.
+    units =
+      pkgs.runCommand "aspen-units" { nativeBuildInputs = [ pkgs.systemd ]; }
+        # bash
+        ''
+          export SYSTEMD_UNIT_PATH=${own.aspen-node}/lib/systemd/system:${pkgs.systemd}/example/systemd/system
+          analyze() { ${withRoot} systemd-analyze "$@"; }
+          analyze verify --man=no --recursive-errors=no aspen{,-ready,-connect,-backup,-backup-follow}.service aspen-backup.timer
+          analyze security --offline=true --threshold=15 aspen.service
+          analyze security --offline=true --threshold=15 aspen-connect.service
+          touch $out
+        '';
   };
-
-  # Options and values of the releases.
-  releases = pkgs.callPackage ./releases.nix { module = self.nixosModules.aspen; };
-
-  schedules = pkgs.callPackage ./schedules.nix { };
-
-  configurations = pkgs.callPackage ./configurations.nix { module = self.nixosModules.aspen; };
-
-  monitoring = pkgs.callPackage ../monitoring/check.nix { module = self.nixosModules.aspen; };
-
-  # The units, by the systemd of this nixpkgs.
-  units =
-    pkgs.runCommand "aspen-units" { nativeBuildInputs = [ pkgs.systemd ]; }
-      # bash
-      ''
-        export SYSTEMD_UNIT_PATH=${own.aspen-node}/lib/systemd/system:${pkgs.systemd}/example/systemd/system
-        analyze() { ${withRoot} systemd-analyze "$@"; }
-        analyze verify --man=no --recursive-errors=no aspen{,-ready,-connect,-backup,-backup-follow}.service aspen-backup.timer
-        analyze security --offline=true --threshold=15 aspen.service
-        analyze security --offline=true --threshold=15 aspen-connect.service
-        touch $out
-      '';
-}
-// lib.listToAttrs (map (name: lib.nameValuePair "vm-${name}" (scenario name)) scenarios)
+in
+untimed // timed
