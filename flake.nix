@@ -44,6 +44,11 @@
           };
       };
 
+      templates.default = {
+        path = ./nixos/template;
+        description = "Three NixOS machines that form an Aspen cluster";
+      };
+
       apps = eachSystem (pkgs: own: import ./nixos/packages/apps.nix { inherit lib pkgs own; });
 
       checks = eachSystem (

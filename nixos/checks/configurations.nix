@@ -3,6 +3,7 @@
 {
   lib,
   nixos,
+  nixpkgs,
   runCommand,
   module,
 }:
@@ -85,6 +86,12 @@ let
   };
   inherit (systems) berlin home named;
 
+  template = (import ../template/flake.nix).outputs {
+    inherit nixpkgs;
+    aspen.nixosModules.default = module;
+  };
+  rome = template.nixosConfigurations.rome.config;
+
   settings = system: system.services.aspen.settings;
   file = system: system.environment.etc."aspen/aspen.toml".source;
   expect = expr: expected: { inherit expr expected; };
@@ -95,7 +102,7 @@ let
   failures = lib.runTests {
     "test: NixOS accepts each system" = expect (lib.concatMap (
       system: lib.catAttrs "message" (lib.filter (stated: !stated.assertion) system.assertions)
-    ) (lib.attrValues systems)) [ ];
+    ) (lib.attrValues systems ++ [ rome ])) [ ];
 
     "test: berlin serves the relay" = expect (settings berlin).serve_relay "[::]:4602";
     "test: berlin opens the relay's port" = expect berlin.networking.firewall.allowedTCPPorts [ 4602 ];
@@ -107,6 +114,10 @@ let
     "test: a peer has a host name" = expect (lib.head (settings home).peers).addresses [
       "berlin.example.com:4601"
     ];
+
+    "test: the template lists each of its machines" = expect (settings rome).initial_cluster (
+      map (name: "${name}.example.com") (lib.attrNames template.nixosConfigurations)
+    );
 
     "test: the initial cluster" = expect (settings named).initial_cluster names;
     "test: the peer port is open" = expect named.networking.firewall.allowedUDPPorts [ 4601 ];

@@ -127,7 +127,10 @@ let
 
     schedules = pkgs.callPackage ./schedules.nix { };
 
-    configurations = pkgs.callPackage ./configurations.nix { module = self.nixosModules.aspen; };
+    configurations = pkgs.callPackage ./configurations.nix {
+      inherit (self.inputs) nixpkgs;
+      module = self.nixosModules.aspen;
+    };
 
     monitoring = pkgs.callPackage ../monitoring/check.nix { module = self.nixosModules.aspen; };
 

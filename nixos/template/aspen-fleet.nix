@@ -1,0 +1,18 @@
+# The cluster, which is the same on all machines.
+{
+  services.aspen = {
+    enable = true;
+    openFirewall = true;
+    initialCluster = [
+      "berlin.example.com"
+      "paris.example.com"
+      "rome.example.com"
+    ];
+    # Generate it once, and copy it to each machine: (umask 077; head -c 32 /dev/urandom | base64 >aspen-cluster-secret)
+    clusterSecretFile = "/etc/aspen-cluster-secret";
+
+    # Once the cluster runs, these stop a deployment at the first broken machine, and prevent a new, empty cluster.
+    # ready.enable = true;
+    # settings.bootstrap = "manual";
+  };
+}

@@ -1,0 +1,11 @@
+# Replace this with the configuration of rome, including its hardware-configuration.nix.
+{
+  nixpkgs.hostPlatform = "x86_64-linux";
+  boot.loader.systemd-boot.enable = true;
+  fileSystems."/" = {
+    label = "nixos";
+    fsType = "ext4";
+  };
+  services.openssh.enable = true;
+  system.stateVersion = "26.05";
+}
