@@ -17,7 +17,7 @@ let
   secrets = import ./secrets.nix { inherit lib cfg; };
 
   digest = lines: builtins.hashString "sha256" (lib.concatLines ([ "${cfg.package}" ] ++ lines));
-  lines = lib.splitString "\n" overrides.text;
+  lines = lib.filter (line: !lib.hasPrefix "WantedBy=" line) (lib.splitString "\n" overrides.text);
   # Before RefreshOnReload=, systemd copies credentials only at a start.
   refreshesSecrets = lib.versionAtLeast config.systemd.package.version "260";
 
