@@ -36,9 +36,6 @@ with subtest("a switch that would restart the node fails each time, and the old 
     assert pids() == first_pids
     put(node1, "after", "refusal")
 
-with subtest("status and doctor show the refused reload"):
-    node3.succeed("(aspen status || true) | grep -i reload", "(aspen doctor || true) | grep -i reload")
-
 with subtest("a rollback with the right secret restarts nothing"):
     for machine in FLEET:
         machine.succeed(f"cp -p {SECRET}.good {SECRET}")
@@ -52,3 +49,9 @@ with subtest("a refused switch restarts the node when it is repeated with the ri
     node1.succeed(f"cp -p {SECRET}.good {SECRET}", switch_command("tuned"))
     assert pids()[0] != first_pids[0]
     assert get(node1, "after") == "refusal"
+
+with subtest("status and doctor show a refused reload"):
+    node3.succeed(f"echo short >{SECRET}")
+    node3.fail("systemctl reload aspen")
+    for command in ["status", "doctor"]:
+        wait(node3, f"(aspen {command} 2>&1 || true) | grep -i reload")
