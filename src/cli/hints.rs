@@ -99,11 +99,12 @@ impl Reach {
 
     /// Adds the flags to the commands that a message has between backquotes.
     pub(super) fn complete(&self, message: &str) -> String {
-        let parts = message.split('`').enumerate().map(|(number, part)| match part.strip_prefix("aspen ") {
-            Some(command) if number % 2 == 1 && is_for_same_cluster(command) => {
+        let parts: Vec<&str> = message.split('`').collect();
+        let parts = parts.iter().enumerate().map(|(number, part)| match part.strip_prefix("aspen ") {
+            Some(command) if number % 2 == 1 && is_for_same_cluster(command, parts.get(number + 1)) => {
                 self.complete_command(command).into()
             }
-            _ => Cow::from(part),
+            _ => Cow::from(*part),
         });
         parts.collect::<Vec<_>>().join("`")
     }
@@ -133,9 +134,11 @@ impl Reach {
     }
 }
 
-/// False also for the mere name of a command, and for `aspen ticket`, which is run on the node that is to be added.
-fn is_for_same_cluster(command: &str) -> bool {
-    if command == "ticket" || FOR_ELSEWHERE.iter().any(|start| command.starts_with(start)) {
+/// False also for the mere name of a command, for `aspen ticket`, which is run on the node that is to be added, and if
+/// the text that follows says on which node to run it.
+fn is_for_same_cluster(command: &str, following: Option<&&str>) -> bool {
+    let names_a_node = command != "init" && following.is_some_and(|text| text.starts_with(" on "));
+    if names_a_node || command == "ticket" || FOR_ELSEWHERE.iter().any(|start| command.starts_with(start)) {
         return false;
     }
     // A placeholder such as ID is not a valid value.
@@ -177,7 +180,7 @@ mod tests {
         ] {
             assert_eq!(reach.complete(advice), completed);
         }
-        let unchanged = "`aspen ticket new` there, aspen status, `aspen backup`, `aspen txn --help`";
+        let unchanged = "`aspen ticket new` there, `aspen doctor` on node 2, aspen status, `aspen backup`, `aspen txn --help`";
         assert_eq!(reach.complete(unchanged), unchanged);
     }
 }
