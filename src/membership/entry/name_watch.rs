@@ -17,6 +17,7 @@ use super::names::{assign, member_at};
 use super::newcomer::{DIALED_AS_VALID, RETRY_INTERVAL};
 use super::{Action, Context, Failure, Level, Observation, Record};
 use crate::bootstrap::by_name::{Decision, Polled, Reached, Standing, decide};
+use crate::history::findings::OTHER_CLUSTER_ACTION;
 
 /// The codes of the findings about listed names.
 pub(super) const LISTS_OTHER_CLUSTER: &str = "other_cluster";
@@ -104,8 +105,12 @@ impl NameWatch {
                 let message = format!(
                     "{name} is listed in initial_cluster, but its node belongs to another cluster, so the two hold different data"
                 );
-                let action = "keep one of the clusters: move the data directories of the other's nodes aside, and start them again";
-                split.push(Finding::new(Severity::Critical, LISTS_OTHER_CLUSTER, message, action));
+                split.push(Finding::new(
+                    Severity::Critical,
+                    LISTS_OTHER_CLUSTER,
+                    message,
+                    OTHER_CLUSTER_ACTION,
+                ));
             }
             if let Some(message) = mismatch(node, name, reached) {
                 let began = self.mismatched_since.get(name).copied().unwrap_or(cx.now);

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use aspen_model::{Finding, NodeId, Severity};
+use aspen_model::{Finding, NodeId, Revision, Severity};
 use aspen_store::metadata::proofs::Exclusion;
 use aspen_store::suggest::{offline_command, quoted_absolute};
 
@@ -17,6 +17,9 @@ pub const NODE_DIVERGED: &str = "node_diverged";
 
 /// The code of the finding that names the directory to recover.
 pub const TOO_MANY_ROLLED_BACK: &str = "too_many_rolled_back";
+
+/// What to do about a machine that runs in another cluster.
+pub(crate) const OTHER_CLUSTER_ACTION: &str = "if a machine runs without its volume, stop its node and mount that. Otherwise keep one of the clusters: `aspen status` on each side shows how far its data goes. Stop the nodes of the other, move their data directories aside, and start them again";
 
 /// What the advice depends on.
 #[derive(Clone, Copy)]
@@ -36,6 +39,14 @@ impl Setting<'_> {
         };
         let dir = quoted_absolute(self.dir);
         format!("stop this node, run `mv {dir} {dir}.old`, and start it {how}")
+    }
+
+    /// What an operator can do with a directory whose writes the cluster may lack.
+    fn choices(&self) -> String {
+        let (rejoin, recover) = (self.rejoin(), offline_command("recover", self.dir));
+        format!(
+            "To keep the cluster's history, {rejoin}. To read the lost writes, run `aspen-node recover` on a copy of the old directory while the cluster serves, and start a node on that. To keep this node's history instead, stop all members, run `{recover}`, and join the others again"
+        )
     }
 }
 
@@ -77,10 +88,9 @@ impl Participation {
                 "node {} has met the machine of node {other} in cluster {cluster_id}, so the two hold different data",
                 own.node_id()
             );
-            let action = "if a machine runs without its volume, stop its node and mount that. Otherwise keep one of the clusters: stop the nodes of the other, move their data directories aside, and start them again";
-            Finding::new(Severity::Critical, "other_cluster", message, action)
+            Finding::new(Severity::Critical, "other_cluster", message, OTHER_CLUSTER_ACTION)
         });
-        let exclusion = self.proofs().exclusion.map(|exclusion| excluded(own, exclusion, setting));
+        let exclusion = self.proofs().exclusion.map(|exclusion| self.excluded(own, exclusion, setting));
         let differing = self.differing().filter(|_| self.stage() != Stage::Diverged).map(|(other, _)| {
             let [low, high] = [own.node_id().min(other), own.node_id().max(other)];
             let message = format!(
@@ -103,8 +113,11 @@ impl Participation {
         // A node with an old membership may be a voter of nothing else.
         let is_served = self.testimonies().any(|(_, it)| it.prospect == Prospect::Serves);
         // A sole voter is barred only by a later history, whose members may no longer call it.
-        let is_alone = own.membership.voter_ids().eq([own.node_id()]);
-        if own.is_quorum(|voter| !barred.contains(&voter)) || is_served || own.has_leader || is_alone {
+        if own.is_quorum(|voter| !barred.contains(&voter))
+            || is_served
+            || own.has_leader
+            || own.is_sole_voter()
+        {
             return None;
         }
         let logs = self.testimonies().map(|(other, it)| (it.end, other.introduction.node_id));
@@ -118,33 +131,44 @@ impl Participation {
         );
         Some(Finding::new(Severity::Critical, TOO_MANY_ROLLED_BACK, message, action))
     }
-}
 
-fn excluded(own: &Own, exclusion: Exclusion, setting: Setting<'_>) -> Finding {
-    let (node_id, held, rejoin) = (own.node_id(), own.revision, setting.rejoin());
-    match exclusion {
-        Exclusion::RolledBack { witness } => {
-            let message = format!(
-                "{}: it ends at revision {held}, and node {witness} has seen more of it. It no longer votes or serves",
-                rolled_back(node_id)
-            );
-            let action = format!(
-                "if its current directory still exists, stop this node and put that back. Otherwise it gets a new ID by itself, unless `healing` is off. In that case run `aspen member remove {node_id}` and `aspen ticket new` on a member, move this directory aside, and start the node with `--join TICKET`"
-            );
-            Finding::new(Severity::Critical, NODE_ROLLED_BACK, message, action)
-        }
-        Exclusion::Diverged { other, revision } => {
-            let theirs = revision
-                .map(|revision| format!(", which had reached revision {revision}"))
-                .unwrap_or_default();
-            let message = format!(
-                "node {node_id} has stopped serving and keeps its data, because it holds committed writes that its cluster lacks. Its data ends at revision {held}, and node {other} has another history{theirs}"
-            );
-            let recover = offline_command("recover", setting.dir);
-            let action = format!(
-                "this directory may hold the only copy of those writes. To keep the cluster's history, {rejoin}. To read the lost writes, run `aspen-node recover` on a copy of the old directory while the cluster serves, and start a node on that. To keep this node's history instead, stop all members, run `{recover}`, and join the others again"
-            );
-            Finding::new(Severity::Critical, NODE_DIVERGED, message, action)
+    fn excluded(&self, own: &Own, exclusion: Exclusion, setting: Setting<'_>) -> Finding {
+        let (node_id, held, choices) = (own.node_id(), own.revision, setting.choices());
+        let reached = |revision: Option<Revision>| {
+            revision.map(|revision| format!(", which had reached revision {revision}")).unwrap_or_default()
+        };
+        match exclusion {
+            // It has led since its start, so it has entries of its own and cannot heal, even if no client has written.
+            Exclusion::RolledBack { witness } if own.is_sole_voter() => {
+                let stated = self.testimonies().find(|(it, _)| it.introduction.node_id == witness);
+                let message = format!(
+                    "{} to a time when it was the only voter, and has gone on alone from there. It no longer serves. Its data ends at revision {held}, and node {witness} has a later history{}",
+                    rolled_back(node_id),
+                    reached(stated.map(|(_, testimony)| testimony.revision))
+                );
+                let action = format!(
+                    "this directory has the only copy of any write that it has accepted since the rollback, so keep it. If the current directory still exists, stop this node and start it on that. {choices}"
+                );
+                Finding::new(Severity::Critical, NODE_ROLLED_BACK, message, action)
+            }
+            Exclusion::RolledBack { witness } => {
+                let message = format!(
+                    "{}: it ends at revision {held}, and node {witness} has seen more of it. It no longer votes or serves",
+                    rolled_back(node_id)
+                );
+                let action = format!(
+                    "if its current directory still exists, stop this node and put that back. Otherwise it gets a new ID by itself, unless `healing` is off. In that case run `aspen member remove {node_id}` and `aspen ticket new` on a member, move this directory aside, and start the node with `--join TICKET`"
+                );
+                Finding::new(Severity::Critical, NODE_ROLLED_BACK, message, action)
+            }
+            Exclusion::Diverged { other, revision } => {
+                let message = format!(
+                    "node {node_id} has stopped serving and keeps its data, because it holds committed writes that its cluster lacks. Its data ends at revision {held}, and node {other} has another history{}",
+                    reached(revision)
+                );
+                let action = format!("this directory may hold the only copy of those writes. {choices}");
+                Finding::new(Severity::Critical, NODE_DIVERGED, message, action)
+            }
         }
     }
 }

@@ -97,6 +97,10 @@ impl Own {
         self.membership.get_joint_config().iter().all(is_majority)
     }
 
+    pub(super) fn is_sole_voter(&self) -> bool {
+        self.membership.voter_ids().eq([self.node_id()])
+    }
+
     pub(super) fn is_voter(&self, node_id: NodeId) -> bool {
         self.membership.voter_ids().any(|voter| voter == node_id)
     }

@@ -271,7 +271,6 @@ fn is_sole_voters_future(own: &Own, meeting: &Meeting<'_>, testimony: &Testimony
     if planted::has(Bug::SoleVoterIgnoresMembers) {
         return false;
     }
-    let is_sole_voter = own.membership.voter_ids().eq([own.node_id()]);
     let is_later =
         |theirs: LogId| own.membership.log_id().is_none_or(|own| theirs > own || theirs.index > own.index);
     // A node with an earlier membership and a shorter log may itself be left over from a history that was given up.
@@ -280,5 +279,5 @@ fn is_sole_voters_future(own: &Own, meeting: &Meeting<'_>, testimony: &Testimony
     // Without a lineage, a purged entry counts as contained. But a history has no membership after its last one.
     let index = |membership: Option<LogId>| membership.map(|it| it.index);
     let lacks_membership = index(testimony.membership) > index(*own.membership.log_id());
-    is_sole_voter && (lacks_membership || meeting.is_ahead_or_apart() && comes_later)
+    own.is_sole_voter() && (lacks_membership || meeting.is_ahead_or_apart() && comes_later)
 }

@@ -375,4 +375,5 @@ fn a_barred_sole_voter_is_not_named_for_a_recovery() {
     node.meets_so(&introduction(3, 5), |it| (it.relation, it.is_unknown) = (Some(Relation::Twin), true));
     node.restart();
     assert!(node.says().contains("was rolled back") && !node.says().contains("has the newest data"));
+    assert!(node.says().contains("the only copy") && !node.says().contains("new ID by itself"));
 }
