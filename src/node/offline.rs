@@ -449,7 +449,9 @@ fn survivor(dir: &Path, plan: &RecoveryPlan) -> String {
     line(String::new());
     line("what may be lost:".to_owned());
     let voters = members.iter().filter(|member| member.is_voter).count();
-    if members.iter().any(|member| member.node_id == *node_id && member.is_voter) && voters == 1 {
+    if plan.is_excluded {
+        line("  all writes that only the other members have. They have shown that this node lacks some of their history.".to_owned());
+    } else if members.iter().any(|member| member.node_id == *node_id && member.is_voter) && voters == 1 {
         line("  nothing: this node is the only voter, so it has every acknowledged write".to_owned());
     } else {
         line(format!(

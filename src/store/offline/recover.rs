@@ -105,7 +105,7 @@ pub struct RecoveryPlan {
     /// Whether the lost cluster had begun to remove the survivor.
     is_departing: bool,
     /// Whether it may no longer serve in that cluster.
-    is_excluded: bool,
+    pub is_excluded: bool,
     applied: Option<LogId>,
     to: Option<ClusterId>,
     public_key: PublicKey,
