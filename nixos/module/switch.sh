@@ -5,6 +5,7 @@
 # The node's runtime directory, which systemd removes when the node ends.
 STARTED=/run/aspen/nixos-started
 LOADED=/run/aspen/nixos-loaded
+RESULT=/run/aspen/reload
 
 # digest PREFIX PATTERN: identifies a configuration together with the credentials whose names match.
 digest() {
@@ -36,6 +37,21 @@ find_secrets() {
 
 check() { find_secrets && aspen-node --config /etc/aspen/aspen.toml --check-config; }
 
+# Does what ExecReload= does in the package's unit. The signal comes first, so that the node itself reports a refusal.
+reload() {
+  if [[ ! -e $RESULT ]]; then
+    # Releases before 0.1.4 write no result.
+    kill -HUP "$MAINPID" && check
+    return
+  fi
+  : >"$RESULT" && kill -HUP "$MAINPID" || return
+  for _ in {1..600}; do
+    if [[ -s $RESULT ]]; then break; fi
+    sleep 0.1
+  done
+  find_secrets && [[ $(<"$RESULT") == applied ]]
+}
+
 case $1 in
   start)
     find_secrets
@@ -44,9 +60,7 @@ case $1 in
     ;;
   reload)
     rm --force "$LOADED"
-    # The signal comes first, so that the node itself reports a refusal.
-    kill -HUP "$MAINPID"
-    check || exit
+    reload || exit
     reload_digest >"$LOADED"
     ;;
   check)

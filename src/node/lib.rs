@@ -99,7 +99,7 @@ pub fn run(
     announce: fn(&Banner),
 ) -> LocalBoxFuture<'static, Result<(), NodeError>> {
     aspen_raft::ticks::align();
-    // The gauge of refused reloads exists from the start.
+    // The gauge of refused reloads and the file with their result exist from the start.
     around.source.finish();
     let readiness = Readiness::start(stop.asked.clone(), around.source.unapplied.subscribe());
     #[cfg(feature = "hiqlite")]

@@ -74,6 +74,7 @@ impl SettingsSource {
     pub(super) fn finish(&self) {
         self.unapplied.send_replace(None);
         metrics::gauge!("aspen_reload_is_refused").set(0.0);
+        systemd::settings_applied();
     }
 
     fn refuse(&self, error: &anyhow::Error) {
@@ -82,6 +83,7 @@ impl SettingsSource {
         tracing::error!(
             "cannot reload the configuration: {error}. The current settings stay in effect; fix the configuration, then send SIGHUP again (`systemctl reload aspen`)"
         );
+        systemd::settings_refused();
     }
 
     /// Waits until a reload is asked for, and the settings are valid.

@@ -6,10 +6,10 @@
 //! # Invariants
 //! Asking the core is bounded by half the watchdog's time, so that one slow answer is no death sentence.
 
-use std::env;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
+use std::{env, fs};
 
 use aspen_access::notify_socket::{self, NOTIFY_SOCKET};
 use aspen_client::printable;
@@ -25,6 +25,10 @@ use crate::logging::LogControl;
 
 /// Pause between two status reports to systemd.
 const SYSTEMD_STATUS_INTERVAL_MS: u64 = 1_000;
+
+/// The file in the runtime directory with the result of the last reload. The unit's `ExecReload` empties it, sends the
+/// signal, and waits for a result. Its name and its words must stay stable.
+const RELOAD_RESULT_FILE: &str = "reload";
 
 /// What `systemctl status` shows for this process.
 static LAST_STATUS: Mutex<Option<String>> = Mutex::new(None);
@@ -76,6 +80,28 @@ pub fn reloading() {
     match NotifyState::monotonic_usec_now() {
         Ok(now) => notify(&[NotifyState::Reloading, now]),
         Err(_) => notify(&[NotifyState::Reloading]),
+    }
+}
+
+/// Lets `systemctl reload` succeed.
+pub(crate) fn settings_applied() {
+    write_reload_result("applied\n");
+}
+
+/// Lets `systemctl reload` fail, which no notification can.
+pub(crate) fn settings_refused() {
+    write_reload_result("refused\n");
+}
+
+/// The runtime directory is in memory, so this does not block.
+fn write_reload_result(result: &str) {
+    if let Some(path) = runtime_directory().map(|dir| dir.join(RELOAD_RESULT_FILE))
+        && let Err(error) = fs::write(&path, result)
+    {
+        tracing::warn!(
+            "cannot write {}, so `systemctl reload` may report a wrong result: {error}. Check the unit's RuntimeDirectory",
+            path.display()
+        );
     }
 }
 

@@ -1,8 +1,9 @@
-//! `aspen wait-ready`, and reloads of nodes that are not ready.
+//! `aspen wait-ready`, the result of `systemctl reload`, and reloads of nodes that are not ready.
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
+use std::process::Command;
 
 use crate::support::node::Node;
 use crate::support::tunnel::aspen;
@@ -56,6 +57,35 @@ fn a_node_is_ready_only_while_it_serves() {
     }
     node.kill();
     await_output(dir, BY_SOCKET, 3, "it does not answer on ready.sock");
+}
+
+/// Runs the unit's `ExecReload` lines as systemd does, and returns whether all of them succeed.
+fn unit_reloads(node: &Node, dir: &Path) -> bool {
+    let unit = include_str!("../../../nixos/units/aspen.service")
+        .replace("%t/aspen", dir.to_str().unwrap())
+        .replace("$MAINPID", &node.pid().to_string())
+        .replace("/bin/kill", "kill")
+        .replace("$$", "$");
+    let mut lines = unit.lines().filter_map(|line| line.strip_prefix("ExecReload="));
+    lines.all(|line| Command::new("sh").args(["-c", line]).status().unwrap().success())
+}
+
+#[test]
+fn the_units_reload_fails_exactly_if_the_node_refuses_it() {
+    let temporary = tempfile::tempdir().unwrap();
+    let dir = temporary.path();
+    let config = dir.join("aspen.toml");
+    fs::write(&config, "").unwrap();
+    let mut node = in_unit(Node::new(1, dir, &["--config", config.to_str().unwrap()]), dir);
+    node.start_serving();
+    // A start would accept the token, so only the running node knows that it cannot be turned on.
+    let token = format!("http_token_file = '{}'", secret(dir, "a-token-of-enough-bytes"));
+    for (settings, is_applied) in
+        [(token.as_str(), false), ("leader_priority = 2", true), ("no_such_setting = 1", false), ("", true)]
+    {
+        fs::write(&config, settings).unwrap();
+        assert_eq!(unit_reloads(&node, dir), is_applied, "{settings}");
+    }
 }
 
 #[test]
