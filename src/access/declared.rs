@@ -25,7 +25,12 @@ pub struct Declared {
 impl Declared {
     /// Whether nothing is declared. Authentication needs a user.
     pub fn is_empty(&self) -> bool {
-        self.users.is_empty() && self.roles.is_empty()
+        self.users.is_empty() && self.skipped.is_empty() && self.roles.is_empty()
+    }
+
+    /// The names of all users, also of the skipped ones.
+    pub fn names(&self) -> impl Iterator<Item = &String> {
+        self.users.keys().chain(self.skipped.keys())
     }
 }
 

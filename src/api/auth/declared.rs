@@ -162,7 +162,7 @@ impl Rounds {
         }
 
         let entries = findings::entries(declared);
-        let names = declared.users.keys().map(|name| findings::user_entry(name));
+        let names = declared.names().map(|name| findings::user_entry(name));
         let report = UsersReport {
             auth_revision: Some(stored.revision),
             entries: entries.iter().map(|(digest, _)| *digest).chain(names).collect(),
@@ -231,7 +231,7 @@ fn read(reader: &StateReader, declared: &Declared) -> Result<Stored, StateError>
     // The mark comes first: if the rows are newer, every change is refused as outdated.
     let (mark, view) = (reader.auth_mark(), reader.auth());
     let mut stored = Stored { revision: mark.revision, is_enabled: mark.is_enabled, ..Stored::default() };
-    for name in declared.users.keys() {
+    for name in declared.names() {
         stored.users.extend(view.user(name)?.map(|user| (name.clone(), user)));
     }
     for name in declared.roles.keys().chain(declared.users.values().flat_map(|user| &user.roles)) {

@@ -92,8 +92,9 @@ pub(super) fn plan(declared: &Declared, stored: &Stored, passwords: &Passwords, 
             }
         }
     }
+    let lacks_root = declared.skipped.contains_key(ROOT) && !stored.users.contains_key(ROOT);
     // Authentication makes the node ready, and programs that wait for that need their users.
-    plan.enables_auth = declared.enables_auth && !stored.is_enabled && plan.to_hash.is_empty();
+    plan.enables_auth = declared.enables_auth && !stored.is_enabled && plan.to_hash.is_empty() && !lacks_root;
     plan
 }
 

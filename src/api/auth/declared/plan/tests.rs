@@ -71,6 +71,17 @@ fn authentication_is_enabled_after_the_last_user() {
 }
 
 #[test]
+fn authentication_waits_for_a_skipped_root_only_if_that_does_not_exist() {
+    let mut case = Case::default();
+    case.declared.enables_auth = true;
+    case.declared.skipped.insert(ROOT.to_owned(), "missing".into());
+    assert!(!case.declared.is_empty());
+    assert!(case.plan().is_idle());
+    case.stored.users.insert(ROOT.to_owned(), User::default());
+    assert!(case.plan().enables_auth);
+}
+
+#[test]
 fn what_was_made_by_hand_stays() {
     let mut case = Case::default();
     case.declare(None, &["app"]);
