@@ -56,7 +56,10 @@ async fn list(client: &KvClient, terminal: &mut Terminal<'_>, json: bool) -> Res
     let now_ms = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis();
     let row = |ticket: &OutstandingTicket| {
         let left_ms = u128::from(ticket.expires_at_ms).saturating_sub(now_ms);
-        vec![ticket.id.to_string(), ticket.uses_left.to_string(), format!("in {}", span(left_ms / 1_000))]
+        // An expired ticket is listed while a node that has redeemed it can still join.
+        let expires =
+            if left_ms == 0 { "expired".to_owned() } else { format!("in {}", span(left_ms / 1_000)) };
+        vec![ticket.id.to_string(), ticket.uses_left.to_string(), expires]
     };
     terminal.table(&["ID", "USES LEFT", "EXPIRES"], tickets.iter().map(row))
 }
