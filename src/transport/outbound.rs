@@ -51,9 +51,10 @@ impl Outbound {
         Self { failures, has_relays: false, resolver, trust, gateway: None }
     }
 
-    /// Reads the proxy variables. It fails if one is set and no port opens on loopback.
+    /// Reads the proxy variables and the system's CAs. It fails if one is set and no port opens on loopback.
     pub(crate) async fn with_relays() -> io::Result<Self> {
         let mut outbound = Self { has_relays: true, ..Self::without_relays() };
+        outbound.trust.load().await?;
         // A relay's connection is a tunnel whatever its scheme, so any of the variables applies.
         let variables = ["HTTPS_PROXY", "HTTP_PROXY", "ALL_PROXY"];
         if let Some(proxy) = Proxy::find(&variables, &|name| std::env::var(name).ok()) {

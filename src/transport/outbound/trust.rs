@@ -1,5 +1,6 @@
 //! Verifies certificates against the system's CAs and the public ones that are built in, and notes each result.
 
+use std::io;
 use std::sync::{Arc, OnceLock};
 
 use aspen_client::tls::{CaFile, provider};
@@ -15,7 +16,7 @@ use crate::cause::Cause;
 
 #[derive(Debug)]
 pub(super) struct SystemTrust {
-    /// Most nodes never need it, and reading the CAs opens hundreds of files.
+    /// A node without relays never needs it, and reading the CAs opens hundreds of files.
     verifier: OnceLock<CaFile>,
     failures: Failures,
 }
@@ -23,6 +24,12 @@ pub(super) struct SystemTrust {
 impl SystemTrust {
     pub(super) fn new(failures: Failures) -> Arc<Self> {
         Arc::new(Self { verifier: OnceLock::new(), failures })
+    }
+
+    /// Reads the CAs now, because a handshake would read them on a thread that serves probes.
+    pub(super) async fn load(self: &Arc<Self>) -> io::Result<()> {
+        let trust = self.clone();
+        Ok(tokio::task::spawn_blocking(move || _ = trust.verifier()).await?)
     }
 
     pub(super) fn for_iroh(self: &Arc<Self>) -> CaTlsConfig {
