@@ -17,7 +17,7 @@ pub(super) fn refused(node: &str) -> Finding {
 }
 
 pub(super) fn skipped_users(node: &str, declared: &Declared) -> Vec<Finding> {
-    let action = "put the password into that file or systemd credential, and reload the node (`systemctl reload aspen`). Until then, the node neither creates nor changes that user";
+    let action = "put the password into that file or systemd credential, and reload the node (`systemctl reload aspen`). Before systemd 260, a credential needs a restart instead. Until then, the node neither creates nor changes that user";
     let findings = declared.skipped.iter().take(SKIPPED_USERS_MAX_COUNT).map(|(user, path)| {
         let message = format!(
             "node {node} skips the declared user {user}, because its password_file {} is missing or empty",
