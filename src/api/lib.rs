@@ -60,7 +60,7 @@ use self::middleware::body::BodyMemory;
 use self::middleware::cluster_id::OwnCluster;
 use self::server::connection::Connection;
 pub use self::server::tls::expiry::{CertificateRole, Expiry};
-pub use self::server::tls::{Tls, TlsPaths};
+pub use self::server::tls::{Tls, TlsPaths, TlsProblem};
 pub use client_urls::ClientUrls;
 use error::ApiError;
 use etcd::Etcd;

@@ -143,7 +143,6 @@ impl Reload {
             self.report();
             self.source.begin().await;
             systemd::reloading();
-            self.tls.iter().for_each(Tls::reload);
             match self.read().await.and_then(|read| self.put_in_force(read)) {
                 Ok(()) => self.source.finish(),
                 Err(error) => self.source.refuse(&error),
@@ -157,6 +156,7 @@ impl Reload {
         let (loaded, access) = self.source.read().await?;
         let reload = self.clone();
         let read = move || -> Result<_, anyhow::Error> {
+            reload.tls.as_ref().map_or(Ok(()), Tls::reload)?;
             loaded.config.file_warnings().iter().for_each(|warning| tracing::warn!("{warning}"));
             let members = MemberSettings::of(&loaded.config, loaded.config.listed_peers()?)?;
             Ok((access, members, reload.has_new_ticket(&loaded.config), loaded))

@@ -19,7 +19,7 @@ use rustls::server::danger::ClientCertVerifier;
 use rustls::{CertificateError, ServerConfig};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
-use tokio::sync::{Notify, watch};
+use tokio::sync::watch;
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 use x509_parser::certificate::Validity;
@@ -54,7 +54,6 @@ pub struct Tls(Arc<Inner>);
 struct Inner {
     paths: TlsPaths,
     in_force: watch::Sender<Loaded>,
-    asked: Notify,
     clients: Mutex<ExpiringClients>,
 }
 
@@ -67,6 +66,20 @@ struct Loaded {
     expiries: Vec<Expiry>,
     /// The node's certificates and the authorities of clients, to tell whether the files have changed.
     certificates: Vec<CertificateDer<'static>>,
+}
+
+/// What is wrong with the files.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum TlsProblem {
+    /// One cannot be read.
+    #[error("{0}. The previous certificate stays in use until the files are fixed")]
+    Unusable(String),
+    /// The chain is outside its dates, and the previous one is better.
+    #[error("{0}. The previous certificate stays in use until the files are fixed")]
+    Kept(String),
+    /// The chain in force is outside its dates.
+    #[error("{0}. Clients refuse it; replace the file")]
+    InForce(String),
 }
 
 /// The verified certificate of a client.
@@ -84,7 +97,7 @@ impl Tls {
     /// If one of them cannot be used.
     pub fn load(paths: TlsPaths) -> Result<Self, TlsFileError> {
         let in_force = watch::Sender::new(Loaded::read(&paths)?);
-        Ok(Self(Arc::new(Inner { paths, in_force, asked: Notify::new(), clients: Mutex::default() })))
+        Ok(Self(Arc::new(Inner { paths, in_force, clients: Mutex::default() })))
     }
 
     /// The certificates that have expired, or will within two weeks: those of the files and then those of connected clients,
@@ -96,9 +109,16 @@ impl Tls {
         in_force.expiries.iter().filter(|expiry| expiry.is_due()).cloned().chain(clients).collect()
     }
 
-    /// Has the files read now.
-    pub fn reload(&self) {
-        self.0.asked.notify_one();
+    /// Puts changed files in force now. It blocks.
+    ///
+    /// # Errors
+    /// If the new chain is outside its dates, so that the previous files stay in force, the CAs of clients included.
+    pub fn reload(&self) -> Result<(), TlsProblem> {
+        match self.refresh() {
+            Err(problem @ TlsProblem::Kept(_)) => Err(problem),
+            // New settings may name other files than these, and the node starts with an expired certificate.
+            Ok(()) | Err(TlsProblem::Unusable(_) | TlsProblem::InForce(_)) => Ok(()),
+        }
     }
 
     /// Puts changed files in force, and logs each problem once. It never ends.
@@ -114,9 +134,7 @@ impl Tls {
             }
             seen = problem;
             self.publish_expiries();
-            tokio::time::timeout(Duration::from_millis(FILES_CHECK_INTERVAL_MS), self.0.asked.notified())
-                .await
-                .ok();
+            tokio::time::sleep(Duration::from_millis(FILES_CHECK_INTERVAL_MS)).await;
         }
     }
 
@@ -134,10 +152,9 @@ impl Tls {
         self.0.clients.lock().expect("no code panics while it holds this lock")
     }
 
-    fn refresh(&self) -> Result<(), String> {
-        const KEPT: &str = "The previous certificate stays in use until the files are fixed";
+    fn refresh(&self) -> Result<(), TlsProblem> {
         let Inner { paths, in_force, .. } = &*self.0;
-        let new = Loaded::read(paths).map_err(|error| format!("{error}. {KEPT}"))?;
+        let new = Loaded::read(paths).map_err(|error| TlsProblem::Unusable(error.to_string()))?;
         let (path, first_invalid) = (paths.certificate.display(), new.first_invalid());
         let invalid = first_invalid.map(|position| {
             let Summary { subject, validity: Validity { not_before, not_after }, .. } = &new.chain[position];
@@ -146,14 +163,14 @@ impl Tls {
         // Clients may not need an expired CA at the end of both chains, so that one does not prevent a renewal.
         let is_worse = in_force.borrow().first_invalid().is_none_or(|old| first_invalid < Some(old));
         if let Some(invalid) = invalid.as_ref().filter(|_| is_worse) {
-            return Err(format!("{invalid}. {KEPT}"));
+            return Err(TlsProblem::Kept(invalid.clone()));
         }
         if new.certificates != in_force.borrow().certificates {
             let not_after = new.chain[0].validity.not_after;
             in_force.send_replace(new);
             tracing::info!("reloaded the TLS files; the certificate in {path} is valid until {not_after}");
         }
-        invalid.map_or(Ok(()), |invalid| Err(format!("{invalid}. Clients refuse it; replace the file")))
+        invalid.map_or(Ok(()), |invalid| Err(TlsProblem::InForce(invalid)))
     }
 
     /// Does the handshake. The caller limits its time.

@@ -175,6 +175,8 @@ async fn a_new_certificate_takes_effect_and_garbage_or_an_expired_one_does_not()
     assert_eq!(kept.post("maintenance/status", "").await, Some(200));
     new.issue(dir, "server", EXPIRED);
     logs("2001 +00:00. The previous certificate stays in use");
+    node.signal("HUP");
+    logs("cannot reload the configuration: the certificate");
     put(&node, files(dir, "old", None)).await.unwrap();
     assert_eq!(kept.post("maintenance/status", "").await, Some(200));
 
