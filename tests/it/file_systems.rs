@@ -100,7 +100,7 @@ fn directory_on_nfs_is_verified_only_while_its_node_is_stopped() {
     verify.args(["verify", "--data-dir"]).arg(&node.dir);
     node.start_serving();
     let refused = verify.output().unwrap();
-    assert!(String::from_utf8_lossy(&refused.stderr).contains("is in use"), "{refused:?}");
+    assert!(String::from_utf8_lossy(&refused.stderr).contains("stop it first"), "{refused:?}");
     assert!(node.terminate().success());
     let verified = verify.output().unwrap();
     assert!(verified.status.success(), "{verified:?}");

@@ -126,6 +126,7 @@ fn only_administrators_see_the_check_of_the_cluster_secret() {
 async fn nothing_on_a_removed_machine_lets_it_in_and_it_returns_once_it_is_reinstalled() {
     let mut machines = Machines::start(APP);
     await_login(&machines.nodes, "app", "old");
+    wait_until("its name is known", || administer(&machines.nodes[0], "member list").contains("m3"));
     let [others @ .., stolen] = &mut machines.nodes[..] else { unreachable!() };
     assert!(stolen.terminate().success());
     let [of_app, of_root] = tokens_from_disk(&stolen.dir, ["app", "root"]);
