@@ -138,16 +138,16 @@ impl Participation {
             revision.map(|revision| format!(", which had reached revision {revision}")).unwrap_or_default()
         };
         match exclusion {
-            // It has led since its start, so it has entries of its own and cannot heal, even if no client has written.
+            // It does not wait for the others before it leads, so it may have entries of its own.
             Exclusion::RolledBack { witness } if own.is_sole_voter() => {
                 let stated = self.testimonies().find(|(it, _)| it.introduction.node_id == witness);
                 let message = format!(
-                    "{} to a time when it was the only voter, and has gone on alone from there. It no longer serves. Its data ends at revision {held}, and node {witness} has a later history{}",
+                    "{} to a time when it was the only voter, and no longer serves. Its data ends at revision {held}, and node {witness} has a later history{}",
                     rolled_back(node_id),
                     reached(stated.map(|(_, testimony)| testimony.revision))
                 );
                 let action = format!(
-                    "this directory has the only copy of any write that it has accepted since the rollback, so keep it. If the current directory still exists, stop this node and start it on that. {choices}"
+                    "keep this directory, because it has the only copy of any write that it has accepted since. If the current directory still exists, stop this node and start it on that. Otherwise it heals only if it has committed nothing on its own. {choices}"
                 );
                 Finding::new(Severity::Critical, NODE_ROLLED_BACK, message, action)
             }
