@@ -47,6 +47,7 @@ async fn a_new_token_and_a_review_remove_all_that_the_thief_of_the_old_one_has_a
 
     println!("phase: members, tickets and peers are reviewed");
     assert!(listed(&nodes[0], "member list", "node_id").contains(&"4".to_owned()));
+    revoke_all_tickets(&nodes[0]);
     administer(&nodes[0], "member remove 4");
     revoke_all_tickets(&nodes[0]);
     let peers = get(&nodes[2], NEW_TOKEN, "/peers").ok();
