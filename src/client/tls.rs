@@ -19,7 +19,7 @@ use hyper_util::rt::TokioIo;
 use rustls::client::Resumption;
 use rustls::client::danger::ServerCertVerifier;
 use rustls::crypto::{CryptoProvider, ring};
-use rustls::pki_types::pem::{self, PemObject};
+use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::SingleCertAndKey;
 use rustls::{AlertDescription, ClientConfig, RootCertStore};
@@ -81,6 +81,11 @@ impl TlsFileError {
         Self::new(key, format!("it is not a key for the certificate in {} ({error})", certificate.display()))
     }
 
+    /// The error of a malformed certificate that has `before` others before it.
+    fn of_entry(path: &Path, before: usize) -> Self {
+        Self::new(path, format!("its certificate number {} is truncated or malformed", before + 1))
+    }
+
     /// The parser's own message is left out, because it may quote a line of a secret.
     fn of_pem(path: &Path, expected: &str) -> Self {
         Self::new(path, format!("it contains no {expected} in PEM format"))
@@ -104,9 +109,11 @@ fn read_pem(path: &Path) -> Result<Vec<u8>, TlsFileError> {
 /// # Errors
 /// If the file cannot be read or holds none.
 pub fn read_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsFileError> {
-    let all = CertificateDer::pem_slice_iter(&read_pem(path)?).collect::<Result<Vec<_>, _>>();
-    let all = all.and_then(|all| if all.is_empty() { Err(pem::Error::NoItemsFound) } else { Ok(all) });
-    all.map_err(|_| TlsFileError::of_pem(path, "certificate"))
+    let mut all = Vec::new();
+    for certificate in CertificateDer::pem_slice_iter(&read_pem(path)?) {
+        all.push(certificate.map_err(|_| TlsFileError::of_entry(path, all.len()))?);
+    }
+    if all.is_empty() { Err(TlsFileError::of_pem(path, "certificate")) } else { Ok(all) }
 }
 
 /// Reads a private key.

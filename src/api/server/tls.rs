@@ -166,7 +166,8 @@ impl Tls {
             return Err(TlsProblem::Kept(invalid.clone()));
         }
         if new.certificates != in_force.borrow().certificates {
-            let not_after = new.chain[0].validity.not_after;
+            let not_after =
+                new.chain.iter().map(|it| it.validity.not_after).min().expect("a chain is not empty");
             in_force.send_replace(new);
             tracing::info!("reloaded the TLS files; the certificate in {path} is valid until {not_after}");
         }

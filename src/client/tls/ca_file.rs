@@ -54,8 +54,8 @@ impl CaFile {
     /// If the file cannot be read, or a certificate in it is malformed.
     pub fn read(path: &Path) -> Result<Self, TlsFileError> {
         let mut file = Self::default();
-        for certificate in read_certificates(path)? {
-            file.add(certificate).map_err(|error| TlsFileError::new(path, error))?;
+        for (before, certificate) in read_certificates(path)?.into_iter().enumerate() {
+            file.add(certificate).map_err(|_| TlsFileError::of_entry(path, before))?;
         }
         Ok(file)
     }

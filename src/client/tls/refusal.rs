@@ -54,6 +54,9 @@ fn advice(cause: &Error, purpose: Purpose) -> &'static str {
         (Error::PathLenConstraintViolated, _) => {
             "its chain has more intermediate CAs than the pathlen of a CA allows. Have it signed by a CA further up"
         }
+        (Error::MaximumPathDepthExceeded, _) => {
+            "its chain has more than six intermediate CAs. Add one of them to the CA file"
+        }
         (Error::NameConstraintViolation, _) => {
             "a CA of its chain does not permit one of its names, or constrains email addresses, URIs or directory names, which Aspen cannot check. Issue it again with other names, or add the certificate itself to the CA file"
         }

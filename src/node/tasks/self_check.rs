@@ -66,9 +66,20 @@ impl SelfCheck {
                 None => dir.and_then(|dir| kept_copies(&node, dir)),
             },
         ];
-        let expiring = self.tls.iter().flat_map(Tls::expiring).take(CERTIFICATE_FINDINGS_MAX_COUNT);
-        expiring.map(|expiry| certificate(&node, expiry)).chain(findings.into_iter().flatten()).collect()
+        let expiring = certificates(&node, self.tls.as_ref().map(Tls::expiring).unwrap_or_default());
+        expiring.into_iter().chain(findings.into_iter().flatten()).collect()
     }
+}
+
+/// Names the first certificates. The last finding says if there are more.
+fn certificates(node: &str, expiring: Vec<Expiry>) -> Vec<Finding> {
+    let has_more = expiring.len() > CERTIFICATE_FINDINGS_MAX_COUNT;
+    let named = expiring.into_iter().take(CERTIFICATE_FINDINGS_MAX_COUNT);
+    let mut findings: Vec<Finding> = named.map(|expiry| certificate(node, expiry)).collect();
+    if let Some(last) = findings.last_mut().filter(|_| has_more) {
+        last.message.push_str(". More certificates expire soon, and are named once these are renewed");
+    }
+    findings
 }
 
 fn certificate(node: &str, Expiry { at, role, subject }: Expiry) -> Finding {
