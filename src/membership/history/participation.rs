@@ -79,7 +79,7 @@ pub struct Own {
     pub has_leader: bool,
     /// Whether it has applied all that a leader had committed at some time since its start.
     pub has_caught_up: bool,
-    /// Whether its disk lets it campaign.
+    /// Whether its disk lets it campaign, at least as a last resort.
     pub is_fit: bool,
     /// When Raft last heard each follower of this leader, or the leader of this follower.
     pub heard_at: BTreeMap<NodeId, Instant>,

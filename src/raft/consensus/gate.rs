@@ -7,18 +7,26 @@ use aspen_membership::history::testimony::Stage;
 
 use crate::RaftHandle;
 
+/// What a node's disk and its removal mean for elections.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Fitness {
+    Fit,
+    /// Its disk is full or slow, so it campaigns only if the others have elected no leader for a while.
+    LastResort,
+    Unfit,
+}
+
 /// See the module. Without a [`Guard`](crate::guard::Guard), the node is a member.
 #[derive(Debug)]
 pub(crate) struct Gate {
-    /// The stage, and whether the node is fit.
-    state: Mutex<(Stage, bool)>,
+    state: Mutex<(Stage, Fitness)>,
     /// Each request reads this.
     is_excluded: AtomicBool,
 }
 
 impl Default for Gate {
     fn default() -> Self {
-        Self { state: Mutex::new((Stage::Member, true)), is_excluded: AtomicBool::new(false) }
+        Self { state: Mutex::new((Stage::Member, Fitness::Fit)), is_excluded: AtomicBool::new(false) }
     }
 }
 
@@ -31,13 +39,14 @@ impl Gate {
         self.is_excluded.load(Ordering::Acquire)
     }
 
-    /// Whether neither its disk nor its removal keeps the node out of elections.
+    /// Whether neither its disk nor its removal keeps the node out of elections. A last resort counts, because it may hold
+    /// the only copy of a write, and starting voters must then wait for it.
     pub(crate) fn is_fit(&self) -> bool {
-        self.lock().1
+        self.lock().1 != Fitness::Unfit
     }
 
     pub(crate) fn may_campaign(&self) -> bool {
-        *self.lock() == (Stage::Member, true)
+        *self.lock() == (Stage::Member, Fitness::Fit)
     }
 
     pub(crate) fn set_stage(&self, raft: &RaftHandle, stage: Stage) {
@@ -45,17 +54,31 @@ impl Gate {
         self.change(raft, |state| state.0 = stage);
     }
 
-    pub(crate) fn set_fit(&self, raft: &RaftHandle, is_fit: bool) {
-        self.change(raft, |state| state.1 = is_fit);
+    pub(crate) fn set_fitness(&self, raft: &RaftHandle, fitness: Fitness) {
+        self.change(raft, |state| state.1 = fitness);
     }
 
-    fn change(&self, raft: &RaftHandle, change: impl FnOnce(&mut (Stage, bool))) {
+    fn change(&self, raft: &RaftHandle, change: impl FnOnce(&mut (Stage, Fitness))) {
         let mut state = self.lock();
         change(&mut state);
-        raft.runtime_config().elect(*state == (Stage::Member, true));
+        raft.runtime_config().elect(*state == (Stage::Member, Fitness::Fit));
     }
 
-    fn lock(&self) -> MutexGuard<'_, (Stage, bool)> {
+    fn lock(&self) -> MutexGuard<'_, (Stage, Fitness)> {
         self.state.lock().expect("no code panics while it holds this lock")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn voter_with_a_full_disk_is_waited_for_before_it_campaigns() {
+        let gate = Gate::default();
+        for (fitness, expected) in [(Fitness::LastResort, (true, false)), (Fitness::Unfit, (false, false))] {
+            gate.lock().1 = fitness;
+            assert_eq!((gate.is_fit(), gate.may_campaign()), expected);
+        }
     }
 }

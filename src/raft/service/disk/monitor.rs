@@ -18,6 +18,7 @@ use futures::future::BoxFuture;
 use tokio::task::JoinHandle;
 
 use crate::consensus::disk_reports::DISK_REPORT_INTERVAL_MS;
+use crate::consensus::gate::Fitness;
 use crate::consensus::observe::Route;
 use crate::forward::ForwardRequest;
 use crate::service::Services;
@@ -92,8 +93,11 @@ impl Watch {
             say(services.replica.node_id(), disk.medium(), before, &status);
             self.reported = None;
         }
-        let may_campaign = self.may_campaign(services, &status, now) && !services.replica.is_removed();
-        services.replica.freshness.gate.set_fit(&services.replica.raft, may_campaign);
+        services
+            .replica
+            .freshness
+            .gate
+            .set_fitness(&services.replica.raft, self.fitness(services, &status, now));
         if !status.state.may_lead() {
             match services.replica.route() {
                 Route::Remote(leader) => self.report(services, leader, status, now),
@@ -113,11 +117,18 @@ impl Watch {
     }
 
     /// Whether this node may stand for election.
-    fn may_campaign(&self, services: &Services, status: &DiskStatus, now: Instant) -> bool {
+    fn fitness(&self, services: &Services, status: &DiskStatus, now: Instant) -> Fitness {
         let replica = &services.replica;
         let leaderless = replica.freshness.last_heard().unwrap_or(now - self.started);
         let others_could = Duration::from_millis(replica.timings.quorum_lost_after_ms()) * 2;
-        status.state.may_lead() || (replica.disk.hanging(now).is_none() && leaderless >= others_could)
+        let is_healthy = status.state.may_lead();
+        if replica.is_removed() || (!is_healthy && replica.disk.hanging(now).is_some()) {
+            Fitness::Unfit
+        } else if is_healthy || leaderless >= others_could {
+            Fitness::Fit
+        } else {
+            Fitness::LastResort
+        }
     }
 
     async fn hand_over(&mut self, services: &Services, now: Instant) {
