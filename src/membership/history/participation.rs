@@ -370,7 +370,10 @@ impl Participation {
         if planted::has(Bug::BarredNodeVotes) && self.stage != Stage::Diverged {
             self.stage = Stage::Member;
         }
-        if self.stage == Stage::Deferring {
+        if own.has_leader {
+            // Catching up can take longer than a node defers, and the next election needs the whole time.
+            self.deferring_since = None;
+        } else if self.stage == Stage::Deferring {
             self.deferring_since.get_or_insert(own.now);
         }
     }

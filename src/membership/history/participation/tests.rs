@@ -283,6 +283,21 @@ fn a_starting_node_defers_to_a_longer_log_while_that_answers_and_can_win() {
 }
 
 #[test]
+fn only_time_without_a_leader_ends_the_deferring() {
+    let mut node = Node::new();
+    for (has_leader, seconds, expected) in
+        [(true, 60, Stage::Deferring), (false, 29, Stage::Deferring), (false, 2, Stage::Member)]
+    {
+        node.own.has_leader = has_leader;
+        for _ in 0..seconds {
+            node.meets(&introduction(3, 12));
+            node.after(SECOND, Event::Asked);
+        }
+        assert_eq!(node.machine.stage(), expected);
+    }
+}
+
+#[test]
 fn a_leader_ends_the_asking_unless_a_voter_may_know_better() {
     let led = |lead| {
         introduction(2, 10)
