@@ -59,6 +59,11 @@ impl Guard {
             self.step(Event::Tick).await;
             let stage = stages.borrow_and_update().0;
             self.publish(report, dir);
+            if stage == Stage::Deferring && before != stage {
+                tracing::info!(
+                    "another voter has a longer log, so this node supports no candidate with a shorter one until it has caught up"
+                );
+            }
             if std::mem::replace(&mut before, stage) != stage && self.parts.freshness.gate.may_campaign() {
                 self.campaign_if_overdue(began.elapsed()).await;
             }
