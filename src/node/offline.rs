@@ -452,7 +452,7 @@ fn survivor(dir: &Path, plan: &RecoveryPlan) -> String {
     if plan.is_excluded {
         line("  all writes that only the other members have. They have shown that this node lacks some of their history.".to_owned());
     } else if members.iter().any(|member| member.node_id == *node_id && member.is_voter) && voters == 1 {
-        line("  nothing: this node is the only voter, so it has every acknowledged write".to_owned());
+        line("  nothing: this node is the only voter, so it has every acknowledged write unless its disk was rolled back".to_owned());
     } else {
         line(format!(
             "  any writes that the other members committed after entry {}; this node cannot know whether there are any.",

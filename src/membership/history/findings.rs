@@ -147,7 +147,7 @@ impl Participation {
                     reached(stated.map(|(_, testimony)| testimony.revision))
                 );
                 let action = format!(
-                    "keep this directory, because it has the only copy of any write that it has accepted since. If the current directory still exists, stop this node and start it on that. Otherwise it heals only if it has committed nothing on its own. {choices}"
+                    "keep this directory, because it has the only copy of any write that it has accepted since. If the current directory still exists, stop this node and start it on that. Otherwise it heals only if it has not elected itself since. {choices}"
                 );
                 Finding::new(Severity::Critical, NODE_ROLLED_BACK, message, action)
             }
