@@ -182,9 +182,11 @@ fn write_new(path: &Path, secret_key: &SecretKey) -> Result<(), IdentityError> {
     sync_parent(path).map_err(failed)
 }
 
-/// Renames a file unless the name is taken. Many shares have neither hard links nor `RENAME_NOREPLACE`, which would do that
-/// in one step.
+/// Gives a file a new name unless that is taken. A hard link does so in one step, but many shares have none.
 fn rename_new(from: &Path, to: &Path) -> io::Result<()> {
+    if fs::hard_link(from, to).is_ok() {
+        return Ok(());
+    }
     match fs::symlink_metadata(to) {
         Ok(_) => Err(io::ErrorKind::AlreadyExists.into()),
         Err(error) if error.kind() == io::ErrorKind::NotFound => fs::rename(from, to),
