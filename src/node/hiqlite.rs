@@ -153,7 +153,9 @@ pub(super) async fn run(
         client_urls: Arc::default(),
     };
     let state = Arc::new(state);
-    tasks.keep("reload", &(source, state.access.clone()), |(source, access)| reload::tokens(source, access));
+    tasks.keep("reload", &(source, state.access.clone(), port_tls.clone()), |(source, access, tls)| {
+        reload::tokens(source, access, tls)
+    });
     let api = aspen_api::Api::new(ApiState::clone(&state));
     tasks.http(ClientPort::new(listeners, port_tls).0, metrics, api, drained.clone());
     readiness.started(&state);

@@ -96,12 +96,17 @@ impl SettingsSource {
     }
 }
 
-/// Reloads the tokens of a node on Hiqlite. Its client port follows the TLS files by itself. Never ends.
+/// Reloads the tokens and the TLS files of a node on Hiqlite. Never ends.
 #[cfg(feature = "hiqlite")]
-pub(super) async fn tokens(source: SettingsSource, access: AccessList) {
+pub(super) async fn tokens(source: SettingsSource, access: AccessList, tls: Option<Tls>) {
     loop {
         source.begin().await;
-        match source.read().await.and_then(|(_, new)| access.reload(new).map_err(anyhow::Error::from)) {
+        let reload = async {
+            let ((_, new), tls) = (source.read().await?, tls.clone());
+            tokio::task::spawn_blocking(move || tls.as_ref().map_or(Ok(()), Tls::reload)).await??;
+            access.reload(new).map_err(anyhow::Error::from)
+        };
+        match reload.await {
             Ok(_) => {
                 source.finish();
                 tracing::info!(
