@@ -14,8 +14,7 @@ use serde::Deserialize;
 /// The settings of the systemd unit.
 const SETTINGS_FILE: &str = "/etc/aspen/aspen.toml";
 
-/// The token that systemd has passed to that unit, from wherever it is kept. Only root can read it, and only while the unit
-/// runs, so it is not sent to a program that has taken the port of a stopped node.
+/// The token that systemd has passed to that unit, from wherever it is kept. Only root can read it.
 const TOKEN_CREDENTIAL: &str = "/run/credentials/aspen.service/http-token";
 
 /// Largest file that a node accepts.

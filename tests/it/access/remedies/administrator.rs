@@ -49,10 +49,10 @@ async fn a_new_token_and_a_review_remove_all_that_the_thief_of_the_old_one_has_a
     assert!(listed(&nodes[0], "member list", "node_id").contains(&"4".to_owned()));
     revoke_all_tickets(&nodes[0]);
     administer(&nodes[0], "member remove 4");
-    revoke_all_tickets(&nodes[0]);
     let peers = get(&nodes[2], NEW_TOKEN, "/peers").ok();
     assert!(peers["peers"].as_array().unwrap().iter().any(|peer| peer["node_id"] == 9), "{peers}");
     administer(&nodes[2], "peer remove 9");
+    revoke_all_tickets(&nodes[0]);
     for id in [NodeId(9), nodes[0].peer().node_id] {
         let refused = request(nodes[2].http(), "DELETE", &format!("/peers/{id}"), &headers(NEW_TOKEN), b"");
         assert_eq!(refused.json()["error"]["code"], "peer_not_removable", "node {id}");
