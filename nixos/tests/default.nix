@@ -129,6 +129,8 @@ lib.mapAttrs scenario {
   # The scenario replaces the secret, so it is a file that the activation does not write.
   refused = lib.genAttrs fleet (name: {
     imports = [ named ];
+    # By default, a test's machine can switch only if it has a specialisation.
+    system.switch.enable = true;
     services.aspen.clusterSecretFile = lib.mkForce "/var/lib/cluster-secret";
     systemd.tmpfiles.rules = [
       "f /var/lib/cluster-secret 0600 - - - for-tests-alone-as-everyone-can-read-it"
