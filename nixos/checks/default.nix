@@ -39,7 +39,6 @@ let
     "names"
     "partition"
     "crash"
-    "single"
   ];
 
   # A test refers to the evaluated NixOS of each of its machines, and `nix flake check` holds all checks in memory. So
