@@ -37,6 +37,10 @@ with subtest("the same switch succeeds with the token"):
     node.succeed(f"umask 077; echo for-tests-alone-as-everyone-can-read-it >{SECRETS}/token", switch_command("token"))
     node.succeed(f"aspen --token-file {SECRETS}/token --timeout {PATIENCE} get key")
 
+with subtest("root's commands find the token by themselves"):
+    node.succeed("aspen status")
+    assert get(node, "key") == "kept"
+
 with subtest("a reload without the token fails, and does not open the port"):
     node.succeed(f"rm {SECRETS}/token")
     node.fail("systemctl reload aspen")
