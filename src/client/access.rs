@@ -1,12 +1,25 @@
-//! Clients and the audit log.
+//! Clients, the revision of permissions, and the audit log.
 
 use aspen_model::json::{AuditForm, ClientsForm, NewClient, NewClientForm};
 use bytes::Bytes;
 use hyper::Method;
-use serde::de::IgnoredAny;
+use serde::de::{Error, IgnoredAny};
+use serde::{Deserialize, Deserializer};
 
 use super::request::{Call, Deadline, Repeat};
 use super::{ClientError, Effect, KvClient, to_json};
+
+/// The reply of `/v3/auth/status`.
+#[derive(Deserialize)]
+struct AuthStatus {
+    #[serde(rename = "authRevision", deserialize_with = "quoted_number")]
+    revision: u64,
+}
+
+/// etcd's JSON has 64-bit numbers as strings.
+fn quoted_number<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u64, D::Error> {
+    String::deserialize(deserializer)?.parse().map_err(D::Error::custom)
+}
 
 impl KvClient {
     /// Admits a client, and returns its ticket or its token.
@@ -34,6 +47,16 @@ impl KvClient {
         let call =
             Call::new(Method::DELETE, path, Bytes::new(), Repeat::Never, Deadline::after(self.inner.timeout));
         self.inner.http.call::<IgnoredAny>(&Call { effect: Effect::Change, ..call }).await.map(drop)
+    }
+
+    /// A number that rises with each change of users, roles, clients or authentication. The read is linearizable.
+    ///
+    /// # Errors
+    /// See [`ClientError`]. The route is etcd's, so a refusal is a [`ClientError::NotUnderstood`] with its HTTP status.
+    pub async fn auth_revision(&self) -> Result<u64, ClientError> {
+        let (body, deadline) = (Bytes::from_static(b"{}"), Deadline::after(self.inner.timeout));
+        let call = Call::new(Method::POST, "/v3/auth/status", body, Repeat::Freely, deadline);
+        Ok(self.inner.http.call::<AuthStatus>(&call).await?.revision)
     }
 
     /// The newest records of the audit log.
