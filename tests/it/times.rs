@@ -7,7 +7,7 @@ use aspen_model::clock::{now_ms, whole_second_ms};
 use serde_json::{Value, json};
 
 use crate::clock::{Clock, add_users, log_in};
-use crate::support::bearer::{headers, post};
+use crate::support::bearer::{headers, post, text};
 use crate::support::cluster::Cluster;
 use crate::support::http::request;
 use crate::support::node::{Node, coverage_file};
@@ -231,6 +231,33 @@ fn history_comes_in_pages_and_only_for_readable_keys() {
     };
     assert_eq!([get(&ann, "/revision-times"), get("", "/revision-times")], [200, 401]);
     assert_eq!(get(&ann, "/backup/at?revision=5"), 403);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn operator_reads_what_backups_need_while_authentication_is_on() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut node = Node::new(1, dir.path(), &[]);
+    node.start_serving();
+    await_times(&node);
+    node.put("k", "v");
+    let before = node.client().auth_revision().await.unwrap();
+    add_users(&node);
+    next_second_ms();
+    next_second_ms();
+    assert!(run(&node, "backup --at 0s then").contains("1 key at revision 2"));
+    assert!(!aspen(&node, "get k --at 0s").status.success());
+
+    println!("phase: the revision of permissions needs the permission to read all keys");
+    let (ann, root) = (log_in(&node, "ann"), log_in(&node, "root"));
+    let status = |via: &str| request(node.http(), "POST", "/v3/auth/status", &(headers(&ann) + via), b"{}");
+    assert_eq!(status("").status, 403);
+    let perm = json!({"permType": "READ", "key": text("\0"), "range_end": text("\0")});
+    post(node.http(), &root, "/v3/auth/role/grant", &json!({"name": "app", "perm": perm})).ok();
+    assert_eq!([status("").status, status("via: test\r\n").status], [200, 403]);
+    post(node.http(), &root, "/v3/auth/disable", &json!({})).ok();
+    let audit = node.get("/audit").ok();
+    assert!(node.client().auth_revision().await.unwrap() > before);
+    assert_eq!(node.get("/audit").ok(), audit);
 }
 
 #[cfg(feature = "hiqlite")]

@@ -25,6 +25,10 @@ pub(super) enum Audience {
     AllKeys(Access),
     /// Of those, users and clients only with the role root.
     Root,
+    /// [`Self::Users`], and [`Self::Operators`], who need it for a backup.
+    UsersOrOperators,
+    /// [`Self::Root`], and those of [`Self::Operators`] who may read all keys, and so can write a backup chain.
+    RootOrChainWriters,
     /// The bearer of the node's token, and users and clients with the role root. While authentication is off, a node
     /// without a token also accepts its machine's operators.
     Administrators,
@@ -36,7 +40,7 @@ impl Audience {
     /// Whether its routes do more than use keys and show the status. On a node with a token, the Unix socket alone does not
     /// suffice for them. A certificate does, as in etcd.
     pub(super) fn exceeds_keys(self) -> bool {
-        matches!(self, Self::Accounts | Self::AllKeys(Access::Write) | Self::Root)
+        matches!(self, Self::Accounts | Self::AllKeys(Access::Write) | Self::Root | Self::RootOrChainWriters)
     }
 }
 
@@ -68,7 +72,7 @@ impl Policy {
 
     /// The policy of one of Aspen's own routes, such as `/leases/{id}`.
     pub(crate) fn of_route(method: &Method, route: &str) -> Self {
-        use Audience::{Admitted, Operators, Users};
+        use Audience::{Admitted, Operators, Users, UsersOrOperators};
         use Class::{Change, Diagnosis, Read, Repair};
         let is_get = *method == Method::GET || *method == Method::HEAD;
         match route {
@@ -80,7 +84,7 @@ impl Policy {
             "/leases/{id}" | "/leases/{id}/renew" => Self(Users, Change),
             "/history" => Self(Users, Read),
             // They name no keys, and every reply shows the revision anyway.
-            "/revision" | "/revision-times" if is_get => Self(Users, Read),
+            "/revision" | "/revision-times" if is_get => Self(UsersOrOperators, Read),
             "/watch" => Self(Users, Diagnosis),
             "/readable-prefixes" if is_get => Self(Users, Diagnosis),
             "/cluster" | "/doctor" | "/nodes/{id}" | "/nodes/{id}/activity" | "/peers" if is_get => {
@@ -102,7 +106,7 @@ impl Policy {
 
     /// The policy of one of etcd's methods, such as `etcdserverpb.KV/Range`, as gRPC and as JSON.
     pub(crate) fn of_method(name: &str) -> Self {
-        use Audience::{Accounts, Administrators, Admitted, AllKeys, Login, Root, Users};
+        use Audience::{Accounts, Administrators, Admitted, AllKeys, Login, Root, RootOrChainWriters, Users};
         use Class::{Change, Diagnosis, Read, Repair};
         let (_package, name) = name.rsplit_once('.').expect("the name of a method has a package");
         match name.split_once('/').expect("the name of a method has a service") {
@@ -121,7 +125,8 @@ impl Policy {
             ("Maintenance", "Defragment") => Self(AllKeys(Access::Write), Repair),
             ("Maintenance", "Snapshot") => Self(Administrators, Read),
             ("Auth", "Authenticate") => Self(Login, Diagnosis),
-            ("Auth", "AuthStatus" | "UserList" | "RoleList") => Self(Root, Read),
+            ("Auth", "AuthStatus") => Self(RootOrChainWriters, Read),
+            ("Auth", "UserList" | "RoleList") => Self(Root, Read),
             _ => Self(Administrators, Change),
         }
     }
