@@ -39,8 +39,8 @@ impl KvClient {
         self.open_backup("/backup?format=3").await
     }
 
-    /// Begins to take a backup of the keys of an earlier revision. It has the present leases, users and roles, and lacks
-    /// the keys whose lease has ended.
+    /// Begins to take a backup of the keys of an earlier revision. It has the present leases, users and roles. A lease
+    /// that has ended since gets 60 s; a node of release 0.1.3 leaves its keys out.
     ///
     /// # Errors
     /// See [`ClientError`].

@@ -26,6 +26,7 @@ pub use format::{
     BackupDecoder, BackupError, BackupHeader, BackupRow, Decoded, VERSION, etcd_padding, rows_of,
 };
 pub(crate) use format::{RowLimits, take_rows};
+pub use past::UNRECORDED_LEASE_TTL_S;
 pub(crate) use past::write_at;
 pub(crate) use writer::write;
 pub use writer::{BackupWriter, ChunkSteps};

@@ -88,10 +88,13 @@ fn time_of_a_delete_gives_the_keys_before_it() {
     assert_refused(&node, "backup --rev 2 ./", "newest backup");
 
     println!("phase: a backup of that time is restored");
-    assert!(run(&node, &format!("backup --at {at} then")).contains("2 keys at revision 4"));
+    assert!(run(&node, &format!("backup --at {at} then")).contains("3 keys at revision 4"));
     let before_ms = next_second_ms();
     run(&node, "restore then --replace");
-    assert_eq!(run(&node, "range --keys-only"), "a/1\na/lease-1\n");
+    assert_eq!(run(&node, "range --keys-only"), "a/1\na/lease-1\na/lease-2\n");
+    let granted_s =
+        |id: u64| node.post("/v3/lease/timetolive", &json!({"ID": id})).ok()["grantedTTL"].clone();
+    assert_eq!([granted_s(1), granted_s(2)], ["600", "60"]);
     assert!(last_time_ms(&node, "a/1") >= before_ms);
     assert_refused(&node, &format!("get a/1 --at {at}"), "does not reach back");
     assert_refused(&node, "backup --rev 4 none", "compacted");

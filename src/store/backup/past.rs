@@ -1,11 +1,12 @@
 //! A backup of the keys of an earlier revision.
 //!
-//! Leases, users and roles have no history, so it has the present ones. A key whose lease has ended is left out: nothing
-//! would delete it after a restore.
+//! Leases, users and roles have no history, so it has the present ones. A lease that has ended since is stored with its
+//! keys, with a time to live of [`UNRECORDED_LEASE_TTL_S`].
 
+use std::collections::BTreeSet;
 use std::io::{self, Write};
 
-use aspen_model::{BackupOrigin, KeyRange, Revision};
+use aspen_model::{BackupLease, BackupOrigin, KeyRange, Revision, limits};
 
 use super::catalog;
 use super::format::{BackupHeader, BackupRow};
@@ -16,6 +17,9 @@ use crate::mvcc::listing::Scan;
 use crate::mvcc::tables::Tables;
 use crate::mvcc::{leases, read};
 
+/// The time to live of a lease of which only the keys are known. Its holder, if it still runs, renews it sooner.
+pub const UNRECORDED_LEASE_TTL_S: u64 = 60;
+
 /// Writes the backup. It reads the keys twice, because the header has their number.
 pub(crate) fn write_at(
     tables: &Tables,
@@ -23,13 +27,17 @@ pub(crate) fn write_at(
     revision: Revision,
     out: &mut impl Write,
 ) -> io::Result<()> {
-    let mut keys = 0;
-    visit_keys(tables, revision, &mut |_, _, _| {
+    let (mut keys, mut used_leases) = (0, BTreeSet::new());
+    visit_keys(tables, revision, &mut |_, live, _| {
         keys += 1;
+        if live.lease != 0 {
+            used_leases.insert(live.lease.cast_signed());
+        }
         Ok(())
     })?;
-    let mut writer =
-        BackupWriter::begin(out, BackupHeader { origin, revision, keys }, &catalog::of(tables)?)?;
+    let mut catalog = catalog::of(tables)?;
+    limit_leases(&mut catalog.leases, used_leases, limits::LEASES_MAX_COUNT);
+    let mut writer = BackupWriter::begin(out, BackupHeader { origin, revision, keys }, &catalog)?;
     visit_keys(tables, revision, &mut |key, live, lease_ttl_s| {
         writer.push(&BackupRow {
             key,
@@ -44,6 +52,16 @@ pub(crate) fn write_at(
     writer.finish()
 }
 
+/// Drops leases without keys if the present ones and those of the earlier keys together exceed the limit.
+fn limit_leases(present: &mut Vec<BackupLease>, mut kept: BTreeSet<i64>, max_count: u64) {
+    present.retain(|lease| {
+        if (kept.len() as u64) < max_count {
+            kept.insert(lease.id);
+        }
+        kept.contains(&lease.id)
+    });
+}
+
 /// Visits the keys of the backup in order, each with the time to live of its lease in seconds.
 fn visit_keys(
     tables: &Tables,
@@ -56,10 +74,23 @@ fn visit_keys(
     let mut scan = Scan::new(KeyRange::all(), Change::after(revision));
     scan.run(tables, Change::after(revisions.current), &mut rows_left, |key, live| {
         let lease = leases::lease(tables, live.lease)?.filter(|lease| !lease.is_ending);
-        if live.lease == 0 || lease.is_some() {
-            visited = visit(key, live, lease.map_or(0, |lease| lease.ttl_s));
-        }
+        let ttl_s =
+            if live.lease == 0 { 0 } else { lease.map_or(UNRECORDED_LEASE_TTL_S, |lease| lease.ttl_s) };
+        visited = visit(key, live, ttl_s);
         Ok(visited.is_ok())
     })?;
     visited
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn leases_without_keys_give_way_to_ended_ones_at_the_limit() {
+        let lease = |id| BackupLease { id, ttl_s: 5 };
+        let mut present = vec![lease(1), lease(2), lease(3)];
+        limit_leases(&mut present, BTreeSet::from([3, 9]), 3);
+        assert_eq!(present, [lease(1), lease(3)]);
+    }
 }
