@@ -140,10 +140,26 @@ pub struct NodeInfo {
 #[serde(transparent)]
 pub struct ClusterId(pub Uuid);
 
+/// The bits of an ID that a recovery keeps, 58 of which are random. Its start and its end, which people compare, change.
+/// Backups are recognized by them, so they must stay stable.
+const ANCESTRY_BITS: u128 = 0x0000_0000_ffff_ffff_ffff_ffff_0000_0000;
+
 impl ClusterId {
     /// Draws a new id.
     pub fn random() -> Self {
         Self(Uuid::new_v4())
+    }
+
+    /// Generates the ID that this cluster has after a recovery.
+    #[must_use]
+    pub fn successor(self) -> Self {
+        let (kept, new) = (self.0.as_u128() & ANCESTRY_BITS, Uuid::new_v4().as_u128() & !ANCESTRY_BITS);
+        Self(Uuid::from_u128(kept | new))
+    }
+
+    /// Whether both IDs are the same, or descend from the same one by [`Self::successor`].
+    pub fn is_related_to(self, other: Self) -> bool {
+        self.0.as_u128() & ANCESTRY_BITS == other.0.as_u128() & ANCESTRY_BITS
     }
 
     /// The id as etcd's messages have it.

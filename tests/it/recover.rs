@@ -121,3 +121,27 @@ async fn survivor_of_a_lost_quorum_serves_alone_with_all_that_it_held() {
     })
     .await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn backup_from_before_two_recoveries_brings_no_revoked_client_back() {
+    let mut cluster = Cluster::start(1, &[]).await;
+    let backup = cluster.dir().join("backup").display().to_string();
+    for words in
+        ["client add former --token --role root", &format!("backup {backup}"), "client revoke former"]
+    {
+        cluster.nodes[0].aspen(words);
+    }
+    for id in [2, 3] {
+        let lost = cluster.join(id).await;
+        cluster.nodes[lost].kill();
+        cluster.nodes[0].kill();
+        assert_says(&recover(&cluster.nodes[0].dir, &["--yes"]), 0, &["of the new cluster"]);
+        cluster.nodes[0].start_serving();
+    }
+    let node = &cluster.nodes[0];
+    let cluster_id = node.status().await.cluster_id.unwrap();
+    for (flags, is_back) in [("--replace", false), ("--replace --users add", true)] {
+        node.aspen(&format!("--cluster-id {cluster_id} restore {backup} {flags}"));
+        assert_eq!(node.get("/clients").body.contains("former"), is_back);
+    }
+}

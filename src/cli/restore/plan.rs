@@ -4,8 +4,8 @@
 //! Keys that were behind authentication never become readable without a warning.
 
 use aspen_client::KvClient;
-use aspen_model::BackupCatalog;
-use aspen_model::json::RestoreReportForm;
+use aspen_model::json::{AuditRecordForm, RestoreReportForm};
+use aspen_model::{BackupCatalog, BackupOrigin};
 use aspen_store::backup::BackupHeader;
 
 use crate::args::{RestoreArgs, RestoreUsers};
@@ -16,6 +16,8 @@ use crate::output::Terminal;
 const OLD_BACKUP: &str = "warning: this backup has an older format without users, roles and clients. If its cluster had authentication enabled, create them again and run `etcdctl auth enable`: the restore has not changed who can read these keys";
 
 const OWN_BACKUP: &str = "users, roles, clients and authentication are unchanged, because the backup is of this cluster and may hold credentials that were revoked since. To add those that are missing, restore with --users add";
+
+const POSSIBLY_OWN_BACKUP: &str = "warning: users, roles, clients and authentication are unchanged, because the backup may be of this cluster before its recovery, and hold credentials that were revoked since. To add them, restore with --users add";
 
 const SKIPPED: &str =
     "users, roles, clients and authentication are unchanged; those of the backup were skipped";
@@ -39,12 +41,10 @@ impl Plan {
         let mut plan = Self { sent: catalog.clone(), notes: Vec::new() };
         plan.sent.keeps_revisions &= !args.bump_revision;
         if catalog.has_auth() {
-            let origin = header.origin.cluster_id;
             match args.users {
                 Some(RestoreUsers::Skip) => plan.skip_auth(SKIPPED),
-                None if origin.is_some() && origin == client.status().await?.cluster_id => {
-                    plan.skip_auth(OWN_BACKUP);
-                }
+                None if is_own(client, header.origin).await? => plan.skip_auth(OWN_BACKUP),
+                None if may_be_own(client, header.origin).await? => plan.skip_auth(POSSIBLY_OWN_BACKUP),
                 Some(RestoreUsers::Add) | None => {}
             }
         }
@@ -89,5 +89,45 @@ impl Plan {
         } else if self.sent.keeps_revisions {
             terminal.note("the source's revisions were not continued, because this cluster has been written to; clients must list again");
         }
+    }
+}
+
+/// Whether the backup is of this cluster, under its present ID or a former one.
+async fn is_own(client: &KvClient, origin: BackupOrigin) -> Result<bool, CliError> {
+    let Some(source) = origin.cluster_id else { return Ok(false) };
+    Ok(client.status().await?.cluster_id.is_some_and(|own| own.is_related_to(source)))
+}
+
+/// Whether this cluster had an ID that is now unknown when the backup was made.
+async fn may_be_own(client: &KvClient, origin: BackupOrigin) -> Result<bool, CliError> {
+    if origin.cluster_id.is_none() {
+        return Ok(false);
+    }
+    match client.audit(usize::MAX).await {
+        Ok(audit) => Ok(audit.records.iter().any(|record| loses_id_after(record, origin.created_ms))),
+        Err(error) if error.is_unavailable() => Err(error.into()),
+        // Early releases have no audit log.
+        Err(_) => Ok(false),
+    }
+}
+
+/// A recovery by release 0.1.3 or an earlier one has generated an unrelated ID. Its record shows that.
+fn loses_id_after(record: &AuditRecordForm, time_ms: u64) -> bool {
+    record.action == "recover" && record.detail.ends_with("alone") && record.at_ms >= time_ms
+}
+
+#[cfg(test)]
+mod tests {
+    use aspen_model::{AuditRecord, NodeId};
+
+    use super::*;
+
+    #[test]
+    fn only_a_later_recovery_by_an_older_release_hides_the_origin_of_a_backup() {
+        let record =
+            |detail: &str| AuditRecordForm::from(AuditRecord::begin(NodeId(1), "", "recover", detail));
+        let old = record("forced a new cluster of node 1 alone");
+        assert!(loses_id_after(&old, 0) && !loses_id_after(&old, u64::MAX));
+        assert!(!loses_id_after(&record("forced a new cluster of node 1 alone, with a related ID"), 0));
     }
 }

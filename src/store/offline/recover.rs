@@ -189,7 +189,8 @@ fn last_membership(log: &LogSurvey, of_state: StoredMembership) -> Result<Stored
 /// clients that have seen them.
 fn move_on(node_id: NodeId) -> Proposal {
     let step = RestoreStep::raise_revision(RestoreId::random());
-    let detail = format!("forced a new cluster of node {node_id} alone");
+    // `aspen restore` takes a detail that ends in "alone" for that of an older release.
+    let detail = format!("forced a new cluster of node {node_id} alone, with a related ID");
     let record = AuditRecord::begin(node_id, "owner of the data directory", "recover", &detail).done();
     encode_request(&Request { audit: Some(Box::new(record)), ..Request::new(step) })
         .expect("the request is small")
@@ -226,7 +227,7 @@ impl RecoveryPlan {
     /// [`RecoverError`]; what was begun is completed by the next call.
     pub fn carry_out(&self) -> Result<Recovered, RecoverError> {
         let dir = &self.report.data_dir;
-        let cluster_id = self.to.unwrap_or_else(ClusterId::random);
+        let cluster_id = self.to.or(self.from.map(ClusterId::successor)).unwrap_or_else(ClusterId::random);
         let metadata = Metadata::open_existing(dir)?;
         metadata.begin_recovery(Recovery { from: self.from, to: cluster_id })?;
         let own = self.members.iter().find(|member| member.node_id == self.node_id);

@@ -61,6 +61,7 @@ async fn each_member_tells_who_did_what_also_without_a_quorum_and_after_a_recove
             .success()
     );
     survivor.start_serving();
-    let recovery = "owner of the data directory|recover|forced a new cluster of node 1 alone|done\n";
+    let recovery =
+        "owner of the data directory|recover|forced a new cluster of node 1 alone, with a related ID|done\n";
     assert_eq!(lines(survivor).await, before + recovery);
 }
