@@ -51,6 +51,7 @@ impl KvClient {
     async fn open_backup(&self, path: &str) -> Result<BackupBody, ClientError> {
         let deadline = Deadline::after(self.inner.timeout);
         let call = Call::new(Method::GET, path.to_owned(), Bytes::new(), Repeat::Freely, deadline);
+        let call = Call { error_trailer: Some(BackupBody::ERROR_TRAILER), ..call };
         let (address, body) = self.inner.http.open(&call).await?;
         Ok(BackupBody { address, body })
     }
@@ -125,6 +126,9 @@ impl KvClient {
 }
 
 impl BackupBody {
+    /// The HTTP trailer that says why a backup has failed. A request asks for it with a header of the same name.
+    pub const ERROR_TRAILER: &str = "aspen-error";
+
     /// The node that sends it.
     pub fn address(&self) -> &Address {
         &self.address
@@ -144,6 +148,9 @@ impl BackupBody {
                 None => return Ok(None),
                 Some(Err(error)) => return Err(broken_off(with_causes(&error))),
                 Some(Ok(frame)) => {
+                    if let Some(reason) = frame.trailers_ref().and_then(|all| all.get(Self::ERROR_TRAILER)) {
+                        return Err(broken_off(String::from_utf8_lossy(reason.as_bytes()).into_owned()));
+                    }
                     if let Ok(piece) = frame.into_data() {
                         return Ok(Some(piece));
                     }

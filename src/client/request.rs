@@ -88,6 +88,8 @@ pub(super) struct Call {
     pub(super) effect: Effect,
     /// Whether it is meant for a node whichever cluster that belongs to.
     pub(super) of_any_cluster: bool,
+    /// The HTTP trailer in which a streamed reply may end with its error.
+    pub(super) error_trailer: Option<&'static str>,
     /// A status besides success whose body is the answer.
     pub(super) also_answer: Option<StatusCode>,
     pub(super) attempt_timeout: Duration,
@@ -106,7 +108,18 @@ impl Call {
         let attempt_timeout = Duration::from_millis(limits::CLIENT_ATTEMPT_TIMEOUT_MS);
         let (path, effect) = (path.into(), Effect::Write);
         let (of_any_cluster, also_answer) = (false, None);
-        Self { method, path, body, repeat, effect, of_any_cluster, also_answer, attempt_timeout, deadline }
+        Self {
+            method,
+            path,
+            body,
+            repeat,
+            effect,
+            of_any_cluster,
+            error_trailer: None,
+            also_answer,
+            attempt_timeout,
+            deadline,
+        }
     }
 }
 
@@ -432,6 +445,9 @@ impl Http {
         }
         if call.method == Method::POST {
             request = request.header(header::CONTENT_TYPE, "application/json");
+        }
+        if let Some(name) = call.error_trailer {
+            request = request.header(header::TE, "trailers").header(name, "trailer");
         }
         if let Some(token) = &self.token {
             request = request.header(header::AUTHORIZATION, token.header());

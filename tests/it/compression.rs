@@ -90,7 +90,7 @@ async fn nothing_is_compressed_before_version_4() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_backup_that_outgrows_the_disk_is_logged_and_then_refused_with_its_cause() {
+async fn a_backup_that_outgrows_the_disk_fails_and_is_then_refused_with_its_cause() {
     let dir = tempfile::tempdir().unwrap();
     let mut node = Node::new(1, dir.path(), &[]);
     let Some(disk) = Disk::mount(&node.dir, "size=128m", "a_backup_that_outgrows_the_disk") else { return };
@@ -100,7 +100,9 @@ async fn a_backup_that_outgrows_the_disk_is_logged_and_then_refused_with_its_cau
     let mut backup = aspen(dir.path());
     backup.args(["--addr", &node.http().to_string(), "backup"]).arg(dir.path().join("backup"));
 
-    assert!(!backup.output().unwrap().status.success());
+    let first = backup.output().unwrap();
+    assert!(!first.status.success() && !dir.path().join("backup").exists());
+    assert!(String::from_utf8_lossy(&first.stderr).contains("Free or add space"), "{first:?}");
     wait_until("the cause is logged", || {
         node.log().contains("a backup failed: the backup was stopped, because it needs")
     });

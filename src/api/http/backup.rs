@@ -1,8 +1,10 @@
 //! Backups out, and back in.
 
+use std::io;
 use std::num::NonZeroU64;
 use std::sync::Arc;
 
+use aspen_client::BackupBody;
 use aspen_model::json::{CatalogForm, ChainProgressForm, RestoreForm, RestoreReplyForm, StoredBackupForm};
 use aspen_model::restore_step::Step;
 use aspen_model::{
@@ -13,11 +15,14 @@ use aspen_raft::backend::BackupStream;
 use aspen_store::backup::{VERSION, is_old_chunk, to_format_1, to_format_2};
 use axum::body::Body;
 use axum::extract::State;
-use axum::http::header;
+use axum::http::{HeaderMap, HeaderValue, header};
 use axum::response::{IntoResponse, Response};
 use axum::{Extension, Json};
+use bytes::Bytes;
 use data_encoding::BASE64;
 use futures::{FutureExt, StreamExt, TryStreamExt};
+use http_body_util::StreamBody;
+use hyper::body::Frame;
 use prost::Name;
 
 use super::extract::Asked;
@@ -41,6 +46,7 @@ pub(crate) async fn backup(
     State(shared): State<Arc<Shared>>,
     Extension(sender): Extension<Credentials>,
     audit: Audit,
+    headers: HeaderMap,
     Asked(query): Asked<Query>,
 ) -> Result<impl IntoResponse, ApiError> {
     let format = query.format.unwrap_or(1);
@@ -53,7 +59,7 @@ pub(crate) async fn backup(
         2 => pieces.map_ok(to_format_2()).boxed(),
         _ => pieces,
     };
-    Ok(send(&shared, &sender, pieces))
+    Ok(send(&shared, &sender, &headers, pieces))
 }
 
 #[derive(serde::Deserialize)]
@@ -67,12 +73,13 @@ pub(crate) async fn backup_at(
     State(shared): State<Arc<Shared>>,
     Extension(sender): Extension<Credentials>,
     audit: Audit,
+    headers: HeaderMap,
     Asked(At { revision }): Asked<At>,
 ) -> Result<Response, ApiError> {
     let kv = &shared.service_for("backups of earlier revisions")?.kv;
     let begun = kv.backup_at(origin(&shared), Revision(revision.get()));
     let pieces = audit.run("backup", &format!("of revision {revision}"), begun).await?;
-    Ok(send(&shared, &sender, pieces))
+    Ok(send(&shared, &sender, &headers, pieces))
 }
 
 fn origin(shared: &Shared) -> BackupOrigin {
@@ -85,10 +92,22 @@ fn origin(shared: &Shared) -> BackupOrigin {
 }
 
 /// Streams a backup until it ends, or its receiver is revoked.
-fn send(shared: &Shared, sender: &Credentials, pieces: BackupStream) -> Response {
-    let revoked = shared.revocation(sender).map(|()| std::io::Error::other(AuthError::NotAdmitted));
-    ([(header::CONTENT_TYPE, "application/octet-stream")], Body::from_stream(until(pieces, revoked)))
-        .into_response()
+fn send(shared: &Shared, sender: &Credentials, headers: &HeaderMap, pieces: BackupStream) -> Response {
+    let revoked = shared.revocation(sender).map(|()| io::Error::other(AuthError::NotAdmitted));
+    let (kind, pieces) = ([(header::CONTENT_TYPE, "application/octet-stream")], until(pieces, revoked));
+    // Other clients must see the connection fail. Browsers send `TE`, but ignore trailers.
+    if !headers.contains_key(header::TE) || !headers.contains_key(BackupBody::ERROR_TRAILER) {
+        return (kind, Body::from_stream(pieces)).into_response();
+    }
+    let frames = pieces.map(|piece| piece.map(Frame::data).or_else(error_trailer));
+    (kind, [(header::TRAILER, BackupBody::ERROR_TRAILER)], Body::new(StreamBody::new(frames))).into_response()
+}
+
+fn error_trailer(error: io::Error) -> io::Result<Frame<Bytes>> {
+    let reason = HeaderValue::try_from(error.to_string()).map_err(|_| error)?;
+    let mut trailers = HeaderMap::new();
+    trailers.insert(BackupBody::ERROR_TRAILER, reason);
+    Ok(Frame::trailers(trailers))
 }
 
 /// Records that a backup has reached its destination, which only its receiver can know.

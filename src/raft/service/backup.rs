@@ -39,7 +39,7 @@ pub(super) struct Backups {
     state: Arc<ReplicatedState>,
     running: Arc<Semaphore>,
     /// Whether the last backup that began has failed. The next one is then checked however much space is free, because
-    /// only a refusal can tell a client the cause. If the state is too large to measure, only the log has it.
+    /// a client that reads no HTTP trailers learns the cause only from a refusal.
     has_failed: Arc<AtomicBool>,
 }
 

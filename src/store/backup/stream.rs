@@ -121,7 +121,7 @@ impl BackupPieces {
     }
 }
 
-/// A client sees only that the backup broke off.
+/// A client may see only that the backup broke off.
 fn log_failure(error: &io::Error) {
     tracing::warn!("a backup failed: {error}");
 }
