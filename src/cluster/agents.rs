@@ -16,7 +16,7 @@ use aspen_raft::clock_offset::ClockOffset;
 use aspen_raft::doctor;
 use aspen_raft::service::membership::reconciler::{Poll, Report};
 use aspen_raft::service::replica::Replica;
-use aspen_raft::service::reports::{Answer, Call};
+use aspen_raft::service::reports::{Answer, CLOCKS_WAIT_MS, Call};
 use async_trait::async_trait;
 use futures::StreamExt;
 use futures::future::BoxFuture;
@@ -71,12 +71,22 @@ impl Agents {
             let (agents, reports) = (&*self, &self.replica.reports);
             let ask = |call: Call| async move { reports.note(call, agents.view(call.node_id).await) };
             let mut calls = FuturesUnordered::new();
+            let mut serving_since = None;
             loop {
                 let status = self.cluster.status();
-                let set_time = || self.replica.reader().clock().confine(clocks::range_ms(reports, &status));
+                let is_serving = status.state == NodeState::Serving;
+                serving_since = is_serving.then(|| serving_since.unwrap_or_else(Instant::now));
+                let has_waited = serving_since
+                    .is_some_and(|since| since.elapsed() >= Duration::from_millis(CLOCKS_WAIT_MS));
+                let set_time = || {
+                    self.replica.reader().clock().confine(clocks::range_ms(reports, &status));
+                    if has_waited || clocks::are_read(reports, &status) {
+                        reports.note_time_known();
+                    }
+                };
                 set_time();
                 reports.schedule();
-                let is_settled = status.state == NodeState::Serving && clocks::are_read(reports, &status);
+                let is_settled = is_serving && clocks::are_read(reports, &status);
                 let pause_ms = if is_settled { CHECK_SETTLED_INTERVAL_MS } else { CHECK_INTERVAL_MS };
                 let mut pause = pin!(aspen_raft::ticks::pause(Duration::from_millis(pause_ms)));
                 loop {

@@ -11,9 +11,10 @@ use aspen_raft::service::reports::Reports;
 /// Difference from the median that is not corrected. A reading is late by the time that its report travels.
 const TOLERANCE_MS: u64 = 1_000;
 
-/// Whether all other voters have reported.
+/// Whether this node is a member, and all other voters have reported.
 pub(crate) fn are_read(reports: &Reports, status: &ClusterStatus) -> bool {
-    other_voters(status).all(|node_id| reports.last(node_id).is_some())
+    status.members.iter().any(|member| member.node_id == status.node_id)
+        && other_voters(status).all(|node_id| reports.last(node_id).is_some())
 }
 
 /// The range into which this node's time must be moved to give the median.

@@ -154,6 +154,32 @@ async fn leader_whose_clock_is_years_ahead_records_the_time_of_the_majority() {
     assert!(is_right(last_time_ms(leader, "k")));
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn member_that_restarts_with_a_wrong_clock_never_answers_with_it() {
+    let dir = tempfile::tempdir().unwrap();
+    let Some(clock) = Clock::new(dir.path(), "member_that_restarts_with_a_wrong_clock") else { return };
+    let nodes = vec![clock.node(1, &[]), Node::new(2, dir.path(), &[]), Node::new(3, dir.path(), &[])];
+    let mut cluster = Cluster::form(dir, nodes).await;
+    await_times(&cluster.nodes[0]);
+    let restart_and_ask = |node: &mut Node, path: &str, field: &str| {
+        node.kill();
+        node.start();
+        let mut time_ms = None;
+        wait_until("it answers", || {
+            time_ms = node.get(path).json()[field].as_u64();
+            time_ms.is_some()
+        });
+        assert!(time_ms.unwrap().abs_diff(now_ms()) < 60_000, "{path}: {time_ms:?}");
+    };
+    clock.jump(YEAR_S, &cluster.nodes[0]);
+    restart_and_ask(&mut cluster.nodes[0], "/revision-times", "now_ms");
+    restart_and_ask(&mut cluster.nodes[0], "/revision?ago_ms=0", "time_ms");
+
+    println!("phase: a member does not wait for a voter that is down");
+    cluster.nodes[0].kill();
+    restart_and_ask(&mut cluster.nodes[2], "/revision-times", "now_ms");
+}
+
 #[test]
 fn times_do_not_go_back_with_the_clock_until_they_are_compacted() {
     let dir = tempfile::tempdir().unwrap();

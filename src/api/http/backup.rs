@@ -53,7 +53,7 @@ pub(crate) async fn backup(
     if !(1..=VERSION).contains(&format) {
         return Err(ApiError::OutOfBounds { name: "format", given: format.into(), max: VERSION.into() });
     }
-    let pieces = audit.run("backup", "", shared.api.kv.backup(origin(&shared))).await?;
+    let pieces = audit.run("backup", "", shared.api.kv.backup(origin(&shared).await?)).await?;
     let pieces = match format {
         1 => pieces.map_ok(to_format_2()).map_ok(to_format_1()).boxed(),
         2 => pieces.map_ok(to_format_2()).boxed(),
@@ -77,18 +77,18 @@ pub(crate) async fn backup_at(
     Asked(At { revision }): Asked<At>,
 ) -> Result<Response, ApiError> {
     let kv = &shared.service_for("backups of earlier revisions")?.kv;
-    let begun = kv.backup_at(origin(&shared), Revision(revision.get()));
+    let begun = kv.backup_at(origin(&shared).await?, Revision(revision.get()));
     let pieces = audit.run("backup", &format!("of revision {revision}"), begun).await?;
     Ok(send(&shared, &sender, &headers, pieces))
 }
 
-fn origin(shared: &Shared) -> BackupOrigin {
+async fn origin(shared: &Shared) -> Result<BackupOrigin, KvError> {
+    let created_ms = match &shared.api.service {
+        Some(service) => service.past.now_ms().await?,
+        None => shared.api.access.now_ms(),
+    };
     let status = shared.api.cluster.status();
-    BackupOrigin {
-        cluster_id: status.cluster_id,
-        node_id: status.node_id,
-        created_ms: shared.api.access.now_ms(),
-    }
+    Ok(BackupOrigin { cluster_id: status.cluster_id, node_id: status.node_id, created_ms })
 }
 
 /// Streams a backup until it ends, or its receiver is revoked.

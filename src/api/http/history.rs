@@ -31,7 +31,11 @@ pub(crate) async fn revision(
     Asked(when): Asked<When>,
 ) -> Result<Json<RevisionAtForm>, ApiError> {
     let past = &shared.service_for("times of revisions")?.past;
-    let at_ms = when.at_ms.unwrap_or_else(|| past.now_ms()).saturating_sub(when.ago_ms.unwrap_or(0));
+    let from_ms = match when.at_ms {
+        Some(at_ms) => at_ms,
+        None => past.now_ms().await?,
+    };
+    let at_ms = from_ms.saturating_sub(when.ago_ms.unwrap_or(0));
     past.revision_at(at_ms).await?.map(Json).map_err(|refused| match refused {
         NoRevision::TooOld { earliest_ms } => ApiError::TimeTooOld { earliest_ms },
         NoRevision::Future { now_ms } => ApiError::FutureTime { now_ms },

@@ -8,10 +8,11 @@ use aspen_model::{ClusterVersion, KvError, ReplyShare, Revision};
 use aspen_store::mvcc::error::StateError;
 use aspen_store::mvcc::times::NoRevision;
 use aspen_store::state::HistoryPage;
+use tokio::time::Instant;
 
 use super::replicated_state::ReplicatedState;
 use super::reply_memory::ReplyMemory;
-use super::{deadline, unreadable, upgrade};
+use super::{deadline, millis, unreadable, upgrade};
 
 /// Spans in one reply: almost three hours of constant writes.
 const SPANS_MAX_COUNT: usize = 10_000;
@@ -30,9 +31,19 @@ pub struct Past {
 }
 
 impl Past {
-    /// The cluster's time, in milliseconds since 1970.
-    pub fn now_ms(&self) -> u64 {
-        self.state.replica.reader.clock().now_ms()
+    /// The cluster's time at the start of the call, in milliseconds since 1970. A node that has just started first waits
+    /// briefly for the other voters' clocks, because its own may be wrong.
+    ///
+    /// # Errors
+    /// Those of a read, on such a node.
+    pub async fn now_ms(&self) -> Result<u64, KvError> {
+        let (replica, began) = (&self.state.replica, Instant::now());
+        if replica.reports.is_time_known() {
+            return Ok(replica.reader.clock().now_ms());
+        }
+        self.state.catch_up().await?;
+        replica.reports.await_time().await;
+        Ok(replica.reader.clock().now_ms().saturating_sub(millis(began.elapsed())))
     }
 
     /// The revision that was the newest at the start of a time's second.
@@ -40,7 +51,7 @@ impl Past {
     /// # Errors
     /// [`KvError::ClusterVersion`] below version 4, and those of a read.
     pub async fn revision_at(&self, at_ms: u64) -> Result<Result<RevisionAtForm, NoRevision>, KvError> {
-        let (replica, now_ms, time_ms) = (&self.state.replica, self.now_ms(), whole_second_ms(at_ms));
+        let (replica, now_ms, time_ms) = (&self.state.replica, self.now_ms().await?, whole_second_ms(at_ms));
         self.state.catch_up().await?;
         upgrade::await_first_version(replica).await;
         if replica.cluster_version()? < ClusterVersion::FOURTH {
@@ -62,7 +73,7 @@ impl Past {
         from: Revision,
         to: Revision,
     ) -> Result<(RevisionTimesForm, ReplyShare), KvError> {
-        let now_ms = self.now_ms();
+        let now_ms = self.now_ms().await?;
         self.state.catch_up().await?;
         let reserved = self.replies.large.reserve(SPANS_MAX_COUNT * SPAN_BYTES).await?;
         let read = self.state.replica.reader.time_spans(from, to, SPANS_MAX_COUNT);

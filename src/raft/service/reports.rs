@@ -11,7 +11,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use aspen_model::{NodeId, NodeReport, NodeView, RollbackTerms};
+use aspen_model::{NodeId, NodeReport, NodeView, RollbackTerms, limits};
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, timeout};
 
@@ -26,6 +26,11 @@ const DEPARTED_KEPT: Duration = Duration::from_secs(60 * 60);
 /// Longest wait of a reader. Calls end much sooner, so it passes only if the poller is not running.
 pub const POLLER_TIMEOUT_MS: u64 = 2_000;
 
+/// Time after which a node that serves no longer expects a voter's first report. A member redials within a second.
+pub const CLOCKS_WAIT_MS: u64 = 1_500;
+
+const _: () = assert!(limits::REQUEST_TIMEOUT_MS + CLOCKS_WAIT_MS < limits::CLIENT_ATTEMPT_TIMEOUT_MS);
+
 /// The outcome of a call, with the offset of the member's clock if it has answered.
 pub type Answer = (NodeView, Option<ClockOffset>);
 
@@ -34,6 +39,8 @@ pub struct Reports {
     members: Box<dyn Fn() -> Vec<NodeId> + Send + Sync>,
     rows: watch::Sender<BTreeMap<NodeId, Row>>,
     demanded: Notify,
+    /// Whether the cluster's time rests on the clocks of all voters that can be reached.
+    is_time_known: watch::Sender<bool>,
 }
 
 /// What is kept of a member's last report while it does not answer, and after it has left.
@@ -108,7 +115,12 @@ impl Reported {
 impl Reports {
     /// An empty table. `members` returns the IDs of the current members.
     pub(super) fn new(members: impl Fn() -> Vec<NodeId> + Send + Sync + 'static) -> Self {
-        Self { members: Box::new(members), rows: watch::channel(BTreeMap::new()).0, demanded: Notify::new() }
+        Self {
+            members: Box::new(members),
+            rows: watch::channel(BTreeMap::new()).0,
+            demanded: Notify::new(),
+            is_time_known: watch::channel(false).0,
+        }
     }
 
     /// All members, each by a call that began less than `max_age` ago.
@@ -134,6 +146,21 @@ impl Reports {
         let rows = self.rows.borrow();
         let row = rows.get(&node_id)?;
         Some(Reported { answers: !row.has_failed() && row.left_at.is_none(), ..row.last.clone()? })
+    }
+
+    /// Notes that the poller has set the cluster's time from all clocks that it can read.
+    pub fn note_time_known(&self) {
+        self.is_time_known.send_replace(true);
+    }
+
+    pub(super) fn is_time_known(&self) -> bool {
+        *self.is_time_known.borrow()
+    }
+
+    /// Waits for [`Self::note_time_known`], for at most [`CLOCKS_WAIT_MS`].
+    pub(super) async fn await_time(&self) {
+        let mut is_known = self.is_time_known.subscribe();
+        timeout(Duration::from_millis(CLOCKS_WAIT_MS), is_known.wait_for(|is_known| *is_known)).await.ok();
     }
 
     /// The terms of the nodes that have lately been removed.
