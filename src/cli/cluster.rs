@@ -22,13 +22,15 @@ pub(super) async fn status(
     json: bool,
     reach: &Reach,
 ) -> Result<Exit, CliError> {
-    let overview = client.overview().await?;
+    let details = client.overview_with_backups().await?;
+    let overview = &details.reply;
     let status = &overview.status;
     if json {
-        terminal.json(&overview)?;
+        terminal.json(&details)?;
     } else {
         print_summary(terminal, &ClusterStatus { detail: reach.complete(&status.detail), ..status.clone() })?;
-        if let Some(line) = quorum_warning(&overview) {
+        nodes::print_backups(terminal, details.backups)?;
+        if let Some(line) = quorum_warning(overview) {
             terminal.line(&line)?;
         }
         if overview.nodes.is_empty() {
@@ -36,7 +38,7 @@ pub(super) async fn status(
             print_members_below(terminal, status)?;
         } else {
             terminal.line("")?;
-            nodes::print_table(terminal, &overview)?;
+            nodes::print_table(terminal, overview)?;
         }
     }
     Ok(served(status))

@@ -2,12 +2,12 @@
 
 use aspen_client::KvClient;
 use aspen_client::printable;
-use aspen_model::{Diagnosis, Finding, Loss, MemberCheck, Role, Severity};
+use aspen_model::{Diagnosis, Finding, Loss, MemberCheck, Role, Severity, WithBackups};
 
 use super::colour::{BAD, GOOD};
 use super::error::{CliError, Exit};
 use super::hints::Reach;
-use super::nodes::{NONE, listed_role, path_cell};
+use super::nodes::{NONE, listed_role, path_cell, print_backups};
 use super::output::Terminal;
 
 pub(super) async fn run(
@@ -16,23 +16,29 @@ pub(super) async fn run(
     json: bool,
     reach: &Reach,
 ) -> Result<Exit, CliError> {
-    let diagnosis = client.diagnose().await?;
+    let diagnosis = client.diagnose_with_backups().await?;
     if json {
         terminal.json(&diagnosis)?;
     } else {
         print(terminal, &diagnosis, reach)?;
     }
-    Ok(match diagnosis {
+    Ok(match diagnosis.reply {
         Diagnosis { is_available: false, .. } => Exit::Unavailable,
         Diagnosis { is_fault_tolerant: false, .. } => Exit::NotFound,
         _ => Exit::Done,
     })
 }
 
-fn print(terminal: &mut Terminal<'_>, diagnosis: &Diagnosis, reach: &Reach) -> Result<(), CliError> {
+fn print(
+    terminal: &mut Terminal<'_>,
+    details: &WithBackups<Diagnosis>,
+    reach: &Reach,
+) -> Result<(), CliError> {
+    let diagnosis = &details.reply;
     let Diagnosis { summary, findings, losses, members, .. } = diagnosis;
     let style = if diagnosis.is_fault_tolerant { GOOD } else { BAD };
     terminal.highlighted("", (style, &printable::message(summary)), "")?;
+    print_backups(terminal, details.backups)?;
     for Finding { severity, message, action, .. } in findings {
         let severity = match severity {
             Severity::Critical => "critical",

@@ -1,12 +1,15 @@
 //! Single nodes: how each is, and operations on one.
 
+use std::time::Duration;
+
 use aspen_client::KvClient;
 use aspen_client::printable;
 use aspen_model::{
-    ClusterOverview, ClusterStatus, DiskState, DiskStatus, Election, Member, NodeId, NodeReport, NodeState,
-    NodeView, PathType, PeerPath, Role,
+    BackupStatus, ClusterOverview, ClusterStatus, DiskState, DiskStatus, Election, Member, NodeId,
+    NodeReport, NodeState, NodeView, PathType, PeerPath, Role,
 };
 use bytesize::ByteSize;
+use indicatif::HumanDuration;
 use serde::Serialize;
 
 use super::args::NodeCommand;
@@ -238,4 +241,25 @@ pub(super) fn listed_role(role: Role) -> Role {
         Role::Candidate => Role::Follower,
         role => role,
     }
+}
+
+/// Prints the times and ages of the last backup and of a chain, if the node reports them.
+pub(super) fn print_backups(
+    terminal: &mut Terminal<'_>,
+    backups: Option<BackupStatus>,
+) -> Result<(), CliError> {
+    let Some(backups) = backups else { return Ok(()) };
+    let with_age = |time_ms: u64| {
+        let age = HumanDuration(Duration::from_millis(backups.now_ms.saturating_sub(time_ms)));
+        format!("{} ({age} ago)", time_of(time_ms))
+    };
+    let backup = match backups.last_backup_ms {
+        None => "last backup not known yet".to_owned(),
+        Some(0) => "no backup recorded".to_owned(),
+        Some(time_ms) => format!("last backup {}", with_age(time_ms)),
+    };
+    terminal.line(&match backups.chain_restorable_ms {
+        None => format!("{backup}, no chain reported"),
+        Some(time_ms) => format!("{backup}, chain restorable up to {}", with_age(time_ms)),
+    })
 }

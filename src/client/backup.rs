@@ -20,7 +20,7 @@ const PIECE_TIMEOUT_MS: u64 = 30_000;
 
 const _: () = assert!(limits::BACKUP_PIECE_TIMEOUT_MS < PIECE_TIMEOUT_MS);
 
-/// Time to report the progress of a chain. A node answers that from memory, and the next report follows in seconds.
+/// Time to report the progress of a chain. A node answers within a second, and the next report follows in seconds.
 const PROGRESS_TIMEOUT_MS: u64 = 1_500;
 
 /// A backup that comes in, as the node has it; whether it is whole is for a decoder to say.
@@ -77,7 +77,7 @@ impl KvClient {
         self.inner.http.call(&Call::new(Method::GET, path, Bytes::new(), Repeat::Freely, deadline)).await
     }
 
-    /// Reports that a backup chain has every write that is older than `behind`, for the metrics of one node.
+    /// Reports that a backup chain is restorable up to `behind` ago, for the status and the metrics.
     ///
     /// # Errors
     /// See [`ClientError`].

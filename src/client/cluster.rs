@@ -13,7 +13,7 @@ use aspen_model::json::{
 };
 use aspen_model::{
     ClusterOverview, ClusterStatus, Diagnosis, MembershipChange, MembershipChanged, NodeId,
-    OutstandingTicket, TicketId,
+    OutstandingTicket, TicketId, WithBackups,
 };
 use bytes::Bytes;
 use hyper::{Method, StatusCode};
@@ -47,6 +47,22 @@ impl KvClient {
     /// # Errors
     /// See [`ClientError`].
     pub async fn diagnose(&self) -> Result<Diagnosis, ClientError> {
+        self.glance("/doctor", None).await
+    }
+
+    /// [`Self::overview`] with the times of the cluster's backups.
+    ///
+    /// # Errors
+    /// See [`ClientError`].
+    pub async fn overview_with_backups(&self) -> Result<WithBackups<ClusterOverview>, ClientError> {
+        self.glance("/cluster", None).await
+    }
+
+    /// [`Self::diagnose`] with the times of the cluster's backups.
+    ///
+    /// # Errors
+    /// See [`ClientError`].
+    pub async fn diagnose_with_backups(&self) -> Result<WithBackups<Diagnosis>, ClientError> {
         self.glance("/doctor", None).await
     }
 

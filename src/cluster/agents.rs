@@ -9,7 +9,8 @@ use std::time::{Duration, Instant};
 
 use aspen_model::clock::now_ms;
 use aspen_model::{
-    AgentError, AgentReply, AgentRequest, ClusterStatus, Diagnosis, NodeId, NodeReport, NodeState, NodeView,
+    AgentError, AgentReply, AgentRequest, ClusterStatus, ClusterVersion, Diagnosis, NodeId, NodeReport,
+    NodeState, NodeView,
 };
 use aspen_raft::backend::{ClusterController, NodeAgents};
 use aspen_raft::clock_offset::ClockOffset;
@@ -19,7 +20,7 @@ use aspen_raft::service::replica::Replica;
 use aspen_raft::service::reports::{Answer, CLOCKS_WAIT_MS, Call};
 use async_trait::async_trait;
 use futures::StreamExt;
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, join_all};
 use futures::stream::FuturesUnordered;
 
 use super::clocks;
@@ -186,6 +187,19 @@ impl NodeAgents for Agents {
             member.name = self.replica.name_of(member.node_id);
         }
         Ok(doctor::diagnose(own, &status.members, &joint_voters, &answers))
+    }
+
+    async fn share_chain_progress(&self) {
+        let (chain, timeout) = (&self.replica.chain, timeout_of(&AgentRequest::Report));
+        let exchange = |node_id| async move {
+            // An older version drops the call.
+            if self.actors.dialer.version_supported_by(node_id) >= Some(ClusterVersion::FIFTH)
+                && let Some(actor) = self.actors.control_actor_of(node_id)
+            {
+                chain.merge(actor.chain(chain.last(), timeout).await);
+            }
+        };
+        join_all(self.cluster.status().members.into_iter().map(|member| exchange(member.node_id))).await;
     }
 
     async fn ask(&self, node_id: NodeId, request: AgentRequest) -> Result<AgentReply, AgentError> {

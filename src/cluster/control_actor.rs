@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 
 use aspen_model::{AgentError, AgentRequest, ClusterError, ClusterStatus, KvError, NodeId, TicketId};
 use aspen_raft::forward::{ForwardError, ForwardRequest};
+use aspen_raft::service::chain_progress::ChainReport;
 use async_trait::async_trait;
 use bytesize::ByteSize;
 use futures::FutureExt;
@@ -47,6 +48,9 @@ pub trait ControlHandler: Send + Sync + 'static {
 
     /// Takes part in a comparison of keys.
     async fn hash(&self, call: HashCall) -> Option<Hashed>;
+
+    /// Returns the later one of the caller's report of a backup chain and the node's, and keeps it.
+    fn chain(&self, report: Option<ChainReport>) -> Option<ChainReport>;
 }
 
 /// The control actor of this node or of another member.
@@ -176,6 +180,11 @@ impl ControlRef {
         self.call(|reply| ControlMessage::Hash(Json::new(call), reply), timeout).await.ok()?
     }
 
+    /// Exchanges reports of a backup chain. Returns `None` if the member has sent none, for whatever reason.
+    pub(crate) async fn chain(&self, own: Option<ChainReport>, timeout: Duration) -> Option<ChainReport> {
+        self.call(|reply| ControlMessage::Chain(Json::new(own), reply), timeout).await.ok()?
+    }
+
     async fn call<T: Send + 'static>(
         &self,
         message: impl FnOnce(RpcReplyPort<Json<T>>) -> ControlMessage,
@@ -263,6 +272,9 @@ impl Actor for ControlActor {
                     let mut reports = reports.lock().expect("no code panics while it holds this lock");
                     reports.encode(text, known.ok().flatten())
                 });
+            }
+            ControlMessage::Chain(Json(report), reply) => {
+                state.spawn(reply, async move { handler.chain(report.ok().flatten()) });
             }
             ControlMessage::Init(reply) => {
                 tracing::info!("the control actor takes a call from node {node_id}: init");

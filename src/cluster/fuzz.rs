@@ -2,6 +2,7 @@
 
 use aspen_model::{AgentError, AgentRequest, ClusterError, NodeId};
 use aspen_raft::forward::ForwardRequest;
+use aspen_raft::service::chain_progress::ChainReport;
 use aspen_store::fuzz::Seeds;
 use ractor::BytesConvertable;
 use serde::Serialize;
@@ -22,6 +23,7 @@ pub fn wire_agent(input: &[u8]) -> bool {
         b'l' => survives::<LeaderAnswer>(bytes),
         b'h' => survives::<HashCall>(bytes),
         b'd' => survives::<Option<Hashed>>(bytes),
+        b'b' => survives::<Option<ChainReport>>(bytes),
         b'r' => {
             let delta = Json::<Delta>::from_bytes(bytes.to_vec()).0;
             survives::<Delta>(bytes) && delta.is_ok_and(|delta| delta.apply(&mut None).is_some())
@@ -56,6 +58,7 @@ pub fn agent_seeds() -> Seeds {
         ),
         ("chunk", of(b'h', HashCall::Hash(Chunk::default()))),
         ("hashed", of(b'd', Some(Hashed::default()))),
+        ("chain", br#"b{"arrived_ms":2,"restorable_ms":1}"#.to_vec()),
         ("delta", br#"r[{"id":1,"text":"a,bc"},[[1,1,"d"]]]"#.to_vec()),
         ("refusal", of(b'l', LeaderAnswer::Err(ClusterError::ChangeInProgress))),
     ]

@@ -8,6 +8,7 @@ use std::time::Duration;
 use aspen_model::{AgentReply, AgentRequest, ClusterError, ClusterStatus, limits};
 use aspen_raft::backend::ClusterController;
 use aspen_raft::forward::{ForwardHandler, ForwardRequest};
+use aspen_raft::service::chain_progress::ChainReport;
 use aspen_raft::service::reports::POLLER_TIMEOUT_MS;
 use async_trait::async_trait;
 
@@ -54,6 +55,11 @@ impl ControlHandler for Agent {
 
     async fn hash(&self, call: HashCall) -> Option<Hashed> {
         self.hashes.serve(&self.reader, self.cluster.status(), call).await
+    }
+
+    fn chain(&self, report: Option<ChainReport>) -> Option<ChainReport> {
+        self.service.replica.chain.merge(report);
+        self.service.replica.chain.last()
     }
 
     async fn init(&self) -> Result<ClusterStatus, ClusterError> {

@@ -5,6 +5,7 @@
 
 use aspen_model::{AgentError, AgentReply, AgentRequest, ClusterError, ClusterStatus, NodeId};
 use aspen_raft::forward::{ForwardReply, ForwardRequest};
+use aspen_raft::service::chain_progress::ChainReport;
 use ractor::{BytesConvertable, RpcReplyPort};
 use ractor_cluster::RactorClusterMessage;
 use serde::de::DeserializeOwned;
@@ -35,6 +36,9 @@ pub enum ControlMessage {
     /// Report on the node, to a caller that has the base with this ID. Builds that support cluster version 4 know it.
     #[rpc]
     Report(Json<Option<u64>>, RpcReplyPort<Json<Delta>>),
+    /// Exchange the last report of a backup chain. Builds that support cluster version 5 know it.
+    #[rpc]
+    Chain(Json<Option<ChainReport>>, RpcReplyPort<Json<Option<ChainReport>>>),
 }
 
 /// What an agent answers.

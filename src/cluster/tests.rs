@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use aspen_model::{AgentError, AgentReply, AgentRequest, ClusterError, ClusterStatus, Election, NodeId};
 use aspen_raft::forward::{ForwardError, ForwardReply, ForwardRequest};
+use aspen_raft::service::chain_progress::ChainReport;
 use async_trait::async_trait;
 use iroh::endpoint::{PortmapperConfig, presets};
 use iroh::{Endpoint, EndpointAddr, RelayMode};
@@ -73,6 +74,10 @@ impl ControlHandler for Stub {
 
     async fn hash(&self, _: HashCall) -> Option<Hashed> {
         None
+    }
+
+    fn chain(&self, report: Option<ChainReport>) -> Option<ChainReport> {
+        report
     }
 
     async fn init(&self) -> Result<ClusterStatus, ClusterError> {

@@ -7,6 +7,7 @@ mod agent;
 mod audit;
 mod auth;
 mod auth_error;
+mod backup_status;
 mod bootstrap;
 mod catalog;
 mod client;
@@ -46,6 +47,7 @@ pub use agent::{
     LogFilterSet, NodeReport, NodeView, NodeVitals, PathType, PeerPath, RestartTurn, SnapshotMade,
 };
 pub use auth::ROOT;
+pub use backup_status::{BackupStatus, WithBackups};
 pub use cluster::{
     BackendAddresses, ClusterStatus, DiskState, DiskStatus, LeaderView, Member, MemberProgress,
     MembershipChange, MembershipChanged, NodeState, Peer, Role,

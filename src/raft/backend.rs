@@ -76,6 +76,9 @@ pub trait NodeAgents: Send + Sync + 'static {
     /// [`AgentError::UnsupportedByBackend`].
     async fn diagnose(&self, max_age: Duration) -> Result<Diagnosis, AgentError>;
 
+    /// Exchanges the last report of a backup chain with all members that answer, within the same time.
+    async fn share_chain_progress(&self) {}
+
     /// Has the agent of a member do something, within a time that fits what it is.
     ///
     /// # Errors

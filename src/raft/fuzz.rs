@@ -13,7 +13,7 @@ use aspen_model::json::{
 };
 use aspen_model::{
     ClusterOverview, ClusterStatus, KvError, MembershipChanged, NodeReport, PutRequest, RangeRequest,
-    RangeResponse, Reply, Request, Revision,
+    RangeResponse, Reply, Request, Revision, WithBackups,
 };
 pub use aspen_store::fuzz::Seeds;
 use aspen_store::fuzz::Store;
@@ -63,7 +63,7 @@ pub fn http_body(input: &[u8]) -> bool {
         b'E' => form::<ErrorForm>(json).is_some(),
         b'H' => form::<HealthForm>(json).is_some(),
         b'C' => form::<ClusterStatus>(json).is_some(),
-        b'O' => form::<ClusterOverview>(json).is_some(),
+        b'O' => form::<WithBackups<ClusterOverview>>(json).is_some(),
         b'N' => form::<NodeReport>(json).is_some(),
         b'M' => form::<MembershipChanged>(json).is_some(),
         b'D' => form::<LeaderForm>(json).is_some(),

@@ -15,6 +15,7 @@ pub mod answer;
 pub mod audit;
 mod audit_line;
 mod backup;
+pub mod chain_progress;
 mod coalesce;
 pub mod compactor;
 pub mod declarations;
@@ -185,6 +186,7 @@ impl Services {
             starts: Default::default(),
             entry: Default::default(),
             findings: Default::default(),
+            chain: Default::default(),
             replaced: AtomicBool::new(false),
         });
         tokio::spawn(timers::send_heartbeats(Arc::downgrade(&replica)));

@@ -12,6 +12,7 @@ mod agents;
 mod backup;
 mod backup_follow;
 mod backup_inputs;
+mod backup_status;
 mod bad_input;
 mod chain;
 mod clock;

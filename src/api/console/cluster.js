@@ -50,7 +50,7 @@ function healthBadge(cluster, members) {
   return unwell ? badge(`${plural(unwell, "member needs", "members need")} attention`, "warn") : badge("Healthy", "good");
 }
 
-function summary({ state, leader, revision, term }, members) {
+function summary({ state, leader, revision, term, backups }, members) {
   const voters = members.filter(({ role }) => role !== "learner");
   const leading = members.find(({ node_id }) => node_id === leader) ?? { node_id: leader };
   const isKnown = voters.some((voter) => "reachable" in voter);
@@ -59,8 +59,12 @@ function summary({ state, leader, revision, term }, members) {
     ["Voters reachable", isKnown ? `${voters.filter(({ reachable }) => reachable).length} of ${voters.length}` : "–"],
     ["Revision", count(revision)],
     ["Term", count(term)],
+    ["Last backup", backups?.last_backup_ms === 0 ? "None" : age(backups, backups?.last_backup_ms)],
+    ["Chain restorable up to", age(backups, backups?.chain_restorable_ms)],
   ];
 }
+
+const age = (backups, ms) => (ms ? h("span", { title: dateTime(ms) }, `${duration((backups.now_ms - ms) / 1000)} ago`) : "–");
 
 const below = (text) => h("div", { class: "small" }, muted(text));
 

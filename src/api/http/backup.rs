@@ -3,13 +3,14 @@
 use std::io;
 use std::num::NonZeroU64;
 use std::sync::Arc;
+use std::time::Duration;
 
 use aspen_client::BackupBody;
 use aspen_model::json::{CatalogForm, ChainProgressForm, RestoreForm, RestoreReplyForm, StoredBackupForm};
 use aspen_model::restore_step::Step;
 use aspen_model::{
-    AuthError, BackupCatalog, BackupOrigin, KvError, Request, RestoreMirror, Revision, WriteReply, key_count,
-    limits,
+    AuthError, BackupCatalog, BackupOrigin, BackupStatus, KvError, Request, RestoreMirror, Revision,
+    WriteReply, key_count, limits,
 };
 use aspen_raft::backend::BackupStream;
 use aspen_store::backup::{VERSION, is_old_chunk, to_format_1, to_format_2};
@@ -33,6 +34,9 @@ use crate::elements::Shape;
 use crate::error::ApiError;
 use crate::middleware::body::JsonBody;
 use crate::middleware::stream_limit::until;
+
+/// Time for which a status searches the audit log for the last backup. With a slow disk, it shows the previous result.
+const SEARCH_TIMEOUT_MS: u64 = 250;
 
 #[derive(serde::Deserialize)]
 pub(crate) struct Query {
@@ -140,11 +144,28 @@ pub(crate) async fn catalog(
     Ok(Json(form))
 }
 
-/// Shows in this node's metrics how recent a backup chain is. It is not replicated, so an idle cluster writes nothing.
-pub(crate) async fn progress(body: JsonBody<ChainProgressForm>) -> Json<ChainProgressForm> {
-    let time_ms = aspen_model::clock::now_ms().saturating_sub(body.value.behind_ms.into());
-    metrics::gauge!("aspen_backup_chain_timestamp_seconds").set(time_ms as f64 / 1e3);
+/// Notes how far a backup chain is restorable, and passes that on to the other members.
+pub(crate) async fn progress(
+    State(shared): State<Arc<Shared>>,
+    body: JsonBody<ChainProgressForm>,
+) -> Json<ChainProgressForm> {
+    if let Some(service) = &shared.api.service {
+        let now_ms = service.past.now_ms().await.unwrap_or_else(|_| shared.api.access.now_ms());
+        service.replica.chain.note(now_ms, body.value.behind_ms.into());
+        shared.api.agents.share_chain_progress().await;
+    }
     Json(body.value)
+}
+
+/// How recent the cluster's backups are. It needs no leader, and takes less than a second.
+pub(super) async fn status(shared: &Shared) -> Option<BackupStatus> {
+    let service = shared.api.service.as_ref().filter(|_| shared.api.cluster.status().cluster_id.is_some())?;
+    let search =
+        tokio::time::timeout(Duration::from_millis(SEARCH_TIMEOUT_MS), service.audit.last_backup_ms());
+    let (found, ()) = tokio::join!(search, shared.api.agents.share_chain_progress());
+    let last_backup_ms = found.ok().flatten().or(service.audit.known_backup_ms());
+    let restorable_ms = service.replica.chain.last().map(|report| report.restorable_ms);
+    Some(BackupStatus::new(shared.api.access.now_ms(), last_backup_ms, restorable_ms))
 }
 
 /// Does one step of a restore.

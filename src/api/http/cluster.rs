@@ -10,11 +10,12 @@ use aspen_model::json::{
 };
 use aspen_model::{
     ClusterError, ClusterOverview, ClusterStatus, Diagnosis, KvError, MembershipChange, MembershipChanged,
-    TicketId, limits,
+    TicketId, WithBackups, limits,
 };
 use axum::extract::State;
 use axum::{Extension, Json};
 
+use super::backup;
 use super::extract::Named;
 use super::peers::name;
 use crate::Shared;
@@ -135,14 +136,18 @@ pub(crate) async fn change_membership(
 pub(crate) async fn cluster(
     State(shared): State<Arc<Shared>>,
     Extension(sender): Extension<Credentials>,
-) -> Json<ClusterOverview> {
-    let mut nodes = shared.api.agents.overview().await;
+) -> Json<WithBackups<ClusterOverview>> {
+    let (mut nodes, backups) = tokio::join!(shared.api.agents.overview(), backup::status(&shared));
     let reports = nodes.iter_mut().filter_map(|node| node.report.as_mut()).collect();
     shared.redact(&sender, reports).await;
-    Json(ClusterOverview { status: shared.api.cluster.status(), nodes })
+    Json(WithBackups::new(ClusterOverview { status: shared.api.cluster.status(), nodes }, backups))
 }
 
 /// Which failures the cluster survives, and what to change.
-pub(crate) async fn doctor(State(shared): State<Arc<Shared>>) -> Result<Json<Diagnosis>, ApiError> {
-    Ok(Json(shared.api.agents.diagnose(Duration::ZERO).await?))
+pub(crate) async fn doctor(
+    State(shared): State<Arc<Shared>>,
+) -> Result<Json<WithBackups<Diagnosis>>, ApiError> {
+    let (diagnosis, backups) =
+        tokio::join!(shared.api.agents.diagnose(Duration::ZERO), backup::status(&shared));
+    Ok(Json(WithBackups::new(diagnosis?, backups)))
 }

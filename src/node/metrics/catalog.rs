@@ -129,7 +129,7 @@ const NODE: &[Metric] = &[
     ),
     gauge(
         "aspen_backup_chain_timestamp_seconds",
-        "Unix time up to which a backup chain has all writes, as last reported to this node; 0 if none has reported since its start",
+        "Unix time up to which a backup chain is restorable, by its last report to any member; 0 if this node has seen no report since its start",
     ),
     gauge("aspen_cluster_version", "Cluster version, which determines the requests that the cluster accepts"),
     gauge("aspen_cluster_version_supported", "Newest cluster version that this node's binary supports"),

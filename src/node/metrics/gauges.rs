@@ -41,12 +41,10 @@ const BACKUP_SEARCH_INTERVAL_MS: u64 = 5_000;
 /// Keeps the time of the last stored backup in a gauge. It comes from the replicated audit log, so all members report the
 /// same time, also after a restart. Runs until it is dropped.
 pub(crate) async fn keep_last_backup(audit: AuditLog) {
-    // The client port sets this one. Its series exists before the first report.
+    // `ChainProgress` sets this one. Its series exists before the first report.
     metrics::gauge!("aspen_backup_chain_timestamp_seconds").increment(0);
-    let mut known_ms = 0;
     loop {
-        if let Some(last_ms) = audit.last_backup_ms(known_ms).await {
-            known_ms = last_ms;
+        if let Some(last_ms) = audit.last_backup_ms().await {
             metrics::gauge!("aspen_backup_last_success_timestamp_seconds").set(last_ms as f64 / 1e3);
         }
         aspen_raft::ticks::pause(Duration::from_millis(BACKUP_SEARCH_INTERVAL_MS)).await;

@@ -45,6 +45,8 @@ pub struct AuditLog {
     pending: Arc<Semaphore>,
     /// The administrators whose read of the catalog was recorded within the interval.
     catalog_readers: Arc<Mutex<BTreeMap<String, Instant>>>,
+    /// The result of the last search for a stored backup.
+    last_backup_ms: Arc<Mutex<Option<u64>>>,
 }
 
 impl AuditLog {
@@ -54,6 +56,7 @@ impl AuditLog {
             state,
             pending: Arc::new(Semaphore::new(PENDING_MAX_COUNT)),
             catalog_readers: Arc::default(),
+            last_backup_ms: Arc::default(),
         }
     }
 
@@ -111,16 +114,23 @@ impl AuditLog {
         self.record(record, limits::REQUEST_TIMEOUT_MS).await
     }
 
-    /// The time of the last stored backup, or 0 if this node's state has none. `known_ms` is the previous result, and
-    /// only later records are read. Returns `None` while the state is unreadable, or older than before a restart.
-    pub async fn last_backup_ms(&self, known_ms: u64) -> Option<u64> {
+    /// The time of the last stored backup, or 0 if this node's state has none. Only records after the previous result
+    /// are read. Returns `None` while the state is unreadable, or older than before a restart.
+    pub async fn last_backup_ms(&self) -> Option<u64> {
         if !self.replica.is_recovered() {
             return None;
         }
         let until_ms = self.replica.reader().clock().now_ms().saturating_add(BACKUP_AHEAD_MAX_MS);
-        let since_ms = if known_ms <= until_ms { known_ms } else { 0 };
+        let since_ms = self.known_backup_ms().filter(|known_ms| *known_ms <= until_ms).unwrap_or(0);
         let last = self.replica.reader().last_audited_ms(AuditRecord::BACKUP_STORED, since_ms..=until_ms);
-        Some(last.await.ok()?.unwrap_or(since_ms))
+        let last_ms = Some(last.await.ok()?.unwrap_or(since_ms));
+        *self.last_backup_ms.lock().expect("no holder panics") = last_ms;
+        last_ms
+    }
+
+    /// The last time that [`Self::last_backup_ms`] has returned.
+    pub fn known_backup_ms(&self) -> Option<u64> {
+        *self.last_backup_ms.lock().expect("no holder panics")
     }
 
     /// The newest records in this node's state, the oldest of them first.

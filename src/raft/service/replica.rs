@@ -19,6 +19,7 @@ use aspen_store::types::Vote;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 
+use super::chain_progress::ChainProgress;
 use super::declarations::Declarations;
 use super::own_findings::OwnFindings;
 use super::reports::Reports;
@@ -69,6 +70,8 @@ pub struct Replica {
     pub reports: Reports,
     /// The problems that only this node can see.
     pub findings: OwnFindings,
+    /// How far a backup chain is restorable.
+    pub chain: ChainProgress,
 }
 
 impl crate::guard::Report for Replica {

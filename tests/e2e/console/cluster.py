@@ -10,6 +10,7 @@ from host import wait_for
 def members_connections_and_activity_are_shown(person, node, other, _):
     person.open(node.url)
     person.see("Healthy")
+    person.see_match(r"(?i)Last backup\s*(None|.+ ago)\s*Chain restorable up to", ".figures")
     person.see("Node 2 (paris.example.com)")
     person.see_match(r"Node \d leader Lag \d+ Disk .+ Version \d", ".member.leader text")
     person.see_match(r"direct · [\d.,]+ ms", ".link-label")

@@ -1,0 +1,41 @@
+//! How recent a cluster's backups are, as `GET /cluster` and `GET /doctor` report it.
+
+use serde::{Deserialize, Serialize};
+
+/// The times of a cluster's backups, in milliseconds since 1970 by the cluster's clock.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct BackupStatus {
+    /// The time of the reply.
+    pub now_ms: u64,
+    /// When a backup was last stored, or 0 if none is recorded. Absent until the node has caught up after its start.
+    pub last_backup_ms: Option<u64>,
+    /// The time up to which a chain is restorable. Absent if no running member has a report from a chain's writer.
+    pub chain_restorable_ms: Option<u64>,
+}
+
+impl BackupStatus {
+    /// A status with these times.
+    pub fn new(now_ms: u64, last_backup_ms: Option<u64>, chain_restorable_ms: Option<u64>) -> Self {
+        Self { now_ms, last_backup_ms, chain_restorable_ms }
+    }
+}
+
+/// A reply with the status of the backups among its fields.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct WithBackups<T> {
+    /// The other fields.
+    #[serde(flatten)]
+    pub reply: T,
+    /// Absent in the reply of an older node, of one without a cluster, and with the backend `hiqlite`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub backups: Option<BackupStatus>,
+}
+
+impl<T> WithBackups<T> {
+    /// Adds the status to a reply.
+    pub fn new(reply: T, backups: Option<BackupStatus>) -> Self {
+        Self { reply, backups }
+    }
+}

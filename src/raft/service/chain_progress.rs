@@ -1,0 +1,63 @@
+//! The last report of a backup chain's writer. Members exchange it in memory, so an idle cluster writes nothing.
+//!
+//! # Invariants
+//! The later report wins even if it names an earlier time, because its writer may have found the chain broken.
+
+use std::sync::{Mutex, MutexGuard};
+
+use serde::{Deserialize, Serialize};
+
+/// One report, ordered by its arrival. It is sent, and must stay stable.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct ChainReport {
+    /// When it arrived, but later than every report that its receiver knew, whatever the clocks say.
+    arrived_ms: u64,
+    /// The time up to which the chain is restorable, in milliseconds since 1970.
+    pub restorable_ms: u64,
+}
+
+/// The latest report that this node knows.
+#[derive(Default)]
+pub struct ChainProgress(Mutex<Option<ChainReport>>);
+
+impl ChainProgress {
+    /// Returns that report.
+    pub fn last(&self) -> Option<ChainReport> {
+        *self.lock()
+    }
+
+    /// Notes what a writer has just reported to this node.
+    pub fn note(&self, now_ms: u64, behind_ms: u64) {
+        let arrived_ms = self.last().map_or(now_ms, |last| now_ms.max(last.arrived_ms.saturating_add(1)));
+        self.merge(Some(ChainReport { arrived_ms, restorable_ms: now_ms.saturating_sub(behind_ms) }));
+    }
+
+    /// Keeps a report if it is later than the known one.
+    pub fn merge(&self, report: Option<ChainReport>) {
+        let mut last = self.lock();
+        *last = report.max(*last);
+        if let Some(ChainReport { restorable_ms, .. }) = *last {
+            metrics::gauge!("aspen_backup_chain_timestamp_seconds").set(restorable_ms as f64 / 1e3);
+        }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Option<ChainReport>> {
+        self.0.lock().expect("no code panics while it holds this lock")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_later_report_wins_although_the_clock_has_gone_back() {
+        let progress = ChainProgress::default();
+        progress.note(9_000, 0);
+        let earlier = progress.last();
+        progress.note(5_000, 3_000);
+        progress.merge(earlier);
+        progress.merge(None);
+        assert_eq!(progress.last().unwrap().restorable_ms, 2_000);
+    }
+}

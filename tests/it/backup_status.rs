@@ -1,0 +1,39 @@
+//! The ages of the last backup and of a chain, in `aspen status` and `aspen doctor`.
+
+use serde_json::json;
+
+use crate::support::cluster::Cluster;
+use crate::support::node::Node;
+use crate::support::wait_until;
+
+fn await_status(node: &Node, part: &str) {
+    wait_until(part, || node.aspen("status").contains(part));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn every_member_shows_the_last_backup_and_the_latest_report_of_a_chain() {
+    let mut cluster = Cluster::start(3, &[]).await;
+    let [first, second, third] = &mut cluster.nodes[..] else { unreachable!() };
+    for node in [&first, &second, &third] {
+        wait_until("all are healthy", || node.get("/doctor").ok()["is_fault_tolerant"] == true);
+    }
+    assert!(first.aspen("doctor").contains("no backup recorded, no chain reported"));
+
+    println!("phase: one member learns of a backup and of a chain");
+    second.aspen(&format!("backup {}", second.dir.with_extension("backup").display()));
+    second.post("/backup/progress", &json!({"behind_ms": 0})).ok();
+    await_status(first, " ago), chain restorable up to 20");
+
+    println!("phase: another member learns that the chain is broken, and fails");
+    third.post("/backup/progress", &json!({"behind_ms": 5 * 3_600_000})).ok();
+    third.kill();
+    for node in [&first, &second] {
+        await_status(node, "(5 hours ago)");
+        let restorable_ms = node.get("/doctor").ok()["backups"]["chain_restorable_ms"].as_f64().unwrap();
+        assert!((node.figure("aspen_backup_chain_timestamp_seconds") - restorable_ms / 1e3).abs() < 1.0);
+    }
+
+    println!("phase: it learns the report again after its restart");
+    third.start_serving();
+    await_status(third, "(5 hours ago)");
+}
