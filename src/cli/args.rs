@@ -20,7 +20,7 @@ use clap::builder::{PathBufValueParser, TypedValueParser};
 use clap::{Parser, Subcommand};
 
 pub use self::access::{AddClientArgs, ClientCommand, ConnectArgs};
-pub use self::backup::{BackupArgs, S3Args, SourceArgs};
+pub use self::backup::{BackupArgs, SourceArgs};
 pub use self::bench::BenchArgs;
 pub use self::cluster::{
     ImportArgs, MemberCommand, NodeCommand, PeerCommand, TicketCommand, UiArgs, UpgradeCommand,

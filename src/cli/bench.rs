@@ -58,7 +58,7 @@ async fn run(
     args: BenchArgs,
 ) -> Result<Exit, CliError> {
     let histogram = args.histogram.as_ref().map(|path| File::create(path).map(BufWriter::new));
-    let histogram = histogram.transpose().map_err(|source| CliError::OutputFile {
+    let histogram = histogram.transpose().map_err(|source| aspen_backup::Error::OutputFile {
         path: args.histogram.clone().unwrap_or_default(),
         source,
     })?;

@@ -1,25 +1,21 @@
 //! How a command ends, and which exit code that is. Scripts rely on the codes: they must stay stable.
 
-pub(crate) mod chain;
 pub(crate) mod connect;
-pub(crate) mod storage;
 
 use std::io;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
 
+use aspen_backup::error::storage::{Cause, StorageError};
 use aspen_bench::OperationError;
 use aspen_client::token::HttpTokenError;
 use aspen_client::{Address, BuildError, ClientError};
 use aspen_model::json::{ErrorBody, FormError};
 use aspen_model::{ClusterId, KvError, NodeId, key_count};
-use aspen_store::backup::BackupError;
 use bytesize::ByteSize;
 
-use self::chain::ChainError;
 use self::connect::ConnectError;
-use self::storage::StorageError;
 use crate::hints::quoted;
 use crate::local_node::LocalNode;
 
@@ -75,9 +71,7 @@ pub(super) enum CliError {
     #[error(transparent)]
     Connect(#[from] ConnectError),
     #[error(transparent)]
-    Storage(#[from] StorageError),
-    #[error(transparent)]
-    Chain(#[from] ChainError),
+    Backup(aspen_backup::Error),
     /// A key or value out of bounds.
     #[error(transparent)]
     Limit(#[from] KvError),
@@ -89,8 +83,6 @@ pub(super) enum CliError {
     NoSuchKey { key: String, revision: Option<u64> },
     #[error("cannot read {}: {source}", input(.path))]
     Input { path: PathBuf, source: io::Error },
-    #[error("cannot read {}: {source}", path.display())]
-    BackupInput { path: PathBuf, source: io::Error },
     #[error("{} is larger than the limit of {}", input(.path), ByteSize(*max_bytes as u64))]
     InputTooLarge { path: PathBuf, max_bytes: usize },
     #[error("invalid transaction: {0}")]
@@ -106,20 +98,6 @@ pub(super) enum CliError {
     /// Unlike other output, a backup has failed if its reader goes away.
     #[error("the backup is incomplete, because standard output cannot be written: {0}")]
     BackupCutOff(io::Error),
-    #[error("cannot write {}: {source}", path.display())]
-    OutputFile { path: PathBuf, source: io::Error },
-    #[error("{}: {source}", path.display())]
-    BadBackup { path: PathBuf, source: BackupError },
-    #[error("{}: {source}", path.display())]
-    BadEtcdSnapshot { path: PathBuf, source: aspen_store::etcd_snapshot::ReadError },
-    #[error("cannot write a temporary file in {}: {source}", directory.display())]
-    TemporaryFile { directory: PathBuf, source: io::Error },
-    #[error("the backup received from {address} is invalid and was discarded: {source}")]
-    BadTransfer { address: Address, source: BackupError },
-    #[error("{} already exists", path.display())]
-    FileExists { path: PathBuf },
-    #[error("another backup to {} is in progress", path.display())]
-    BackupUnderWay { path: PathBuf },
     #[error(
         "init takes one address, but {count} were given: a retry at another address could bootstrap a second cluster"
     )]
@@ -140,8 +118,6 @@ pub(super) enum CliError {
     ReplaceOfEmptyPrefix,
     #[error("no key had the prefix '{prefix}' at revision {revision}; nothing was changed")]
     NothingToRestore { prefix: String, revision: u64 },
-    #[error("{0}; nothing was changed")]
-    HistoryGone(Box<ClientError>),
     #[error("{} did not fit into one write, starting with {key}; all other changes were made", key_count(*count))]
     TooLargeToRestore { count: u64, key: String },
     #[error("the restore stopped after {done} of {planned} changes: {source}")]
@@ -197,6 +173,21 @@ pub(super) enum CliError {
     Output(#[from] io::Error),
 }
 
+impl From<aspen_backup::Error> for CliError {
+    fn from(error: aspen_backup::Error) -> Self {
+        match error {
+            aspen_backup::Error::Client(error) => Self::Client(error),
+            error => Self::Backup(error),
+        }
+    }
+}
+
+impl From<StorageError> for CliError {
+    fn from(error: StorageError) -> Self {
+        Self::Backup(error.into())
+    }
+}
+
 impl CliError {
     pub(super) fn exit(&self) -> Exit {
         match self {
@@ -205,9 +196,13 @@ impl CliError {
             Self::Client(ClientError::Form(_) | ClientError::Invalid(_)) => Exit::Usage,
             Self::Client(_) => Exit::Refused,
             Self::Connect(error) => error.exit(),
-            Self::Storage(error) => error.exit(),
+            Self::Backup(error) => match error.cause() {
+                Cause::Input => Exit::Usage,
+                Cause::Outage => Exit::Unavailable,
+                Cause::Refusal => Exit::Refused,
+            },
             Self::NoSuchKey { .. } | Self::NothingToRestore { .. } => Exit::NotFound,
-            Self::HistoryGone(_) | Self::TooLargeToRestore { .. } | Self::PrefixBusy => Exit::Refused,
+            Self::TooLargeToRestore { .. } | Self::PrefixBusy => Exit::Refused,
             Self::PartlyRestored { source, .. } => source.exit(),
             Self::WritesInterrupted => Exit::OutcomeUnknown,
             Self::Lost { .. } | Self::OldStore { .. } => Exit::Unavailable,
@@ -216,7 +211,6 @@ impl CliError {
             Self::Uncopyable { .. } | Self::ChangedInBoth | Self::ImportTooLarge { .. } => Exit::Refused,
             Self::ImportInterrupted | Self::CatalogUnsupported { .. } => Exit::Refused,
             Self::WouldReplace { .. } | Self::SecondCluster { .. } | Self::Interrupted => Exit::Refused,
-            Self::BadTransfer { .. } => Exit::Unavailable,
             Self::Bench(_) | Self::NotReady { .. } => Exit::Unavailable,
             _ => Exit::Usage,
         }
@@ -256,13 +250,11 @@ impl CliError {
             ),
             Self::Build(BuildError::Tls(_)) => ("bad_tls_file", "check --ca-cert, --cert and --cert-key"),
             Self::Connect(error) => error.code_and_action(),
-            Self::Storage(error) => error.code_and_action(),
-            Self::Chain(error) => return error.body(),
+            Self::Backup(error) => return error.body(),
             Self::Token(_) => ("bad_token", TOKEN_ACTION),
             Self::EmptyPrefix => ("empty_prefix", "to delete every key, run `aspen del --all`"),
             Self::NoSuchKey { .. } => ("no_such_key", "list the existing keys with `aspen range`"),
             Self::Input { .. } => ("bad_input", "pass a readable file, or - for standard input"),
-            Self::BackupInput { .. } => ("bad_input", "pass a file written by `aspen backup`"),
             Self::InputTooLarge { .. } => ("input_too_large", "split it over several keys or writes"),
             Self::UnknownMember { .. } => {
                 ("unknown_node", "pass an ID or a name that `aspen member list` shows")
@@ -276,16 +268,6 @@ impl CliError {
                 "bad_json",
                 "write the transaction as JSON, not in the text format of etcdctl; `aspen txn --help` has an example",
             ),
-            Self::OutputFile { .. } => ("bad_output", "pass a writable file"),
-            Self::BadBackup { .. } => {
-                ("bad_backup", "use another backup, and verify new backups with `aspen backup --check FILE`")
-            }
-            Self::BadEtcdSnapshot { source, .. } => ("bad_backup", source.hint()),
-            Self::TemporaryFile { .. } => {
-                ("bad_output", "set TMPDIR to a directory with space for a copy of the keys")
-            }
-            Self::BadTransfer { .. } => ("broken_off", "try again, and check the node's log for the cause"),
-            Self::BackupUnderWay { .. } => ("busy_file", "wait for it to finish, or choose another file"),
             Self::OneToInit { .. } => {
                 ("too_many_addresses", "pass only the address of the first member with --addr")
             }
@@ -297,7 +279,6 @@ impl CliError {
                 "second_cluster",
                 "the node has probably lost its data directory. Put the directory back, or run `aspen member remove ID` and `aspen ticket new` on another member, and start this node on an empty directory with `aspen-node --join TICKET`. To bootstrap a new cluster anyway, run `aspen init --force`",
             ),
-            Self::FileExists { .. } => ("file_exists", "choose another file, or add --force to overwrite it"),
             Self::WouldReplace { .. } => (
                 "not_empty",
                 "back up the cluster first, then repeat the command with --replace. To bring back only some keys, add --prefix instead",
@@ -346,10 +327,6 @@ impl CliError {
             Self::NothingToRestore { .. } => (
                 "no_such_key",
                 "check the prefix, or choose a time, revision or backup from before the deletion",
-            ),
-            Self::HistoryGone(_) => (
-                "compacted",
-                "restore the prefix from a backup or a backup chain: `aspen restore FILE --prefix PREFIX`",
             ),
             Self::TooLargeToRestore { .. } => {
                 ("request_too_large", "raise kv.max_request_bytes on all members, and repeat the command")

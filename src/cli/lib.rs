@@ -14,7 +14,6 @@ mod colour;
 mod connect;
 mod doctor;
 mod error;
-mod etcd_snapshot;
 mod etcdctl;
 mod hints;
 mod history;

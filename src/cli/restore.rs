@@ -9,6 +9,10 @@ mod prefix;
 
 use std::path::Path;
 
+use aspen_backup::chain::{self, Target};
+use aspen_backup::progress::KeyBar;
+use aspen_backup::reader::{BackupReader, Whole, check_file};
+use aspen_backup::source::Source;
 use aspen_client::{ClientError, KvClient};
 use aspen_model::clock::now_ms;
 use aspen_model::json::RestoreReplyForm;
@@ -17,8 +21,6 @@ use aspen_store::backup::{BackupHeader, Decoded};
 
 use self::plan::Plan;
 use super::args::RestoreArgs;
-use super::backup::chain::{self, Target};
-use super::backup::{BackupReader, KeyBar, Source, Whole, check_file};
 use super::catalog::{self, give_up};
 use super::error::{CliError, Exit};
 use super::output::Terminal;
@@ -56,7 +58,7 @@ fn open(
         (None, Some(revision)) => Target::Revision(Revision(revision)),
         (None, None) => Target::End,
     };
-    chain::open(terminal, path, &args.source, target)
+    Ok(chain::open(path, &args.source.access(), target, &mut |note| terminal.note(note))?)
 }
 
 async fn replace_all(
@@ -66,7 +68,7 @@ async fn replace_all(
     source: Source,
     args: RestoreArgs,
 ) -> Result<Exit, CliError> {
-    let whole = check_file(terminal, &source)?;
+    let whole = check_file(&source, &mut |note| terminal.note(note))?;
     let id = begin(client, terminal, &whole, args.replace).await?;
     let staged = tokio::select! {
         staged = stage(client, &source, &whole.header, id, &args) => staged,

@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use aspen_backup::access::{Access, S3Settings};
 use clap::builder::BoolishValueParser;
 use clap::{Args, value_parser};
 
@@ -62,6 +63,21 @@ pub struct SourceArgs {
     /// How to reach the store.
     #[command(flatten)]
     pub s3: S3Args,
+}
+
+impl SourceArgs {
+    pub(crate) fn access(&self) -> Access {
+        let args = self.s3.clone();
+        let s3 = S3Settings {
+            endpoint: args.s3_endpoint,
+            region: args.s3_region,
+            credentials_file: args.s3_credentials_file,
+            ca_cert: args.s3_ca_cert,
+            virtual_host: args.s3_virtual_host,
+            timeout: args.timeout,
+        };
+        Access { identity: self.identity.clone(), s3 }
+    }
 }
 
 /// Arguments for `s3://` locations.

@@ -2,17 +2,17 @@
 
 use std::path::{Path, PathBuf};
 
+use aspen_backup::location::Location;
+use aspen_backup::s3;
 use aspen_transport::secret_file;
 
-use super::location::Location;
-use super::s3;
 use crate::args::SourceArgs;
 use crate::output::Terminal;
 
 /// Checks the secret files that a command uses for the backup at `location`.
 pub(crate) fn warn_of_exposed_secrets(terminal: &mut Terminal<'_>, location: &Path, args: &SourceArgs) {
     let is_object = matches!(Location::parse(location), Ok(Location::Object { .. }));
-    let credentials = s3::credentials_file(&args.s3, &s3::of_process).filter(|_| is_object);
+    let credentials = s3::credentials_file(&args.access().s3, &s3::of_process).filter(|_| is_object);
     let credentials_dir = std::env::var_os("CREDENTIALS_DIRECTORY").map(PathBuf::from);
     for path in args.identity.iter().chain(&credentials) {
         if let Ok(metadata) = path.metadata()

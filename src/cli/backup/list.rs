@@ -1,12 +1,12 @@
 //! `aspen backup --list`: the backups and chains in a directory, by their names alone.
 
+use aspen_backup::chain::{self, Chain};
+use aspen_backup::destination::Destination;
+use aspen_backup::retention::{self, Name};
 use bytesize::ByteSize;
 use chrono::{DateTime, SecondsFormat};
 use serde_json::json;
 
-use super::chain::{self, Chain};
-use super::destination::Destination;
-use super::retention::{self, Name};
 use crate::args::BackupArgs;
 use crate::error::{CliError, Exit};
 use crate::output::Terminal;
@@ -17,7 +17,7 @@ pub(crate) async fn list(
     json: bool,
     args: &BackupArgs,
 ) -> Result<Exit, CliError> {
-    let directory = Destination::new(&args.file, &args.source.s3)?.into_directory();
+    let directory = Destination::new(&args.file, &args.source.access().s3)?.into_directory();
     let (backups, chains) = (retention::list(&directory).await?, chain::list(&directory).await?);
     let path = |name: &str| directory.join(name).path().display().to_string();
     if json {

@@ -7,24 +7,23 @@
 //! - No lease is granted, and no key is written without the lease that it had.
 
 mod comparison;
-mod keys;
 mod leases;
 mod report;
 mod spool;
 mod writer;
 
+use aspen_backup::rows::{BackupKeys, ClusterKeys, OldKeys};
+use aspen_backup::source::Source;
 use aspen_client::KvClient;
 use aspen_model::{KeyRange, Revision};
 use bytes::Bytes;
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
 
 use self::comparison::{Action, Comparison};
-use self::keys::{BackupKeys, ClusterKeys, OldKeys};
 use self::report::Report;
 use self::spool::Spool;
 use self::writer::Writer;
 use crate::args::RestoreArgs;
-use crate::backup::Source;
 use crate::error::{CliError, Exit};
 use crate::history;
 use crate::output::{Terminal, readable};

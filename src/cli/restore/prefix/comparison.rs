@@ -2,13 +2,13 @@
 
 use std::cmp::Ordering;
 
+use aspen_backup::rows::{ClusterKeys, OldKeys};
 use aspen_client::KvClient;
 use aspen_model::{KeyValue, Revision};
 use bytes::Bytes;
 use indicatif::ProgressBar;
 use serde::Serialize;
 
-use super::keys::{ClusterKeys, OldKeys};
 use super::leases::Leases;
 use crate::args::RestoreArgs;
 use crate::error::CliError;

@@ -4,11 +4,11 @@
 
 use std::collections::VecDeque;
 
+use aspen_backup::scratch::{RunReader, RunWriter, Scratch};
 use aspen_model::limits::{REQUEST_CEILING_BYTES, RequestLimits};
 use bytes::{Buf, Bytes};
 
 use super::comparison::{Action, Change};
-use crate::backup::chain::scratch::{RunReader, RunWriter, Scratch};
 use crate::error::CliError;
 
 /// Bytes that stay in memory, so that a restore of one write needs no disk.

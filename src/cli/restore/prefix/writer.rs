@@ -5,6 +5,7 @@
 
 use std::collections::VecDeque;
 
+use aspen_backup::progress::KeyBar;
 use aspen_client::{ClientError, KvClient};
 use aspen_model::compare::{CompareResult, TargetUnion};
 use aspen_model::limits::RequestLimits;
@@ -17,7 +18,6 @@ use super::comparison::{Action, Change};
 use super::leases::Leases;
 use super::report::Report;
 use super::spool::{Size, Spool, SpoolReader};
-use crate::backup::KeyBar;
 use crate::error::CliError;
 use crate::output::{Terminal, cell};
 

@@ -1,0 +1,175 @@
+//! Merges a chain's full backup and its changes into an ordinary backup.
+//!
+//! A backup begins with its leases and its number of keys, which are known only after the merge. So the rows go into a
+//! temporary file, from which the backup is encoded each time that it is read.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::io::{self, Read};
+use std::rc::Rc;
+
+use aspen_model::{BackupCatalog, BackupLease, BackupOrigin, limits};
+use aspen_store::backup::{BackupHeader, BackupRow, BackupWriter, ChangeReader, Position, rows_of};
+use indicatif::ProgressBar;
+
+use super::base::BaseReader;
+use super::directory::Directory;
+use super::listing::Chain;
+use super::replay::{Replay, Target};
+use crate::error::Error;
+use crate::error::chain::Fault;
+use crate::progress::byte_bar;
+use crate::scratch::{Run, RunReader, RunWriter, Scratch};
+use crate::sort::{SORT_BUFFER_BYTES, Sorted, Sorter};
+
+/// The time to live of a lease that no catalog has, because the lease or the cluster ended first. Its keys existed at the
+/// restored time, so they are restored.
+pub(super) const UNRECORDED_LEASE_TTL_S: u64 = 60;
+
+/// Files after the target that are searched for a catalog. Each writer stores one without it during a failover.
+const LOOK_AHEAD_MAX_COUNT: usize = 4;
+
+pub(super) struct Merged {
+    pub(super) at: Position,
+    pub(super) passed_over: Option<Fault>,
+    pub(super) unrecorded_leases: usize,
+    header: BackupHeader,
+    catalog: BackupCatalog,
+    rows: Run,
+}
+
+impl Merged {
+    pub(super) fn new(directory: &mut Directory, chain: &Chain, target: Target) -> Result<Self, Error> {
+        // A wrong key or a missing full backup is reported before the long part.
+        BaseReader::open(directory, chain, &ProgressBar::hidden())?;
+        let scratch = if chain.is_encrypted() { Scratch::encrypted() } else { Scratch::plain() }?;
+        let failed = |error| scratch.failed(error);
+        let mut sorter = Sorter::new(scratch.clone(), SORT_BUFFER_BYTES);
+        let replay = Replay::run(directory, chain, target, &mut |key, put| {
+            sorter.push(key, put.map(encode).unwrap_or_default()).map_err(failed)
+        })?;
+        let changes = sorter.finish().map_err(failed)?;
+        let bar =
+            byte_bar("merge", changes.bytes_left.saturating_add(chain.base.map_or(0, |base| base.bytes)));
+        let (base, header) = BaseReader::open(directory, chain, &bar)?;
+        let mut catalog = replay.catalog.map_or_else(|| base.catalog(), |(_, catalog)| catalog);
+        let mut join =
+            Join { changes, rows: scratch.create().map_err(failed)?, leases: BTreeMap::new(), bar };
+        base.for_each(|row| join.add_base(&row).map_err(failed))?;
+        while join.add_change().map_err(failed)? {}
+        let rows = join.rows.finish().map_err(failed)?;
+        let later = replay.later_leases.or_else(|| next_leases(directory, chain, target));
+        catalog.leases = leases(join.leases, &catalog.leases, &later.unwrap_or_default());
+        let mut unrecorded_leases = 0;
+        for lease in catalog.leases.iter_mut().filter(|lease| lease.ttl_s == 0) {
+            lease.ttl_s = UNRECORDED_LEASE_TTL_S;
+            unrecorded_leases += 1;
+        }
+        // Clients may have seen later revisions.
+        catalog.keeps_revisions = false;
+        let origin = BackupOrigin { created_ms: replay.at.time_ms, ..header.origin };
+        let header = BackupHeader { origin, revision: replay.at.revision, keys: rows.records };
+        Ok(Self { at: replay.at, passed_over: replay.passed_over, unrecorded_leases, header, catalog, rows })
+    }
+
+    /// The bytes of the backup.
+    pub(super) fn open(self: &Rc<Self>) -> io::Result<Box<dyn Read>> {
+        let writer = BackupWriter::begin(VecDeque::new(), self.header, &self.catalog)?;
+        Ok(Box::new(Encoder { merged: self.clone(), rows: Some(self.rows.open()?), writer }))
+    }
+}
+
+/// The leases of the next catalog after the target. The restore does not depend on those files, so errors are ignored.
+fn next_leases(directory: &mut Directory, chain: &Chain, target: Target) -> Option<Vec<BackupLease>> {
+    let later = chain.changes.iter().filter(|file| !target.includes(file.from));
+    later.take(LOOK_AHEAD_MAX_COUNT).find_map(|file| {
+        let input = directory.open(&file.name(chain.id), &ProgressBar::hidden()).ok()?;
+        let mut reader = ChangeReader::open(input).ok().filter(|reader| reader.chain == chain.id)?;
+        while reader.next_row().ok()?.is_some() {}
+        Some(reader.into_catalog()?.leases)
+    })
+}
+
+/// The leases to restore, ordered by ID. `used` are those of the keys. An unknown time to live is 0.
+fn leases(mut used: BTreeMap<i64, u64>, recorded: &[BackupLease], later: &[BackupLease]) -> Vec<BackupLease> {
+    for lease in recorded {
+        // The catalog is a little older than the keys, so both together can exceed the limit.
+        if (used.len() as u64) < limits::LEASES_MAX_COUNT {
+            used.entry(lease.id).or_default();
+        }
+    }
+    // An ID can be granted again with another time to live. With the longest, no lease expires early.
+    for lease in recorded.iter().chain(later) {
+        used.entry(lease.id).and_modify(|ttl_s| *ttl_s = lease.ttl_s.max(*ttl_s));
+    }
+    used.into_iter().map(|(id, ttl_s)| BackupLease { id, ttl_s }).collect()
+}
+
+/// A row without its key, which temporary files store separately.
+fn encode(row: &BackupRow<'_>) -> Vec<u8> {
+    let row = BackupRow { key: &[], ..*row };
+    let mut encoded = Vec::with_capacity(row.bytes());
+    row.encode(&mut encoded);
+    encoded
+}
+
+/// Interleaves the rows of the full backup with the changes, which replace them.
+struct Join {
+    changes: Sorted,
+    rows: RunWriter,
+    leases: BTreeMap<i64, u64>,
+    bar: ProgressBar,
+}
+
+impl Join {
+    fn add_base(&mut self, row: &BackupRow<'_>) -> io::Result<()> {
+        while self.changes.peek().is_some_and(|key| key < row.key) {
+            self.add_change()?;
+        }
+        if self.changes.peek() == Some(row.key) { Ok(()) } else { self.add(row.key, &encode(row)) }
+    }
+
+    /// Returns whether a change was left.
+    fn add_change(&mut self) -> io::Result<bool> {
+        let before = self.changes.bytes_left;
+        let Some((key, encoded)) = self.changes.pop()? else { return Ok(false) };
+        self.bar.inc(before - self.changes.bytes_left);
+        self.add(&key, &encoded).map(|()| true)
+    }
+
+    fn add(&mut self, key: &[u8], encoded: &[u8]) -> io::Result<()> {
+        // A delete has no row.
+        let Some(row) = rows_of(encoded).next() else { return Ok(()) };
+        if row.lease != 0 {
+            let ttl_s = self.leases.entry(row.lease.cast_signed()).or_default();
+            *ttl_s = row.lease_ttl_s.max(*ttl_s);
+        }
+        self.rows.push(key, encoded)
+    }
+}
+
+struct Encoder {
+    merged: Rc<Merged>,
+    /// `None` once the trailer is written.
+    rows: Option<RunReader>,
+    writer: BackupWriter<VecDeque<u8>>,
+}
+
+impl Read for Encoder {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        while self.writer.get_mut().is_empty()
+            && let Some(rows) = &mut self.rows
+        {
+            let Some((key, encoded)) = rows.pop()? else {
+                self.rows = None;
+                self.writer.finish()?;
+                break;
+            };
+            let row = rows_of(&encoded).next().expect("the merge has left out the deletes");
+            let leases = &self.merged.catalog.leases;
+            let index = leases.binary_search_by_key(&row.lease.cast_signed(), |lease| lease.id);
+            let lease_ttl_s = index.map_or(0, |index| leases[index].ttl_s);
+            self.writer.push(&BackupRow { key: &key, lease_ttl_s, ..row })?;
+        }
+        self.writer.get_mut().read(buffer)
+    }
+}

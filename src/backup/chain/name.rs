@@ -1,0 +1,104 @@
+//! The names of a chain's files. They have all that a writer needs to resume, because it cannot decrypt the files.
+//!
+//! ```text
+//! chain-CLUSTER-BASE-TAG.backup
+//! chain-CLUSTER-BASE-TAG.FROM.TO.MARK.changes
+//! ```
+//!
+//! `BASE`, `FROM` and `TO` are positions such as `000000000042-20260301T020000123Z`, and `TAG` and `MARK` are
+//! hexadecimal. An encrypted file has `.age` after its name. All of this must stay stable.
+
+use aspen_model::{ClusterId, Revision};
+use aspen_store::backup::{ChainId, Position};
+use chrono::{DateTime, NaiveDateTime};
+
+pub const PREFIX: &str = "chain-";
+const TIME: &str = "%Y%m%dT%H%M%S%3fZ";
+const ENCRYPTED: &str = ".age";
+const CLUSTER_ID_CHARS: usize = 36;
+
+/// A chain's full backup, as a listing shows it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Base {
+    pub is_encrypted: bool,
+    pub bytes: u64,
+}
+
+/// A change file, as a listing shows it. Each file is ordered after the one that it continues.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct ChangeFile {
+    pub from: Position,
+    pub to: Position,
+    /// A number by which a writer recognizes the cluster's history. Readers ignore it.
+    pub mark: u64,
+    pub is_encrypted: bool,
+    pub bytes: u64,
+}
+
+impl ChangeFile {
+    pub fn name(&self, chain: ChainId) -> String {
+        let (from, to) = (position(self.from), position(self.to));
+        format!("{}.{from}.{to}.{:x}.changes{}", stem(chain), self.mark, suffix(self.is_encrypted))
+    }
+}
+
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Entry {
+    Base(Base),
+    Changes(ChangeFile),
+}
+
+/// The name of a chain, with which the names of its files begin.
+pub fn stem(chain: ChainId) -> String {
+    format!("{PREFIX}{}-{}-{:08x}", chain.cluster_id, position(chain.base), chain.tag)
+}
+
+pub fn base_name(chain: ChainId, is_encrypted: bool) -> String {
+    format!("{}.backup{}", stem(chain), suffix(is_encrypted))
+}
+
+/// Whether this is the name of a chain's file.
+pub fn is_name(name: &str) -> bool {
+    parse(name, 0).is_some()
+}
+
+/// The cluster with which a name begins, and the rest of the name.
+pub(super) fn split_cluster(name: &str) -> Option<(ClusterId, &str)> {
+    let (cluster_id, rest) = name.strip_prefix(PREFIX)?.split_at_checked(CLUSTER_ID_CHARS)?;
+    Some((cluster_id.parse().ok()?, rest))
+}
+
+pub(super) fn parse(name: &str, bytes: u64) -> Option<(ChainId, Entry)> {
+    let is_encrypted = name.ends_with(ENCRYPTED);
+    let (cluster_id, rest) = split_cluster(name.strip_suffix(suffix(is_encrypted))?)?;
+    let fields: Vec<_> = rest.strip_prefix('-')?.split('.').collect();
+    let (base, tag) = fields[0].rsplit_once('-')?;
+    let chain = ChainId { base: parse_position(base)?, cluster_id, tag: u32::from_str_radix(tag, 16).ok()? };
+    let (generated, entry) = match fields[1..] {
+        ["backup"] => (base_name(chain, is_encrypted), Entry::Base(Base { is_encrypted, bytes })),
+        [from, to, mark, "changes"] => {
+            let (from, to) = (parse_position(from)?, parse_position(to)?);
+            let file =
+                ChangeFile { from, to, mark: u64::from_str_radix(mark, 16).ok()?, is_encrypted, bytes };
+            (file.name(chain), Entry::Changes(file))
+        }
+        _ => return None,
+    };
+    // The parsers also accept other spellings, which are not generated.
+    (generated == name).then_some((chain, entry))
+}
+
+fn suffix(is_encrypted: bool) -> &'static str {
+    if is_encrypted { ENCRYPTED } else { "" }
+}
+
+fn position(at: Position) -> String {
+    let time = DateTime::from_timestamp_millis(at.time_ms.cast_signed()).unwrap_or_default();
+    format!("{:012}-{}", at.revision.0, time.format(TIME))
+}
+
+fn parse_position(text: &str) -> Option<Position> {
+    let (revision, time) = text.split_once('-')?;
+    let time_ms = NaiveDateTime::parse_from_str(time, TIME).ok()?.and_utc().timestamp_millis();
+    Some(Position { revision: Revision(revision.parse().ok()?), time_ms: time_ms.try_into().ok()? })
+}

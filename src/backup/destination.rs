@@ -1,0 +1,193 @@
+//! Where backups are written: the same operations on files and on S3 objects.
+
+use std::fs;
+use std::io::{self, ErrorKind};
+use std::path::{Path, PathBuf};
+
+use bytes::Bytes;
+
+use super::location::Location;
+use super::partial::Partial;
+use super::s3::{Object, Upload};
+use crate::access::S3Settings;
+use crate::error::Error;
+use crate::error::storage::StorageError;
+
+/// A backup, or a directory of backups if its name ends with a slash.
+pub enum Destination {
+    File(PathBuf),
+    Object(Object),
+}
+
+/// A backup that is being written. It is invisible under its name until it is kept.
+pub enum Output {
+    File { path: PathBuf, partial: Option<Partial>, may_replace: bool },
+    Object(Upload),
+}
+
+impl Destination {
+    pub fn new(path: &Path, s3: &S3Settings) -> Result<Self, StorageError> {
+        Ok(match Location::parse(path)? {
+            Location::File(path) => Self::File(path.to_owned()),
+            Location::Object { bucket, key } => Self::Object(Object::new(bucket, key, s3)?),
+        })
+    }
+
+    /// The file or the URL.
+    pub fn path(&self) -> PathBuf {
+        match self {
+            Self::File(path) => path.clone(),
+            Self::Object(object) => object.url().into(),
+        }
+    }
+
+    pub fn is_directory(&self) -> bool {
+        match self {
+            Self::File(path) => path.as_os_str().as_encoded_bytes().ends_with(b"/"),
+            Self::Object(object) => object.is_directory(),
+        }
+    }
+
+    /// The directory of this name, with or without its final slash.
+    pub fn into_directory(self) -> Self {
+        match self {
+            Self::Object(object) if !object.is_directory() => Self::Object(object.append("/")),
+            directory => directory,
+        }
+    }
+
+    /// A backup in this directory.
+    pub fn join(&self, name: &str) -> Self {
+        match self {
+            Self::File(path) => Self::File(path.join(name)),
+            Self::Object(object) => Self::Object(object.append(name)),
+        }
+    }
+
+    /// The directory and the name of a backup that [`Self::join`] gave.
+    pub fn split(&self) -> (Self, String) {
+        let path = self.path();
+        let name = path.file_name().expect("a name was joined").to_string_lossy().into_owned();
+        match self {
+            Self::File(path) => (Self::File(path.with_file_name("")), name),
+            Self::Object(object) => (Self::Object(object.directory()), name),
+        }
+    }
+
+    pub async fn exists(&self) -> Result<bool, StorageError> {
+        match self {
+            Self::File(path) => Ok(path.exists()),
+            Self::Object(object) => object.exists().await,
+        }
+    }
+
+    /// Stores a file that is in memory, under a generated name.
+    pub async fn put(&self, content: Bytes) -> Result<(), Error> {
+        if let Self::Object(object) = self {
+            return Ok(object.put(content).await?);
+        }
+        let mut output = self.create_unchecked()?;
+        output.write(&content).await?;
+        output.keep().await
+    }
+
+    /// Begins a backup, unless one has this name.
+    pub async fn create(&self) -> Result<Output, Error> {
+        if self.exists().await? { Err(Error::FileExists { path: self.path() }) } else { self.output(false) }
+    }
+
+    /// Begins a backup under a name that is known to be new.
+    pub fn create_unchecked(&self) -> Result<Output, Error> {
+        // A file from the same second is replaced.
+        self.output(matches!(self, Self::File(_)))
+    }
+
+    /// Begins a backup that replaces any of this name once it is complete.
+    pub fn replace(&self) -> Result<Output, Error> {
+        self.output(true)
+    }
+
+    fn output(&self, may_replace: bool) -> Result<Output, Error> {
+        Ok(match self {
+            Self::File(path) => {
+                Output::File { path: path.clone(), partial: Some(Partial::create(path)?), may_replace }
+            }
+            Self::Object(object) => Output::Object(Upload::new(object.clone(), may_replace)),
+        })
+    }
+
+    /// Visits the name and the size of each file in this directory whose name begins with `prefix`.
+    pub async fn list(&self, prefix: &str, visit: impl FnMut(&str, u64)) -> Result<(), StorageError> {
+        match self {
+            Self::File(path) => list_files(path, prefix, visit).map_err(|source| StorageError::File {
+                operation: "list",
+                path: path.clone(),
+                source,
+            }),
+            Self::Object(directory) => directory.list(prefix, visit).await,
+        }
+    }
+
+    /// Deletes a backup, which another process may have deleted first.
+    pub async fn delete(self) -> Result<(), StorageError> {
+        match self {
+            Self::File(path) => match fs::remove_file(&path) {
+                Err(source) if source.kind() != ErrorKind::NotFound => {
+                    Err(StorageError::File { operation: "delete", path, source })
+                }
+                _ => Ok(()),
+            },
+            Self::Object(object) => object.delete().await,
+        }
+    }
+}
+
+fn list_files(directory: &Path, prefix: &str, mut visit: impl FnMut(&str, u64)) -> io::Result<()> {
+    for entry in fs::read_dir(directory)? {
+        let entry = entry?;
+        if let Some(name) = entry.file_name().to_str().filter(|name| name.starts_with(prefix))
+            && let Ok(metadata) = entry.metadata()
+            && metadata.is_file()
+        {
+            visit(name, metadata.len());
+        }
+    }
+    Ok(())
+}
+
+const OPEN: &str = "a file is open until it is kept";
+
+impl Output {
+    pub async fn write(&mut self, bytes: &[u8]) -> Result<(), Error> {
+        match self {
+            Self::File { partial, .. } => partial.as_mut().expect(OPEN).write(bytes),
+            Self::Object(upload) => Ok(upload.write(bytes).await?),
+        }
+    }
+
+    /// Returns once the backup is stored under its name.
+    pub async fn keep(&mut self) -> Result<(), Error> {
+        match self {
+            // Another one may have been made meanwhile.
+            Self::File { path, may_replace: false, .. } if path.exists() => {
+                Err(Error::FileExists { path: path.clone() })
+            }
+            Self::File { path, partial, .. } => {
+                // A chain is written on this thread while a large backup is synced.
+                let (partial, path) = (partial.take().expect(OPEN), path.clone());
+                tokio::task::spawn_blocking(move || partial.keep(&path))
+                    .await
+                    .expect("syncing does not panic")
+            }
+            Self::Object(upload) => Ok(upload.complete().await?),
+        }
+    }
+
+    /// Removes what was written so far, and returns whether that succeeded.
+    pub async fn discard(self) -> bool {
+        match self {
+            Self::File { .. } => true,
+            Self::Object(upload) => upload.abort().await,
+        }
+    }
+}

@@ -1,0 +1,52 @@
+//! Takes a full backup from a node.
+
+use aspen_client::{BackupBody, KvClient};
+use bytes::Bytes;
+
+use crate::destination::Destination;
+use crate::encryption::{Encryption, Recipients};
+use crate::error::Error;
+use crate::progress::KeyBar;
+use crate::reader::{Check, Whole};
+
+/// Checks, encrypts and writes what the node sends.
+pub async fn download<E: From<Error>>(
+    body: BackupBody,
+    recipients: &Recipients,
+    write: impl AsyncFnMut(&[u8]) -> Result<(), E>,
+) -> Result<Whole, E> {
+    download_after(Bytes::new(), body, recipients, write).await
+}
+
+/// The same for a response from which `front` was read already.
+pub(crate) async fn download_after<E: From<Error>>(
+    front: Bytes,
+    mut body: BackupBody,
+    recipients: &Recipients,
+    mut write: impl AsyncFnMut(&[u8]) -> Result<(), E>,
+) -> Result<Whole, E> {
+    let address = body.address().clone();
+    let bad = |source| Error::BadTransfer { address: address.clone(), source };
+    let (mut check, mut encryption) = (Check::default(), Encryption::begin(recipients).map_err(Error::from)?);
+    let bar = KeyBar::new("backup");
+    let mut next = Some(front);
+    while let Some(piece) = next {
+        check.take(&piece, &bar).map_err(bad)?;
+        write(&encryption.convert(piece)).await?;
+        next = body.next_piece().await.map_err(Error::from)?;
+    }
+    let whole = check.finish().map_err(bad)?;
+    write(&encryption.finish()).await?;
+    Ok(whole)
+}
+
+/// Reports a stored backup to the cluster, and returns a warning if that fails.
+pub async fn report(client: &KvClient, stored: &Destination) -> Option<String> {
+    let path = stored.path();
+    let location = match stored {
+        Destination::File(_) => std::path::absolute(&path).unwrap_or(path),
+        Destination::Object(_) => path,
+    };
+    let error = client.report_stored_backup(&location.to_string_lossy()).await.err()?;
+    Some(format!("the backup is stored, but the cluster's metrics may not show it: {error}"))
+}

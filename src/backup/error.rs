@@ -1,0 +1,80 @@
+//! Why a backup cannot be written or read. Scripts rely on the codes, so they must stay stable.
+
+pub mod chain;
+pub mod storage;
+
+use std::io;
+use std::path::PathBuf;
+
+use aspen_client::{Address, ClientError};
+use aspen_model::json::ErrorBody;
+use aspen_store::backup::BackupError;
+
+use self::chain::ChainError;
+use self::storage::{Cause, StorageError};
+
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    #[error(transparent)]
+    Client(#[from] ClientError),
+    #[error(transparent)]
+    Storage(#[from] StorageError),
+    #[error(transparent)]
+    Chain(#[from] ChainError),
+    #[error("cannot read {}: {source}", path.display())]
+    BackupInput { path: PathBuf, source: io::Error },
+    #[error("cannot write {}: {source}", path.display())]
+    OutputFile { path: PathBuf, source: io::Error },
+    #[error("{}: {source}", path.display())]
+    BadBackup { path: PathBuf, source: BackupError },
+    #[error("{}: {source}", path.display())]
+    BadEtcdSnapshot { path: PathBuf, source: aspen_store::etcd_snapshot::ReadError },
+    #[error("cannot write a temporary file in {}: {source}", directory.display())]
+    TemporaryFile { directory: PathBuf, source: io::Error },
+    #[error("the backup received from {address} is invalid and was discarded: {source}")]
+    BadTransfer { address: Address, source: BackupError },
+    #[error("{} already exists", path.display())]
+    FileExists { path: PathBuf },
+    #[error("another backup to {} is in progress", path.display())]
+    BackupUnderWay { path: PathBuf },
+    #[error("{0}; nothing was changed")]
+    HistoryGone(Box<ClientError>),
+}
+
+impl Error {
+    pub fn cause(&self) -> Cause {
+        match self {
+            Self::Client(error) if error.is_unavailable() => Cause::Outage,
+            Self::Client(_) | Self::HistoryGone(_) => Cause::Refusal,
+            Self::Storage(error) => error.cause(),
+            Self::BadTransfer { .. } => Cause::Outage,
+            _ => Cause::Input,
+        }
+    }
+
+    /// The error in the format of the HTTP API's.
+    pub fn body(&self) -> ErrorBody {
+        let (code, action) = match self {
+            Self::Client(error) => (error.code(), error.action()),
+            Self::Storage(error) => error.code_and_action(),
+            Self::Chain(error) => return error.body(),
+            Self::BackupInput { .. } => ("bad_input", "pass a file written by `aspen backup`"),
+            Self::OutputFile { .. } => ("bad_output", "pass a writable file"),
+            Self::BadBackup { .. } => {
+                ("bad_backup", "use another backup, and verify new backups with `aspen backup --check FILE`")
+            }
+            Self::BadEtcdSnapshot { source, .. } => ("bad_backup", source.hint()),
+            Self::TemporaryFile { .. } => {
+                ("bad_output", "set TMPDIR to a directory with space for a copy of the keys")
+            }
+            Self::BadTransfer { .. } => ("broken_off", "try again, and check the node's log for the cause"),
+            Self::FileExists { .. } => ("file_exists", "choose another file, or add --force to overwrite it"),
+            Self::BackupUnderWay { .. } => ("busy_file", "wait for it to finish, or choose another file"),
+            Self::HistoryGone(_) => (
+                "compacted",
+                "restore the prefix from a backup or a backup chain: `aspen restore FILE --prefix PREFIX`",
+            ),
+        };
+        ErrorBody::new(code, self.to_string(), action)
+    }
+}

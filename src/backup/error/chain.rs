@@ -1,0 +1,94 @@
+//! Why a backup chain cannot be restored to the requested time or revision.
+
+use std::path::PathBuf;
+
+use aspen_model::Revision;
+use aspen_model::json::ErrorBody;
+use aspen_store::backup::Position;
+use chrono::{DateTime, SecondsFormat};
+
+/// What is wrong with a chain's files.
+#[derive(Clone, Debug, thiserror::Error)]
+pub enum Fault {
+    #[error("the chain has a gap: the changes before {} are missing", next.display())]
+    Gap { next: PathBuf },
+    #[error("the full backup of the chain {} is missing", chain.display())]
+    NoBase { chain: PathBuf },
+    #[error("cannot use {}: {reason}", path.display())]
+    Unusable { path: PathBuf, reason: String },
+    #[error("{} and another file of its chain disagree about revision {revision}, so they are of different histories", path.display())]
+    Fork { path: PathBuf, revision: Revision },
+}
+
+#[derive(Debug, thiserror::Error)]
+pub enum ChainError {
+    #[error("{} is a single backup, which has no other time or revision", path.display())]
+    SingleBackup { path: PathBuf },
+    #[error("no chain has a name that begins with {}", path.display())]
+    NoSuchChain { path: PathBuf },
+    #[error("the directory has the chains of several clusters: {}", choices.join(", "))]
+    SeveralClusters { choices: Vec<String> },
+    #[error("no chain goes back to {target}. The first time that can be restored is {}", describe(first(*base)))]
+    TooEarly { target: String, base: Position },
+    #[error("no chain has the changes up to {target}. {}", restorable(*last))]
+    NotCovered { target: String, last: Option<Position> },
+    #[error("{fault}. {}", restorable(*last))]
+    Broken { fault: Fault, last: Option<Position> },
+}
+
+impl ChainError {
+    pub(super) fn body(&self) -> ErrorBody {
+        let (code, action) = match self {
+            Self::SingleBackup { .. } => (
+                "bad_input",
+                "omit --at and --rev, or pass a directory that `aspen backup --follow DIRECTORY` has written",
+            ),
+            Self::NoSuchChain { .. } | Self::NotCovered { last: None, .. } => {
+                ("bad_input", "list the chains with `aspen backup --list DIRECTORY`")
+            }
+            Self::SeveralClusters { .. } => {
+                ("bad_input", "pass one of these names in place of the directory")
+            }
+            Self::TooEarly { .. } => ("bad_input", "choose a later time or revision, or an older backup"),
+            Self::NotCovered { .. } => (
+                "bad_input",
+                "pass that revision with --rev, or omit --at and --rev to restore the newest state",
+            ),
+            Self::Broken { last: Some(_), .. } => (
+                "bad_backup",
+                "put an intact copy of the chain's files back, or pass that revision with --rev",
+            ),
+            Self::Broken { last: None, .. } => {
+                ("bad_backup", "put an intact copy of the chain's files back, or use another backup")
+            }
+        };
+        let mut body = ErrorBody::new(code, self.to_string(), action);
+        if let Self::NotCovered { last: Some(last), .. } | Self::Broken { last: Some(last), .. } = self {
+            body.details.insert("last_revision".to_owned(), last.revision.0.into());
+            body.details.insert("last_time".to_owned(), time(last.time_ms).into());
+        }
+        body
+    }
+}
+
+fn restorable(last: Option<Position>) -> String {
+    match last {
+        Some(last) => format!("The last time that can be restored is {}", describe(last)),
+        None => "No earlier time can be restored".to_owned(),
+    }
+}
+
+/// A chain's base with the first time that `--at` finds in it, which is the next whole second.
+pub fn first(base: Position) -> Position {
+    Position { time_ms: (base.time_ms + 1).next_multiple_of(1000), ..base }
+}
+
+pub fn describe(at: Position) -> String {
+    format!("{} (revision {})", time(at.time_ms), at.revision)
+}
+
+/// A time in the format that `--at` accepts.
+pub fn time(time_ms: u64) -> String {
+    let time = DateTime::from_timestamp_millis(time_ms.cast_signed()).unwrap_or_default();
+    time.to_rfc3339_opts(SecondsFormat::Millis, true)
+}

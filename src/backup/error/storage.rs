@@ -1,0 +1,212 @@
+//! Why a backup cannot be stored, fetched, encrypted or decrypted. No message contains a secret or a signed URL.
+
+use std::io;
+use std::path::PathBuf;
+
+use aspen_client::tls::TlsFileError;
+
+/// The kind of an error, which decides the exit code.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Cause {
+    /// An argument or a file is wrong.
+    Input,
+    /// The same attempt may succeed later.
+    Outage,
+    Refusal,
+}
+
+#[derive(Debug, thiserror::Error)]
+pub enum StorageError {
+    #[error("invalid location {}: {reason}", path.display())]
+    Location { path: PathBuf, reason: &'static str },
+    #[error("--keep needs a directory, but {} does not end with /", path.display())]
+    KeepWithoutDirectory { path: PathBuf },
+    #[error("--follow needs a directory, but {} is none", path.display())]
+    FollowWithoutDirectory { path: PathBuf },
+    #[error("{} is a directory, not a backup, and holds no chain", path.display())]
+    Directory { path: PathBuf },
+    #[error("the node did not name its cluster, so the backup cannot be given a name")]
+    NoCluster,
+    #[error("cannot use {origin} for encryption: {reason}")]
+    Recipient { origin: String, reason: String },
+    #[error("cannot use {origin} for decryption: {reason}")]
+    Identity { origin: String, reason: String },
+    #[error("{} is encrypted, but no key was given", path.display())]
+    NoIdentity { path: PathBuf },
+    #[error("{} is not encrypted to any of the given keys", path.display())]
+    WrongIdentity { path: PathBuf },
+    #[error("{} is encrypted with a passphrase or ASCII-armored, which aspen does not read", path.display())]
+    OtherEncryption { path: PathBuf },
+    #[error("{} is corrupt or incomplete: {reason}", path.display())]
+    Corrupt { path: PathBuf, reason: String },
+    #[error("{} is a zip archive with {reason}, which aspen does not read", path.display())]
+    Archive { path: PathBuf, reason: &'static str },
+    #[error("cannot read a backup from {}: {reason}", path.display())]
+    NoInput { path: PathBuf, reason: &'static str },
+    #[error("{} is compressed with gzip", path.display())]
+    Gzip { path: PathBuf },
+    #[error("no S3 store is named")]
+    NoEndpoint,
+    #[error("invalid S3 endpoint or region: {reason}")]
+    Endpoint { reason: String },
+    #[error(transparent)]
+    Authorities(#[from] TlsFileError),
+    #[error("this system has no CA certificates with which to verify {endpoint}")]
+    NoAuthorities { endpoint: String },
+    #[error("no S3 credentials were given")]
+    NoCredentials,
+    #[error("cannot use the S3 credentials in {origin}: {reason}")]
+    Credentials { origin: String, reason: String },
+    #[error("cannot {operation} at {endpoint}: {failure}")]
+    Request { operation: String, endpoint: String, failure: Failure },
+    #[error("{} differs from what was uploaded", path.display())]
+    NotAsUploaded { path: PathBuf },
+    #[error("the backup is larger than an upload can be, which is {max}")]
+    TooLarge { max: bytesize::ByteSize },
+    #[error("cannot {operation} {}: {source}", path.display())]
+    File { operation: &'static str, path: PathBuf, source: io::Error },
+    #[error("the command was interrupted")]
+    Interrupted,
+    #[error("the new backup is stored, but older ones may remain: {0}")]
+    Retention(Box<StorageError>),
+}
+
+/// Why one request to a store failed.
+#[derive(Debug, thiserror::Error)]
+pub enum Failure {
+    #[error("{0}")]
+    Network(String),
+    #[error("{proxy} answers with status {status}")]
+    Proxy { proxy: String, status: reqwest::StatusCode },
+    #[error("invalid response: {0}")]
+    Invalid(String),
+    #[error("the response ended before its result")]
+    CutShort,
+    #[error("the store has confirmed the upload, but does not show the object")]
+    NotVisible,
+    #[error("status {status}{}", details(code, message))]
+    Refused { status: u16, code: String, message: String },
+}
+
+fn details(code: &str, message: &str) -> String {
+    [code, message].iter().filter(|text| !text.is_empty()).flat_map(|text| [": ", text]).collect()
+}
+
+impl Failure {
+    /// Whether the same request may succeed later. An error with status 200 arose after the response had begun.
+    pub fn is_transient(&self) -> bool {
+        match self {
+            Self::Network(_) | Self::CutShort | Self::NotVisible => true,
+            Self::Proxy { status, .. } => matches!(status.as_u16(), 408 | 429 | 500..),
+            Self::Invalid(_) => false,
+            Self::Refused { status, code, .. } => {
+                matches!(status, 200 | 408 | 429 | 500 | 502..=504)
+                    || matches!(code.as_str(), "RequestTimeout" | "BadDigest" | "IncompleteBody")
+            }
+        }
+    }
+
+    /// Whether the store says that an object or an upload does not exist.
+    pub fn is_absent(&self) -> bool {
+        matches!(self, Self::Refused { status: 404, code, .. } if code != "NoSuchBucket")
+    }
+
+    fn action(&self) -> &'static str {
+        match self {
+            Self::Proxy { .. } => {
+                "check the proxy's credentials and that it permits the store, or add the store to NO_PROXY"
+            }
+            Self::Refused { code, .. } if code == "RequestTimeTooSkewed" => "correct this machine's clock",
+            Self::Refused { code, .. } if code == "NoSuchBucket" => "check the bucket's name, or create it",
+            Self::Refused { code, .. } if code == "NoSuchKey" => {
+                "list the backups with `aspen backup --list s3://BUCKET/DIRECTORY/`"
+            }
+            Self::Refused { status: 401 | 403, .. } => {
+                "check the S3 credentials and their permissions, the region, and this machine's clock"
+            }
+            Self::Refused { status: 301 | 307, .. } => {
+                "pass the bucket's region with --s3-region, or its endpoint with --s3-endpoint"
+            }
+            Self::NotVisible => {
+                "check the store, and verify the backup with `aspen backup --check FILE` if it appears"
+            }
+            Self::Refused { status: 412, .. } => "try again when no process is replacing the object",
+            _ => "check --s3-endpoint, --s3-region and --s3-ca-cert, and that the store is healthy",
+        }
+    }
+}
+
+impl StorageError {
+    /// The failure of the request, if that is the cause.
+    pub fn failure(&self) -> Option<&Failure> {
+        match self {
+            Self::Request { failure, .. } => Some(failure),
+            _ => None,
+        }
+    }
+
+    pub fn cause(&self) -> Cause {
+        match self {
+            Self::Request { failure, .. } if failure.is_transient() => Cause::Outage,
+            Self::Request { failure, .. } if failure.is_absent() => Cause::Input,
+            Self::Request { .. } | Self::TooLarge { .. } | Self::Interrupted => Cause::Refusal,
+            Self::NotAsUploaded { .. } | Self::NoCluster => Cause::Outage,
+            Self::Retention(source) => source.cause(),
+            _ => Cause::Input,
+        }
+    }
+
+    pub fn code_and_action(&self) -> (&'static str, &'static str) {
+        match self {
+            Self::Location { .. } => ("bad_location", "pass a file, or s3://BUCKET/KEY"),
+            Self::FollowWithoutDirectory { .. } => {
+                ("bad_location", "pass a directory, or s3://BUCKET/DIRECTORY/")
+            }
+            Self::KeepWithoutDirectory { .. } => {
+                ("bad_location", "end it with /, so that the backups get generated names")
+            }
+            Self::Directory { .. } => {
+                ("bad_location", "pass one of the backups that `aspen backup --list DIRECTORY` shows")
+            }
+            Self::NoCluster => ("bad_location", "pass a file name, and check any proxy in front of the node"),
+            Self::Recipient { .. } => (
+                "bad_recipient",
+                "pass public keys that begin with age1, as `age-keygen -y FILE` prints them",
+            ),
+            Self::Identity { .. } | Self::NoIdentity { .. } | Self::WrongIdentity { .. } => (
+                "bad_identity",
+                "pass the file that `age-keygen` wrote for one of the recipients with --identity FILE",
+            ),
+            Self::OtherEncryption { .. } => ("bad_identity", "decrypt it with `age --decrypt` first"),
+            Self::Corrupt { .. } => {
+                ("bad_backup", "use another backup, and verify new backups with `aspen backup --check FILE`")
+            }
+            Self::Archive { .. } => ("bad_backup", "unzip it, and pass the backup or the snapshot itself"),
+            Self::Gzip { .. } => ("bad_backup", "pipe it through zcat, and pass - as the file"),
+            Self::NoInput { .. } => {
+                ("bad_input", "pass a file, or check the program that writes to the pipe")
+            }
+            Self::NoEndpoint | Self::Endpoint { .. } => {
+                ("bad_s3_settings", "pass --s3-endpoint https://HOST, or only --s3-region for Amazon S3")
+            }
+            Self::Authorities(_) | Self::NoAuthorities { .. } => (
+                "bad_tls_file",
+                "pass the store's CA with --s3-ca-cert FILE, or install the system's CA certificates",
+            ),
+            Self::NoCredentials | Self::Credentials { .. } => (
+                "bad_s3_settings",
+                "set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or pass a file that sets both with --s3-credentials-file FILE",
+            ),
+            Self::Request { failure, .. } => ("s3_failed", failure.action()),
+            Self::NotAsUploaded { .. } => {
+                ("s3_failed", "delete it if it is still there, check the store, and try again")
+            }
+            Self::TooLarge { .. } => {
+                ("s3_failed", "back up to a file, and upload that with the store's own tool")
+            }
+            Self::File { .. } => ("bad_output", "check the directory and its permissions"),
+            Self::Interrupted => ("interrupted", "repeat the command to restart the backup"),
+            Self::Retention(source) => ("old_backups_remain", source.code_and_action().1),
+        }
+    }
+}

@@ -1,0 +1,86 @@
+//! Which chains `--keep` deletes.
+//!
+//! # Invariants
+//! - Chains are ordered by revision. A time can only spare a chain, because a clock may have been corrected.
+//! - Only whole chains of the same cluster are deleted, and only those before the current one, which must be intact.
+//! - A chain that cannot be restored to its end does not count as kept.
+//! - A series of short chains, as after several restores, neither displaces the long ones nor grows without a limit.
+
+use std::cmp::Reverse;
+use std::time::Duration;
+
+use aspen_store::backup::{ChainId, Position};
+
+use super::job::Job;
+use super::mark;
+use crate::chain::{self, Chain};
+use crate::error::storage::StorageError;
+use crate::retention;
+
+/// Another copy may still be writing a chain whose last file is this recent. An idle copy writes one each minute.
+const ACTIVE_MS: u64 = 5 * 60_000;
+
+/// Recent chains that are spared, in addition to as many as `--keep`. A restore splits the time of one chain into two.
+const SPARED_EXTRA_COUNT: usize = 2;
+
+/// Files in a directory at which the command warns. A listing of S3 ends at twice as many.
+const FILES_WARNING_COUNT: usize = 500_000;
+
+/// Deletes chains so that `--keep` remain with the current one, which has reached `end`.
+pub(super) async fn apply(job: &Job<'_>, current: ChainId, end: Position) -> Result<(), StorageError> {
+    let chains = chain::list(&job.directory).await?;
+    let mut files: usize = chains.iter().map(|chain| chain.changes.len()).sum();
+    let mut refusal = None;
+    for chain in expired(job, &chains, current, end) {
+        // A chain that is locked against deletion must not keep all others.
+        match retention::delete(&job.directory, chain.names()).await {
+            Ok(()) => {
+                files -= chain.changes.len();
+                job.announce("deleted", chain.id, chain.end());
+            }
+            Err(error) => refusal = refusal.or(Some(error)),
+        }
+    }
+    if files > FILES_WARNING_COUNT {
+        job.note(&format!(
+            "the chains have {files} files, which makes a restore slow, and no more than a million can be listed on S3; pass a lower --keep"
+        ));
+    }
+    refusal.map_or(Ok(()), Err)
+}
+
+fn expired<'c>(job: &Job<'_>, chains: &'c [Chain], current: ChainId, end: Position) -> Vec<&'c Chain> {
+    let (Some(keep), recipients) = (job.keep, job.recipients.digest()) else { return Vec::new() };
+    // The current chain grows during the listing, so only its files up to `end` are sure to be in it.
+    if !chains.iter().any(|chain| chain.id == current && chain.base.is_some() && chain.end() >= end) {
+        return Vec::new();
+    }
+    let is_older = |chain: &&Chain| chain.id.cluster_id == current.cluster_id && chain.id < current;
+    let complete = chains.iter().rev().filter(is_older).filter(|chain| chain.is_complete());
+    let mut kept = std::iter::once(current).chain(complete.map(|chain| chain.id));
+    let Some(oldest_kept) = kept.nth(keep as usize - 1) else { return Vec::new() };
+    // A copy that still uploads its full backup, or has other recipients, could not move to the current chain.
+    let is_in_use = |chain: &Chain| {
+        chain.changes.iter().max_by_key(|file| file.to).is_some_and(|last| {
+            let is_apart = chain.base.is_none() || !mark::has_recipients(last.mark, recipients);
+            is_apart && last.to.time_ms.abs_diff(end.time_ms) < ACTIVE_MS
+        })
+    };
+    let older = chains.iter().filter(is_older).filter(|chain| chain.id < oldest_kept && !is_in_use(chain));
+    let is_recent = |chain: &&Chain| {
+        let age = Duration::from_millis(chain.id.base.time_ms.abs_diff(end.time_ms));
+        chain.base.is_some() && age < job.full_every.saturating_mul(keep)
+    };
+    let (mut recent, mut expired): (Vec<_>, Vec<_>) = older.partition(is_recent);
+    recent.sort_by_cached_key(|chain| Reverse(chain.end().time_ms.saturating_sub(chain.id.base.time_ms)));
+    expired.extend(recent.into_iter().skip(keep as usize + SPARED_EXTRA_COUNT));
+    expired
+}
+
+/// Deletes the changes of a chain whose full backup has failed. If that fails too, `--keep` deletes them later.
+pub(super) async fn remove_failed(job: &Job<'_>, id: ChainId) {
+    let chains = chain::list(&job.directory).await.unwrap_or_default();
+    if let Some(chain) = chains.iter().find(|chain| chain.id == id && chain.base.is_none()) {
+        retention::delete(&job.directory, chain.names()).await.ok();
+    }
+}

@@ -1,0 +1,132 @@
+//! Decodes a backup, and checks it to its end.
+
+use std::io::Read;
+use std::path::PathBuf;
+
+use aspen_model::{BackupTotals, key_count};
+use aspen_store::backup::{BackupDecoder, BackupError, BackupHeader, Decoded};
+use bytesize::ByteSize;
+
+use crate::error::Error;
+use crate::progress::{KeyBar, Notes};
+use crate::source::{Source, read_error};
+
+/// Bytes of a backup that are read from its file at a time.
+const READ_BYTES: usize = 256 * 1024;
+
+/// The header and totals of a backup that was read to its end.
+#[derive(Clone, Copy, Debug)]
+pub struct Whole {
+    pub header: BackupHeader,
+    pub totals: BackupTotals,
+    pub bytes: u64,
+}
+
+impl Whole {
+    /// Whether an etcd wrote it. Aspen's nodes are numbered from 1.
+    pub fn is_of_etcd(&self) -> bool {
+        self.header.origin.node_id.0 == 0
+    }
+
+    /// Says how much the backup holds, and of which cluster.
+    pub fn describe(&self) -> String {
+        let BackupHeader { origin, revision, keys } = self.header;
+        let cluster = match origin.cluster_id {
+            Some(id) => format!("cluster {id}"),
+            None if self.is_of_etcd() => "etcd".to_owned(),
+            None => "no cluster".to_owned(),
+        };
+        format!("{} at revision {revision} of {cluster}, {}", key_count(keys), ByteSize(self.bytes))
+    }
+}
+
+/// Reads a backup to its end, and warns of what its conversion left out.
+pub fn check_file(source: &Source, notes: Notes<'_>) -> Result<Whole, Error> {
+    let (path, mut reader) = (source.path(), BackupReader::open(source)?);
+    let bar = KeyBar::new("check");
+    while let Some(part) = reader.next_part()? {
+        reader.check.note(&part, &bar);
+    }
+    let bad = |source| Error::BadBackup { path: path.to_owned(), source };
+    let whole = reader.check.finish().map_err(bad)?;
+    let Some(converted) = source.converted() else { return Ok(whole) };
+    converted.warnings.iter().for_each(|warning| notes(&format!("warning: {warning}")));
+    Ok(Whole { bytes: converted.bytes, ..whole })
+}
+
+/// A backup that is decoded, and what was found in it so far.
+#[derive(Default)]
+pub(crate) struct Check {
+    decoder: BackupDecoder,
+    header: Option<BackupHeader>,
+    totals: BackupTotals,
+    bytes: u64,
+}
+
+impl Check {
+    pub(crate) fn take(&mut self, piece: &[u8], bar: &KeyBar) -> Result<(), BackupError> {
+        self.feed(piece);
+        while let Some(part) = self.decoder.next_part()? {
+            self.note(&part, bar);
+        }
+        Ok(())
+    }
+
+    fn feed(&mut self, piece: &[u8]) {
+        self.bytes += piece.len() as u64;
+        self.decoder.feed(piece);
+    }
+
+    fn note(&mut self, part: &Decoded, bar: &KeyBar) {
+        match part {
+            Decoded::Header(header) => {
+                bar.begin(header.keys);
+                self.header = Some(*header);
+            }
+            Decoded::Chunk { keys, .. } => bar.advance(*keys),
+            Decoded::End(totals) => self.totals = *totals,
+        }
+    }
+
+    pub(crate) fn finish(self) -> Result<Whole, BackupError> {
+        self.decoder.finish()?;
+        let header = self.header.expect("a whole backup has a header");
+        Ok(Whole { header, totals: self.totals, bytes: self.bytes })
+    }
+}
+
+/// A backup that is read from its file.
+pub struct BackupReader {
+    path: PathBuf,
+    file: Box<dyn Read>,
+    piece: Vec<u8>,
+    check: Check,
+}
+
+impl BackupReader {
+    pub fn open(source: &Source) -> Result<Self, Error> {
+        let (path, file) = (source.path(), source.open()?);
+        let piece = vec![0; READ_BYTES];
+        Ok(Self { path: path.to_owned(), file, piece, check: Check::default() })
+    }
+
+    /// The leases, users, roles and clients, once the header was read. Backups of formats 1 and 2 have none.
+    pub fn catalog(&self) -> Option<&aspen_model::BackupCatalog> {
+        self.check.decoder.catalog()
+    }
+
+    /// The next part; none at the end of the file, which is then whole.
+    pub fn next_part(&mut self) -> Result<Option<Decoded>, Error> {
+        let bad = |source| Error::BadBackup { path: self.path.clone(), source };
+        loop {
+            if let Some(part) = self.check.decoder.next_part().map_err(bad)? {
+                return Ok(Some(part));
+            }
+            let read = self.file.read(&mut self.piece);
+            match read.map_err(|error| read_error(&self.path, error))? {
+                0 => return self.check.decoder.finish().map(|()| None).map_err(bad),
+                count => self.check.feed(&self.piece[..count]),
+            }
+        }
+    }
+}

@@ -1,0 +1,174 @@
+//! The generated names of backups, and which of those backups are deleted.
+//!
+//! A name is `aspen-2026-03-01T02-00-00.000Z-CLUSTER_ID.backup`, with `.age` after it if the backup is encrypted. It has
+//! the cluster ID because the machine that takes backups cannot decrypt them. Timers of earlier releases left out the ID.
+//!
+//! # Invariants
+//! A backup is deleted only if it is in the new backup's directory, has a generated name, is of the same cluster, and is
+//! older than the new one. Of backups that run at the same time, the newest therefore always remains.
+
+use std::fs::File;
+use std::io::Read;
+use std::path::Path;
+
+use aspen_model::ClusterId;
+use aspen_store::backup::{BackupDecoder, Decoded};
+use chrono::{DateTime, NaiveDateTime};
+use futures::{StreamExt, stream};
+
+use super::chain;
+use super::destination::Destination;
+use super::partial::{self, PARTIAL};
+use crate::error::storage::StorageError;
+
+// Backups of earlier runs are recognized by these, so they must stay stable.
+const PREFIX: &str = "aspen-";
+const TIME: &str = "%Y-%m-%dT%H-%M-%S%.3fZ";
+const SUFFIX: &str = ".backup";
+const ENCRYPTED_SUFFIX: &str = ".backup.age";
+
+/// Deletes in flight. The first run with a low `--keep` may have thousands to do.
+const DELETES_MAX_COUNT: usize = 8;
+
+/// Bytes of a file that are read at a time in search of its header.
+const HEADER_READ_BYTES: usize = 4096;
+
+/// A generated name. Names are ordered by their time.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Name {
+    time: NaiveDateTime,
+    pub text: String,
+    pub cluster_id: Option<ClusterId>,
+}
+
+impl Name {
+    pub fn format(time_ms: u64, cluster_id: ClusterId, is_encrypted: bool) -> String {
+        let time = DateTime::from_timestamp_millis(time_ms.cast_signed()).unwrap_or_default().format(TIME);
+        format!("{PREFIX}{time}-{cluster_id}{}", if is_encrypted { ENCRYPTED_SUFFIX } else { SUFFIX })
+    }
+
+    fn parse(text: &str) -> Option<Self> {
+        let stem = text.strip_suffix(SUFFIX).or_else(|| text.strip_suffix(ENCRYPTED_SUFFIX))?;
+        let (time, rest) = NaiveDateTime::parse_and_remainder(stem.strip_prefix(PREFIX)?, TIME).ok()?;
+        let cluster_id: Option<ClusterId> = rest.strip_prefix('-').and_then(|id| id.parse().ok());
+        // The parsers also accept other spellings, which are not generated.
+        let id = cluster_id.map(|id| format!("-{id}")).unwrap_or_default();
+        let is_generated = stem == format!("{PREFIX}{}{id}", time.format(TIME));
+        is_generated.then(|| Self { time, text: text.to_owned(), cluster_id })
+    }
+}
+
+/// The backups with generated names in a directory, the oldest first, each with its size.
+pub async fn list(directory: &Destination) -> Result<Vec<(Name, u64)>, StorageError> {
+    let mut backups = Vec::new();
+    directory.list(PREFIX, |name, bytes| backups.extend(Name::parse(name).map(|name| (name, bytes)))).await?;
+    for (name, _) in &mut backups {
+        if let (None, Destination::File(path)) = (name.cluster_id, directory) {
+            name.cluster_id = cluster_in_header(&path.join(&name.text));
+        }
+    }
+    backups.sort();
+    // A store that repeats an entry must not make it count twice.
+    backups.dedup_by(|(one, _), (other, _)| one == other);
+    Ok(backups)
+}
+
+fn cluster_in_header(path: &Path) -> Option<ClusterId> {
+    let (mut file, mut decoder) = (File::open(path).ok()?, BackupDecoder::default());
+    let mut bytes = [0; HEADER_READ_BYTES];
+    loop {
+        let count = file.read(&mut bytes).ok().filter(|count| *count > 0)?;
+        decoder.feed(&bytes[..count]);
+        if let Some(Decoded::Header(header)) = decoder.next_part().ok()? {
+            return header.origin.cluster_id;
+        }
+    }
+}
+
+/// Removes the incomplete files that killed backups have left in a directory. A failure must not prevent the next backup,
+/// so it is ignored.
+pub async fn remove_abandoned(directory: &Destination) {
+    let Destination::File(path) = directory else { return };
+    let remove = |name: &str, _| {
+        if name.strip_suffix(PARTIAL).is_some_and(|name| Name::parse(name).is_some() || chain::is_name(name))
+        {
+            partial::remove_if_abandoned(&path.join(name)).ok();
+        }
+    };
+    for prefix in [PREFIX, chain::PREFIX] {
+        directory.list(prefix, remove).await.ok();
+    }
+}
+
+/// Deletes backups that are older than `stored`, so that `keep` remain with it. Returns how many were deleted.
+pub async fn apply(stored: &Destination, cluster_id: ClusterId, keep: u32) -> Result<usize, StorageError> {
+    let (directory, name) = stored.split();
+    let new = Name::parse(&name).expect("the new backup has a generated name");
+    let names = list(&directory).await?.into_iter().map(|(name, _)| name);
+    let expired = expired(names, &new, cluster_id, keep);
+    delete(&directory, expired.iter().map(|name| name.text.clone())).await.map(|()| expired.len())
+}
+
+/// Deletes files in a directory, a few at a time.
+pub async fn delete(
+    directory: &Destination,
+    names: impl Iterator<Item = String>,
+) -> Result<(), StorageError> {
+    let deletes = stream::iter(names).map(|name| directory.join(&name).delete());
+    let mut deletes = deletes.buffer_unordered(DELETES_MAX_COUNT);
+    // One backup that is locked against deletion must not keep all others.
+    let mut refusal = None;
+    while let Some(deleted) = deletes.next().await {
+        match deleted {
+            Err(error) if error.failure().is_some_and(|failure| failure.is_transient()) => return Err(error),
+            Err(error) => refusal = refusal.or(Some(error)),
+            // A local file is deleted without a wait, and a chain is written on the same thread.
+            Ok(()) => tokio::task::yield_now().await,
+        }
+    }
+    refusal.map_or(Ok(()), Err)
+}
+
+/// The backups to delete, out of all in a directory in their order.
+fn expired(names: impl Iterator<Item = Name>, new: &Name, cluster_id: ClusterId, keep: u32) -> Vec<Name> {
+    let mut older: Vec<_> =
+        names.filter(|name| name.cluster_id == Some(cluster_id) && name.time < new.time).collect();
+    older.truncate((older.len() + 1).saturating_sub(keep as usize));
+    older
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const ID: &str = "7ab6271e-ca92-46c2-865a-39464a5ce2dd";
+
+    #[test]
+    fn only_generated_names_are_recognized() {
+        let name = Name::format(1_772_330_400_007, ID.parse().unwrap(), true);
+        assert_eq!(name, format!("aspen-2026-03-01T02-00-00.007Z-{ID}.backup.age"));
+        assert_eq!(Name::parse(&name).unwrap().cluster_id, ID.parse().ok());
+        assert_eq!(Name::parse("aspen-2026-03-01T02-00-00.007Z.backup").unwrap().cluster_id, None);
+        for other in [
+            format!("{name}.partial"),
+            format!("aspen-old/{name}"),
+            name.replace("-03-", "-3-"),
+            name.replace(ID, &ID.to_uppercase()),
+            name.replace(".backup", "-before-upgrade.backup"),
+            "aspen-manual.backup".to_owned(),
+        ] {
+            assert_eq!(Name::parse(&other), None, "{other}");
+        }
+    }
+
+    #[test]
+    fn only_older_backups_of_the_same_cluster_expire() {
+        let (own, other) = (ID.parse().unwrap(), ID.replace('7', "8").parse().unwrap());
+        let name = |time_ms, id| Name::parse(&Name::format(time_ms, id, false)).unwrap();
+        let all = [name(1, other), name(2, own), name(3, own), name(4, other), name(5, own), name(6, own)];
+        let with = |keep| expired(all.iter().cloned(), &name(5, own), own, keep);
+        assert_eq!(with(1), [name(2, own), name(3, own)]);
+        assert_eq!(with(2), [name(2, own)]);
+        assert_eq!((with(3), with(u32::MAX)), (vec![], vec![]));
+    }
+}

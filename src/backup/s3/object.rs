@@ -1,0 +1,170 @@
+//! One key in a bucket, and the requests about it that fit into memory.
+//!
+//! # Invariants
+//! Each attempt has a timeout and a fresh signature, and a request is retried for a limited time.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use reqwest::header::RANGE;
+use reqwest::{Method, RequestBuilder, Response};
+use rusty_s3::actions::ListObjectsV2;
+use rusty_s3::{Bucket, Credentials, S3Action};
+
+use super::response::{self, RESPONSE_TIMEOUT_MS};
+use super::retry::{Activity, Limits};
+use super::route::Route;
+use super::settings;
+use crate::access::S3Settings;
+use crate::error::storage::{Failure, StorageError};
+
+/// Time for which a signature is valid. It is also the clock skew that stores allow.
+const SIGNATURE_VALID_S: u64 = 15 * 60;
+
+/// Pages of one listing, which hold a million backups. A store whose listing never ends is given up on.
+const PAGES_MAX_COUNT: usize = 1_000;
+
+struct Store {
+    bucket: Bucket,
+    credentials: Credentials,
+    route: Route,
+    limits: Limits,
+}
+
+/// An object, or a directory if its key is empty or ends with a slash. Clones share their connections.
+#[derive(Clone)]
+pub struct Object {
+    store: Arc<Store>,
+    key: String,
+}
+
+impl Object {
+    /// Reads the settings, and opens no connection.
+    pub fn new(bucket: &str, key: &str, args: &S3Settings) -> Result<Self, StorageError> {
+        let bucket = settings::bucket(bucket, args, &settings::of_process)?;
+        let credentials = settings::credentials(args, &settings::of_process)?;
+        let route = settings::route(&bucket, args, &settings::of_process)?;
+        let limits = Limits(args.timeout);
+        Ok(Self { store: Arc::new(Store { bucket, credentials, route, limits }), key: key.to_owned() })
+    }
+
+    pub fn url(&self) -> String {
+        format!("s3://{}/{}", self.store.bucket.name(), self.key)
+    }
+
+    pub fn is_directory(&self) -> bool {
+        self.key.is_empty() || self.key.ends_with('/')
+    }
+
+    pub fn append(&self, text: &str) -> Self {
+        Self { store: self.store.clone(), key: format!("{}{text}", self.key) }
+    }
+
+    /// The directory that the object is in.
+    pub fn directory(&self) -> Self {
+        Self { store: self.store.clone(), key: self.key.trim_end_matches(|c| c != '/').to_owned() }
+    }
+
+    /// The arguments from which `rusty_s3` makes an action.
+    pub(super) fn address(&self) -> (&Bucket, Option<&Credentials>, &str) {
+        (&self.store.bucket, Some(&self.store.credentials), &self.key)
+    }
+
+    /// Signs an action. The caller limits the request's time.
+    pub(super) fn sign<'a, A: S3Action<'a>>(&self, action: &A) -> RequestBuilder {
+        let method: Method = A::METHOD.to_str().parse().expect("it is an HTTP method");
+        self.store.route.direct.request(method, action.sign(Duration::from_secs(SIGNATURE_VALID_S)))
+    }
+
+    /// Signs an action whose request and response are short.
+    pub(super) fn request<'a>(&self, action: &impl S3Action<'a>) -> RequestBuilder {
+        self.sign(action).timeout(Duration::from_millis(RESPONSE_TIMEOUT_MS))
+    }
+
+    /// Returns the response if it is a success.
+    pub(super) async fn send(&self, request: RequestBuilder) -> Result<Response, Failure> {
+        response::success(Box::pin(self.store.route.send(request)).await?).await
+    }
+
+    /// Repeats an attempt while its failure is transient. `verb` says what it does to this object.
+    pub(super) async fn retry<T, F: Future<Output = Result<T, Failure>>>(
+        &self,
+        verb: &str,
+        attempt: impl FnMut() -> F,
+    ) -> Result<T, StorageError> {
+        self.retry_long(verb, &Activity::begin(0), attempt).await
+    }
+
+    /// The same for a request that has a large body, or on which the store works for long.
+    pub(super) async fn retry_long<T, F: Future<Output = Result<T, Failure>>>(
+        &self,
+        verb: &str,
+        activity: &Activity,
+        attempt: impl FnMut() -> F,
+    ) -> Result<T, StorageError> {
+        Box::pin(self.limits().retry(activity, attempt)).await.map_err(|failure| self.failed(verb, failure))
+    }
+
+    pub(super) fn limits(&self) -> Limits {
+        self.store.limits
+    }
+
+    pub(super) fn failed(&self, verb: &str, failure: Failure) -> StorageError {
+        let endpoint = self.store.bucket.base_url().origin().ascii_serialization();
+        StorageError::Request { operation: format!("{verb} {}", self.url()), endpoint, failure }
+    }
+
+    /// It reads a byte, because the response to a HEAD would not say why it was refused.
+    pub async fn exists(&self) -> Result<bool, StorageError> {
+        let (bucket, credentials, key) = self.address();
+        let action = bucket.get_object(credentials, key);
+        self.retry("look for", || async {
+            match self.send(self.request(&action).header(RANGE, "bytes=0-0")).await {
+                // An empty object has no first byte.
+                Ok(_) | Err(Failure::Refused { status: 416, .. }) => Ok(true),
+                Err(failure) if failure.is_absent() => Ok(false),
+                Err(failure) => Err(failure),
+            }
+        })
+        .await
+    }
+
+    pub async fn delete(&self) -> Result<(), StorageError> {
+        let (bucket, credentials, key) = self.address();
+        let action = bucket.delete_object(credentials, key);
+        self.retry("delete", || async {
+            match self.send(self.request(&action)).await {
+                Err(failure) if !failure.is_absent() => Err(failure),
+                _ => Ok(()),
+            }
+        })
+        .await
+    }
+
+    /// Visits the name and the size of each object in this directory whose name begins with `prefix`.
+    pub async fn list(&self, prefix: &str, mut visit: impl FnMut(&str, u64)) -> Result<(), StorageError> {
+        let (bucket, credentials, directory) = self.address();
+        let mut action = bucket.list_objects_v2(credentials);
+        action.with_prefix(format!("{directory}{prefix}"));
+        action.with_delimiter("/");
+        let mut next = action.clone();
+        for _ in 0..PAGES_MAX_COUNT {
+            let fetch = || async {
+                let text =
+                    response::document(self.send(self.request(&next)).await?, "ListBucketResult").await?;
+                ListObjectsV2::parse_response(&text).map_err(|error| Failure::Invalid(error.to_string()))
+            };
+            let page = self.retry("list", fetch).await?;
+            for object in &page.contents {
+                if let Some(name) = object.key.strip_prefix(directory) {
+                    visit(name, object.size.unwrap_or_default());
+                }
+            }
+            let Some(token) = page.next_continuation_token else { return Ok(()) };
+            next = action.clone();
+            next.with_continuation_token(token);
+        }
+        Err(self
+            .failed("list", Failure::Invalid(format!("the listing has more than {PAGES_MAX_COUNT} pages"))))
+    }
+}

@@ -1,0 +1,240 @@
+//! Streams a backup into an object, as a multipart upload.
+//!
+//! A node ends a backup whose receiver stops reading. While the store is slow or a part is retried, the upload therefore
+//! keeps taking bytes at a low rate, and queues them.
+//!
+//! # Invariants
+//! - At most `PARTS_QUEUED_MAX_COUNT` parts are in memory, and nothing is written to disk.
+//! - The object appears only when all parts are stored. The store checks each part against its MD5.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use bytesize::ByteSize;
+use data_encoding::BASE64;
+use md5::{Digest, Md5};
+use reqwest::header::{CONTENT_LENGTH, CONTENT_TYPE, ETAG, RANGE};
+use rusty_s3::S3Action;
+use rusty_s3::actions::CreateMultipartUpload;
+use tokio::sync::{OnceCell, Semaphore};
+use tokio_util::task::AbortOnDropHandle;
+
+use super::object::Object;
+use super::response;
+use super::retry::Activity;
+use crate::error::storage::{Failure, StorageError};
+
+/// Size of each part but the last. S3 requires 5 MiB, and some stores require equal sizes.
+const PART_BYTES: usize = 8 * 1024 * 1024;
+
+/// Parts of one upload, as S3 limits them.
+const PARTS_MAX_COUNT: u16 = 10_000;
+
+/// Parts in flight. The second one uses the link while the store commits the first.
+const PARTS_SENDING_MAX_COUNT: usize = 2;
+
+/// Parts in flight or waiting. At the low rate, they last through two minutes without progress.
+const PARTS_QUEUED_MAX_COUNT: usize = 10;
+
+/// The rate at which bytes are taken while parts are waiting. It drains enough of the sockets' buffers that the node can
+/// send its next chunk in time.
+const LOW_RATE_BYTES_PER_S: f64 = 512.0 * 1024.0;
+
+/// Time for one attempt to send a part, or to complete the upload, which can take a store minutes.
+const PART_TIMEOUT_MS: u64 = 300_000;
+
+/// Time to abort an upload. The store may be the reason for the abort.
+const ABORT_TIMEOUT_MS: u64 = 5_000;
+
+/// Bytes at the end of the object that are read back. They hold the backup's checksum, or its last authentication tag.
+const TAIL_BYTES: usize = 64;
+
+const CONTENT_MD5: &str = "content-md5";
+
+pub struct Upload {
+    shared: Arc<Shared>,
+    /// The part that is not full yet.
+    filling: Vec<u8>,
+    /// The parts in flight or waiting, in order. Each task returns its ETag.
+    queued: VecDeque<AbortOnDropHandle<Result<String, StorageError>>>,
+    /// Of the parts that are stored.
+    etags: Vec<String>,
+    bytes: u64,
+    tail: Vec<u8>,
+    /// Whether an older object may have this name.
+    may_replace: bool,
+}
+
+/// What the tasks of the parts share.
+struct Shared {
+    object: Object,
+    /// The first part creates the upload, so that the node does not wait for that.
+    id: OnceCell<String>,
+    sending: Semaphore,
+}
+
+impl Upload {
+    pub fn new(object: Object, may_replace: bool) -> Self {
+        let shared = Shared { object, id: OnceCell::new(), sending: Semaphore::new(PARTS_SENDING_MAX_COUNT) };
+        let (filling, queued) = (Vec::with_capacity(PART_BYTES), VecDeque::new());
+        Self {
+            shared: Arc::new(shared),
+            filling,
+            queued,
+            etags: Vec::new(),
+            bytes: 0,
+            tail: Vec::new(),
+            may_replace,
+        }
+    }
+
+    pub async fn write(&mut self, bytes: &[u8]) -> Result<(), StorageError> {
+        self.bytes += bytes.len() as u64;
+        self.tail.extend_from_slice(&bytes[bytes.len().saturating_sub(TAIL_BYTES)..]);
+        self.tail.drain(..self.tail.len().saturating_sub(TAIL_BYTES));
+        let mut rest = bytes;
+        while !rest.is_empty() {
+            let (head, after) = rest.split_at(rest.len().min(PART_BYTES - self.filling.len()));
+            self.filling.extend_from_slice(head);
+            rest = after;
+            if self.filling.len() == PART_BYTES {
+                self.queue_part()?;
+            }
+        }
+        while self.queued.len() >= PARTS_QUEUED_MAX_COUNT
+            || self.queued.front().is_some_and(AbortOnDropHandle::is_finished)
+        {
+            self.await_part().await?;
+        }
+        if self.queued.len() > PARTS_SENDING_MAX_COUNT {
+            let pause = Duration::from_secs_f64(bytes.len() as f64 / LOW_RATE_BYTES_PER_S);
+            tokio::time::timeout(pause, self.await_part()).await.unwrap_or(Ok(()))?;
+        }
+        Ok(())
+    }
+
+    fn queue_part(&mut self) -> Result<(), StorageError> {
+        let number = u16::try_from(self.etags.len() + self.queued.len() + 1).ok();
+        let max = ByteSize(PART_BYTES as u64 * u64::from(PARTS_MAX_COUNT));
+        let number =
+            number.filter(|number| *number <= PARTS_MAX_COUNT).ok_or(StorageError::TooLarge { max })?;
+        let (shared, part) =
+            (self.shared.clone(), std::mem::replace(&mut self.filling, Vec::with_capacity(PART_BYTES)));
+        let task = tokio::spawn(async move { shared.send_part(number, part.into()).await });
+        self.queued.push_back(AbortOnDropHandle::new(task));
+        Ok(())
+    }
+
+    /// Waits for the oldest part in the queue. If the wait is cancelled, the part stays there.
+    async fn await_part(&mut self) -> Result<(), StorageError> {
+        let sent = self.queued.front_mut().expect("a part is queued").await;
+        self.queued.pop_front();
+        self.etags.push(sent.expect("the task of a part does not panic")?);
+        Ok(())
+    }
+
+    /// Returns once the store serves the whole object.
+    pub async fn complete(&mut self) -> Result<(), StorageError> {
+        if !self.filling.is_empty() {
+            self.queue_part()?;
+        }
+        while !self.queued.is_empty() {
+            self.await_part().await?;
+        }
+        let (object, id) = (&self.shared.object, self.shared.id.get().expect("a backup has a part"));
+        let (bucket, credentials, key) = object.address();
+        let activity = Activity::begin(0);
+        let attempt = || async {
+            let action =
+                bucket.complete_multipart_upload(credentials, key, id, self.etags.iter().map(String::as_str));
+            let request = object.sign(&action).timeout(Duration::from_millis(PART_TIMEOUT_MS));
+            let response =
+                object.send(request.header(CONTENT_TYPE, "application/xml").body(action.body())).await?;
+            response::slow_document(response, "CompleteMultipartUploadResult", || activity.record()).await
+        };
+        match object.retry_long("complete the upload of", &activity, attempt).await {
+            Ok(_) => {
+                let verified = self.verify().await;
+                // Retention would count it as a backup. The error asks to delete it, in case this fails.
+                if matches!(verified, Err(StorageError::NotAsUploaded { .. })) && !self.may_replace {
+                    object.delete().await.ok();
+                }
+                verified
+            }
+            // An attempt whose response was lost may have completed it.
+            Err(error) if error.failure().is_some_and(|it| it.is_absent() || it.is_transient()) => {
+                self.verify().await.or(Err(error))
+            }
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Checks the size and the end of the object that the store serves.
+    async fn verify(&self) -> Result<(), StorageError> {
+        let (object, start) = (&self.shared.object, self.bytes - self.tail.len() as u64);
+        let (bucket, credentials, key) = object.address();
+        let action = bucket.get_object(credentials, key);
+        let attempt = || async {
+            let response =
+                match object.send(object.request(&action).header(RANGE, format!("bytes={start}-"))).await {
+                    // A cache or a replica may lag.
+                    Err(failure) if failure.is_absent() => return Err(Failure::NotVisible),
+                    Err(Failure::Refused { status: 416, .. }) => return Ok(false),
+                    response => response?,
+                };
+            let is_whole = response::extent(&response)? == (start, self.bytes);
+            Ok(is_whole && response::body(response).await? == self.tail)
+        };
+        match object.retry("read back", attempt).await? {
+            true => Ok(()),
+            false => Err(StorageError::NotAsUploaded { path: object.url().into() }),
+        }
+    }
+
+    /// Has the store drop the parts, and returns whether none remain.
+    pub async fn abort(mut self) -> bool {
+        self.queued.clear();
+        let (object, Some(id)) = (&self.shared.object, self.shared.id.get()) else { return true };
+        let (bucket, credentials, key) = object.address();
+        let request = object.sign(&bucket.abort_multipart_upload(credentials, key, id));
+        let limit = object.limits().stall().min(Duration::from_millis(ABORT_TIMEOUT_MS));
+        let aborted = tokio::time::timeout(limit, object.send(request)).await;
+        aborted.is_ok_and(|sent| sent.err().is_none_or(|failure| failure.is_absent()))
+    }
+}
+
+impl Shared {
+    async fn create(&self) -> Result<String, StorageError> {
+        let (bucket, credentials, key) = self.object.address();
+        let action = bucket.create_multipart_upload(credentials, key);
+        let attempt = || async {
+            let response = self.object.send(self.object.request(&action).header(CONTENT_LENGTH, 0)).await?;
+            let text = response::document(response, "InitiateMultipartUploadResult").await?;
+            let created = CreateMultipartUpload::parse_response(&text);
+            Ok(created.map_err(|error| Failure::Invalid(error.to_string()))?.upload_id().to_owned())
+        };
+        self.object.retry("upload", attempt).await
+    }
+
+    async fn send_part(&self, number: u16, part: Bytes) -> Result<String, StorageError> {
+        let _permit = self.sending.acquire().await.expect("the semaphore is never closed");
+        let id = self.id.get_or_try_init(|| self.create()).await?;
+        let hashed = part.clone();
+        let digest = tokio::task::spawn_blocking(move || BASE64.encode(&Md5::digest(&hashed))).await;
+        let digest = digest.expect("hashing does not panic");
+        let (bucket, credentials, key) = self.object.address();
+        let mut action = bucket.upload_part(credentials, key, number, id);
+        action.headers_mut().insert(CONTENT_MD5, digest.as_str());
+        let attempt = || async {
+            let request = self.object.sign(&action).timeout(Duration::from_millis(PART_TIMEOUT_MS));
+            let response = self.object.send(request.header(CONTENT_MD5, &digest).body(part.clone())).await?;
+            let etag = response::header(&response, ETAG).map(str::to_owned);
+            etag.ok_or_else(|| Failure::Invalid("it has no ETag".to_owned()))
+        };
+        self.object
+            .retry_long(&format!("upload part {number} of"), &Activity::begin(part.len()), attempt)
+            .await
+    }
+}

@@ -1,0 +1,149 @@
+//! Orders changes by key and keeps the last one of each key, with an external merge sort.
+//!
+//! # Invariants
+//! Memory holds the buffer, and one key of each of at most `MERGED_RUNS_MAX_COUNT` runs.
+
+use std::collections::BTreeMap;
+use std::io;
+
+use crate::scratch::{Run, RunReader, Scratch};
+
+/// Changes that are sorted in memory before they are written as a run.
+pub const SORT_BUFFER_BYTES: usize = 64 * 1024 * 1024;
+
+/// Memory of a change beside its key and row: its share of a half-full tree node, and two allocations.
+const ENTRY_OVERHEAD_BYTES: usize = 160;
+
+/// Runs that are merged at once. With the buffer's size, it lets 3 GiB of changes be sorted in one pass.
+const MERGED_RUNS_MAX_COUNT: usize = 64;
+
+pub struct Sorter {
+    scratch: Scratch,
+    buffer: BTreeMap<Vec<u8>, Vec<u8>>,
+    bytes: usize,
+    max_bytes: usize,
+    longest_key_bytes: usize,
+    /// The oldest first, each with the number of merges that it has been through.
+    runs: Vec<(u32, Run)>,
+}
+
+impl Sorter {
+    pub fn new(scratch: Scratch, max_bytes: usize) -> Self {
+        Self { scratch, buffer: BTreeMap::new(), bytes: 0, max_bytes, longest_key_bytes: 1, runs: Vec::new() }
+    }
+
+    pub fn push(&mut self, key: &[u8], row: Vec<u8>) -> io::Result<()> {
+        let memory = |row: &Vec<u8>| ENTRY_OVERHEAD_BYTES + key.len() + row.capacity();
+        self.longest_key_bytes = self.longest_key_bytes.max(key.len());
+        self.bytes += memory(&row);
+        self.bytes -= self.buffer.insert(key.to_vec(), row).as_ref().map_or(0, memory);
+        if self.bytes >= self.max_bytes { self.spill() } else { Ok(()) }
+    }
+
+    pub fn finish(mut self) -> io::Result<Sorted> {
+        self.spill()?;
+        while self.runs.len() > self.fan_in() {
+            self.merge_from(self.runs.len() - self.fan_in())?;
+        }
+        Sorted::open(&self.runs)
+    }
+
+    /// The number of runs whose next keys fit into the buffer's memory.
+    fn fan_in(&self) -> usize {
+        (self.max_bytes / self.longest_key_bytes).clamp(2, MERGED_RUNS_MAX_COUNT)
+    }
+
+    fn spill(&mut self) -> io::Result<()> {
+        let mut run = self.scratch.create()?;
+        std::mem::take(&mut self.buffer).into_iter().try_for_each(|(key, row)| run.push(&key, &row))?;
+        self.bytes = 0;
+        self.runs.push((0, run.finish()?));
+        // Only runs of one size are merged, so a change is copied a logarithmic number of times.
+        while let Some(first) = self.runs.len().checked_sub(self.fan_in())
+            && self.runs[first].0 <= self.runs[self.runs.len() - 1].0
+        {
+            self.merge_from(first)?;
+        }
+        Ok(())
+    }
+
+    fn merge_from(&mut self, first: usize) -> io::Result<()> {
+        let runs = self.runs.split_off(first);
+        let (mut sorted, mut merged) = (Sorted::open(&runs)?, self.scratch.create()?);
+        while let Some((key, row)) = sorted.pop()? {
+            merged.push(&key, &row)?;
+        }
+        self.runs.push((runs[0].0 + 1, merged.finish()?));
+        Ok(())
+    }
+}
+
+/// The last change of each key, in the order of the keys.
+pub struct Sorted {
+    /// The unfinished runs with their numbers, ordered by their next key and then from old to new.
+    readers: Vec<(usize, RunReader)>,
+    /// Of the rows that have not been read.
+    pub bytes_left: u64,
+}
+
+impl Sorted {
+    fn open(runs: &[(u32, Run)]) -> io::Result<Self> {
+        let mut sorted =
+            Self { readers: Vec::new(), bytes_left: runs.iter().map(|(_, run)| run.bytes).sum() };
+        for (number, (_, run)) in runs.iter().enumerate() {
+            sorted.insert(number, run.open()?);
+        }
+        Ok(sorted)
+    }
+
+    pub fn peek(&self) -> Option<&[u8]> {
+        self.readers.first()?.1.peek()
+    }
+
+    pub fn pop(&mut self) -> io::Result<Option<(Vec<u8>, Vec<u8>)>> {
+        while !self.readers.is_empty() {
+            let (number, mut reader) = self.readers.remove(0);
+            let (key, row) = reader.pop()?.expect("only unfinished runs are kept");
+            self.bytes_left -= row.len() as u64;
+            self.insert(number, reader);
+            if self.peek() != Some(&key[..]) {
+                return Ok(Some((key, row)));
+            }
+        }
+        Ok(None)
+    }
+
+    fn insert(&mut self, number: usize, reader: RunReader) {
+        if reader.peek().is_some() {
+            let index =
+                self.readers.partition_point(|(other, run)| (run.peek(), *other) < (reader.peek(), number));
+            self.readers.insert(index, (number, reader));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::collection::vec;
+    use proptest::prelude::*;
+
+    use super::*;
+
+    proptest! {
+        #![proptest_config(ProptestConfig::with_cases(32))]
+        #[test]
+        fn last_change_of_each_key_remains_whatever_the_buffer(
+            changes in vec((vec(0..4_u8, 1..4), vec(any::<u8>(), 0..3)), 0..200),
+            max_bytes in prop_oneof![1..20_usize, 20..4_000_usize],
+        ) {
+            let mut sorter = Sorter::new(Scratch::plain().unwrap(), max_bytes);
+            for (key, row) in &changes {
+                sorter.push(key, row.clone()).unwrap();
+                prop_assert!(sorter.bytes < max_bytes);
+            }
+            let mut sorted = sorter.finish().unwrap();
+            let found: Vec<_> = std::iter::from_fn(|| sorted.pop().unwrap()).collect();
+            prop_assert_eq!(found, Vec::from_iter(BTreeMap::from_iter(changes)));
+        }
+    }
+}

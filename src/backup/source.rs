@@ -1,0 +1,240 @@
+//! Opens a backup for reading: a file, a pipe or an S3 object, which is decrypted and unzipped as needed.
+//!
+//! Only three things are copied to disk: a pipe that is read again, the content of a zip archive, and a snapshot of etcd,
+//! which is converted when it is first opened.
+
+mod etcd_snapshot;
+mod pipe;
+mod zip;
+
+use std::cell::OnceCell;
+use std::fs::File;
+use std::io::{self, BufReader, IsTerminal, Read, Seek};
+use std::os::fd::AsFd;
+use std::path::{Path, PathBuf};
+
+use aspen_store::etcd_snapshot::is_snapshot;
+use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
+
+use self::etcd_snapshot::Converted;
+use self::pipe::Pipe;
+use super::encryption::{HEADER_MAX_BYTES, Identities, is_encrypted};
+use super::location::Location;
+use super::s3::{Download, Object};
+use crate::access::{Access, S3Settings};
+use crate::error::Error;
+use crate::error::storage::StorageError;
+use crate::scratch::temporary_file;
+
+const GZIP_MAGIC: [u8; 2] = [0x1f, 0x8b];
+
+/// A backup that can be opened any number of times. Only the newest reader may be used.
+pub struct Source {
+    path: PathBuf,
+    identities: Identities,
+    s3: S3Settings,
+    is_read_once: bool,
+    pipe: OnceCell<Pipe>,
+    unzipped: OnceCell<File>,
+    converted: OnceCell<Converted>,
+    generator: Option<Generator>,
+}
+
+/// Opens a backup that is stored nowhere.
+type Generator = Box<dyn Fn() -> io::Result<Box<dyn Read>>>;
+
+/// Bytes whose start was read ahead, to tell their format.
+struct Input {
+    start: Vec<u8>,
+    rest: Box<dyn Read>,
+    /// A regular file that holds exactly these bytes.
+    file: Option<File>,
+}
+
+impl Input {
+    fn new(mut rest: impl Read + 'static) -> io::Result<Self> {
+        let mut start = Vec::new();
+        rest.by_ref().take(HEADER_MAX_BYTES as u64).read_to_end(&mut start)?;
+        Ok(Self { start, rest: Box::new(rest), file: None })
+    }
+
+    fn of_file(mut file: &File) -> io::Result<Self> {
+        file.rewind()?;
+        Ok(Self { file: Some(file.try_clone()?), ..Self::new(file.try_clone()?)? })
+    }
+
+    fn into_reader(self) -> Box<dyn Read> {
+        Box::new(io::Cursor::new(self.start).chain(self.rest))
+    }
+}
+
+impl Source {
+    pub fn new(path: &Path, args: &Access) -> Result<Self, Error> {
+        Ok(Self { identities: Identities::read(&args.identity)?, s3: args.s3.clone(), ..Self::at(path) })
+    }
+
+    /// A backup that is computed from what is at `path`, such as a chain.
+    pub fn generated(path: &Path, generator: Generator) -> Self {
+        Self { generator: Some(generator), ..Self::at(path) }
+    }
+
+    fn at(path: &Path) -> Self {
+        Self {
+            path: path.to_owned(),
+            identities: Identities::read(&[]).expect("no file is read"),
+            s3: S3Settings::default(),
+            is_read_once: false,
+            pipe: OnceCell::new(),
+            unzipped: OnceCell::new(),
+            converted: OnceCell::new(),
+            generator: None,
+        }
+    }
+
+    /// Promises that it is opened only once, so that a pipe needs no copy.
+    pub fn read_once(self) -> Self {
+        Self { is_read_once: true, ..self }
+    }
+
+    /// The file or the URL, as the user gave it.
+    pub fn path(&self) -> &Path {
+        &self.path
+    }
+
+    /// Returns its plain bytes. Reads block, and [`read_error`] explains their errors.
+    pub fn open(&self) -> Result<Box<dyn Read>, Error> {
+        let failed = |error| read_error(&self.path, error);
+        if let Some(generator) = &self.generator {
+            return generator().map_err(failed);
+        }
+        if let Some(converted) = self.converted() {
+            return Ok(Box::new(converted.open().map_err(failed)?));
+        }
+        let (plain, unzipped) = self.open_plain()?;
+        if !is_snapshot(&plain.start) {
+            if let Some(file) = unzipped {
+                self.unzipped.get_or_init(|| file);
+            }
+            return Ok(plain.into_reader());
+        }
+        let converted = Converted::new(&self.path, self.as_file(plain)?)?;
+        Ok(Box::new(self.converted.get_or_init(|| converted).open().map_err(failed)?))
+    }
+
+    /// The result of the conversion, once a snapshot of etcd was opened.
+    pub fn converted(&self) -> Option<&Converted> {
+        self.converted.get()
+    }
+
+    /// Also returns the content of an archive, if this call has unzipped one.
+    fn open_plain(&self) -> Result<(Input, Option<File>), Error> {
+        let open =
+            |file: &File| self.decrypt(Input::of_file(file).map_err(|error| read_error(&self.path, error))?);
+        if let Some(unzipped) = self.unzipped.get() {
+            return Ok((open(unzipped)?, None));
+        }
+        let input = self.decrypt(self.open_stored()?)?;
+        if input.start.starts_with(&GZIP_MAGIC) {
+            return Err(StorageError::Gzip { path: self.path.clone() }.into());
+        }
+        if !zip::is_archive(&input.start) {
+            return Ok((input, None));
+        }
+        let unzipped = zip::read_only_file(&self.path, self.as_file(input)?, |content, bytes| {
+            self.copy("unzip", content, bytes)
+        })?;
+        Ok((open(&unzipped)?, Some(unzipped)))
+    }
+
+    fn open_stored(&self) -> Result<Input, Error> {
+        let failed = |error| read_error(&self.path, error);
+        if let Some(pipe) = self.pipe.get() {
+            return Input::new(pipe.reader()).map_err(failed);
+        }
+        if self.path.as_os_str() == "-" {
+            return self.open_file(io::stdin().as_fd().try_clone_to_owned().map_err(failed)?.into());
+        }
+        match Location::parse(&self.path)? {
+            Location::File(path) => self.open_file(File::open(path).map_err(failed)?),
+            Location::Object { bucket, key } => {
+                let object = Object::new(bucket, key, &self.s3)?;
+                if object.is_directory() {
+                    return Err(StorageError::Directory { path: self.path.clone() }.into());
+                }
+                Download::start(object).and_then(Input::new).map_err(failed)
+            }
+        }
+    }
+
+    fn open_file(&self, file: File) -> Result<Input, Error> {
+        let failed = |error| read_error(&self.path, error);
+        if file.metadata().map_err(failed)?.is_file() {
+            return Input::of_file(&file).map_err(failed);
+        }
+        let no_input = |reason| Err(StorageError::NoInput { path: self.path.clone(), reason }.into());
+        if file.is_terminal() {
+            return no_input("it is a terminal");
+        }
+        let input = if self.is_read_once {
+            Input::new(file)
+        } else {
+            let pipe = Pipe::new(file)?;
+            Input::new(self.pipe.get_or_init(|| pipe).reader())
+        };
+        let input = input.map_err(failed)?;
+        if input.start.is_empty() { no_input("the pipe is empty") } else { Ok(input) }
+    }
+
+    fn decrypt(&self, input: Input) -> Result<Input, Error> {
+        if !is_encrypted(&self.path, &input.start)? {
+            return Ok(input);
+        }
+        let plain = self.identities.decrypt(&self.path, BufReader::new(input.into_reader()))?;
+        Input::new(plain).map_err(|error| read_error(&self.path, error))
+    }
+
+    /// Archives and snapshots are not read from start to end, so they need a regular file.
+    fn as_file(&self, mut input: Input) -> Result<File, Error> {
+        input.file.take().map_or_else(|| self.copy("read", &mut input.into_reader(), 0), Ok)
+    }
+
+    /// Copies at least `min_bytes` to a temporary file. It does not begin if they cannot fit, because a node may need that disk.
+    fn copy(&self, what: &'static str, from: &mut dyn Read, min_bytes: u64) -> Result<File, Error> {
+        use io::ErrorKind::{FileTooLarge, QuotaExceeded, StorageFull};
+        let (directory, mut copy) = temporary_file()?;
+        let disk = rustix::fs::fstatvfs(&copy);
+        if disk.is_ok_and(|disk| disk.f_blocks > 0 && disk.f_bavail.saturating_mul(disk.f_frsize) < min_bytes)
+        {
+            let source = io::Error::other(format!("it has no space for {}", bytesize::ByteSize(min_bytes)));
+            return Err(Error::TemporaryFile { directory, source });
+        }
+        let style = ProgressStyle::with_template("{prefix:8} {bytes}").expect("the template is valid");
+        let bar = ProgressBar::no_length()
+            .with_style(style)
+            .with_prefix(what)
+            .with_finish(ProgressFinish::AndClear);
+        match io::copy(&mut bar.wrap_read(from), &mut copy) {
+            Ok(_) => Ok(copy),
+            Err(source) if matches!(source.kind(), StorageFull | QuotaExceeded | FileTooLarge) => {
+                Err(Error::TemporaryFile { directory, source })
+            }
+            Err(error) => Err(read_error(&self.path, error)),
+        }
+    }
+}
+
+/// Says whether a read failed in the store, in the decryption or on the disk.
+pub fn read_error(path: &Path, error: io::Error) -> Error {
+    let path = path.to_owned();
+    let error = match error.downcast::<Error>() {
+        Ok(error) => return error,
+        Err(error) => error,
+    };
+    match error.downcast::<StorageError>() {
+        Ok(error) => error.into(),
+        Err(error) if matches!(error.kind(), io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof) => {
+            StorageError::Corrupt { path, reason: error.to_string() }.into()
+        }
+        Err(source) => Error::BackupInput { path, source },
+    }
+}

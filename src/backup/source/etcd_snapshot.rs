@@ -1,0 +1,54 @@
+//! Converts a snapshot of etcd into a backup in a temporary file, which `restore` and `backup --check` read like any other.
+//!
+//! The temporary files have no names, so they go away however the command ends.
+
+use std::fs::File;
+use std::io::{self, BufWriter, Seek, Write};
+use std::path::Path;
+
+use aspen_store::etcd_snapshot::{ReadError, to_backup};
+use indicatif::{ProgressBar, ProgressStyle};
+
+use crate::error::Error;
+use crate::scratch::temporary_file;
+
+/// A snapshot that was checked and converted.
+pub struct Converted {
+    backup: File,
+    /// The length of the snapshot.
+    pub bytes: u64,
+    /// What was changed or left out.
+    pub warnings: Vec<String>,
+}
+
+impl Converted {
+    /// Converts a snapshot in a regular file. Errors name it by `path`.
+    pub fn new(path: &Path, snapshot: File) -> Result<Self, Error> {
+        let ((directory, backup), (_, index)) = (temporary_file()?, temporary_file()?);
+        let style = ProgressStyle::with_template("convert  {bar:40} {pos}%, {eta} left");
+        let bar = ProgressBar::new(100).with_style(style.expect("the template is valid"));
+        let mut out = BufWriter::new(&backup);
+        let converted = to_backup(snapshot, index, &mut out, |percent| {
+            if percent != bar.position() {
+                bar.set_position(percent);
+            }
+        });
+        bar.finish_and_clear();
+        let converted =
+            converted.and_then(|converted| out.flush().map(|()| converted).map_err(ReadError::Scratch));
+        drop(out);
+        match converted {
+            Ok(converted) => Ok(Self { backup, bytes: converted.bytes, warnings: converted.warnings }),
+            Err(ReadError::Scratch(source)) => Err(Error::TemporaryFile { directory, source }),
+            Err(ReadError::Io(source)) => Err(Error::BackupInput { path: path.to_owned(), source }),
+            Err(source) => Err(Error::BadEtcdSnapshot { path: path.to_owned(), source }),
+        }
+    }
+
+    /// The backup, at its start. The handles share their position, so only the newest may be read.
+    pub fn open(&self) -> io::Result<File> {
+        let mut backup = self.backup.try_clone()?;
+        backup.rewind()?;
+        Ok(backup)
+    }
+}

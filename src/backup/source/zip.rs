@@ -1,0 +1,68 @@
+//! Reads a zip archive with one file, as k3s and RKE2 write their snapshots.
+//!
+//! # Invariants
+//! No name in the archive is used as a path, and the content ends at its declared size.
+
+use std::fs::File;
+use std::io::{ErrorKind, Read};
+use std::path::Path;
+
+use flate2::read::DeflateDecoder;
+use rawzip::{CompressionMethod, RECOMMENDED_BUFFER_SIZE, ZipArchive};
+
+use crate::error::Error;
+use crate::error::storage::StorageError;
+
+/// The starts of an archive with files, and of an empty one.
+const MAGICS: [&[u8]; 2] = [b"PK\x03\x04", b"PK\x05\x06"];
+
+/// The directory in which macOS adds the attributes of each file.
+const ATTRIBUTES_DIRECTORY: &[u8] = b"__MACOSX/";
+
+pub(super) fn is_archive(start: &[u8]) -> bool {
+    MAGICS.iter().any(|magic| start.starts_with(magic))
+}
+
+/// Passes the content of the only file and its size to `read`. The last read fails if the checksum is wrong.
+pub(super) fn read_only_file<T>(
+    path: &Path,
+    archive: File,
+    read: impl FnOnce(&mut dyn Read, u64) -> Result<T, Error>,
+) -> Result<T, Error> {
+    let unsupported = |reason| StorageError::Archive { path: path.to_owned(), reason };
+    let corrupt = |error: &dyn std::error::Error| StorageError::Corrupt {
+        path: path.to_owned(),
+        reason: format!("it cannot be unzipped ({error})"),
+    };
+    let mut buffer = vec![0; RECOMMENDED_BUFFER_SIZE];
+    let archive = ZipArchive::from_file(archive, &mut buffer).map_err(|error| corrupt(&error))?;
+    let (mut entries, mut only) = (archive.entries(&mut buffer), None);
+    while let Some(entry) = entries.next_entry().map_err(|error| corrupt(&error))? {
+        if entry.is_dir() || entry.file_path().as_bytes().starts_with(ATTRIBUTES_DIRECTORY) {
+            continue;
+        }
+        if entry.flags().is_encrypted() {
+            return Err(unsupported("a password").into());
+        }
+        if only
+            .replace((entry.wayfinder(), entry.compression_method(), entry.uncompressed_size_hint()))
+            .is_some()
+        {
+            return Err(unsupported("several files").into());
+        }
+    }
+    let (place, method, bytes) = only.ok_or_else(|| unsupported("no file"))?;
+    let entry = archive.get_entry(place).map_err(|error| corrupt(&error))?;
+    let content: Box<dyn Read + '_> = match method {
+        CompressionMethod::STORE => Box::new(entry.reader()),
+        CompressionMethod::DEFLATE => Box::new(DeflateDecoder::new(entry.reader())),
+        _ => return Err(unsupported("a compression other than deflate").into()),
+    };
+    read(&mut entry.verifying_reader(content.take(bytes)), bytes).map_err(|error| match error {
+        // The inflater reports corrupt data so.
+        Error::BackupInput { source, .. } if source.kind() == ErrorKind::InvalidInput => {
+            corrupt(&source).into()
+        }
+        error => error,
+    })
+}

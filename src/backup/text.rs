@@ -1,0 +1,19 @@
+//! Reads the small text files that hold keys and credentials.
+
+use std::path::Path;
+
+use aspen_client::text;
+
+/// Largest such file. A post-quantum recipient has 2 kB.
+const TEXT_MAX_BYTES: u64 = 1024 * 1024;
+
+/// The text of a file, or why there is none.
+pub fn read(path: &Path) -> Result<String, String> {
+    text::read(path, TEXT_MAX_BYTES).map_err(|error| error.to_string())
+}
+
+/// The lines that are neither empty nor comments, each with its number.
+pub fn lines(text: &str) -> impl Iterator<Item = (usize, &str)> {
+    let numbered = (1..).zip(text.lines());
+    numbered.flat_map(|(number, line)| text::content_lines(line).map(move |line| (number, line)))
+}

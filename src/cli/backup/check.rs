@@ -1,0 +1,85 @@
+//! `aspen backup --check`: prints what a backup or the chains of a directory can restore.
+
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use aspen_backup::chain::{self, Report};
+use aspen_backup::error::chain::{Fault, describe, first, time};
+use aspen_backup::reader::check_file;
+use aspen_backup::source::Source;
+use bytesize::ByteSize;
+use indicatif::HumanDuration;
+
+use super::WholeForm;
+use crate::args::BackupArgs;
+use crate::error::{CliError, Exit};
+use crate::output::Terminal;
+
+/// Checks a backup and says what it is one of.
+pub(crate) fn check(terminal: &mut Terminal<'_>, json: bool, args: &BackupArgs) -> Result<Exit, CliError> {
+    let path = &args.file;
+    if chain::is_chain(path) {
+        return check_chains(terminal, json, args);
+    }
+    let whole =
+        check_file(&Source::new(path, &args.source.access())?.read_once(), &mut |note| terminal.note(note))?;
+    if json {
+        terminal.json(&WholeForm::new(&whole, path))?;
+        return Ok(Exit::Done);
+    }
+    terminal.line(&format!("{} is intact: {}", path.display(), whole.describe()))?;
+    if whole.is_of_etcd() {
+        return Ok(Exit::Done);
+    }
+    let created = UNIX_EPOCH + Duration::from_millis(whole.header.origin.created_ms);
+    let age = match SystemTime::now().duration_since(created) {
+        Ok(age) => format!("{} ago", HumanDuration(age)),
+        Err(_) => "at a time that is in the future on this machine's clock".to_owned(),
+    };
+    terminal.line(&format!("created by node {}, {age}", whole.header.origin.node_id))?;
+    Ok(Exit::Done)
+}
+
+fn check_chains(terminal: &mut Terminal<'_>, json: bool, args: &BackupArgs) -> Result<Exit, CliError> {
+    let (mut forms, mut printed) = (Vec::new(), Ok(()));
+    let failure = chain::check(&args.file, &args.source.access(), &mut |report| {
+        if json {
+            forms.push(form(report));
+        } else if printed.is_ok() {
+            printed = terminal.line(&line(report));
+        }
+    })?;
+    if json {
+        printed = terminal.json(&serde_json::json!({ "chains": forms }));
+    }
+    // A closed output must not hide a fault from the exit code.
+    let printed = printed.and_then(|()| terminal.flush());
+    failure.map_or(printed.map(|()| Exit::Done), |error| Err(error.into()))
+}
+
+fn line(report: &Report<'_>) -> String {
+    let span = match report.last {
+        Some(last) => {
+            format!("it restores {} to {}", describe(first(report.chain.id.base)), describe(last))
+        }
+        None => "it cannot be restored".to_owned(),
+    };
+    match &report.fault {
+        None => format!("{} is intact: {span}, {}", report.name, ByteSize(report.chain.bytes())),
+        Some(Fault::NoBase { .. }) => format!("{} has no full backup: {span}", report.name),
+        Some(fault) => format!("{} is broken: {span}; {fault}", report.name),
+    }
+}
+
+fn form(report: &Report<'_>) -> serde_json::Value {
+    let id = report.chain.id;
+    serde_json::json!({
+        "chain": report.name,
+        "cluster_id": id.cluster_id.to_string(),
+        "first_revision": id.base.revision,
+        "first_time": time(first(id.base).time_ms),
+        "last_revision": report.last.map(|last| last.revision),
+        "last_time": report.last.map(|last| time(last.time_ms)),
+        "bytes": report.chain.bytes(),
+        "fault": report.fault.as_ref().map(Fault::to_string),
+    })
+}
