@@ -5,13 +5,17 @@ use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
+use tokio::io::AsyncReadExt;
 
 use super::location::Location;
 use super::partial::Partial;
-use super::s3::{Object, Upload};
+use super::s3::{Download, Object, Upload};
 use crate::access::S3Settings;
 use crate::error::Error;
 use crate::error::storage::StorageError;
+
+/// Bytes of a file that are read at a time.
+const READ_BYTES: usize = 256 * 1024;
 
 /// A backup, or a directory of backups if its name ends with a slash.
 pub enum Destination {
@@ -78,6 +82,23 @@ impl Destination {
         match self {
             Self::File(path) => Ok(path.exists()),
             Self::Object(object) => object.exists().await,
+        }
+    }
+
+    /// Visits a file's bytes as they are stored, without blocking the runtime.
+    pub async fn read(&self, mut visit: impl AsyncFnMut(&[u8])) -> Result<(), StorageError> {
+        let path = match self {
+            Self::File(path) => path,
+            Self::Object(object) => return Download::visit(object.clone(), visit).await,
+        };
+        let failed = |source| StorageError::File { operation: "read", path: path.clone(), source };
+        let (mut file, mut buffer) =
+            (tokio::fs::File::open(path).await.map_err(failed)?, vec![0; READ_BYTES]);
+        loop {
+            match file.read(&mut buffer).await.map_err(failed)? {
+                0 => return Ok(()),
+                count => visit(&buffer[..count]).await,
+            }
         }
     }
 

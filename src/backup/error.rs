@@ -11,7 +11,7 @@ use aspen_model::json::ErrorBody;
 use aspen_store::backup::BackupError;
 
 use self::chain::ChainError;
-use self::storage::{Cause, StorageError};
+use self::storage::{Cause, Failure, StorageError};
 
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
@@ -39,9 +39,21 @@ pub enum Error {
     BackupUnderWay { path: PathBuf },
     #[error("{0}; nothing was changed")]
     HistoryGone(Box<ClientError>),
+    #[error("the listing was stopped")]
+    Stopped,
 }
 
 impl Error {
+    /// Whether a disk or a store has no space.
+    pub fn is_full(&self) -> bool {
+        use io::ErrorKind::{QuotaExceeded, StorageFull};
+        match self {
+            Self::OutputFile { source, .. } => matches!(source.kind(), StorageFull | QuotaExceeded),
+            Self::Storage(error) => error.failure().is_some_and(Failure::is_full),
+            _ => false,
+        }
+    }
+
     pub fn cause(&self) -> Cause {
         match self {
             Self::Client(error) if error.is_unavailable() => Cause::Outage,
@@ -74,6 +86,7 @@ impl Error {
                 "compacted",
                 "restore the prefix from a backup or a backup chain: `aspen restore FILE --prefix PREFIX`",
             ),
+            Self::Stopped => ("interrupted", "repeat the command"),
         };
         ErrorBody::new(code, self.to_string(), action)
     }

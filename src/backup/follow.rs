@@ -8,27 +8,35 @@
 //! - Any number of copies can write to one directory. None waits for another, and none holds a lock.
 
 mod base;
+mod clock;
+mod draft;
 mod expiry;
 mod feed;
 mod job;
-mod mark;
 mod poll;
+mod scrub;
 mod tail;
+#[cfg(test)]
+mod tests;
+mod writer;
 
 use std::hash::{BuildHasher, RandomState};
 use std::time::Duration;
 
-use aspen_model::Revision;
+use aspen_model::{ClusterId, Revision};
 use aspen_store::backup::ChainId;
 use futures::future::LocalBoxFuture;
-use tokio::time::sleep;
+use tokio::signal::unix::Signal;
+use tokio::time::{Instant, sleep};
 
-use self::job::{Halt, is_disk_full, is_transient};
-pub use self::job::{Job, Line};
-use self::poll::Poll;
-use self::tail::Tail;
-use super::destination::Output;
-use super::{chain, retention};
+use self::clock::Clock;
+use self::job::{Halt, Job};
+pub use self::job::{Line, Settings};
+use self::tail::{End, Tail};
+use self::writer::Writer;
+use crate::abandoned;
+use crate::chain::{self, Chain};
+use crate::destination::Output;
 use crate::error::Error;
 use crate::error::storage::StorageError;
 
@@ -44,61 +52,94 @@ const RENEWAL_BACKOFF_MAX_MS: u64 = 600_000;
 /// A full backup is delayed at random by up to this share of `--full-every`, so that one of several copies takes it.
 const JITTER_SHARE: f64 = 0.05;
 
-/// Follows the cluster until `stop` is ready, or an error arises that waiting does not resolve.
-pub async fn run(job: &Job<'_>, stop: LocalBoxFuture<'_, ()>) -> Result<(), Error> {
-    let (mut current, mut upload) = (None, None);
-    let result = tokio::select! {
-        error = Box::pin(follow(job, &mut current, &mut upload)) => Err(error),
-        () = stop => Ok(()),
-    };
-    if let (Ok(()), Some(tail)) = (&result, &mut current) {
-        tail.close(job).await;
-    }
-    base::discard(job, &mut upload).await;
-    result
+/// Follows the cluster until `stop` is ready, or an error arises that waiting does not resolve. Each `demand` starts a new chain.
+pub fn run<'r>(
+    settings: Settings<'r>,
+    stop: LocalBoxFuture<'r, ()>,
+    demand: Signal,
+) -> LocalBoxFuture<'r, Result<(), Error>> {
+    Box::pin(async move {
+        let (job, mut current, mut upload) = (Job::new(settings), None, None);
+        let result = tokio::select! {
+            error = Box::pin(follow(&job, &mut current, &mut upload, demand)) => Err(error),
+            () = stop => Ok(()),
+        };
+        if let (Ok(()), Some(writer)) = (&result, &mut current) {
+            writer.close(&job).await;
+        }
+        base::discard(&job, &mut upload).await;
+        result
+    })
 }
 
 /// Writes one chain after another. The caller owns the chain and the upload, so that it can end both.
-async fn follow(job: &Job<'_>, current: &mut Option<Tail>, upload: &mut Option<Output>) -> Error {
-    let mut previous = None;
+async fn follow(
+    job: &Job<'_>,
+    current: &mut Option<Writer>,
+    upload: &mut Option<Output>,
+    mut demand: Signal,
+) -> Error {
+    let (mut previous, full_every) = (None, job.settings.full_every);
     loop {
-        let tail = match current {
-            Some(tail) => tail,
+        let writer = match current {
+            Some(writer) => writer,
             None => match first_chain(job, previous, upload).await {
-                Ok(tail) => current.insert(tail),
+                Ok(writer) => current.insert(writer),
                 Err(error) => return error,
             },
         };
-        let (id, end, age) = (tail.id(), tail.end(), tail.age());
+        let (id, end) = (writer.tail.id, writer.end.clone());
         previous = Some(id);
+        let left = full_every.saturating_sub(age(writer.tail.clock, id.base.time_ms)) + jitter(full_every);
+        let is_wanted = !writer.is_to_be_replaced && !job.wants_new_chain.get();
         let renewal = async {
-            let due = sleep(job.full_every.saturating_sub(age) + jitter(job.full_every));
-            if let Err(error) = expiry::apply(job, id, end).await {
-                job.warn_of(&StorageError::Retention(Box::new(error)).into());
+            if is_wanted {
+                let due = sleep(left);
+                if let Err(error) = expiry::apply(job, id, end.get()).await {
+                    job.warn_of(&StorageError::Retention(Box::new(error)).into());
+                }
+                tokio::select! {
+                    () = due => {}
+                    _ = demand.recv() => job.wants_new_chain.set(true),
+                }
             }
-            due.await;
             renew(job, id, upload).await
         };
         *current = tokio::select! {
-            halt = tail.run(job) => match halt {
-                Halt::Failed(error) if is_disk_full(&error) => {
+            halt = writer.run(job) => match halt {
+                Halt::Failed(error) if error.is_full() => {
                     // The same chain is resumed once there is space.
                     previous = None;
                     None
                 }
                 Halt::Failed(error) => return error,
                 Halt::Ended(reason) => {
-                    job.announce_end(id, tail.end(), &reason);
+                    job.announce_end(id, end.get(), &reason);
                     None
                 }
             },
-            next = renewal => {
+            found = Box::pin(scrub::run(job, id, &end)) => {
+                report_break(job, id, writer.tail.clock, found).await;
+                None
+            }
+            next = Box::pin(renewal) => {
                 // The two chains must overlap in time, even if the cluster is idle.
-                tail.close(job).await;
+                writer.close(job).await;
                 Some(next)
             }
         };
     }
+}
+
+fn age(clock: Clock, time_ms: u64) -> Duration {
+    Duration::from_millis(clock.ms_at(Instant::now()).saturating_sub(time_ms))
+}
+
+/// Ends a broken chain, and moves the cluster's metric back to what can still be restored of it.
+async fn report_break(job: &Job<'_>, id: ChainId, clock: Clock, (reason, last): scrub::Break) {
+    job.announce_end(id, last.unwrap_or(id.base), &reason);
+    job.note("the newest changes cannot be restored until another chain has started");
+    job.settings.client.report_backup_chain(age(clock, last.unwrap_or_default().time_ms)).await.ok();
 }
 
 fn jitter(period: Duration) -> Duration {
@@ -110,12 +151,12 @@ async fn first_chain(
     job: &Job<'_>,
     previous: Option<ChainId>,
     upload: &mut Option<Output>,
-) -> Result<Tail, Error> {
+) -> Result<Writer, Error> {
     let mut pause_ms = BACKOFF_MIN_MS;
     loop {
         match Box::pin(next_chain(job, previous, upload)).await {
-            Ok(tail) => return Ok(tail),
-            Err(Halt::Failed(error)) if !is_transient(&error) && !is_disk_full(&error) => return Err(error),
+            Ok(writer) => return Ok(writer),
+            Err(Halt::Failed(error)) if !job.outlasts(&error) => return Err(error),
             Err(halt) => job.warn_of_start(&halt),
         }
         sleep(Duration::from_millis(pause_ms)).await;
@@ -124,7 +165,7 @@ async fn first_chain(
 }
 
 /// Finds the successor of a chain that is still written. No error ends the command, because that chain would end too.
-async fn renew(job: &Job<'_>, current: ChainId, upload: &mut Option<Output>) -> Tail {
+async fn renew(job: &Job<'_>, current: ChainId, upload: &mut Option<Output>) -> Writer {
     let mut pause_ms = BACKOFF_MIN_MS;
     loop {
         let attempt = async {
@@ -132,7 +173,7 @@ async fn renew(job: &Job<'_>, current: ChainId, upload: &mut Option<Output>) -> 
             next_chain(job, Some(current), upload).await
         };
         match Box::pin(attempt).await {
-            Ok(tail) => return tail,
+            Ok(writer) => return writer,
             Err(halt) => job.warn_of_start(&halt),
         }
         sleep(Duration::from_millis(pause_ms)).await;
@@ -145,28 +186,61 @@ async fn next_chain(
     job: &Job<'_>,
     previous: Option<ChainId>,
     upload: &mut Option<Output>,
-) -> Result<Tail, Halt> {
+) -> Result<Writer, Halt> {
+    let Settings { client, directory, full_every, .. } = &job.settings;
     base::discard(job, upload).await;
-    retention::remove_abandoned(&job.directory).await;
-    let chains = chain::list(&job.directory).await?;
-    let poll = Poll::take(job.client, Revision(1)).await?;
-    let cluster_id = job.client.cluster_id().ok_or(StorageError::NoCluster)?;
-    let own = chains.into_iter().filter(|chain| chain.id.cluster_id == cluster_id && chain.base.is_some());
-    // A chain that begins after the cluster's revision is of a history that was rolled back.
-    let newest = own.rev().find(|chain| chain.id.base.revision <= poll.revision);
+    abandoned::remove(directory).await;
+    let chains = chain::list(directory).await?;
+    let (poll, clock) = job.poll(Revision(1)).await?;
+    let newest = newest(&chains, client.cluster_id().ok_or(StorageError::NoCluster)?, poll.revision);
     let is_wanted = |id: ChainId| {
-        previous.is_none_or(|previous| id != previous && poll.clock.since(id.base.time_ms) < job.full_every)
+        let is_recent = age(clock, id.base.time_ms) < *full_every && !job.wants_new_chain.get();
+        previous.is_none_or(|previous| id != previous && is_recent) && !job.broken.borrow().contains(&id)
     };
-    if let Some(chain) = newest.filter(|chain| is_wanted(chain.id)) {
-        match Tail::resume(job, &chain, poll.clock).await {
-            Err(Halt::Ended(reason)) => job.announce_end(chain.id, chain.end(), &reason),
-            Err(full @ Halt::Failed(Error::OutputFile { .. })) => {
-                // A lower `--keep` must free a full disk, on which nothing can be written first.
-                expiry::apply(job, chain.id, chain.end()).await.ok();
-                return Err(full);
+    let attempt = async {
+        // A chain that is to be replaced is no successor.
+        if let Some(chain) =
+            newest.filter(|it| is_wanted(it.id) && (previous.is_none() || it.seal().is_some()))
+        {
+            match resume(job, chain, clock, poll.users).await {
+                Err(Halt::Ended(End::Incomplete)) => {
+                    report_break(job, chain.id, clock, (End::Incomplete, chain.last_restorable())).await;
+                }
+                Err(Halt::Ended(reason)) => job.announce_end(chain.id, chain.end(), &reason),
+                resumed => return resumed,
             }
-            resumed => return resumed.inspect(|tail| job.announce("resumed", chain.id, tail.end())),
         }
+        Box::pin(base::start_chain(job, poll.users, upload)).await
+    };
+    let result = attempt.await;
+    if let (Err(Halt::Failed(error)), Some(chain)) = (&result, newest)
+        && error.is_full()
+        && !scrub::is_archived(job, chain.id).await
+    {
+        // A lower `--keep` must free a full store, to which nothing can be written first.
+        expiry::apply(job, chain.id, chain.end()).await.ok();
     }
-    base::start_chain(job, poll.clock, upload).await
+    result
+}
+
+/// The chain that a cluster at this revision may continue. One that begins later is of a history that was rolled back.
+fn newest(chains: &[Chain], cluster_id: ClusterId, revision: Revision) -> Option<&Chain> {
+    chains
+        .iter()
+        .rfind(|it| it.id.cluster_id == cluster_id && it.base.is_some() && it.id.base.revision <= revision)
+}
+
+/// Continues a stored chain, and returns after the first round.
+async fn resume(job: &Job<'_>, chain: &Chain, clock: Clock, users: u64) -> Result<Writer, Halt> {
+    let tail = Tail::resume(chain, job.settings.recipients.digest(), clock, users).map_err(Halt::Ended)?;
+    if scrub::is_archived(job, chain.id).await {
+        return Err(Halt::Ended(End::Archived));
+    }
+    // Nothing can verify the files of a chain without a seal, or that the cluster still has the changes of a provisional file.
+    let is_to_be_replaced = chain.seal().is_none() || chain.end().revision > tail.end.revision;
+    let mut writer = Writer::new(job, tail);
+    (writer.has_base, writer.is_to_be_replaced) = (true, is_to_be_replaced);
+    writer.advance_now(job).await?;
+    job.announce("resumed", chain.id, writer.tail.end);
+    Ok(writer)
 }

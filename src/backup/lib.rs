@@ -2,6 +2,7 @@
 //!
 //! The formats are in `aspen-store`, because nodes write them too. `aspen-cli` passes in the arguments, and prints the results.
 
+pub mod abandoned;
 pub mod access;
 pub mod chain;
 pub mod destination;

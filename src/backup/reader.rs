@@ -1,7 +1,7 @@
 //! Decodes a backup, and checks it to its end.
 
 use std::io::Read;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use aspen_model::{BackupTotals, key_count};
 use aspen_store::backup::{BackupDecoder, BackupError, BackupHeader, Decoded};
@@ -105,9 +105,19 @@ pub struct BackupReader {
 
 impl BackupReader {
     pub fn open(source: &Source) -> Result<Self, Error> {
-        let (path, file) = (source.path(), source.open()?);
-        let piece = vec![0; READ_BYTES];
-        Ok(Self { path: path.to_owned(), file, piece, check: Check::default() })
+        Ok(Self::new(source.path(), source.open()?))
+    }
+
+    pub(crate) fn new(path: &Path, file: Box<dyn Read>) -> Self {
+        Self { path: path.to_owned(), file, piece: vec![0; READ_BYTES], check: Check::default() }
+    }
+
+    /// Reads the first part.
+    pub fn header(&mut self) -> Result<BackupHeader, Error> {
+        let Some(Decoded::Header(header)) = self.next_part()? else {
+            unreachable!("the decoder returns the header first, or an error");
+        };
+        Ok(header)
     }
 
     /// The leases, users, roles and clients, once the header was read. Backups of formats 1 and 2 have none.

@@ -16,13 +16,11 @@ use aspen_store::backup::{BackupDecoder, Decoded};
 use chrono::{DateTime, NaiveDateTime};
 use futures::{StreamExt, stream};
 
-use super::chain;
 use super::destination::Destination;
-use super::partial::{self, PARTIAL};
 use crate::error::storage::StorageError;
 
 // Backups of earlier runs are recognized by these, so they must stay stable.
-const PREFIX: &str = "aspen-";
+pub(crate) const PREFIX: &str = "aspen-";
 const TIME: &str = "%Y-%m-%dT%H-%M-%S%.3fZ";
 const SUFFIX: &str = ".backup";
 const ENCRYPTED_SUFFIX: &str = ".backup.age";
@@ -47,7 +45,12 @@ impl Name {
         format!("{PREFIX}{time}-{cluster_id}{}", if is_encrypted { ENCRYPTED_SUFFIX } else { SUFFIX })
     }
 
-    fn parse(text: &str) -> Option<Self> {
+    /// When the backup began, by the clock of the command's machine.
+    pub fn time_ms(&self) -> u64 {
+        self.time.and_utc().timestamp_millis().try_into().unwrap_or(0)
+    }
+
+    pub(crate) fn parse(text: &str) -> Option<Self> {
         let stem = text.strip_suffix(SUFFIX).or_else(|| text.strip_suffix(ENCRYPTED_SUFFIX))?;
         let (time, rest) = NaiveDateTime::parse_and_remainder(stem.strip_prefix(PREFIX)?, TIME).ok()?;
         let cluster_id: Option<ClusterId> = rest.strip_prefix('-').and_then(|id| id.parse().ok());
@@ -82,21 +85,6 @@ fn cluster_in_header(path: &Path) -> Option<ClusterId> {
         if let Some(Decoded::Header(header)) = decoder.next_part().ok()? {
             return header.origin.cluster_id;
         }
-    }
-}
-
-/// Removes the incomplete files that killed backups have left in a directory. A failure must not prevent the next backup,
-/// so it is ignored.
-pub async fn remove_abandoned(directory: &Destination) {
-    let Destination::File(path) = directory else { return };
-    let remove = |name: &str, _| {
-        if name.strip_suffix(PARTIAL).is_some_and(|name| Name::parse(name).is_some() || chain::is_name(name))
-        {
-            partial::remove_if_abandoned(&path.join(name)).ok();
-        }
-    };
-    for prefix in [PREFIX, chain::PREFIX] {
-        directory.list(prefix, remove).await.ok();
     }
 }
 

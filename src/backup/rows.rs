@@ -92,9 +92,7 @@ impl BackupKeys {
     /// Also returns the revision of the backup.
     pub fn open(source: &Source, range: KeyRange) -> Result<(Self, Revision), Error> {
         let mut reader = BackupReader::open(source)?;
-        let Some(Decoded::Header(header)) = reader.next_part()? else {
-            unreachable!("the decoder returns the header first, or an error");
-        };
+        let header = reader.header()?;
         Ok((Self { reader: Some(reader), range, page: VecDeque::new() }, header.revision))
     }
 

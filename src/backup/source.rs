@@ -13,6 +13,7 @@ use std::io::{self, BufReader, IsTerminal, Read, Seek};
 use std::os::fd::AsFd;
 use std::path::{Path, PathBuf};
 
+use aspen_store::backup::BackupDecoder;
 use aspen_store::etcd_snapshot::is_snapshot;
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
 
@@ -141,9 +142,25 @@ impl Source {
             return Ok((input, None));
         }
         let unzipped = zip::read_only_file(&self.path, self.as_file(input)?, |content, bytes| {
-            self.copy("unzip", content, bytes)
+            let mut start = Vec::new();
+            content
+                .take(HEADER_MAX_BYTES as u64)
+                .read_to_end(&mut start)
+                .map_err(|error| read_error(&self.path, error))?;
+            self.ensure_known(&start)?;
+            self.copy("unzip", &mut start.as_slice().chain(content), bytes)
         })?;
         Ok((open(&unzipped)?, Some(unzipped)))
+    }
+
+    /// Refuses content by its first bytes, before all of it is expanded.
+    fn ensure_known(&self, start: &[u8]) -> Result<(), Error> {
+        if is_snapshot(start) || is_encrypted(&self.path, start)? {
+            return Ok(());
+        }
+        let mut decoder = BackupDecoder::default();
+        decoder.feed(start);
+        decoder.next_part().map(drop).map_err(|source| Error::BadBackup { path: self.path.clone(), source })
     }
 
     fn open_stored(&self) -> Result<Input, Error> {

@@ -7,6 +7,7 @@
 mod check;
 mod exposed;
 pub(super) mod follow;
+mod holes;
 mod list;
 
 use std::path::Path;
@@ -84,7 +85,7 @@ pub(super) async fn run(
             return Err(StorageError::Location { path: args.file, reason }.into());
         }
         true => {
-            retention::remove_abandoned(&destination).await;
+            aspen_backup::abandoned::remove(&destination).await;
             let body = client.backup().await?;
             // The response has named the cluster.
             let cluster_id = client.cluster_id().ok_or(StorageError::NoCluster)?;

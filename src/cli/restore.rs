@@ -9,7 +9,7 @@ mod prefix;
 
 use std::path::Path;
 
-use aspen_backup::chain::{self, Target};
+use aspen_backup::chain::{self, Part, Target};
 use aspen_backup::progress::KeyBar;
 use aspen_backup::reader::{BackupReader, Whole, check_file};
 use aspen_backup::source::Source;
@@ -20,7 +20,7 @@ use aspen_model::{RestoreId, RestoreStep, Revision, key_count};
 use aspen_store::backup::{BackupHeader, Decoded};
 
 use self::plan::Plan;
-use super::args::RestoreArgs;
+use super::args::{RestoreArgs, RestoreUsers};
 use super::catalog::{self, give_up};
 use super::error::{CliError, Exit};
 use super::output::Terminal;
@@ -58,7 +58,9 @@ fn open(
         (None, Some(revision)) => Target::Revision(Revision(revision)),
         (None, None) => Target::End,
     };
-    Ok(chain::open(path, &args.source.access(), target, &mut |note| terminal.note(note))?)
+    let has_users = args.prefix.is_none() && args.users != Some(RestoreUsers::Skip);
+    let part = if has_users { Part::Everything } else { Part::Keys(&|_| true) };
+    Ok(chain::open(path, &args.source.access(), target, part, &mut |note| terminal.note(note))?)
 }
 
 async fn replace_all(

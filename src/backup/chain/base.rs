@@ -1,29 +1,22 @@
-//! Reads the full backup with which a chain begins, and separates the faults of a chain's files from other errors.
+//! Opens the files of a chain, and separates their faults from other errors.
 
 use std::io::Read;
 use std::path::{Path, PathBuf};
 
 use aspen_model::BackupCatalog;
-use aspen_store::backup::{BackupDecoder, BackupHeader, BackupRow, Decoded, rows_of};
+use aspen_store::backup::{BackupHeader, BackupRow, ChainId, ChangeError, ChangeReader, Decoded, rows_of};
 use indicatif::ProgressBar;
 
 use super::directory::Directory;
 use super::listing::Chain;
-use super::name;
+use super::name::{self, ChangeFile};
 use crate::error::Error;
 use crate::error::chain::{ChainError, Fault};
 use crate::error::storage::StorageError;
+use crate::reader::BackupReader;
 use crate::source::read_error;
 
-/// Bytes of the full backup that are read at a time: about one chunk.
-const BASE_READ_BYTES: usize = 256 * 1024;
-
-pub(super) struct BaseReader {
-    path: PathBuf,
-    input: Box<dyn Read>,
-    decoder: BackupDecoder,
-    buffer: Vec<u8>,
-}
+pub(super) struct BaseReader(BackupReader);
 
 impl BaseReader {
     /// Reads the header, which must agree with the chain's name.
@@ -35,19 +28,17 @@ impl BaseReader {
         let missing = || broken(Fault::NoBase { chain: directory.path(&name::stem(chain.id)) });
         let name = name::base_name(chain.id, chain.base.ok_or_else(missing)?.is_encrypted);
         let (path, input) = (directory.path(&name), directory.open(&name, bar).map_err(as_fault)?);
-        let mut reader =
-            Self { path, input, decoder: BackupDecoder::default(), buffer: vec![0; BASE_READ_BYTES] };
-        let named = (Some(chain.id.cluster_id), chain.id.base.revision);
-        match reader.next_part()? {
-            Some(Decoded::Header(header)) if (header.origin.cluster_id, header.revision) == named => {
-                Ok((reader, header))
-            }
-            _ => Err(misnamed(&reader.path)),
+        let mut reader = BackupReader::new(&path, input);
+        let header = reader.header().map_err(as_fault)?;
+        if (header.origin.cluster_id, header.revision) != (Some(chain.id.cluster_id), chain.id.base.revision)
+        {
+            return Err(misnamed(&path));
         }
+        Ok((Self(reader), header))
     }
 
     pub(super) fn catalog(&self) -> BackupCatalog {
-        self.decoder.catalog().cloned().unwrap_or_default()
+        self.0.catalog().cloned().unwrap_or_default()
     }
 
     /// Visits the keys in their order, and checks the file to its end.
@@ -55,38 +46,42 @@ impl BaseReader {
         mut self,
         mut visit: impl FnMut(BackupRow<'_>) -> Result<(), Error>,
     ) -> Result<(), Error> {
-        while let Some(part) = self.next_part()? {
+        while let Some(part) = self.0.next_part().map_err(as_fault)? {
             if let Decoded::Chunk { rows, .. } = part {
                 rows_of(&rows).try_for_each(&mut visit)?;
             }
         }
         Ok(())
     }
+}
 
-    fn next_part(&mut self) -> Result<Option<Decoded>, Error> {
-        let bad = |error| unusable(&self.path, error);
-        loop {
-            if let Some(part) = self.decoder.next_part().map_err(bad)? {
-                return Ok(Some(part));
-            }
-            match self
-                .input
-                .read(&mut self.buffer)
-                .map_err(|error| as_fault(read_error(&self.path, error)))?
-            {
-                0 => return self.decoder.finish().map(|()| None).map_err(bad),
-                count => self.decoder.feed(&self.buffer[..count]),
-            }
-        }
+/// Reads the header of a change file, which must agree with its name.
+pub(super) fn open_changes(
+    directory: &mut Directory,
+    chain: ChainId,
+    file: &ChangeFile,
+    bar: &ProgressBar,
+) -> Result<(PathBuf, ChangeReader<Box<dyn Read>>), Error> {
+    let name = file.name(chain);
+    let path = directory.path(&name);
+    let reader =
+        ChangeReader::open(directory.open(&name, bar)?).map_err(|error| change_error(&path, error))?;
+    if (reader.chain, reader.from) == (chain, file.from) { Ok((path, reader)) } else { Err(misnamed(&path)) }
+}
+
+pub(super) fn change_error(path: &Path, error: ChangeError) -> Error {
+    match error {
+        ChangeError::Io(error) => read_error(path, error),
+        error => unusable(path, error),
     }
 }
 
 /// An error whose last restorable position the caller fills in.
-pub(super) fn broken(fault: Fault) -> Error {
+fn broken(fault: Fault) -> Error {
     ChainError::Broken { fault, last: None }.into()
 }
 
-pub(super) fn unusable(path: &Path, reason: impl ToString) -> Error {
+fn unusable(path: &Path, reason: impl ToString) -> Error {
     broken(Fault::Unusable { path: path.to_owned(), reason: reason.to_string() })
 }
 
@@ -95,12 +90,28 @@ pub(super) fn misnamed(path: &Path) -> Error {
 }
 
 /// Turns an error that concerns only one file into a fault of the chain.
-pub(super) fn as_fault(error: Error) -> Error {
+fn as_fault(error: Error) -> Error {
     match error {
         Error::Storage(StorageError::Corrupt { path, reason }) => {
             unusable(&path, format!("it is corrupt or incomplete: {reason}"))
         }
+        Error::BadBackup { path, source } => unusable(&path, source),
         Error::BackupInput { path, source } => unusable(&path, source),
         error => error,
     }
+}
+
+/// The fault of one change file, or an error that other files cannot make up for.
+pub(super) fn fault_of(path: &Path, error: Error) -> Result<Fault, Error> {
+    let reason = match as_fault(error) {
+        Error::Chain(ChainError::Broken { fault, last: None }) => return Ok(fault),
+        Error::Storage(StorageError::WrongIdentity { .. }) => {
+            "it is corrupt, or not encrypted to any of the given keys"
+        }
+        Error::Storage(error) if error.failure().is_some_and(|failure| failure.is_absent()) => {
+            "it was deleted"
+        }
+        error => return Err(error),
+    };
+    Ok(Fault::Unusable { path: path.to_owned(), reason: reason.to_owned() })
 }

@@ -1,7 +1,7 @@
-//! `aspen backup --check` for chains: reads every file, and prints the times that each chain can restore.
+//! Reads every file of the chains in a directory, and finds the times that they can restore.
 
 use std::collections::BTreeMap;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use aspen_store::backup::Position;
 
@@ -9,45 +9,84 @@ use super::base::BaseReader;
 use super::directory::Directory;
 use super::listing::Chain;
 use super::name::stem;
-use super::replay::{Replay, Target};
+use super::replay::Replay;
+use super::target::Stop;
+use super::timeline::{self, Hole};
 use crate::access::Access;
 use crate::error::Error;
-use crate::error::chain::{ChainError, Fault};
+use crate::error::chain::{ChainError, Fault, Why};
+use crate::error::storage::StorageError;
 use crate::progress::byte_bar;
 
-/// Reports on all chains, and returns the fault of the newest broken one.
-pub fn check(path: &Path, args: &Access, visit: &mut dyn FnMut(&Report<'_>)) -> Result<Option<Error>, Error> {
-    let (mut directory, chains) = Directory::list(path, args)?;
-    let (mut failure, mut restorable) = (None, BTreeMap::new());
+/// What the check has found in one chain.
+pub struct Report<'c> {
+    pub name: String,
+    pub chain: &'c Chain,
+    pub last: Option<Position>,
+    pub fault: Option<Fault>,
+}
+
+/// What it has found in all of them.
+pub struct Checked {
+    pub holes: Vec<Hole>,
+    /// The fault of the newest chain that is broken, or could not be read.
+    pub failure: Option<Error>,
+    /// The single backups beside the chains, which were not read.
+    pub backups: Vec<PathBuf>,
+}
+
+pub fn check(path: &Path, access: &Access, visit: &mut dyn FnMut(&Report<'_>)) -> Result<Checked, Error> {
+    let (mut directory, chains) = Directory::list(path, access)?;
+    let backups: Vec<_> = directory.single_backups()?.iter().map(|name| directory.path(&name.text)).collect();
+    if chains.is_empty() && backups.is_empty() {
+        return Err(StorageError::Directory { path: path.to_owned() }.into());
+    }
+    let mut checked = Checked { holes: Vec::new(), failure: None, backups };
+    let (mut restorable, mut verified) = (BTreeMap::new(), Vec::new());
     for (index, chain) in chains.iter().enumerate() {
+        let name = directory.path(&stem(chain.id)).display().to_string();
         let (last, fault) = match verify(&mut directory, chain) {
-            Ok(replay) => (Some(replay.at), replay.passed_over),
+            Ok(Replay { at, passed_over, catalogs, .. }) => {
+                let unmarked = catalogs.unmarked.iter();
+                checked.holes.extend(unmarked.map(|it| Hole {
+                    chain: chain.id,
+                    from: it.from,
+                    to: it.to,
+                    why: Why::Users,
+                }));
+                (Some(at), passed_over)
+            }
             // Retention never deletes the newest chain.
             Err(_) if index + 1 < chains.len() && directory.is_expiring(chain)? => continue,
             Err(Error::Chain(ChainError::Broken { fault, last })) => (last, Some(fault)),
+            Err(Error::Storage(error)) if error.is_locked() => {
+                visit(&Report { name, chain, last: None, fault: Some(Fault::Locked(error.to_string())) });
+                checked.failure = checked.failure.or(Some(error.into()));
+                verified.push(chain.clone());
+                continue;
+            }
             Err(error) => return Err(error),
         };
-        let report =
-            Report { name: directory.path(&stem(chain.id)).display().to_string(), chain, last, fault };
+        let report = Report { name, chain, last, fault };
         visit(&report);
+        verified.extend(last.map(|last| Chain {
+            changes: chain.changes.iter().filter(|file| last.includes(file.to)).copied().collect(),
+            ..*chain
+        }));
         let of_cluster = restorable.entry(chain.id.cluster_id).or_default();
         *of_cluster = last.max(*of_cluster);
-        let fault = report.fault.filter(|_| !chain.is_dispensable(&chains));
-        failure = fault.map(|fault| ChainError::Broken { fault, last: *of_cluster }).or(failure);
+        if let Some(fault) = report.fault.filter(|_| !chain.is_dispensable(&chains)) {
+            checked.failure = Some(ChainError::Broken { fault, last: *of_cluster }.into());
+        }
     }
-    Ok(failure.map(Error::from))
+    checked.holes.extend(timeline::holes(&verified));
+    checked.holes.sort_by_key(|hole| hole.from.time_ms);
+    Ok(checked)
 }
 
 fn verify(directory: &mut Directory, chain: &Chain) -> Result<Replay, Error> {
     let bar = byte_bar("check", chain.base.map_or(0, |base| base.bytes));
     BaseReader::open(directory, chain, &bar)?.0.for_each(|_| Ok(()))?;
     drop(bar);
-    Replay::run(directory, chain, Target::End, &mut |_, _| Ok(()))
-}
-
-pub struct Report<'c> {
-    pub name: String,
-    pub chain: &'c Chain,
-    pub last: Option<Position>,
-    pub fault: Option<Fault>,
+    Replay::run(directory, chain, Stop::end_of(chain), &mut |_| Ok(()))
 }

@@ -3,28 +3,41 @@
 //! # Invariants
 //! - The newest state is the one with the highest revision, whatever the clocks said.
 //! - Another chain replaces a broken one only if it reaches the target too.
+//! - A time or a revision is restored with the users that it had, or only on the caller's word without them.
 
-use std::collections::BTreeSet;
 use std::path::Path;
 use std::rc::Rc;
 
-use aspen_model::Revision;
+use aspen_store::backup::Position;
+use indicatif::ProgressBar;
 
+use super::base::BaseReader;
 use super::directory::{Directory, is_chain};
 use super::listing::Chain;
-use super::merge::{Merged, UNRECORDED_LEASE_TTL_S};
-use super::name::{PREFIX, stem};
-use super::replay::Target;
+use super::merge::{Merged, Part, UNRECORDED_LEASE_TTL_S};
+use super::name::stem;
+use super::target::{Stop, Target};
+use super::timeline::Proof;
+use super::times;
+use super::users::protect_alike;
 use crate::access::Access;
 use crate::error::Error;
 use crate::error::chain::{ChainError, Fault, describe};
 use crate::progress::Notes;
+use crate::reader::BackupReader;
 use crate::source::Source;
 
-/// Opens a backup, or the merge of a chain up to `target`. It blocks until the merge is complete.
-pub fn open(path: &Path, args: &Access, target: Target, notes: Notes<'_>) -> Result<Source, Error> {
+/// Opens a backup, or the merge of a chain up to `target`. It blocks until the merge is complete. A single backup keeps the
+/// keys outside of `part`.
+pub fn open(
+    path: &Path,
+    access: &Access,
+    target: Target,
+    part: Part<'_>,
+    notes: Notes<'_>,
+) -> Result<Source, Error> {
     if !is_chain(path) {
-        let source = Source::new(path, args)?;
+        let source = Source::new(path, access)?;
         if target == Target::End {
             return Ok(source);
         }
@@ -32,14 +45,13 @@ pub fn open(path: &Path, args: &Access, target: Target, notes: Notes<'_>) -> Res
         source.open()?;
         return Err(ChainError::SingleBackup { path: path.to_owned() }.into());
     }
-    let (mut directory, chains) = Directory::list(path, args)?;
-    let clusters: BTreeSet<_> = chains.iter().map(|chain| chain.id.cluster_id).collect();
-    if clusters.len() > 1 {
-        let choices =
-            clusters.iter().map(|id| directory.path(&format!("{PREFIX}{id}")).display().to_string());
-        return Err(ChainError::SeveralClusters { choices: choices.collect() }.into());
+    let (mut directory, chains) = Directory::of_one_cluster(path, access)?;
+    if target == Target::End
+        && let Some(source) = newer_backup(&directory, &chains, access, notes)?
+    {
+        return Ok(source);
     }
-    let (chain, merged) = merge(&mut directory, &chains, target)?;
+    let (chain, merged) = merge(&mut directory, &chains, target, part, notes)?;
     if let Some(fault) = &merged.passed_over {
         notes(&format!("warning: {fault}. The restore uses other files"));
     }
@@ -49,10 +61,13 @@ pub fn open(path: &Path, args: &Access, target: Target, notes: Notes<'_>) -> Res
             merged.unrecorded_leases
         ));
     }
-    let end = chain.extent();
-    let is_out_of_order =
-        |other: &&Chain| other.id.base.time_ms > end.time_ms && other.id.base.revision < end.revision;
-    if let Some(other) = chains.iter().rfind(is_out_of_order) {
+    if let (Some(known), Part::Everything) = (merged.users_known_until, part) {
+        notes(&format!(
+            "warning: the chain cannot show which users, roles and authentication the cluster had after {}. If they were changed then, check them after the restore",
+            describe(known)
+        ));
+    }
+    if let Some(other) = chain.out_of_order(&chains) {
         notes(&format!(
             "warning: {} begins at a later time but a lower revision, so a clock was corrected or the cluster was rolled back. To restore that chain instead, pass its name",
             directory.path(&stem(other.id)).display()
@@ -63,39 +78,75 @@ pub fn open(path: &Path, args: &Access, target: Target, notes: Notes<'_>) -> Res
     Ok(Source::generated(path, Box::new(move || merged.open())))
 }
 
+/// The newest single backup in the directory, if it has a later state of the same cluster than all chains.
+fn newer_backup(
+    directory: &Directory,
+    chains: &[Chain],
+    access: &Access,
+    notes: Notes<'_>,
+) -> Result<Option<Source>, Error> {
+    let (end, cluster_id) = (Chain::newest(chains), Some(chains[0].id.cluster_id));
+    let backups = directory.single_backups()?;
+    if let Some(other) = backups.last().filter(|it| it.cluster_id != cluster_id && it.time_ms() > end.time_ms)
+    {
+        notes(&format!(
+            "warning: {} is newer than the chains, but of another cluster ID, as after a recovery. To use it instead, pass its name",
+            directory.path(&other.text).display()
+        ));
+    }
+    let Some(name) = backups.iter().rfind(|it| it.cluster_id == cluster_id) else { return Ok(None) };
+    let source = Source::new(&directory.path(&name.text), access)?;
+    let header = match BackupReader::open(&source).and_then(|mut reader| reader.header()) {
+        Ok(header) => header,
+        Err(_) if name.time_ms() <= end.time_ms => return Ok(None),
+        Err(error) => {
+            notes(
+                "the directory's newest backup cannot be read. To use an older chain, pass its name from `aspen backup --list`",
+            );
+            return Err(error);
+        }
+    };
+    if (Position { revision: header.revision, time_ms: header.origin.created_ms }) <= end {
+        return Ok(None);
+    }
+    notes(&format!("using {}, which is newer than the chains", source.path().display()));
+    Ok(Some(source))
+}
+
+/// A chain that should have the target.
+struct Candidate<'c> {
+    chain: &'c Chain,
+    stop: Stop,
+    /// The next chain, if the target is between the two.
+    successor: Option<&'c Chain>,
+}
+
 fn merge<'c>(
     directory: &mut Directory,
     chains: &'c [Chain],
     target: Target,
+    part: Part<'_>,
+    notes: Notes<'_>,
 ) -> Result<(&'c Chain, Merged), Error> {
-    let mut begun: Vec<_> = chains.iter().filter(|chain| target.includes(chain.id.base)).collect();
-    if begun.is_empty() {
-        let first = chains.iter().find(|chain| chain.base.is_some()).unwrap_or(&chains[0]);
-        return Err(ChainError::TooEarly { target: target.to_string(), base: first.id.base }.into());
-    }
-    if target == Target::End {
-        begun.sort_by_cached_key(|chain| chain.extent());
-    }
-    let (mut first_fault, mut restorable) = (None, None);
-    // A chain whose clock was ahead seems to cover later times. Its successors show which revision they had at least.
-    let mut known = Revision(0);
-    for chain in begun.into_iter().rev() {
-        let floor = known;
-        if let Target::Time(time_ms) = target {
-            known = known.max(chain.revision_before(time_ms));
-        }
-        let Some(target) = target_in(chain, chains, target) else {
-            restorable = restorable.max(chain.base.map(|_| chain.end()));
-            continue;
-        };
-        if chain.extent().revision < floor {
-            continue;
-        }
-        match Merged::new(directory, chain, target) {
-            Ok(merged) if merged.at.revision < floor => {}
+    let candidates = candidates(directory, chains, target, notes)?;
+    let is_shorter = |chain: &&Chain| {
+        chain.base.is_some()
+            && target.includes(chain.end())
+            && candidates.iter().all(|it| it.chain.id != chain.id)
+    };
+    let mut restorable = chains.iter().filter(is_shorter).map(Chain::end).max();
+    let (mut first_fault, mut users_known_until) = (None, None);
+    for candidate in &candidates {
+        match candidate.merge(directory, part) {
+            // The newest state must be restorable even if the cluster was lost before a poll could confirm its users.
+            Ok(Merged { users_known_until: Some(known), .. })
+                if matches!(part, Part::Everything) && target != Target::End =>
+            {
+                users_known_until = users_known_until.max(Some(known));
+            }
             Ok(mut merged) => {
                 merged.passed_over = first_fault.or(merged.passed_over);
-                return Ok((chain, merged));
+                return Ok((candidate.chain, merged));
             }
             Err(Error::Chain(ChainError::Broken { fault, last })) => {
                 // An unfinished chain must not hide the fault of the one that it was to follow.
@@ -107,21 +158,54 @@ fn merge<'c>(
             Err(error) => return Err(error),
         }
     }
-    Err(Error::Chain(match first_fault {
-        Some(fault) => ChainError::Broken { fault, last: restorable },
-        None => ChainError::NotCovered { target: target.to_string(), last: restorable },
+    Err(Error::Chain(match (users_known_until, first_fault) {
+        (Some(last), _) => ChainError::UsersUnknown { target: target.to_string(), last },
+        (None, Some(fault)) => ChainError::Broken { fault, last: restorable },
+        (None, None) => ChainError::NotCovered { target: target.to_string(), last: restorable },
     }))
 }
 
-/// How far to merge a chain for `target`, if the names of its files reach that far.
-fn target_in(chain: &Chain, all: &[Chain], target: Target) -> Option<Target> {
-    let (end, newest) =
-        (chain.extent(), all.iter().filter(|chain| !chain.is_superseded(all)).map(Chain::extent).max()?);
-    if target.is_reached(end, newest) || chain.changes.iter().any(|file| target.is_reached(file.to, newest)) {
-        return Some(target);
+/// The best one comes first.
+fn candidates<'c>(
+    directory: &mut Directory,
+    chains: &'c [Chain],
+    target: Target,
+    notes: Notes<'_>,
+) -> Result<Vec<Candidate<'c>>, Error> {
+    let newest = Chain::newest(chains);
+    let mut reaching = target.begun(chains)?;
+    reaching.retain(|chain| target.is_reached(chain.extent(), newest));
+    let plain = |chain, stop| Candidate { chain, stop, successor: None };
+    Ok(match target {
+        Target::End => {
+            reaching.sort_by_cached_key(|chain| chain.extent());
+            reaching.into_iter().rev().map(|chain| plain(chain, Stop::end_of(chain))).collect()
+        }
+        Target::Revision(revision) => {
+            reaching.into_iter().rev().map(|chain| plain(chain, Stop { target, revision })).collect()
+        }
+        Target::Time(time_ms) => {
+            let found = times::resolve(directory, chains, time_ms, notes)?.into_iter();
+            let found = found.map(|(span, revision)| match span.proof {
+                Proof::File(_) => plain(span.chain, Stop { target, revision }),
+                Proof::Successor(next) => {
+                    Candidate { successor: Some(next), ..plain(span.chain, Stop::at(revision)) }
+                }
+            });
+            found.collect()
+        }
+    })
+}
+
+impl Candidate<'_> {
+    fn merge(&self, directory: &mut Directory, part: Part<'_>) -> Result<Merged, Error> {
+        let mut merged = Merged::new(directory, self.chain, self.stop, part)?;
+        if let (Some(next), Part::Everything) = (self.successor, part) {
+            let (later, _) = BaseReader::open(directory, next, &ProgressBar::hidden())?;
+            if !protect_alike(&later.catalog(), &merged.catalog) {
+                merged.users_known_until.get_or_insert(merged.at);
+            }
+        }
+        Ok(merged)
     }
-    // No key has changed between the end of a chain and a later full backup of the same revision.
-    let is_idle =
-        all.iter().any(|next| next.id.base.revision == end.revision && !target.includes(next.id.base));
-    is_idle.then_some(Target::End)
 }

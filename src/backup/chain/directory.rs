@@ -1,6 +1,6 @@
 //! Reads the files of chains from a local directory or from S3, decrypts them, and shows the progress. All calls block.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::fs::File;
 use std::io::{BufRead, BufReader, Cursor, Read};
 use std::path::{Path, PathBuf};
@@ -10,7 +10,7 @@ use futures::{StreamExt, stream};
 use indicatif::ProgressBar;
 
 use super::listing::{self, Chain};
-use super::name::{self, ChangeFile};
+use super::name::{self, ChangeFile, PREFIX};
 use crate::access::{Access, S3Settings};
 use crate::destination::Destination;
 use crate::encryption::{HEADER_MAX_BYTES, Identities, is_encrypted};
@@ -18,6 +18,7 @@ use crate::error::Error;
 use crate::error::chain::ChainError;
 use crate::error::storage::StorageError;
 use crate::location::Location;
+use crate::retention::{self, Name};
 use crate::s3::Download;
 use crate::source::read_error;
 
@@ -54,28 +55,53 @@ fn split(path: &Path) -> Option<(PathBuf, &str)> {
 pub(super) struct Directory {
     path: PathBuf,
     is_remote: bool,
+    /// The start of the names of the chains that are meant.
+    start: String,
     s3: S3Settings,
     identities: Identities,
     prefetched: HashMap<String, Vec<u8>>,
 }
 
 impl Directory {
-    /// Lists the chains that `location` names. There is at least one.
+    /// Lists the chains that `location` names.
     pub(super) fn list(location: &Path, args: &Access) -> Result<(Self, Vec<Chain>), Error> {
         let unknown = || ChainError::NoSuchChain { path: location.to_owned() };
         let (path, start) = split(location).ok_or_else(unknown)?;
         let identities = Identities::read(&args.identity)?;
         let mut chains = list_blocking(&path, &args.s3)?;
         chains.retain(|chain| name::stem(chain.id).starts_with(start));
-        if chains.is_empty() {
-            return Err(if start.is_empty() {
-                StorageError::Directory { path }.into()
-            } else {
-                unknown().into()
-            });
+        if chains.is_empty() && !start.is_empty() {
+            return Err(unknown().into());
         }
-        let is_remote = matches!(Location::parse(&path)?, Location::Object { .. });
-        Ok((Self { path, is_remote, s3: args.s3.clone(), identities, prefetched: HashMap::new() }, chains))
+        let (is_remote, start) =
+            (matches!(Location::parse(&path)?, Location::Object { .. }), start.to_owned());
+        Ok((
+            Self { path, is_remote, start, s3: args.s3.clone(), identities, prefetched: HashMap::new() },
+            chains,
+        ))
+    }
+
+    /// The same, with at least one chain and no more than one cluster.
+    pub(super) fn of_one_cluster(location: &Path, args: &Access) -> Result<(Self, Vec<Chain>), Error> {
+        let (directory, chains) = Self::list(location, args)?;
+        let clusters: BTreeSet<_> = chains.iter().map(|chain| chain.id.cluster_id).collect();
+        let choices =
+            clusters.iter().map(|id| directory.path(&format!("{PREFIX}{id}")).display().to_string());
+        match clusters.len() {
+            0 => Err(StorageError::Directory { path: directory.path }.into()),
+            1 => Ok((directory, chains)),
+            _ => Err(ChainError::SeveralClusters { choices: choices.collect() }.into()),
+        }
+    }
+
+    /// The backups with generated names that the location includes, the oldest first.
+    pub(super) fn single_backups(&self) -> Result<Vec<Name>, StorageError> {
+        let (path, s3) = (&self.path, &self.s3);
+        let all = block_on(async || retention::list(&Destination::new(path, s3)?.into_directory()).await)?;
+        let named = name::split_cluster(&self.start);
+        let is_meant =
+            |name: &Name| named.is_none_or(|(id, rest)| rest.is_empty() && name.cluster_id == Some(id));
+        Ok(all.into_iter().map(|(name, _)| name).filter(is_meant).collect())
     }
 
     /// Whether a chain has lost its newest files since it was listed, which is how retention deletes one.

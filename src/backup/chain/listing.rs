@@ -1,10 +1,10 @@
 //! The chains in a directory, as far as the names of their files describe them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use aspen_model::Revision;
 use aspen_store::backup::{ChainId, Position};
 
+use super::mark::Kind;
 use super::name::{self, Base, ChangeFile, Entry, PREFIX};
 use crate::destination::Destination;
 use crate::error::storage::StorageError;
@@ -24,20 +24,34 @@ pub struct Chain {
 }
 
 impl Chain {
-    /// The furthest file that no gap separates from the base.
-    pub fn last(&self) -> Option<&ChangeFile> {
+    /// The newest state of some chains.
+    pub(super) fn newest(all: &[Self]) -> Position {
+        all.iter().filter(|chain| !chain.is_superseded(all)).map(Self::extent).max().unwrap_or_default()
+    }
+
+    /// The files that no gap separates from the base.
+    pub(super) fn linked(&self) -> impl Iterator<Item = &ChangeFile> {
         let mut reached = self.id.base;
-        let linked = self.changes.iter().filter(|file| {
+        self.changes.iter().filter(move |file| {
             let is_linked = reached.includes(file.from);
             if is_linked {
                 reached = reached.join(file.to);
             }
             is_linked
-        });
-        linked.max_by_key(|file| file.to)
+        })
     }
 
-    /// The position from which a writer resumes.
+    /// The furthest of them.
+    pub fn last(&self) -> Option<&ChangeFile> {
+        self.linked().max_by_key(|file| file.to)
+    }
+
+    /// The one from which a writer resumes.
+    pub fn last_final(&self) -> Option<&ChangeFile> {
+        self.linked().filter(|file| file.is_final()).max_by_key(|file| file.to)
+    }
+
+    /// The furthest position before any gap.
     pub fn end(&self) -> Position {
         self.last().map_or(self.id.base, |file| file.to)
     }
@@ -49,7 +63,7 @@ impl Chain {
 
     /// Whether it has its full backup, and no gap.
     pub fn is_complete(&self) -> bool {
-        self.base.is_some() && self.end() == self.extent()
+        self.last_restorable() == Some(self.extent())
     }
 
     /// Whether it lacks its full backup, and another chain reaches about as far. A writer stores changes while the full
@@ -72,10 +86,46 @@ impl Chain {
         self.is_superseded(if is_short { all } else { &all[..earlier] })
     }
 
-    /// A revision that the cluster had certainly reached at a time after the base.
-    pub(super) fn revision_before(&self, time_ms: u64) -> Revision {
-        let earlier = self.changes.iter().filter(|file| file.to.time_ms < time_ms);
-        earlier.map(|file| file.to.revision).fold(self.id.base.revision, Revision::max)
+    /// Whether no file is missing or has another size than it was written with, even if other files make up for it.
+    pub fn is_intact(&self) -> bool {
+        let sound = self.without_truncated();
+        sound.base.is_some() && sound.changes.len() == self.changes.len() && self.is_continuous()
+    }
+
+    fn is_continuous(&self) -> bool {
+        let ends: BTreeSet<_> = self.changes.iter().map(|file| file.to).chain([self.id.base]).collect();
+        self.changes.iter().all(|file| ends.contains(&file.from))
+    }
+
+    /// The file that describes the full backup. Release 0.1.3 writes none.
+    pub fn seal(&self) -> Option<&ChangeFile> {
+        self.changes.iter().find(|file| file.mark.kind() == Kind::Seal)
+    }
+
+    /// The chain without the files that have a wrong size.
+    #[must_use]
+    pub fn without_truncated(&self) -> Self {
+        let has_size = |file: &&ChangeFile| match file.mark.kind() {
+            Kind::Seal => file.bytes > 0,
+            _ => file.mark.allows_size(file.bytes),
+        };
+        let base = self.base.filter(|base| self.seal().is_none_or(|seal| seal.mark.allows_size(base.bytes)));
+        Self { id: self.id, base, changes: self.changes.iter().filter(has_size).copied().collect() }
+    }
+
+    pub fn last_restorable(&self) -> Option<Position> {
+        let sound = self.without_truncated();
+        sound.base.map(|_| sound.end())
+    }
+
+    pub fn has_recipients(&self, recipients: u64) -> bool {
+        self.changes.iter().any(|file| file.mark.has_recipients(recipients))
+    }
+
+    /// A chain that begins after this one's end, but at a lower revision.
+    pub(super) fn out_of_order<'c>(&self, all: &'c [Self]) -> Option<&'c Self> {
+        let end = self.extent();
+        all.iter().rfind(|other| other.id.base.time_ms > end.time_ms && other.id.base.revision < end.revision)
     }
 
     pub(super) fn is_encrypted(&self) -> bool {
@@ -96,12 +146,25 @@ impl Chain {
 
 /// The chains of all clusters in a directory, ordered by the revision of their full backups.
 pub async fn list(directory: &Destination) -> Result<Vec<Chain>, StorageError> {
-    let first = list_once(directory).await?;
-    if first.iter().all(|chain| chain.end() == chain.extent()) {
+    list_named(directory, PREFIX).await
+}
+
+/// One chain, which has no files if it was deleted.
+pub async fn list_one(directory: &Destination, id: ChainId) -> Result<Chain, StorageError> {
+    Ok(list_named(directory, &name::stem(id)).await?.pop().unwrap_or(Chain {
+        id,
+        base: None,
+        changes: Vec::new(),
+    }))
+}
+
+async fn list_named(directory: &Destination, prefix: &str) -> Result<Vec<Chain>, StorageError> {
+    let first = list_once(directory, prefix).await?;
+    if first.iter().all(Chain::is_continuous) {
         return Ok(first);
     }
     // A listing can miss a file that is added meanwhile, and show its successor. The next listing has both.
-    let mut second = list_once(directory).await?;
+    let mut second = list_once(directory, prefix).await?;
     for chain in &mut second {
         let extent = first.iter().find(|seen| seen.id == chain.id).map_or(chain.id.base, Chain::extent);
         chain.changes.retain(|file| file.to <= extent);
@@ -109,7 +172,7 @@ pub async fn list(directory: &Destination) -> Result<Vec<Chain>, StorageError> {
     Ok(second)
 }
 
-async fn list_once(directory: &Destination) -> Result<Vec<Chain>, StorageError> {
+async fn list_once(directory: &Destination, prefix: &str) -> Result<Vec<Chain>, StorageError> {
     let mut chains = BTreeMap::new();
     let add = |name: &str, bytes| {
         let Some((id, entry)) = name::parse(name, bytes) else { return };
@@ -119,7 +182,7 @@ async fn list_once(directory: &Destination) -> Result<Vec<Chain>, StorageError> 
             Entry::Changes(file) => chain.changes.push(file),
         }
     };
-    directory.list(PREFIX, add).await?;
+    directory.list(prefix, add).await?;
     for chain in chains.values_mut() {
         chain.changes.sort_unstable();
         chain.changes.dedup();

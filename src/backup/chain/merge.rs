@@ -8,13 +8,14 @@ use std::io::{self, Read};
 use std::rc::Rc;
 
 use aspen_model::{BackupCatalog, BackupLease, BackupOrigin, limits};
-use aspen_store::backup::{BackupHeader, BackupRow, BackupWriter, ChangeReader, Position, rows_of};
+use aspen_store::backup::{BackupHeader, BackupRow, BackupWriter, Position, rows_of};
 use indicatif::ProgressBar;
 
-use super::base::BaseReader;
+use super::base::{BaseReader, open_changes};
 use super::directory::Directory;
 use super::listing::Chain;
-use super::replay::{Replay, Target};
+use super::replay::Replay;
+use super::target::Stop;
 use crate::error::Error;
 use crate::error::chain::Fault;
 use crate::progress::byte_bar;
@@ -28,36 +29,62 @@ pub(super) const UNRECORDED_LEASE_TTL_S: u64 = 60;
 /// Files after the target that are searched for a catalog. Each writer stores one without it during a failover.
 const LOOK_AHEAD_MAX_COUNT: usize = 4;
 
+/// What the caller needs of a state.
+#[derive(Clone, Copy)]
+pub enum Part<'p> {
+    Everything,
+    /// The keys for which this returns true, and the leases. The users may be those of another time.
+    Keys(&'p dyn Fn(&[u8]) -> bool),
+}
+
+impl Part<'_> {
+    fn has(self, key: &[u8]) -> bool {
+        match self {
+            Self::Everything => true,
+            Self::Keys(is_wanted) => is_wanted(key),
+        }
+    }
+}
+
 pub(super) struct Merged {
     pub(super) at: Position,
     pub(super) passed_over: Option<Fault>,
     pub(super) unrecorded_leases: usize,
+    /// Present if the users of the target are not certain.
+    pub(super) users_known_until: Option<Position>,
     header: BackupHeader,
-    catalog: BackupCatalog,
+    pub(super) catalog: BackupCatalog,
     rows: Run,
 }
 
 impl Merged {
-    pub(super) fn new(directory: &mut Directory, chain: &Chain, target: Target) -> Result<Self, Error> {
-        // A wrong key or a missing full backup is reported before the long part.
-        BaseReader::open(directory, chain, &ProgressBar::hidden())?;
+    pub(super) fn new(
+        directory: &mut Directory,
+        chain: &Chain,
+        stop: Stop,
+        part: Part<'_>,
+    ) -> Result<Self, Error> {
         let scratch = if chain.is_encrypted() { Scratch::encrypted() } else { Scratch::plain() }?;
         let failed = |error| scratch.failed(error);
         let mut sorter = Sorter::new(scratch.clone(), SORT_BUFFER_BYTES);
-        let replay = Replay::run(directory, chain, target, &mut |key, put| {
-            sorter.push(key, put.map(encode).unwrap_or_default()).map_err(failed)
+        let replay = Replay::run(directory, chain, stop, &mut |change| match part.has(change.key) {
+            true => {
+                sorter.push(change.key, change.put.as_ref().map(encode).unwrap_or_default()).map_err(failed)
+            }
+            false => Ok(()),
         })?;
         let changes = sorter.finish().map_err(failed)?;
         let bar =
             byte_bar("merge", changes.bytes_left.saturating_add(chain.base.map_or(0, |base| base.bytes)));
         let (base, header) = BaseReader::open(directory, chain, &bar)?;
-        let mut catalog = replay.catalog.map_or_else(|| base.catalog(), |(_, catalog)| catalog);
+        let users_known_until = (!replay.catalogs.are_certain()).then_some(replay.catalogs.last_known);
+        let mut catalog = replay.catalogs.newest;
         let mut join =
             Join { changes, rows: scratch.create().map_err(failed)?, leases: BTreeMap::new(), bar };
-        base.for_each(|row| join.add_base(&row).map_err(failed))?;
+        base.for_each(|row| if part.has(row.key) { join.add_base(&row).map_err(failed) } else { Ok(()) })?;
         while join.add_change().map_err(failed)? {}
         let rows = join.rows.finish().map_err(failed)?;
-        let later = replay.later_leases.or_else(|| next_leases(directory, chain, target));
+        let later = replay.catalogs.later_leases.or_else(|| next_leases(directory, chain, stop));
         catalog.leases = leases(join.leases, &catalog.leases, &later.unwrap_or_default());
         let mut unrecorded_leases = 0;
         for lease in catalog.leases.iter_mut().filter(|lease| lease.ttl_s == 0) {
@@ -68,7 +95,15 @@ impl Merged {
         catalog.keeps_revisions = false;
         let origin = BackupOrigin { created_ms: replay.at.time_ms, ..header.origin };
         let header = BackupHeader { origin, revision: replay.at.revision, keys: rows.records };
-        Ok(Self { at: replay.at, passed_over: replay.passed_over, unrecorded_leases, header, catalog, rows })
+        Ok(Self {
+            at: replay.at,
+            passed_over: replay.passed_over,
+            unrecorded_leases,
+            users_known_until,
+            header,
+            catalog,
+            rows,
+        })
     }
 
     /// The bytes of the backup.
@@ -79,11 +114,10 @@ impl Merged {
 }
 
 /// The leases of the next catalog after the target. The restore does not depend on those files, so errors are ignored.
-fn next_leases(directory: &mut Directory, chain: &Chain, target: Target) -> Option<Vec<BackupLease>> {
-    let later = chain.changes.iter().filter(|file| !target.includes(file.from));
+fn next_leases(directory: &mut Directory, chain: &Chain, stop: Stop) -> Option<Vec<BackupLease>> {
+    let later = chain.changes.iter().filter(|file| !stop.needs(file));
     later.take(LOOK_AHEAD_MAX_COUNT).find_map(|file| {
-        let input = directory.open(&file.name(chain.id), &ProgressBar::hidden()).ok()?;
-        let mut reader = ChangeReader::open(input).ok().filter(|reader| reader.chain == chain.id)?;
+        let (_, mut reader) = open_changes(directory, chain.id, file, &ProgressBar::hidden()).ok()?;
         while reader.next_row().ok()?.is_some() {}
         Some(reader.into_catalog()?.leases)
     })

@@ -12,6 +12,8 @@ use aspen_model::{ClusterId, Revision};
 use aspen_store::backup::{ChainId, Position};
 use chrono::{DateTime, NaiveDateTime};
 
+use super::mark::{Kind, Mark};
+
 pub const PREFIX: &str = "chain-";
 const TIME: &str = "%Y%m%dT%H%M%S%3fZ";
 const ENCRYPTED: &str = ".age";
@@ -29,16 +31,20 @@ pub struct Base {
 pub struct ChangeFile {
     pub from: Position,
     pub to: Position,
-    /// A number by which a writer recognizes the cluster's history. Readers ignore it.
-    pub mark: u64,
+    pub mark: Mark,
     pub is_encrypted: bool,
     pub bytes: u64,
 }
 
 impl ChangeFile {
+    /// Whether a writer may continue it.
+    pub fn is_final(&self) -> bool {
+        matches!(self.mark.kind(), Kind::Timed | Kind::Untimed)
+    }
+
     pub fn name(&self, chain: ChainId) -> String {
         let (from, to) = (position(self.from), position(self.to));
-        format!("{}.{from}.{to}.{:x}.changes{}", stem(chain), self.mark, suffix(self.is_encrypted))
+        format!("{}.{from}.{to}.{:x}.changes{}", stem(chain), self.mark.0, suffix(self.is_encrypted))
     }
 }
 
@@ -79,7 +85,7 @@ pub(super) fn parse(name: &str, bytes: u64) -> Option<(ChainId, Entry)> {
         [from, to, mark, "changes"] => {
             let (from, to) = (parse_position(from)?, parse_position(to)?);
             let file =
-                ChangeFile { from, to, mark: u64::from_str_radix(mark, 16).ok()?, is_encrypted, bytes };
+                ChangeFile { from, to, mark: Mark(u64::from_str_radix(mark, 16).ok()?), is_encrypted, bytes };
             (file.name(chain), Entry::Changes(file))
         }
         _ => return None,

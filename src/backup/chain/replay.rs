@@ -6,83 +6,51 @@
 //! - A missing or corrupt file is passed over only if other files have all of its changes.
 
 use std::collections::BTreeMap;
-use std::fmt;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::io::Read;
 use std::path::Path;
 
-use aspen_model::{BackupCatalog, BackupLease, Revision};
-use aspen_store::backup::{BackupRow, ChainId, ChangeError, ChangeReader, ChangeRow, Position};
+use aspen_model::Revision;
+use aspen_store::backup::{BackupRow, ChangeReader, ChangeRow, Position};
+use indicatif::ProgressBar;
 
-use super::base::{as_fault, misnamed, unusable};
+use super::base::{BaseReader, change_error, fault_of, misnamed, open_changes};
 use super::directory::Directory;
 use super::listing::Chain;
+use super::mark::Kind;
 use super::name::ChangeFile;
+use super::target::Stop;
+use super::users::Catalogs;
 use crate::error::Error;
-use crate::error::chain::{ChainError, Fault, time};
-use crate::error::storage::StorageError;
+use crate::error::chain::{ChainError, Fault};
 use crate::progress::byte_bar;
-use crate::source::read_error;
 
-/// The state that is to be restored.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Target {
-    /// The newest one.
-    End,
-    /// The one just before this time, in milliseconds since 1970.
-    Time(u64),
-    Revision(Revision),
+/// A put or a delete.
+#[derive(Clone, Copy)]
+pub struct Change<'c> {
+    pub revision: Revision,
+    /// It is not known in a hole.
+    pub time_ms: Option<u64>,
+    pub key: &'c [u8],
+    /// The new row, or `None` for a delete.
+    pub put: Option<BackupRow<'c>>,
 }
 
-impl Target {
-    /// Whether a position is at or before the target.
-    pub(super) fn includes(self, at: Position) -> bool {
-        match self {
-            Self::End => true,
-            Self::Time(time_ms) => at.time_ms < time_ms,
-            Self::Revision(revision) => at.revision <= revision,
-        }
-    }
-
-    /// Whether a position is at or after the target, if the newest state is at `end`.
-    pub(super) fn is_reached(self, at: Position, end: Position) -> bool {
-        match self {
-            Self::End => at >= end,
-            Self::Time(time_ms) => at.time_ms >= time_ms,
-            Self::Revision(revision) => at.revision >= revision,
-        }
-    }
-}
-
-impl fmt::Display for Target {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::End => f.write_str("the end"),
-            Self::Time(time_ms) => f.write_str(&time(*time_ms)),
-            Self::Revision(revision) => write!(f, "revision {revision}"),
-        }
-    }
-}
-
-/// Takes a key and its new row, or `None` for a delete. After a corrupt file, it gets that file's changes again.
-type Apply<'a> = &'a mut dyn FnMut(&[u8], Option<&BackupRow<'_>>) -> Result<(), Error>;
+/// After a corrupt file, it gets that file's changes again.
+type Apply<'a> = &'a mut dyn FnMut(Change<'_>) -> Result<(), Error>;
 
 /// Hashes of the changes of revisions.
 type Digests = BTreeMap<Revision, u64>;
 
 pub(super) struct Replay {
-    chain: ChainId,
-    target: Target,
+    stop: Stop,
     /// How far intact files lead, which may be past the target.
     reached: Position,
     /// The last position at or before the target.
     pub(super) at: Position,
     /// The last revision that was applied, possibly in part, from a file that then proved corrupt.
     begun: Revision,
-    /// The newest catalog up to the target, unless that is the full backup's.
-    pub(super) catalog: Option<(Position, BackupCatalog)>,
-    /// The leases at the end of the file that contains the target.
-    pub(super) later_leases: Option<Vec<BackupLease>>,
+    pub(super) catalogs: Catalogs,
     /// The first unusable file that was not needed.
     pub(super) passed_over: Option<Fault>,
     /// Only revisions that another file may repeat are kept.
@@ -93,11 +61,14 @@ impl Replay {
     pub(super) fn run(
         directory: &mut Directory,
         chain: &Chain,
-        target: Target,
+        stop: Stop,
         apply: Apply<'_>,
     ) -> Result<Self, Error> {
-        let (mut replay, end) = (Self::new(chain.id, target), chain.extent());
-        let needed = chain.changes.iter().filter(|file| target.includes(file.from));
+        // A wrong key or a missing full backup is reported before the long part.
+        let catalog = BaseReader::open(directory, chain, &ProgressBar::hidden())?.0.catalog();
+        let mut replay = Self::new(stop, chain.id.base, Catalogs::new(stop, chain.id.base, catalog));
+        let (target, end) = (stop.target, chain.extent());
+        let needed = chain.changes.iter().filter(|file| stop.needs(file));
         let files: Vec<_> = needed.copied().collect();
         let bar = byte_bar("changes", files.iter().map(|file| file.bytes).fold(0, u64::saturating_add));
         let mut obstacle = None;
@@ -106,13 +77,11 @@ impl Replay {
                 continue;
             }
             directory.prefetch(chain.id, &files[index..])?;
-            let name = file.name(chain.id);
-            let path = directory.path(&name);
             let next = files.get(index + 1).map_or(file.to, |next| next.from).revision;
-            let read =
-                directory.open(&name, &bar).and_then(|input| replay.read(input, &path, file, next, apply));
+            let opened = open_changes(directory, chain.id, file, &bar);
+            let read = opened.and_then(|(path, reader)| replay.read(reader, &path, file, next, apply));
             if let Err(error) = read {
-                let fault = fault_of(&path, error)?;
+                let fault = fault_of(&directory.path(&file.name(chain.id)), error)?;
                 replay.passed_over.get_or_insert_with(|| fault.clone());
                 if obstacle.as_ref().is_none_or(|(to, _)| *to < file.to) {
                     obstacle = Some((file.to, fault));
@@ -120,7 +89,8 @@ impl Replay {
             }
         }
         let is_consistent = replay.begun <= replay.at.revision;
-        if target.is_reached(replay.reached, end) && is_consistent {
+        if target.is_reached(replay.reached, end) && replay.reached.revision >= stop.revision && is_consistent
+        {
             return Ok(replay);
         }
         let after_gap = chain.changes.iter().find(|file| !replay.reached.includes(file.from));
@@ -136,15 +106,13 @@ impl Replay {
         Err(ChainError::Broken { fault, last: Some(replay.at) }.into())
     }
 
-    fn new(chain: ChainId, target: Target) -> Self {
+    fn new(stop: Stop, base: Position, catalogs: Catalogs) -> Self {
         Self {
-            chain,
-            target,
-            reached: chain.base,
-            at: chain.base,
-            begun: chain.base.revision,
-            catalog: None,
-            later_leases: None,
+            stop,
+            reached: base,
+            at: base,
+            begun: base.revision,
+            catalogs,
             passed_over: None,
             digests: Digests::new(),
         }
@@ -153,28 +121,23 @@ impl Replay {
     /// Applies what is new in a file. No later file repeats a revision up to `next`.
     fn read(
         &mut self,
-        input: Box<dyn Read>,
+        mut reader: ChangeReader<Box<dyn Read>>,
         path: &Path,
         file: &ChangeFile,
         next: Revision,
         apply: Apply<'_>,
     ) -> Result<(), Error> {
-        let bad = |error| match error {
-            ChangeError::Io(error) => read_error(path, error),
-            error => unusable(path, error),
-        };
-        let mut reader = ChangeReader::open(input).map_err(bad)?;
-        if (reader.chain, reader.from) != (self.chain, file.from) {
-            return Err(misnamed(path));
-        }
         let (mut current, mut at, mut digests) = (file.from, self.at, Digests::new());
-        while let Some(row) = reader.next_row().map_err(bad)? {
+        while let Some(row) = reader.next_row().map_err(|error| change_error(path, error))? {
             let (key, put) = match row {
                 ChangeRow::End(to) if to != file.to => return Err(misnamed(path)),
                 ChangeRow::Revision(position) | ChangeRow::End(position) => {
                     current = position;
-                    if self.target.includes(position) {
+                    if self.stop.includes(position) {
                         at = at.join(position);
+                    } else if position.revision <= self.stop.revision {
+                        // Another writer has given this revision a later time.
+                        at.revision = at.revision.max(position.revision);
                     }
                     continue;
                 }
@@ -186,14 +149,11 @@ impl Replay {
                 let sum = digests.entry(current.revision).or_default();
                 *sum = sum.wrapping_add(digest(key, put));
             }
-            if current.revision > self.at.revision && self.target.includes(current) {
+            if current.revision > self.at.revision && current.revision <= self.stop.revision {
                 self.begun = self.begun.max(current.revision);
-                apply(key, put.as_ref())?;
+                let time_ms = (file.mark.kind() == Kind::Timed).then_some(current.time_ms);
+                apply(Change { revision: current.revision, time_ms, key, put })?;
             }
-        }
-        // Two writers may have given a revision different times, and the changes between must not be left out.
-        if file.from.revision > self.at.revision && at != self.at {
-            return Err(unusable(path, "its times contradict those of the files before it"));
         }
         if let Some(revision) = self.disagreement(file, &digests).filter(|revision| *revision <= at.revision)
         {
@@ -203,9 +163,7 @@ impl Replay {
         self.digests.append(&mut digests);
         self.digests.retain(|revision, _| *revision > next);
         (self.at, self.reached) = (at, self.reached.join(file.to));
-        if let Some(catalog) = reader.into_catalog() {
-            self.take_catalog(file.to, catalog);
-        }
+        self.catalogs.add(file, reader.into_catalog());
         Ok(())
     }
 
@@ -215,14 +173,6 @@ impl Replay {
         let shared = digests.keys().chain(self.digests.keys()).filter(|at| after < **at && **at <= last);
         shared.filter(|at| digests.get(at) != self.digests.get(at)).min().copied()
     }
-
-    fn take_catalog(&mut self, at: Position, catalog: BackupCatalog) {
-        if !self.target.includes(at) {
-            self.later_leases = Some(catalog.leases);
-        } else if self.catalog.as_ref().is_none_or(|(known, _)| *known <= at) {
-            self.catalog = Some((at, catalog));
-        }
-    }
 }
 
 /// Leaves out the lease's time to live, which only one of two writers may have known.
@@ -230,19 +180,4 @@ fn digest(key: &[u8], put: Option<BackupRow<'_>>) -> u64 {
     let mut hasher = DefaultHasher::new();
     (key, put.map(|row| (row.create_revision, row.version, row.lease, row.value))).hash(&mut hasher);
     hasher.finish()
-}
-
-/// The fault of one change file, or an error that other files cannot make up for.
-fn fault_of(path: &Path, error: Error) -> Result<Fault, Error> {
-    let reason = match as_fault(error) {
-        Error::Chain(ChainError::Broken { fault, last: None }) => return Ok(fault),
-        Error::Storage(StorageError::WrongIdentity { .. }) => {
-            "it is corrupt, or not encrypted to any of the given keys"
-        }
-        Error::Storage(error) if error.failure().is_some_and(|failure| failure.is_absent()) => {
-            "it was deleted"
-        }
-        error => return Err(error),
-    };
-    Ok(Fault::Unusable { path: path.to_owned(), reason: reason.to_owned() })
 }

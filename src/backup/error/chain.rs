@@ -18,6 +18,34 @@ pub enum Fault {
     Unusable { path: PathBuf, reason: String },
     #[error("{} and another file of its chain disagree about revision {revision}, so they are of different histories", path.display())]
     Fork { path: PathBuf, revision: Revision },
+    /// It needs another key, or is archived.
+    #[error("{0}")]
+    Locked(String),
+}
+
+/// Why the chains have a hole. If several reasons apply, the last one counts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, thiserror::Error)]
+pub enum Why {
+    #[error("no chain has the changes of that time")]
+    Unwritten,
+    #[error("the times of the changes are not known, as after a compaction or with a wrong clock")]
+    Untimed,
+    #[error("the chains contradict each other about that time, as after a wrong clock")]
+    Contradicted,
+    #[error("users, roles or authentication changed at an unknown moment, so only keys can be restored")]
+    Users,
+}
+
+impl Why {
+    /// The name in JSON, which must stay stable.
+    pub fn code(self) -> &'static str {
+        match self {
+            Self::Unwritten => "no_changes",
+            Self::Untimed => "no_times",
+            Self::Contradicted => "contradicted",
+            Self::Users => "no_users",
+        }
+    }
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -32,6 +60,12 @@ pub enum ChainError {
     TooEarly { target: String, base: Position },
     #[error("no chain has the changes up to {target}. {}", restorable(*last))]
     NotCovered { target: String, last: Option<Position> },
+    #[error("{target} is in a hole: {why}. {}{}", restorable(*last), and_next(*next))]
+    Hole { target: String, why: Why, last: Option<Position>, next: Option<Position> },
+    #[error("the users, roles and authentication of {target} are not known, because they may have changed around it. They were last known at {}", describe(*last))]
+    UsersUnknown { target: String, last: Position },
+    #[error("{} and {} contradict each other, because a clock was set back or the cluster was rolled back", choices[0], choices[1])]
+    Ambiguous { choices: [String; 2] },
     #[error("{fault}. {}", restorable(*last))]
     Broken { fault: Fault, last: Option<Position> },
 }
@@ -46,7 +80,16 @@ impl ChainError {
             Self::NoSuchChain { .. } | Self::NotCovered { last: None, .. } => {
                 ("bad_input", "list the chains with `aspen backup --list DIRECTORY`")
             }
-            Self::SeveralClusters { .. } => {
+            Self::Hole { why: Why::Untimed | Why::Contradicted, .. } => (
+                "bad_input",
+                "find the revision with `aspen history KEY --backup DIRECTORY`, and pass it with --rev",
+            ),
+            Self::Hole { .. } => ("bad_input", "pass one of these revisions with --rev"),
+            Self::UsersUnknown { .. } => (
+                "bad_input",
+                "choose a time outside the holes that `aspen backup --check DIRECTORY` shows. Or set up the users yourself, and restore only the keys with --users skip",
+            ),
+            Self::SeveralClusters { .. } | Self::Ambiguous { .. } => {
                 ("bad_input", "pass one of these names in place of the directory")
             }
             Self::TooEarly { .. } => ("bad_input", "choose a later time or revision, or an older backup"),
@@ -63,7 +106,11 @@ impl ChainError {
             }
         };
         let mut body = ErrorBody::new(code, self.to_string(), action);
-        if let Self::NotCovered { last: Some(last), .. } | Self::Broken { last: Some(last), .. } = self {
+        if let Self::NotCovered { last: Some(last), .. }
+        | Self::Broken { last: Some(last), .. }
+        | Self::Hole { last: Some(last), .. }
+        | Self::UsersUnknown { last, .. } = self
+        {
             body.details.insert("last_revision".to_owned(), last.revision.0.into());
             body.details.insert("last_time".to_owned(), time(last.time_ms).into());
         }
@@ -76,6 +123,10 @@ fn restorable(last: Option<Position>) -> String {
         Some(last) => format!("The last time that can be restored is {}", describe(last)),
         None => "No earlier time can be restored".to_owned(),
     }
+}
+
+fn and_next(next: Option<Position>) -> String {
+    next.map(|next| format!(", and the next one is {}", describe(first(next)))).unwrap_or_default()
 }
 
 /// A chain's base with the first time that `--at` finds in it, which is the next whole second.

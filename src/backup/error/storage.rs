@@ -111,8 +111,39 @@ impl Failure {
         matches!(self, Self::Refused { status: 404, code, .. } if code != "NoSuchBucket")
     }
 
+    /// Whether the store has no space, or the bucket is over its quota. Stores have many codes for that.
+    pub fn is_full(&self) -> bool {
+        let Self::Refused { status, code, message } = self else { return false };
+        *status == 507
+            || code.contains("Quota")
+            || code.contains("StorageFull")
+            || message.contains("cap exceeded")
+    }
+
+    pub fn is_archived(&self) -> bool {
+        matches!(self, Self::Refused { code, .. } if code == "InvalidObjectState")
+    }
+
+    /// Whether the answer is that of a reverse proxy whose store is away. A store would give a code.
+    pub fn is_without_store(&self) -> bool {
+        matches!(self, Self::Refused { status: 404 | 500.., code, .. } if code.is_empty())
+    }
+
+    /// Whether the store refuses the credentials.
+    pub fn is_denied(&self) -> bool {
+        match self {
+            Self::Refused { status: 401 | 403, code, .. } => {
+                !code.is_empty() && code != "RequestTimeTooSkewed"
+            }
+            Self::Refused { code, .. } => matches!(code.as_str(), "ExpiredToken" | "InvalidToken"),
+            _ => false,
+        }
+    }
+
     fn action(&self) -> &'static str {
         match self {
+            _ if self.is_full() => "free some space in the store, or raise the bucket's quota",
+            _ if self.is_archived() => "bring the object back from the archive with the store's own tool",
             Self::Proxy { .. } => {
                 "check the proxy's credentials and that it permits the store, or add the store to NO_PROXY"
             }
@@ -143,6 +174,12 @@ impl StorageError {
             Self::Request { failure, .. } => Some(failure),
             _ => None,
         }
+    }
+
+    /// Whether one file needs another key or is archived, which says nothing about others.
+    pub fn is_locked(&self) -> bool {
+        matches!(self, Self::NoIdentity { .. } | Self::WrongIdentity { .. })
+            || self.failure().is_some_and(Failure::is_archived)
     }
 
     pub fn cause(&self) -> Cause {

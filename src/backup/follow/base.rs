@@ -6,51 +6,63 @@ use aspen_client::BackupBody;
 use aspen_store::backup::{BackupDecoder, BackupHeader, ChainId, Decoded, Position};
 use bytes::Bytes;
 
-use super::expiry;
-use super::job::{Halt, Job};
-use super::poll::{Clock, Poll};
+use super::job::{Halt, Job, Settings};
 use super::tail::Tail;
+use super::writer::Writer;
+use super::{draft, expiry};
+use crate::chain::mark::Sum;
 use crate::destination::{Destination, Output};
 use crate::download::{download_after, report};
 use crate::error::Error;
 use crate::error::storage::StorageError;
 
 /// Returns once the new chain can be restored. If it is cancelled, the backup stays in `upload`, for [`discard`].
+///
+/// `users` are those of a poll before this call.
 pub(super) async fn start_chain(
     job: &Job<'_>,
-    clock: Clock,
+    users: u64,
     upload: &mut Option<Output>,
-) -> Result<Tail, Halt> {
-    let mut body = job.client.backup().await?;
+) -> Result<Writer, Halt> {
+    let Settings { client, recipients, .. } = &job.settings;
+    let mut body = client.backup().await?;
     let (header, front) = read_header(&mut body).await?;
     // The node has chosen the state by now, so the backup has no write after this reading.
-    let poll = Poll::take(job.client, header.revision).await?;
-    let (time_ms, clock) = (poll.clock.read_ms, poll.correct(clock));
+    let (poll, clock) = job.poll(header.revision).await?;
+    let time_ms = if clock.is_certain() { poll.reading.ms } else { clock.ms_at(poll.reading.sent) };
     let cluster_id = header.origin.cluster_id.ok_or(StorageError::NoCluster)?;
     let id = ChainId::new(cluster_id, Position { revision: header.revision, time_ms });
-    let (base, mut tail) = (job.base(id), Tail::new(job.client, id, clock));
+    let (base, mut writer) = (job.base(id), Writer::new(job, Tail::new(id, clock, users)));
     let output = upload.insert(base.create_unchecked()?);
     let store = async {
-        download_after(front, body, &job.recipients, async |bytes: &[u8]| output.write(bytes).await).await?;
-        output.keep().await
+        let mut sum = Sum::default();
+        let write = async |bytes: &[u8]| {
+            sum = sum.with(bytes);
+            output.write(bytes).await
+        };
+        download_after(front, body, recipients, write).await?;
+        // The seal comes first, so that another copy can join the chain as soon as the full backup appears.
+        job.store(id, draft::seal(id, sum, recipients)).await?;
+        Ok(output.keep().await?)
     };
     let stored = tokio::select! {
-        stored = store => stored.map_err(Halt::Failed),
-        halt = tail.run(job) => Err(halt),
+        stored = Box::pin(store) => stored,
+        halt = writer.run(job) => Err(halt),
     };
     if let Err(halt) = stored {
         discard(job, upload).await;
         expiry::remove_failed(job, id).await;
         return Err(halt);
     }
-    (*upload, tail.has_base) = (None, true);
-    tail.advance_now(job).await?;
+    (*upload, writer.has_base) = (None, true);
+    job.wants_new_chain.set(false);
+    writer.advance_now(job).await?;
     tokio::select! {
-        warning = report(job.client, &base) => warning.iter().for_each(|warning| job.note(warning)),
-        halt = tail.run(job) => return Err(halt),
+        warning = report(client, &base) => warning.iter().for_each(|warning| job.note(warning)),
+        halt = writer.run(job) => return Err(halt),
     }
     job.announce("started", id, id.base);
-    Ok(tail)
+    Ok(writer)
 }
 
 /// Refuses a full backup that would probably fill the disk, which would also end the current chain.
@@ -64,7 +76,7 @@ pub(super) fn ensure_space(job: &Job<'_>, current: ChainId) -> Result<(), Storag
         let source = std::io::ErrorKind::StorageFull.into();
         return Err(StorageError::File {
             operation: "add a full backup to",
-            path: job.directory.path(),
+            path: job.settings.directory.path(),
             source,
         });
     }

@@ -11,8 +11,7 @@ use std::time::Duration;
 
 use aspen_store::backup::{ChainId, Position};
 
-use super::job::Job;
-use super::mark;
+use super::job::{Job, Settings};
 use crate::chain::{self, Chain};
 use crate::error::storage::StorageError;
 use crate::retention;
@@ -28,12 +27,15 @@ const FILES_WARNING_COUNT: usize = 500_000;
 
 /// Deletes chains so that `--keep` remain with the current one, which has reached `end`.
 pub(super) async fn apply(job: &Job<'_>, current: ChainId, end: Position) -> Result<(), StorageError> {
-    let chains = chain::list(&job.directory).await?;
+    let chains = chain::list(&job.settings.directory).await?;
     let mut files: usize = chains.iter().map(|chain| chain.changes.len()).sum();
     let mut refusal = None;
-    for chain in expired(job, &chains, current, end) {
+    let Settings { keep, full_every, ref recipients, .. } = job.settings;
+    let rule =
+        Rule { keep, full_every, recipients: recipients.digest(), is_sound: &|chain| job.is_sound(chain) };
+    for chain in expired(&rule, &chains, current, end) {
         // A chain that is locked against deletion must not keep all others.
-        match retention::delete(&job.directory, chain.names()).await {
+        match retention::delete(&job.settings.directory, chain.names()).await {
             Ok(()) => {
                 files -= chain.changes.len();
                 job.announce("deleted", chain.id, chain.end());
@@ -49,27 +51,39 @@ pub(super) async fn apply(job: &Job<'_>, current: ChainId, end: Position) -> Res
     refusal.map_or(Ok(()), Err)
 }
 
-fn expired<'c>(job: &Job<'_>, chains: &'c [Chain], current: ChainId, end: Position) -> Vec<&'c Chain> {
-    let (Some(keep), recipients) = (job.keep, job.recipients.digest()) else { return Vec::new() };
+pub(super) struct Rule<'r> {
+    pub(super) keep: Option<u32>,
+    pub(super) full_every: Duration,
+    pub(super) recipients: u64,
+    pub(super) is_sound: &'r dyn Fn(&Chain) -> bool,
+}
+
+pub(super) fn expired<'c>(
+    rule: &Rule<'_>,
+    chains: &'c [Chain],
+    current: ChainId,
+    end: Position,
+) -> Vec<&'c Chain> {
+    let Rule { keep: Some(keep), full_every, recipients, is_sound } = *rule else { return Vec::new() };
     // The current chain grows during the listing, so only its files up to `end` are sure to be in it.
-    if !chains.iter().any(|chain| chain.id == current && chain.base.is_some() && chain.end() >= end) {
+    if !chains.iter().any(|chain| chain.id == current && is_sound(chain) && chain.end() >= end) {
         return Vec::new();
     }
     let is_older = |chain: &&Chain| chain.id.cluster_id == current.cluster_id && chain.id < current;
-    let complete = chains.iter().rev().filter(is_older).filter(|chain| chain.is_complete());
+    let complete = chains.iter().rev().filter(is_older).filter(|chain| is_sound(chain));
     let mut kept = std::iter::once(current).chain(complete.map(|chain| chain.id));
     let Some(oldest_kept) = kept.nth(keep as usize - 1) else { return Vec::new() };
     // A copy that still uploads its full backup, or has other recipients, could not move to the current chain.
     let is_in_use = |chain: &Chain| {
         chain.changes.iter().max_by_key(|file| file.to).is_some_and(|last| {
-            let is_apart = chain.base.is_none() || !mark::has_recipients(last.mark, recipients);
+            let is_apart = chain.base.is_none() || !chain.has_recipients(recipients);
             is_apart && last.to.time_ms.abs_diff(end.time_ms) < ACTIVE_MS
         })
     };
     let older = chains.iter().filter(is_older).filter(|chain| chain.id < oldest_kept && !is_in_use(chain));
     let is_recent = |chain: &&Chain| {
         let age = Duration::from_millis(chain.id.base.time_ms.abs_diff(end.time_ms));
-        chain.base.is_some() && age < job.full_every.saturating_mul(keep)
+        chain.base.is_some() && age < full_every.saturating_mul(keep)
     };
     let (mut recent, mut expired): (Vec<_>, Vec<_>) = older.partition(is_recent);
     recent.sort_by_cached_key(|chain| Reverse(chain.end().time_ms.saturating_sub(chain.id.base.time_ms)));
@@ -79,8 +93,8 @@ fn expired<'c>(job: &Job<'_>, chains: &'c [Chain], current: ChainId, end: Positi
 
 /// Deletes the changes of a chain whose full backup has failed. If that fails too, `--keep` deletes them later.
 pub(super) async fn remove_failed(job: &Job<'_>, id: ChainId) {
-    let chains = chain::list(&job.directory).await.unwrap_or_default();
+    let chains = chain::list(&job.settings.directory).await.unwrap_or_default();
     if let Some(chain) = chains.iter().find(|chain| chain.id == id && chain.base.is_none()) {
-        retention::delete(&job.directory, chain.names()).await.ok();
+        retention::delete(&job.settings.directory, chain.names()).await.ok();
     }
 }

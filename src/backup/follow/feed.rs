@@ -25,7 +25,7 @@ const STALL_MAX_MS: u64 = 512_000;
 pub(super) struct Pending {
     pub(super) changes: Changes,
     pub(super) received: Instant,
-    bytes: usize,
+    pub(super) bytes: usize,
 }
 
 pub(super) struct Feed {
@@ -101,13 +101,13 @@ impl Feed {
         self.pending.push_back(Pending { changes, received: Instant::now(), bytes });
     }
 
-    pub(super) fn through(&self, revision: Revision) -> impl Iterator<Item = &Pending> {
-        self.pending.iter().take_while(move |pending| pending.changes.revision <= revision)
+    pub(super) fn pending(&self) -> &VecDeque<Pending> {
+        &self.pending
     }
 
     /// Forgets the changes that are stored.
     pub(super) fn release(&mut self, revision: Revision) {
-        let count = self.through(revision).count();
+        let count = self.pending.partition_point(|pending| pending.changes.revision <= revision);
         self.bytes -= self.pending.drain(..count).map(|pending| pending.bytes).sum::<usize>();
     }
 }

@@ -1,26 +1,35 @@
-//! The settings and the output of one `aspen backup --follow`, and why it stops writing a chain.
+//! What the chains of one `aspen backup --follow` share. Two are written at a time while a full backup is uploaded.
 
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeSet;
 use std::io;
 use std::path::PathBuf;
 use std::time::Duration;
 
 use aspen_client::{ClientError, KvClient};
+use aspen_model::Revision;
 use aspen_store::backup::{ChainId, Position};
+use bytes::Bytes;
 
-use crate::chain;
+use super::clock::Clock;
+use super::poll::{Poll, Poller};
+use super::tail::End;
+use crate::chain::{self, Chain, ChangeFile};
 use crate::destination::Destination;
 use crate::encryption::Recipients;
 use crate::error::Error;
-use crate::error::storage::Cause;
+use crate::error::storage::{Cause, StorageError};
 
-/// What the chains of one command share. Two are written at a time while a full backup is uploaded.
-pub struct Job<'j> {
-    pub client: &'j KvClient,
+/// The arguments of the command.
+pub struct Settings<'s> {
+    pub client: &'s KvClient,
     pub directory: Destination,
     pub recipients: Recipients,
     pub keep: Option<u32>,
     pub full_every: Duration,
-    pub output: &'j dyn Fn(Line<'_>),
+    /// Whether to start a chain even if one can be resumed.
+    pub new_chain: bool,
+    pub output: &'s dyn Fn(Line<'_>),
 }
 
 /// What the command prints.
@@ -33,23 +42,6 @@ pub enum Line<'l> {
         reason: Option<String>,
     },
     Note(&'l str),
-}
-
-/// Why a chain cannot be continued.
-#[derive(Debug, thiserror::Error)]
-pub(super) enum End {
-    #[error("the cluster has compacted the next changes, or was restored")]
-    Compacted,
-    #[error("the cluster was rolled back, and no longer has the chain's last changes")]
-    RolledBack,
-    #[error("its times are ahead of the cluster's clock")]
-    Clock,
-    #[error("one of its files is missing")]
-    Incomplete,
-    #[error("it was written for other recipients")]
-    Recipients,
-    #[error("a change cannot be added to it: {0}")]
-    Unwritable(io::Error),
 }
 
 /// Why nothing more was added to a chain.
@@ -65,24 +57,81 @@ impl<E: Into<Error>> From<E> for Halt {
     }
 }
 
-/// Whether the error may pass without an operator. Credentials are read once, so a refusal needs a restart.
-pub(super) fn is_transient(error: &Error) -> bool {
-    match error {
-        Error::Client(ClientError::OtherCluster { .. }) => false,
-        Error::BackupUnderWay { .. } => true,
-        error => error.cause() == Cause::Outage,
+pub(super) struct Job<'j> {
+    pub(super) settings: Settings<'j>,
+    /// Whether the operator has asked for a chain that has not been started yet.
+    pub(super) wants_new_chain: Cell<bool>,
+    /// The chains in which the scrub has found a fault that no listing shows.
+    pub(super) broken: RefCell<BTreeSet<ChainId>>,
+    poller: Poller,
+    clock: Cell<Option<Clock>>,
+    has_stored: Cell<bool>,
+}
+
+impl<'j> Job<'j> {
+    pub(super) fn new(settings: Settings<'j>) -> Self {
+        Self {
+            wants_new_chain: Cell::new(settings.new_chain),
+            settings,
+            broken: RefCell::default(),
+            poller: Poller::default(),
+            clock: Cell::new(None),
+            has_stored: Cell::new(false),
+        }
     }
-}
 
-pub(super) fn is_disk_full(error: &Error) -> bool {
-    use io::ErrorKind::{QuotaExceeded, StorageFull};
-    matches!(error, Error::OutputFile { source, .. } if matches!(source.kind(), StorageFull | QuotaExceeded))
-}
+    /// Also returns the clock that all polls so far have shown, so that a new chain does not rely on one reading.
+    pub(super) async fn poll(&self, from: Revision) -> Result<(Poll, Clock), ClientError> {
+        let poll = Box::pin(self.poller.take(self.settings.client, from)).await?;
+        let mut clock = self.clock.get().unwrap_or(Clock::new(poll.reading));
+        clock.observe(poll.reading);
+        let is_first = self.clock.replace(Some(clock)).is_none();
+        if is_first && poll.times.is_none() {
+            self.note("warning: below cluster version 4 the log has no times, so changes get the time at which this command receives them; see `aspen upgrade`");
+        }
+        if is_first && poll.catalog.is_none() {
+            self.note("a node of an earlier release answers, so changes of leases, users and roles are only in the next full backup; upgrade that node");
+        }
+        Ok((poll, clock))
+    }
 
-impl Job<'_> {
+    /// Stores a change file.
+    pub(super) async fn store(
+        &self,
+        id: ChainId,
+        encoded: io::Result<(ChangeFile, Bytes)>,
+    ) -> Result<ChangeFile, Halt> {
+        let (file, content) = encoded.map_err(|error| Halt::Ended(End::Unwritable(error)))?;
+        self.settings.directory.join(&file.name(id)).put(content).await?;
+        self.has_stored.set(true);
+        Ok(file)
+    }
+
+    /// Whether an error may pass without a restart. Credentials are read once, so their refusal does not. Once a file was
+    /// stored the arguments are right, and any other failure of the store is an outage.
+    pub(super) fn outlasts(&self, error: &Error) -> bool {
+        match error {
+            Error::Client(ClientError::OtherCluster { .. }) => false,
+            error if error.cause() == Cause::Outage || error.is_full() => true,
+            Error::BackupUnderWay { .. } => true,
+            Error::Storage(StorageError::Request { failure, .. }) => {
+                failure.is_without_store() || (self.has_stored.get() && !failure.is_denied())
+            }
+            Error::OutputFile { source, .. } | Error::Storage(StorageError::File { source, .. }) => {
+                self.has_stored.get() && source.kind() != io::ErrorKind::PermissionDenied
+            }
+            _ => false,
+        }
+    }
+
+    /// Whether no fault of a chain is known.
+    pub(super) fn is_sound(&self, chain: &Chain) -> bool {
+        chain.is_intact() && !self.broken.borrow().contains(&chain.id)
+    }
+
     /// The full backup of a chain.
     pub(super) fn base(&self, id: ChainId) -> Destination {
-        self.directory.join(&chain::base_name(id, self.recipients.any()))
+        self.settings.directory.join(&chain::base_name(id, self.settings.recipients.any()))
     }
 
     /// Prints what has happened to a chain.
@@ -95,11 +144,12 @@ impl Job<'_> {
     }
 
     fn print(&self, event: &str, id: ChainId, at: Position, reason: Option<String>) {
-        (self.output)(Line::Event { event, chain: self.directory.join(&chain::stem(id)).path(), at, reason });
+        let chain = self.settings.directory.join(&chain::stem(id)).path();
+        (self.settings.output)(Line::Event { event, chain, at, reason });
     }
 
     pub(super) fn note(&self, text: &str) {
-        (self.output)(Line::Note(text));
+        (self.settings.output)(Line::Note(text));
     }
 
     pub(super) fn warn_of(&self, error: &Error) {

@@ -1,64 +1,33 @@
-//! What a watch does not carry: how far the cluster is, and the times of its revisions.
+//! What a watch does not carry: how far the cluster is, the times of its revisions, its leases and its users.
 
-use std::time::Duration;
+use std::cell::{Cell, RefCell};
+use std::rc::Rc;
 
 use aspen_client::{ClientError, KvClient};
 use aspen_model::clock::now_ms;
 use aspen_model::json::RevisionTimesForm;
-use aspen_model::{RangeRequest, Revision};
+use aspen_model::{BackupCatalog, ClusterVersion, RangeRequest, Revision};
+use prost::Message;
 use tokio::time::Instant;
 
-/// A reading of the cluster's clock, continued by this machine's monotonic clock.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Clock {
-    pub(super) read_ms: u64,
-    pub(super) read_at: Instant,
-}
+use super::clock::Reading;
 
-impl Clock {
-    pub(super) fn ms_at(self, instant: Instant) -> u64 {
-        let time = Duration::from_millis(self.read_ms) + instant.saturating_duration_since(self.read_at);
-        let time = time.saturating_sub(self.read_at.saturating_duration_since(instant));
-        u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
-    }
+/// A catalog with the checksum by which the cluster knows it.
+pub(super) type Catalog = (u32, Rc<BackupCatalog>);
 
-    pub(super) fn since(self, time_ms: u64) -> Duration {
-        Duration::from_millis(self.ms_at(Instant::now()).saturating_sub(time_ms))
-    }
-}
-
-/// One linearizable read. No write that was acknowledged before the clock's reading is after `revision`.
+/// Linearizable reads, in the order of the fields. No write that was acknowledged before the reading is after `revision`.
 pub(super) struct Poll {
+    pub(super) reading: Reading,
     pub(super) revision: Revision,
-    pub(super) clock: Clock,
-    sent: Instant,
-    times: Option<RevisionTimesForm>,
+    /// Below cluster version 4, the log has none.
+    pub(super) times: Option<RevisionTimesForm>,
+    /// A node of release 0.1.2 serves none.
+    pub(super) catalog: Option<Catalog>,
+    /// A number that changes with each change of users, roles or clients.
+    pub(super) users: u64,
 }
 
 impl Poll {
-    /// Asks for the times of the revisions from `from` on.
-    pub(super) async fn take(client: &KvClient, from: Revision) -> Result<Self, ClientError> {
-        let (sent, last) = (Instant::now(), Revision(i64::MAX.cast_unsigned()));
-        if let Some(times) = if_served(client.revision_times(from.max(Revision(1)), last).await)? {
-            let clock = Clock { read_ms: times.now_ms, read_at: Instant::now() };
-            return Ok(Self { revision: Revision(times.revision), clock, sent, times: Some(times) });
-        }
-        let clock = Clock { read_ms: now_ms(), read_at: Instant::now() };
-        let reply = client.read(RangeRequest::get("\0")).await?;
-        Ok(Self { revision: reply.revision, clock, sent, times: None })
-    }
-
-    /// Moves an earlier clock no further than this poll proves it wrong, because a slow reply is an imprecise reading.
-    pub(super) fn correct(&self, earlier: Clock) -> Clock {
-        if self.clock.read_ms > earlier.ms_at(self.clock.read_at) {
-            self.clock
-        } else if self.clock.read_ms < earlier.ms_at(self.sent) {
-            Clock { read_at: self.sent, ..self.clock }
-        } else {
-            earlier
-        }
-    }
-
     /// The cluster has no time for a revision that is compacted, or was written below cluster version 4.
     pub(super) fn time_ms(&self, revision: Revision) -> Option<u64> {
         self.times.as_ref()?.time_ms(revision)
@@ -75,8 +44,48 @@ impl Poll {
     }
 }
 
+/// Remembers what need not be asked for again.
+#[derive(Default)]
+pub(super) struct Poller {
+    catalog: RefCell<Option<Catalog>>,
+    has_times: Cell<bool>,
+}
+
+impl Poller {
+    /// Asks for the times of the revisions from `from` on.
+    pub(super) async fn take(&self, client: &KvClient, from: Revision) -> Result<Poll, ClientError> {
+        let (sent, last) = (Instant::now(), Revision(i64::MAX.cast_unsigned()));
+        let times = if_served(client.revision_times(from.max(Revision(1)), last).await)?;
+        let (ms, revision) = match &times {
+            Some(times) => (times.now_ms, Revision(times.revision)),
+            None => (now_ms(), client.read(RangeRequest::get("\0")).await?.revision),
+        };
+        let reading = Reading { ms, sent, received: Instant::now() };
+        if let Some(times) = times.as_ref().filter(|_| !self.has_times.get()) {
+            let version = client.status().await?.cluster_version;
+            self.has_times.set(!times.spans.is_empty() || version >= Some(ClusterVersion::FOURTH));
+        }
+        let catalog = self.catalog(client).await?;
+        // The count also shows a change that was undone before this poll. Clients are not counted.
+        let clients = catalog.iter().flat_map(|(_, catalog)| &catalog.clients);
+        let clients = clients.fold(0, |sum, client| crc32c::crc32c_append(sum, &client.encode_to_vec()));
+        let users = client.auth_revision().await?.wrapping_add(clients.into());
+        Ok(Poll { reading, revision, times: times.filter(|_| self.has_times.get()), catalog, users })
+    }
+
+    async fn catalog(&self, client: &KvClient) -> Result<Option<Catalog>, ClientError> {
+        let known = self.catalog.borrow().clone();
+        let reply = client.backup_catalog(known.as_ref().map(|(checksum, _)| *checksum)).await;
+        let Some(form) = if_served(reply)? else { return Ok(None) };
+        let checksum = form.checksum;
+        let newest = form.into_catalog()?.map(|catalog| (checksum, Rc::new(catalog))).or(known);
+        self.catalog.replace(newest.clone());
+        Ok(newest)
+    }
+}
+
 /// Returns `None` if the node is of a release that lacks the route.
-pub(super) fn if_served<T>(result: Result<T, ClientError>) -> Result<Option<T>, ClientError> {
+fn if_served<T>(result: Result<T, ClientError>) -> Result<Option<T>, ClientError> {
     match result {
         Err(error) if error.code() == "unknown_path" => Ok(None),
         result => result.map(Some),

@@ -1,327 +1,200 @@
-//! The end of one chain, to which a file of changes is added in each round.
-//!
-//! A round gathers changes, polls the cluster, receives the changes up to the poll's revision, and stores them.
+//! Decides what is added to the end of a chain. It opens no socket or file, and reads no clock.
 //!
 //! # Invariants
-//! - The end moves only once a file is stored, so a round can fail or be cancelled anywhere. If its file appears
-//!   nevertheless, the next one overlaps it.
-//! - A file ends at a poll's time only if it has all changes up to that poll's revision.
+//! - From cluster version 4 on, a revision has its time from the log, or is in a file that is marked as untimed.
+//! - A file ends at a reading of the clock only if that is trusted, and the file has all changes up to it.
+//! - Users are known at a position only if a poll before it and a poll after it have found the same.
+//! - The end moves only once a file is stored, so an upload can fail anywhere. If its file appears nevertheless, the next
+//!   one overlaps it.
 
+use std::collections::VecDeque;
 use std::io;
-use std::pin::pin;
-use std::time::Duration;
 
-use aspen_client::{ClientError, KvClient};
-use aspen_model::json::CatalogForm;
-use aspen_model::{BackupCatalog, Event, EventType, Revision};
-use aspen_store::backup::{BackupRow, ChainId, ChangeWriter, Position};
-use tokio::time::{Instant, sleep, timeout};
+use aspen_model::Revision;
+use aspen_model::clock::SECOND_MS;
+use aspen_store::backup::{ChainId, Position};
+use tokio::time::Instant;
 
-use super::feed::Feed;
-use super::job::{End, Halt, Job, is_transient};
-use super::mark::{self, Witness};
-use super::poll::{Clock, Poll, if_served};
+use super::clock::{Clock, SKEW_MAX_MS, Trend};
+use super::draft::Draft;
+use super::feed::Pending;
+use super::poll::Poll;
+use crate::chain::mark::{Kind, USERS_MODULUS, Users, Witness};
 use crate::chain::{Chain, ChangeFile};
-use crate::encryption::Encryption;
 
-/// Time between two polls. It leaves most of ten seconds for a failover and an upload.
-const ROUND_MS: u64 = 3_000;
-
-/// Time after which the changes are stored without the poll's reply. The cluster may never answer again.
-const POLL_WAIT_MS: u64 = 4_000;
-
-/// Time after a complete round in which that is done.
-const FRESH_MS: u64 = 10_000;
-
-const _: () = assert!(ROUND_MS + POLL_WAIT_MS < FRESH_MS);
-
-/// Time after which an idle cluster gets a file without changes, which proves that there were none.
-const IDLE_MAX_MS: u64 = 60_000;
-
-/// Pause after a round that failed.
-const RETRY_PAUSE_MS: u64 = 500;
-
-/// Time to store the last changes when a chain is closed.
-const CLOSE_TIMEOUT_MS: u64 = 5_000;
-
-/// How far a chain may be ahead of the cluster's clock. Its times cannot go back, so they are wrong by that much.
+/// How far a chain may be ahead of the cluster's clock. Its times cannot go back, so it has a hole for that long.
 const AHEAD_MAX_MS: u64 = 30_000;
 
-/// How far a revision's recorded time may be after its receipt. The clocks of members differ by less.
-const RECORDED_AHEAD_MAX_MS: u64 = 5_000;
+/// How far a revision's time may be before the end of the chain. The leader notes the start of the second in which it
+/// proposes a write, and commits the write later.
+const EARLY_MAX_MS: u64 = 6_000;
 
-const _: () = assert!(RECORDED_AHEAD_MAX_MS < AHEAD_MAX_MS);
+/// Why a chain cannot be continued.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum End {
+    #[error("the cluster has compacted the next changes, or was restored")]
+    Compacted,
+    #[error("the cluster was rolled back, and no longer has the chain's last changes")]
+    RolledBack,
+    #[error("its times are ahead of the cluster's clock")]
+    Clock,
+    #[error("one of its files is missing or truncated")]
+    Incomplete,
+    #[error("its file {0} is corrupt")]
+    Corrupt(String),
+    #[error("the store has archived one of its files")]
+    Archived,
+    #[error("it was written for other recipients, or by another release")]
+    Recipients,
+    #[error("a change cannot be added to it: {0}")]
+    Unwritable(io::Error),
+}
 
 pub(super) struct Tail {
-    id: ChainId,
-    end: Position,
+    pub(super) id: ChainId,
+    pub(super) end: Position,
+    pub(super) clock: Clock,
     witness: Option<Witness>,
-    clock: Clock,
-    feed: Feed,
-    /// False while the full backup is uploaded.
-    pub(super) has_base: bool,
-    /// Until when changes may be stored without a poll. They get the time of their receipt, which is wrong for a backlog.
-    fresh_until: Instant,
-    /// The checksum of the last catalog that was received.
+    /// Whether the end's revision may have been written after the end's time.
+    is_in_hole: bool,
+    /// The clock may have been behind up to this revision, and the log's times then stand still.
+    untimed_through: Revision,
+    /// The digest of the users, if they have not changed since the end.
+    users: Option<u64>,
+    /// What the last two polls said about them, the newer one first.
+    polled_users: [Option<u64>; 2],
+    /// The checksum of the catalog that is stored with those users.
     checksum: Option<u32>,
-    /// That catalog, until it is stored.
-    catalog: Option<BackupCatalog>,
-    /// The next poll.
-    due: Instant,
-    /// When a file is written even without changes.
-    file_due: Instant,
-    /// When the chain last had all changes, until the cluster has been notified of it.
-    complete_at: Option<Instant>,
-    has_warned_of_release: bool,
 }
 
 impl Tail {
-    /// The end of a new chain, whose full backup is not stored yet.
-    pub(super) fn new(client: &KvClient, id: ChainId, clock: Clock) -> Self {
+    /// The end of a new chain, whose full backup was made after a poll had found `users`.
+    pub(super) fn new(id: ChainId, clock: Clock, users: u64) -> Self {
         Self {
             id,
             end: id.base,
-            witness: None,
             clock,
-            feed: Feed::after(client, id.base.revision),
-            has_base: false,
-            fresh_until: Instant::now(),
+            witness: None,
+            is_in_hole: !clock.is_certain(),
+            untimed_through: Revision(0),
+            users: Some(users % USERS_MODULUS),
+            polled_users: [Some(users), None],
             checksum: None,
-            catalog: None,
-            due: Instant::now() + Duration::from_millis(ROUND_MS),
-            file_due: Instant::now(),
-            complete_at: None,
-            has_warned_of_release: false,
         }
     }
 
-    /// Continues a stored chain, and returns after the first round.
-    pub(super) async fn resume(job: &Job<'_>, chain: &Chain, clock: Clock) -> Result<Self, Halt> {
-        let last = chain.last().filter(|_| chain.is_complete()).ok_or(Halt::Ended(End::Incomplete))?;
-        if !mark::has_recipients(last.mark, job.recipients.digest()) {
-            return Err(Halt::Ended(End::Recipients));
+    /// The end of a stored chain. A poll has just found `users`.
+    pub(super) fn resume(chain: &Chain, recipients: u64, clock: Clock, users: u64) -> Result<Self, End> {
+        if !chain.is_intact() {
+            return Err(End::Incomplete);
         }
-        let mut tail = Self {
-            end: last.to,
-            witness: mark::witness(last.mark, last.to.revision),
-            feed: Feed::after(job.client, last.to.revision),
-            has_base: true,
-            ..Self::new(job.client, chain.id, clock)
-        };
-        tail.advance_now(job).await.map(|()| tail)
-    }
-
-    pub(super) fn id(&self) -> ChainId {
-        self.id
-    }
-
-    pub(super) fn end(&self) -> Position {
-        self.end
-    }
-
-    pub(super) fn age(&self) -> Duration {
-        self.clock.since(self.id.base.time_ms)
-    }
-
-    pub(super) async fn run(&mut self, job: &Job<'_>) -> Halt {
-        loop {
-            if let Err(halt) = self.advance(job).await {
-                return halt;
-            }
+        if !chain.has_recipients(recipients) {
+            return Err(End::Recipients);
         }
+        let last = chain.last_final();
+        Ok(Self {
+            end: last.map_or(chain.id.base, |last| last.to),
+            witness: last.and_then(|last| last.mark.witness(last.to.revision)),
+            is_in_hole: last.is_none_or(|last| last.mark.kind() == Kind::Untimed),
+            users: last.and_then(|last| last.mark.users().digest),
+            ..Self::new(chain.id, clock, users)
+        })
     }
 
-    /// Stores the changes up to now, if that is possible in a short time.
-    pub(super) async fn close(&mut self, job: &Job<'_>) {
-        self.complete_at = None;
-        let catch_up = async { while self.complete_at.is_none() && self.advance_now(job).await.is_ok() {} };
-        timeout(Duration::from_millis(CLOSE_TIMEOUT_MS), catch_up).await.ok();
-        if self.complete_at.is_none() {
-            job.note(&format!("any changes after revision {} are not in this chain", self.end.revision));
-        }
-        job.announce("closed", self.id, self.end);
+    /// The first revision whose time the next poll must ask for.
+    pub(super) fn first_to_poll(&self) -> Revision {
+        self.witness.map_or(self.end.revision, |witness| witness.revision)
     }
 
-    /// Completes a round at once, with a file even if nothing has changed.
-    pub(super) async fn advance_now(&mut self, job: &Job<'_>) -> Result<(), Halt> {
-        (self.due, self.file_due) = (Instant::now(), Instant::now());
-        self.advance(job).await
-    }
-
-    /// Completes a round, however long the cluster or the store is unavailable.
-    async fn advance(&mut self, job: &Job<'_>) -> Result<(), Halt> {
-        let mut reported = None;
-        loop {
-            match Box::pin(self.round(job)).await {
-                Err(Halt::Failed(error)) if is_transient(&error) => {
-                    let code = Some(error.body().code);
-                    if reported != code {
-                        job.note(&format!("{error}; still trying"));
-                        reported = code;
-                    }
-                    sleep(Duration::from_millis(RETRY_PAUSE_MS)).await;
-                }
-                Ok(()) if reported.is_some() => {
-                    job.note(&format!("the chain continues, and has reached revision {}", self.end.revision));
-                    return Ok(());
-                }
-                result => return result,
-            }
-        }
-    }
-
-    async fn round(&mut self, job: &Job<'_>) -> Result<(), Halt> {
-        self.feed.gather(self.due).await;
-        // A round that fails or stays behind is followed by the next one at once.
-        self.due = Instant::now();
-        let poll = self.poll(job).await?;
-        self.feed.reach(poll.reach()).await;
-        let revision = self.feed.seen().min(poll.reach()).max(self.end.revision);
-        let is_complete = revision >= poll.revision;
-        let has_news = self.catalog.is_some() || Instant::now() >= self.file_due;
-        if revision > self.end.revision || (is_complete && has_news) {
-            self.append(job, revision, Some(&poll)).await?;
-        }
-        if is_complete {
-            self.due += Duration::from_millis(ROUND_MS);
-            self.fresh_until = poll.clock.read_at + Duration::from_millis(FRESH_MS);
-            self.complete_at = self.has_base.then_some(poll.clock.read_at);
-        }
-        match self.feed.failure.take() {
-            Some(error) if error.code() == "compacted" => Err(Halt::Ended(End::Compacted)),
-            Some(error) if error.code() == "future_revision" => Err(Halt::Ended(End::RolledBack)),
-            Some(error) => Err(error.into()),
-            None => Ok(()),
-        }
-    }
-
-    /// Polls the cluster, and checks that it continues this chain.
-    async fn poll(&mut self, job: &Job<'_>) -> Result<Poll, Halt> {
-        let (seen, from) =
-            (self.feed.seen(), self.witness.map_or(self.end.revision, |witness| witness.revision));
-        let mut asking = pin!(ask(job.client, self.complete_at.take(), from, self.checksum));
-        let early = self.feed.during(timeout(Duration::from_millis(POLL_WAIT_MS), &mut asking)).await.ok();
-        if !matches!(early, Some(Ok(_))) {
-            if Instant::now() < self.fresh_until && self.feed.seen() > self.end.revision {
-                self.append(job, self.feed.seen(), None).await?;
-            }
-            self.fresh_until = Instant::now();
-        }
-        let (poll, catalog) = match early {
-            Some(reply) => reply?,
-            None => self.feed.during(asking).await?,
-        };
-        let is_contradicted = |own: Witness| witness(&poll, own.revision).is_some_and(|other| other != own);
+    /// Checks that a poll continues this chain. The watch had reached `seen` before it.
+    pub(super) fn observe(&mut self, poll: &Poll, seen: Revision) -> Result<(), End> {
+        let is_contradicted = |own: Witness| witness(poll, own.revision).is_some_and(|other| other != own);
         if poll.revision < seen || self.witness.is_some_and(is_contradicted) {
-            return Err(Halt::Ended(End::RolledBack));
+            return Err(End::RolledBack);
         }
-        if self.end.time_ms > poll.clock.ms_at(Instant::now()).saturating_add(AHEAD_MAX_MS) {
-            return Err(Halt::Ended(End::Clock));
+        let before = self.clock.trend;
+        self.clock.observe(poll.reading);
+        let now_ms = self.clock.ms_at(poll.reading.received);
+        if self.clock.is_certain() && self.end.time_ms > now_ms.saturating_add(AHEAD_MAX_MS) {
+            return Err(End::Clock);
         }
-        self.clock = poll.correct(self.clock);
-        if let Some(form) = catalog {
-            let checksum = Some(form.checksum);
-            if let Some(catalog) = form.into_catalog().map_err(ClientError::from)? {
-                (self.checksum, self.catalog) = (checksum, Some(catalog));
-            }
-        } else if !std::mem::replace(&mut self.has_warned_of_release, true) {
-            job.note(
-                "a node of an earlier release answers, so changes of leases, users and roles are only in the next full backup; upgrade that node",
-            );
+        if before == Trend::Behind || matches!(self.clock.trend, Trend::Behind | Trend::Set) {
+            self.untimed_through = poll.revision;
         }
-        Ok(poll)
-    }
-
-    /// Stores the changes up to a revision.
-    async fn append(&mut self, job: &Job<'_>, revision: Revision, poll: Option<&Poll>) -> Result<(), Halt> {
-        // If a restore has ended the watch, the catalog is that of the restored cluster.
-        let catalog = self.catalog.as_ref().filter(|_| self.feed.failure.is_none());
-        let (to, plaintext) =
-            self.encode(revision, poll, catalog).map_err(|error| Halt::Ended(End::Unwritable(error)))?;
-        let mut encryption = Encryption::begin(&job.recipients)?;
-        let mut content = Vec::from(encryption.convert(plaintext.into()));
-        content.extend_from_slice(&encryption.finish());
-        let witness = poll.map_or(self.witness, |poll| witness(poll, revision));
-        let file = ChangeFile {
-            from: self.end,
-            to,
-            mark: mark::encode(job.recipients.digest(), witness, revision),
-            is_encrypted: job.recipients.any(),
-            bytes: content.len() as u64,
-        };
-        self.feed.during(job.directory.join(&file.name(self.id)).put(content.into())).await?;
-        // Another copy, or a lifecycle rule of the store, may have deleted the chain.
-        if self.has_base && !self.feed.during(job.base(self.id).exists()).await? {
-            return Err(Halt::Ended(End::Incomplete));
+        self.is_in_hole |= self.clock.trend == Trend::Set;
+        self.polled_users = [Some(poll.users), self.polled_users[0]];
+        if self.are_users_changing() || self.users != Some(poll.users % USERS_MODULUS) {
+            (self.users, self.checksum) = (None, None);
         }
-        if catalog.is_some() {
-            self.catalog = None;
-        }
-        (self.end, self.witness) = (to, witness);
-        self.file_due = Instant::now() + Duration::from_millis(IDLE_MAX_MS);
-        self.feed.release(revision);
         Ok(())
     }
 
-    fn encode(
-        &self,
-        revision: Revision,
-        poll: Option<&Poll>,
-        catalog: Option<&BackupCatalog>,
-    ) -> io::Result<(Position, Vec<u8>)> {
-        let mut writer = ChangeWriter::begin(Vec::new(), self.id, self.end)?;
-        let mut time_ms = self.end.time_ms;
-        for pending in self.feed.through(revision) {
-            let revision = pending.changes.revision;
-            // After a clock was ahead, the cluster goes on recording that future time.
-            let received_ms = self.clock.ms_at(pending.received);
-            let is_plausible =
-                |recorded_ms: &u64| recorded_ms.saturating_sub(received_ms) <= RECORDED_AHEAD_MAX_MS;
-            let recorded_ms = poll.and_then(|poll| poll.time_ms(revision)).filter(is_plausible);
-            time_ms = time_ms.max(recorded_ms.unwrap_or(received_ms));
-            writer.revision(Position { revision, time_ms })?;
-            pending.changes.events.iter().try_for_each(|event| add(&mut writer, event))?;
+    /// Whether only another poll can show which users the last one's revision had.
+    pub(super) fn are_users_changing(&self) -> bool {
+        self.polled_users[0] != self.polled_users[1]
+    }
+
+    /// The next file after an observed poll. `pending` has all changes from the end up to `seen`.
+    pub(super) fn draft(&self, poll: &Poll, pending: &VecDeque<Pending>, seen: Revision) -> Draft {
+        let limit = seen.min(poll.reach()).max(self.end.revision);
+        let available = pending.iter().take_while(|it| it.changes.revision <= limit);
+        let mut times: Vec<_> = available.map(|it| self.time_ms(poll, it)).collect();
+        let is_hole = self.is_in_hole || times.first() == Some(&None);
+        // A hole ends with the first revision that has a time, and a timed file before the first one that has none.
+        let turn = times.iter().position(|time| time.is_some() == is_hole);
+        let count = turn.map_or(times.len(), |turn| turn + usize::from(is_hole));
+        let revision = if turn.is_some() { pending[count - 1].changes.revision } else { limit };
+        times.truncate(count);
+        let is_complete = turn.is_none() && revision >= poll.revision;
+        let is_dated = is_complete && self.clock.is_certain();
+        let reading_ms = match is_hole {
+            // The poll's revision can have been written after its reading.
+            true => self.clock.ms_at(poll.reading.received).next_multiple_of(SECOND_MS),
+            false => poll.reading.ms,
+        };
+        let known_ms = times.last().copied().flatten().max(is_dated.then_some(reading_ms));
+        let time_ms = known_ms.unwrap_or(self.end.time_ms);
+        let are_users_known = is_dated && !self.are_users_changing() && poll.catalog.is_some();
+        let digest = self.users.or(are_users_known.then_some(poll.users % USERS_MODULUS));
+        Draft {
+            kind: if is_hole { Kind::Untimed } else { Kind::Timed },
+            times_ms: times.into_iter().map(|time| time.unwrap_or(time_ms)).collect(),
+            users: Users { may_differ: self.users.is_none(), digest },
+            witness: witness(poll, revision),
+            catalog: poll.catalog.clone().filter(|(checksum, _)| Some(*checksum) != self.checksum),
+            ends_in_hole: is_hole && known_ms.is_none(),
+            is_complete,
+            ..Draft::between(self.id, self.end, Position { revision, time_ms })
         }
-        if let Some(poll) = poll.filter(|poll| revision >= poll.revision) {
-            time_ms = time_ms.max(poll.clock.read_ms);
+    }
+
+    /// The file with the last changes of a cluster that does not answer, and may never again.
+    pub(super) fn provisional(&self, pending: &VecDeque<Pending>, seen: Revision, now: Instant) -> Draft {
+        let times_ms: Vec<_> = pending.iter().map(|it| self.clock.ms_at(it.received)).collect();
+        let time_ms = times_ms.last().copied().unwrap_or(self.clock.ms_at(now));
+        Draft { times_ms, ..Draft::between(self.id, self.end, Position { revision: seen, time_ms }) }
+    }
+
+    /// Moves the end past the file of [`Self::draft`].
+    pub(super) fn stored(&mut self, draft: &Draft, file: &ChangeFile) {
+        assert!(file.from == self.end && file.is_final(), "a chain is continued from its end");
+        (self.end, self.witness, self.is_in_hole) = (file.to, draft.witness, draft.ends_in_hole);
+        self.users = draft.users.digest;
+        self.checksum = draft.catalog.as_ref().map(|(checksum, _)| *checksum).or(self.checksum);
+    }
+
+    fn time_ms(&self, poll: &Poll, pending: &Pending) -> Option<u64> {
+        if poll.times.is_none() {
+            return self.clock.is_certain().then(|| self.clock.ms_at(pending.received));
         }
-        let to = writer.finish(Position { revision, time_ms }, catalog)?;
-        Ok((to, std::mem::take(writer.get_mut())))
+        // After a clock was ahead, the log goes on recording that future time.
+        let latest_ms = self.clock.ms_at(poll.reading.received).saturating_add(SKEW_MAX_MS);
+        let possible_ms = self.end.time_ms.saturating_sub(EARLY_MAX_MS)..=latest_ms;
+        let revision = pending.changes.revision;
+        poll.time_ms(revision).filter(|ms| revision > self.untimed_through && possible_ms.contains(ms))
     }
 }
 
 fn witness(poll: &Poll, revision: Revision) -> Option<Witness> {
     poll.time_ms(revision).map(|time_ms| Witness::new(revision, time_ms))
-}
-
-/// Reports the last round, and asks for the next one. The catalog comes last, so it has the leases of all polled revisions.
-async fn ask(
-    client: &KvClient,
-    complete_at: Option<Instant>,
-    from: Revision,
-    checksum: Option<u32>,
-) -> Result<(Poll, Option<CatalogForm>), ClientError> {
-    if let Some(complete_at) = complete_at {
-        // Its short timeout also moves the client away from a member that hangs. The poll reports any lasting failure.
-        client.report_backup_chain(complete_at.elapsed()).await.ok();
-    }
-    let poll = Poll::take(client, from).await?;
-    Ok((poll, if_served(client.backup_catalog(checksum).await)?))
-}
-
-fn add(writer: &mut ChangeWriter<Vec<u8>>, event: &Event) -> io::Result<()> {
-    let kv = event.kv.as_ref().expect("an event has a key");
-    match event.r#type() {
-        EventType::Delete => writer.delete(&kv.key),
-        EventType::Put => writer.put(&BackupRow {
-            key: &kv.key,
-            create_revision: kv.create_revision.into(),
-            mod_revision: kv.mod_revision.into(),
-            version: kv.version.cast_unsigned(),
-            lease: kv.lease.cast_unsigned(),
-            // A restore takes it from the catalogs.
-            lease_ttl_s: 0,
-            value: &kv.value,
-        }),
-    }
 }

@@ -41,6 +41,15 @@ impl Download {
         Ok(Some(content))
     }
 
+    /// Visits an object's chunks on the caller's runtime.
+    pub async fn visit(object: Object, mut visit: impl AsyncFnMut(&[u8])) -> Result<(), StorageError> {
+        let stream = Stream { object, state: Cell::default() };
+        while let Some(chunk) = stream.next().await? {
+            visit(&chunk).await;
+        }
+        Ok(())
+    }
+
     /// No other runtime may have used the object's connections, because that one is blocked while this reads.
     pub fn start(object: Object) -> io::Result<Self> {
         let (sender, chunks) = mpsc::sync_channel(CHUNKS_AHEAD_MAX_COUNT);

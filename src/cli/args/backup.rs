@@ -33,6 +33,9 @@ pub struct BackupArgs {
     #[arg(long, value_name = "DURATION", value_parser = super::duration::chain_length)]
     #[arg(requires = "follow", conflicts_with_all = ["check", "list", "force", "at", "rev"])]
     pub full_every: Option<Duration>,
+    /// With --follow, start a new chain at once. SIGUSR1 does the same to a running command
+    #[arg(long, requires = "follow", conflicts_with_all = ["check", "list", "force", "at", "rev"])]
+    pub new_chain: bool,
     /// Once the backup is stored, delete this cluster's older backups in the directory, so that COUNT remain. With
     /// --follow, it counts chains
     #[arg(long, value_name = "COUNT", conflicts_with_all = ["check", "list"], value_parser = value_parser!(u32).range(1..))]

@@ -2,14 +2,15 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use aspen_backup::chain::{self, Report};
+use aspen_backup::chain::{self, Checked, Report};
 use aspen_backup::error::chain::{Fault, describe, first, time};
 use aspen_backup::reader::check_file;
 use aspen_backup::source::Source;
 use bytesize::ByteSize;
 use indicatif::HumanDuration;
+use serde_json::json;
 
-use super::WholeForm;
+use super::{WholeForm, holes};
 use crate::args::BackupArgs;
 use crate::error::{CliError, Exit};
 use crate::output::Terminal;
@@ -18,7 +19,7 @@ use crate::output::Terminal;
 pub(crate) fn check(terminal: &mut Terminal<'_>, json: bool, args: &BackupArgs) -> Result<Exit, CliError> {
     let path = &args.file;
     if chain::is_chain(path) {
-        return check_chains(terminal, json, args);
+        return check_directory(terminal, json, args);
     }
     let whole =
         check_file(&Source::new(path, &args.source.access())?.read_once(), &mut |note| terminal.note(note))?;
@@ -39,19 +40,37 @@ pub(crate) fn check(terminal: &mut Terminal<'_>, json: bool, args: &BackupArgs) 
     Ok(Exit::Done)
 }
 
-fn check_chains(terminal: &mut Terminal<'_>, json: bool, args: &BackupArgs) -> Result<Exit, CliError> {
-    let (mut forms, mut printed) = (Vec::new(), Ok(()));
-    let failure = chain::check(&args.file, &args.source.access(), &mut |report| {
-        if json {
-            forms.push(form(report));
-        } else if printed.is_ok() {
-            printed = terminal.line(&line(report));
-        }
-    })?;
-    if json {
-        printed = terminal.json(&serde_json::json!({ "chains": forms }));
-    }
+fn check_directory(terminal: &mut Terminal<'_>, json: bool, args: &BackupArgs) -> Result<Exit, CliError> {
+    let (access, mut chains, mut singles, mut printed) =
+        (args.source.access(), Vec::new(), Vec::new(), Ok(()));
     // A closed output must not hide a fault from the exit code.
+    let mut print = |line: String| {
+        if !json && printed.is_ok() {
+            printed = terminal.line(&line);
+        }
+    };
+    let Checked { holes, mut failure, backups } = chain::check(&args.file, &access, &mut |report| {
+        print(line(report));
+        chains.push(form(report));
+    })?;
+    holes.iter().map(holes::line).for_each(&mut print);
+    for path in &backups {
+        match Source::new(path, &access).and_then(|source| check_file(&source, &mut |_| {})) {
+            Ok(whole) => {
+                print(format!("{} is intact: {}", path.display(), whole.describe()));
+                singles.push(json!(WholeForm::new(&whole, path)));
+            }
+            Err(error) => {
+                print(error.to_string());
+                singles.push(json!({ "file": path, "fault": error.to_string() }));
+                failure.get_or_insert(error);
+            }
+        }
+    }
+    if json {
+        let holes = Vec::from_iter(holes.iter().map(holes::form));
+        printed = terminal.json(&json!({ "chains": chains, "holes": holes, "backups": singles }));
+    }
     let printed = printed.and_then(|()| terminal.flush());
     failure.map_or(printed.map(|()| Exit::Done), |error| Err(error.into()))
 }
@@ -66,13 +85,14 @@ fn line(report: &Report<'_>) -> String {
     match &report.fault {
         None => format!("{} is intact: {span}, {}", report.name, ByteSize(report.chain.bytes())),
         Some(Fault::NoBase { .. }) => format!("{} has no full backup: {span}", report.name),
+        Some(Fault::Locked(reason)) => format!("{} was not checked: {reason}", report.name),
         Some(fault) => format!("{} is broken: {span}; {fault}", report.name),
     }
 }
 
 fn form(report: &Report<'_>) -> serde_json::Value {
     let id = report.chain.id;
-    serde_json::json!({
+    json!({
         "chain": report.name,
         "cluster_id": id.cluster_id.to_string(),
         "first_revision": id.base.revision,

@@ -6,9 +6,10 @@ use std::time::Duration;
 use aspen_backup::destination::Destination;
 use aspen_backup::encryption::{Encryption, Recipients};
 use aspen_backup::error::storage::StorageError;
-use aspen_backup::follow::{self, Job, Line};
+use aspen_backup::follow::{self, Line, Settings};
 use aspen_client::{KvClient, printable};
 use serde_json::json;
+use tokio::signal::unix::{SignalKind, signal};
 
 use super::stop_signal;
 use crate::args::BackupArgs;
@@ -31,15 +32,16 @@ pub(crate) async fn run(
     // Keys that cannot be combined are refused before the cluster is awaited.
     Encryption::begin(&recipients)?;
     let terminal = RefCell::new(terminal);
-    let job = Job {
+    let settings = Settings {
         client,
         directory: Destination::new(&args.file, &args.source.access().s3)?.into_directory(),
         recipients,
         keep: args.keep,
         full_every: args.full_every.unwrap_or(Duration::from_secs(FULL_EVERY_S)),
+        new_chain: args.new_chain,
         output: &|line| print(&mut terminal.borrow_mut(), json, line),
     };
-    follow::run(&job, Box::pin(stop_signal()?)).await?;
+    follow::run(settings, Box::pin(stop_signal()?), signal(SignalKind::user_defined1())?).await?;
     Ok(Exit::Done)
 }
 

@@ -1,12 +1,13 @@
 //! `aspen backup --list`: the backups and chains in a directory, by their names alone.
 
-use aspen_backup::chain::{self, Chain};
+use aspen_backup::chain::{self, Chain, Hole};
 use aspen_backup::destination::Destination;
 use aspen_backup::retention::{self, Name};
 use bytesize::ByteSize;
 use chrono::{DateTime, SecondsFormat};
 use serde_json::json;
 
+use super::holes;
 use crate::args::BackupArgs;
 use crate::error::{CliError, Exit};
 use crate::output::Terminal;
@@ -19,13 +20,14 @@ pub(crate) async fn list(
 ) -> Result<Exit, CliError> {
     let directory = Destination::new(&args.file, &args.source.access().s3)?.into_directory();
     let (backups, chains) = (retention::list(&directory).await?, chain::list(&directory).await?);
+    let holes = chain::holes(&Vec::from_iter(chains.iter().map(Chain::without_truncated)));
     let path = |name: &str| directory.join(name).path().display().to_string();
     if json {
         let backups = backups.iter().map(|(name, bytes)| {
             let cluster_id = name.cluster_id.map(|id| id.to_string());
             json!({ "file": path(&name.text), "cluster_id": cluster_id, "bytes": bytes })
         });
-        let chains = chains.iter().map(|chain| chain_form(chain, &path(&chain::stem(chain.id))));
+        let chains = chains.iter().map(|chain| chain_form(chain, &path(&chain::stem(chain.id)), &holes));
         terminal.json(&backups.chain(chains).collect::<Vec<_>>())?;
         return Ok(Exit::Done);
     }
@@ -36,6 +38,7 @@ pub(crate) async fn list(
     if !chains.is_empty() {
         let rows = chains.iter().map(|chain| chain_row(chain, path(&chain::stem(chain.id))));
         terminal.table(&["CHAIN", "FROM", "TO", "SIZE"], rows)?;
+        holes.iter().try_for_each(|hole| terminal.line(&holes::line(hole)))?;
     } else if backups.is_empty() {
         terminal
             .note(&format!("there are no backups with generated names in {}", directory.path().display()));
@@ -43,8 +46,8 @@ pub(crate) async fn list(
     Ok(Exit::Done)
 }
 
-fn chain_form(chain: &Chain, path: &str) -> serde_json::Value {
-    let (from, to) = (chain.id.base, chain.end());
+fn chain_form(chain: &Chain, path: &str, holes: &[Hole]) -> serde_json::Value {
+    let (from, to) = (chain.id.base, chain.without_truncated().end());
     json!({
         "file": path,
         "cluster_id": chain.id.cluster_id.to_string(),
@@ -55,6 +58,7 @@ fn chain_form(chain: &Chain, path: &str) -> serde_json::Value {
             "to_revision": to.revision.0,
             "to_ms": to.time_ms,
             "is_complete": chain.is_complete(),
+            "holes": Vec::from_iter(holes.iter().filter(|hole| hole.chain == chain.id).map(holes::form)),
         },
     })
 }
@@ -65,8 +69,11 @@ fn chain_row(chain: &Chain, path: String) -> Vec<String> {
         let time = DateTime::from_timestamp(second.cast_signed(), 0).unwrap_or_default();
         time.to_rfc3339_opts(SecondsFormat::Secs, true)
     };
-    let (from, to) = (time(chain.id.base.time_ms.div_ceil(1_000)), time(chain.end().time_ms / 1_000));
-    let to = match chain.base {
+    let last = chain.last_restorable();
+    let (from, to) =
+        (time(chain.id.base.time_ms.div_ceil(1_000)), time(last.unwrap_or_default().time_ms / 1_000));
+    let to = match last {
+        None if chain.base.is_some() => "truncated full backup".to_owned(),
         None => "no full backup".to_owned(),
         Some(_) if chain.is_complete() && to < from => "less than a second".to_owned(),
         Some(_) if chain.is_complete() => to,

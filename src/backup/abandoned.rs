@@ -1,0 +1,21 @@
+//! Cleans up after commands that were killed.
+
+use crate::chain;
+use crate::destination::Destination;
+use crate::partial::{self, PARTIAL};
+use crate::retention::{Name, PREFIX};
+
+/// Removes the incomplete files that killed backups have left in a directory. A failure must not prevent the next backup,
+/// so it is ignored.
+pub async fn remove(directory: &Destination) {
+    let Destination::File(path) = directory else { return };
+    let remove = |name: &str, _| {
+        if name.strip_suffix(PARTIAL).is_some_and(|name| Name::parse(name).is_some() || chain::is_name(name))
+        {
+            partial::remove_if_abandoned(&path.join(name)).ok();
+        }
+    };
+    for prefix in [PREFIX, chain::PREFIX] {
+        directory.list(prefix, remove).await.ok();
+    }
+}

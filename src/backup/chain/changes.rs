@@ -1,0 +1,137 @@
+//! Lists the changes in the chains of a directory, in the order of their revisions.
+//!
+//! # Invariants
+//! - Each change comes once, and revisions that no chain has are reported.
+//! - Memory holds one chunk of a file, and the wanted keys of one revision.
+
+use std::collections::HashSet;
+use std::ops::ControlFlow;
+use std::path::Path;
+
+use aspen_model::Revision;
+use aspen_store::backup::BackupRow;
+
+use super::base::BaseReader;
+use super::directory::Directory;
+use super::listing::Chain;
+use super::name::stem;
+use super::replay::{Change, Replay};
+use super::target::Stop;
+use crate::access::Access;
+use crate::error::Error;
+use crate::error::chain::{ChainError, Fault};
+use crate::progress::byte_bar;
+
+/// A step of a listing.
+pub enum Entry<'e> {
+    /// The listing continues from the full backup of this revision, because no chain has the changes just before it. Its
+    /// rows follow. `fault` is the reason if a file was unusable.
+    Base {
+        revision: Revision,
+        fault: Option<Fault>,
+    },
+    Row(BackupRow<'e>),
+    Change(Change<'e>),
+}
+
+/// Which changes are listed.
+#[derive(Clone, Copy)]
+pub struct Query<'q> {
+    pub is_wanted: &'q dyn Fn(&[u8]) -> bool,
+    /// With 0, the listing begins with the oldest full backup.
+    pub after: Revision,
+    /// The listing ends with this revision, or else with the chains.
+    pub through: Revision,
+}
+
+type Visit<'v> = &'v mut dyn FnMut(Entry<'_>) -> ControlFlow<()>;
+
+/// Returns the last revision that was read. If `visit` breaks, the error is [`Error::Stopped`].
+pub fn changes(path: &Path, access: &Access, query: Query<'_>, visit: Visit<'_>) -> Result<Revision, Error> {
+    let (mut directory, mut chains) = Directory::of_one_cluster(path, access)?;
+    let through = query.through.min(Chain::newest(&chains).revision);
+    chains.retain(|chain| chain.extent().revision >= query.after && chain.id.base.revision <= through);
+    ensure_one_history(&directory, &chains)?;
+    let mut listing =
+        Listing { query, visit, reached: query.after, begun: (query.after, HashSet::new()), fault: None };
+    while listing.reached < through && !chains.is_empty() {
+        // The last chain that has begun needs the fewest files. They are ordered by their first revisions.
+        let index = chains.iter().rposition(|chain| chain.id.base.revision <= listing.reached).unwrap_or(0);
+        match listing.read(&mut directory, chains.remove(index)) {
+            Err(Error::Chain(ChainError::Broken { fault, last })) => {
+                listing.reached = listing.reached.max(last.unwrap_or_default().revision);
+                listing.fault = Some((fault, last));
+            }
+            result => result?,
+        }
+    }
+    match listing.fault {
+        Some((fault, last)) if listing.reached < through => Err(ChainError::Broken { fault, last }.into()),
+        _ => Ok(listing.reached.min(through)),
+    }
+}
+
+/// After a rollback, two chains have different changes under the same revisions.
+fn ensure_one_history(directory: &Directory, chains: &[Chain]) -> Result<(), ChainError> {
+    for chain in chains {
+        if let Some(other) =
+            chain.out_of_order(chains).filter(|it| it.extent().revision > chain.id.base.revision)
+        {
+            let choices = [chain.id, other.id].map(|id| directory.path(&stem(id)).display().to_string());
+            return Err(ChainError::Ambiguous { choices });
+        }
+    }
+    Ok(())
+}
+
+struct Listing<'q, 'v> {
+    query: Query<'q>,
+    visit: Visit<'v>,
+    /// All up to this revision is listed.
+    reached: Revision,
+    /// The last listed revision with its keys. Another file repeats them if their file proves corrupt.
+    begun: (Revision, HashSet<Vec<u8>>),
+    fault: Option<(Fault, Option<aspen_store::backup::Position>)>,
+}
+
+impl Listing<'_, '_> {
+    fn read(&mut self, directory: &mut Directory, mut chain: Chain) -> Result<(), Error> {
+        let last = chain.extent().revision.min(self.query.through);
+        if last <= self.reached {
+            return Ok(());
+        }
+        if chain.id.base.revision > self.reached {
+            let bar = byte_bar("backup", chain.base.map_or(0, |base| base.bytes));
+            let (base, header) = BaseReader::open(directory, &chain, &bar)?;
+            let fault = self.fault.take().map(|(fault, _)| fault);
+            self.emit(Entry::Base { revision: header.revision, fault })?;
+            base.for_each(
+                |row| if (self.query.is_wanted)(row.key) { self.emit(Entry::Row(row)) } else { Ok(()) },
+            )?;
+            self.reached = header.revision;
+        }
+        // The files that repeat provisional ones have the times.
+        let repeated = chain.last_final().map(|file| file.to.revision);
+        chain.changes.retain(|file| file.is_final() || Some(file.to.revision) > repeated);
+        Replay::run(directory, &chain, Stop::at(last), &mut |change| self.add(change))?;
+        (self.reached, self.fault) = (last, None);
+        Ok(())
+    }
+
+    fn add(&mut self, change: Change<'_>) -> Result<(), Error> {
+        if change.revision <= self.reached
+            || change.revision < self.begun.0
+            || !(self.query.is_wanted)(change.key)
+        {
+            return Ok(());
+        }
+        if change.revision > self.begun.0 {
+            self.begun = (change.revision, HashSet::new());
+        }
+        if self.begun.1.insert(change.key.to_vec()) { self.emit(Entry::Change(change)) } else { Ok(()) }
+    }
+
+    fn emit(&mut self, entry: Entry<'_>) -> Result<(), Error> {
+        (self.visit)(entry).continue_value().ok_or(Error::Stopped)
+    }
+}

@@ -1,0 +1,91 @@
+//! How far a chain is read.
+
+use std::fmt;
+
+use aspen_model::Revision;
+use aspen_store::backup::Position;
+
+use super::listing::Chain;
+use super::name::ChangeFile;
+use crate::error::chain::{ChainError, time};
+
+/// The state that is to be restored.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Target {
+    /// The newest one.
+    End,
+    /// The one just before this time, in milliseconds since 1970.
+    Time(u64),
+    Revision(Revision),
+}
+
+impl Target {
+    /// The chains that begin at or before the target. There is at least one.
+    pub(super) fn begun(self, chains: &[Chain]) -> Result<Vec<&Chain>, ChainError> {
+        let begun: Vec<_> = chains.iter().filter(|chain| self.includes(chain.id.base)).collect();
+        if begun.is_empty() {
+            let first = chains.iter().find(|chain| chain.base.is_some()).unwrap_or(&chains[0]);
+            return Err(ChainError::TooEarly { target: self.to_string(), base: first.id.base });
+        }
+        Ok(begun)
+    }
+
+    /// Whether a position is at or before the target.
+    pub(super) fn includes(self, at: Position) -> bool {
+        match self {
+            Self::End => true,
+            Self::Time(time_ms) => at.time_ms < time_ms,
+            Self::Revision(revision) => at.revision <= revision,
+        }
+    }
+
+    /// Whether a position is at or after the target, if the newest state is at `end`.
+    pub(super) fn is_reached(self, at: Position, end: Position) -> bool {
+        match self {
+            Self::End => at >= end,
+            Self::Time(time_ms) => at.time_ms >= time_ms,
+            Self::Revision(revision) => at.revision >= revision,
+        }
+    }
+}
+
+impl fmt::Display for Target {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::End => f.write_str("the end"),
+            Self::Time(time_ms) => f.write_str(&time(*time_ms)),
+            Self::Revision(revision) => write!(f, "revision {revision}"),
+        }
+    }
+}
+
+/// A target with its revision. Keys go by the revision alone, and leases and users also by a time.
+#[derive(Clone, Copy)]
+pub(super) struct Stop {
+    pub(super) target: Target,
+    pub(super) revision: Revision,
+}
+
+impl Stop {
+    pub(super) fn at(revision: Revision) -> Self {
+        Self { target: Target::Revision(revision), revision }
+    }
+
+    pub(super) fn end_of(chain: &Chain) -> Self {
+        Self { target: Target::End, revision: chain.extent().revision }
+    }
+
+    pub(super) fn includes(self, at: Position) -> bool {
+        at.revision <= self.revision && self.target.includes(at)
+    }
+
+    pub(super) fn needs(self, file: &ChangeFile) -> bool {
+        file.from.revision < self.revision || self.includes(file.from)
+    }
+
+    pub(super) fn is_within(self, file: &ChangeFile) -> bool {
+        self.includes(file.from)
+            && file.to.revision >= self.revision
+            && self.target.is_reached(file.to, file.to)
+    }
+}

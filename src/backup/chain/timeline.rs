@@ -1,0 +1,163 @@
+//! The times that the chains of one cluster can restore, and the holes between them, by the names of their files alone.
+//!
+//! # Invariants
+//! - Only a timed file covers a time, or two chains of which one ends at the revision with which the other begins.
+//! - A file that spans a pause of its writer may instead span a jump of the clock. It counts only if no other file
+//!   contradicts it.
+
+use aspen_model::clock::whole_second_ms;
+use aspen_store::backup::{ChainId, Position};
+
+use super::listing::Chain;
+use super::mark::Kind;
+use super::name::ChangeFile;
+use crate::error::chain::Why;
+
+/// A running writer stores a file at least once a minute.
+const UNPAUSED_MAX_MS: u64 = 90_000;
+
+/// How far two writers may disagree about the time of a revision.
+const DISAGREEMENT_MAX_MS: u64 = 10_000;
+
+/// The time after one position, up to and including another.
+#[derive(Clone, Copy)]
+pub(super) struct Span<'c> {
+    pub(super) chain: &'c Chain,
+    pub(super) from: Position,
+    pub(super) to: Position,
+    pub(super) proof: Proof<'c>,
+    /// A chain that has a later revision at an earlier time, or the reverse.
+    pub(super) contradicted_by: Option<ChainId>,
+}
+
+#[derive(Clone, Copy)]
+pub(super) enum Proof<'c> {
+    File(&'c ChangeFile),
+    /// This chain begins at the same revision, so no key has changed.
+    Successor(&'c Chain),
+}
+
+impl Span<'_> {
+    /// Why it does not give the whole state of its times.
+    pub(super) fn flaw(&self) -> Option<Why> {
+        let is_paused = self.to.time_ms > self.from.time_ms + UNPAUSED_MAX_MS;
+        match self.proof {
+            Proof::File(file) if file.mark.kind() != Kind::Timed => Some(Why::Untimed),
+            _ if is_paused && self.contradicted_by.is_some() => Some(Why::Contradicted),
+            Proof::File(file) if file.mark.users().may_differ => Some(Why::Users),
+            _ => None,
+        }
+    }
+
+    pub(super) fn has_keys(&self) -> bool {
+        matches!(self.flaw(), None | Some(Why::Users))
+    }
+}
+
+/// Times that cannot be restored. Those of `from` and after `to` can, unless another hole has them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Hole {
+    /// The chain in or after which it begins.
+    pub chain: ChainId,
+    pub from: Position,
+    pub to: Position,
+    pub why: Why,
+}
+
+/// The spans that no missing file separates from their full backups, ordered by the time of their start.
+pub(super) struct Timeline<'c>(Vec<Span<'c>>);
+
+impl<'c> Timeline<'c> {
+    pub(super) fn new(chains: impl Iterator<Item = &'c Chain>) -> Self {
+        let (chains, mut spans) = (Vec::from_iter(chains.filter(|chain| chain.base.is_some())), Vec::new());
+        for &chain in &chains {
+            let span = |from, to, proof| Span { chain, from, to, proof, contradicted_by: None };
+            spans.push(span(chain.id.base, chain.id.base, Proof::Successor(chain)));
+            let files = chain.linked().filter(|file| file.mark.kind() != Kind::Seal);
+            spans.extend(files.map(|file| span(file.from, file.to, Proof::File(file))));
+            // The time of any other file may be before its last change.
+            if chain.last().is_none_or(|last| matches!(last.mark.kind(), Kind::Timed | Kind::Seal)) {
+                let end = chain.end();
+                let next = chains.iter().find(|it| it.id.base.revision == end.revision && it.id.base > end);
+                spans.extend(next.map(|next| span(end, next.id.base, Proof::Successor(next))));
+            }
+        }
+        find_contradictions(&mut spans);
+        spans.sort_by_key(|span| (span.from.time_ms, span.to.time_ms));
+        Self(spans)
+    }
+
+    /// The spans that contain a time, whatever their flaws.
+    pub(super) fn at(&self, time_ms: u64) -> impl Iterator<Item = &Span<'c>> {
+        self.0.iter().filter(move |span| span.from.time_ms < time_ms && time_ms <= span.to.time_ms)
+    }
+
+    /// The nearest positions before and after a time that no span covers.
+    pub(super) fn around(&self, time_ms: u64) -> (Option<Position>, Option<Position>) {
+        let usable = || self.0.iter().filter(|span| span.has_keys());
+        let before = usable().map(|span| span.to).filter(|at| at.time_ms < time_ms);
+        let after = usable().map(|span| span.from).find(|at| at.time_ms >= time_ms);
+        (before.max_by_key(|at| at.time_ms), after)
+    }
+
+    /// The whole seconds that none of the usable spans covers.
+    fn gaps(&self, is_usable: impl Fn(&Span<'_>) -> bool) -> Vec<Hole> {
+        let Some(last) = self.0.iter().max_by_key(|span| span.to.time_ms) else { return Vec::new() };
+        let (end, mut reached, mut holes) = (Span { from: last.to, ..*last }, &self.0[0], Vec::new());
+        for span in self.0.iter().filter(|span| is_usable(span)).chain([&end]) {
+            let second_ms = whole_second_ms(span.from.time_ms);
+            if second_ms > reached.to.time_ms {
+                holes.push(Hole {
+                    chain: reached.chain.id,
+                    from: reached.to,
+                    to: span.from,
+                    why: self.why(second_ms),
+                });
+            }
+            if span.to.time_ms >= reached.to.time_ms {
+                reached = span;
+            }
+        }
+        holes
+    }
+
+    pub(super) fn why(&self, time_ms: u64) -> Why {
+        self.at(time_ms).filter_map(Span::flaw).max().unwrap_or(Why::Unwritten)
+    }
+}
+
+fn find_contradictions(spans: &mut [Span<'_>]) {
+    let timed = spans.iter().filter(|span| span.has_keys());
+    let mut points: Vec<_> = timed.map(|span| (span.to, span.chain.id)).collect();
+    points.sort_unstable();
+    // The latest time up to each point, and the earliest from it on.
+    let mut latest: Vec<_> = points.iter().map(|(at, chain)| (at.time_ms, *chain)).collect();
+    let mut earliest = latest.clone();
+    for index in 1..points.len() {
+        let mirrored = points.len() - 1 - index;
+        latest[index] = latest[index].max(latest[index - 1]);
+        earliest[mirrored] = earliest[mirrored].min(earliest[mirrored + 1]);
+    }
+    for span in spans {
+        let lower = latest[..points.partition_point(|(at, _)| at.revision < span.from.revision)].last();
+        let higher = earliest.get(points.partition_point(|(at, _)| at.revision <= span.to.revision));
+        let lower = lower.filter(|(ms, _)| *ms > span.from.time_ms + DISAGREEMENT_MAX_MS);
+        let higher = higher.filter(|(ms, _)| ms + DISAGREEMENT_MAX_MS < span.to.time_ms);
+        span.contradicted_by = lower.or(higher).map(|(_, chain)| *chain);
+    }
+}
+
+/// The holes of each cluster's chains, the earliest first.
+pub fn holes(chains: &[Chain]) -> Vec<Hole> {
+    let mut all = Vec::new();
+    for cluster_id in std::collections::BTreeSet::from_iter(chains.iter().map(|chain| chain.id.cluster_id)) {
+        let timeline = Timeline::new(chains.iter().filter(|chain| chain.id.cluster_id == cluster_id));
+        let of_keys = timeline.gaps(|span| span.has_keys());
+        let wider =
+            timeline.gaps(|span| span.flaw().is_none()).into_iter().filter(|hole| !of_keys.contains(hole));
+        all.extend(wider.map(|hole| Hole { why: Why::Users, ..hole }));
+        all.extend(of_keys);
+    }
+    all.sort_by_key(|hole| hole.from.time_ms);
+    all
+}

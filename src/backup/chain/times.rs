@@ -1,0 +1,116 @@
+//! Finds the revision that a cluster had at a time, or says why its chains do not know it.
+
+use std::cmp::Reverse;
+use std::path::Path;
+
+use aspen_model::Revision;
+use aspen_model::clock::SECOND_MS;
+use aspen_store::backup::ChangeRow;
+use indicatif::ProgressBar;
+
+use super::base::{BaseReader, change_error, fault_of, open_changes};
+use super::directory::Directory;
+use super::listing::Chain;
+use super::name::{ChangeFile, stem};
+use super::target::Target;
+use super::timeline::{Proof, Span, Timeline};
+use crate::access::Access;
+use crate::error::Error;
+use crate::error::chain::{ChainError, Fault, Why, time};
+use crate::progress::Notes;
+
+/// The newest revision before a time, by the chains that `path` names.
+pub fn revision_at(path: &Path, access: &Access, time_ms: u64, notes: Notes<'_>) -> Result<Revision, Error> {
+    let (mut directory, chains) = Directory::of_one_cluster(path, access)?;
+    Target::Time(time_ms).begun(&chains)?;
+    Ok(resolve(&mut directory, &chains, time_ms, notes)?[0].1)
+}
+
+/// The answer of each chain that has one, the best first. There is at least one.
+pub(super) fn resolve<'c>(
+    directory: &mut Directory,
+    chains: &'c [Chain],
+    time_ms: u64,
+    notes: Notes<'_>,
+) -> Result<Vec<(Span<'c>, Revision)>, Error> {
+    let timeline = Timeline::new(chains.iter());
+    let mut spans: Vec<_> = timeline.at(time_ms).filter(|span| span.has_keys()).copied().collect();
+    spans
+        .sort_by_key(|span| (span.flaw(), matches!(span.proof, Proof::Successor(_)), Reverse(span.chain.id)));
+    let Some(best) = spans.first() else { return Err(explain(directory, chains, &timeline, time_ms).into()) };
+    let name = |id| directory.path(&stem(id)).display().to_string();
+    if let Some(contradicting) = spans.iter().find_map(|span| span.contradicted_by) {
+        let is_apart =
+            |it: &&Span<'_>| it.to.revision < best.from.revision || it.from.revision > best.to.revision;
+        if let Some(other) = spans.iter().filter(is_apart).find(|other| other.chain.id != best.chain.id) {
+            return Err(ChainError::Ambiguous { choices: [name(best.chain.id), name(other.chain.id)] }.into());
+        }
+        notes(&format!(
+            "warning: the times of {} contradict those around {}, so a clock was wrong or the cluster was rolled back. Check the revision with `aspen history`",
+            name(contradicting),
+            time(time_ms)
+        ));
+    }
+    let (mut found, mut failure) = (Vec::<(Span<'c>, Revision)>::new(), None);
+    for span in spans {
+        match span.proof {
+            _ if found.iter().any(|(other, _)| other.chain.id == span.chain.id) => {}
+            Proof::Successor(_) => found.push((span, span.from.revision)),
+            Proof::File(file) => match search(directory, span.chain, file, time_ms, notes) {
+                Ok(revision) => found.push((span, revision)),
+                Err(error) => failure = failure.or(Some((span.chain, file, error))),
+            },
+        }
+    }
+    let Some((chain, file, error)) = failure.filter(|_| found.is_empty()) else { return Ok(found) };
+    // A wrong key is no fault of the file.
+    BaseReader::open(directory, chain, &ProgressBar::hidden())?;
+    let fault = fault_of(&directory.path(&file.name(chain.id)), error)?;
+    Err(ChainError::Broken { fault, last: Some(file.from) }.into())
+}
+
+fn search(
+    directory: &mut Directory,
+    chain: &Chain,
+    file: &ChangeFile,
+    time_ms: u64,
+    notes: Notes<'_>,
+) -> Result<Revision, Error> {
+    let (path, mut reader) = open_changes(directory, chain.id, file, &ProgressBar::hidden())?;
+    let (mut revision, mut is_of_receipt) = (file.from.revision, false);
+    while let Some(row) = reader.next_row().map_err(|error| change_error(&path, error))? {
+        let ChangeRow::Revision(at) = row else { continue };
+        // The log has whole seconds, which a writer raises if they are before the file's start.
+        is_of_receipt |= !at.time_ms.is_multiple_of(SECOND_MS) && at.time_ms != file.from.time_ms + 1;
+        if at.time_ms < time_ms {
+            revision = at.revision;
+        }
+    }
+    if is_of_receipt {
+        notes(&format!(
+            "warning: revisions {} to {} have the times at which the backup command received them, which can be much later than they were written. Check the result, or pass a revision",
+            file.from.revision.next(),
+            file.to.revision
+        ));
+    }
+    Ok(revision)
+}
+
+fn explain(directory: &Directory, chains: &[Chain], timeline: &Timeline<'_>, time_ms: u64) -> ChainError {
+    let (target, (last, next)) = (time(time_ms), timeline.around(time_ms));
+    let mut spanning =
+        chains.iter().filter(|it| it.id.base.time_ms < time_ms && time_ms <= it.extent().time_ms);
+    let fault = spanning.find_map(|chain| {
+        if chain.base.is_none() {
+            return Some(Fault::NoBase { chain: directory.path(&stem(chain.id)) });
+        }
+        let end = chain.end();
+        let after_gap = chain.changes.iter().find(|file| end.time_ms < time_ms && !end.includes(file.from));
+        after_gap.map(|file| Fault::Gap { next: directory.path(&file.name(chain.id)) })
+    });
+    match (timeline.why(time_ms), fault) {
+        (Why::Unwritten, Some(fault)) => ChainError::Broken { fault, last },
+        (Why::Unwritten, None) if next.is_none() => ChainError::NotCovered { target, last },
+        (why, _) => ChainError::Hole { target, why, last, next },
+    }
+}

@@ -1,0 +1,100 @@
+//! The cluster's clock as a writer knows it: a reading, continued by this machine's monotonic clock.
+//!
+//! # Invariants
+//! A reading that contradicts the earlier ones counts only once further readings have agreed with it for `DOUBT_MS`.
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+/// How far two members' readings may differ. Each is within a second of the median.
+pub(super) const SKEW_MAX_MS: u64 = 2_500;
+
+/// A member that has just started can answer with its own wrong clock for some seconds.
+const DOUBT_MS: u64 = 15_000;
+
+/// The time that a member has read between two instants.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Reading {
+    pub(super) ms: u64,
+    pub(super) sent: Instant,
+    pub(super) received: Instant,
+}
+
+impl Reading {
+    /// The earliest time that the same clock can show at an instant.
+    fn min_ms_at(self, instant: Instant) -> u64 {
+        continued(self.ms, self.received, instant)
+    }
+
+    fn max_ms_at(self, instant: Instant) -> u64 {
+        continued(self.ms, self.sent, instant)
+    }
+
+    fn trend_of(self, later: Self) -> Trend {
+        if later.ms > self.max_ms_at(later.received).saturating_add(SKEW_MAX_MS) {
+            Trend::Ahead
+        } else if later.ms.saturating_add(SKEW_MAX_MS) < self.min_ms_at(later.sent) {
+            Trend::Behind
+        } else {
+            Trend::Steady
+        }
+    }
+}
+
+fn continued(ms: u64, from: Instant, to: Instant) -> u64 {
+    let time = Duration::from_millis(ms) + to.saturating_duration_since(from);
+    u64::try_from(time.saturating_sub(from.saturating_duration_since(to)).as_millis()).unwrap_or(u64::MAX)
+}
+
+/// How a reading relates to the trusted ones.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Trend {
+    Steady,
+    Ahead,
+    Behind,
+    /// The cluster's clock was set, and this is the first trusted reading since.
+    Set,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Clock {
+    trusted: Reading,
+    /// The first of the readings that contradict it, and agree with each other.
+    doubted: Option<Reading>,
+    /// Of the last reading.
+    pub(super) trend: Trend,
+}
+
+impl Clock {
+    pub(super) fn new(trusted: Reading) -> Self {
+        Self { trusted, doubted: None, trend: Trend::Steady }
+    }
+
+    /// The latest time that the cluster's clock can show at an instant.
+    pub(super) fn ms_at(self, instant: Instant) -> u64 {
+        self.trusted.max_ms_at(instant)
+    }
+
+    /// Whether the last reading counts.
+    pub(super) fn is_certain(self) -> bool {
+        self.doubted.is_none()
+    }
+
+    pub(super) fn observe(&mut self, reading: Reading) {
+        self.trend = self.trusted.trend_of(reading);
+        let first =
+            self.doubted.take().filter(|first| first.trend_of(reading) == Trend::Steady).unwrap_or(reading);
+        if self.trend == Trend::Steady {
+            // A slow reply is an imprecise reading, and must not replace a better one.
+            let delay = |it: Reading| it.received - it.sent;
+            if delay(reading) <= delay(self.trusted).max(Duration::from_millis(SKEW_MAX_MS)) {
+                self.trusted = reading;
+            }
+        } else if reading.sent >= first.received + Duration::from_millis(DOUBT_MS) {
+            (self.trusted, self.trend) = (reading, Trend::Set);
+        } else {
+            self.doubted = Some(first);
+        }
+    }
+}

@@ -1,0 +1,104 @@
+//! A change file that is decided on, and its encoding.
+
+use std::collections::VecDeque;
+use std::io;
+
+use aspen_model::{Event, EventType};
+use aspen_store::backup::{BackupRow, ChainId, ChangeWriter, Position};
+use bytes::Bytes;
+
+use super::feed::Pending;
+use super::poll::Catalog;
+use crate::chain::ChangeFile;
+use crate::chain::mark::{Kind, Mark, Sum, Users, Witness};
+use crate::encryption::{Encryption, Recipients};
+
+pub(super) struct Draft {
+    pub(super) chain: ChainId,
+    pub(super) from: Position,
+    pub(super) to: Position,
+    pub(super) kind: Kind,
+    /// The times of the first pending revisions, which are the file's.
+    pub(super) times_ms: Vec<u64>,
+    pub(super) users: Users,
+    pub(super) witness: Option<Witness>,
+    pub(super) catalog: Option<Catalog>,
+    /// Whether the last revision may have been written after the time of `to`.
+    pub(super) ends_in_hole: bool,
+    /// Whether the poll leaves nothing for another file.
+    pub(super) is_complete: bool,
+}
+
+impl Draft {
+    /// A file that vouches for no time and no users.
+    pub(super) fn between(chain: ChainId, from: Position, to: Position) -> Self {
+        Self {
+            chain,
+            from,
+            to,
+            kind: Kind::Provisional,
+            times_ms: Vec::new(),
+            users: Users::UNKNOWN,
+            witness: None,
+            catalog: None,
+            ends_in_hole: true,
+            is_complete: false,
+        }
+    }
+
+    /// Whether it has more than the proof that nothing has changed.
+    pub(super) fn has_news(&self) -> bool {
+        let ends_hole = self.kind == Kind::Untimed && !self.ends_in_hole;
+        self.to.revision > self.from.revision || (self.is_complete && (self.catalog.is_some() || ends_hole))
+    }
+
+    /// The file's name, and its bytes as they are stored.
+    pub(super) fn encode(
+        &self,
+        pending: &VecDeque<Pending>,
+        recipients: &Recipients,
+    ) -> io::Result<(ChangeFile, Bytes)> {
+        let mut writer = ChangeWriter::begin(Vec::new(), self.chain, self.from)?;
+        for (Pending { changes, .. }, &time_ms) in pending.iter().zip(&self.times_ms) {
+            writer.revision(Position { revision: changes.revision, time_ms })?;
+            changes.events.iter().try_for_each(|event| add(&mut writer, event))?;
+        }
+        let to = writer.finish(self.to, self.catalog.as_ref().map(|(_, catalog)| &**catalog))?;
+        let mut encryption = Encryption::begin(recipients).map_err(io::Error::other)?;
+        let mut content = Vec::from(encryption.convert(std::mem::take(writer.get_mut()).into()));
+        content.extend_from_slice(&encryption.finish());
+        let mark = Mark::new(self.kind, Sum::default().with(&content), self.users, self.witness);
+        let file = ChangeFile {
+            from: self.from,
+            to,
+            mark,
+            is_encrypted: recipients.any(),
+            bytes: content.len() as u64,
+        };
+        Ok((file, content.into()))
+    }
+}
+
+/// The file whose name describes a chain's full backup.
+pub(super) fn seal(chain: ChainId, base: Sum, recipients: &Recipients) -> io::Result<(ChangeFile, Bytes)> {
+    let (file, content) =
+        Draft::between(chain, chain.base, chain.base).encode(&VecDeque::new(), recipients)?;
+    Ok((ChangeFile { mark: Mark::seal(base, recipients.digest()), ..file }, content))
+}
+
+fn add(writer: &mut ChangeWriter<Vec<u8>>, event: &Event) -> io::Result<()> {
+    let kv = event.kv.as_ref().expect("an event has a key");
+    match event.r#type() {
+        EventType::Delete => writer.delete(&kv.key),
+        EventType::Put => writer.put(&BackupRow {
+            key: &kv.key,
+            create_revision: kv.create_revision.into(),
+            mod_revision: kv.mod_revision.into(),
+            version: kv.version.cast_unsigned(),
+            lease: kv.lease.cast_unsigned(),
+            // A restore takes it from the catalogs.
+            lease_ttl_s: 0,
+            value: &kv.value,
+        }),
+    }
+}

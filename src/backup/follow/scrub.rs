@@ -1,0 +1,120 @@
+//! Finds out whether the chain that is being written can still be restored: often from a listing, and slowly from the files.
+//!
+//! # Invariants
+//! - It needs no secret key, because the names have the sizes and checksums.
+//! - A store that does not answer proves nothing.
+
+use std::cell::Cell;
+use std::time::Duration;
+
+use aspen_store::backup::{ChainId, Position};
+use tokio::time::{Instant, sleep};
+
+use super::job::Job;
+use super::tail::End;
+use crate::chain::mark::{Kind, Sum};
+use crate::chain::{self, Chain};
+use crate::error::storage::{Failure, StorageError};
+
+/// Pause between two listings. It grows by a millisecond for each file, because S3 charges for each thousand.
+const LIST_PAUSE_MIN_MS: u64 = 10_000;
+
+/// With the confirmation and the listings themselves, a fault is found within a minute.
+const LIST_PAUSE_MAX_MS: u64 = 40_000;
+
+/// Time after which a second listing must show a fault too. Some stores list a new object with a delay.
+const CONFIRM_PAUSE_MS: u64 = 3_000;
+
+/// The rate at which files are read.
+const READ_BYTES_PER_S: f64 = 4.0 * 1024.0 * 1024.0;
+
+/// Pause after each file.
+const FILE_PAUSE_MS: u64 = 100;
+
+/// The pause before a pass is this many times as long as the last pass, within limits, because downloads can cost money.
+const PASS_PAUSE_FACTOR: u32 = 50;
+const PASS_PAUSE_MIN: Duration = Duration::from_secs(15);
+const PASS_PAUSE_MAX: Duration = Duration::from_secs(12 * 3_600);
+
+/// A fault, and the last position that can be restored in spite of it.
+pub(super) type Break = (End, Option<Position>);
+
+/// Returns the first fault of a chain, whose writer has stored all up to `end`.
+pub(super) async fn run(job: &Job<'_>, id: ChainId, end: &Cell<Position>) -> Break {
+    tokio::select! {
+        found = keep_listing(job, id, end) => found,
+        found = keep_reading(job, id) => {
+            job.broken.borrow_mut().insert(id);
+            found
+        }
+    }
+}
+
+async fn keep_listing(job: &Job<'_>, id: ChainId, end: &Cell<Position>) -> Break {
+    let (mut pause_ms, mut suspected) = (LIST_PAUSE_MIN_MS, None);
+    loop {
+        sleep(Duration::from_millis(pause_ms)).await;
+        let end = suspected.unwrap_or(end.get());
+        let Ok(chain) = chain::list_one(&job.settings.directory, id).await else { continue };
+        if !chain.is_intact() || (end != id.base && chain.changes.iter().all(|file| file.to != end)) {
+            if suspected.replace(end).is_some() {
+                return (End::Incomplete, chain.last_restorable());
+            }
+            pause_ms = CONFIRM_PAUSE_MS;
+        } else if is_archived(job, id).await {
+            return (End::Archived, None);
+        } else {
+            (pause_ms, suspected) =
+                (LIST_PAUSE_MAX_MS.min(LIST_PAUSE_MIN_MS + chain.changes.len() as u64), None);
+        }
+    }
+}
+
+/// Whether the full backup must be thawed before it can be read. A lifecycle rule takes it first, as the oldest file.
+pub(super) async fn is_archived(job: &Job<'_>, id: ChainId) -> bool {
+    job.base(id).exists().await.is_err_and(|error| error.failure().is_some_and(Failure::is_archived))
+}
+
+async fn keep_reading(job: &Job<'_>, id: ChainId) -> Break {
+    let mut took = Duration::ZERO;
+    loop {
+        sleep((took * PASS_PAUSE_FACTOR).clamp(PASS_PAUSE_MIN, PASS_PAUSE_MAX)).await;
+        let Ok(chain) = chain::list_one(&job.settings.directory, id).await else { continue };
+        let began = Instant::now();
+        match Box::pin(read(job, &chain)).await {
+            Ok(Some(found)) => return found,
+            Ok(None) => {}
+            Err(error) => job.note(&format!("the chain's files could not all be verified: {error}")),
+        }
+        took = began.elapsed();
+    }
+}
+
+async fn read(job: &Job<'_>, chain: &Chain) -> Result<Option<Break>, StorageError> {
+    for file in &chain.changes {
+        let (name, last) = match file.mark.kind() {
+            Kind::Seal => (chain::base_name(chain.id, file.is_encrypted), None),
+            _ => (file.name(chain.id), Some(file.from)),
+        };
+        let (stored, mut sum) = (job.settings.directory.join(&name), Sum::default());
+        let read = stored.read(async |chunk: &[u8]| {
+            sum = sum.with(chunk);
+            sleep(Duration::from_secs_f64(chunk.len() as f64 / READ_BYTES_PER_S)).await;
+        });
+        match read.await {
+            Ok(()) if file.mark.allows(sum) => sleep(Duration::from_millis(FILE_PAUSE_MS)).await,
+            Ok(()) => return Ok(Some((End::Corrupt(name), last))),
+            Err(error) if error.failure().is_some_and(Failure::is_archived) => {
+                return Ok(Some((End::Archived, last)));
+            }
+            // File systems with checksums report corruption so.
+            Err(StorageError::File { source, .. })
+                if rustix::io::Errno::from_io_error(&source) == Some(rustix::io::Errno::IO) =>
+            {
+                return Ok(Some((End::Corrupt(name), last)));
+            }
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(None)
+}
