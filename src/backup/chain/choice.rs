@@ -8,13 +8,13 @@
 use std::path::Path;
 use std::rc::Rc;
 
-use aspen_store::backup::Position;
+use aspen_store::backup::{Position, UNRECORDED_LEASE_TTL_S};
 use indicatif::ProgressBar;
 
 use super::base::BaseReader;
 use super::directory::{Directory, is_chain};
 use super::listing::Chain;
-use super::merge::{Merged, Part, UNRECORDED_LEASE_TTL_S};
+use super::merge::{Merged, Part};
 use super::name::stem;
 use super::target::{Stop, Target};
 use super::timeline::Proof;

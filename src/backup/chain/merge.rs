@@ -8,7 +8,7 @@ use std::io::{self, Read};
 use std::rc::Rc;
 
 use aspen_model::{BackupCatalog, BackupLease, BackupOrigin, limits};
-use aspen_store::backup::{BackupHeader, BackupRow, BackupWriter, Position, rows_of};
+use aspen_store::backup::{BackupHeader, BackupRow, BackupWriter, Position, UNRECORDED_LEASE_TTL_S, rows_of};
 use indicatif::ProgressBar;
 
 use super::base::{BaseReader, open_changes};
@@ -21,10 +21,6 @@ use crate::error::chain::Fault;
 use crate::progress::byte_bar;
 use crate::scratch::{Run, RunReader, RunWriter, Scratch};
 use crate::sort::{SORT_BUFFER_BYTES, Sorted, Sorter};
-
-/// The time to live of a lease that no catalog has, because the lease or the cluster ended first. Its keys existed at the
-/// restored time, so they are restored.
-pub(super) const UNRECORDED_LEASE_TTL_S: u64 = 60;
 
 /// Files after the target that are searched for a catalog. Each writer stores one without it during a failover.
 const LOOK_AHEAD_MAX_COUNT: usize = 4;

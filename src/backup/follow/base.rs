@@ -3,7 +3,7 @@
 //! The changes after it are stored while it is uploaded, because the cluster may compact them before a long upload ends.
 
 use aspen_client::BackupBody;
-use aspen_store::backup::{BackupDecoder, BackupHeader, ChainId, Decoded, Position};
+use aspen_store::backup::{BackupDecoder, BackupHeader, ChainId, Decoded};
 use bytes::Bytes;
 
 use super::job::{Halt, Job, Settings};
@@ -29,9 +29,8 @@ pub(super) async fn start_chain(
     let (header, front) = read_header(&mut body).await?;
     // The node has chosen the state by now, so the backup has no write after this reading.
     let (poll, clock) = job.poll(header.revision).await?;
-    let time_ms = if clock.is_certain() { poll.reading.ms } else { clock.ms_at(poll.reading.sent) };
     let cluster_id = header.origin.cluster_id.ok_or(StorageError::NoCluster)?;
-    let id = ChainId::new(cluster_id, Position { revision: header.revision, time_ms });
+    let id = ChainId::new(cluster_id, clock.position(header.revision, poll.reading));
     let (base, mut writer) = (job.base(id), Writer::new(job, Tail::new(id, clock, users)));
     let output = upload.insert(base.create_unchecked()?);
     let store = async {

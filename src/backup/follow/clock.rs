@@ -5,6 +5,8 @@
 
 use std::time::Duration;
 
+use aspen_model::Revision;
+use aspen_store::backup::Position;
 use tokio::time::Instant;
 
 /// How far two members' readings may differ. Each is within a second of the median.
@@ -79,6 +81,11 @@ impl Clock {
     /// Whether the last reading counts.
     pub(super) fn is_certain(self) -> bool {
         self.doubted.is_none()
+    }
+
+    /// The position of a revision that was the newest at the last reading.
+    pub(super) fn position(self, revision: Revision, reading: Reading) -> Position {
+        Position { revision, time_ms: if self.is_certain() { reading.ms } else { self.ms_at(reading.sent) } }
     }
 
     pub(super) fn observe(&mut self, reading: Reading) {

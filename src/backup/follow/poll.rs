@@ -7,7 +7,6 @@ use aspen_client::{ClientError, KvClient};
 use aspen_model::clock::now_ms;
 use aspen_model::json::RevisionTimesForm;
 use aspen_model::{BackupCatalog, ClusterVersion, RangeRequest, Revision};
-use prost::Message;
 use tokio::time::Instant;
 
 use super::clock::Reading;
@@ -23,7 +22,7 @@ pub(super) struct Poll {
     pub(super) times: Option<RevisionTimesForm>,
     /// A node of release 0.1.2 serves none.
     pub(super) catalog: Option<Catalog>,
-    /// A number that changes with each change of users, roles or clients.
+    /// The count of changes to users, roles and clients. Unlike the catalog, it shows a change that was undone.
     pub(super) users: u64,
 }
 
@@ -66,10 +65,7 @@ impl Poller {
             self.has_times.set(!times.spans.is_empty() || version >= Some(ClusterVersion::FOURTH));
         }
         let catalog = self.catalog(client).await?;
-        // The count also shows a change that was undone before this poll. Clients are not counted.
-        let clients = catalog.iter().flat_map(|(_, catalog)| &catalog.clients);
-        let clients = clients.fold(0, |sum, client| crc32c::crc32c_append(sum, &client.encode_to_vec()));
-        let users = client.auth_revision().await?.wrapping_add(clients.into());
+        let users = client.auth_revision().await?;
         Ok(Poll { reading, revision, times: times.filter(|_| self.has_times.get()), catalog, users })
     }
 
