@@ -4,7 +4,7 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use aspen_model::clock::whole_second_ms;
-use chrono::DateTime;
+use chrono::{DateTime, NaiveDateTime};
 
 use super::duration;
 
@@ -48,11 +48,21 @@ impl FromStr for Moment {
     }
 }
 
-/// Parses RFC 3339, also without seconds, and with an offset as `journalctl` and `git` print it.
+/// RFC 3339, also without seconds, and with a zone as `journalctl` and `git` print it.
+const ZONED_FORMATS: [&str; 4] = ["%FT%T%.f%#z", "%F %T%.f%#z", "%FT%R%#z", "%F %R%#z"];
+
+/// Seconds since 1970, and the times in the names of backups and of chains.
+const UTC_FORMATS: [&str; 3] = ["@%s%.f", "%FT%H-%M-%S%.fZ", "%Y%m%dT%H%M%S%3fZ"];
+
 fn parse_time_ms(text: &str) -> Option<u64> {
-    let formats = ["%FT%T%.f%#z", "%F %T%.f%#z", "%FT%R%#z", "%F %R%#z"];
-    let time = formats.iter().find_map(|format| DateTime::parse_from_str(text, format).ok())?;
-    u64::try_from(time.timestamp_millis()).ok()
+    // `date -Ins` writes a decimal comma.
+    let plain = text.replace(',', ".").replace(" UTC", "Z");
+    let zoned = ZONED_FORMATS.iter().find_map(|format| DateTime::parse_from_str(&plain, format).ok());
+    let time = match zoned.or_else(|| DateTime::parse_from_rfc2822(text).ok()) {
+        Some(time) => time.naive_utc(),
+        None => UTC_FORMATS.iter().find_map(|format| NaiveDateTime::parse_from_str(text, format).ok())?,
+    };
+    u64::try_from(time.and_utc().timestamp_millis()).ok()
 }
 
 #[cfg(test)]
@@ -61,7 +71,18 @@ mod tests {
 
     #[test]
     fn times_need_a_zone_and_durations_a_unit() {
-        for text in ["1970-01-01T00:02:00.9Z", "1970-01-01 02:02:00 +0200", "1970-01-01T01:02+01:00", "1m"] {
+        for text in [
+            "1970-01-01T00:02:00.9Z",
+            "1970-01-01 02:02:00 +0200",
+            "1970-01-01T01:02+01:00",
+            "1m",
+            "1970-01-01 00:02:00 UTC",
+            "1970-01-01T01:02:00,123456789+01:00",
+            "Thu, 01 Jan 1970 01:02:00 +0100",
+            "@120",
+            "1970-01-01T00-02-00.123Z",
+            "19700101T000200123Z",
+        ] {
             assert_eq!(text.parse().map(|moment: Moment| moment.ms(180_500)), Ok(120_000), "{text}");
         }
         for (text, problem) in [
