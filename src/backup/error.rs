@@ -1,16 +1,19 @@
 //! Why a backup cannot be written or read. Scripts rely on the codes, so they must stay stable.
 
 pub mod chain;
+pub mod export;
 pub mod storage;
 
 use std::io;
 use std::path::PathBuf;
 
 use aspen_client::{Address, ClientError};
+use aspen_model::Revision;
 use aspen_model::json::ErrorBody;
 use aspen_store::backup::BackupError;
 
-use self::chain::ChainError;
+use self::chain::{ChainError, Fault};
+use self::export::ExportError;
 use self::storage::{Cause, Failure, StorageError};
 
 #[derive(Debug, thiserror::Error)]
@@ -41,6 +44,18 @@ pub enum Error {
     HistoryGone(Box<ClientError>),
     #[error("the listing was stopped")]
     Stopped,
+    #[error("the changes just before revision {} are missing{}", through.0 + 1, fault.as_ref().map(|fault| format!(": {fault}")).unwrap_or_default())]
+    RevisionsMissing { through: Revision, fault: Option<Fault> },
+    #[error("the recorded changes do not reach revision {through}")]
+    RevisionNotReached { through: Revision },
+    #[error("clients keep creating and deleting its keys or their leases")]
+    PrefixBusy,
+    #[error("{} has an older format without users, so it cannot be converted", path.display())]
+    NoCatalog { path: PathBuf },
+    #[error("cannot import the file: {0}; nothing was changed")]
+    BadExport(#[from] ExportError),
+    #[error("the export would be larger than the limit of {}", bytesize::ByteSize(*max_bytes))]
+    ExportTooLarge { max_bytes: u64 },
 }
 
 impl Error {
@@ -57,7 +72,7 @@ impl Error {
     pub fn cause(&self) -> Cause {
         match self {
             Self::Client(error) if error.is_unavailable() => Cause::Outage,
-            Self::Client(_) | Self::HistoryGone(_) => Cause::Refusal,
+            Self::Client(_) | Self::HistoryGone(_) | Self::PrefixBusy => Cause::Refusal,
             Self::Storage(error) => error.cause(),
             Self::BadTransfer { .. } => Cause::Outage,
             _ => Cause::Input,
@@ -86,6 +101,17 @@ impl Error {
                 "compacted",
                 "restore the prefix from a backup or a backup chain: `aspen restore FILE --prefix PREFIX`",
             ),
+            Self::RevisionsMissing { .. } => (
+                "bad_backup",
+                "choose times or revisions within one chain; `aspen backup --check DIRECTORY` shows the holes",
+            ),
+            Self::RevisionNotReached { .. } => {
+                ("bad_input", "choose another end, or omit it to read all changes")
+            }
+            Self::PrefixBusy => ("busy_prefix", "stop the applications that write to the prefix"),
+            Self::NoCatalog { .. } => ("bad_input", "restore or copy the file as it is"),
+            Self::BadExport(_) => ("bad_json", "correct the file; `aspen export --help` shows the format"),
+            Self::ExportTooLarge { .. } => ("input_too_large", "export longer prefixes, or take a backup"),
             Self::Stopped => ("interrupted", "repeat the command"),
         };
         ErrorBody::new(code, self.to_string(), action)

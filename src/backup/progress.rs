@@ -36,3 +36,10 @@ pub(crate) fn byte_bar(what: &'static str, bytes: u64) -> ProgressBar {
     let bar = ProgressBar::new(bytes).with_style(style.expect("the template is valid"));
     bar.with_prefix(what).with_finish(ProgressFinish::AndClear)
 }
+
+/// The same for an unknown number of keys.
+pub(crate) fn key_counter(what: &'static str) -> ProgressBar {
+    let style = ProgressStyle::with_template("{prefix:8} {pos} keys read in {elapsed}");
+    let bar = ProgressBar::no_length().with_style(style.expect("the template is valid"));
+    bar.with_prefix(what).with_finish(ProgressFinish::AndClear)
+}

@@ -1,120 +1,189 @@
-//! Reads the keys of a range in ascending order, from the cluster or from a backup. One page or chunk is in memory.
+//! Reads selected keys in ascending order: from the cluster, its history, a backup, a chain, a snapshot of etcd or an export.
+//!
+//! # Invariants
+//! - One page or chunk is in memory.
+//! - The rows of a backup end only once the entire file is verified.
 
 use std::collections::VecDeque;
 
 use aspen_client::KvClient;
-use aspen_model::{KeyRange, KeyValue, RangeRequest, Revision, next_key};
-use aspen_store::backup::{Decoded, rows_of};
+use aspen_model::{KeyRange, KeyValue, RangeRequest, Revision, next_key, signed};
+use aspen_store::backup::{BackupRow, Decoded, rows_of};
+use bytes::Bytes;
+use indicatif::ProgressBar;
 
 use crate::error::Error;
 use crate::reader::BackupReader;
+use crate::selection::Selection;
 use crate::source::Source;
+use crate::spool::{Spool, Spooled};
 
 /// Keys of one page. The node also limits its bytes.
-const PAGE_MAX_KEYS: i64 = 2_000;
+const PAGE_MAX_KEYS: u64 = 1_000;
 
-/// The keys to restore.
-pub enum OldKeys<'c> {
-    History(ClusterKeys<'c>),
-    Backup(Box<BackupKeys>),
+/// The revision at which the cluster is read.
+#[derive(Clone, Copy, Debug, Default)]
+pub enum At {
+    /// The newest one at the time of the first page.
+    #[default]
+    FirstPage,
+    /// The newest one at the time of each page, which no compaction can overtake.
+    EachPage,
+    Revision(Revision),
 }
 
-impl OldKeys<'_> {
-    /// The keys that come next; empty only at the end. `on_skipped` gets the number of keys outside the range.
-    pub async fn page(&mut self, on_skipped: impl Fn(u64)) -> Result<&mut VecDeque<KeyValue>, Error> {
-        match self {
-            Self::History(keys) => keys.page().await,
-            Self::Backup(keys) => keys.page(on_skipped),
-        }
+/// How the cluster is read.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Reading {
+    pub at: At,
+    pub is_stale: bool,
+    pub keys_only: bool,
+    /// How many keys the caller needs. Later ones are read one at a time.
+    pub needed: Option<u64>,
+}
+
+impl From<At> for Reading {
+    fn from(at: At) -> Self {
+        Self { at, ..Self::default() }
     }
 }
 
-/// The keys of the cluster.
-pub struct ClusterKeys<'c> {
-    client: &'c KvClient,
-    /// None for the newest revision at the time of each page, which no compaction can overtake.
-    at: Option<Revision>,
-    first_revision: Revision,
+pub struct Rows<'c> {
     /// None after the last page.
-    rest: Option<KeyRange>,
+    origin: Option<Origin<'c>>,
+    pub(crate) selection: Selection,
+    revision: Revision,
     page: VecDeque<KeyValue>,
+    /// It also counts the keys that are not selected.
+    pub(crate) progress: ProgressBar,
 }
 
-impl<'c> ClusterKeys<'c> {
-    pub async fn open(client: &'c KvClient, range: KeyRange, at: Option<Revision>) -> Result<Self, Error> {
-        let mut keys = Self { client, at, first_revision: Revision(0), rest: None, page: VecDeque::new() };
-        keys.first_revision = keys.read(range).await?;
-        Ok(keys)
-    }
-
-    /// The revision in the reply with the first page.
-    pub fn first_revision(&self) -> Revision {
-        self.first_revision
-    }
-
-    /// The keys that come next; empty only at the end.
-    pub async fn page(&mut self) -> Result<&mut VecDeque<KeyValue>, Error> {
-        if self.page.is_empty()
-            && let Some(rest) = self.rest.take()
-        {
-            self.read(rest).await?;
-        }
-        Ok(&mut self.page)
-    }
-
-    async fn read(&mut self, range: KeyRange) -> Result<Revision, Error> {
-        let request = RangeRequest { limit: PAGE_MAX_KEYS, ..range.clone().into() };
-        let reply = match self.at {
-            None => self.client.read(request).await?,
-            Some(revision) => match self.client.read_at(request, revision).await {
-                Err(error) if error.code() == "compacted" => {
-                    return Err(Error::HistoryGone(Box::new(error)));
-                }
-                reply => reply?,
-            },
-        };
-        let last = reply.range.kvs.last().filter(|_| reply.range.more);
-        self.rest = last.map(|last| KeyRange { key: next_key(&last.key), ..range });
-        self.page = reply.range.kvs.into();
-        Ok(reply.revision)
-    }
+enum Origin<'c> {
+    Cluster(Pager<'c>),
+    Backup(Box<BackupReader>),
+    Spool(Spooled),
 }
 
-/// The keys of a backup. They end only once the whole file is verified.
-pub struct BackupKeys {
-    /// None at the end of the file.
-    reader: Option<BackupReader>,
-    range: KeyRange,
-    page: VecDeque<KeyValue>,
-}
+impl<'c> Rows<'c> {
+    /// Reads the first page.
+    pub async fn of_cluster(
+        client: &'c KvClient,
+        selection: Selection,
+        reading: Reading,
+    ) -> Result<Self, Error> {
+        let mut pager = Pager { client, reading, ranges: selection.ranges().to_vec().into() };
+        let (page, revision) = pager.read().await?.expect("a selection has a range");
+        let mut rows = Self::new(Origin::Cluster(pager), selection, revision);
+        rows.add(page);
+        Ok(rows)
+    }
 
-impl BackupKeys {
-    /// Also returns the revision of the backup.
-    pub fn open(source: &Source, range: KeyRange) -> Result<(Self, Revision), Error> {
+    pub fn of_backup(source: &Source, selection: Selection) -> Result<Self, Error> {
         let mut reader = BackupReader::open(source)?;
-        let header = reader.header()?;
-        Ok((Self { reader: Some(reader), range, page: VecDeque::new() }, header.revision))
+        let revision = reader.header()?.revision;
+        Ok(Self::new(Origin::Backup(Box::new(reader)), selection, revision))
     }
 
-    fn page(&mut self, on_skipped: impl Fn(u64)) -> Result<&mut VecDeque<KeyValue>, Error> {
+    /// All rows of the spool must have one rank.
+    pub(crate) fn of_spool(spool: Spool, revision: Revision) -> Result<Self, Error> {
+        Ok(Self::new(Origin::Spool(spool.finish()?), KeyRange::all().into(), revision))
+    }
+
+    fn new(origin: Origin<'c>, selection: Selection, revision: Revision) -> Self {
+        Self {
+            origin: Some(origin),
+            selection,
+            revision,
+            page: VecDeque::new(),
+            progress: ProgressBar::hidden(),
+        }
+    }
+
+    /// The revision of the first page.
+    pub fn revision(&self) -> Revision {
+        self.revision
+    }
+
+    /// The keys that come next, until the caller removes them. It is empty only at the end.
+    pub async fn page(&mut self) -> Result<&mut VecDeque<KeyValue>, Error> {
         while self.page.is_empty()
-            && let Some(reader) = &mut self.reader
+            && let Some(origin) = &mut self.origin
         {
-            match reader.next_part()? {
-                Some(Decoded::Chunk { keys, rows, .. }) => {
-                    let wanted = rows_of(&rows).filter(|row| self.range.contains(row.key));
-                    self.page.extend(wanted.map(|row| KeyValue {
-                        key: rows.slice_ref(row.key),
-                        value: rows.slice_ref(row.value),
-                        lease: row.lease.cast_signed(),
-                        ..KeyValue::default()
-                    }));
-                    on_skipped(keys - self.page.len() as u64);
-                }
-                Some(_) => {}
-                None => self.reader = None,
+            let page = match origin {
+                Origin::Cluster(pager) => pager.read().await?.map(|(page, _)| page),
+                Origin::Spool(spooled) => spooled.pop()?.map(|row| vec![row]),
+                Origin::Backup(reader) => reader.next_part()?.map(|part| match part {
+                    Decoded::Chunk { rows, .. } => rows_of(&rows).map(key_value).collect(),
+                    Decoded::Header(_) | Decoded::End(_) => Vec::new(),
+                }),
+            };
+            match page {
+                Some(page) => self.add(page),
+                None => self.origin = None,
             }
         }
         Ok(&mut self.page)
+    }
+
+    pub async fn pop(&mut self) -> Result<Option<KeyValue>, Error> {
+        Ok(self.page().await?.pop_front())
+    }
+
+    /// Skips all lower keys, and takes this one if it exists.
+    pub(crate) async fn seek(&mut self, key: &[u8]) -> Result<Option<KeyValue>, Error> {
+        while self.page().await?.front().is_some_and(|row| row.key <= key) {
+            if let Some(row) = self.page.pop_front().filter(|row| row.key == key) {
+                return Ok(Some(row));
+            }
+        }
+        Ok(None)
+    }
+
+    fn add(&mut self, page: Vec<KeyValue>) {
+        self.progress.inc(page.len() as u64);
+        self.page.extend(page.into_iter().filter(|row| self.selection.contains(&row.key)));
+    }
+}
+
+pub(crate) fn key_value(row: BackupRow<'_>) -> KeyValue {
+    KeyValue {
+        key: Bytes::copy_from_slice(row.key),
+        value: Bytes::copy_from_slice(row.value),
+        create_revision: row.create_revision.into(),
+        mod_revision: row.mod_revision.into(),
+        version: signed(row.version),
+        lease: row.lease.cast_signed(),
+    }
+}
+
+struct Pager<'c> {
+    client: &'c KvClient,
+    reading: Reading,
+    /// What is still to be read.
+    ranges: VecDeque<KeyRange>,
+}
+
+impl Pager<'_> {
+    async fn read(&mut self) -> Result<Option<(Vec<KeyValue>, Revision)>, Error> {
+        let Some(range) = self.ranges.pop_front() else { return Ok(None) };
+        let Reading { at, is_stale, keys_only, needed } = self.reading;
+        let mut request = RangeRequest { serializable: is_stale, keys_only, ..range.clone().into() };
+        if !range.is_key() {
+            request.limit = signed(needed.unwrap_or(PAGE_MAX_KEYS).clamp(1, PAGE_MAX_KEYS));
+        }
+        let (page, revision) = match at {
+            At::Revision(revision) => (self.client.read_at(request, revision).await?.range, revision),
+            At::FirstPage | At::EachPage => {
+                self.client.read(request).await.map(|it| (it.range, it.revision))?
+            }
+        };
+        if matches!(at, At::FirstPage) {
+            self.reading.at = At::Revision(revision);
+        }
+        self.reading.needed = needed.map(|needed| needed.saturating_sub(page.kvs.len() as u64));
+        if let Some(last) = page.kvs.last().filter(|_| page.more) {
+            self.ranges.push_front(KeyRange { key: next_key(&last.key), ..range });
+        }
+        Ok(Some((page.kvs, revision)))
     }
 }

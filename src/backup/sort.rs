@@ -12,7 +12,7 @@ use crate::scratch::{Run, RunReader, Scratch};
 pub const SORT_BUFFER_BYTES: usize = 64 * 1024 * 1024;
 
 /// Memory of a change beside its key and row: its share of a half-full tree node, and two allocations.
-const ENTRY_OVERHEAD_BYTES: usize = 160;
+pub const ENTRY_OVERHEAD_BYTES: usize = 160;
 
 /// Runs that are merged at once. With the buffer's size, it lets 3 GiB of changes be sorted in one pass.
 const MERGED_RUNS_MAX_COUNT: usize = 64;

@@ -26,7 +26,8 @@ pub use self::cluster::{
     ImportArgs, MemberCommand, NodeCommand, PeerCommand, TicketCommand, UiArgs, UpgradeCommand,
 };
 pub use self::keys::{
-    DelArgs, ElectArgs, GetArgs, HistoryArgs, LeaseCommand, LockArgs, PutArgs, RangeArgs, TxnArgs, WatchArgs,
+    DelArgs, ElectArgs, ExportArgs, GetArgs, HistoryArgs, LeaseCommand, LockArgs, OfflineArgs, PutArgs,
+    RangeArgs, StateArgs, TxnArgs, WatchArgs,
 };
 pub use self::member_ref::MemberRef;
 pub use self::moment::Moment;
@@ -183,7 +184,7 @@ pub enum Command {
     Range(RangeArgs),
     /// List the past changes of a key or a prefix with their times, the oldest first
     #[command(
-        after_help = "Examples:\n  aspen history greeting\n  aspen history --prefix config/ --since 10m"
+        after_help = "Examples:\n  aspen history greeting\n  aspen history --prefix config/ --since 10m\n  aspen history greeting --backup chain/"
     )]
     History(HistoryArgs),
     /// Run a transaction: compare keys, then atomically apply the success or the failure operations
@@ -248,10 +249,14 @@ pub enum Command {
     /// Save a backup to a file, to S3 or to standard output, or verify or list backups
     #[command(after_help = BACKUP_HELP)]
     Backup(BackupArgs),
-    /// Replace all keys with those of a backup, or put one prefix back from a backup or the history
+    /// Replace all keys with those of a backup, or put some keys back from a backup or the history
     #[command(after_help = RESTORE_HELP)]
     Restore(RestoreArgs),
-    /// Copy the keys, revisions, leases and roles of a running etcd, then mirror its changes until interrupted
+    /// Print the keys of a prefix as JSON, for editing and for `aspen import --file`
+    #[command(after_help = EXPORT_HELP)]
+    Export(ExportArgs),
+    /// Copy the keys, revisions, leases and roles of a running etcd, then mirror its changes until interrupted; or import
+    /// a file of `aspen export`
     #[command(after_help = IMPORT_HELP)]
     Import(ImportArgs),
     /// Benchmark the nodes at --addr: measure throughput and latency
@@ -308,7 +313,7 @@ replaces its keys in one step. The revision jumps past any that this cluster or 
 reached. Reads and watches at an older revision fail as compacted. An etcd snapshot keeps its revisions if the
 cluster is new. The cluster's own users, roles and clients always stay, and authentication is never disabled.
 
-With --prefix, only those keys are restored, by ordinary writes that watchers see. Other keys and the history stay.
+With --prefix, --key or --match, only those keys are restored, by ordinary writes that watchers see. The history stays.
 It is atomic if the changes fit into one write; otherwise it says so, and can be repeated. Keys whose lease has ended
 are left out. A key that a client writes meanwhile is kept, and with --replace the exit code is then 1.
 
@@ -316,14 +321,30 @@ Examples:
   aspen restore monday.aspen
   aspen restore monday.aspen --replace
   aspen restore --prefix config/ --at 10m --dry-run
-  aspen restore monday.aspen --prefix config/";
+  aspen restore monday.aspen --prefix config/
+  aspen restore chain/ --deleted --at 1h --key /registry/namespaces/shop --match '/registry/*/shop/'
+  aspen restore chain/ --at 1h --output earlier.aspen";
+
+const EXPORT_HELP: &str = r#"Keys with a lease are left out. A prefix, key or value that is not text is an object with base64:
+  {
+    "prefix": "config/",
+    "keys": [
+      {"key": "config/greeting", "value": "hello"},
+      {"key": "config/icon", "value": {"base64": "AP8="}}
+    ]
+  }
+
+Examples:
+  aspen export --prefix config/ > config.json
+  aspen import --file config.json --replace --dry-run"#;
 
 const IMPORT_HELP: &str = "\
-The cluster at --addr must be empty. It receives all keys in one step, and then every later change. A new cluster
+For etcd, the cluster at --addr must be empty. It receives all keys in one step, then every later change. A new cluster
 continues the source's revisions, so applications can resume their watches. Users come without their passwords.
 To switch over, stop the applications, interrupt this command, and then start them against this cluster.
 
 Examples:
+  aspen import --file config.json --replace
   aspen import http://old:2379
   aspen import http://old:2379 --source-user root --source-password-file root.password
   aspen import https://old:2379 --source-ca-cert ca.crt --source-cert client.crt --source-cert-key client.key";

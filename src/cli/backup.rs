@@ -30,8 +30,8 @@ pub(super) use self::exposed::warn_of_exposed_secrets;
 pub(super) use self::list::list;
 use super::args::BackupArgs;
 use super::error::{CliError, Exit};
-use super::history;
 use super::output::Terminal;
+use super::past;
 
 /// A whole backup as JSON.
 #[derive(Serialize)]
@@ -68,7 +68,7 @@ pub(super) async fn run(
     args: BackupArgs,
 ) -> Result<Exit, CliError> {
     let recipients = Recipients::read(&args.recipient, &args.recipients_file)?;
-    let at = history::revision(client, args.rev, args.at).await?;
+    let at = past::revision(client, args.rev, args.at).await?;
     if args.file.as_os_str() == "-" {
         return match args.keep {
             Some(_) => Err(StorageError::KeepWithoutDirectory { path: args.file }.into()),
@@ -148,7 +148,7 @@ async fn pipe(
         return Err(CliError::BackupToTerminal);
     }
     let write = async |bytes: &[u8]| terminal.stdout.write_all(bytes).map_err(CliError::BackupCutOff);
-    let whole = download(history::backup(client, at).await?, recipients, write).await?;
+    let whole = download(past::backup(client, at).await?, recipients, write).await?;
     terminal.stdout.flush().map_err(CliError::BackupCutOff)?;
     if json {
         writeln!(terminal.stderr, "{}", serde_json::json!(WholeForm::new(&whole, Path::new("-")))).ok();
@@ -190,7 +190,7 @@ async fn store(
 ) -> Result<Whole, CliError> {
     let body = match body {
         Some(body) => body,
-        None => history::backup(client, at).await?,
+        None => past::backup(client, at).await?,
     };
     let whole = download(body, recipients, async |bytes: &[u8]| output.write(bytes).await).await?;
     output.keep().await?;

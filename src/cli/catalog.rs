@@ -42,10 +42,14 @@ pub(super) async fn support(client: &KvClient) -> Result<Support, CliError> {
     }
 }
 
-/// Whether this client has the rights for a restore. It sends a step of one that nobody has begun, which changes nothing.
+/// Whether this client has the permissions for a restore.
 pub(super) async fn may_restore(client: &KvClient) -> bool {
-    let step = RestoreStep::catalog(RestoreId::random(), BackupCatalog::default());
-    !client.restore_step(&step).await.is_err_and(|error| lacks_rights(&error))
+    !probe(client).await.is_err_and(|error| lacks_rights(&error))
+}
+
+/// Sends a step of a restore that was never begun, which changes nothing.
+pub(super) async fn probe(client: &KvClient) -> Result<(), ClientError> {
+    client.restore_step(&RestoreStep::catalog(RestoreId::random(), BackupCatalog::default())).await.map(drop)
 }
 
 pub(super) fn lacks_rights(error: &ClientError) -> bool {

@@ -116,16 +116,18 @@ pub(super) enum CliError {
     FileChanged { path: PathBuf },
     #[error("an empty prefix matches every key, so it cannot be used with --replace; nothing was changed")]
     ReplaceOfEmptyPrefix,
-    #[error("no key had the prefix '{prefix}' at revision {revision}; nothing was changed")]
-    NothingToRestore { prefix: String, revision: u64 },
+    #[error("no key had {wanted} at revision {revision}; nothing was changed")]
+    NothingToRestore { wanted: String, revision: u64 },
+    #[error("no key with {wanted} was deleted in the period after revision {revision}; nothing was changed")]
+    NothingDeleted { wanted: String, revision: u64 },
+    #[error("the period ends at revision {end}, before its start at revision {start}; nothing was changed")]
+    ReversedWindow { start: u64, end: u64 },
     #[error("{} did not fit into one write, starting with {key}; all other changes were made", key_count(*count))]
     TooLargeToRestore { count: u64, key: String },
     #[error("the restore stopped after {done} of {planned} changes: {source}")]
-    PartlyRestored { done: u64, planned: usize, revision: u64, previous: u64, source: Box<CliError> },
+    PartlyRestored { done: u64, planned: usize, revision: Option<u64>, previous: u64, source: Box<CliError> },
     #[error("it was interrupted, and one more write may take effect")]
     WritesInterrupted,
-    #[error("clients keep creating and deleting its keys or their leases")]
-    PrefixBusy,
     #[error("the restore was interrupted; nothing was changed")]
     Interrupted,
     #[error("the import was interrupted; nothing was changed")]
@@ -201,8 +203,10 @@ impl CliError {
                 Cause::Outage => Exit::Unavailable,
                 Cause::Refusal => Exit::Refused,
             },
-            Self::NoSuchKey { .. } | Self::NothingToRestore { .. } => Exit::NotFound,
-            Self::TooLargeToRestore { .. } | Self::PrefixBusy => Exit::Refused,
+            Self::NoSuchKey { .. } | Self::NothingToRestore { .. } | Self::NothingDeleted { .. } => {
+                Exit::NotFound
+            }
+            Self::TooLargeToRestore { .. } => Exit::Refused,
             Self::PartlyRestored { source, .. } => source.exit(),
             Self::WritesInterrupted => Exit::OutcomeUnknown,
             Self::Lost { .. } | Self::OldStore { .. } => Exit::Unavailable,
@@ -324,7 +328,7 @@ impl CliError {
             Self::ReplaceOfEmptyPrefix => {
                 ("empty_prefix", "name a prefix, or omit --replace to bring back only the missing keys")
             }
-            Self::NothingToRestore { .. } => (
+            Self::NothingToRestore { .. } | Self::NothingDeleted { .. } => (
                 "no_such_key",
                 "check the prefix, or choose a time, revision or backup from before the deletion",
             ),
@@ -335,14 +339,15 @@ impl CliError {
                 let mut cause = source.body();
                 cause.details.insert("source_revision".to_owned(), (*revision).into());
                 cause.details.insert("previous_revision".to_owned(), (*previous).into());
-                let action = format!(
-                    "{}. To finish the restore, repeat the command, with --rev {revision} in place of any --at",
-                    cause.action
-                );
+                let mut action = format!("{}. To finish the restore, repeat the command", cause.action);
+                action
+                    .extend(revision.map(|revision| format!(", with --rev {revision} in place of any --at")));
                 return ErrorBody { message: self.to_string(), action, ..cause };
             }
             Self::WritesInterrupted => ("outcome_unknown", "add --dry-run to see which keys still differ"),
-            Self::PrefixBusy => ("busy_prefix", "stop the applications that write to the prefix"),
+            Self::ReversedWindow { .. } => {
+                ("bad_input", "pass the start with --at or --rev, and the end with --until or --until-rev")
+            }
             Self::Interrupted => ("interrupted", "repeat the command to restart the restore"),
             Self::ImportInterrupted => ("interrupted", "repeat the command to restart the import"),
             Self::CatalogUnsupported { .. } => (

@@ -26,9 +26,12 @@ mod names;
 mod nodes;
 mod outage;
 mod output;
+mod past;
 mod peers;
+mod read;
 mod restore;
 mod shell;
+mod stored;
 #[cfg(test)]
 mod tests;
 mod tickets;
@@ -148,10 +151,11 @@ async fn dispatch(
         Command::WaitReady { within, socket } => wait_ready::run(terminal, &globals, within, socket).await,
         Command::Upgrade { command } => upgrade::run(client, terminal, json, command).await,
         Command::Ui(args) => ui::run(client, terminal, &globals, args).await,
-        Command::Get(args) => kv::get(client, terminal, json, args).await,
+        Command::Get(args) => read::get(client, terminal, json, args).await,
         Command::Put(args) => kv::put(client, terminal, json, args).await,
         Command::Del(args) => kv::del(client, terminal, json, args).await,
-        Command::Range(args) => kv::range(client, terminal, json, &reach, args).await,
+        Command::Range(args) => read::range(client, terminal, json, &reach, args).await,
+        Command::Export(args) => read::export(client, terminal, json, args).await,
         Command::History(args) => history::run(client, terminal, json, args).await,
         Command::Txn(args) => kv::txn(client, terminal, json, args).await,
         Command::Compact { revision } => kv::compact(client, terminal, json, revision).await,
@@ -183,7 +187,10 @@ async fn dispatch(
         Command::Backup(args) if args.list => Box::pin(backup::list(terminal, json, &args)).await,
         Command::Backup(args) => Box::pin(backup::run(client, terminal, json, args)).await,
         Command::Restore(args) => restore::run(client, terminal, json, args).await,
-        Command::Import(args) => Box::pin(import::import(client, &globals, terminal, args)).await,
+        Command::Import(args) => match &args.file {
+            Some(path) => Box::pin(restore::import(client, terminal, json, path, &args)).await,
+            None => Box::pin(import::import(client, &globals, terminal, args)).await,
+        },
         Command::Bench(args) => {
             let token = token_of(&globals)?;
             let nodes = HttpNodes {

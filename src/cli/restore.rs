@@ -2,28 +2,31 @@
 //!
 //! The file is read twice: once to know that it is whole before a byte is sent, and once to send it. What
 //! is sent is staged, and counts only when all of it is there and the cluster has compared the sums.
-//! With `--prefix`, [`prefix`] puts some keys back instead.
+//! With `--prefix`, `--key` or `--match`, [`undo`] puts some keys back instead.
 
 mod plan;
-mod prefix;
+mod preview;
+mod report;
+mod to_file;
+mod undo;
 
 use std::path::Path;
 
-use aspen_backup::chain::{self, Part, Target};
 use aspen_backup::progress::KeyBar;
 use aspen_backup::reader::{BackupReader, Whole, check_file};
 use aspen_backup::source::Source;
 use aspen_client::{ClientError, KvClient};
-use aspen_model::clock::now_ms;
 use aspen_model::json::RestoreReplyForm;
-use aspen_model::{RestoreId, RestoreStep, Revision, key_count};
+use aspen_model::{RestoreId, RestoreStep, key_count};
 use aspen_store::backup::{BackupHeader, Decoded};
 
 use self::plan::Plan;
-use super::args::{RestoreArgs, RestoreUsers};
+pub(super) use self::undo::import;
+use super::args::RestoreArgs;
 use super::catalog::{self, give_up};
 use super::error::{CliError, Exit};
 use super::output::Terminal;
+use super::stored::Stored;
 
 pub(super) async fn run(
     client: &KvClient,
@@ -31,36 +34,22 @@ pub(super) async fn run(
     json: bool,
     args: RestoreArgs,
 ) -> Result<Exit, CliError> {
-    let open_source = |terminal: &mut Terminal<'_>| {
-        args.file.as_ref().map(|path| open(terminal, json, path, &args)).transpose()
-    };
-    if let Some(prefix) = args.prefix.clone().map(super::kv::bytes) {
-        return Box::pin(prefix::run(client, terminal, json, prefix, open_source, &args)).await;
+    let mut stored = args.file.as_ref().map(|path| Stored::new(terminal, json, path, &args.source));
+    if let Some(stored) = &mut stored {
+        match &args.output {
+            Some(output) => return Box::pin(to_file::run(terminal, json, stored, output, &args)).await,
+            None => stored.use_clock_of(client, &[args.at, args.until]).await?,
+        }
     }
-    match open_source(terminal)? {
-        Some(source) => replace_all(client, terminal, json, source, args).await,
-        None => abort(client, terminal, json).await,
+    if !args.selectors().is_empty() {
+        return Box::pin(undo::run(client, terminal, json, stored, &args)).await;
     }
-}
-
-/// Opens a backup, or a chain as of `--at` or `--rev`.
-fn open(
-    terminal: &mut Terminal<'_>,
-    json: bool,
-    path: &Path,
-    args: &RestoreArgs,
-) -> Result<Source, CliError> {
-    if !json {
-        super::backup::warn_of_exposed_secrets(terminal, path, &args.source);
+    let Some(stored) = stored else { return abort(client, terminal, json).await };
+    let source = stored.open(terminal, args.rev, args.at, args.part())?;
+    if args.dry_run {
+        return Box::pin(preview::run(client, terminal, json, &source, &args)).await;
     }
-    let target = match (args.at, args.rev) {
-        (Some(at), _) => Target::Time(at.ms(now_ms())),
-        (None, Some(revision)) => Target::Revision(Revision(revision)),
-        (None, None) => Target::End,
-    };
-    let has_users = args.prefix.is_none() && args.users != Some(RestoreUsers::Skip);
-    let part = if has_users { Part::Everything } else { Part::Keys(&|_| true) };
-    Ok(chain::open(path, &args.source.access(), target, part, &mut |note| terminal.note(note))?)
+    replace_all(client, terminal, json, source, args).await
 }
 
 async fn replace_all(

@@ -1,5 +1,9 @@
 //! `aspen restore --prefix` against real nodes.
 
+mod export;
+mod offline;
+mod selection;
+
 use std::fs;
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
@@ -76,6 +80,19 @@ impl Store {
             self.node().post("/write", &json!({"set_multi": {"pairs": pairs}})).ok();
         }
         self.revision()
+    }
+
+    /// Records the changes of `work` in a new chain in `chain/`.
+    fn record(&self, work: impl FnOnce()) {
+        fs::create_dir_all(self.0.dir().join("chain")).unwrap();
+        let _follow = KilledOnDrop(self.spawn(self.node().http(), "backup chain/ --follow --new-chain"));
+        let is_stored = || {
+            let words = format!("range --backup chain/ --rev {}", self.revision());
+            self.spawn(self.node().http(), &words).wait_with_output().unwrap().status.success()
+        };
+        wait_until("the chain has begun", is_stored);
+        work();
+        wait_until("the chain has the changes", is_stored);
     }
 
     /// Runs a command through a proxy, which holds the request `line` with this number until `meanwhile` has returned.
@@ -341,9 +358,22 @@ async fn bad_sources_and_arguments_change_nothing() {
         ("old.aspen --prefix= --replace", 2, "empty prefix"),
         ("old.aspen --prefix app/ --rev 2", 2, "single backup"),
         ("old.aspen --prefix app/ --users add", 2, "cannot be used with"),
-        ("old.aspen --dry-run", 2, "--prefix"),
-        ("old.aspen --dry-run --users add", 2, "cannot be used with"),
-        ("old.aspen --dry-run --bump-revision", 2, "cannot be used with"),
+        ("old.aspen --prefix app/ --prefix new/ --replace", 1, "no key had the prefix 'new/'"),
+        ("old.aspen --match * --replace", 2, "every key"),
+        ("old.aspen --dry-run", 4, "--replace"),
+        ("old.aspen --dry-run --replace --users add", 0, "delete        new/key"),
+        ("old.aspen --dry-run --replace --bump-revision", 0, "300 created"),
+        ("cut.aspen --dry-run --replace", 2, "cut.aspen"),
+        ("old.aspen --replace --deleted --rev 2", 2, "--prefix"),
+        ("old.aspen --replace --grant-leases 1m", 2, "--prefix"),
+        ("old.aspen --replace --grant-leases 1m --users add", 2, "cannot be used with"),
+        ("old.aspen --replace --force", 2, "cannot be used with"),
+        ("old.aspen --force", 2, "--output"),
+        ("old.aspen --prefix app/ --output copy", 2, "cannot be used with"),
+        ("old.aspen --prefix app/ --deleted", 2, "--at"),
+        ("--prefix app/ --rev 3 --until-rev 4", 2, "--deleted"),
+        ("--prefix app/ --deleted --rev 3 --until-rev 2", 2, "before its start"),
+        ("--prefix app/ --deleted --rev 3 --until-rev 999", 2, "999"),
         ("--abort --dry-run", 2, "cannot be used with"),
         ("--prefix app/", 2, "--at"),
         ("--rev 2", 2, "FILE"),

@@ -26,10 +26,22 @@ pub enum UpgradeCommand {
 
 /// Arguments of `aspen import`.
 #[derive(Debug, Args)]
+#[command(group = clap::ArgGroup::new("of_file").args(["file", "replace", "dry_run"]).multiple(true).conflicts_with_all([
+    "old", "once", "source_user", "source_password_file", "source_ca_cert", "source_cert", "source_cert_key",
+]))]
 pub struct ImportArgs {
     /// Client URL of the source etcd, at which it serves gRPC
-    #[arg(value_name = "http://HOST:PORT")]
-    pub old: Address,
+    #[arg(value_name = "http://HOST:PORT", required_unless_present = "file")]
+    pub old: Option<Address>,
+    /// Import this file of `aspen export` instead, or - for standard input
+    #[arg(long, value_name = "FILE", value_parser = super::home_path())]
+    pub file: Option<PathBuf>,
+    /// With --file, also overwrite and delete keys of its prefix; without this flag, only missing keys are added
+    #[arg(long)]
+    pub replace: bool,
+    /// With --file, list the keys that differ, without changing them
+    #[arg(long)]
+    pub dry_run: bool,
     /// Exit after the initial copy; the copied leases then expire unless applications renew them
     #[arg(long)]
     pub once: bool,

@@ -3,8 +3,9 @@
 use std::ffi::OsString;
 use std::path::PathBuf;
 
-use clap::{Args, Subcommand};
+use clap::{ArgGroup, Args, Subcommand};
 
+use super::backup::SourceArgs;
 use super::duration::{lease_ttl_s, lock_ttl_s};
 use super::moment::Moment;
 
@@ -13,6 +14,25 @@ use super::moment::Moment;
 pub struct GetArgs {
     /// The key
     pub key: OsString,
+    /// Which state is read.
+    #[command(flatten)]
+    pub state: StateArgs,
+}
+
+/// Arguments of `aspen export`.
+#[derive(Debug, Args)]
+pub struct ExportArgs {
+    /// Export the keys with this prefix
+    #[arg(long, value_name = "PREFIX")]
+    pub prefix: OsString,
+    /// Which state is read.
+    #[command(flatten)]
+    pub state: StateArgs,
+}
+
+/// Arguments that choose the state to read.
+#[derive(Debug, Args)]
+pub struct StateArgs {
     /// Read at this revision
     #[arg(long, value_name = "REVISION")]
     pub rev: Option<u64>,
@@ -20,8 +40,25 @@ pub struct GetArgs {
     #[arg(long, value_name = "TIME", conflicts_with_all = ["rev", "stale"])]
     pub at: Option<Moment>,
     /// Serializable read: use the node's local data, which needs no quorum but may be out of date
-    #[arg(long)]
+    #[arg(long, conflicts_with_all = ["backup", "backup_access"])]
     pub stale: bool,
+    /// A backup in place of the cluster.
+    #[command(flatten)]
+    pub offline: OfflineArgs,
+}
+
+/// Arguments that read a backup in place of the cluster.
+#[derive(Debug, Args)]
+// The cluster's keys must not pass for those of a backup.
+#[command(group = ArgGroup::new("backup_access").multiple(true).requires("backup")
+    .args(["identity", "s3_endpoint", "s3_region", "s3_credentials_file", "s3_ca_cert"]))]
+pub struct OfflineArgs {
+    /// Read this backup, etcd snapshot or directory of a backup chain, without contacting a node
+    #[arg(long, value_name = "LOCATION", value_parser = super::home_path())]
+    pub backup: Option<PathBuf>,
+    /// How to read the backup.
+    #[command(flatten)]
+    pub source: SourceArgs,
 }
 
 /// Arguments of `aspen put`.
@@ -72,15 +109,9 @@ pub struct RangeArgs {
     /// Print only the keys
     #[arg(long)]
     pub keys_only: bool,
-    /// Read at this revision
-    #[arg(long, value_name = "REVISION")]
-    pub rev: Option<u64>,
-    /// Read as of the start of this second, such as 2026-03-01T12:00:00Z, or 10m for ten minutes ago
-    #[arg(long, value_name = "TIME", conflicts_with_all = ["rev", "stale"])]
-    pub at: Option<Moment>,
-    /// Serializable read: use the node's local data, which needs no quorum but may be out of date
-    #[arg(long)]
-    pub stale: bool,
+    /// Which state is read.
+    #[command(flatten)]
+    pub state: StateArgs,
 }
 
 /// Arguments of `aspen history`.
@@ -97,9 +128,18 @@ pub struct HistoryArgs {
     /// Start at this time, such as 2026-03-01T12:00:00Z, or 10m for ten minutes ago
     #[arg(long, value_name = "TIME", conflicts_with = "from")]
     pub since: Option<Moment>,
+    /// Stop at this revision (inclusive)
+    #[arg(long, value_name = "REVISION", value_parser = clap::value_parser!(u64).range(1..))]
+    pub rev: Option<u64>,
+    /// Stop at the start of this second
+    #[arg(long, value_name = "TIME", conflicts_with = "rev")]
+    pub at: Option<Moment>,
     /// Leave the values out
     #[arg(long)]
     pub keys_only: bool,
+    /// A backup in place of the cluster.
+    #[command(flatten)]
+    pub offline: OfflineArgs,
 }
 
 /// Arguments of `aspen watch`.

@@ -3,6 +3,8 @@
 use std::ffi::OsString;
 use std::path::PathBuf;
 
+use aspen_backup::chain::Part;
+use aspen_backup::selection::Selector;
 use clap::{ArgGroup, Args, ValueEnum, value_parser};
 
 use super::backup::SourceArgs;
@@ -11,25 +13,52 @@ use super::moment::Moment;
 /// Arguments of `aspen restore`.
 #[derive(Debug, Args)]
 #[command(group = ArgGroup::new("origin").args(["file", "at", "rev"]).multiple(true))]
+#[command(group = ArgGroup::new("start").args(["at", "rev"]))]
+#[command(group = ArgGroup::new("selection").args(["prefix", "key", "pattern"]).multiple(true).requires("origin"))]
+// clap waives `requires` if the required flag conflicts with a given one, and a full restore would then run. So all flags of
+// a mode have its conflicts.
+#[command(group = ArgGroup::new("some_keys").multiple(true).requires("selection")
+    .args(["prefix", "key", "pattern", "deleted", "until", "until_rev", "grant_leases"])
+    .conflicts_with_all(["users", "bump_revision", "abort"]))]
+#[command(group = ArgGroup::new("to_file").multiple(true).requires("output")
+    .args(["output", "force", "recipient", "recipients_file"])
+    .conflicts_with_all(["some_keys", "replace", "dry_run", "bump_revision", "abort"]))]
 pub struct RestoreArgs {
     /// The backup or etcd snapshot (a file, s3://BUCKET/KEY, or - for standard input), or the directory of a backup chain
-    #[arg(required_unless_present_any = ["abort", "prefix"])]
+    #[arg(required_unless_present_any = ["abort", "prefix", "key", "pattern"])]
     pub file: Option<PathBuf>,
-    /// Restore only the keys with this prefix; without FILE, they come from the cluster's history
-    #[arg(long, value_name = "PREFIX", requires = "origin", conflicts_with_all = ["users", "bump_revision"])]
-    pub prefix: Option<OsString>,
+    /// Restore only the keys with this prefix; may be repeated. Without FILE, they come from the cluster's history
+    #[arg(long, value_name = "PREFIX")]
+    pub prefix: Vec<OsString>,
+    /// Like --prefix, for exactly this key
+    #[arg(long, value_name = "KEY")]
+    pub key: Vec<OsString>,
+    /// Like --prefix, for a pattern in which * matches any text, including /. A final / selects all keys below
+    #[arg(long = "match", value_name = "PATTERN")]
+    pub pattern: Vec<OsString>,
     /// Restore the state of the history or the chain at this time, such as 2026-03-01T12:00:00Z, or 10m for ten minutes ago
-    #[arg(long, value_name = "TIME", conflicts_with = "rev")]
+    #[arg(long, value_name = "TIME")]
     pub at: Option<Moment>,
     /// Restore the state of the history or the chain at this revision
     #[arg(long, value_name = "REVISION", value_parser = value_parser!(u64).range(1..))]
     pub rev: Option<u64>,
+    /// Restore only the selected keys that were deleted after --at or --rev, in the reverse order of the deletions
+    #[arg(long, requires = "start")]
+    pub deleted: bool,
+    /// With --deleted, ignore the deletions from this second on
+    #[arg(long, value_name = "TIME", requires = "deleted", conflicts_with = "until_rev")]
+    pub until: Option<Moment>,
+    /// With --deleted, ignore the deletions after this revision
+    #[arg(long, value_name = "REVISION", requires = "deleted")]
+    pub until_rev: Option<u64>,
+    /// Also restore the selected keys whose leases have ended, and grant those leases again with this time to live
+    #[arg(long, value_name = "TIME", value_parser = super::duration::lease_ttl_s)]
+    pub grant_leases: Option<u64>,
     /// Overwrite and delete existing keys; without this flag, the cluster must be empty, or --prefix only adds missing keys
     #[arg(long)]
     pub replace: bool,
-    /// List the keys of --prefix that differ, without changing them
-    // clap waives `requires` if the required flag conflicts with a given one, and a full restore would then run.
-    #[arg(long, requires = "prefix", conflicts_with_all = ["users", "bump_revision"])]
+    /// List the keys that differ, without changing them
+    #[arg(long)]
     pub dry_run: bool,
     /// What to do with the backup's users, roles and clients [default: skip for a backup of this cluster, otherwise add]
     #[arg(long, value_name = "ACTION")]
@@ -38,11 +67,38 @@ pub struct RestoreArgs {
     #[arg(long)]
     pub bump_revision: bool,
     /// Discard the data that an interrupted restore has uploaded
-    #[arg(long, conflicts_with_all = ["file", "prefix", "at", "rev", "replace", "dry_run", "users", "bump_revision"])]
+    #[arg(long, conflicts_with_all = ["file", "at", "rev", "replace", "dry_run", "users", "bump_revision"])]
     pub abort: bool,
+    /// Write an ordinary backup to this file or s3://BUCKET/KEY, without contacting a node
+    #[arg(long, value_name = "FILE", value_parser = super::home_path())]
+    pub output: Option<PathBuf>,
+    /// Overwrite the file of --output if it exists
+    #[arg(long)]
+    pub force: bool,
+    /// Encrypt --output to this age public key; may be repeated
+    #[arg(long, value_name = "KEY")]
+    pub recipient: Vec<String>,
+    /// Encrypt --output to the age public keys in this file, one on each line; may be repeated
+    #[arg(long, value_name = "FILE", value_parser = super::home_path())]
+    pub recipients_file: Vec<PathBuf>,
     /// How to read the backup.
     #[command(flatten)]
     pub source: SourceArgs,
+}
+
+impl RestoreArgs {
+    /// A full restore has none.
+    pub(crate) fn selectors(&self) -> Vec<Selector> {
+        let bytes = |text: &OsString| text.clone().into_encoded_bytes().into();
+        let keys = self.key.iter().map(bytes).map(Selector::Key);
+        let prefixes = self.prefix.iter().map(bytes).map(Selector::Prefix);
+        keys.chain(prefixes).chain(self.pattern.iter().map(bytes).map(Selector::Pattern)).collect()
+    }
+
+    /// What a full restore needs of a chain.
+    pub(crate) fn part(&self) -> Part<'static> {
+        if self.users == Some(RestoreUsers::Skip) { Part::Keys(&|_| true) } else { Part::Everything }
+    }
 }
 
 /// What a restore does with the users, roles and clients of a backup.

@@ -79,6 +79,7 @@ impl<'t> Old<'t> {
         globals: &Globals,
         progress: Progress<'t>,
     ) -> Result<Self, CliError> {
+        let old = args.old.as_ref().expect("a URL is required without --file");
         let password = args.source_password_file.as_deref().map(|path| secret_file::read(path, None));
         let identity =
             args.source_cert.clone().map(|cert| (cert.clone(), args.source_cert_key.clone().unwrap_or(cert)));
@@ -88,9 +89,9 @@ impl<'t> Old<'t> {
             identity: identity.or(shared.identity),
         };
         Ok(Self {
-            connector: AnyConnector(Connector::for_grpc(&files, &args.old).map_err(CliError::SourceTlsFile)?),
-            address: args.old.clone(),
-            url: args.old.to_string(),
+            connector: AnyConnector(Connector::for_grpc(&files, old).map_err(CliError::SourceTlsFile)?),
+            address: old.clone(),
+            url: old.to_string(),
             login: args.source_user.clone().zip(password.transpose()?),
             connection: Mutex::default(),
             history: History::default(),

@@ -64,14 +64,30 @@ impl Plan {
     }
 
     fn skip_auth(&mut self, reason: &'static str) {
-        let BackupCatalog { keeps_revisions, leases, .. } = std::mem::take(&mut self.sent);
-        self.sent = BackupCatalog { keeps_revisions, leases, ..BackupCatalog::default() };
+        self.sent = without_users(std::mem::take(&mut self.sent));
         self.notes.push(reason);
     }
 
     /// What to send; none if that would have no effect. Clusters of any version take a restore without a catalog.
     pub(super) fn catalog(&self) -> Option<&BackupCatalog> {
         (self.sent != BackupCatalog::default()).then_some(&self.sent)
+    }
+
+    /// Says what a restore would do besides replacing the keys.
+    pub(super) fn predict(&self, terminal: &mut Terminal<'_>) {
+        self.notes.iter().for_each(|note| terminal.note(note));
+        let BackupCatalog { users, roles, clients, auth_enabled, .. } = &self.sent;
+        if self.sent.has_auth() {
+            terminal.note(&format!(
+                "would add the backup's users ({}), roles ({}) and clients ({}), except those whose names are taken",
+                users.len(), roles.len(), clients.len()
+            ));
+        } else if self.notes.is_empty() {
+            terminal.note("the backup has no users, roles or clients; those of the cluster would stay");
+        }
+        if *auth_enabled {
+            terminal.note("would enable authentication, unless the user root lacks the role root");
+        }
     }
 
     /// Says what the committed restore has done besides replacing the keys.
@@ -90,6 +106,10 @@ impl Plan {
             terminal.note("the source's revisions were not continued, because this cluster has been written to; clients must list again");
         }
     }
+}
+
+pub(super) fn without_users(BackupCatalog { keeps_revisions, leases, .. }: BackupCatalog) -> BackupCatalog {
+    BackupCatalog { keeps_revisions, leases, ..BackupCatalog::default() }
 }
 
 /// Whether the backup is of this cluster, under its present ID or a former one.

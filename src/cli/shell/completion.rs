@@ -136,7 +136,7 @@ mod tests {
     #[test]
     fn commands_and_flags_are_completed_at_every_depth() {
         for (line, name) in
-            [("ex", "exit"), ("member pro", "promote"), ("help wat", "watch"), ("lease list --j", "--json")]
+            [("exi", "exit"), ("member pro", "promote"), ("help wat", "watch"), ("lease list --j", "--json")]
         {
             assert_eq!(at_end_of(line), Expected::OneOf(vec![name.to_owned()]), "{line}");
         }

@@ -3,9 +3,8 @@
 //! A client does not know the limits of a node. So all changes are first sent as one transaction if any node could accept
 //! that, and the transactions get smaller with each refusal.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 
-use aspen_backup::progress::KeyBar;
 use aspen_client::{ClientError, KvClient};
 use aspen_model::compare::{CompareResult, TargetUnion};
 use aspen_model::limits::RequestLimits;
@@ -13,13 +12,13 @@ use aspen_model::response_op::Response;
 use aspen_model::{
     Compare, DeleteRangeRequest, KeyRange, PutRequest, RangeRequest, RequestOp, ResponseOp, TxnRequest,
 };
+use bytes::Bytes;
 
-use super::comparison::{Action, Change};
 use super::leases::Leases;
-use super::report::Report;
-use super::spool::{Size, Spool, SpoolReader};
-use crate::error::CliError;
-use crate::output::{Terminal, cell};
+use super::plan::{Change, Plan, Size};
+use super::rules::Action;
+use crate::error::Error;
+use crate::progress::KeyBar;
 
 /// Failures in a row whose cause had gone when it was looked for, such as a key that was created and deleted again.
 const UNEXPLAINED_FAILURES_MAX_COUNT: usize = 20;
@@ -35,29 +34,26 @@ const SIZE_CODES: [&str; 7] = [
     "cluster_version",
 ];
 
-pub(super) struct Writer<'a> {
+pub struct Writer<'a> {
     client: &'a KvClient,
-    report: &'a mut Report,
-    spool: SpoolReader,
-    /// Changes that were read from the spool, and are still to be written.
+    plan: &'a mut Plan,
+    /// Changes that were read from the plan, and are still to be written.
     pending: VecDeque<Change>,
-    planned: usize,
     limits: RequestLimits,
     unexplained_failures: usize,
-    first_too_large: Option<String>,
+    first_too_large: Option<Bytes>,
     /// Present once it is known that the restore takes several writes.
     bar: Option<KeyBar>,
 }
 
 impl<'a> Writer<'a> {
-    pub(super) fn new(client: &'a KvClient, spool: Spool, report: &'a mut Report) -> Result<Self, CliError> {
-        let size = spool.size();
-        Ok(Self {
+    pub fn new(client: &'a KvClient, plan: &'a mut Plan) -> Self {
+        assert!(!plan.rules.is_dry_run, "the plan of a dry run has no values");
+        let size = plan.size;
+        Self {
             client,
-            report,
-            spool: spool.into_reader()?,
+            plan,
             pending: VecDeque::new(),
-            planned: size.changes,
             limits: if size.fits(RequestLimits::CEILING) {
                 RequestLimits::CEILING
             } else {
@@ -66,19 +62,19 @@ impl<'a> Writer<'a> {
             unexplained_failures: 0,
             first_too_large: None,
             bar: None,
-        })
+        }
     }
 
-    /// Returns the first key that was left out because it is too large.
-    pub(super) async fn run(mut self, terminal: &mut Terminal<'_>) -> Result<Option<String>, CliError> {
+    /// Returns the first key that was left out because it is too large. `on_split` is called before the first of several writes.
+    pub async fn run(mut self, mut on_split: impl FnMut(&Plan)) -> Result<Option<Bytes>, Error> {
         loop {
             let batch = self.next_batch()?;
             if batch.is_empty() {
                 return Ok(self.first_too_large);
             }
             if !self.pending.is_empty() && self.bar.is_none() {
-                self.report.announce_several_writes(terminal, self.planned);
-                self.bar.insert(KeyBar::new("restore")).begin(self.planned as u64);
+                on_split(self.plan);
+                self.bar.insert(KeyBar::new("restore")).begin(self.plan.planned() as u64);
             }
             for change in self.send(batch).await?.into_iter().rev() {
                 self.pending.push_front(change);
@@ -87,11 +83,11 @@ impl<'a> Writer<'a> {
     }
 
     /// The changes that fit into the next transaction, but at least one. If more remain, `pending` is not empty.
-    fn next_batch(&mut self) -> Result<Vec<Change>, CliError> {
+    fn next_batch(&mut self) -> Result<Vec<Change>, Error> {
         let (mut batch, mut size) = (Vec::new(), Size::default());
         loop {
             if self.pending.is_empty() {
-                self.pending.extend(self.spool.pop()?);
+                self.pending.extend(self.plan.pop()?);
             }
             let Some(next) = self.pending.front() else { return Ok(batch) };
             size = size.with(next);
@@ -103,11 +99,12 @@ impl<'a> Writer<'a> {
     }
 
     /// Sends one transaction, and returns the changes that must be sent again.
-    async fn send(&mut self, batch: Vec<Change>) -> Result<Vec<Change>, CliError> {
+    async fn send(&mut self, batch: Vec<Change>) -> Result<Vec<Change>, Error> {
         let (compare, success) = batch.iter().map(|change| (guard(change), operation(change))).unzip();
         match self.client.txn(TxnRequest { compare, success, failure: Vec::new() }).await {
             Ok(reply) if reply.succeeded() => {
-                self.report.wrote_at(reply.revision.into());
+                self.plan.tally.writes += 1;
+                self.plan.tally.revision = reply.revision.into();
                 batch.iter().for_each(|change| self.settle(change.action));
                 Ok(Vec::new())
             }
@@ -122,7 +119,7 @@ impl<'a> Writer<'a> {
             }
             Err(error) if SIZE_CODES.contains(&error.code()) => {
                 if let [only] = &batch[..] {
-                    self.first_too_large.get_or_insert_with(|| cell(&only.key));
+                    self.first_too_large.get_or_insert_with(|| only.key.clone());
                     return self.leave_out(batch, &[true], Action::TooLarge);
                 }
                 self.lower_limits(batch.iter().fold(Size::default(), Size::with), &error);
@@ -146,8 +143,18 @@ impl<'a> Writer<'a> {
         Ok(batch.iter().zip(reply.responses()).map(has_changed).collect())
     }
 
-    /// Says for each change whether its lease has ended.
-    async fn find_ended(&self, batch: &[Change]) -> Result<Vec<bool>, ClientError> {
+    /// Says for each change whether its lease has ended, after granting the leases that the rules allow.
+    async fn find_ended(&mut self, batch: &[Change]) -> Result<Vec<bool>, ClientError> {
+        if let Some(ttl_s) = self.plan.rules.lease_ttl_s {
+            let leases: BTreeSet<_> = batch.iter().map(|change| change.lease.cast_unsigned()).collect();
+            for lease in leases.into_iter().filter(|lease| *lease != 0) {
+                match self.client.grant_lease(ttl_s, Some(lease)).await {
+                    Ok(_) => self.plan.tally.granted_leases += 1,
+                    Err(error) if error.code() == "lease_exists" => {}
+                    Err(error) => return Err(error),
+                }
+            }
+        }
         let (mut leases, mut ended) = (Leases::queried(), Vec::new());
         for change in batch {
             ended.push(leases.has_ended(self.client, change.lease).await?);
@@ -161,11 +168,11 @@ impl<'a> Writer<'a> {
         mut batch: Vec<Change>,
         marks: &[bool],
         reason: Action,
-    ) -> Result<Vec<Change>, CliError> {
+    ) -> Result<Vec<Change>, Error> {
         self.unexplained_failures += 1;
         marks.iter().filter(|is_marked| **is_marked).for_each(|_| self.settle(reason));
         if self.unexplained_failures >= UNEXPLAINED_FAILURES_MAX_COUNT {
-            return Err(CliError::PrefixBusy);
+            return Err(Error::PrefixBusy);
         }
         let mut marks = marks.iter();
         batch.retain(|_| marks.next() != Some(&true));
@@ -174,7 +181,7 @@ impl<'a> Writer<'a> {
 
     fn settle(&mut self, action: Action) {
         self.unexplained_failures = 0;
-        self.report.count(action);
+        self.plan.tally.count(action);
         if let Some(bar) = &self.bar {
             bar.advance(1);
         }

@@ -1,0 +1,125 @@
+//! The keys of a prefix as JSON that people edit and keep in version control. The format must stay stable.
+//!
+//! ```json
+//! {
+//!   "prefix": "config/",
+//!   "keys": [
+//!     {"key": "config/greeting", "value": "hello"},
+//!     {"key": "config/icon", "value": {"base64": "AP8="}}
+//!   ]
+//! }
+//! ```
+//!
+//! # Invariants
+//! Equal keys and values give equal files, so a file has no revision, time or lease.
+
+use std::collections::HashMap;
+
+use aspen_client::text;
+use aspen_model::limits::REQUEST_CEILING_BYTES;
+use aspen_model::{KeyValue, Revision};
+use bytes::Bytes;
+use data_encoding::BASE64;
+use serde::Deserialize;
+use serde_json::value::RawValue;
+
+use crate::error::Error;
+use crate::error::export::{ExportError, Mistake};
+use crate::rows::Rows;
+use crate::spool::Spool;
+
+/// Largest export. It is written and parsed in memory, and larger data belongs in a backup.
+pub const EXPORT_MAX_BYTES: usize = 32 * 1024 * 1024;
+
+const END: &str = "\n  ]\n}\n";
+
+pub struct Export {
+    pub json: String,
+    pub keys: u64,
+    /// Keys with a lease are left out, because an import would make them permanent.
+    pub leased_keys: u64,
+}
+
+pub async fn write(prefix: &[u8], mut rows: Rows<'_>) -> Result<Export, Error> {
+    let mut json = format!("{{\n  \"prefix\": {},\n  \"keys\": [", encode(prefix));
+    let (mut keys, mut leased_keys) = (0, 0);
+    while let Some(row) = rows.pop().await? {
+        if row.lease != 0 {
+            leased_keys += 1;
+            continue;
+        }
+        json += if keys == 0 { "\n" } else { ",\n" };
+        json += &format!(r#"    {{"key": {}, "value": {}}}"#, encode(&row.key), encode(&row.value));
+        keys += 1;
+        if json.len() + END.len() > EXPORT_MAX_BYTES {
+            return Err(Error::ExportTooLarge { max_bytes: EXPORT_MAX_BYTES as u64 });
+        }
+    }
+    Ok(Export { json: json + END, keys, leased_keys })
+}
+
+fn encode(bytes: &[u8]) -> String {
+    let is_binary = |c: char| c.is_control() && !c.is_ascii_whitespace();
+    match str::from_utf8(bytes) {
+        Ok(text) if !text.contains(is_binary) => serde_json::Value::from(text).to_string(),
+        _ => format!(r#"{{"base64": "{}"}}"#, BASE64.encode(bytes)),
+    }
+}
+
+/// Raw values point into the text, which gives each mistake its line.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields, expecting = "an object with `prefix` and `keys`")]
+struct FileForm<'t> {
+    #[serde(borrow)]
+    prefix: &'t RawValue,
+    keys: Vec<EntryForm<'t>>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields, expecting = "an object with `key` and `value`")]
+struct EntryForm<'t> {
+    #[serde(borrow)]
+    key: &'t RawValue,
+    value: &'t RawValue,
+}
+
+#[derive(Deserialize)]
+#[serde(untagged, deny_unknown_fields)]
+enum BytesForm {
+    Text(String),
+    Binary { base64: String },
+}
+
+/// Checks an entire file, and returns its prefix and its rows.
+pub fn read(file: &[u8]) -> Result<(Bytes, Rows<'static>), Error> {
+    // A line break inside a JSON string is escaped, so no value changes.
+    let json = text::decode(file).map_err(ExportError::Encoding)?.replace("\r\n", "\n").replace('\r', "\n");
+    let form: FileForm<'_> = serde_json::from_str(&json)
+        .map_err(|error| ExportError::Syntax(text::explain_json(json.as_bytes(), error)))?;
+    let line_of =
+        |raw: &RawValue| json[..raw.get().as_ptr().addr() - json.as_ptr().addr()].split('\n').count();
+    let bytes_of = |raw| decode(raw).map_err(|mistake| ExportError::Entry { line: line_of(raw), mistake });
+    let (prefix, mut seen, mut rows) = (bytes_of(form.prefix)?, HashMap::new(), Spool::default());
+    for entry in form.keys {
+        let (key, value) = (bytes_of(entry.key)?, bytes_of(entry.value)?);
+        let mistake = match seen.insert(key.clone(), entry.key) {
+            Some(first) => Some(Mistake::Duplicate { first_line: line_of(first) }),
+            None if key.is_empty() => Some(Mistake::EmptyKey),
+            None if !key.starts_with(&prefix) => Some(Mistake::OutsidePrefix),
+            None if key.len() + value.len() > REQUEST_CEILING_BYTES => Some(Mistake::TooLarge),
+            None => None,
+        };
+        if let Some(mistake) = mistake {
+            return Err(ExportError::Entry { line: line_of(entry.key), mistake }.into());
+        }
+        rows.push(0, &KeyValue { key, value, ..KeyValue::default() })?;
+    }
+    Ok((prefix, Rows::of_spool(rows, Revision(0))?))
+}
+
+fn decode(raw: &RawValue) -> Result<Bytes, Mistake> {
+    match serde_json::from_str(raw.get()).map_err(|_| Mistake::NotBytes)? {
+        BytesForm::Text(text) => Ok(text.into()),
+        BytesForm::Binary { base64 } => Ok(BASE64.decode(base64.as_bytes())?.into()),
+    }
+}

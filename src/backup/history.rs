@@ -1,0 +1,169 @@
+//! Reads the changes of selected keys, the oldest first: from the cluster, a chain or a single backup.
+//!
+//! # Invariants
+//! If revisions of the window are missing, the listing ends with an error.
+
+use std::ops::ControlFlow;
+use std::path::Path;
+
+use aspen_client::{ClientError, KvClient};
+use aspen_model::json::{ChangeKind, Encoding, FormError, HistoryForm, PastChangeForm};
+use aspen_model::{KeyRange, KeyValue, Revision, signed};
+use bytes::Bytes;
+
+use crate::access::Access;
+use crate::chain::{self, Entry, Query};
+use crate::error::Error;
+use crate::rows::{Rows, key_value};
+use crate::selection::Selection;
+use crate::spool::Spool;
+
+const ENCODING: Encoding = Encoding::Base64;
+
+/// The revisions whose changes are read. Without limits, they are all that the source has.
+#[derive(Clone, Copy, Debug)]
+pub struct Window {
+    pub after: Option<Revision>,
+    pub through: Option<Revision>,
+}
+
+pub enum Event {
+    /// The source lacks changes before this revision.
+    Start(Revision),
+    /// A put, or a delete if the version is 0.
+    Change { row: KeyValue, time_ms: Option<u64> },
+}
+
+/// Lists the changes of a key or a prefix, up to the revision of the first page.
+pub async fn of_cluster<E: From<ClientError>>(
+    client: &KvClient,
+    range: &KeyRange,
+    window: Window,
+    keys_only: bool,
+    mut visit: impl FnMut(Event) -> Result<(), E>,
+) -> Result<(), E> {
+    let name = if *range == KeyRange::all() { &[] } else { &range.key[..] };
+    let name = Some(ENCODING.encode(name, &"key").map_err(ClientError::from)?);
+    let (key, prefix) = if range.is_key() { (name, None) } else { (None, name) };
+    let (from, to) = (window.after.map(|it| it.0.saturating_add(1)), window.through.map(|it| it.0));
+    let mut form =
+        HistoryForm { key, prefix, from, to, keys_only, encoding: ENCODING, ..HistoryForm::default() };
+    loop {
+        let page = client.history(&form).await?;
+        if from.is_none() && form.resume.is_none() {
+            visit(Event::Start(Revision(page.compacted_revision)))?;
+        }
+        for change in page.changes {
+            visit(decode(change).map_err(ClientError::from)?)?;
+        }
+        (form.to, form.resume) = (form.to.or(Some(page.revision)), page.next);
+        if page.next.is_none() {
+            return Ok(());
+        }
+    }
+}
+
+fn decode(change: PastChangeForm) -> Result<Event, FormError> {
+    let row = KeyValue {
+        key: ENCODING.decode(change.key, &"key")?,
+        value: ENCODING.decode(change.value.unwrap_or_default(), &"value")?,
+        create_revision: 0,
+        mod_revision: signed(change.revision),
+        version: (change.kind == ChangeKind::Put).into(),
+        lease: change.lease.map_or(0, u64::cast_signed),
+    };
+    Ok(Event::Change { row, time_ms: change.time_ms })
+}
+
+/// Lists the last put of each key, which is all that a single backup has.
+pub async fn of_backup<E: From<Error>>(
+    mut rows: Rows<'_>,
+    mut visit: impl FnMut(Event) -> Result<(), E>,
+) -> Result<(), E> {
+    let mut puts = Spool::default();
+    while let Some(row) = rows.pop().await? {
+        puts.push(row.mod_revision.cast_unsigned(), &row)?;
+    }
+    visit(Event::Start(rows.revision()))?;
+    list_puts(puts, &mut visit)
+}
+
+/// Lists all that the chains have, also after missing revisions. Returns the last revision that was read.
+pub fn of_chain<E: From<Error>>(
+    path: &Path,
+    access: &Access,
+    selection: &Selection,
+    window: Window,
+    mut visit: impl FnMut(Event) -> Result<(), E>,
+) -> Result<Revision, E> {
+    let query = Query {
+        is_wanted: &|key| selection.contains(key),
+        after: window.after.unwrap_or_default(),
+        through: window.through.unwrap_or(Revision(u64::MAX)),
+    };
+    let mut listing = Listing { listed: query.after, puts: Spool::default(), gap: None, base: Revision(0) };
+    let mut visited = Ok(());
+    let reached = chain::changes(path, access, query, &mut |entry| {
+        visited = listing.add(entry, &mut visit);
+        if visited.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+    });
+    visited?;
+    let reached = reached?;
+    list_puts(listing.puts, &mut visit)?;
+    match (listing.gap, window.through) {
+        (Some(gap), _) => Err(gap.into()),
+        (None, Some(through)) if reached < through => Err(Error::RevisionNotReached { through }.into()),
+        (None, _) => Ok(reached),
+    }
+}
+
+struct Listing {
+    /// No change up to this revision is still to be listed.
+    listed: Revision,
+    /// The rows of a full backup, which come in the order of their keys.
+    puts: Spool,
+    gap: Option<Error>,
+    /// The revision of the full backup whose rows are being read.
+    base: Revision,
+}
+
+impl Listing {
+    fn add<E: From<Error>>(
+        &mut self,
+        entry: Entry<'_>,
+        visit: &mut impl FnMut(Event) -> Result<(), E>,
+    ) -> Result<(), E> {
+        if !matches!(entry, Entry::Row(_)) {
+            list_puts(std::mem::take(&mut self.puts), visit)?;
+            self.listed = self.listed.max(self.base);
+        }
+        match entry {
+            Entry::Base { revision, fault } => {
+                if self.listed > Revision(0) || fault.is_some() {
+                    self.gap = Some(Error::RevisionsMissing { through: revision, fault });
+                }
+                self.base = revision;
+                visit(Event::Start(revision))
+            }
+            Entry::Row(row) if row.mod_revision <= self.listed => Ok(()),
+            Entry::Row(row) => Ok(self.puts.push(row.mod_revision.0, &key_value(row))?),
+            Entry::Change(change) => {
+                self.listed = change.revision;
+                let row = KeyValue {
+                    key: Bytes::copy_from_slice(change.key),
+                    mod_revision: change.revision.into(),
+                    ..change.put.map(key_value).unwrap_or_default()
+                };
+                visit(Event::Change { row, time_ms: change.time_ms.map(aspen_model::clock::whole_second_ms) })
+            }
+        }
+    }
+}
+
+fn list_puts<E: From<Error>>(puts: Spool, visit: &mut impl FnMut(Event) -> Result<(), E>) -> Result<(), E> {
+    let mut puts = puts.finish()?;
+    while let Some(row) = puts.pop()? {
+        visit(Event::Change { row, time_ms: None })?;
+    }
+    Ok(())
+}

@@ -1,0 +1,66 @@
+//! Collects rows in any order, and returns them sorted. Many rows go into encrypted temporary files.
+
+use std::collections::BTreeMap;
+
+use aspen_model::KeyValue;
+use aspen_model::limits::REQUEST_CEILING_BYTES;
+use prost::Message;
+
+use crate::error::Error;
+use crate::scratch::Scratch;
+use crate::sort::{ENTRY_OVERHEAD_BYTES, Sorted, Sorter};
+
+/// Bytes that stay in memory, so that a restore of one write needs no disk.
+const SPOOL_MEMORY_MAX_BYTES: usize = 16 * 1024 * 1024;
+
+const _: () = assert!(REQUEST_CEILING_BYTES < SPOOL_MEMORY_MAX_BYTES);
+
+#[derive(Default)]
+pub(crate) struct Spool {
+    /// Copies, because a row would keep its entire page in memory.
+    memory: BTreeMap<Vec<u8>, Vec<u8>>,
+    bytes: usize,
+    files: Option<(Scratch, Sorter)>,
+}
+
+impl Spool {
+    /// Rows are ordered by rank, and then by key. A row replaces an earlier one that is equal in both.
+    pub(crate) fn push(&mut self, rank: u64, row: &KeyValue) -> Result<(), Error> {
+        let (order, row) = ([&rank.to_be_bytes(), &row.key[..]].concat(), row.encode_to_vec());
+        if let Some((scratch, sorter)) = &mut self.files {
+            return sorter.push(&order, row).map_err(|error| scratch.failed(error));
+        }
+        self.bytes += order.len() + row.len() + ENTRY_OVERHEAD_BYTES;
+        self.memory.insert(order, row);
+        if self.bytes > SPOOL_MEMORY_MAX_BYTES {
+            let scratch = Scratch::encrypted()?;
+            let mut sorter = Sorter::new(scratch.clone(), SPOOL_MEMORY_MAX_BYTES);
+            for (order, row) in std::mem::take(&mut self.memory) {
+                sorter.push(&order, row).map_err(|error| scratch.failed(error))?;
+            }
+            self.files = Some((scratch, sorter));
+        }
+        Ok(())
+    }
+
+    pub(crate) fn finish(self) -> Result<Spooled, Error> {
+        let Some((scratch, sorter)) = self.files else { return Ok(Spooled::Memory(self.memory)) };
+        let sorted = sorter.finish().map_err(|error| scratch.failed(error))?;
+        Ok(Spooled::Files(scratch, sorted))
+    }
+}
+
+pub(crate) enum Spooled {
+    Memory(BTreeMap<Vec<u8>, Vec<u8>>),
+    Files(Scratch, Sorted),
+}
+
+impl Spooled {
+    pub(crate) fn pop(&mut self) -> Result<Option<KeyValue>, Error> {
+        let next = match self {
+            Self::Memory(rows) => rows.pop_first(),
+            Self::Files(scratch, sorted) => sorted.pop().map_err(|error| scratch.failed(error))?,
+        };
+        Ok(next.map(|(_, row)| KeyValue::decode(&row[..]).expect("this process has encoded the row")))
+    }
+}

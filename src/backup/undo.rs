@@ -1,0 +1,20 @@
+//! Makes selected keys of the cluster equal to other rows, with ordinary writes.
+//!
+//! `rules` decides about one key, `plan` collects those decisions, and `writer` carries them out.
+//!
+//! # Invariants
+//! - Nothing is written before the source has been read to its end. A corrupt backup therefore changes nothing, and a
+//!   compaction cannot stop a restore halfway.
+//! - A value that a client writes after the command has begun is never overwritten or deleted.
+//! - No key is written without the lease that it had, and a lease is granted only on request.
+
+mod deletions;
+mod leases;
+mod plan;
+mod rules;
+mod writer;
+
+pub use self::deletions::Deletions;
+pub use self::plan::{Change, Plan, Tally};
+pub use self::rules::{Action, Basis, Rules};
+pub use self::writer::Writer;

@@ -1,0 +1,145 @@
+//! Decides what happens to one key. It reads and writes nothing.
+
+use aspen_model::{KeyValue, Revision};
+use serde::Serialize;
+
+/// What happens to a key. The names are in the JSON output, so they must stay stable.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Action {
+    Create,
+    Overwrite,
+    Delete,
+    /// It has its old value and lease.
+    Unchanged,
+    /// `--replace` would overwrite it.
+    KeepChanged,
+    /// `--replace` would delete it.
+    KeepNew,
+    LeaseEnded,
+    /// A client wrote it during the restore.
+    Conflict,
+    /// It does not fit into one write.
+    TooLarge,
+}
+
+impl Action {
+    pub const ALL: [Self; 9] = [
+        Self::Create,
+        Self::Overwrite,
+        Self::Delete,
+        Self::Unchanged,
+        Self::KeepChanged,
+        Self::KeepNew,
+        Self::LeaseEnded,
+        Self::Conflict,
+        Self::TooLarge,
+    ];
+
+    pub fn writes(self) -> bool {
+        matches!(self, Self::Create | Self::Overwrite | Self::Delete)
+    }
+}
+
+/// What the cluster is compared with.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Basis {
+    History,
+    Backup,
+    /// The rows of [`super::Deletions`], which say nothing about other keys.
+    Deletions,
+    /// It says nothing about keys with a lease.
+    Export,
+    /// A backup that would replace all keys and leases, whatever clients write meanwhile. It is only for dry runs.
+    FullRestore,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub struct Rules {
+    pub basis: Basis,
+    /// Whether existing keys may be overwritten and deleted.
+    pub replaces: bool,
+    /// The time to live with which ended leases are granted again.
+    pub lease_ttl_s: Option<u64>,
+    pub is_dry_run: bool,
+}
+
+impl Rules {
+    /// Returns none for a key that is not concerned. `began` is the cluster's revision when the command began.
+    pub(super) fn decide(
+        self,
+        old: Option<&KeyValue>,
+        now: Option<&KeyValue>,
+        began: Revision,
+    ) -> Option<Action> {
+        let action = match (old, now) {
+            (None, None) => return None,
+            (Some(_), None) => Action::Create,
+            (Some(old), Some(now)) if old.value == now.value && old.lease == now.lease => Action::Unchanged,
+            (Some(_), Some(_)) if self.replaces => Action::Overwrite,
+            (Some(_), Some(_)) => Action::KeepChanged,
+            (None, Some(_)) if self.basis == Basis::Deletions => return None,
+            (None, Some(now)) if self.basis == Basis::Export && now.lease != 0 => return None,
+            (None, Some(_)) if self.replaces => Action::Delete,
+            (None, Some(_)) => Action::KeepNew,
+        };
+        let is_newer = now.is_some_and(|now| Revision::from(now.mod_revision) > began);
+        Some(if action.writes() && is_newer && self.basis != Basis::FullRestore {
+            Action::Conflict
+        } else {
+            action
+        })
+    }
+
+    /// Whether a key is left out if its lease has ended.
+    pub(super) fn needs_leases(self) -> bool {
+        self.lease_ttl_s.is_none() && self.basis != Basis::FullRestore
+    }
+
+    /// Whether a selector may match only current keys. A backup without its keys is more likely the wrong file.
+    pub(super) fn may_empty(self) -> bool {
+        self.replaces && self.basis == Basis::History
+    }
+
+    /// Lower ranks are written first.
+    pub(super) fn rank(self, old: &KeyValue) -> u64 {
+        if self.basis == Basis::Deletions { u64::MAX - old.mod_revision.cast_unsigned() } else { 0 }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rand::rngs::StdRng;
+    use rand::{RngExt, SeedableRng};
+
+    use super::*;
+
+    fn row(random: &mut StdRng) -> Option<KeyValue> {
+        random.random_bool(0.7).then(|| KeyValue {
+            value: vec![random.random_range(0..2_u8)].into(),
+            lease: random.random_range(0..2),
+            mod_revision: random.random_range(1..9),
+            ..KeyValue::default()
+        })
+    }
+
+    #[test]
+    fn key_ends_as_in_the_source_unless_it_is_protected() {
+        let mut random = StdRng::seed_from_u64(1);
+        let content = |row: &Option<KeyValue>| row.as_ref().map(|row| (row.value.clone(), row.lease));
+        for basis in [Basis::History, Basis::Backup, Basis::Deletions, Basis::Export].repeat(1_000) {
+            let rules = Rules { basis, replaces: random.random(), lease_ttl_s: None, is_dry_run: false };
+            let (old, now) = (row(&mut random), row(&mut random));
+            let is_protected = now.as_ref().is_some_and(|now| {
+                let is_unknown = basis == Basis::Deletions || (basis == Basis::Export && now.lease != 0);
+                !rules.replaces || now.mod_revision > 5 || (old.is_none() && is_unknown)
+            });
+            let after = match rules.decide(old.as_ref(), now.as_ref(), Revision(5)) {
+                Some(Action::Create | Action::Overwrite) => content(&old),
+                Some(Action::Delete) => None,
+                _ => content(&now),
+            };
+            assert_eq!(after, content(if is_protected { &now } else { &old }), "{rules:?} {old:?} {now:?}");
+        }
+    }
+}

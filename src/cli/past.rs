@@ -1,0 +1,50 @@
+//! The revision of the cluster that `--at` or `--rev` names.
+
+use aspen_client::{BackupBody, ClientError, KvClient};
+use aspen_model::Revision;
+
+use crate::args::Moment;
+use crate::error::CliError;
+use crate::output::time_of;
+
+/// The revision that `--rev` or `--at` names, if one of them is given.
+pub(crate) async fn revision(
+    client: &KvClient,
+    rev: Option<u64>,
+    at: Option<Moment>,
+) -> Result<Option<Revision>, CliError> {
+    let found = match at {
+        None => return Ok(rev.map(Revision)),
+        Some(Moment::At(time_ms)) => client.revision_at(time_ms).await,
+        Some(Moment::Ago(ago)) => client.revision_ago(ago).await,
+    };
+    Ok(Some(Revision(found.map_err(explain)?.revision)))
+}
+
+/// Begins a backup of a revision, or else of the newest keys.
+pub(crate) async fn backup(client: &KvClient, at: Option<Revision>) -> Result<BackupBody, ClientError> {
+    match at {
+        Some(revision) => client.backup_at(revision).await.map_err(explain),
+        None => client.backup().await,
+    }
+}
+
+/// Puts a node's refusal into the terms of the command line.
+pub(crate) fn explain(mut failure: ClientError) -> ClientError {
+    let ClientError::Refused { error, .. } = &mut failure else { return failure };
+    if let Some(earliest_ms) = error.number("earliest_ms") {
+        error.message = format!("{}; the earliest time is {}", error.message, time_of(earliest_ms));
+    } else if let Some(now_ms) = error.number("now_ms") {
+        error.message = format!("{}; the cluster's time is {}", error.message, time_of(now_ms));
+    } else if error.code == "cluster_version" {
+        error.message = format!("revisions have no times yet, because {}", error.message);
+        error.action = format!(
+            "find the revision with `aspen history`, and pass it to --rev. To give later revisions times, {}",
+            error.action
+        );
+    } else if error.code == "unknown_path" {
+        "this node's release is too old for that: upgrade it, or use an upgraded member"
+            .clone_into(&mut error.action);
+    }
+    failure
+}

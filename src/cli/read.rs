@@ -1,0 +1,192 @@
+//! `aspen get`, `range` and `export`: the keys of one revision, from the cluster or from a backup.
+
+use std::ffi::{OsStr, OsString};
+use std::os::unix::ffi::OsStrExt;
+use std::path::PathBuf;
+
+use aspen_backup::chain::is_chain;
+use aspen_backup::rows::{At, Reading, Rows};
+use aspen_client::KvClient;
+use aspen_model::{KeyRange, KeyValue, Revision, key_count};
+
+use crate::args::{ExportArgs, GetArgs, RangeArgs, StateArgs};
+use crate::error::{CliError, Exit};
+use crate::hints::{Reach, Words};
+use crate::kv::bytes;
+use crate::output::{Terminal, cell, encoded_kv, readable};
+use crate::past;
+use crate::stored::Stored;
+
+/// Also returns the backup that is read, which can be one file of the given directory.
+async fn open<'c>(
+    client: &'c KvClient,
+    terminal: &mut Terminal<'_>,
+    json: bool,
+    state: &StateArgs,
+    range: KeyRange,
+    reading: Reading,
+) -> Result<(Rows<'c>, Option<PathBuf>), CliError> {
+    let selection = range.into();
+    if let Some(stored) = Stored::offline(terminal, json, &state.offline) {
+        let source = stored.verified(terminal, state.rev, state.at, &selection)?;
+        return Ok((Rows::of_backup(&source, selection)?, Some(source.path().to_owned())));
+    }
+    let at = past::revision(client, state.rev, state.at).await?.map_or(At::FirstPage, At::Revision);
+    Ok((Rows::of_cluster(client, selection, Reading { at, is_stale: state.stale, ..reading }).await?, None))
+}
+
+pub(super) async fn get(
+    client: &KvClient,
+    terminal: &mut Terminal<'_>,
+    json: bool,
+    args: GetArgs,
+) -> Result<Exit, CliError> {
+    let (key, state) = (bytes(args.key), &args.state);
+    let (mut rows, backup) =
+        open(client, terminal, json, state, KeyRange::key(key.clone()), Reading::default()).await?;
+    let Some(kv) = rows.pop().await? else {
+        let is_past = state.rev.is_some() || state.at.is_some() || backup.is_some();
+        return Err(CliError::NoSuchKey {
+            key: readable(&key),
+            revision: is_past.then_some(rows.revision().0),
+        });
+    };
+    if json {
+        terminal.json(&encoded_kv(&kv)?)?;
+    } else {
+        terminal.bare(&kv.value)?;
+    }
+    Ok(Exit::Done)
+}
+
+pub(super) async fn export(
+    client: &KvClient,
+    terminal: &mut Terminal<'_>,
+    json: bool,
+    args: ExportArgs,
+) -> Result<Exit, CliError> {
+    let prefix = bytes(args.prefix);
+    let range = KeyRange::prefix(prefix.clone());
+    let (rows, _) = open(client, terminal, json, &args.state, range, Reading::default()).await?;
+    let export = aspen_backup::export::write(&prefix, rows).await?;
+    terminal.bare(export.json.as_bytes())?;
+    if export.leased_keys > 0 {
+        let keys = key_count(export.leased_keys);
+        terminal
+            .note(&format!("warning: left out {keys} with a lease, which an import would make permanent"));
+    } else if export.keys == 0 {
+        terminal.note("warning: no key has this prefix");
+    }
+    Ok(Exit::Done)
+}
+
+pub(super) async fn range(
+    client: &KvClient,
+    terminal: &mut Terminal<'_>,
+    json: bool,
+    reach: &Reach,
+    args: RangeArgs,
+) -> Result<Exit, CliError> {
+    let range = key_range(args.prefix.clone(), args.from.clone(), args.to.clone());
+    let reading = Reading { keys_only: args.keys_only, needed: args.limit, ..Reading::default() };
+    let (mut rows, backup) = open(client, terminal, json, &args.state, range, reading).await?;
+    let mut listing = Listing { json, keys_only: args.keys_only, printed: 0 };
+    let mut left = args.limit.and_then(|limit| usize::try_from(limit).ok()).unwrap_or(usize::MAX);
+    while left > 0
+        && let page = rows.page().await?
+        && !page.is_empty()
+    {
+        let mut kvs: Vec<_> = page.drain(..left.min(page.len())).collect();
+        if args.keys_only {
+            kvs.iter_mut().for_each(|kv| kv.value.clear());
+        }
+        left -= kvs.len();
+        listing.page(terminal, &kvs)?;
+    }
+    listing.end(terminal)?;
+    terminal.flush()?;
+    match rows.pop().await? {
+        // No argument can contain a zero byte.
+        Some(next) if next.key.contains(&0) => {
+            terminal.note("there are more keys; raise --limit to list them");
+        }
+        Some(next) => {
+            let page = next_page(&args, &next.key, rows.revision(), backup).switch("--json", json);
+            terminal.note_with_keys(&format!(
+                "there are more keys; list the next ones with `{}`",
+                reach.aspen(&page)
+            ));
+        }
+        None => {}
+    }
+    Ok(Exit::Done)
+}
+
+/// The command that continues a listing at `from`, after it stopped at its limit.
+fn next_page(args: &RangeArgs, from: &[u8], revision: Revision, backup: Option<PathBuf>) -> Words {
+    let source = &args.state.offline.source;
+    let words = Words::of(&["range"])
+        .flag("--prefix", args.prefix.as_ref())
+        .flag("--from", Some(OsStr::from_bytes(from)))
+        .flag("--to", args.to.as_ref())
+        .flag("--limit", args.limit.map(|limit| limit.to_string()))
+        .flag("--rev", backup.as_deref().is_none_or(is_chain).then(|| revision.to_string()))
+        .switch("--keys-only", args.keys_only)
+        .switch("--stale", args.state.stale)
+        .flag("--backup", backup.as_ref())
+        .flag("--s3-endpoint", source.s3.s3_endpoint.as_ref())
+        .flag("--s3-region", source.s3.s3_region.as_ref())
+        .flag("--s3-credentials-file", source.s3.s3_credentials_file.as_ref())
+        .flag("--s3-ca-cert", source.s3.s3_ca_cert.as_ref())
+        .switch("--s3-virtual-host", backup.is_some() && source.s3.s3_virtual_host);
+    source.identity.iter().fold(words, |words, file| words.flag("--identity", Some(file)))
+}
+
+/// Prints keys as they come: a table for each page, or one JSON array.
+struct Listing {
+    json: bool,
+    keys_only: bool,
+    printed: usize,
+}
+
+impl Listing {
+    fn page(&mut self, terminal: &mut Terminal<'_>, kvs: &[KeyValue]) -> Result<(), CliError> {
+        if self.json {
+            for kv in kvs {
+                let before = if self.printed == 0 { "[\n" } else { ",\n" };
+                write!(terminal.stdout, "{before}")?;
+                terminal.json_element(&encoded_kv(kv)?)?;
+                self.printed += 1;
+            }
+        } else if self.keys_only {
+            for kv in kvs {
+                terminal.line(&readable(&kv.key))?;
+            }
+        } else if !kvs.is_empty() {
+            let row = |kv: &KeyValue| {
+                let (key, value) = (readable(&kv.key), cell(&kv.value));
+                vec![key, value, kv.mod_revision.to_string(), kv.version.to_string()]
+            };
+            terminal.table(&["KEY", "VALUE", "CHANGED AT", "VERSION"], kvs.iter().map(row))?;
+        }
+        Ok(())
+    }
+
+    fn end(self, terminal: &mut Terminal<'_>) -> Result<(), CliError> {
+        match (self.json, self.printed) {
+            (true, 0) => terminal.line("[]"),
+            (true, _) => Ok(writeln!(terminal.stdout, "\n]")?),
+            (false, _) => Ok(()),
+        }
+    }
+}
+
+fn key_range(prefix: Option<OsString>, from: Option<OsString>, to: Option<OsString>) -> KeyRange {
+    match prefix {
+        Some(prefix) => {
+            let KeyRange { key, range_end } = KeyRange::prefix(bytes(prefix));
+            KeyRange { key: from.map(bytes).unwrap_or_default().max(key), range_end }
+        }
+        None => KeyRange::span(from.map(bytes).unwrap_or_default(), to.map(bytes)),
+    }
+}

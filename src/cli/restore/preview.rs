@@ -1,0 +1,56 @@
+//! `aspen restore --dry-run` of an entire backup. It ends with the refusal that the restore would meet.
+//!
+//! It must never begin a restore, because that would discard the upload of another one.
+
+use aspen_backup::reader::BackupReader;
+use aspen_backup::rows::{At, Rows};
+use aspen_backup::source::Source;
+use aspen_backup::undo::{self, Action, Basis, Rules};
+use aspen_client::KvClient;
+use aspen_model::KeyRange;
+
+use super::plan::Plan;
+use super::report;
+use crate::args::RestoreArgs;
+use crate::catalog;
+use crate::error::{CliError, Exit};
+use crate::output::Terminal;
+use crate::stored::warn_of_conversion;
+
+pub(super) async fn run(
+    client: &KvClient,
+    terminal: &mut Terminal<'_>,
+    json: bool,
+    source: &Source,
+    args: &RestoreArgs,
+) -> Result<Exit, CliError> {
+    let mut reader = BackupReader::open(source)?;
+    let (header, catalog) = (reader.header()?, reader.catalog().cloned());
+    drop(reader);
+    warn_of_conversion(terminal, source);
+    if let Err(error) = catalog::probe(client).await
+        && (catalog::lacks_rights(&error)
+            || error.is_unavailable()
+            || error.code() == "unsupported_by_backend")
+    {
+        return Err(error.into());
+    }
+    let users = Plan::new(client, &header, catalog.as_ref(), args).await?;
+    let current = Rows::of_cluster(client, KeyRange::all().into(), At::EachPage.into()).await?;
+    let rules = Rules { basis: Basis::FullRestore, replaces: true, lease_ttl_s: None, is_dry_run: true };
+    let mut plan =
+        undo::Plan::new(client, Rows::of_backup(source, KeyRange::all().into())?, current, rules).await?;
+    let printed = report::preview(terminal, json, &mut plan).and_then(|()| terminal.flush());
+    terminal.note("a full restore also replaces all leases, and ends the history and all watches");
+    users.predict(terminal);
+    let existing = [Action::Overwrite, Action::Delete, Action::Unchanged];
+    let keys = existing.iter().map(|action| plan.tally.counts[action]).sum();
+    if keys > 0 && !args.replace {
+        return Err(CliError::WouldReplace {
+            keys,
+            revision: plan.tally.revision.0,
+            backup_keys: header.keys,
+        });
+    }
+    printed.map(|()| Exit::Done)
+}

@@ -1,0 +1,62 @@
+//! `aspen restore --output`: writes a state of a chain as an ordinary backup, without a cluster.
+
+use std::path::Path;
+
+use aspen_backup::destination::Destination;
+use aspen_backup::encryption::Recipients;
+use aspen_backup::error::storage::StorageError;
+use aspen_backup::rewrite::rewrite;
+use aspen_model::key_count;
+
+use super::plan::without_users;
+use crate::args::{RestoreArgs, RestoreUsers};
+use crate::error::{CliError, Exit};
+use crate::output::Terminal;
+use crate::stored::{Stored, warn_of_conversion};
+
+pub(super) async fn run(
+    terminal: &mut Terminal<'_>,
+    json: bool,
+    stored: &Stored<'_>,
+    path: &Path,
+    args: &RestoreArgs,
+) -> Result<Exit, CliError> {
+    let recipients = Recipients::read(&args.recipient, &args.recipients_file)?;
+    let no_file =
+        || StorageError::Location { path: path.to_owned(), reason: "--output needs the name of a file" };
+    if path.as_os_str() == "-" {
+        return Err(no_file().into());
+    }
+    let destination = Destination::new(path, &stored.access.s3)?;
+    if destination.is_directory() {
+        return Err(no_file().into());
+    }
+    let mut output = if args.force { destination.replace()? } else { destination.create().await? };
+    let source = stored.open(terminal, args.rev, args.at, args.part())?;
+    if !args.source.identity.is_empty() && !recipients.any() {
+        terminal.note("warning: the output is not encrypted. To encrypt it, add --recipient");
+    }
+    let skips_users = args.users == Some(RestoreUsers::Skip);
+    let adjust = |catalog| if skips_users { without_users(catalog) } else { catalog };
+    let header = match rewrite(&source, adjust, &recipients, &mut output).await {
+        Ok(header) => header,
+        Err(error) => {
+            if !output.discard().await {
+                terminal
+                    .note("the incomplete upload could not be aborted, and its parts remain in the store");
+            }
+            return Err(error.into());
+        }
+    };
+    warn_of_conversion(terminal, &source);
+    if skips_users {
+        terminal.note("warning: the output has no users, roles and clients, so a restore of it does not enable authentication");
+    }
+    let (file, keys, revision) = (path.display().to_string(), header.keys, header.revision);
+    if json {
+        terminal.json(&serde_json::json!({ "file": file, "keys": keys, "backup_revision": revision }))?;
+    } else {
+        terminal.line(&format!("{file}: {} at revision {revision}", key_count(keys)))?;
+    }
+    Ok(Exit::Done)
+}

@@ -1,0 +1,114 @@
+//! Opens the backup or the chain that a command names, as of `--at` or `--rev`.
+
+use std::path::Path;
+use std::time::Instant;
+
+use aspen_backup::access::Access;
+use aspen_backup::chain::{self, Part, Target};
+use aspen_backup::reader::check_file;
+use aspen_backup::selection::Selection;
+use aspen_backup::source::Source;
+use aspen_client::KvClient;
+use aspen_model::Revision;
+use aspen_model::clock::now_ms;
+
+use crate::args::{Moment, OfflineArgs, SourceArgs};
+use crate::backup::warn_of_exposed_secrets;
+use crate::error::CliError;
+use crate::output::{Terminal, time_of};
+
+pub(crate) struct Stored<'a> {
+    pub(crate) path: &'a Path,
+    pub(crate) access: Access,
+    /// Without it, durations count back from this machine's time.
+    cluster_time_ms: Option<u64>,
+}
+
+impl<'a> Stored<'a> {
+    pub(crate) fn new(terminal: &mut Terminal<'_>, json: bool, path: &'a Path, args: &SourceArgs) -> Self {
+        if !json {
+            warn_of_exposed_secrets(terminal, path, args);
+        }
+        Self { path, access: args.access(), cluster_time_ms: None }
+    }
+
+    /// The location of `--backup`, if that is given.
+    pub(crate) fn offline(terminal: &mut Terminal<'_>, json: bool, args: &'a OfflineArgs) -> Option<Self> {
+        Some(Self::new(terminal, json, args.backup.as_ref()?, &args.source))
+    }
+
+    /// Reads the cluster's clock if one of the moments needs it, because a chain's times are the cluster's.
+    pub(crate) async fn use_clock_of(
+        &mut self,
+        client: &KvClient,
+        moments: &[Option<Moment>],
+    ) -> Result<(), CliError> {
+        if !moments.iter().any(|moment| matches!(moment, Some(Moment::Ago(_)))) {
+            return Ok(());
+        }
+        let began = Instant::now();
+        match client.revision_times(Revision(0), Revision(0)).await {
+            Ok(times) => {
+                // Retries during an election must not move the time towards the present.
+                let waited_ms = u64::try_from(began.elapsed().as_millis()).unwrap_or(u64::MAX);
+                self.cluster_time_ms = Some(times.now_ms.saturating_sub(waited_ms));
+            }
+            // Such a cluster has no time of its own.
+            Err(error)
+                if matches!(error.code(), "unknown_path" | "cluster_version" | "unsupported_by_backend") => {}
+            Err(error) => return Err(error.into()),
+        }
+        Ok(())
+    }
+
+    fn target(&self, terminal: &mut Terminal<'_>, rev: Option<u64>, at: Option<Moment>) -> Target {
+        let Some(at) = at else { return rev.map(Revision).map_or(Target::End, Target::Revision) };
+        let time_ms = at.ms(self.cluster_time_ms.unwrap_or_else(now_ms));
+        if matches!(at, Moment::Ago(_)) && self.cluster_time_ms.is_none() {
+            terminal.note(&format!("by this machine's clock, the requested time is {}", time_of(time_ms)));
+        }
+        Target::Time(time_ms)
+    }
+
+    /// The revision of the chain that `rev` or `at` names, if one of them is given.
+    pub(crate) fn revision(
+        &self,
+        terminal: &mut Terminal<'_>,
+        rev: Option<u64>,
+        at: Option<Moment>,
+    ) -> Result<Option<Revision>, aspen_backup::Error> {
+        let Target::Time(time_ms) = self.target(terminal, rev, at) else { return Ok(rev.map(Revision)) };
+        chain::revision_at(self.path, &self.access, time_ms, &mut |note| terminal.note(note)).map(Some)
+    }
+
+    pub(crate) fn open(
+        &self,
+        terminal: &mut Terminal<'_>,
+        rev: Option<u64>,
+        at: Option<Moment>,
+        part: Part<'_>,
+    ) -> Result<Source, CliError> {
+        let target = self.target(terminal, rev, at);
+        Ok(chain::open(self.path, &self.access, target, part, &mut |note| terminal.note(note))?)
+    }
+
+    /// Opens some keys, and verifies the entire backup, so that the caller may print them at once and stop early.
+    pub(crate) fn verified(
+        &self,
+        terminal: &mut Terminal<'_>,
+        rev: Option<u64>,
+        at: Option<Moment>,
+        selection: &Selection,
+    ) -> Result<Source, CliError> {
+        let source = self.open(terminal, rev, at, Part::Keys(&|key| selection.contains(key)))?;
+        check_file(&source, &mut |note| terminal.note(note))?;
+        Ok(source)
+    }
+}
+
+/// Warns of what the conversion of an etcd snapshot has left out.
+pub(crate) fn warn_of_conversion(terminal: &mut Terminal<'_>, source: &Source) {
+    for warning in source.converted().iter().flat_map(|converted| &converted.warnings) {
+        terminal.note(&format!("warning: {warning}"));
+    }
+}

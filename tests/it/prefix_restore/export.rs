@@ -1,0 +1,51 @@
+//! `aspen export` and `aspen import --file`.
+
+use std::fs;
+
+use super::Store;
+
+const EXPORT: &str = r#"{
+  "prefix": "app/",
+  "keys": [
+    {"key": "app/a", "value": "grüße\r\n"},
+    {"key": "app/b", "value": ""},
+    {"key": {"base64": "YXBwL/8="}, "value": {"base64": "AA=="}}
+  ]
+}
+"#;
+
+#[tokio::test]
+async fn export_reads_the_same_however_it_was_saved() {
+    let store = Store::start(&[]).await;
+    store.put_leased("app/leased", 1);
+    let windows = format!("\u{feff}{}", EXPORT.replace('\n', "\r\n"));
+    let utf16: Vec<_> = windows.encode_utf16().flat_map(u16::to_le_bytes).collect();
+    for file in [EXPORT.as_bytes(), windows.as_bytes(), &utf16] {
+        fs::write(store.0.dir().join("app.json"), file).unwrap();
+        store.put("app/a=wrong app/extra=wrong other=kept");
+        store.expect("import --file app.json --replace --dry-run", 0, &["delete        app/extra"]);
+        store.expect("import --file app.json --replace", 0, &["1 overwritten", "1 deleted"]);
+        store.expect("export --prefix app/", 0, &[EXPORT, "left out 1 key with a lease"]);
+    }
+}
+
+#[tokio::test]
+async fn bad_export_names_its_line_and_changes_nothing() {
+    let store = Store::start(&[]).await;
+    for (right, wrong, problem) in [
+        ("app/b", "app/a", "line 4 is repeated"),
+        ("app/b", "b", "outside"),
+        ("app/b", "", "empty key"),
+        (r#""""#, "5", "in quotes"),
+        (r#""""#, "“”", "typographic quote"),
+        (r#""""#, r#"{"base64": "?"}"#, "invalid base64"),
+        (r#""""#, r#""", "lease": 1"#, "unknown field"),
+        (r#""""#, r#""", "value": "x""#, "duplicate field"),
+        (r#", "value": """#, "", "missing field"),
+    ] {
+        fs::write(store.0.dir().join("app.json"), EXPORT.replace(right, wrong)).unwrap();
+        store.expect("import --file app.json", 2, &[problem, "at line 5"]);
+    }
+    store.expect(&format!("import {} --dry-run", store.node().http()), 2, &["cannot be used with"]);
+    assert!(store.content().is_empty());
+}

@@ -1,0 +1,59 @@
+//! Keys, patterns, deletions and ended leases.
+
+use super::Store;
+
+#[tokio::test]
+async fn keys_and_patterns_spare_neighbours_and_a_prefix_warns_of_them() {
+    let store = Store::start(&[]).await;
+    store.put("ns/shop=old r/group/kind/shop/a=old r/pods/shop-test/a=old r/pods/shop/a=old x/a=old y/a=old");
+    let restore = format!("restore --replace --rev {}", store.revision());
+    store.json("del --all");
+    store.put("ns/shop-test=new");
+    store.expect(&format!("{restore} --prefix r/*/shop/"), 1, &["no key had"]);
+    assert!(!store.expect("restore --key ns/shop", 2, &["--at"]).contains("--cert-key"));
+    let exact = format!("{restore} --key ns/shop --match r/*/shop/ --prefix y/ --prefix x/ --key x/a");
+    assert!(!store.expect(&exact, 0, &["5 created", "in one write"]).contains("warning"));
+    assert_eq!(
+        store.content().join(" "),
+        "ns/shop=old ns/shop-test=new r/group/kind/shop/a=old r/pods/shop/a=old x/a=old y/a=old"
+    );
+    store.expect(&format!("{restore} --prefix ns/shop"), 0, &["changes 1 key such as ns/shop-test"]);
+}
+
+#[tokio::test]
+async fn deletions_are_undone_in_reverse_with_the_values_of_the_start() {
+    let store = Store::start(&[]).await;
+    store.put("k/a=old k/c=old k/changed=old k/late=old");
+    let start = store.revision();
+    store.record(|| {
+        store.put("k/c=terminating k/b=first k/b=last k/changed=new k/new=new");
+        for key in ["b", "a", "c", "late"] {
+            store.json(&format!("del k/{key}"));
+        }
+    });
+    let window =
+        format!("--prefix k/ --deleted --replace --rev {start} --until-rev {}", store.revision() - 1);
+    for restore in ["restore", "restore chain/"] {
+        let listed = "create        k/c\ncreate        k/a\ncreate        k/b\nwould";
+        store.expect(&format!("{restore} {window} --dry-run"), 0, &[listed]);
+        store.expect(&format!("{restore} {window}"), 0, &["3 created"]);
+        assert_eq!(store.content().join(" "), "k/a=old k/b=last k/c=old k/changed=new k/new=new");
+        for key in ["a", "b", "c"] {
+            store.json(&format!("del k/{key}"));
+        }
+    }
+}
+
+#[tokio::test]
+async fn revoked_lease_is_granted_again_on_request() {
+    let store = Store::start(&[]).await;
+    store.put_leased("app/ended", 1);
+    store.put_leased("app/live", 2);
+    let restore = format!("restore --prefix app/ --grant-leases 10m --rev {}", store.revision());
+    store.json("lease revoke 1");
+    store.json("del app/live");
+    store.expect(&format!("{restore} --dry-run"), 0, &["2 created"]);
+    assert_eq!(store.0.client().leases().await.unwrap(), [2]);
+    assert_eq!(store.json(&restore)["granted_leases"], 1);
+    assert_eq!(store.json("get app/ended")["lease"], 1);
+}
