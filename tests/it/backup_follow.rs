@@ -1,5 +1,8 @@
 //! `aspen backup --follow` beside real nodes, through failures of the cluster and of the command.
 
+mod faults;
+mod stores;
+
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
@@ -40,10 +43,7 @@ impl Site {
     }
 
     fn follow(&self, cluster: &Cluster, flags: &str) -> Follower {
-        let log = tempfile::NamedTempFile::new().expect("a temporary file can be made");
-        let out = File::create(log.path()).expect("the file exists");
-        let child = self.command(cluster, &format!("backup --follow chains {flags}")).stdout(out).spawn();
-        Follower { child: child.expect("the binary runs"), log, read: 0 }
+        Follower::start(self.command(cluster, &format!("backup --follow chains {flags}")))
     }
 
     fn chains(&self, cluster: &Cluster) -> Vec<Value> {
@@ -75,6 +75,13 @@ struct Follower {
 }
 
 impl Follower {
+    fn start(mut command: Command) -> Self {
+        let log = tempfile::NamedTempFile::new().expect("a temporary file can be made");
+        let out = File::create(log.path()).expect("the file exists");
+        let child = command.stdout(out).spawn();
+        Self { child: child.expect("the binary runs"), log, read: 0 }
+    }
+
     /// Waits for the next line that has this text, and returns its chain.
     fn await_line(&mut self, text: &str) -> String {
         let mut found = None;
@@ -93,9 +100,13 @@ impl Follower {
         found.expect("it was awaited")
     }
 
-    fn stop(mut self) {
-        let sent = Command::new("sh").args(["-c", &format!("kill -TERM {}", self.child.id())]).status();
+    fn signal(&self, name: &str) {
+        let sent = Command::new("sh").args(["-c", &format!("kill -{name} {}", self.child.id())]).status();
         assert!(sent.expect("a shell runs").success());
+    }
+
+    fn stop(mut self) {
+        self.signal("TERM");
         wait_until("the command exits", || self.child.try_wait().expect("it is a child").is_some());
         assert!(self.child.wait().expect("it has exited").success());
     }

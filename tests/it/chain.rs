@@ -300,6 +300,23 @@ async fn old_chain_whose_clock_was_ahead_never_stands_in_for_a_newer_one() {
     site.run("backup --check chains", 2, &["full backup", name(&old.stem)]);
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn chain_that_began_under_a_slow_clock_hides_no_older_one() {
+    let site = Site::start().await;
+    let old = site.chain(1, (30, 30));
+    old.changes(30, 40);
+    let slow = site.chain(1, (41, 1));
+    slow.file((41, 1), (41, 3000), None, |_| {});
+    site.restores(&format!("chains {}", at(35)), 34, &["contradict", name(&slow.stem)]);
+    site.refuses(&format!("chains {}", at(45)), &["hole", "(revision 40)"]);
+    site.run("backup --list chains", 0, &["hole after", "contradict"]);
+
+    // The clock has shown these seconds twice.
+    slow.file((41, 1), (41, 50), None, |_| {});
+    site.refuses(&format!("chains {}", at(35)), &[name(&old.stem), name(&slow.stem)]);
+    site.restores(&format!("chains/{} {}", name(&old.stem), at(35)), 34, &[]);
+}
+
 /// `aspen backup --follow` wrote the fixture. Its key protects nothing else.
 #[tokio::test(flavor = "multi_thread")]
 async fn encrypted_chain_of_format_1_is_restored_with_its_lease_user_and_role() {

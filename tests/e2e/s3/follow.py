@@ -187,6 +187,10 @@ def corrected_clock(s: Scenario) -> None:
         stored = f"*.{int(reply['header']['revision']):012}-*.changes.age"
         wait_for("the put to be stored", lambda: list(Path("clock").glob(stored)))
 
+    def is_trusted() -> bool:
+        newest = json.loads(s.host.run("aspen --json backup --list clock"))[-1]["chain"]
+        return (newest["to_ms"] / 1000 > time.time() + 1800) == ("FAKETIME" in s.cluster.program_of[1])
+
     library = next(Path("/usr/lib").glob("*/faketime/libfaketime.so.1"))
     for launcher in (f"env LD_PRELOAD={library} FAKETIME=+1h FAKETIME_DONT_FAKE_MONOTONIC=1", "env"):
         s.cluster.programs[1].crash()
@@ -194,6 +198,8 @@ def corrected_clock(s: Scenario) -> None:
         s.cluster.start([1])
         for _ in range(3):
             write()
+        wait_for("the clock to be trusted", is_trusted)
+        write()
     assert [line.split()[0] for line in follower.lines()] == ["started", "ended", "started"], follower.lines()
 
 

@@ -1,0 +1,120 @@
+//! An S3 store that is full, archives objects, or is away behind its proxy.
+
+use std::collections::{BTreeMap, HashMap};
+use std::sync::{Arc, Mutex};
+
+use axum::Router;
+use axum::body::Bytes;
+use axum::extract::Query;
+use axum::http::{HeaderMap, Method, StatusCode, Uri};
+use axum::response::{IntoResponse, Response};
+use tokio::net::TcpListener;
+
+use super::{Follower, Site, keys, put};
+use crate::support::cluster::Cluster;
+use crate::support::wait_until;
+
+#[derive(Default)]
+struct Store {
+    objects: BTreeMap<String, Bytes>,
+    part: Bytes,
+    /// The status and the body that writes get.
+    refusal: Option<(u16, &'static str)>,
+    refused: usize,
+    archived: Vec<String>,
+}
+
+impl Store {
+    fn serve(
+        &mut self,
+        method: &str,
+        key: String,
+        query: &HashMap<String, String>,
+        start: usize,
+        body: Bytes,
+    ) -> Response {
+        let answer =
+            |status, text: &str| (StatusCode::from_u16(status).unwrap(), text.to_owned()).into_response();
+        if let ("PUT" | "POST", Some((status, text))) = (method, self.refusal) {
+            self.refused += 1;
+            return answer(status, text);
+        }
+        if let Some(prefix) = query.get("prefix") {
+            let listed = self.objects.iter().filter(|(key, _)| key.starts_with(prefix));
+            let rows = listed
+                .map(|(key, it)| format!("<Contents><Key>{key}</Key><Size>{}</Size></Contents>", it.len()));
+            return answer(200, &format!("<ListBucketResult>{}</ListBucketResult>", String::from_iter(rows)));
+        }
+        match (method, query.contains_key("uploadId")) {
+            ("POST", false) => {
+                return answer(
+                    200,
+                    "<InitiateMultipartUploadResult><UploadId>1</UploadId></InitiateMultipartUploadResult>",
+                );
+            }
+            ("PUT", true) => self.part = body,
+            ("POST", true) => drop(self.objects.insert(key, self.part.clone())),
+            ("PUT", false) => drop(self.objects.insert(key, body)),
+            ("DELETE", _) => drop(self.objects.remove(&key)),
+            _ if self.archived.contains(&key) => {
+                return answer(403, "<Error><Code>InvalidObjectState</Code></Error>");
+            }
+            _ => {
+                let Some(object) = self.objects.get(&key) else {
+                    return answer(404, "<Error><Code>NoSuchKey</Code></Error>");
+                };
+                let range = format!("bytes {start}-{}/{}", object.len() - 1, object.len());
+                return (StatusCode::PARTIAL_CONTENT, [("content-range", range)], object.slice(start..))
+                    .into_response();
+            }
+        }
+        ([("etag", "1")], "<CompleteMultipartUploadResult/>").into_response()
+    }
+}
+
+/// Returns the flags that name the store.
+async fn start(site: &Site, store: Arc<Mutex<Store>>) -> String {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let flags =
+        format!("s3://b/ --s3-endpoint http://{} --s3-credentials-file s3", listener.local_addr().unwrap());
+    std::fs::write(site.0.path().join("s3"), "AWS_ACCESS_KEY_ID=id\nAWS_SECRET_ACCESS_KEY=secret").unwrap();
+    let router =
+        Router::new().fallback(async move |method: Method, uri: Uri, headers: HeaderMap, body: Bytes| {
+            let range = headers.get("range").map_or("bytes=0-", |range| range.to_str().unwrap());
+            let start = range.split(['=', '-']).nth(1).unwrap().parse().unwrap();
+            let (key, query) =
+                (uri.path().trim_start_matches("/b/").to_owned(), Query::try_from_uri(&uri).unwrap());
+            store.lock().unwrap().serve(method.as_str(), key, &query, start, body)
+        });
+    tokio::spawn(async move { axum::serve(listener, router).await });
+    flags
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn command_outlasts_a_full_absent_or_archived_store() {
+    const FULL: (u16, &str) = (507, "<Error><Code>XMinioStorageFull</Code></Error>");
+    let (site, cluster, shared) = (Site::new(), Cluster::start(1, &[]).await, Arc::<Mutex<Store>>::default());
+    let (location, store) = (start(&site, shared.clone()).await, || shared.lock().unwrap());
+    let follow =
+        |flags| Follower::start(site.command(&cluster, &format!("backup --follow {location} {flags}")));
+    let mut follower = follow("");
+    let first = follower.await_line("started");
+    for (key, refusal) in
+        [("a", FULL), ("b", (404, "<html/>")), ("c", (403, "<Error><Code>QuotaExceeded</Code></Error>"))]
+    {
+        store().refused = 0;
+        store().refusal = Some(refusal);
+        let end = format!(".{:012}-", put(&cluster, key).await);
+        wait_until("the command has tried again", || store().refused > 1);
+        store().refusal = None;
+        wait_until("the put is stored", || store().objects.keys().any(|name| name.contains(&end)));
+    }
+    store().archived.push(format!("{}.backup", first.trim_start_matches("s3://b/")));
+    assert_eq!(follower.await_line("archived"), first);
+    follower.await_line("started");
+    follower.stop();
+
+    store().refusal = Some(FULL);
+    assert_eq!(follow("--keep 1 --full-every 1s").await_line("deleted"), first);
+    assert_eq!(keys(&site.restore(&location).await).await, ["a", "b", "c"]);
+}
