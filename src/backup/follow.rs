@@ -93,15 +93,13 @@ async fn follow(
         let left = full_every.saturating_sub(age(writer.tail.clock, id.base.time_ms)) + jitter(full_every);
         let is_wanted = !writer.is_to_be_replaced && !job.wants_new_chain.get();
         let renewal = async {
-            if is_wanted {
-                let due = sleep(left);
-                if let Err(error) = expiry::apply(job, id, end.get()).await {
-                    job.warn_of(&StorageError::Retention(Box::new(error)).into());
-                }
-                tokio::select! {
-                    () = due => {}
-                    _ = demand.recv() => job.wants_new_chain.set(true),
-                }
+            let due = sleep(if is_wanted { left } else { Duration::ZERO });
+            if let Err(error) = Box::pin(expiry::apply(job, id, end.get())).await {
+                job.warn_of(&StorageError::Retention(Box::new(error)).into());
+            }
+            tokio::select! {
+                () = due => {}
+                _ = demand.recv() => job.wants_new_chain.set(true),
             }
             renew(job, id, upload).await
         };
@@ -192,7 +190,8 @@ async fn next_chain(
     abandoned::remove(directory).await;
     let chains = chain::list(directory).await?;
     let (poll, clock) = job.poll(Revision(1)).await?;
-    let newest = newest(&chains, client.cluster_id().ok_or(StorageError::NoCluster)?, poll.revision);
+    let cluster_id = client.cluster_id().ok_or(StorageError::NoCluster)?;
+    let own = || continuable(&chains, cluster_id, poll.revision);
     let is_wanted = |id: ChainId| {
         let is_recent = age(clock, id.base.time_ms) < *full_every && !job.wants_new_chain.get();
         previous.is_none_or(|previous| id != previous && is_recent) && !job.broken.borrow().contains(&id)
@@ -200,7 +199,7 @@ async fn next_chain(
     let attempt = async {
         // A chain that is to be replaced is no successor.
         if let Some(chain) =
-            newest.filter(|it| is_wanted(it.id) && (previous.is_none() || it.seal().is_some()))
+            own().next().filter(|it| is_wanted(it.id) && (previous.is_none() || it.seal().is_some()))
         {
             match resume(job, chain, clock, poll.users).await {
                 Err(Halt::Ended(End::Incomplete)) => {
@@ -210,12 +209,11 @@ async fn next_chain(
                 resumed => return resumed,
             }
         }
-        Box::pin(base::start_chain(job, poll.users, upload)).await
+        Box::pin(base::start_chain(job, &poll, upload)).await
     };
     let result = attempt.await;
-    if let (Err(Halt::Failed(error)), Some(chain)) = (&result, newest)
-        && error.is_full()
-        && !scrub::is_archived(job, chain.id).await
+    if matches!(&result, Err(Halt::Failed(error)) if error.is_full())
+        && let Some(chain) = own().find(|chain| job.is_sound(chain))
     {
         // A lower `--keep` must free a full store, to which nothing can be written first.
         expiry::apply(job, chain.id, chain.end()).await.ok();
@@ -223,11 +221,11 @@ async fn next_chain(
     result
 }
 
-/// The chain that a cluster at this revision may continue. One that begins later is of a history that was rolled back.
-fn newest(chains: &[Chain], cluster_id: ClusterId, revision: Revision) -> Option<&Chain> {
-    chains
-        .iter()
-        .rfind(|it| it.id.cluster_id == cluster_id && it.base.is_some() && it.id.base.revision <= revision)
+/// The chains that a cluster at this revision may continue, the newest first. A later one is of a history that was rolled back.
+fn continuable(chains: &[Chain], cluster_id: ClusterId, revision: Revision) -> impl Iterator<Item = &Chain> {
+    chains.iter().rev().filter(move |it| {
+        it.id.cluster_id == cluster_id && it.base.is_some() && it.id.base.revision <= revision
+    })
 }
 
 /// Continues a stored chain, and returns after the first round.

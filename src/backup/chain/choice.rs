@@ -17,7 +17,7 @@ use super::listing::Chain;
 use super::merge::{Merged, Part};
 use super::name::stem;
 use super::target::{Stop, Target};
-use super::timeline::Proof;
+use super::timeline::{Proof, keeps_users};
 use super::times;
 use super::users::protect_alike;
 use crate::access::Access;
@@ -202,7 +202,7 @@ impl Candidate<'_> {
         let mut merged = Merged::new(directory, self.chain, self.stop, part)?;
         if let (Some(next), Part::Everything) = (self.successor, part) {
             let (later, _) = BaseReader::open(directory, next, &ProgressBar::hidden())?;
-            if !protect_alike(&later.catalog(), &merged.catalog) {
+            if !keeps_users(self.chain, next) || !protect_alike(&later.catalog(), &merged.catalog) {
                 merged.users_known_until.get_or_insert(merged.at);
             }
         }

@@ -89,7 +89,12 @@ impl Chain {
     /// Whether no file is missing or has another size than it was written with, even if other files make up for it.
     pub fn is_intact(&self) -> bool {
         let sound = self.without_truncated();
-        sound.base.is_some() && sound.changes.len() == self.changes.len() && self.is_continuous()
+        let lacks_seal =
+            self.seal().is_none() && self.changes.first().is_some_and(|it| !it.mark.is_of_layout_1());
+        !lacks_seal
+            && sound.base.is_some()
+            && sound.changes.len() == self.changes.len()
+            && self.is_continuous()
     }
 
     fn is_continuous(&self) -> bool {

@@ -53,7 +53,7 @@ pub enum Kind {
 /// The size and the CRC32C of a file as it is stored, so after any encryption.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Sum {
-    bytes: u64,
+    pub bytes: u64,
     checksum: u32,
 }
 
@@ -115,10 +115,14 @@ impl Mark {
         Self(((fields >> LAYOUT_BIT) << (LAYOUT_BIT + 1)) | (1 << LAYOUT_BIT) | low(fields, LAYOUT_BIT))
     }
 
+    pub fn is_of_layout_1(self) -> bool {
+        self.0 & (1 << LAYOUT_BIT) == 0
+    }
+
     /// A field of layout 2.
     fn field(self, lowest_bit: u32, bits: u32) -> Option<u64> {
         let fields = ((self.0 >> (LAYOUT_BIT + 1)) << LAYOUT_BIT) | low(self.0, LAYOUT_BIT);
-        (self.0 & (1 << LAYOUT_BIT) != 0).then(|| low(fields >> lowest_bit, bits))
+        (!self.is_of_layout_1()).then(|| low(fields >> lowest_bit, bits))
     }
 
     pub fn kind(self) -> Kind {

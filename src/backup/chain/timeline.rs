@@ -45,6 +45,9 @@ impl Span<'_> {
             Proof::File(file) if file.mark.kind() != Kind::Timed => Some(Why::Untimed),
             _ if is_paused && self.contradicted_by.is_some() => Some(Why::Contradicted),
             Proof::File(file) if file.mark.users().may_differ => Some(Why::Users),
+            Proof::Successor(next) if self.from != self.to && !keeps_users(self.chain, next) => {
+                Some(Why::Users)
+            }
             _ => None,
         }
     }
@@ -52,6 +55,13 @@ impl Span<'_> {
     pub(super) fn has_keys(&self) -> bool {
         matches!(self.flaw(), None | Some(Why::Users))
     }
+}
+
+/// Whether a chain begins with the users with which another has ended, as far as the names show.
+pub(super) fn keeps_users(chain: &Chain, next: &Chain) -> bool {
+    let (last, first) = (chain.last_final(), next.changes.iter().find(|file| file.is_final()));
+    let digests = [last, first].map(|file| file.and_then(|file| file.mark.users().digest));
+    digests[0] == digests[1] || last.is_some_and(|file| file.mark.is_of_layout_1())
 }
 
 /// Times that cannot be restored. Those of `from` and after `to` can, unless another hole has them.

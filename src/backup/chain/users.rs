@@ -15,7 +15,7 @@ pub(super) struct Catalogs {
     /// The newest catalog up to the target.
     pub(super) newest: BackupCatalog,
     at: Position,
-    /// What the name of its file says. The full backup has no digest.
+    /// What the name of its file says. The full backup gets its digest from the file after it.
     users: Users,
     /// The leases at the end of the file that contains the target.
     pub(super) later_leases: Option<Vec<BackupLease>>,
@@ -45,6 +45,9 @@ impl Catalogs {
     /// Takes an intact file, and its catalog if it has one.
     pub(super) fn add(&mut self, file: &ChangeFile, catalog: Option<BackupCatalog>) {
         let users = file.mark.users();
+        if self.users.digest.is_none() && file.from == self.at && !users.may_differ {
+            self.users.digest = users.digest;
+        }
         let is_newer = self.at <= file.to;
         let differs = catalog.as_ref().is_some_and(|catalog| !protect_alike(catalog, &self.newest));
         if is_newer && differs && !users.may_differ && users.digest.is_none() {
@@ -70,8 +73,7 @@ impl Catalogs {
     pub(super) fn are_certain(&self) -> bool {
         let is_exact = self.at.revision == self.stop.revision && !matches!(self.stop.target, Target::Time(_));
         // Other files can make up for the changes of a lost file, but perhaps not for its catalog.
-        let is_same =
-            |digest: &Option<u64>| digest.zip(self.users.digest).is_none_or(|(one, other)| one == other);
+        let is_same = |digest: &Option<u64>| digest.is_none() || *digest == self.users.digest;
         self.users != Users::UNKNOWN && (is_exact || self.vouched.iter().any(is_same))
     }
 }

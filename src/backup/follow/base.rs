@@ -3,10 +3,12 @@
 //! The changes after it are stored while it is uploaded, because the cluster may compact them before a long upload ends.
 
 use aspen_client::BackupBody;
+use aspen_model::clock::SECOND_MS;
 use aspen_store::backup::{BackupDecoder, BackupHeader, ChainId, Decoded};
 use bytes::Bytes;
 
 use super::job::{Halt, Job, Settings};
+use super::poll::Poll;
 use super::tail::Tail;
 use super::writer::Writer;
 use super::{draft, expiry};
@@ -17,21 +19,26 @@ use crate::error::Error;
 use crate::error::storage::StorageError;
 
 /// Returns once the new chain can be restored. If it is cancelled, the backup stays in `upload`, for [`discard`].
-///
-/// `users` are those of a poll before this call.
 pub(super) async fn start_chain(
     job: &Job<'_>,
-    users: u64,
+    before: &Poll,
     upload: &mut Option<Output>,
 ) -> Result<Writer, Halt> {
     let Settings { client, recipients, .. } = &job.settings;
+    job.throttle_full_backups().await;
     let mut body = client.backup().await?;
     let (header, front) = read_header(&mut body).await?;
     // The node has chosen the state by now, so the backup has no write after this reading.
     let (poll, clock) = job.poll(header.revision).await?;
     let cluster_id = header.origin.cluster_id.ok_or(StorageError::NoCluster)?;
-    let id = ChainId::new(cluster_id, clock.position(header.revision, poll.reading));
-    let (base, mut writer) = (job.base(id), Writer::new(job, Tail::new(id, clock, users)));
+    let mut at = clock.position(header.revision, poll.reading);
+    // If the poll was slow, the next write shows until when the state lasted.
+    let next_ms = poll
+        .time_ms(at.revision.next())
+        .filter(|ms| ms + SECOND_MS > before.reading.ms && clock.is_certain());
+    at.time_ms = next_ms.map_or(at.time_ms, |ms| at.time_ms.min(ms.max(before.reading.ms)));
+    let id = ChainId::new(cluster_id, at);
+    let (base, mut writer) = (job.base(id), Writer::new(job, Tail::new(id, clock, before.users)));
     let output = upload.insert(base.create_unchecked()?);
     let store = async {
         let mut sum = Sum::default();

@@ -2,7 +2,7 @@
 //!
 //! # Invariants
 //! - Chains are ordered by revision. A time can only spare a chain, because a clock may have been corrected.
-//! - Only whole chains of the same cluster are deleted, and only those before the current one, which must be intact.
+//! - Only whole chains of the same cluster are deleted, and only those before the current one, which is read first.
 //! - A chain that cannot be restored to its end does not count as kept.
 //! - A series of short chains, as after several restores, neither displaces the long ones nor grows without a limit.
 
@@ -12,6 +12,7 @@ use std::time::Duration;
 use aspen_store::backup::{ChainId, Position};
 
 use super::job::{Job, Settings};
+use super::scrub;
 use crate::chain::{self, Chain};
 use crate::error::storage::StorageError;
 use crate::retention;
@@ -33,7 +34,13 @@ pub(super) async fn apply(job: &Job<'_>, current: ChainId, end: Position) -> Res
     let Settings { keep, full_every, ref recipients, .. } = job.settings;
     let rule =
         Rule { keep, full_every, recipients: recipients.digest(), is_sound: &|chain| job.is_sound(chain) };
-    for chain in expired(&rule, &chains, current, end) {
+    let expired = expired(&rule, &chains, current, end);
+    if let Some(kept) = chains.iter().find(|chain| chain.id == current && !expired.is_empty())
+        && !scrub::is_readable(job, kept).await?
+    {
+        return Ok(());
+    }
+    for chain in expired {
         // A chain that is locked against deletion must not keep all others.
         match retention::delete(&job.settings.directory, chain.names()).await {
             Ok(()) => {

@@ -10,6 +10,7 @@ use aspen_client::{ClientError, KvClient};
 use aspen_model::Revision;
 use aspen_store::backup::{ChainId, Position};
 use bytes::Bytes;
+use tokio::time::{Instant, sleep_until};
 
 use super::clock::Clock;
 use super::poll::{Poll, Poller};
@@ -19,6 +20,10 @@ use crate::destination::Destination;
 use crate::encryption::Recipients;
 use crate::error::Error;
 use crate::error::storage::{Cause, StorageError};
+
+/// The least time between two full backups doubles from the first of these to the second while they keep being needed.
+const FULL_PAUSE_MIN: Duration = Duration::from_millis(500);
+const FULL_PAUSE_MAX: Duration = Duration::from_secs(120);
 
 /// The arguments of the command.
 pub struct Settings<'s> {
@@ -66,6 +71,8 @@ pub(super) struct Job<'j> {
     poller: Poller,
     clock: Cell<Option<Clock>>,
     has_stored: Cell<bool>,
+    /// When the last full backup began, and the pause after that.
+    last_full: Cell<(Instant, Duration)>,
 }
 
 impl<'j> Job<'j> {
@@ -77,6 +84,7 @@ impl<'j> Job<'j> {
             poller: Poller::default(),
             clock: Cell::new(None),
             has_stored: Cell::new(false),
+            last_full: Cell::new((Instant::now(), Duration::ZERO)),
         }
     }
 
@@ -93,6 +101,16 @@ impl<'j> Job<'j> {
             self.note("a node of an earlier release answers, so changes of leases, users and roles are only in the next full backup; upgrade that node");
         }
         Ok((poll, clock))
+    }
+
+    /// Each full backup loads a member, so a store in which every chain breaks must not cause one after another.
+    pub(super) async fn throttle_full_backups(&self) {
+        let (began, pause) = self.last_full.get();
+        sleep_until(began + pause.min(self.settings.full_every)).await;
+        let is_series = began.elapsed() < 2 * FULL_PAUSE_MAX;
+        let pause =
+            if is_series { (2 * pause).clamp(FULL_PAUSE_MIN, FULL_PAUSE_MAX) } else { FULL_PAUSE_MIN };
+        self.last_full.set((Instant::now(), pause));
     }
 
     /// Stores a change file.

@@ -7,6 +7,7 @@ use aspen_client::{ClientError, KvClient};
 use aspen_model::clock::now_ms;
 use aspen_model::json::RevisionTimesForm;
 use aspen_model::{BackupCatalog, ClusterVersion, RangeRequest, Revision};
+use prost::Message;
 use tokio::time::Instant;
 
 use super::clock::Reading;
@@ -65,7 +66,16 @@ impl Poller {
             self.has_times.set(!times.spans.is_empty() || version >= Some(ClusterVersion::FOURTH));
         }
         let catalog = self.catalog(client).await?;
-        let users = client.auth_revision().await?;
+        let users = match client.auth_revision().await {
+            // A node of release 0.1.3 serves the count only to root. The watch reports a caller who may not write a chain.
+            Err(ClientError::NotUnderstood { status: 400 | 401 | 403, .. }) => {
+                let mut users =
+                    catalog.as_ref().map(|(_, all)| BackupCatalog::clone(all)).unwrap_or_default();
+                users.leases.clear();
+                crc32c::crc32c(&users.encode_to_vec()).into()
+            }
+            count => count?,
+        };
         Ok(Poll { reading, revision, times: times.filter(|_| self.has_times.get()), catalog, users })
     }
 

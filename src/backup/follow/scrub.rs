@@ -5,15 +5,17 @@
 //! - A store that does not answer proves nothing.
 
 use std::cell::Cell;
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use aspen_store::backup::{ChainId, Position};
-use tokio::time::{Instant, sleep};
+use rustix::io::Errno;
+use tokio::time::{Instant, sleep, sleep_until};
 
 use super::job::Job;
 use super::tail::End;
 use crate::chain::mark::{Kind, Sum};
-use crate::chain::{self, Chain};
+use crate::chain::{self, Chain, ChangeFile};
 use crate::error::storage::{Failure, StorageError};
 
 /// Pause between two listings. It grows by a millisecond for each file, because S3 charges for each thousand.
@@ -36,6 +38,9 @@ const PASS_PAUSE_FACTOR: u32 = 50;
 const PASS_PAUSE_MIN: Duration = Duration::from_secs(15);
 const PASS_PAUSE_MAX: Duration = Duration::from_secs(12 * 3_600);
 
+/// Longest pause before new files are read for the first time.
+const NEW_FILES_PAUSE_MAX: Duration = Duration::from_secs(600);
+
 /// A fault, and the last position that can be restored in spite of it.
 pub(super) type Break = (End, Option<Position>);
 
@@ -43,10 +48,7 @@ pub(super) type Break = (End, Option<Position>);
 pub(super) async fn run(job: &Job<'_>, id: ChainId, end: &Cell<Position>) -> Break {
     tokio::select! {
         found = keep_listing(job, id, end) => found,
-        found = keep_reading(job, id) => {
-            job.broken.borrow_mut().insert(id);
-            found
-        }
+        found = keep_reading(job, id) => found,
     }
 }
 
@@ -56,7 +58,7 @@ async fn keep_listing(job: &Job<'_>, id: ChainId, end: &Cell<Position>) -> Break
         sleep(Duration::from_millis(pause_ms)).await;
         let end = suspected.unwrap_or(end.get());
         let Ok(chain) = chain::list_one(&job.settings.directory, id).await else { continue };
-        if !chain.is_intact() || (end != id.base && chain.changes.iter().all(|file| file.to != end)) {
+        if !job.is_sound(&chain) || (end != id.base && chain.changes.iter().all(|file| file.to != end)) {
             if suspected.replace(end).is_some() {
                 return (End::Incomplete, chain.last_restorable());
             }
@@ -76,45 +78,87 @@ pub(super) async fn is_archived(job: &Job<'_>, id: ChainId) -> bool {
 }
 
 async fn keep_reading(job: &Job<'_>, id: ChainId) -> Break {
-    let mut took = Duration::ZERO;
+    let (mut verified, mut pass_due) = (BTreeSet::new(), Instant::now());
     loop {
-        sleep((took * PASS_PAUSE_FACTOR).clamp(PASS_PAUSE_MIN, PASS_PAUSE_MAX)).await;
+        sleep(pass_due.duration_since(Instant::now()).clamp(PASS_PAUSE_MIN, NEW_FILES_PAUSE_MAX)).await;
         let Ok(chain) = chain::list_one(&job.settings.directory, id).await else { continue };
         let began = Instant::now();
-        match Box::pin(read(job, &chain)).await {
-            Ok(Some(found)) => return found,
-            Ok(None) => {}
-            Err(error) => job.note(&format!("the chain's files could not all be verified: {error}")),
+        if began >= pass_due {
+            verified.clear();
         }
-        took = began.elapsed();
+        for file in &chain.changes {
+            if verified.contains(file) {
+                continue;
+            }
+            match Box::pin(verify(job, &chain, file, READ_BYTES_PER_S)).await {
+                Ok(Some(found)) => return found,
+                Ok(None) => verified.insert(*file),
+                Err(error) => {
+                    job.note(&format!("the chain's files could not all be verified: {error}"));
+                    break;
+                }
+            };
+            sleep(Duration::from_millis(FILE_PAUSE_MS)).await;
+        }
+        if began >= pass_due {
+            pass_due = Instant::now() + PASS_PAUSE_MAX.min(began.elapsed() * PASS_PAUSE_FACTOR);
+        }
     }
 }
 
-async fn read(job: &Job<'_>, chain: &Chain) -> Result<Option<Break>, StorageError> {
+/// Reads all files of a chain at full speed.
+pub(super) async fn is_readable(job: &Job<'_>, chain: &Chain) -> Result<bool, StorageError> {
     for file in &chain.changes {
-        let (name, last) = match file.mark.kind() {
-            Kind::Seal => (chain::base_name(chain.id, file.is_encrypted), None),
-            _ => (file.name(chain.id), Some(file.from)),
-        };
-        let (stored, mut sum) = (job.settings.directory.join(&name), Sum::default());
-        let read = stored.read(async |chunk: &[u8]| {
-            sum = sum.with(chunk);
-            sleep(Duration::from_secs_f64(chunk.len() as f64 / READ_BYTES_PER_S)).await;
-        });
-        match read.await {
-            Ok(()) if file.mark.allows(sum) => sleep(Duration::from_millis(FILE_PAUSE_MS)).await,
-            Ok(()) => return Ok(Some((End::Corrupt(name), last))),
-            Err(error) if error.failure().is_some_and(Failure::is_archived) => {
-                return Ok(Some((End::Archived, last)));
-            }
-            // File systems with checksums report corruption so.
-            Err(StorageError::File { source, .. })
-                if rustix::io::Errno::from_io_error(&source) == Some(rustix::io::Errno::IO) =>
-            {
-                return Ok(Some((End::Corrupt(name), last)));
-            }
-            Err(error) => return Err(error),
+        if Box::pin(verify(job, chain, file, f64::INFINITY)).await?.is_some() {
+            return Ok(false);
         }
     }
-    Ok(None)
+    Ok(!is_archived(job, chain.id).await)
+}
+
+/// Reads the file that a mark describes, and records a fault.
+async fn verify(
+    job: &Job<'_>,
+    chain: &Chain,
+    file: &ChangeFile,
+    bytes_per_s: f64,
+) -> Result<Option<Break>, StorageError> {
+    let directory = &job.settings.directory;
+    let (name, last) = match file.mark.kind() {
+        Kind::Seal => (chain::base_name(chain.id, file.is_encrypted), None),
+        _ => (file.name(chain.id), Some(file.from)),
+    };
+    let (stored, mut sum, began) = (directory.join(&name), Sum::default(), Instant::now());
+    let seal = chain.seal().map(|seal| directory.join(&seal.name(chain.id)));
+    let read = stored.read(async |chunk: &[u8]| {
+        sum = sum.with(chunk);
+        sleep_until(began + Duration::from_secs_f64(sum.bytes as f64 / bytes_per_s)).await;
+    });
+    let end = match (read.await, &seal) {
+        (Ok(()), _) if file.mark.allows(sum) => return Ok(None),
+        (Ok(()), _) => End::Corrupt(name),
+        (Err(error), _) if error.failure().is_some_and(Failure::is_archived) => End::Archived,
+        // Stores and file systems with checksums report corruption as an error of that file alone.
+        (Err(error), Some(seal)) if is_internal(&error) => {
+            seal.read(async |_: &[u8]| {}).await?;
+            if !stored.read(async |_: &[u8]| {}).await.is_err_and(|error| is_internal(&error)) {
+                return Err(error);
+            }
+            End::Corrupt(name)
+        }
+        (Err(error), _) => return Err(error),
+    };
+    job.broken.borrow_mut().insert(chain.id);
+    // No restore needs the seal. Without it, other copies and later starts see the fault too, even in a full store.
+    if let Some(seal) = seal {
+        seal.delete().await.ok();
+    }
+    Ok(Some((end, last)))
+}
+
+fn is_internal(error: &StorageError) -> bool {
+    match error {
+        StorageError::File { source, .. } => Errno::from_io_error(source) == Some(Errno::IO),
+        error => matches!(error.failure(), Some(Failure::Refused { status: 500.., .. })),
+    }
 }

@@ -180,7 +180,10 @@ impl Tail {
         assert!(file.from == self.end && file.is_final(), "a chain is continued from its end");
         (self.end, self.witness, self.is_in_hole) = (file.to, draft.witness, draft.ends_in_hole);
         self.users = draft.users.digest;
-        self.checksum = draft.catalog.as_ref().map(|(checksum, _)| *checksum).or(self.checksum);
+        // A reader takes users only from a file that knows them.
+        if let (Some((checksum, _)), Some(_)) = (&draft.catalog, self.users) {
+            self.checksum = Some(*checksum);
+        }
     }
 
     fn time_ms(&self, poll: &Poll, pending: &Pending) -> Option<u64> {

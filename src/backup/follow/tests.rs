@@ -169,4 +169,6 @@ fn unknown_times_and_users_are_holes() {
     for faults in [down(Fault::Compactions), down(Fault::UsersChange), down(Fault::Clock(-3 * 86_400))] {
         assert!((10..70).contains(&refused_seconds(1, &faults)), "{faults:?}");
     }
+    let both = [(10..25, Fault::StoreDown), (11..18, Fault::Compactions), (10..18, Fault::UsersChange)];
+    assert!((0..4).all(|seed| refused_seconds(seed, &both) < 25));
 }

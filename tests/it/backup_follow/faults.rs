@@ -56,6 +56,23 @@ async fn damage_to_an_encrypted_chain_starts_a_new_one_without_the_key() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn corrupt_chain_displaces_no_intact_one() {
+    let (site, cluster) = (Site::new(), Cluster::start(1, &[]).await);
+    let [old, new] = ["", "--new-chain"].map(|flags| {
+        let mut follower = site.follow(&cluster, flags);
+        let chain = follower.await_line("started");
+        follower.stop();
+        chain
+    });
+    edit(file(&site, &new, ".backup"), |bytes| bytes[20] ^= 1);
+    let since_ms = aspen_model::clock::now_ms();
+    crate::support::wait_until("the first chain is old", || aspen_model::clock::now_ms() > since_ms + 1_000);
+    let mut follower = site.follow(&cluster, "--keep 1 --full-every 1s");
+    follower.await_line("started");
+    assert_eq!(follower.await_line("deleted"), old, "it stays until a third chain has started");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn new_chain_starts_on_demand_and_leaves_no_hole() {
     let (site, cluster) = (Site::new(), Cluster::start(1, &[]).await);
     let mut follower = site.follow(&cluster, "");

@@ -14,9 +14,9 @@ use crate::chain::{self, Chain, ChangeFile};
 use crate::destination::Destination;
 use crate::encryption::Recipients;
 use crate::follow::clock::Clock;
+use crate::follow::continuable;
 use crate::follow::draft::{self, Draft};
 use crate::follow::feed::Pending;
-use crate::follow::newest;
 use crate::follow::poll::Poll;
 use crate::follow::tail::Tail;
 
@@ -108,7 +108,10 @@ impl Copy {
 
     fn next_chain(&mut self, dir: &Path, cluster: &Cluster, poll: &Poll) {
         let (all, clock) = (chains(dir), self.clock.unwrap());
-        let tail = match newest(&all, cluster_id(), poll.revision).filter(|it| Some(it.id) != self.previous) {
+        let tail = match continuable(&all, cluster_id(), poll.revision)
+            .next()
+            .filter(|it| Some(it.id) != self.previous)
+        {
             Some(chain) => Tail::resume(chain, recipients().digest(), clock, poll.users).unwrap(),
             None => {
                 let base = clock.position(poll.revision, poll.reading);
