@@ -260,6 +260,7 @@ pub(super) fn print_backups(
     };
     terminal.line(&match backups.chain_restorable_ms {
         None => format!("{backup}, no chain reported"),
+        Some(0) => format!("{backup}, the chain cannot be restored"),
         Some(time_ms) => format!("{backup}, chain restorable up to {}", with_age(time_ms)),
     })
 }

@@ -60,7 +60,7 @@ function summary({ state, leader, revision, term, backups }, members) {
     ["Revision", count(revision)],
     ["Term", count(term)],
     ["Last backup", backups?.last_backup_ms === 0 ? "None" : age(backups, backups?.last_backup_ms)],
-    ["Chain restorable up to", age(backups, backups?.chain_restorable_ms)],
+    ["Chain restorable up to", backups?.chain_restorable_ms === 0 ? "Broken" : age(backups, backups?.chain_restorable_ms)],
   ];
 }
 

@@ -151,7 +151,9 @@ pub(crate) async fn progress(
 ) -> Json<ChainProgressForm> {
     if let Some(service) = &shared.api.service {
         let now_ms = service.past.now_ms().await.unwrap_or_else(|_| shared.api.access.now_ms());
-        service.replica.chain.note(now_ms, body.value.behind_ms.into());
+        // The largest value means that no time can be restored.
+        let behind_ms = if body.value.behind_ms == u32::MAX { now_ms } else { body.value.behind_ms.into() };
+        service.replica.chain.note(now_ms, behind_ms);
         shared.api.agents.share_chain_progress().await;
     }
     Json(body.value)
