@@ -98,7 +98,7 @@ fn every_error_code_is_described() {
     assert_complete("error codes", &with_status.into_iter().flat_map(row_names).collect(), &of_nodes);
 
     let described: BTreeSet<_> = without.into_iter().flat_map(row_names).collect();
-    let of_clients: BTreeSet<_> = codes(&["client/", "cli/"]).into_keys().collect();
+    let of_clients: BTreeSet<_> = codes(&["backup/", "client/", "cli/"]).into_keys().collect();
     assert_complete("error codes of clients", &(&described - &of_nodes), &(&of_clients - &of_nodes));
 }
 
