@@ -177,7 +177,7 @@ in
       example = "/run/secrets/aspen-join-ticket";
       description = ''
         File with a ticket from `aspen ticket new`, with which a new node joins a running cluster. The node
-        reads it only at its first start, but the unit needs the file at every start and reload. To drop this option
+        needs it only until it has joined. After that, the file may be empty or missing. To drop this option
         later, set `settings.bootstrap = "manual"`.
       '';
     };

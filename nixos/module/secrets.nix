@@ -1,11 +1,17 @@
 # The secret files that the options name, each with the credential as which systemd passes it to the node.
 { lib, cfg }:
 let
-  required = credential: option: {
-    inherit credential option;
+  isHiqlite = cfg.settings.control_backend == "hiqlite";
+  isHiqliteNode = isHiqlite && cfg.settings.hiqlite.mode != "remote";
+
+  # Only a secret without which no node would start is required.
+  requiredIf = isRequired: credential: option: {
+    inherit credential option isRequired;
     path = lib.getAttrFromPath (lib.splitString "." option) cfg;
-    isRequired = true;
+    isPassword = false;
   };
+  required = requiredIf true;
+  optional = requiredIf false;
   # An application's password must not stop a voter. The node skips that user.
   password = name: user: {
     credential = cfg.settings.users.${name}.password_file;
@@ -16,16 +22,18 @@ let
     ];
     path = user.passwordFile;
     isRequired = false;
+    isPassword = true;
   };
 in
 lib.filter (secret: secret.path != null) (
   [
     (required "cluster-secret" "clusterSecretFile")
-    (required "hiqlite-secret-api" "hiqlite.secretApiFile")
-    (required "hiqlite-secret-raft" "hiqlite.secretRaftFile")
+    (requiredIf isHiqlite "hiqlite-secret-api" "hiqlite.secretApiFile")
+    (requiredIf isHiqliteNode "hiqlite-secret-raft" "hiqlite.secretRaftFile")
     (required "http-token" "httpTokenFile")
-    (required "iroh-secret-key" "secretKeyFile")
-    (required "join-ticket" "joinTicketFile")
+    (requiredIf (!isHiqlite) "iroh-secret-key" "secretKeyFile")
+    # A member no longer needs its ticket, and a new node refuses a blank one.
+    (optional "join-ticket" "joinTicketFile")
   ]
   ++ lib.mapAttrsToList password cfg.users
 )

@@ -7,7 +7,7 @@
 }:
 let
   cfg = config.services.aspen;
-  required = lib.filter (secret: secret.isRequired) (import ./secrets.nix { inherit lib cfg; });
+  ownSecrets = lib.filter (secret: !secret.isPassword) (import ./secrets.nix { inherit lib cfg; });
 
   # These stay out of the file, where they would override the unit's environment variables.
   daemonDefaults = {
@@ -42,7 +42,7 @@ let
       ''
         umask 077
         mkdir credentials
-        for name in ${toString (lib.catAttrs "credential" required)}; do
+        for name in ${toString (lib.catAttrs "credential" ownSecrets)}; do
           echo stand-in-of-a-secret-of-the-machine > credentials/$name
         done
         CREDENTIALS_DIRECTORY=$PWD/credentials \
@@ -60,7 +60,7 @@ in
       restartTriggers = [
         (builtins.toJSON (removeAttrs settings reloadedSettings))
         # A secret that is added or removed may change what the node's ports allow.
-        (toString (lib.catAttrs "credential" required))
+        (toString (lib.catAttrs "credential" ownSecrets))
       ];
       reloadTriggers = [ configFile ];
     };

@@ -29,7 +29,7 @@ find_secrets() {
       echo "<3>$name, which is missing or empty. Put the secret there, or correct the option." >&2
       code=1
     else
-      echo "<4>$name, which is missing or empty. Put the password there, and run 'systemctl reload aspen'." >&2
+      echo "<4>$name, which is missing or empty. If the node needs it, put it there, and run 'systemctl reload aspen'." >&2
     fi
   done <"$SECRETS"
   return "$code"

@@ -148,6 +148,20 @@ lib.mapAttrs scenario {
       users.root = { };
       users.app.passwordFile = "/var/lib/secrets/app";
     };
+    specialisation.ticket.configuration.services.aspen = {
+      joinTicketFile = "/var/lib/secrets/ticket";
+      hiqlite.secretApiFile = "/var/lib/secrets/unused";
+      hiqlite.secretRaftFile = "/var/lib/secrets/unused";
+    };
+  };
+  secrets.joiner = {
+    imports = [
+      (mkNode {
+        joinTicketFile = "/var/lib/secrets/ticket";
+        settings.storage = "memory";
+      })
+    ];
+    system.switch.enable = true;
   };
 
   replace =

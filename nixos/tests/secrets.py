@@ -16,6 +16,11 @@ def wait_for_message(message: str) -> None:
     wait(node, f"journalctl --unit=aspen --output=cat | grep --fixed-strings '{message}'")
 
 
+def start_new_cluster() -> None:
+    node.succeed("systemctl stop aspen", "rm -rf /var/lib/private/aspen ~/.local/state/aspen", switch_command())
+    put(node, "key", "kept")
+
+
 with subtest("a node without its key names the option and the path, and a switch fails"):
     start_all()
     wait_for_message(missing("secretKeyFile", "key"))
@@ -58,3 +63,17 @@ with subtest("the next switch creates the user once its password is there"):
     node.succeed(f"umask 077; echo app-password >{SECRETS}/app")
     switch_without_restart(node, "users")
     wait(node, LOGIN)
+
+with subtest("a member starts and reloads with an empty ticket, and without the secrets of another backend"):
+    start_new_cluster()
+    node.succeed(f"umask 077; : >{SECRETS}/ticket", switch_command("ticket"))
+    node.succeed("systemctl restart aspen", "systemctl reload aspen")
+    wait_for_message(missing("joinTicketFile", "ticket"))
+    assert get(node, "key") == "kept"
+
+with subtest("a new node waits for its ticket, and then joins"):
+    wait(joiner, f"journalctl --unit=aspen --output=cat | grep '{missing('joinTicketFile', 'ticket')}'")
+    joiner.fail("systemctl is-active aspen")
+    ticket = node.succeed("aspen ticket new").split()[0]
+    joiner.succeed(f"umask 077; mkdir {SECRETS}; echo {ticket} >{SECRETS}/ticket")
+    wait_until_applied(joiner, "key", "kept")
