@@ -20,6 +20,7 @@ let
   lines = lib.filter (line: !lib.hasPrefix "WantedBy=" line) (lib.splitString "\n" overrides.text);
   # Before RefreshOnReload=, systemd copies credentials only at a start.
   refreshesSecrets = lib.versionAtLeast config.systemd.package.version "260";
+  isInMemory = (service.environment.ASPEN_STORAGE or cfg.settings.storage or null) == "memory";
 
   script = lib.getExe (
     pkgs.writeShellApplication {
@@ -35,6 +36,8 @@ let
         RELOAD_DIGEST = digest lines;
         START_CREDENTIALS = if refreshesSecrets then "^(iroh-secret-key|hiqlite-secret-.*)$" else ".";
         MAY_RESTART = lib.boolToString (service.restartIfChanged && !service.reloadIfChanged);
+        # --check-config refuses a member in memory, which cannot start twice, and does not see the flags of ExecStart=.
+        CHECKS_RELOAD = lib.boolToString (!isInMemory && !(service.serviceConfig ? ExecStart));
         SECRETS = "${pkgs.writeText "aspen-secret-options" (
           lib.concatMapStrings (secret: ''
             ${secret.credential} ${lib.boolToString secret.isRequired} services.aspen.${secret.option} is ${secret.path}

@@ -1,6 +1,6 @@
 # shellcheck shell=bash
 # The steps of aspen.service and aspen-switch.service on NixOS. switch.nix explains them, and defines these:
-: "${START_DIGEST:?}" "${RELOAD_DIGEST:?}" "${START_CREDENTIALS:?}" "${MAY_RESTART:?}" "${SECRETS:?}"
+: "${START_DIGEST:?}" "${RELOAD_DIGEST:?}" "${START_CREDENTIALS:?}" "${MAY_RESTART:?}" "${CHECKS_RELOAD:?}" "${SECRETS:?}"
 
 # The node's runtime directory, which systemd removes when the node ends.
 STARTED=/run/aspen/nixos-started
@@ -35,7 +35,8 @@ find_secrets() {
   return "$code"
 }
 
-check() { find_secrets && aspen-node --config /etc/aspen/aspen.toml --check-config; }
+check_config() { aspen-node --config /etc/aspen/aspen.toml --check-config; }
+check() { find_secrets && check_config; }
 
 # Does what ExecReload= does in the package's unit. The signal comes first, so that the node itself reports a refusal.
 reload() {
@@ -61,13 +62,14 @@ case $1 in
   reload)
     rm --force "$LOADED"
     reload || exit
-    reload_digest >"$LOADED"
+    # A reload accepts some of what a start refuses. That is not recorded, so every switch fails until it is corrected.
+    if [[ $CHECKS_RELOAD == false ]] || check_config >/dev/null; then reload_digest >"$LOADED"; fi
     ;;
   check)
     if needs_restart; then
       check
     elif needs_reload; then
-      # This only shows the reason in the switch's output. The reload decides.
+      # This only shows the reason in the switch's output. The node is reloaded first, and then `apply` fails.
       check || true
     fi
     ;;
@@ -78,6 +80,10 @@ case $1 in
       if [[ $MAY_RESTART == true ]]; then systemctl restart aspen.service; fi
     elif needs_reload; then
       systemctl reload aspen.service
+      if [[ ! -e $LOADED ]]; then
+        echo "<3>The node has reloaded, but would not start again. Correct what the check has refused, or roll back." >&2
+        exit 1
+      fi
     fi
     ;;
   is-started)

@@ -77,3 +77,20 @@ with subtest("a new node waits for its ticket, and then joins"):
     ticket = node.succeed("aspen ticket new").split()[0]
     joiner.succeed(f"umask 077; mkdir {SECRETS}; echo {ticket} >{SECRETS}/ticket")
     wait_until_applied(joiner, "key", "kept")
+
+with subtest("a switch reloads a member in memory, which could not start again"):
+    joiner.succeed(f": >{SECRETS}/ticket")
+    switch_without_restart(joiner)
+    wait(joiner, "journalctl --unit=aspen --output=cat | grep 'reloaded the configuration'")
+    joiner.succeed("systemctl stop aspen")
+
+with subtest("another cluster's ticket passes a reload, but fails each switch"):
+    start_new_cluster()
+    node.succeed(switch_command("ticket"), f"echo {ticket} >{SECRETS}/ticket")
+    run = unit_property(node, "aspen", "InvocationID")
+    for _ in range(2):
+        assert "would not start again" in node.fail(f"{switch_command('ticket')} 2>&1")
+    wait(node, f"journalctl _SYSTEMD_INVOCATION_ID={run} | grep 'reloaded the configuration'")
+    node.succeed("systemctl reload aspen")
+    node.succeed(f": >{SECRETS}/ticket")
+    switch_without_restart(node, "ticket")
