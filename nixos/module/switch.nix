@@ -63,11 +63,12 @@ let
     ExecStartPre=${script} start
     ExecReload=
     ExecReload=${script} reload
-    ExecStartPost=${forgetRefusal}
-    ExecReload=${forgetRefusal}
+    ExecStartPost=-+${config.systemd.package}/bin/systemctl reset-failed aspen-switch.service
+    ${forgetRefusal}
     ${credentials}
   '';
-  forgetRefusal = "-+${config.systemd.package}/bin/systemctl reset-failed aspen-switch.service";
+  # A reload that sees the secrets of the start cannot tell whether a restart is pending.
+  forgetRefusal = lib.optionalString refreshesSecrets "ExecReload=-+${script} forget-refusal";
 
   # The check gets the node's user, sandbox, environment and credentials, with whatever the configuration adds to them.
   units =

@@ -86,6 +86,9 @@ case $1 in
       fi
     fi
     ;;
+  forget-refusal)
+    if ! needs_restart && ! needs_reload; then systemctl reset-failed aspen-switch.service; fi
+    ;;
   is-started)
     [[ $(systemctl show --value --property=ActiveState aspen.service) != inactive ]]
     ;;

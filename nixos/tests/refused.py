@@ -46,7 +46,9 @@ with subtest("a rollback with the right secret restarts nothing"):
 with subtest("a refused switch restarts the node when it is repeated with the right secret"):
     node1.succeed(f"echo short >{SECRET}")
     node1.fail(switch_command("tuned"))
-    node1.succeed(f"cp -p {SECRET}.good {SECRET}", switch_command("tuned"))
+    # A reload does not make up for the restart.
+    node1.succeed(f"cp -p {SECRET}.good {SECRET}", "systemctl reload aspen", "systemctl is-failed aspen-switch")
+    node1.succeed(switch_command("tuned"))
     assert pids()[0] != first_pids[0]
     assert get(node1, "after") == "refusal"
 

@@ -91,6 +91,6 @@ with subtest("another cluster's ticket passes a reload, but fails each switch"):
     for _ in range(2):
         assert "would not start again" in node.fail(f"{switch_command('ticket')} 2>&1")
     wait(node, f"journalctl _SYSTEMD_INVOCATION_ID={run} | grep 'reloaded the configuration'")
-    node.succeed("systemctl reload aspen")
-    node.succeed(f": >{SECRETS}/ticket")
+    node.succeed("systemctl reload aspen", "systemctl is-failed aspen-switch")
+    node.succeed(f": >{SECRETS}/ticket", "systemctl reload aspen", "systemctl is-system-running")
     switch_without_restart(node, "ticket")
