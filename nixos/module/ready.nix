@@ -32,6 +32,8 @@ in
       ];
       wants = [ "aspen-switch.service" ];
       after = [ "aspen-switch.service" ];
+      # The content of a secret restarts the node without changing a unit. The switch then waits only for the target.
+      before = [ "aspen-switch.target" ];
       # A switch waits only for the units that it starts itself.
       restartTriggers = [ config.systemd.units."aspen.service".text ];
       environment.READY_TIMEOUT = toString cfg.ready.timeout;

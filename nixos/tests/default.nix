@@ -148,6 +148,7 @@ lib.mapAttrs scenario {
       users.root = { };
       users.app.passwordFile = "/var/lib/secrets/app";
     };
+    specialisation.ready.configuration = ready;
     specialisation.ticket.configuration.services.aspen = {
       joinTicketFile = "/var/lib/secrets/ticket";
       hiqlite.secretApiFile = "/var/lib/secrets/unused";

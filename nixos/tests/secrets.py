@@ -94,3 +94,15 @@ with subtest("another cluster's ticket passes a reload, but fails each switch"):
     node.succeed("systemctl reload aspen", "systemctl is-failed aspen-switch")
     node.succeed(f": >{SECRETS}/ticket", "systemctl reload aspen", "systemctl is-system-running")
     switch_without_restart(node, "ticket")
+
+with subtest("a switch waits for readiness if only the content of a secret restarts the node"):
+    node.succeed(switch_command("ready"), "systemctl is-active aspen-ready")
+    override = "/run/systemd/system/aspen-ready.service.d/failing.conf"
+    lines = '[Service]\nExecStart=\nExecStart=/bin/sh -c "sleep 5; exit 1"'
+    node.succeed(f"mkdir -p $(dirname {override})")
+    # multi-user.target waits for readiness too, but is not active until a boot has ended.
+    for action in ["start", "stop"]:
+        node.succeed("systemctl restart aspen-ready", f"systemctl {action} multi-user.target")
+        node.succeed(f"echo '{lines}' >{override}", f"echo >>{SECRETS}/key")
+        assert "aspen-ready.service" in node.fail(f"{switch_command('ready')} 2>&1")
+        node.succeed(f"rm {override}", "systemctl daemon-reload")
