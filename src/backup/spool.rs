@@ -26,7 +26,17 @@ pub(crate) struct Spool {
 impl Spool {
     /// Rows are ordered by rank, and then by key. A row replaces an earlier one that is equal in both.
     pub(crate) fn push(&mut self, rank: u64, row: &KeyValue) -> Result<(), Error> {
-        let (order, row) = ([&rank.to_be_bytes(), &row.key[..]].concat(), row.encode_to_vec());
+        self.insert([&rank.to_be_bytes(), &row.key[..]].concat(), row.encode_to_vec())
+    }
+
+    /// Orders rows by key and then by revision instead.
+    pub(crate) fn push_change(&mut self, row: &KeyValue) -> Result<(), Error> {
+        // With its zeros escaped and two at its end, a key is before all that it is a prefix of.
+        let escaped = Vec::from_iter(row.key.split(|byte| *byte == 0)).join(&[0, 1][..]);
+        self.insert([&escaped[..], &[0, 0], &row.mod_revision.to_be_bytes()].concat(), row.encode_to_vec())
+    }
+
+    fn insert(&mut self, order: Vec<u8>, row: Vec<u8>) -> Result<(), Error> {
         if let Some((scratch, sorter)) = &mut self.files {
             return sorter.push(&order, row).map_err(|error| scratch.failed(error));
         }

@@ -7,19 +7,14 @@ use crate::history::Event;
 use crate::rows::Rows;
 use crate::spool::Spool;
 
-/// The last put and the last delete of each key in the window.
+/// The changes in the window.
 #[derive(Default)]
-pub struct Deletions {
-    puts: Spool,
-    deletes: Spool,
-}
+pub struct Deletions(Spool);
 
 impl Deletions {
-    /// Takes the changes of each key from old to new.
     pub fn add(&mut self, event: Event) -> Result<(), Error> {
         match event {
-            Event::Change { row, .. } if row.version == 0 => self.deletes.push(0, &row),
-            Event::Change { row, .. } => self.puts.push(0, &row),
+            Event::Change { row, .. } => self.0.push_change(&row),
             Event::Start(_) => Ok(()),
         }
     }
@@ -29,11 +24,15 @@ impl Deletions {
     /// A key that existed at the window's start has the value of that time. A later one can be a step of the deletion, such
     /// as Kubernetes' `deletionTimestamp`.
     pub async fn into_rows(self, mut start: Rows<'_>) -> Result<Rows<'static>, Error> {
-        let (mut deletes, mut puts) = (self.deletes.finish()?, Rows::of_spool(self.puts, start.revision())?);
-        let mut deleted = Spool::default();
-        while let Some(KeyValue { key, mod_revision, .. }) = deletes.pop()? {
-            if start.selection.contains(&key) {
-                let row = start.seek(&key).await?.or(puts.seek(&key).await?);
+        let (mut changes, mut deleted) = (self.0.finish()?, Spool::default());
+        let (mut at_start, mut last_put) = (None, None);
+        while let Some(change) = changes.pop()? {
+            let (is_same, mod_revision) = (|row: &KeyValue| row.key == change.key, change.mod_revision);
+            if change.version != 0 {
+                last_put = Some(change);
+            } else if start.selection.contains(&change.key) {
+                at_start = start.seek(&change.key).await?.or(at_start.filter(is_same));
+                let row = at_start.clone().or(last_put.take().filter(is_same));
                 let row = row.ok_or(Error::RevisionsMissing { through: mod_revision.into(), fault: None })?;
                 deleted.push(0, &KeyValue { mod_revision, ..row })?;
             }

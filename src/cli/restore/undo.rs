@@ -39,9 +39,9 @@ pub(super) async fn run(
     let current = Rows::of_cluster(client, selection.clone(), At::EachPage.into()).await?;
     let old = match stored {
         Some(stored) => open_stored(terminal, &stored, &selection, args).await?,
-        None => {
-            open_history(client, &selection, current.revision(), args).await.map_err(explain_compaction)?
-        }
+        None => open_history(client, terminal, &selection, current.revision(), args)
+            .await
+            .map_err(explain_compaction)?,
     };
     let revision = old.revision();
     let plan = Plan::new(client, old, current, rules).await.map_err(explain_compaction)?;
@@ -100,11 +100,13 @@ async fn open_stored(
     if window.through.is_none() {
         terminal.note(&format!("the chain ends at revision {last}, so later deletions are not undone"));
     }
+    note_window(terminal, start.revision(), window.through.unwrap_or(last));
     Ok(deletions.into_rows(start).await?)
 }
 
 async fn open_history<'c>(
     client: &'c KvClient,
+    terminal: &mut Terminal<'_>,
     selection: &Selection,
     newest: Revision,
     args: &RestoreArgs,
@@ -120,10 +122,16 @@ async fn open_history<'c>(
         return Err(Error::RevisionNotReached { through }.into());
     }
     let (window, mut deletions) = (window(revision, Some(through))?, Deletions::default());
+    note_window(terminal, revision, through);
     for range in selection.ranges() {
         history::of_cluster(client, range, window, false, |event| deletions.add(event)).await?;
     }
     Ok(deletions.into_rows(start).await?)
+}
+
+/// Both ends move with the time, so a repeated command would undo other deletions.
+fn note_window(terminal: &mut Terminal<'_>, start: Revision, end: Revision) {
+    terminal.note(&format!("to repeat this for the same deletions, pass --rev {start} --until-rev {end}"));
 }
 
 fn window(start: Revision, through: Option<Revision>) -> Result<Window, CliError> {
@@ -150,7 +158,7 @@ async fn carry_out(
 ) -> Result<Exit, CliError> {
     if let Some((first, count)) = &plan.neighbours {
         terminal.note(&format!(
-            "warning: the prefix also matches longer names, so --replace changes {} such as {}. To spare them, end the prefix with /, or restore one key with --key",
+            "warning: the prefix also matches longer names, so --replace changes {} such as {}. To spare them, end the prefix with /, or use `aspen restore --key KEY`",
             key_count(*count),
             readable(first)
         ));

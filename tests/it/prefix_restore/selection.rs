@@ -45,6 +45,18 @@ async fn deletions_are_undone_in_reverse_with_the_values_of_the_start() {
 }
 
 #[tokio::test]
+async fn deleted_value_comes_back_instead_of_a_later_one() {
+    let store = Store::start(&[]).await;
+    let start = store.revision();
+    store.put("k=good kk=other");
+    store.json("del k");
+    store.put("k=default");
+    let end = format!("--until-rev {}", store.revision());
+    store.expect(&format!("restore --prefix k --deleted --replace --rev {start}"), 0, &[&end]);
+    assert_eq!(store.content().join(" "), "k=good kk=other");
+}
+
+#[tokio::test]
 async fn revoked_lease_is_granted_again_on_request() {
     let store = Store::start(&[]).await;
     store.put_leased("app/ended", 1);
