@@ -1,7 +1,7 @@
 //! Compares the old keys with the current ones, and collects the changes in the order of their writes. It writes nothing.
 
 use std::cmp::Ordering;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use aspen_client::KvClient;
 use aspen_model::limits::RequestLimits;
@@ -125,7 +125,8 @@ impl Plan {
             counts: Action::ALL.map(|action| (action, 0)).into(),
             granted_leases: 0,
         };
-        let (mut unmatched, mut neighbours) = (selection.selectors.clone(), None);
+        let (mut unmatched, mut neighbours, mut granted) =
+            (selection.selectors.clone(), None, BTreeSet::new());
         let (mut spool, mut size, mut leases) = (Spool::default(), Size::default(), Leases::Unknown);
         old.progress = key_counter("compare");
         current.progress = old.progress.clone();
@@ -134,12 +135,20 @@ impl Plan {
             if old.is_some() || rules.may_empty() {
                 unmatched.retain(|selector| !selector.contains(&key));
             }
-            let (old, seen_revision) = (old.unwrap_or_default(), now.map_or(0, |now| now.mod_revision));
-            if action.writes() && rules.needs_leases() && leases.has_ended(client, old.lease).await? {
-                action = Action::LeaseEnded;
+            let (old, now) = (old.unwrap_or_default(), now.unwrap_or_default());
+            if action.writes()
+                && rules.basis != Basis::FullRestore
+                && leases.has_ended(client, old.lease).await?
+            {
+                if !rules.may_grant(&now) {
+                    action = Action::LeaseEnded;
+                } else if rules.is_dry_run {
+                    tally.granted_leases += u64::from(granted.insert(old.lease));
+                }
             }
             let rank = rules.rank(&old);
-            let change = Change { action, key, value: old.value, lease: old.lease, seen_revision };
+            let change =
+                Change { action, key, value: old.value, lease: old.lease, seen_revision: now.mod_revision };
             if action.writes() {
                 size = size.with(&change);
                 if rules.replaces && selection.is_neighbour(&change.key) {

@@ -83,7 +83,9 @@ impl Rules {
             (None, Some(_)) if self.replaces => Action::Delete,
             (None, Some(_)) => Action::KeepNew,
         };
-        let is_newer = now.is_some_and(|now| Revision::from(now.mod_revision) > began);
+        let is_newer = now.is_some_and(|now| {
+            Revision::from(now.mod_revision) > began || (self.basis == Basis::Export && now.lease != 0)
+        });
         Some(if action.writes() && is_newer && self.basis != Basis::FullRestore {
             Action::Conflict
         } else {
@@ -91,9 +93,9 @@ impl Rules {
         })
     }
 
-    /// Whether a key is left out if its lease has ended.
-    pub(super) fn needs_leases(self) -> bool {
-        self.lease_ttl_s.is_none() && self.basis != Basis::FullRestore
+    /// Whether a key's ended lease is granted again. If its owner has given it a new one, no client would renew the old one.
+    pub(super) fn may_grant(self, now: &KeyValue) -> bool {
+        self.lease_ttl_s.is_some() && now.lease == 0
     }
 
     /// Whether a selector may match only current keys. A backup without its keys is more likely the wrong file.
@@ -131,8 +133,9 @@ mod tests {
             let rules = Rules { basis, replaces: random.random(), lease_ttl_s: None, is_dry_run: false };
             let (old, now) = (row(&mut random), row(&mut random));
             let is_protected = now.as_ref().is_some_and(|now| {
-                let is_unknown = basis == Basis::Deletions || (basis == Basis::Export && now.lease != 0);
-                !rules.replaces || now.mod_revision > 5 || (old.is_none() && is_unknown)
+                let is_unknown = (basis == Basis::Deletions && old.is_none())
+                    || (basis == Basis::Export && now.lease != 0);
+                !rules.replaces || now.mod_revision > 5 || is_unknown
             });
             let after = match rules.decide(old.as_ref(), now.as_ref(), Revision(5)) {
                 Some(Action::Create | Action::Overwrite) => content(&old),

@@ -68,7 +68,7 @@ pub(super) fn print(terminal: &mut Terminal<'_>, json: bool, tally: &Tally) -> R
     if json {
         return terminal.json(tally);
     }
-    let Tally { source_revision, previous_revision, revision, writes, granted_leases, .. } = *tally;
+    let Tally { source_revision, previous_revision, revision, writes, .. } = *tally;
     let keys = key_count(tally.changed());
     let how = if writes == 1 { "one write".to_owned() } else { format!("{writes} writes") };
     let how = format!("in {how}; the cluster went from revision {previous_revision} to {revision}");
@@ -78,13 +78,7 @@ pub(super) fn print(terminal: &mut Terminal<'_>, json: bool, tally: &Tally) -> R
         (None, 0) => "imported no keys; nothing was changed".to_owned(),
         (None, _) => format!("imported {keys} {how}"),
     })?;
-    print_counts(terminal, tally)?;
-    if granted_leases > 0 {
-        terminal.line(&format!(
-            "leases granted again: {granted_leases}; their keys expire unless the leases are renewed"
-        ))?;
-    }
-    Ok(())
+    print_counts(terminal, tally)
 }
 
 /// The error of a restore that stopped while it wrote.
@@ -100,5 +94,10 @@ pub(super) fn failure(plan: &Plan, cause: CliError) -> CliError {
 
 fn print_counts(terminal: &mut Terminal<'_>, tally: &Tally) -> Result<(), CliError> {
     let mut counts = tally.counts.iter().filter(|(_, count)| **count > 0);
-    counts.try_for_each(|(action, count)| terminal.line(&format!("  {count} {}", texts(*action).1)))
+    counts.try_for_each(|(action, count)| terminal.line(&format!("  {count} {}", texts(*action).1)))?;
+    match tally.granted_leases {
+        0 => Ok(()),
+        count => terminal
+            .line(&format!("leases granted again: {count}; their keys expire unless the leases are renewed")),
+    }
 }
