@@ -15,7 +15,7 @@
 
 use std::collections::HashMap;
 
-use aspen_client::text;
+use aspen_client::{KvClient, text};
 use aspen_model::limits::REQUEST_CEILING_BYTES;
 use aspen_model::{KeyValue, Revision};
 use bytes::Bytes;
@@ -27,6 +27,7 @@ use crate::error::Error;
 use crate::error::export::{ExportError, Mistake};
 use crate::rows::Rows;
 use crate::spool::Spool;
+use crate::undo::is_too_large;
 
 /// Largest export. It is written and parsed in memory, and larger data belongs in a backup.
 pub const EXPORT_MAX_BYTES: usize = 32 * 1024 * 1024;
@@ -90,8 +91,8 @@ enum BytesForm {
     Binary { base64: String },
 }
 
-/// Checks an entire file, and returns its prefix and its rows.
-pub fn read(file: &[u8]) -> Result<(Bytes, Rows<'static>), Error> {
+/// Checks an entire file, also against the cluster's limits, and returns its prefix and its rows.
+pub async fn read(client: &KvClient, file: &[u8]) -> Result<(Bytes, Rows<'static>), Error> {
     // A line break inside a JSON string is escaped, so no value changes.
     let json = text::decode(file).map_err(ExportError::Encoding)?.replace("\r\n", "\n").replace('\r', "\n");
     let form: FileForm<'_> = serde_json::from_str(&json)
@@ -100,6 +101,7 @@ pub fn read(file: &[u8]) -> Result<(Bytes, Rows<'static>), Error> {
         |raw: &RawValue| json[..raw.get().as_ptr().addr() - json.as_ptr().addr()].split('\n').count();
     let bytes_of = |raw| decode(raw).map_err(|mistake| ExportError::Entry { line: line_of(raw), mistake });
     let (prefix, mut seen, mut rows) = (bytes_of(form.prefix)?, HashMap::new(), Spool::default());
+    let mut largest: Option<(&RawValue, KeyValue)> = None;
     for entry in form.keys {
         let (key, value) = (bytes_of(entry.key)?, bytes_of(entry.value)?);
         let mistake = match seen.insert(key.clone(), entry.key) {
@@ -112,7 +114,17 @@ pub fn read(file: &[u8]) -> Result<(Bytes, Rows<'static>), Error> {
         if let Some(mistake) = mistake {
             return Err(ExportError::Entry { line: line_of(entry.key), mistake }.into());
         }
-        rows.push(0, &KeyValue { key, value, ..KeyValue::default() })?;
+        let row = KeyValue { key, value, ..KeyValue::default() };
+        rows.push(0, &row)?;
+        largest = largest
+            .into_iter()
+            .chain([(entry.key, row)])
+            .max_by_key(|(_, it)| 2 * it.key.len() + it.value.len());
+    }
+    if let Some((raw, row)) = largest
+        && is_too_large(client, row).await
+    {
+        return Err(ExportError::Entry { line: line_of(raw), mistake: Mistake::TooLarge }.into());
     }
     Ok((prefix, Rows::of_spool(rows, Revision(0))?))
 }

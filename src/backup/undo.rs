@@ -18,3 +18,4 @@ pub use self::deletions::Deletions;
 pub use self::plan::{Change, Plan, Tally};
 pub use self::rules::{Action, Basis, Rules};
 pub use self::writer::Writer;
+pub(crate) use self::writer::is_too_large;

@@ -10,7 +10,8 @@ use aspen_model::compare::{CompareResult, TargetUnion};
 use aspen_model::limits::RequestLimits;
 use aspen_model::response_op::Response;
 use aspen_model::{
-    Compare, DeleteRangeRequest, KeyRange, PutRequest, RangeRequest, RequestOp, ResponseOp, TxnRequest,
+    Compare, DeleteRangeRequest, KeyRange, KeyValue, PutRequest, RangeRequest, RequestOp, ResponseOp,
+    TxnRequest,
 };
 use bytes::Bytes;
 
@@ -197,6 +198,14 @@ impl<'a> Writer<'a> {
             self.limits.request_max_bytes = refused.bytes / 2;
         }
     }
+}
+
+/// Whether the cluster refuses a key for its size. The comparison never holds, so nothing is written.
+pub(crate) async fn is_too_large(client: &KvClient, KeyValue { key, value, .. }: KeyValue) -> bool {
+    let change = Change { action: Action::Create, key, value, lease: 0, seen_revision: i64::MAX };
+    let probe =
+        TxnRequest { compare: vec![guard(&change)], success: vec![operation(&change)], failure: Vec::new() };
+    client.txn(probe).await.is_err_and(|error| SIZE_CODES.contains(&error.code()))
 }
 
 fn guard(change: &Change) -> Compare {

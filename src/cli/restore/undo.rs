@@ -66,7 +66,7 @@ pub(crate) async fn import(
 ) -> Result<Exit, CliError> {
     let rules =
         Rules { basis: Basis::Export, replaces: args.replace, lease_ttl_s: None, is_dry_run: args.dry_run };
-    let (prefix, rows) = export::read(&kv::read_input(path, terminal, EXPORT_MAX_BYTES)?)?;
+    let (prefix, rows) = export::read(client, &kv::read_input(path, terminal, EXPORT_MAX_BYTES)?).await?;
     let current =
         Rows::of_cluster(client, select(vec![Selector::Prefix(prefix)], rules)?, At::EachPage.into()).await?;
     let plan = Plan::new(client, rows, current, rules).await?;

@@ -32,7 +32,9 @@ async fn export_reads_the_same_however_it_was_saved() {
 #[tokio::test]
 async fn bad_export_names_its_line_and_changes_nothing() {
     let store = Store::start(&[]).await;
+    let large = format!(r#""{}""#, "x".repeat(2 << 20));
     for (right, wrong, problem) in [
+        (r#""""#, &large[..], "large"),
         ("app/b", "app/a", "line 4 is repeated"),
         ("app/b", "b", "outside"),
         ("app/b", "", "empty key"),
