@@ -159,7 +159,7 @@ async fn pipe(
 }
 
 /// Waits for a signal that ends an upload, whose parts would otherwise stay in the store.
-async fn interruption(destination: &Destination) -> CliError {
+pub(crate) async fn interruption(destination: &Destination) -> CliError {
     if let Destination::File(_) = destination {
         return std::future::pending().await;
     }

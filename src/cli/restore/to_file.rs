@@ -38,14 +38,18 @@ pub(super) async fn run(
     }
     let skips_users = args.users == Some(RestoreUsers::Skip);
     let adjust = |catalog| if skips_users { without_users(catalog) } else { catalog };
-    let header = match rewrite(&source, adjust, &recipients, &mut output).await {
+    let written = tokio::select! {
+        written = rewrite(&source, adjust, &recipients, &mut output) => written.map_err(CliError::from),
+        error = crate::backup::interruption(&destination) => Err(error),
+    };
+    let header = match written {
         Ok(header) => header,
         Err(error) => {
             if !output.discard().await {
                 terminal
                     .note("the incomplete upload could not be aborted, and its parts remain in the store");
             }
-            return Err(error.into());
+            return Err(error);
         }
     };
     warn_of_conversion(terminal, &source);
