@@ -218,6 +218,10 @@ async fn gap_or_corrupt_file_is_named_with_the_last_time_and_changes_nothing() {
         site.run("backup --check chains", 2, &[name(&middle), reason, LAST]);
         site.restores("chains --rev 9", 9, &[]);
     }
+    corrupt(&last);
+    site.refuses(&format!("chains {}", at(16)), &[name(&middle), LAST]);
+    // This flips the bit back.
+    corrupt(&last);
     fs::remove_file(&middle).unwrap();
     site.refuses(&format!("chains {}", at(16)), &["gap", name(&last), LAST]);
     site.refuses("chains --json", &["bad_backup", r#""last_revision":9"#]);

@@ -50,6 +50,9 @@ type Visit<'v> = &'v mut dyn FnMut(Entry<'_>) -> ControlFlow<()>;
 pub fn changes(path: &Path, access: &Access, query: Query<'_>, visit: Visit<'_>) -> Result<Revision, Error> {
     let (mut directory, mut chains) = Directory::of_one_cluster(path, access)?;
     let through = query.through.min(Chain::newest(&chains).revision);
+    let stubs =
+        Vec::from_iter(chains.iter().filter(|chain| chain.is_dispensable(&chains)).map(|chain| chain.id));
+    chains.retain(|chain| !stubs.contains(&chain.id));
     chains.retain(|chain| chain.extent().revision >= query.after && chain.id.base.revision <= through);
     ensure_one_history(&directory, &chains)?;
     let mut listing =

@@ -81,7 +81,8 @@ impl Chain {
 
     /// Whether it is superseded, and the missing full backup costs no more times than an interrupted start does.
     pub(super) fn is_dispensable(&self, all: &[Self]) -> bool {
-        let is_short = self.extent().time_ms <= self.id.base.time_ms + START_MAX_MS;
+        // A seal shows that the upload had ended.
+        let is_short = self.seal().is_none() && self.extent().time_ms <= self.id.base.time_ms + START_MAX_MS;
         let earlier = all.partition_point(|other| other.id.base.revision <= self.id.base.revision);
         self.is_superseded(if is_short { all } else { &all[..earlier] })
     }

@@ -8,11 +8,12 @@ use aspen_model::clock::SECOND_MS;
 use aspen_store::backup::ChangeRow;
 use indicatif::ProgressBar;
 
-use super::base::{BaseReader, change_error, fault_of, open_changes};
+use super::base::{change_error, fault_of, open_changes};
 use super::directory::Directory;
 use super::listing::Chain;
 use super::name::{ChangeFile, stem};
-use super::target::Target;
+use super::replay::Replay;
+use super::target::{Stop, Target};
 use super::timeline::{Proof, Span, Timeline};
 use crate::access::Access;
 use crate::error::Error;
@@ -63,8 +64,8 @@ pub(super) fn resolve<'c>(
         }
     }
     let Some((chain, file, error)) = failure.filter(|_| found.is_empty()) else { return Ok(found) };
-    // A wrong key is no fault of the file.
-    BaseReader::open(directory, chain, &ProgressBar::hidden())?;
+    // A wrong key or an earlier fault comes first, so that the error names what can be restored.
+    Replay::run(directory, chain, Stop::at(file.from.revision), &mut |_| Ok(()))?;
     let fault = fault_of(&directory.path(&file.name(chain.id)), error)?;
     Err(ChainError::Broken { fault, last: Some(file.from) }.into())
 }

@@ -77,6 +77,9 @@ fn check_directory(terminal: &mut Terminal<'_>, json: bool, args: &BackupArgs) -
 
 fn line(report: &Report<'_>) -> String {
     let span = match report.last {
+        Some(last) if last.time_ms < first(report.chain.id.base).time_ms => {
+            format!("it restores {}", describe(last))
+        }
         Some(last) => {
             format!("it restores {} to {}", describe(first(report.chain.id.base)), describe(last))
         }

@@ -77,6 +77,7 @@ async fn new_chain_starts_on_demand_and_leaves_no_hole() {
     let (site, cluster) = (Site::new(), Cluster::start(1, &[]).await);
     let mut follower = site.follow(&cluster, "");
     let first = follower.await_line("started");
+    put(&cluster, "first").await;
     follower.signal("USR1");
     assert_eq!(follower.await_line("closed"), first);
     follower.stop();
@@ -86,6 +87,8 @@ async fn new_chain_starts_on_demand_and_leaves_no_hole() {
     follower.stop();
     assert_eq!(site.chains(&cluster).len(), 3);
     assert_eq!(site.run(&cluster, "backup --check chains")["holes"], json!([]));
+    fs::remove_file(file(&site, &first, ".backup")).unwrap();
+    assert!(refusal(&site, &cluster, "backup --check chains").contains("full backup"));
 }
 
 #[tokio::test(flavor = "multi_thread")]
