@@ -32,6 +32,8 @@ pub(super) async fn apply(job: &Job<'_>, current: ChainId, end: Position) -> Res
     let mut files: usize = chains.iter().map(|chain| chain.changes.len()).sum();
     let mut refusal = None;
     let Settings { keep, full_every, ref recipients, .. } = job.settings;
+    // A command that starts on a full store spares no recent chain, so that `--keep` alone decides.
+    let full_every = if job.has_stored.get() { full_every } else { Duration::ZERO };
     let rule =
         Rule { keep, full_every, recipients: recipients.digest(), is_sound: &|chain| job.is_sound(chain) };
     let expired = expired(&rule, &chains, current, end);

@@ -70,7 +70,7 @@ pub(super) struct Job<'j> {
     pub(super) broken: RefCell<BTreeSet<ChainId>>,
     poller: Poller,
     clock: Cell<Option<Clock>>,
-    has_stored: Cell<bool>,
+    pub(super) has_stored: Cell<bool>,
     /// When the last full backup began, and the pause after that.
     last_full: Cell<(Instant, Duration)>,
 }

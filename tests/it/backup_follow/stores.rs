@@ -115,6 +115,6 @@ async fn command_outlasts_a_full_absent_or_archived_store() {
     follower.stop();
 
     store().refusal = Some(FULL);
-    assert_eq!(follow("--keep 1 --full-every 1s").await_line("deleted"), first);
+    assert_eq!(follow("--keep 1").await_line("deleted"), first);
     assert_eq!(keys(&site.restore(&location).await).await, ["a", "b", "c"]);
 }
