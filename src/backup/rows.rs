@@ -125,6 +125,11 @@ impl<'c> Rows<'c> {
         Ok(&mut self.page)
     }
 
+    /// Whether the rows that remain are of a backup with authentication enabled.
+    pub fn are_protected(&self) -> bool {
+        matches!(&self.origin, Some(Origin::Backup(reader)) if reader.catalog().is_some_and(|it| it.auth_enabled))
+    }
+
     pub async fn pop(&mut self) -> Result<Option<KeyValue>, Error> {
         Ok(self.page().await?.pop_front())
     }

@@ -137,6 +137,10 @@ pub(super) enum CliError {
     )]
     CatalogUnsupported { what: &'static str },
     #[error(
+        "the backup has authentication enabled, and this cluster has not, so any client could read its keys; nothing was changed"
+    )]
+    WouldExpose,
+    #[error(
         "the source needs about {} on each member, but node {node_id} has {} available; nothing was imported",
         ByteSize(*needed_bytes), ByteSize(*available_bytes)
     )]
@@ -350,6 +354,10 @@ impl CliError {
             }
             Self::Interrupted => ("interrupted", "repeat the command to restart the restore"),
             Self::ImportInterrupted => ("interrupted", "repeat the command to restart the import"),
+            Self::WouldExpose => (
+                "bad_input",
+                "add --users add to bring back its users and authentication, including revoked credentials, or --users skip to leave the keys open",
+            ),
             Self::CatalogUnsupported { .. } => (
                 "cluster_version",
                 "upgrade all members, and run `aspen upgrade finalize`. To restore only the keys, add --users skip --bump-revision",

@@ -48,6 +48,9 @@ impl Plan {
                 Some(RestoreUsers::Add) | None => {}
             }
         }
+        if args.users.is_none() && catalog.auth_enabled && !plan.sent.auth_enabled && is_open(client).await {
+            return Err(CliError::WouldExpose);
+        }
         if plan.catalog().is_none() || catalog::support(client).await? == Support::Ready {
             return Ok(plan);
         }
@@ -110,6 +113,12 @@ impl Plan {
 
 pub(super) fn without_users(BackupCatalog { keeps_revisions, leases, .. }: BackupCatalog) -> BackupCatalog {
     BackupCatalog { keeps_revisions, leases, ..BackupCatalog::default() }
+}
+
+/// Whether the cluster shows that it has authentication disabled.
+pub(super) async fn is_open(client: &KvClient) -> bool {
+    let catalog = client.backup_catalog(None).await.ok().and_then(|form| form.into_catalog().ok()?);
+    catalog.is_some_and(|catalog| !catalog.auth_enabled)
 }
 
 /// Whether the backup is of this cluster, under its present ID or a former one.

@@ -38,7 +38,7 @@ pub(super) async fn run(
     // This read comes first, because later writes are kept, and a chain or a snapshot can take minutes to open.
     let current = Rows::of_cluster(client, selection.clone(), At::EachPage.into()).await?;
     let old = match stored {
-        Some(stored) => open_stored(terminal, &stored, &selection, args).await?,
+        Some(stored) => open_stored(client, terminal, &stored, &selection, args).await?,
         None => open_history(client, terminal, &selection, current.revision(), args)
             .await
             .map_err(explain_compaction)?,
@@ -82,6 +82,7 @@ fn select(selectors: Vec<Selector>, rules: Rules) -> Result<Selection, CliError>
 }
 
 async fn open_stored(
+    client: &KvClient,
     terminal: &mut Terminal<'_>,
     stored: &Stored<'_>,
     selection: &Selection,
@@ -90,6 +91,9 @@ async fn open_stored(
     let source = stored.open(terminal, args.rev, args.at, Part::Keys(&|key| selection.contains(key)))?;
     let start = Rows::of_backup(&source, selection.clone())?;
     warn_of_conversion(terminal, &source);
+    if start.are_protected() && super::plan::is_open(client).await {
+        terminal.note("warning: the backup has authentication enabled, and this cluster has not, so any client can read the restored keys");
+    }
     if !args.deleted {
         return Ok(start);
     }

@@ -7,6 +7,7 @@ use serde_json::json;
 
 use super::{RECIPIENT, Site, keys, put};
 use crate::support::cluster::Cluster;
+use crate::support::http::request;
 
 /// The last file of a chain whose name has this ending.
 fn file(site: &Site, chain: &str, ending: &str) -> PathBuf {
@@ -135,4 +136,20 @@ async fn directory_includes_its_single_backups_and_chains_of_all_recipients() {
     for words in ["backup --check chains --identity key", "restore chains --replace"] {
         assert!(refusal(&site, &cluster, words).contains("bad_backup"));
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn protected_keys_come_back_open_only_on_request() {
+    let (site, cluster) = (Site::new(), Cluster::start(1, &[]).await);
+    let auth = |path: &str, body| cluster.nodes[0].post(&format!("/v3/auth/{path}"), &body).ok();
+    put(&cluster, "secret").await;
+    auth("user/add", json!({ "name": "root", "password": "pw" }));
+    auth("user/grant", json!({ "user": "root", "role": "root" }));
+    auth("enable", json!({}));
+    site.run(&cluster, "backup protected");
+    let login = auth("authenticate", json!({ "name": "root", "password": "pw" }));
+    let headers = format!("authorization: {}\r\n", login["token"].as_str().unwrap());
+    request(cluster.nodes[0].http(), "POST", "/v3/auth/disable", &headers, b"{}").ok();
+    assert!(refusal(&site, &cluster, "restore protected --replace").contains("--users add"));
+    site.run(&cluster, "restore protected --replace --users skip");
 }
