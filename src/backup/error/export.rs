@@ -25,6 +25,6 @@ pub enum Mistake {
     EmptyKey,
     #[error("a key outside the file's prefix")]
     OutsidePrefix,
-    #[error("a value that is too large for any cluster")]
+    #[error("a value that is too large for one write (kv.max_request_bytes)")]
     TooLarge,
 }
