@@ -148,7 +148,7 @@ async fn protected_keys_come_back_open_only_on_request() {
     auth("enable", json!({}));
     site.run(&cluster, "backup protected");
     let login = auth("authenticate", json!({ "name": "root", "password": "pw" }));
-    let headers = format!("authorization: {}\r\n", login["token"].as_str().unwrap());
+    let headers = crate::support::bearer::headers(login["token"].as_str().unwrap());
     request(cluster.nodes[0].http(), "POST", "/v3/auth/disable", &headers, b"{}").ok();
     assert!(refusal(&site, &cluster, "restore protected --replace").contains("--users add"));
     site.run(&cluster, "restore protected --replace --users skip");
