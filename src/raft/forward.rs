@@ -16,6 +16,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::leader_read::{LeaderRead, LeaderReadReply};
 
+/// Longest write that counts as small, which covers locks, leader records and most objects of Kubernetes. Small writes
+/// do not wait behind larger ones on their way to the leader.
+pub const SMALL_WRITE_MAX_BYTES: usize = 16 * 1024;
+
 /// A request that only the leader can serve, or the one that it sends to its followers.
 ///
 /// The order of the variants must stay stable. So must the names in control calls and their replies, which travel as JSON.

@@ -26,9 +26,9 @@ const REFUSAL_STANDS_FOR: Duration = Duration::from_secs(2);
 /// What a connection is for. Each purpose has its own, so that none waits behind another.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum ConnectionClass {
-    /// A leader's log entries and news of their flushes, or the requests that a follower forwards.
+    /// A leader's log entries and news of their flushes, or the writes that a follower forwards.
     Data,
-    /// Votes and heartbeats.
+    /// Votes, heartbeats, lease renewals and read indexes.
     Control,
     /// Snapshots.
     Snapshot,

@@ -1,4 +1,6 @@
-//! Requests of this node's clients, carried to the leader: writes and rounds of read index, all on one stream.
+//! Requests of this node's clients, carried to the leader on one shared stream for each class of traffic.
+//!
+//! A lease renewal or a read index must never wait behind values, and a small write never behind a large one.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -7,7 +9,9 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use aspen_model::{ClusterError, NodeId, limits};
-use aspen_raft::forward::{ForwardError, ForwardHandler, ForwardReply, ForwardRequest, Forwarder};
+use aspen_raft::forward::{
+    ForwardError, ForwardHandler, ForwardReply, ForwardRequest, Forwarder, SMALL_WRITE_MAX_BYTES,
+};
 use async_trait::async_trait;
 use futures::Stream;
 use iroh::endpoint::{Connection, RecvStream, SendStream};
@@ -24,6 +28,40 @@ use crate::wire::mux::server::serve as answer_all;
 use crate::wire::mux::{Numbered, Payload};
 
 type ForwardLine = Line<ForwardRequest, ForwardAnswer>;
+
+/// The requests that share a stream. QUIC sends packets of a connection's streams in turn.
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+enum Traffic {
+    /// Requests without values, on which leases and reads depend.
+    Urgent,
+    Small,
+    Bulk,
+}
+
+impl Traffic {
+    fn of(request: &ForwardRequest) -> Self {
+        match request {
+            ForwardRequest::ReadIndex(_)
+            | ForwardRequest::RenewLeases(_)
+            | ForwardRequest::RenewLeasesWithVote(..)
+            | ForwardRequest::LeaseTime(_)
+            | ForwardRequest::LeaderView => Self::Urgent,
+            // Its answer may list every lease.
+            ForwardRequest::IdleLeases => Self::Bulk,
+            _ if request.payload_bytes() > SMALL_WRITE_MAX_BYTES => Self::Bulk,
+            _ => Self::Small,
+        }
+    }
+
+    fn connection_class(self) -> ConnectionClass {
+        match self {
+            Self::Urgent => ConnectionClass::Control,
+            Self::Small | Self::Bulk => ConnectionClass::Data,
+        }
+    }
+}
+
+type LineKey = (NodeId, Traffic);
 
 /// Forwards requests to the leader. Clones share the streams.
 #[derive(Clone)]
@@ -47,31 +85,31 @@ impl Forwarder for Forwarding {
             // The rare paths are boxed, so that the future of each forwarded write stays small.
             return Box::pin(self.forward_alone(leader, request, until)).await;
         }
-        self.forward_line(leader, until).await?.ask(request, until).await
+        self.forward_line(leader, Traffic::of(&request), until).await?.ask(request, until).await
     }
 }
 
 /// The lines to other nodes, each with the number of replaced connections when it was opened. After a replacement, a line
 /// takes no new requests.
 #[derive(Default)]
-struct ForwardLines(Mutex<HashMap<NodeId, (ForwardLine, u64)>>);
+struct ForwardLines(Mutex<HashMap<LineKey, (ForwardLine, u64)>>);
 
 impl ForwardLines {
-    fn open_to(&self, node_id: NodeId, replacements: u64) -> Option<ForwardLine> {
-        usable(self.lock().get(&node_id), replacements)
+    fn open_to(&self, key: LineKey, replacements: u64) -> Option<ForwardLine> {
+        usable(self.lock().get(&key), replacements)
     }
 
     /// The line on a connection that has just been found open, unless another task was faster.
-    fn open(&self, node_id: NodeId, replacements: u64, open: impl FnOnce() -> ForwardLine) -> ForwardLine {
+    fn open(&self, key: LineKey, replacements: u64, open: impl FnOnce() -> ForwardLine) -> ForwardLine {
         let mut lines = self.lock();
-        usable(lines.get(&node_id), replacements).unwrap_or_else(|| {
+        usable(lines.get(&key), replacements).unwrap_or_else(|| {
             let line = open();
-            lines.insert(node_id, (line.clone(), replacements));
+            lines.insert(key, (line.clone(), replacements));
             line
         })
     }
 
-    fn lock(&self) -> std::sync::MutexGuard<'_, HashMap<NodeId, (ForwardLine, u64)>> {
+    fn lock(&self) -> std::sync::MutexGuard<'_, HashMap<LineKey, (ForwardLine, u64)>> {
         self.0.lock().expect("no code panics while it holds this lock")
     }
 }
@@ -87,14 +125,19 @@ impl Forwarding {
         Self { dialer, lines: Arc::default() }
     }
 
-    async fn forward_line(&self, leader: NodeId, until: Instant) -> Result<ForwardLine, ForwardError> {
+    async fn forward_line(
+        &self,
+        leader: NodeId,
+        traffic: Traffic,
+        until: Instant,
+    ) -> Result<ForwardLine, ForwardError> {
         let replacements = self.dialer.links.replacements.load(Ordering::Acquire);
-        if let Some(line) = self.lines.open_to(leader, replacements) {
+        if let Some(line) = self.lines.open_to((leader, traffic), replacements) {
             return Ok(line);
         }
-        let connection = Box::pin(self.forward_connection(leader, until)).await?;
+        let connection = Box::pin(self.forward_connection(leader, traffic.connection_class(), until)).await?;
         let patience = self.dialer.endpoint.timeouts.rpc;
-        Ok(self.lines.open(leader, replacements, || open_line(leader, connection, patience)))
+        Ok(self.lines.open((leader, traffic), replacements, || open_line(leader, connection, patience)))
     }
 
     /// Sends a request on a stream of its own, so that it does not wait behind forwarded writes.
@@ -104,7 +147,7 @@ impl Forwarding {
         request: ForwardRequest,
         until: Instant,
     ) -> Result<ForwardAnswer, ForwardError> {
-        let connection = self.forward_connection(leader, until).await?;
+        let connection = self.forward_connection(leader, ConnectionClass::Data, until).await?;
         let (request, limit) = (Forwarded(request), until.saturating_duration_since(Instant::now()));
         let answer =
             call(Callee::Connected(&connection), limit, |client| async move { client.rpc(request).await });
@@ -117,14 +160,17 @@ impl Forwarding {
         })
     }
 
-    async fn forward_connection(&self, leader: NodeId, until: Instant) -> Result<Connection, ForwardError> {
-        let reason =
-            match tokio::time::timeout_at(until, self.dialer.connection(leader, ConnectionClass::Data)).await
-            {
-                Ok(Ok(connection)) => return Ok(connection),
-                Ok(Err(error)) => error.to_string(),
-                Err(_) => "no connection in time".to_owned(),
-            };
+    async fn forward_connection(
+        &self,
+        leader: NodeId,
+        class: ConnectionClass,
+        until: Instant,
+    ) -> Result<Connection, ForwardError> {
+        let reason = match tokio::time::timeout_at(until, self.dialer.connection(leader, class)).await {
+            Ok(Ok(connection)) => return Ok(connection),
+            Ok(Err(error)) => error.to_string(),
+            Err(_) => "no connection in time".to_owned(),
+        };
         Err(ForwardError::Unreachable { node_id: leader, reason })
     }
 }

@@ -82,7 +82,12 @@ async fn requests_share_a_stream_and_none_waits_for_another() {
     for answer in answers {
         assert!(matches!(answer, Ok(ForwardReply::ReadIndex(READ_INDEX))), "{answer:?}");
     }
-    assert_eq!(second.service.asked(), 1 + 100 + REQUESTS);
+    // The reads have overtaken the writes.
+    let have_arrived = async || second.service.asked() == 1 + 100 + REQUESTS;
+    tokio::select! {
+        (answer, ..) = &mut never => panic!("it was answered: {answer:?}"),
+        () = whole_members::eventually("all requests arrive", have_arrived) => {}
+    }
     second.transport.endpoint.close().await;
     let (cut, ..) = tokio::time::timeout(PATIENCE, never).await.expect("whoever waits is told");
     assert!(matches!(cut, Err(ForwardError::NoAnswer { .. })), "{cut:?}");

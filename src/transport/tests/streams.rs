@@ -93,7 +93,7 @@ async fn a_handler_that_panics_ends_its_stream_alone_and_is_counted() {
 async fn garbage_on_the_port_does_not_disturb_a_running_connection() {
     const DATAGRAMS: usize = 2_000;
     let (first, second) = two_nodes().await;
-    let connection = second.transport.connection(first.id(), ConnectionClass::Data).await.unwrap();
+    let connection = second.transport.connection(first.id(), ConnectionClass::Control).await.unwrap();
     let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
     let mut random = StdRng::seed_from_u64(7);
     let mut datagram = [0; 1_400];
@@ -111,6 +111,6 @@ async fn garbage_on_the_port_does_not_disturb_a_running_connection() {
         }
     }
     assert_eq!(connection.close_reason(), None);
-    let same = second.transport.connection(first.id(), ConnectionClass::Data).await.unwrap();
+    let same = second.transport.connection(first.id(), ConnectionClass::Control).await.unwrap();
     assert_eq!(same.stable_id(), connection.stable_id());
 }

@@ -129,9 +129,12 @@ async fn send_all<Q: RpcMessage + Payload, A>(
 ) -> String {
     let mut number = 0;
     while queue.recv_many(taken, FORWARD_BATCH_MAX_COUNT).await > 0 {
-        // Nobody waits for the answer of one that was given up.
-        taken.retain(|queued| !queued.answer.is_closed());
-        while !taken.is_empty() {
+        loop {
+            // Callers may have given up while the previous message was sent.
+            taken.retain(|queued| !queued.answer.is_closed());
+            if taken.is_empty() {
+                break;
+            }
             let mut bytes = 0;
             let fits = |queued: &&Queued<Q, A>| {
                 let has_room = bytes < FORWARD_BATCH_MAX_BYTES;
