@@ -532,7 +532,10 @@ impl ForwardHandler for Confused {
 async fn a_leader_that_answers_another_request_ends_no_later_one(storage: Storage) {
     let (router, services) = three(storage).await;
     router.serve_forwarded(1, Arc::new(Confused));
-    assert_eq!(get(&services[1], "k").await.unwrap_err().code(), "no_quorum");
+    // An entry that is committed during the read shows that there is a quorum.
+    let (read, written) = tokio::join!(get(&services[1], "k"), services[0].kv.write(put("other", "v")));
+    written.unwrap();
+    assert_eq!(read.unwrap_err().code(), "read_timed_out");
     assert_eq!(services[1].kv.write(put("k", "v")).await.unwrap_err().code(), "outcome_unknown");
     let cluster = cluster_of(&services[1], 2);
     assert_eq!(cluster.change_membership(removal_of(3)).await.unwrap_err().code(), "no_quorum");

@@ -92,8 +92,12 @@ impl Leases {
     /// [`KvError`], where no leader confirms it.
     pub async fn keep_alive(&self, id: i64) -> Result<u64, KvError> {
         let bound = Duration::from_millis(limits::REQUEST_TIMEOUT_MS);
+        let applied = self.replica.reader.applied_index();
         let renewed = tokio::time::timeout(bound, self.renewals.ask(id)).await;
         renewed.unwrap_or_else(|_| {
+            if self.replica.has_followed_since(applied) {
+                return Err(KvError::OutcomeUnknown { waited_ms: limits::REQUEST_TIMEOUT_MS });
+            }
             let reason = "no leader renewed the lease".to_owned();
             Err(KvError::NoQuorum { waited_ms: limits::REQUEST_TIMEOUT_MS, reason })
         })

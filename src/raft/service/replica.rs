@@ -166,6 +166,13 @@ impl Replica {
         }
     }
 
+    /// Whether this node still hears its leader, and has applied entries after this index. A request that has timed out
+    /// meanwhile was slow, and did not lack a leader. Heartbeats alone prove no quorum.
+    pub(crate) fn has_followed_since(&self, applied_index: Option<u64>) -> bool {
+        let is_recent = |silent| millis(silent) < self.timings.election_timeout_min_ms;
+        self.reader.applied_index() > applied_index && self.freshness.last_heard().is_some_and(is_recent)
+    }
+
     /// This node with its current vote, if it follows another node. With it, the node counts towards the majority that
     /// confirms the leader for the requests that began before this call.
     pub(crate) async fn vote_as_follower(&self) -> Result<Option<(NodeId, Vote)>, KvError> {
