@@ -6,7 +6,7 @@
 //! has which status. What the JSON means is defined in [`aspen_model::json`].
 //!
 //! # Invariants
-//! * At most [`limits::CLIENT_REQUESTS_MAX_COUNT`] requests are in flight; further ones wait in order.
+//! * At most [`limits::CLIENT_REQUESTS_MAX_COUNT`] requests are in flight; further ones wait, and connections take turns.
 //!   Probes and figures are exempt: they must answer when nothing else does. Requests that wait for other clients,
 //!   logins and open streams each have a limit of their own.
 //! * Bodies of requests together take at most [`limits::CLIENT_REQUESTS_MAX_BYTES`], by gRPC too. Short messages in
@@ -22,6 +22,7 @@ mod console;
 mod elements;
 mod error;
 mod etcd;
+mod fair_queue;
 #[cfg(any(test, feature = "fuzzing"))]
 mod fakes;
 #[cfg(any(test, feature = "fuzzing"))]
@@ -36,6 +37,7 @@ pub(crate) mod rope;
 mod server;
 #[cfg(test)]
 mod tests;
+mod write_window;
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -54,6 +56,7 @@ use tower::ServiceExt;
 use self::auth::authenticate::Credentials;
 pub use self::auth::declared::ensure_declared_users;
 pub use self::error::PeerError;
+use self::fair_queue::FairQueue;
 pub use self::http::peers::PeerExchange;
 use self::metrics::requests::{RequestFigures, TunnelMetrics};
 use self::middleware::body::BodyMemory;
@@ -61,6 +64,7 @@ use self::middleware::cluster_id::OwnCluster;
 use self::server::connection::Connection;
 pub use self::server::tls::expiry::{CertificateRole, Expiry};
 pub use self::server::tls::{Tls, TlsPaths, TlsProblem};
+use self::write_window::WriteWindows;
 pub use client_urls::ClientUrls;
 use error::ApiError;
 use etcd::Etcd;
@@ -166,14 +170,13 @@ impl Bounds {
 struct Shared {
     api: ApiState,
     bounds: Bounds,
-    requests: Semaphore,
-    /// Taken by requests that wait for one of `requests`.
-    queued: Semaphore,
+    requests: FairQueue,
     /// Taken by requests that wait for as long as others want, as for a lock.
     waits: Semaphore,
     logins: Semaphore,
     streams: Arc<Semaphore>,
     bodies: BodyMemory,
+    writes: WriteWindows,
     /// Has the memory for decoded operations.
     replies: Arc<ReplyMemory>,
     /// Decompresses, counts and parses long bodies.
@@ -228,12 +231,12 @@ impl Api {
             large_calls: Offload::default(),
             api: state,
             bounds,
-            requests: Semaphore::new(bounds.requests_max_count),
-            queued: Semaphore::new(QUEUED_MAX_COUNT),
+            requests: FairQueue::new(bounds.requests_max_count, QUEUED_MAX_COUNT),
             waits: Semaphore::new(WAITS_MAX_COUNT),
             logins: Semaphore::new(LOGINS_MAX_COUNT),
             streams: Arc::new(Semaphore::new(STREAMS_MAX_COUNT)),
             bodies: BodyMemory::new(bounds.bodies_max_bytes),
+            writes: WriteWindows::default(),
             methods: etcd::methods(),
             figures: RequestFigures::default(),
             tunnel_metrics: TunnelMetrics::register(),

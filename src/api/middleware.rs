@@ -24,13 +24,13 @@ use axum::http::{HeaderMap, Method, StatusCode, Uri, header};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use futures::FutureExt;
-use tokio::sync::{Semaphore, SemaphorePermit};
 
 use self::request_id::RequestId;
+use super::Shared;
 use super::error::{ApiError, OwnFault};
-use super::{QUEUED_MAX_COUNT, Shared};
 use crate::auth::authenticate::{Credentials, Who};
 use crate::auth::policy::Policy;
+use crate::fair_queue::Permit;
 use crate::server::connection::Channel;
 use aspen_access::looks_like_client_token;
 
@@ -169,9 +169,11 @@ async fn answer<F: Future<Output = Response>>(
             max_count: aspen_access::open_files::connections_max_count(),
         });
     }
+    let _turn =
+        if is_counted && kind == Kind::Usual { Some(await_turn(shared, sender).await?) } else { None };
     let _permit = match kind {
         _ if !is_counted => None,
-        Kind::Usual => Some(await_turn(shared).await?),
+        Kind::Usual => None,
         Kind::Waits => Some(shared.wait_permit()?),
         Kind::LogsIn => Some(shared.login_permit()?),
     };
@@ -284,20 +286,10 @@ fn is_of_etcd(route: &str) -> bool {
     ETCD_PATHS.iter().any(|etcd| route.starts_with(etcd))
 }
 
-/// Waits in order until fewer requests are in flight than the node takes.
-async fn await_turn(shared: &Shared) -> Result<SemaphorePermit<'_>, ApiError> {
-    if let Ok(permit) = shared.requests.try_acquire() {
-        return Ok(permit);
-    }
-    let in_work = shared.bounds.requests_max_count;
-    let _queued = let_in(&shared.queued, in_work + QUEUED_MAX_COUNT)?;
-    let turn = Box::pin(tokio::time::timeout(shared.bounds.wait(), shared.requests.acquire())).await;
-    Ok(turn.map_err(|_| KvError::Overloaded { in_work })?.expect("the semaphore is never closed"))
-}
-
-/// Refuses at once when all places are taken.
-fn let_in(requests: &Semaphore, in_work: usize) -> Result<SemaphorePermit<'_>, ApiError> {
-    requests.try_acquire().map_err(|_| KvError::Overloaded { in_work }.into())
+/// Waits until fewer requests are in flight than the node takes, and the sender's connection has its turn.
+async fn await_turn(shared: &Shared, sender: &Credentials) -> Result<Permit, KvError> {
+    let turn = shared.requests.acquire(sender.flow(), 1, shared.bounds.wait()).await;
+    turn.ok_or(KvError::Overloaded { in_work: shared.bounds.requests_max_count })
 }
 
 fn is_grpc(headers: &HeaderMap) -> bool {

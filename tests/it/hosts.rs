@@ -1,5 +1,6 @@
 //! Nodes on hosts of their own, which are cut off from each other.
 
+mod bulk;
 mod company;
 mod distance;
 mod ip_versions;

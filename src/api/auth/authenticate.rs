@@ -9,6 +9,7 @@ use axum::http::{HeaderMap, header};
 
 use super::user_token;
 use crate::Shared;
+use crate::fair_queue::Flow;
 use crate::refusal::Refusal;
 use crate::server::connection::{Channel, Connection};
 use aspen_access::{AccessList, looks_like_client_token};
@@ -52,6 +53,11 @@ impl Credentials {
             proxy: PROXY_HEADERS.into_iter().find(|header| headers.contains_key(*header)),
             needs_leader,
         }
+    }
+
+    /// Identifies the sender in queues.
+    pub(crate) fn flow(&self) -> Flow {
+        Flow::of(&self.connection)
     }
 
     pub(crate) fn token(&self) -> Option<&[u8]> {

@@ -37,7 +37,8 @@ pub(super) async fn serve(
     sender: &Credentials,
     mut request: Request,
 ) -> Response {
-    match RawBody::take(&mut request, &etcd, method.max_bytes(etcd.request_limits().json_max_bytes())).await {
+    let max_bytes = method.max_bytes(etcd.request_limits().json_max_bytes());
+    match RawBody::take(&mut request, &etcd, sender.flow(), max_bytes).await {
         Ok(body) => answer(etcd, method.clone(), sender, body).await.unwrap_or_else(refused_as_json),
         Err(error) => error.into_response(),
     }

@@ -39,7 +39,7 @@ pub(super) async fn unary(
         let length =
             |begun: &[u8]| framed_bytes(begun).map(|bytes| if begun[0] == 0 { bytes } else { max_bytes });
         let RawBody { bytes, mut held } =
-            RawBody::take_framed(&mut request, &etcd, max_bytes, length).await?;
+            RawBody::take_framed(&mut request, &etcd, sender.flow(), max_bytes, length).await?;
         let message = unframe(&etcd, bytes, max_bytes).await?;
         held.keep(message.len());
         admission::call(&etcd, method, sender, message).await
@@ -100,7 +100,7 @@ pub(super) async fn streaming(
     sender: &Credentials,
     request: Request,
 ) -> Response {
-    let requests = messages_in::messages(etcd.clone(), request.into_body());
+    let requests = messages_in::messages(etcd.clone(), sender.flow(), request.into_body());
     let requests = requests.map(move |message| admission::of_stream(&method, message?)).boxed();
     match begin(etcd, sender, requests, call).await {
         Ok(responses) => ([(header::CONTENT_TYPE, "application/grpc")], grpc_body(responses)).into_response(),

@@ -12,6 +12,7 @@ use tonic::Status;
 
 use super::{Caller, Etcd};
 use crate::refusal::Refusal;
+use crate::write_window::write_in_turn;
 
 impl Etcd {
     /// Runs a write that the caller may do, and whose reply is short.
@@ -55,8 +56,9 @@ impl Etcd {
         self.ensure_allowed(caller, &request).await?;
         let only_reads = matches!(&request.op, Some(request::Op::Txn(txn)) if txn.only_reads());
         let meter = if only_reads { &self.api.load.gets } else { &self.api.load.puts };
-        let (service, timer) = (self.service()?, meter.begin());
-        let answer = timer.end(service.kv.change_keys(request).await)?;
+        let (kv, timer) = (self.service()?.kv.clone(), meter.begin());
+        let write = |request| async move { kv.change_keys(request).await };
+        let answer = timer.end(write_in_turn(&self.0, caller.credentials().flow(), request, write).await)?;
         // The permissions of a write are checked again when it is applied. A read is not applied.
         if only_reads {
             self.ensure_current(caller)?;

@@ -12,21 +12,24 @@ use tonic::Status;
 
 use super::Etcd;
 use super::framing::{Messages, PREFIX_BYTES, SHORT_MAX_BYTES, unframe, unframe_cheaply};
+use crate::fair_queue::Flow;
 use crate::middleware::body::BodyBudget;
 use crate::middleware::reply_budget;
 use crate::refusal::Refusal;
 
 struct Reader {
     etcd: Etcd,
+    flow: Flow,
     body: Body,
     /// What has arrived after the last message.
     rest: Bytes,
 }
 
-pub(super) fn messages(etcd: Etcd, body: Body) -> Messages<Bytes> {
-    let messages = stream::try_unfold(Reader { etcd, body, rest: Bytes::new() }, |mut reader| async move {
-        Ok(reader.next().await?.map(|message| (message, reader)))
-    });
+pub(super) fn messages(etcd: Etcd, flow: Flow, body: Body) -> Messages<Bytes> {
+    let messages =
+        stream::try_unfold(Reader { etcd, flow, body, rest: Bytes::new() }, |mut reader| async move {
+            Ok(reader.next().await?.map(|message| (message, reader)))
+        });
     messages.boxed()
 }
 
@@ -58,7 +61,7 @@ impl Reader {
     async fn next_long(&mut self, bytes: usize, max_bytes: usize) -> Result<Bytes, Refusal> {
         // A compressed message may grow to any length that is allowed.
         let needed = if self.rest[0] == 0 { bytes } else { max_bytes };
-        let mut held = BodyBudget::reserve(&self.etcd, needed).await?;
+        let mut held = BodyBudget::reserve(&self.etcd, self.flow, needed).await?;
         self.fill_in_time(bytes).await?;
         let framed = self.rest.slice(..bytes);
         // A slice would keep all of the message.

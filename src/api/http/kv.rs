@@ -20,6 +20,7 @@ use crate::etcd::{Etcd, run};
 use crate::middleware::body::JsonBody;
 use crate::middleware::reply_budget;
 use crate::refusal::Refusal;
+use crate::write_window::write_in_turn;
 
 /// Runs one write.
 pub(crate) async fn write(
@@ -48,7 +49,9 @@ async fn run_write(
             request.session.is_none() && matches!(&request.op, Some(Op::Txn(txn)) if txn.only_reads());
         let timer = if is_read { etcd.api.load.gets.begin() } else { etcd.api.load.puts.begin() };
         let is_compaction = matches!(request.op, Some(Op::Compaction(_)));
-        let written = match timer.end(etcd.api.kv.write(caller.stamp(request)).await) {
+        let (kv, flow) = (etcd.api.kv.clone(), caller.credentials().flow());
+        let write = |request| async move { kv.write(request).await };
+        let written = match timer.end(write_in_turn(&etcd.0, flow, caller.stamp(request), write).await) {
             Err(KvError::Compacted { .. }) if is_compaction => Box::pin(already_compacted(&etcd)).await?,
             written => written?,
         };

@@ -2,7 +2,7 @@
 //!
 //! # Invariants
 //! - Small bodies together stay within [`Bounds::bodies_max_bytes`](crate::Bounds), and so do large ones. A body waits for
-//!   its memory in order, and gives it back when its request ends.
+//!   its memory until its connection has its turn, and gives it back when its request ends.
 //! - A body takes all of its memory at once, as soon as its length is known. Bodies that each held a part could wait for
 //!   each other for ever.
 //! - A body arrives within [`Bounds::request_timeout`](crate::Bounds), however long its request may wait then.
@@ -22,12 +22,13 @@ use axum::http::{HeaderMap, header};
 use bytes::BytesMut;
 use http_body_util::BodyExt;
 use serde::de::DeserializeOwned;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
+use crate::auth::authenticate::Credentials;
 use crate::elements::{count_in_json, ensure_within_ceiling};
 use crate::error::ApiError;
+use crate::fair_queue::{FairQueue, Flow, Permit};
 use crate::refusal::shortened;
-use crate::{LARGE_WAITING_MAX_COUNT, Shared, middleware};
+use crate::{LARGE_WAITING_MAX_COUNT, QUEUED_MAX_COUNT, Shared, middleware};
 
 /// Bytes of a refused body that are read and discarded, so that the client sees the refusal and not a broken
 /// connection.
@@ -41,17 +42,15 @@ const PARSE_IN_TASK_MAX_COUNT: usize = 2_048;
 
 /// The memory for bodies.
 pub(crate) struct BodyMemory {
-    small: Arc<Semaphore>,
-    large: Arc<Semaphore>,
-    large_waiting: Semaphore,
+    small: FairQueue,
+    large: FairQueue,
 }
 
 impl BodyMemory {
     pub(crate) fn new(max_bytes: usize) -> Self {
         Self {
-            small: Arc::new(Semaphore::new(max_bytes)),
-            large: Arc::new(Semaphore::new(max_bytes)),
-            large_waiting: Semaphore::new(LARGE_WAITING_MAX_COUNT),
+            small: FairQueue::new(max_bytes, QUEUED_MAX_COUNT),
+            large: FairQueue::new(max_bytes, LARGE_WAITING_MAX_COUNT),
         }
     }
 }
@@ -64,7 +63,7 @@ pub(crate) struct JsonBody<T> {
 
 /// A share in the memory for bodies, and for the elements of a parsed body's lists.
 pub(crate) struct BodyBudget {
-    bytes: OwnedSemaphorePermit,
+    bytes: Permit,
     pub(crate) elements: Option<Reserved>,
     /// Whether the body is too much work for a task.
     pub(crate) is_large: bool,
@@ -84,8 +83,10 @@ impl<T: DeserializeOwned + Send + 'static> FromRequest<Arc<Shared>> for JsonBody
         // A backup must be restorable whatever the settings of the cluster that made it were.
         let limits =
             if request.uri().path() == "/restore" { RequestLimits::CEILING } else { shared.request_limits() };
+        let flow =
+            request.extensions().get::<Credentials>().expect("each request has its credentials").flow();
         let RawBody { bytes, mut held } =
-            RawBody::take(&mut request, shared, limits.json_max_bytes()).await?;
+            RawBody::take(&mut request, shared, flow, limits.json_max_bytes()).await?;
         let count = |json: &[u8]| count_in_json(text::to_utf8(json).as_deref().unwrap_or(json));
         let elements = parse_json(shared, bytes.clone(), count).await?;
         ensure_within_ceiling(elements)?;
@@ -117,6 +118,7 @@ impl RawBody {
     pub(crate) async fn take(
         request: &mut Request,
         shared: &Shared,
+        flow: Flow,
         max_bytes: usize,
     ) -> Result<Self, ApiError> {
         let announced =
@@ -125,7 +127,7 @@ impl RawBody {
             take_refused(std::mem::take(request)).await;
             return Err(ApiError::BodyTooLarge { max_bytes });
         }
-        let mut body = Self::take_framed(request, shared, max_bytes, |_| announced).await?;
+        let mut body = Self::take_framed(request, shared, flow, max_bytes, |_| announced).await?;
         body.held.keep(body.bytes.len());
         Ok(body)
     }
@@ -134,12 +136,13 @@ impl RawBody {
     pub(crate) async fn take_framed(
         request: &mut Request,
         shared: &Shared,
+        flow: Flow,
         max_bytes: usize,
         length: impl Fn(&[u8]) -> Option<usize>,
     ) -> Result<Self, ApiError> {
         let mut body = std::mem::take(request.body_mut());
         let bound = shared.bounds.request_timeout;
-        let arrived = lazy_timeout(bound, pin!(read(&mut body, max_bytes, length, shared))).await;
+        let arrived = lazy_timeout(bound, pin!(read(&mut body, max_bytes, length, shared, flow))).await;
         match arrived {
             Some(Err(refused @ (ApiError::BodyTooLarge { .. } | ApiError::BodiesFull { .. }))) => {
                 Box::pin(drain(body)).await;
@@ -154,25 +157,18 @@ impl RawBody {
 }
 
 impl BodyBudget {
-    /// Takes memory for a body, after the bodies of its size that came earlier.
-    pub(crate) async fn reserve(shared: &Shared, bytes: usize) -> Result<Self, ApiError> {
+    /// Takes memory for a body, in turn with other connections' bodies of its size.
+    pub(crate) async fn reserve(shared: &Shared, flow: Flow, bytes: usize) -> Result<Self, ApiError> {
         let max_bytes = shared.bounds.bodies_max_bytes;
         let pool = if bytes <= SMALL_MAX_BYTES { &shared.bodies.small } else { &shared.bodies.large };
-        let permits = u32::try_from(bytes.min(max_bytes)).expect("the memory for bodies fits 32 bits");
-        let budget = |permit| Self { bytes: permit, elements: None, is_large: bytes > SMALL_MAX_BYTES };
-        if let Ok(permit) = pool.clone().try_acquire_many_owned(permits) {
-            return Ok(budget(permit));
-        }
-        let waiting = (bytes > SMALL_MAX_BYTES).then(|| shared.bodies.large_waiting.try_acquire());
-        let _waiting = waiting.transpose().map_err(|_| ApiError::BodiesFull { max_bytes })?;
-        let acquired = tokio::time::timeout(shared.bounds.wait(), pool.clone().acquire_many_owned(permits));
-        let acquired = Box::pin(acquired).await.map_err(|_| ApiError::BodiesFull { max_bytes })?;
-        Ok(budget(acquired.expect("the semaphore is never closed")))
+        let permit = pool.acquire(flow, bytes, shared.bounds.wait()).await;
+        let permit = permit.ok_or(ApiError::BodiesFull { max_bytes })?;
+        Ok(Self { bytes: permit, elements: None, is_large: bytes > SMALL_MAX_BYTES })
     }
 
     /// Gives back all but so many bytes.
     pub(crate) fn keep(&mut self, bytes: usize) {
-        drop(self.bytes.split(self.bytes.num_permits().saturating_sub(bytes)));
+        self.bytes.keep(bytes);
     }
 }
 
@@ -193,6 +189,7 @@ async fn read(
     max_bytes: usize,
     length: impl Fn(&[u8]) -> Option<usize>,
     shared: &Shared,
+    flow: Flow,
 ) -> Result<RawBody, ApiError> {
     let mut bytes = Bytes::new();
     let needed = loop {
@@ -206,7 +203,7 @@ async fn read(
     if needed > max_bytes {
         return Err(ApiError::BodyTooLarge { max_bytes });
     }
-    let held = BodyBudget::reserve(shared, needed).await?;
+    let held = BodyBudget::reserve(shared, flow, needed).await?;
     while bytes.len() <= needed && read_more(body, &mut bytes).await? {}
     match bytes.len() {
         length if length > max_bytes => Err(ApiError::BodyTooLarge { max_bytes }),

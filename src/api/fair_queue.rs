@@ -1,0 +1,210 @@
+//! A semaphore at which connections take turns by the amounts that they ask for (self-clocked fair queueing).
+//!
+//! A request that must wait gets a virtual finish time: its amount, counted from its connection's previous request or from
+//! the request that was served last. The earliest goes first, so a backlog delays mostly the connection that has it.
+//!
+//! # Invariants
+//! - The permits together stay within the capacity, except that a larger one may be the only one.
+//! - A full queue refuses the request that it would serve last, so one connection cannot lock others out.
+
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, HashMap};
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
+
+use tokio::sync::oneshot;
+
+/// Identifies a connection for as long as it has requests.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(crate) struct Flow(usize);
+
+impl Flow {
+    pub(crate) fn of<C>(connection: &Arc<C>) -> Self {
+        Self(Arc::as_ptr(connection).addr())
+    }
+}
+
+/// Clones share the queue.
+#[derive(Clone)]
+pub(crate) struct FairQueue(Arc<Mutex<State>>);
+
+/// A part of the capacity, which is released when this is dropped.
+pub(crate) struct Permit {
+    queue: FairQueue,
+    amount: usize,
+}
+
+/// How much of a queue is in use.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Usage {
+    pub(crate) capacity: usize,
+    /// The sum of all permits.
+    pub(crate) amount: usize,
+    pub(crate) permit_count: usize,
+}
+
+#[derive(Default)]
+struct State {
+    usage: Usage,
+    waiting: BTreeMap<Position, Waiter>,
+    waiting_max_count: usize,
+    backlogs: HashMap<Flow, Backlog>,
+    /// The finish time of the request that was served last.
+    virtual_time: u64,
+    arrival_count: u64,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Position {
+    finish_time: u64,
+    arrival: u64,
+}
+
+struct Waiter {
+    flow: Flow,
+    amount: usize,
+    grant: oneshot::Sender<Permit>,
+}
+
+/// The waiting requests of one connection.
+#[derive(Default)]
+struct Backlog {
+    count: usize,
+    finish_time: u64,
+}
+
+/// Takes a request out of the queue if its caller stops waiting.
+struct Queued<'a>(&'a FairQueue, Position);
+
+impl FairQueue {
+    pub(crate) fn new(capacity: usize, waiting_max_count: usize) -> Self {
+        let usage = Usage { capacity, ..Usage::default() };
+        Self(Arc::new(Mutex::new(State { usage, waiting_max_count, ..State::default() })))
+    }
+
+    /// Takes a permit if that needs no wait.
+    pub(crate) fn try_acquire(&self, amount: usize) -> Option<Permit> {
+        let mut state = self.lock();
+        (state.waiting.is_empty() && state.usage.take(amount)).then(|| Permit { queue: self.clone(), amount })
+    }
+
+    /// Waits for a permit. Returns none if the queue is full, or after the timeout.
+    pub(crate) async fn acquire(&self, flow: Flow, amount: usize, timeout: Duration) -> Option<Permit> {
+        if let Some(permit) = self.try_acquire(amount) {
+            return Some(permit);
+        }
+        let (grant, mut granted) = oneshot::channel();
+        let _queued = Queued(self, self.change(|state| state.enqueue(Waiter { flow, amount, grant })));
+        Box::pin(tokio::time::timeout(timeout, &mut granted)).await.ok()?.ok()
+    }
+
+    pub(crate) fn usage(&self) -> Usage {
+        self.lock().usage
+    }
+
+    /// Permits beyond a smaller capacity stay valid.
+    pub(crate) fn resize(&self, capacity: usize) {
+        self.change(|state| state.usage.capacity = capacity);
+    }
+
+    /// Changes the state, and serves the requests that fit then.
+    fn change<T>(&self, change: impl FnOnce(&mut State) -> T) -> T {
+        let mut state = self.lock();
+        let result = change(&mut state);
+        let served: Vec<_> = std::iter::from_fn(|| state.serve_next()).collect();
+        // A permit that finds no receiver takes the lock.
+        drop(state);
+        for Waiter { amount, grant, .. } in served {
+            grant.send(Permit { queue: self.clone(), amount }).ok();
+        }
+        result
+    }
+
+    fn lock(&self) -> MutexGuard<'_, State> {
+        self.0.lock().expect("no code panics while it holds this lock")
+    }
+}
+
+impl Usage {
+    /// Counts a permit if it fits.
+    fn take(&mut self, amount: usize) -> bool {
+        let fits = self.amount + amount.min(self.capacity) <= self.capacity;
+        if fits {
+            self.amount += amount;
+            self.permit_count += 1;
+        }
+        fits
+    }
+}
+
+impl State {
+    fn enqueue(&mut self, waiter: Waiter) -> Position {
+        let backlog = self.backlogs.entry(waiter.flow).or_default();
+        backlog.count += 1;
+        backlog.finish_time = backlog.finish_time.max(self.virtual_time) + waiter.amount as u64;
+        self.arrival_count += 1;
+        let position = Position { finish_time: backlog.finish_time, arrival: self.arrival_count };
+        self.waiting.insert(position, waiter);
+        if self.waiting.len() > self.waiting_max_count
+            && let Some((&last, _)) = self.waiting.last_key_value()
+        {
+            self.cancel(last);
+        }
+        position
+    }
+
+    fn serve_next(&mut self) -> Option<Waiter> {
+        let (&position, waiter) = self.waiting.first_key_value()?;
+        if !self.usage.take(waiter.amount) {
+            return None;
+        }
+        self.virtual_time = position.finish_time;
+        self.remove(position)
+    }
+
+    /// Removes a request without charging its connection for it.
+    fn cancel(&mut self, position: Position) {
+        if let Some(waiter) = self.remove(position)
+            && let Some(backlog) = self.backlogs.get_mut(&waiter.flow)
+        {
+            backlog.finish_time -= waiter.amount as u64;
+        }
+    }
+
+    fn remove(&mut self, position: Position) -> Option<Waiter> {
+        let waiter = self.waiting.remove(&position)?;
+        let backlog = self.backlogs.get_mut(&waiter.flow).expect("a waiting request is in a backlog");
+        backlog.count -= 1;
+        if backlog.count == 0 {
+            self.backlogs.remove(&waiter.flow);
+        }
+        Some(waiter)
+    }
+}
+
+impl Permit {
+    /// Releases all but this amount.
+    pub(crate) fn keep(&mut self, amount: usize) {
+        if amount < self.amount {
+            self.queue.change(|state| state.usage.amount -= self.amount - amount);
+            self.amount = amount;
+        }
+    }
+}
+
+impl Drop for Permit {
+    fn drop(&mut self) {
+        self.queue.change(|state| {
+            state.usage.amount -= self.amount;
+            state.usage.permit_count -= 1;
+        });
+    }
+}
+
+impl Drop for Queued<'_> {
+    fn drop(&mut self) {
+        self.0.change(|state| state.cancel(self.1));
+    }
+}

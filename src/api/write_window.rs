@@ -1,0 +1,166 @@
+//! Keeps writes waiting at the client port, before their deadline starts, while the cluster has enough of them in flight.
+//!
+//! All that is in flight is ahead of the next client's write: on the wire, in the log and on each disk. So a node admits
+//! only a window of bytes, which follows the latency of its writes (`sizing.rs`). Small and large writes have a window each.
+//!
+//! # Invariants
+//! - A write that is refused or cancelled while it waits was not sent.
+//! - A write that is large or had to wait counts until it ends, even if its caller has gone. Otherwise a client with a short
+//!   timeout could send faster than the cluster commits.
+
+mod sizing;
+
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use aspen_model::request::Op;
+use aspen_model::{KvError, Request, limits};
+use aspen_raft::forward::SMALL_WRITE_MAX_BYTES;
+use aspen_raft::service::Services;
+use futures::FutureExt;
+use futures::future::BoxFuture;
+use prost::Message;
+use tokio::runtime::Handle;
+use tokio::time::Instant;
+
+use self::sizing::{Sample, Sizing, WRITE_WINDOW_MIN_BYTES};
+use crate::Shared;
+use crate::fair_queue::{FairQueue, Flow, Permit};
+
+/// Pause between two checks for a leader by a write that waits. Thousands may wait.
+const LEADER_CHECK_INTERVAL_MS: u64 = 500;
+
+/// The windows of a node.
+#[derive(Default)]
+pub(crate) struct WriteWindows {
+    small: Window,
+    large: Window,
+}
+
+struct Window {
+    queue: FairQueue,
+    sizing: Mutex<Sizing>,
+}
+
+impl Default for Window {
+    fn default() -> Self {
+        let queue = FairQueue::new(WRITE_WINDOW_MIN_BYTES, limits::CLIENT_REQUESTS_MAX_COUNT);
+        Self { queue, sizing: Mutex::new(Sizing::new(Instant::now())) }
+    }
+}
+
+impl WriteWindows {
+    fn of(&self, bytes: usize) -> &Window {
+        if bytes <= SMALL_WRITE_MAX_BYTES { &self.small } else { &self.large }
+    }
+}
+
+impl Window {
+    /// Runs an admitted write, and resizes the window by the time that it takes.
+    async fn measure<T, F>(&self, bytes: usize, write: impl FnOnce() -> F) -> Result<T, KvError>
+    where
+        F: Future<Output = Result<T, KvError>>,
+    {
+        let (began, in_flight_bytes) = (Instant::now(), self.queue.usage().amount);
+        let written = write().await;
+        // A refusal may not have left this node.
+        if matches!(written, Ok(_) | Err(KvError::OutcomeUnknown { .. })) {
+            self.adjust(|sizing| {
+                sizing.note(Sample { bytes, in_flight_bytes, began, took: began.elapsed() });
+            });
+        }
+        written
+    }
+
+    fn adjust(&self, change: impl FnOnce(&mut Sizing)) {
+        let mut sizing = self.sizing.lock().expect("no code panics while it holds this lock");
+        let before = sizing.window_bytes;
+        change(&mut sizing);
+        if sizing.window_bytes != before {
+            self.queue.resize(sizing.window_bytes);
+        }
+    }
+
+    async fn await_turn(
+        &self,
+        service: &Services,
+        flow: Flow,
+        bytes: usize,
+        timeout: Duration,
+    ) -> Result<Permit, KvError> {
+        tokio::select! {
+            biased;
+            permit = self.queue.acquire(flow, bytes, timeout) => {
+                permit.ok_or_else(|| KvError::Overloaded { in_work: self.queue.usage().permit_count })
+            }
+            error = leader_lost(service) => Err(error),
+        }
+    }
+}
+
+/// Passes a request to `write` when its connection has its turn.
+pub(crate) async fn write_in_turn<T: Send + 'static, F>(
+    shared: &Arc<Shared>,
+    flow: Flow,
+    request: Request,
+    write: impl FnOnce(Request) -> F + Send + 'static,
+) -> Result<T, KvError>
+where
+    F: Future<Output = Result<T, KvError>> + Send + 'static,
+{
+    let is_read = request.session.is_none() && matches!(&request.op, Some(Op::Txn(txn)) if txn.only_reads());
+    let Some(service) = shared.api.service.as_ref().filter(|_| !is_read) else { return write(request).await };
+    let bytes = request.encoded_len();
+    let window = shared.writes.of(bytes);
+    window.adjust(|sizing| sizing.expire(Instant::now()));
+    let permit = match window.queue.try_acquire(bytes) {
+        Some(_permit) if bytes <= SMALL_WRITE_MAX_BYTES => {
+            return window.measure(bytes, || write(request)).await;
+        }
+        Some(permit) => permit,
+        None => window.await_turn(service, flow, bytes, shared.bounds.wait()).boxed().await?,
+    };
+    let owner = shared.clone();
+    let rest = Box::pin(async move {
+        let _permit = permit;
+        owner.writes.of(bytes).measure(bytes, || write(request)).await
+    });
+    InFlight { shared, service, rest: Some(rest) }.finish().await
+}
+
+/// Returns once this node has had no leader for as long as a write in flight would wait for one.
+async fn leader_lost(service: &Services) -> KvError {
+    let mut waited_ms = 0;
+    while waited_ms < limits::REQUEST_TIMEOUT_MS {
+        tokio::time::sleep(Duration::from_millis(LEADER_CHECK_INTERVAL_MS)).await;
+        waited_ms = if service.replica.has_leader() { 0 } else { waited_ms + LEADER_CHECK_INTERVAL_MS };
+    }
+    KvError::NoQuorum { waited_ms, reason: "this node has no contact with a leader".to_owned() }
+}
+
+/// A write that runs to its end if its caller goes, unless it is still waiting for a leader.
+struct InFlight<'a, T: 'static> {
+    shared: &'a Shared,
+    service: &'a Services,
+    rest: Option<BoxFuture<'static, T>>,
+}
+
+impl<T> InFlight<'_, T> {
+    async fn finish(mut self) -> T {
+        let written = self.rest.as_mut().expect("a write is finished once").await;
+        self.rest = None;
+        written
+    }
+}
+
+impl<T> Drop for InFlight<'_, T> {
+    fn drop(&mut self) {
+        if let Some(rest) = self.rest.take()
+            && !std::thread::panicking()
+            && self.service.replica.has_leader()
+            && let Ok(runtime) = Handle::try_current()
+        {
+            runtime.spawn(self.shared.large_calls.run(rest.map(drop)));
+        }
+    }
+}

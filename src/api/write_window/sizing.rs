@@ -1,0 +1,115 @@
+//! Sizes a window of writes by their latency, as delay-based congestion control does.
+//!
+//! The base latency is that of a write without a queue ahead of it. The window grows while writes take less than about
+//! twice as long, and shrinks while they take more. That keeps the slowest link or disk busy, and its queue short.
+
+use std::time::Duration;
+
+use aspen_model::limits;
+use tokio::time::Instant;
+
+/// The first and least window. It holds thousands of usual writes, and takes 0.4 s at 10 Mbit/s.
+pub(super) const WRITE_WINDOW_MIN_BYTES: usize = 512 * 1024;
+
+/// The largest window, which fills 1 Gbit/s at a latency of a quarter of a second.
+const WRITE_WINDOW_MAX_BYTES: usize = 32 * 1024 * 1024;
+
+/// The least delay that the queue may add. With less, batches on one network would be too small to share a sync.
+const QUEUE_DELAY_MIN: Duration = Duration::from_millis(20);
+
+/// The most. On a narrow link the base latency is mostly the value's own transfer, which more writes cannot overlap.
+const QUEUE_DELAY_MAX: Duration = Duration::from_millis(250);
+
+/// The latency above which the window always shrinks. The base latency includes the queues of other members' writes.
+const TARGET_MAX: Duration = Duration::from_millis(limits::REQUEST_TIMEOUT_MS / 4);
+
+/// Time after which an unused window starts again, because the leader or the link may have changed.
+const UNUSED_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// A write that has ended.
+pub(super) struct Sample {
+    pub(super) bytes: usize,
+    /// The bytes in flight when it began, including its own.
+    pub(super) in_flight_bytes: usize,
+    pub(super) began: Instant,
+    pub(super) took: Duration,
+}
+
+pub(super) struct Sizing {
+    pub(super) window_bytes: usize,
+    base_latency: Duration,
+    /// When half of the window was last in use.
+    used_at: Instant,
+}
+
+impl Sizing {
+    pub(super) fn new(now: Instant) -> Self {
+        Self { window_bytes: WRITE_WINDOW_MIN_BYTES, base_latency: TARGET_MAX, used_at: now }
+    }
+
+    pub(super) fn expire(&mut self, now: Instant) {
+        if now > self.used_at + UNUSED_TIMEOUT {
+            self.window_bytes = WRITE_WINDOW_MIN_BYTES;
+        }
+    }
+
+    /// Replaces the write's bytes in the window by as many as would have met the target latency. A whole window of
+    /// writes at most doubles or halves it.
+    pub(super) fn note(&mut self, Sample { bytes, in_flight_bytes, began, took }: Sample) {
+        let had_no_queue = in_flight_bytes <= bytes.max(WRITE_WINDOW_MIN_BYTES);
+        if had_no_queue || took < self.base_latency {
+            self.base_latency = took;
+        }
+        let queue_delay = self.base_latency.clamp(QUEUE_DELAY_MIN, QUEUE_DELAY_MAX);
+        let target = TARGET_MAX.min(self.base_latency + queue_delay);
+        if in_flight_bytes * 2 >= self.window_bytes {
+            self.used_at = began + took;
+        } else if took <= target {
+            // A mostly empty window says nothing about a larger one.
+            return;
+        }
+        let scaled = bytes as u128 * target.as_micros() / took.as_micros().max(1);
+        let scaled = usize::try_from(scaled).unwrap_or(usize::MAX).clamp(bytes / 2, bytes * 2);
+        let resized = (self.window_bytes + scaled).saturating_sub(bytes);
+        self.window_bytes = resized.clamp(WRITE_WINDOW_MIN_BYTES, WRITE_WINDOW_MAX_BYTES);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::VecDeque;
+
+    use super::*;
+
+    const BYTES: usize = 200_000;
+
+    /// Saturates a link that takes `transfer_ms` for each write. Returns the share of the time in which it was busy, and the
+    /// last latency.
+    fn saturate(sizing: &mut Sizing, transfer_ms: u64, round_trip_ms: u64) -> (f64, Duration) {
+        let (transfer, start) = (Duration::from_millis(transfer_ms), Instant::now());
+        let (mut now, mut free_at, mut in_flight) = (start, start, VecDeque::new());
+        for _ in 0..10_000 {
+            while (in_flight.len() + 1) * BYTES <= sizing.window_bytes {
+                free_at = free_at.max(now) + transfer;
+                let took = free_at + Duration::from_millis(round_trip_ms) - now;
+                let in_flight_bytes = (in_flight.len() + 1) * BYTES;
+                in_flight.push_back(Sample { bytes: BYTES, in_flight_bytes, began: now, took });
+            }
+            let ended = in_flight.pop_front().unwrap();
+            now = ended.began + ended.took;
+            sizing.note(ended);
+        }
+        ((transfer * 10_000).div_duration_f64(now - start), in_flight[0].took)
+    }
+
+    #[test]
+    fn window_fills_each_link_with_a_short_queue_and_expires_when_unused() {
+        let mut sizing = Sizing::new(Instant::now());
+        for (transfer_ms, round_trip_ms, latency_max_ms) in [(2, 1, 40), (160, 1, 700), (2, 100, 300)] {
+            let (busy, latency) = saturate(&mut sizing, transfer_ms, round_trip_ms);
+            assert!(busy > 0.9 && latency.as_millis() < latency_max_ms, "{transfer_ms}: {busy}, {latency:?}");
+        }
+        sizing.expire(sizing.used_at + UNUSED_TIMEOUT * 2);
+        assert_eq!(sizing.window_bytes, WRITE_WINDOW_MIN_BYTES);
+    }
+}
