@@ -17,7 +17,7 @@ use crate::figure::{Figure, Figures};
 use crate::loads::kubernetes::{LISTED_OBJECTS, Objects};
 use crate::loads::leases::Step;
 use crate::loads::small::{KEYS, Small, VALUE_BYTES};
-use crate::loads::{Content, IN_FLIGHT, Load, OBJECT_BYTES, Sizes, watchers};
+use crate::loads::{Content, IN_FLIGHT, Load, OBJECT_BYTES, Sizes, bulk, watchers};
 use crate::perf_stat::PerfStat;
 use crate::store::{Nodes, until_ok};
 use crate::{callgrind, usage};
@@ -97,6 +97,7 @@ impl Bench {
                 return Ok(());
             }
             Load::Idle
+            | Load::Bulk(_)
             | Load::Event
             | Load::Lease(_)
             | Load::Create(_)
@@ -161,7 +162,7 @@ impl Bench {
         usage::reset_peak_memory(&pids)?;
         let sent_before = usage::loopback()?;
         let (cpu_before_s, client_before_s) = (usage::cpu_s(&pids)?, usage::cpu_s(&own_pid)?);
-        let (timed, lists) = self.run(load).await?;
+        let (timed, beside) = self.run(load).await?;
         let client_cpu_s = usage::cpu_s(&own_pid)? - client_before_s;
         if matches!(load, Load::Put(_) | Load::Update | Load::UpdateBesideLists) {
             self.compact().await?;
@@ -184,14 +185,13 @@ impl Bench {
             figures.insert(Figure::Rate, timed.ops_per_s());
             figures.extend(timed.percentile_ms(50).map(|ms| (Figure::Median, ms)));
             figures.extend(timed.percentile_ms(99).map(|ms| (Figure::P99, ms)));
-            figures
-                .extend(lists.and_then(|lists| lists.percentile_ms(50)).map(|ms| (Figure::ListMedian, ms)));
+            figures.extend(beside);
         }
         Ok(figures)
     }
 
-    /// Returns the timing of the load, and of the lists beside it.
-    async fn run(&mut self, load: Load) -> anyhow::Result<(Timed, Option<Timed>)> {
+    /// Returns the timing of the load, and the results of the requests beside it.
+    async fn run(&mut self, load: Load) -> anyhow::Result<(Timed, Figures)> {
         let (clients, values, options) = (&self.clients, &self.values, GetOptions::new());
         let until = self.until(IN_FLIGHT);
         let no_real_values = "this load needs --values";
@@ -217,13 +217,15 @@ impl Bench {
             Load::UpdateBesideLists => {
                 let updates = self.updated.update(clients, until);
                 let (updates, lists) = tokio::try_join!(updates, self.updated.lists(clients, until))?;
-                return Ok((updates, Some(lists)));
+                let median = lists.percentile_ms(50).map(|ms| (Figure::ListMedian, ms));
+                return Ok((updates, median.into_iter().collect()));
             }
+            Load::Bulk(member) => return bulk::run(&self.nodes.endpoints[member as usize]).await,
             Load::Event => watchers::events(&clients[0], &mut self.watchers, self.sizes.events).await,
             Load::List => self.listed.lists(clients, Until::Count(LISTS)).await,
             Load::Lease(step) => step.run(clients).await,
         };
-        Ok((timed?, None))
+        Ok((timed?, Figures::new()))
     }
 
     fn small(&self, in_flight: usize) -> Small<'_> {

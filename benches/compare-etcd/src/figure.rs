@@ -13,6 +13,10 @@ pub enum Figure {
     P99,
     /// Of the lists that ran beside the load. Their costs are part of the load's.
     ListMedian,
+    /// Of another client's requests beside the load, like the next two.
+    GetP99,
+    PutP99,
+    RenewalP99,
     Cpu,
     ClientCpu,
     Memory,
@@ -33,6 +37,9 @@ impl Figure {
             Self::Median => "median ms",
             Self::P99 => "p99 ms",
             Self::ListMedian => "median ms of a list",
+            Self::GetP99 => "p99 ms of another's get",
+            Self::PutP99 => "p99 ms of another's put",
+            Self::RenewalP99 => "p99 ms of another's renewal",
             Self::Cpu => "CPU µs/op",
             Self::ClientCpu => "client µs/op",
             Self::Memory => "peak MB",

@@ -7,6 +7,7 @@ use crate::loads::{Content, Load};
 pub fn ratio_max(load: Load, figure: Figure, threads: u16) -> Option<f64> {
     match (load, figure) {
         (Load::Create(Content::Real), Figure::Written) => Some(0.55),
+        (Load::Bulk(_), Figure::GetP99 | Figure::RenewalP99) => Some(0.25),
         (Load::Idle, Figure::Traffic) => Some(0.5),
         (Load::Idle, Figure::Cpu) => Some(0.7),
         (Load::WholeList(_), Figure::Median) => Some(1.0),

@@ -1,5 +1,6 @@
 //! The loads, their names and their sizes.
 
+pub mod bulk;
 pub mod kubernetes;
 pub mod leases;
 pub mod small;
@@ -9,6 +10,7 @@ use std::time::Duration;
 
 use etcd_client::{Client, KvClient};
 
+use self::bulk::BULK_VALUE_BYTES;
 use self::kubernetes::{LISTED_OBJECTS, PAGE_OBJECTS};
 use self::leases::LEASES;
 use self::watchers::WATCHERS;
@@ -54,6 +56,8 @@ pub enum Load {
     Update,
     /// The updates, while one client lists their objects again and again.
     UpdateBesideLists,
+    /// Large puts, while another client sends small requests to the same member.
+    Bulk(bulk::Member),
     Event,
     List,
     Lease(leases::Step),
@@ -88,6 +92,9 @@ impl Load {
             Self::Grow(step) => format!("grow to {} objects", step * sizes.objects),
             Self::Update => format!("update, {} objects", sizes.objects),
             Self::UpdateBesideLists => format!("update beside lists, {} objects", sizes.objects),
+            Self::Bulk(member) => {
+                format!("bulk of {} kB values at {}", BULK_VALUE_BYTES / 1_000, member.name())
+            }
             Self::Event => format!("event to {WATCHERS} watchers"),
             Self::List => format!("list of {LISTED_OBJECTS} objects of 1 KiB in pages of {PAGE_OBJECTS}"),
             Self::Lease(step) => format!("{LEASES} leases, {step}"),

@@ -11,6 +11,7 @@ use clap::{Parser, value_parser};
 use compare_etcd::bench::Bench;
 use compare_etcd::callgrind;
 use compare_etcd::interrupt::unless_stopped;
+use compare_etcd::loads::bulk::Member;
 use compare_etcd::loads::leases::Step;
 use compare_etcd::loads::{Content, IN_FLIGHT, Load, Sizes};
 use compare_etcd::machine::Figures;
@@ -32,7 +33,7 @@ enum System {
 #[derive(Parser)]
 #[command(name = "compare-etcd.sh", args_override_self = true)]
 struct Arguments {
-    /// One short round. It leaves out growth, leases and 64 puts or gets in flight, unless --only names them.
+    /// One short round. It leaves out bulk, growth, leases and 64 puts or gets in flight, unless --only names them.
     #[arg(long)]
     quick: bool,
     /// Only loads whose names contain this, such as "put, 256", "idle", "real", "one reply" or "watchers". Can be repeated.
@@ -235,6 +236,8 @@ impl Arguments {
             groups.extend([
                 vec![Load::Idle],
                 vec![Load::Update, Load::UpdateBesideLists],
+                vec![Load::Bulk(Member::Leader)],
+                vec![Load::Bulk(Member::Follower)],
                 (1..=self.steps.unwrap_or(self.by_length(2, 10))).map(Load::Grow).collect(),
                 Step::ALL.map(Load::Lease).into(),
             ]);
@@ -242,7 +245,10 @@ impl Arguments {
         if self.quick && self.only.is_empty() {
             for loads in &mut groups {
                 loads.retain(|load| {
-                    !matches!(load, Load::Put(64) | Load::Get(64) | Load::Grow(_) | Load::Lease(_))
+                    !matches!(
+                        load,
+                        Load::Put(64) | Load::Get(64) | Load::Bulk(_) | Load::Grow(_) | Load::Lease(_)
+                    )
                 });
             }
         }
