@@ -7,6 +7,8 @@
 #                                                  links are cut once; about ten minutes
 #   tests/e2e/across-sites/run.sh leaders          a Kubernetes controller manager and Patroni keep their leadership while
 #                                                  the other sites die in turn; about five minutes
+#   tests/e2e/across-sites/run.sh bulk             Patroni keeps its primary while 2 GiB are written through its member
+#                                                  over 20 Mbit/s; about twenty minutes
 #
 # Needs root or user namespaces, and /dev/net/tun; on Debian, as root, it installs what is missing. ASPEN_BINARIES is a
 # directory with aspen-node and aspen, and TESTBED_BINARIES one with the programs of benches/compare-etcd/sites; without
@@ -24,16 +26,21 @@ find_postgres() {
   hash initdb psql 2>/dev/null
 }
 
+prepare_patroni() {
+  find_postgres || { install_missing initdb:postgresql && find_postgres; }
+  use_python_env patroni tests/e2e/across-sites/requirements.txt
+}
+
 case "${1:-}" in
   changing-paths | catch-up | --check) ;;
+  bulk) prepare_patroni ;;
   leaders | --prepare)
     install_missing openssl:openssl
     find_kubernetes || cannot "it needs kube-apiserver, kube-controller-manager and kubectl, or micromamba to install them"
-    find_postgres || { install_missing initdb:postgresql && find_postgres; }
-    use_python_env patroni tests/e2e/across-sites/requirements.txt
+    prepare_patroni
     ;;
   *)
-    echo "usage: tests/e2e/across-sites/run.sh changing-paths | catch-up | leaders [OPTION...]" >&2
+    echo "usage: tests/e2e/across-sites/run.sh changing-paths | catch-up | leaders | bulk [OPTION...]" >&2
     exit 2
     ;;
 esac
