@@ -18,6 +18,7 @@
 mod auth;
 pub mod client_url;
 mod client_urls;
+mod conditions;
 mod console;
 mod elements;
 mod error;
@@ -39,8 +40,8 @@ mod server;
 mod tests;
 mod write_window;
 
-use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use axum::Router;
@@ -174,6 +175,7 @@ struct Shared {
     /// Taken by requests that wait for as long as others want, as for a lock.
     waits: Semaphore,
     logins: Semaphore,
+    conditions: OnceLock<conditions::Subscription>,
     streams: Arc<Semaphore>,
     bodies: BodyMemory,
     writes: WriteWindows,
@@ -234,6 +236,7 @@ impl Api {
             requests: FairQueue::new(bounds.requests_max_count, QUEUED_MAX_COUNT),
             waits: Semaphore::new(WAITS_MAX_COUNT),
             logins: Semaphore::new(LOGINS_MAX_COUNT),
+            conditions: OnceLock::new(),
             streams: Arc::new(Semaphore::new(STREAMS_MAX_COUNT)),
             bodies: BodyMemory::new(bounds.bodies_max_bytes),
             writes: WriteWindows::default(),

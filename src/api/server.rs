@@ -364,6 +364,7 @@ async fn serve_http((mut read, write): Halves, known: Arc<Connection>, server: &
     let replies_are_taken = async {
         while known.untaken.next_turn(server.api.is_short_of_reply_memory()) {
             tokio::time::sleep(write_timeout).await;
+            known.untaken.in_use().await;
         }
         tracing::debug!("closing an HTTP/2 connection whose client does not read a response");
         ending.cancel();

@@ -1,7 +1,6 @@
 //! Identifies the sender of a request by its token, and otherwise by the key or the certificate of its connection.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use aspen_model::messages::authpb::User;
 use aspen_model::{AuthError, Client};
@@ -16,9 +15,6 @@ use aspen_access::{AccessList, looks_like_client_token};
 
 /// Headers that proxies add. The user at the other end of the connection is then the proxy's, not the sender.
 const PROXY_HEADERS: [&str; 4] = ["forwarded", "x-forwarded-for", "x-real-ip", "via"];
-
-/// Pause between two checks of the token of a stream or of a request that waits.
-const REVOCATION_CHECK_INTERVAL_MS: u64 = 1_000;
 
 /// The evidence that a request carries about its sender, and its demands on the node.
 #[derive(Clone)]
@@ -143,13 +139,13 @@ impl Shared {
     /// Returns a future that ends once the node's or client's token of a request is revoked. Streams check the token of a
     /// user by themselves, when users or roles change.
     pub(crate) fn revocation(&self, credentials: &Credentials) -> impl Future<Output = ()> + use<> {
-        let access = self.api.access.clone();
+        let (access, mut conditions) = (self.api.access.clone(), self.conditions());
         let token = credentials.token.clone();
         let token = token.filter(|token| access.is_node_token(token) || looks_like_client_token(token));
         async move {
             let Some(token) = token else { return std::future::pending().await };
             while access.is_node_token(&token) || access.client_with_token(&token).is_some() {
-                tokio::time::sleep(Duration::from_millis(REVOCATION_CHECK_INTERVAL_MS)).await;
+                conditions.changed().await;
             }
         }
     }

@@ -1,7 +1,6 @@
 //! Elections among clients.
 
 use std::collections::VecDeque;
-use std::time::Duration;
 
 use aspen_model::messages::v3electionpb::{
     CampaignRequest, CampaignResponse, LeaderKey, LeaderRequest, LeaderResponse, ProclaimRequest,
@@ -18,9 +17,6 @@ use super::lock::as_of_client;
 use super::waiters::{Place, is_created_at, keys_of};
 use super::{Caller, Etcd};
 use crate::refusal::Refusal;
-
-/// Pause after which an observer who is told nothing must still have its rights.
-const RIGHTS_CHECK_INTERVAL_MS: u64 = 5_000;
 
 pub(super) async fn campaign(
     etcd: Etcd,
@@ -119,13 +115,16 @@ pub(super) async fn observe(
 
 impl Observer {
     async fn next(&mut self) -> Result<LeaderResponse, Refusal> {
+        let mut conditions = self.etcd.conditions();
         loop {
             self.etcd.ensure_may_still_read(&mut self.caller, &self.range)?;
             if let Some((kv, revision)) = self.ready.pop_front() {
                 return Ok(LeaderResponse { header: self.etcd.header(revision)?, kv: Some(kv) });
             }
-            let pause = Duration::from_millis(RIGHTS_CHECK_INTERVAL_MS);
-            let Ok(news) = tokio::time::timeout(pause, self.changes.next()).await else { continue };
+            let news = tokio::select! {
+                news = self.changes.next() => news,
+                () = conditions.changed() => continue,
+            };
             match news? {
                 News::Changes { events, up_to, .. } => {
                     let revision = |event: &Event| event.kv.as_ref().map(|kv| kv.mod_revision);

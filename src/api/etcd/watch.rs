@@ -28,13 +28,14 @@ use self::response::Fragmented;
 use super::framing::Messages;
 use super::outgoing::Outgoing;
 use super::{Caller, Etcd};
+use crate::conditions::Subscription;
 use crate::refusal::Refusal;
 
-/// Pause between two looks whether there is a leader, whether the client still has its rights, and which watches are idle.
+/// Pause between two checks for idle watches, on a stream that wants progress notifications.
 const CHECK_INTERVAL_MS: u64 = 1_000;
 
-/// Looks that must find no leader before a client is told so that asked for it. An election takes less.
-const LEADERLESS_MAX_COUNT: u32 = 3;
+/// Polls that must find no leader before a stream that requires one ends. An election takes less.
+const LEADERLESS_MAX_COUNT: u64 = 3;
 
 /// Looks in which a watch told nothing, after which a client that asked for it learns how far the watch has come.
 const IDLE_MAX_COUNT: u32 = 5;
@@ -70,7 +71,7 @@ struct Session {
     fragmented: Option<Fragmented>,
     catch_up_failed_at: Option<Instant>,
     checks: Interval,
-    leaderless_count: u32,
+    conditions: Subscription,
 }
 
 struct Options {
@@ -88,6 +89,7 @@ pub(super) async fn watch(
     checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let session = Session {
         changes: etcd.service()?.replica.reader().watch(),
+        conditions: etcd.conditions(),
         etcd,
         caller,
         requests,
@@ -99,7 +101,6 @@ pub(super) async fn watch(
         fragmented: None,
         catch_up_failed_at: None,
         checks,
-        leaderless_count: 0,
     };
     let responses = stream::try_unfold(session, |mut session| async move {
         Ok(session.next().await?.map(|response| (response, session)))
@@ -133,7 +134,11 @@ impl Session {
                     self.check_rights()?;
                     self.tell(news).await?;
                 }
-                _ = self.checks.tick() => self.check()?,
+                () = self.conditions.changed() => {
+                    self.check_leader()?;
+                    self.check_rights()?;
+                }
+                _ = self.checks.tick(), if !self.idle_counts.is_empty() => self.notify_idle()?,
             }
         }
     }
@@ -347,14 +352,18 @@ impl Session {
         }
     }
 
-    fn check(&mut self) -> Result<(), Refusal> {
-        if self.caller.credentials().needs_leader {
-            let has_leader = self.etcd.service()?.replica.has_leader();
-            self.leaderless_count = if has_leader { 0 } else { self.leaderless_count + 1 };
-            if self.leaderless_count >= LEADERLESS_MAX_COUNT {
-                return Err(Status::unavailable("etcdserver: no leader").into());
-            }
+    fn check_leader(&self) -> Result<(), Refusal> {
+        // A stream that is newer than the last poll may have found a leader.
+        if self.caller.credentials().needs_leader
+            && self.conditions.latest().leaderless_count >= LEADERLESS_MAX_COUNT
+            && !self.etcd.service()?.replica.has_leader()
+        {
+            return Err(Status::unavailable("etcdserver: no leader").into());
         }
+        Ok(())
+    }
+
+    fn notify_idle(&mut self) -> Result<(), Refusal> {
         self.check_rights()?;
         let mut idle = Vec::new();
         for (watch_id, count) in &mut self.idle_counts {

@@ -53,8 +53,7 @@ pub(crate) async fn readyz(State(shared): State<Arc<Shared>>, uri: Uri) -> Respo
         return checked;
     }
     let state = shared.api.cluster.status().state;
-    let ready =
-        state == NodeState::Serving && !shared.api.cluster.awaits_vote() && !shared.api.access.awaits_auth();
+    let ready = shared.api.is_ready(state);
     (serving(ready), Json(json!({ "ready": ready, "state": state }))).into_response()
 }
 

@@ -3,6 +3,8 @@
 use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering;
 
+use tokio::sync::Notify;
+
 /// Turns for which a client may leave a reply untaken while no other request needs its memory: five minutes. A reply whose
 /// revision was compacted meanwhile keeps the state's file from reusing pages.
 const IDLE_TURNS_MAX_COUNT: usize = 30;
@@ -16,13 +18,22 @@ pub(crate) struct Untaken {
     pieces: [AtomicUsize; 2],
     /// Turns that could not begin, because a piece still waited.
     idle_turns: AtomicUsize,
+    begun: Notify,
 }
 
 impl Untaken {
     pub(crate) fn begin(&self) -> usize {
         let turn = self.turn.load(Ordering::Relaxed);
         self.pieces[turn % 2].fetch_add(1, Ordering::Relaxed);
+        self.begun.notify_one();
         turn
+    }
+
+    /// Returns at once if a piece waits, and otherwise after the next one has begun to. An idle connection needs no turns.
+    pub(crate) async fn in_use(&self) {
+        if self.pieces.iter().all(|count| count.load(Ordering::Relaxed) == 0) {
+            self.begun.notified().await;
+        }
     }
 
     pub(crate) fn end(&self, turn: usize) {

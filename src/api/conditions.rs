@@ -1,0 +1,89 @@
+//! Polls what open streams depend on, once for all of them: permissions, the leader, and readiness.
+//!
+//! A silent stream therefore needs no timer. It wakes only if one of these has changed, or while there is no leader.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use aspen_access::declared::Declared;
+use aspen_model::NodeState;
+use aspen_raft::ticks;
+use tokio::sync::watch;
+
+use crate::{ApiState, Shared};
+
+/// Time between two polls. A silent stream outlives a revocation by at most this.
+const CONDITIONS_INTERVAL_MS: u64 = 1_000;
+
+/// The result of a poll.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct Conditions {
+    /// The revision of users, roles and clients.
+    auth_revision: u64,
+    /// Polls in a row that found no leader.
+    pub(crate) leaderless_count: u64,
+    pub(crate) is_ready: bool,
+}
+
+/// A stream's subscription to the conditions.
+#[derive(Clone)]
+pub(crate) struct Subscription(watch::Receiver<Conditions>);
+
+impl Subscription {
+    pub(crate) fn latest(&self) -> Conditions {
+        *self.0.borrow()
+    }
+
+    /// Waits for a change or a reload of the settings. The first call may return without one. It is cancel safe.
+    pub(crate) async fn changed(&mut self) {
+        if self.0.changed().await.is_err() {
+            // The node is stopping, which ends every stream.
+            std::future::pending::<()>().await;
+        }
+    }
+}
+
+impl Shared {
+    /// Subscribes to the conditions. The first call starts the polling.
+    pub(crate) fn conditions(&self) -> Subscription {
+        let start = || {
+            let (sender, receiver) = watch::channel(Conditions::default().next(&self.api));
+            let polling = publish(self.api.clone(), self.api.access.declared(), sender);
+            tokio::spawn(self.api.stopping.clone().run_until_cancelled_owned(polling));
+            Subscription(receiver)
+        };
+        self.conditions.get_or_init(start).clone()
+    }
+}
+
+impl ApiState {
+    /// Whether a node in this state takes reads and writes, and votes if it is to.
+    pub(crate) fn is_ready(&self, state: NodeState) -> bool {
+        state == NodeState::Serving && !self.cluster.awaits_vote() && !self.access.awaits_auth()
+    }
+}
+
+impl Conditions {
+    fn next(self, api: &ApiState) -> Self {
+        let replica = api.service.as_ref().map(|service| &service.replica);
+        let has_leader = replica.is_none_or(|replica| replica.has_leader());
+        Self {
+            auth_revision: replica.map_or(0, |replica| replica.reader().auth_mark().revision),
+            leaderless_count: if has_leader { 0 } else { self.leaderless_count + 1 },
+            is_ready: api.is_ready(api.cluster.status().state),
+        }
+    }
+}
+
+async fn publish(api: ApiState, mut declared: Arc<Declared>, sender: watch::Sender<Conditions>) {
+    while !sender.is_closed() {
+        ticks::pause(Duration::from_millis(CONDITIONS_INTERVAL_MS)).await;
+        // Each reload makes a new declaration, and may have replaced the node's token.
+        let declared_before = std::mem::replace(&mut declared, api.access.declared());
+        let before = *sender.borrow();
+        let now = before.next(&api);
+        if now != before || !Arc::ptr_eq(&declared, &declared_before) {
+            sender.send_replace(now);
+        }
+    }
+}
