@@ -8,7 +8,7 @@
 //! * idling after that: no limit, as long as the client answers TCP's keep-alive probes,
 //! * a request's body and the work on it: [`limits::HTTP_REQUEST_TIMEOUT_MS`],
 //! * with HTTP/2, which clients of etcd keep open and silent: an answer to each ping (see [`http2`]), and a
-//!   request that was let in within [`limits::HTTP_HEADER_TIMEOUT_MS`] where a stranger opened the connection,
+//!   request that was let in within [`limits::HTTP_HEADER_TIMEOUT_MS`] unless the client's address is known,
 //! * taking a reply: some of it each `HTTP_WRITE_TIMEOUT_MS`; with HTTP/2, some of each reply that holds memory,
 //! * stopping: [`limits::STOP_TIMEOUT_MS`] for what is in work, then the connection is cut.
 //!
@@ -20,6 +20,7 @@ pub(crate) mod connection;
 mod frames;
 mod http2;
 mod idle;
+pub(crate) mod known_sources;
 pub(crate) mod listeners;
 pub(crate) mod peer_uid;
 #[cfg(test)]
@@ -57,6 +58,7 @@ use self::calls::Calls;
 use self::connection::{
     Channel, Connection, ConnectionPlace, ConnectionPlaces, HTTP_STRANGERS_OF_SOURCE_MAX_COUNT,
 };
+use self::known_sources::Origin;
 use self::listeners::{Accepted, ClientListener};
 use self::peer_uid::SocketOwner;
 use self::tls::Tls;
@@ -165,7 +167,7 @@ pub fn serve(
                         places.limit_reached(addr)
                     );
                 }
-                connections.spawn(serve_in(place, stream, server.clone()));
+                connections.spawn(serve_in(place, places.origin(addr), stream, server.clone()));
             } else if let Some(count) = closed.note(Instant::now()) {
                 tracing::warn!(
                     "connection limit reached ({HTTP_STRANGERS_OF_SOURCE_MAX_COUNT} unauthenticated connections from one address): {count} new connections were closed, the last one from {addr}"
@@ -215,7 +217,7 @@ fn configure(stream: &TcpStream) -> io::Result<()> {
     stream.set_nodelay(true)
 }
 
-async fn serve_in(place: ConnectionPlace, stream: Accepted, server: Arc<Server>) {
+async fn serve_in(place: ConnectionPlace, origin: Option<Origin>, stream: Accepted, server: Arc<Server>) {
     let caller = match &stream {
         Accepted::Tcp(tcp) | Accepted::PlainTcp(tcp) => configure(tcp).and_then(|()| SocketOwner::of(tcp)),
         Accepted::Unix(unix) => SocketOwner::of_unix(unix),
@@ -229,12 +231,14 @@ async fn serve_in(place: ConnectionPlace, stream: Accepted, server: Arc<Server>)
     };
     match place {
         ConnectionPlace::Placed { place, stranger } => {
-            let known = Connection::new(caller, stranger, false);
+            let mut known = Connection::new(caller, stranger, false);
+            known.origin = origin;
             serve_socket(stream, known, &server).await;
             drop(place);
         }
         ConnectionPlace::ForProbe(given_up) => {
-            let known = Connection::new(caller, None, true);
+            let mut known = Connection::new(caller, None, true);
+            known.origin = origin;
             given_up.run_until_cancelled(serve_socket(stream, known, &server)).await;
         }
     }
@@ -357,7 +361,7 @@ async fn serve_http((mut read, write): Halves, known: Arc<Connection>, server: &
         if is_for_probe {
             ending.cancel();
         }
-        if !known.is_strangers() {
+        if known.try_keep() {
             std::future::pending::<()>().await;
         }
     };

@@ -8,17 +8,20 @@
 //!   sixteenth of them to others. This machine, with all its addresses, is one source: its proxies speak for many.
 //! * Strangers have `HTTP_STRANGERS_MAX_COUNT` of them, half of all at most, and one source of strangers
 //!   `HTTP_STRANGERS_OF_SOURCE_MAX_COUNT`. Further ones of that source are closed.
+//! * The unauthenticated connections of [known addresses](super::known_sources) have half of the remaining places.
+//!   Beyond those, they count as strangers.
 //! * Where no place is left, a connection is served one request, or two seconds of HTTP/2, so that a probe gets its
 //!   answer and another client the cause. Of those, the newest `HTTP_PROBES_MAX_COUNT` are kept: a probe sends its
 //!   request at once.
 
 use std::collections::VecDeque;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError};
 
 use aspen_model::PublicKey;
 use tokio_util::sync::CancellationToken;
 
+use super::known_sources::{KnownSources, Origin};
 use super::peer_uid::SocketOwner;
 use super::tls::ClientCertificate;
 use super::untaken::Untaken;
@@ -42,13 +45,14 @@ pub(crate) struct ConnectionPlaces {
     max_count: usize,
     all: ConnectionLimit,
     strangers: ConnectionLimit,
+    known: Arc<KnownSources>,
     /// The connections without a place, the oldest first. Each ends when its token is cancelled.
     probes: VecDeque<CancellationToken>,
 }
 
 /// What a new connection gets.
 pub(crate) enum ConnectionPlace {
-    /// A place, and another one among strangers until a request was let in.
+    /// A place, and another one among strangers or spare connections until a request was let in.
     Placed { place: Place, stranger: Option<Place> },
     /// No place: it may ask one thing, before this is cancelled.
     ForProbe(CancellationToken),
@@ -76,6 +80,8 @@ pub(crate) struct Connection {
     /// Whether `http_addr` has TLS, which this connection may lack.
     pub(crate) node_has_tls: bool,
     pub(crate) caller: SocketOwner,
+    /// Absent on this machine, and in a tunnel.
+    pub(crate) origin: Option<Origin>,
     /// Set until a request was let in, where it comes from another machine.
     stranger: Mutex<Option<Place>>,
     /// Cancelled once a request was authorized, or the client has shown a certificate.
@@ -103,7 +109,12 @@ impl ConnectionPlaces {
         let all = ConnectionLimit::new(max_count, of_source_max_count(max_count));
         let strangers =
             ConnectionLimit::new(strangers_max_count(max_count), HTTP_STRANGERS_OF_SOURCE_MAX_COUNT);
-        Self { max_count, all, strangers, probes: VecDeque::new() }
+        let known = Arc::new(KnownSources::new((max_count - strangers_max_count(max_count)) / 2));
+        Self { max_count, all, strangers, known, probes: VecDeque::new() }
+    }
+
+    pub(crate) fn origin(&self, addr: SocketAddr) -> Option<Origin> {
+        (!is_of_this_machine(addr)).then(|| Origin { source: Source::at(addr), known: self.known.clone() })
     }
 
     /// Names the limit that left no place for a connection from `addr`.
@@ -121,8 +132,10 @@ impl ConnectionPlaces {
     pub(crate) fn admit(&mut self, addr: SocketAddr) -> Option<ConnectionPlace> {
         let is_own = is_of_this_machine(addr);
         let source = if is_own { THIS_MACHINE } else { Source::at(addr) };
+        let spare = self.origin(addr).and_then(|origin| origin.take_spare());
         let stranger = match self.strangers.free_room() {
             _ if is_own => None,
+            _ if spare.is_some() => spare,
             Some(room) => Some(self.strangers.take_in(room, source)?),
             None => return Some(self.admit_for_probe()),
         };
@@ -155,6 +168,7 @@ impl Connection {
             channel: Channel::Plain,
             node_has_tls: false,
             caller,
+            origin: None,
             stranger: Mutex::new(stranger),
             authenticated: CancellationToken::new(),
             is_for_probe,
@@ -175,11 +189,23 @@ impl Connection {
         self.stranger.lock().unwrap_or_else(PoisonError::into_inner).is_some()
     }
 
+    /// Returns whether the connection may idle. An unauthenticated one must get a place among the spare ones for that.
+    pub(crate) fn try_keep(&self) -> bool {
+        let mut stranger = self.stranger.lock().unwrap_or_else(PoisonError::into_inner);
+        let Some(place) = stranger.as_mut() else { return true };
+        let Some(spare) = self.origin.as_ref().and_then(Origin::take_spare) else { return false };
+        *place = spare;
+        true
+    }
+
     /// Frees the place among strangers and lifts their limits, once a request was authorized.
     pub(crate) fn release_stranger_place(&self) {
         if !self.authenticated.is_cancelled() {
             self.stranger.lock().unwrap_or_else(PoisonError::into_inner).take();
             self.authenticated.cancel();
+            if let Some(origin) = &self.origin {
+                origin.note_authenticated();
+            }
         }
     }
 }
@@ -224,6 +250,15 @@ mod tests {
         assert!(!is_placed(admit(&mut places, "192.0.2.1").as_ref()));
         assert_eq!(places.limit_reached("192.0.2.1:1".parse().unwrap()), "2048 unauthenticated connections");
         assert!(is_placed(admit(&mut places, "127.0.0.1").as_ref()));
+    }
+
+    #[test]
+    fn known_address_gets_a_limited_number_of_spare_connections() {
+        let mut places = ConnectionPlaces::new(MAX_COUNT);
+        places.origin("192.0.2.1:1".parse().unwrap()).unwrap().note_authenticated();
+        let open: Vec<_> = (0..MAX_COUNT).map_while(|_| admit(&mut places, "192.0.2.1")).collect();
+        let spares = (MAX_COUNT - HTTP_STRANGERS_MAX_COUNT) / 4;
+        assert_eq!(open.len(), spares + HTTP_STRANGERS_OF_SOURCE_MAX_COUNT);
     }
 
     #[test]

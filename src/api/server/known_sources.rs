@@ -1,0 +1,62 @@
+//! The addresses from which clients have authenticated, and their spare connections.
+//!
+//! etcd's Go client connects to every endpoint, and may never send a request on some of those connections. Thousands of
+//! such clients can share the address of a NAT.
+//!
+//! # Invariants
+//! A known address only gets more connections and earlier logins. It never authorizes a request.
+
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+use aspen_access::connection_limit::{ConnectionLimit, Place, Source};
+use aspen_access::open_files::HTTP_CONNECTIONS_MAX_COUNT;
+
+/// Addresses that are remembered: one for each connection, in about 4 MiB.
+const KNOWN_SOURCES_MAX_COUNT: usize = HTTP_CONNECTIONS_MAX_COUNT;
+
+/// Time for which an address stays known after a connection from it has authenticated: the life of a login token.
+const KNOWN_SOURCE_TTL_MS: u64 = 24 * 60 * 60 * 1_000;
+
+#[derive(Debug)]
+pub(super) struct KnownSources {
+    authenticated_at: Mutex<HashMap<Source, Instant>>,
+    spares: ConnectionLimit,
+}
+
+/// The address of a connection from another machine.
+#[derive(Debug)]
+pub(crate) struct Origin {
+    pub(crate) source: Source,
+    pub(super) known: Arc<KnownSources>,
+}
+
+impl KnownSources {
+    /// One address may have half of the spare connections.
+    pub(super) fn new(spares_max_count: usize) -> Self {
+        let spares = ConnectionLimit::new(spares_max_count, spares_max_count / 2);
+        Self { authenticated_at: Mutex::default(), spares }
+    }
+}
+
+impl Origin {
+    pub(crate) fn is_known(&self) -> bool {
+        let sources = self.known.authenticated_at.lock().unwrap_or_else(PoisonError::into_inner);
+        sources.get(&self.source).is_some_and(|at| at.elapsed() < Duration::from_millis(KNOWN_SOURCE_TTL_MS))
+    }
+
+    pub(super) fn note_authenticated(&self) {
+        let mut sources = self.known.authenticated_at.lock().unwrap_or_else(PoisonError::into_inner);
+        // Open connections are not affected, and an address is known again with its next client.
+        if sources.len() == KNOWN_SOURCES_MAX_COUNT {
+            sources.clear();
+        }
+        sources.insert(self.source, Instant::now());
+    }
+
+    /// A slot for a spare connection, if the address is known and has one left.
+    pub(super) fn take_spare(&self) -> Option<Place> {
+        if self.is_known() { self.known.spares.take(self.source) } else { None }
+    }
+}
