@@ -4,6 +4,7 @@ pub(crate) mod audit;
 pub(crate) mod authenticate;
 mod authorize;
 pub(crate) mod declared;
+pub(crate) mod login_queue;
 pub(crate) mod password;
 mod permissions;
 pub(crate) mod policy;

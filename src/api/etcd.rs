@@ -4,6 +4,7 @@
 //! texts are those that clients of etcd know; what Aspen does otherwise is in `docs/etcd.md`.
 
 mod admission;
+mod anonymous;
 mod auth;
 mod cluster;
 mod election;

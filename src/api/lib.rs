@@ -10,9 +10,9 @@
 //!   Probes and figures are exempt: they must answer when nothing else does. Requests that wait for other clients,
 //!   logins and open streams each have a limit of their own.
 //! * Bodies of requests together take at most [`limits::CLIENT_REQUESTS_MAX_BYTES`], by gRPC too. Short messages in
-//!   streams of gRPC are exempt. A request also reserves memory for the elements of its lists before it decodes them.
+//!   streams of gRPC and calls without credentials are exempt. A request also reserves memory for the elements of its lists before it decodes them.
 //! * A request that has its turn begins its reply within [`limits::HTTP_REQUEST_TIMEOUT_MS`], except locks and elections,
-//!   which wait for other clients, and defragmentation.
+//!   which wait for other clients, logins, and defragmentation.
 //! * Connections are bounded in number and in each of their waits; see [`serve`].
 
 mod auth;
@@ -56,6 +56,7 @@ use tower::ServiceExt;
 
 use self::auth::authenticate::Credentials;
 pub use self::auth::declared::ensure_declared_users;
+use self::auth::login_queue::LoginQueue;
 pub use self::error::PeerError;
 use self::fair_queue::FairQueue;
 pub use self::http::peers::PeerExchange;
@@ -96,8 +97,7 @@ const QUEUED_MAX_COUNT: usize = 32_768;
 /// Requests that wait for a lock or for an election: one for each connection.
 const WAITS_MAX_COUNT: usize = HTTP_CONNECTIONS_MAX_COUNT;
 
-/// Users who log in at a time. Anyone may try, and two passwords are checked at a time: the last one of so many waits
-/// for about as long as a request may take.
+/// Logins in progress beyond the one that each connection may have. Anyone may try, and their bodies take 32 MiB.
 const LOGINS_MAX_COUNT: usize = 2_048;
 
 /// Streams that are open at a time: for each connection, one for its watches and one that renews its leases.
@@ -174,7 +174,8 @@ struct Shared {
     requests: FairQueue,
     /// Taken by requests that wait for as long as others want, as for a lock.
     waits: Semaphore,
-    logins: Semaphore,
+    logins: Arc<Semaphore>,
+    login_queue: LoginQueue,
     conditions: OnceLock<conditions::Subscription>,
     streams: Arc<Semaphore>,
     bodies: BodyMemory,
@@ -235,7 +236,8 @@ impl Api {
             bounds,
             requests: FairQueue::new(bounds.requests_max_count, QUEUED_MAX_COUNT),
             waits: Semaphore::new(WAITS_MAX_COUNT),
-            logins: Semaphore::new(LOGINS_MAX_COUNT),
+            logins: Arc::new(Semaphore::new(LOGINS_MAX_COUNT)),
+            login_queue: LoginQueue::new(),
             conditions: OnceLock::new(),
             streams: Arc::new(Semaphore::new(STREAMS_MAX_COUNT)),
             bodies: BodyMemory::new(bounds.bodies_max_bytes),

@@ -29,6 +29,7 @@ use self::request_id::RequestId;
 use super::Shared;
 use super::error::{ApiError, OwnFault};
 use crate::auth::authenticate::{Credentials, Who};
+use crate::auth::login_queue::LOGIN_WAIT_MS;
 use crate::auth::policy::Policy;
 use crate::fair_queue::Permit;
 use crate::server::connection::Channel;
@@ -175,7 +176,7 @@ async fn answer<F: Future<Output = Response>>(
         _ if !is_counted => None,
         Kind::Usual => None,
         Kind::Waits => Some(shared.wait_permit()?),
-        Kind::LogsIn => Some(shared.login_permit()?),
+        Kind::LogsIn => None,
     };
     if !is_open(route)
         && let Err(refused) = shared.own_cluster.check(&*shared.api.cluster, request.headers())
@@ -184,7 +185,10 @@ async fn answer<F: Future<Output = Response>>(
         return Err(refused);
     }
     // A request that takes too long, its body's arrival included, ends.
-    let bound = shared.bounds.request_timeout;
+    let mut bound = shared.bounds.request_timeout;
+    if kind == Kind::LogsIn {
+        bound += Duration::from_millis(LOGIN_WAIT_MS);
+    }
     let run = pin!(AssertUnwindSafe(handler(request)).catch_unwind());
     let ended = if kind == Kind::Waits {
         tokio::select! {

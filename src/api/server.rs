@@ -8,7 +8,8 @@
 //! * idling after that: no limit, as long as the client answers TCP's keep-alive probes,
 //! * a request's body and the work on it: [`limits::HTTP_REQUEST_TIMEOUT_MS`],
 //! * with HTTP/2, which clients of etcd keep open and silent: an answer to each ping (see [`http2`]), and a
-//!   request that was let in within [`limits::HTTP_HEADER_TIMEOUT_MS`] unless the client's address is known,
+//!   request that was let in within [`limits::HTTP_HEADER_TIMEOUT_MS`] unless the client's address is known; a login
+//!   that has begun by then is answered first,
 //! * taking a reply: some of it each `HTTP_WRITE_TIMEOUT_MS`; with HTTP/2, some of each reply that holds memory,
 //! * stopping: [`limits::STOP_TIMEOUT_MS`] for what is in work, then the connection is cut.
 //!
@@ -354,17 +355,6 @@ async fn serve_http((mut read, write): Halves, known: Arc<Connection>, server: &
     let stream = tokio::io::join(http2::Reader::new(read, throttled_until), write);
     let (calls, running_calls) = Calls::new();
     let connection = http2::builder(calls).serve_connection(TokioIo::new(Gathered::new(stream)), service);
-    // The others idle for as long as they like.
-    let let_in = async {
-        tokio::time::sleep(header_timeout).await;
-        // A connection over the limit lives just long enough for its first calls to be answered.
-        if is_for_probe {
-            ending.cancel();
-        }
-        if known.try_keep() {
-            std::future::pending::<()>().await;
-        }
-    };
     let replies_are_taken = async {
         while known.untaken.next_turn(server.api.is_short_of_reply_memory()) {
             tokio::time::sleep(write_timeout).await;
@@ -378,10 +368,27 @@ async fn serve_http((mut read, write): Halves, known: Arc<Connection>, server: &
         // The timers come first, while Tokio's budget lasts. The connection comes last, and finds the calls' responses.
         biased;
         () = replies_are_taken => {}
-        () = let_in => tracing::debug!("closed an HTTP/2 connection that sent no authorized request"),
+        () = expiry(&known, &ending) => tracing::debug!("closed an HTTP/2 connection that sent no authorized request"),
         () = running_calls => {}
         () = finish(connection, &ending) => {}
     }
+}
+
+/// Returns if an HTTP/2 connection has not authenticated in time. One that has answers to send is ended by `ending` instead.
+async fn expiry(known: &Connection, ending: &CancellationToken) {
+    tokio::time::sleep(header_timeout(known)).await;
+    let is_logging_in = known.login.available_permits() == 0;
+    // The semaphore is fair, so a later login does not prolong this wait.
+    drop(known.login.acquire().await);
+    let is_kept = known.try_keep();
+    if !is_kept && !is_logging_in {
+        return;
+    }
+    // A connection over the limit lives just long enough for its first calls to be answered.
+    if !is_kept || known.is_for_probe {
+        ending.cancel();
+    }
+    std::future::pending::<()>().await;
 }
 
 /// Serves a connection to its end, or for some time more once `shutdown` is asked for.

@@ -1,5 +1,6 @@
 //! The connections of ordinary clients stay open and are served.
 
+mod fleet;
 mod frames;
 
 use std::convert::Infallible;

@@ -1,6 +1,7 @@
 //! Identifies the sender of a request by its token, and otherwise by the key or the certificate of its connection.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use aspen_model::messages::authpb::User;
 use aspen_model::{AuthError, Client};
@@ -28,6 +29,8 @@ pub(crate) struct Credentials {
     pub(crate) proxy: Option<&'static str>,
     /// The client wants to be told where there is no leader, and not the state of a node that is cut off.
     pub(crate) needs_leader: bool,
+    /// The time after which the client gives up. It is read only for methods that need no credentials.
+    pub(crate) timeout: Option<Duration>,
 }
 
 impl Credentials {
@@ -48,6 +51,7 @@ impl Credentials {
             connection,
             proxy: PROXY_HEADERS.into_iter().find(|header| headers.contains_key(*header)),
             needs_leader,
+            timeout: None,
         }
     }
 

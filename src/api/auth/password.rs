@@ -15,7 +15,9 @@ use tonic::Status;
 
 /// Passwords that are hashed at a time. Each takes a core for a moment, and 19 MiB with Argon2, and unauthenticated
 /// clients may ask for it.
-static HASHINGS: Semaphore = Semaphore::const_new(2);
+pub(super) const HASHINGS_MAX_COUNT: usize = 2;
+
+static HASHINGS: Semaphore = Semaphore::const_new(HASHINGS_MAX_COUNT);
 
 /// etcd's default.
 const BCRYPT_COST: u32 = 10;

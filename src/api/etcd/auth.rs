@@ -17,7 +17,6 @@ use aspen_model::messages::etcdserverpb::{
 };
 use aspen_model::request::Op;
 use aspen_model::{AuthChange, AuthEnabling, AuthError, AuthNoun, KvError, ROOT};
-use aspen_store::mvcc::auth::AuthView;
 use tonic::Status;
 
 use super::{Caller, Etcd};
@@ -54,16 +53,27 @@ async fn hash(etcd: &Etcd, password: String, hashed: &str) -> Result<String, Ref
 
 pub(super) async fn authenticate(
     etcd: Etcd,
-    _: Caller,
-    AuthenticateRequest { name, password }: AuthenticateRequest,
+    caller: Caller,
+    request: AuthenticateRequest,
 ) -> Result<AuthenticateResponse, Refusal> {
+    let token = log_in(&etcd, &caller, request).await?;
+    caller.credentials().connection.release_stranger_place();
+    Ok(AuthenticateResponse { header: etcd.header_now()?, token })
+}
+
+/// Checks a name and a password, and returns the token.
+async fn log_in(
+    etcd: &Etcd,
+    caller: &Caller,
+    AuthenticateRequest { name, password }: AuthenticateRequest,
+) -> Result<String, Refusal> {
     // Programs that can send nothing but a name and a password can bear a token as well.
     let (access, token) = (&etcd.api.access, password.as_bytes());
-    middleware::learn_of_client(&etcd, token).await;
+    middleware::learn_of_client(etcd, token).await;
     if name == ROOT && access.is_node_token(token)
         || access.client_with_token(token).is_some_and(|client| client.name == name)
     {
-        return Ok(AuthenticateResponse { header: etcd.header_now()?, token: password });
+        return Ok(password);
     }
     if looks_like_client_token(token) {
         return Err(AuthError::BadPassword.into());
@@ -78,23 +88,20 @@ pub(super) async fn authenticate(
     if password.len() > PASSWORD_MAX_BYTES {
         return Err(AuthError::BadPassword.into());
     }
-    let known = |view: &AuthView| view.user(&name);
-    let mut view = reader.auth();
-    if known(&view)?.is_none() {
+    if reader.auth().user(&name)?.is_none() {
         // It may have been added on another member a moment ago.
         etcd.refresh_auth().await?;
-        view = reader.auth();
     }
-    let user = known(&view)?;
+    // The user is read after the wait, in which the password may change.
+    let _turn = etcd.login_queue.turn(caller.credentials()).await?;
+    let view = reader.auth();
+    let user = view.user(&name)?;
     let hash = user.as_ref().map(|user| user.password.clone()).unwrap_or_default();
     let is_right = password::verify(password, hash, reader.cluster_version()?);
     let (Some(user), true) = (user, is_right.await?) else { return Err(AuthError::BadPassword.into()) };
     let key = view.token_key()?;
     let key = key.ok_or(AuthError::NotEnabled)?;
-    Ok(AuthenticateResponse {
-        header: etcd.header_now()?,
-        token: user_token::issue(&key, &user, reader.clock().now_ms()),
-    })
+    Ok(user_token::issue(&key, &user, reader.clock().now_ms()))
 }
 
 pub(super) async fn enable(

@@ -9,6 +9,7 @@ use axum::body::Body;
 use axum::extract::Request;
 use axum::http::header;
 use axum::response::{IntoResponse, Response};
+use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
 use prost::Name;
 use serde_json::json;
@@ -18,7 +19,7 @@ use super::framing::Messages;
 use super::method::{Answered, Handler, Method, begin};
 use super::outgoing::Outgoing;
 use super::{Credentials, Etcd, admission, json, long_reply};
-use crate::middleware::body::{RawBody, parse_json};
+use crate::middleware::body::{BodyBudget, RawBody, parse_json};
 use crate::middleware::reply_budget;
 use crate::refusal::{GatewayCode, Refusal, error_form, http_code, refused_as_json};
 
@@ -37,20 +38,21 @@ pub(super) async fn serve(
     sender: &Credentials,
     mut request: Request,
 ) -> Response {
-    let max_bytes = method.max_bytes(etcd.request_limits().json_max_bytes());
-    match RawBody::take(&mut request, &etcd, sender.flow(), max_bytes).await {
-        Ok(body) => answer(etcd, method.clone(), sender, body).await.unwrap_or_else(refused_as_json),
+    match RawBody::take(&mut request, &etcd, sender.flow(), etcd.request_limits().json_max_bytes()).await {
+        Ok(RawBody { bytes, held }) => {
+            answer(etcd, method.clone(), sender, bytes, Some(held)).await.unwrap_or_else(refused_as_json)
+        }
         Err(error) => error.into_response(),
     }
 }
 
-async fn answer(
+pub(super) async fn answer(
     etcd: Etcd,
     method: Arc<Method>,
     sender: &Credentials,
-    body: RawBody,
+    bytes: Bytes,
+    held: Option<BodyBudget>,
 ) -> Result<Response, Refusal> {
-    let RawBody { bytes, held } = body;
     let parsed = method.clone();
     let mut messages = parse_json(&etcd, bytes, move |json| json::decode(&parsed.request, json)).await??;
     match &method.handler {

@@ -33,7 +33,7 @@ pub(super) async fn unary(
     sender: &Credentials,
     mut request: Request,
 ) -> Response {
-    let max_bytes = method.max_bytes(framed_max_bytes(&etcd));
+    let max_bytes = framed_max_bytes(&etcd);
     let answered = async {
         // A compressed message may grow to any length that is allowed.
         let length =

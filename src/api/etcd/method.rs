@@ -19,10 +19,6 @@ use crate::middleware::Kind;
 use crate::middleware::stream_limit::until;
 use crate::refusal::Refusal;
 
-/// Longest request of a user who logs in: a name and a password of a kilobyte, also if each character is escaped. It is
-/// small because anyone may send one.
-const LOGIN_MAX_BYTES: usize = 16 * 1024;
-
 /// Attempts at a request while users or roles keep changing.
 const OUTDATED_MAX_COUNT: usize = 3;
 
@@ -56,13 +52,6 @@ pub(super) struct Method {
 pub(super) enum Handler {
     Unary(Unary),
     Streaming(Streaming),
-}
-
-impl Method {
-    /// The limit of a request's body, given the limit of its encoding.
-    pub(super) fn max_bytes(&self, usual: usize) -> usize {
-        if self.kind == Kind::LogsIn { LOGIN_MAX_BYTES } else { usual }
-    }
 }
 
 impl From<Answer> for Answered {

@@ -20,7 +20,7 @@ use super::framing::{Framed, Messages};
 use super::guard::guarded;
 use super::method::{Answered, Handler, Method};
 use super::outgoing::Outgoing;
-use super::{Caller, Credentials, Etcd, gateway, grpc};
+use super::{Caller, Credentials, Etcd, anonymous, gateway, grpc};
 use crate::elements::Shape;
 use crate::metrics::grpc::MethodMetrics;
 use crate::middleware::Kind;
@@ -51,8 +51,15 @@ impl Route {
 
     pub(crate) async fn serve(&self, etcd: Etcd, sender: &Credentials, request: Request) -> Response {
         let method = &self.method;
+        let is_anonymous = method.kind == Kind::LogsIn;
         // All calls but unary gRPC are boxed, so that the future of a put or a get stays small.
         match (self.encoding, &method.handler) {
+            (Encoding::Grpc, _) if is_anonymous => {
+                anonymous::grpc(etcd, method, sender, request).boxed().await
+            }
+            (Encoding::Json, _) if is_anonymous => {
+                anonymous::json(etcd, method, sender, request).boxed().await
+            }
             (Encoding::Grpc, Handler::Unary(_)) => grpc::unary(etcd, method, sender, request).await,
             (Encoding::Grpc, Handler::Streaming(call)) => {
                 grpc::streaming(etcd, method.clone(), call, sender, request).boxed().await

@@ -1,4 +1,4 @@
-//! Limits what clients keep open for long: streams, calls that wait for a lock, and logins. It also ends streams.
+//! Limits what clients keep open for long: streams, and calls that wait for a lock. It also ends streams.
 
 use aspen_model::{AuthError, KvError};
 use futures::{Stream, StreamExt, stream};
@@ -6,7 +6,7 @@ use tokio::sync::{OwnedSemaphorePermit, SemaphorePermit};
 
 use crate::auth::authenticate::Credentials;
 use crate::error::ApiError;
-use crate::{LOGINS_MAX_COUNT, STREAMS_MAX_COUNT, Shared, WAITS_MAX_COUNT};
+use crate::{STREAMS_MAX_COUNT, Shared, WAITS_MAX_COUNT};
 
 impl Shared {
     /// A place for a stream, to be held until it ends.
@@ -20,12 +20,6 @@ impl Shared {
     pub(crate) fn wait_permit(&self) -> Result<SemaphorePermit<'_>, ApiError> {
         let what = "calls that wait for a lock or an election";
         self.waits.try_acquire().map_err(|_| ApiError::TooMany { what, max_count: WAITS_MAX_COUNT })
-    }
-
-    /// A permit for a login, which waits for its turn to have its password checked.
-    pub(crate) fn login_permit(&self) -> Result<SemaphorePermit<'_>, ApiError> {
-        let what = "logins in progress";
-        self.logins.try_acquire().map_err(|_| ApiError::TooMany { what, max_count: LOGINS_MAX_COUNT })
     }
 
     /// Waits until the node stops or the sender's token is revoked, and returns the error for the client.

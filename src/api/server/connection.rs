@@ -19,6 +19,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use aspen_model::PublicKey;
+use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 
 use super::known_sources::{KnownSources, Origin};
@@ -88,6 +89,8 @@ pub(crate) struct Connection {
     pub(crate) authenticated: CancellationToken,
     /// Whether it is to be answered only if it is a probe.
     pub(crate) is_for_probe: bool,
+    /// The slot of one login. The connection stays open while it is taken.
+    pub(crate) login: Arc<Semaphore>,
     pub(crate) untaken: Untaken,
 }
 
@@ -172,6 +175,7 @@ impl Connection {
             stranger: Mutex::new(stranger),
             authenticated: CancellationToken::new(),
             is_for_probe,
+            login: Arc::new(Semaphore::new(1)),
             untaken: Untaken::default(),
         }
     }

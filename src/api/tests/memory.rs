@@ -128,7 +128,7 @@ async fn logins_take_no_places_of_other_requests() {
     let bounds = Bounds { requests_max_count: 1, ..Bounds::default() };
     let router = router_within(state(FakeStore::default()), bounds);
     let login = || router.clone().oneshot(post_unfinished("/v3/auth/authenticate"));
-    let mut logins: Vec<_> = (0..LOGINS_MAX_COUNT).map(|_| Box::pin(login())).collect();
+    let mut logins: Vec<_> = (0..=LOGINS_MAX_COUNT).map(|_| Box::pin(login())).collect();
     for login in &mut logins {
         assert!(futures::poll!(login).is_pending());
     }

@@ -1,0 +1,117 @@
+//! Serves the methods that need no credentials.
+//!
+//! # Invariants
+//! * They take none of the slots and none of the memory for bodies that other requests need.
+//! * Each connection has slots of its own for them, so a flood on other connections refuses no client.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use aspen_model::limits::HTTP_HEADER_TIMEOUT_MS;
+use axum::body::Body;
+use axum::extract::Request;
+use axum::http::{HeaderMap, header};
+use axum::response::{IntoResponse, Response};
+use bytes::Bytes;
+use futures::{StreamExt, stream};
+use http_body_util::BodyExt;
+use tokio::sync::OwnedSemaphorePermit;
+
+use super::framing::unframe;
+use super::method::{Answered, Method};
+use super::outgoing::{Outgoing, grpc_body};
+use super::{Credentials, Etcd, admission, gateway};
+use crate::LOGINS_MAX_COUNT;
+use crate::error::ApiError;
+use crate::middleware::body::take_refused;
+use crate::refusal::{refused, refused_as_json};
+
+/// Longest request: a name and a password of a kilobyte, also if each character is escaped.
+const ANONYMOUS_MAX_BYTES: usize = 16 * 1024;
+
+pub(super) async fn grpc(
+    etcd: Etcd,
+    method: &Arc<Method>,
+    sender: &Credentials,
+    request: Request,
+) -> Response {
+    let mut sender = sender.clone();
+    sender.timeout = grpc_timeout(request.headers());
+    let answered = async {
+        let (_slot, framed) = receive(&etcd, &sender, request).await?;
+        let message = unframe(&etcd, framed, ANONYMOUS_MAX_BYTES).await?;
+        let Answered::Whole(answer, _) = admission::call(&etcd, method, &sender, message).await? else {
+            panic!("a method without credentials returned keys");
+        };
+        Ok(stream::iter([Ok(Outgoing::Whole(Bytes::copy_from_slice(answer.message())))]).boxed())
+    };
+    match answered.await {
+        Ok(responses) => ([(header::CONTENT_TYPE, "application/grpc")], grpc_body(responses)).into_response(),
+        Err(refusal) => refused(refusal),
+    }
+}
+
+pub(super) async fn json(
+    etcd: Etcd,
+    method: &Arc<Method>,
+    sender: &Credentials,
+    request: Request,
+) -> Response {
+    match receive(&etcd, sender, request).await {
+        Ok((_slot, json)) => {
+            gateway::answer(etcd, method.clone(), sender, json, None).await.unwrap_or_else(refused_as_json)
+        }
+        Err(error) => error.into_response(),
+    }
+}
+
+/// Takes a slot for a call, and reads its body.
+async fn receive(
+    etcd: &Etcd,
+    sender: &Credentials,
+    mut request: Request,
+) -> Result<(OwnedSemaphorePermit, Bytes), ApiError> {
+    let (own, shared) = (&sender.connection.login, &etcd.logins);
+    let slot = own.clone().try_acquire_owned().or_else(|_| shared.clone().try_acquire_owned());
+    let slot =
+        slot.map_err(|_| ApiError::TooMany { what: "logins in progress", max_count: LOGINS_MAX_COUNT })?;
+    match tokio::time::timeout(Duration::from_millis(HTTP_HEADER_TIMEOUT_MS), read(request.body_mut())).await
+    {
+        Ok(Ok(body)) => Ok((slot, body)),
+        Ok(Err(error)) => {
+            take_refused(request).await;
+            Err(error)
+        }
+        Err(_) => Err(ApiError::BrokenBody {
+            reason: format!("it did not arrive within {HTTP_HEADER_TIMEOUT_MS} ms"),
+        }),
+    }
+}
+
+async fn read(body: &mut Body) -> Result<Bytes, ApiError> {
+    let mut bytes = Vec::new();
+    while let Some(frame) = body.frame().await {
+        let frame = frame.map_err(|error| ApiError::BrokenBody { reason: error.to_string() })?;
+        let data = frame.into_data().unwrap_or_default();
+        if bytes.len() + data.len() > ANONYMOUS_MAX_BYTES {
+            return Err(ApiError::BodyTooLarge { max_bytes: ANONYMOUS_MAX_BYTES });
+        }
+        bytes.extend_from_slice(&data);
+    }
+    Ok(bytes.into())
+}
+
+/// The client's timeout, which gRPC writes as a number and a unit, such as `4999m`.
+fn grpc_timeout(headers: &HeaderMap) -> Option<Duration> {
+    let (unit, count) = headers.get("grpc-timeout")?.as_bytes().split_last()?;
+    let unit = match unit {
+        b'H' => Duration::from_secs(3_600),
+        b'M' => Duration::from_secs(60),
+        b'S' => Duration::from_secs(1),
+        b'm' => Duration::from_millis(1),
+        b'u' => Duration::from_micros(1),
+        b'n' => Duration::from_nanos(1),
+        _ => return None,
+    };
+    unit.checked_mul(str::from_utf8(count).ok()?.parse().ok()?)
+}
