@@ -143,7 +143,7 @@ pub(crate) fn methods() -> Methods {
         .encoded_stream::<_, WatchResponse, _>("etcdserverpb.Watch/Watch", "watch", watch::watch)
         .unary("etcdserverpb.Lease/LeaseGrant", &["lease/grant"], lease::grant)
         .unary("etcdserverpb.Lease/LeaseRevoke", &["lease/revoke", "kv/lease/revoke"], lease::revoke)
-        .stream("etcdserverpb.Lease/LeaseKeepAlive", "lease/keepalive", lease::keep_alive)
+        .stream(Kind::Usual, "etcdserverpb.Lease/LeaseKeepAlive", &["lease/keepalive"], lease::keep_alive)
         .unary_held(
             "etcdserverpb.Lease/LeaseTimeToLive",
             &["lease/timetolive", "kv/lease/timetolive"],
@@ -155,7 +155,7 @@ pub(crate) fn methods() -> Methods {
         .unary_as(Kind::Waits, "v3electionpb.Election/Campaign", &["election/campaign"], election::campaign)
         .unary("v3electionpb.Election/Proclaim", &["election/proclaim"], election::proclaim)
         .unary("v3electionpb.Election/Leader", &["election/leader"], election::leader)
-        .stream("v3electionpb.Election/Observe", "election/observe", election::observe)
+        .stream(Kind::Usual, "v3electionpb.Election/Observe", &["election/observe"], election::observe)
         .unary("v3electionpb.Election/Resign", &["election/resign"], election::resign)
         .unary("etcdserverpb.Cluster/MemberAdd", &["cluster/member/add"], cluster::add)
         .unary("etcdserverpb.Cluster/MemberRemove", &["cluster/member/remove"], cluster::remove)
@@ -172,7 +172,12 @@ pub(crate) fn methods() -> Methods {
         )
         .unary("etcdserverpb.Maintenance/Hash", &["maintenance/hash"], maintenance::hash)
         .unary("etcdserverpb.Maintenance/HashKV", &["maintenance/hashkv"], maintenance::hash_kv)
-        .stream("etcdserverpb.Maintenance/Snapshot", "maintenance/snapshot", snapshot::snapshot)
+        .stream(
+            Kind::Usual,
+            "etcdserverpb.Maintenance/Snapshot",
+            &["maintenance/snapshot"],
+            snapshot::snapshot,
+        )
         .unary(
             "etcdserverpb.Maintenance/MoveLeader",
             &["maintenance/transfer-leadership"],
@@ -195,5 +200,7 @@ pub(crate) fn methods() -> Methods {
         .unary("etcdserverpb.Auth/RoleDelete", &["auth/role/delete"], auth::delete_role)
         .unary("etcdserverpb.Auth/RoleGrantPermission", &["auth/role/grant"], auth::grant_permission)
         .unary("etcdserverpb.Auth/RoleRevokePermission", &["auth/role/revoke"], auth::revoke_permission)
-        .unary("grpc.health.v1.Health/Check", &[], health::check)
+        .unary_as(Kind::Probes, "grpc.health.v1.Health/Check", &[], health::check)
+        .unary_as(Kind::Probes, "grpc.health.v1.Health/List", &[], health::list)
+        .stream(Kind::Probes, "grpc.health.v1.Health/Watch", &[], health::watch)
 }

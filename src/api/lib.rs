@@ -100,6 +100,9 @@ const WAITS_MAX_COUNT: usize = HTTP_CONNECTIONS_MAX_COUNT;
 /// Logins in progress beyond the one that each connection may have. Anyone may try, and their bodies take 32 MiB.
 const LOGINS_MAX_COUNT: usize = 2_048;
 
+/// The same for calls of gRPC's health service, of which a proxy may send many on one connection.
+const HEALTH_CALLS_MAX_COUNT: usize = 2_048;
+
 /// Streams that are open at a time: for each connection, one for its watches and one that renews its leases.
 pub const STREAMS_MAX_COUNT: usize = 2 * HTTP_CONNECTIONS_MAX_COUNT;
 
@@ -176,6 +179,7 @@ struct Shared {
     waits: Semaphore,
     logins: Arc<Semaphore>,
     login_queue: LoginQueue,
+    health_calls: Arc<Semaphore>,
     conditions: OnceLock<conditions::Subscription>,
     streams: Arc<Semaphore>,
     bodies: BodyMemory,
@@ -238,6 +242,7 @@ impl Api {
             waits: Semaphore::new(WAITS_MAX_COUNT),
             logins: Arc::new(Semaphore::new(LOGINS_MAX_COUNT)),
             login_queue: LoginQueue::new(),
+            health_calls: Arc::new(Semaphore::new(HEALTH_CALLS_MAX_COUNT)),
             conditions: OnceLock::new(),
             streams: Arc::new(Semaphore::new(STREAMS_MAX_COUNT)),
             bodies: BodyMemory::new(bounds.bodies_max_bytes),

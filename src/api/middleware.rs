@@ -176,7 +176,7 @@ async fn answer<F: Future<Output = Response>>(
         _ if !is_counted => None,
         Kind::Usual => None,
         Kind::Waits => Some(shared.wait_permit()?),
-        Kind::LogsIn => None,
+        Kind::LogsIn | Kind::Probes => None,
     };
     if !is_open(route)
         && let Err(refused) = shared.own_cluster.check(&*shared.api.cluster, request.headers())
@@ -210,7 +210,7 @@ fn timed_out(bound: Duration) -> ApiError {
 }
 
 fn is_open(route: Option<&str>) -> bool {
-    route.is_some_and(|route| OPEN_PATHS.contains(&route))
+    route.is_some_and(|route| OPEN_PATHS.contains(&route) || route.starts_with("/grpc.health.v1.Health/"))
 }
 
 /// Refuses senders that this node does not admit. The route's [`Policy`] decides what the others may do.
@@ -324,4 +324,6 @@ pub(crate) enum Kind {
     Waits,
     /// It gives a user the token that other methods ask for, so anyone may call it.
     LogsIn,
+    /// It reveals only whether the node is ready, so anyone may call it.
+    Probes,
 }

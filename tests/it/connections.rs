@@ -2,6 +2,7 @@
 
 mod fleet;
 mod frames;
+mod health;
 
 use std::convert::Infallible;
 use std::fs::{self, Permissions};

@@ -110,7 +110,7 @@ impl Policy {
         use Class::{Change, Diagnosis, Read, Repair};
         let (_package, name) = name.rsplit_once('.').expect("the name of a method has a package");
         match name.split_once('/').expect("the name of a method has a service") {
-            ("Health", "Check") => Self::ADMISSION,
+            ("Health", "Check" | "List" | "Watch") => Self::ADMISSION,
             ("KV", "Range" | "RangeStream" | "Put" | "DeleteRange" | "Txn" | "Compact")
             | ("Lease", "LeaseGrant")
             | ("Lock", "Lock" | "Unlock")

@@ -1,4 +1,4 @@
-//! Serves the methods that need no credentials.
+//! Serves the methods that need no credentials: logins and health checks.
 //!
 //! # Invariants
 //! * They take none of the slots and none of the memory for bodies that other requests need.
@@ -18,13 +18,14 @@ use http_body_util::BodyExt;
 use tokio::sync::OwnedSemaphorePermit;
 
 use super::framing::unframe;
-use super::method::{Answered, Method};
+use super::method::{Answered, Handler, Method};
 use super::outgoing::{Outgoing, grpc_body};
 use super::{Credentials, Etcd, admission, gateway};
-use crate::LOGINS_MAX_COUNT;
 use crate::error::ApiError;
+use crate::middleware::Kind;
 use crate::middleware::body::take_refused;
 use crate::refusal::{refused, refused_as_json};
+use crate::{HEALTH_CALLS_MAX_COUNT, LOGINS_MAX_COUNT};
 
 /// Longest request: a name and a password of a kilobyte, also if each character is escaped.
 const ANONYMOUS_MAX_BYTES: usize = 16 * 1024;
@@ -38,8 +39,20 @@ pub(super) async fn grpc(
     let mut sender = sender.clone();
     sender.timeout = grpc_timeout(request.headers());
     let answered = async {
-        let (_slot, framed) = receive(&etcd, &sender, request).await?;
+        let (slot, framed) = receive(&etcd, method.kind, &sender, request).await?;
         let message = unframe(&etcd, framed, ANONYMOUS_MAX_BYTES).await?;
+        let caller = etcd.caller(&sender)?;
+        // A balancer with credentials keeps its connection, even if it only checks health.
+        if method.kind == Kind::Probes && etcd.ensure_admitted(&caller).is_ok() {
+            sender.connection.release_stranger_place();
+        }
+        if let Handler::Streaming(call) = &method.handler {
+            let requests = stream::iter([admission::of_stream(method, message)]).boxed();
+            let responses = call(etcd.clone(), caller, requests).await?.inspect(move |_| {
+                let _held_until_the_end = &slot;
+            });
+            return Ok(responses.boxed());
+        }
         let Answered::Whole(answer, _) = admission::call(&etcd, method, &sender, message).await? else {
             panic!("a method without credentials returned keys");
         };
@@ -57,7 +70,7 @@ pub(super) async fn json(
     sender: &Credentials,
     request: Request,
 ) -> Response {
-    match receive(&etcd, sender, request).await {
+    match receive(&etcd, method.kind, sender, request).await {
         Ok((_slot, json)) => {
             gateway::answer(etcd, method.clone(), sender, json, None).await.unwrap_or_else(refused_as_json)
         }
@@ -68,13 +81,22 @@ pub(super) async fn json(
 /// Takes a slot for a call, and reads its body.
 async fn receive(
     etcd: &Etcd,
+    kind: Kind,
     sender: &Credentials,
     mut request: Request,
 ) -> Result<(OwnedSemaphorePermit, Bytes), ApiError> {
-    let (own, shared) = (&sender.connection.login, &etcd.logins);
+    let (own, shared, max_count, what) = if kind == Kind::LogsIn {
+        (&sender.connection.login, &etcd.logins, LOGINS_MAX_COUNT, "logins in progress")
+    } else {
+        (
+            &sender.connection.health_calls,
+            &etcd.health_calls,
+            HEALTH_CALLS_MAX_COUNT,
+            "health checks in progress",
+        )
+    };
     let slot = own.clone().try_acquire_owned().or_else(|_| shared.clone().try_acquire_owned());
-    let slot =
-        slot.map_err(|_| ApiError::TooMany { what: "logins in progress", max_count: LOGINS_MAX_COUNT })?;
+    let slot = slot.map_err(|_| ApiError::TooMany { what, max_count })?;
     match tokio::time::timeout(Duration::from_millis(HTTP_HEADER_TIMEOUT_MS), read(request.body_mut())).await
     {
         Ok(Ok(body)) => Ok((slot, body)),

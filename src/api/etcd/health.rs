@@ -1,19 +1,86 @@
-//! The health check of gRPC, and what clients ask an etcd for by HTTP.
+//! gRPC's health service. Like `/readyz`, it needs no credentials, and reveals only whether the node is ready.
 
-use aspen_model::NodeState;
+use std::collections::BTreeMap;
+
 use aspen_model::messages::health::health_check_response::ServingStatus;
 use aspen_model::messages::health::{HealthCheckRequest, HealthCheckResponse};
+use futures::{StreamExt, TryStreamExt, stream};
+use tonic::Status;
 
+use super::framing::Messages;
 use super::{Caller, Etcd};
 use crate::refusal::Refusal;
 
-/// Whether the node serves.
+/// The names that have a status. The empty one means the whole server.
+const SERVICES: [&str; 9] = [
+    "",
+    "etcdserverpb.Auth",
+    "etcdserverpb.Cluster",
+    "etcdserverpb.KV",
+    "etcdserverpb.Lease",
+    "etcdserverpb.Maintenance",
+    "etcdserverpb.Watch",
+    "v3electionpb.Election",
+    "v3lockpb.Lock",
+];
+
+#[derive(prost::Message)]
+pub(super) struct HealthListResponse {
+    #[prost(btree_map = "string, message", tag = "1")]
+    statuses: BTreeMap<String, HealthCheckResponse>,
+}
+
+impl prost::Name for HealthListResponse {
+    const NAME: &'static str = "HealthListResponse";
+    const PACKAGE: &'static str = "grpc.health.v1";
+}
+
 pub(super) async fn check(
     etcd: Etcd,
     _: Caller,
-    _: HealthCheckRequest,
+    request: HealthCheckRequest,
 ) -> Result<HealthCheckResponse, Refusal> {
-    let serves = etcd.api.cluster.status().state == NodeState::Serving;
-    let status = if serves { ServingStatus::Serving } else { ServingStatus::NotServing };
-    Ok(HealthCheckResponse { status: status.into() })
+    if !SERVICES.contains(&&*request.service) {
+        return Err(Status::not_found("unknown service").into());
+    }
+    Ok(response(etcd.api.is_ready(etcd.api.cluster.status().state)))
+}
+
+/// Its request has no fields, so it decodes as a check of the whole server.
+pub(super) async fn list(
+    etcd: Etcd,
+    caller: Caller,
+    request: HealthCheckRequest,
+) -> Result<HealthListResponse, Refusal> {
+    let status = check(etcd, caller, request).await?;
+    Ok(HealthListResponse { statuses: SERVICES.map(|name| (name.to_owned(), status)).into() })
+}
+
+/// Sends the status, and then each change. A node that stops says so before it ends the stream.
+pub(super) async fn watch(
+    etcd: Etcd,
+    _: Caller,
+    mut requests: Messages<HealthCheckRequest>,
+) -> Result<Messages<HealthCheckResponse>, Refusal> {
+    let is_known = SERVICES.contains(&&*requests.try_next().await?.unwrap_or_default().service);
+    let unknown = HealthCheckResponse { status: ServingStatus::ServiceUnknown.into() };
+    let conditions = etcd.conditions();
+    let first = conditions.latest().is_ready;
+    let later = stream::unfold(conditions, |mut conditions| async move {
+        conditions.changed().await;
+        Some((conditions.latest().is_ready, conditions))
+    });
+    let mut sent = None;
+    let changes = stream::iter([first])
+        .chain(later)
+        .take_until(etcd.api.stopping.clone().cancelled_owned())
+        .chain(stream::iter([false]))
+        .map(move |is_ready| if is_known { response(is_ready) } else { unknown })
+        .filter(move |status| std::future::ready(sent.replace(*status) != Some(*status)));
+    Ok(changes.map(Ok).chain(stream::iter([Err(Refusal::stopping())])).boxed())
+}
+
+fn response(is_ready: bool) -> HealthCheckResponse {
+    let status = if is_ready { ServingStatus::Serving } else { ServingStatus::NotServing };
+    HealthCheckResponse { status: status.into() }
 }

@@ -51,7 +51,7 @@ impl Route {
 
     pub(crate) async fn serve(&self, etcd: Etcd, sender: &Credentials, request: Request) -> Response {
         let method = &self.method;
-        let is_anonymous = method.kind == Kind::LogsIn;
+        let is_anonymous = matches!(method.kind, Kind::LogsIn | Kind::Probes);
         // All calls but unary gRPC are boxed, so that the future of a put or a get stays small.
         match (self.encoding, &method.handler) {
             (Encoding::Grpc, _) if is_anonymous => {
@@ -170,8 +170,9 @@ impl Methods {
     /// Adds a method whose two sides are streams.
     pub(super) fn stream<Q: Carried, A: Carried, R>(
         self,
+        kind: Kind,
         name: &str,
-        path: &str,
+        paths: &[&str],
         call: fn(Etcd, Caller, Messages<Q>) -> R,
     ) -> Self
     where
@@ -185,7 +186,7 @@ impl Methods {
                 })
                 .boxed()
         };
-        self.add(name, &[path], method::<Q, A>(Kind::Usual, Handler::Streaming(Box::new(call))))
+        self.add(name, paths, method::<Q, A>(kind, Handler::Streaming(Box::new(call))))
     }
 
     /// Adds a method whose two sides are streams, and which encodes its responses of type `A` by itself.

@@ -70,6 +70,7 @@ impl MethodMetrics {
     pub(crate) fn register(name: &str) -> Arc<Self> {
         let (service, method) = name.split_once('/').expect("a method's name begins with its service");
         let (kind, timing) = match method {
+            "Watch" if service == "grpc.health.v1.Health" => ("server_stream", Timing::UntilEnd),
             "Watch" | "LeaseKeepAlive" => ("bidi_stream", Timing::UntilEnd),
             "RangeStream" | "Observe" | "Snapshot" => ("server_stream", Timing::UntilEnd),
             "Lock" | "Campaign" => ("unary", Timing::Untimed),

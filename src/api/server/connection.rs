@@ -39,6 +39,9 @@ pub(crate) const HTTP_STRANGERS_OF_SOURCE_MAX_COUNT: usize = 256;
 
 const _: () = assert!(HTTP_STRANGERS_OF_SOURCE_MAX_COUNT * 8 <= HTTP_STRANGERS_MAX_COUNT);
 
+/// Calls of gRPC's health service that each connection may have in progress: a watch and a check.
+const OWN_HEALTH_CALLS_MAX_COUNT: usize = 2;
+
 const THIS_MACHINE: Source = Source::Ip(IpAddr::V4(Ipv4Addr::LOCALHOST));
 
 /// The places for connections.
@@ -91,6 +94,7 @@ pub(crate) struct Connection {
     pub(crate) is_for_probe: bool,
     /// The slot of one login. The connection stays open while it is taken.
     pub(crate) login: Arc<Semaphore>,
+    pub(crate) health_calls: Arc<Semaphore>,
     pub(crate) untaken: Untaken,
 }
 
@@ -176,6 +180,7 @@ impl Connection {
             authenticated: CancellationToken::new(),
             is_for_probe,
             login: Arc::new(Semaphore::new(1)),
+            health_calls: Arc::new(Semaphore::new(OWN_HEALTH_CALLS_MAX_COUNT)),
             untaken: Untaken::default(),
         }
     }

@@ -20,8 +20,7 @@ use crate::support::http::{connect, request};
 use crate::support::node::Node;
 
 /// Probes and metrics never wait for the leader. They refuse a sender once the member knows of the revocation.
-const PROBES: [&str; 5] =
-    ["/health", "/activity", "/metrics", "/iroh-metrics", "/grpc.health.v1.Health/Check"];
+const PROBES: [&str; 4] = ["/health", "/activity", "/metrics", "/iroh-metrics"];
 
 /// What a user without any role may call, beside the probes.
 const FOR_EVERY_USER: [&str; 22] = [
@@ -57,7 +56,8 @@ fn routes(node: &Node) -> Vec<String> {
         routes.extend(guarded.map(|(method, _)| format!("{} {path}", method.to_uppercase())));
     }
     for path in aspen_api::etcd_paths() {
-        if !path.starts_with("/v3beta/") && !path.to_lowercase().ends_with("/authenticate") {
+        let is_open = path.starts_with("/grpc.health.") || path.to_lowercase().ends_with("/authenticate");
+        if !path.starts_with("/v3beta/") && !is_open {
             routes.push(format!("{} {path}", if path.starts_with("/v3/") { "POST" } else { "GRPC" }));
         }
     }
