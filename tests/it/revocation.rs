@@ -108,6 +108,32 @@ async fn streams_tell_a_user_nothing_that_was_written_after_his_role_was_revoked
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn silent_streams_end_with_their_permissions_and_with_the_leader_that_they_require() {
+    let mut guarded = Guarded::start(2).await;
+    let addr = guarded.cluster.nodes[0].http();
+    let create = json!({"create_request": {"key": text("a")}});
+    guarded.put("a/1", "leads");
+    let mut streams = [
+        begin(addr, &guarded.ann, "POST", "/v3/watch", &create),
+        begin(addr, &guarded.ann, "POST", "/v3/election/observe", &json!({"name": text("a")})),
+    ];
+    for stream in &mut streams {
+        read_until(stream, "result");
+    }
+    guarded.revoke();
+    for stream in &mut streams {
+        read_until(stream, "permission denied");
+    }
+
+    println!("phase: the quorum is lost");
+    let token_and_demand = format!("{}\r\ngrpc-metadata-hasleader: true", guarded.root);
+    let mut watch = begin(addr, &token_and_demand, "POST", "/v3/watch", &create);
+    read_until(&mut watch, "created");
+    guarded.cluster.nodes[1].kill();
+    read_until(&mut watch, "etcdserver: no leader");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_lock_passes_on_although_users_were_changed_and_clients_have_gone_while_they_waited() {
     let guarded = Guarded::start(1).await;
     let node = &guarded.cluster.nodes[0];
