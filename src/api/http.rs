@@ -13,4 +13,5 @@ pub(crate) mod leases;
 pub(crate) mod nodes;
 pub(crate) mod peers;
 pub(crate) mod prefixes;
+pub(crate) mod usage;
 pub(crate) mod watch;

@@ -38,6 +38,7 @@ pub(crate) mod rope;
 mod server;
 #[cfg(test)]
 mod tests;
+pub mod traffic;
 mod write_window;
 
 use std::sync::atomic::AtomicBool;
@@ -194,6 +195,7 @@ struct Shared {
     figures: RequestFigures,
     tunnel_metrics: TunnelMetrics,
     own_cluster: OwnCluster,
+    usage_turns: http::usage::Turns,
     /// Held by the one request whose sender is being looked up.
     caller_lookups: Mutex<()>,
     /// Taken by probes that wait for a read.
@@ -251,6 +253,7 @@ impl Api {
             figures: RequestFigures::default(),
             tunnel_metrics: TunnelMetrics::register(),
             own_cluster: OwnCluster::default(),
+            usage_turns: http::usage::Turns::default(),
             caller_lookups: Mutex::default(),
             check_reads: Semaphore::new(http::checks::READS_MAX_COUNT),
             has_check_read_failed: Default::default(),
@@ -267,7 +270,7 @@ impl Api {
 
     /// Answers a request. The methods of etcd are looked up in a table: the router allocates 17 times for each request.
     async fn answer(self, connection: Arc<Connection>, mut request: Request) -> Response {
-        let sender = Credentials::of(request.headers(), connection, &self.shared.api.access);
+        let sender = Credentials::of(request.headers(), connection, &self.shared.api);
         let response = match self.shared.methods.find(request.uri().path()) {
             Some((path, route)) if request.method() == Method::POST => {
                 let serve = |request| route.serve(Etcd(self.shared.clone()), &sender, request);
@@ -323,6 +326,8 @@ fn routes(shared: Arc<Shared>) -> Router {
         .route("/revision", get(http::history::revision))
         .route("/revision-times", get(http::history::times))
         .route("/readable-prefixes", get(http::prefixes::readable))
+        .route("/top", post(http::usage::top))
+        .route("/du", post(http::usage::du))
         .route("/leases", get(http::leases::list).post(http::leases::grant))
         .route("/leases/{id}", get(http::leases::show).delete(http::leases::revoke))
         .route("/leases/{id}/renew", post(http::leases::renew))

@@ -56,6 +56,10 @@ const UNCOUNTED_PATHS: [&str; 7] =
 const ETCD_PATHS: [&str; 6] =
     ["/etcdserverpb.", "/v3lockpb.", "/v3electionpb.", "/grpc.", "/v3/", "/v3beta/"];
 
+/// Those of Aspen's own routes that should be fast. Most others wait for members or for much data.
+const FAST_PATHS: [&str; 6] =
+    ["/read", "/write", "/history", "/leases", "/leases/{id}", "/leases/{id}/renew"];
+
 /// Time that a request with an unknown client token waits for this node to catch up. The client may be a moment old.
 const NEW_CLIENT_WAIT_MS: u64 = 1_000;
 
@@ -91,6 +95,9 @@ pub(crate) async fn enter<F: Future<Output = Response>>(
     handler: impl FnOnce(Request) -> F,
 ) -> Response {
     let start = Instant::now();
+    let should_be_fast =
+        kind != Kind::Waits && route.is_some_and(|route| is_of_etcd(route) || FAST_PATHS.contains(&route));
+    let mut pending = sender.trace.begin(route, should_be_fast, start);
     let (sent_id, is_grpc) = (RequestId::sent(request.headers()), is_grpc(request.headers()));
     let (head, body) = request.into_parts();
     let bound = shared.bounds.request_timeout;
@@ -118,10 +125,12 @@ pub(crate) async fn enter<F: Future<Output = Response>>(
         }
         Err(refused) => refused.into_response_as(is_grpc),
     };
+    let (status, elapsed) = (crate::refusal::counted_status(&response).as_u16(), start.elapsed());
+    pending.note_response(status, elapsed, &mut response);
     if let (Some(route), Channel::Tunnel { .. }) = (route, &sender.connection.channel) {
-        shared.tunnel_metrics.count(route, crate::refusal::counted_status(&response).as_u16());
+        shared.tunnel_metrics.count(route, status);
     }
-    note(shared, route, sent_id, start, &mut response);
+    note(shared, route, sent_id, status, elapsed, &mut response);
     response
 }
 
@@ -130,10 +139,10 @@ fn note(
     shared: &Shared,
     route: Option<&str>,
     sent_id: Option<RequestId>,
-    start: Instant,
+    status: u16,
+    elapsed: Duration,
     response: &mut Response,
 ) {
-    let (status, elapsed) = (crate::refusal::counted_status(response).as_u16(), start.elapsed());
     // Errors get an id, so that an operator finds them in the log. Other answers have one only if the request brought it.
     let is_error = status >= StatusCode::BAD_REQUEST.as_u16();
     let request_id = sent_id.or_else(|| is_error.then(RequestId::new));
@@ -237,6 +246,7 @@ async fn admit(
         learn_of_client(shared, token).await;
     }
     let caller = shared.caller(credentials)?;
+    caller.who.note_in(&credentials.trace);
     match (&caller.who, credentials.token()) {
         (Who::Nobody(_), None) if needs_token => {
             return Err(ApiError::Unauthorized {

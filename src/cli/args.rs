@@ -9,6 +9,7 @@ mod keys;
 mod member_ref;
 mod moment;
 mod restore;
+mod usage;
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -32,6 +33,7 @@ pub use self::keys::{
 pub use self::member_ref::MemberRef;
 pub use self::moment::Moment;
 pub use self::restore::{RestoreArgs, RestoreUsers};
+pub use self::usage::{DuArgs, TopArgs};
 use crate::local_node::{DEFAULT_ADDR, LocalNode};
 
 /// Command-line client for Aspen, a replicated key-value store.
@@ -157,6 +159,12 @@ pub enum Command {
     /// Check whether the cluster survives the loss of any one member or relay, and show what to change
     #[command(after_help = DOCTOR_HELP)]
     Doctor,
+    /// Measure the load of the whole cluster by client and by prefix: requests, bytes, errors and watches
+    #[command(after_help = "Examples:\n  aspen top\n  aspen top /registry/ --for 10s")]
+    Top(TopArgs),
+    /// Show what takes space: keys, bytes and history for each next path segment, and the largest keys
+    #[command(after_help = "Examples:\n  aspen du\n  aspen du /registry/ --limit 50")]
+    Du(DuArgs),
     /// Wait until the local node serves and, unless it is a permanent learner, votes; exits with 3 at the timeout
     WaitReady {
         /// Longest wait [default: --timeout, or 60s]

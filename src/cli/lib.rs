@@ -13,6 +13,7 @@ mod cluster;
 mod colour;
 mod connect;
 mod doctor;
+mod du;
 mod error;
 mod etcdctl;
 mod hints;
@@ -35,6 +36,7 @@ mod stored;
 #[cfg(test)]
 mod tests;
 mod tickets;
+mod top;
 mod ui;
 mod upgrade;
 mod usage;
@@ -148,6 +150,8 @@ async fn dispatch(
     match command {
         Command::Status => cluster::status(client, terminal, json, &reach).await,
         Command::Doctor => doctor::run(client, terminal, json, &reach).await,
+        Command::Top(args) => top::run(client, terminal, json, args).await,
+        Command::Du(args) => du::run(client, terminal, json, args).await,
         Command::WaitReady { within, socket } => wait_ready::run(terminal, &globals, within, socket).await,
         Command::Upgrade { command } => upgrade::run(client, terminal, json, command).await,
         Command::Ui(args) => ui::run(client, terminal, &globals, args).await,

@@ -39,6 +39,7 @@ pub mod text;
 pub mod tls;
 pub mod token;
 mod unix_socket;
+mod usage;
 mod watch;
 
 use std::panic::{RefUnwindSafe, UnwindSafe};

@@ -84,8 +84,16 @@ impl KvClient {
         operation: &str,
         body: Bytes,
     ) -> Result<R, ClientError> {
+        self.post_slow(format!("/nodes/{node_id}/{operation}"), body).await
+    }
+
+    /// Makes a call that may take long, and can be repeated.
+    pub(super) async fn post_slow<R: DeserializeOwned>(
+        &self,
+        path: String,
+        body: Bytes,
+    ) -> Result<R, ClientError> {
         let deadline = Deadline::after(self.inner.slow_timeout);
-        let path = format!("/nodes/{node_id}/{operation}");
         let call = Call::new(Method::POST, path, body, Repeat::Freely, deadline);
         let attempt_timeout = Duration::from_millis(SLOW_ATTEMPT_TIMEOUT_MS);
         self.inner.http.call(&Call { attempt_timeout, ..call }).await

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use aspen_model::json::{TopForm, TopReplyForm};
 use aspen_model::{Activity, NodeId, RestartTurn};
 use aspen_raft::RaftHandle;
 use aspen_raft::service::Services;
@@ -79,6 +80,9 @@ pub trait Host: Send + Sync + 'static {
 
     /// The load of the last minutes.
     fn activity(&self) -> Activity;
+
+    /// Counts the load of the node's clients for a while, unless too many measurements are in progress.
+    async fn measure_load(&self, form: TopForm) -> Option<TopReplyForm>;
 
     /// The files in the data directory, as a JSON array.
     ///

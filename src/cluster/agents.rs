@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use aspen_model::clock::now_ms;
+use aspen_model::json::{TopForm, TopReplyForm};
 use aspen_model::{
     AgentError, AgentReply, AgentRequest, ClusterStatus, ClusterVersion, Diagnosis, NodeId, NodeReport,
     NodeState, NodeView,
@@ -200,6 +201,20 @@ impl NodeAgents for Agents {
             }
         };
         join_all(self.cluster.status().members.into_iter().map(|member| exchange(member.node_id))).await;
+    }
+
+    async fn measure_load(&self, form: &TopForm) -> Vec<(NodeId, Option<TopReplyForm>)> {
+        let timeout = form.duration() + timeout_of(&AgentRequest::Activity);
+        let measure = |node_id| async move {
+            // An older version drops the call.
+            let knows_call = node_id == self.actors.own.node_id()
+                || self.actors.dialer.version_supported_by(node_id) >= Some(ClusterVersion::FIFTH);
+            match self.actors.control_actor_of(node_id).filter(|_| knows_call) {
+                Some(actor) => (node_id, actor.measure_load(form.clone(), timeout).await),
+                None => (node_id, None),
+            }
+        };
+        join_all(self.cluster.status().members.into_iter().map(|member| measure(member.node_id))).await
     }
 
     async fn ask(&self, node_id: NodeId, request: AgentRequest) -> Result<AgentReply, AgentError> {

@@ -11,6 +11,7 @@
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+use aspen_model::json::{TopForm, TopReplyForm};
 use aspen_model::{AgentError, AgentRequest, ClusterError, ClusterStatus, KvError, NodeId, TicketId};
 use aspen_raft::forward::{ForwardError, ForwardRequest};
 use aspen_raft::service::chain_progress::ChainReport;
@@ -51,6 +52,9 @@ pub trait ControlHandler: Send + Sync + 'static {
 
     /// Returns the later one of the caller's report of a backup chain and the node's, and keeps it.
     fn chain(&self, report: Option<ChainReport>) -> Option<ChainReport>;
+
+    /// Counts the load of the node's clients for a while, unless too many measurements are in progress.
+    async fn measure_load(&self, form: TopForm) -> Option<TopReplyForm>;
 }
 
 /// The control actor of this node or of another member.
@@ -185,6 +189,11 @@ impl ControlRef {
         self.call(|reply| ControlMessage::Chain(Json::new(own), reply), timeout).await.ok()?
     }
 
+    /// Has the member count its load. Returns `None` if it has sent no counts, for whatever reason.
+    pub(crate) async fn measure_load(&self, form: TopForm, timeout: Duration) -> Option<TopReplyForm> {
+        self.call(|reply| ControlMessage::Top(Json::new(form), reply), timeout).await.ok()?
+    }
+
     async fn call<T: Send + 'static>(
         &self,
         message: impl FnOnce(RpcReplyPort<Json<T>>) -> ControlMessage,
@@ -275,6 +284,9 @@ impl Actor for ControlActor {
             }
             ControlMessage::Chain(Json(report), reply) => {
                 state.spawn(reply, async move { handler.chain(report.ok().flatten()) });
+            }
+            ControlMessage::Top(Json(form), reply) => {
+                state.spawn(reply, async move { handler.measure_load(form.ok()?).await });
             }
             ControlMessage::Init(reply) => {
                 tracing::info!("the control actor takes a call from node {node_id}: init");

@@ -1,5 +1,6 @@
 //! What must hold of the decoders of the control actor's payloads, for the fuzzer and the tests.
 
+use aspen_model::json::{TopForm, TopReplyForm};
 use aspen_model::{AgentError, AgentRequest, ClusterError, NodeId};
 use aspen_raft::forward::ForwardRequest;
 use aspen_raft::service::chain_progress::ChainReport;
@@ -24,6 +25,8 @@ pub fn wire_agent(input: &[u8]) -> bool {
         b'h' => survives::<HashCall>(bytes),
         b'd' => survives::<Option<Hashed>>(bytes),
         b'b' => survives::<Option<ChainReport>>(bytes),
+        b't' => survives::<TopForm>(bytes),
+        b'o' => survives::<Option<TopReplyForm>>(bytes),
         b'r' => {
             let delta = Json::<Delta>::from_bytes(bytes.to_vec()).0;
             survives::<Delta>(bytes) && delta.is_ok_and(|delta| delta.apply(&mut None).is_some())

@@ -5,6 +5,7 @@
 
 use std::time::Duration;
 
+use aspen_model::json::{TopForm, TopReplyForm};
 use aspen_model::{AgentReply, AgentRequest, ClusterError, ClusterStatus, limits};
 use aspen_raft::backend::ClusterController;
 use aspen_raft::forward::{ForwardHandler, ForwardRequest};
@@ -60,6 +61,10 @@ impl ControlHandler for Agent {
     fn chain(&self, report: Option<ChainReport>) -> Option<ChainReport> {
         self.service.replica.chain.merge(report);
         self.service.replica.chain.last()
+    }
+
+    async fn measure_load(&self, form: TopForm) -> Option<TopReplyForm> {
+        self.host.measure_load(form).await
     }
 
     async fn init(&self) -> Result<ClusterStatus, ClusterError> {

@@ -3,6 +3,7 @@
 //! The derive of `ractor_cluster` encodes the variant's name and bridges the reply port; the payloads are JSON. A payload
 //! of another version must be answered rather than dropped, so decoding yields a result.
 
+use aspen_model::json::{TopForm, TopReplyForm};
 use aspen_model::{AgentError, AgentReply, AgentRequest, ClusterError, ClusterStatus, NodeId};
 use aspen_raft::forward::{ForwardReply, ForwardRequest};
 use aspen_raft::service::chain_progress::ChainReport;
@@ -39,6 +40,9 @@ pub enum ControlMessage {
     /// Exchange the last report of a backup chain. Builds that support cluster version 5 know it.
     #[rpc]
     Chain(Json<Option<ChainReport>>, RpcReplyPort<Json<Option<ChainReport>>>),
+    /// Count the load of the node's clients for a while. Builds that support cluster version 5 know it.
+    #[rpc]
+    Top(Json<TopForm>, RpcReplyPort<Json<Option<TopReplyForm>>>),
 }
 
 /// What an agent answers.

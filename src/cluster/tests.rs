@@ -8,6 +8,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
+use aspen_model::json::{TopForm, TopReplyForm};
 use aspen_model::{AgentError, AgentReply, AgentRequest, ClusterError, ClusterStatus, Election, NodeId};
 use aspen_raft::forward::{ForwardError, ForwardReply, ForwardRequest};
 use aspen_raft::service::chain_progress::ChainReport;
@@ -73,6 +74,10 @@ impl ControlHandler for Stub {
     }
 
     async fn hash(&self, _: HashCall) -> Option<Hashed> {
+        None
+    }
+
+    async fn measure_load(&self, _: TopForm) -> Option<TopReplyForm> {
         None
     }
 

@@ -7,13 +7,16 @@
 
 mod access;
 mod cluster;
+mod du;
 mod error;
 mod history;
+mod key_name;
 mod lease;
 mod read;
 mod restore;
 #[cfg(test)]
 mod tests;
+mod top;
 mod write;
 mod write_reply;
 
@@ -29,11 +32,13 @@ pub use cluster::{
     LeaderForm, LogFilterForm, NewTicket, NewTicketForm, OTHER_CLUSTER, OTHER_CLUSTER_ACTION, PeersForm,
     ReplaceMemberForm, RevokedForm, TicketsForm, TransferLeaderForm,
 };
+pub use du::{DuForm, DuReplyForm, SizeForm};
 pub use error::{ErrorBody, ErrorForm};
 pub use history::{
     ChangeKind, HistoryForm, HistoryPosition, HistoryQuery, HistoryReplyForm, PastChangeForm, RevisionAtForm,
     RevisionTimesForm, TimeSpan,
 };
+pub use key_name::KeyName;
 pub use lease::{ChangeForm, ChangesForm, GrantForm, LeaseForm, LeaseLeftForm, LeasesForm, WatchForm};
 pub use read::{Consistency, GetForm, KeyValueForm, RangeForm, ReadForm, ReadReplyForm};
 pub use restore::{
@@ -41,6 +46,7 @@ pub use restore::{
     RestoreCatalogForm, RestoreChunkForm, RestoreForm, RestoreMirrorForm, RestoreReplyForm,
     RestoreReportForm, StoredBackupForm,
 };
+pub use top::{LoadForm, TopForm, TopReplyForm, TopRowForm};
 pub use write::{
     CompactForm, CompareForm, CompareOp, CompareWith, DeleteRangeForm, OpForm, PrefixForm, PutForm,
     SessionForm, SetMultiForm, TxnForm, WriteForm,

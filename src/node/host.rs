@@ -7,6 +7,7 @@ use std::time::Duration;
 use aspen_client::printable;
 use aspen_cluster::agent::Host;
 use aspen_cluster::messages::ANSWER_MAX_BYTES;
+use aspen_model::json::{TopForm, TopReplyForm};
 use aspen_model::limits::{RECENT_PROBLEM_MAX_BYTES, RECENT_PROBLEMS_MAX_COUNT};
 use aspen_model::{Activity, RestartTurn};
 use async_trait::async_trait;
@@ -89,6 +90,10 @@ impl Host for ProcessHost {
 
     fn activity(&self) -> Activity {
         self.figures.load().activity()
+    }
+
+    async fn measure_load(&self, form: TopForm) -> Option<TopReplyForm> {
+        self.figures.load().traffic.measure(form).await
     }
 
     async fn files(&self, timeout: Duration) -> Result<Value, String> {

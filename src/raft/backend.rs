@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::io;
 use std::time::Duration;
 
-use aspen_model::json::FinalizedForm;
+use aspen_model::json::{FinalizedForm, TopForm, TopReplyForm};
 use aspen_model::{
     AgentError, AgentReply, AgentRequest, BackupOrigin, ClusterError, ClusterId, ClusterStatus, Diagnosis,
     KvError, MembershipChange, MembershipChanged, NodeId, NodeView, OutstandingTicket, Peer, RangeRequest,
@@ -78,6 +78,11 @@ pub trait NodeAgents: Send + Sync + 'static {
 
     /// Exchanges the last report of a backup chain with all members that answer, within the same time.
     async fn share_chain_progress(&self) {}
+
+    /// Has all members count the load of their clients at the same time. A member that fails to has no counts.
+    async fn measure_load(&self, _form: &TopForm) -> Vec<(NodeId, Option<TopReplyForm>)> {
+        Vec::new()
+    }
 
     /// Has the agent of a member do something, within a time that fits what it is.
     ///

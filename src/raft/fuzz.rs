@@ -7,9 +7,10 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use aspen_model::json::{
-    AddLearnerForm, AddPeersForm, ChangeMembershipForm, Encoding, ErrorForm, HealthForm, HistoryForm,
-    LeaderForm, LogFilterForm, NewTicket, NewTicketForm, PeersForm, ReadForm, ReadReplyForm,
-    ReplaceMemberForm, RestoreForm, RevokedForm, TicketsForm, TransferLeaderForm, WriteForm, WriteReplyForm,
+    AddLearnerForm, AddPeersForm, ChangeMembershipForm, DuForm, DuReplyForm, Encoding, ErrorForm, HealthForm,
+    HistoryForm, LeaderForm, LogFilterForm, NewTicket, NewTicketForm, PeersForm, ReadForm, ReadReplyForm,
+    ReplaceMemberForm, RestoreForm, RevokedForm, TicketsForm, TopForm, TopReplyForm, TransferLeaderForm,
+    WriteForm, WriteReplyForm,
 };
 use aspen_model::{
     ClusterOverview, ClusterStatus, KvError, MembershipChanged, NodeReport, PutRequest, RangeRequest,
@@ -60,6 +61,10 @@ pub fn http_body(input: &[u8]) -> bool {
             form.clone().into_reply(Encoding::Utf8).ok();
             form.into_reply(Encoding::Base64).is_ok()
         }),
+        b'u' => form::<DuForm>(json).is_some(),
+        b'U' => form::<DuReplyForm>(json).is_some(),
+        b'x' => form::<TopForm>(json).is_some(),
+        b'X' => form::<TopReplyForm>(json).is_some(),
         b'E' => form::<ErrorForm>(json).is_some(),
         b'H' => form::<HealthForm>(json).is_some(),
         b'C' => form::<ClusterStatus>(json).is_some(),

@@ -68,4 +68,5 @@ mod times;
 mod transactions;
 mod transport_figures;
 mod upgrade;
+mod usage;
 mod watches;

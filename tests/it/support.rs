@@ -5,6 +5,7 @@ pub mod cluster;
 pub mod disk;
 pub mod etcd;
 pub mod grpc;
+pub mod grpc_call;
 pub mod grpc_stream;
 #[cfg(feature = "hiqlite")]
 pub mod hiqlite;

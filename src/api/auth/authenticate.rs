@@ -8,11 +8,12 @@ use aspen_model::{AuthError, Client};
 use axum::http::{HeaderMap, header};
 
 use super::user_token;
-use crate::Shared;
 use crate::fair_queue::Flow;
 use crate::refusal::Refusal;
 use crate::server::connection::{Channel, Connection};
-use aspen_access::{AccessList, looks_like_client_token};
+use crate::traffic::trace::Trace;
+use crate::{ApiState, Shared};
+use aspen_access::looks_like_client_token;
 
 /// Headers that proxies add. The user at the other end of the connection is then the proxy's, not the sender.
 const PROXY_HEADERS: [&str; 4] = ["forwarded", "x-forwarded-for", "x-real-ip", "via"];
@@ -25,6 +26,7 @@ pub(crate) struct Credentials {
     /// their sender again after each change of users, and outlive the token.
     arrived_at_ms: u64,
     pub(crate) connection: Arc<Connection>,
+    pub(crate) trace: Arc<Trace>,
     /// The header by which a proxy shows.
     pub(crate) proxy: Option<&'static str>,
     /// The client wants to be told where there is no leader, and not the state of a node that is cut off.
@@ -35,7 +37,7 @@ pub(crate) struct Credentials {
 
 impl Credentials {
     /// Reads them where clients of etcd put them, and where those of Aspen do.
-    pub(crate) fn of(headers: &HeaderMap, connection: Arc<Connection>, access: &AccessList) -> Self {
+    pub(crate) fn of(headers: &HeaderMap, connection: Arc<Connection>, api: &ApiState) -> Self {
         let sent = headers.get("token").or_else(|| headers.get(header::AUTHORIZATION));
         let bare = |sent: &[u8]| match sent.split_at_checked("Bearer ".len()) {
             Some((scheme, token)) if scheme.eq_ignore_ascii_case(b"Bearer ") => token.trim_ascii().to_vec(),
@@ -45,9 +47,15 @@ impl Credentials {
         let has_leader = headers.get("hasleader").or_else(|| headers.get("grpc-metadata-hasleader"));
         let needs_leader = has_leader.is_some_and(|value| value == "true");
         let token = sent.map(|sent| bare(sent.as_bytes()));
+        let socket = &connection.caller;
         Self {
-            arrived_at_ms: if token.is_some() { access.now_ms() } else { 0 },
+            arrived_at_ms: if token.is_some() { api.access.now_ms() } else { 0 },
             token,
+            trace: Trace::new(
+                &api.load.traffic,
+                socket.ends.map(|ends| ends.other),
+                socket.user.get().copied(),
+            ),
             connection,
             proxy: PROXY_HEADERS.into_iter().find(|header| headers.contains_key(*header)),
             needs_leader,
@@ -88,9 +96,25 @@ pub(crate) enum Who {
     Nobody(AuthError),
 }
 
+impl Who {
+    /// Names the sender in the trace of its request, as the audit log would.
+    pub(crate) fn note_in(&self, trace: &Trace) {
+        match self {
+            Self::Operator => trace.note_user("node token", &[]),
+            Self::User(user) => trace.note_user("user ", &user.name),
+            Self::Client(client) => trace.note_user("client ", client.name.as_bytes()),
+            Self::Anyone | Self::Nobody(_) => {}
+        }
+    }
+}
+
 impl Caller {
     pub(crate) fn credentials(&self) -> &Credentials {
         &self.credentials
+    }
+
+    pub(crate) fn trace(&self) -> &Arc<Trace> {
+        &self.credentials.trace
     }
 
     /// The user who sends the request, if a user does.

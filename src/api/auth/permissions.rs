@@ -128,6 +128,10 @@ impl Shared {
         range: &KeyRange,
         access: Access,
     ) -> Result<(), Refusal> {
+        self.ensure_granted(caller, range, access).inspect_err(|_| caller.trace().note_denied_key(&range.key))
+    }
+
+    fn ensure_granted(&self, caller: &Caller, range: &KeyRange, access: Access) -> Result<(), Refusal> {
         self.ensure_clients(caller, access, |granted| covers(granted, range))?;
         let Who::User(user) = &caller.who else { return Ok(()) };
         let allowed = self.service()?.replica.reader().auth().allows(user, range, access);
@@ -154,6 +158,7 @@ impl Shared {
 
     /// Refuses a write that the caller may not do.
     pub(crate) async fn ensure_allowed(&self, caller: &Caller, request: &Request) -> Result<(), Refusal> {
+        caller.trace().note_write(request);
         if caller.user().is_none() && caller.clients().next().is_none() {
             return caller.ensure_user();
         }

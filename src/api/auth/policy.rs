@@ -66,6 +66,9 @@ impl Policy {
     /// An administrative change through Aspen's own API.
     pub(crate) const OPERATION: Self = Self(Audience::Operators, Class::Change);
 
+    /// Who may see the names and addresses of other clients: those who may list users.
+    pub(crate) const IDENTITIES: Self = Self(Audience::Root, Class::Local);
+
     /// Requests for keys need no round trip of their own: a write is refused when it is applied under other permissions, and
     /// a read is checked again once it is done (see [`super::permissions`]).
     const KEYS: Self = Self::ADMISSION;
@@ -82,10 +85,10 @@ impl Policy {
             "/leases" | "/leases/{id}" if is_get => Self(Users, Read),
             "/read" | "/write" | "/leases" => Self::KEYS,
             "/leases/{id}" | "/leases/{id}/renew" => Self(Users, Change),
-            "/history" => Self(Users, Read),
+            "/history" | "/du" => Self(Users, Read),
             // They name no keys, and every reply shows the revision anyway.
             "/revision" | "/revision-times" if is_get => Self(UsersOrOperators, Read),
-            "/watch" => Self(Users, Diagnosis),
+            "/watch" | "/top" => Self(Users, Diagnosis),
             "/readable-prefixes" if is_get => Self(Users, Diagnosis),
             "/cluster" | "/doctor" | "/nodes/{id}" | "/nodes/{id}/activity" | "/peers" if is_get => {
                 Self(Admitted, Diagnosis)

@@ -22,6 +22,7 @@ pub(super) async fn call(
     sender: &Credentials,
     message: Bytes,
 ) -> Result<Answered, Refusal> {
+    sender.trace.note_request_bytes(message.len());
     method.received_bytes.increment(message.len() as u64);
     match method.shape.count_within(&message, IN_TASK_MAX_FIELDS) {
         Some(elements) => call_counted(etcd, method, sender, message, elements).await,

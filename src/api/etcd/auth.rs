@@ -20,6 +20,7 @@ use aspen_model::{AuthChange, AuthEnabling, AuthError, AuthNoun, KvError, ROOT};
 use tonic::Status;
 
 use super::{Caller, Etcd};
+use crate::auth::authenticate::Who;
 use crate::auth::{declared, password, user_token};
 use crate::middleware;
 use crate::refusal::Refusal;
@@ -96,6 +97,8 @@ async fn log_in(
     let _turn = etcd.login_queue.turn(caller.credentials()).await?;
     let view = reader.auth();
     let user = view.user(&name)?;
+    // An unknown name stays out of the log, because it may be a password in the wrong field.
+    user.clone().map_or(Who::Anyone, Who::User).note_in(caller.trace());
     let hash = user.as_ref().map(|user| user.password.clone()).unwrap_or_default();
     let is_right = password::verify(password, hash, reader.cluster_version()?);
     let (Some(user), true) = (user, is_right.await?) else { return Err(AuthError::BadPassword.into()) };

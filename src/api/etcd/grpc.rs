@@ -47,6 +47,7 @@ pub(super) async fn unary(
     let (body, share) = match answered.await {
         Ok(Answered::Whole(answer, share)) => {
             let answer = answer.into_bytes();
+            sender.trace.note_response_bytes(answer.len());
             let share = reply_budget::share_of(answer.len(), share);
             let frames = [Frame::data(Bytes::from(answer)), Frame::trailers(succeeded())];
             (Body::new(StreamBody::new(stream::iter(frames.map(Ok::<_, Infallible>)))), share)

@@ -44,6 +44,7 @@ impl Etcd {
     }
 
     async fn range(&self, caller: &Caller, request: RangeRequest) -> Result<Answer, Refusal> {
+        caller.trace().note_key(&request.key);
         self.ensure_may_read(caller, &request.range())?;
         let (service, timer) = (self.service()?, self.api.load.gets.begin());
         let answer = timer.end(service.kv.range(request).await)?;

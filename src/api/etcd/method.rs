@@ -9,7 +9,7 @@ use aspen_model::{KvError, ReplyShare, response_op};
 use aspen_raft::service::answer::Answer;
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use futures::{FutureExt, StreamExt};
+use futures::{FutureExt, StreamExt, TryStreamExt};
 
 use super::framing::{Framed, Messages};
 use super::outgoing::Outgoing;
@@ -102,7 +102,7 @@ pub(super) async fn run_unary(
     loop {
         match run(etcd, sender, message.clone(), call).await {
             Err(Refusal::Kv(KvError::NotInitialized)) if waited_ms < LEADER_WAIT_MS => {}
-            answer => return answer,
+            answer => return answer.inspect_err(|refusal| sender.trace.note_refusal(refusal)),
         }
         tokio::time::sleep(Duration::from_millis(LEADER_POLL_INTERVAL_MS)).await;
         waited_ms += LEADER_POLL_INTERVAL_MS;
@@ -122,5 +122,9 @@ pub(super) async fn begin(
         drop(place);
         error.into()
     });
-    Ok(until(call(etcd, caller, requests).await?, end).boxed())
+    let (trace, of_requests) = (sender.trace.clone(), sender.trace.clone());
+    trace.note_stream();
+    let requests = requests.inspect_ok(move |message| of_requests.count_message(message.len())).boxed();
+    let responses = call(etcd, caller, requests).await.inspect_err(|refusal| trace.note_refusal(refusal))?;
+    Ok(until(responses, end).inspect_err(move |refusal| trace.count_denial(refusal)).boxed())
 }

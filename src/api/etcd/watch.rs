@@ -30,6 +30,7 @@ use super::outgoing::Outgoing;
 use super::{Caller, Etcd};
 use crate::conditions::Subscription;
 use crate::refusal::Refusal;
+use crate::traffic::OpenWatch;
 
 /// Pause between two checks for idle watches, on a stream that wants progress notifications.
 const CHECK_INTERVAL_MS: u64 = 1_000;
@@ -78,6 +79,7 @@ struct Options {
     range: KeyRange,
     has_fragments: bool,
     _key_memory: OwnedSemaphorePermit,
+    _open: OpenWatch,
 }
 
 pub(super) async fn watch(
@@ -185,8 +187,11 @@ impl Session {
             deletions: !filters(FilterType::Nodelete),
             with_previous: create.prev_kv,
         };
-        self.watches
-            .insert(watch_id, Options { range, has_fragments: create.fragment, _key_memory: key_memory });
+        let _open = self.caller.trace().open_watch(&range.key);
+        self.watches.insert(
+            watch_id,
+            Options { range, has_fragments: create.fragment, _key_memory: key_memory, _open },
+        );
         self.idle_counts.extend(create.progress_notify.then_some((watch_id, 0)));
         let newest = self.changes.add(watch_id, watched, from);
         // A client that reconnects before it has seen an event resumes from this revision.
@@ -208,6 +213,7 @@ impl Session {
     /// Why a watch is not created, if it is not.
     fn refusal(&self, create: &WatchCreateRequest, range: &KeyRange) -> Result<Option<String>, Refusal> {
         let reason = if let Err(denied) = self.etcd.ensure_may_read(&self.caller, range) {
+            self.caller.trace().count_denial(&denied);
             // Clients of Go read the error out of this text.
             let denied = Status::from(denied);
             format!("rpc error: code = {:?} desc = {}", denied.code(), denied.message())

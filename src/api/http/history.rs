@@ -69,6 +69,7 @@ pub(crate) async fn changes(
     let JsonBody { value: form, held: _held } = body;
     let (encoding, query) = (form.encoding, form.into_query()?);
     let (mut caller, range) = (shared.caller(&sender)?, query.range.clone());
+    sender.trace.note_key(&range.key);
     shared.ensure_may_read(&caller, &range)?;
     let (found, share) = shared.service_for("the history of keys")?.past.history(query).await?;
     shared.ensure_may_still_read(&mut caller, &range)?;

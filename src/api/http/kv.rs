@@ -94,6 +94,7 @@ pub(crate) async fn read(
     let is_at_zero = form.revision.take_if(|revision| *revision == 0).is_some();
     let request = form.into_request()?;
     let (mut caller, range) = (shared.caller(&sender)?, request.range());
+    sender.trace.note_key(&range.key);
     shared.ensure_may_read(&caller, &range)?;
     let timer = shared.api.load.gets.begin();
     let reply = if is_at_zero {

@@ -25,6 +25,7 @@ use crate::Shared;
 use crate::auth::authenticate::{Caller, Credentials};
 use crate::error::ApiError;
 use crate::refusal::Refusal;
+use crate::traffic::OpenWatch;
 
 /// Pause after which an idle watch says how far it has come, so that its client finds out when the node is gone.
 const WATCH_IDLE_MS: u64 = 5_000;
@@ -50,6 +51,7 @@ struct EventStream {
     revoked: BoxFuture<'static, ()>,
     has_ended: bool,
     _place: OwnedSemaphorePermit,
+    _open: OpenWatch,
 }
 
 /// Tells changes as they come, one event for each revision. The event's id is the revision.
@@ -83,6 +85,7 @@ pub(crate) async fn watch(
         }
     }
     let _place = shared.stream_place()?;
+    let _open = sender.trace.open_watch(&range.key);
     let mut changes = reader.watch();
     let watched = Watched { range: range.clone(), puts: true, deletions: true, with_previous: form.previous };
     let newest = changes.add(0, watched, from);
@@ -101,6 +104,7 @@ pub(crate) async fn watch(
         revoked,
         has_ended: false,
         _place,
+        _open,
     };
     let events = stream::unfold(events, |mut events| async move { Some((events.next().await?, events)) });
     // A client that has the last id goes on at another member.

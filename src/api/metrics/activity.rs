@@ -5,13 +5,14 @@
 //! `HISTORY_MS`, even if the clock is set.
 
 use std::collections::VecDeque;
-use std::sync::{Mutex, MutexGuard};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 use aspen_model::clock::now_ms;
 use aspen_model::{Activity, ActivitySample};
 
 use super::meter::{Meter, Tally};
+use crate::traffic::Traffic;
 
 /// Time between two samples: short enough for a plot to look live.
 const SAMPLE_INTERVAL_MS: u64 = 2_000;
@@ -24,12 +25,19 @@ const HISTORY_MS: u64 = 10 * 60 * 1_000;
 pub struct Load {
     pub(crate) puts: Meter,
     pub(crate) gets: Meter,
+    /// The load by client and by prefix.
+    pub traffic: Arc<Traffic>,
     samples: Mutex<VecDeque<ActivitySample>>,
 }
 
 impl Default for Load {
     fn default() -> Self {
-        Self { puts: Meter::new("put"), gets: Meter::new("get"), samples: Mutex::default() }
+        Self {
+            puts: Meter::new("put"),
+            gets: Meter::new("get"),
+            traffic: Arc::default(),
+            samples: Mutex::default(),
+        }
     }
 }
 

@@ -87,6 +87,9 @@ impl<T: DeserializeOwned + Send + 'static> FromRequest<Arc<Shared>> for JsonBody
             request.extensions().get::<Credentials>().expect("each request has its credentials").flow();
         let RawBody { bytes, mut held } =
             RawBody::take(&mut request, shared, flow, limits.json_max_bytes()).await?;
+        if let Some(sender) = request.extensions().get::<Credentials>() {
+            sender.trace.note_request_bytes(bytes.len());
+        }
         let count = |json: &[u8]| count_in_json(text::to_utf8(json).as_deref().unwrap_or(json));
         let elements = parse_json(shared, bytes.clone(), count).await?;
         ensure_within_ceiling(elements)?;

@@ -44,7 +44,7 @@ pub(crate) struct SocketOwner {
 pub(crate) struct Ends {
     own: (IpAddr, u16),
     own_inode: u64,
-    other: (IpAddr, u16),
+    pub(crate) other: (IpAddr, u16),
 }
 
 /// A connected socket and its user.

@@ -3,9 +3,10 @@
 use std::sync::Arc;
 
 use aspen_model::clock::whole_second_ms;
-use aspen_model::json::{HistoryQuery, RevisionAtForm, RevisionTimesForm};
+use aspen_model::json::{DuReplyForm, HistoryQuery, KeyName, RevisionAtForm, RevisionTimesForm};
 use aspen_model::{ClusterVersion, KvError, ReplyShare, Revision};
 use aspen_store::mvcc::error::StateError;
+use aspen_store::mvcc::listing::sizes::SizeScan;
 use aspen_store::mvcc::times::NoRevision;
 use aspen_store::state::HistoryPage;
 use tokio::time::Instant;
@@ -93,6 +94,22 @@ impl Past {
         let page = self.in_time(self.state.replica.reader.history(query)).await??;
         let share = reserved.keep(page.bytes);
         Ok((page, share))
+    }
+
+    /// The sizes of the keys of a prefix and of their history, as far as they can be read until a deadline. They include
+    /// all earlier writes, but are not those of one revision.
+    ///
+    /// # Errors
+    /// Those of a read.
+    pub async fn sizes(&self, prefix: &KeyName, until: Instant) -> Result<DuReplyForm, KvError> {
+        self.state.catch_up().await?;
+        let mut scan = SizeScan::new(prefix);
+        loop {
+            scan = self.in_time(Box::pin(self.state.replica.reader.measure_sizes(scan))).await?;
+            if scan.is_done() || Instant::now() >= until {
+                return Ok(scan.finish());
+            }
+        }
     }
 
     async fn in_time<T>(&self, read: impl Future<Output = Result<T, StateError>>) -> Result<T, KvError> {

@@ -6,6 +6,7 @@
 mod count;
 mod encoded;
 mod scan;
+pub mod sizes;
 mod sort;
 #[cfg(test)]
 mod tests;

@@ -13,6 +13,7 @@ use crate::apply::COMPACT_STEP_MAX_RECORDS;
 use crate::mvcc::encoding::{self, Change, Changed, Previous};
 use crate::mvcc::error::StateError;
 use crate::mvcc::head::{self, Head};
+use crate::mvcc::listing::sizes::SizeScan;
 use crate::mvcc::table::Table;
 use crate::mvcc::tables::Tables;
 
@@ -53,6 +54,14 @@ impl StateReader {
         up_to: Revision,
     ) -> Result<(HistoryCursor, u64), StateError> {
         self.state.look_in_task(Turn::Last, move |tables, _| measure(tables, from, up_to)).await
+    }
+
+    /// Runs one step of a measurement of keys and their history.
+    ///
+    /// # Errors
+    /// If the state cannot be read.
+    pub async fn measure_sizes(&self, scan: SizeScan) -> Result<SizeScan, StateError> {
+        self.state.look_in_task(Turn::Last, move |tables, _| scan.step(tables)).await
     }
 
     /// Whether this node has deleted all compacted history.

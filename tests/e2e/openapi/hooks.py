@@ -38,6 +38,9 @@ def filter_case(_context, case):
 def before_call(_context, case, kwargs):
     if case.path == "/watch" and "hooks" not in kwargs:
         kwargs["hooks"] = {"response": _end_when_idle}
+    # A measurement takes up to 20 s.
+    if case.path == "/top" and isinstance(case.body, dict) and isinstance(case.body.get("duration_ms", 0), int):
+        case.body["duration_ms"] = min(case.body.get("duration_ms", 1), 1)
 
 
 def _end_when_idle(response, **_):

@@ -6,16 +6,13 @@ use std::io::{BufRead, BufReader, Write};
 
 use aspen_model::messages::v3electionpb::{LeaderKey, ResignRequest};
 use aspen_model::{CompactionRequest, PutRequest, TxnRequest};
-use bytes::Bytes;
-use http_body_util::Full;
-use hyper::client::conn::http2;
-use hyper_util::rt::{TokioExecutor, TokioIo};
 use prost::Message;
 use serde_json::json;
 
 use super::Guarded;
 use crate::lagging::{stop_entries, three};
 use crate::support::bearer::{headers, post, text};
+use crate::support::grpc_call;
 use crate::support::http::{connect, request};
 use crate::support::node::Node;
 
@@ -83,6 +80,7 @@ fn http_status(node: &Node, token: &str, method: &str, path: &str) -> String {
     let body = match path {
         "/read" => json!({"get": {"key": "a"}}),
         "/write" => json!({"put": {"key": "a", "value": ""}}),
+        "/top" | "/du" => json!({"prefix": "a"}),
         "/leases" => json!({"ttl_s": 60}),
         "/v3/kv/compaction" => json!({"revision": 1}),
         "/v3/kv/txn" => json!({"success": [{"request_put": key}]}),
@@ -111,17 +109,7 @@ async fn grpc_status(node: &Node, token: &str, path: &str) -> String {
         }
         _ => Vec::new(),
     };
-    let length = u32::try_from(message.len()).unwrap().to_be_bytes();
-    let body = Full::<Bytes>::from([&[0], &length[..], &message].concat());
-    let call = hyper::Request::post(format!("http://localhost{path}")).header("token", token);
-    let call = call.header("content-type", "application/grpc").body(body).unwrap();
-    let stream = tokio::net::TcpStream::connect(node.http()).await.unwrap();
-    stream.set_nodelay(true).unwrap();
-    let (mut sender, connection) =
-        http2::handshake(TokioExecutor::new(), TokioIo::new(stream)).await.unwrap();
-    tokio::spawn(connection);
-    let response = sender.send_request(call).await.unwrap();
-    response.headers().get("grpc-status").map_or("0", |status| status.to_str().unwrap()).to_owned()
+    grpc_call::status(node, token, path, &message).await
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -129,7 +129,7 @@ impl Scan {
 
 /// The live keys of a range, merged with its tombstones if those are wanted.
 #[expect(clippy::large_enum_variant, reason = "it lives on the stack for one scan")]
-enum Entries {
+pub(super) enum Entries {
     /// A single key needs no iterator, so it can be found in memory alone.
     One(Option<Entry>),
     Range {
@@ -139,7 +139,7 @@ enum Entries {
 }
 
 impl Entries {
-    fn new(tables: &Tables, range: &KeyRange, with_deleted: bool) -> Result<Self, StateError> {
+    pub(super) fn new(tables: &Tables, range: &KeyRange, with_deleted: bool) -> Result<Self, StateError> {
         if range.is_empty() {
             return Ok(Self::One(None));
         }
@@ -158,7 +158,7 @@ impl Entries {
         }))
     }
 
-    fn next(&mut self) -> Result<Option<Entry>, StateError> {
+    pub(super) fn next(&mut self) -> Result<Option<Entry>, StateError> {
         let (keys, tombstones) = match self {
             Self::One(entry) => return Ok(entry.take()),
             Self::Range { keys, tombstones } => (keys, tombstones),

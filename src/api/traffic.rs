@@ -1,0 +1,107 @@
+//! Who does what: the load by client and by prefix, and the log of slow and denied requests.
+//!
+//! Each request has a trace, in which handlers note its user, key and size. Traces are counted only while a measurement is in
+//! progress, so that each measurement can have a prefix of its own.
+//!
+//! # Invariants
+//! No value, password or token gets here, and nothing here becomes the label of a metric.
+
+mod log;
+mod measurement;
+mod origin;
+pub(crate) mod ranking;
+pub(crate) mod trace;
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+
+use aspen_model::json::{LoadForm, TopForm, TopReplyForm};
+use bytes::Bytes;
+
+use self::log::RequestLog;
+use self::measurement::Measurement;
+use self::origin::Origin;
+use self::trace::Trace;
+
+/// Measurements at a time: all that five members let their clients begin.
+const MEASUREMENTS_MAX_COUNT: usize = 32;
+
+/// Open watches that are counted before other tasks get their turn.
+const WATCHES_STEP_COUNT: usize = 1_000;
+
+/// The requests of one node's clients.
+#[derive(Debug, Default)]
+pub struct Traffic {
+    measurements: Mutex<Vec<Weak<Mutex<Measurement>>>>,
+    /// The open watches, each with its first key.
+    watches: Mutex<BTreeMap<u64, (Arc<Trace>, Bytes)>>,
+    next_watch_id: AtomicU64,
+    slow: RequestLog,
+    denied: RequestLog,
+}
+
+/// Counts as an open watch until it is dropped.
+pub(crate) struct OpenWatch {
+    traffic: Arc<Traffic>,
+    id: u64,
+}
+
+impl Traffic {
+    /// Counts the load for a while. Returns `None` if too many measurements are in progress.
+    pub async fn measure(&self, form: TopForm) -> Option<TopReplyForm> {
+        let measurement = Arc::new(Mutex::new(Measurement::new(form.prefix.clone())));
+        {
+            let mut all = lock(&self.measurements);
+            all.retain(|other| other.strong_count() > 0);
+            if all.len() >= MEASUREMENTS_MAX_COUNT {
+                return None;
+            }
+            all.push(Arc::downgrade(&measurement));
+        }
+        tokio::time::sleep(form.duration()).await;
+        // Requests that end while the watches are counted go to the empty one that stays behind.
+        let mut ended = std::mem::replace(&mut *lock(&measurement), Measurement::new(form.prefix));
+        self.count_watches(&mut ended).await;
+        Some(ended.finish())
+    }
+
+    async fn count_watches(&self, measurement: &mut Measurement) {
+        let mut ids = 0..self.next_watch_id.load(Ordering::Relaxed);
+        let mut load = LoadForm::default();
+        load.watches = 1;
+        while !ids.is_empty() {
+            let rest = ids.clone();
+            ids.start = ids.end;
+            for (id, (trace, key)) in lock(&self.watches).range(rest).take(WATCHES_STEP_COUNT) {
+                measurement.count(&trace.facts().origin, Some(key), load);
+                ids.start = id + 1;
+            }
+            tokio::task::yield_now().await;
+        }
+    }
+
+    fn count(&self, origin: &Origin, key: Option<&[u8]>, load: LoadForm) {
+        lock(&self.measurements).retain(|measurement| {
+            let Some(measurement) = measurement.upgrade() else { return false };
+            lock(&measurement).count(origin, key, load);
+            true
+        });
+    }
+
+    fn open_watch(self: &Arc<Self>, trace: Arc<Trace>, key: Bytes) -> OpenWatch {
+        let id = self.next_watch_id.fetch_add(1, Ordering::Relaxed);
+        lock(&self.watches).insert(id, (trace, key));
+        OpenWatch { traffic: self.clone(), id }
+    }
+}
+
+impl Drop for OpenWatch {
+    fn drop(&mut self) {
+        lock(&self.traffic.watches).remove(&self.id);
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

@@ -1,0 +1,77 @@
+//! Logs requests of one kind at a limited rate.
+//!
+//! The lines have the level info. As warnings, they would let any client displace the node's problems from a support bundle.
+
+use std::sync::Mutex;
+use std::time::{Duration, Instant};
+
+use aspen_model::json::KeyName;
+
+use super::lock;
+use super::origin::{Address, Origin};
+
+/// The time for which the following limits hold.
+const WINDOW_MS: u64 = 10_000;
+
+/// Lines in a window, which is far below the rate at which journald drops a service's lines.
+const LINES_MAX_COUNT: usize = 20;
+
+/// Lines in a window about one address, so that one client does not hide the others.
+const LINES_OF_ADDRESS_MAX_COUNT: usize = 5;
+
+#[derive(Debug, Default)]
+pub(super) struct RequestLog(Mutex<Window>);
+
+#[derive(Debug, Default)]
+struct Window {
+    began: Option<Instant>,
+    logged: Vec<Address>,
+    omitted: u64,
+}
+
+/// What is logged of a request.
+pub(super) struct Line<'a> {
+    pub(super) origin: &'a Origin,
+    pub(super) route: Option<&'a str>,
+    pub(super) key: Option<&'a KeyName>,
+    pub(super) request_bytes: u64,
+    pub(super) response_bytes: Option<u64>,
+    pub(super) status: Option<u16>,
+    pub(super) elapsed: Option<Duration>,
+}
+
+impl RequestLog {
+    #[cold]
+    pub(super) fn write(&self, message: &str, line: &Line<'_>) {
+        let Some(omitted) = lock(&self.0).admit(line.origin.address) else { return };
+        tracing::info!(
+            client = line.origin.client(),
+            user = line.origin.user(),
+            route = line.route,
+            key = line.key.map(|key| key.bytes.escape_ascii().to_string()),
+            request_bytes = line.request_bytes,
+            response_bytes = line.response_bytes,
+            status = line.status,
+            elapsed_ms = line.elapsed.and_then(|elapsed| u64::try_from(elapsed.as_millis()).ok()),
+            omitted = (omitted > 0).then_some(omitted),
+            "{message}"
+        );
+    }
+}
+
+impl Window {
+    /// If a line may be written, returns how many were omitted since the last one.
+    fn admit(&mut self, address: Address) -> Option<u64> {
+        if self.began.is_none_or(|began| began.elapsed() >= Duration::from_millis(WINDOW_MS)) {
+            self.began = Some(Instant::now());
+            self.logged.clear();
+        }
+        let of_address = self.logged.iter().filter(|logged| **logged == address).count();
+        if self.logged.len() >= LINES_MAX_COUNT || of_address >= LINES_OF_ADDRESS_MAX_COUNT {
+            self.omitted += 1;
+            return None;
+        }
+        self.logged.push(address);
+        Some(std::mem::take(&mut self.omitted))
+    }
+}

@@ -1,0 +1,234 @@
+//! What is known of one request, from its arrival to the end of its response.
+//!
+//! The functions that every request calls are not inlined, so that a profile shows what they cost.
+
+use std::net::IpAddr;
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::{Duration, Instant};
+
+use aspen_model::json::{KeyName, LoadForm};
+use aspen_model::request::Op;
+use aspen_model::request_op::Request as OneOf;
+use aspen_model::{AuthError, KvError, Request, TxnRequest};
+use axum::body::{Body, HttpBody};
+use axum::response::Response;
+use bytes::Bytes;
+use http_body_util::BodyExt;
+
+use super::log::Line;
+use super::origin::Origin;
+use super::{OpenWatch, Traffic, lock};
+use crate::refusal::Refusal;
+
+/// Time from which a request is logged as slow. A write between continents takes less.
+const SLOW_MS: u64 = 500;
+
+#[derive(Debug)]
+pub(crate) struct Trace {
+    traffic: Arc<Traffic>,
+    facts: Mutex<Facts>,
+}
+
+#[derive(Debug)]
+pub(super) struct Facts {
+    pub(super) origin: Origin,
+    /// The key, or the prefix that the watches of a stream share. It is a copy, because a slice would keep the value too.
+    key: Option<KeyName>,
+    /// The key of the last check of permissions that has failed.
+    denied_key: Option<KeyName>,
+    request_bytes: u64,
+    response_bytes: Option<u64>,
+    is_denied: bool,
+    is_stream: bool,
+}
+
+/// A request without a response yet. It is counted and logged when it is dropped, so also if its client gives up.
+pub(crate) struct Pending<'a> {
+    trace: &'a Arc<Trace>,
+    route: Option<&'a str>,
+    should_be_fast: bool,
+    began: Instant,
+    /// The status, and the time that the request took.
+    outcome: Option<(u16, Duration)>,
+}
+
+impl Trace {
+    /// A client with neither a TCP address nor a user ID comes through a tunnel.
+    #[inline(never)]
+    pub(crate) fn new(traffic: &Arc<Traffic>, tcp: Option<(IpAddr, u16)>, uid: Option<u32>) -> Arc<Self> {
+        let facts = Facts {
+            origin: Origin::new(tcp, uid),
+            key: None,
+            denied_key: None,
+            request_bytes: 0,
+            response_bytes: None,
+            is_denied: false,
+            is_stream: false,
+        };
+        Arc::new(Self { traffic: traffic.clone(), facts: Mutex::new(facts) })
+    }
+
+    pub(crate) fn begin<'a>(
+        self: &'a Arc<Self>,
+        route: Option<&'a str>,
+        should_be_fast: bool,
+        began: Instant,
+    ) -> Pending<'a> {
+        Pending { trace: self, route, should_be_fast, began, outcome: None }
+    }
+
+    #[inline(never)]
+    pub(crate) fn note_user(&self, kind: &str, name: &[u8]) {
+        self.facts().origin.identify(kind, name);
+    }
+
+    #[inline(never)]
+    pub(crate) fn note_key(&self, key: &[u8]) {
+        match &mut self.facts().key {
+            Some(known) => known.widen_to(key),
+            unknown => *unknown = Some(KeyName::of(key)),
+        }
+    }
+
+    pub(crate) fn note_write(&self, request: &Request) {
+        let key = match &request.op {
+            Some(Op::Put(put)) => Some(&put.key),
+            Some(Op::DeleteRange(delete)) => Some(&delete.key),
+            Some(Op::Txn(txn)) => first_key(txn),
+            _ => None,
+        };
+        if let Some(key) = key {
+            self.note_key(key);
+        }
+    }
+
+    #[inline(never)]
+    pub(crate) fn note_request_bytes(&self, bytes: usize) {
+        self.facts().request_bytes = bytes as u64;
+    }
+
+    /// Notes the length of a response whose body does not declare it.
+    #[inline(never)]
+    pub(crate) fn note_response_bytes(&self, bytes: usize) {
+        self.facts().response_bytes = Some(bytes as u64);
+    }
+
+    pub(crate) fn note_denied_key(&self, key: &[u8]) {
+        self.facts().denied_key = Some(KeyName::of(key));
+    }
+
+    /// etcd reports some denials as invalid arguments, so the status alone does not show them.
+    pub(crate) fn note_refusal(&self, refusal: &Refusal) {
+        self.facts().is_denied = is_denial(refusal);
+    }
+
+    /// A stream may wait for its first message, so it is never slow.
+    pub(crate) fn note_stream(&self) {
+        self.facts().is_stream = true;
+    }
+
+    /// Counts a message that a client has sent in a stream.
+    pub(crate) fn count_message(&self, bytes: usize) {
+        let (mut facts, mut load) = (self.facts(), LoadForm::default());
+        facts.request_bytes = bytes as u64;
+        (load.requests, load.received_bytes) = (1, facts.request_bytes);
+        self.count(&facts, load);
+    }
+
+    /// Counts and logs the refusal of a message in a stream, if it is a denial.
+    pub(crate) fn count_denial(&self, refusal: &Refusal) {
+        if is_denial(refusal) {
+            let (facts, mut load) = (self.facts(), LoadForm::default());
+            let line = facts.line(facts.denied_key.as_ref());
+            load.errors = 1;
+            self.traffic.count(&facts.origin, line.key.map(|key| &key.bytes[..]), load);
+            self.traffic.denied.write("denied a request in a stream", &line);
+        }
+    }
+
+    pub(crate) fn open_watch(self: &Arc<Self>, key: &Bytes) -> OpenWatch {
+        self.note_key(key);
+        self.traffic.open_watch(self.clone(), key.clone())
+    }
+
+    pub(super) fn facts(&self) -> MutexGuard<'_, Facts> {
+        lock(&self.facts)
+    }
+
+    fn count(&self, facts: &Facts, load: LoadForm) {
+        self.traffic.count(&facts.origin, facts.key.as_ref().map(|key| &key.bytes[..]), load);
+    }
+
+    /// A body that is counted while it is sent.
+    fn counted(self: Arc<Self>, body: Body) -> Body {
+        Body::new(body.map_frame(move |frame| {
+            let mut load = LoadForm::default();
+            load.sent_bytes = frame.data_ref().map_or(0, Bytes::len) as u64;
+            self.count(&self.facts(), load);
+            frame
+        }))
+    }
+}
+
+impl Facts {
+    fn line<'a>(&'a self, key: Option<&'a KeyName>) -> Line<'a> {
+        let Self { ref origin, request_bytes, response_bytes, .. } = *self;
+        Line { origin, key, request_bytes, response_bytes, route: None, status: None, elapsed: None }
+    }
+}
+
+impl Pending<'_> {
+    #[inline(never)]
+    pub(crate) fn note_response(&mut self, status: u16, elapsed: Duration, response: &mut Response) {
+        self.outcome = Some((status, elapsed));
+        let (mut facts, body) = (self.trace.facts(), response.body_mut());
+        facts.response_bytes = facts.response_bytes.or_else(|| body.size_hint().exact());
+        if facts.response_bytes.is_none() {
+            *body = self.trace.clone().counted(std::mem::take(body));
+        }
+    }
+}
+
+impl Drop for Pending<'_> {
+    #[inline(never)]
+    fn drop(&mut self) {
+        let (status, elapsed) = self.outcome.unzip();
+        let elapsed = elapsed.unwrap_or_else(|| self.began.elapsed());
+        let (facts, mut load) = (self.trace.facts(), LoadForm::default());
+        load.requests = 1;
+        load.errors = status.is_none_or(|status| status >= 400).into();
+        load.received_bytes = if facts.is_stream { 0 } else { facts.request_bytes };
+        load.sent_bytes = facts.response_bytes.unwrap_or(0);
+        self.trace.count(&facts, load);
+
+        let (traffic, key) = (&self.trace.traffic, facts.key.as_ref());
+        let line = |key| Line { route: self.route, status, elapsed: Some(elapsed), ..facts.line(key) };
+        if facts.is_denied || matches!(status, Some(401 | 403)) {
+            traffic.denied.write("denied a request", &line(facts.denied_key.as_ref().or(key)));
+        } else if elapsed >= Duration::from_millis(SLOW_MS) && !facts.is_stream && self.should_be_fast {
+            let message = if status.is_some() {
+                "a request was slow"
+            } else {
+                "a request was slow, and its client gave up"
+            };
+            traffic.slow.write(message, &line(key));
+        }
+    }
+}
+
+fn is_denial(refusal: &Refusal) -> bool {
+    use AuthError::{BadPassword, BadToken, ClientDenied, Denied, NoUser, NotAdmitted};
+    let Refusal::Kv(KvError::Auth(error)) = refusal else { return false };
+    matches!(error, NoUser | BadToken | BadPassword | NotAdmitted | Denied | ClientDenied { .. })
+}
+
+/// The key of a transaction's first operation, or else of its first comparison.
+fn first_key(txn: &TxnRequest) -> Option<&Bytes> {
+    match txn.success.first().or(txn.failure.first()).and_then(|op| op.request.as_ref()) {
+        Some(OneOf::RequestRange(range)) => Some(&range.key),
+        Some(OneOf::RequestPut(put)) => Some(&put.key),
+        Some(OneOf::RequestDeleteRange(delete)) => Some(&delete.key),
+        Some(OneOf::RequestTxn(inner)) => first_key(inner),
+        None => txn.compare.first().map(|compare| &compare.key),
+    }
+}

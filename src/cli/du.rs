@@ -1,0 +1,69 @@
+//! `aspen du`: the sizes of prefixes, and the largest keys.
+
+use aspen_client::KvClient;
+use aspen_model::json::{DuForm, DuReplyForm, SizeForm};
+use bytesize::ByteSize;
+
+use crate::args::DuArgs;
+use crate::error::{CliError, Exit};
+use crate::output::{Terminal, readable};
+
+pub(super) async fn run(
+    client: &KvClient,
+    terminal: &mut Terminal<'_>,
+    json: bool,
+    args: DuArgs,
+) -> Result<Exit, CliError> {
+    let mut form = DuForm::default();
+    form.prefix.bytes = args.prefix.unwrap_or_default().into_encoded_bytes();
+    let mut reply = client.du(&form).await?;
+    reply.prefixes.truncate(args.limit);
+    reply.largest_keys.truncate(args.limit);
+    if json {
+        terminal.json(&reply)?;
+    } else {
+        print(terminal, &reply)?;
+    }
+    Ok(Exit::Done)
+}
+
+fn print(terminal: &mut Terminal<'_>, reply: &DuReplyForm) -> Result<(), CliError> {
+    let prefixes = reply.prefixes.iter().map(|size| {
+        let is_ungrouped = size.name == reply.total.name;
+        prefix_row(
+            if is_ungrouped { "(keys at this level)".to_owned() } else { readable(&size.name.bytes) },
+            size,
+        )
+    });
+    let total = prefix_row("(total)".to_owned(), &reply.total);
+    terminal.table(&["PREFIX", "KEYS", "SIZE", "OLD VERSIONS", "HISTORY"], prefixes.chain([total]))?;
+    if !reply.largest_keys.is_empty() {
+        terminal.line("")?;
+        terminal.table(
+            &["LARGEST KEYS", "SIZE", "OLD VERSIONS", "HISTORY"],
+            reply.largest_keys.iter().map(key_row),
+        )?;
+    }
+    if let Some(key) = &reply.stopped_at {
+        let key = readable(&key.bytes);
+        terminal.note_with_keys(&format!(
+            "the time ran out, so the keys from '{key}' on are not counted: use a longer prefix"
+        ));
+    }
+    Ok(())
+}
+
+fn prefix_row(name: String, size: &SizeForm) -> Vec<String> {
+    let [bytes, history] = [size.bytes, size.history_bytes].map(|bytes| ByteSize(bytes).to_string());
+    vec![name, size.keys.to_string(), bytes, size.history_versions.to_string(), history]
+}
+
+fn key_row(size: &SizeForm) -> Vec<String> {
+    let bytes = if size.keys == 0 { "deleted".to_owned() } else { ByteSize(size.bytes).to_string() };
+    vec![
+        readable(&size.name.bytes),
+        bytes,
+        size.history_versions.to_string(),
+        ByteSize(size.history_bytes).to_string(),
+    ]
+}

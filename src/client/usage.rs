@@ -1,0 +1,23 @@
+//! What causes the cluster's load, and what takes its space.
+
+use aspen_model::json::{DuForm, DuReplyForm, TopForm, TopReplyForm};
+
+use super::{ClientError, KvClient, to_json};
+
+impl KvClient {
+    /// Has all members count their load for a while, by client and by prefix. It needs no quorum.
+    ///
+    /// # Errors
+    /// See [`ClientError`]. It needs the permission to read the prefix.
+    pub async fn top(&self, form: &TopForm) -> Result<TopReplyForm, ClientError> {
+        self.post_slow("/top".to_owned(), to_json(form)).await
+    }
+
+    /// The sizes of the keys of a prefix and of their history. The node reads all of them.
+    ///
+    /// # Errors
+    /// See [`ClientError`]. It needs the permission to read the prefix.
+    pub async fn du(&self, form: &DuForm) -> Result<DuReplyForm, ClientError> {
+        self.post_slow("/du".to_owned(), to_json(form)).await
+    }
+}

@@ -1,0 +1,52 @@
+//! `POST /du`: the sizes of keys and of their history.
+
+use serde::{Deserialize, Serialize};
+
+use super::KeyName;
+
+/// What to measure.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+#[non_exhaustive]
+pub struct DuForm {
+    /// The keys with this prefix.
+    pub prefix: KeyName,
+}
+
+/// The sizes below a prefix. Each list has only its largest rows, history included, the largest first.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct DuReplyForm {
+    /// All keys, including those of rows which are left out.
+    pub total: SizeForm,
+    /// By next path segment.
+    pub prefixes: Vec<SizeForm>,
+    /// Single keys, including deleted ones that have a history.
+    pub largest_keys: Vec<SizeForm>,
+    /// Present if the time ran out. This key and those after it are not counted.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub stopped_at: Option<KeyName>,
+}
+
+/// The size of a prefix or a key. Bytes are those of keys and values before compression.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct SizeForm {
+    /// The prefix or the key.
+    pub name: KeyName,
+    /// Keys that exist.
+    pub keys: u64,
+    /// Their bytes.
+    pub bytes: u64,
+    /// Earlier versions and deletions that are not compacted.
+    pub history_versions: u64,
+    /// Their bytes.
+    pub history_bytes: u64,
+}
+
+impl SizeForm {
+    /// An empty row for a prefix or a key.
+    pub fn new(name: &[u8]) -> Self {
+        Self { name: KeyName::of(name), ..Self::default() }
+    }
+}

@@ -1,0 +1,74 @@
+//! Keys and prefixes as `POST /top` and `POST /du` name and group them.
+
+use data_encoding::BASE64;
+use serde::{Deserialize, Serialize};
+
+/// Bytes of a key that a report or a log line has. Kubernetes' longest keys are shorter.
+const NAME_MAX_BYTES: usize = 512;
+
+/// A prefix, or the start of a key. In JSON it is a string, or `{"base64": ...}` if it is not UTF-8.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(try_from = "Written", into = "Written")]
+#[non_exhaustive]
+pub struct KeyName {
+    /// The bytes. A node refuses more than 512.
+    pub bytes: Vec<u8>,
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(untagged, deny_unknown_fields, expecting = "expected a string, or an object with the field base64")]
+enum Written {
+    Text(String),
+    Binary { base64: String },
+}
+
+impl KeyName {
+    /// The first 512 bytes of a key.
+    pub fn of(key: &[u8]) -> Self {
+        Self { bytes: key[..key.len().min(NAME_MAX_BYTES)].to_vec() }
+    }
+
+    /// The group of a key below this prefix: the key up to the slash that ends its next path segment. Keys without such a
+    /// slash form one group, which is the prefix itself.
+    pub fn group_of<'k>(&'k self, key: &'k [u8]) -> &'k [u8] {
+        // A slash right after the prefix begins the segment, as in `/registry/`.
+        let start = self.bytes.len() + 1;
+        let rest = key.get(start..key.len().min(NAME_MAX_BYTES)).unwrap_or_default();
+        rest.iter().position(|byte| *byte == b'/').map_or(&self.bytes, |slash| &key[..=start + slash])
+    }
+
+    /// Shortens it to the prefix that it shares with a key.
+    pub fn widen_to(&mut self, key: &[u8]) {
+        if !key.starts_with(&self.bytes) {
+            let shared = self.bytes.iter().zip(key).take_while(|(own, other)| own == other).count();
+            let length = str::from_utf8(&self.bytes).map_or(shared, |text| text.floor_char_boundary(shared));
+            self.bytes.truncate(length);
+        }
+    }
+}
+
+impl From<KeyName> for Written {
+    fn from(name: KeyName) -> Self {
+        match String::from_utf8(name.bytes) {
+            Ok(text) => Self::Text(text),
+            Err(error) => Self::Binary { base64: BASE64.encode(error.as_bytes()) },
+        }
+    }
+}
+
+impl TryFrom<Written> for KeyName {
+    type Error = String;
+
+    fn try_from(written: Written) -> Result<Self, String> {
+        let bytes = match written {
+            Written::Text(text) => text.into_bytes(),
+            Written::Binary { base64 } => {
+                BASE64.decode(base64.as_bytes()).map_err(|error| error.to_string())?
+            }
+        };
+        if bytes.len() > NAME_MAX_BYTES {
+            return Err(format!("the prefix has more than {NAME_MAX_BYTES} bytes"));
+        }
+        Ok(Self { bytes })
+    }
+}

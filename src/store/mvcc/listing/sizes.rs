@@ -1,0 +1,155 @@
+//! Adds up the sizes of the keys of a prefix and of their history, in steps.
+//!
+//! # Invariants
+//! - No view of the state is held between steps, so each key counts as it is when the scan reaches it.
+//! - The memory does not depend on the number of keys. The keys of a group are adjacent, so every row is exact.
+
+use aspen_model::json::{DuReplyForm, KeyName, SizeForm};
+use aspen_model::{KeyRange, Revision, next_key};
+use bytes::Bytes;
+
+use super::scan::Entries;
+use crate::mvcc::encoding::Previous;
+use crate::mvcc::error::StateError;
+use crate::mvcc::head::Head;
+use crate::mvcc::table::Table;
+use crate::mvcc::tables::Tables;
+use crate::mvcc::value::open_change;
+
+/// Rows of each list. A longer prefix shows more detail.
+const ROWS_MAX_COUNT: usize = 200;
+
+/// Bytes after which a step ends. It takes a few milliseconds.
+const STEP_MAX_BYTES: usize = 1024 * 1024;
+
+/// What the lookup of a row counts for in a step.
+const LOOKUP_BYTES: usize = 1024;
+
+/// A measurement in progress.
+pub struct SizeScan {
+    /// The keys that are not begun, until the scan is done.
+    rest: Option<KeyRange>,
+    /// The key in whose history the last step has ended.
+    paused: Option<Versions>,
+    /// The group of the last key.
+    group: SizeForm,
+    /// The keys without a further path segment, which lie between the groups.
+    ungrouped: SizeForm,
+    reply: DuReplyForm,
+}
+
+/// The versions of one key, from the newest to the oldest.
+struct Versions {
+    key: Bytes,
+    next: Previous,
+    size: SizeForm,
+}
+
+impl SizeScan {
+    /// Begins at the first key of a prefix.
+    pub fn new(prefix: &KeyName) -> Self {
+        let (empty, mut reply) = (SizeForm::new(&prefix.bytes), DuReplyForm::default());
+        reply.total = empty.clone();
+        let rest = Some(KeyRange::prefix(prefix.bytes.clone()));
+        Self { rest, paused: None, group: empty.clone(), ungrouped: empty, reply }
+    }
+
+    /// Whether all keys are counted.
+    pub fn is_done(&self) -> bool {
+        self.rest.is_none()
+    }
+
+    /// The sizes so far.
+    pub fn finish(mut self) -> DuReplyForm {
+        rank(&mut self.reply.prefixes, self.group);
+        rank(&mut self.reply.prefixes, self.ungrouped);
+        self.reply.stopped_at = self.paused.map(|versions| versions.size.name);
+        self.reply
+    }
+
+    pub(crate) fn step(mut self, tables: &Tables) -> Result<Self, StateError> {
+        let Some(rest) = self.rest.take() else { return Ok(self) };
+        let compacted = Head::load(tables)?.revisions.compacted;
+        let (mut entries, mut read_bytes) = (Entries::new(tables, &rest, true)?, 0);
+        loop {
+            let mut versions = match self.paused.take() {
+                Some(paused) => paused,
+                None => {
+                    let Some((key, _, next)) = entries.next()? else { return Ok(self) };
+                    Versions { key: Bytes::copy_from_slice(&key), next, size: SizeForm::new(&key) }
+                }
+            };
+            while versions.next != Previous::None {
+                if read_bytes >= STEP_MAX_BYTES {
+                    self.rest = Some(KeyRange { key: next_key(&versions.key), ..rest });
+                    self.paused = Some(versions);
+                    return Ok(self);
+                }
+                read_bytes += LOOKUP_BYTES + versions.count_next(tables, compacted)?;
+            }
+            self.count(versions.size);
+        }
+    }
+
+    fn count(&mut self, key: SizeForm) {
+        let group = self.reply.total.name.group_of(&key.name.bytes);
+        if group == self.ungrouped.name.bytes {
+            add(&mut self.ungrouped, &key);
+        } else {
+            if group != self.group.name.bytes {
+                rank(&mut self.reply.prefixes, std::mem::replace(&mut self.group, SizeForm::new(group)));
+            }
+            add(&mut self.group, &key);
+        }
+        add(&mut self.reply.total, &key);
+        rank(&mut self.reply.largest_keys, key);
+    }
+}
+
+impl Versions {
+    /// Counts one version, and returns the bytes that it has read.
+    fn count_next(&mut self, tables: &Tables, compacted: Revision) -> Result<usize, StateError> {
+        let at = match std::mem::replace(&mut self.next, Previous::None) {
+            Previous::Put(at) => at,
+            Previous::Deleted(at) if at.revision > compacted => at,
+            Previous::Deleted(_) | Previous::None => return Ok(0),
+        };
+        // A compaction or a restore may have removed the row since the last step.
+        let Some(row) = tables.get(Table::Changes, &at.to_key())? else { return Ok(0) };
+        let (changed, value) = open_change(&at.to_key(), &row)?;
+        if changed.key != &self.key[..] {
+            return Ok(row.len());
+        }
+        let bytes = (self.key.len() + value.len()) as u64;
+        let is_newest = weight(&self.size) == 0;
+        if is_newest && changed.live.is_some() {
+            (self.size.keys, self.size.bytes) = (1, bytes);
+        } else {
+            self.size.history_versions += 1;
+            self.size.history_bytes += bytes;
+        }
+        if at.revision > compacted {
+            self.next = changed.previous;
+        }
+        Ok(row.len())
+    }
+}
+
+fn add(sum: &mut SizeForm, part: &SizeForm) {
+    sum.keys += part.keys;
+    sum.bytes += part.bytes;
+    sum.history_versions += part.history_versions;
+    sum.history_bytes += part.history_bytes;
+}
+
+fn weight(size: &SizeForm) -> u64 {
+    size.bytes + size.history_bytes
+}
+
+/// Inserts a row into a sorted list of the largest ones.
+fn rank(largest: &mut Vec<SizeForm>, row: SizeForm) {
+    if weight(&row) > 0 {
+        largest.insert(largest.partition_point(|other| weight(other) >= weight(&row)), row);
+        largest.truncate(ROWS_MAX_COUNT);
+    }
+}
