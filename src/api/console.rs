@@ -47,7 +47,7 @@ static FILES: &[File] = files! {
         "activity.js", "api.js", "audit.js", "backup.js", "bytes.js", "clients.js", "cluster.js",
         "diagram.js", "dialogs.js", "doctor.js", "dom.js", "format.js", "key-detail.js", "key-history.js",
         "key-list.js", "keys.js", "leases.js", "locks.js", "main.js", "plot.js", "poll.js", "roles.js",
-        "sign-in.js", "store.js", "tickets.js", "users.js", "value-editor.js", "widgets.js";
+        "sign-in.js", "store.js", "tickets.js", "usage.js", "users.js", "value-editor.js", "widgets.js";
 };
 
 pub(crate) async fn page() -> Response {

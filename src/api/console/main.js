@@ -16,6 +16,7 @@ import { locksPage } from "./locks.js";
 import { poll } from "./poll.js";
 import { signInPage } from "./sign-in.js";
 import { ticketsPage } from "./tickets.js";
+import { loadPage, spacePage } from "./usage.js";
 import { usersPage } from "./users.js";
 import { badge, button, notice, problem, prose } from "./widgets.js";
 
@@ -28,6 +29,8 @@ const PAGES = [
   ["keys", "Keys", keysPage, "M3 16a5 5 0 1 0 10 0 5 5 0 1 0-10 0M12 12l8-8M17 7l3 3"],
   ["leases", "Leases", leasesPage, "M3 12a9 9 0 1 0 18 0 9 9 0 1 0-18 0M12 7v5l3 2"],
   ["locks", "Locks and elections", locksPage, "M5 11h14v10H5zM8 11V7a4 4 0 0 1 8 0v4"],
+  ["load", "Load", loadPage, "M2 12h5l3-8 4 16 3-8h5"],
+  ["space", "Space", spacePage, "M3 12a9 9 0 1 0 18 0 9 9 0 1 0-18 0M12 3v9h9"],
   ["users", "Users and roles", usersPage, "M8 7a4 4 0 1 0 8 0 4 4 0 1 0-8 0M4 21c0-8 16-8 16 0"],
   ["clients", "Clients", clientsPage, "M4 5h16v11H4zM2 20h20"],
   ["tickets", "Join tickets", ticketsPage, "M3 6h18v4a2 2 0 0 0 0 4v4H3v-4a2 2 0 0 0 0-4zM14 10v4"],

@@ -11,6 +11,7 @@ import administration
 import cluster
 import keys
 import leases
+import usage
 from nodes import start_cluster
 from person import Person
 
@@ -26,6 +27,8 @@ SCENARIOS = [
     (keys.history_ends_at_the_compaction, "status of 410"),
     (leases.large_lease_ids_stay_exact, None),
     (leases.locks_and_elections_show_their_queues, None),
+    (usage.load_of_another_member_is_shown, None),
+    (usage.space_leads_to_the_largest_key, None),
     (administration.ticket_is_created_copied_and_revoked, None),
     (administration.backup_is_downloaded_whole, None),
     (access.client_has_its_own_rights_until_it_is_revoked, "status of 40[13]"),
