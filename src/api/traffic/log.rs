@@ -44,12 +44,14 @@ impl RequestLog {
     #[cold]
     pub(super) fn write(&self, message: &str, line: &Line<'_>) {
         let Some(omitted) = lock(&self.0).admit(line.origin.address) else { return };
+        // The size would reveal the length of a password.
+        let may_have_password = line.route.is_some_and(|route| route.to_lowercase().contains("auth/"));
         tracing::info!(
             client = line.origin.client(),
             user = line.origin.user(),
             route = line.route,
             key = line.key.map(|key| key.bytes.escape_ascii().to_string()),
-            request_bytes = line.request_bytes,
+            request_bytes = (!may_have_password).then_some(line.request_bytes),
             response_bytes = line.response_bytes,
             status = line.status,
             elapsed_ms = line.elapsed.and_then(|elapsed| u64::try_from(elapsed.as_millis()).ok()),
