@@ -150,7 +150,7 @@ pub const HTTP_HEADER_TIMEOUT_MS: u64 = 10_000;
 pub const HTTP_BODY_MAX_BYTES: usize = 6 * 1024 * 1024;
 
 /// Bytes of client requests that a node holds at a time, half for small ones and half for large ones. Further requests
-/// wait. A slow cluster must be able to commit the large ones within [`REQUEST_TIMEOUT_MS`].
+/// wait.
 pub const CLIENT_REQUESTS_MAX_BYTES: usize = 128 * 1024 * 1024;
 
 /// Client requests that a node works on at a time, separately on its client port and from each other node.
