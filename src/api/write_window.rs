@@ -25,6 +25,7 @@ use tokio::time::Instant;
 
 use self::sizing::{Sample, Sizing, WRITE_WINDOW_MIN_BYTES};
 use crate::Shared;
+use crate::auth::authenticate::Credentials;
 use crate::fair_queue::{FairQueue, Flow, Permit};
 
 /// Pause between two checks for a leader by a write that waits. Thousands may wait.
@@ -101,7 +102,7 @@ impl Window {
 /// Passes a request to `write` when its connection has its turn.
 pub(crate) async fn write_in_turn<T: Send + 'static, F>(
     shared: &Arc<Shared>,
-    flow: Flow,
+    sender: &Credentials,
     request: Request,
     write: impl FnOnce(Request) -> F + Send + 'static,
 ) -> Result<T, KvError>
@@ -118,7 +119,10 @@ where
             return window.measure(bytes, || write(request)).await;
         }
         Some(permit) => permit,
-        None => window.await_turn(service, flow, bytes, shared.bounds.wait()).boxed().await?,
+        None => {
+            let left = shared.bounds.wait().saturating_sub(sender.arrived.elapsed());
+            window.await_turn(service, sender.flow(), bytes, left).boxed().await?
+        }
     };
     let owner = shared.clone();
     let rest = Box::pin(async move {

@@ -25,6 +25,8 @@ pub(crate) struct Credentials {
     /// When the token arrived. A user's token must be unexpired then, and not later: streams and waiting locks identify
     /// their sender again after each change of users, and outlive the token.
     arrived_at_ms: u64,
+    /// The waits of a write count from here, so that they leave it its deadline within the time for a request.
+    pub(crate) arrived: tokio::time::Instant,
     pub(crate) connection: Arc<Connection>,
     pub(crate) trace: Arc<Trace>,
     /// The header by which a proxy shows.
@@ -50,6 +52,7 @@ impl Credentials {
         let socket = &connection.caller;
         Self {
             arrived_at_ms: if token.is_some() { api.access.now_ms() } else { 0 },
+            arrived: tokio::time::Instant::now(),
             token,
             trace: Trace::new(
                 &api.load.traffic,

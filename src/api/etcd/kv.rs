@@ -59,7 +59,7 @@ impl Etcd {
         let meter = if only_reads { &self.api.load.gets } else { &self.api.load.puts };
         let (kv, timer) = (self.service()?.kv.clone(), meter.begin());
         let write = |request| async move { kv.change_keys(request).await };
-        let answer = timer.end(write_in_turn(&self.0, caller.credentials().flow(), request, write).await)?;
+        let answer = timer.end(write_in_turn(&self.0, caller.credentials(), request, write).await)?;
         // The permissions of a write are checked again when it is applied. A read is not applied.
         if only_reads {
             self.ensure_current(caller)?;

@@ -49,9 +49,9 @@ async fn run_write(
             request.session.is_none() && matches!(&request.op, Some(Op::Txn(txn)) if txn.only_reads());
         let timer = if is_read { etcd.api.load.gets.begin() } else { etcd.api.load.puts.begin() };
         let is_compaction = matches!(request.op, Some(Op::Compaction(_)));
-        let (kv, flow) = (etcd.api.kv.clone(), caller.credentials().flow());
+        let (kv, sender) = (etcd.api.kv.clone(), caller.credentials());
         let write = |request| async move { kv.write(request).await };
-        let written = match timer.end(write_in_turn(&etcd.0, flow, caller.stamp(request), write).await) {
+        let written = match timer.end(write_in_turn(&etcd.0, sender, caller.stamp(request), write).await) {
             Err(KvError::Compacted { .. }) if is_compaction => Box::pin(already_compacted(&etcd)).await?,
             written => written?,
         };
