@@ -8,7 +8,7 @@ use aspen_model::{KeyRange, KvError, ReplyShare, limits};
 use axum::Extension;
 use axum::extract::State;
 use axum::response::Response;
-use tokio::sync::Semaphore;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
 
 use super::kv::page;
@@ -29,13 +29,13 @@ const _: () = assert!(SIZES_TIMEOUT_MS + limits::REQUEST_TIMEOUT_MS < limits::HT
 
 /// Further measurements wait, within the time for a request.
 pub(crate) struct Turns {
-    root: Semaphore,
-    others: Semaphore,
+    root: Arc<Semaphore>,
+    others: Arc<Semaphore>,
 }
 
 impl Default for Turns {
     fn default() -> Self {
-        Self { root: Semaphore::new(TURNS_MAX_COUNT), others: Semaphore::new(TURNS_MAX_COUNT) }
+        Self { root: Semaphore::new(TURNS_MAX_COUNT).into(), others: Semaphore::new(TURNS_MAX_COUNT).into() }
     }
 }
 
@@ -47,7 +47,15 @@ pub(crate) async fn top(
 ) -> Result<Response, ApiError> {
     drop(held);
     shared.service_for("the load by client")?;
-    let members = measure(&shared, &sender, &form.prefix, shared.api.agents.measure_load(&form)).await?;
+    let (agents, asked) = (shared.api.agents.clone(), form.clone());
+    // The members count to the end even if the caller goes, so the turn must last as long.
+    let counting = |turn| {
+        tokio::spawn(async move {
+            let _turn = turn;
+            agents.measure_load(&asked).await
+        })
+    };
+    let members = measure(&shared, &sender, &form.prefix, counting).await?.map_err(|_| ApiError::Panicked)?;
     if members.is_empty() {
         return Err(KvError::NotInitialized.into());
     }
@@ -73,22 +81,26 @@ pub(crate) async fn du(
     drop(held);
     let until = Instant::now() + Duration::from_millis(SIZES_TIMEOUT_MS);
     let sizes = Box::pin(shared.service_for("the sizes of prefixes")?.past.sizes(&form.prefix, until));
+    let sizes = |turn| async move {
+        let _turn = turn;
+        sizes.await
+    };
     Ok(page(&measure(&shared, &sender, &form.prefix, sizes).await??, ReplyShare::default()))
 }
 
 /// Runs a measurement in its turn, if the sender may read the prefix before and after it.
-async fn measure<T>(
+async fn measure<T, F: Future<Output = T>>(
     shared: &Shared,
     sender: &Credentials,
     prefix: &KeyName,
-    measurement: impl Future<Output = T>,
+    measurement: impl FnOnce(OwnedSemaphorePermit) -> F,
 ) -> Result<T, ApiError> {
     let (mut caller, range) = (shared.caller(sender)?, KeyRange::prefix(prefix.bytes.clone()));
     shared.ensure_may_read(&caller, &range)?;
     let Turns { root, others } = &shared.usage_turns;
     let turns = if caller.ensure_root().is_ok() { root } else { others };
-    let _turn = turns.acquire().await.expect("the semaphore is never closed");
-    let measured = measurement.await;
+    let turn = turns.clone().acquire_owned().await.expect("the semaphore is never closed");
+    let measured = measurement(turn).await;
     shared.ensure_may_still_read(&mut caller, &range)?;
     Ok(measured)
 }
