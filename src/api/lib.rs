@@ -15,6 +15,9 @@
 //!   which wait for other clients, logins, and defragmentation.
 //! * Connections are bounded in number and in each of their waits; see [`serve`].
 
+// The future of a write is not boxed, and is nested too deeply for the default.
+#![recursion_limit = "256"]
+
 mod auth;
 pub mod client_url;
 mod client_urls;
