@@ -260,7 +260,7 @@ pub enum Command {
     /// Replace all keys with those of a backup, or put some keys back from a backup or the history
     #[command(after_help = RESTORE_HELP)]
     Restore(RestoreArgs),
-    /// Print the keys of a prefix as JSON, for editing and for `aspen import --file`
+    /// Print the keys of a prefix as JSON, for editing and for `aspen import --file FILE`
     #[command(after_help = EXPORT_HELP)]
     Export(ExportArgs),
     /// Copy the keys, revisions, leases and roles of a running etcd, then mirror its changes until interrupted; or import

@@ -101,7 +101,7 @@ fn newer_backup(
         Err(_) if name.time_ms() <= end.time_ms => return Ok(None),
         Err(error) => {
             notes(
-                "the directory's newest backup cannot be read. To use an older chain, pass its name from `aspen backup --list`",
+                "the directory's newest backup cannot be read. To use an older chain, pass its name from `aspen backup --list DIRECTORY`",
             );
             return Err(error);
         }

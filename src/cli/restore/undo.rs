@@ -162,7 +162,7 @@ async fn carry_out(
 ) -> Result<Exit, CliError> {
     if let Some((first, count)) = &plan.neighbours {
         terminal.note(&format!(
-            "warning: the prefix also matches longer names, so --replace changes {} such as {}. To spare them, end the prefix with /, or use `aspen restore --key KEY`",
+            "warning: the prefix also matches longer names, so --replace changes {} such as {}. To spare them, end the prefix with /, or restore one key with --key",
             key_count(*count),
             readable(first)
         ));
