@@ -179,6 +179,14 @@ pub trait DiskFile: fmt::Debug + Send + Sync {
     /// Where they cannot be written; some may have been.
     fn write_all_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()>;
 
+    /// Extends the file by a range that takes space and reads as zeros. A real disk does not write them.
+    ///
+    /// # Errors
+    /// [`io::ErrorKind::Unsupported`] if the file system has no such call, and those of [`Self::write_all_at`].
+    fn allocate(&self, offset: u64, length: u64) -> io::Result<()> {
+        self.write_all_at(offset, &vec![0; usize::try_from(length).map_err(io::Error::other)?])
+    }
+
     /// Makes what was written durable, though not the file's name.
     ///
     /// # Errors

@@ -190,6 +190,16 @@ impl DiskFile for OpenFile {
         self.file().write_all_at(bytes, offset)
     }
 
+    #[cfg(target_os = "linux")]
+    fn allocate(&self, offset: u64, length: u64) -> io::Result<()> {
+        use rustix::fs::{FallocateFlags, fallocate};
+        use rustix::io::{Errno, retry_on_intr};
+        match retry_on_intr(|| fallocate(self.file(), FallocateFlags::empty(), offset, length)) {
+            Err(Errno::OPNOTSUPP | Errno::INVAL | Errno::PERM) => Err(io::ErrorKind::Unsupported.into()),
+            allocated => Ok(allocated?),
+        }
+    }
+
     fn sync(&self) -> io::Result<()> {
         self.file().sync_all()
     }

@@ -1,7 +1,8 @@
 //! The files of the log as its writer sees them: the segment that it writes to, and the files that wait to become one.
 //!
 //! A file is filled with zeros when it is made, and used again once everything in it was purged. So the length and the
-//! blocks of a file do not change when a write is synced.
+//! blocks of a file do not change when a write is synced. While writes are large, the zeros would cost more than that
+//! saves, so a new file's space is only allocated.
 //!
 //! # Invariants
 //! - A write that does not fit goes to the next segment. Before it, that segment's header is synced, then a `Close`
@@ -44,6 +45,12 @@ const SEGMENT_ROOM_FACTOR: u64 = 8;
 /// Bytes that are filled with zeros and synced at once. A change that comes meanwhile has to wait.
 const FILL_STEP_BYTES: u64 = if IS_TEST { 16 << 10 } else { 256 << 10 };
 
+/// Mean length of the writes from which a new file is allocated instead of filled.
+const LARGE_WRITE_BYTES: u64 = FILL_STEP_BYTES / 2;
+
+/// Writes over which that mean is taken. One value of the largest size among small ones does not reach it.
+const MEAN_WRITES_COUNT: u64 = 16;
+
 /// Purged segments that are kept to be used again. With the default settings the log grows by fewer between two purges. A
 /// new file is written twice: with zeros, and with entries.
 const SPARES_MAX_COUNT: usize = if IS_TEST { 4 } else { 12 };
@@ -63,6 +70,8 @@ pub(super) struct Files {
     current: Arc<Segment>,
     /// Where the next write begins in the current segment.
     at: u64,
+    /// The moving average of the writes' lengths.
+    mean_write_bytes: u64,
     next: Option<Arc<Segment>>,
     /// Segments begun since the last [`Self::take_begun`].
     begun: Vec<Arc<Segment>>,
@@ -163,6 +172,7 @@ impl Files {
             buffer: WriteBuffer::default(),
             current,
             at,
+            mean_write_bytes: 0,
             next: None,
             begun: Vec::new(),
             spares: Vec::new(),
@@ -214,6 +224,8 @@ impl Files {
             }
             // A `Close` record always fits behind it.
             if end + SECTOR_BYTES <= self.current.length {
+                let earlier_bytes = self.mean_write_bytes * (MEAN_WRITES_COUNT - 1);
+                self.mean_write_bytes = (earlier_bytes + end - self.at) / MEAN_WRITES_COUNT;
                 return self.put(end, durability);
             }
             // With the header, the `Start` record and the `Close` record of a new segment.
@@ -336,7 +348,11 @@ impl Files {
         self.unfinished = self.unfinished.take().or_else(|| self.spares.pop());
         if let Some(file) = &mut self.unfinished {
             if file.filled < file.length {
-                return file.fill(need);
+                return if self.mean_write_bytes < LARGE_WRITE_BYTES {
+                    file.fill(need)
+                } else {
+                    file.allocate(need)
+                };
             }
             let header = file.header(self.current.number + 1);
             self.next = Some(Arc::new(file.finish(&*self.disk, &self.dir, header, &self.watcher)?));
@@ -443,6 +459,17 @@ impl Unfinished {
             self.file.sync()?;
         }
         self.filled += step;
+        Ok(())
+    }
+
+    /// Allocates all that is not filled yet, or fills a part if the file system cannot allocate.
+    fn allocate(&mut self, need: Need) -> io::Result<()> {
+        match self.file.allocate(self.filled, self.length - self.filled) {
+            Err(error) if error.kind() == io::ErrorKind::Unsupported => return self.fill(need),
+            allocated => allocated?,
+        }
+        self.file.sync()?;
+        self.filled = self.length;
         Ok(())
     }
 

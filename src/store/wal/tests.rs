@@ -1,6 +1,7 @@
 //! The log on disk: durability, order, damage, and what a reader may see.
 
 mod damage;
+mod large_writes;
 mod model;
 
 use std::path::{Path, PathBuf};
