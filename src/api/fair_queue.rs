@@ -6,6 +6,7 @@
 //! # Invariants
 //! - The permits together stay within the capacity, except that a larger one may be the only one.
 //! - A full queue refuses the request that it would serve last, so one connection cannot lock others out.
+//! - A wait times out only while no permit is released. Later arrivals cannot overtake a request for ever.
 
 #[cfg(test)]
 mod tests;
@@ -15,6 +16,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use tokio::sync::oneshot;
+use tokio::time::{Instant, timeout_at};
 
 /// Identifies a connection for as long as it has requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -54,6 +56,8 @@ struct State {
     /// The finish time of the request that was served last.
     virtual_time: u64,
     arrival_count: u64,
+    /// When a permit was last released while requests waited.
+    released_at: Option<Instant>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -90,14 +94,24 @@ impl FairQueue {
         (state.waiting.is_empty() && state.usage.take(amount)).then(|| Permit { queue: self.clone(), amount })
     }
 
-    /// Waits for a permit. Returns none if the queue is full, or after the timeout.
+    /// Waits for a permit. Returns none if the queue is full, or if no permit is released for `timeout`.
     pub(crate) async fn acquire(&self, flow: Flow, amount: usize, timeout: Duration) -> Option<Permit> {
         if let Some(permit) = self.try_acquire(amount) {
             return Some(permit);
         }
+        Box::pin(self.wait(flow, amount, timeout)).await
+    }
+
+    async fn wait(&self, flow: Flow, amount: usize, timeout: Duration) -> Option<Permit> {
         let (grant, mut granted) = oneshot::channel();
         let _queued = Queued(self, self.change(|state| state.enqueue(Waiter { flow, amount, grant })));
-        Box::pin(tokio::time::timeout(timeout, &mut granted)).await.ok()?.ok()
+        let mut since = Instant::now();
+        loop {
+            match timeout_at(since + timeout, &mut granted).await {
+                Ok(permit) => return permit.ok(),
+                Err(_) => since = self.lock().released_at.filter(|at| *at > since)?,
+            }
+        }
     }
 
     pub(crate) fn usage(&self) -> Usage {
@@ -199,6 +213,9 @@ impl Drop for Permit {
         self.queue.change(|state| {
             state.usage.amount -= self.amount;
             state.usage.permit_count -= 1;
+            if !state.waiting.is_empty() {
+                state.released_at = Some(Instant::now());
+            }
         });
     }
 }

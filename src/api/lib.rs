@@ -6,13 +6,13 @@
 //! has which status. What the JSON means is defined in [`aspen_model::json`].
 //!
 //! # Invariants
-//! * At most [`limits::CLIENT_REQUESTS_MAX_COUNT`] requests are in flight; further ones wait, and connections take turns.
+//! * At most [`limits::CLIENT_REQUESTS_MAX_COUNT`] writes and as many other requests are in flight; further ones take turns.
 //!   Probes and figures are exempt: they must answer when nothing else does. Requests that wait for other clients,
 //!   logins and open streams each have a limit of their own.
 //! * Bodies of requests together take at most [`limits::CLIENT_REQUESTS_MAX_BYTES`], by gRPC too. Short messages in
 //!   streams of gRPC and calls without credentials are exempt. A request also reserves memory for the elements of its lists before it decodes them.
 //! * A request that has its turn begins its reply within [`limits::HTTP_REQUEST_TIMEOUT_MS`], except locks and elections,
-//!   which wait for other clients, logins, and defragmentation.
+//!   which wait for other clients, and defragmentation.
 //! * Connections are bounded in number and in each of their waits; see [`serve`].
 
 // The future of a write is not boxed, and is nested too deeply for the default.
@@ -62,10 +62,10 @@ use self::auth::authenticate::Credentials;
 pub use self::auth::declared::ensure_declared_users;
 use self::auth::login_queue::LoginQueue;
 pub use self::error::PeerError;
-use self::fair_queue::FairQueue;
 pub use self::http::peers::PeerExchange;
 use self::metrics::requests::{RequestFigures, TunnelMetrics};
 use self::middleware::body::BodyMemory;
+use self::middleware::class::ClassQueues;
 use self::middleware::cluster_id::OwnCluster;
 use self::server::connection::Connection;
 pub use self::server::tls::expiry::{CertificateRole, Expiry};
@@ -167,8 +167,8 @@ impl Default for Bounds {
 }
 
 impl Bounds {
-    /// Time that a request waits for its turn or for memory. It ends sooner than the request, so that the error names
-    /// the cause.
+    /// Time that a request waits in a queue that makes no progress. It ends before the requests that block the queue time
+    /// out, which would count as progress.
     fn wait(&self) -> Duration {
         self.request_timeout * 4 / 5
     }
@@ -178,7 +178,7 @@ impl Bounds {
 struct Shared {
     api: ApiState,
     bounds: Bounds,
-    requests: FairQueue,
+    requests: ClassQueues,
     /// Taken by requests that wait for as long as others want, as for a lock.
     waits: Semaphore,
     logins: Arc<Semaphore>,
@@ -243,7 +243,7 @@ impl Api {
             large_calls: Offload::default(),
             api: state,
             bounds,
-            requests: FairQueue::new(bounds.requests_max_count, QUEUED_MAX_COUNT),
+            requests: ClassQueues::new(bounds.requests_max_count, bounds.requests_max_count),
             waits: Semaphore::new(WAITS_MAX_COUNT),
             logins: Arc::new(Semaphore::new(LOGINS_MAX_COUNT)),
             login_queue: LoginQueue::new(),

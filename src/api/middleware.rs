@@ -2,8 +2,10 @@
 //! no handler.
 
 pub(crate) mod body;
+pub(crate) mod class;
 pub(crate) mod cluster_id;
 mod cross_site;
+pub(crate) mod deadline;
 pub(crate) mod reply_budget;
 mod request_id;
 pub(crate) mod stream_limit;
@@ -25,6 +27,7 @@ use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use futures::FutureExt;
 
+use self::class::Class;
 use self::request_id::RequestId;
 use super::Shared;
 use super::error::{ApiError, OwnFault};
@@ -179,8 +182,9 @@ async fn answer<F: Future<Output = Response>>(
             max_count: aspen_access::open_files::connections_max_count(),
         });
     }
+    let class = route.map_or(Class::Other, Class::of);
     let _turn =
-        if is_counted && kind == Kind::Usual { Some(await_turn(shared, sender).await?) } else { None };
+        if is_counted && kind == Kind::Usual { Some(await_turn(shared, class, sender).await?) } else { None };
     let _permit = match kind {
         _ if !is_counted => None,
         Kind::Usual => None,
@@ -201,16 +205,16 @@ async fn answer<F: Future<Output = Response>>(
     let run = pin!(AssertUnwindSafe(handler(request)).catch_unwind());
     let ended = if kind == Kind::Waits {
         tokio::select! {
-            ended = run => Ok(ended),
+            ended = run => Some(ended),
             () = shared.revocation(sender) => return Err(AuthError::NotAdmitted.into()),
         }
     } else {
-        tokio::time::timeout(bound, run).await
+        sender.deadline().limit(bound, run).await
     };
     match ended {
-        Ok(Ok(response)) => Ok(response),
-        Ok(Err(panic)) => Err(panicked(&*panic)),
-        Err(_) => Err(timed_out(bound)),
+        Some(Ok(response)) => Ok(response),
+        Some(Err(panic)) => Err(panicked(&*panic)),
+        None => Err(timed_out(bound)),
     }
 }
 
@@ -301,8 +305,8 @@ fn is_of_etcd(route: &str) -> bool {
 }
 
 /// Waits until fewer requests are in flight than the node takes, and the sender's connection has its turn.
-async fn await_turn(shared: &Shared, sender: &Credentials) -> Result<Permit, KvError> {
-    let turn = shared.requests.acquire(sender.flow(), 1, shared.bounds.wait()).await;
+async fn await_turn(shared: &Shared, class: Class, sender: &Credentials) -> Result<Permit, KvError> {
+    let turn = shared.requests.of(class).acquire(sender.flow(), 1, shared.bounds.wait()).await;
     turn.ok_or(KvError::Overloaded { in_work: shared.bounds.requests_max_count })
 }
 

@@ -14,7 +14,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use aspen_model::request::Op;
-use aspen_model::{KvError, Request, limits};
+use aspen_model::{AuthError, KvError, Request, limits};
 use aspen_raft::forward::SMALL_WRITE_MAX_BYTES;
 use aspen_raft::service::Services;
 use futures::FutureExt;
@@ -26,7 +26,7 @@ use tokio::time::Instant;
 use self::sizing::{Sample, Sizing, WRITE_WINDOW_MIN_BYTES};
 use crate::Shared;
 use crate::auth::authenticate::Credentials;
-use crate::fair_queue::{FairQueue, Flow, Permit};
+use crate::fair_queue::{FairQueue, Permit};
 
 /// Pause between two checks for a leader by a write that waits. Thousands may wait.
 const LEADER_CHECK_INTERVAL_MS: u64 = 500;
@@ -84,17 +84,18 @@ impl Window {
 
     async fn await_turn(
         &self,
+        shared: &Shared,
         service: &Services,
-        flow: Flow,
+        sender: &Credentials,
         bytes: usize,
-        timeout: Duration,
     ) -> Result<Permit, KvError> {
         tokio::select! {
             biased;
-            permit = self.queue.acquire(flow, bytes, timeout) => {
+            permit = self.queue.acquire(sender.flow(), bytes, shared.bounds.wait()) => {
                 permit.ok_or_else(|| KvError::Overloaded { in_work: self.queue.usage().permit_count })
             }
             error = leader_lost(service) => Err(error),
+            () = shared.revocation(sender) => Err(AuthError::NotAdmitted.into()),
         }
     }
 }
@@ -120,8 +121,7 @@ where
         }
         Some(permit) => permit,
         None => {
-            let left = shared.bounds.wait().saturating_sub(sender.arrived.elapsed());
-            window.await_turn(service, sender.flow(), bytes, left).boxed().await?
+            sender.deadline().suspend_for(window.await_turn(shared, service, sender, bytes).boxed()).await?
         }
     };
     let owner = shared.clone();

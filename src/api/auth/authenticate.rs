@@ -9,6 +9,7 @@ use axum::http::{HeaderMap, header};
 
 use super::user_token;
 use crate::fair_queue::Flow;
+use crate::middleware::deadline::Deadline;
 use crate::refusal::Refusal;
 use crate::server::connection::{Channel, Connection};
 use crate::traffic::trace::Trace;
@@ -25,8 +26,6 @@ pub(crate) struct Credentials {
     /// When the token arrived. A user's token must be unexpired then, and not later: streams and waiting locks identify
     /// their sender again after each change of users, and outlive the token.
     arrived_at_ms: u64,
-    /// The waits of a write count from here, so that they leave it its deadline within the time for a request.
-    pub(crate) arrived: tokio::time::Instant,
     pub(crate) connection: Arc<Connection>,
     pub(crate) trace: Arc<Trace>,
     /// The header by which a proxy shows.
@@ -52,7 +51,6 @@ impl Credentials {
         let socket = &connection.caller;
         Self {
             arrived_at_ms: if token.is_some() { api.access.now_ms() } else { 0 },
-            arrived: tokio::time::Instant::now(),
             token,
             trace: Trace::new(
                 &api.load.traffic,
@@ -69,6 +67,10 @@ impl Credentials {
     /// Identifies the sender in queues.
     pub(crate) fn flow(&self) -> Flow {
         Flow::of(&self.connection)
+    }
+
+    pub(crate) fn deadline(&self) -> &Deadline {
+        &self.trace.deadline
     }
 
     pub(crate) fn token(&self) -> Option<&[u8]> {

@@ -38,7 +38,7 @@ pub(super) async fn serve(
     sender: &Credentials,
     mut request: Request,
 ) -> Response {
-    match RawBody::take(&mut request, &etcd, sender.flow(), etcd.request_limits().json_max_bytes()).await {
+    match RawBody::take(&mut request, &etcd, sender, etcd.request_limits().json_max_bytes()).await {
         Ok(RawBody { bytes, held }) => {
             answer(etcd, method.clone(), sender, bytes, Some(held)).await.unwrap_or_else(refused_as_json)
         }

@@ -39,7 +39,7 @@ pub(super) async fn unary(
         let length =
             |begun: &[u8]| framed_bytes(begun).map(|bytes| if begun[0] == 0 { bytes } else { max_bytes });
         let RawBody { bytes, mut held } =
-            RawBody::take_framed(&mut request, &etcd, sender.flow(), max_bytes, length).await?;
+            RawBody::take_framed(&mut request, &etcd, sender, max_bytes, length).await?;
         let message = unframe(&etcd, bytes, max_bytes).await?;
         held.keep(message.len());
         admission::call(&etcd, method, sender, message).await

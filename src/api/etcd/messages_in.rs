@@ -14,6 +14,7 @@ use super::Etcd;
 use super::framing::{Messages, PREFIX_BYTES, SHORT_MAX_BYTES, unframe, unframe_cheaply};
 use crate::fair_queue::Flow;
 use crate::middleware::body::BodyBudget;
+use crate::middleware::class::Class;
 use crate::middleware::reply_budget;
 use crate::refusal::Refusal;
 
@@ -61,7 +62,7 @@ impl Reader {
     async fn next_long(&mut self, bytes: usize, max_bytes: usize) -> Result<Bytes, Refusal> {
         // A compressed message may grow to any length that is allowed.
         let needed = if self.rest[0] == 0 { bytes } else { max_bytes };
-        let mut held = BodyBudget::reserve(&self.etcd, self.flow, needed).await?;
+        let mut held = BodyBudget::reserve(&self.etcd, self.flow, Class::Other, needed).await?;
         self.fill_in_time(bytes).await?;
         let framed = self.rest.slice(..bytes);
         // A slice would keep all of the message.

@@ -5,7 +5,8 @@
 //!   its memory until its connection has its turn, and gives it back when its request ends.
 //! - A body takes all of its memory at once, as soon as its length is known. Bodies that each held a part could wait for
 //!   each other for ever.
-//! - A body arrives within [`Bounds::request_timeout`](crate::Bounds), however long its request may wait then.
+//! - A body arrives within [`Bounds::request_timeout`](crate::Bounds) once it has its memory, however long its request may
+//!   wait then.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -15,7 +16,6 @@ use aspen_client::text;
 use aspen_model::KvError;
 use aspen_model::limits::{self, RequestLimits};
 use aspen_raft::service::reply_memory::{FEW_OPERATIONS_MAX_COUNT, Reserved};
-use aspen_store::runtime::lazy_timeout;
 use axum::body::{Body, Bytes, HttpBody};
 use axum::extract::{FromRequest, Request};
 use axum::http::{HeaderMap, header};
@@ -23,12 +23,13 @@ use bytes::BytesMut;
 use http_body_util::BodyExt;
 use serde::de::DeserializeOwned;
 
+use super::class::{Class, ClassQueues};
 use crate::auth::authenticate::Credentials;
 use crate::elements::{count_in_json, ensure_within_ceiling};
 use crate::error::ApiError;
 use crate::fair_queue::{FairQueue, Flow, Permit};
 use crate::refusal::shortened;
-use crate::{LARGE_WAITING_MAX_COUNT, QUEUED_MAX_COUNT, Shared, middleware};
+use crate::{LARGE_WAITING_MAX_COUNT, Shared, middleware};
 
 /// Bytes of a refused body that are read and discarded, so that the client sees the refusal and not a broken
 /// connection.
@@ -42,14 +43,15 @@ const PARSE_IN_TASK_MAX_COUNT: usize = 2_048;
 
 /// The memory for bodies.
 pub(crate) struct BodyMemory {
-    small: FairQueue,
+    small: ClassQueues,
     large: FairQueue,
 }
 
 impl BodyMemory {
     pub(crate) fn new(max_bytes: usize) -> Self {
         Self {
-            small: FairQueue::new(max_bytes, QUEUED_MAX_COUNT),
+            // Other requests have no values, and hold their memory only for a moment.
+            small: ClassQueues::new(max_bytes - max_bytes / 4, max_bytes / 4),
             large: FairQueue::new(max_bytes, LARGE_WAITING_MAX_COUNT),
         }
     }
@@ -83,17 +85,16 @@ impl<T: DeserializeOwned + Send + 'static> FromRequest<Arc<Shared>> for JsonBody
         // A backup must be restorable whatever the settings of the cluster that made it were.
         let limits =
             if request.uri().path() == "/restore" { RequestLimits::CEILING } else { shared.request_limits() };
-        let flow =
-            request.extensions().get::<Credentials>().expect("each request has its credentials").flow();
+        let sender =
+            request.extensions().get::<Credentials>().expect("each request has its credentials").clone();
         let RawBody { bytes, mut held } =
-            RawBody::take(&mut request, shared, flow, limits.json_max_bytes()).await?;
-        if let Some(sender) = request.extensions().get::<Credentials>() {
-            sender.trace.note_request_bytes(bytes.len());
-        }
+            RawBody::take(&mut request, shared, &sender, limits.json_max_bytes()).await?;
+        sender.trace.note_request_bytes(bytes.len());
         let count = |json: &[u8]| count_in_json(text::to_utf8(json).as_deref().unwrap_or(json));
         let elements = parse_json(shared, bytes.clone(), count).await?;
         ensure_within_ceiling(elements)?;
-        held.elements = shared.replies.reserve_operations(elements).await?;
+        held.elements =
+            sender.deadline().suspend_for(pin!(shared.replies.reserve_operations(elements))).await?;
         held.is_large |= elements > FEW_OPERATIONS_MAX_COUNT;
         let value = parse_json(shared, bytes, |json| text::from_json(json).map_err(shortened)).await?;
         middleware::authorize_again(shared, &request.into_parts().0).await?;
@@ -121,7 +122,7 @@ impl RawBody {
     pub(crate) async fn take(
         request: &mut Request,
         shared: &Shared,
-        flow: Flow,
+        sender: &Credentials,
         max_bytes: usize,
     ) -> Result<Self, ApiError> {
         let announced =
@@ -130,7 +131,7 @@ impl RawBody {
             take_refused(std::mem::take(request)).await;
             return Err(ApiError::BodyTooLarge { max_bytes });
         }
-        let mut body = Self::take_framed(request, shared, flow, max_bytes, |_| announced).await?;
+        let mut body = Self::take_framed(request, shared, sender, max_bytes, |_| announced).await?;
         body.held.keep(body.bytes.len());
         Ok(body)
     }
@@ -139,13 +140,17 @@ impl RawBody {
     pub(crate) async fn take_framed(
         request: &mut Request,
         shared: &Shared,
-        flow: Flow,
+        sender: &Credentials,
         max_bytes: usize,
         length: impl Fn(&[u8]) -> Option<usize>,
     ) -> Result<Self, ApiError> {
         let mut body = std::mem::take(request.body_mut());
         let bound = shared.bounds.request_timeout;
-        let arrived = lazy_timeout(bound, pin!(read(&mut body, max_bytes, length, shared, flow))).await;
+        let class = Class::of(request.uri().path());
+        let arrived = sender
+            .deadline()
+            .limit(bound, pin!(read(&mut body, max_bytes, length, shared, sender, class)))
+            .await;
         match arrived {
             Some(Err(refused @ (ApiError::BodyTooLarge { .. } | ApiError::BodiesFull { .. }))) => {
                 Box::pin(drain(body)).await;
@@ -161,11 +166,16 @@ impl RawBody {
 
 impl BodyBudget {
     /// Takes memory for a body, in turn with other connections' bodies of its size.
-    pub(crate) async fn reserve(shared: &Shared, flow: Flow, bytes: usize) -> Result<Self, ApiError> {
-        let max_bytes = shared.bounds.bodies_max_bytes;
-        let pool = if bytes <= SMALL_MAX_BYTES { &shared.bodies.small } else { &shared.bodies.large };
+    pub(crate) async fn reserve(
+        shared: &Shared,
+        flow: Flow,
+        class: Class,
+        bytes: usize,
+    ) -> Result<Self, ApiError> {
+        let pool =
+            if bytes <= SMALL_MAX_BYTES { shared.bodies.small.of(class) } else { &shared.bodies.large };
         let permit = pool.acquire(flow, bytes, shared.bounds.wait()).await;
-        let permit = permit.ok_or(ApiError::BodiesFull { max_bytes })?;
+        let permit = permit.ok_or_else(|| ApiError::BodiesFull { max_bytes: pool.usage().capacity })?;
         Ok(Self { bytes: permit, elements: None, is_large: bytes > SMALL_MAX_BYTES })
     }
 
@@ -192,7 +202,8 @@ async fn read(
     max_bytes: usize,
     length: impl Fn(&[u8]) -> Option<usize>,
     shared: &Shared,
-    flow: Flow,
+    sender: &Credentials,
+    class: Class,
 ) -> Result<RawBody, ApiError> {
     let mut bytes = Bytes::new();
     let needed = loop {
@@ -206,7 +217,10 @@ async fn read(
     if needed > max_bytes {
         return Err(ApiError::BodyTooLarge { max_bytes });
     }
-    let held = BodyBudget::reserve(shared, flow, needed).await?;
+    let held = sender
+        .deadline()
+        .suspend_for(pin!(BodyBudget::reserve(shared, sender.flow(), class, needed)))
+        .await?;
     while bytes.len() <= needed && read_more(body, &mut bytes).await? {}
     match bytes.len() {
         length if length > max_bytes => Err(ApiError::BodyTooLarge { max_bytes }),

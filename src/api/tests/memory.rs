@@ -75,7 +75,7 @@ fn plain_put(bytes: usize) -> Request<Body> {
 
 #[tokio::test(start_paused = true)]
 async fn body_holds_as_much_memory_as_it_has_bytes_and_the_next_one_waits() {
-    let (router, writes) = beside_writes_of(&[60_000, 60_000, 60_000, 120_000]).await;
+    let (router, writes) = beside_writes_of(&[60_000, 60_000, 10_000, 120_000]).await;
     for (bytes, fits) in [(19_000, true), (21_000, false), (79_000, true), (81_000, false)] {
         assert_eq!(is_served(&router, plain_put(bytes)).await, fits, "{bytes} bytes");
     }
@@ -84,6 +84,46 @@ async fn body_holds_as_much_memory_as_it_has_bytes_and_the_next_one_waits() {
     assert!(!waiting.is_finished());
     writes[3].abort();
     assert_eq!(code(&waiting.await.unwrap().unwrap()), Code::Unimplemented);
+}
+
+#[tokio::test(start_paused = true)]
+async fn request_waits_while_its_queue_moves_and_then_has_all_of_its_time() {
+    let default = Bounds::default();
+    for bounds in [Bounds { bodies_max_bytes: 1_000, ..default }, Bounds { requests_max_count: 1, ..default }]
+    {
+        let store = FakeStore::hanging();
+        let started = store.started.clone();
+        let router = router_within(state(store), bounds);
+        let [earlier @ .., last] = [(); 6].map(|()| tokio::spawn(router.clone().oneshot(put_in_pieces(600))));
+        for write in earlier {
+            started.notified().await;
+            tokio::time::sleep(bounds.request_timeout / 2).await;
+            assert!(!last.is_finished());
+            write.abort();
+        }
+        let served_at = tokio::time::Instant::now();
+        assert_eq!(last.await.unwrap().unwrap().status(), StatusCode::GATEWAY_TIMEOUT);
+        assert_eq!(served_at.elapsed().as_secs(), bounds.request_timeout.as_secs());
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn waiting_writes_take_neither_slots_nor_memory_of_reads_and_renewals() {
+    let default = Bounds::default();
+    for bounds in [Bounds { bodies_max_bytes: 1_000, ..default }, Bounds { requests_max_count: 1, ..default }]
+    {
+        let router = router_within(state(FakeStore::hanging()), bounds);
+        let mut writes = vec![put_in_pieces(1_000)];
+        for method in ["Put", "DeleteRange", "Txn"] {
+            writes.push(grpc(&format!("/etcdserverpb.KV/{method}"), false, &[]));
+            writes.push(post(&format!("/v3/kv/{}", method.to_lowercase()), "{}"));
+        }
+        let writes: Vec<_> = writes.into_iter().map(|it| tokio::spawn(router.clone().oneshot(it))).collect();
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        assert!(writes.iter().all(|write| !write.is_finished()));
+        assert!(is_served(&router, grpc("/etcdserverpb.KV/Range", false, b"\x0a\x01k")).await);
+        assert_eq!(status_of(&router, post("/v3/lease/keepalive", r#"{"ID":7}"#)).await, 501);
+    }
 }
 
 #[tokio::test(start_paused = true)]

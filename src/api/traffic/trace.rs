@@ -18,6 +18,7 @@ use http_body_util::BodyExt;
 use super::log::Line;
 use super::origin::Origin;
 use super::{OpenWatch, Traffic, lock};
+use crate::middleware::deadline::Deadline;
 use crate::refusal::Refusal;
 
 /// Time from which a request is logged as slow. A write between continents takes less.
@@ -27,6 +28,8 @@ const SLOW_MS: u64 = 500;
 pub(crate) struct Trace {
     traffic: Arc<Traffic>,
     facts: Mutex<Facts>,
+    /// It is shared like the trace, and saves an allocation here.
+    pub(crate) deadline: Deadline,
 }
 
 #[derive(Debug)]
@@ -65,7 +68,7 @@ impl Trace {
             is_denied: false,
             is_stream: false,
         };
-        Arc::new(Self { traffic: traffic.clone(), facts: Mutex::new(facts) })
+        Arc::new(Self { traffic: traffic.clone(), facts: Mutex::new(facts), deadline: Deadline::default() })
     }
 
     pub(crate) fn begin<'a>(

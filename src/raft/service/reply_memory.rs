@@ -70,6 +70,8 @@ pub(crate) struct Pool {
     free: Arc<Semaphore>,
     max_bytes: usize,
     waiting: AtomicUsize,
+    /// Requests that have got their memory after a wait.
+    served: AtomicUsize,
 }
 
 /// Memory that is held until this is dropped.
@@ -116,7 +118,13 @@ impl ReplyMemory {
         }
         let pool =
             if count <= FEW_OPERATIONS_MAX_COUNT { &self.few_operations } else { &self.many_operations };
-        pool.reserve(count.saturating_mul(OPERATION_BYTES)).await.map(Some)
+        // Writes hold this memory while they wait for their turn, so a burst may take long.
+        let mut served = pool.served.load(Ordering::Relaxed);
+        let has_progressed = move || {
+            let before = std::mem::replace(&mut served, pool.served.load(Ordering::Relaxed));
+            served != before
+        };
+        pool.reserve_while(count.saturating_mul(OPERATION_BYTES), has_progressed).await.map(Some)
     }
 
     /// Holds memory for a page that was read already.
@@ -145,7 +153,12 @@ impl ReplyMemory {
 
 impl Pool {
     fn new(max_bytes: usize) -> Self {
-        Self { free: Arc::new(Semaphore::new(max_bytes)), max_bytes, waiting: AtomicUsize::new(0) }
+        Self {
+            free: Arc::new(Semaphore::new(max_bytes)),
+            max_bytes,
+            waiting: AtomicUsize::new(0),
+            served: AtomicUsize::new(0),
+        }
     }
 
     /// Reserves memory if it is free and no other request waits for it.
@@ -155,15 +168,31 @@ impl Pool {
 
     /// Reserves memory after the requests that came earlier.
     pub(crate) async fn reserve(&self, bytes: usize) -> Result<Reserved, KvError> {
+        self.reserve_while(bytes, || false).await
+    }
+
+    /// The same, but after each timeout it asks whether to wait on.
+    async fn reserve_while(
+        &self,
+        bytes: usize,
+        mut waits_on: impl FnMut() -> bool,
+    ) -> Result<Reserved, KvError> {
         if let Some(reserved) = self.try_reserve(bytes) {
             return Ok(reserved);
         }
         let _waiting = Waiting::among(&self.waiting);
-        let acquired = self.free.clone().acquire_many_owned(self.permits(bytes));
-        // Boxed, so that the requests that need not wait do not carry a timer.
-        let acquired = Box::pin(tokio::time::timeout(Duration::from_millis(WAIT_MS), acquired)).await;
-        let acquired = acquired.map_err(|_| KvError::RepliesFull { max_bytes: self.max_bytes })?;
-        Ok(Reserved(acquired.expect("the semaphore is never closed")))
+        // Boxed, so that the requests that need not wait carry neither this nor a timer.
+        let mut acquiring = Box::pin(self.free.clone().acquire_many_owned(self.permits(bytes)));
+        loop {
+            match Box::pin(tokio::time::timeout(Duration::from_millis(WAIT_MS), &mut acquiring)).await {
+                Ok(acquired) => {
+                    self.served.fetch_add(1, Ordering::Relaxed);
+                    return Ok(Reserved(acquired.expect("the semaphore is never closed")));
+                }
+                Err(_) if waits_on() => {}
+                Err(_) => return Err(KvError::RepliesFull { max_bytes: self.max_bytes }),
+            }
+        }
     }
 
     fn permits(&self, bytes: usize) -> u32 {
@@ -214,6 +243,18 @@ mod tests {
         assert!(poll!(&mut second).is_pending(), "there is enough for it, but the first one came earlier");
         drop(share);
         assert!(first.await.is_ok() && second.await.is_ok() && !memory.is_short());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn operations_wait_for_as_long_as_others_are_served() {
+        let memory = &ReplyMemory::default();
+        let hold_all = |time_ms| async move {
+            let reserved = memory.reserve_operations(usize::MAX).await;
+            tokio::time::sleep(Duration::from_millis(time_ms)).await;
+            reserved.is_ok()
+        };
+        let served = futures::future::join_all([WAIT_MS - 10, WAIT_MS - 10, 5 * WAIT_MS, 0].map(hold_all));
+        assert_eq!(served.await, [true, true, true, false]);
     }
 
     #[tokio::test(start_paused = true)]

@@ -61,6 +61,18 @@ async fn burst_at_the_leader_is_served_in_full_and_others_go_first() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn burst_that_outlasts_the_timeout_of_a_request_is_served_in_full() {
+    let Some(hosts) = Hosts::make(3, "burst_that_outlasts_the_timeout_of_a_request") else { return };
+    let cluster = Cluster::start_on(&hosts, 3, &[]).await;
+    let follower = (cluster.leader().await + 1) % 3;
+    hosts[follower].limit_rate("4mbit");
+    let client = Grpc::connect(cluster.nodes[follower].http()).await;
+    // They take 40 s.
+    let puts = (0..2 * BURST_COUNT).map(|number| put(client.clone(), format!("bulk/{number}"), VALUE_BYTES));
+    futures::future::join_all(puts).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn waiting_writes_are_dropped_with_their_callers_and_name_a_lost_leader() {
     let Some(hosts) = Hosts::make(3, "waiting_writes_are_dropped_with_their_callers") else { return };
     let cluster = Cluster::start_on(&hosts, 3, &[]).await;

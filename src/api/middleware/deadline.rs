@@ -1,0 +1,68 @@
+//! The timeout of a request, which starts again after each wait in a queue.
+//!
+//! A burst may take minutes on a narrow link. Each queue ends its own waits if it stalls, with an error that names it.
+
+use std::pin::Pin;
+use std::sync::{Mutex, MutexGuard};
+use std::task::Poll;
+use std::time::Duration;
+
+use aspen_store::runtime::lazy_timeout;
+use tokio::time::Instant;
+
+/// A request waits in one queue at a time.
+#[derive(Debug, Default)]
+pub(crate) struct Deadline(Mutex<Queued>);
+
+#[derive(Clone, Copy, Debug, Default)]
+enum Queued {
+    #[default]
+    Never,
+    Now,
+    Until(Instant),
+}
+
+/// Restarts the timeout when it is dropped.
+struct Suspension<'a>(&'a Deadline);
+
+impl Deadline {
+    /// Runs a part of the request. Returns `None` once that has spent `timeout` at a stretch outside of queues.
+    pub(crate) async fn limit<F: Future>(
+        &self,
+        timeout: Duration,
+        mut work: Pin<&mut F>,
+    ) -> Option<F::Output> {
+        let mut left = timeout;
+        while !left.is_zero() {
+            if let Some(output) = lazy_timeout(left, work.as_mut()).await {
+                return Some(output);
+            }
+            left = match *self.lock() {
+                Queued::Never => Duration::ZERO,
+                Queued::Now => timeout,
+                Queued::Until(served_at) => timeout.saturating_sub(served_at.elapsed()),
+            };
+        }
+        None
+    }
+
+    /// Waits in a queue, which must have a timeout of its own.
+    pub(crate) async fn suspend_for<F: Future + Unpin>(&self, mut wait: F) -> F::Output {
+        if let Poll::Ready(output) = futures::poll!(&mut wait) {
+            return output;
+        }
+        *self.lock() = Queued::Now;
+        let _suspension = Suspension(self);
+        wait.await
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Queued> {
+        self.0.lock().expect("no code panics while it holds this lock")
+    }
+}
+
+impl Drop for Suspension<'_> {
+    fn drop(&mut self) {
+        *self.0.lock() = Queued::Until(Instant::now());
+    }
+}
