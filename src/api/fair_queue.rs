@@ -18,13 +18,13 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 
-/// Identifies a connection for as long as it has requests.
+/// Those who take turns: usually a connection, for as long as it has requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(crate) struct Flow(usize);
+pub(crate) struct Flow(pub(crate) u64);
 
 impl Flow {
     pub(crate) fn of<C>(connection: &Arc<C>) -> Self {
-        Self(Arc::as_ptr(connection).addr())
+        Self(Arc::as_ptr(connection).addr() as u64)
     }
 }
 

@@ -32,7 +32,6 @@ use self::request_id::RequestId;
 use super::Shared;
 use super::error::{ApiError, OwnFault};
 use crate::auth::authenticate::{Credentials, Who};
-use crate::auth::login_queue::LOGIN_WAIT_MS;
 use crate::auth::policy::Policy;
 use crate::fair_queue::Permit;
 use crate::server::connection::Channel;
@@ -198,10 +197,7 @@ async fn answer<F: Future<Output = Response>>(
         return Err(refused);
     }
     // A request that takes too long, its body's arrival included, ends.
-    let mut bound = shared.bounds.request_timeout;
-    if kind == Kind::LogsIn {
-        bound += Duration::from_millis(LOGIN_WAIT_MS);
-    }
+    let bound = shared.bounds.request_timeout;
     let run = pin!(AssertUnwindSafe(handler(request)).catch_unwind());
     let ended = if kind == Kind::Waits {
         tokio::select! {

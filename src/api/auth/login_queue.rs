@@ -6,53 +6,86 @@
 use std::hash::{BuildHasher, RandomState};
 use std::time::Duration;
 
-use tokio::sync::{Mutex, Semaphore, SemaphorePermit};
+use aspen_access::open_files::HTTP_CONNECTIONS_MAX_COUNT;
 use tonic::Status;
 
 use super::authenticate::Credentials;
 use super::password::HASHINGS_MAX_COUNT;
+use crate::LOGINS_MAX_COUNT;
+use crate::fair_queue::{FairQueue, Flow, Permit};
 
-/// Longest wait for a turn. At 100 ms for a hash, it suffices for 6,000 logins.
-pub(crate) const LOGIN_WAIT_MS: u64 = 300_000;
+/// Longest wait for a turn, which keeps an unauthenticated connection open. At 100 ms for a hash, it suffices for 6,000 logins.
+const LOGIN_WAIT_MS: u64 = 300_000;
 
-/// Queues to which addresses are assigned by a keyed hash. Two busy addresses rarely share one.
-const SOURCE_QUEUES_COUNT: u16 = 4_096;
+/// Pause between two checks whether the address of a waiting login has become known. Thousands may wait.
+const KNOWN_CHECK_INTERVAL_MS: u64 = 500;
 
-/// Tokio's locks are fair, so each is a queue whose first login waits in the next one.
+const UNKNOWN_SOURCES: Flow = Flow(0);
+
 pub(crate) struct LoginQueue {
     hasher: RandomState,
-    of_source: Box<[Mutex<()>]>,
-    of_unknown_sources: Mutex<()>,
-    turns: Semaphore,
+    /// Decides which login of an unknown address waits in `turns`.
+    of_unknown_sources: FairQueue,
+    turns: FairQueue,
 }
 
 impl LoginQueue {
     pub(crate) fn new() -> Self {
-        Self {
-            hasher: RandomState::new(),
-            of_source: (0..SOURCE_QUEUES_COUNT).map(|_| Mutex::default()).collect(),
-            of_unknown_sources: Mutex::default(),
-            turns: Semaphore::new(HASHINGS_MAX_COUNT),
-        }
+        let queue = |capacity| FairQueue::new(capacity, HTTP_CONNECTIONS_MAX_COUNT + LOGINS_MAX_COUNT);
+        Self { hasher: RandomState::new(), of_unknown_sources: queue(1), turns: queue(HASHINGS_MAX_COUNT) }
     }
 
     /// Waits for a login's turn, which lasts until the permit is dropped.
-    pub(crate) async fn turn(&self, sender: &Credentials) -> Result<SemaphorePermit<'_>, Status> {
+    pub(crate) async fn turn(&self, sender: &Credentials) -> Result<Permit, Status> {
         let origin = sender.connection.origin.as_ref();
-        let queue = self.hasher.hash_one(origin.map(|origin| origin.source)) % u64::from(SOURCE_QUEUES_COUNT);
-        let turn = async {
-            let _first = self.of_source[usize::try_from(queue).expect("it fits 16 bits")].lock().await;
-            let is_known = origin.is_none_or(|origin| origin.is_known());
-            let _first_unknown = if is_known { None } else { Some(self.of_unknown_sources.lock().await) };
-            self.turns.acquire().await.expect("the semaphore is never closed")
-        };
+        let source = Flow(self.hasher.hash_one(origin.map(|origin| origin.source)));
         // The hash needs time too. In a long queue, each turn would otherwise go to a client that is about to give up.
         let wait = sender.timeout.map_or(Duration::MAX, |timeout| timeout * 4 / 5);
         let wait = wait.min(Duration::from_millis(LOGIN_WAIT_MS));
-        tokio::time::timeout(wait, turn).await.map_err(|_| {
+        let turn = self.turn_of(source, || origin.is_none_or(|origin| origin.is_known()), wait);
+        let turn = sender.deadline().suspend_for(Box::pin(tokio::time::timeout(wait, turn))).await;
+        turn.ok().flatten().ok_or_else(|| {
             Status::resource_exhausted(
                 "the login timed out behind other logins: retry, or use a longer timeout",
             )
         })
+    }
+
+    async fn turn_of(&self, source: Flow, is_known: impl Fn() -> bool, wait: Duration) -> Option<Permit> {
+        // The first login of a fleet makes its address known, and takes the others out of a flood.
+        let known = async {
+            while !is_known() {
+                tokio::time::sleep(Duration::from_millis(KNOWN_CHECK_INTERVAL_MS)).await;
+            }
+        };
+        let (flow, _first_unknown) = tokio::select! {
+            biased;
+            () = known => (source, None),
+            first = self.of_unknown_sources.acquire(source, 1, wait) => (UNKNOWN_SOURCES, Some(first?)),
+        };
+        self.turns.acquire(flow, 1, wait).await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::RefCell;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn fleet_passes_a_flood_from_many_addresses_after_its_first_login() {
+        const FLEET: u64 = 99;
+        let (queue, served) = (&LoginQueue::new(), &RefCell::new(Vec::new()));
+        let flood = (1..=10).cycle().take(200);
+        let logins = flood.chain([FLEET; 20]).map(|source| async move {
+            let is_known = || source == FLEET && served.borrow().contains(&FLEET);
+            let _turn = queue.turn_of(Flow(source), is_known, Duration::from_secs(60)).await.unwrap();
+            tokio::time::sleep(Duration::from_millis(100 + source)).await;
+            served.borrow_mut().push(source);
+        });
+        futures::future::join_all(logins).await;
+        let last = served.borrow().iter().rposition(|source| *source == FLEET).unwrap();
+        assert!(last < 80, "{served:?}");
     }
 }

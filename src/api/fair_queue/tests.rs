@@ -7,7 +7,7 @@ use super::*;
 const TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Queues requests, each a flow and an amount, and returns the flows in the order in which they are served.
-async fn served(waiting_max_count: usize, requests: &[(usize, usize)]) -> Vec<usize> {
+async fn served(waiting_max_count: usize, requests: &[(u64, usize)]) -> Vec<u64> {
     let (queue, order) = (&FairQueue::new(1, waiting_max_count), &Mutex::new(Vec::new()));
     let held = queue.try_acquire(1);
     let mut all = join_all(requests.iter().map(|&(flow, amount)| async move {
