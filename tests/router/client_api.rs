@@ -46,6 +46,7 @@ in_memory!(
     a_linearizable_read_without_a_majority_is_refused,
     a_deposed_leader_answers_no_linearizable_read,
     a_follower_that_lags_does_not_blame_the_quorum,
+    a_slow_read_or_renewal_does_not_blame_a_quorum_that_commits,
     answers_from_before_a_read_do_not_confirm_the_leader,
     a_stale_read_is_served_alone_and_says_how_old_it_is,
     a_write_finds_the_new_leader_while_the_old_one_is_gone,
@@ -194,6 +195,24 @@ async fn a_follower_that_lags_does_not_blame_the_quorum(storage: Storage) {
     assert_eq!(late.code(), "read_timed_out", "{late}");
     entries.open();
     assert_eq!(get(&services[2], "k").await, found("v"));
+}
+
+async fn a_slow_read_or_renewal_does_not_blame_a_quorum_that_commits(storage: Storage) {
+    let (router, [leader, ..]) = three(storage).await;
+    let _confirmations = [2, 3].map(|id| router.hold(id, RpcKind::Heartbeat));
+    let commits = async {
+        while leader.kv.write(put("other", "v")).await.is_ok() {
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
+    };
+    let (read, renewal) = tokio::select! {
+        ended = futures::future::join(get(&leader, "k"), leader.leases.keep_alive(7)) => ended,
+        () = commits => panic!("a write failed"),
+    };
+    assert_eq!(
+        [read.unwrap_err().code(), renewal.unwrap_err().code()],
+        ["read_timed_out", "outcome_unknown"]
+    );
 }
 
 /// It runs on the real clock, by which a node measures when its leader was last confirmed.

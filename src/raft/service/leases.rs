@@ -94,13 +94,16 @@ impl Leases {
         let bound = Duration::from_millis(limits::REQUEST_TIMEOUT_MS);
         let applied = self.replica.reader.applied_index();
         let renewed = tokio::time::timeout(bound, self.renewals.ask(id)).await;
-        renewed.unwrap_or_else(|_| {
-            if self.replica.has_followed_since(applied) {
-                return Err(KvError::OutcomeUnknown { waited_ms: limits::REQUEST_TIMEOUT_MS });
-            }
+        let renewed = renewed.unwrap_or_else(|_| {
             let reason = "no leader renewed the lease".to_owned();
             Err(KvError::NoQuorum { waited_ms: limits::REQUEST_TIMEOUT_MS, reason })
-        })
+        });
+        match renewed {
+            Err(KvError::NoQuorum { waited_ms, .. }) if self.replica.has_quorum_since(applied) => {
+                Err(KvError::OutcomeUnknown { waited_ms })
+            }
+            renewed => renewed,
+        }
     }
 
     /// What is left of a lease; none if it does not exist.
@@ -109,11 +112,11 @@ impl Leases {
     /// [`KvError`], if no leader confirms the request.
     pub async fn get(&self, id: i64, with_keys: bool) -> Result<Option<LeaseView>, KvError> {
         let until = deadline();
-        let request = ForwardRequest::LeaseTime(id);
+        let (request, applied) = (ForwardRequest::LeaseTime(id), self.replica.reader.applied_index());
         let time = match self.state.router.lead_or_forward(request, true, millis(left(until))).await {
             Ok(ForwardReply::LeaseTime(time)) => time,
             Ok(other) => panic!("the time of a lease was answered with {other:?}"),
-            Err(error) => return Err(kv_error(error)),
+            Err(error) => return Err(self.replica.read_error(kv_error(error), applied)),
         };
         let Some(time) = time else { return Ok(None) };
         if !with_keys {

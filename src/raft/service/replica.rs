@@ -166,11 +166,27 @@ impl Replica {
         }
     }
 
-    /// Whether this node still hears its leader, and has applied entries after this index. A request that has timed out
-    /// meanwhile was slow, and did not lack a leader. Heartbeats alone prove no quorum.
-    pub(crate) fn has_followed_since(&self, applied_index: Option<u64>) -> bool {
+    /// Whether a request that began at this applied index and has timed out was only slow, and did not lack a quorum.
+    pub(crate) fn has_quorum_since(&self, applied_index: Option<u64>) -> bool {
+        if self.is_leader() {
+            let confirmed_at =
+                observe::look(&self.raft, |metrics| self.freshness.quorum.confirmed_at(metrics));
+            // A majority has answered in the second half of the request.
+            return confirmed_at.is_some_and(|at| millis(at.elapsed()) < limits::REQUEST_TIMEOUT_MS / 2);
+        }
+        // A leader's heartbeats alone prove no quorum.
         let is_recent = |silent| millis(silent) < self.timings.election_timeout_min_ms;
         self.reader.applied_index() > applied_index && self.freshness.last_heard().is_some_and(is_recent)
+    }
+
+    /// Corrects the error of a read that began at this applied index, if it reports the lack of a quorum that exists.
+    pub(crate) fn read_error(&self, error: KvError, applied_index: Option<u64>) -> KvError {
+        match error {
+            KvError::NoQuorum { waited_ms, .. } if self.has_quorum_since(applied_index) => {
+                KvError::ReadTimedOut { node_id: self.node_id(), waited_ms }
+            }
+            error => error,
+        }
     }
 
     /// This node with its current vote, if it follows another node. With it, the node counts towards the majority that

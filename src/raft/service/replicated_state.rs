@@ -167,14 +167,11 @@ impl ReplicatedState {
     pub(crate) async fn confirmed_index(&self, until: Instant) -> Result<u64, KvError> {
         let applied = self.replica.reader.applied_index();
         let confirmed = tokio::time::timeout(left(until), self.read_index.ask(())).await;
-        confirmed.map_err(|_| {
-            let waited_ms = limits::REQUEST_TIMEOUT_MS;
-            if self.replica.has_followed_since(applied) {
-                return KvError::ReadTimedOut { node_id: self.replica.node_id(), waited_ms };
-            }
-            let reason = "no quorum confirmed a leader".to_owned();
-            self.replica.with_own_cause(KvError::NoQuorum { waited_ms, reason })
-        })?
+        let confirmed = confirmed.unwrap_or_else(|_| {
+            let (waited_ms, reason) = (limits::REQUEST_TIMEOUT_MS, "no quorum confirmed a leader".to_owned());
+            Err(self.replica.with_own_cause(KvError::NoQuorum { waited_ms, reason }))
+        });
+        confirmed.map_err(|error| self.replica.read_error(error, applied))
     }
 
     /// Refuses a request that a member may not know. Once the cluster has a version, it never loses it: what passes here
@@ -202,15 +199,10 @@ fn skips_confirmation() -> bool {
 /// One round of read index for all reads that wait for it.
 async fn confirm_read_index(router: Arc<Router>, reads: Vec<()>) -> Result<Vec<u64>, KvError> {
     let asker = router.replica.vote_as_follower().await?;
-    let (request, applied) = (ForwardRequest::ReadIndex(asker), router.replica.reader.applied_index());
+    let request = ForwardRequest::ReadIndex(asker);
     match router.lead_or_forward(request, true, limits::REQUEST_TIMEOUT_MS).await {
         Ok(ForwardReply::ReadIndex(index)) => Ok(vec![index; reads.len()]),
         Ok(other) => panic!("a read index was answered with {other:?}"),
-        Err(ClusterError::Kv(KvError::OutcomeUnknown { waited_ms }))
-            if router.replica.has_followed_since(applied) =>
-        {
-            Err(KvError::ReadTimedOut { node_id: router.replica.node_id(), waited_ms })
-        }
         // It changes nothing, so nothing is uncertain but the leadership.
         Err(ClusterError::Kv(KvError::OutcomeUnknown { waited_ms })) => {
             let reason = "the leader could not confirm with a majority that it still leads".to_owned();
