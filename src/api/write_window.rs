@@ -17,6 +17,7 @@ use aspen_model::request::Op;
 use aspen_model::{AuthError, KvError, Request, limits};
 use aspen_raft::forward::SMALL_WRITE_MAX_BYTES;
 use aspen_raft::service::Services;
+use aspen_raft::service::abandoned::finish_abandoned;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use prost::Message;
@@ -142,7 +143,7 @@ async fn leader_lost(service: &Services) -> KvError {
     KvError::NoQuorum { waited_ms, reason: "this node has no contact with a leader".to_owned() }
 }
 
-/// A write that runs to its end if its caller goes, unless it is still waiting for a leader.
+/// A write that keeps its part of the window if its caller goes, until the leader has answered what was sent.
 struct InFlight<'a, T: 'static> {
     shared: &'a Shared,
     service: &'a Services,
@@ -164,7 +165,7 @@ impl<T> Drop for InFlight<'_, T> {
             && self.service.replica.has_leader()
             && let Ok(runtime) = Handle::try_current()
         {
-            runtime.spawn(self.shared.large_calls.run(rest.map(drop)));
+            runtime.spawn(self.shared.large_calls.run(finish_abandoned(rest)));
         }
     }
 }

@@ -11,6 +11,7 @@
 //! - A write without a session is delivered at most once.
 //! - A forwarded request is never forwarded again.
 
+pub mod abandoned;
 pub mod answer;
 pub mod audit;
 mod audit_line;

@@ -12,6 +12,7 @@ use aspen_model::{
 use aspen_raft::backend::{ClusterController, KeyValueStore};
 use aspen_raft::forward::{ForwardHandler, ForwardReply, ForwardRequest};
 use aspen_raft::service::Services;
+use aspen_raft::service::abandoned::finish_abandoned;
 use aspen_raft::service::membership::{RaftCluster, removal};
 use aspen_store::metadata::Metadata;
 use aspen_store::mvcc::encoding::{encode_request, encode_with};
@@ -50,6 +51,7 @@ in_memory!(
     answers_from_before_a_read_do_not_confirm_the_leader,
     a_stale_read_is_served_alone_and_says_how_old_it_is,
     a_write_finds_the_new_leader_while_the_old_one_is_gone,
+    an_abandoned_write_is_not_sent_to_the_next_leader,
     a_write_that_begins_during_a_transfer_succeeds,
     a_write_without_a_session_gets_its_answer_from_a_leader_that_has_handed_over,
     a_member_that_does_not_lead_forwards_no_request_twice,
@@ -531,6 +533,18 @@ async fn a_node_of_no_cluster_serves_nobody(storage: Storage) {
     assert_eq!(get(&service, "k").await, Err(KvError::NotInitialized));
     let stale = RangeRequest { serializable: true, ..RangeRequest::get(key("k")) };
     assert_eq!(service.kv.read(stale).await, Err(KvError::NotInitialized));
+}
+
+async fn an_abandoned_write_is_not_sent_to_the_next_leader(storage: Storage) {
+    let (router, [_first, second, third]) = three(storage).await;
+    router.fail(1, RpcKind::Forward, Failure::Unreachable, None);
+    let [mut abandoned, mut awaited] = ["abandoned", "awaited"].map(|key| third.kv.write(put(key, "v")));
+    let both = futures::future::select(&mut abandoned, &mut awaited);
+    assert!(tokio::time::timeout(Duration::from_millis(100), both).await.is_err());
+    router.transfer(1, 2).await;
+    finish_abandoned(abandoned).await;
+    awaited.await.unwrap();
+    assert_eq!(get(&second, "abandoned").await, Ok(None));
 }
 
 /// A node that answers each request as if it were another one.

@@ -142,6 +142,12 @@ impl Retry {
         if self.unknown && says_nothing_of_earlier_ones { self.outcome_unknown() } else { error }
     }
 
+    /// The error of a request that gets no further attempt, because its caller has gone.
+    pub(super) fn abandoned(&self) -> ClusterError {
+        let unsent = KvError::Stopping { reason: "the request was cancelled".to_owned() };
+        if self.unknown { self.outcome_unknown() } else { unsent.into() }
+    }
+
     fn outcome_unknown(&self) -> ClusterError {
         let waited_ms = self.bound_ms.saturating_sub(self.left_ms());
         KvError::OutcomeUnknown { waited_ms }.into()

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use aspen_model::{ClusterError, KvError, NodeId, limits};
 
+use super::abandoned::is_abandoned;
 use super::distant_writes::DistantWrites;
 use super::leader::Leader;
 use super::leader_view::LeaderViews;
@@ -39,6 +40,9 @@ impl Router {
     ) -> Result<ForwardReply, ClusterError> {
         let mut retry = Retry::within_ms(bound_ms);
         loop {
+            if is_abandoned() {
+                return Err(retry.abandoned());
+            }
             self.replica.ensure_member().map_err(|removed| retry.refusal(removed.into()))?;
             let attempt = match self.replica.route() {
                 Route::Local => self.lead(&request, retry.left_ms()).await,
