@@ -4,11 +4,13 @@ use std::io::Write;
 use std::time::{Duration, Instant};
 
 use aspen_model::PutRequest;
+use aspen_model::messages::etcdserverpb::{LeaseKeepAliveRequest, LeaseKeepAliveResponse};
 use prost::Message;
 use serde_json::{Value, json};
 
 use crate::support::bearer::{begin, headers, post, read_until, text};
 use crate::support::cluster::Cluster;
+use crate::support::grpc::Grpc;
 use crate::support::http::connect;
 use crate::support::node::Node;
 use crate::support::{PATIENCE, grpc_call, wait_until};
@@ -202,4 +204,27 @@ async fn slow_and_denied_requests_are_logged_at_a_bounded_rate_without_values() 
     let (log, windows) = (node.log(), began.elapsed().as_secs() / 10 + 1);
     assert!(log.matches("denied a request").count() as u64 <= 5 * windows, "{log}");
     assert!(!log.contains("hunter2") && !log.contains(&token), "{log}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn failed_and_slow_renewals_in_streams_are_counted_and_logged() {
+    let cluster = Cluster::start(2, &[]).await;
+    let (node, other) = (&cluster.nodes[0], &cluster.nodes[1]);
+    node.post("/v3/lease/grant", &json!({"ID": 7, "TTL": 600})).ok();
+    let client = Grpc::connect(node.http()).await;
+    let renew = async |id| {
+        client.call::<LeaseKeepAliveResponse>("Lease/LeaseKeepAlive", &LeaseKeepAliveRequest { id }).await
+    };
+
+    println!("phase: a client gives up, and another renewal times out");
+    other.signal("STOP");
+    tokio::time::timeout(Duration::from_secs(3), renew(7)).await.unwrap_err();
+    renew(7).await.unwrap_err();
+    other.signal("CONT");
+    for message in ["a lease renewal was slow", "a lease renewal failed"] {
+        wait_until(message, || has_line(node, &[message, "127.0.0.1:", "lease=7", "elapsed_ms="]));
+    }
+
+    println!("phase: the lease does not exist");
+    top_until(node, "", async || drop(renew(8).await), |top| top["total"]["errors"].as_u64() > Some(0)).await;
 }

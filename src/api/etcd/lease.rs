@@ -112,13 +112,19 @@ pub(super) async fn keep_alive(
         async move {
             let _permit = permit;
             allowed?;
-            etcd.ensure_may_use_lease(&caller, id).await?;
-            let renewed = etcd.service()?.leases.keep_alive(id).await?;
-            let ttl = i64::try_from(renewed).unwrap_or(i64::MAX);
+            let renewal = caller.trace().begin_renewal(id);
+            let renewed = renew(&etcd, &caller, id).await;
+            renewal.end(&renewed);
+            let ttl = i64::try_from(renewed?).unwrap_or(i64::MAX);
             Ok(LeaseKeepAliveResponse { header: etcd.header_now()?, id, ttl })
         }
     });
     Ok(renewals.try_buffered(RENEWALS_MAX_COUNT).boxed())
+}
+
+async fn renew(etcd: &Etcd, caller: &Caller, id: i64) -> Result<u64, Refusal> {
+    etcd.ensure_may_use_lease(caller, id).await?;
+    Ok(etcd.service()?.leases.keep_alive(id).await?)
 }
 
 pub(super) async fn time_to_live(

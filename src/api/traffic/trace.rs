@@ -55,6 +55,15 @@ pub(crate) struct Pending<'a> {
     outcome: Option<(u16, Duration)>,
 }
 
+/// A lease renewal in a stream. It is logged when it is dropped, if it was slow or has failed.
+pub(crate) struct Renewal<'a> {
+    trace: &'a Trace,
+    lease: i64,
+    began: Instant,
+    /// Absent if the stream has ended first.
+    outcome: Option<Result<(), String>>,
+}
+
 impl Trace {
     /// A client with neither a TCP address nor a user ID comes through a tunnel.
     #[inline(never)]
@@ -149,6 +158,10 @@ impl Trace {
         }
     }
 
+    pub(crate) fn begin_renewal(&self, lease: i64) -> Renewal<'_> {
+        Renewal { trace: self, lease, began: Instant::now(), outcome: None }
+    }
+
     pub(crate) fn open_watch(self: &Arc<Self>, key: &Bytes) -> OpenWatch {
         self.note_key(key);
         self.traffic.open_watch(self.clone(), key.clone())
@@ -176,7 +189,16 @@ impl Trace {
 impl Facts {
     fn line<'a>(&'a self, key: Option<&'a KeyName>) -> Line<'a> {
         let Self { ref origin, request_bytes, response_bytes, .. } = *self;
-        Line { origin, key, request_bytes, response_bytes, route: None, status: None, elapsed: None }
+        Line {
+            origin,
+            key,
+            request_bytes,
+            response_bytes,
+            lease: None,
+            route: None,
+            status: None,
+            elapsed: None,
+        }
     }
 }
 
@@ -216,6 +238,38 @@ impl Drop for Pending<'_> {
             };
             traffic.slow.write(message, &line(key));
         }
+    }
+}
+
+impl Renewal<'_> {
+    /// Takes the lease's new time to live, or the refusal.
+    pub(crate) fn end(mut self, renewed: &Result<u64, Refusal>) {
+        self.outcome = Some(match renewed {
+            Ok(0) => Err("the lease does not exist".to_owned()),
+            // The stream counts and logs a denial.
+            Err(refusal) if !is_denial(refusal) => Err(refusal.to_string()),
+            _ => Ok(()),
+        });
+    }
+}
+
+impl Drop for Renewal<'_> {
+    fn drop(&mut self) {
+        let (trace, elapsed) = (self.trace, self.began.elapsed());
+        if self.outcome != Some(Ok(())) {
+            let mut load = LoadForm::default();
+            load.errors = 1;
+            trace.count(&trace.facts(), load);
+        }
+        let message = match &self.outcome {
+            Some(Err(reason)) => &format!("a lease renewal failed: {reason}"),
+            _ if elapsed < Duration::from_millis(SLOW_MS) => return,
+            Some(Ok(())) => "a lease renewal was slow",
+            None => "a lease renewal was slow, and its stream ended",
+        };
+        let facts = trace.facts();
+        let line = Line { lease: Some(self.lease), elapsed: Some(elapsed), ..facts.line(None) };
+        trace.traffic.slow.write(message, &line);
     }
 }
 
