@@ -228,3 +228,18 @@ async fn failed_and_slow_renewals_in_streams_are_counted_and_logged() {
     println!("phase: the lease does not exist");
     top_until(node, "", async || drop(renew(8).await), |top| top["total"]["errors"].as_u64() > Some(0)).await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn callers_of_top_share_a_measurement() {
+    let cluster = Cluster::start(1, &[]).await;
+    let (node, addr) = (&cluster.nodes[0], cluster.nodes[0].http());
+    let top = move || post(addr, "", "/top", &json!({"prefix": "app/", "duration_ms": 4_000})).ok();
+    let callers = [(); 8].map(|()| std::thread::spawn(top));
+    // The load ends with the first measurement, so a later one would differ.
+    wait_until("a caller has its answer", || {
+        node.put("app/key", "v");
+        callers.iter().any(|caller| caller.is_finished())
+    });
+    let counts = callers.map(|caller| caller.join().unwrap()["total"]["requests"].as_u64().unwrap());
+    assert!(counts[0] > 0 && counts == [counts[0]; 8], "{counts:?}");
+}

@@ -1,14 +1,16 @@
 //! The load and the sizes below a prefix. Both need the permission to read all keys of that prefix.
 
-use std::sync::Arc;
+use std::panic::AssertUnwindSafe;
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
-use aspen_model::json::{DuForm, KeyName, TopForm};
-use aspen_model::{KeyRange, KvError, ReplyShare, limits};
+use aspen_model::json::{DuForm, KeyName, TopForm, TopReplyForm};
+use aspen_model::{KeyRange, KvError, NodeId, ReplyShare, limits};
 use axum::Extension;
 use axum::extract::State;
 use axum::response::Response;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use futures::FutureExt;
+use futures::future::{self, BoxFuture};
 use tokio::time::Instant;
 
 use super::kv::page;
@@ -16,26 +18,49 @@ use crate::Shared;
 use crate::auth::authenticate::Credentials;
 use crate::auth::policy::Policy;
 use crate::error::ApiError;
+use crate::fair_queue::{FairQueue, Permit};
 use crate::middleware::body::JsonBody;
 use crate::traffic::ranking::Ranking;
 
 /// Measurements at a time for callers with the role root, and as many for all others, who so cannot keep an operator waiting.
 const TURNS_MAX_COUNT: usize = 3;
 
+/// Further ones that wait. Each holds a request slot.
+const WAITING_MAX_COUNT: usize = 256;
+
 /// Time after which the sizes so far are returned.
 const SIZES_TIMEOUT_MS: u64 = 25_000;
 
 const _: () = assert!(SIZES_TIMEOUT_MS + limits::REQUEST_TIMEOUT_MS < limits::HTTP_REQUEST_TIMEOUT_MS);
 
-/// Further measurements wait, within the time for a request.
+/// The counts of each member, or `None` after a panic.
+type Counts = future::Shared<BoxFuture<'static, Option<Vec<(NodeId, Option<TopReplyForm>)>>>>;
+
+/// The measurements that this node's clients have asked for.
 pub(crate) struct Turns {
-    root: Arc<Semaphore>,
-    others: Arc<Semaphore>,
+    root: FairQueue,
+    others: FairQueue,
+    /// Callers that ask for the same prefix and duration share a measurement of the load.
+    running: Mutex<Vec<(TopForm, Counts)>>,
 }
 
 impl Default for Turns {
     fn default() -> Self {
-        Self { root: Semaphore::new(TURNS_MAX_COUNT).into(), others: Semaphore::new(TURNS_MAX_COUNT).into() }
+        let queue = || FairQueue::new(TURNS_MAX_COUNT, WAITING_MAX_COUNT);
+        Self { root: queue(), others: queue(), running: Mutex::default() }
+    }
+}
+
+impl Turns {
+    fn running(&self) -> MutexGuard<'_, Vec<(TopForm, Counts)>> {
+        let mut running = self.running.lock().expect("no code panics while it holds this lock");
+        running.retain(|(_, counts)| counts.peek().is_none());
+        running
+    }
+
+    fn join(&self, form: &TopForm) -> Option<Counts> {
+        let is_same = |other: &TopForm| other.prefix == form.prefix && other.duration() == form.duration();
+        self.running().iter().find(|(other, _)| is_same(other)).map(|(_, counts)| counts.clone())
     }
 }
 
@@ -47,15 +72,8 @@ pub(crate) async fn top(
 ) -> Result<Response, ApiError> {
     drop(held);
     shared.service_for("the load by client")?;
-    let (agents, asked) = (shared.api.agents.clone(), form.clone());
-    // The members count to the end even if the caller goes, so the turn must last as long.
-    let counting = |turn| {
-        tokio::spawn(async move {
-            let _turn = turn;
-            agents.measure_load(&asked).await
-        })
-    };
-    let members = measure(&shared, &sender, &form.prefix, counting).await?.map_err(|_| ApiError::Panicked)?;
+    let counting = async { join_or_begin(&shared, &sender, &form).await?.await.ok_or(ApiError::Panicked) };
+    let members = if_readable(&shared, &sender, &form.prefix, counting).await?;
     if members.is_empty() {
         return Err(KvError::NotInitialized.into());
     }
@@ -79,28 +97,49 @@ pub(crate) async fn du(
     JsonBody { value: form, held }: JsonBody<DuForm>,
 ) -> Result<Response, ApiError> {
     drop(held);
-    let until = Instant::now() + Duration::from_millis(SIZES_TIMEOUT_MS);
-    let sizes = Box::pin(shared.service_for("the sizes of prefixes")?.past.sizes(&form.prefix, until));
-    let sizes = |turn| async move {
-        let _turn = turn;
-        sizes.await
-    };
-    Ok(page(&measure(&shared, &sender, &form.prefix, sizes).await??, ReplyShare::default()))
+    let service = shared.service_for("the sizes of prefixes")?;
+    let sizes = Box::pin(async {
+        let _turn = await_turn(&shared, &sender).await?;
+        let until = Instant::now() + Duration::from_millis(SIZES_TIMEOUT_MS);
+        Ok(service.past.sizes(&form.prefix, until).await?)
+    });
+    Ok(page(&if_readable(&shared, &sender, &form.prefix, sizes).await?, ReplyShare::default()))
 }
 
-/// Runs a measurement in its turn, if the sender may read the prefix before and after it.
-async fn measure<T, F: Future<Output = T>>(
+async fn join_or_begin(shared: &Shared, sender: &Credentials, form: &TopForm) -> Result<Counts, ApiError> {
+    if let Some(counts) = shared.usage_turns.join(form) {
+        return Ok(counts);
+    }
+    let turn = await_turn(shared, sender).await?;
+    Ok(shared.usage_turns.join(form).unwrap_or_else(|| {
+        let (agents, asked) = (shared.api.agents.clone(), form.clone());
+        let counting = AssertUnwindSafe(async move { agents.measure_load(&asked).await });
+        let counts = counting.catch_unwind().map(Result::ok).boxed().shared();
+        shared.usage_turns.running().push((form.clone(), counts.clone()));
+        // The members count to the end even if all callers go, so the turn must last as long.
+        tokio::spawn(counts.clone().map(|_| drop(turn)));
+        counts
+    }))
+}
+
+async fn await_turn(shared: &Shared, sender: &Credentials) -> Result<Permit, ApiError> {
+    let Turns { root, others, .. } = &shared.usage_turns;
+    let queue = if shared.caller(sender)?.ensure_root().is_ok() { root } else { others };
+    let turn = Box::pin(queue.acquire(sender.flow(), 1, shared.bounds.request_timeout));
+    let refusal = ApiError::TooMany { what: "measurements of load or sizes", max_count: TURNS_MAX_COUNT };
+    sender.deadline().suspend_for(turn).await.ok_or(refusal)
+}
+
+/// Runs a measurement if the sender may read the prefix before and after it.
+async fn if_readable<T>(
     shared: &Shared,
     sender: &Credentials,
     prefix: &KeyName,
-    measurement: impl FnOnce(OwnedSemaphorePermit) -> F,
+    measurement: impl Future<Output = Result<T, ApiError>>,
 ) -> Result<T, ApiError> {
     let (mut caller, range) = (shared.caller(sender)?, KeyRange::prefix(prefix.bytes.clone()));
     shared.ensure_may_read(&caller, &range)?;
-    let Turns { root, others } = &shared.usage_turns;
-    let turns = if caller.ensure_root().is_ok() { root } else { others };
-    let turn = turns.clone().acquire_owned().await.expect("the semaphore is never closed");
-    let measured = measurement(turn).await;
+    let measured = measurement.await?;
     shared.ensure_may_still_read(&mut caller, &range)?;
     Ok(measured)
 }
