@@ -14,7 +14,8 @@ const RECENT_MAX_COUNT: usize = 2_048;
 
 #[derive(Debug)]
 pub(super) struct Measurement {
-    recent: HashMap<Vec<u8>, TopRowForm>,
+    /// SipHash would be the largest cost of counting. Collisions can do little harm in a small table with a random seed.
+    recent: HashMap<Vec<u8>, TopRowForm, foldhash::fast::RandomState>,
     /// The buffer for a key of `recent`.
     id: Vec<u8>,
     ranking: Ranking,
@@ -22,7 +23,7 @@ pub(super) struct Measurement {
 
 impl Measurement {
     pub(super) fn new(prefix: KeyName) -> Self {
-        Self { recent: HashMap::new(), id: Vec::new(), ranking: Ranking::new(prefix) }
+        Self { recent: HashMap::default(), id: Vec::new(), ranking: Ranking::new(prefix) }
     }
 
     pub(super) fn count(&mut self, origin: &Origin, key: Option<&[u8]>, load: LoadForm) {
