@@ -56,3 +56,32 @@ impl Measurement {
         self.ranking.reply
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::net::Ipv4Addr;
+
+    use super::*;
+
+    #[test]
+    fn heavy_client_is_found_among_a_million_in_bounded_memory() {
+        let origin = |address| Origin::new(Some((Ipv4Addr::from_bits(address).into(), 1)), None);
+        let (mut measurement, mut load) = (Measurement::new(KeyName::default()), LoadForm::default());
+        load.requests = 1;
+        for client in 0..1_000_000 {
+            measurement.count(&origin(client), Some(format!("{client}/key").as_bytes()), load);
+            // It begins when all lists are full.
+            if client >= 500_000 && client % 100 == 0 {
+                measurement.count(&origin(u32::MAX), Some(b"heavy/key"), load);
+            }
+            let TopReplyForm { clients, prefixes, connections, .. } = &measurement.ranking.reply;
+            assert!(measurement.recent.len() + clients.len() + prefixes.len() + connections.len() < 3_000);
+        }
+        let reply = measurement.finish();
+        assert_eq!(reply.total.requests, 1_005_000);
+        assert_eq!(reply.clients[0].address.as_deref(), Some("255.255.255.255"));
+        for rows in [reply.clients, reply.prefixes, reply.connections] {
+            assert_eq!((&rows[0].prefix, rows[0].load.requests), (&Some(KeyName::of(b"heavy/key")), 5_000));
+        }
+    }
+}

@@ -153,3 +153,25 @@ fn rank(largest: &mut Vec<SizeForm>, row: SizeForm) {
         largest.truncate(ROWS_MAX_COUNT);
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn largest_key_and_prefix_are_found_among_a_million_in_bounded_memory() {
+        let mut scan = SizeScan::new(&KeyName::default());
+        for number in 0..1_000_000 {
+            // One prefix is large only by the number of its keys.
+            let group = if (600_000..601_000).contains(&number) { 600_000 } else { number };
+            let mut key = SizeForm::new(format!("{group:06}/{number}").as_bytes());
+            (key.keys, key.bytes) = (1, if number == 700_000 { 500 } else { 20 });
+            scan.count(key);
+            assert!(scan.reply.prefixes.len().max(scan.reply.largest_keys.len()) <= ROWS_MAX_COUNT);
+        }
+        let DuReplyForm { total, prefixes, largest_keys, .. } = scan.finish();
+        assert_eq!((total.keys, total.bytes), (1_000_000, 20_000_480));
+        assert_eq!((&prefixes[0].name, prefixes[0].bytes), (&KeyName::of(b"600000/"), 20_000));
+        assert_eq!(largest_keys[0].name, KeyName::of(b"700000/700000"));
+    }
+}
