@@ -97,6 +97,12 @@ def assert_control_calls_cross_versions(store: Aspen) -> None:
         wait_for(f"a ticket through member {member}", lambda member=member: store.request(member, "/tickets", {}))
 
 
+def assert_top_lacks_old_members(store: Aspen, member: int) -> None:
+    old_count = sum(store.program_of[other] != NEW for other in store.members)
+    top = wait_for(f"the load at member {member}", lambda: store.request(member, "/top", {"duration_ms": 10}))
+    assert len(top["missing"]) == old_count, top
+
+
 def stop(store: Aspen, member: int) -> None:
     program = store.programs[member]
     program.terminate()
@@ -243,6 +249,8 @@ def use_mixed_cluster(store: Aspen, load: Load, clients: list[Client], old_versi
             make_leader(store, member)
             load.await_writes(WRITES_EACH)
             assert_control_calls_cross_versions(store)
+            if age == "new" and old_version < 5:
+                assert_top_lacks_old_members(store, member)
             if old_version < NEWEST_VERSION:
                 assert_finalize_is_refused(store, "is not upgraded yet")
             else:
