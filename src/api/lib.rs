@@ -23,6 +23,7 @@ pub mod client_url;
 mod client_urls;
 mod conditions;
 mod console;
+mod deadline;
 mod elements;
 mod error;
 mod etcd;

@@ -5,7 +5,6 @@ pub(crate) mod body;
 pub(crate) mod class;
 pub(crate) mod cluster_id;
 mod cross_site;
-pub(crate) mod deadline;
 pub(crate) mod reply_budget;
 mod request_id;
 pub(crate) mod stream_limit;

@@ -8,8 +8,8 @@ use aspen_model::{AuthError, Client};
 use axum::http::{HeaderMap, header};
 
 use super::user_token;
+use crate::deadline::Deadline;
 use crate::fair_queue::Flow;
-use crate::middleware::deadline::Deadline;
 use crate::refusal::Refusal;
 use crate::server::connection::{Channel, Connection};
 use crate::traffic::trace::Trace;

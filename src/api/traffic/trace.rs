@@ -18,7 +18,7 @@ use http_body_util::BodyExt;
 use super::log::Line;
 use super::origin::Origin;
 use super::{OpenWatch, Traffic, lock};
-use crate::middleware::deadline::Deadline;
+use crate::deadline::Deadline;
 use crate::refusal::Refusal;
 
 /// Time from which a request is logged as slow. A write between continents takes less.
