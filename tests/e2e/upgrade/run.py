@@ -24,6 +24,8 @@ NEW = "aspen-node"
 NEWEST_VERSION = 5
 # Release 0.1.3 has this cluster version, and is the first in which a wiped member returns by itself.
 HEALING_VERSION = 4
+# Builds that support this cluster version count their load for `aspen top`.
+TOP_VERSION = 5
 WRITES_EACH = 20
 
 
@@ -249,7 +251,7 @@ def use_mixed_cluster(store: Aspen, load: Load, clients: list[Client], old_versi
             make_leader(store, member)
             load.await_writes(WRITES_EACH)
             assert_control_calls_cross_versions(store)
-            if age == "new" and old_version < 5:
+            if age == "new" and old_version < TOP_VERSION:
                 assert_top_lacks_old_members(store, member)
             if old_version < NEWEST_VERSION:
                 assert_finalize_is_refused(store, "is not upgraded yet")
