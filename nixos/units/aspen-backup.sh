@@ -40,6 +40,7 @@ esac
 
 [ "${1:-}" != --follow ] || set -- --follow --full-every "${BACKUP_FULL_EVERY:-24h}"
 set -- "$@" "${destination%/}/" --keep "$BACKUP_KEEP"
+[ -z "${BACKUP_FORMAT:-}" ] || set -- "$@" --format "$BACKUP_FORMAT"
 # systemd splits an unquoted value at its spaces, so commas separate keys too.
 for recipient in $(echo "${BACKUP_RECIPIENTS:-}" | tr , ' '); do
   set -- "$@" --recipient "$recipient"

@@ -128,7 +128,7 @@ impl KeyValueStore for FakeStore {
         }
     }
 
-    async fn backup(&self, origin: BackupOrigin) -> Result<BackupStream, KvError> {
+    async fn backup(&self, origin: BackupOrigin, _: u32) -> Result<BackupStream, KvError> {
         self.begin().await;
         match &self.reads {
             Reads::Find(kv) => {

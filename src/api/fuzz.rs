@@ -35,7 +35,7 @@ impl KeyValueStore for FreshStore {
         Ok(ReadReply { revision, range, staleness: None, share: Default::default() })
     }
 
-    async fn backup(&self, _: BackupOrigin) -> Result<BackupStream, KvError> {
+    async fn backup(&self, _: BackupOrigin, _: u32) -> Result<BackupStream, KvError> {
         Err(KvError::BackupsFull { in_work: 1 })
     }
 }

@@ -18,7 +18,7 @@ use aspen_backup::encryption::Recipients;
 use aspen_backup::error::storage::StorageError;
 use aspen_backup::reader::Whole;
 use aspen_backup::retention::{self, Name};
-use aspen_client::{BackupBody, KvClient};
+use aspen_client::{BackupBody, BackupFormat, ClientError, KvClient};
 use aspen_model::clock::now_ms;
 use aspen_model::{ClusterId, Revision};
 use aspen_store::backup::BackupHeader;
@@ -69,10 +69,11 @@ pub(super) async fn run(
 ) -> Result<Exit, CliError> {
     let recipients = Recipients::read(&args.recipient, &args.recipients_file)?;
     let at = past::revision(client, args.rev, args.at).await?;
+    let format = args.format.unwrap_or_default();
     if args.file.as_os_str() == "-" {
         return match args.keep {
             Some(_) => Err(StorageError::KeepWithoutDirectory { path: args.file }.into()),
-            None => pipe(client, terminal, json, &recipients, at).await,
+            None => pipe(client, terminal, json, &recipients, format, at).await,
         };
     }
     let destination = Destination::new(&args.file, &args.source.access().s3)?;
@@ -86,7 +87,7 @@ pub(super) async fn run(
         }
         true => {
             aspen_backup::abandoned::remove(&destination).await;
-            let body = client.backup().await?;
+            let body = begin(client, format, None).await?;
             // The response has named the cluster.
             let cluster_id = client.cluster_id().ok_or(StorageError::NoCluster)?;
             (destination.join(&Name::format(now_ms(), cluster_id, recipients.any())), Some(body))
@@ -101,7 +102,7 @@ pub(super) async fn run(
     };
     let mut stop = Box::pin(interruption(&destination));
     let stored = tokio::select! {
-        stored = store(client, body, at, &recipients, &mut output) => stored,
+        stored = store(client, body, format, at, &recipients, &mut output) => stored,
         error = &mut stop => Err(error),
     };
     let whole = match stored {
@@ -136,19 +137,37 @@ pub(super) async fn run(
     printed.map(|()| Exit::Done)
 }
 
+/// Begins a backup of a revision, or else of the newest keys.
+async fn begin(
+    client: &KvClient,
+    format: BackupFormat,
+    at: Option<Revision>,
+) -> Result<BackupBody, ClientError> {
+    let mut begun = client.backup_as(format, at).await;
+    if let Err(ClientError::Refused { error, .. }) = &mut begun
+        && format == BackupFormat::Compressed
+        && error.code == "bad_request"
+    {
+        "this node's release cannot write format 4: omit --format, or use an upgraded member"
+            .clone_into(&mut error.action);
+    }
+    if at.is_some() { begun.map_err(past::explain) } else { begun }
+}
+
 /// Writes a backup to the standard output. It is not reported as stored, because only the reader knows that.
 async fn pipe(
     client: &KvClient,
     terminal: &mut Terminal<'_>,
     json: bool,
     recipients: &Recipients,
+    format: BackupFormat,
     at: Option<Revision>,
 ) -> Result<Exit, CliError> {
     if terminal.is_interactive {
         return Err(CliError::BackupToTerminal);
     }
     let write = async |bytes: &[u8]| terminal.stdout.write_all(bytes).map_err(CliError::BackupCutOff);
-    let whole = download(past::backup(client, at).await?, recipients, write).await?;
+    let whole = download(begin(client, format, at).await?, recipients, write).await?;
     terminal.stdout.flush().map_err(CliError::BackupCutOff)?;
     if json {
         writeln!(terminal.stderr, "{}", serde_json::json!(WholeForm::new(&whole, Path::new("-")))).ok();
@@ -184,13 +203,14 @@ fn stop_signal() -> std::io::Result<impl Future<Output = ()>> {
 async fn store(
     client: &KvClient,
     body: Option<BackupBody>,
+    format: BackupFormat,
     at: Option<Revision>,
     recipients: &Recipients,
     output: &mut Output,
 ) -> Result<Whole, CliError> {
     let body = match body {
         Some(body) => body,
-        None => past::backup(client, at).await?,
+        None => begin(client, format, at).await?,
     };
     let whole = download(body, recipients, async |bytes: &[u8]| output.write(bytes).await).await?;
     output.keep().await?;

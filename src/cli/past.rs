@@ -1,6 +1,6 @@
 //! The revision of the cluster that `--at` or `--rev` names.
 
-use aspen_client::{BackupBody, ClientError, KvClient};
+use aspen_client::{ClientError, KvClient};
 use aspen_model::Revision;
 
 use crate::args::Moment;
@@ -19,14 +19,6 @@ pub(crate) async fn revision(
         Some(Moment::Ago(ago)) => client.revision_ago(ago).await,
     };
     Ok(Some(Revision(found.map_err(explain)?.revision)))
-}
-
-/// Begins a backup of a revision, or else of the newest keys.
-pub(crate) async fn backup(client: &KvClient, at: Option<Revision>) -> Result<BackupBody, ClientError> {
-    match at {
-        Some(revision) => client.backup_at(revision).await.map_err(explain),
-        None => client.backup().await,
-    }
 }
 
 /// Puts a node's refusal into the terms of the command line.

@@ -30,8 +30,21 @@ pub struct BackupBody {
     body: Incoming,
 }
 
+/// The file format of a backup.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum BackupFormat {
+    /// Format 4 from cluster version 5 on, and format 3 before.
+    #[default]
+    Automatic,
+    /// Format 3, which releases from 0.1.2 on read.
+    Plain,
+    /// Format 4, which releases from 0.1.4 on write and read.
+    Compressed,
+}
+
 impl KvClient {
-    /// Begins to take a backup.
+    /// Begins to take a backup in format 3.
     ///
     /// # Errors
     /// See [`ClientError`].
@@ -46,6 +59,31 @@ impl KvClient {
     /// See [`ClientError`].
     pub async fn backup_at(&self, revision: Revision) -> Result<BackupBody, ClientError> {
         self.open_backup(&format!("/backup/at?revision={revision}")).await
+    }
+
+    /// [`Self::backup`], or with a revision [`Self::backup_at`], in the given format.
+    ///
+    /// # Errors
+    /// See [`ClientError`].
+    pub async fn backup_as(
+        &self,
+        format: BackupFormat,
+        revision: Option<Revision>,
+    ) -> Result<BackupBody, ClientError> {
+        let query = match (format, revision) {
+            (BackupFormat::Automatic, _) => "format=3&max_format=4",
+            (BackupFormat::Compressed, _) => "format=4",
+            (BackupFormat::Plain, None) => return self.backup().await,
+            (BackupFormat::Plain, Some(revision)) => return self.backup_at(revision).await,
+        };
+        let Some(revision) = revision else { return self.open_backup(&format!("/backup?{query}")).await };
+        match self.open_backup(&format!("/backup/at?revision={revision}&{query}")).await {
+            // On this route, a node of 0.1.3 refuses unknown parameters.
+            Err(error) if format == BackupFormat::Automatic && error.code() == "bad_request" => {
+                self.backup_at(revision).await
+            }
+            opened => opened,
+        }
     }
 
     async fn open_backup(&self, path: &str) -> Result<BackupBody, ClientError> {

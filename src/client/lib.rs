@@ -55,7 +55,7 @@ use serde::{Deserialize, Deserializer, Serialize};
 pub use self::known_clusters::{KnownClusters, state_home};
 pub use address::{Address, ParseAddressError};
 pub use any_connector::{AnyConnector, AnyStream};
-pub use backup::BackupBody;
+pub use backup::{BackupBody, BackupFormat};
 pub use error::{BuildError, ClientError, Effect};
 pub use lease::Held;
 pub use watch::{Changes, Watch};

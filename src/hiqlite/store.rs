@@ -256,7 +256,7 @@ impl KeyValueStore for HiqliteStore {
         Ok(reply)
     }
 
-    async fn backup(&self, _: BackupOrigin) -> Result<BackupStream, KvError> {
+    async fn backup(&self, _: BackupOrigin, _: u32) -> Result<BackupStream, KvError> {
         Err(unsupported("backup"))
     }
 }

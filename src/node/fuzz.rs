@@ -3,7 +3,7 @@
 //! A target is a function that `fuzz/` feeds with what a fuzzer makes up, and the tests with what stands in
 //! `fuzz/corpus`: it panics where a property does not hold. It is no part of a node.
 
-use aspen_store::fuzz::{Seeds, changes, values};
+use aspen_store::fuzz::{Seeds, changes, chunks, values};
 
 use crate::config;
 
@@ -34,6 +34,11 @@ impl Target {
         Self { fixed_bytes: FILE_FIXED_BYTES, ..self }
     }
 
+    /// A target that holds several copies of its input after LZ4 has expanded it up to 255 times.
+    const fn expanding(self) -> Self {
+        Self { bytes_per_input_byte: 32 * 255, ..self }
+    }
+
     /// A decoder that runs before its request has reserved memory, and so must build no tree of its input.
     const fn streaming(self) -> Self {
         Self { fixed_bytes: FIXED_BYTES / 4, bytes_per_input_byte: 32, ..self }
@@ -62,6 +67,7 @@ const fn target(name: &'static str, feed: fn(&[u8]) -> bool, seeds: fn() -> Seed
 
 /// All of them.
 pub const TARGETS: &[Target] = &[
+    target("backup_chunk", chunks::backup_chunk, chunks::chunk_seeds).of_file().expanding(),
     target("backup_file", aspen_store::fuzz::backup_file, aspen_store::fuzz::backup_seeds).of_file(),
     target("change_file", changes::change_file, changes::change_seeds).of_file(),
     target("compressed_value", values::compressed_value, values::value_seeds),

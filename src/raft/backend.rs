@@ -111,11 +111,11 @@ pub trait KeyValueStore: Send + Sync + 'static {
 
     /// Begins a backup of a state that has every write that was acknowledged before the call. The stream
     /// ends early where one of its pieces is not taken within
-    /// [`aspen_model::limits::BACKUP_PIECE_TIMEOUT_MS`].
+    /// [`aspen_model::limits::BACKUP_PIECE_TIMEOUT_MS`]. `format` is from 1 to [`aspen_store::backup::VERSION`].
     ///
     /// # Errors
     /// [`KvError`], where no quorum confirms the leader, or as many backups are under way as may be.
-    async fn backup(&self, origin: BackupOrigin) -> Result<BackupStream, KvError>;
+    async fn backup(&self, origin: BackupOrigin, format: u32) -> Result<BackupStream, KvError>;
 }
 
 /// The bytes of a backup as they come. One that cannot be made to its end ends with an error.

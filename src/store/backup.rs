@@ -7,26 +7,28 @@
 
 mod catalog;
 pub(crate) mod changes;
+pub(crate) mod compressed;
 mod format;
+mod older;
 mod past;
+mod plan;
+mod row;
 pub(crate) mod stream;
 mod writer;
 
 pub(crate) use self::catalog::form as catalog_form;
 #[cfg(test)]
 pub(crate) use self::catalog::of as catalog;
-pub use self::catalog::to_format_2;
 pub use self::changes::{ChainId, ChangeError, ChangeReader, ChangeRow, ChangeWriter, Position};
 pub use self::stream::BackupPieces;
 pub(crate) use self::stream::growing;
-pub use crate::format::legacy_backup::{is_old_chunk, to_format_1};
-#[cfg(any(test, feature = "fuzzing"))]
-pub(crate) use format::take_row;
-pub use format::{
-    BackupDecoder, BackupError, BackupHeader, BackupRow, Decoded, VERSION, etcd_padding, rows_of,
-};
-pub(crate) use format::{RowLimits, take_rows};
+pub use crate::format::legacy_backup::is_old_chunk;
+pub use format::{BackupDecoder, BackupError, BackupHeader, Decoded, PLAIN_VERSION, VERSION, etcd_padding};
+pub use older::in_format;
 pub use past::UNRECORDED_LEASE_TTL_S;
-pub(crate) use past::write_at;
-pub(crate) use writer::write;
+pub use plan::BackupPlan;
+pub use row::{BackupRow, rows_of};
+pub(crate) use row::{RowLimits, take_rows};
 pub use writer::{BackupWriter, ChunkSteps};
+#[cfg(any(test, feature = "fuzzing"))]
+pub(crate) use {older::write, row::take_row};

@@ -4,6 +4,7 @@
 //! Behind a checksum no fuzzer comes by itself. So each input is also taken with its checksums set right.
 
 pub mod changes;
+pub mod chunks;
 pub mod values;
 
 use std::fmt::Debug;

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use aspen_client::KvClient;
-use aspen_model::{KeyRange, RangeRequest};
+use aspen_model::{ClusterVersion, KeyRange, RangeRequest};
 use bytes::Bytes;
 use data_encoding::BASE64;
 use serde_json::{Value, json};
@@ -209,7 +209,7 @@ async fn backup_that_is_cut_altered_newer_or_none_is_refused_and_nothing_is_sent
     let cluster = Cluster::start(1, &[]).await;
     let client = cluster.client();
     fill(&client, b'a').await;
-    assert_ends(&run(&cluster, &["backup", path(&good)]).await, 0, &[]);
+    assert_ends(&run(&cluster, &["backup", path(&good), "--format", "4"]).await, 0, &[]);
     let whole = fs::read(&good).unwrap();
     // Wherever a chunk ends, too: its head tells how long it is.
     let at = |from: usize| u32::from_le_bytes(whole[from..from + 4].try_into().unwrap()) as usize;
@@ -228,9 +228,9 @@ async fn backup_that_is_cut_altered_newer_or_none_is_refused_and_nothing_is_sent
             .map(|length| (whole[..length].to_vec(), "is truncated"))
             .collect();
     let step = whole.len() / 12;
-    cases.extend((catalog_end + 9..whole.len()).step_by(step).map(|at| (altered(at, 0x40), "the backup's ")));
+    cases.extend((catalog_end + 9..whole.len()).step_by(step).map(|at| (altered(at, 0x40), "the backup")));
     cases.push((altered(header_end + 9, 1), "fails its checksum: it is corrupt or was modified"));
-    cases.push((altered(8, 7), "has format 4, but this build reads only formats 1 to 3"));
+    cases.push((altered(8, 1), "has format 5, but this build reads only formats 1 to 4"));
     cases.push((altered(0, 1), "this is not an Aspen backup"));
     cases.push((b"#!/bin/sh\n".to_vec(), "this is not an Aspen backup"));
     cases.push(([&whole[..], b"x"].concat(), "unexpected data follows"));
@@ -430,12 +430,10 @@ async fn backup_of_9a7cb37_is_checked_and_restored_also_in_a_cluster_of_version_
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn backup_has_format_3_unless_the_client_names_an_older_one() {
+async fn backup_has_format_1_unless_the_client_names_a_newer_one() {
     let cluster = Cluster::start(1, &[]).await;
     let (node, file) = (&cluster.nodes[0], cluster.dir().join("backup"));
     node.put("key", "value");
-    assert_ends(&run(&cluster, &["backup", path(&file)]).await, 0, &[]);
-    assert_eq!(fs::read(&file).unwrap()[..12], *b"ASPENBAK\x03\0\0\0");
 
     // HTTP/1.0 has the body sent as it is, without chunks.
     let (mut stream, mut answer) = (crate::support::http::connect(node.http()), Vec::new());
@@ -449,8 +447,47 @@ async fn backup_has_format_3_unless_the_client_names_an_older_one() {
     let restored = run(&cluster, &["restore", path(&file), "--replace"]).await;
     assert_ends(&restored, 0, &["older format without users"]);
 
-    let refused = node.get("/backup?format=4");
-    assert!(refused.status == 400 && refused.body.contains("from 1 to 3"), "{refused:?}");
+    let refused = node.get("/backup?format=5");
+    assert!(refused.status == 400 && refused.body.contains("from 1 to 4"), "{refused:?}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn backup_is_compressed_from_cluster_version_5_on_and_restores_into_version_4() {
+    let dir = tempfile::tempdir().unwrap();
+    let (file, large) = (dir.path().join("backup"), "v".repeat(VALUE_BYTES));
+    let mut nodes = Vec::new();
+    for (id, version, default) in [(1, 4, 3), (2, 5, 4)] {
+        let mut node = Node::new(id, dir.path(), &[])
+            .without_id()
+            .with_env("ASPEN_CLUSTER_VERSION_MAX", &version.to_string());
+        node.start_serving();
+        let risen = Some(ClusterVersion(version));
+        eventually("the version has risen", async || node.status().await.cluster_version == risen).await;
+        node.put(&format!("of-{version}"), &large);
+        for revision in ["--rev 2", ""] {
+            for (flag, format) in [("--format 3", 3), ("--format 4", 4), ("", default)] {
+                let words = format!("backup {} --force {flag} {revision}", path(&file));
+                let command = aspen_at(&node.http().to_string(), &Vec::from_iter(words.split_whitespace()));
+                assert_ends(&output_of(command).await, 0, &["1 key"]);
+                let saved = fs::read(&file).unwrap();
+                assert_eq!((saved[8], saved.len() < VALUE_BYTES / 10), (format, format == 4), "{words}");
+            }
+        }
+        nodes.push(node);
+    }
+    nodes[0].aspen(&format!("restore {} --replace", path(&file)));
+    assert!(nodes[0].value("of-5") == Some(large) && nodes[0].value("of-4").is_none());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn fixture_of_format_4_holds_what_its_twin_of_format_3_does() {
+    let dir = tempfile::tempdir().unwrap();
+    let (compressed, plain) = (fixture("backup-v4/compressed.aspen"), dir.path().join("plain"));
+    let mut command = crate::support::tunnel::aspen(dir.path());
+    command.args(["restore", path(&compressed), "--output", path(&plain)]);
+    assert_ends(&output_of(command).await, 0, &[]);
+    let twin = Command::new("zcat").arg(fixture("backup-v4/plain.aspen.gz")).output().unwrap();
+    assert!(fs::read(&plain).unwrap() == twin.stdout);
 }
 
 /// Adds the user root and enables authentication. Returns a file with a token of root.

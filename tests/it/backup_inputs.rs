@@ -38,7 +38,7 @@ fn expect(node: &Node, line: &str, mut input: impl Read, code: i32, part: &str) 
 #[tokio::test(flavor = "multi_thread")]
 async fn backup_from_a_pipe_is_restored_only_if_it_is_complete() {
     let cluster = Cluster::start(1, &[]).await;
-    let (node, large) = (&cluster.nodes[0], "v".repeat(500_000));
+    let (node, large) = (&cluster.nodes[0], crate::support::noise(0, 500_000));
     node.put("key", &large);
     expect(node, "backup saved", io::empty(), 0, "1 key");
     let saved = fs::read(cluster.dir().join("saved")).unwrap();

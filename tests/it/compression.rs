@@ -1,6 +1,8 @@
 //! Compressed values in real clusters. The log's files show whether a value was compressed.
 
 use std::fs;
+use std::io::{Read, Write};
+use std::process::Stdio;
 
 use aspen_model::ClusterVersion;
 use serde_json::json;
@@ -8,6 +10,7 @@ use serde_json::json;
 use crate::support::bearer::{begin, read_until};
 use crate::support::cluster::Cluster;
 use crate::support::disk::Disk;
+use crate::support::http::connect;
 use crate::support::node::Node;
 use crate::support::tunnel::aspen;
 use crate::support::{eventually, wait_until};
@@ -56,10 +59,13 @@ async fn members_with_different_settings_hold_and_serve_the_same_values() {
         assert_eq!(keys.map(|key| is_logged_plain(node, key)), [true, false, false]);
     }
 
-    println!("a backup has the original bytes, and its restore compresses them");
+    println!(
+        "a member that does not compress backs values up as they are stored, and a restore compresses them"
+    );
     let backup = cluster.dir().join("backup");
     cluster.nodes[0].aspen(&format!("backup {}", backup.display()));
-    assert!(String::from_utf8_lossy(&fs::read(&backup).unwrap()).contains(&value("short")));
+    let saved = String::from_utf8_lossy(&fs::read(&backup).unwrap()).into_owned();
+    assert_eq!(keys.map(|key| saved.contains(&value(key))), [true, false, false]);
     cluster.nodes[1].aspen(&format!("restore {} --replace", backup.display()));
 
     println!("the values survive a kill");
@@ -90,31 +96,26 @@ async fn nothing_is_compressed_before_version_4() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_backup_that_outgrows_the_disk_fails_and_is_then_refused_with_its_cause() {
+async fn only_a_snapshot_for_etcd_expands_on_the_disk_and_is_then_refused_with_its_cause() {
     let dir = tempfile::tempdir().unwrap();
     let mut node = Node::new(1, dir.path(), &[]);
-    let Some(disk) = Disk::mount(&node.dir, "size=128m", "a_backup_that_outgrows_the_disk") else { return };
+    let Some(_disk) = Disk::mount(&node.dir, "size=128m", "a_backup_that_outgrows_the_disk") else { return };
     node.start_serving();
     await_version(&node, ClusterVersion::NEWEST).await;
     (0..140).for_each(|key| node.put(&key.to_string(), &"v".repeat(1_000_000)));
     let mut backup = aspen(dir.path());
-    backup.args(["--addr", &node.http().to_string(), "backup"]).arg(dir.path().join("backup"));
+    backup.args(["--addr", &node.http().to_string(), "backup", "-", "--format", "3"]);
+    assert!(backup.stdout(Stdio::null()).status().unwrap().success());
 
-    let first = backup.output().unwrap();
-    assert!(!first.status.success() && !dir.path().join("backup").exists());
-    assert!(String::from_utf8_lossy(&first.stderr).contains("Free or add space"), "{first:?}");
-    wait_until("the cause is logged", || {
-        node.log().contains("a backup failed: the backup was stopped, because it needs")
-    });
-    // A busy node may not finish measuring in time, and then begins the backup again.
-    wait_until("a backup is refused with its cause", || {
-        let output = backup.output().unwrap();
-        assert!(!output.status.success());
-        String::from_utf8_lossy(&output.stderr).contains("free or add space on that node")
+    // A busy node may not finish measuring in time, and then begins the snapshot again.
+    wait_until("a snapshot is refused with its cause", || {
+        let (mut stream, mut reply) = (connect(node.http()), Vec::new());
+        let request =
+            "POST /v3/maintenance/snapshot HTTP/1.0\r\nhost: localhost\r\ncontent-length: 2\r\n\r\n{}";
+        stream.write_all(request.as_bytes()).unwrap();
+        stream.read_to_end(&mut reply).ok();
+        reply.len() < 10_000 && String::from_utf8_lossy(&reply).contains("space")
     });
     node.put("writes", "go on");
-
-    disk.remount("size=256m");
-    assert!(backup.output().unwrap().status.success());
     assert!(node.terminate().success());
 }

@@ -45,7 +45,7 @@ export function backupPage({ signal }) {
 async function receive(signal, onProgress) {
   const parts = [];
   let bytes = 0;
-  for await (const chunk of chunks("/backup?format=3", SILENCE_MS, signal)) {
+  for await (const chunk of chunks("/backup?format=3&max_format=4", SILENCE_MS, signal)) {
     // The browser may move a Blob to the disk, but not an array.
     parts.push(new Blob([chunk]));
     onProgress((bytes += chunk.length));

@@ -9,11 +9,11 @@ use aspen_client::BackupBody;
 use aspen_model::json::{CatalogForm, ChainProgressForm, RestoreForm, RestoreReplyForm, StoredBackupForm};
 use aspen_model::restore_step::Step;
 use aspen_model::{
-    AuthError, BackupCatalog, BackupOrigin, BackupStatus, KvError, Request, RestoreMirror, Revision,
-    WriteReply, key_count, limits,
+    AuthError, BackupCatalog, BackupOrigin, BackupStatus, ClusterVersion, KvError, Request, RestoreMirror,
+    Revision, WriteReply, key_count, limits,
 };
 use aspen_raft::backend::BackupStream;
-use aspen_store::backup::{VERSION, is_old_chunk, to_format_1, to_format_2};
+use aspen_store::backup::{PLAIN_VERSION, VERSION, is_old_chunk};
 use axum::body::Body;
 use axum::extract::State;
 use axum::http::{HeaderMap, HeaderValue, header};
@@ -21,7 +21,7 @@ use axum::response::{IntoResponse, Response};
 use axum::{Extension, Json};
 use bytes::Bytes;
 use data_encoding::BASE64;
-use futures::{FutureExt, StreamExt, TryStreamExt};
+use futures::{FutureExt, StreamExt};
 use http_body_util::StreamBody;
 use hyper::body::Frame;
 use prost::Name;
@@ -42,6 +42,18 @@ const SEARCH_TIMEOUT_MS: u64 = 250;
 pub(crate) struct Query {
     /// The format that the client reads. The default is 1: `aspen backup` of 7a7473f names none, and refuses any other.
     format: Option<u32>,
+    /// A newer format that the client reads too. Nodes of 0.1.3 ignore it.
+    max_format: Option<u32>,
+}
+
+/// Raises the format to `max_format` once no member can go back to a release that does not read it.
+fn choose_format(shared: &Shared, format: u32, max_format: Option<u32>) -> Result<u32, ApiError> {
+    if !(1..=VERSION).contains(&format) {
+        return Err(ApiError::OutOfBounds { name: "format", given: format.into(), max: VERSION.into() });
+    }
+    let is_upgraded = shared.api.cluster.status().cluster_version >= Some(ClusterVersion::FIFTH);
+    let newest = if is_upgraded { VERSION } else { PLAIN_VERSION };
+    Ok(max_format.map_or(format, |max_format| max_format.min(newest).max(format)))
 }
 
 /// Sends a backup as it is made. Its head is answered once it has begun; how long the rest takes is for
@@ -53,16 +65,8 @@ pub(crate) async fn backup(
     headers: HeaderMap,
     Asked(query): Asked<Query>,
 ) -> Result<impl IntoResponse, ApiError> {
-    let format = query.format.unwrap_or(1);
-    if !(1..=VERSION).contains(&format) {
-        return Err(ApiError::OutOfBounds { name: "format", given: format.into(), max: VERSION.into() });
-    }
-    let pieces = audit.run("backup", "", shared.api.kv.backup(origin(&shared).await?)).await?;
-    let pieces = match format {
-        1 => pieces.map_ok(to_format_2()).map_ok(to_format_1()).boxed(),
-        2 => pieces.map_ok(to_format_2()).boxed(),
-        _ => pieces,
-    };
+    let format = choose_format(&shared, query.format.unwrap_or(1), query.max_format)?;
+    let pieces = audit.run("backup", "", shared.api.kv.backup(origin(&shared).await?, format)).await?;
     Ok(send(&shared, &sender, &headers, pieces))
 }
 
@@ -70,6 +74,8 @@ pub(crate) async fn backup(
 #[serde(deny_unknown_fields)]
 pub(crate) struct At {
     revision: NonZeroU64,
+    format: Option<u32>,
+    max_format: Option<u32>,
 }
 
 /// Sends a backup of an earlier revision. It has its own route, because older nodes ignore unknown parameters of `/backup`.
@@ -78,10 +84,11 @@ pub(crate) async fn backup_at(
     Extension(sender): Extension<Credentials>,
     audit: Audit,
     headers: HeaderMap,
-    Asked(At { revision }): Asked<At>,
+    Asked(At { revision, format, max_format }): Asked<At>,
 ) -> Result<Response, ApiError> {
     let kv = &shared.service_for("backups of earlier revisions")?.kv;
-    let begun = kv.backup_at(origin(&shared).await?, Revision(revision.get()));
+    let format = choose_format(&shared, format.unwrap_or(PLAIN_VERSION), max_format)?;
+    let begun = kv.backup_at(origin(&shared).await?, Revision(revision.get()), format);
     let pieces = audit.run("backup", &format!("of revision {revision}"), begun).await?;
     Ok(send(&shared, &sender, &headers, pieces))
 }

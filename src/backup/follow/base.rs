@@ -24,9 +24,9 @@ pub(super) async fn start_chain(
     before: &Poll,
     upload: &mut Option<Output>,
 ) -> Result<Writer, Halt> {
-    let Settings { client, recipients, .. } = &job.settings;
+    let Settings { client, recipients, format, .. } = &job.settings;
     job.throttle_full_backups().await;
-    let mut body = client.backup().await?;
+    let mut body = client.backup_as(*format, None).await?;
     let (header, front) = read_header(&mut body).await?;
     // The node has chosen the state by now, so the backup has no write after this reading.
     let (poll, clock) = job.poll(header.revision).await?;

@@ -30,6 +30,8 @@ pub struct Settings<'s> {
     pub client: &'s KvClient,
     pub directory: Destination,
     pub recipients: Recipients,
+    /// Of the full backups.
+    pub format: aspen_client::BackupFormat,
     pub keep: Option<u32>,
     pub full_every: Duration,
     /// Whether to start a chain even if one can be resumed.

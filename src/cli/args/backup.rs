@@ -4,7 +4,8 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use aspen_backup::access::{Access, S3Settings};
-use clap::builder::BoolishValueParser;
+use aspen_client::BackupFormat;
+use clap::builder::{BoolishValueParser, PossibleValuesParser, TypedValueParser};
 use clap::{Args, value_parser};
 
 use super::home_path;
@@ -46,6 +47,9 @@ pub struct BackupArgs {
     /// Back up the keys as of the start of this second, such as 2026-03-01T12:00:00Z, or 10m for ten minutes ago
     #[arg(long, value_name = "TIME", conflicts_with_all = ["check", "list", "keep", "rev"])]
     pub at: Option<super::moment::Moment>,
+    /// The file format: 4 is compressed, and release 0.1.3 reads only 3 [default: 4 from cluster version 5 on]
+    #[arg(long, value_name = "NUMBER", value_parser = format(), conflicts_with_all = ["check", "list"])]
+    pub format: Option<BackupFormat>,
     /// Encrypt to this age public key; may be repeated
     #[arg(long, value_name = "KEY", conflicts_with_all = ["check", "list", "identity"])]
     pub recipient: Vec<String>,
@@ -55,6 +59,11 @@ pub struct BackupArgs {
     /// How to reach the store, and how to read a backup for `--check`.
     #[command(flatten)]
     pub source: SourceArgs,
+}
+
+fn format() -> impl TypedValueParser<Value = BackupFormat> {
+    PossibleValuesParser::new(["3", "4"])
+        .map(|number| if number == "3" { BackupFormat::Plain } else { BackupFormat::Compressed })
 }
 
 /// Arguments of the commands that read a backup.

@@ -36,6 +36,7 @@ pub(crate) async fn run(
         client,
         directory: Destination::new(&args.file, &args.source.access().s3)?.into_directory(),
         recipients,
+        format: args.format.unwrap_or_default(),
         keep: args.keep,
         full_every: args.full_every.unwrap_or(Duration::from_secs(FULL_EVERY_S)),
         new_chain: args.new_chain,

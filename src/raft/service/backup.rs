@@ -11,13 +11,13 @@ use std::time::Duration;
 
 use aspen_model::json::CatalogForm;
 use aspen_model::{BackupOrigin, KvError, Revision, limits};
-use aspen_store::backup::BackupPieces;
+use aspen_store::backup::{BackupPlan, in_format};
 use aspen_store::etcd_snapshot::Export;
 use aspen_store::runtime;
 use aspen_store::snapshot::SNAPSHOT_MEASURE_MAX_BYTES;
 use aspen_store::state::StateReader;
 use bytes::Bytes;
-use futures::{Stream, StreamExt, TryStreamExt, stream};
+use futures::{Stream, StreamExt, TryFutureExt, TryStreamExt, stream};
 use tokio::sync::Semaphore;
 use tokio::sync::{OwnedSemaphorePermit, mpsc};
 
@@ -29,8 +29,8 @@ use crate::backend::BackupStream;
 /// Backups that one node makes at a time. Each reads all of the state, and takes as much disk space.
 const BACKUPS_MAX_COUNT: usize = 1;
 
-/// A backup has original values, so it can be longer than the state's file. With this many times the file's size free, it
-/// begins without being measured. If it is longer still, it ends before it fills the disk.
+/// A snapshot for etcd has original values, so it can be longer than the state's file. With this many times the file's size free,
+/// a copy begins without being measured. If it is longer still, it ends before it fills the disk.
 const UNMEASURED_SPACE_FACTOR: u64 = 8;
 
 /// Makes backups of this node's state.
@@ -53,23 +53,24 @@ impl Backups {
         }
     }
 
-    pub(super) async fn begin(&self, origin: BackupOrigin) -> Result<BackupStream, KvError> {
-        self.run(move |reader| reader.measure_backup(origin), self.replica.reader.backup(origin)).await
-    }
-
-    pub(super) async fn begin_at(
+    pub(super) async fn begin(
         &self,
         origin: BackupOrigin,
-        revision: Revision,
+        revision: Option<Revision>,
+        format: u32,
     ) -> Result<BackupStream, KvError> {
-        self.state.catch_up().await?;
-        self.replica.reader.ensure_readable(revision)?;
-        let write = self.replica.reader.backup_at(origin, revision);
-        self.run(move |reader| reader.measure_backup_at(origin, revision), write).await
+        if let Some(revision) = revision {
+            self.state.catch_up().await?;
+            self.replica.reader.ensure_readable(revision)?;
+        }
+        let plan = BackupPlan { origin, revision, compresses: self.replica.compresses_values };
+        let write =
+            self.replica.reader.backup(plan).map_ok(|pieces| in_format(format, pieces.stream().boxed()));
+        self.run(move |reader| reader.measure_backup(plan), write).await
     }
 
     pub(super) async fn begin_export(&self, export: Export) -> Result<BackupStream, KvError> {
-        let write = self.replica.reader.export(export.clone());
+        let write = self.replica.reader.export(export.clone()).map_ok(|pieces| pieces.stream().boxed());
         self.run(move |reader| reader.measure_export(&export), write).await
     }
 
@@ -83,7 +84,7 @@ impl Backups {
     async fn run(
         &self,
         measure: impl FnOnce(&StateReader) -> io::Result<u64> + Send + 'static,
-        write: impl Future<Output = io::Result<BackupPieces>>,
+        write: impl Future<Output = io::Result<BackupStream>>,
     ) -> Result<BackupStream, KvError> {
         let permit = self.running.clone().try_acquire_owned();
         let permit = Arc::new(permit.map_err(|_| KvError::BackupsFull { in_work: BACKUPS_MAX_COUNT })?);
@@ -96,7 +97,7 @@ impl Backups {
         let pieces = write.await.map_err(failed)?;
         let bound = Duration::from_millis(limits::BACKUP_PIECE_TIMEOUT_MS);
         let has_failed = self.has_failed.clone();
-        let pieces = pieces.stream().inspect_err(move |_| has_failed.store(true, Ordering::Relaxed));
+        let pieces = pieces.inspect_err(move |_| has_failed.store(true, Ordering::Relaxed));
         Ok(hand_over(pieces, permit, bound))
     }
 

@@ -65,8 +65,13 @@ impl KvService {
     ///
     /// # Errors
     /// Those of a backup, [`KvError::Compacted`] and [`KvError::FutureRevision`].
-    pub async fn backup_at(&self, origin: BackupOrigin, revision: Revision) -> Result<BackupStream, KvError> {
-        self.backups.begin_at(origin, revision).await
+    pub async fn backup_at(
+        &self,
+        origin: BackupOrigin,
+        revision: Revision,
+        format: u32,
+    ) -> Result<BackupStream, KvError> {
+        self.backups.begin(origin, Some(revision), format).await
     }
 
     /// Reads the leases, users, roles and clients linearizably. They are left out if they have the checksum `known`.
@@ -386,7 +391,7 @@ impl KeyValueStore for KvService {
         Ok(ReadReply { revision, range, staleness, share })
     }
 
-    async fn backup(&self, origin: BackupOrigin) -> Result<BackupStream, KvError> {
-        self.backups.begin(origin).await
+    async fn backup(&self, origin: BackupOrigin, format: u32) -> Result<BackupStream, KvError> {
+        self.backups.begin(origin, None, format).await
     }
 }

@@ -1,16 +1,15 @@
 //! The catalog of a backup in its file: the leases, users, roles and clients.
 //!
-//! It follows the file's start, as its length (u32), its CRC32C (u32) and the message [`BackupCatalog`]. No other part
-//! refers to it, so a backup without it is one of format 2. The key for users' tokens is never in a backup.
+//! It follows the file's start, as its length (u32), its CRC32C (u32) and the message [`BackupCatalog`].
+//! The key for users' tokens is never in a backup.
 
 use std::io::{self, Write};
 
 use aspen_model::json::CatalogForm;
 use aspen_model::{BackupCatalog, BackupLease};
-use bytes::Bytes;
 use prost::Message;
 
-use crate::format::blocks::{BLOCK_HEAD_BYTES, BlockError, Magic, Part, START_BYTES};
+use crate::format::blocks::{BLOCK_HEAD_BYTES, BlockError, Part};
 use crate::mvcc::error::StateError;
 use crate::mvcc::head::Head;
 use crate::mvcc::leases::{Lease, lease_id};
@@ -83,21 +82,4 @@ pub(super) fn take(rest: &mut &[u8]) -> Result<BackupCatalog, BlockError> {
     let catalog = BackupCatalog::decode(encoded).map_err(|error| malformed(error.to_string()))?;
     catalog.validate().map_err(malformed)?;
     Ok(catalog)
-}
-
-/// Returns a function that turns the consecutive pieces of a backup into those of format 2. A result may be empty.
-pub fn to_format_2() -> impl FnMut(Bytes) -> Bytes + Send + 'static {
-    const FRONT_BYTES: usize = START_BYTES + size_of::<u32>();
-    let (mut front, mut to_skip) = (Vec::new(), 0);
-    move |mut piece| {
-        let mut start = Vec::new();
-        if front.len() < FRONT_BYTES {
-            front.extend_from_slice(&piece.split_to(piece.len().min(FRONT_BYTES - front.len())));
-            let Some(length) = front.get(START_BYTES..).and_then(<[u8]>::first_chunk) else { return piece };
-            to_skip = size_of::<u32>() + u32::from_le_bytes(*length) as usize;
-            start = [&front[..size_of::<Magic>()], &2_u32.to_le_bytes()].concat();
-        }
-        to_skip -= piece.split_to(to_skip.min(piece.len())).len();
-        if start.is_empty() { piece } else { [&start[..], &piece].concat().into() }
-    }
 }

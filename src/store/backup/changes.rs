@@ -27,7 +27,7 @@ use prost::Message;
 use uuid::Uuid;
 
 use super::catalog::CATALOG_MAX_BYTES;
-use super::format::{BackupRow, RowLimits};
+use super::row::{BackupRow, RowLimits};
 use crate::format::blocks::{self, BlockError, ChunkWriter, Magic, Part, Totals};
 
 // These must stay stable.

@@ -1,78 +1,35 @@
 //! The format of a backup: a [catalog], a header that says what it is a backup of, and rows in [blocks].
 //!
 //! ```text
-//! "ASPENBAK" | 03 00 00 00 | catalog | header | chunk | ... | trailer
+//! "ASPENBAK" | 04 00 00 00 | catalog | header | chunk | ... | trailer
 //! ```
 //!
-//! The header is a [`BackupHeader`] in postcard. A row is key length (u32), key, revision of creation
-//! (u64), revision of the last change (u64), version (u64), lease (u64) and its time to live in seconds (u64), value
-//! length (u32) and value; numbers are little-endian. Format 2 is the same without the catalog. The decoder also reads
-//! format 1 ([`legacy_backup`]), and returns its rows in this layout.
+//! The header is a [`BackupHeader`] in postcard. Format 4 has [compressed] rows, and format 3 [plain ones](super::row).
+//! Format 2 is format 3 without the catalog, and format 1 is in [`legacy_backup`]. The decoder returns plain rows for all.
 //!
 //! # Invariants
-//! Keys grow strictly, so none is there twice. Of a file that is decoded no more than the catalog, one block
+//! Keys grow strictly, so none is there twice. Of a file that is decoded no more than the catalog, one block, its plain rows
 //! and one piece of input are in memory.
 
-use aspen_model::{BackupCatalog, BackupOrigin, BackupTotals, Request, Revision, ensure_reached, limits};
+use aspen_model::{BackupCatalog, BackupOrigin, BackupTotals, Revision, ensure_reached};
 use bytes::{Bytes, BytesMut};
 use serde::{Deserialize, Serialize};
 
-use super::catalog;
+use super::row::{RowLimits, take_rows};
+use super::{catalog, compressed};
 use crate::format::blocks::{
-    self, BLOCK_HEAD_BYTES, BlockError, Magic, Part, SNAPSHOT_CHUNK_MAX_BYTES, SNAPSHOT_CHUNK_READ_MAX_BYTES,
-    Totals,
+    self, BLOCK_HEAD_BYTES, BlockError, Magic, Part, SNAPSHOT_CHUNK_READ_MAX_BYTES, Totals,
 };
 use crate::format::legacy_backup;
-
-/// Bytes of a step of a restore beside the rows of its chunk: ids, numbers, framing.
-const RESTORE_STEP_OVERHEAD_BYTES: usize = 1024;
-
-const _: () = assert!(SNAPSHOT_CHUNK_MAX_BYTES + RESTORE_STEP_OVERHEAD_BYTES <= limits::REQUEST_MAX_BYTES);
 
 // On people's disks: it must stay stable.
 pub(super) const MAGIC: Magic = *b"ASPENBAK";
 
-/// The format that is written. A change of the layout needs a new number.
-pub const VERSION: u32 = 3;
+/// The newest format, which is compressed. A change of the layout needs a new number.
+pub const VERSION: u32 = 4;
 
-/// Bytes of the numbers in a row: two lengths, and five of the key and its lease.
-const ROW_NUMBERS_BYTES: usize = 2 * size_of::<u32>() + 5 * size_of::<u64>();
-
-const _: () = assert!(
-    limits::REQUEST_CEILING_BYTES + ROW_NUMBERS_BYTES + RESTORE_STEP_OVERHEAD_BYTES
-        <= limits::ENTRY_MAX_BYTES
-);
-
-/// The longest key and value of a row. They decide the result of a logged request, so they must stay as they are.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct RowLimits {
-    key_max_bytes: usize,
-    value_max_bytes: usize,
-    /// Key and value together.
-    row_max_bytes: usize,
-    /// Whether a logged chunk may have the layout of 9a7cb37.
-    pub(crate) allows_old_rows: bool,
-}
-
-impl RowLimits {
-    pub(crate) const FIRST_VERSION: Self = Self {
-        key_max_bytes: limits::KEY_MAX_BYTES,
-        value_max_bytes: limits::VALUE_MAX_BYTES,
-        allows_old_rows: false,
-        ..Self::SECOND_VERSION
-    };
-
-    pub(crate) const SECOND_VERSION: Self = Self {
-        key_max_bytes: limits::REQUEST_CEILING_BYTES,
-        value_max_bytes: limits::REQUEST_CEILING_BYTES,
-        row_max_bytes: limits::REQUEST_CEILING_BYTES,
-        allows_old_rows: true,
-    };
-
-    pub(crate) fn of(request: &Request) -> Self {
-        if request.follows_version_2 { Self::SECOND_VERSION } else { Self::FIRST_VERSION }
-    }
-}
+/// The last format with plain rows, and the first with a catalog. Releases 0.1.2 and 0.1.3 read it.
+pub const PLAIN_VERSION: u32 = 3;
 
 /// What a backup says about itself. It must stay stable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -105,107 +62,7 @@ impl From<BlockError> for BackupError {
     }
 }
 
-/// A key in a backup.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct BackupRow<'c> {
-    pub key: &'c [u8],
-    pub create_revision: Revision,
-    pub mod_revision: Revision,
-    pub version: u64,
-    /// 0 for none.
-    pub lease: u64,
-    /// The time to live with which the lease was granted; 0 without a lease.
-    pub lease_ttl_s: u64,
-    pub value: &'c [u8],
-}
-
-impl<'c> BackupRow<'c> {
-    /// The length of its encoding.
-    pub fn bytes(&self) -> usize {
-        ROW_NUMBERS_BYTES + self.key.len() + self.value.len()
-    }
-
-    /// Appends its encoding, which [`rows_of`] reads.
-    pub fn encode(&self, chunk: &mut Vec<u8>) {
-        blocks::push_bytes(chunk, self.key);
-        let revisions = [self.create_revision.0, self.mod_revision.0, self.version];
-        for number in revisions.into_iter().chain([self.lease, self.lease_ttl_s]) {
-            chunk.extend_from_slice(&number.to_le_bytes());
-        }
-        blocks::push_bytes(chunk, self.value);
-    }
-
-    pub(super) fn take(rest: &mut &'c [u8]) -> Result<Self, String> {
-        let key = blocks::take_bytes(rest)?;
-        let mut number = || -> Result<u64, String> {
-            let (number, behind) = rest.split_first_chunk().ok_or("a row is cut off")?;
-            *rest = behind;
-            Ok(u64::from_le_bytes(*number))
-        };
-        let (create_revision, mod_revision) = (Revision(number()?), Revision(number()?));
-        let (version, lease, lease_ttl_s) = (number()?, number()?, number()?);
-        let value = blocks::take_bytes(rest)?;
-        Ok(Self { key, create_revision, mod_revision, version, lease, lease_ttl_s, value })
-    }
-
-    /// Checks what must hold for a key of a store at `revision`, behind the key `last`.
-    pub(super) fn check(&self, last: &[u8], revision: Revision, most: RowLimits) -> Result<(), String> {
-        let key = self.key.escape_ascii();
-        if self.key.is_empty() || self.key.len() > most.key_max_bytes {
-            return Err(format!("it holds a key of {} bytes", self.key.len()));
-        }
-        if self.key <= last {
-            return Err(format!("the key {key} does not come after the one before it"));
-        }
-        if self.value.len() > most.value_max_bytes.min(most.row_max_bytes - self.key.len()) {
-            return Err(format!("the value of {key} has {} bytes", self.value.len()));
-        }
-        let (created, changed) = (self.create_revision, self.mod_revision);
-        let longest = limits::LEASE_TTL_MAX_S.cast_unsigned();
-        if (self.lease == 0) != (self.lease_ttl_s == 0) || self.lease_ttl_s > longest {
-            return Err(format!("the lease {:x} of {key} lasts for {} s", self.lease, self.lease_ttl_s));
-        }
-        // Each further write adds one to it.
-        let version = 1..=limits::BACKUP_REVISION_MAX;
-        if !version.contains(&self.version) || created.0 == 0 || created > changed || changed > revision {
-            return Err(format!(
-                "version {} of {key}, created at revision {created} and changed at {changed}, cannot be in a store at revision {revision}",
-                self.version
-            ));
-        }
-        Ok(())
-    }
-}
-
-/// The next row of a chunk.
-#[cfg(any(test, feature = "fuzzing"))]
-pub(crate) fn take_row<'c>(rows: &mut &'c [u8]) -> Result<BackupRow<'c>, String> {
-    BackupRow::take(rows)
-}
-
-/// The rows of a [`Decoded::Chunk`], which the decoder has checked.
-pub fn rows_of(mut rows: &[u8]) -> impl Iterator<Item = BackupRow<'_>> {
-    std::iter::from_fn(move || BackupRow::take(&mut rows).ok())
-}
-
-/// The rows of a chunk, which come behind the key `last` in a backup of `revision`. It takes all or says
-/// what is wrong with them.
-pub(crate) fn take_rows<'c>(
-    mut rows: &'c [u8],
-    last: &[u8],
-    revision: Revision,
-    most: RowLimits,
-) -> Result<Vec<BackupRow<'c>>, String> {
-    let mut taken: Vec<BackupRow<'c>> = Vec::new();
-    while !rows.is_empty() {
-        let row = BackupRow::take(&mut rows)?;
-        row.check(taken.last().map_or(last, |row| row.key), revision, most)?;
-        taken.push(row);
-    }
-    if taken.is_empty() { Err("it has no rows".to_owned()) } else { Ok(taken) }
-}
-
-/// A part of a backup whose checksum holds. Rows, checksums and totals are those of the current layout.
+/// A part of a backup whose checksum holds. Rows, checksums and totals are those of format 3.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Decoded {
     /// What it is a backup of.
@@ -225,14 +82,23 @@ pub enum Decoded {
     End(BackupTotals),
 }
 
+/// The layout of all rows of a file.
+#[derive(Clone, Copy, Debug)]
+enum Layout {
+    /// That of 9a7cb37.
+    Old,
+    Plain,
+    Compressed,
+}
+
 /// Takes a backup in, piece by piece as it comes, and checks all of it.
 #[derive(Debug, Default)]
 pub struct BackupDecoder {
     input: BytesMut,
     header: Option<BackupHeader>,
     catalog: Option<BackupCatalog>,
-    /// Whether all rows have the layout of 9a7cb37. In format 1 it is unknown until the first chunk.
-    has_old_rows: Option<bool>,
+    /// In format 1 it is unknown until the first chunk.
+    layout: Option<Layout>,
     /// Of the chunks in the file.
     totals: Totals,
     /// Of the chunks as they were returned.
@@ -273,9 +139,13 @@ impl BackupDecoder {
         self.length += length;
         let Some(header) = self.header else {
             let (version, mut rest) = (read_version(&part)?, &part[blocks::START_BYTES..]);
-            self.catalog = (version == VERSION).then(|| catalog::take(&mut rest)).transpose()?;
+            self.catalog = (version >= PLAIN_VERSION).then(|| catalog::take(&mut rest)).transpose()?;
             let header = read_header(rest)?;
-            self.has_old_rows = (version != legacy_backup::VERSION).then_some(false);
+            self.layout = match version {
+                legacy_backup::VERSION => None,
+                VERSION => Some(Layout::Compressed),
+                _ => Some(Layout::Plain),
+            };
             self.header = Some(header);
             return Ok(Some(Decoded::Header(header)));
         };
@@ -315,7 +185,7 @@ impl BackupDecoder {
         let (part, before) = match self.header {
             Some(_) => (Part::Chunk(self.totals.chunks), 0),
             None if self.input.len() < blocks::START_BYTES + size_of::<u32>() => return Ok(None),
-            None if read_version(&self.input)? == VERSION => {
+            None if read_version(&self.input)? >= PLAIN_VERSION => {
                 (Part::Header, blocks::START_BYTES + catalog::length(&self.input[blocks::START_BYTES..])?)
             }
             None => (Part::Header, blocks::START_BYTES),
@@ -348,16 +218,10 @@ impl BackupDecoder {
             return Ok(Decoded::End(BackupTotals { keys, chunks, checksum }));
         };
         self.totals.add_chunk(checksum);
-        let (checksum, rows) = if *self.has_old_rows.get_or_insert_with(|| legacy_backup::is_old_chunk(&rows))
-        {
-            let converted = legacy_backup::convert(&rows);
-            let rows = converted.ok_or_else(|| BlockError::malformed(part, "a row is cut off"))?;
-            (crc32c::crc32c(&rows), rows)
-        } else {
-            (checksum, rows)
-        };
-        let taken = take_rows(&rows, &self.last_key, header.revision, RowLimits::SECOND_VERSION);
-        let taken = taken.map_err(|reason| BlockError::malformed(part, reason))?;
+        let malformed = |reason: String| BlockError::malformed(part, reason);
+        let (checksum, rows) = self.plain_rows(checksum, rows).map_err(malformed)?;
+        let taken = take_rows(&rows, &self.last_key, header.revision, RowLimits::SECOND_VERSION)
+            .map_err(malformed)?;
         let keys = taken.len() as u64;
         let last = taken.last().map(|row| row.key.to_vec());
         self.last_key = last.expect("a chunk has rows");
@@ -365,6 +229,17 @@ impl BackupDecoder {
         self.returned.add_chunk(checksum);
         self.returned.rows += keys;
         Ok(Decoded::Chunk { number, checksum, keys, rows: rows.into() })
+    }
+
+    /// The plain rows of a chunk, and their checksum.
+    fn plain_rows(&mut self, checksum: u32, rows: Vec<u8>) -> Result<(u32, Vec<u8>), String> {
+        let detect = || if legacy_backup::is_old_chunk(&rows) { Layout::Old } else { Layout::Plain };
+        let plain = match self.layout.get_or_insert_with(detect) {
+            Layout::Plain => return Ok((checksum, rows)),
+            Layout::Old => legacy_backup::convert(&rows).ok_or("a row is cut off")?,
+            Layout::Compressed => compressed::expand(&rows)?,
+        };
+        Ok((crc32c::crc32c(&plain), plain))
     }
 }
 

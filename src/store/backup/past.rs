@@ -9,23 +9,24 @@ use std::io::{self, Write};
 use aspen_model::{BackupLease, BackupOrigin, KeyRange, Revision, limits};
 
 use super::catalog;
-use super::format::{BackupHeader, BackupRow};
-use super::writer::BackupWriter;
+use super::format::BackupHeader;
+use super::writer::StateWriter;
 use crate::mvcc::encoding::{Change, Live};
 use crate::mvcc::head::Head;
+use crate::mvcc::leases;
 use crate::mvcc::listing::Scan;
 use crate::mvcc::tables::Tables;
-use crate::mvcc::{leases, read};
 
 /// The time to live of a lease of which only the keys are known. Its holder, if it still runs, renews it sooner.
 pub const UNRECORDED_LEASE_TTL_S: u64 = 60;
 
 /// Writes the backup. It reads the keys twice, because the header has their number.
-pub(crate) fn write_at(
+pub(super) fn write_at(
     tables: &Tables,
     origin: BackupOrigin,
     revision: Revision,
-    out: &mut impl Write,
+    compresses: bool,
+    out: &mut dyn Write,
 ) -> io::Result<()> {
     let (mut keys, mut used_leases) = (0, BTreeSet::new());
     visit_keys(tables, revision, &mut |_, live, _| {
@@ -37,18 +38,8 @@ pub(crate) fn write_at(
     })?;
     let mut catalog = catalog::of(tables)?;
     limit_leases(&mut catalog.leases, used_leases, limits::LEASES_MAX_COUNT);
-    let mut writer = BackupWriter::begin(out, BackupHeader { origin, revision, keys }, &catalog)?;
-    visit_keys(tables, revision, &mut |key, live, lease_ttl_s| {
-        writer.push(&BackupRow {
-            key,
-            create_revision: live.create_revision,
-            mod_revision: live.changed.revision,
-            version: live.version,
-            lease: live.lease,
-            lease_ttl_s,
-            value: &read::value(tables, key, &live)?,
-        })
-    })?;
+    let mut writer = StateWriter::begin(out, BackupHeader { origin, revision, keys }, &catalog, compresses)?;
+    visit_keys(tables, revision, &mut |key, live, lease_ttl_s| writer.push(tables, key, live, lease_ttl_s))?;
     writer.finish()
 }
 

@@ -2,40 +2,34 @@
 
 use std::io::{self, Write};
 
-use aspen_model::{BackupCatalog, BackupOrigin, BackupTotals, RestoreId, RestoreStep, Revision};
+use aspen_model::{BackupCatalog, BackupTotals, RestoreId, RestoreStep, Revision};
+use bytes::BytesMut;
 
 use super::catalog;
-use super::format::{BackupHeader, BackupRow, MAGIC, RowLimits, VERSION};
+use super::compressed::CompressedChunks;
+use super::format::{BackupHeader, MAGIC, PLAIN_VERSION, VERSION};
+use super::row::{BackupRow, RowLimits};
 use crate::format::blocks::{ChunkWriter, SNAPSHOT_CHUNK_MAX_BYTES, Totals};
-use crate::mvcc::encoding::{self, Live};
+use crate::mvcc::encoding::Live;
 use crate::mvcc::error::StateError;
-use crate::mvcc::head::Head;
+use crate::mvcc::read::ValueRow;
 use crate::mvcc::table::Table;
 use crate::mvcc::tables::Tables;
-use crate::mvcc::{leases, read};
 
-/// Writes the live keys of a state, and its catalog.
-pub(crate) fn write(tables: &Tables, origin: BackupOrigin, out: &mut impl Write) -> io::Result<()> {
-    let Head { revisions, keys, .. } = Head::load(tables)?;
-    let header = BackupHeader { origin, revision: revisions.current, keys };
-    let mut writer = BackupWriter::begin(out, header, &catalog::of(tables)?)?;
-    for row in tables.all_rows(Table::Keys)? {
-        let (key, sealed) = row?;
-        let (live, _): (Live, _) = encoding::unseal_open(Table::Keys, &key, &sealed)?;
-        writer.push(&BackupRow {
-            key: &key,
-            create_revision: live.create_revision,
-            mod_revision: live.changed.revision,
-            version: live.version,
-            lease: live.lease,
-            lease_ttl_s: leases::lease(tables, live.lease)?.map_or(0, |lease| lease.ttl_s),
-            value: &read::value(tables, &key, &live)?,
-        })?;
+/// Writes all that comes before the keys.
+fn begin<W: Write>(
+    mut out: W,
+    format: u32,
+    header: BackupHeader,
+    catalog: &BackupCatalog,
+) -> io::Result<ChunkWriter<W>> {
+    out.write_all(&MAGIC)?;
+    out.write_all(&format.to_le_bytes())?;
+    if format >= PLAIN_VERSION {
+        catalog::write(&mut out, catalog)?;
     }
-    if writer.rows.count != keys {
-        return Err(StateError::Rows { table: Table::Keys, expected: keys, found: writer.rows.count }.into());
-    }
-    writer.finish()
+    let encoded = postcard::to_stdvec(&header).expect("a header has only types that postcard can encode");
+    ChunkWriter::after_start(out, &encoded)
 }
 
 /// The rows so far.
@@ -58,7 +52,57 @@ impl Rows {
     }
 }
 
-/// Writes a backup file. It holds one chunk in memory.
+/// Writes keys of a state as a backup of format 4, without expanding their values.
+pub(super) struct StateWriter<W> {
+    chunks: CompressedChunks<W>,
+    rows: Rows,
+    declared_keys: u64,
+    buffer: BytesMut,
+}
+
+impl<W: Write> StateWriter<W> {
+    pub(super) fn begin(
+        out: W,
+        header: BackupHeader,
+        catalog: &BackupCatalog,
+        compresses: bool,
+    ) -> io::Result<Self> {
+        let chunks = CompressedChunks::new(begin(out, VERSION, header, catalog)?, compresses);
+        Ok(Self {
+            chunks,
+            rows: Rows::at(header.revision),
+            declared_keys: header.keys,
+            buffer: BytesMut::new(),
+        })
+    }
+
+    /// Adds a key, which must be above the last one.
+    pub(super) fn push(
+        &mut self,
+        tables: &Tables,
+        key: &[u8],
+        live: Live,
+        lease_ttl_s: u64,
+    ) -> io::Result<()> {
+        let Live { create_revision, changed, version, lease } = live;
+        let mod_revision = changed.revision;
+        let row = BackupRow { key, create_revision, mod_revision, version, lease, lease_ttl_s, value: &[] };
+        let stored = ValueRow::find_in(&mut self.buffer, tables, key, &live)?;
+        let value = stored.verify(key, &live)?;
+        self.rows.add(&row).map_err(invalid)?;
+        self.chunks.push(&row, value.form)
+    }
+
+    pub(super) fn finish(mut self) -> io::Result<()> {
+        let (expected, found) = (self.declared_keys, self.rows.count);
+        if found != expected {
+            return Err(StateError::Rows { table: Table::Keys, expected, found }.into());
+        }
+        self.chunks.finish()
+    }
+}
+
+/// Writes a backup of format 3. It holds one chunk in memory.
 pub struct BackupWriter<W> {
     chunks: ChunkWriter<W>,
     rows: Rows,
@@ -70,12 +114,19 @@ impl<W: Write> BackupWriter<W> {
     ///
     /// # Errors
     /// Those of `out`, and `InvalidData` for a catalog that no store can hold.
-    pub fn begin(mut out: W, header: BackupHeader, catalog: &BackupCatalog) -> io::Result<Self> {
-        out.write_all(&MAGIC)?;
-        out.write_all(&VERSION.to_le_bytes())?;
-        catalog::write(&mut out, catalog)?;
-        let encoded = postcard::to_stdvec(&header).expect("a header has only types that postcard can encode");
-        let chunks = ChunkWriter::after_start(out, &encoded)?;
+    pub fn begin(out: W, header: BackupHeader, catalog: &BackupCatalog) -> io::Result<Self> {
+        Self::begin_as(out, PLAIN_VERSION, header, catalog)
+    }
+
+    /// The same for any format with plain rows. Format 1 gets the layout of 7a7473f.
+    pub(super) fn begin_as(
+        out: W,
+        format: u32,
+        header: BackupHeader,
+        catalog: &BackupCatalog,
+    ) -> io::Result<Self> {
+        assert!((1..=PLAIN_VERSION).contains(&format), "format {format} has no plain rows");
+        let chunks = begin(out, format, header, catalog)?;
         Ok(Self { chunks, rows: Rows::at(header.revision), declared_keys: header.keys })
     }
 

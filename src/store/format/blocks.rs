@@ -12,7 +12,7 @@
 //! it must stay stable.
 //!
 //! # Invariants
-//! A chunk has at most `SNAPSHOT_CHUNK_MAX_BYTES`, unless it is a single larger row, and none
+//! A chunk of plain rows has at most `SNAPSHOT_CHUNK_MAX_BYTES`, unless it is a single larger row, and none
 //! that is read has more than `SNAPSHOT_CHUNK_READ_MAX_BYTES`.
 
 use std::io::{self, Read, Write};
@@ -174,13 +174,18 @@ impl<W: Write> ChunkWriter<W> {
             self.end_chunk()?;
         }
         let before = self.chunk.len();
-        encode(&mut self.chunk);
+        encode(self.next_row());
         debug_assert_eq!(self.chunk.len() - before, row_bytes, "a row is as long as it was said to be");
-        self.totals.rows += 1;
         Ok(())
     }
 
-    fn end_chunk(&mut self) -> io::Result<()> {
+    /// The open chunk, to append one row to. The caller decides where chunks end.
+    pub(crate) fn next_row(&mut self) -> &mut Vec<u8> {
+        self.totals.rows += 1;
+        &mut self.chunk
+    }
+
+    pub(crate) fn end_chunk(&mut self) -> io::Result<()> {
         if !self.chunk.is_empty() {
             self.totals.add_chunk(write_block(&mut self.out, &self.chunk)?);
             self.chunk.clear();

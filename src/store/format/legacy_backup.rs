@@ -13,9 +13,7 @@
 //!   iroh client could store another number. After lease 0 the newer layout demands eight zero bytes.
 //!   Those would be an empty value followed by an empty key, and no key is empty.
 
-use bytes::Bytes;
-
-use crate::format::blocks::{self, Magic};
+use crate::format::blocks;
 
 /// The number in the backups of both releases.
 pub(crate) const VERSION: u32 = 1;
@@ -44,21 +42,6 @@ pub(crate) fn convert(mut rows: &[u8]) -> Option<Vec<u8>> {
         blocks::push_bytes(&mut converted, value);
     }
     Some(converted)
-}
-
-/// Returns a function that turns the consecutive pieces of a backup into those of format 1, as 7a7473f reads it. Only the
-/// number differs, and no checksum covers it.
-pub fn to_format_1() -> impl FnMut(Bytes) -> Bytes + Send + 'static {
-    const NUMBER_OFFSET: usize = size_of::<Magic>();
-    let mut offset = 0_usize;
-    move |piece| {
-        let position = NUMBER_OFFSET.checked_sub(offset).filter(|position| *position < piece.len());
-        offset = offset.saturating_add(piece.len());
-        let Some(position) = position else { return piece };
-        let mut piece = Vec::from(piece);
-        piece[position] = VERSION.to_le_bytes()[0];
-        piece.into()
-    }
 }
 
 struct OldRow<'c> {
@@ -136,16 +119,6 @@ mod tests {
         let rows = row(b"k", &[7], b"v");
         assert!(is_old_chunk(&rows));
         assert_eq!(convert(&rows), Some(row(b"k", &[0, 0], b"v")));
-    }
-
-    #[test]
-    fn the_number_is_replaced_in_pieces_of_any_size() {
-        let backup = b"ASPENBAK\x02\0\0\0\x02\x02\x02\x02\x02\x02\x02\x02\x02";
-        for size in 1..=backup.len() {
-            let pieces = backup.chunks(size).map(Bytes::copy_from_slice);
-            let sent: Vec<u8> = pieces.flat_map(to_format_1()).collect();
-            assert_eq!(sent, [b"ASPENBAK\x01", &backup[9..]].concat(), "pieces of {size}");
-        }
     }
 
     /// Bytes that look like small lengths, so that the wrong layout often parses.

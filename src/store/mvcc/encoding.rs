@@ -165,8 +165,8 @@ impl<'k> From<Changed<'k>> for StoredChanged<'k> {
     }
 }
 
-fn as_bytes<S: Serializer>(key: &[u8], serializer: S) -> Result<S::Ok, S::Error> {
-    serializer.serialize_bytes(key)
+pub(crate) fn as_bytes<S: Serializer>(bytes: &[u8], serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.serialize_bytes(bytes)
 }
 
 /// The change of a key before another one.

@@ -7,8 +7,8 @@ use std::sync::Arc;
 
 use aspen_model::json::CatalogForm;
 use aspen_model::{
-    Admitted, AuditRecord, BackupOrigin, ClusterVersion, KeyRange, KeyValue, KvError, NodeId,
-    OutstandingTicket, PublicKey, RangeRequest, RangeResponse, Revision, SecretHash, limits,
+    Admitted, AuditRecord, ClusterVersion, KeyRange, KeyValue, KvError, NodeId, OutstandingTicket, PublicKey,
+    RangeRequest, RangeResponse, Revision, SecretHash, limits,
 };
 use bytes::Bytes;
 
@@ -20,7 +20,7 @@ use super::{Snapshot, snapshot_builder};
 use crate::apply;
 use crate::apply::lease_clock::LeaseClock;
 use crate::awaited_writes::AwaitedWrites;
-use crate::backup::BackupPieces;
+use crate::backup::{BackupPieces, BackupPlan};
 use crate::batch::PublishedMarks;
 use crate::cluster_clock::ClusterClock;
 use crate::disk_space::Space;
@@ -391,13 +391,13 @@ impl StateReader {
     }
 
     /// Begins a backup of the newest applied state. It goes on by itself until all of it is written, or
-    /// nobody reads it any more.
+    /// nobody reads it any more. Its stream fails if the revision cannot be read.
     ///
     /// # Errors
     /// Where the state cannot be read, or the file for it cannot be made.
-    pub async fn backup(&self, origin: BackupOrigin) -> io::Result<BackupPieces> {
+    pub async fn backup(&self, plan: BackupPlan) -> io::Result<BackupPieces> {
         let (state, space) = (self.state.clone(), self.space.clone());
-        let (write, pieces) = runtime::blocking(move || state.begin_backup(space, origin)).await??;
+        let (write, pieces) = runtime::blocking(move || state.begin_backup(space, plan)).await??;
         // How it ends, its reader is told.
         tokio::spawn(runtime::blocking(write));
         Ok(pieces)
@@ -407,8 +407,8 @@ impl StateReader {
     ///
     /// # Errors
     /// Where the state cannot be read.
-    pub fn measure_backup(&self, origin: BackupOrigin) -> io::Result<u64> {
-        self.state.measure_backup(origin)
+    pub fn measure_backup(&self, plan: BackupPlan) -> io::Result<u64> {
+        self.state.measure_backup(plan)
     }
 
     /// Refuses a revision that the newest applied state cannot read.
@@ -417,26 +417,6 @@ impl StateReader {
     /// [`KvError::Compacted`] and [`KvError::FutureRevision`].
     pub fn ensure_readable(&self, revision: Revision) -> Result<(), KvError> {
         Revisions { current: self.revision(), compacted: self.compacted_revision() }.ensure_readable(revision)
-    }
-
-    /// [`Self::backup`] of the keys of an earlier revision. Its stream fails if that cannot be read.
-    ///
-    /// # Errors
-    /// Those of [`Self::backup`].
-    pub async fn backup_at(&self, origin: BackupOrigin, revision: Revision) -> io::Result<BackupPieces> {
-        let (state, space) = (self.state.clone(), self.space.clone());
-        let (write, pieces) =
-            runtime::blocking(move || state.begin_backup_at(space, origin, revision)).await??;
-        tokio::spawn(runtime::blocking(write));
-        Ok(pieces)
-    }
-
-    /// [`Self::measure_backup`] for that revision.
-    ///
-    /// # Errors
-    /// If the state or the revision cannot be read.
-    pub fn measure_backup_at(&self, origin: BackupOrigin, revision: Revision) -> io::Result<u64> {
-        self.state.measure_backup_at(origin, revision)
     }
 
     /// [`Self::backup`] in the format of etcd's database.

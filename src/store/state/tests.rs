@@ -372,11 +372,11 @@ async fn backup_holds_the_state_as_it_was_when_it_began() {
     let disk = Disk::new();
     let mut state = disk.open();
     puts(&mut state, 1, 4).await;
-    let pieces = state.reader().backup(origin).await.unwrap();
+    let pieces = state.reader().backup(origin.into()).await.unwrap();
     puts(&mut state, 4, 6).await;
     let pieces: Vec<bytes::Bytes> = pieces.stream().try_collect().await.unwrap();
     let backup = pieces.concat();
-    let measured = state.reader().measure_backup(origin).unwrap();
+    let measured = state.reader().measure_backup(origin.into()).unwrap();
     assert!([0, backup.len() as u64].contains(&measured), "{measured}");
     let mut decoder = BackupDecoder::default();
     decoder.feed(&backup);

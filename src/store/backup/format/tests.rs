@@ -1,12 +1,14 @@
 //! What stands in a backup comes back, and nothing else is taken for one.
 
-use aspen_model::{BackupLease, ClusterId, LeaseGrantRequest, NodeId, limits};
+use aspen_model::{BackupLease, ClusterId, LeaseGrantRequest, NodeId, Request, limits};
+use futures::{StreamExt, TryStreamExt};
 use proptest::collection::{btree_map, vec};
 use proptest::prelude::*;
 
 use super::*;
 use crate::apply::tests::{apply, put};
-use crate::backup::{BackupWriter, to_format_2, write};
+use crate::backup::row::ROW_NUMBERS_BYTES;
+use crate::backup::{BackupPlan, BackupRow, BackupWriter, in_format, rows_of, write};
 use crate::format::blocks::{ChunkWriter, SNAPSHOT_CHUNK_MAX_BYTES};
 use crate::mvcc::tables::TableWriter;
 
@@ -27,6 +29,17 @@ fn small() -> Vec<u8> {
         apply(&mut tables, &put(&format!("key-{number}"), &"v".repeat(number))).unwrap();
     }
     written(&tables)
+}
+
+/// A backup of format 4, with values of these lengths.
+fn compressed_of(lengths: &[usize], compresses: bool) -> Vec<u8> {
+    let (mut tables, mut bytes) = (TableWriter::default(), Vec::new());
+    apply(&mut tables, &Request::new(LeaseGrantRequest { id: 7, ttl: 60 })).unwrap();
+    for (number, length) in lengths.iter().enumerate() {
+        apply(&mut tables, &put(&format!("key-{number}"), &"v".repeat(*length))).unwrap();
+    }
+    BackupPlan { compresses, ..ORIGIN.into() }.write(&tables, &mut bytes).unwrap();
+    bytes
 }
 
 /// All parts of a backup that comes in pieces.
@@ -62,20 +75,38 @@ fn start_and_rows_of_the_form_are_stable() {
     assert!(matches!(parts[2], Decoded::End(BackupTotals { keys: 10, chunks: 1, .. })), "{parts:?}");
 }
 
-#[test]
-fn format_2_is_a_backup_without_its_catalog_in_pieces_of_any_size() {
-    let catalog_of = |bytes: &[u8]| {
-        let mut decoder = BackupDecoder::default();
-        decoder.feed(bytes);
-        assert!(matches!(decoder.next_part(), Ok(Some(Decoded::Header(_)))));
-        decoder.catalog().cloned()
+#[tokio::test]
+async fn older_formats_have_the_same_parts_and_fail_if_their_source_is_cut() {
+    let convert = |format, bytes: &[u8]| {
+        let pieces = Vec::from_iter(bytes.chunks(37).map(Bytes::copy_from_slice).map(Ok));
+        in_format(format, futures::stream::iter(pieces).boxed()).try_collect::<Vec<_>>()
     };
-    let whole = small();
-    assert_eq!(catalog_of(&whole).unwrap().leases, [BackupLease { id: 7, ttl_s: 60 }]);
-    for size in 1..40 {
-        let older: Vec<u8> = whole.chunks(size).map(Bytes::copy_from_slice).flat_map(to_format_2()).collect();
-        assert_eq!((older[8], catalog_of(&older)), (2, None));
-        assert_eq!(decode([&older[..]]).unwrap(), decode([&whole[..]]).unwrap(), "pieces of {size}");
+    let lengths = [0, 100_000, 100_000, 100_000, 600_000, 5];
+    let whole = compressed_of(&lengths, true);
+    let parts = decode([&whole[..]]).unwrap();
+    assert!(matches!(parts[5], Decoded::End(BackupTotals { keys: 6, chunks: 4, .. })));
+    for format in 1..=PLAIN_VERSION {
+        let pieces = convert(format, &whole).await.unwrap();
+        assert!(pieces.iter().all(|piece| (1..=SNAPSHOT_CHUNK_MAX_BYTES).contains(&piece.len())));
+        let (older, mut decoder) = (pieces.concat(), BackupDecoder::default());
+        assert!(u32::from(older[8]) == format && decode([&older[..]]).unwrap() == parts, "format {format}");
+        decoder.feed(&older);
+        decoder.next_part().unwrap();
+        let leases = decoder.catalog().map(|catalog| catalog.leases.clone());
+        assert_eq!(leases, (format == 3).then(|| vec![BackupLease { id: 7, ttl_s: 60 }]));
+        assert!(convert(format, &whole[..whole.len() - 1]).await.is_err());
+    }
+}
+
+#[test]
+fn keys_and_plain_values_are_compressed_unless_compression_is_off() {
+    for compresses in [true, false] {
+        let whole = compressed_of(&[600, 600], compresses);
+        let text = String::from_utf8_lossy(&whole);
+        assert_eq!([text.contains("key-1"), text.contains(&"v".repeat(600))], [!compresses; 2]);
+        let Decoded::Chunk { rows, .. } = &decode([&whole[..]]).unwrap()[1] else { panic!("no chunk") };
+        let last = rows_of(rows).last().unwrap();
+        assert_eq!((last.key, last.value), (&b"key-1"[..], &[b'v'; 600][..]));
     }
 }
 
@@ -100,25 +131,27 @@ fn the_writer_refuses_what_the_decoder_would() {
 
 #[test]
 fn every_flipped_bit_is_noticed() {
-    let whole = small();
-    for bit in 0..whole.len() * 8 {
-        let mut flipped = whole.clone();
-        flipped[bit / 8] ^= 1 << (bit % 8);
-        assert!(decode([&flipped[..]]).is_err(), "bit {bit}");
+    for whole in [small(), compressed_of(&[0, 600, 3], true)] {
+        for bit in 0..whole.len() * 8 {
+            let mut flipped = whole.clone();
+            flipped[bit / 8] ^= 1 << (bit % 8);
+            assert!(decode([&flipped[..]]).is_err(), "bit {bit}");
+        }
     }
 }
 
 #[test]
 fn every_truncation_and_every_addition_is_noticed() {
-    let whole = small();
-    for length in 0..whole.len() {
-        let error = error(&whole[..length]);
-        assert!(matches!(error, BackupError(BlockError::Truncated)), "{length}: {error}");
+    for whole in [small(), compressed_of(&[0, 600, 3], true)] {
+        for length in 0..whole.len() {
+            let error = error(&whole[..length]);
+            assert!(matches!(error, BackupError(BlockError::Truncated)), "{length}: {error}");
+        }
+        let mut longer = whole.clone();
+        longer.push(0);
+        assert!(error(&longer).to_string().contains("unexpected data follows"), "in one piece");
+        assert!(decode([&whole[..], &[0]]).is_err(), "in a piece of its own");
     }
-    let mut longer = whole.clone();
-    longer.push(0);
-    assert!(error(&longer).to_string().contains("unexpected data follows"), "in one piece");
-    assert!(decode([&whole[..], &[0]]).is_err(), "in a piece of its own");
 }
 
 #[test]
@@ -140,9 +173,9 @@ fn what_etcdctl_adds_to_a_backup_is_no_part_of_it() {
 #[test]
 fn newer_version_and_foreign_bytes_say_what_they_are() {
     let mut newer = small();
-    newer[8] = 4;
+    newer[8] = 5;
     let newer = error(&newer);
-    assert!(matches!(newer, BackupError(BlockError::Version { found: 4, known: 3 })), "{newer}");
+    assert!(matches!(newer, BackupError(BlockError::Version { found: 5, known: 4 })), "{newer}");
     for foreign in [&b"ASPENSNP\x01\0\0\0and more"[..], b"hi", b"SQLite format 3\0"] {
         let error = error(foreign);
         assert!(matches!(error, BackupError(BlockError::Foreign)), "{error}");

@@ -3,14 +3,12 @@
 use std::io::{self, BufWriter, Write};
 use std::sync::Arc;
 
-use aspen_model::{BackupOrigin, Revision};
-
 use super::Store;
 use super::snapshots::Counted;
 use super::within_space::{MEASURE_TIMEOUT, WithinSpace, measure_within};
 use crate::background::throttle::PacedWriter;
 use crate::backup::growing;
-use crate::backup::{self, BackupPieces};
+use crate::backup::{BackupPieces, BackupPlan};
 use crate::disk_space::Space;
 use crate::etcd_snapshot::Export;
 use crate::mvcc::tables::Tables;
@@ -21,22 +19,9 @@ impl Store {
     pub(crate) fn begin_backup(
         self: &Arc<Self>,
         space: Arc<Space>,
-        origin: BackupOrigin,
+        plan: BackupPlan,
     ) -> io::Result<(impl FnOnce() + Send + use<>, BackupPieces)> {
-        let copy = move |tables: &Tables, mut out: &mut dyn Write| backup::write(tables, origin, &mut out);
-        self.begin_copy(space, copy, move |tables| measure_within(MEASURE_TIMEOUT, |out| copy(tables, out)))
-    }
-
-    /// The same for the keys of an earlier revision.
-    pub(crate) fn begin_backup_at(
-        self: &Arc<Self>,
-        space: Arc<Space>,
-        origin: BackupOrigin,
-        revision: Revision,
-    ) -> io::Result<(impl FnOnce() + Send + use<>, BackupPieces)> {
-        let copy = move |tables: &Tables, mut out: &mut dyn Write| {
-            backup::write_at(tables, origin, revision, &mut out)
-        };
+        let copy = move |tables: &Tables, out: &mut dyn Write| plan.write(tables, out);
         self.begin_copy(space, copy, move |tables| measure_within(MEASURE_TIMEOUT, |out| copy(tables, out)))
     }
 
@@ -81,19 +66,10 @@ impl Store {
     }
 
     /// How long a backup would be now. It reads all of the state.
-    pub(crate) fn measure_backup(&self, origin: BackupOrigin) -> io::Result<u64> {
+    pub(crate) fn measure_backup(&self, plan: BackupPlan) -> io::Result<u64> {
         self.watched_io(|| {
             let mut out = Counted(0);
-            backup::write(&self.tables(), origin, &mut out)?;
-            Ok(out.0)
-        })
-    }
-
-    /// The same for the keys of an earlier revision.
-    pub(crate) fn measure_backup_at(&self, origin: BackupOrigin, revision: Revision) -> io::Result<u64> {
-        self.watched_io(|| {
-            let mut out = Counted(0);
-            backup::write_at(&self.tables(), origin, revision, &mut out)?;
+            plan.write(&self.tables(), &mut out)?;
             Ok(out.0)
         })
     }

@@ -1,6 +1,6 @@
 //! Ends a backup before its temporary file takes the disk space that the log needs.
 //!
-//! A backup holds original values, so the size of the state does not limit its size. Before it uses the reserve, which makes
+//! A snapshot for etcd holds original values, so the size of the state does not limit its size. Before a copy uses the reserve, which makes
 //! writes fail, it is measured, and it continues only if all that was measured fits.
 
 use std::io::{self, Write};

@@ -27,7 +27,7 @@ fn departures(state: &StateMachine) -> Vec<(u64, Option<u64>)> {
 
 async fn backup(state: &StateMachine) -> Vec<u8> {
     let origin = BackupOrigin { cluster_id: None, node_id: NodeId(1), created_ms: 0 };
-    let chunks = state.reader().backup(origin).await.unwrap();
+    let chunks = state.reader().backup(origin.into()).await.unwrap();
     chunks.stream().try_collect::<Vec<_>>().await.unwrap().concat()
 }
 

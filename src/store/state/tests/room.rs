@@ -95,7 +95,7 @@ async fn applying_waits_for_no_checkpoint_when_a_snapshot_begins_on_a_roomy_disk
 }
 
 #[tokio::test]
-async fn backup_of_compressed_values_ends_before_it_fills_the_disk() {
+async fn backup_copies_compressed_values_and_ends_before_it_fills_the_disk() {
     use futures::TryStreamExt;
 
     let disk = Disk::new();
@@ -106,7 +106,12 @@ async fn backup_of_compressed_values_ends_before_it_fills_the_disk() {
     let proposal = crate::compression::encode_compressed(&put("k", &"x".repeat(1_000_000))).unwrap();
     apply(&mut state, vec![Entry::new(log_id(0), EntryPayload::Normal(proposal))]).await;
     let origin = aspen_model::BackupOrigin { cluster_id: None, node_id: NodeId(1), created_ms: 0 };
-    let pieces = state.reader().backup(origin).await.unwrap().stream();
+    let plan = crate::backup::BackupPlan { compresses: false, ..origin.into() };
+    state.reader().backup(plan).await.unwrap().stream().try_collect::<Vec<_>>().await.unwrap();
+
+    let proposal = crate::mvcc::encoding::encode_request(&put("plain", &"x".repeat(1_000_000))).unwrap();
+    apply(&mut state, vec![Entry::new(log_id(1), EntryPayload::Normal(proposal))]).await;
+    let pieces = state.reader().backup(plan).await.unwrap().stream();
     let error = pieces.try_collect::<Vec<_>>().await.map(drop).unwrap_err();
     assert!(error.to_string().contains("the backup was stopped"), "{error}");
 }

@@ -280,9 +280,9 @@ fn damage_that_a_snapshot_or_a_backup_meets_raises_the_alarm() {
     let works: [(&str, Work); 4] = [
         ("a snapshot", |state, _| state.build_snapshot().is_err()),
         ("the length of a snapshot", |state, _| state.measure_snapshot().is_err()),
-        ("the length of a backup", |state, origin| state.measure_backup(origin).is_err()),
+        ("the length of a backup", |state, origin| state.measure_backup(origin.into()).is_err()),
         ("a backup", |state, origin| {
-            let (write, _pieces) = state.begin_backup(Arc::new(Space::endless()), origin).unwrap();
+            let (write, _pieces) = state.begin_backup(Arc::new(Space::endless()), origin.into()).unwrap();
             write();
             true
         }),

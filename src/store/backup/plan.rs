@@ -1,0 +1,47 @@
+//! What a member's backup holds, and how it is written from the state.
+
+use std::io::{self, Write};
+
+use aspen_model::{BackupOrigin, KeyRange, Revision};
+
+use super::format::BackupHeader;
+use super::writer::StateWriter;
+use super::{catalog, past};
+use crate::mvcc::head::Head;
+use crate::mvcc::tables::Tables;
+use crate::mvcc::{leases, read};
+
+/// A backup that a member is to write, in format 4.
+#[derive(Clone, Copy, Debug)]
+pub struct BackupPlan {
+    /// Where and when it is made.
+    pub origin: BackupOrigin,
+    /// An earlier revision, instead of the newest one.
+    pub revision: Option<Revision>,
+    /// Whether to compress keys, and values that are not stored compressed.
+    pub compresses: bool,
+}
+
+impl From<BackupOrigin> for BackupPlan {
+    fn from(origin: BackupOrigin) -> Self {
+        Self { origin, revision: None, compresses: true }
+    }
+}
+
+impl BackupPlan {
+    /// Writes the live keys of the revision, and the catalog.
+    pub(crate) fn write(self, tables: &Tables, out: &mut dyn Write) -> io::Result<()> {
+        let Self { origin, revision, compresses } = self;
+        if let Some(revision) = revision {
+            return past::write_at(tables, origin, revision, compresses, out);
+        }
+        let Head { revisions, keys, .. } = Head::load(tables)?;
+        let header = BackupHeader { origin, revision: revisions.current, keys };
+        let mut writer = StateWriter::begin(out, header, &catalog::of(tables)?, compresses)?;
+        read::visit_live(tables, &KeyRange::all(), |key, live| {
+            let lease_ttl_s = leases::lease(tables, live.lease)?.map_or(0, |lease| lease.ttl_s);
+            writer.push(tables, key, live, lease_ttl_s).map(|()| true)
+        })?;
+        writer.finish()
+    }
+}
