@@ -10,6 +10,7 @@ use tokio::io::AsyncReadExt;
 use super::location::Location;
 use super::partial::Partial;
 use super::s3::{Download, Object, Upload};
+use super::writeback::Writeback;
 use crate::access::S3Settings;
 use crate::error::Error;
 use crate::error::storage::StorageError;
@@ -25,7 +26,7 @@ pub enum Destination {
 
 /// A backup that is being written. It is invisible under its name until it is kept.
 pub enum Output {
-    File { path: PathBuf, partial: Option<Partial>, may_replace: bool },
+    File { path: PathBuf, partial: Option<Partial>, writeback: Writeback, may_replace: bool },
     Object(Upload),
 }
 
@@ -130,9 +131,12 @@ impl Destination {
 
     fn output(&self, may_replace: bool) -> Result<Output, Error> {
         Ok(match self {
-            Self::File(path) => {
-                Output::File { path: path.clone(), partial: Some(Partial::create(path)?), may_replace }
-            }
+            Self::File(path) => Output::File {
+                path: path.clone(),
+                partial: Some(Partial::create(path)?),
+                writeback: Writeback::default(),
+                may_replace,
+            },
             Self::Object(object) => Output::Object(Upload::new(object.clone(), may_replace)),
         })
     }
@@ -181,7 +185,12 @@ const OPEN: &str = "a file is open until it is kept";
 impl Output {
     pub async fn write(&mut self, bytes: &[u8]) -> Result<(), Error> {
         match self {
-            Self::File { partial, .. } => partial.as_mut().expect(OPEN).write(bytes),
+            Self::File { path, partial, writeback, .. } => {
+                let partial = partial.as_mut().expect(OPEN);
+                partial.write(bytes)?;
+                let synced = writeback.advance(partial.file(), bytes.len()).await;
+                synced.map_err(|source| Error::OutputFile { path: path.clone(), source })
+            }
             Self::Object(upload) => Ok(upload.write(bytes).await?),
         }
     }
@@ -193,7 +202,11 @@ impl Output {
             Self::File { path, may_replace: false, .. } if path.exists() => {
                 Err(Error::FileExists { path: path.clone() })
             }
-            Self::File { path, partial, .. } => {
+            Self::File { path, partial, writeback, .. } => {
+                writeback
+                    .finish()
+                    .await
+                    .map_err(|source| Error::OutputFile { path: path.clone(), source })?;
                 // A chain is written on this thread while a large backup is synced.
                 let (partial, path) = (partial.take().expect(OPEN), path.clone());
                 tokio::task::spawn_blocking(move || partial.keep(&path))

@@ -28,5 +28,6 @@ pub mod source;
 mod spool;
 mod text;
 pub mod undo;
+mod writeback;
 
 pub use self::error::Error;

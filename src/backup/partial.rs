@@ -43,8 +43,12 @@ impl Partial {
         Err(Error::BackupUnderWay { path: of.to_owned() })
     }
 
+    pub fn file(&self) -> &File {
+        self.file.as_ref().expect("it is open until it is kept")
+    }
+
     pub fn write(&mut self, piece: &[u8]) -> Result<(), Error> {
-        let written = self.file.as_mut().expect("it is open until it is kept").write_all(piece);
+        let written = self.file().write_all(piece);
         written.map_err(|source| Error::OutputFile { path: self.path.clone(), source })
     }
 
@@ -52,7 +56,7 @@ impl Partial {
     pub fn keep(mut self, path: &Path) -> Result<(), Error> {
         let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
         let mut keep = || -> io::Result<()> {
-            self.file.as_ref().expect("it is open until it is kept").sync_all()?;
+            self.file().sync_all()?;
             fs::rename(&self.path, path)?;
             // From now on, the old name may be another backup's.
             self.file = None;

@@ -1,0 +1,97 @@
+//! Syncs a large file in small steps while it is written.
+//!
+//! The kernel would collect gigabytes and write them at once, ahead of the log of a member on the same disk. The synced
+//! pages are dropped, so that they do not evict that member's state from memory.
+//!
+//! # Invariants
+//! The kernel reports a failed write only once, so the result of each sync reaches the caller.
+
+use std::fs::File;
+use std::io;
+use std::time::Duration;
+
+use tokio::task::JoinHandle;
+
+/// Bytes between two syncs. A sync of the log waits for one step at most, which takes 10 ms at 100 MB/s.
+const STEP_BYTES: usize = 1024 * 1024;
+
+/// Time that a step waits for the sync of the one before it. A node ends a backup whose receiver stalls.
+const STEP_TIMEOUT_MS: u64 = aspen_model::limits::BACKUP_PIECE_TIMEOUT_MS / 10;
+
+#[derive(Default)]
+pub struct Writeback {
+    step_bytes: usize,
+    sync: Option<JoinHandle<io::Result<()>>>,
+}
+
+impl Writeback {
+    /// Notes that bytes were written, and waits if the disk is behind.
+    pub async fn advance(&mut self, file: &File, bytes: usize) -> io::Result<()> {
+        self.step_bytes += bytes;
+        if self.step_bytes < STEP_BYTES {
+            return Ok(());
+        }
+        self.step_bytes = 0;
+        if let Ok(synced) = tokio::time::timeout(Duration::from_millis(STEP_TIMEOUT_MS), self.finish()).await
+        {
+            synced?;
+            let file = file.try_clone()?;
+            self.sync = Some(tokio::task::spawn_blocking(move || sync(&file)));
+        }
+        Ok(())
+    }
+
+    /// Waits for the sync that is in progress.
+    pub async fn finish(&mut self) -> io::Result<()> {
+        let Some(sync) = &mut self.sync else { return Ok(()) };
+        let synced = sync.await;
+        self.sync = None;
+        synced?
+    }
+}
+
+#[cfg(target_os = "linux")]
+fn sync(file: &File) -> io::Result<()> {
+    use rustix::fs::{Advice, FsWord, fadvise, fstatfs};
+
+    const FUSE_SUPER_MAGIC: FsWord = 0x6573_5546;
+    // A mounted object store may upload the entire file at each sync.
+    if fstatfs(file).is_ok_and(|system| system.f_type == FUSE_SUPER_MAGIC) {
+        return Ok(());
+    }
+    // The next step is written meanwhile, and stays in memory until its own sync.
+    let synced_bytes = std::num::NonZeroU64::new(file.metadata()?.len());
+    file.sync_data()?;
+    fadvise(file, 0, synced_bytes, Advice::DontNeed).ok();
+    Ok(())
+}
+
+#[cfg(not(target_os = "linux"))]
+fn sync(file: &File) -> io::Result<()> {
+    file.sync_data()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::fd::OwnedFd;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn each_step_is_synced_and_no_failure_is_lost() {
+        // Each sync of a pipe fails.
+        let (pipe, mut writeback) = (File::from(OwnedFd::from(io::pipe().unwrap().1)), Writeback::default());
+        writeback.advance(&pipe, STEP_BYTES - 1).await.unwrap();
+        writeback.finish().await.unwrap();
+        writeback.advance(&pipe, 1).await.unwrap();
+        writeback.finish().await.unwrap_err();
+        writeback.advance(&pipe, STEP_BYTES).await.unwrap();
+        writeback.advance(&pipe, STEP_BYTES).await.unwrap_err();
+
+        let (end, stalled) = tokio::sync::oneshot::channel();
+        writeback.sync = Some(tokio::spawn(async { stalled.await.unwrap() }));
+        writeback.advance(&pipe, STEP_BYTES).await.unwrap();
+        end.send(Err(io::Error::other("late"))).unwrap();
+        assert_eq!(writeback.finish().await.unwrap_err().to_string(), "late");
+    }
+}
