@@ -13,6 +13,9 @@
 //! # Invariants
 //! Equal keys and values give equal files, so a file has no revision, time or lease.
 
+#[cfg(feature = "fuzzing")]
+pub mod fuzz;
+
 use std::collections::HashMap;
 
 use aspen_client::{KvClient, text};
@@ -93,6 +96,23 @@ enum BytesForm {
 
 /// Checks an entire file, also against the cluster's limits, and returns its prefix and its rows.
 pub async fn read(client: &KvClient, file: &[u8]) -> Result<(Bytes, Rows<'static>), Error> {
+    let Parsed { prefix, rows, largest } = parse(file)?;
+    if let Some((line, row)) = largest
+        && is_too_large(client, row).await
+    {
+        return Err(ExportError::Entry { line, mistake: Mistake::TooLarge }.into());
+    }
+    Ok((prefix, rows))
+}
+
+struct Parsed {
+    prefix: Bytes,
+    rows: Rows<'static>,
+    /// The row that needs the largest write, and its line.
+    largest: Option<(usize, KeyValue)>,
+}
+
+fn parse(file: &[u8]) -> Result<Parsed, Error> {
     // A line break inside a JSON string is escaped, so no value changes.
     let json = text::decode(file).map_err(ExportError::Encoding)?.replace("\r\n", "\n").replace('\r', "\n");
     let form: FileForm<'_> = serde_json::from_str(&json)
@@ -121,12 +141,8 @@ pub async fn read(client: &KvClient, file: &[u8]) -> Result<(Bytes, Rows<'static
             .chain([(entry.key, row)])
             .max_by_key(|(_, it)| 2 * it.key.len() + it.value.len());
     }
-    if let Some((raw, row)) = largest
-        && is_too_large(client, row).await
-    {
-        return Err(ExportError::Entry { line: line_of(raw), mistake: Mistake::TooLarge }.into());
-    }
-    Ok((prefix, Rows::of_spool(rows, Revision(0))?))
+    let largest = largest.map(|(raw, row)| (line_of(raw), row));
+    Ok(Parsed { prefix, rows: Rows::of_spool(rows, Revision(0))?, largest })
 }
 
 fn decode(raw: &RawValue) -> Result<Bytes, Mistake> {

@@ -3,6 +3,7 @@
 //! A target is a function that `fuzz/` feeds with what a fuzzer makes up, and the tests with what stands in
 //! `fuzz/corpus`: it panics where a property does not hold. It is no part of a node.
 
+use aspen_backup::export;
 use aspen_store::fuzz::{Seeds, changes, chunks, values};
 
 use crate::config;
@@ -76,6 +77,7 @@ pub const TARGETS: &[Target] = &[
     target("etcd_message", aspen_api::fuzz::etcd_message, aspen_api::fuzz::message_seeds),
     target("etcd_snapshot", aspen_store::fuzz::etcd_snapshot, aspen_store::fuzz::etcd_snapshot_seeds)
         .of_file(),
+    target("export_file", export::fuzz::export_file, export::fuzz::export_seeds),
     target("http_body", aspen_raft::fuzz::http_body, aspen_raft::fuzz::body_seeds),
     target("http_request", aspen_api::fuzz::http_request, aspen_api::fuzz::request_seeds),
     target("record", aspen_store::fuzz::records, aspen_store::fuzz::record_seeds),
