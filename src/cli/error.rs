@@ -79,8 +79,10 @@ pub(super) enum CliError {
     Form(#[from] FormError),
     #[error("an empty prefix matches every key; nothing was deleted")]
     EmptyPrefix,
-    #[error("there is no key {key}{}", at(*.revision))]
-    NoSuchKey { key: String, revision: Option<u64> },
+    #[error("there is no key {key}")]
+    NoSuchKey { key: String },
+    #[error("there is no key {key} at revision {revision}")]
+    NoSuchPastKey { key: String, revision: u64, range: String },
     #[error("cannot read {}: {source}", input(.path))]
     Input { path: PathBuf, source: io::Error },
     #[error("{} is larger than the limit of {}", input(.path), ByteSize(*max_bytes as u64))]
@@ -207,9 +209,10 @@ impl CliError {
                 Cause::Outage => Exit::Unavailable,
                 Cause::Refusal => Exit::Refused,
             },
-            Self::NoSuchKey { .. } | Self::NothingToRestore { .. } | Self::NothingDeleted { .. } => {
-                Exit::NotFound
-            }
+            Self::NoSuchKey { .. }
+            | Self::NoSuchPastKey { .. }
+            | Self::NothingToRestore { .. }
+            | Self::NothingDeleted { .. } => Exit::NotFound,
             Self::TooLargeToRestore { .. } => Exit::Refused,
             Self::PartlyRestored { source, .. } => source.exit(),
             Self::WritesInterrupted => Exit::OutcomeUnknown,
@@ -262,6 +265,10 @@ impl CliError {
             Self::Token(_) => ("bad_token", TOKEN_ACTION),
             Self::EmptyPrefix => ("empty_prefix", "to delete every key, run `aspen del --all`"),
             Self::NoSuchKey { .. } => ("no_such_key", "list the existing keys with `aspen range`"),
+            Self::NoSuchPastKey { range, .. } => {
+                let action = format!("list the keys of that revision with `{range}`");
+                return ErrorBody::new("no_such_key", self.to_string(), &action);
+            }
             Self::Input { .. } => ("bad_input", "pass a readable file, or - for standard input"),
             Self::InputTooLarge { .. } => ("input_too_large", "split it over several keys or writes"),
             Self::UnknownMember { .. } => {
@@ -402,8 +409,4 @@ fn is_refused_locally(error: &ClientError) -> bool {
 
 fn input(path: &Path) -> String {
     if path == Path::new("-") { "standard input".to_owned() } else { path.display().to_string() }
-}
-
-fn at(revision: Option<u64>) -> String {
-    revision.map(|revision| format!(" at revision {revision}")).unwrap_or_default()
 }

@@ -56,7 +56,7 @@ pub(super) async fn del(
     }
     let Deleted { deleted, revision } = client.delete_range(range.clone()).await?;
     if deleted == 0 && range.is_key() {
-        return Err(CliError::NoSuchKey { key: readable(&range.key), revision: None });
+        return Err(CliError::NoSuchKey { key: readable(&range.key) });
     }
     if json {
         terminal.json(&serde_json::json!({ "deleted": deleted, "revision": revision }))?;
@@ -82,7 +82,7 @@ async fn preview_del(
         }
     }
     if count == 0 && range.is_key() {
-        return Err(CliError::NoSuchKey { key: readable(&range.key), revision: None });
+        return Err(CliError::NoSuchKey { key: readable(&range.key) });
     }
     if json {
         terminal.json(&serde_json::json!({ "would_delete": count, "revision": rows.revision() }))?;

@@ -45,11 +45,12 @@ pub(super) async fn get(
     let (mut rows, backup) =
         open(client, terminal, json, state, KeyRange::key(key.clone()), Reading::default()).await?;
     let Some(kv) = rows.pop().await? else {
-        let is_past = state.rev.is_some() || state.at.is_some() || backup.is_some();
-        return Err(CliError::NoSuchKey {
-            key: readable(&key),
-            revision: is_past.then_some(rows.revision().0),
-        });
+        let (key, revision) = (readable(&key), rows.revision());
+        if state.rev.is_none() && state.at.is_none() && backup.is_none() {
+            return Err(CliError::NoSuchKey { key });
+        }
+        let range = of_same_state(Words::of(&["aspen", "range"]), state, revision, backup).to_string();
+        return Err(CliError::NoSuchPastKey { key, revision: revision.0, range });
     };
     if json {
         terminal.json(&encoded_kv(&kv)?)?;
@@ -124,15 +125,21 @@ pub(super) async fn range(
 
 /// The command that continues a listing at `from`, after it stopped at its limit.
 fn next_page(args: &RangeArgs, from: &[u8], revision: Revision, backup: Option<PathBuf>) -> Words {
-    let source = &args.state.offline.source;
     let words = Words::of(&["range"])
         .flag("--prefix", args.prefix.as_ref())
         .flag("--from", Some(OsStr::from_bytes(from)))
         .flag("--to", args.to.as_ref())
         .flag("--limit", args.limit.map(|limit| limit.to_string()))
+        .switch("--keys-only", args.keys_only);
+    of_same_state(words, &args.state, revision, backup)
+}
+
+/// Adds the flags with which a command reads the same revision of the same source.
+fn of_same_state(words: Words, state: &StateArgs, revision: Revision, backup: Option<PathBuf>) -> Words {
+    let source = &state.offline.source;
+    let words = words
         .flag("--rev", backup.as_deref().is_none_or(is_chain).then(|| revision.to_string()))
-        .switch("--keys-only", args.keys_only)
-        .switch("--stale", args.state.stale)
+        .switch("--stale", state.stale)
         .flag("--backup", backup.as_ref())
         .flag("--s3-endpoint", source.s3.s3_endpoint.as_ref())
         .flag("--s3-region", source.s3.s3_region.as_ref())

@@ -176,7 +176,7 @@ async fn range_goes_through_all_pages_at_one_revision() {
     let run = run_on(answer, &["range", "--prefix", "k", "--limit", "2", "--keys-only"], b"").await;
     assert_eq!(run.stdout, "k1\nk2\n");
     assert!(
-        run.stderr.contains(" range --prefix k --from k3 --limit 2 --rev 7 --keys-only`"),
+        run.stderr.contains(" range --prefix k --from k3 --limit 2 --keys-only --rev 7`"),
         "{}",
         run.stderr
     );

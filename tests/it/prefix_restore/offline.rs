@@ -34,7 +34,9 @@ async fn chain_and_its_file_read_like_the_cluster() {
         assert_eq!(offline(&store, &format!("{words} --backup chain/")), store.expect(words, 0, &[]));
     }
     store.expect("history k/b --backup five.aspen", 0, &["4  put     k/b  three"]);
-    store.expect("get k/b --backup chain/", 1, &["at revision 6"]);
+    store.expect("get k/b --backup chain/", 1, &["at revision 6", "range --rev 6 --backup chain/`"]);
+    store.expect("get none --backup five.aspen", 1, &["range --backup five.aspen`"]);
+    store.expect("get none --rev 5", 1, &["range --rev 5`"]);
     store.expect("range --limit 1 --backup chain/", 0, &["--from other --limit 1 --rev 6 --backup chain/`"]);
     store.expect("range --limit 1 --backup five.aspen", 0, &["--from k/b --limit 1 --backup five.aspen`"]);
 
