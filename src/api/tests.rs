@@ -433,6 +433,23 @@ async fn backup_that_breaks_off_is_no_whole_answer() {
 }
 
 #[tokio::test]
+async fn client_learns_why_a_backup_broke_off() {
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = listener.local_addr().unwrap().to_string().parse().unwrap();
+    let router = api(FakeStore::default());
+    tokio::spawn(async move {
+        let stream = hyper_util::rt::TokioIo::new(listener.accept().await.unwrap().0);
+        let service = hyper::service::service_fn(move |request| router.clone().oneshot(request));
+        hyper::server::conn::http1::Builder::new().serve_connection(stream, service).await
+    });
+    let client = aspen_client::KvClient::builder().address(address).build().unwrap();
+    let mut body = client.backup().await.unwrap();
+    assert_eq!(body.next_piece().await.unwrap().unwrap(), "2 of node 1");
+    let error = body.next_piece().await.unwrap_err();
+    assert!(error.to_string().contains("the disk is gone"), "{error}");
+}
+
+#[tokio::test]
 async fn steps_of_a_restore_reach_the_store_as_they_were_sent() {
     let router = api(FakeStore::writing(|command| {
         let Some(Op::Restore(step)) = command.op else { panic!("a step") };
