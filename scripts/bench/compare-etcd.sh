@@ -2,7 +2,7 @@
 # Aspen and etcd under the same load, on this machine, in turn: three nodes of each on loopback, fsync on.
 #
 #   scripts/bench/compare-etcd.sh --quick             one short round, in about three minutes
-#   scripts/bench/compare-etcd.sh                     five rounds of all loads, in about forty minutes
+#   scripts/bench/compare-etcd.sh                     five rounds of all loads, in about fifty minutes
 #   scripts/bench/compare-etcd.sh --only 'put, 64'    loads whose names contain this; --help has all options
 #   scripts/bench/compare-etcd.sh --baseline DIR      also another build of Aspen
 #   scripts/bench/compare-etcd.sh --instructions      counts of instructions and allocations, under Valgrind

@@ -17,7 +17,7 @@ use crate::figure::{Figure, Figures};
 use crate::loads::kubernetes::{LISTED_OBJECTS, Objects};
 use crate::loads::leases::Step;
 use crate::loads::small::{KEYS, Small, VALUE_BYTES};
-use crate::loads::{Content, IN_FLIGHT, Load, OBJECT_BYTES, Sizes, bulk, watchers};
+use crate::loads::{Content, IN_FLIGHT, Load, OBJECT_BYTES, STEADY_PUTS_IN_FLIGHT, Sizes, bulk, watchers};
 use crate::perf_stat::PerfStat;
 use crate::store::{Nodes, until_ok};
 use crate::{callgrind, usage};
@@ -30,6 +30,10 @@ const WHOLE_LISTS: u64 = 3;
 
 /// An idle cluster is measured this many times as long as a load, because its timers have periods of seconds.
 const IDLE_DURATION_FACTOR: u64 = 5;
+
+/// A steady load, and its warm-up, take this many times as long as another load. By default, each then spans eight
+/// checkpoints and several purges of the log.
+const STEADY_DURATION_FACTOR: u32 = 10;
 
 /// A load without a duration runs this many operations, and more for each request in flight, so it has many batches.
 /// With fewer, a periodic check that happens to run during the load shows in the counts.
@@ -79,6 +83,10 @@ impl Bench {
     pub async fn prepare(&mut self, loads: &[Load]) -> anyhow::Result<()> {
         for load in loads {
             self.fill(*load).await.with_context(|| format!("cannot prepare {}", load.name(&self.sizes)))?;
+            if load.is_steady() {
+                self.run(*load).await.context("the warm-up failed")?;
+                self.compact().await?;
+            }
         }
         // The checkpoint of an empty cluster is small, and matters only beside no load at all.
         let has_data = self.has_small_keys || self.updated.count() + self.listed.count() > 0;
@@ -89,7 +97,7 @@ impl Bench {
 
     async fn fill(&mut self, load: Load) -> anyhow::Result<()> {
         let (objects, wanted) = match load {
-            Load::Put(_) | Load::Get(_) | Load::StaleGet(_) => {
+            Load::Put(_) | Load::SteadyPuts | Load::Get(_) | Load::StaleGet(_) => {
                 if !std::mem::replace(&mut self.has_small_keys, true) {
                     let small = self.small(IN_FLIGHT);
                     Small { until: Until::Count(small.keys), ..small }.fill(&self.values).await?;
@@ -103,7 +111,9 @@ impl Bench {
             | Load::Create(_)
             | Load::WholeList(_)
             | Load::Grow(_) => return Ok(()),
-            Load::Update | Load::UpdateBesideLists => (&mut self.updated, self.sizes.objects),
+            Load::Update | Load::SteadyUpdates | Load::UpdateBesideLists => {
+                (&mut self.updated, self.sizes.objects)
+            }
             Load::List => (&mut self.listed, LISTED_OBJECTS),
         };
         objects.create(&self.clients, wanted - objects.count()).await.map(drop)
@@ -164,7 +174,7 @@ impl Bench {
         let (cpu_before_s, client_before_s) = (usage::cpu_s(&pids)?, usage::cpu_s(&own_pid)?);
         let (timed, beside) = self.run(load).await?;
         let client_cpu_s = usage::cpu_s(&own_pid)? - client_before_s;
-        if matches!(load, Load::Put(_) | Load::Update | Load::UpdateBesideLists) {
+        if load.overwrites() {
             self.compact().await?;
         }
         let cpu_s = usage::cpu_s(&pids)? - cpu_before_s;
@@ -178,7 +188,10 @@ impl Bench {
             (Figure::Packets, (sent.sent_packets - sent_before.sent_packets) as f64),
             (Figure::Traffic, (sent.sent_bytes - sent_before.sent_bytes) as f64 / 1e3),
         ]);
-        totals.extend(written.map(|bytes| (Figure::Written, bytes as f64 / 1e3)));
+        // A short run of overwrites pays for files that still grow and for a whole checkpoint, which can double its bytes.
+        if load.is_steady() || !load.overwrites() {
+            totals.extend(written.map(|bytes| (Figure::Written, bytes as f64 / 1e3)));
+        }
         let mut figures = per_operation(totals, &timed);
         figures.insert(Figure::Memory, usage::peak_memory_bytes(&pids)? as f64 / 1e6);
         if load != Load::Idle {
@@ -194,9 +207,14 @@ impl Bench {
     async fn run(&mut self, load: Load) -> anyhow::Result<(Timed, Figures)> {
         let (clients, values, options) = (&self.clients, &self.values, GetOptions::new());
         let until = self.until(IN_FLIGHT);
+        let steady = self.sizes.duration.map_or(until, |time| Until::Elapsed(time * STEADY_DURATION_FACTOR));
         let no_real_values = "this load needs --values";
         let timed = match load {
             Load::Put(in_flight) => self.small(in_flight).put(values).await,
+            Load::SteadyPuts => {
+                Small { until: steady, ..self.small(STEADY_PUTS_IN_FLIGHT) }.put(values).await
+            }
+            Load::SteadyUpdates => self.updated.update(clients, steady).await,
             Load::Get(in_flight) => self.gets(in_flight).get(options).await,
             Load::StaleGet(in_flight) => self.gets(in_flight).get(options.with_serializable()).await,
             Load::Idle => {

@@ -18,6 +18,8 @@ use self::watchers::WATCHERS;
 /// Requests in flight, where a load's name gives no number.
 pub const IN_FLIGHT: usize = 64;
 
+pub const STEADY_PUTS_IN_FLIGHT: usize = 256;
+
 /// The size of a created object with a random value.
 pub const OBJECT_BYTES: usize = 4_096;
 
@@ -44,6 +46,8 @@ impl Content {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Load {
     Put(usize),
+    /// Many puts in flight for a long time, after as long a time of the same load.
+    SteadyPuts,
     Get(usize),
     StaleGet(usize),
     /// No requests. An operation is one second.
@@ -54,6 +58,8 @@ pub enum Load {
     /// One of several creations in a row, counted from 1.
     Grow(u64),
     Update,
+    /// Like [`Self::SteadyPuts`].
+    SteadyUpdates,
     /// The updates, while one client lists their objects again and again.
     UpdateBesideLists,
     /// Large puts, while another client sends small requests to the same member.
@@ -78,6 +84,8 @@ impl Load {
     pub fn name(self, sizes: &Sizes) -> String {
         match self {
             Self::Put(in_flight) => format!("put, {in_flight} in flight"),
+            Self::SteadyPuts => format!("steady puts, {STEADY_PUTS_IN_FLIGHT} in flight"),
+            Self::SteadyUpdates => format!("steady updates, {} objects", sizes.objects),
             Self::Get(in_flight) => format!("get, {in_flight} in flight"),
             Self::StaleGet(in_flight) => format!("stale read, {in_flight} in flight"),
             Self::Idle => "idle, for each second".to_owned(),
@@ -99,6 +107,15 @@ impl Load {
             Self::List => format!("list of {LISTED_OBJECTS} objects of 1 KiB in pages of {PAGE_OBJECTS}"),
             Self::Lease(step) => format!("{LEASES} leases, {step}"),
         }
+    }
+
+    pub fn is_steady(self) -> bool {
+        matches!(self, Self::SteadyPuts | Self::SteadyUpdates)
+    }
+
+    /// Whether it replaces values, and so leaves history to compact.
+    pub fn overwrites(self) -> bool {
+        self.is_steady() || matches!(self, Self::Put(_) | Self::Update | Self::UpdateBesideLists)
     }
 
     /// Whether `--only` selects it. Without any pattern, it selects all loads.

@@ -33,7 +33,7 @@ enum System {
 #[derive(Parser)]
 #[command(name = "compare-etcd.sh", args_override_self = true)]
 struct Arguments {
-    /// One short round. It leaves out bulk, growth, leases and 64 puts or gets in flight, unless --only names them.
+    /// One short round. It leaves out steady loads, bulk, growth, leases and 64 puts or gets in flight, unless --only names them.
     #[arg(long)]
     quick: bool,
     /// Only loads whose names contain this, such as "put, 256", "idle", "real", "one reply" or "watchers". Can be repeated.
@@ -60,10 +60,10 @@ struct Arguments {
     /// Delay each fsync and fdatasync of all stores, with strace.
     #[arg(long, value_name = "MS", value_parser = value_parser!(u64).range(1..))]
     sync_delay_ms: Option<u64>,
-    /// How often each load runs on each store [default: 5; 1 for growth, leases and --quick].
+    /// How often each load runs on each store [default: 5; 1 for steady loads, growth, leases and --quick].
     #[arg(long, value_parser = value_parser!(u64).range(1..))]
     rounds: Option<u64>,
-    /// Seconds of each load that has no count; the idle cluster gets five times as many [default: 4; 2 with --quick].
+    /// Seconds of each load that has no count; idle takes five times as many, and steady loads ten times [default: 4; 2 with --quick].
     #[arg(long, value_parser = value_parser!(u64).range(1..))]
     seconds: Option<u64>,
     /// Steps of growth [default: 10; 2 with --quick].
@@ -235,6 +235,8 @@ impl Arguments {
         } else {
             groups.extend([
                 vec![Load::Idle],
+                vec![Load::SteadyPuts],
+                vec![Load::SteadyUpdates],
                 vec![Load::Update, Load::UpdateBesideLists],
                 vec![Load::Bulk(Member::Leader)],
                 vec![Load::Bulk(Member::Follower)],
@@ -245,10 +247,11 @@ impl Arguments {
         if self.quick && self.only.is_empty() {
             for loads in &mut groups {
                 loads.retain(|load| {
-                    !matches!(
-                        load,
-                        Load::Put(64) | Load::Get(64) | Load::Bulk(_) | Load::Grow(_) | Load::Lease(_)
-                    )
+                    !load.is_steady()
+                        && !matches!(
+                            load,
+                            Load::Put(64) | Load::Get(64) | Load::Bulk(_) | Load::Grow(_) | Load::Lease(_)
+                        )
                 });
             }
         }
@@ -277,7 +280,7 @@ impl Arguments {
 
     fn rounds(&self, load: Load) -> u64 {
         // One round of these takes minutes.
-        let is_long = matches!(load, Load::Grow(_) | Load::Lease(_));
+        let is_long = load.is_steady() || matches!(load, Load::Grow(_) | Load::Lease(_));
         self.rounds.unwrap_or(if is_long { 1 } else { self.by_length(1, 5) })
     }
 
