@@ -8,6 +8,8 @@
 #   scripts/bench/compare-etcd.sh --instructions      counts of instructions and allocations, under Valgrind
 #   scripts/bench/compare-etcd.sh --system-calls      counts of system calls and context switches, as root
 #   scripts/bench/compare-etcd.sh --sites             across three sites, in about ten minutes; add --help for its options
+#   scripts/bench/compare-etcd.sh --large-data        backups and new members with gigabytes; add --help for its options
+#   scripts/bench/compare-etcd.sh --small-memory      Aspen under a memory limit, as root; add --help for its options
 #
 # docs/benchmarks.md explains the results. ASPEN_BINARIES names a directory with aspen-node and aspen, and
 # TESTBED_BINARIES one with the programs of benches/compare-etcd. The script builds what no variable names.
@@ -23,29 +25,23 @@ cd "$(dirname "${BASH_SOURCE[0]}")/../.."
 target="${CARGO_TARGET_DIR:-$PWD/target}"
 source scripts/lib/testbed.sh
 
-# unpack_newest_etcd DIR: unpacks etcd-server of Debian unstable, from the mirror that this system uses. apt gets package
-# lists of its own, so the system's stay as they are.
-unpack_newest_etcd() (
-  # shellcheck disable=SC2016 # apt expands it.
-  mirror="$(apt-get indextargets --format '$(REPO_URI)' 'Label: Debian' | sed -n 1p)"
-  [[ -n $mirror ]] && mkdir -p "$1" && cd "$1" && mkdir -p apt/lists/partial || exit
-  trap 'rm -rf apt ./*.deb' EXIT
-  echo "deb [signed-by=/usr/share/keyrings/debian-archive-keyring.gpg target=Packages] $mirror sid main" >apt/sources.list
-  apt=(apt-get -qq -o "Dir::Etc::SourceList=$PWD/apt/sources.list" -o "Dir::Etc::SourceParts=$PWD/apt/none"
-    -o "Dir::State::Lists=$PWD/apt/lists" -o "Dir::Cache=$PWD/apt" -o "APT::Sandbox::User=$(id -un)")
-  "${apt[@]}" update && "${apt[@]}" download etcd-server && dpkg-deb --extract etcd-server_*.deb .
-)
+program=compare-etcd
+if [[ ${1:-} == --large-data || ${1:-} == --small-memory ]]; then
+  program="${1#--}"
+  shift
+fi
 
-if [[ -z ${ETCD:-} ]]; then
+if [[ -z ${ETCD:-} && $program != small-memory ]]; then
   newest="$target/etcd-sid/usr/bin/etcd"
   # It may need a newer C library than this system has.
-  if { [[ -x $newest ]] || unpack_newest_etcd "$target/etcd-sid" >&2; } && "$newest" --version >/dev/null; then
+  if { [[ -x $newest ]] || unpack_debian sid "$target/etcd-sid" etcd-server >&2; } && "$newest" --version >/dev/null; then
     ETCD="$newest"
   else
     echo "cannot get or run the etcd of Debian unstable; using the installed one" >&2
   fi
 fi
-install_missing "${ETCD:-etcd}:etcd-server"
+[[ $program == small-memory ]] || install_missing "${ETCD:-etcd}:etcd-server"
+[[ $program != large-data ]] || install_missing etcdctl:etcd-client
 
 if [[ ${1:-} == --sites ]]; then
   prepare_testbed
@@ -69,5 +65,15 @@ if ! "${namespace[@]}" true; then
   echo "cannot create a network namespace, so packets and traffic include those of other programs" >&2
   namespace=()
 fi
-exec "${namespace[@]}" "$TESTBED_BINARIES/compare-etcd" --aspen "$ASPEN_BINARIES" --etcd "${ETCD:-etcd}" \
-  --commit "${build:-$(git describe --always --dirty)}" --data-dir "$target" "$@"
+command=("${namespace[@]}" "$TESTBED_BINARIES/$program" --aspen "$ASPEN_BINARIES" --data-dir "$target")
+case $program in
+  compare-etcd) command+=(--etcd "${ETCD:-etcd}" --commit "${build:-$(git describe --always --dirty)}") ;;
+  large-data) command+=(--etcd "${ETCD:-etcd}") ;;
+  small-memory)
+    # With cgroup v2, the benchmark needs a control group of its own to create the members' groups in.
+    if [[ -e /sys/fs/cgroup/cgroup.controllers && -d /run/systemd/system ]] && ((EUID == 0)); then
+      command=(systemd-run --quiet --scope --property Delegate=yes "${command[@]}")
+    fi
+    ;;
+esac
+exec "${command[@]}" "$@"

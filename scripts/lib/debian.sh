@@ -32,3 +32,19 @@ install_quietly() {
   fi
   apt-get update -qq && DEBIAN_FRONTEND=noninteractive apt-get install -y -qq "$@"
 }
+
+# unpack_debian SUITE DIR PACKAGE...: unpacks packages of another Debian suite, without their dependencies, from the mirror
+# that this system uses. apt gets package lists of its own, so the system's stay as they are.
+unpack_debian() (
+  # shellcheck disable=SC2016 # apt expands it.
+  mirror="$(apt-get indextargets --format '$(REPO_URI)' 'Label: Debian' | sed -n 1p)"
+  [[ -n $mirror ]] && mkdir -p "$2" && cd "$2" && mkdir -p apt/lists/partial || exit
+  trap 'rm -rf apt ./*.deb' EXIT
+  echo "deb [signed-by=/usr/share/keyrings/debian-archive-keyring.gpg target=Packages] $mirror $1 main" >apt/sources.list
+  apt=(apt-get -qq -o "Dir::Etc::SourceList=$PWD/apt/sources.list" -o "Dir::Etc::SourceParts=$PWD/apt/none"
+    -o "Dir::State::Lists=$PWD/apt/lists" -o "Dir::Cache=$PWD/apt" -o "APT::Sandbox::User=$(id -un)")
+  "${apt[@]}" update && "${apt[@]}" download "${@:3}" || exit
+  for package in ./*.deb; do
+    dpkg-deb --extract "$package" . || exit
+  done
+)

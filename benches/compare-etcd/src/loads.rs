@@ -3,6 +3,7 @@
 pub mod bulk;
 pub mod kubernetes;
 pub mod leases;
+pub mod light;
 pub mod small;
 pub mod watchers;
 

@@ -4,11 +4,14 @@ pub mod aspen;
 pub mod etcd;
 
 use std::fmt;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, anyhow, bail};
 use etcd_client::{Channel, Client};
 use tonic::transport::Endpoint;
+
+use crate::process::Process;
 
 /// Time for three nodes to be one cluster, also under Valgrind.
 const FORMING_TIMEOUT: Duration = Duration::from_secs(90);
@@ -34,6 +37,37 @@ impl fmt::Display for Store {
             Self::Etcd => write!(f, "etcd"),
         }
     }
+}
+
+/// The operations of an administrator, on either store. A member is named by its endpoint.
+#[expect(async_fn_in_trait, reason = "all futures run on one thread")]
+pub trait Cluster {
+    /// The database's file in a data directory.
+    const STATE_FILE: &str;
+
+    /// Puts in each transaction that fills the store.
+    const FILL_PUTS: usize;
+
+    /// What the load is put on.
+    async fn nodes(&self) -> anyhow::Result<Nodes>;
+
+    fn data_dir_of(&self, endpoint: &str) -> anyhow::Result<PathBuf>;
+
+    /// Saves a backup with the store's own command. Returns its number of keys, if the command reports that.
+    async fn back_up(&self, endpoint: &str, file: &Path) -> anyhow::Result<Option<u64>>;
+
+    /// Starts a new member without a vote. It may not have caught up yet.
+    async fn add_learner(&mut self) -> anyhow::Result<Learner>;
+
+    async fn remove_member(&self, id: u64) -> anyhow::Result<()>;
+}
+
+/// An additional member, which ends with its handle.
+pub struct Learner {
+    pub id: u64,
+    pub endpoint: String,
+    pub data_dir: PathBuf,
+    pub server: Process,
 }
 
 /// The running nodes of either store.

@@ -1,6 +1,7 @@
 //! What the nodes use for a load: CPU time, memory, traffic, and writes to the block device, including deferred work.
 
 use std::fs::File;
+use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -23,6 +24,9 @@ const QUIET_MAX_BYTES: u64 = 128 * 1024;
 /// Time for the nodes to settle. It allows for a scrub of several gigabytes.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(300);
 
+/// Time between two samples of a peak.
+const SAMPLE_PERIOD: Duration = Duration::from_millis(100);
+
 /// The kernel counts in this unit, whatever the device's own sector size is.
 const SECTOR_BYTES: u64 = 512;
 
@@ -38,6 +42,45 @@ pub fn cpu_s(pids: &[u32]) -> anyhow::Result<f64> {
 /// The most memory that one of these processes has had resident since its start or the last reset.
 pub fn peak_memory_bytes(pids: &[u32]) -> anyhow::Result<u64> {
     pids.iter().try_fold(0, |peak, pid| Ok(peak.max(process(*pid)?.status()?.vmhwm.unwrap_or(0) * 1_024)))
+}
+
+/// The most memory that one of these processes has resident now, without mapped files. Fails if one has ended.
+pub fn anonymous_memory_bytes(pids: &[u32]) -> anyhow::Result<u64> {
+    pids.iter().try_fold(0, |most, pid| {
+        let kib = process(*pid)?.status()?.rssanon.with_context(|| format!("process {pid} has ended"))?;
+        Ok(most.max(kib * 1_024))
+    })
+}
+
+/// The disk space that a file or a directory takes.
+pub fn disk_bytes(path: &Path) -> io::Result<u64> {
+    let metadata = path.symlink_metadata()?;
+    let mut bytes = metadata.blocks() * SECTOR_BYTES;
+    if metadata.is_dir() {
+        for entry in std::fs::read_dir(path)? {
+            match disk_bytes(&entry?.path()) {
+                // A node deletes snapshots and segments at any time.
+                Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+                more => bytes += more?,
+            }
+        }
+    }
+    Ok(bytes)
+}
+
+/// Does the work, and also returns the highest sample from its beginning to its end.
+pub async fn peak_during<T>(
+    work: impl Future<Output = anyhow::Result<T>>,
+    sample: impl Fn() -> anyhow::Result<u64>,
+) -> anyhow::Result<(T, u64)> {
+    let (mut work, mut peak) = (std::pin::pin!(work), sample()?);
+    loop {
+        let done = tokio::time::timeout(SAMPLE_PERIOD, &mut work).await;
+        peak = peak.max(sample()?);
+        if let Ok(done) = done {
+            return Ok((done?, peak));
+        }
+    }
 }
 
 /// Lowers the high-water mark of each process to what it has resident now.

@@ -17,7 +17,7 @@ use compare_etcd::loads::{Content, IN_FLIGHT, Load, Sizes};
 use compare_etcd::machine::Figures;
 use compare_etcd::store::aspen::{AspenCluster, Launch};
 use compare_etcd::store::etcd::{self, EtcdCluster};
-use compare_etcd::store::{Nodes, Store};
+use compare_etcd::store::{Cluster, Nodes, Store};
 use compare_etcd::table::{Results, number};
 use site_programs::values::Values;
 
@@ -153,7 +153,7 @@ async fn with_cluster(
 ) -> anyhow::Result<()> {
     let mut launch = Launch { launcher: arguments.launcher(dir), ..arguments.launch.clone() };
     let (Store::Aspen(threads) | Store::Baseline(threads)) = store else {
-        let cluster = EtcdCluster::start(&launch.launcher, &arguments.etcd, dir).await?;
+        let cluster = EtcdCluster::start(&launch.launcher, &arguments.etcd, &[], dir).await?;
         return measure(cluster.nodes().await?).await;
     };
     if let (Store::Baseline(_), Some(programs)) = (store, &arguments.baseline) {

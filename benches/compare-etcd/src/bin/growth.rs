@@ -1,7 +1,7 @@
 //! How Aspen behaves as it grows: clusters of three and of five nodes with few and with millions of keys.
 
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use clap::Parser;
@@ -12,6 +12,7 @@ use compare_etcd::interrupt::unless_stopped;
 use compare_etcd::loads::IN_FLIGHT;
 use compare_etcd::loads::small::{Small, VALUE_BYTES};
 use compare_etcd::process::Process;
+use compare_etcd::store::Cluster;
 use compare_etcd::store::aspen::{AspenCluster, Launch};
 use compare_etcd::{machine, usage};
 use etcd_client::GetOptions;
@@ -87,7 +88,7 @@ async fn measure(arguments: &Arguments, dir: &Path, rows: &mut Vec<Row>) -> anyh
             let put = load.put(&Values::random(VALUE_BYTES)).await?;
             let get = load.get(GetOptions::new()).await?;
             let memory_max_bytes = usage::peak_memory_bytes(&running.pids)?;
-            let disk_bytes = disk_bytes(&AspenCluster::data_dir(&dir, 1))?;
+            let disk_bytes = usage::disk_bytes(&AspenCluster::data_dir(&dir, 1))?;
             let start = cluster.crash(*nodes).await?;
             rows.push(Row {
                 keys: *keys,
@@ -116,30 +117,6 @@ async fn fill(arguments: &Arguments, dir: &Path, keys: u64) -> anyhow::Result<St
     let said = filled.context("the data directory could not be filled")?;
     let snapshot = said.lines().find_map(|line| line.strip_prefix("a snapshot of "));
     Ok(snapshot.context("it does not say what its snapshot took")?.to_owned())
-}
-
-/// What a node's files take.
-fn disk_bytes(dir: &Path) -> anyhow::Result<u64> {
-    let began = Instant::now();
-    loop {
-        let sizes = walk(dir);
-        match sizes {
-            Ok(bytes) => return Ok(bytes),
-            // A snapshot that is replaced vanishes while its directory is read.
-            Err(error) if began.elapsed() > Duration::from_secs(1) => return Err(error.into()),
-            Err(_) => {}
-        }
-    }
-}
-
-fn walk(dir: &Path) -> std::io::Result<u64> {
-    let mut bytes = 0;
-    for entry in std::fs::read_dir(dir)? {
-        let entry = entry?;
-        let metadata = entry.metadata()?;
-        bytes += if metadata.is_dir() { walk(&entry.path())? } else { metadata.len() };
-    }
-    Ok(bytes)
 }
 
 fn table(rows: &[Row]) -> Table {

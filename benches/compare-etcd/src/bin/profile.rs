@@ -19,6 +19,7 @@ use compare_etcd::figure::{Figure, Figures};
 use compare_etcd::interrupt::unless_stopped;
 use compare_etcd::loads::{Content, IN_FLIGHT, Load, Sizes};
 use compare_etcd::machine;
+use compare_etcd::store::Cluster;
 use compare_etcd::store::aspen::{AspenCluster, Launch};
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::process::{Child, Command};

@@ -1,9 +1,11 @@
 //! What Kubernetes' API server sends: creations, updates that it also watches, and lists.
 
 use std::cell::Cell;
+use std::ops::Range;
 use std::time::Instant;
 
 use anyhow::{Context, ensure};
+use aspen_model::limits::REQUEST_MAX_BYTES;
 use aspen_model::{KeyRange, next_key};
 use etcd_client::{Client, Compare, CompareOp, GetOptions, KvClient, Txn, TxnOp, WatchOptions, WatchStream};
 use futures_util::future::try_join_all;
@@ -12,11 +14,19 @@ use site_programs::values::Values;
 use super::watchers::watch;
 use super::{IN_FLIGHT, workers};
 use crate::drive::{STALL_TIMEOUT, Timed, Until, drive};
+use crate::expected::Expected;
+use crate::store::until_ok;
 
 pub const PAGE_OBJECTS: i64 = 500;
 
 /// Objects of the list that runs alone.
 pub const LISTED_OBJECTS: u64 = 10_000;
+
+/// Puts in flight while a store is filled. That keeps it busy, and is little enough for a slow disk's timeouts.
+const FILL_IN_FLIGHT: usize = 2_048;
+
+/// The values of one transaction that fills a store. The rest of a request is left to their keys.
+const FILL_MAX_BYTES: usize = REQUEST_MAX_BYTES / 2;
 
 /// The objects of one resource.
 pub struct Objects {
@@ -48,6 +58,67 @@ impl Objects {
             self.write(client, first + usize::try_from(number)?).await
         })
         .await
+    }
+
+    /// Adds objects until there are `count`, in transactions of up to `puts`. A failed one is repeated.
+    pub async fn fill_to(&mut self, clients: &[Client], count: u64, puts: usize) -> anyhow::Result<Timed> {
+        let numbers = self.revisions.len()..usize::try_from(count)?;
+        self.revisions.resize(numbers.end, Cell::new(0));
+        let batches = self.batches(numbers, puts);
+        let until = Until::Count(batches.len() as u64);
+        drive(workers(clients, FILL_IN_FLIGHT / puts), until, async |client, at| {
+            let batch = &batches[usize::try_from(at)?];
+            until_ok("a transaction succeeds", || self.put(client.clone(), batch.clone())).await
+        })
+        .await
+    }
+
+    fn batches(&self, numbers: Range<usize>, puts: usize) -> Vec<Range<usize>> {
+        let (mut batches, mut bytes) = (Vec::<Range<usize>>::new(), 0);
+        for number in numbers {
+            let value_bytes = self.values.get(number).len();
+            bytes += value_bytes;
+            match batches.last_mut() {
+                Some(batch) if batch.len() < puts && bytes <= FILL_MAX_BYTES => batch.end += 1,
+                _ => {
+                    batches.push(number..number + 1);
+                    bytes = value_bytes;
+                }
+            }
+        }
+        batches
+    }
+
+    /// Overwrites a random object, whatever its revision is.
+    pub async fn put_any(&self, client: KvClient) -> anyhow::Result<()> {
+        let number = fastrand::usize(..self.revisions.len());
+        self.put(client, number..number + 1).await
+    }
+
+    async fn put(&self, mut client: KvClient, numbers: Range<usize>) -> anyhow::Result<()> {
+        let puts = numbers.clone().map(|number| TxnOp::put(self.key(number), self.values.get(number), None));
+        let reply = client.txn(Txn::new().and_then(Vec::from_iter(puts))).await?;
+        let revision = reply.header().context("a reply has no header")?.revision();
+        for known in &self.revisions[numbers] {
+            known.set(known.get().max(revision));
+        }
+        Ok(())
+    }
+
+    /// All objects, as they were acknowledged so far. The values must be real ones, because random ones are not kept.
+    pub fn expected(&self) -> Expected<'_> {
+        self.expected_under(self.prefix.to_owned())
+    }
+
+    /// The same for the last of the 256 namespaces, which has objects of every age.
+    pub fn expected_sample(&self) -> Expected<'_> {
+        self.expected_under(format!("{}team-ff/", self.prefix))
+    }
+
+    fn expected_under(&self, prefix: String) -> Expected<'_> {
+        let rows = self.revisions.iter().enumerate();
+        let rows = rows.map(|(number, revision)| (self.key(number), self.values.get(number), revision.get()));
+        Expected::new(prefix, rows)
     }
 
     /// Updates random objects while a watcher at each node gets each change with the previous value. The load ends when

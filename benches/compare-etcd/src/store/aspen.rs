@@ -4,9 +4,10 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
+use aspen_model::limits::TXN_OPS_MAX_COUNT;
 use tokio::process::Command;
 
-use super::{Nodes, until_ok, until_ok_within};
+use super::{Cluster, Learner, Nodes, until_ok, until_ok_within};
 use crate::process::{Process, free_port};
 
 /// Time for a node to catch up with millions of keys.
@@ -34,12 +35,20 @@ pub struct AspenCluster {
     launch: Launch,
     dir: PathBuf,
     nodes: Vec<Node>,
+    /// Learners that were added so far. A node ID is never used again.
+    learners: usize,
 }
 
 struct Node {
     server: Process,
     http: String,
     ticket: String,
+}
+
+impl Node {
+    fn endpoint(&self) -> String {
+        format!("http://{}", self.http)
+    }
 }
 
 impl AspenCluster {
@@ -53,7 +62,8 @@ impl AspenCluster {
     /// Starts one node, which is a cluster of its own.
     pub async fn alone(launch: &Launch, dir: &Path) -> anyhow::Result<Self> {
         std::fs::create_dir_all(dir)?;
-        let mut cluster = Self { launch: launch.clone(), dir: dir.to_owned(), nodes: Vec::new() };
+        let mut cluster =
+            Self { launch: launch.clone(), dir: dir.to_owned(), nodes: Vec::new(), learners: 0 };
         let first = cluster.start_node(1).await?;
         cluster.nodes.push(first);
         Ok(cluster)
@@ -94,13 +104,6 @@ impl AspenCluster {
             node.server.stop().await?;
         }
         Ok(())
-    }
-
-    /// What the load is put on.
-    pub async fn nodes(&self) -> anyhow::Result<Nodes> {
-        let endpoints = self.nodes.iter().map(|node| format!("http://{}", node.http)).collect();
-        let pids = self.nodes.iter().map(|node| node.server.pid()).collect::<anyhow::Result<_>>()?;
-        Nodes::new(endpoints, pids, WRITE_DELAY).await
     }
 
     /// Where a node, counted from 1, keeps its data.
@@ -145,12 +148,54 @@ impl AspenCluster {
     }
 }
 
+impl Cluster for AspenCluster {
+    const STATE_FILE: &str = "state.redb";
+    const FILL_PUTS: usize = TXN_OPS_MAX_COUNT;
+
+    async fn nodes(&self) -> anyhow::Result<Nodes> {
+        let pids = self.nodes.iter().map(|node| node.server.pid()).collect::<anyhow::Result<_>>()?;
+        Nodes::new(self.nodes.iter().map(Node::endpoint).collect(), pids, WRITE_DELAY).await
+    }
+
+    fn data_dir_of(&self, endpoint: &str) -> anyhow::Result<PathBuf> {
+        let at = self.nodes.iter().position(|node| node.endpoint() == endpoint);
+        Ok(Self::data_dir(&self.dir, at.with_context(|| format!("no member is at {endpoint}"))? + 1))
+    }
+
+    async fn back_up(&self, endpoint: &str, file: &Path) -> anyhow::Result<Option<u64>> {
+        let report =
+            run(&self.launch.programs, endpoint, &["--json", "backup", &file.to_string_lossy()]).await?;
+        let keys = serde_json::from_str::<serde_json::Value>(&report)?["keys"].as_u64();
+        keys.with_context(|| format!("the backup's report has no number of keys: {report}")).map(Some)
+    }
+
+    async fn add_learner(&mut self) -> anyhow::Result<Learner> {
+        self.learners += 1;
+        let number = self.nodes.len() + self.learners;
+        let node = self.start_node(number).await?;
+        // The command gives up on a long transfer, which continues. Repeated for a member, it succeeds at once.
+        let add = ["member", "add-learner", &node.ticket];
+        until_ok("a node is added", || self.aspen(&add)).await?;
+        let data_dir = Self::data_dir(&self.dir, number);
+        Ok(Learner { id: number as u64, endpoint: node.endpoint(), data_dir, server: node.server })
+    }
+
+    async fn remove_member(&self, id: u64) -> anyhow::Result<()> {
+        self.aspen(&["member", "remove", &id.to_string()]).await.map(drop)
+    }
+}
+
 /// Runs `aspen` against a node.
 async fn run(programs: &Path, addr: &str, arguments: &[&str]) -> anyhow::Result<String> {
+    output(programs, &[&["--addr", addr], arguments].concat()).await
+}
+
+/// Runs `aspen`, and returns its standard output.
+pub(crate) async fn output(programs: &Path, arguments: &[&str]) -> anyhow::Result<String> {
     let mut aspen = Command::new(programs.join("aspen"));
     // Without a home it remembers no cluster, and so accepts a new one at a port of an earlier run.
     aspen.env_remove("HOME").env_remove("XDG_STATE_HOME");
-    let output = aspen.arg("--addr").arg(addr).args(arguments).output().await?;
+    let output = aspen.args(arguments).kill_on_drop(true).output().await?;
     ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr).trim());
     Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }
