@@ -1,6 +1,7 @@
 //! Starts openraft, observes it, and adds what it lacks.
 
 mod ballots;
+pub(crate) mod carried_view;
 pub(crate) mod catching_up;
 pub(crate) mod check_quorum;
 pub(crate) mod commit_notify;

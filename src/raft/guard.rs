@@ -174,6 +174,11 @@ impl Guard {
         }
     }
 
+    /// What this node knows of its leader, and of itself while it leads.
+    pub fn freshness(&self) -> &Freshness {
+        &self.parts.freshness
+    }
+
     /// The position of the last entry that this node knows to be committed. It lacks the hash if the disk is slow.
     pub async fn committed(&self) -> Option<Position> {
         let committed =

@@ -183,7 +183,6 @@ impl Services {
             is_told_removed: AtomicBool::new(false),
             declarations: Default::default(),
             reports,
-            unpolled_ms: 0.into(),
             starts: Default::default(),
             entry: Default::default(),
             findings: Default::default(),

@@ -48,8 +48,9 @@ use crate::wire::frame::{
     StreamError, WIRE_MESSAGE_MAX_BYTES, next_len, read_first, read_first_within, read_rest,
 };
 use crate::wire::messages::{
-    AppendStream, CastVote, ForwardAnswer, ForwardStream, Forwarded, Hello, HelloProtocol, InstallSnapshot,
-    OfferAnswer, RaftRpcProtocol, Refusal, SnapshotRpcProtocol, TellMembers, TellReached, VouchTo, Welcome,
+    Append, AppendStream, CastVote, ForwardAnswer, ForwardStream, Forwarded, Hello, HelloProtocol,
+    InstallSnapshot, OfferAnswer, RaftRpcProtocol, Refusal, SnapshotRpcProtocol, TellMembers, TellReached,
+    VouchTo, Welcome,
 };
 use crate::wire::mux::Numbered;
 
@@ -132,7 +133,7 @@ fn raft_stream(recv: &mut &[u8]) -> bool {
     match first::<RaftRpcProtocol>(recv) {
         None => false,
         Some(RaftRpcProtocol::Append(_)) => {
-            let take = |request: AppendEntriesRequest<TypeConfig>| {
+            let take = |Append { request, .. }| {
                 for entry in request.entries {
                     if let EntryPayload::Normal(proposal) = &entry.payload {
                         fuzz::request(proposal);

@@ -1,6 +1,6 @@
 //! openraft's network, and the requests that followers forward to the leader.
 
-mod append_stream;
+pub(crate) mod append_stream;
 pub mod forward;
 mod heartbeat;
 pub mod network;

@@ -8,13 +8,14 @@ use std::pin::pin;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use aspen_model::NodeId;
+use aspen_model::{LeaderView, MemberProgress, NodeId};
 use aspen_store::types::{TypeConfig, Vote};
 use futures::{Stream, StreamExt};
 use openraft::async_runtime::WatchReceiver;
 use openraft::raft::AppendEntriesRequest;
 use tokio::sync::Notify;
 
+use super::carried_view::OwnView;
 use super::commit_notify::CommitNotify;
 use super::elections::Elections;
 use super::follower_commit::Announced;
@@ -54,6 +55,12 @@ struct Heard {
     /// The last leader that spoke, with its term.
     leader: Option<(u64, NodeId)>,
     gaps: HeartbeatGaps,
+    /// The members in the leader's newest view, and the moment from which their ages count.
+    members: Option<(Instant, Vec<MemberProgress>)>,
+    /// When a heartbeat last carried a view.
+    carried_at: Option<Instant>,
+    /// The view that this node's heartbeats carry.
+    offered: Option<OwnView>,
 }
 
 impl Freshness {
@@ -99,9 +106,63 @@ impl Freshness {
         heard.confirmed_at = heard.confirmed_at.max(Some(moment));
         if applied_index >= Some(index) {
             heard.fresh_at = heard.fresh_at.max(Some(moment));
-        } else if heard.pending.is_none() {
+        } else if heard.pending.is_none() && heard.fresh_at < Some(moment) {
             heard.pending = Some((index, moment));
         }
+    }
+
+    /// Takes a leader's view, whose ages count from `origin` or a later moment.
+    pub(crate) fn note_view(&self, origin: Instant, view: LeaderView, applied_index: Option<u64>) {
+        if let Some(moment) = origin.checked_sub(view.confirmed_ago) {
+            self.confirmed(view.applied_index, moment, applied_index);
+        }
+        let members = &mut self.lock().members;
+        if members.as_ref().is_none_or(|(newest, _)| *newest <= origin) {
+            *members = Some((origin, view.members));
+        }
+    }
+
+    /// A member in the leader's newest view, and the age of that view.
+    pub(crate) fn progress_of(&self, node_id: NodeId) -> Option<(MemberProgress, Duration)> {
+        let heard = self.lock();
+        let (origin, members) = heard.members.as_ref()?;
+        Some((members.iter().find(|member| member.node_id == node_id)?.clone(), origin.elapsed()))
+    }
+
+    pub(crate) fn offer(&self, view: OwnView) {
+        self.lock().offered = Some(view);
+    }
+
+    /// The view to send with a heartbeat. The answer to the previous one of its stream arrived at `answered_at`.
+    pub fn view_for(
+        &self,
+        heartbeat: &AppendEntriesRequest<TypeConfig>,
+        answered_at: Instant,
+    ) -> Option<LeaderView> {
+        // The many heartbeats that confirm reads name no commit, and stay small.
+        heartbeat.leader_commit?;
+        Some(self.lock().offered.as_ref().filter(|view| view.vote == heartbeat.vote)?.dated(answered_at))
+    }
+
+    /// Takes the view of a heartbeat under `vote`. The previous one of its stream arrived at `previous_at`.
+    pub fn note_carried(
+        &self,
+        vote: &Vote,
+        previous_at: Instant,
+        view: LeaderView,
+        applied_index: Option<u64>,
+    ) {
+        let (mut heard, leader) = (self.lock(), vote.leader_id());
+        if heard.leader == Some((leader.term, leader.node_id)) {
+            heard.carried_at = Some(Instant::now());
+            drop(heard);
+            self.note_view(previous_at, view, applied_index);
+        }
+    }
+
+    /// Time since a heartbeat carried a view; absent if none did.
+    pub(crate) fn last_carried(&self) -> Option<Duration> {
+        self.lock().carried_at.map(|at| at.elapsed())
     }
 
     /// A leader of this term speaks.

@@ -1,24 +1,17 @@
 //! Decides in which heartbeat intervals a follower polls its leader.
 //!
-//! A poll costs as much as a heartbeat, and while nothing happens it only shows that the leader still has a majority.
+//! Heartbeats carry the same view, but a poll's is up to one interval younger, and measures the round trip. That matters only
+//! to writes and stale reads.
 //!
 //! # Invariants
-//! A poll is skipped only if the last confirmation will be younger than the leader's lease at the next interval.
+//! A poll is skipped only if the last heartbeat was on time and carried a view.
 
 use std::time::Duration;
 
 use aspen_model::NodeId;
 
-use crate::consensus::timings::RaftTimings;
-
 /// Heartbeat intervals without a change after which a follower is idle.
 const IDLE_AFTER_INTERVALS: u32 = 25;
-
-/// An idle follower polls at least once in this many intervals.
-const IDLE_POLL_INTERVALS: u32 = 3;
-
-/// The age that a confirmation may reach, however long the lease is. `aspen doctor` trusts it for about twice as long.
-const CONFIRMATION_MAX_AGE_MS: u64 = 800;
 
 /// What does not change on an idle follower.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -34,20 +27,14 @@ pub(super) struct Position {
 pub(super) struct PollPace {
     position: Option<Position>,
     unchanged_count: u32,
-    skipped_count: u32,
 }
 
 impl PollPace {
-    /// Whether to poll now. It must be called once in a heartbeat interval, with the age of the applied state.
-    pub fn is_due(&mut self, position: Position, age: Option<Duration>, timings: &RaftTimings) -> bool {
+    /// Whether to poll now. It must be called once in each `interval`, with the time since a heartbeat carried a view.
+    pub fn is_due(&mut self, position: Position, carried_ago: Option<Duration>, interval: Duration) -> bool {
         let is_unchanged = self.position.replace(position) == Some(position);
         self.unchanged_count = if is_unchanged { self.unchanged_count.saturating_add(1) } else { 0 };
-        let max_age = Duration::from_millis(timings.election_timeout_max_ms.min(CONFIRMATION_MAX_AGE_MS));
-        let skips = self.unchanged_count >= IDLE_AFTER_INTERVALS
-            && self.skipped_count + 1 < IDLE_POLL_INTERVALS
-            && age.is_some_and(|age| age + Duration::from_millis(timings.heartbeat_interval_ms) < max_age);
-        self.skipped_count = if skips { self.skipped_count + 1 } else { 0 };
-        !skips
+        self.unchanged_count < IDLE_AFTER_INTERVALS || carried_ago.is_none_or(|ago| ago > interval * 5 / 4)
     }
 }
 
@@ -56,27 +43,22 @@ mod tests {
     use super::*;
 
     const IDLE: Position = Position { leader: NodeId(1), applied_index: Some(7), stale_read_count: 0 };
-    const TIMINGS: RaftTimings = RaftTimings {
-        heartbeat_interval_ms: 200,
-        election_timeout_min_ms: 500,
-        election_timeout_max_ms: 800,
-        version_raised_after_ms: None,
-    };
+    const INTERVAL: Duration = Duration::from_millis(200);
 
-    /// The next six decisions of a follower that has just become idle.
-    fn polls(position: Position, age_ms: Option<u64>) -> [bool; 6] {
+    /// The next decision of a follower that has just become idle.
+    fn polls(position: Position, carried_ago_ms: Option<u64>) -> bool {
         let mut pace = PollPace::default();
-        assert!((0..IDLE_AFTER_INTERVALS).all(|_| pace.is_due(IDLE, Some(Duration::ZERO), &TIMINGS)));
-        [(); 6].map(|()| pace.is_due(position, age_ms.map(Duration::from_millis), &TIMINGS))
+        assert!((0..IDLE_AFTER_INTERVALS).all(|_| pace.is_due(IDLE, Some(Duration::ZERO), INTERVAL)));
+        pace.is_due(position, carried_ago_ms.map(Duration::from_millis), INTERVAL)
     }
 
     #[test]
-    fn only_an_idle_follower_with_a_fresh_state_skips_polls() {
-        assert_eq!(polls(IDLE, Some(599)), [false, false, true, false, false, true]);
-        assert_eq!(polls(IDLE, Some(600)), [true; 6]);
-        assert_eq!(polls(IDLE, None), [true; 6]);
-        assert_eq!(polls(Position { leader: NodeId(2), ..IDLE }, Some(0)), [true; 6]);
-        assert_eq!(polls(Position { applied_index: Some(8), ..IDLE }, Some(0)), [true; 6]);
-        assert_eq!(polls(Position { stale_read_count: 1, ..IDLE }, Some(0)), [true; 6]);
+    fn only_an_idle_follower_whose_heartbeats_carry_views_skips_polls() {
+        assert!(!polls(IDLE, Some(210)));
+        assert!(polls(IDLE, Some(300)));
+        assert!(polls(IDLE, None));
+        assert!(polls(Position { leader: NodeId(2), ..IDLE }, Some(0)));
+        assert!(polls(Position { applied_index: Some(8), ..IDLE }, Some(0)));
+        assert!(polls(Position { stale_read_count: 1, ..IDLE }, Some(0)));
     }
 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::pin::pin;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -58,8 +58,6 @@ pub struct Replica {
     pub(super) is_told_removed: AtomicBool,
     /// Set while it has the finding [`CLUSTER_REPLACED`].
     pub(super) replaced: AtomicBool,
-    /// The time for which this idle follower has skipped its polls since the leader's last answer.
-    pub(super) unpolled_ms: AtomicU64,
     /// The last recorded start of each member, and when this node first saw it.
     pub(super) starts: Mutex<BTreeMap<NodeId, (u64, tokio::time::Instant)>>,
     /// How far this machine has got in joining its cluster.

@@ -1,6 +1,5 @@
 //! Takes a request to the leader, on this node or on another one, and retries while that is harmless.
 
-use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
@@ -157,14 +156,15 @@ impl Router {
         }
     }
 
-    async fn poll_leader(&self, pace: &mut PollPace) {
-        self.views.note_own_confirmation().await;
+    async fn poll_leader(&self, pace: &mut PollPace, interval: Duration) {
+        let Replica { freshness, reader, .. } = &*self.replica;
         let Route::Remote(leader) = self.replica.route() else { return };
-        let (applied_index, stale_read_count) =
-            (self.replica.reader.applied_index(), self.views.stale_read_count());
-        let age = self.views.fresh_at().map(|moment| moment.elapsed());
-        if !pace.is_due(Position { leader, applied_index, stale_read_count }, age, &self.replica.timings) {
-            self.replica.unpolled_ms.fetch_add(self.replica.timings.heartbeat_interval_ms, Ordering::Relaxed);
+        let (applied_index, stale_read_count) = (reader.applied_index(), self.views.stale_read_count());
+        if !pace.is_due(
+            Position { leader, applied_index, stale_read_count },
+            freshness.last_carried(),
+            interval,
+        ) {
             return;
         }
         let (asked_at, repeatable) = (Instant::now(), true);
@@ -172,8 +172,7 @@ impl Router {
         let answer = self.ask(leader, &ForwardRequest::LeaderView, repeatable, bound_ms).await;
         if let Attempt::Done(Ok(ForwardReply::LeaderView(view))) = answer {
             self.distant_writes.note_round_trip(asked_at.elapsed());
-            self.views.note(asked_at, view);
-            self.replica.unpolled_ms.store(0, Ordering::Relaxed);
+            freshness.note_view(asked_at, view, reader.applied_index());
         }
     }
 }
@@ -183,7 +182,7 @@ pub(super) async fn follow_leader(router: Weak<Router>) {
     let mut pace = PollPace::default();
     while let Some(router) = router.upgrade() {
         let pause = Duration::from_millis(router.replica.timings.heartbeat_interval_ms);
-        router.poll_leader(&mut pace).await;
+        router.poll_leader(&mut pace, pause).await;
         drop(router);
         crate::ticks::pause(pause).await;
     }

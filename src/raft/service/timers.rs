@@ -13,6 +13,7 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use openraft::ServerState;
 
+use super::leader_view;
 use super::replica::Replica;
 use crate::consensus::check_quorum::CheckQuorum;
 use crate::consensus::observe;
@@ -42,6 +43,7 @@ pub(super) async fn send_heartbeats(replica: Weak<Replica>) {
         let hears = std::mem::replace(&mut heard_at, freshness.heard_at()) != heard_at;
         // openraft's ticks only check its election timer, which cannot expire within two intervals of a heartbeat.
         raft.runtime_config().tick(!beats && !hears);
+        leader_view::renew(&replica).await;
         if beats {
             // If Raft has stopped, its actor reports that.
             raft.trigger().heartbeat().await.ok();

@@ -12,7 +12,7 @@ use openraft::raft::AppendEntriesRequest;
 use openraft::raft::StreamAppendResult;
 
 use crate::connection::call::{CallError, Callee, call};
-use crate::wire::messages::AppendStream;
+use crate::wire::messages::{Append, AppendStream};
 
 /// The code that a connection is closed with when its answers stop coming.
 pub(crate) const STALLED: u32 = 408;
@@ -27,7 +27,7 @@ pub(crate) type AppendResult = StreamAppendResult<TypeConfig>;
 pub(crate) async fn open_append_stream(
     connection: &Connection,
     patience: Duration,
-) -> Result<(mpsc::Sender<AppendRequest>, mpsc::Receiver<AppendResult>), RpcError> {
+) -> Result<(mpsc::Sender<Append>, mpsc::Receiver<AppendResult>), RpcError> {
     let opened = call(Callee::Connected(connection), patience, |client| {
         client.bidi_streaming(AppendStream, PIPELINE_DEPTH, PIPELINE_DEPTH)
     });

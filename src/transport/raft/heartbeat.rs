@@ -7,14 +7,16 @@
 //! # Invariants
 //! One beat is on its way at a time.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
+use aspen_raft::consensus::staleness::Freshness;
 use iroh::endpoint::{Connection, VarInt};
 use irpc::channel::mpsc;
 
 use super::append_stream::{
     AppendRequest, AppendResult, RpcError, STALLED, broken, open_append_stream, unreachable,
 };
+use crate::wire::messages::Append;
 
 /// The stream, where one is open.
 #[derive(Default)]
@@ -22,8 +24,10 @@ pub(crate) struct HeartbeatLine(Option<OpenLine>);
 
 struct OpenLine {
     connection: Connection,
-    requests: mpsc::Sender<AppendRequest>,
+    requests: mpsc::Sender<Append>,
     results: mpsc::Receiver<AppendResult>,
+    /// When its last answer arrived.
+    answered_at: Option<Instant>,
 }
 
 impl HeartbeatLine {
@@ -32,23 +36,26 @@ impl HeartbeatLine {
         &mut self,
         connection: Connection,
         patience: Duration,
-        beat: AppendRequest,
+        request: AppendRequest,
+        freshness: &Freshness,
     ) -> Result<AppendResult, RpcError> {
         // Taken out: who gives this beat up half way gives the stream up.
         let mut line = match self.0.take() {
             Some(line) if line.connection.stable_id() == connection.stable_id() => line,
             _ => {
                 let (requests, results) = open_append_stream(&connection, patience).await?;
-                OpenLine { connection, requests, results }
+                OpenLine { connection, requests, results, answered_at: None }
             }
         };
-        let answer = match tokio::time::timeout(patience, line.exchange(beat)).await {
+        let view = line.answered_at.and_then(|at| freshness.view_for(&request, at)).map(Box::new);
+        let answer = match tokio::time::timeout(patience, line.exchange(Append { request, view })).await {
             Ok(answer) => answer?,
             Err(_) => {
                 line.connection.close(VarInt::from_u32(STALLED), b"the peer stopped answering");
                 return Err(broken("the peer stopped answering"));
             }
         };
+        line.answered_at = Some(Instant::now());
         // A refusal is the last answer of a stream.
         self.0 = answer.is_ok().then_some(line);
         Ok(answer)
@@ -56,7 +63,7 @@ impl HeartbeatLine {
 }
 
 impl OpenLine {
-    async fn exchange(&mut self, beat: AppendRequest) -> Result<AppendResult, RpcError> {
+    async fn exchange(&mut self, beat: Append) -> Result<AppendResult, RpcError> {
         self.requests.send(beat).await.map_err(|error| unreachable(&error))?;
         let answer = self.results.recv().await.map_err(|error| unreachable(&error))?;
         answer.ok_or_else(|| broken("the peer ended the stream"))

@@ -38,7 +38,7 @@ use crate::connection::call::{CallError, call};
 use crate::connection::dialer::Dialer;
 use crate::connection::links::ConnectionClass;
 use crate::connection::stall::stalled;
-use crate::wire::messages::{CastPreVote, CastVote, HandOver, RaftRpcProtocol};
+use crate::wire::messages::{Append, CastPreVote, CastVote, HandOver, RaftRpcProtocol};
 
 /// A stream without requests ends after this time. Raft looks then whether it still has the right ones to
 /// send: those that it was to begin with may be purged.
@@ -133,7 +133,7 @@ impl PeerClient {
         let connection = self.connect(ConnectionClass::Control).await?;
         let patience = self.dialer.endpoint.timeouts.rpc;
         let line = self.heartbeats.as_mut().expect("only a client for heartbeats beats");
-        line.beat(connection, patience, request).await
+        line.beat(connection, patience, request, self.dialer.guard().freshness()).await
     }
 
     async fn open_pipe<S>(&self, input: S) -> Result<AppendPipe, RpcError>
@@ -151,13 +151,13 @@ impl PeerClient {
 
 /// Sends requests as they come. It counts a request before it sends it, so that an answer never comes
 /// before its request is counted.
-async fn pump<S>(mut input: S, requests: mpsc::Sender<AppendRequest>, sent: Arc<AtomicU64>)
+async fn pump<S>(mut input: S, requests: mpsc::Sender<Append>, sent: Arc<AtomicU64>)
 where
     S: Stream<Item = AppendRequest> + Unpin,
 {
     while let Some(request) = input.next().await {
         sent.fetch_add(1, Ordering::Release);
-        if requests.send(request).await.is_err() {
+        if requests.send(Append { request, view: None }).await.is_err() {
             return;
         }
     }

@@ -1,7 +1,7 @@
 //! Answers the requests of admitted nodes, with one task for each stream.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use aspen_model::limits;
 use aspen_raft::consensus::{inbound, observe};
@@ -27,7 +27,7 @@ use crate::rollback::Witnesses;
 use crate::ticket::node::public_key;
 use crate::wire::frame::{StreamError, read_first, read_request};
 use crate::wire::messages::{
-    ALPN_SNAPSHOT, AppendStream, RaftRpcMessage, RaftRpcProtocol, SnapshotRpcProtocol, protocol_of,
+    ALPN_SNAPSHOT, Append, AppendStream, RaftRpcMessage, RaftRpcProtocol, SnapshotRpcProtocol, protocol_of,
 };
 
 /// Time after which a follower ends a stream on which the leader sends nothing. The leader ends an idle
@@ -171,7 +171,42 @@ pub(super) fn log_panic(ended: Result<(), tokio::task::JoinError>) {
     }
 }
 
-type Requests = mpsc::Receiver<AppendEntriesRequest<TypeConfig>>;
+/// The receiving end of a stream of appends.
+struct Appends {
+    messages: mpsc::Receiver<Append>,
+    check: LeaderCheck,
+    connection: Connection,
+    handlers: Handlers,
+    /// When its last heartbeat arrived.
+    heartbeat_at: Option<Instant>,
+}
+
+impl Appends {
+    /// The next request that may reach Raft; none ends the stream.
+    async fn next(&mut self) -> Option<AppendEntriesRequest<TypeConfig>> {
+        let Handlers { disk, freshness, reader, .. } = &self.handlers;
+        // The leader ends a stream that has nothing to do. What is left then is half a message.
+        let received = tokio::select! {
+            biased;
+            received = self.messages.recv() => received,
+            () = stalled(&self.connection, Duration::from_millis(STREAM_ABANDONED_MS)) => {
+                tracing::debug!("a stream of appends was abandoned");
+                return None;
+            }
+        };
+        let Append { request, view } =
+            received.inspect_err(|error| tracing::debug!("a stream of appends failed: {error}")).ok()??;
+        self.check.append(&request).await.inspect_err(|withheld| tracing::debug!("{withheld}")).ok()?;
+        // Heartbeats pass a full disk, so that the leader is not lost; it sends the entries again later.
+        if !request.entries.is_empty() {
+            return disk.room_for_entries(payload_bytes(&request)).await.then_some(request);
+        }
+        if let Some((previous_at, view)) = self.heartbeat_at.replace(Instant::now()).zip(view) {
+            freshness.note_carried(&request.vote, previous_at, *view, reader.applied_index());
+        }
+        Some(request)
+    }
+}
 
 /// Feeds a stream of append-entries to Raft, and its results back, in order.
 async fn append(
@@ -181,30 +216,9 @@ async fn append(
     handlers: Handlers,
 ) -> Result<(), StreamError> {
     let WithChannels { tx, rx, .. } = request;
-    let disk = handlers.disk.clone();
-    let requests = futures::stream::unfold((rx, check), move |(mut rx, mut check): (Requests, _)| {
-        let (disk, connection) = (disk.clone(), connection.clone());
-        async move {
-            // The leader ends a stream that has nothing to do. What is left then is half a message.
-            let abandoned = Duration::from_millis(STREAM_ABANDONED_MS);
-            let received = tokio::select! {
-                biased;
-                received = rx.recv() => received,
-                () = stalled(&connection, abandoned) => {
-                    tracing::debug!("a stream of appends was abandoned");
-                    return None;
-                }
-            };
-            let request = received
-                .inspect_err(|error| tracing::debug!("a stream of appends failed: {error}"))
-                .ok()??;
-            check.append(&request).await.inspect_err(|withheld| tracing::debug!("{withheld}")).ok()?;
-            // Heartbeats pass, so that the leader is not lost; it sends the entries again later.
-            if !request.entries.is_empty() && !disk.room_for_entries(payload_bytes(&request)).await {
-                return None;
-            }
-            Some((request, (rx, check)))
-        }
+    let appends = Appends { messages: rx, check, connection, handlers: handlers.clone(), heartbeat_at: None };
+    let requests = futures::stream::unfold(Box::new(appends), |mut appends| async move {
+        Some((appends.next().await?, appends))
     });
     let mut results = inbound::appends(handlers.raft, handlers.freshness, handlers.disk, requests);
     while let Some(result) = results.next().await {

@@ -10,7 +10,7 @@ use openraft::raft::{AppendEntriesRequest, StreamAppendResult};
 
 use super::support::{Caller, Identity, PATIENCE, TestNode, process};
 use crate::LinkTimeouts;
-use crate::wire::messages::{HelloMessage, HelloProtocol, RaftRpcMessage, RaftRpcProtocol, Welcome};
+use crate::wire::messages::{Append, HelloMessage, HelloProtocol, RaftRpcMessage, RaftRpcProtocol, Welcome};
 
 /// How long its leader waits for an answer.
 pub(super) const STALL: Duration = Duration::from_millis(500);
@@ -28,7 +28,7 @@ pub(super) struct Follower {
 /// One stream of appends that arrived at it.
 pub(super) struct Arrived {
     pub(super) connection: Connection,
-    pub(super) requests: mpsc::Receiver<Request>,
+    pub(super) requests: mpsc::Receiver<Append>,
     pub(super) answers: mpsc::Sender<Answer>,
 }
 
@@ -42,7 +42,7 @@ impl Arrived {
 
     /// Takes one request and answers it.
     pub(super) async fn answer_one(&mut self) {
-        let request = self.requests.recv().await.unwrap().expect("a request comes");
+        let request = self.requests.recv().await.unwrap().expect("a request comes").request;
         let last = request.entries.last().map(|entry| entry.log_id);
         self.answers.send(Ok(last)).await.unwrap();
     }

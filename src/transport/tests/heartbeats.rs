@@ -1,6 +1,8 @@
 //! Heartbeats, which share one stream as long as each is answered.
 
-use aspen_model::{NodeId, NodeInfo};
+use std::time::{Duration, Instant};
+
+use aspen_model::{LeaderView, NodeId, NodeInfo};
 use aspen_store::types::{TypeConfig, Vote};
 use futures::StreamExt;
 use openraft::RaftNetworkFactory;
@@ -9,9 +11,11 @@ use openraft::network::{NetStreamAppend, RPCOption};
 use openraft::raft::{StreamAppendError, StreamAppendResult};
 
 use super::follower::{Arrived, Follower, Request};
-use super::support::PATIENCE;
+use super::support::{Caller, PATIENCE, TestNode};
+use crate::raft::append_stream::open_append_stream;
 use crate::raft::network::Network;
 use crate::raft::network::PeerClient;
+use crate::wire::messages::Append;
 
 type Answer = Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>;
 
@@ -19,15 +23,19 @@ async fn client_of(follower: &Follower) -> PeerClient {
     Network::new(follower.node.transport.clone()).new_heartbeat_client(NodeId(2), &NodeInfo::default()).await
 }
 
+fn heartbeat(leader: u64) -> Request {
+    let vote = Vote::new_committed(1, NodeId(leader));
+    Request { vote, prev_log_id: None, entries: Vec::new(), leader_commit: None }
+}
+
+fn with_view(request: Request) -> Append {
+    let view = LeaderView { applied_index: 7, confirmed_ago: Duration::ZERO, members: Vec::new() };
+    Append { request, view: Some(Box::new(view)) }
+}
+
 /// Sends one heartbeat as Raft does: the answer, and then to the end of the answers.
 async fn beat(client: &mut PeerClient) -> Answer {
-    let request = Request {
-        vote: Vote::new_committed(1, NodeId(1)),
-        prev_log_id: None,
-        entries: Vec::new(),
-        leader_commit: None,
-    };
-    let input = Box::pin(futures::stream::once(async { request }));
+    let input = Box::pin(futures::stream::once(async { heartbeat(1) }));
     let mut answers = client.stream_append(input, RPCOption::new(PATIENCE)).await?;
     let answer = answers.next().await.expect("each heartbeat is answered");
     assert!(answers.next().await.is_none(), "one answer to one heartbeat");
@@ -47,6 +55,30 @@ async fn answered_on_a_new_stream(client: &mut PeerClient, before: &Arrived) {
         arrived
     });
     assert_eq!(next.unwrap(), Ok(None));
+}
+
+#[tokio::test]
+async fn a_delayed_heartbeat_makes_no_follower_fresher_than_its_previous_answer() {
+    let node = TestNode::start(1).await;
+    let leader = Caller::known_to(&node).await;
+    let connection = leader.enter(&node).await;
+    let (requests, mut answers) = open_append_stream(&connection, PATIENCE).await.unwrap();
+    let mut fresh_after_beat = async || {
+        requests.send(with_view(heartbeat(2))).await.unwrap();
+        assert_eq!(answers.recv().await.unwrap(), Some(Ok(None)));
+        node.freshness.fresh_at(Some(7))
+    };
+    assert_eq!(fresh_after_beat().await, None, "nothing dates the first view of a stream");
+    let answered_at = Instant::now();
+    assert!(fresh_after_beat().await.unwrap() <= answered_at);
+}
+
+#[test]
+fn releases_without_views_read_and_write_the_same_heartbeats() {
+    let old = postcard::to_stdvec(&heartbeat(1)).unwrap();
+    assert_eq!(postcard::to_stdvec(&postcard::from_bytes::<Append>(&old).unwrap()).unwrap(), old);
+    let new = postcard::to_stdvec(&with_view(heartbeat(1))).unwrap();
+    assert_eq!(postcard::to_stdvec(&postcard::from_bytes::<Request>(&new).unwrap()).unwrap(), old);
 }
 
 #[tokio::test]

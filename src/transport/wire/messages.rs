@@ -7,7 +7,7 @@ use aspen_membership::bootstrap::founding::{FoundingRefusal, FoundingView};
 use aspen_membership::history::comparison::{Question, Reply};
 use aspen_membership::history::testimony::Testimony;
 use aspen_membership::members::Members;
-use aspen_model::{ClusterError, ClusterId, ClusterVersion, Founding, NodeId, NodeInfo, Peer};
+use aspen_model::{ClusterError, ClusterId, ClusterVersion, Founding, LeaderView, NodeId, NodeInfo, Peer};
 use aspen_raft::forward::{ForwardReply, ForwardRequest};
 use aspen_store::metadata::rollback::{Process, Reached};
 use aspen_store::metadata::vouchers::Voucher;
@@ -153,7 +153,7 @@ pub(crate) enum Refusal {
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum RaftRpcProtocol {
     /// A stream of append-entries, answered in order.
-    #[rpc(tx = mpsc::Sender<StreamAppendResult<TypeConfig>>, rx = mpsc::Receiver<AppendEntriesRequest<TypeConfig>>)]
+    #[rpc(tx = mpsc::Sender<StreamAppendResult<TypeConfig>>, rx = mpsc::Receiver<Append>)]
     Append(AppendStream),
     /// A request for a vote.
     #[rpc(tx = oneshot::Sender<Result<VoteResponse<TypeConfig>, String>>)]
@@ -202,6 +202,16 @@ pub(crate) enum RaftRpcProtocol {
 /// Opens a stream of append-entries.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct AppendStream;
+
+/// Entries or a heartbeat.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Append {
+    /// Raft's request.
+    pub request: AppendEntriesRequest<TypeConfig>,
+    /// The leader's view, with a heartbeat. Releases up to 0.1.3 ignore it. Its absence takes no byte.
+    #[serde(deserialize_with = "or_empty", skip_serializing_if = "Option::is_none")]
+    pub view: Option<Box<LeaderView>>,
+}
 
 /// A request for a vote.
 #[derive(Debug, Serialize, Deserialize)]

@@ -1,7 +1,6 @@
 //! The cluster as this node sees it, in figures and in a sentence.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use aspen_membership::history::findings::{NODE_DIVERGED, NODE_ROLLED_BACK, TOO_MANY_ROLLED_BACK};
@@ -250,10 +249,8 @@ fn following(replica: &Replica, metrics: &Metrics, leader: NodeId) -> (NodeState
         let detail = format!("leader {leader} has been unresponsive for {} ms", silent.as_millis());
         return (NodeState::NoLeader, detail);
     }
-    // The time in which this node did not ask says nothing about the leader.
-    let unpolled = Duration::from_millis(replica.unpolled_ms.load(Ordering::Relaxed));
     match freshness.last_confirmed() {
-        Some(unconfirmed) if unconfirmed <= silent_after + unpolled => (
+        Some(unconfirmed) if unconfirmed <= silent_after => (
             NodeState::Serving,
             format!("node {} follows {leader} in term {}", metrics.id, metrics.current_term),
         ),

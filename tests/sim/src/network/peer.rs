@@ -1,8 +1,8 @@
 //! openraft's network over the simulated one.
 
-use std::time::Duration;
+use std::time::{Duration, Instant, SystemTime};
 
-use aspen_model::{NodeId, NodeInfo};
+use aspen_model::{LeaderView, NodeId, NodeInfo};
 use aspen_raft::consensus::inbound;
 use aspen_raft::consensus::rpc_metrics::Rpc;
 use aspen_store::snapshot::SnapshotData;
@@ -31,6 +31,8 @@ type AppendRequest = AppendEntriesRequest<TypeConfig>;
 type AppendResult = StreamAppendResult<TypeConfig>;
 /// What a node answers, or why its Raft could not.
 type Answer<A> = Result<A, String>;
+/// A heartbeat, with the leader's view and the arrival of the previous one. A real follower keeps that time with its stream.
+type Beat = (AppendRequest, Option<(LeaderView, SystemTime)>);
 
 /// Makes clients of other nodes for one node's Raft.
 #[derive(Clone)]
@@ -46,7 +48,7 @@ impl SimulatedNetwork {
     }
 
     fn client(&self, target: NodeId, beats: bool) -> PeerClient {
-        PeerClient { own: self.own, target, network: self.network.clone(), beats }
+        PeerClient { own: self.own, target, network: self.network.clone(), beats, last_beat: None }
     }
 }
 
@@ -69,6 +71,8 @@ pub struct PeerClient {
     network: Network,
     /// Whether all that is appended here are heartbeats.
     beats: bool,
+    /// When the last heartbeat arrived, and when its answer did.
+    last_beat: Option<(SystemTime, Instant)>,
 }
 
 impl PeerClient {
@@ -97,16 +101,26 @@ impl PeerClient {
         answer.map_err(|reason| unreachable(&reason))
     }
 
+    async fn beat(&mut self, request: AppendRequest) -> Result<AppendResult, RpcError> {
+        let view = self.last_beat.take().and_then(|(arrived_at, answered_at)| {
+            let freshness = self.network.station(self.own)?.handlers()?.freshness;
+            Some((freshness.view_for(&request, answered_at)?, arrived_at))
+        });
+        let (result, arrived_at) =
+            self.call(Rpc::Heartbeat, &(request, view), self.network.0.timeouts.rpc, serve_beat).await?;
+        self.last_beat = result.is_ok().then(|| (arrived_at, Instant::now()));
+        Ok(result)
+    }
+
     /// One beat after the other, until one fails or is refused.
-    fn beats<S>(&self, input: S) -> impl Stream<Item = Result<AppendResult, RpcError>> + Send
+    fn beats<S>(&mut self, input: S) -> impl Stream<Item = Result<AppendResult, RpcError>> + Send
     where
         S: Stream<Item = AppendRequest> + Send + Unpin + 'static,
     {
         futures::stream::unfold(Some((self, input)), |state| async move {
             let (client, mut input) = state?;
             let request = input.next().await?;
-            let result =
-                client.call(Rpc::Heartbeat, &request, client.network.0.timeouts.rpc, serve_beat).await;
+            let result = client.beat(request).await;
             let goes_on = matches!(result, Ok(Ok(_)));
             Some((result, goes_on.then_some((client, input))))
         })
@@ -117,15 +131,29 @@ fn unreachable(reason: &str) -> RpcError {
     RpcError::Unreachable(Unreachable::from_string(reason.to_owned()))
 }
 
-fn serve_beat(handlers: Handlers, request: AppendRequest) -> BoxFuture<'static, Answer<AppendResult>> {
+fn serve_beat(
+    handlers: Handlers,
+    (request, view): Beat,
+) -> BoxFuture<'static, Answer<(AppendResult, SystemTime)>> {
     async move {
         if let Some(mut check) = handlers.check_leader() {
             check.append(&request).await.map_err(|withheld| withheld.to_string())?;
         }
+        let arrived_at = SystemTime::now();
+        if let Some((view, previous)) = view
+            && let Some(previous_at) = previous.elapsed().ok().and_then(|ago| Instant::now().checked_sub(ago))
+        {
+            handlers.freshness.note_carried(
+                &request.vote,
+                previous_at,
+                view,
+                handlers.reader.applied_index(),
+            );
+        }
         let beat = futures::stream::iter([request]);
         let mut results = inbound::appends(handlers.raft, handlers.freshness, handlers.disk, beat);
         match results.next().await {
-            Some(Ok(result)) => Ok(result),
+            Some(Ok(result)) => Ok((result, arrived_at)),
             Some(Err(fatal)) => Err(fatal.to_string()),
             None => Err("no result".to_owned()),
         }
