@@ -124,8 +124,8 @@ async fn serve(cluster: &ActorCluster, control: ControlConnection, side: Side) -
             legacy::serve(connection, &cluster.own).await;
         }
     }
-    let reason =
-        connection.close_reason().map_or_else(|| "its session ended".to_owned(), |why| why.to_string());
+    let reason = cluster.dialer.close_reason(connection);
+    let reason = reason.map_or_else(|| "its session ended".to_owned(), |why| why.to_string());
     tracing::debug!(%peer, "the actor session with node {peer} has ended: {reason}");
     cluster.members.note_end(peer, connection, cluster.dialer.idle_timeout(), &reason);
     Ok(())

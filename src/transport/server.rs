@@ -34,12 +34,13 @@ use crate::bootstrap::static_cluster::StaticBootstrap;
 use crate::connection::control::ControlConnection;
 use crate::connection::control::ControlProtocol;
 use crate::connection::dialer::{Dialer, STOPPED};
+use crate::connection::keep_alive;
 use crate::connection::rate_limit::RateLimit;
 use crate::connection::rate_limit::{Entry, source_of};
 use crate::discovery::announce::Announcer;
 use crate::discovery::gossip::Gossip;
 use crate::discovery::vouchers;
-use crate::endpoint::quic::{let_loose, quic_of_unknown};
+use crate::endpoint::quic::{let_loose, quic_of_peer, quic_of_unknown};
 use crate::handlers::Handlers;
 use crate::protocols::{Handler, Protocol};
 use crate::rollback::Witnesses;
@@ -68,6 +69,8 @@ pub struct Server {
     screening: Screening,
     /// What a connection may do before its caller is admitted.
     unknown: Arc<ServerConfig>,
+    /// The same with fewer pings, for a caller at the address of a known node.
+    of_peer: Arc<ServerConfig>,
     /// The log lines about callers whose hello was refused. Unknown callers share one.
     refused: Mutex<BTreeMap<Option<NodeId>, LogThrottle>>,
     joins: JoinServer,
@@ -81,15 +84,17 @@ impl Server {
     /// A node can answer once Raft and its services run.
     pub fn new(dialer: Dialer, bootstrap: StaticBootstrap, handlers: Handlers) -> Self {
         let endpoint = dialer.endpoint.clone();
-        let unknown = endpoint.iroh.create_server_config_builder(accepted_alpns());
-        let unknown =
-            unknown.set_transport_config(quic_of_unknown(&endpoint.timeouts, &endpoint.reach.relay)).build();
+        let [unknown, of_peer] = [quic_of_unknown, quic_of_peer].map(|quic| {
+            let config = endpoint.iroh.create_server_config_builder(accepted_alpns());
+            Arc::new(config.set_transport_config(quic(&endpoint.timeouts, &endpoint.reach.relay)).build())
+        });
         let (gossip, witnesses) = (Gossip::new(dialer.clone()), Arc::new(Witnesses(dialer.clone())));
         Self {
             screening: Screening::new(endpoint.clone(), handlers.clone()),
             handlers,
             gate: RateLimit::new(),
-            unknown: Arc::new(unknown),
+            unknown,
+            of_peer,
             refused: Mutex::default(),
             joins: JoinServer::new(endpoint),
             names: watch::channel(None).1,
@@ -119,6 +124,7 @@ impl Server {
     pub fn run(self, stop: CancellationToken) -> BoxFuture<'static, Result<(), ServeError>> {
         Box::pin(async move {
             let (server, mut connections) = (Arc::new(self), JoinSet::new());
+            connections.spawn(keep_alive::run(server.dialer.clone()));
             loop {
                 let incoming = tokio::select! {
                     () = stop.cancelled() => return Ok(()),
@@ -282,7 +288,8 @@ impl Server {
         let limit = Duration::from_millis(WIRE_CONNECT_TIMEOUT_MS);
         let (addr, is_proven) = (incoming.remote_addr(), incoming.remote_addr_validated());
         let shaken = async {
-            let accepting = incoming.accept_with(self.unknown.clone())?;
+            let config = if self.is_known_at(&addr) { &self.of_peer } else { &self.unknown };
+            let accepting = incoming.accept_with(config.clone())?;
             if !self.screening.is_on() {
                 return accepting.await.map(Some);
             }

@@ -3,6 +3,7 @@
 mod bulk;
 mod company;
 mod distance;
+mod idle;
 mod ip_versions;
 mod many_addresses;
 mod moving;

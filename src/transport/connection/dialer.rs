@@ -16,7 +16,7 @@ use aspen_raft::consensus::rpc_metrics::Traffic;
 use aspen_raft::guard::{Caller, Guard, OpenedStorage};
 use aspen_store::mvcc::error::StateError;
 use futures::FutureExt;
-use iroh::endpoint::{Connection, ConnectionError, VarInt};
+use iroh::endpoint::{ConnectOptions, Connection, ConnectionError, VarInt};
 use tokio::sync::OwnedMutexGuard;
 
 use super::call::{CallError, Callee, call};
@@ -29,6 +29,7 @@ use crate::address_book::AddressBook;
 use crate::endpoint::NodeEndpoint;
 use crate::endpoint::allowlist::STRANGER;
 use crate::endpoint::observed::observe;
+use crate::endpoint::quic::quic_to_peer;
 use crate::ticket::node::public_key;
 use crate::wire::messages::REFUSED;
 use crate::wire::messages::{self, DIAL_AGAIN, Refusal};
@@ -349,7 +350,7 @@ impl Dialer {
             let addr = self.endpoint.addr_of(&peer.info).ok_or(LinkError::Unknown)?;
             places += 1;
             tokio::select! {
-                connected = messages::connect(&self.endpoint.iroh, addr, lane.alpn()) => {
+                connected = messages::connect_with(&self.endpoint.iroh, addr, lane.alpn(), self.options_for(target)) => {
                     return connected.map_err(|error| LinkError::of(target, &error));
                 }
                 () = self.found_elsewhere(&peer), if places < DIAL_PLACES_MAX_COUNT => {}
@@ -361,6 +362,15 @@ impl Dialer {
                 }
             }
         }
+    }
+
+    fn options_for(&self, target: NodeId) -> ConnectOptions {
+        // Releases up to 0.1.3 notice a dead caller only by the idle timeout that it has asked for.
+        if self.version_supported_by(target).is_some_and(|version| version < ClusterVersion::FIFTH) {
+            return ConnectOptions::new();
+        }
+        ConnectOptions::new()
+            .with_transport_config(quic_to_peer(&self.endpoint.timeouts, &self.endpoint.reach.relay))
     }
 
     /// Waits until a node is known to be where it was not looked for, and has the members asked for that if
@@ -437,6 +447,15 @@ impl Dialer {
     pub fn version_supported_by(&self, peer: NodeId) -> Option<ClusterVersion> {
         let key = self.endpoint.book.lookup(peer)?.info.public_key;
         Some(self.hellos.guard.get()?.process_of(&key)?.supports)
+    }
+
+    /// Why a connection has ended, if it has.
+    pub fn close_reason(&self, connection: &Connection) -> Option<ConnectionError> {
+        let has_timed_out = lock(&self.links.timed_out).contains(&public_key(&connection.remote_id()));
+        match connection.close_reason()? {
+            ConnectionError::LocallyClosed if has_timed_out => Some(ConnectionError::TimedOut),
+            reason => Some(reason),
+        }
     }
 
     /// Time after which a connection to an unresponsive node ends.

@@ -67,6 +67,8 @@ pub(crate) struct Links {
     open: Mutex<HashMap<PublicKey, Vec<WeakConnectionHandle>>>,
     /// Nodes that do not know this one, by their own word, each with when it first said so and when it was last dialed.
     shut_out_by: Mutex<HashMap<NodeId, (Instant, Instant)>>,
+    /// Nodes whose connections have timed out, until there is a new one.
+    pub(super) timed_out: Mutex<BTreeSet<PublicKey>>,
     /// The process that a node last said hello from.
     boots: Mutex<HashMap<PublicKey, u64>>,
     /// What others know of this node by its own word.
@@ -82,8 +84,10 @@ impl Links {
 
     /// Notes a connection, of either direction, whose hello was accepted.
     pub(crate) fn note(&self, connection: &Connection) {
+        let key = public_key(&connection.remote_id());
+        lock(&self.timed_out).remove(&key);
         let mut open = lock(&self.open);
-        let handles = open.entry(public_key(&connection.remote_id())).or_default();
+        let handles = open.entry(key).or_default();
         handles.retain(|handle| handle.upgrade().is_some_and(|other| other.close_reason().is_none()));
         handles.push(connection.weak_handle());
     }
@@ -148,6 +152,17 @@ impl Links {
         lock(&self.told).get(&key) == Some(own)
     }
 
+    /// The nodes that may have open connections.
+    pub(super) fn peers(&self) -> Vec<PublicKey> {
+        lock(&self.open).keys().copied().collect()
+    }
+
+    /// Closes a connection on which nothing arrives.
+    pub(super) fn time_out(&self, connection: &Connection) {
+        lock(&self.timed_out).insert(public_key(&connection.remote_id()));
+        connection.close(VarInt::from_u32(DIAL_AGAIN), b"timed out");
+    }
+
     pub(crate) fn connections_of(&self, key: PublicKey) -> Vec<Connection> {
         let open = lock(&self.open);
         let handles = open.get(&key).into_iter().flatten();
@@ -174,6 +189,7 @@ impl Links {
         lock(&self.open).remove(&key);
         // If it is let in again, it knows nothing.
         lock(&self.told).remove(&key);
+        lock(&self.timed_out).remove(&key);
         self.drop_closed();
     }
 

@@ -52,8 +52,18 @@ pub(crate) async fn connect(
     addr: EndpointAddr,
     alpn: &[u8],
 ) -> Result<Connection, ConnectError> {
+    connect_with(endpoint, addr, alpn, ConnectOptions::new()).await
+}
+
+/// The same, with other options than the endpoint's.
+pub(crate) async fn connect_with(
+    endpoint: &Endpoint,
+    addr: EndpointAddr,
+    alpn: &[u8],
+    options: ConnectOptions,
+) -> Result<Connection, ConnectError> {
     let alias = Protocol::named(alpn).and_then(|protocol| protocol.alias).map(<[u8]>::to_vec);
-    let options = ConnectOptions::new().with_additional_alpns(Vec::from_iter(alias));
+    let options = options.with_additional_alpns(Vec::from_iter(alias));
     Ok(endpoint.connect_with_opts(addr, alpn, options).await?.await?)
 }
 
