@@ -21,10 +21,13 @@ use self::policy::{Policy, Poll};
 /// Pause between two polls while another voter outranks the leader, and between two checks whether this node leads.
 const POLL_INTERVAL_MS: u64 = 500;
 
-/// Pause between two polls otherwise. A changed priority or a returned voter is noticed within this time.
-const IDLE_POLL_INTERVAL_MS: u64 = 5_000;
+/// Pause between two polls otherwise.
+const IDLE_POLL_INTERVAL_MS: u64 = 2_000;
 
-/// Age up to which a poll takes the reports that another task has asked for.
+/// Such a poll takes the reconciler's reports. A changed priority or a returned voter is noticed within the sum of both times.
+const IDLE_REPORT_MAX_AGE_MS: u64 = 3_000;
+
+/// Age up to which any other poll takes the reports that another task has asked for.
 const REPORT_MAX_AGE_MS: u64 = 100;
 
 // The policy compares each report with the previous poll, and a pause may last only half of its interval.
@@ -41,10 +44,12 @@ pub fn keep<'a>(raft: &'a RaftHandle, services: &'a Services) -> BoxFuture<'a, (
                 policy.forget_polls();
                 continue;
             };
-            if idle.is_some_and(|(idle_term, until)| idle_term == term && Instant::now() < until) {
+            idle.take_if(|(idle_term, _)| *idle_term != term);
+            if idle.is_some_and(|(_, until)| Instant::now() < until) {
                 continue;
             }
-            let views = services.replica.reports.views(Duration::from_millis(REPORT_MAX_AGE_MS)).await;
+            let max_age_ms = if idle.is_some() { IDLE_REPORT_MAX_AGE_MS } else { REPORT_MAX_AGE_MS };
+            let views = services.replica.reports.views(Duration::from_millis(max_age_ms)).await;
             let poll = Poll { leader: own, term, voters: &voters, views: &views };
             let now = Instant::now();
             idle = (!poll.is_urgent()).then(|| (term, now + Duration::from_millis(IDLE_POLL_INTERVAL_MS)));

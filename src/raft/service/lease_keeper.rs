@@ -33,7 +33,7 @@ use crate::consensus::observe;
 use crate::forward::ForwardReply;
 
 /// Pause between two looks for leases that have expired. They end so much late at the most, and as long as a write takes.
-const EXPIRY_CHECK_INTERVAL_MS: u64 = 250;
+const EXPIRY_CHECK_INTERVAL_MS: u64 = 200;
 
 /// Leases that are revoked at a time.
 const REVOCATIONS_MAX_COUNT: usize = 256;

@@ -75,7 +75,7 @@ pub(super) async fn learn_idle_times(router: Weak<Router>) {
         }
         let pause = Duration::from_millis(timings.heartbeat_interval_ms);
         drop(router);
-        tokio::time::sleep(pause).await;
+        crate::ticks::pause(pause).await;
     }
 }
 

@@ -26,7 +26,7 @@ use crate::endpoint::close_endpoint;
 use crate::rollback::Witnesses;
 
 /// Pause between two checks of the quorum, about one heartbeat.
-const CHECK_INTERVAL: Duration = Duration::from_millis(250);
+const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 
 /// A quorum counts as lost after this many election timeouts without a leader. A failover takes two or three.
 const ELECTION_TIMEOUTS_MAX_COUNT: u64 = 8;
