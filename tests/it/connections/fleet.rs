@@ -67,6 +67,7 @@ async fn fleet_keeps_spare_connections_and_logs_in_beside_a_flood() {
         begin_login(&mut guesser, "wrong", "1H").await;
     }
     guesser.ping(0).await;
+    wait_until("the guesses have reached the queue", || node.log().contains("denied a request"));
     let impatient = begin_login(&mut behind_guesses, "right", "100m").await;
     assert!(behind_guesses.body_of(impatient).await.is_empty(), "it leaves the queue before its timeout");
     let mut fleet = vec![client_on(nat, addr).await, client_on(nat, addr).await];
