@@ -1,8 +1,9 @@
 //! Tickets: that of a node, and those with which new nodes join.
 
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use aspen_client::KvClient;
+use aspen_model::duration::human;
 use aspen_model::{OutstandingTicket, TicketId};
 
 use super::args::TicketCommand;
@@ -53,12 +54,11 @@ async fn list(client: &KvClient, terminal: &mut Terminal<'_>, json: bool) -> Res
         terminal.note("there are no valid join tickets");
         return Ok(());
     }
-    let now_ms = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis();
+    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     let row = |ticket: &OutstandingTicket| {
-        let left_ms = u128::from(ticket.expires_at_ms).saturating_sub(now_ms);
+        let left = Duration::from_millis(ticket.expires_at_ms).saturating_sub(now);
         // An expired ticket is listed while a node that has redeemed it can still join.
-        let expires =
-            if left_ms == 0 { "expired".to_owned() } else { format!("in {}", span(left_ms / 1_000)) };
+        let expires = if left.is_zero() { "expired".to_owned() } else { format!("in {}", human(left)) };
         vec![ticket.id.to_string(), ticket.uses_left.to_string(), expires]
     };
     terminal.table(&["ID", "USES LEFT", "EXPIRES"], tickets.iter().map(row))
@@ -75,15 +75,5 @@ async fn revoke(
         terminal.json(&serde_json::json!({ "revoked": id }))
     } else {
         terminal.line(&format!("ticket {id} is revoked"))
-    }
-}
-
-/// A time in its largest whole unit.
-fn span(seconds: u128) -> String {
-    match seconds {
-        0..120 => format!("{seconds} s"),
-        120..7_200 => format!("{} min", seconds / 60),
-        7_200..172_800 => format!("{} h", seconds / 3_600),
-        _ => format!("{} days", seconds / 86_400),
     }
 }

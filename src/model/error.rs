@@ -107,7 +107,7 @@ pub enum KvError {
         reason: String,
     },
     /// No leader with a quorum showed up in time.
-    #[error("no leader with a quorum for at least {waited_ms} ms: {reason}")]
+    #[error("no leader with a quorum for at least {}: {reason}", crate::duration::human_ms(*waited_ms))]
     NoQuorum {
         /// How long the request waited.
         waited_ms: u64,

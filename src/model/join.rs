@@ -186,7 +186,7 @@ pub enum JoinRefusal {
     #[error("unknown ticket: this cluster never issued it, or it expired long ago")]
     UnknownTicket,
     /// Its time is up.
-    #[error("the ticket expired {ago_ms} ms ago")]
+    #[error("the ticket expired {} ago", crate::duration::human_ms(*ago_ms))]
     Expired {
         /// How long ago.
         ago_ms: u64,

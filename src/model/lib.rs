@@ -16,6 +16,8 @@ mod cluster;
 mod cluster_error;
 mod declaration;
 mod diagnosis;
+#[doc(hidden)]
+pub mod duration;
 mod error;
 mod finding;
 mod join;

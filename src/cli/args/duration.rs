@@ -2,37 +2,10 @@
 
 use std::time::Duration;
 
+pub(crate) use aspen_model::duration::parse;
 use aspen_model::limits;
 
 const DAY_S: u64 = 86_400;
-
-/// Parses a duration of any length.
-pub(crate) fn parse(text: &str) -> Option<Duration> {
-    let seconds = |number: &str| match number.parse() {
-        Ok(whole) => Some(Duration::from_secs(whole)),
-        Err(_) => Duration::try_from_secs_f64(number.parse().ok()?).ok(),
-    };
-    if let Some(plain) = seconds(text) {
-        return Some(plain);
-    }
-    let (mut total, mut rest) = (Duration::ZERO, text);
-    loop {
-        let (number, tail) = rest.split_at(rest.find(char::is_alphabetic)?);
-        rest = tail.trim_start_matches(char::is_alphabetic);
-        let unit_ms = match tail.strip_suffix(rest)? {
-            "ms" => 1,
-            "s" => 1_000,
-            "m" => 60_000,
-            "h" => 3_600_000,
-            "d" => 86_400_000,
-            _ => return None,
-        };
-        total = total.checked_add(seconds(number)?.checked_mul(unit_ms)? / 1_000)?;
-        if rest.is_empty() {
-            return Some(total);
-        }
-    }
-}
 
 /// How long a command waits or runs.
 pub(super) fn wait(text: &str) -> Result<Duration, String> {

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use aspen_model::duration::human;
 use aspen_model::{NodeId, Role};
 use aspen_store::types::{LogId, TypeConfig};
 use openraft::async_runtime::WatchReceiver;
@@ -57,9 +58,9 @@ pub fn route(metrics: &Metrics, timings: &RaftTimings) -> Route {
         Some(_) => match quorum_lost_for(metrics, timings) {
             None => Route::Local,
             Some(lost) => Route::NoLeader(format!(
-                "node {} has lost its quorum: no majority of the voters has answered it for {} ms",
+                "node {} has lost its quorum: no majority of the voters has answered it for {}",
                 metrics.id,
-                lost.as_millis()
+                human(lost)
             )),
         },
         None => Route::NoLeader(format!(

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use aspen_membership::history::findings::{NODE_DIVERGED, NODE_ROLLED_BACK};
 use aspen_membership::recovery::watch::CLUSTER_REPLACED;
+use aspen_model::duration::human_ms;
 use aspen_model::{DiskState, Finding, NodeReport, NodeState, Severity};
 
 use super::topology::{Fault, Node, Occupant, Outage, Topology, relays_between};
@@ -86,12 +87,13 @@ fn availability(own: &str, topology: &Topology<'_>) -> Option<Finding> {
             [] => format!("{needed} of {voters} voters"),
             _ => "a majority of both the old and the new voters".to_owned(),
         };
-        let message =
-            format!("a quorum is {quorum}, and node {own} finds fewer that are healthy and reach each other");
+        let message = format!(
+            "there is no quorum: it takes {quorum}, and node {own} finds fewer that are healthy and reach each other"
+        );
         let action = if topology.has_running_quorum() {
             "resolve the other findings. Enough voters are running, so the cluster will then serve again"
         } else {
-            "ask another member with --addr, in case only this one is cut off or was removed. If a majority is permanently lost, see `aspen-node recover --help`"
+            "start the voters that are down. If they are running, ask one of them with --addr, because this node may be cut off or removed. If a majority is permanently lost, see `aspen-node recover --help`"
         };
         return Some(Finding::new(Severity::Critical, "no_quorum", message, action));
     }
@@ -159,7 +161,7 @@ fn health(own: &str, topology: &Topology<'_>, node: &Node<'_>) -> Option<Finding
         Fault::Lags(entries) => {
             ("member_lags", format!("is {entries} entries behind"), LAG_ACTION.to_owned())
         }
-        Fault::IsLate(ms) => ("member_lags", format!("is {} s behind", ms / 1_000), LAG_ACTION.to_owned()),
+        Fault::IsLate(ms) => ("member_lags", format!("is {} behind", human_ms(ms)), LAG_ACTION.to_owned()),
     };
     let (severity, role) =
         if node.is_voter() { (Severity::Warning, "voter") } else { (Severity::Note, "learner") };

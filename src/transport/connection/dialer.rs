@@ -201,7 +201,7 @@ impl Dialer {
             }
         };
         let dialed = tokio::time::timeout(limit, dialed).await;
-        let dialed = dialed.unwrap_or_else(|_| Err(LinkError::ConnectTimeout(limit.as_millis())));
+        let dialed = dialed.unwrap_or_else(|_| Err(LinkError::ConnectTimeout(limit)));
         if lane.is_vital() && dialed.as_ref().is_err_and(LinkError::is_lost) {
             // A node that does not answer where its connections lead may answer elsewhere, but iroh
             // tries other addresses only when none of them is left.
@@ -243,7 +243,7 @@ impl Dialer {
             call(Callee::Connected(connection), limit, |client| async move { client.rpc(hello).await });
         let answer = match answer.await {
             Ok(answer) => answer,
-            Err(CallError::TimedOut(_)) => return Err(LinkError::ConnectTimeout(limit.as_millis())),
+            Err(CallError::TimedOut(_)) => return Err(LinkError::ConnectTimeout(limit)),
             Err(error) => {
                 // A stranger is let through the handshake on its own side and closed right after.
                 let closed = connection.close_reason();

@@ -30,8 +30,8 @@ pub(crate) enum LinkError {
     Unknown,
     #[error("no connection: {0}")]
     Connect(String),
-    #[error("no connection within {0} ms")]
-    ConnectTimeout(u128),
+    #[error("no connection within {}", aspen_model::duration::human(*.0))]
+    ConnectTimeout(Duration),
     #[error(
         "no connection: a node with another key answers at its address. If that is the same machine, it {}",
         began_anew(.0)
@@ -246,7 +246,7 @@ mod tests {
     const PEER: NodeId = NodeId(2);
 
     fn lost() -> LinkError {
-        LinkError::ConnectTimeout(3_000)
+        LinkError::ConnectTimeout(Duration::from_secs(3))
     }
 
     fn turned_away() -> LinkError {

@@ -14,6 +14,7 @@ use std::net::{SocketAddr, UdpSocket};
 use std::time::{Duration, Instant};
 
 use aspen_access::log_throttle::LogThrottle;
+use aspen_model::duration::human;
 use aspen_model::{NodeId, NodeInfo, Peer};
 use futures::StreamExt;
 use futures::future::BoxFuture;
@@ -151,9 +152,9 @@ impl Announcer {
             shortest = Some(shortest.map_or(lost, |shortest: Duration| shortest.min(lost)));
             places.push(format!("node {node_id} at {}", addresses(&info)));
         }
-        let for_s = shortest.filter(|time| time.as_millis() >= u128::from(LOST_AFTER_MS))?.as_secs();
+        let lost_for = human(shortest.filter(|time| time.as_millis() >= u128::from(LOST_AFTER_MS))?);
         Some(format!(
-            "no other member has been reachable for {for_s} s at its last known address: {}. If they have moved, give this node the current ticket from each member's file `endpoint` (`--peer`, `aspen peer add` or POST /peers); with iroh_mdns = true, nodes in one local network find each other",
+            "no other member has been reachable for {lost_for} at its last known address: {}. Start them, or check the network. If they have all moved, see docs/operating/network.md",
             places.join("; ")
         ))
     }

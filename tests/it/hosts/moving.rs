@@ -212,7 +212,7 @@ async fn nodes_that_all_moved_say_so_and_are_brought_together_by_tickets() {
     }
     let detail = cluster.nodes[0].status().await.detail;
     println!("{detail}");
-    for part in [&format!("node 2 at {old}"), "POST /peers", "iroh_mdns"] {
+    for part in [&format!("node 2 at {old}"), "If they have all moved"] {
         assert!(detail.contains(part), "{part} in {detail}");
     }
 

@@ -6,6 +6,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use aspen_model::duration::human;
 use aspen_model::request::Op;
 use aspen_model::request_op::Request as OneOf;
 use aspen_model::restore_step::Step;
@@ -96,9 +97,9 @@ impl DiskAdmission {
         match self.replica.disk.hanging(now) {
             None => Ok(()),
             Some(time) => Err(Attempt::NotDelivered(format!(
-                "node {} leads, but its disk has not finished a write for {} ms",
+                "node {} leads, but its disk has not finished a write for {}",
                 self.replica.node_id(),
-                time.as_millis()
+                human(time)
             ))),
         }
     }

@@ -6,6 +6,7 @@ use std::time::Duration;
 use aspen_membership::history::findings::{NODE_DIVERGED, NODE_ROLLED_BACK, TOO_MANY_ROLLED_BACK};
 use aspen_membership::history::testimony::Stage;
 use aspen_membership::recovery::watch::CLUSTER_REPLACED;
+use aspen_model::duration::human;
 use aspen_model::{
     ClusterStatus, DiskState, DiskStatus, Finding, KvError, Member, NodeId, NodeInfo, NodeState, Role,
 };
@@ -67,7 +68,7 @@ pub(super) fn status(
         && matches!(state, NodeState::Serving | NodeState::NoLeader | NodeState::Recovering)
     {
         state = NodeState::DiskStalled;
-        detail = format!("{detail}, but its disk has not finished a write for {} ms", time.as_millis());
+        detail = format!("{detail}, but its disk has not finished a write for {}", human(time));
     }
     if matches!(disk.state, DiskState::Full | DiskState::Exhausted) {
         detail.push_str(&full(replica.disk.medium(), &disk));
@@ -246,7 +247,7 @@ fn following(replica: &Replica, metrics: &Metrics, leader: NodeId) -> (NodeState
         return (NodeState::NoLeader, detail);
     };
     if silent > silent_after {
-        let detail = format!("leader {leader} has been unresponsive for {} ms", silent.as_millis());
+        let detail = format!("leader {leader} has been unresponsive for {}", human(silent));
         return (NodeState::NoLeader, detail);
     }
     match freshness.last_confirmed() {
@@ -256,10 +257,7 @@ fn following(replica: &Replica, metrics: &Metrics, leader: NodeId) -> (NodeState
         ),
         Some(unconfirmed) => (
             NodeState::NoLeader,
-            format!(
-                "leader {leader} sends heartbeats, but has had no quorum for {} ms",
-                unconfirmed.as_millis()
-            ),
+            format!("leader {leader} sends heartbeats, but has had no quorum for {}", human(unconfirmed)),
         ),
         None => (
             NodeState::NoLeader,
