@@ -3,15 +3,17 @@
 use std::collections::BTreeSet;
 
 use aspen_client::{Address, ClientError, KnownClusters, KvClient, printable};
+use aspen_model::duration::human_ms;
 use aspen_model::{
-    ClusterOverview, ClusterStatus, KeyRange, Member, MembershipChange, MembershipChanged, NodeId, NodeState,
-    RangeRequest, Role,
+    ClusterStatus, KeyRange, Member, MembershipChange, MembershipChanged, NodeId, NodeState, RangeRequest,
+    Role,
 };
 
 use super::args::{MemberCommand, MemberRef};
 use super::colour;
 use super::error::{CliError, Exit};
 use super::hints::Reach;
+use super::lost_members::LostMembers;
 use super::output::Terminal;
 use super::{names, nodes, upgrade};
 use crate::nodes::{disk_line, listed_role, shown_role};
@@ -28,11 +30,16 @@ pub(super) async fn status(
     if json {
         terminal.json(&details)?;
     } else {
-        print_summary(terminal, &ClusterStatus { detail: reach.complete(&status.detail), ..status.clone() })?;
-        nodes::print_backups(terminal, details.backups)?;
-        if let Some(line) = quorum_warning(overview) {
-            terminal.line(&line)?;
+        let (detail, lost) = (reach.complete(&status.detail), LostMembers::of(overview));
+        // The lost members explain why there is no leader, so the node's further remarks go below the table.
+        let is_explained = lost.is_some() && status.state == NodeState::NoLeader;
+        let (headline, remarks) = detail.split_once("; ").filter(|_| is_explained).unwrap_or((&detail, ""));
+        print_state(terminal, status, headline)?;
+        if let Some(lost) = lost {
+            lost.print(terminal, reach)?;
         }
+        print_summary(terminal, status)?;
+        nodes::print_backups(terminal, details.backups)?;
         if overview.nodes.is_empty() {
             // An older node tells of the members what it knows itself.
             print_members_below(terminal, status)?;
@@ -40,23 +47,11 @@ pub(super) async fn status(
             terminal.line("")?;
             nodes::print_table(terminal, overview)?;
         }
+        if !remarks.is_empty() {
+            terminal.line(&format!("node {}: {remarks}", status.node_id))?;
+        }
     }
     Ok(served(status))
-}
-
-/// A node reports `serving` until its quorum times out, which is later than it finds the other voters unreachable.
-fn quorum_warning(overview: &ClusterOverview) -> Option<String> {
-    let ClusterOverview { status, nodes } = overview;
-    let voters: Vec<_> = status.members.iter().filter(|member| member.role != Role::Learner).collect();
-    let is_unreachable = |node_id| nodes.iter().any(|view| view.node_id == node_id && !view.reachable);
-    let reachable = voters.iter().filter(|voter| !is_unreachable(voter.node_id)).count();
-    (status.state == NodeState::Serving && reachable <= voters.len() / 2).then(|| {
-        format!(
-            "warning: node {} reaches only {reachable} of {} voters, so the cluster may have just lost its quorum",
-            status.node_id,
-            voters.len()
-        )
-    })
 }
 
 fn served(status: &ClusterStatus) -> Exit {
@@ -64,6 +59,7 @@ fn served(status: &ClusterStatus) -> Exit {
 }
 
 fn print_status(terminal: &mut Terminal<'_>, status: &ClusterStatus) -> Result<(), CliError> {
+    print_state(terminal, status, &status.detail)?;
     print_summary(terminal, status)?;
     print_members_below(terminal, status)
 }
@@ -76,14 +72,17 @@ fn print_members_below(terminal: &mut Terminal<'_>, status: &ClusterStatus) -> R
     print_members(terminal, status)
 }
 
+fn print_state(terminal: &mut Terminal<'_>, status: &ClusterStatus, detail: &str) -> Result<(), CliError> {
+    let state = colour::state(status.state.as_str());
+    terminal.highlighted(&format!("node {}: ", status.node_id), state, &format!(" ({detail})"))
+}
+
 fn print_summary(terminal: &mut Terminal<'_>, status: &ClusterStatus) -> Result<(), CliError> {
-    let ClusterStatus { node_id, term, revision, compacted_revision, .. } = status;
+    let ClusterStatus { term, revision, compacted_revision, .. } = status;
     let cluster = status.cluster_id.map_or_else(|| "none".to_owned(), |id| id.to_string());
     // A node remembers its last leader until another one is elected.
     let leader = status.leader.filter(|_| status.state != NodeState::NoLeader);
     let leader = leader.map_or_else(|| "none".to_owned(), |id| id.to_string());
-    let state = colour::state(status.state.as_str());
-    terminal.highlighted(&format!("node {node_id}: "), state, &format!(" ({})", status.detail))?;
     let version = status.cluster_version.map_or_else(String::new, |version| format!("version {version}, "));
     terminal.line(&format!("cluster {cluster}, {version}leader {leader}, term {term}"))?;
     for line in upgrade::status_lines(status) {
@@ -244,7 +243,7 @@ fn print_members(terminal: &mut Terminal<'_>, status: &ClusterStatus) -> Result<
             addresses.join(", "),
             text(member.http_addr.map(|address| address.to_string())),
             text(member.matched_index.map(|index| index.to_string())),
-            text(member.last_heard_ms.map(|ms| format!("{ms} ms ago"))),
+            text(member.last_heard_ms.map(|ms| format!("{} ago", human_ms(ms)))),
             text(member.name.clone()),
         ]
     };

@@ -58,7 +58,7 @@ pub(super) fn state(state: &str) -> (Style, &str) {
     let style = match state {
         "follower" | "-" => Style::new(),
         "leader" => LEADER,
-        "serving" | "well" => GOOD,
+        "serving" | "healthy" => GOOD,
         "candidate" | "learner" | "waiting_for_init" | "recovering" | "stopping" | "slow" => WARNING,
         _ => BAD,
     };

@@ -74,7 +74,7 @@ fn loss_row(loss: &Loss) -> Vec<String> {
 fn member_row(diagnosis: &Diagnosis, member: &MemberCheck) -> Vec<String> {
     // A node remembers its last leader until another one is elected.
     let role = match member.role {
-        Role::Leader if !diagnosis.is_available && member.version.is_none() => Role::Follower,
+        Role::Leader if !diagnosis.is_available => Role::Follower,
         role => listed_role(role),
     };
     vec![

@@ -23,6 +23,7 @@ mod kv;
 mod lease;
 mod local_node;
 mod lock;
+mod lost_members;
 mod names;
 mod nodes;
 mod outage;

@@ -1,12 +1,14 @@
 //! Single nodes: how each is, and operations on one.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use aspen_client::KvClient;
 use aspen_client::printable;
+use aspen_model::duration::{human, human_ms};
 use aspen_model::{
     BackupStatus, ClusterOverview, ClusterStatus, DiskState, DiskStatus, Election, Member, NodeId,
-    NodeReport, NodeState, NodeView, PathType, PeerPath, Role,
+    NodeReport, NodeState, NodeView, PathType, PeerPath, Role, Severity,
 };
 use bytesize::ByteSize;
 use indicatif::HumanDuration;
@@ -20,9 +22,6 @@ use super::output::{Terminal, time_of};
 
 pub(super) const NONE: &str = "-";
 
-/// The findings that the status prints below its table.
-const SHOWN_CODES: [&str; 2] = ["volatile_data_dir", "reload_refused"];
-
 /// A line for each member, by its own word, or since when there is none.
 pub(super) fn print_table(terminal: &mut Terminal<'_>, overview: &ClusterOverview) -> Result<(), CliError> {
     let own = overview.nodes.iter().find(|view| view.node_id == overview.status.node_id);
@@ -30,7 +29,9 @@ pub(super) fn print_table(terminal: &mut Terminal<'_>, overview: &ClusterOvervie
     let paths = paths.unwrap_or_default();
     let header = ["ID", "ROLE", "STATE", "TERM", "APPLIED", "LAG", "DISK", "VERSION", "PATH", "NAME"];
     let rows = overview.nodes.iter().map(|view| {
-        let path = paths.iter().find(|path| path.node_id == view.node_id).map_or(NONE.to_owned(), path_cell);
+        // A connection to a dead member stays open until it times out.
+        let path = paths.iter().find(|path| path.node_id == view.node_id && view.reachable);
+        let path = path.map_or(NONE.to_owned(), path_cell);
         let member = overview.status.members.iter().find(|member| member.node_id == view.node_id);
         let role = member.map_or(NONE.to_owned(), |member| shown_role(&overview.status, member).to_string());
         let mut row = match &view.report {
@@ -48,12 +49,17 @@ pub(super) fn print_table(terminal: &mut Terminal<'_>, overview: &ClusterOvervie
         {
             terminal.line(&format!("node {}: {reason}", view.node_id))?;
         }
-        // Nothing else in the status shows that a reboot would erase the data, or that a restart would fail.
-        let findings =
-            view.report.iter().flat_map(|report| &report.vitals).flat_map(|vitals| &vitals.findings);
-        for finding in findings.filter(|finding| SHOWN_CODES.contains(&finding.code.as_str())) {
-            terminal.line(&format!("warning: {}; {}", finding.message, finding.action))?;
-        }
+    }
+    let vitals = overview.nodes.iter().filter_map(|view| view.report.as_ref()?.vitals.as_ref());
+    let warnings: BTreeSet<_> = vitals
+        .flat_map(|vitals| &vitals.findings)
+        .filter(|finding| {
+            finding.severity != Severity::Note && !overview.status.detail.contains(&finding.message)
+        })
+        .map(|finding| (finding.severity, &finding.message, &finding.action))
+        .collect();
+    for (_, message, action) in warnings {
+        terminal.line(&format!("warning: {message}; {action}"))?;
     }
     Ok(())
 }
@@ -63,12 +69,12 @@ fn reachable_row(status: &ClusterStatus, node_id: NodeId, report: &NodeReport, p
     let state = if node_id == status.node_id { status.state } else { report.state };
     vec![
         node_id.to_string(),
-        report.role.to_string(),
+        role_in(state, report.role).to_string(),
         state.as_str().to_owned(),
         report.term.to_string(),
         report.applied_index.map_or(NONE.to_owned(), |index| index.to_string()),
         report.lag_entries.to_string(),
-        report.disk.map_or(NONE.to_owned(), |disk| disk.state.as_str().to_owned()),
+        report.disk.map_or(NONE.to_owned(), |disk| disk_state(disk.state).to_owned()),
         shown_version(status, report).to_owned(),
         path,
     ]
@@ -181,10 +187,11 @@ fn say(
 
 fn print_report(terminal: &mut Terminal<'_>, id: NodeId, report: &NodeReport) -> Result<(), CliError> {
     let NodeReport { version, uptime_s, role, term, lag_entries, log_filter, .. } = report;
+    let (role, uptime) = (role_in(report.state, *role), human(Duration::from_secs(*uptime_s)));
     let number = |index: Option<u64>| index.map_or("none".to_owned(), |index| index.to_string());
     let state = colour::state(report.state.as_str());
     terminal.highlighted(&format!("node {id}: "), state, &format!(" ({})", report.detail))?;
-    terminal.line(&format!("{role} in term {term}, version {version}, up for {uptime_s} s"))?;
+    terminal.line(&format!("{role} in term {term}, version {version}, up for {uptime}"))?;
     terminal.line(&format!(
         "last log index {}, committed {}, applied {} ({lag_entries} behind), snapshot {}",
         number(report.last_log_index),
@@ -212,27 +219,30 @@ fn print_report(terminal: &mut Terminal<'_>, id: NodeId, report: &NodeReport) ->
     Ok(())
 }
 
+fn disk_state(state: DiskState) -> &'static str {
+    if state == DiskState::Well { "healthy" } else { state.as_str() }
+}
+
 /// Says "storage", because a node that keeps its data in memory reports that memory as its disk.
 pub(super) fn disk_line(disk: &DiskStatus) -> String {
-    let state = if disk.state == DiskState::Well { "healthy" } else { disk.state.as_str() };
-    let mut line = format!("storage {state}");
+    let mut line = format!("storage {}", disk_state(disk.state));
     if let (Some(free), Some(reserve)) = (disk.free_bytes, disk.reserve_bytes) {
         line.push_str(&format!(", {} free, {} reserved", ByteSize(free), ByteSize(reserve)));
     }
     if disk.sync_ms > 0 {
-        line.push_str(&format!(", fsync in progress for {} ms", disk.sync_ms));
+        line.push_str(&format!(", fsync in progress for {}", human_ms(disk.sync_ms)));
     }
     line
 }
 
 /// A member's role in a table. A node that has lost its leader still lists it as such, until another one is elected.
 pub(super) fn shown_role(status: &ClusterStatus, member: &Member) -> Role {
-    match member.role {
-        Role::Leader if status.state == NodeState::NoLeader && member.node_id != status.node_id => {
-            Role::Follower
-        }
-        role => listed_role(role),
-    }
+    listed_role(role_in(status.state, member.role))
+}
+
+/// A leader that has lost its quorum leads nobody, although Raft still calls it the leader.
+fn role_in(state: NodeState, role: Role) -> Role {
+    if role == Role::Leader && state == NodeState::NoLeader { Role::Follower } else { role }
 }
 
 /// One of three roles, which scripts may rely on: a voter that stands for election leads nobody.

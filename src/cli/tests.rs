@@ -423,7 +423,7 @@ async fn status_shows_each_node_by_its_own_word_or_since_when_there_is_none() {
         "applied_index": 8, "snapshot_index": null, "lag_entries": 1, "disk": null, "state_bytes": null,
         "log_filter": "info", "peers": [
             {"node_id": 2, "path_type": "relay", "path": "a relay", "rtt_us": 1_250},
-            {"node_id": 3, "path_type": null, "path": null, "rtt_us": null}
+            {"node_id": 3, "path_type": "relay", "path": "a relay", "rtt_us": 3_450}
         ]
     });
     let mut reply = cluster(&["leader", "follower", "learner"], "serving");
@@ -440,10 +440,10 @@ async fn status_shows_each_node_by_its_own_word_or_since_when_there_is_none() {
     assert!(line(&["1", "leader", "serving", "3", "8", "1", "-", "1.2.3", "-"]), "{}", run.stdout);
     let unreachable = ["2", "follower", "unreachable", "since", "1970-01-01T00:00:01Z"];
     assert!(line(&unreachable), "{}", run.stdout);
-    assert!(run.stdout.contains("relay, 1.2 ms"), "{}", run.stdout);
+    assert!(run.stdout.contains("relay, 3.4 ms") && !run.stdout.contains("1.2 ms"), "{}", run.stdout);
     assert!(line(&["node", "2:", "it", "is", "cut", "off"]), "{}", run.stdout);
     assert!(line(&["3", "learner", "unresponsive"]), "{}", run.stdout);
-    assert!(run.stdout.contains("warning: node 1 reaches only 1 of 2 voters"), "{}", run.stdout);
+    assert!(run.stdout.contains("the cluster may have just lost its quorum"), "{}", run.stdout);
 
     let run = run_on(move |_, _| (200, reply.clone()), &["--json", "status"], b"").await;
     let printed: Json = serde_json::from_str(&run.stdout).unwrap();

@@ -57,3 +57,44 @@ async fn releases_that_report_the_same_version_are_told_apart_except_in_json() {
         }
     }
 }
+
+/// The status of node 1 of three, which Raft calls the leader. Node 3 is down.
+fn with_a_member_down(state: &str) -> Json {
+    let mut reply = cluster(&["leader", "follower", "follower"], state);
+    reply["detail"] = json!("a cause; a remark");
+    let report = json!({
+        "version": "1.2.3", "uptime_s": 5, "state": state, "detail": "", "role": "leader", "term": 1, "revision": 7,
+        "lag_entries": 0, "log_filter": "info", "peers": [], "disk": {"state": "well", "sync_ms": 0},
+        "vitals": {"leader_priority": 1, "is_stopping": false, "clock_ms": 0, "findings": [
+            {"severity": "critical", "code": "any", "message": "a finding", "action": "a remedy"}
+        ]}
+    });
+    reply["nodes"] = json!([
+        {"node_id": 1, "reachable": true, "report": report},
+        {"node_id": 2, "reachable": state == "serving"},
+        {"node_id": 3, "reachable": false},
+    ]);
+    reply
+}
+
+#[tokio::test]
+async fn status_begins_with_the_lost_members_and_what_to_do() {
+    let text = printed(&with_a_member_down("serving"), &["status"]).await;
+    let warning = "remark) warning: node 3 is unreachable, so one more failure can stop the cluster start it";
+    for part in [warning, " 0 healthy 1.2.3 ", "warning: a finding; a remedy"] {
+        assert!(text.contains(part), "{text}");
+    }
+    let text = printed(&with_a_member_down("no_leader"), &["status"]).await;
+    let warning = "(a cause) warning: nodes 2, 3 are unreachable, so this node has no quorum start them";
+    for part in [warning, " 1 follower no_leader ", "node 1: a remark"] {
+        assert!(text.contains(part), "{text}");
+    }
+}
+
+#[tokio::test]
+async fn a_node_that_is_kept_out_of_its_cluster_does_not_blame_the_others() {
+    let mut reply = with_a_member_down("no_leader");
+    reply["detail"] = json!("a finding; a remedy");
+    let text = printed(&reply, &["status"]).await;
+    assert!(text.contains("(a finding; a remedy)") && !text.contains("warning"), "{text}");
+}

@@ -1,0 +1,55 @@
+//! What `aspen status` says about members that do not answer: which they are, what that means, and what to do.
+
+use aspen_model::{ClusterOverview, ClusterStatus, Member, NodeState, Role};
+
+use super::colour::BAD;
+use super::error::CliError;
+use super::hints::Reach;
+use super::output::Terminal;
+
+/// The members that the answering node does not reach. There is at least one.
+pub(super) struct LostMembers<'a> {
+    status: &'a ClusterStatus,
+    lost: Vec<&'a Member>,
+}
+
+impl<'a> LostMembers<'a> {
+    /// Returns `None` if all members answer, or if the node takes no part in the cluster, and so cannot judge them.
+    pub(super) fn of(ClusterOverview { status, nodes }: &'a ClusterOverview) -> Option<Self> {
+        let view = |node_id| nodes.iter().find(|view| view.node_id == node_id);
+        let vitals = view(status.node_id).and_then(|own| own.report.as_ref()?.vitals.as_ref());
+        // A finding that keeps the node out of its cluster is also the detail of its state.
+        let mut findings = vitals.into_iter().flat_map(|vitals| &vitals.findings);
+        let takes_part = !findings.any(|finding| status.detail.starts_with(&finding.message))
+            && !matches!(status.state, NodeState::Removed | NodeState::Stopping | NodeState::WaitingForInit);
+        let is_lost = |member: &&Member| view(member.node_id).is_some_and(|view| !view.reachable);
+        let lost: Vec<_> = status.members.iter().filter(is_lost).collect();
+        (takes_part && !lost.is_empty()).then_some(Self { status, lost })
+    }
+
+    pub(super) fn print(&self, terminal: &mut Terminal<'_>, reach: &Reach) -> Result<(), CliError> {
+        let names: Vec<_> = self.lost.iter().map(|lost| lost.node_id.named(lost.name.as_deref())).collect();
+        let (subject, pronoun) = match &names[..] {
+            [name] => (format!("node {name} is"), "it"),
+            _ => (format!("nodes {} are", names.join(", ")), "them"),
+        };
+        let warning = format!("warning: {subject} unreachable{}", self.consequence());
+        terminal.highlighted("", (BAD, &warning), "")?;
+        let action = format!("  start {pronoun}, or check the network. `aspen doctor` has the details");
+        terminal.line(&reach.complete(&action))
+    }
+
+    fn consequence(&self) -> &'static str {
+        let voters = self.status.members.iter().filter(|member| member.role != Role::Learner).count();
+        let lost_voters = self.lost.iter().filter(|member| member.role != Role::Learner).count();
+        match (voters - lost_voters).checked_sub(voters / 2 + 1) {
+            // A node reports `serving` until its quorum times out, which is later than it finds the voters unreachable.
+            None if self.status.state == NodeState::Serving => {
+                ", so the cluster may have just lost its quorum"
+            }
+            None => ", so this node has no quorum",
+            Some(0) if lost_voters > 0 => ", so one more failure can stop the cluster",
+            Some(_) => "",
+        }
+    }
+}
