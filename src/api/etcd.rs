@@ -6,6 +6,7 @@
 mod admission;
 mod anonymous;
 mod auth;
+mod client_addr;
 mod cluster;
 mod election;
 mod framing;
@@ -29,7 +30,6 @@ mod routes;
 mod snapshot;
 mod waiters;
 mod watch;
-mod wildcard;
 
 use std::ops::Deref;
 use std::sync::Arc;

@@ -196,3 +196,31 @@ fn a_wildcard_address_is_listed_as_an_address_of_the_host() {
     let other = format!("http://{}:{}", hosts[1].address(), second.http().port());
     assert_eq!(client_urls(first.http(), token), json!([[format!("http://{}", first.http())], [other]]));
 }
+
+#[test]
+fn a_loopback_address_of_several_machines_is_listed_for_the_member_that_answers() {
+    let Some(hosts) = Hosts::make(3, "a_loopback_address_of_several_machines") else { return };
+    let dir = hosts.dir();
+    // Each host has its own loopback, so the port is free.
+    let (addr, url) = ("127.0.0.1:4600", "http://127.0.0.1:4600");
+    let on_default_port = |id: u64, host: &Host| {
+        let node = host.node(id, dir.path(), &["--http-addr", addr]);
+        let door = node.door_addr();
+        node.at_http_addr(door).with_flags(["--extra-http-addrs".to_owned(), door.to_string()])
+    };
+    let mut first = on_default_port(1, &hosts[0]);
+    first.start_serving();
+    let [second, third] = [(2, &hosts[1]), (3, &hosts[2])].map(|(id, host)| {
+        let mut node = on_default_port(id, host).with_flags(["--peer".to_owned(), first.endpoint()]);
+        node.start();
+        first.post("/add-learner", &json!({ "ticket": node.endpoint() })).ok();
+        node.wait_until_ready();
+        node
+    });
+    first.aspen("member promote 2");
+    assert_eq!(client_urls(first.http(), ""), json!([[url], null, null]));
+    wait_until("a voter lists itself", || client_urls(second.http(), "") == json!([null, [url], null]));
+    wait_until("a learner also stands in for one voter", || {
+        [json!([[url], null, [url]]), json!([null, [url], [url]])].contains(&client_urls(third.http(), ""))
+    });
+}

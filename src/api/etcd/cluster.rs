@@ -10,7 +10,8 @@ use aspen_model::messages::etcdserverpb::{
 use aspen_model::{ClusterError, MembershipChange, NodeId, Role};
 use tonic::Status;
 
-use super::{Caller, Etcd, wildcard};
+use super::client_addr::{client_addr, shares_loopback};
+use super::{Caller, Etcd};
 use crate::refusal::Refusal;
 use crate::server::connection::Channel;
 
@@ -23,28 +24,37 @@ impl Etcd {
         let url = |addr: std::net::SocketAddr| format!("http://{addr}");
         let connection = &caller.credentials().connection;
         let own = status.members.iter().find(|member| member.node_id == status.node_id);
-        // Programs that discover members must be told an address that works from where they are.
-        let client_urls = |member: &aspen_model::Member| {
-            let advertised = self.api.service.as_ref().map(|it| self.api.client_urls.of(it, member.node_id));
-            let advertised = advertised.unwrap_or_default();
-            let addr = wildcard::client_addr(member, own, connection.caller.local_ip());
-            let derived = match &connection.channel {
-                // A tunnel leads to this member only; under another's name it would make a dead member look healthy. But clients
-                // skip learners, so the tunnel of a learner must stand for the voters too.
-                Channel::Tunnel { listen, .. } => {
-                    (member.node_id == status.node_id || status.role == Role::Learner).then(|| url(*listen))
-                }
-                _ if !advertised.is_empty() => return advertised,
-                _ if connection.node_has_tls => addr.map(|addr| format!("https://{addr}")),
-                _ => addr.map(url),
-            };
-            derived.into_iter().collect()
+        let advertised = |member: &aspen_model::Member| {
+            let urls = self.api.service.as_ref().map(|it| self.api.client_urls.of(it, member.node_id));
+            urls.filter(|urls| !urls.is_empty())
         };
+        // Programs that discover members must be told an address that works from where they are.
+        let client_urls = |member: &aspen_model::Member| match &connection.channel {
+            Channel::Tunnel { listen, .. } => vec![url(*listen)],
+            _ => advertised(member).unwrap_or_else(|| {
+                let scheme = if connection.node_has_tls { "https" } else { "http" };
+                let addr = client_addr(member, own, connection.caller.local_ip());
+                addr.iter().map(|addr| format!("{scheme}://{addr}")).collect()
+            }),
+        };
+        // A URL that leads to another member would make a dead one look healthy.
+        let has_own_url = |member: &aspen_model::Member| match &connection.channel {
+            _ if member.node_id == status.node_id => true,
+            Channel::Tunnel { .. } => false,
+            _ => advertised(member).is_some() || !shares_loopback(member, &status.members),
+        };
+        // Go's client skips learners, and would be left without an endpoint. So one voter keeps its URL: the leader,
+        // without which no health check of this node succeeds either.
+        let voters = || status.members.iter().filter(|member| member.role != Role::Learner);
+        let stand_in = voters().max_by_key(|voter| voter.role == Role::Leader).map(|voter| voter.node_id);
+        let stand_in = stand_in.filter(|_| !voters().any(has_own_url));
+        let is_listed =
+            |member: &aspen_model::Member| has_own_url(member) || stand_in == Some(member.node_id);
         let members = status.members.iter().map(|member| Member {
             id: member.node_id.0,
             name: member.name.clone().unwrap_or_else(|| format!("node-{}", member.node_id)),
             peer_ur_ls: member.addresses.iter().copied().map(url).collect(),
-            client_ur_ls: client_urls(member),
+            client_ur_ls: if is_listed(member) { client_urls(member) } else { Vec::new() },
             is_learner: member.role == Role::Learner,
         });
         members.collect()

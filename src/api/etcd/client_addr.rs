@@ -1,4 +1,4 @@
-//! Chooses the address at which a client finds a member that listens on a wildcard address and advertises no URL.
+//! Chooses the address at which a client finds a member that advertises no URL.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -25,6 +25,18 @@ pub(super) fn client_addr(
         }
     };
     Some(SocketAddr::new(ip, listens.port()))
+}
+
+/// Whether `member` listens on a loopback address that may lead to another of `members`, as on machines with default
+/// settings. The members of one machine differ in their ports or loopback addresses.
+pub(super) fn shares_loopback(member: &Member, members: &[Member]) -> bool {
+    let is_loopback = |addr: &SocketAddr| addr.ip().to_canonical().is_loopback();
+    let Some(addr) = member.http_addr.filter(is_loopback) else { return false };
+    let others = members.iter().filter(|other| other.node_id != member.node_id);
+    // A member that listens beyond loopback usually serves the same port on loopback too.
+    others
+        .filter_map(|other| other.http_addr)
+        .any(|other| other == addr || (other.port() == addr.port() && !is_loopback(&other)))
 }
 
 /// The candidate most likely to be in the client's network.
@@ -75,6 +87,20 @@ mod tests {
             last_heard_ms: None,
             supports_version: None,
             name: None,
+        }
+    }
+
+    #[test]
+    fn a_loopback_address_is_shared_only_if_another_member_may_answer_there() {
+        for (listens, other, is_shared) in [
+            ("127.0.0.1:4600", "127.0.0.1:4600", true),
+            ("127.0.0.1:4600", "0.0.0.0:4600", true),
+            ("127.0.0.1:4600", "127.0.0.1:4610", false),
+            ("127.0.0.1:4600", "127.0.0.2:4600", false),
+            ("0.0.0.0:4600", "0.0.0.0:4600", false),
+        ] {
+            let members = [member(1, listens, &[]), member(2, other, &[])];
+            assert_eq!(shares_loopback(&members[0], &members), is_shared, "{listens} beside {other}");
         }
     }
 
