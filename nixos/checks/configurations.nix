@@ -71,6 +71,7 @@ let
           http_addr = "0.0.0.0:4600";
           advertise_client_urls = [ "http://paris.example.com:4600" ];
           leader_priority = 2;
+          rollback_window_s = "7d";
         };
         backup = {
           enable = true;
@@ -152,6 +153,7 @@ runCommand "aspen-configurations" { } ''
   has named 'advertise_client_urls=["http://paris.example.com:4600"'
   has named 'initial_cluster=["berlin.example.com","paris.example.com","rome.example.com:4611"'
   has named 'leader_priority=2'
+  has named 'rollback_window_s="7d"'
   has named 'read_write=["/service/main/"'
   has berlin 'serve_relay="[::]:4602"'
   has home 'iroh_relay="http://192.0.2.1:4602"'

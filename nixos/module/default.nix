@@ -285,6 +285,7 @@ in
         Content of {file}`/etc/aspen/aspen.toml`: any key of
         [aspen.example.toml](../aspen.example.toml). The options of {option}`services.aspen` set
         `node_id`, `initial_cluster`, `peers`, `client_keys`, `users`, `roles` and `iroh_relay`; secrets and TLS have options of their own.
+        A duration is a number, or a string with units, such as `rollback_window_s = "7d"`.
       '';
       type = types.submodule {
         freeformType = format.type;

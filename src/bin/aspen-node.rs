@@ -69,7 +69,7 @@ fn main() -> ExitCode {
         }
     };
     if flags.print_config || flags.check_config {
-        for warning in loaded.warning().into_iter().chain(loaded.config.file_warnings()) {
+        for warning in loaded.warning().into_iter().chain(loaded.config.warnings()) {
             complain(&anyhow::Error::msg(warning));
         }
         if flags.check_config {
@@ -166,7 +166,7 @@ fn run(flags: Flags, settings: Loaded) -> anyhow::Result<()> {
     let config = &settings.config;
     let journal_stream = std::env::var("JOURNAL_STREAM").ok();
     let logs = logging::init(config.log_format, &config.log_filter, journal_stream.as_deref())?;
-    for warning in settings.warning().into_iter().chain(config.file_warnings()) {
+    for warning in settings.warning().into_iter().chain(config.warnings()) {
         tracing::warn!("{warning}");
     }
     malloc::bound();

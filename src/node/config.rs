@@ -51,6 +51,7 @@ mod tests;
 mod text_or;
 mod users;
 mod validate;
+mod warnings;
 
 pub use aspen_api::client_url::{AllowedHost, ClientUrl, ParseAllowedHostError, ParseClientUrlError};
 use aspen_transport::endpoint::reach::{Paths, Relay};
@@ -469,15 +470,6 @@ impl Config {
         self.http_token_file.clone().or_else(|| self.credential(HTTP_TOKEN_CREDENTIAL))
     }
 
-    /// Warnings about paths and secret files that may not be meant as they are read. It blocks.
-    pub fn file_warnings(&self) -> Vec<String> {
-        let secrets = self.http_token_path().into_iter().chain(self.hiqlite_secret_paths());
-        let secrets = secrets.chain(self.cluster_secret_path());
-        let secrets = secrets.chain(self.users.values().filter_map(|user| self.password_path(user)));
-        let secrets = secrets.filter_map(|path| secret_file::warning(&path, self.credentials_dir.as_deref()));
-        home::warnings(self).into_iter().chain(secrets).collect()
-    }
-
     /// A credential that systemd has for this unit.
     fn credential(&self, name: &str) -> Option<PathBuf> {
         self.credentials_dir.as_ref().map(|dir| dir.join(name)).filter(|path| path.exists())
@@ -527,6 +519,11 @@ fn bad_value(figment: &Figment, error: &figment::Error) -> ConfigError {
         return ConfigError::NotATable { table, origin };
     };
     let (value, origin) = set_value(figment, key).expect("a value that is refused was set");
+    if let (figment::error::Kind::UnknownField(name, _), Origin::File(file)) = (&error.kind, &origin)
+        && let Some(misplaced) = layers::misplaced(file, key.name, name)
+    {
+        return misplaced;
+    }
     let lookalike = value.as_str().and_then(aspen_client::text::lookalike);
     ConfigError::BadValue {
         key: key.name,
@@ -535,6 +532,9 @@ fn bad_value(figment: &Figment, error: &figment::Error) -> ConfigError {
         reason: match lookalike {
             _ if key.kind == key::Kind::Tables => users::reason(&path, &error.kind),
             Some(found) => format!("it has {found}"),
+            None if key.time_unit().is_some() && value.as_str().is_some() => {
+                "it has no known unit, or is more precise than this setting".to_owned()
+            }
             None => print::reason(reason(&error.kind), &value),
         },
         allowed: key.allowed().into(),

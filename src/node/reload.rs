@@ -162,7 +162,7 @@ impl Reload {
         let reload = self.clone();
         let read = move || -> Result<_, anyhow::Error> {
             reload.tls.as_ref().map_or(Ok(()), Tls::reload)?;
-            loaded.config.file_warnings().iter().for_each(|warning| tracing::warn!("{warning}"));
+            loaded.config.warnings().iter().for_each(|warning| tracing::warn!("{warning}"));
             let members = MemberSettings::of(&loaded.config, loaded.config.listed_peers()?)?;
             Ok((access, members, reload.has_new_ticket(&loaded.config), loaded))
         };

@@ -12,8 +12,8 @@ use super::text_or::TextOr;
 pub struct ClientSetting {
     /// The key with which it runs `aspen connect`.
     pub public_key: PublicKey,
-    name: String,
-    rights: RightsForm,
+    pub(super) name: String,
+    pub(super) rights: RightsForm,
 }
 
 #[derive(Deserialize)]

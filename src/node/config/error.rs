@@ -143,6 +143,29 @@ pub enum ConfigError {
         /// All keys that would be allowed there.
         allowed: String,
     },
+    /// A general setting after the heading of a table.
+    #[error(
+        "'{key}' in {} is below the heading of the table {table}, so TOML reads it as a key of that table. Move it above the first table",
+        path.display()
+    )]
+    BelowTable {
+        /// The setting.
+        key: String,
+        /// The table that it has become a key of.
+        table: String,
+        /// The file.
+        path: PathBuf,
+    },
+    /// A key of a table, somewhere else.
+    #[error("'{key}' in {} belongs to the table {table}. Move it below a line [{table}]", path.display())]
+    OutsideTable {
+        /// The key, without its table.
+        key: &'static str,
+        /// Its table.
+        table: &'static str,
+        /// The file.
+        path: PathBuf,
+    },
     /// A value that is not of its key's type.
     #[error("{key} = {value}, set by {origin}, is invalid: {reason}. Allowed: {allowed}")]
     BadValue {

@@ -149,12 +149,5 @@ fn seconds(text: &str) -> Option<u64> {
     if let Ok(hours) = text.parse::<u64>() {
         return hours.checked_mul(3_600);
     }
-    let part_seconds = |part: &str| {
-        let unit =
-            |(suffix, unit): (char, u64)| part.strip_suffix(suffix)?.parse::<u64>().ok()?.checked_mul(unit);
-        [('h', 3_600), ('m', 60), ('s', 1)].into_iter().find_map(unit)
-    };
-    let mut parts = text.split_inclusive(['h', 'm', 's']).map(part_seconds);
-    let first = parts.next()??;
-    parts.try_fold(first, |sum, part| sum.checked_add(part?))
+    super::schema::find("kv.history_min_age_s")?.parse_duration(text)
 }

@@ -8,6 +8,7 @@ use std::path::PathBuf;
 use clap::{Args, Parser, Subcommand};
 
 use super::etcd_flags::EtcdFlags;
+use super::keys::KEYS;
 use super::setting_flags::SettingFlags;
 
 const EXAMPLES: &str = "\
@@ -29,14 +30,18 @@ override the file, and the file overrides the environment. Raft timings, storage
 retention and Hiqlite's settings have few flags: set them in a table of the file, or in a variable such as
 ASPEN_RAFT__HEARTBEAT_INTERVAL_MS. docs/reference/configuration.md describes every setting.
 
-SIGHUP reloads the log filter, leader priority, name, healing, lists of members, cluster secret, client keys, token
-and TLS files, and logs which other changes need a restart. SIGTERM and SIGINT stop the node gracefully.
+Durations take the units ms, s, m, h and d, as in --rollback-window-s 7d.
+
+SIGHUP reloads the TLS files and these settings, and logs which other changes need a restart:
+  {reloadable}
+
+SIGTERM and SIGINT stop the node gracefully.
 Under systemd, SIGINT announces a restart, for which the voters take turns.
 
 Exit codes:
   0  the node stopped on request
   1  the node failed
-  2  the flags or settings are invalid, or the node lost its data; do not restart it automatically";
+  2  the flags or settings are invalid, or the node lost its data and cannot heal; do not restart it automatically";
 
 const VERIFY_CODES: &str = "\
 Exit codes:
@@ -72,12 +77,19 @@ Exit codes:
   1  the choice could not be stored
   2  nothing was changed: the node is running, or there is no data directory";
 
+fn after_help() -> String {
+    const NAMES_IN_LINE_COUNT: usize = 6;
+    let names: Vec<_> = KEYS.iter().filter(|key| key.reloadable).map(|key| key.name).collect();
+    let lines: Vec<_> = names.chunks(NAMES_IN_LINE_COUNT).map(|line| line.join(", ")).collect();
+    EXAMPLES.replace("{reloadable}", &lines.join(",\n  "))
+}
+
 /// Run a node of Aspen, a replicated key-value store.
 ///
 /// Without flags, it starts a single-node cluster with its data in ./aspen-data. It listens for clients on
 /// 127.0.0.1:4600 and for other nodes on UDP port 4601.
 #[derive(Clone, Debug, Default, Parser)]
-#[command(name = "aspen-node", version, after_help = EXAMPLES, args_conflicts_with_subcommands = true)]
+#[command(name = "aspen-node", version, after_help = after_help(), args_conflicts_with_subcommands = true)]
 pub struct Flags {
     /// What to do instead of running a node.
     #[command(subcommand)]
@@ -172,6 +184,13 @@ mod tests {
     #[test]
     fn the_definition_is_sound() {
         Flags::command().debug_assert();
+    }
+
+    #[test]
+    fn the_help_names_the_settings_that_are_reloaded() {
+        let help = Flags::command().render_help().to_string();
+        let (_, reloaded) = help.split_once("SIGHUP reloads").unwrap();
+        assert!(reloaded.contains("users") && !reloaded.contains("data_dir"), "{reloaded}");
     }
 
     #[test]

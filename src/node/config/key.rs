@@ -1,6 +1,9 @@
 //! The declaration of one setting.
 
 use std::ops::RangeInclusive;
+use std::time::Duration;
+
+use aspen_model::duration;
 
 pub(super) const KIB: u64 = 1 << 10;
 pub(super) const MIB: u64 = 1 << 20;
@@ -99,7 +102,28 @@ impl Key {
 
     /// Its valid values, as a phrase that follows "Allowed:".
     pub fn allowed(&self) -> String {
-        self.fill(self.allowed)
+        let allowed = self.fill(self.allowed);
+        if self.time_unit().is_none() {
+            return allowed;
+        }
+        format!("{allowed}, as a number or with a unit (ms, s, m, h or d), such as \"2s\"")
+    }
+
+    /// The unit of a duration, with which the key's name ends.
+    pub(super) fn time_unit(&self) -> Option<Duration> {
+        match self.name.rsplit('_').next()? {
+            "ms" => Some(Duration::from_millis(1)),
+            "s" => Some(Duration::from_secs(1)),
+            _ => None,
+        }
+    }
+
+    /// Converts a text such as `1h30m` to the key's unit, unless that would round it.
+    pub(super) fn parse_duration(&self, text: &str) -> Option<u64> {
+        let unit = self.time_unit()?.as_nanos();
+        // A bare number would count as seconds, whatever the key's unit.
+        let nanos = duration::parse(text).filter(|_| text.ends_with(char::is_alphabetic))?.as_nanos();
+        u64::try_from(nanos / unit).ok().filter(|_| nanos.is_multiple_of(unit))
     }
 
     /// Its flags, such as `--data-dir`.

@@ -29,8 +29,8 @@ pub const KEYS: &[Key] = &[
         .description("The ID of this node in its cluster. An ID that the cluster assigns, when the node joins \
             or heals, takes precedence. If it is not set, the node uses the stored ID, the ID that `peers` \
             lists for its key, or 1.")
-        .flag("--node-id N", "Node ID, 1 or greater. It is fixed once the data directory exists [default: \
-            the stored ID, or 1]"),
+        .flag("--node-id N", "Node ID for a new data directory, 1 or greater. A node that joins or heals \
+            gets its ID from the cluster [default: the stored ID, its ID in the peers, or 1]"),
     Key::new("name", Kind::Text, Default::Unset { example: r#""berlin""# })
         .allows("a word of up to 253 bytes that is not a number, without spaces or commas")
         .description("The name of this machine, which stays when its node ID changes. If it is not set, the \
@@ -75,7 +75,8 @@ pub const KEYS: &[Key] = &[
     Key::new("advertise_client_urls", Kind::List, Default::EmptyList)
         .allows("up to 16 URLs with a scheme, a host and a port, such as https://berlin.example.com:4600")
         .description("The URLs that etcd's member list shows for this node. If the list is empty, the node \
-            advertises `http_addr`, with an address of this machine in place of `0.0.0.0` or `[::]`.")
+            advertises `http_addr`, with an address of this machine in place of `0.0.0.0` or `[::]`. Other \
+            members leave out a loopback address that several machines use.")
         .flag("--advertise-client-urls URL,...", "Comma-separated URLs that the member list shows for this \
             node, such as `https://berlin.example.com:4600` [default: --http-addr, with an address of this \
             machine in place of 0.0.0.0]"),
@@ -196,21 +197,23 @@ pub const KEYS: &[Key] = &[
         .reloadable(),
     Key::new("auth_enabled", Kind::Bool, Default::No)
         .allows("true or false")
-        .description("Whether the node ensures that etcd's authentication is on, and refuses anonymous \
-            clients until it is. It needs the user `root` in `users`. `false` never turns it off.")
-        .flag("--auth-enabled", "Ensure that authentication is on; needs the user root in --users")
+        .description("Whether the node turns etcd's authentication on, and refuses anonymous \
+            clients until then. It needs the user `root` in `users`. `false` never turns it off.")
+        .flag("--auth-enabled", "Turn authentication on, and keep it on; needs the user root in --users")
         .reloadable(),
     Key::new("users", Kind::Tables, Default::Unset { example: "{ app = { password_file = \"/etc/aspen/app\", roles = [\"app\"] } }" })
         .allows("a table for each user, such as [users.app], with an optional password_file and a list of roles")
-        .description("The users that the node ensures. `password_file` is a path, or the name of a systemd \
+        .description("The users that the node creates. It undoes manual changes to what is declared here. \
+            `password_file` is a path, or the name of a systemd \
             credential. Removing an entry deletes and revokes nothing.")
-        .flag("--users TABLE", "Users to ensure, as TOML: { app = { password_file = \"FILE\", roles = [\"app\"] } }")
+        .flag("--users TABLE", "Users to create, as TOML: { app = { password_file = \"FILE\", roles = [\"app\"] } }")
         .reloadable(),
     Key::new("roles", Kind::Tables, Default::Unset { example: "{ app = { read_write = [\"/app/\"] } }" })
         .allows("a table for each role, such as [roles.app], with the lists of prefixes read, write and read_write")
-        .description("The roles that the node ensures. The prefix `\"\"` means all keys. Removing an entry \
+        .description("The roles that the node creates. It undoes manual changes to what is declared here. \
+            Prefixes have no wildcards. The prefix `\"\"` means all keys. Removing an entry \
             deletes and revokes nothing.")
-        .flag("--roles TABLE", "Roles to ensure, as TOML: { app = { read_write = [\"/app/\"] } }")
+        .flag("--roles TABLE", "Roles to create, as TOML: { app = { read_write = [\"/app/\"] } }")
         .reloadable(),
     Key::new("bootstrap", Kind::Text, Default::Text("auto"))
         .allows("auto, manual or static")
@@ -269,14 +272,15 @@ pub const KEYS: &[Key] = &[
         .allows("{min} to {max} seconds")
         .description("The pause before a machine replaces itself for the fourth time within an hour. It \
             doubles for each of the next four times. The highest value among the voters counts.")
-        .flag("--healing-backoff-s N", "Seconds before a machine heals for the fourth time within an hour \
-            [default: {default}]")
+        .flag("--healing-backoff-s N", "Pause before a machine heals for the fourth time within an hour, in \
+            seconds or with a unit [default: {default}]")
         .reloadable(),
     Key::new("rollback_window_s", Kind::Number(0..=366 * DAY_S), Default::Number(14 * DAY_S))
         .allows("{min} to {max} seconds")
         .description("The time for which the previous release can be reinstalled, counted while the cluster \
             runs with all members upgraded. The highest value among the members counts.")
-        .flag("--rollback-window-s N", "Seconds for which an upgrade can be rolled back [default: {default}]")
+        .flag("--rollback-window-s N", "Time for which an upgrade can be rolled back, in seconds or with a \
+            unit, such as 7d [default: {default}]")
         .reloadable(),
     Key::new("cluster_version_max", Kind::Number(1..=1_000), Default::Unset { example: "3" })
         .allows("{min} to {max}")

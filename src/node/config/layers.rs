@@ -162,7 +162,10 @@ fn nearest_variable(variable: &str) -> Option<String> {
 fn typed(key: &Key, text: &str) -> Value {
     match key.kind {
         Kind::Text => Value::from(text),
-        Kind::Number(_) => text.parse::<u64>().map_or_else(|_| Value::from(text), Value::from),
+        Kind::Number(_) => {
+            let number = text.parse::<u64>().ok().or_else(|| key.parse_duration(text));
+            number.map_or_else(|| Value::from(text), Value::from)
+        }
         Kind::Bool => text.parse::<bool>().map_or_else(|_| Value::from(text), Value::from),
         Kind::Tables => {
             let parsed =
@@ -185,7 +188,15 @@ pub(super) fn file(path: &Path) -> Result<Layer, ConfigError> {
 pub(super) fn parse(path: &Path, text: &str) -> Result<Layer, ConfigError> {
     let values: Dict = toml::from_str(text).map_err(|source| syntax_error(path, text, source))?;
     refuse_unknown(path, &values)?;
-    Ok(Layer { name: FILE, path: Some(path.to_owned()), values })
+    let written = Value::from(values.clone());
+    let mut layer = Layer { name: FILE, path: Some(path.to_owned()), values };
+    for key in KEYS {
+        if let Some(number) = written.find_ref(key.name).and_then(|value| key.parse_duration(value.as_str()?))
+        {
+            layer.set(key.name, number);
+        }
+    }
+    Ok(layer)
 }
 
 /// The parser's error. If the refused line has a character that only looks like ASCII, the error names it too.
@@ -229,17 +240,43 @@ fn refuse_unknown(path: &Path, values: &Dict) -> Result<(), ConfigError> {
                 for key in table.keys() {
                     let full = format!("{name}.{key}");
                     if schema::find(&full).is_none() {
-                        return Err(unknown_in_file(path, full));
+                        return Err(misplaced(path, name, key).unwrap_or_else(|| unknown_in_file(path, full)));
                     }
                 }
             }
-            _ if schema::find(name).is_some() => {}
+            // A name with a dot is in quotes, and so in no table.
+            _ if schema::find(name).is_some() && !name.contains('.') => {}
             // Not a table, though it should be one: refused with its type when it is read.
             _ if schema::is_table(name) => {}
-            _ => return Err(unknown_in_file(path, name.clone())),
+            _ => {
+                return Err(
+                    outside_its_table(path, name).unwrap_or_else(|| unknown_in_file(path, name.clone()))
+                );
+            }
         }
     }
     Ok(())
+}
+
+/// The error for a setting that was written below the heading of a `table` to which it does not belong.
+pub(super) fn misplaced(path: &Path, table: &str, name: &str) -> Option<ConfigError> {
+    outside_its_table(path, name).or_else(|| {
+        let is_general = schema::find(name).is_some() || schema::is_table(name);
+        is_general.then(|| ConfigError::BelowTable {
+            key: name.to_owned(),
+            table: table.to_owned(),
+            path: path.to_owned(),
+        })
+    })
+}
+
+fn outside_its_table(path: &Path, name: &str) -> Option<ConfigError> {
+    // Hiqlite's keys are common words, such as `tls` and `nodes`, by which something else is usually meant.
+    let is_meant = |&(table, key): &(&str, &str)| {
+        (key == name && table != "hiqlite") || name == format!("{table}.{key}")
+    };
+    let (table, key) = KEYS.iter().filter_map(|key| key.name.split_once('.')).find(is_meant)?;
+    Some(ConfigError::OutsideTable { key, table, path: path.to_owned() })
 }
 
 fn unknown_in_file(path: &Path, key: String) -> ConfigError {

@@ -35,13 +35,18 @@ impl Loaded {
     pub fn summary(&self) -> String {
         let config = &self.config;
         let node = config.node_id.map_or_else(|| "node".to_owned(), |id| format!("node {id}"));
-        format!(
-            "configuration OK: {node}, data in {}, HTTP on {}, iroh on {}, {} peer(s)",
+        let mut summary = format!(
+            "configuration OK: {node}, data in {}, HTTP on {}, iroh on {}",
             config.data_dir.display(),
             config.http_addr,
             config.iroh_addr,
-            config.peers.len()
-        )
+        );
+        let lists = [("initial_cluster", config.initial_cluster.len()), ("peers", config.peers.len())];
+        for (key, count) in lists.into_iter().filter(|(_, count)| *count > 0) {
+            let nodes = if count == 1 { "node" } else { "nodes" };
+            write!(summary, ", {count} {nodes} in {key}").expect("writing to a string succeeds");
+        }
+        summary
     }
 }
 

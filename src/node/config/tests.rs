@@ -263,8 +263,8 @@ fn a_wrong_type_names_key_layer_and_what_is_allowed() {
     Given::file("peers = [1]").refused(&["peers = [1]", "tickets of other nodes"]);
     Given::flags(&["--bootstrap", "yes"]).refused(&["bootstrap = \"yes\"", "auto, manual or static"]);
     Given::file("network_profile = 'moon'").refused(&["network_profile = \"moon\"", "file", "lan or wan"]);
-    Given::env("ASPEN_RAFT__HEARTBEAT_INTERVAL_MS", "1s")
-        .refused(&["raft.heartbeat_interval_ms = \"1s\"", "ASPEN_RAFT__HEARTBEAT_INTERVAL_MS"]);
+    Given::env("ASPEN_RAFT__HEARTBEAT_INTERVAL_MS", "1y")
+        .refused(&["raft.heartbeat_interval_ms = \"1y\"", "ASPEN_RAFT__HEARTBEAT_INTERVAL_MS"]);
     Given::file("[kv]\nhistory_revisions = -1").refused(&["kv.history_revisions = -1", "1 to 1000000000"]);
     Given::flags(&["--data-dir", ""]).refused(&["data_dir = \"\"", "the path is empty"]);
 }
@@ -596,4 +596,5 @@ fn every_key_can_be_set_by_the_environment() {
 mod etcd;
 mod initial_cluster;
 mod keys;
+mod mistakes;
 mod users;

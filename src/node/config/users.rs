@@ -39,6 +39,12 @@ pub struct RoleSetting {
     pub read_write: BTreeSet<String>,
 }
 
+impl RoleSetting {
+    pub(super) fn prefixes(&self) -> impl Iterator<Item = &String> {
+        self.read.iter().chain(&self.write).chain(&self.read_write)
+    }
+}
+
 impl Config {
     /// Reads the password files. A user whose password is missing is skipped, because the cluster may need this node's vote.
     /// It blocks.
@@ -110,9 +116,8 @@ pub(super) fn check(loaded: &Loaded) -> Result<(), ConfigError> {
             return Err(loaded.refused(key, reason));
         }
     }
-    for (name, RoleSetting { read, write, read_write }) in roles {
-        let mut prefixes = read.iter().chain(write).chain(read_write);
-        let checked = prefixes.try_for_each(|prefix| KeyRange::prefix(prefix.clone()).validate());
+    for (name, role) in roles {
+        let checked = role.prefixes().try_for_each(|prefix| KeyRange::prefix(prefix.clone()).validate());
         checked.map_err(|error| {
             loaded.refused("roles", format!("the role {name} has an invalid prefix: {error}"))
         })?;

@@ -34,7 +34,7 @@ fn the_retention_is_a_time_or_a_number_of_revisions() {
         let kv = given(&format!("--auto-compaction-retention {retention}")).config().kv;
         assert_eq!((kv.history_revisions, kv.history_min_age_s), expected, "{retention}");
     }
-    for wrong in ["", "3d", "5ms", "h", "5m --auto-compaction-mode revision"] {
+    for wrong in ["", "3y", "5ms", "h", "5m --auto-compaction-mode revision"] {
         given(&format!("--auto-compaction-retention={wrong}")).refused(&["flag --auto-compaction-retention"]);
     }
 }

@@ -99,3 +99,27 @@ fn the_nixos_module_knows_the_reloadable_settings() {
         "list them in nixos/module/reloadable.json, so that a switch reloads the node"
     );
 }
+
+#[test]
+fn every_duration_takes_units_in_every_layer() {
+    for (name, text, number) in [
+        ("rollback_window_s", "1d12h", 129_600),
+        ("healing_backoff_s", "2m", 120),
+        ("raft.heartbeat_interval_ms", "0.1s", 100),
+        ("raft.election_timeout_max_ms", "900ms", 900),
+        ("kv.history_min_age_s", "1.5h", 5_400),
+    ] {
+        let key = schema::find(name).unwrap();
+        let plain = Given::file(format!("{name} = {number}").leak()).load().unwrap();
+        let flags = key.flag_names().into_iter().map(|flag| Given::flags(&[&flag, text]));
+        let file = Given::file(format!("{name} = '{text}'").leak());
+        for given in flags.chain([file, Given::env(key.variable().leak(), text)]) {
+            let loaded = given.load().unwrap();
+            assert_eq!(loaded.config, plain.config, "{name}");
+            assert!(loaded.differing(&plain).is_empty(), "a reload would ask for a restart");
+        }
+    }
+    for key in KEYS.iter().filter(|key| key.allowed.contains("seconds")) {
+        assert!(key.time_unit().is_some(), "end {} with _s or _ms", key.name);
+    }
+}

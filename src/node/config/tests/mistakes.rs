@@ -1,0 +1,50 @@
+//! Mistakes that are easy to make, and the messages that they get.
+
+use super::*;
+
+#[test]
+fn a_misplaced_setting_is_refused_with_its_right_place() {
+    for table in ["[roles.app]", "[users.ann]", "[raft]", "[[peers]]", "[[client_keys]]"] {
+        let below = |line: &str| Given::file(format!("{table}\n{line}").leak());
+        below("log_format = 'json'").refused(&["'log_format'", "Move it above the first table"]);
+        below("kv.max_txn_ops = 1").refused(&["'kv'", "Move it above the first table"]);
+        below("max_txn_ops = 1").refused(&["'max_txn_ops'", "below a line [kv]"]);
+    }
+    for line in ["history_revisions = 1", "'kv.history_revisions' = 1"] {
+        Given::file(line).refused(&["below a line [kv]"]);
+    }
+}
+
+#[test]
+fn a_duration_is_never_rounded_or_guessed() {
+    for line in
+        ["rollback_window_s = '1500ms'", "rollback_window_s = '1M'", "raft.election_timeout_max_ms = '9'"]
+    {
+        Given::file(line).refused(&["no known unit, or is more precise", "ms, s, m, h or d"]);
+    }
+    Given::file("healing_backoff_s = '1h'").refused(&["outside the range"]);
+    Given::file("threads = '2s'").refused(&["wrong type"]);
+}
+
+#[test]
+fn a_setting_that_misses_its_purpose_gets_a_warning() {
+    let key = iroh::SecretKey::generate().public();
+    let client = format!("client_keys = [{{ name = 'ci', public_key = '{key}', prefixes = ['*'] }}]");
+    for (text, part) in [
+        ("roles.app.write = ['/service/*']", "begins with \"/service/\""),
+        (&*client.leak(), "\"*\" of the client ci"),
+        ("[kv]\nhistory_revisions = 9\nhistory_min_age_s = 9", "history_min_age_s has no effect"),
+    ] {
+        let warnings = Given::file(text).config().warnings();
+        assert!(matches!(&warnings[..], [warning] if warning.contains(part)), "{warnings:?}");
+    }
+    assert!(Given::file("roles.app.read = ['a/']\nkv.history_revisions = 9").config().warnings().is_empty());
+}
+
+#[test]
+fn the_summary_counts_the_listed_hosts() {
+    let (_dir, secret) = private_file("q7Zp0xK2mV9sLr4TbN8cYw1HdF6gJe3A");
+    let given = Given::flags(&["--initial-cluster", "a,b,c", "--cluster-secret-file", &secret]);
+    let summary = given.load().unwrap().summary();
+    assert!(summary.ends_with(":4601, 3 nodes in initial_cluster"), "{summary}");
+}
