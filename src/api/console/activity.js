@@ -2,6 +2,7 @@
 
 import { get, mapLimited } from "./api.js";
 import { h, update } from "./dom.js";
+import { listed } from "./format.js";
 import { plot } from "./plot.js";
 
 /** Two sampling intervals. If the latest samples of two nodes are further apart, their clocks differ. */
@@ -26,7 +27,7 @@ export function activityPlots(signal) {
     const samples = combine(replies.map((reply) => reply?.samples).filter((ofNode) => ofNode?.length));
     plots.forEach(({ show }) => show(samples));
     const missing = members.filter((_, index) => !replies[index]).map(({ node_id }) => `node ${node_id}`);
-    update(caption, missing.length > 0 && `The plots do not include ${new Intl.ListFormat("en").format(missing)}.`);
+    update(caption, missing.length > 0 && `The plots do not include ${listed(missing)}.`);
   }
   return { view: h("div", { class: "plots" }, plots.map(({ view }) => view), caption), refresh };
 }

@@ -2,8 +2,8 @@
 
 import { ApiError, chunks } from "./api.js";
 import { h, update } from "./dom.js";
-import { size } from "./format.js";
-import { aspenCommand, card, cardTitle, code, copyable, heading, muted, notice, primaryButton, problem, row } from "./widgets.js";
+import { dateTime, duration, size } from "./format.js";
+import { aspenCommand, card, cardTitle, code, copyable, figureCards, heading, muted, notice, primaryButton, problem, row } from "./widgets.js";
 
 /** A node begins to answer within 35 s. */
 const SILENCE_MS = 40_000;
@@ -13,7 +13,16 @@ const BROKEN = {
   action: `try again, or run \`${aspenCommand("backup backup.aspen")}\``,
 };
 
-export function backupPage({ signal }) {
+const age = (backups, ms) => (ms ? h("span", { title: dateTime(ms) }, `${duration((backups.now_ms - ms) / 1000)} ago`) : "–");
+
+export const backupFigures = (backups) => [
+  ["Last backup", backups?.last_backup_ms === 0 ? "None" : age(backups, backups?.last_backup_ms)],
+  ["Chain restorable up to", backups?.chain_restorable_ms === 0 ? "Broken" : age(backups, backups?.chain_restorable_ms)],
+];
+
+export function backupPage({ signal, onCluster }) {
+  const figures = h("dl", { class: "figures" });
+  onCluster(({ backups }) => update(figures, backups && figureCards(backupFigures(backups))));
   const [status, commands] = [h("div"), h("div", { class: "padded stack" }, nextSteps("backup.aspen"))];
 
   async function download({ target }) {
@@ -35,8 +44,10 @@ export function backupPage({ signal }) {
 
   return [
     heading("Backup", "Save all keys as of one revision, while the cluster keeps serving."),
+    figures,
     card(h("div", { class: "padded stack" },
       h("p", {}, "The file is not encrypted, and contains the hashes of passwords and tokens. It does not contain key history or the audit log."),
+      h("p", {}, "A download does not count as the last backup, because the cluster cannot tell whether it was saved."),
       row(primaryButton("Download backup", download)), status)),
     card(cardTitle("Check and restore"), commands),
   ];

@@ -1,13 +1,13 @@
 // Draws the members on a circle, with a line for each connection.
 
 import { h, svg } from "./dom.js";
-import { count, rounded, size } from "./format.js";
+import { count, rounded, size, words } from "./format.js";
 
 const BOX = { width: 164, height: 109 };
 const MARGIN = 8;
 
 /** Characters of a name that fit into a box. The table of members has the whole name. */
-const NAME_MAX_COUNT = 16;
+const NAME_MAX_COUNT = 18;
 
 /** Distance between neighbours, which leaves room for a label between their boxes. */
 const SPACING = 272;
@@ -70,13 +70,14 @@ function facts({ lag_entries, disk, version }) {
 const shortened = (name) => (name.length > NAME_MAX_COUNT ? `${name.slice(0, NAME_MAX_COUNT - 7)}…${name.slice(-6)}` : name);
 
 function box({ node_id, name, role, reachable, report, x, y }) {
-  const state = reachable === false ? "down" : role;
+  const fault = reachable === false ? "unreachable" : report && report.state !== "serving" && words(report.state);
+  const state = fault ? "down" : role;
   const [left, right] = [12, BOX.width - 12];
   return svg("g", { class: `member ${state}`, transform: `translate(${x - BOX.width / 2} ${y - BOX.height / 2})` },
     svg("rect", { ...BOX, rx: 10 }),
     svg("text", { class: "name", x: left, y: 23 }, name ? shortened(name) : `Node ${node_id}`),
     name && svg("text", { class: "id", x: left, y: 42 }, `Node ${node_id}`),
-    svg("text", { class: "role", x: right, y: 42 }, reachable === false ? "unreachable" : role),
+    svg("text", { class: "role", x: right, y: 42 }, fault || role),
     (report ? facts(report) : [["Last role", role]]).map(([label, value], index) => [
       svg("text", { x: left, y: 62 + 17 * index }, label),
       svg("text", { class: "value", x: right, y: 62 + 17 * index }, value),

@@ -1,27 +1,41 @@
-// The warnings of GET /doctor, in the words of `aspen doctor`.
+// The health of the whole cluster, with the warnings of GET /doctor in the words of `aspen doctor`.
 
 import { get } from "./api.js";
 import { h, update } from "./dom.js";
-import { sentence } from "./format.js";
-import { notice, prose } from "./widgets.js";
+import { plural } from "./format.js";
+import { badge, folded, troubleNotice, withAction } from "./widgets.js";
 
-/** Returns a `view` that is empty while there is no warning, and a function to `refresh` it. */
+/** Returns a `view` that is empty while there is no warning, the `health` badge, and a function to `refresh` both. */
 export function doctorNotice() {
-  const view = h("div", { class: "doctor" });
-  let isLoading = false;
-  async function refresh() {
-    if (isLoading) return;
-    isLoading = true;
-    const diagnosis = await get("/doctor").catch(() => null);
-    isLoading = false;
-    update(view, diagnosis && warnings(diagnosis));
+  const [view, health] = [h("div", { class: "doctor" }), h("span")];
+  let [cluster, diagnosis, isLoading] = [null, null, false];
+
+  function draw() {
+    const warnings = diagnosis?.findings.filter(({ severity }) => severity !== "note") ?? [];
+    const hasWarning = warnings.length > 0 || diagnosis?.is_fault_tolerant === false;
+    update(view, hasWarning && warningsView(cluster, diagnosis, warnings));
+    if (!cluster.isServing) update(health, badge("Not serving", "bad"));
+    else if (cluster.troubles.length) update(health, badge("Needs attention", cluster.troubles[0].tone));
+    else if (hasWarning) update(health, badge("Serving, with warnings", "warn"));
+    else update(health, diagnosis ? badge("Healthy", "good") : badge("Serving"));
   }
-  return { view, refresh };
+
+  async function refresh(latest) {
+    cluster = latest;
+    draw();
+    // The Hiqlite backend has no reports to diagnose.
+    if (isLoading || !cluster.nodes?.length) return;
+    isLoading = true;
+    diagnosis = await get("/doctor").catch(() => null);
+    isLoading = false;
+    draw();
+  }
+  return { view, health, refresh };
 }
 
-function warnings({ is_available, is_fault_tolerant, summary, findings }) {
-  const urgent = findings.filter(({ severity }) => severity !== "note");
-  if (is_fault_tolerant && !urgent.length) return null;
-  const item = ({ message, action }) => h("li", {}, prose(sentence(message)), " ", prose(sentence(action)));
-  return notice(is_available ? "warn" : "bad", sentence(summary), h("ul", {}, urgent.map(item)));
+function warningsView({ troubles }, { is_available, summary }, warnings) {
+  // The notice above the page already leads with the worst.
+  if (troubles.length) return folded(`Diagnosis: ${plural(warnings.length, "warning")}`, [summary, ...warnings.map(withAction)]);
+  const [first, ...others] = [...warnings, { message: summary }];
+  return troubleNotice([{ ...first, tone: is_available ? "warn" : "bad" }, ...others]);
 }

@@ -39,7 +39,8 @@ function patchChildren(parent, template) {
 
 function patchElement(element, template) {
   for (const name of element.getAttributeNames()) {
-    if (!template.hasAttribute(name)) element.removeAttribute(name);
+    // Details that the person has unfolded stay open.
+    if (!template.hasAttribute(name) && name !== "open") element.removeAttribute(name);
   }
   for (const { name, value } of template.attributes) {
     if (element.getAttribute(name) !== value) element.setAttribute(name, value);

@@ -31,6 +31,8 @@ export const dateTime = (ms) => new Date(ms).toLocaleString([], { dateStyle: "me
 /** A member's ID, and its name if it has one. */
 export const named = ({ node_id, name }) => (name ? `${node_id} (${name})` : `${node_id}`);
 
+export const listed = (items) => new Intl.ListFormat("en").format(items);
+
 /** Lease ids are hexadecimal, as in `aspen lease` and `etcdctl`. */
 export const leaseId = (id) => BigInt(id).toString(16);
 

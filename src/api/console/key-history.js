@@ -2,11 +2,11 @@
 
 import { preview } from "./bytes.js";
 import { h, update } from "./dom.js";
-import { count } from "./format.js";
-import { readDeleted, readKey } from "./store.js";
+import { count, dateTime, size } from "./format.js";
+import { readDeleted, readKey, timeOf } from "./store.js";
 import { badge, button, cardTitle, code, muted, problem, rowButton } from "./widgets.js";
 
-/** Versions that are loaded at a time. Each takes a request. */
+/** Versions that are loaded at a time. Each takes two requests. */
 const STEP_COUNT = 10;
 
 /** `onLoad` gets the value of a version that the person wants in the editor, and `onRestore` a version to put back. */
@@ -18,6 +18,18 @@ export function keyHistory(key, signal, { onLoad, onRestore }) {
   let failure = null;
   // Undefined for an absent key.
   let current;
+  // The times of the versions. One request runs at a time, however fast the key changes.
+  const times = new WeakMap();
+  let isDating = false;
+
+  async function dateNextVersion() {
+    const undated = versions.find((kv) => !times.has(kv));
+    if (isDating || !undated || signal.aborted) return;
+    isDating = true;
+    times.set(undated, await timeOf(undated.mod_revision).catch(() => undefined));
+    isDating = false;
+    draw();
+  }
 
   async function loadOlder() {
     failure = null;
@@ -74,13 +86,16 @@ export function keyHistory(key, signal, { onLoad, onRestore }) {
   }
 
   function draw() {
-    const entry = ({ version, mod_revision, value, lease }) => h("li", {},
-      badge(`v${version}`), h("div", {}, code(preview(value))), h("small", {}, muted(`rev. ${count(mod_revision)}`)),
+    dateNextVersion();
+    const entry = ({ version, mod_revision, value, lease }, ms) => h("li", {},
+      badge(`v${version}`),
+      h("div", {}, code(preview(value)),
+        h("small", {}, muted(ms && `${dateTime(ms)} · `, `${size(value.length)} · rev. ${count(mod_revision)}`))),
       mod_revision !== current?.mod_revision &&
         rowButton("Restore", `version ${version}`, () => onRestore({ mod_revision, value, lease })),
       rowButton("Load", `version ${version}`, () => onLoad(value)));
     const isCompacted = failure?.code === "compacted";
-    update(view, cardTitle("History"), h("ul", { class: "events" }, versions.map(entry)),
+    update(view, cardTitle("History"), h("ul", { class: "events" }, versions.map((kv) => entry(kv, times.get(kv)))),
       failure && !isCompacted && problem(failure),
       versions.at(-1).version > 1 &&
         h("footer", {}, isCompacted ? muted("Older versions were compacted.") : button("Show older versions", showMore)));

@@ -1,12 +1,13 @@
-// One page of the keys with a prefix, kept current by a watch, and the feed of their latest changes.
+// One page of the keys and folders below a prefix, kept current by a watch, and the feed of their latest changes.
 
 import { escaped, preview } from "./bytes.js";
-import { h, update } from "./dom.js";
-import { count, plural, time } from "./format.js";
-import { follow, readPrefix } from "./store.js";
-import { aspenCommand, badge, button, card, cardTitle, code, empty, keyLink, muted, pager, problem } from "./widgets.js";
+import { h, svg, update } from "./dom.js";
+import { count, plural, size, time } from "./format.js";
+import { KeyPage, isFresh } from "./key-page.js";
+import { poll } from "./poll.js";
+import { follow } from "./store.js";
+import { aspenCommand, badge, button, card, cardTitle, code, empty, keyLink, muted, pager, problem, row } from "./widgets.js";
 
-const PAGE_MAX_KEYS = 50;
 const FEED_MAX_COUNT = 12;
 
 /** Stands in the feed for revisions that no watch reported, such as those while the tab was hidden. */
@@ -15,48 +16,39 @@ const GAP = Symbol("gap");
 /** A busy prefix is drawn at most this often. */
 const DRAW_INTERVAL_MS = 100;
 
-/** How long a changed key is highlighted. */
-const FRESH_MS = 1_200;
-
-/** All keys from `start` up to `end`, which is excluded, and null on the last page. */
-class Page {
-  constructor(start, { kvs, more }) {
-    Object.assign(this, { start, kvs, end: more ? `${kvs.at(-1).key}\0` : null });
-  }
-
-  apply({ key, kv }) {
-    if (key < this.start || (this.end !== null && key >= this.end)) return;
-    this.kvs = this.kvs.filter((other) => other.key !== key);
-    if (!kv) return;
-    const place = this.kvs.findLastIndex((other) => other.key < key) + 1;
-    this.kvs.splice(place, 0, { ...kv, freshUntil: Date.now() + FRESH_MS });
-    if (this.kvs.length > PAGE_MAX_KEYS) this.end = this.kvs.pop().key;
-  }
-}
-
-const isFresh = ({ freshUntil }) => freshUntil > Date.now();
+const FOLDER_ICON = "M3 5h6l2 3h10v11H3z";
 
 export class KeyList {
-  view = card();
+  view = h("section", { class: "card", tabindex: -1, "aria-label": "Keys" });
   feed = card();
   /** The first key of each page up to the current one. */
   #starts = [];
   #changes = [];
   #isPaused = false;
-  #isStale = false;
-  #prefix; #page; #revision; #selected; #error; #following; #timer; #signal; #onSelect;
+  #isServing = true;
+  #scope; #page; #revision; #selected; #error; #following; #timer; #signal; #onSelect; #onOpen;
 
-  constructor(signal, onSelect) {
-    this.#signal = signal;
-    this.#onSelect = onSelect;
+  /** `onSelect` gets a key that the person has chosen, and `onOpen` a folder. */
+  constructor(signal, { onSelect, onOpen }) {
+    [this.#signal, this.#onSelect, this.#onOpen] = [signal, onSelect, onOpen];
+    // A check that fails is repeated.
+    poll(signal, () => this.#page?.dropEmptyFolders().then(() => this.#refill(), () => {}));
   }
 
-  open(prefix) {
-    this.#prefix = prefix;
+  /** The scope has the `prefix`, and `isFlat` to list the keys of all folders. */
+  open(scope) {
+    this.#scope = scope;
     this.#changes = [];
     this.#page = this.#error = null;
-    this.#turnTo([prefix]);
+    this.#turnTo([scope.prefix]);
     this.#draw();
+  }
+
+  /** A watch stays open without a quorum, so it does not show whether the keys are current. */
+  setServing(isServing) {
+    if (isServing && !this.#isServing && this.#page?.isStale && !this.#isPaused) this.#turnTo(this.#starts);
+    this.#isServing = isServing;
+    this.#drawSoon();
   }
 
   mark(key) {
@@ -68,18 +60,18 @@ export class KeyList {
     this.#following?.abort();
     const following = (this.#following = new AbortController());
     const start = starts.at(-1);
-    follow({ prefix: this.#prefix }, AbortSignal.any([this.#signal, following.signal]), {
+    const signal = AbortSignal.any([this.#signal, following.signal]);
+    follow({ prefix: this.#scope.prefix }, signal, {
       load: async () => {
-        const reply = await readPrefix(this.#prefix, { start, limit: PAGE_MAX_KEYS });
-        if (following !== this.#following) return reply.revision;
-        if (this.#page && reply.revision > this.#revision && this.#changes[0] !== GAP) this.#changes.unshift(GAP);
-        this.#revision = reply.revision;
+        const page = new KeyPage(this.#scope, start);
+        await page.load(signal);
+        signal.throwIfAborted();
+        if (this.#page && page.revision > this.#revision && this.#changes[0] !== GAP) this.#changes.unshift(GAP);
         if (start !== this.#page?.start) this.view.querySelector("ul")?.scrollTo(0, 0);
-        [this.#starts, this.#page, this.#error] = [starts, new Page(start, reply), null];
-        this.#isStale = "staleness" in reply;
+        [this.#starts, this.#page, this.#revision, this.#error] = [starts, page, page.revision, null];
         if (this.#isPaused) following.abort();
         this.#draw();
-        return reply.revision;
+        return page.revision;
       },
       onChanges: (changes) => this.#apply(changes),
       onInterrupted: (error) => {
@@ -95,9 +87,16 @@ export class KeyList {
     changes.forEach((change) => this.#page.apply(change));
     const newest = changes.slice(-FEED_MAX_COUNT).reverse().map((change) => ({ ...change, at: Date.now() }));
     this.#changes = [...newest, ...this.#changes].slice(0, FEED_MAX_COUNT);
-    const isDrained = !this.#page.kvs.length && this.#page.end !== null;
-    if (isDrained || this.#isStale) this.#turnTo(this.#starts);
-    else this.#drawSoon();
+    if (this.#page.isStale) this.#turnTo(this.#starts);
+    else this.#refill();
+  }
+
+  /** Reads the following entries once all of this page were deleted. */
+  #refill() {
+    if (this.#page?.entries.length === 0 && this.#page.end !== null) {
+      this.#page.end = null;
+      this.#turnTo(this.#starts);
+    } else this.#drawSoon();
   }
 
   #togglePause() {
@@ -119,7 +118,7 @@ export class KeyList {
     const waiting = empty("Changes appear here. Try ", code(aspenCommand("put greeting hello")), " in a terminal.");
     update(this.feed, cardTitle("Latest changes"),
       this.#changes.length ? h("ul", { class: "events" }, this.#changes.map(feedEntry)) : waiting);
-    if (this.#page?.kvs.some(isFresh)) this.#drawSoon();
+    if (this.#page?.entries.some(isFresh)) this.#drawSoon();
   }
 
   #placeholder() {
@@ -130,23 +129,30 @@ export class KeyList {
   #state() {
     if (this.#isPaused) return badge("Paused");
     if (this.#error) return badge("Not live", "bad");
-    return this.#isStale ? badge("May be out of date", "warn") : badge("Live", "good");
+    return this.#page.isStale || !this.#isServing ? badge("May be out of date", "warn") : badge("Live", "good");
+  }
+
+  #entry(entry) {
+    const { key, value, isFolder } = entry;
+    // The title has the folder. A key can also be named like its folder.
+    const name = code(escaped(key.slice(this.#scope.prefix.lastIndexOf("/") + 1) || key));
+    const content = isFolder
+      ? row(svg("svg", { viewBox: "0 0 24 24", "aria-hidden": "true" }, svg("path", { d: FOLDER_ICON })), name)
+      : [name, h("code", { class: "muted" }, preview(value)), h("small", { class: "muted" }, size(value.length))];
+    return h("li", {}, button(content, () => (isFolder ? this.#onOpen(key) : this.#onSelect(key)),
+      { title: escaped(key), class: isFresh(entry) && "fresh", "aria-current": key === this.#selected && "true" }));
   }
 
   #keys() {
-    const [{ kvs, end }, starts] = [this.#page, this.#starts];
-    const entry = (kv) => h("li", {}, button(
-      [code(escaped(kv.key)), h("code", { class: "muted" }, preview(kv.value))],
-      () => this.#onSelect(kv.key),
-      { class: isFresh(kv) && "fresh", "aria-current": kv.key === this.#selected && "true" },
-    ));
+    const [{ entries, prefix, end }, starts] = [this.#page, this.#starts];
+    const folders = entries.filter(({ isFolder }) => isFolder).length;
     const toggle = button(this.#isPaused ? "Resume" : "Pause", () => this.#togglePause(), { class: "quiet" });
     return [
-      cardTitle(this.#prefix ? code(escaped(this.#prefix)) : "All keys", this.#state(), toggle),
+      cardTitle(prefix ? code(escaped(prefix)) : "All keys", this.#state(), toggle),
       h("div", {}, this.#error?.status > 0 && problem(this.#error)),
-      kvs.length ? h("ul", { class: "keys" }, kvs.map(entry)) : empty("There are no keys here."),
+      entries.length ? h("ul", { class: "keys" }, entries.map((entry) => this.#entry(entry))) : empty("There are no keys here."),
       pager(
-        `Page ${count(starts.length)} · ${plural(kvs.length, "key")}`,
+        `Page ${count(starts.length)} · ${folders ? `${plural(folders, "folder")}, ` : ""}${plural(entries.length - folders, "key")}`,
         starts.length > 1 && (() => this.#turnTo(starts.slice(0, -1))),
         end !== null && (() => this.#turnTo([...starts, end])),
       ),

@@ -1,29 +1,31 @@
 // The page of keys: a prefix, the list of its keys, and either their latest changes or the selected key.
 
-import { escaped, prefixEnd, unescaped } from "./bytes.js";
+import { escaped, unescaped } from "./bytes.js";
 import { ask } from "./dialogs.js";
 import { h, update } from "./dom.js";
 import { keyDetail } from "./key-detail.js";
 import { KeyList } from "./key-list.js";
-import { putIfUnchanged, readablePrefixes, readPrefix } from "./store.js";
+import { putIfUnchanged, readablePrefixes } from "./store.js";
 import { valueEditor } from "./value-editor.js";
-import { address, code, field, heading, primaryButton, searchBox } from "./widgets.js";
+import { address, button, checkbox, code, field, heading, primaryButton, searchBox } from "./widgets.js";
 
 /** Pause in typing after which the prefix is looked up. */
 const TYPING_PAUSE_MS = 200;
 
-/** Bounds the search for prefixes to suggest. Each read skips the rest of the last prefix that it found. */
-const SUGGESTIONS_MAX_COUNT = 16;
-const SUGGESTION_READ_MAX_KEYS = 100;
+/** Links to other prefixes that the person may read. */
+const ROOTS_MAX_COUNT = 16;
 
-export function keysPage({ signal, parameters }) {
+export function keysPage({ signal, parameters, onCluster }) {
   let [prefix, key] = ["prefix", "key"].map((name) => unescaped(parameters.get(name) ?? ""));
   let typing, selection, detail;
   // Without an answer, the list tries the prefix and shows what is wrong.
   const permitted = readablePrefixes().catch(() => [""]);
   const [suggestions, side] = [h("div", { class: "row" }), h("div", { class: "side" })];
-  const list = new KeyList(signal, select);
-  const remember = () => history.replaceState(null, "", address("keys", { prefix: escaped(prefix), key: escaped(key) }));
+  const list = new KeyList(signal, { onSelect: select, onOpen: openFolder });
+  onCluster(({ isServing }) => list.setServing(isServing));
+  const folders = checkbox("Folders", { checked: !parameters.has("flat"), onchange: showChosenPrefix });
+  const here = () => address("keys", { prefix: escaped(prefix), key: escaped(key), ...(!folders.control.checked && { flat: 1 }) });
+  const remember = () => history.replaceState(null, "", here());
 
   function showSide() {
     selection?.abort();
@@ -46,18 +48,30 @@ export function keysPage({ signal, parameters }) {
     (key ? side.firstChild : previous)?.focus();
   }
 
+  /** The selected key stays open, with any edit. */
+  function openFolder(folder) {
+    clearTimeout(typing);
+    prefix = folder;
+    search.value = escaped(prefix);
+    history.pushState(null, "", here());
+    showPrefix();
+    list.view.focus({ preventScroll: true });
+  }
+
+  function showChosenPrefix() {
+    remember();
+    showPrefix();
+  }
+
   async function showPrefix() {
-    const searched = prefix;
-    list.open(prefix);
-    // The list shows the error if the prefix cannot be read.
-    const longer = await longerPrefixes(prefix).catch(() => []);
+    list.open({ prefix, isFlat: !folders.control.checked });
     const roots = await permitted;
-    if (searched !== prefix) return;
-    const link = (to, label) => h("a", { class: "chip", href: address("keys", { prefix: escaped(to) }) }, label);
+    const link = (to, label) => button(label, () => openFolder(to), { class: "chip" });
     const parent = prefix.replace(/[^/]*\/?$/, "");
     const up = prefix !== "" && roots.some((root) => parent.startsWith(root)) && link(parent, "↑ Up");
-    const others = roots.filter((root) => !prefix.startsWith(root)).slice(0, SUGGESTIONS_MAX_COUNT);
-    update(suggestions, up, [...longer, ...others].map((to) => link(to, code(escaped(to)))));
+    const others = roots.filter((root) => !prefix.startsWith(root)).slice(0, ROOTS_MAX_COUNT);
+    const sizes = h("a", { class: "chip", href: address("space", { prefix: escaped(prefix) }) }, "Sizes of folders");
+    update(suggestions, up, others.map((to) => link(to, code(escaped(to)))), sizes);
   }
 
   /** Opens the prefix of the address. Without one, it opens all keys, or a prefix that the person may read. */
@@ -75,33 +89,17 @@ export function keysPage({ signal, parameters }) {
     clearTimeout(typing);
     typing = setTimeout(() => {
       prefix = unescaped(text);
-      remember();
-      showPrefix();
+      showChosenPrefix();
     }, TYPING_PAUSE_MS);
   });
   signal.addEventListener("abort", () => clearTimeout(typing));
   showFirstPrefix();
   showSide();
   return [
-    heading("Keys", "Browse by prefix. Changes appear as they happen.", primaryButton("New key", () => create(prefix, select))),
-    h("div", { class: "row" }, search, suggestions),
+    heading("Keys", "Browse by folder or prefix. Changes appear as they happen.", primaryButton("New key", () => create(prefix, select))),
+    h("div", { class: "row" }, search, suggestions, folders),
     h("div", { class: "browser" }, list.view, side),
   ];
-}
-
-/** Finds the prefixes that continue `prefix` up to the next slash. */
-async function longerPrefixes(prefix) {
-  const found = new Set();
-  const folder = ({ key }) => key.slice(0, key.indexOf("/", prefix.length) + 1);
-  let start = prefix;
-  for (let reads = 0; reads < SUGGESTIONS_MAX_COUNT && found.size < SUGGESTIONS_MAX_COUNT; reads++) {
-    const { kvs, more } = await readPrefix(prefix, { start, limit: SUGGESTION_READ_MAX_KEYS, keys_only: true });
-    const folders = kvs.map(folder).filter(Boolean);
-    folders.forEach((name) => found.add(name));
-    if (!more || !folders.length) break;
-    start = prefixEnd(folder(kvs.at(-1))) ?? `${kvs.at(-1).key}\0`;
-  }
-  return [...found].slice(0, SUGGESTIONS_MAX_COUNT);
 }
 
 function create(prefix, onCreated) {

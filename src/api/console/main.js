@@ -1,7 +1,7 @@
 // The frame around the pages: navigation, the node's state, and signing in and out.
 //
 // A page is a function that returns its elements. It gets the `parameters` of the address, a `signal` that aborts
-// when the person leaves, and `onCluster`, which subscribes to the replies of GET /cluster.
+// when the person leaves, and `onCluster`, which subscribes to the replies of GET /cluster, as health.js judges them.
 
 import { get, token } from "./api.js";
 import { auditPage } from "./audit.js";
@@ -9,7 +9,7 @@ import { backupPage } from "./backup.js";
 import { clientsPage } from "./clients.js";
 import { clusterPage } from "./cluster.js";
 import { h, svg, update } from "./dom.js";
-import { sentence, words } from "./format.js";
+import { judged } from "./health.js";
 import { keysPage } from "./keys.js";
 import { leasesPage } from "./leases.js";
 import { locksPage } from "./locks.js";
@@ -18,7 +18,7 @@ import { signInPage } from "./sign-in.js";
 import { ticketsPage } from "./tickets.js";
 import { loadPage, spacePage } from "./usage.js";
 import { usersPage } from "./users.js";
-import { badge, button, notice, problem, prose } from "./widgets.js";
+import { badge, button, problem, troubleNotice } from "./widgets.js";
 
 /** GET /cluster takes a second at most, also if members hang. */
 const CLUSTER_TIMEOUT_MS = 10_000;
@@ -64,20 +64,17 @@ function showPage() {
   const listeners = [showState];
   const onCluster = (listener) => listeners.push(listener);
   main.replaceChildren(...page({ signal, onCluster, parameters: new URLSearchParams(query) }));
-  poll(signal, () => get("/cluster", { signal: AbortSignal.timeout(CLUSTER_TIMEOUT_MS) }).then(
+  poll(signal, () => get("/cluster", { signal: AbortSignal.timeout(CLUSTER_TIMEOUT_MS) }).then(judged).then(
     (cluster) => signal.aborted || listeners.forEach((listener) => listener(cluster)),
     (error) => signal.aborted || showOffline(error),
   ));
 }
 
-function showState({ node_id, state, detail }) {
-  const isServing = state === "serving";
-  // A leader that no majority answers is in this state too.
-  const name = state === "no_leader" ? "no quorum" : words(state);
+function showState({ node_id, troubles }) {
+  const { label = "serving", tone = "good" } = troubles[0] ?? {};
   main.classList.remove("outdated");
-  update(node, badge(`Node ${node_id} · ${name}`, isServing ? "good" : "bad"));
-  const advice = state === "no_leader" && " Writes need a majority of the voters. Keys shown here may be out of date.";
-  update(trouble, !isServing && notice("bad", sentence(name), prose(sentence(detail)), advice));
+  update(node, badge(`Node ${node_id} · ${label}`, tone));
+  update(trouble, troubles.length > 0 && troubleNotice(troubles));
 }
 
 function showOffline(error) {

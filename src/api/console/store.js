@@ -23,6 +23,9 @@ async function read(query) {
 
 export const readKey = (key, revision) => read({ get: { key: btoa(key) }, revision });
 
+/** When a revision was written, in milliseconds since 1970. It is undefined if the cluster has no time for it. */
+export const timeOf = async (revision) => (await get(`/revision-times?from=${revision}&to=${revision}`)).spans[0]?.time_ms;
+
 /** The version of a key before its last deletion. It is undefined if the history has no deletion. */
 export async function readDeleted(key, signal) {
   let deletion, resume;
@@ -35,10 +38,10 @@ export async function readDeleted(key, signal) {
   return deletion && (await readKey(key, deletion.revision - 1)).kvs[0];
 }
 
-/** Reads the keys with a prefix from `start` on. The other options are `limit` and `keys_only`. */
-export function readPrefix(prefix, { start = prefix, ...options }) {
+/** Reads the keys with a prefix from `start` on. The other options are `limit`, `keys_only` and `consistency`. */
+export function readPrefix(prefix, { start = prefix, consistency, ...options }) {
   const end = prefixEnd(prefix);
-  return read({ range: { start: btoa(start), ...(end && { end: btoa(end) }), ...options } });
+  return read({ range: { start: btoa(start), ...(end && { end: btoa(end) }), ...options }, consistency });
 }
 
 /** The prefixes whose keys the person may read, sorted. The empty prefix stands for all keys. */

@@ -5,7 +5,7 @@ import { h, update } from "./dom.js";
 import { VERBATIM, checkbox, labelled, problem } from "./widgets.js";
 
 export function valueEditor() {
-  const area = h("textarea", { rows: 7, ...VERBATIM, onkeydown });
+  const area = h("textarea", { rows: 2, ...VERBATIM, onkeydown, oninput: fit });
   const mode = checkbox("Hexadecimal", { onchange });
   const errors = h("div");
   let isHex = false;
@@ -16,6 +16,14 @@ export function valueEditor() {
     isHex = mode.control.checked = text === null;
     area.value = text ?? toHex(bytes);
     update(errors);
+    area.style.height = "";
+    fit();
+  }
+
+  /** Grows with the text, up to the limit of the style sheet. Shrinking during an edit would scroll the page. */
+  function fit() {
+    const hidden = area.scrollHeight - area.clientHeight;
+    if (hidden > 0) area.style.height = `${area.offsetHeight + hidden}px`;
   }
 
   function onchange() {

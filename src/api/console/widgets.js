@@ -27,8 +27,28 @@ export const prose = (text) => text.split("`").map((part, index) => (index % 2 ?
 export const aspenCommand = (words) =>
   location.origin === DEFAULT_ORIGIN ? `aspen ${words}` : `aspen --addr ${location.origin} ${words}`;
 
-export const problem = ({ status, message, action }) =>
-  notice(status === 403 ? "warn" : "bad", sentence(message), action && prose(sentence(action)));
+/** Messages of the API, hidden until the person asks for them. */
+export const folded = (label, messages) => messages.length > 0 &&
+  h("details", {}, h("summary", {}, label), h("ul", {}, messages.map((text) => h("li", {}, prose(sentence(text))))));
+
+export const withAction = ({ message, action }) => (action ? `${sentence(message)} ${sentence(action)}` : message);
+
+/** Leads with the first trouble and its action, and folds the rest away. */
+export const troubleNotice = ([{ tone, message, action, details = [] }, ...others]) =>
+  notice(tone, prose(sentence(message)), action && prose(sentence(action)),
+    folded("Details", [...new Set([...details, ...others.map(withAction)])]));
+
+export function problem({ status, code, message, action }) {
+  // The notice above every page says what to do.
+  if (code === "no_quorum") {
+    return notice("bad", "The request failed, because there is no quorum.", folded("Details", [withAction({ message, action })]));
+  }
+  return notice(status === 403 ? "warn" : "bad", sentence(message), action && prose(sentence(action)));
+}
+
+/** A row of cards, from pairs of a name and a value. */
+export const figureCards = (pairs) =>
+  pairs.map(([name, value]) => h("div", { class: "card" }, h("dt", {}, name), h("dd", {}, value)));
 
 export const button = (label, onclick, attributes) => h("button", { type: "button", onclick, ...attributes }, label);
 export const primaryButton = (label, onclick) => button(label, onclick, { class: "primary" });

@@ -57,7 +57,7 @@ def client_has_its_own_rights_until_it_is_revoked(person, node, other, _):
     person.sign_in(token)
     person.see("dashboard", ".notice")
     person.visit("Keys")
-    person.see("builds/latest 1042", ".keys")
+    person.see("latest 1042", ".keys")
     person.fill("Prefix", "secrets/")
     person.see("Enter a prefix that you have permission to read")
     person.photograph("denied")

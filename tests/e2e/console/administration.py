@@ -26,6 +26,7 @@ def ticket_is_created_copied_and_revoked(person, node, *_):
 
 def backup_is_downloaded_whole(person, node, *_):
     person.open(node.url, "#backup")
+    person.see("Last backup None", ".figures")
     person.click("Download backup")
     file = DOWNLOADS / person.see_match(r"backup-\S+\.aspen")[0]
     wait_for("the download", lambda: file.stat().st_size, ignoring=FileNotFoundError)

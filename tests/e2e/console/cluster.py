@@ -2,6 +2,7 @@
 
 import re
 
+from selenium.webdriver.common.by import By
 from selenium.webdriver.common.keys import Keys
 
 from host import wait_for
@@ -10,6 +11,8 @@ from host import wait_for
 def members_connections_and_activity_are_shown(person, node, other, _):
     person.open(node.url)
     person.see("Healthy")
+    person.see("serving", "#node .good")
+    person.see_match("^$", "#trouble")
     person.see_match(r"(?i)Last backup\s*(None|.+ ago)\s*Chain restorable up to", ".figures")
     person.see("Node 2 (paris.example.com)")
     person.see_match(r"Node \d leader Lag \d+ Disk .+ Version \d", ".member.leader text")
@@ -37,25 +40,80 @@ def members_connections_and_activity_are_shown(person, node, other, _):
     assert with_slow_clock == [sample(900_000, 40, 2)], with_slow_clock
 
 
-def failures_are_explained(person, node, second, third):
+def worst_trouble_comes_first(person, node, *_):
+    def labels():
+        script = "return import('/console/health.js').then(({judged}) => judged(arguments[0]).troubles.map((it) => it.label))"
+        return person.driver.execute_script(script, cluster)
+
+    person.open(node.url)
+    cluster = node.call("/cluster")
+    reports = [{"state": "serving", "detail": ""} for _ in range(3)]
+    cluster["nodes"] = [{"node_id": index + 1, "reachable": True, "report": it} for index, it in enumerate(reports)]
+    assert labels() == []
+    reports[0]["vitals"] = {"findings": [{"severity": "critical", "message": "it was rolled back"}]}
+    reports[1] |= {"state": "recovering", "disk": {"state": "full"}}
+    cluster["nodes"][2] = {"node_id": 3, "reachable": False}
+    assert labels() == ["critical", "1 member down", "a disk is full", "degraded"]
+    cluster["nodes"][1] = {"node_id": 2, "reachable": False}
+    assert labels() == ["quorum at risk", "critical"]
+    cluster |= {"state": "no_leader", "detail": "it was rolled back; replace it"}
+    assert labels() == ["no leader", "critical"], "a node that is kept out must not blame the others"
+
+
+def every_page_shows_a_lost_member(person, node, _, third):
     third.kill()
     person.open(node.url)
     person.see_match(r"rome\.example\.com Node 3 unreachable", ".member.down text")
     script = "return [...document.querySelectorAll('.member.down :is(.id, .role)')].map((text) => text.getBBox())"
     node_id, role = person.driver.execute_script(script + ".map(({x, width}) => [x, x + width])")
     assert role[0] - node_id[1] >= 8, "the ID and the role run together"
-    person.see("1 member needs attention")
+    person.see("Needs attention")
+    person.see("to 3 no connection", "table")
+    person.see("The plots do not include node 3")
+    _unfold(person, ".doctor")
     person.see_match(r"The cluster does not survive the loss of node 1 \(.+\) or node 2", ".doctor")
     person.see_match(r"Voter 3 \(.+\) does not answer node 1", ".doctor")
-    person.see("The plots do not include node 3")
+    lead = "Node 3 (rome.example.com) is unreachable. Start it, or check the network. One more failure can stop the cluster."
+    _see_on_every_page(person, node, "1 member down", lead)
+
+
+def every_page_shows_a_lost_quorum(person, node, second, _):
+    person.open(node.url, "#keys?prefix=features/")
+    person.see("Live")
     second.kill()
-    person.see("Writes need a majority of the voters")
-    person.see("1 of 3")
-    person.see_match(r"(?i)Leader\s*None", ".figures")
-    person.photograph("no-quorum")
+    person.see("May be out of date")
+    lost = "nodes 2 (paris.example.com) and 3 (rome.example.com)"
+    lead = f"No quorum: {lost} are unreachable. Start them, or check the network. Until then, writes fail."
+    _see_on_every_page(person, node, "no quorum", lead)
+    person.visit("Cluster")
+    person.see("Leader None Voters reachable 1 of 3", ".figures")
+    assert not person.text(".member.leader, .good"), "something is still green"
+    _unfold(person, "#trouble")
+    first = person.see_match(r"Node 2 has been unreachable for \d+ (s|min)", "#trouble")[0]
+    person.see_no(first, "#trouble")
+    person.see("aspen-node recover", "#trouble")
+    assert not re.search(r"\d{5} ms", person.text("#trouble"))
     person.open(node.url, "#keys?prefix=features/")
     person.see("May be out of date")
-    person.see("features/dark-mode on", ".keys")
+    person.see("dark-mode on", ".keys")
     node.kill()
     person.see("The node is not responding")
     person.see("Not live")
+
+
+def _unfold(person, within):
+    wait_for(f"details in {within}", lambda: person.driver.find_elements(By.CSS_SELECTOR, f"{within} summary"))[0].click()
+
+
+def _see_on_every_page(person, node, label, lead):
+    """Loads each page by itself, so that no notice is left from the one before."""
+    pages = person.driver.execute_script("return [...document.querySelectorAll('nav a')].map((link) => link.dataset.name)")
+    assert "keys" in pages
+    for page in pages:
+        person.driver.get("about:blank")
+        person.open(node.url, f"#{page}")
+        person.see_match(f"^{re.escape(lead)} Details$", "#trouble")
+        person.see(label, "#node :is(.warn, .bad)")
+        if page in ["cluster", "keys", "leases"]:
+            person.see_no("Loading…")
+            person.photograph(f"{page}-{label.replace(' ', '-')}")

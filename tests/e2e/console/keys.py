@@ -1,5 +1,6 @@
 """The page of keys."""
 
+import json
 from concurrent.futures import ThreadPoolExecutor
 
 from selenium.webdriver.common.keys import Keys
@@ -18,7 +19,7 @@ EXAMPLES = {
 
 
 def keys_change_live_and_have_a_history(person, node, other, _):
-    person.open(node.url, "#keys")
+    person.open(node.url, "#keys?flat=1")
     person.see("There are no keys here")
     person.see(f"aspen --addr {node.url} put greeting hello")
     for key, value in EXAMPLES.items():
@@ -39,7 +40,7 @@ def keys_change_live_and_have_a_history(person, node, other, _):
     other.put("config/log-level", "debug")
     person.see_match("v3 debug .* v2 warn .* v1 info", ".history")
     person.see_no("config", ".fresh")
-    person.photograph("keys")
+    person.photograph("flat")
     person.click("Load version 1")
     person.click("Save")
     person.see("v4 info", ".history")
@@ -61,9 +62,51 @@ def keys_change_live_and_have_a_history(person, node, other, _):
     assert node.get("config/log-level") is None
 
 
+def keys_have_folders_sizes_and_times(person, node, *_):
+    settings = {"listen": "0.0.0.0:8080", "workers": 8, "upstreams": ["berlin", "paris", "rome"]}
+    node.put("config/gateway.json", "{}")
+    node.put("config/gateway.json", json.dumps(settings, indent=2))
+    node.put("config/region", "eu-central")
+    person.open(node.url, "#keys")
+    person.see_match("^config/ features/ services/$", ".keys")
+    person.click("config/")
+    person.see_match("^database/ gateway.json .* region eu-central 10 B$", ".keys")
+    person.click("config/gateway.json")
+    person.see_match(r"v2 .* \d+:\d\d:\d\d.* v1 \{\} .* \d+:\d\d:\d\d.* 2 B", ".history")
+    person.photograph("keys")
+    editor = person.field("Value")
+    for typed in ["", "\n\nmine"]:
+        editor.send_keys(typed)
+        assert editor.get_property("scrollHeight") <= editor.get_property("clientHeight") + 1, "the editor hides lines"
+    person.click("config/database/")
+    person.see("pool-size 32", ".keys")
+    assert editor.get_property("value").endswith("mine")
+    person.driver.back()
+    person.see("1 folder, 2 keys")
+    person.click("Folders")
+    person.see("database/pool-size 32", ".keys")
+
+
+def folders_are_paged_and_go_with_their_last_key(person, node, *_):
+    pairs = [{"key": f"tree/{number:02}/{name}", "value": ""} for number in range(52) for name in "ab"]
+    node.call("/write", {"set_multi": {"pairs": pairs}})
+    person.open(node.url, "#keys?prefix=tree/")
+    person.see("50 folders")
+    person.click("Next")
+    person.see_match("^50/ 51/$", ".keys")
+    node.put("tree/52/a", "")
+    for prefix in ["tree/50/a", "tree/51/"]:
+        node.call("/write", {"delete_prefix": {"prefix": prefix}})
+    person.see_match("^50/ 52/$", ".keys")
+    person.click("↑ Up")
+    person.see("tree/", ".keys")
+    node.call("/write", {"delete_prefix": {"prefix": "tree/"}})
+    person.see_no("tree/", ".keys")
+
+
 def conflicting_edit_overwrites_nothing(person, node, other, _):
     node.put("motd", "first")
-    person.open(node.url, "#keys?key=motd")
+    person.open(node.url, "#keys?flat=1&key=motd")
     person.see_value("first")
     person.fill("Value", "mine")
     for label in ["features/dark-mode", "Load version 1", "Close"]:
@@ -195,7 +238,7 @@ def history_ends_at_the_compaction(person, node, *_):
     person.open(node.url, "#keys?prefix=counter&key=counter")
     person.see("v6 #6", ".history")
     person.click("Show older versions")
-    person.see_match(r"v3 #3 rev\. \d+ Restore Load Older versions were compacted", ".history")
+    person.see_match(r"v3 #3 [^#]*rev\. \d+ Restore Load Older versions were compacted", ".history")
 
 
 def hundred_thousand_keys_are_paged(person, node, *_):
@@ -204,13 +247,13 @@ def hundred_thousand_keys_are_paged(person, node, *_):
         node.call("/write", {"set_multi": {"pairs": pairs}})
 
     def see_page(first):
-        wanted = [f"bulk/{number:05}" for number in range(first, first + 50)]
-        wait_for(f"the page from {first} on", lambda: person.text(".keys").split() == wanted)
+        wanted = [f"{number:05}" for number in range(first, first + 50)]
+        wait_for(f"the page from {first} on", lambda: person.text(".keys code").split() == wanted)
 
     with ThreadPoolExecutor(8) as pool:
         list(pool.map(fill, range(0, 100_000, 125)))
     person.open(node.url, "#keys")
-    person.see("services/", ".chip")
+    person.see("services/", ".keys")
     person.click("bulk/")
     see_page(0)
     person.click("Next")

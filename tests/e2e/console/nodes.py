@@ -83,14 +83,15 @@ class Node(stores.Node):
 
 
 def start_cluster(stack):
-    """Starts three voters with a token. The third one is reached through the relay of the first one only."""
+    """Starts three voters with a token. The third one is reached only through relays, which the other two serve."""
     token = Path.home() / "token"
     token.touch(0o600)
     token.write_text(TOKEN)
-    with socket.create_server(("127.0.0.1", 0)) as free:
-        relay = f"127.0.0.1:{free.getsockname()[1]}"
+    with socket.create_server(("127.0.0.1", 0)) as one, socket.create_server(("127.0.0.1", 0)) as other:
+        relays = [f"127.0.0.1:{free.getsockname()[1]}" for free in (one, other)]
     # The long timeouts of this profile keep the leader in place on a busy machine.
-    flags = ["--http-token-file", token, "--iroh-relay", f"http://{relay}", "--network-profile", "wan"]
-    node_flags = [[*flags, "--serve-relay", relay], flags, [*flags, "--iroh-paths", "relay"]]
+    flags = ["--http-token-file", token, "--network-profile", "wan"]
+    node_flags = [[*flags, "--serve-relay", relay] for relay in relays]
+    node_flags.append([*flags, "--iroh-relay", f"http://{relays[0]}", "--iroh-paths", "relay"])
     node_flags = [[*own, "--name", name] for own, name in zip(node_flags, NAMES, strict=True)]
     return stores.start_joined(stack, Path.home(), node_flags, ["--token-file", token], Node)

@@ -83,7 +83,7 @@ class Person:
         wait_for(f"'{text}' to leave {within}", lambda: text not in self.text(within))
 
     def click(self, label):
-        has_label = f'normalize-space()="{label}" or @aria-label="{label}" or code[1]="{label}"'
+        has_label = f'normalize-space()="{label}" or @aria-label="{label}" or @title="{label}" or code[1]="{label}"'
         path = f"{FRONT}//*[self::a or self::button or self::label][not(@disabled)][{has_label}]"
         wait_for(f"'{label}' to click", lambda: self.driver.find_element(By.XPATH, path).click() or True, ignoring=NOT_YET)
 

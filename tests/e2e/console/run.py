@@ -20,6 +20,8 @@ SCENARIOS = [
     (access.token_is_asked_for_once, "status of 401"),
     (access.policy_blocks_html_and_other_hosts, "TrustedHTML|Content Security Policy"),
     (keys.keys_change_live_and_have_a_history, None),
+    (keys.keys_have_folders_sizes_and_times, None),
+    (keys.folders_are_paged_and_go_with_their_last_key, None),
     (keys.conflicting_edit_overwrites_nothing, None),
     (keys.binary_and_hostile_keys_stay_data, None),
     (keys.keyboard_is_enough, None),
@@ -37,7 +39,9 @@ SCENARIOS = [
     (administration.audit_log_is_filtered, None),
     (cluster.members_connections_and_activity_are_shown, "/activity .* status of 504"),
     (keys.hundred_thousand_keys_are_paged, None),
-    (cluster.failures_are_explained, "status of 50[234]|net::ERR_"),
+    (cluster.worst_trouble_comes_first, None),
+    (cluster.every_page_shows_a_lost_member, "status of 50[234]"),
+    (cluster.every_page_shows_a_lost_quorum, "status of 50[234]|net::ERR_"),
 ]
 
 
