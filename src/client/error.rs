@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use super::Address;
 use crate::codes::NO_QUORUM;
-use crate::unix_socket::is_denial;
+use crate::unix_socket::{denial, is_denial};
 
 /// Failures whose sentence says that the outcome is not known.
 const SAY_SO: [&str; 2] = ["outcome_unknown", "timeout"];
@@ -57,7 +57,7 @@ pub enum ClientError {
         outcome_unknown: Option<Effect>,
     },
     /// No node answered in time.
-    #[error("no answer within {waited_ms} ms from {}: {reason}{}", list(.tried), unknown(*.outcome_unknown))]
+    #[error("{}{}", unreached(.tried, *.waited_ms, .reason), unknown(*.outcome_unknown))]
     Unreachable {
         /// Where it was tried.
         tried: Vec<Address>,
@@ -180,7 +180,7 @@ impl ClientError {
             }
             Some(Effect::Write) => return "read the keys to see whether the write took effect",
             Some(Effect::Change) => {
-                return "check the quorum with `aspen status`. That command, `aspen member list` or `aspen ticket list` then shows whether the change took effect";
+                return "check the quorum with `aspen status`. That command, `aspen member list`, `aspen ticket list`, `aspen user get` or `aspen role get` then shows whether the change took effect";
             }
             Some(Effect::Staging) => {
                 return "the cluster's keys are unchanged; try again, unless another restore has started in the meantime";
@@ -274,6 +274,13 @@ fn unknown(outcome_unknown: Option<Effect>) -> &'static str {
 /// Says that the outcome is unknown, unless the node has said so.
 fn unsaid(error: &ErrorBody, outcome_unknown: Option<Effect>) -> &'static str {
     if SAY_SO.contains(&error.code.as_str()) { "" } else { unknown(outcome_unknown) }
+}
+
+fn unreached(tried: &[Address], waited_ms: u64, reason: &str) -> String {
+    match denial(reason) {
+        Some(denial) => format!("cannot connect to {}: {denial}", list(tried)),
+        None => format!("no answer within {waited_ms} ms from {}: {reason}", list(tried)),
+    }
 }
 
 fn list(tried: &[Address]) -> String {

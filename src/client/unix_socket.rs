@@ -33,7 +33,12 @@ pub(super) async fn connect(path: &str) -> io::Result<UnixStream> {
 
 /// Whether the reason of a failed connection is a denial, which no further attempt changes.
 pub(super) fn is_denial(reason: &str) -> bool {
-    reason.contains(DENIED)
+    denial(reason).is_some()
+}
+
+/// The denial in a reason, without the HTTP library's words before it.
+pub(super) fn denial(reason: &str) -> Option<&str> {
+    reason.find(DENIED).map(|start| &reason[start..])
 }
 
 async fn who_may(path: &str) -> String {

@@ -70,6 +70,7 @@ fn a_user_outside_the_group_of_the_socket_learns_that_group_without_a_wait() {
         assert!(began.elapsed() < PATIENCE, "it does not wait for its timeout");
         let error = String::from_utf8(output.stderr).unwrap();
         assert!(error.contains(reason) && error.contains("add this user to the socket's group"), "{error}");
+        assert!(error.contains("aspen: cannot connect to unix://"), "{error}");
         assert_eq!(output.status.code(), Some(3));
     }
 }
