@@ -98,27 +98,74 @@ impl KvClient {
         value: impl Into<Bytes>,
         ttl_s: u64,
     ) -> Result<Held, ClientError> {
-        let (name, value) = (name.into(), value.into());
+        let name = name.into();
+        let mut held = self.enqueue(&name, value.into(), ttl_s).await?;
+        self.renew_until_turn(&name, &mut held).await?;
+        Ok(held)
+    }
+
+    /// Like [`KvClient::hold`], but if another client holds the name after `wait`, it leaves the queue and returns that
+    /// client's key. A free name is taken even if `wait` is zero.
+    ///
+    /// # Errors
+    /// Those of [`KvClient::hold`].
+    pub async fn hold_within(
+        &self,
+        name: impl Into<Bytes>,
+        value: impl Into<Bytes>,
+        ttl_s: u64,
+        wait: Duration,
+    ) -> Result<Result<Held, KeyValue>, ClientError> {
+        let (name, timer) = (name.into(), tokio::time::sleep(wait));
+        let mut held = self.enqueue(&name, value.into(), ttl_s).await?;
+        let own = held.key.clone();
+        let other_holder = async {
+            timer.await;
+            self.holder(&name).await.map(|holder| holder.filter(|holder| holder.key != own)).transpose()
+        };
+        let holder = tokio::select! {
+            turn = Box::pin(self.renew_until_turn(&name, &mut held)) => return turn.map(|()| Ok(held)),
+            Some(holder) = Box::pin(other_holder) => holder?,
+        };
+        // If this fails, the place in the queue expires with its lease.
+        held.release().await.ok();
+        Ok(Err(holder))
+    }
+
+    /// The key of the client that holds a name, if any does.
+    ///
+    /// # Errors
+    /// See [`ClientError`].
+    pub async fn holder(&self, name: &[u8]) -> Result<Option<KeyValue>, ClientError> {
+        Ok(self.find_in_queue(name, |created| Some(-created)).await?.0)
+    }
+
+    /// Takes a place in the queue of a name. The caller must await its turn.
+    async fn enqueue(&self, name: &[u8], value: Bytes, ttl_s: u64) -> Result<Held, ClientError> {
         let asked_at = Instant::now();
         let lease = self.grant_lease(ttl_s, None).await?;
         let ends_at = asked_at + Duration::from_secs(lease.ttl_s);
-        let key = Bytes::from([&*name, format!("/{:x}", lease.lease).as_bytes()].concat());
+        let key = Bytes::from([name, format!("/{:x}", lease.lease).as_bytes()].concat());
         let put = PutRequest { lease: lease.lease.cast_signed(), ..PutRequest::new(key.clone(), value) };
         let entered = self.txn(TxnRequest { success: vec![put.into()], ..TxnRequest::default() }).await?;
         let created = Revision::from(entered.revision);
-        let mut held = Held { client: self.clone(), lease, key: key.clone(), created, ends_at };
+        Ok(Held { client: self.clone(), lease, key, created, ends_at })
+    }
+
+    async fn renew_until_turn(&self, name: &[u8], held: &mut Held) -> Result<(), ClientError> {
+        let (key, created) = (held.key.clone(), held.created);
         tokio::select! {
             // A lease that may have ended counts more than a turn that has come.
             biased;
             lost = held.renew(Duration::ZERO) => Err(lost),
-            turn = self.await_turn(&name, key, created) => turn.map(|()| held),
+            turn = self.await_turn(name, key, created) => turn,
         }
     }
 
     /// Waits until no key of a queue is older than the client's own one.
     async fn await_turn(&self, name: &[u8], own: Bytes, created: Revision) -> Result<(), ClientError> {
-        let queue = KeyRange::prefix([name, b"/"].concat());
-        while let (Some(before), seen) = self.last_before(&queue, created).await? {
+        let newest_before = |other: i64| (other < i64::from(created)).then_some(other);
+        while let (Some(before), seen) = self.find_in_queue(name, newest_before).await? {
             self.await_deletion(before.key, seen).await?;
         }
         // No older key can come back, so the turn has come if the client's own key is still there.
@@ -139,22 +186,23 @@ impl KvClient {
         }
     }
 
-    /// The last key that was created before a revision.
-    async fn last_before(
+    /// The key of a queue whose revision of creation has the highest rank, and the revision at which the search began.
+    async fn find_in_queue(
         &self,
-        queue: &KeyRange,
-        created: Revision,
+        name: &[u8],
+        rank: impl Fn(i64) -> Option<i64>,
     ) -> Result<(Option<KeyValue>, Revision), ClientError> {
-        let (mut range, mut last, mut seen) = (queue.clone(), None::<KeyValue>, None);
+        let mut range = KeyRange::prefix([name, b"/"].concat());
+        let (mut best, mut seen) = (None::<KeyValue>, None);
         loop {
             let page = self.range(range.clone()).await?;
             seen = seen.or(Some(page.revision));
             let next = page.range.kvs.last().map(|kv| next_key(&kv.key));
-            let before = page.range.kvs.into_iter().filter(|kv| kv.create_revision < i64::from(created));
-            last = last.into_iter().chain(before).max_by_key(|kv| kv.create_revision);
+            let ranked = page.range.kvs.into_iter().filter(|kv| rank(kv.create_revision).is_some());
+            best = best.into_iter().chain(ranked).max_by_key(|kv| rank(kv.create_revision));
             match next {
                 Some(next) if page.range.more => range.key = next,
-                _ => return Ok((last, seen.unwrap_or_default())),
+                _ => return Ok((best, seen.unwrap_or_default())),
             }
         }
     }

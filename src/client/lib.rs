@@ -23,10 +23,12 @@ pub mod cluster_header;
 mod cluster_pin;
 mod codes;
 mod error;
+mod gateway;
 mod history;
 pub mod home;
 mod known_clusters;
 mod lease;
+mod login;
 mod nodes;
 #[doc(hidden)]
 pub mod printable;
@@ -40,6 +42,7 @@ pub mod tls;
 pub mod token;
 mod unix_socket;
 mod usage;
+mod users;
 mod watch;
 
 use std::panic::{RefUnwindSafe, UnwindSafe};
@@ -58,6 +61,7 @@ pub use any_connector::{AnyConnector, AnyStream};
 pub use backup::{BackupBody, BackupFormat};
 pub use error::{BuildError, ClientError, Effect};
 pub use lease::Held;
+pub use login::Login;
 pub use watch::{Changes, Watch};
 
 use self::address::Targets;
@@ -117,6 +121,7 @@ pub struct KvClientBuilder {
     cluster_id: Option<ClusterId>,
     known_clusters: Option<KnownClusters>,
     token: Option<HttpToken>,
+    login: Option<Login>,
     tls: TlsFiles,
     connector: Option<Connector>,
     timeout: Option<Duration>,
@@ -175,6 +180,12 @@ impl KvClientBuilder {
         self
     }
 
+    /// Logs in as a user before the first request, and again whenever the login has expired.
+    pub fn login(mut self, login: Login) -> Self {
+        self.login = Some(login);
+        self
+    }
+
     /// Sets the files for addresses that begin with `https://`.
     pub fn tls(mut self, files: TlsFiles) -> Self {
         self.tls = files;
@@ -219,7 +230,7 @@ impl KvClientBuilder {
         let inner = Inner {
             timeout: timeout(TIMEOUT_MS),
             slow_timeout: timeout(SLOW_TIMEOUT_MS),
-            http: Http::new(targets, self.token, cluster, patience, connector),
+            http: Http::new(targets, self.token, self.login, cluster, patience, connector),
             lanes: Lanes::new(),
             seen: AtomicU64::new(0),
         };

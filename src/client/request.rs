@@ -8,6 +8,8 @@
 //! each address once, and each leader that was named in it; between rounds it pauses, longer each time. One reply
 //! has at most `REPLY_MAX_BYTES`.
 
+mod bearer;
+
 use std::borrow::Cow;
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -31,6 +33,8 @@ use crate::cluster_header::ClusterHeader;
 use crate::cluster_pin::HeldCluster;
 use crate::codes::REMOVED;
 use crate::error::Stray;
+use crate::gateway::Subject;
+use crate::login::Login;
 use crate::retry::{Again, Attempt, Hope, Verdict, judge};
 use crate::session_pool::LANES_MAX_COUNT;
 use crate::tls::{CONNECT_TIMEOUT_MS, Connector, refuses_certificate};
@@ -92,6 +96,10 @@ pub(super) struct Call {
     pub(super) error_trailer: Option<&'static str>,
     /// A status besides success whose body is the answer.
     pub(super) also_answer: Option<StatusCode>,
+    /// Set for a route of etcd's gateway, whose errors are then translated.
+    pub(super) gateway: Option<Subject>,
+    /// The token of a login, which replaces the client's own.
+    pub(super) user_token: Option<HttpToken>,
     pub(super) attempt_timeout: Duration,
     pub(super) deadline: Deadline,
 }
@@ -117,6 +125,8 @@ impl Call {
             of_any_cluster,
             error_trailer: None,
             also_answer,
+            gateway: None,
+            user_token: None,
             attempt_timeout,
             deadline,
         }
@@ -258,6 +268,7 @@ impl Progress {
 pub(super) struct Http {
     client: legacy::Client<AnyConnector, Full<Bytes>>,
     token: Option<HttpToken>,
+    login: Option<Login>,
     targets: Targets,
     cluster: HeldCluster,
     patience: Patience,
@@ -274,6 +285,7 @@ impl Http {
     pub(super) fn new(
         targets: Targets,
         token: Option<HttpToken>,
+        login: Option<Login>,
         cluster: HeldCluster,
         patience: Patience,
         connector: Connector,
@@ -283,7 +295,7 @@ impl Http {
             .pool_idle_timeout(Duration::from_millis(IDLE_TIMEOUT_MS))
             .pool_max_idle_per_host(LANES_MAX_COUNT)
             .build(AnyConnector(connector));
-        Self { client, token, targets, cluster, patience }
+        Self { client, token, login, targets, cluster, patience }
     }
 
     /// Where members may be asked.
@@ -296,8 +308,7 @@ impl Http {
         self.cluster.id()
     }
 
-    /// Sends the request until it is answered, refused, or out of time.
-    pub(super) async fn call<R: DeserializeOwned>(&self, call: &Call) -> Result<R, ClientError> {
+    async fn send<R: DeserializeOwned>(&self, call: &Call) -> Result<R, ClientError> {
         let mut progress = Progress::default();
         let mut pauses = pauses();
         loop {
@@ -312,8 +323,7 @@ impl Http {
         }
     }
 
-    /// Sends the request until a node begins to answer it, with a body that may be of any length.
-    pub(super) async fn open(&self, call: &Call) -> Result<(Address, Incoming), ClientError> {
+    async fn send_for_stream(&self, call: &Call) -> Result<(Address, Incoming), ClientError> {
         let mut progress = Progress::default();
         let mut pauses = pauses();
         loop {
@@ -365,7 +375,10 @@ impl Http {
             }
             asked.push(address.clone());
             progress.saw(&address);
-            let attempt = self.attempt(call, &address).await;
+            let mut attempt = self.attempt(call, &address).await;
+            if let Some(subject) = &call.gateway {
+                subject.translate(&mut attempt);
+            }
             progress.was_heard |= attempt.was_heard();
             let again = match judge(call.also_answer, &address, attempt) {
                 Verdict::Done(reply) => {
@@ -449,7 +462,7 @@ impl Http {
         if let Some(name) = call.error_trailer {
             request = request.header(header::TE, "trailers").header(name, "trailer");
         }
-        if let Some(token) = &self.token {
+        if let Some(token) = call.user_token.as_ref().or(self.token.as_ref()) {
             request = request.header(header::AUTHORIZATION, token.header());
         }
         if let Some(cluster_id) = self.cluster.header().filter(|_| !call.of_any_cluster) {

@@ -124,7 +124,11 @@ impl Watch {
                     let address = self.body.take().map(|(address, _)| address);
                     let address = address.expect("the error came from somewhere");
                     let error = Box::new(form.error);
-                    return Err(ClientError::Refused { error, address, outcome_unknown: None });
+                    let error = ClientError::Refused { error, address, outcome_unknown: None };
+                    if !self.client.inner.http.logs_in_after(&error) {
+                        return Err(error);
+                    }
+                    self.ready.clear();
                 }
                 Some(Told::Invalid) => {
                     self.ready.clear();

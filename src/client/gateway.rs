@@ -1,0 +1,78 @@
+//! Translates the errors of etcd's JSON gateway, through which users and roles are managed, into Aspen's own.
+//!
+//! Their texts are stable, because etcd's clients compare them too.
+
+use aspen_model::AuthNoun::{Role, User};
+use aspen_model::json::{ErrorBody, ErrorForm};
+use aspen_model::{AuthError, KvError};
+use hyper::StatusCode;
+use serde::Deserialize;
+
+use crate::codes::NO_QUORUM;
+use crate::retry::Attempt;
+
+const CHECK_STATUS: &str = "check the cluster with `aspen status`, and try again";
+
+/// The user and the role that a request is about. etcd's texts leave them out.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Subject {
+    pub(super) user: String,
+    pub(super) role: String,
+}
+
+#[derive(Deserialize)]
+struct GatewayError {
+    error: String,
+}
+
+impl Subject {
+    /// Rewrites an error of the gateway, and leaves any other outcome as it is.
+    pub(super) fn translate(&self, attempt: &mut Attempt) {
+        let Attempt::Answered { status, body } = attempt else { return };
+        let Ok(GatewayError { error }) = serde_json::from_slice(body) else { return };
+        let text = error.trim_start_matches("etcdserver: ");
+        let error = match self.auth_error(text) {
+            Some(error) => ErrorBody::from(&KvError::Auth(error)),
+            None => other_error(*status, text),
+        };
+        *body = serde_json::to_vec(&ErrorForm { error }).expect("an error is JSON").into();
+    }
+
+    fn auth_error(&self, text: &str) -> Option<AuthError> {
+        let Self { user, role } = self.clone();
+        Some(match text {
+            "authentication is not enabled" => AuthError::NotEnabled,
+            "user name is empty" => AuthError::NoUser,
+            "invalid auth token" => AuthError::BadToken,
+            "authentication failed, invalid user ID or password" => AuthError::BadPassword,
+            "permission denied" => AuthError::Denied,
+            "revision of auth store is old" => AuthError::Outdated,
+            "user name already exists" => AuthError::Exists { what: User, name: user },
+            "role name already exists" => AuthError::Exists { what: Role, name: role },
+            "user name not found" => AuthError::NotFound { what: User, name: user },
+            "role name not found" => AuthError::NotFound { what: Role, name: role },
+            "role is not granted to the user" => AuthError::RoleNotGranted { user, role },
+            "permission is not granted to the role" => AuthError::PermissionNotGranted { role },
+            "root user does not exist" => AuthError::NoRootUser,
+            "root user does not have root role" => AuthError::NoRootRole,
+            "invalid auth management" => AuthError::RootNeeded,
+            _ => return None,
+        })
+    }
+}
+
+fn other_error(status: StatusCode, text: &str) -> ErrorBody {
+    let (code, action) = match (status.as_u16(), text) {
+        (_, "no leader") => return ErrorBody::new(NO_QUORUM, "the node reaches no leader", CHECK_STATUS),
+        (_, "mvcc: database space exceeded") => ("disk_full", CHECK_STATUS),
+        (_, "server stopped") => ("stopping", CHECK_STATUS),
+        (401, _) => ("unauthorized", "send a token that the node accepts"),
+        (403, _) => ("permission_denied", "repeat the request as an administrator"),
+        (429, _) => ("overloaded", CHECK_STATUS),
+        (501, _) => ("unsupported_by_backend", "use the node's token, because this backend has no users"),
+        (503 | 504, _) => ("timeout", CHECK_STATUS),
+        (500.., _) => ("internal", CHECK_STATUS),
+        _ => ("bad_request", "correct that, and try again"),
+    };
+    ErrorBody::new(code, text, action)
+}

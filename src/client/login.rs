@@ -1,0 +1,74 @@
+//! A user's name and password, and the token of the last login.
+
+use std::fmt;
+use std::sync::{Arc, Mutex, MutexGuard};
+
+use bytes::Bytes;
+use serde::de::Error as _;
+use serde::{Deserialize, Deserializer};
+use tokio::sync::OnceCell;
+
+use crate::error::ClientError;
+use crate::token::HttpToken;
+
+/// The result of one login, which concurrent requests share. It has no token while authentication is disabled.
+pub(super) type Session = Arc<OnceCell<Option<HttpToken>>>;
+
+/// A user's name and password. Clones share their token, and `Debug` shows only the name.
+#[derive(Clone)]
+pub struct Login {
+    name: String,
+    password: String,
+    session: Arc<Mutex<Session>>,
+}
+
+impl Login {
+    /// Sends nothing yet.
+    pub fn new(name: impl Into<String>, password: impl Into<String>) -> Self {
+        Self { name: name.into(), password: password.into(), session: Arc::default() }
+    }
+
+    pub(super) fn request(&self) -> Bytes {
+        serde_json::json!({ "name": self.name, "password": self.password }).to_string().into()
+    }
+
+    pub(super) fn session(&self) -> Session {
+        self.lock().clone()
+    }
+
+    /// Replaces a session whose token was refused, unless another request has already done so.
+    pub(super) fn session_after(&self, refused: &Session) -> Session {
+        let mut current = self.lock();
+        if Arc::ptr_eq(&current, refused) {
+            *current = Session::default();
+        }
+        current.clone()
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Session> {
+        self.session.lock().expect("nothing panics under this lock")
+    }
+}
+
+impl fmt::Debug for Login {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Login").field("name", &self.name).finish_non_exhaustive()
+    }
+}
+
+/// The reply of `/v3/auth/authenticate`.
+#[derive(Deserialize)]
+pub(super) struct Issued {
+    #[serde(deserialize_with = "token")]
+    pub(super) token: HttpToken,
+}
+
+fn token<'de, D: Deserializer<'de>>(deserializer: D) -> Result<HttpToken, D::Error> {
+    HttpToken::new(&String::deserialize(deserializer)?).map_err(D::Error::custom)
+}
+
+/// Whether an expired token can be the cause. A node without a token of its own then judges the sender by its uid.
+pub(super) fn may_have_expired(error: &ClientError) -> bool {
+    matches!(error.code(), "unauthenticated" | "unauthorized" | "not_operator")
+        || matches!(error, ClientError::NotUnderstood { status: 401, .. })
+}

@@ -1,0 +1,81 @@
+//! Gives each request its token. With a [`Login`], the client logs in first, and once more if the token is refused.
+
+use hyper::Method;
+use hyper::body::Incoming;
+use serde::de::DeserializeOwned;
+
+use super::{Call, Deadline, Http, Repeat};
+use crate::gateway::Subject;
+use crate::login::{Issued, Login, Session, may_have_expired};
+use crate::token::HttpToken;
+use crate::{Address, ClientError};
+
+impl Http {
+    /// Sends the request until it is answered, refused, or out of time.
+    pub(crate) async fn call<R: DeserializeOwned>(&self, call: &Call) -> Result<R, ClientError> {
+        let Some(login) = &self.login else { return self.send(call).await };
+        Box::pin(self.as_user(login, call, |call| async move { self.send(&call).await })).await
+    }
+
+    /// Sends the request until a node begins to answer it, with a body that may be of any length.
+    pub(crate) async fn open(&self, call: &Call) -> Result<(Address, Incoming), ClientError> {
+        let Some(login) = &self.login else { return self.send_for_stream(call).await };
+        Box::pin(self.as_user(login, call, |call| async move { self.send_for_stream(&call).await })).await
+    }
+
+    /// Whether a new login may resolve an error.
+    pub(crate) fn logs_in_after(&self, error: &ClientError) -> bool {
+        self.login.is_some() && may_have_expired(error)
+    }
+
+    /// The token that requests bear.
+    pub(crate) async fn token(&self, deadline: Deadline) -> Result<Option<HttpToken>, ClientError> {
+        match &self.login {
+            Some(login) => self.token_of(login, &login.session(), deadline).await,
+            None => Ok(self.token.clone()),
+        }
+    }
+
+    async fn as_user<T, F: Future<Output = Result<T, ClientError>>>(
+        &self,
+        login: &Login,
+        call: &Call,
+        send: impl Fn(Call) -> F,
+    ) -> Result<T, ClientError> {
+        let session = login.session();
+        let user_token = self.token_of(login, &session, call.deadline).await?;
+        let earlier = match send(Call { user_token, ..call.clone() }).await {
+            Err(error) if may_have_expired(&error) => error.outcome_unknown(),
+            result => return result,
+        };
+        let result = match self.token_of(login, &login.session_after(&session), call.deadline).await {
+            Ok(user_token) => send(Call { user_token, ..call.clone() }).await,
+            Err(error) => Err(error),
+        };
+        // An attempt before the refused one may have taken effect. Only a request that is safe to repeat has one.
+        result.map_err(|error| if earlier.is_some() { error.with_outcome(earlier) } else { error })
+    }
+
+    async fn token_of(
+        &self,
+        login: &Login,
+        session: &Session,
+        deadline: Deadline,
+    ) -> Result<Option<HttpToken>, ClientError> {
+        session.get_or_try_init(|| Box::pin(self.authenticate(login, deadline))).await.cloned()
+    }
+
+    async fn authenticate(
+        &self,
+        login: &Login,
+        deadline: Deadline,
+    ) -> Result<Option<HttpToken>, ClientError> {
+        let call =
+            Call::new(Method::POST, "/v3/auth/authenticate", login.request(), Repeat::Freely, deadline);
+        match self.send::<Issued>(&Call { gateway: Some(Subject::default()), ..call }).await {
+            Ok(issued) => Ok(Some(issued.token)),
+            Err(error) if error.code() == "auth_not_enabled" => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+}
