@@ -10,14 +10,16 @@ mod member_ref;
 mod moment;
 mod restore;
 mod usage;
+mod users;
 
+use std::ffi::OsString;
 use std::path::PathBuf;
 use std::time::Duration;
 
 use aspen_client::tls::{Connector, TlsFiles};
-use aspen_client::{Address, BuildError};
+use aspen_client::{Address, BuildError, Login};
 use aspen_model::ClusterId;
-use clap::builder::{PathBufValueParser, TypedValueParser};
+use clap::builder::{NonEmptyStringValueParser, PathBufValueParser, TypedValueParser};
 use clap::{Parser, Subcommand};
 
 pub use self::access::{AddClientArgs, ClientCommand, ConnectArgs};
@@ -34,6 +36,7 @@ pub use self::member_ref::MemberRef;
 pub use self::moment::Moment;
 pub use self::restore::{RestoreArgs, RestoreUsers};
 pub use self::usage::{DuArgs, TopArgs};
+pub use self::users::{Access, AccountArgs, AuthCommand, PermittedKeys, RoleCommand, UserCommand};
 use crate::local_node::{DEFAULT_ADDR, LocalNode};
 
 /// Command-line client for Aspen, a replicated key-value store.
@@ -77,6 +80,18 @@ pub struct Globals {
     #[arg(long, global = true, env = "ASPEN_TOKEN_FILE", value_name = "FILE", value_parser = home_path())]
     pub token_file: Option<PathBuf>,
 
+    /// Log in as this user instead of sending a token [default: without a token file, ASPEN_USER]
+    #[arg(long, global = true, value_name = "NAME", value_parser = NonEmptyStringValueParser::new())]
+    pub user: Option<String>,
+
+    /// File of mode 0600 with the password of --user [default: ASPEN_PASSWORD_FILE, the text of ASPEN_PASSWORD, or a prompt]
+    #[arg(long, global = true, value_name = "FILE", value_parser = home_path())]
+    pub password_file: Option<PathBuf>,
+
+    /// The user with the password, once that has been read.
+    #[arg(skip)]
+    pub(crate) login: Option<Login>,
+
     /// PEM file with the CA certificates for https:// addresses [default: the system's CAs]
     #[arg(long, global = true, env = "ASPEN_CA_CERT", value_name = "FILE", alias = "cacert", value_parser = home_path())]
     pub ca_cert: Option<PathBuf>,
@@ -106,7 +121,7 @@ A TIME is a number of seconds, or has the units ms, s, m, h or d, as in 1h30m.
 
 Exit codes:
   0  success
-  1  the key was not found, a comparison of the transaction failed, or doctor found a single point of failure
+  1  the key was not found, a comparison failed, the lock is held, or doctor found a single point of failure
   2  invalid arguments or input
   3  the cluster is unreachable, has no quorum, or is not bootstrapped yet
   4  the cluster refused the request
@@ -181,8 +196,16 @@ pub enum Command {
     /// Print the value of one key; use range to list several
     Get(GetArgs),
     /// Set the value of a key
-    #[command(after_help = "Examples:\n  aspen put greeting hello\n  aspen put cert - < cert.pem")]
+    #[command(
+        after_help = "Examples:\n  aspen put greeting hello\n  aspen put cert --file cert.pem\n  aspen put owner ann --if-absent --ttl 10m"
+    )]
     Put(PutArgs),
+    /// Change the value of a key in your editor, unless another client changes it meanwhile
+    #[command(after_help = EDIT_HELP)]
+    Edit {
+        /// The key; it is created if it does not exist
+        key: OsString,
+    },
     /// Delete a key, all keys with a prefix, or every key
     Del(DelArgs),
     /// List keys and their values in key order, all at one revision
@@ -214,6 +237,15 @@ pub enum Command {
     /// Add, list and revoke clients, each with its own key or token and its own permissions
     #[command(subcommand)]
     Client(ClientCommand),
+    /// Add, list and delete users, and set their passwords and roles
+    #[command(subcommand, after_help = users::HELP)]
+    User(UserCommand),
+    /// Add, list and delete roles, and set their permissions
+    #[command(subcommand)]
+    Role(RoleCommand),
+    /// Show, enable or disable the authentication of users
+    #[command(subcommand)]
+    Auth(AuthCommand),
     /// Show the audit log: changes to members, tickets, clients, users and roles, backups and restores
     Audit {
         /// Number of most recent records to show; the cluster keeps 10000
@@ -270,7 +302,43 @@ pub enum Command {
     /// Benchmark the nodes at --addr: measure throughput and latency
     #[command(after_help = BENCH_HELP)]
     Bench(BenchArgs),
+    /// Print a script that completes commands and flags in your shell
+    #[command(after_help = COMPLETION_HELP)]
+    Completion {
+        /// The shell
+        shell: clap_complete::Shell,
+    },
 }
+
+impl Command {
+    /// Whether it acts as a user, if one is named. The others must not ask for a password.
+    pub(super) fn logs_in(&self) -> bool {
+        match self {
+            Self::Completion { .. }
+            | Self::Connect(_)
+            | Self::WaitReady { .. }
+            | Self::Ui(_)
+            | Self::Init { .. } => false,
+            Self::Get(GetArgs { state, .. })
+            | Self::Range(RangeArgs { state, .. })
+            | Self::Export(ExportArgs { state, .. }) => state.offline.backup.is_none(),
+            Self::History(args) => args.offline.backup.is_none(),
+            Self::Backup(args) => !args.check && !args.list,
+            Self::Restore(args) => args.output.is_none(),
+            _ => true,
+        }
+    }
+}
+
+const EDIT_HELP: &str = "\
+The editor is the command in VISUAL or EDITOR, or vi. It must wait until you close the file, as code --wait does.
+The key keeps its lease, and a value without a last line end gets none. If your text cannot be stored, the error
+names the file that still has it. The exit code is 1 if the key has changed meanwhile.";
+
+const COMPLETION_HELP: &str = "\
+Examples:
+  aspen completion bash > ~/.local/share/bash-completion/completions/aspen
+  aspen completion fish > ~/.config/fish/completions/aspen.fish";
 
 const DOCTOR_HELP: &str = "\
 The queried node asks every member, and needs no leader. It also shows paths, round trips, clock offsets, fsync
@@ -288,21 +356,27 @@ is a display. The URL contains no secret: the console asks for the token.";
 const WATCH_HELP: &str = "\
 The command runs once for each change, in order, with the environment variables ASPEN_EVENT (put or delete),
 ASPEN_KEY, ASPEN_VALUE and ASPEN_REVISION. A variable is unset if it would contain a zero byte or exceed 127 KiB.
+A command that fails is reported, and is not repeated.
 If a node fails, the watch resumes where it stopped. Without --timeout, it keeps retrying through an outage.
 
 Examples:
   aspen watch --prefix config/
   aspen watch --prefix config/ --from 1200 --json
-  aspen watch certificate -- systemctl reload nginx";
+  aspen watch certificate -- systemctl reload nginx
+  aspen watch --prefix config/ --initial --per-revision -- ./render-config";
 
 const LOCK_HELP: &str = "\
 The lock is released when the command exits, and expires after --ttl if this machine fails. It is the same lock
 that etcd clients take under this name. If its lease cannot be renewed, the command and its descendants get
 SIGTERM before the lease can expire, and SIGKILL when it can. If aspen itself is killed, only the
-command gets SIGTERM. --timeout limits each request, not the wait for the lock.
+command gets SIGTERM. --timeout limits each request, and --wait the wait for the lock.
 
-Example:
-  aspen lock backups -- /usr/local/bin/nightly-backup";
+The command gets ASPEN_LOCK_KEY and ASPEN_LOCK_REVISION. The lock is held while that key has this create_revision,
+which a transaction can compare. Each later holder has a higher revision, so it also serves as a fencing token.
+
+Examples:
+  aspen lock backups -- /usr/local/bin/nightly-backup
+  aspen lock backups --wait 0 --holder berlin -- /usr/local/bin/nightly-backup";
 
 const BACKUP_HELP: &str = "\
 A backup contains keys, leases, roles, clients and users with their password hashes, but no history. It is verified

@@ -1,10 +1,13 @@
 //! How a command ends, and which exit code that is. Scripts rely on the codes: they must stay stable.
 
 pub(crate) mod connect;
+pub(crate) mod edit;
+pub(crate) mod password;
 
 use std::io;
+use std::os::unix::process::ExitStatusExt;
 use std::path::{Path, PathBuf};
-use std::process::ExitCode;
+use std::process::{ExitCode, ExitStatus};
 use std::time::Duration;
 
 use aspen_backup::error::storage::{Cause, StorageError};
@@ -16,6 +19,8 @@ use aspen_model::{ClusterId, KvError, NodeId, key_count};
 use bytesize::ByteSize;
 
 use self::connect::ConnectError;
+use self::edit::EditError;
+use self::password::PasswordError;
 use crate::hints::quoted;
 use crate::local_node::LocalNode;
 
@@ -23,8 +28,8 @@ use crate::local_node::LocalNode;
 const TOKEN_ACTION: &str =
     "pass the file that contains the token with --token-file FILE, or set ASPEN_TOKEN_FILE";
 
-/// The advice while authentication is on. This program does not log in with a password.
-const USER_ACTION: &str = "pass a token with --token-file FILE: the node's token, a client token from `aspen client add NAME --token`, or a user token from POST /v3/auth/authenticate";
+/// The advice while authentication is on.
+const USER_ACTION: &str = "log in with --user NAME and that user's current password, or pass the token of the node or a client with --token-file FILE";
 
 /// How a command ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -59,6 +64,16 @@ impl From<Exit> for ExitCode {
     }
 }
 
+impl From<ExitStatus> for Exit {
+    fn from(status: ExitStatus) -> Self {
+        // Shells report a command that a signal has ended in the same way.
+        match status.code().or_else(|| Some(128 + status.signal()?)) {
+            Some(0) => Self::Done,
+            code => Self::Command(code.and_then(|code| u8::try_from(code).ok()).unwrap_or(u8::MAX)),
+        }
+    }
+}
+
 /// Why a command failed.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum CliError {
@@ -72,6 +87,16 @@ pub(super) enum CliError {
     Connect(#[from] ConnectError),
     #[error(transparent)]
     Backup(aspen_backup::Error),
+    #[error(transparent)]
+    NoPassword(#[from] PasswordError),
+    #[error(transparent)]
+    Edit(#[from] EditError),
+    #[error("{source}; your text is in {}", path.display())]
+    Unsaved { path: PathBuf, source: Box<CliError> },
+    #[error("the key {key} already exists; nothing was changed")]
+    KeyExists { key: String },
+    #[error("the lock '{name}' is held by {holder}; the command was not run")]
+    LockHeld { name: String, holder: String },
     /// A key or value out of bounds.
     #[error(transparent)]
     Limit(#[from] KvError),
@@ -213,6 +238,10 @@ impl CliError {
             | Self::NoSuchPastKey { .. }
             | Self::NothingToRestore { .. }
             | Self::NothingDeleted { .. } => Exit::NotFound,
+            Self::KeyExists { .. } | Self::LockHeld { .. } | Self::Edit(EditError::Conflict { .. }) => {
+                Exit::NotFound
+            }
+            Self::Unsaved { source, .. } => source.exit(),
             Self::TooLargeToRestore { .. } => Exit::Refused,
             Self::PartlyRestored { source, .. } => source.exit(),
             Self::WritesInterrupted => Exit::OutcomeUnknown,
@@ -238,7 +267,10 @@ impl CliError {
             Self::Client(ClientError::Refused { error, outcome_unknown: None, .. }) => {
                 let mut body = ErrorBody::clone(error);
                 match body.code.as_str() {
-                    "unauthorized" => body.action = TOKEN_ACTION.to_owned(),
+                    "unauthorized" => {
+                        body.action =
+                            format!("{TOKEN_ACTION}. If authentication is enabled, --user NAME works too");
+                    }
                     "unauthenticated" => body.action = USER_ACTION.to_owned(),
                     _ => {}
                 }
@@ -262,6 +294,15 @@ impl CliError {
             Self::Build(BuildError::Tls(_)) => ("bad_tls_file", "check --ca-cert, --cert and --cert-key"),
             Self::Connect(error) => error.code_and_action(),
             Self::Backup(error) => return error.body(),
+            Self::NoPassword(error) => ("bad_input", error.action()),
+            Self::Edit(error) => error.code_and_action(),
+            Self::Unsaved { path, source } => {
+                let mut cause = source.body();
+                cause.details.insert("file".to_owned(), path.display().to_string().into());
+                return ErrorBody { message: self.to_string(), ..cause };
+            }
+            Self::KeyExists { .. } => ("key_exists", "to overwrite it, leave out --if-absent"),
+            Self::LockHeld { .. } => ("lock_held", "try again later, or with a longer --wait"),
             Self::Token(_) => ("bad_token", TOKEN_ACTION),
             Self::EmptyPrefix => ("empty_prefix", "to delete every key, run `aspen del --all`"),
             Self::NoSuchKey { .. } => ("no_such_key", "list the existing keys with `aspen range`"),

@@ -85,6 +85,9 @@ impl Reach {
             ("--addr", (!addresses.is_empty()).then(|| OsString::from(addresses.join(",")))),
             ("--cluster-id", globals.cluster_id.map(|id| id.to_string().into())),
             ("--token-file", globals.token_file.clone().map(Into::into)),
+            // What follows a colon is a password.
+            ("--user", globals.user.as_ref().and_then(|user| user.split(':').next()).map(Into::into)),
+            ("--password-file", globals.password_file.clone().map(Into::into)),
             ("--ca-cert", globals.ca_cert.clone().map(Into::into)),
             ("--cert", globals.cert.clone().map(Into::into)),
             ("--cert-key", globals.cert_key.clone().map(Into::into)),

@@ -13,7 +13,7 @@ use aspen_model::{KeyRange, KeyValue, Revision};
 use super::args::HistoryArgs;
 use super::colour::{BAD, GOOD};
 use super::error::{CliError, Exit};
-use super::output::{Encoded, Terminal, cell, readable, time_of};
+use super::output::{Encoded, Leased, Terminal, cell, readable, time_of};
 use crate::stored::Stored;
 use crate::{kv, past};
 
@@ -105,9 +105,8 @@ impl Listing<'_, '_> {
 
     fn print(&mut self, row: &KeyValue, time_ms: Option<u64>) -> Result<(), CliError> {
         if self.json {
-            return self
-                .terminal
-                .json(&Encoded::new(|encoding| PastChangeForm::new(row, time_ms, encoding))?);
+            let form = Encoded::new(|encoding| PastChangeForm::new(row, time_ms, encoding))?;
+            return self.terminal.json(&Leased::new(form, row.lease.cast_unsigned()));
         }
         let time = time_ms.map_or_else(|| "-".to_owned(), time_of);
         let value = (!row.value.is_empty()).then(|| format!("  {}", cell(&row.value)));

@@ -6,15 +6,17 @@ use std::path::Path;
 
 use aspen_backup::rows::{Reading, Rows};
 use aspen_client::{ClientError, Deleted, KvClient};
+use aspen_model::compare::{CompareResult, TargetUnion};
 use aspen_model::json::{Encoding, TxnForm, WriteReplyForm};
 use aspen_model::response_op::Response;
-use aspen_model::{KeyRange, PutRequest, Reply, Revision, TxnRequest, key_count, limits, signed};
+use aspen_model::{Compare, KeyRange, PutRequest, Reply, Revision, TxnRequest, key_count, limits, signed};
 use bytes::Bytes;
 use serde::Serialize;
 
 use super::args::{DelArgs, PutArgs, TxnArgs};
 use super::error::{CliError, Exit};
-use super::output::{Encoded, Terminal, cell, read_up_to, readable};
+use super::lease::explain_id;
+use super::output::{Encoded, Leased, Terminal, cell, read_up_to, readable};
 
 pub(super) async fn put(
     client: &KvClient,
@@ -23,17 +25,43 @@ pub(super) async fn put(
     args: PutArgs,
 ) -> Result<Exit, CliError> {
     let key = bytes(args.key);
-    let value = if args.value == "-" {
-        read_input(Path::new("-"), terminal, limits::REQUEST_CEILING_BYTES)?
-    } else {
-        args.value.into_encoded_bytes()
+    let value = match args.value {
+        Some(value) if value != "-" => value.into_encoded_bytes(),
+        _ => {
+            let path = args.file.as_deref().unwrap_or(Path::new("-"));
+            let value = read_input(path, terminal, limits::REQUEST_CEILING_BYTES)?;
+            if value.is_empty() && !json {
+                terminal.note("warning: the input is empty, and so is the value");
+            }
+            value
+        }
     };
-    let put = PutRequest { lease: args.lease.map_or(0, u64::cast_signed), ..PutRequest::new(key, value) };
-    let reply = client.txn(TxnRequest { success: vec![put.into()], ..TxnRequest::default() }).await?;
+    let granted = match args.ttl {
+        Some(ttl_s) => Some(client.grant_lease(ttl_s, None).await?),
+        None => None,
+    };
+    let lease = granted.as_ref().map(|granted| granted.lease).or(args.lease).unwrap_or(0);
+    let put = PutRequest { lease: lease.cast_signed(), ..PutRequest::new(key.clone(), value) };
+    let absent =
+        args.if_absent.then(|| Compare::new(key.clone(), CompareResult::Equal, TargetUnion::Version(0)));
+    let txn = TxnRequest { compare: Vec::from_iter(absent), success: vec![put.into()], failure: Vec::new() };
+    let result = match client.txn(txn).await {
+        Ok(reply) if reply.succeeded() => Ok(reply),
+        Ok(_) => Err(CliError::KeyExists { key: readable(&key) }),
+        Err(error) => Err(explain_id(error, args.lease.unwrap_or(0)).into()),
+    };
+    // A revocation would delete a key that may have been written, and would wait for a cluster that is down.
+    let is_refused = |error: &CliError| !matches!(error.exit(), Exit::OutcomeUnknown | Exit::Unavailable);
+    if granted.is_some() && result.as_ref().is_err_and(is_refused) {
+        client.revoke_lease(lease).await.ok();
+    }
+    let reply = result?;
     if json {
-        terminal.json(&WriteReplyForm::new(&reply, Encoding::Utf8)?)?;
+        terminal.json(&Leased::new(WriteReplyForm::new(&reply, Encoding::Utf8)?, lease))?;
     } else {
-        terminal.line(&format!("set at revision {}", reply.revision))?;
+        let expiry =
+            granted.map(|granted| format!("; it expires in {} s with lease {lease:x}", granted.ttl_s));
+        terminal.line(&format!("set at revision {}{}", reply.revision, expiry.unwrap_or_default()))?;
     }
     Ok(Exit::Done)
 }

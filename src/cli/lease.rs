@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
-use aspen_client::KvClient;
+use aspen_client::{ClientError, KvClient};
 use data_encoding::BASE64;
 
 use super::args::LeaseCommand;
 use super::error::{CliError, Exit};
 use super::outage::Outage;
-use super::output::{Terminal, readable};
+use super::output::{Leased, Terminal, readable};
 
 pub(super) async fn lease(
     client: &KvClient,
@@ -20,13 +20,17 @@ pub(super) async fn lease(
     match command {
         LeaseCommand::Grant { ttl } => {
             let granted = client.grant_lease(ttl, None).await?;
-            if json { terminal.json(&granted)? } else { terminal.line(&format!("{:x}", granted.lease))? }
+            if json {
+                terminal.json(&Leased::new(&granted, granted.lease))?;
+            } else {
+                terminal.line(&format!("{:x}", granted.lease))?;
+            }
         }
         LeaseCommand::KeepAlive { id } => return keep_alive(client, terminal, json, outage, id).await,
         LeaseCommand::Show { id } => {
-            let lease = client.lease(id).await?;
+            let lease = client.lease(id).await.map_err(|error| explain_id(error, id))?;
             if json {
-                terminal.json(&lease)?;
+                terminal.json(&Leased::new(&lease, id))?;
             } else {
                 terminal.line(&format!("lease {id:x} has {} s of {} s left", lease.left_s, lease.ttl_s))?;
                 for key in &lease.keys {
@@ -43,7 +47,7 @@ pub(super) async fn lease(
             }
         }
         LeaseCommand::Revoke { id } => {
-            let revoked = client.revoke_lease(id).await?;
+            let revoked = client.revoke_lease(id).await.map_err(|error| explain_id(error, id))?;
             if json {
                 terminal.json(&revoked)?;
             } else {
@@ -64,10 +68,10 @@ async fn keep_alive(
     mut outage: Outage,
     id: u64,
 ) -> Result<Exit, CliError> {
-    let mut renewed = client.renew_lease(id).await?;
+    let mut renewed = client.renew_lease(id).await.map_err(|error| explain_id(error, id))?;
     loop {
         if json {
-            terminal.json(&renewed)?;
+            terminal.json(&Leased::new(&renewed, id))?;
         } else {
             terminal.line(&format!("lease {id:x} renewed for {} s", renewed.ttl_s))?;
         }
@@ -81,4 +85,17 @@ async fn keep_alive(
         };
         outage.end();
     }
+}
+
+/// Extends the advice for an unknown lease whose ID has only digits, and so may be a decimal one from JSON.
+pub(super) fn explain_id(mut error: ClientError, id: u64) -> ClientError {
+    if let ClientError::Refused { error, .. } = &mut error
+        && error.code == "lease_not_found"
+        && let Ok(decimal @ 10..) = format!("{id:x}").parse::<u64>()
+    {
+        error.action = format!(
+            "lease IDs are hexadecimal in arguments, and decimal in JSON. If {decimal} is from JSON, pass {decimal:x}; otherwise grant a new lease"
+        );
+    }
+    error
 }

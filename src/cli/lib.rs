@@ -14,6 +14,7 @@ mod colour;
 mod connect;
 mod doctor;
 mod du;
+mod edit;
 mod error;
 mod etcdctl;
 mod hints;
@@ -24,10 +25,12 @@ mod lease;
 mod local_node;
 mod lock;
 mod lost_members;
+mod mistakes;
 mod names;
 mod nodes;
 mod outage;
 mod output;
+mod password;
 mod past;
 mod peers;
 mod read;
@@ -41,6 +44,7 @@ mod top;
 mod ui;
 mod upgrade;
 mod usage;
+mod users;
 mod wait_ready;
 mod watch;
 
@@ -60,7 +64,8 @@ use self::local_node::LocalNode;
 use self::outage::Outage;
 use aspen_bench::http::HttpNodes;
 use aspen_client::token::HttpToken;
-use aspen_client::{KnownClusters, KvClient};
+use aspen_client::{KnownClusters, KvClient, Login};
+use clap::CommandFactory;
 
 /// Runs one command and says how it went.
 pub fn run(
@@ -72,23 +77,24 @@ pub fn run(
     Box::pin(run_command(cli, known, terminal))
 }
 
-async fn run_command(cli: Cli, known: Option<KnownClusters>, mut terminal: Terminal<'_>) -> Exit {
+async fn run_command(mut cli: Cli, known: Option<KnownClusters>, mut terminal: Terminal<'_>) -> Exit {
     let (json, reach) = (cli.globals.json, Reach::of(&cli.globals));
     if json {
         terminal.colours = Colours::default();
     }
-    let client = token_of(&cli.globals).and_then(|token| {
-        // With `--json`, the standard error holds nothing but JSON.
-        if !json && token.as_ref().is_some_and(HttpToken::is_quoted) {
-            terminal.note("the token in the token file is in quotes, which are sent as part of it");
-        }
-        client_with(&cli.globals, token, known.clone())
-    });
-    let result = match client {
+    // With `--json`, the standard error holds one document, so a warning must wait for the outcome.
+    let warning = mistakes::find(&cli.command);
+    if !json && let Some(warning) = warning {
+        terminal.note(&format!("warning: {warning}"));
+    }
+    let result = match client_for(&mut cli, known.clone(), &mut terminal).await {
         Ok(client) => dispatch(cli, &client, known.as_ref(), &mut terminal).await,
         Err(error) => Err(error),
     };
     let result = result.and_then(|exit| terminal.flush().map(|()| exit));
+    if json && result.is_ok() && warning.is_some() {
+        writeln!(terminal.stderr, "{}", serde_json::json!({ "warning": warning })).ok();
+    }
     result.unwrap_or_else(|error| {
         // A reader that has seen enough is no failure.
         if error.is_closed_pipe() {
@@ -99,8 +105,31 @@ async fn run_command(cli: Cli, known: Option<KnownClusters>, mut terminal: Termi
     })
 }
 
+/// The client of a command, which is logged in if a user is named.
+async fn client_for(
+    cli: &mut Cli,
+    known: Option<KnownClusters>,
+    terminal: &mut Terminal<'_>,
+) -> Result<KvClient, CliError> {
+    let Cli { globals, command } = cli;
+    if command.logs_in() {
+        globals.login = password::of_user(globals)?.map(|(user, password)| Login::new(user, password));
+    }
+    let token = token_of(globals)?;
+    if !globals.json && token.as_ref().is_some_and(HttpToken::is_quoted) {
+        terminal.note("the token in the token file is in quotes, which are sent as part of it");
+    }
+    let client = client_with(globals, token, known)?;
+    if globals.login.is_some() && client.log_in().await?.is_none() && !globals.json {
+        terminal
+            .note("warning: authentication is disabled, so the user's password and roles are not checked");
+    }
+    Ok(client)
+}
+
 fn token_of(globals: &Globals) -> Result<Option<HttpToken>, CliError> {
     match &globals.token_file {
+        _ if globals.login.is_some() => Ok(None),
         Some(path) => Ok(Some(HttpToken::read(path)?)),
         // The node's token goes to no other address, and does not override the user of a certificate.
         None if globals.addr.is_empty() && globals.cert.is_none() => Ok(LocalNode::find().token()),
@@ -126,6 +155,9 @@ fn client_with(
     }
     if let Some(token) = token {
         builder = builder.token(token);
+    }
+    if let Some(login) = &globals.login {
+        builder = builder.login(login.clone());
     }
     // A timeout that the user gives is kept to, also where nobody listens.
     builder = match globals.timeout {
@@ -158,6 +190,7 @@ async fn dispatch(
         Command::Ui(args) => ui::run(client, terminal, &globals, args).await,
         Command::Get(args) => read::get(client, terminal, json, args).await,
         Command::Put(args) => kv::put(client, terminal, json, args).await,
+        Command::Edit { key } => Box::pin(edit::run(client, terminal, json, key)).await,
         Command::Del(args) => kv::del(client, terminal, json, args).await,
         Command::Range(args) => read::range(client, terminal, json, &reach, args).await,
         Command::Export(args) => read::export(client, terminal, json, args).await,
@@ -165,11 +198,15 @@ async fn dispatch(
         Command::Txn(args) => kv::txn(client, terminal, json, args).await,
         Command::Compact { revision } => kv::compact(client, terminal, json, revision).await,
         Command::Watch(args) => watch::watch(client, terminal, json, outage, args).await,
-        Command::Lock(args) => lock::lock(client, terminal, args).await,
+        Command::Lock(args) => Box::pin(lock::lock(client, terminal, json, args)).await,
         Command::Elect(args) => lock::elect(client, terminal, json, args).await,
         Command::Lease(command) => lease::lease(client, terminal, json, outage, command).await,
         Command::Connect(args) => Box::pin(connect::run(terminal, json, globals.timeout, args)).await,
         Command::Client(command) => access::client(client, terminal, json, &reach, command).await,
+        Command::User(command) => Box::pin(users::user(client, terminal, json, command)).await,
+        Command::Role(command) => Box::pin(users::role(client, terminal, json, command)).await,
+        Command::Auth(command) => Box::pin(users::auth(client, terminal, json, command)).await,
+        Command::Completion { shell } => print_completion(terminal, shell),
         Command::Audit { limit } => access::audit(client, terminal, json, limit).await,
         Command::Member(command) => cluster::member(client, terminal, json, command).await,
         Command::Node(command) => nodes::node(client, terminal, json, command).await,
@@ -197,7 +234,7 @@ async fn dispatch(
             None => Box::pin(import::import(client, &globals, terminal, args)).await,
         },
         Command::Bench(args) => {
-            let token = token_of(&globals)?;
+            let token = client.log_in().await?;
             let nodes = HttpNodes {
                 connector: globals.connector()?,
                 addresses,
@@ -212,4 +249,12 @@ async fn dispatch(
             Box::pin(bench::over_iroh(measured, terminal, json, args)).await
         }
     }
+}
+
+fn print_completion(terminal: &mut Terminal<'_>, shell: clap_complete::Shell) -> Result<Exit, CliError> {
+    // The generator panics if it cannot write.
+    let mut script = Vec::new();
+    clap_complete::generate(shell, &mut Cli::command(), "aspen", &mut script);
+    terminal.stdout.write_all(&script)?;
+    Ok(Exit::Done)
 }

@@ -7,6 +7,7 @@ use std::process::ExitStatus;
 use std::time::Duration;
 
 use aspen_client::{Held, KvClient};
+use aspen_model::KeyValue;
 use rustix::process::Signal;
 use tokio::signal::unix::{SignalKind, signal};
 
@@ -14,7 +15,7 @@ use self::child::Job;
 use super::args::{ElectArgs, LockArgs};
 use super::error::{CliError, Exit};
 use super::kv::bytes;
-use super::output::{Terminal, readable};
+use super::output::{Terminal, cell, readable};
 
 /// Longest time that a command gets to end by itself, before its lease can end.
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
@@ -29,17 +30,25 @@ const RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
 pub(super) async fn lock(
     client: &KvClient,
     terminal: &mut Terminal<'_>,
+    json: bool,
     args: LockArgs,
 ) -> Result<Exit, CliError> {
-    let name = bytes(args.name);
+    let name = bytes(args.name.clone());
+    let is_attended = terminal.is_interactive && !json;
+    if is_attended
+        && args.wait != Some(Duration::ZERO)
+        && let Some(holder) = client.holder(&name).await?
+    {
+        terminal.note(&format!("waiting for the lock, which is held by {}", describe(&holder)));
+    }
     let (mut stop, mut interrupt) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
     let mut held = tokio::select! {
-        held = client.hold(name.clone(), "", args.ttl) => held?,
+        held = Box::pin(acquire(client, &args)) => held?,
         _ = interrupt.recv() => return Ok(stop_waiting(terminal, Signal::INT, args.ttl)),
         _ = stop.recv() => return Ok(stop_waiting(terminal, Signal::TERM, args.ttl)),
     };
     let (program, arguments) = args.command.split_first().expect("the command line asks for a command");
-    let mut job = match Job::start(program, arguments) {
+    let mut job = match Job::start(program, arguments, &held) {
         Ok(job) => job,
         Err(source) => {
             held.release().await.ok();
@@ -67,27 +76,37 @@ pub(super) async fn lock(
     if let Some(reason) = reason {
         terminal.note(&format!("could not release the lock, which expires within {} s: {reason}", args.ttl));
     }
-    Ok(exit_of(status))
+    Ok(status.into())
+}
+
+async fn acquire(client: &KvClient, args: &LockArgs) -> Result<Held, CliError> {
+    let (name, value) = (bytes(args.name.clone()), bytes(args.holder.clone().unwrap_or_default()));
+    let Some(wait) = args.wait else { return Ok(client.hold(name, value, args.ttl).await?) };
+    let held = client.hold_within(name.clone(), value, args.ttl, wait).await?;
+    held.map_err(|holder| CliError::LockHeld { name: readable(&name), holder: describe(&holder) })
+}
+
+fn describe(holder: &KeyValue) -> String {
+    let key = readable(&holder.key);
+    if holder.lease == 0 {
+        format!("the key {key}, which has no lease and never expires")
+    } else if holder.value.is_empty() {
+        format!("the key {key} since revision {}", holder.create_revision)
+    } else {
+        format!("{} (key {key}) since revision {}", cell(&holder.value), holder.create_revision)
+    }
 }
 
 fn stop_waiting(terminal: &mut Terminal<'_>, signal: Signal, ttl_s: u64) -> Exit {
     terminal
         .note(&format!("the command was not run; its place in the lock's queue expires within {ttl_s} s"));
-    exit_of(ExitStatus::from_raw(signal.as_raw()))
+    ExitStatus::from_raw(signal.as_raw()).into()
 }
 
 /// Returns when a release is to be given up because of Ctrl-C.
 async fn interrupted(interrupt: &mut tokio::signal::unix::Signal) {
     interrupt.recv().await;
     tokio::time::sleep(RELEASE_TIMEOUT).await;
-}
-
-fn exit_of(status: ExitStatus) -> Exit {
-    // Shells report a command that a signal has ended in the same way.
-    match status.code().or_else(|| Some(128 + status.signal()?)) {
-        Some(0) => Exit::Done,
-        code => Exit::Command(code.and_then(|code| u8::try_from(code).ok()).unwrap_or(u8::MAX)),
-    }
 }
 
 /// Leads until it is interrupted, or loses the leadership.

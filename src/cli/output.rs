@@ -145,8 +145,24 @@ impl<T> Encoded<T> {
     }
 }
 
-pub(super) fn encoded_kv(kv: &KeyValue) -> Result<Encoded<KeyValueForm>, FormError> {
-    Encoded::new(|encoding| KeyValueForm::new(kv, encoding, &"kv"))
+/// JSON with a decimal lease ID, and beside it the hexadecimal one that arguments take.
+#[derive(Debug, Serialize)]
+pub(super) struct Leased<T> {
+    #[serde(flatten)]
+    form: T,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    lease_hex: Option<String>,
+}
+
+impl<T> Leased<T> {
+    pub(super) fn new(form: T, lease: u64) -> Self {
+        Self { form, lease_hex: (lease != 0).then(|| format!("{lease:x}")) }
+    }
+}
+
+pub(super) fn encoded_kv(kv: &KeyValue) -> Result<Leased<Encoded<KeyValueForm>>, FormError> {
+    let form = Encoded::new(|encoding| KeyValueForm::new(kv, encoding, &"kv"))?;
+    Ok(Leased::new(form, kv.lease.cast_unsigned()))
 }
 
 /// Bytes as a person can read them, on one line.

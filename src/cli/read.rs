@@ -174,7 +174,7 @@ impl Listing {
                 let (key, value) = (readable(&kv.key), cell(&kv.value));
                 vec![key, value, kv.mod_revision.to_string(), kv.version.to_string()]
             };
-            terminal.table(&["KEY", "VALUE", "CHANGED AT", "VERSION"], kvs.iter().map(row))?;
+            terminal.table(&["KEY", "VALUE", "REVISION", "VERSION"], kvs.iter().map(row))?;
         }
         Ok(())
     }

@@ -16,7 +16,7 @@ use std::path::Path;
 use std::time::Duration;
 use std::{env, process};
 
-use aspen_client::KnownClusters;
+use aspen_client::{KnownClusters, Login};
 use clap::parser::ValueSource;
 use clap::{ArgMatches, CommandFactory, FromArgMatches};
 use rustyline::error::ReadlineError;
@@ -33,7 +33,7 @@ use super::colour::{self, Colours, FAINT, STRONG};
 use super::error::{CliError, Exit};
 use super::output::Terminal;
 use crate::hints::Reach;
-use crate::usage;
+use crate::{password, usage};
 
 const PROMPT: &str = "aspen> ";
 
@@ -54,6 +54,8 @@ Write spaces as 'a b' or a\\ b, and other bytes as \\n or \\x1b outside quotes."
 pub struct Shell {
     globals: Globals,
     flags: ArgMatches,
+    /// It is asked for once, and passed to each command.
+    password: Option<String>,
 }
 
 impl Shell {
@@ -63,11 +65,16 @@ impl Shell {
             return None;
         }
         let flags = Globals::command().try_get_matches().ok()?;
-        Some(Self { globals: Globals::from_arg_matches(&flags).ok()?, flags })
+        Some(Self { globals: Globals::from_arg_matches(&flags).ok()?, flags, password: None })
     }
 
     /// Reads and runs commands until the user leaves or the terminal fails.
-    pub fn run(self, runtime: &Runtime, known: Option<KnownClusters>, mut terminal: Terminal<'_>) -> Exit {
+    pub fn run(
+        mut self,
+        runtime: &Runtime,
+        known: Option<KnownClusters>,
+        mut terminal: Terminal<'_>,
+    ) -> Exit {
         if self.globals.json {
             terminal.colours = Colours::default();
         }
@@ -82,7 +89,15 @@ impl Shell {
     }
 
     /// Says which cluster answers, or why none does. Fails only for flags with which no command could work.
-    async fn greet(&self, known: Option<KnownClusters>, terminal: &mut Terminal<'_>) -> Result<(), CliError> {
+    async fn greet(
+        &mut self,
+        known: Option<KnownClusters>,
+        terminal: &mut Terminal<'_>,
+    ) -> Result<(), CliError> {
+        if let Some((user, password)) = password::of_user(&self.globals)? {
+            self.globals.login = Some(Login::new(user, &password));
+            self.password = Some(password);
+        }
         let timeout = self.globals.timeout.or(Some(GREETING_TIMEOUT));
         let client = client_of(&Globals { timeout, ..self.globals.clone() }, known)?;
         let name = (STRONG, concat!("Aspen ", env!("CARGO_PKG_VERSION")));
@@ -101,6 +116,9 @@ impl Shell {
                     state,
                     &format!(" ({})", health.detail),
                 )?;
+            }
+            Err(error) if self.password.is_some() && error.code() == "unauthenticated" => {
+                return Err(error.into());
             }
             Err(error) => self.complain(terminal, &error.into()),
         }
@@ -163,9 +181,12 @@ impl Shell {
                 Ok(typed) if typed.subcommand_name() == Some("exit") => return Ok(ControlFlow::Break(())),
                 Ok(typed) => {
                     let command = Command::from_arg_matches(&typed).ok();
+                    let logs_in = command.as_ref().is_some_and(Command::logs_in) && !names_caller(&typed);
+                    let password = self.password.as_ref().filter(|_| logs_in);
                     let mut child = process::Command::new(program)
                         .args(self.kept_flags(&typed))
                         .args(words)
+                        .envs(password.map(|password| (password::SHELL_VARIABLE, password)))
                         .spawn()
                         .map_err(|source| CliError::Program { program: program.to_owned(), source })?;
                     // The hint follows the start, so that Ctrl-C works as soon as it is promised.
@@ -202,7 +223,8 @@ impl Shell {
         for argument in Globals::command().get_arguments() {
             let id = argument.get_id().as_str();
             let is_in = |matches: &ArgMatches| matches.value_source(id) == Some(ValueSource::CommandLine);
-            if !is_in(&self.flags) || is_in(typed) {
+            let is_replaced = is_in(typed) || (matches!(id, "user" | "password_file") && names_caller(typed));
+            if !is_in(&self.flags) || is_replaced {
                 continue;
             }
             let flag = OsString::from(format!("--{}", argument.get_long().expect("global flags are long")));
@@ -219,6 +241,11 @@ impl Shell {
     fn complain(&self, terminal: &mut Terminal<'_>, error: &CliError) {
         terminal.complain(error, &Reach::of(&self.globals), self.globals.json);
     }
+}
+
+/// Whether a typed command has credentials of its own, in place of the shell's login.
+fn names_caller(typed: &ArgMatches) -> bool {
+    ["user", "token_file"].iter().any(|id| typed.value_source(id) == Some(ValueSource::CommandLine))
 }
 
 /// The definition of the command line, with `exit` and the shell's help.
@@ -240,7 +267,9 @@ fn definition() -> clap::Command {
 fn hint(command: &Command) -> Option<&'static str> {
     match command {
         Command::Watch(_) => Some("watching; press Ctrl-C to stop"),
-        Command::Put(args) if args.value == "-" => Some("type the value, then Ctrl-D"),
+        Command::Put(args) if args.value.as_ref().is_some_and(|value| value == "-") => {
+            Some("type the value, then Ctrl-D")
+        }
         Command::Txn(args) if args.file == Path::new("-") => {
             Some("type the transaction as JSON, then Ctrl-D")
         }

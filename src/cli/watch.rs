@@ -2,11 +2,10 @@
 
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt;
-use std::path::PathBuf;
 
 use aspen_client::{Changes, KvClient};
 use aspen_model::json::{ChangesForm, Encoding};
-use aspen_model::{Event, EventType, KeyRange, Revision};
+use aspen_model::{EventType, KeyRange, KeyValue, RangeRequest, Revision};
 use tokio::process::Command;
 
 use super::args::WatchArgs;
@@ -15,6 +14,7 @@ use super::error::{CliError, Exit};
 use super::kv::bytes;
 use super::outage::Outage;
 use super::output::{Encoded, Terminal, cell, readable};
+use super::password::SHELL_VARIABLE;
 
 /// Longest value in the environment of a command. Linux allows 128 KiB for a variable with its name.
 const VARIABLE_MAX_BYTES: usize = 127 * 1024;
@@ -32,25 +32,42 @@ pub(super) async fn watch(
         Some(key) => KeyRange::key(key),
         None => KeyRange::all(),
     };
-    let mut watch = client.watch(&range, args.from.map(Revision))?;
+    let mut from = args.from.map(Revision);
+    if args.initial {
+        // The watch continues from this read, so it reports what changes while the command runs.
+        let read =
+            client.read(RangeRequest { limit: i64::from(!range.is_key()), ..range.clone().into() }).await?;
+        from = Some(read.revision.next());
+        let kv = read.range.kvs.first().filter(|_| range.is_key());
+        let exit = run(terminal, &args.command, "start", kv, read.revision).await?;
+        if args.exit_on_failure && exit != Exit::Done {
+            return Ok(exit);
+        }
+    }
+    let mut watch = client.watch(&range, from)?;
     loop {
         let changes = match watch.next().await {
-            Err(error) if watch.has_begun() => {
+            Err(error) if args.initial || watch.has_begun() => {
                 outage.pause(terminal, error).await?;
                 continue;
             }
             changes => changes?,
         };
         outage.end();
-        if let Some((program, arguments)) = args.command.split_first() {
-            for event in &changes.events {
-                run(terminal, program.into(), arguments, event, changes.revision).await?;
-            }
+        if args.command.is_empty() {
+            print(terminal, json, &changes)?;
+            // The reader of the output waits for each change.
+            terminal.flush()?;
             continue;
         }
-        print(terminal, json, &changes)?;
-        // The reader of the output waits for each change.
-        terminal.flush()?;
+        let skipped = if args.per_revision { changes.events.len().saturating_sub(1) } else { 0 };
+        for event in &changes.events[skipped..] {
+            let kind = if event.r#type() == EventType::Put { "put" } else { "delete" };
+            let exit = run(terminal, &args.command, kind, event.kv.as_ref(), changes.revision).await?;
+            if args.exit_on_failure && exit != Exit::Done {
+                return Ok(exit);
+            }
+        }
     }
 }
 
@@ -71,27 +88,32 @@ fn print(terminal: &mut Terminal<'_>, json: bool, changes: &Changes) -> Result<(
     Ok(())
 }
 
-/// Runs a command for a change, and waits for its end.
+/// Runs a command for a change, waits for its end, and reports a failure.
 async fn run(
     terminal: &mut Terminal<'_>,
-    program: PathBuf,
-    arguments: &[OsString],
-    event: &Event,
+    words: &[OsString],
+    kind: &str,
+    kv: Option<&KeyValue>,
     revision: Revision,
-) -> Result<(), CliError> {
-    let kv = event.kv.clone().unwrap_or_default();
-    let kind = if event.r#type() == EventType::Put { "put" } else { "delete" };
-    let mut command = Command::new(&program);
+) -> Result<Exit, CliError> {
+    let (program, arguments) = words.split_first().expect("the caller has a command");
+    let mut command = Command::new(program);
+    command.env_remove("ASPEN_KEY").env_remove("ASPEN_VALUE").env_remove(SHELL_VARIABLE);
     command.args(arguments).env("ASPEN_EVENT", kind).env("ASPEN_REVISION", revision.to_string());
-    for (name, bytes) in [("ASPEN_KEY", &kv.key), ("ASPEN_VALUE", &kv.value)] {
+    for (name, bytes) in kv.into_iter().flat_map(|kv| [("ASPEN_KEY", &kv.key), ("ASPEN_VALUE", &kv.value)]) {
         if bytes.len() <= VARIABLE_MAX_BYTES && !bytes.contains(&0) {
             command.env(name, OsStr::from_bytes(bytes));
         } else {
-            command.env_remove(name);
             terminal.note(&format!(
                 "{name} is not set for revision {revision}: it is too long or contains a zero byte"
             ));
         }
     }
-    command.status().await.map(drop).map_err(|source| CliError::Program { program, source })
+    let status =
+        command.status().await.map_err(|source| CliError::Program { program: program.into(), source })?;
+    if !status.success() {
+        terminal
+            .note(&format!("the command {} failed for revision {revision} ({status})", program.display()));
+    }
+    Ok(status.into())
 }

@@ -471,6 +471,7 @@ fn banner(
         http_addr,
         has_tls: config.tls_cert.is_some(),
         token_file: config.http_token_path(),
+        login: None,
         data_dir: data_dir.to_owned(),
         in_memory: false,
         status: cluster.status(),

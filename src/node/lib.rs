@@ -293,6 +293,7 @@ impl Node {
             name: Some(self.running.services.replica.declarations.own().name),
             http_addr: *http_addr,
             token_file: config.http_token_path(),
+            login: Banner::login_flags(config),
             has_tls: config.tls_cert.is_some(),
             data_dir: data_dir.path().to_owned(),
             status: self.running.cluster.status(),

@@ -2,9 +2,11 @@
 
 mod arguments;
 mod etcd_habits;
+mod everyday;
 mod members;
 mod secrets;
 mod suggestions;
+mod users;
 mod waiting;
 
 use std::process::{Command, Output};

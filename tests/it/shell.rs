@@ -290,3 +290,36 @@ fn users_text_is_escaped_on_terminals_and_in_logs_and_exact_in_pipes() {
     let log = machine.node.log();
     assert!(["\nforged", "\u{9b}", "hunter2"].iter().all(|text| !log.contains(text)), "{log}");
 }
+
+#[test]
+fn the_banner_logs_in_and_the_shell_asks_once_for_a_password_that_it_keeps_to_itself() {
+    let home = tempfile::tempdir().unwrap();
+    let file = home.path().join("root");
+    fs::write(&file, "sesame").unwrap();
+    fs::set_permissions(&file, fs::Permissions::from_mode(0o600)).unwrap();
+    let users = format!("{{ root = {{ password_file = {file:?} }} }}");
+    let mut node = Node::new(1, home.path(), &["--users", &users]).with_env("ASPEN_AUTH_ENABLED", "true");
+    node.start();
+    let machine = Machine { node, home };
+    machine.says(&["wait-ready"]);
+    wait_until("the banner appears", || machine.node.log().contains("put greeting hello"));
+    let log = machine.node.log();
+    let put = log.lines().find(|line| line.ends_with("put greeting hello")).unwrap();
+    machine.says(&put.split_whitespace().skip(1).collect::<Vec<_>>());
+
+    let mut screen = Screen::of(machine.aspen(&["--user", "root", "--timeout", "30"]));
+    screen.shows("Password of root: ");
+    screen.answers("sesame", "node 1");
+    screen.answers("get gree\t", "hello");
+    assert!(!screen.answers("lock job -- env", "ASPEN_LOCK_KEY").contains("sesame"));
+    screen.press("user add ann\r").shows("New password of ann: ");
+    screen.press("one\r").shows("Repeat it: ");
+    screen.answers("two", "passwords differ");
+    screen.press("user add ann\r").shows("New password of ann: ");
+    screen.press(CTRL_C).shows("no password was entered");
+    screen.shows(NEW_PROMPT);
+    screen.answers("user add ann:sesame", "pass only the name");
+    screen.leave_with(CTRL_D);
+    let history = fs::read_to_string(machine.home.path().join(".local/state/aspen/history")).unwrap();
+    assert!(history.contains("user add ann") && !history.contains("sesame"), "{history}");
+}

@@ -34,7 +34,7 @@ pub struct AddClientArgs {
     /// Grant access to the keys from FROM (inclusive) to TO (exclusive); repeatable
     #[arg(long, num_args = 2, value_names = ["FROM", "TO"])]
     pub range: Vec<String>,
-    /// Grant the permissions of this role (`etcdctl role list`); root may administer the cluster; repeatable
+    /// Grant the permissions of this role (`aspen role list`); root may administer the cluster; repeatable
     #[arg(long)]
     pub role: Vec<String>,
     /// Allow only reads and watches

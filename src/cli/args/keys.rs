@@ -2,11 +2,12 @@
 
 use std::ffi::OsString;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use clap::{ArgGroup, Args, Subcommand};
 
 use super::backup::SourceArgs;
-use super::duration::{lease_ttl_s, lock_ttl_s};
+use super::duration::{lease_ttl_s, lock_ttl_s, wait_or_zero};
 use super::moment::Moment;
 
 /// Arguments of `aspen get`.
@@ -67,8 +68,17 @@ pub struct PutArgs {
     /// The key
     pub key: OsString,
     /// The value, or - to read it from standard input
-    #[arg(allow_hyphen_values = true)]
-    pub value: OsString,
+    #[arg(allow_hyphen_values = true, required_unless_present = "file")]
+    pub value: Option<OsString>,
+    /// Store the bytes of this file as the value
+    #[arg(long, value_name = "FILE", conflicts_with = "value", value_parser = super::home_path())]
+    pub file: Option<PathBuf>,
+    /// Delete the key after this time, by attaching it to a new lease
+    #[arg(long, value_name = "TIME", conflicts_with = "lease", value_parser = lock_ttl_s)]
+    pub ttl: Option<u64>,
+    /// Only create the key; if it exists, change nothing and exit with 1
+    #[arg(long)]
+    pub if_absent: bool,
     /// Attach the key to this lease (hexadecimal ID); the key is deleted when the lease expires
     #[arg(long, value_name = "ID", value_parser = hexadecimal)]
     pub lease: Option<u64>,
@@ -153,6 +163,15 @@ pub struct WatchArgs {
     /// Start at this revision (inclusive)
     #[arg(long, value_name = "REVISION", value_parser = clap::value_parser!(u64).range(1..))]
     pub from: Option<u64>,
+    /// Also run the command at the start, with ASPEN_EVENT=start and, for one key that exists, its value
+    #[arg(long, requires = "command", conflicts_with = "from")]
+    pub initial: bool,
+    /// Run the command once for all changes of a transaction, with the variables of the last one
+    #[arg(long, requires = "command")]
+    pub per_revision: bool,
+    /// Stop when the command fails, with its exit code
+    #[arg(long, requires = "command")]
+    pub exit_on_failure: bool,
     /// Command to run for each change
     #[arg(last = true, value_name = "COMMAND")]
     pub command: Vec<OsString>,
@@ -166,6 +185,12 @@ pub struct LockArgs {
     /// TTL of the lock's lease: the lock expires after this time if this machine fails
     #[arg(long, value_name = "TIME", default_value_t = 10, value_parser = lock_ttl_s)]
     pub ttl: u64,
+    /// Exit with 1 and name the holder if the lock is not free within this time, which may be 0 [default: no limit]
+    #[arg(long, value_name = "TIME", value_parser = wait_or_zero)]
+    pub wait: Option<Duration>,
+    /// The name under which others see this holder, such as the machine's
+    #[arg(long, value_name = "TEXT")]
+    pub holder: Option<OsString>,
     /// Command to run while the lock is held
     #[arg(last = true, required = true, value_name = "COMMAND")]
     pub command: Vec<OsString>,
@@ -215,8 +240,12 @@ pub enum LeaseCommand {
 }
 
 fn hexadecimal(id: &str) -> Result<u64, String> {
-    u64::from_str_radix(id, 16)
-        .map_err(|_| "expected a hexadecimal lease ID, as shown by `aspen lease list`".to_owned())
+    u64::from_str_radix(id, 16).map_err(|_| match id.parse::<u64>() {
+        Ok(decimal) => {
+            format!("expected a hexadecimal lease ID; if this is the decimal one of --json, pass {decimal:x}")
+        }
+        Err(_) => "expected a hexadecimal lease ID, as shown by `aspen lease list`".to_owned(),
+    })
 }
 
 /// Arguments of `aspen txn`.

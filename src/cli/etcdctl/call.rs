@@ -76,7 +76,11 @@ const OTHER_COMMANDS: &[(&str, &str, &str)] = &[
     ("ls", "--prefix --recursive -r", ""),
     ("list", "--prefix", ""),
     ("keys", "--prefix", ""),
-    ("range", "--keys-only --limit= --rev= --stale", ""),
+    ("history", "--prefix", ""),
+    ("export", "--prefix", ""),
+    ("du", "--prefix", ""),
+    ("top", "--prefix", ""),
+    ("range", "--prefix --keys-only --limit= --rev= --stale", ""),
     ("set", "", ""),
     ("rm", "--prefix", ""),
     ("delete", "--prefix", ""),
@@ -85,7 +89,7 @@ const OTHER_COMMANDS: &[(&str, &str, &str)] = &[
 ];
 
 /// Groups of commands that `aspen` lacks. Without a known subcommand, the group's first command is meant.
-const GROUPS: [&str; 7] = ["alarm", "auth", "check", "endpoint", "role", "snapshot", "user"];
+const GROUPS: [&str; 4] = ["alarm", "check", "endpoint", "snapshot"];
 
 /// A command of `etcdctl` with its arguments.
 pub(super) struct Call {
@@ -162,7 +166,7 @@ impl Call {
     }
 
     fn takes_key(&self) -> bool {
-        matches!(self.name, "get" | "del" | "watch" | "ls" | "list" | "keys" | "rm" | "delete")
+        !matches!(self.name, "make-mirror" | "check perf" | "check datascale")
     }
 
     /// Whether a flag without a value is set.

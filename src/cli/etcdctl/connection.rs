@@ -8,8 +8,16 @@ use crate::args::{Cli, Globals};
 use crate::hints::{Reach, Words, quoted};
 
 /// The global flags of `aspen` that take a value.
-const OWN: [&str; 7] =
-    ["--addr", "--cluster-id", "--token-file", "--ca-cert", "--cert", "--cert-key", "--timeout"];
+const OWN: [&str; 8] = [
+    "--addr",
+    "--cluster-id",
+    "--token-file",
+    "--password-file",
+    "--ca-cert",
+    "--cert",
+    "--cert-key",
+    "--timeout",
+];
 
 /// The global flags of a command line.
 #[derive(Default)]
@@ -46,12 +54,16 @@ impl Connection {
                 "--key" => connection.rename(flag, "--cert-key", value()),
                 "--command-timeout" => connection.rename(flag, "--timeout", &seconds(value())),
                 "--write-out" | "-w" => connection.set_format(value()),
-                "--dial-timeout" | "--keepalive-time" | "--keepalive-timeout" | "--password" => {
+                "--dial-timeout" | "--keepalive-time" | "--keepalive-timeout" => {
                     value();
                     connection.ignore(flag);
                 }
                 "--debug" | "--insecure-transport" => connection.ignore(flag),
-                "--user" => connection.log_in(value()),
+                "--user" => connection.set("--user", &without_password(value())),
+                "--password" => {
+                    value();
+                    connection.notes.push("There is no --password: aspen asks for it, or reads --password-file or ASPEN_PASSWORD.".to_owned());
+                }
                 "--hex" | "--insecure-skip-tls-verify" => connection.require_etcdctl(flag, &[word]),
                 _ => match OWN.into_iter().find(|own| *own == flag) {
                     Some(own) => connection.set(own, value()),
@@ -84,13 +96,6 @@ impl Connection {
                 "There is no --write-out: the output is text or a table, or JSON with --json.".to_owned(),
             );
         }
-    }
-
-    fn log_in(&mut self, user: &OsStr) {
-        self.notes.push(
-            "Only etcdctl logs in with a password. With aspen, pass a token with --token-file.".to_owned(),
-        );
-        self.foreign = self.foreign.clone().flag("--user", Some(without_password(user)));
     }
 
     fn require_etcdctl(&mut self, what: &str, words: &[&OsStr]) {
@@ -128,10 +133,11 @@ impl Connection {
             .flag("--key", globals.cert_key.as_ref().or(globals.cert.as_ref()))
             .flag("--command-timeout", globals.timeout.map(|timeout| format!("{}ms", timeout.as_millis())))
             .flag("--write-out", self.json.then_some("json"))
+            .flag("--user", globals.user.as_ref())
             .then(self.foreign.as_slice())
             .then(command.as_slice());
         // The node's token is the password of root. As an argument it would be visible in the process list.
-        let token_file = globals.token_file.filter(|_| !self.foreign.as_slice().contains(&"--user".into()));
+        let token_file = globals.token_file.filter(|_| globals.user.is_none());
         let user = token_file.map(|file| format!("ETCDCTL_USER=\"root:$(head -n1 {})\" ", quoted(file)));
         Some(format!("{}{words}", user.unwrap_or_default()))
     }

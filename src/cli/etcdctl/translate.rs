@@ -51,13 +51,23 @@ fn keys(call: &Call) -> Translation {
             range("--prefix", operands.first()).then(&["--keys-only"]),
         ),
         ("range", [prefix]) => list("Pass a prefix with --prefix.", range("--prefix", Some(prefix)), call),
-        ("range", [from, to]) => list(
+        ("export", [prefix]) => {
+            aspen("Pass a prefix with --prefix.", Words::of(&["export"]).flag("--prefix", Some(prefix)))
+        }
+        ("history", [_]) if has_prefix => aspen(
+            "Write --prefix without an equals sign.",
+            Words::of(&["history", "--prefix"]).operands(operands),
+        ),
+        ("du" | "top", [_]) => {
+            aspen("Pass the prefix without --prefix.", Words::of(&[call.name]).operands(operands))
+        }
+        ("range", [from, to]) if !has_prefix => list(
             "Pass the bounds with --from and --to.",
             range("--from", Some(from)).flag("--to", Some(to)),
             call,
         ),
         ("put", [key]) => aspen(
-            "Pass the value after the key, or - to read it from standard input.",
+            "Pass the value after the key, a file with --file, or - to read it from standard input.",
             Words::of(&["put"]).flag("--lease", call.value("--lease")).operands(&[key.clone(), "-".into()]),
         ),
         ("set", [_, _]) => aspen("Keys are set with `aspen put`.", Words::of(&["put"]).operands(operands)),
@@ -138,6 +148,7 @@ fn administration(call: &Call) -> Translation {
     let operands = &call.operands[..];
     let file = [operands.first().cloned().unwrap_or_else(|| BACKUP_FILE.into())];
     let status = Words::of(&["status"]);
+    let named = Words::of(&call.name.split(' ').collect::<Vec<_>>());
     match call.name {
         "snapshot save" => aspen(BACKUPS, Words::of(&["backup"]).operands(&file)),
         "snapshot status" => aspen(BACKUPS, Words::of(&["backup", "--check"]).operands(&file)),
@@ -176,8 +187,13 @@ fn administration(call: &Call) -> Translation {
         "check perf" => aspen("`aspen bench` measures throughput and latency.", Words::of(&["bench"])),
         "endpoint hashkv" | "check datascale" => etcdctl(&only_etcdctl(call.name)),
         "version" => aspen("The version is printed by --version.", Words::of(&["--version"])),
-        name if ["user ", "role ", "auth "].iter().any(|group| name.starts_with(group)) => etcdctl(
-            "Users and roles are managed with etcdctl. For a token or a key with its own permissions, see `aspen client add --help`.",
+        "user add" | "user passwd" if !operands.is_empty() => aspen(
+            "aspen asks for the new password, or reads --new-password-file, with - for standard input.",
+            named.switch("--no-password", call.has("--no-password")).operands(operands),
+        ),
+        "user get" if call.has("--detail") => aspen(
+            "`aspen user get` lists the roles, and `aspen role get` the permissions of each.",
+            named.operands(operands),
         ),
         _ => None,
     }

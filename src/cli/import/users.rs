@@ -37,10 +37,10 @@ impl Users {
         }
         catalog::note_users(terminal, report);
         if report.added_users > 0 {
-            terminal.note("passwords were not copied, because etcd does not give them out. Set each one with `etcdctl user passwd NAME`, or move with `etcdctl snapshot save` and `aspen restore`, which keeps them");
+            terminal.note("passwords were not copied, because etcd does not give them out. Set each one with `aspen user passwd NAME`, or move with `etcdctl snapshot save` and `aspen restore`, which keeps them");
         }
         if self.is_auth_enabled && !report.auth_enabled {
-            terminal.note("warning: authentication is enabled in the source but disabled here, so no user is needed to read the keys. When the import has ended, set the password of root and run `etcdctl auth enable`");
+            terminal.note("warning: authentication is enabled in the source but disabled here, so no user is needed to read the keys. When the import has ended, set the password of root and run `aspen auth enable`");
         }
     }
 }

@@ -4,13 +4,17 @@
 //! of their own would take the terminal away from them.
 
 use std::ffi::{OsStr, OsString};
+use std::os::unix::ffi::OsStrExt;
 use std::process::ExitStatus;
 use std::time::Duration;
 use std::{fs, io};
 
+use aspen_client::Held;
 use rustix::process::{Pid, Signal, kill_process, set_parent_process_death_signal};
 use tokio::process::{Child, Command};
 use tokio::time::Instant;
+
+use crate::password::SHELL_VARIABLE;
 
 /// Pause between two looks at processes that were told to end.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -31,8 +35,10 @@ pub(super) struct Job {
 
 impl Job {
     /// Starts a command, which gets SIGTERM if this process dies.
-    pub(super) fn start(program: &OsStr, arguments: &[OsString]) -> io::Result<Self> {
+    pub(super) fn start(program: &OsStr, arguments: &[OsString], held: &Held) -> io::Result<Self> {
         let mut command = Command::new(program);
+        command.env("ASPEN_LOCK_KEY", OsStr::from_bytes(&held.key));
+        command.env("ASPEN_LOCK_REVISION", held.created.to_string()).env_remove(SHELL_VARIABLE);
         // SAFETY: The closure makes one system call. It neither allocates nor takes a lock.
         #[expect(unsafe_code, reason = "only the child itself can ask for this signal")]
         unsafe {

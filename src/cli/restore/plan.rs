@@ -13,7 +13,7 @@ use crate::catalog::{self, Support};
 use crate::error::CliError;
 use crate::output::Terminal;
 
-const OLD_BACKUP: &str = "warning: this backup has an older format without users, roles and clients. If its cluster had authentication enabled, create them again and run `etcdctl auth enable`: the restore has not changed who can read these keys";
+const OLD_BACKUP: &str = "warning: this backup has an older format without users, roles and clients. If its cluster had authentication enabled, create them again and run `aspen auth enable`: the restore has not changed who can read these keys";
 
 const OWN_BACKUP: &str = "users, roles, clients and authentication are unchanged, because the backup is of this cluster and may hold credentials that were revoked since. To add those that are missing, restore with --users add";
 
@@ -101,7 +101,7 @@ impl Plan {
         if report.auth_enabled {
             terminal.note("authentication is enabled");
         } else if self.sent.auth_enabled {
-            terminal.note("warning: authentication was enabled in the backup but is disabled here, because the user root lacks the role root. Grant it, and run `etcdctl auth enable`");
+            terminal.note("warning: authentication was enabled in the backup but is disabled here, because the user root lacks the role root. Grant it, and run `aspen auth enable`");
         }
         if report.revisions_kept {
             terminal.note("the cluster continues the source's revisions. If the source took writes after this snapshot, restart its clients, or restore again with --replace --bump-revision");

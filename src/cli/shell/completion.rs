@@ -77,10 +77,15 @@ fn expected(before: &[OsString], word: &[u8]) -> Expected {
         }
     }
     let is_flag = word.starts_with(b"-");
-    let positional = command.get_positionals().nth(position).filter(|value| !is_flag && !value.is_last_set());
+    let positional = command
+        .get_positionals()
+        .nth(position)
+        .filter(|value| !is_flag && !value.is_last_set() && !value.is_hide_set());
     let mut names: Vec<String> = match open_flag.or(positional) {
         Some(argument) if takes_key(argument) => return Expected::Key,
-        Some(_) => Vec::new(),
+        Some(argument) => {
+            argument.get_possible_values().iter().map(|value| value.get_name().to_owned()).collect()
+        }
         None if command.has_subcommands() && position == 0 && !is_flag => {
             command.get_subcommands().map(|below| below.get_name().to_owned()).collect()
         }

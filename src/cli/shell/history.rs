@@ -1,4 +1,4 @@
-//! The shell's history file. Only its owner can read it, and it never holds a secret ticket or a client's token.
+//! The shell's history file. Only its owner can read it, and it never holds a secret ticket, a client's token or a password.
 
 use std::fs::DirBuilder;
 use std::os::unix::fs::DirBuilderExt;
@@ -48,4 +48,16 @@ fn is_private(text: &str) -> bool {
     text.lines().any(|line| line.starts_with(char::is_whitespace))
         || JoinTicket::hide_in(text) != text
         || text.contains(CLIENT_TOKEN_PREFIX)
+        || text.lines().any(has_password)
+}
+
+/// Whether a line passes a password in one of the ways that `aspen` refuses.
+fn has_password(line: &str) -> bool {
+    let words: Vec<_> = line.split([' ', '=']).filter(|word| !word.is_empty()).collect();
+    (0..words.len()).any(|at| match &words[at..] {
+        ["--password" | "--new-user-password", ..] => true,
+        ["user", "add" | "passwd", _, next, ..] if !next.starts_with("--") => true,
+        ["--user", name, ..] | ["user", "add" | "passwd", name, ..] => name.contains(':'),
+        _ => false,
+    })
 }

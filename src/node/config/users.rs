@@ -71,7 +71,7 @@ impl Config {
         Ok(declared)
     }
 
-    pub(super) fn password_path(&self, user: &UserSetting) -> Option<PathBuf> {
+    pub(crate) fn password_path(&self, user: &UserSetting) -> Option<PathBuf> {
         let path = user.password_file.as_ref()?;
         Some(path.to_str().and_then(|name| self.credential(name)).unwrap_or_else(|| path.clone()))
     }

@@ -4,8 +4,11 @@ use std::fmt;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
-use aspen_model::{ClusterStatus, NodeState, Peer};
+use aspen_model::{ClusterStatus, NodeState, Peer, ROOT};
 use aspen_store::suggest::{quoted, quoted_absolute};
+use aspen_transport::secret_file;
+
+use crate::config::Config;
 
 /// Who a node is, and what to try next.
 #[derive(Clone, Debug)]
@@ -20,6 +23,8 @@ pub struct Banner {
     pub has_tls: bool,
     /// The file with the token that it asks for.
     pub token_file: Option<PathBuf>,
+    /// The flags with which `aspen` logs in, if it must.
+    pub login: Option<String>,
     /// Where it keeps its data.
     pub data_dir: PathBuf,
     /// How it stands.
@@ -66,6 +71,19 @@ impl fmt::Display for Banner {
 }
 
 impl Banner {
+    /// The flags for a login as root, or with a placeholder if root has no password. The node's token needs none.
+    pub(crate) fn login_flags(config: &Config) -> Option<String> {
+        if !config.auth_enabled || config.http_token_path().is_some() {
+            return None;
+        }
+        Some(match config.users.get(ROOT).and_then(|root| config.password_path(root)) {
+            // Only the node's own unit may use a credential.
+            Some(file) if secret_file::read(&file, None).is_err() => " --user root".to_owned(),
+            Some(file) => format!(" --user root --password-file {}", quoted_absolute(&file)),
+            None => " --user NAME".to_owned(),
+        })
+    }
+
     /// Writes the commands to try next.
     fn suggest(&self, f: &mut fmt::Formatter<'_>, url: &str) -> fmt::Result {
         let addr = if self.has_tls { url.to_owned() } else { self.http_addr.to_string() };
@@ -75,6 +93,7 @@ impl Banner {
         let with =
             if self.has_tls { ", adding the TLS flags that this node requires (docs/access.md)" } else { "" };
         if self.status.state != NodeState::WaitingForInit {
+            let aspen = aspen + self.login.as_deref().unwrap_or_default();
             writeln!(f, "\nTry{with}:")?;
             writeln!(f, "  {aspen} put greeting hello")?;
             writeln!(f, "  {aspen} get greeting")?;

@@ -11,7 +11,7 @@ use crate::support::node::{Node, coverage_file};
 use crate::support::{skipped, wait_until};
 
 /// A node that requires a token, and a user with a shell.
-struct User {
+pub(super) struct User {
     node: Node,
     dir: TempDir,
 }
@@ -28,7 +28,7 @@ impl User {
         Self { node, dir }
     }
 
-    fn of_serving_node() -> Self {
+    pub(super) fn of_serving_node() -> Self {
         let user = Self::new(&[]);
         wait_until("the node serves", || user.types("status").status.success());
         user
@@ -37,14 +37,24 @@ impl User {
     fn shell(&self, line: &str) -> Output {
         let programs = Path::new(env!("CARGO_BIN_EXE_aspen")).parent().unwrap();
         let path = format!("{}:{}", programs.display(), std::env::var("PATH").unwrap());
-        let mut bash = Command::new("bash");
-        bash.args(["-c", line]).current_dir(self.dir.path()).env_clear().envs(coverage_file());
+        let mut bash = Command::new("timeout");
+        bash.args(["120", "bash", "-c", line]).current_dir(self.dir.path()).env_clear().envs(coverage_file());
         bash.env("PATH", path).output().unwrap()
     }
 
     /// Runs `aspen` with the flags that reach the node.
     fn types(&self, arguments: &str) -> Output {
         self.shell(&format!("aspen --addr {} --token-file 'the token' {arguments}", self.node.http()))
+    }
+
+    /// Runs a script up to its first failure, checks its exit code and a part of its output, and returns that output.
+    #[track_caller]
+    pub(super) fn runs(&self, script: &str, code: i32, part: &str) -> String {
+        let variables = format!("ASPEN_ADDR={} ASPEN_TOKEN_FILE='the token' TMPDIR=$PWD", self.node.http());
+        let output = self.shell(&format!("set -e; exec 2>&1; export {variables}; {script}"));
+        let said = String::from_utf8_lossy(&output.stdout).into_owned();
+        assert!(output.status.code() == Some(code) && said.contains(part), "{script}: {output:?}");
+        said
     }
 
     /// Runs a suggested command, which must succeed, and returns its output.
@@ -101,6 +111,7 @@ fn hints_for_keys_work_when_pasted() {
         ("get --prefix --keys-only -- -dash", "-dash/a\n"),
         ("ls app/", "app/a\napp/b\n"),
         ("range app/ --keys-only", "app/a\napp/b\n"),
+        ("range app/ --prefix --keys-only", "app/a\napp/b\n"),
         ("lock job echo held", "held\n"),
         ("compaction 2", "compacted the history before revision 2\n"),
     ] {
@@ -147,11 +158,6 @@ fn hints_that_name_etcdctl_work_when_pasted() {
     }
     let user = User::of_serving_node();
     for (typed, part) in [
-        ("role add readers", "readers"),
-        ("role grant-permission readers read 'my app/' --prefix", "readers"),
-        ("role get readers", "my app/"),
-        ("user add ann --no-password", "ann"),
-        ("user", "ann"),
         ("put a 1 --prev-kv", "OK"),
         ("get a --prefix --sort-by=MODIFY", "a\n1\n"),
         ("del a b", "1\n"),
@@ -194,9 +200,8 @@ fn flags_are_translated_in_both_directions() {
             "aspen --addr https://a:1 --ca-cert ca --cert c --cert-key k --timeout 0.5 get x".to_owned(),
         ),
         (
-            "--addr https://a:1 --ca-cert ca --cert c --json auth enable",
-            "etcdctl --endpoints https://a:1 --cacert ca --cert c --key c --write-out json auth enable"
-                .to_owned(),
+            "--addr https://a:1 --ca-cert ca --cert c --json defrag",
+            "etcdctl --endpoints https://a:1 --cacert ca --cert c --key c --write-out json defrag".to_owned(),
         ),
         (
             "watch app/ --prefix --rev 7 -- echo -n",
@@ -208,7 +213,10 @@ fn flags_are_translated_in_both_directions() {
         ("del a --from-key", format!("{etcdctl} del --from-key a")),
         ("txn -i", format!("{etcdctl} txn -i")),
         ("get a --hex", format!("{etcdctl} --hex get a")),
-        ("user passwd ann --interactive=false", format!("{etcdctl} user passwd '--interactive=false' ann")),
+        ("user passwd ann --interactive=false", "aspen user passwd ann".to_owned()),
+        ("history --prefix=app/", "aspen history --prefix app/".to_owned()),
+        ("du --prefix app/", "aspen du app/".to_owned()),
+        ("export app/", "aspen export --prefix app/".to_owned()),
     ] {
         assert_eq!(hint_in(&rejected(typed)), hint, "{typed}");
     }
@@ -225,9 +233,10 @@ fn hints_repeat_no_secret() {
         "user add ann --new-user-password hunter2",
         "set ann aspenjoinhunter2",
     ] {
-        let output = rejected(typed);
-        assert!(hint_in(&output).contains(" ann"), "{output:?}");
-        assert!(!String::from_utf8_lossy(&output.stderr).contains("hunter2"), "{output:?}");
+        let error =
+            String::from_utf8(rejected(&format!("--addr unix:///nonexistent {typed}")).stderr).unwrap();
+        assert!(error.contains(" ann") || error.contains("pass only the name"), "{error}");
+        assert!(!error.contains("hunter2"), "{error}");
     }
 }
 

@@ -1,0 +1,149 @@
+//! `aspen edit`: changes a value in the user's editor.
+//!
+//! # Invariants
+//! - The value is stored only if the key is still as it was read. It keeps its lease.
+//! - The edited file is deleted only if its text is stored, unchanged or empty.
+
+use std::ffi::OsString;
+use std::fs::{self, Permissions};
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
+use std::{env, io};
+
+use aspen_client::KvClient;
+use aspen_model::compare::{CompareResult, TargetUnion};
+use aspen_model::{Compare, KeyValue, PutRequest, TxnRequest, limits};
+use tempfile::TempDir;
+use tokio::process::Command;
+use tokio::signal::unix::{SignalKind, signal};
+
+use crate::error::edit::EditError;
+use crate::error::{CliError, Exit};
+use crate::kv::{bytes, read_input};
+use crate::output::{Terminal, readable};
+use crate::password::SHELL_VARIABLE;
+
+/// Longest end of a key that is taken for a file extension, such as `properties`.
+const EXTENSION_BYTES: usize = 16;
+
+pub(super) async fn run(
+    client: &KvClient,
+    terminal: &mut Terminal<'_>,
+    json: bool,
+    key: OsString,
+) -> Result<Exit, CliError> {
+    let key = bytes(key);
+    let old = client.get(key.clone()).await?.unwrap_or(KeyValue { key, ..KeyValue::default() });
+    if old.value.contains(&0) || str::from_utf8(&old.value).is_err() {
+        return Err(EditError::Binary { key: readable(&old.key) }.into());
+    }
+    let (mut dir, path) = write_draft(&old).map_err(EditError::Draft)?;
+    let revision = match edit(client, terminal, &old, &path).await {
+        Ok(revision) => revision,
+        Err(error) if !has_work(terminal, &old, &path) => return Err(error),
+        Err(error) => {
+            dir.disable_cleanup(true);
+            return Err(CliError::Unsaved { path, source: error.into() });
+        }
+    };
+    match revision {
+        _ if json => {
+            terminal.json(&serde_json::json!({ "changed": revision.is_some(), "revision": revision }))?;
+        }
+        Some(revision) => terminal.line(&format!("set at revision {revision}"))?,
+        None => terminal.line("the text is unchanged; nothing was written")?,
+    }
+    Ok(Exit::Done)
+}
+
+/// The directory is private, so that the editor's swap and backup files are too.
+fn write_draft(old: &KeyValue) -> io::Result<(TempDir, PathBuf)> {
+    let dir = tempfile::Builder::new()
+        .prefix("aspen-edit-")
+        .permissions(Permissions::from_mode(0o700))
+        .tempdir()?;
+    // Editors choose their syntax by the extension.
+    let key = PathBuf::from(readable(&old.key));
+    let extension = key.extension().filter(|extension| extension.len() <= EXTENSION_BYTES);
+    let path = dir.path().join("value").with_extension(extension.unwrap_or_default());
+    fs::write(&path, &old.value)?;
+    Ok((dir, path))
+}
+
+/// Returns the revision of the write, unless the text is unchanged.
+async fn edit(
+    client: &KvClient,
+    terminal: &mut Terminal<'_>,
+    old: &KeyValue,
+    path: &Path,
+) -> Result<Option<i64>, CliError> {
+    run_editor(path).await?;
+    let value = read_draft(terminal, old, path)?;
+    if value == old.value {
+        return Ok(None);
+    }
+    if value.is_empty() {
+        return Err(EditError::Emptied.into());
+    }
+    let unchanged =
+        Compare::new(old.key.clone(), CompareResult::Equal, TargetUnion::ModRevision(old.mod_revision));
+    let put = PutRequest { lease: old.lease, ..PutRequest::new(old.key.clone(), value) };
+    let txn = TxnRequest { compare: vec![unchanged], success: vec![put.into()], failure: Vec::new() };
+    let reply = client.txn(txn).await?;
+    if !reply.succeeded() {
+        return Err(EditError::Conflict { key: readable(&old.key) }.into());
+    }
+    Ok(Some(reply.revision))
+}
+
+async fn run_editor(path: &Path) -> Result<(), CliError> {
+    let mut named = ["VISUAL", "EDITOR"].into_iter().filter_map(|name| env::var(name).ok());
+    let editor = named.find(|editor| !editor.trim().is_empty()).unwrap_or_else(|| "vi".to_owned());
+    // These keys are meant for the editor.
+    let _caught = (signal(SignalKind::interrupt())?, signal(SignalKind::quit())?);
+    // As in git, the variable is a shell command, such as `code --wait`.
+    let script = format!("trap : INT QUIT; {editor} \"$1\"");
+    let status = Command::new("/bin/sh")
+        .args(["-c", &script, "sh"])
+        .arg(path)
+        .env_remove(SHELL_VARIABLE)
+        .status()
+        .await;
+    let status = status.map_err(|source| CliError::Program { program: "/bin/sh".into(), source })?;
+    if status.success() { Ok(()) } else { Err(EditError::Editor { editor, status }.into()) }
+}
+
+fn has_work(terminal: &mut Terminal<'_>, old: &KeyValue, path: &Path) -> bool {
+    read_draft(terminal, old, path).map_or(path.exists(), |value| !value.is_empty() && value != old.value)
+}
+
+fn read_draft(terminal: &mut Terminal<'_>, old: &KeyValue, path: &Path) -> Result<Vec<u8>, CliError> {
+    let saved = read_input(path, terminal, limits::REQUEST_CEILING_BYTES)?;
+    Ok(without_additions(&old.value, &saved).to_vec())
+}
+
+/// Removes what editors add by themselves: a byte order mark, and a last line end. A new text of several lines keeps that.
+fn without_additions<'a>(old: &[u8], saved: &'a [u8]) -> &'a [u8] {
+    let mark = "\u{feff}".as_bytes();
+    let text = saved.strip_prefix(mark).filter(|_| !old.starts_with(mark)).unwrap_or(saved);
+    let bare = text.strip_suffix(b"\r\n").or(text.strip_suffix(b"\n")).unwrap_or(text);
+    if old.ends_with(b"\n") || (old.is_empty() && bare.contains(&b'\n')) { text } else { bare }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_what_the_editor_added_is_removed() {
+        for (old, saved, stored) in [
+            ("1", "2\n", "2"),
+            ("1", "\u{feff}2\r\n", "2"),
+            ("\u{feff}1\n", "\u{feff}2\n", "\u{feff}2\n"),
+            ("", "2\n", "2"),
+            ("", "a\nb\n", "a\nb\n"),
+        ] {
+            assert_eq!(without_additions(old.as_bytes(), saved.as_bytes()), stored.as_bytes(), "{saved:?}");
+        }
+    }
+}

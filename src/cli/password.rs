@@ -1,0 +1,118 @@
+//! Passwords from a file, the environment or the terminal, and never from an argument.
+
+use std::env;
+use std::fs::File;
+use std::io::{self, IsTerminal, Read, Write};
+use std::path::{Path, PathBuf};
+
+use aspen_access::declared::{self, Password};
+use aspen_client::{home, printable, text};
+use aspen_transport::secret_file;
+use nix::sys::termios::{LocalFlags, SetArg, SpecialCharacterIndices, tcgetattr, tcsetattr};
+
+use crate::args::{AccountArgs, Globals};
+use crate::error::CliError;
+use crate::error::password::PasswordError;
+use crate::kv::read_input;
+use crate::output::Terminal;
+
+/// The variable in which the shell passes its password to its commands. They remove it for the programs that they run.
+pub(super) const SHELL_VARIABLE: &str = "ASPEN_SHELL_PASSWORD";
+
+/// Longest line that a Linux terminal delivers.
+const TYPED_LINE_BYTES: usize = 4096;
+
+/// The name and the password to log in with, if a user was named.
+pub(super) fn of_user(globals: &Globals) -> Result<Option<(String, String)>, CliError> {
+    let inherited = || variable("ASPEN_USER").filter(|_| globals.token_file.is_none());
+    let user = match globals.user.clone().or_else(inherited) {
+        Some(user) if user.contains(':') => return Err(PasswordError::InArgument.into()),
+        Some(user) => user,
+        None if globals.password_file.is_some() => return Err(PasswordError::NoUser.into()),
+        None => return Ok(None),
+    };
+    let inherited = || variable("ASPEN_PASSWORD_FILE").map(|path| home::expand(PathBuf::from(path)));
+    let password = if let Some(path) = globals.password_file.clone().or_else(inherited) {
+        read_file(&path)?
+    } else if let Some(password) = variable(SHELL_VARIABLE).or_else(|| variable("ASPEN_PASSWORD")) {
+        password
+    } else {
+        let tty = open_terminal().ok_or_else(|| PasswordError::Missing { user: user.clone() })?;
+        ask(&tty, &format!("Password of {user}: "))?
+    };
+    Ok(Some((user, password)))
+}
+
+/// The password that a user is to get.
+pub(super) fn new(terminal: &mut Terminal<'_>, account: &AccountArgs) -> Result<Password, CliError> {
+    if account.name.contains(':') || !account.misplaced.is_empty() {
+        return Err(PasswordError::InArgument.into());
+    }
+    let password = match &account.new_password_file {
+        Some(path) if path != Path::new("-") => read_file(path)?,
+        Some(stdin) if !io::stdin().is_terminal() => {
+            line_of(&read_input(stdin, terminal, TYPED_LINE_BYTES)?)?
+        }
+        _ => {
+            let tty = open_terminal().ok_or(PasswordError::NewMissing)?;
+            let password = ask(&tty, &format!("New password of {}: ", account.name))?;
+            if ask(&tty, "Repeat it: ")? != password {
+                return Err(PasswordError::Mismatch.into());
+            }
+            password
+        }
+    };
+    if text::is_quoted(&password) {
+        terminal.note("warning: the password is in quotes, which are part of it");
+    }
+    Ok(Password::new(&password).map_err(PasswordError::from)?)
+}
+
+fn variable(name: &str) -> Option<String> {
+    env::var(name).ok().filter(|value| !value.is_empty())
+}
+
+/// Reads a file as a node reads a user's `password_file`.
+fn read_file(path: &Path) -> Result<String, CliError> {
+    let credentials = env::var_os("CREDENTIALS_DIRECTORY").map(PathBuf::from);
+    let secret = secret_file::read(path, credentials.as_deref())?;
+    if secret.expose().contains('\n') {
+        return Err(PasswordError::Invalid(declared::PasswordError::NotOneLine).into());
+    }
+    Ok(secret.expose().to_owned())
+}
+
+fn line_of(bytes: &[u8]) -> Result<String, PasswordError> {
+    match text::decode(bytes).map_err(io::Error::other)?.trim_end_matches(['\r', '\n']) {
+        "" => Err(PasswordError::Empty),
+        line => Ok(line.to_owned()),
+    }
+}
+
+/// The standard input may carry a value, so the prompt uses the terminal itself.
+fn open_terminal() -> Option<File> {
+    let is_attended = io::stdin().is_terminal() || io::stderr().is_terminal();
+    is_attended.then(|| File::options().read(true).write(true).open("/dev/tty").ok())?
+}
+
+fn ask(tty: &File, prompt: &str) -> Result<String, PasswordError> {
+    line_of(&read_unseen(tty, &printable::line(prompt))?)
+}
+
+/// Reads a line without showing it. It is empty after Ctrl-C or Ctrl-D.
+fn read_unseen(mut tty: &File, prompt: &str) -> io::Result<Vec<u8>> {
+    let usual = tcgetattr(tty)?;
+    let mut unseen = usual.clone();
+    // Ctrl-C ends the line instead of the process, which would leave the echo off.
+    unseen.local_flags.remove(LocalFlags::ECHO | LocalFlags::ISIG);
+    unseen.local_flags.insert(LocalFlags::ICANON);
+    unseen.control_chars[SpecialCharacterIndices::VEOL as usize] =
+        usual.control_chars[SpecialCharacterIndices::VINTR as usize];
+    tcsetattr(tty, SetArg::TCSANOW, &unseen)?;
+    let mut line = vec![0; TYPED_LINE_BYTES];
+    let length = tty.write_all(prompt.as_bytes()).and_then(|()| tty.read(&mut line));
+    tcsetattr(tty, SetArg::TCSANOW, &usual)?;
+    tty.write_all(b"\n")?;
+    line.truncate(length?);
+    Ok(if line.ends_with(b"\n") { line } else { Vec::new() })
+}
