@@ -27,7 +27,7 @@ let
       description = "The client's public key, as `aspen-node keygen` prints it.";
     };
     roles = grants types.str [ "metrics" ] ''
-      Roles of `etcdctl role` that the client has. `root` may also administer the cluster.
+      Roles of `aspen role` that the client has. `root` may also administer the cluster.
     '';
     prefixes = grants types.str [ "builds/" ] ''
       Prefixes of the keys that the client may use. The empty one grants all keys.

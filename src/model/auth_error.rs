@@ -158,7 +158,7 @@ impl AuthError {
     pub(super) fn action(&self) -> &'static str {
         match self {
             Self::NotEnabled => {
-                "send requests without a token, or enable authentication: `etcdctl auth enable`"
+                "send requests without a token, or enable authentication: `aspen auth enable`"
             }
             Self::NoUser | Self::BadToken | Self::BadPassword => "log in with a user name and password",
             Self::Denied => "ask an administrator to grant the user a role that allows it",
@@ -179,11 +179,11 @@ impl AuthError {
             Self::NoName { .. } | Self::NoPermission => "add the missing field to the request",
             Self::Exists { .. } => "choose another name, or remove the existing one first",
             Self::NotFound { .. } | Self::RoleNotGranted { .. } | Self::PermissionNotGranted { .. } => {
-                "check the name: `etcdctl user list`, `etcdctl role list`"
+                "check the name: `aspen user list`, `aspen role list`"
             }
-            Self::NoRootUser => "add it: `etcdctl user add root`",
-            Self::NoRootRole => "grant it: `etcdctl user grant-role root root`",
-            Self::RootNeeded => "disable authentication first: `etcdctl auth disable`",
+            Self::NoRootUser => "add it: `aspen user add root`",
+            Self::NoRootRole => "grant it: `aspen user grant-role root root`",
+            Self::RootNeeded => "disable authentication first: `aspen auth disable`",
         }
     }
 }

@@ -82,7 +82,7 @@ fn log_differences(etcd: &Etcd) -> Result<(), Refusal> {
         locked_out.truncate(NAMES_MAX_COUNT);
         tracing::warn!(
             "an etcd that is restored from this snapshot cannot verify the passwords of {locked_out:?}{more}. \
-             Before a move to etcd, set them again with `etcdctl user passwd`, with at most 71 bytes"
+             Before a move to etcd, set them again with `aspen user passwd`, with at most 71 bytes"
         );
     }
     Ok(())

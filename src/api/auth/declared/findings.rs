@@ -75,7 +75,7 @@ fn of_passwords(own: &str, other: &str, objection: Objection, users: &str) -> Fi
             Severity::Warning,
             "passwords_differ",
             "does not answer, and may still declare the current one",
-            "start that member with the same password files, or set the new password now with `etcdctl user passwd`",
+            "start that member with the same password files, or set the new password now with `aspen user passwd`",
         ),
         Objection::Verifying => (
             Severity::Note,
