@@ -69,6 +69,11 @@ impl ConnectionLimit {
         self.room.available_permits() * 2 <= self.max || of_source * 2 >= self.of_source_max
     }
 
+    /// Whether a place is one of these.
+    pub fn contains(&self, place: &Place) -> bool {
+        Arc::ptr_eq(&self.taken, &place.taken)
+    }
+
     /// Waits until there is room.
     pub async fn room(&self) -> Room {
         self.room.clone().acquire_owned().await.expect("the semaphore is never closed")

@@ -202,9 +202,7 @@ impl Connection {
     pub(crate) fn try_keep(&self) -> bool {
         let mut stranger = self.stranger.lock().unwrap_or_else(PoisonError::into_inner);
         let Some(place) = stranger.as_mut() else { return true };
-        let Some(spare) = self.origin.as_ref().and_then(Origin::take_spare) else { return false };
-        *place = spare;
-        true
+        self.origin.as_ref().is_some_and(|origin| origin.try_make_spare(place))
     }
 
     /// Frees the place among strangers and lifts their limits, once a request was authorized.
@@ -268,6 +266,25 @@ mod tests {
         let open: Vec<_> = (0..MAX_COUNT).map_while(|_| admit(&mut places, "192.0.2.1")).collect();
         let spares = (MAX_COUNT - HTTP_STRANGERS_MAX_COUNT) / 4;
         assert_eq!(open.len(), spares + HTTP_STRANGERS_OF_SOURCE_MAX_COUNT);
+    }
+
+    #[test]
+    fn spare_connections_are_kept_at_their_limit_and_others_once_one_has_closed() {
+        let mut places = ConnectionPlaces::new(16);
+        let addr = "192.0.2.1:1".parse().unwrap();
+        places.origin(addr).unwrap().note_authenticated();
+        let [first, second, third] = std::array::from_fn(|_| {
+            let Some(ConnectionPlace::Placed { stranger, .. }) = places.admit(addr) else {
+                panic!("it has a place")
+            };
+            Connection {
+                origin: places.origin(addr),
+                ..Connection::new(SocketOwner::default(), stranger, false)
+            }
+        });
+        assert_eq!([&first, &second, &third].map(Connection::try_keep), [true, true, false]);
+        drop(first);
+        assert!(third.try_keep());
     }
 
     #[test]

@@ -59,4 +59,13 @@ impl Origin {
     pub(super) fn take_spare(&self) -> Option<Place> {
         if self.is_known() { self.known.spares.take(self.source) } else { None }
     }
+
+    /// Exchanges a connection's slot for a spare one, unless it is one. Returns false if none is left.
+    pub(super) fn try_make_spare(&self, place: &mut Place) -> bool {
+        if !self.known.spares.contains(place) {
+            let Some(spare) = self.take_spare() else { return false };
+            *place = spare;
+        }
+        true
+    }
 }
