@@ -90,8 +90,8 @@ use aspen_raft::service::Services;
 use aspen_raft::service::offload::Offload;
 use aspen_raft::service::reply_memory::ReplyMemory;
 
-/// Largest head of an HTTP request. The longest token takes a sixteenth of it, and the heads of all strangers
-/// together take 32 MiB.
+/// Largest head of an HTTP request. The longest token takes a sixteenth of it, and the heads of all unauthenticated
+/// connections together take 32 MiB.
 pub const HTTP_HEADER_MAX_BYTES: usize = 16 * 1024;
 
 const _: () = assert!(HTTP_TOKEN_MAX_BYTES * 16 <= HTTP_HEADER_MAX_BYTES);

@@ -71,7 +71,7 @@ pub(crate) async fn layer(
     request: Request,
     next: Next,
 ) -> Response {
-    // Never the path as sent: strangers would make up as many labels as they like.
+    // Never the path as sent: unauthenticated clients would make up as many labels as they like.
     let route = request.extensions().get::<MatchedPath>().cloned();
     let route = route.as_ref().map(MatchedPath::as_str);
     let guarded = route.filter(|_| !is_open(route));
@@ -107,12 +107,12 @@ pub(crate) async fn enter<F: Future<Output = Response>>(
         Ok(()) => {
             // A login that anyone may try proves nothing yet.
             if !is_open(route) && kind != Kind::LogsIn {
-                sender.connection.release_stranger_place();
+                sender.connection.note_authenticated();
             }
             let answered =
                 answer(shared, route, kind, sender, Request::from_parts(head, body), handler).await;
             let mut response = answered.unwrap_or_else(|refused| refused.into_response_as(is_grpc));
-            // Probes tell strangers nothing, and etcd's messages name the cluster by themselves.
+            // Probes reveal nothing to unauthenticated clients, and etcd's messages name the cluster by themselves.
             if !is_open(route)
                 && !is_grpc
                 && let Some(cluster_id) = shared.own_cluster.header(&*shared.api.cluster)
@@ -174,8 +174,8 @@ async fn answer<F: Future<Output = Response>>(
 ) -> Result<Response, ApiError> {
     let is_counted = !is_open(route) && route.is_some_and(|route| !UNCOUNTED_PATHS.contains(&route));
     // Where there is a token, the request has shown it by now.
-    let is_strangers = !shared.api.access.needs_token();
-    if is_counted && is_strangers && sender.connection.is_for_probe {
+    let has_shown_token = shared.api.access.needs_token();
+    if is_counted && !has_shown_token && sender.connection.is_for_probe {
         return Err(ApiError::ConnectionsFull {
             max_count: aspen_access::open_files::connections_max_count(),
         });
@@ -278,7 +278,7 @@ pub(crate) async fn authorize_again(shared: &Shared, head: &Parts) -> Result<(),
     Ok(())
 }
 
-/// Lets this node catch up if a token may be that of a client which it does not know yet. Strangers can send such
+/// Lets this node catch up if a token may be that of a client which it does not know yet. Anyone can send such
 /// tokens, so the wait counts as a login.
 pub(crate) async fn learn_of_client(shared: &Shared, token: &[u8]) {
     if let Some(service) = &shared.api.service

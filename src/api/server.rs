@@ -57,7 +57,7 @@ use tokio_util::task::{AbortOnDropHandle, TaskTracker};
 
 use self::calls::Calls;
 use self::connection::{
-    Channel, Connection, ConnectionPlace, ConnectionPlaces, HTTP_STRANGERS_OF_SOURCE_MAX_COUNT,
+    Channel, Connection, ConnectionPlace, ConnectionPlaces, HTTP_UNAUTHENTICATED_OF_SOURCE_MAX_COUNT,
 };
 use self::known_sources::Origin;
 use self::listeners::{Accepted, ClientListener};
@@ -171,7 +171,7 @@ pub fn serve(
                 connections.spawn(serve_in(place, places.origin(addr), stream, server.clone()));
             } else if let Some(count) = closed.note(Instant::now()) {
                 tracing::warn!(
-                    "connection limit reached ({HTTP_STRANGERS_OF_SOURCE_MAX_COUNT} unauthenticated connections from one address): {count} new connections were closed, the last one from {addr}"
+                    "connection limit reached ({HTTP_UNAUTHENTICATED_OF_SOURCE_MAX_COUNT} unauthenticated connections from one address): {count} new connections were closed, the last one from {addr}"
                 );
             }
         }
@@ -231,8 +231,8 @@ async fn serve_in(place: ConnectionPlace, origin: Option<Origin>, stream: Accept
         }
     };
     match place {
-        ConnectionPlace::Placed { place, stranger } => {
-            let mut known = Connection::new(caller, stranger, false);
+        ConnectionPlace::Placed { place, unauthenticated } => {
+            let mut known = Connection::new(caller, unauthenticated, false);
             known.origin = origin;
             serve_socket(stream, known, &server).await;
             drop(place);
@@ -351,7 +351,7 @@ async fn serve_http((mut read, write): Halves, known: Arc<Connection>, server: &
             .serve_connection(TokioIo::new(stream), service);
         return finish(connection, shutdown).await;
     }
-    let throttled_until = (is_for_probe || known.is_strangers()).then(|| known.authenticated.clone());
+    let throttled_until = (is_for_probe || known.is_unauthenticated()).then(|| known.authenticated.clone());
     let stream = tokio::io::join(http2::Reader::new(read, throttled_until), write);
     let (calls, running_calls) = Calls::new();
     let connection = http2::builder(calls).serve_connection(TokioIo::new(Gathered::new(stream)), service);

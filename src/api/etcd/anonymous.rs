@@ -44,7 +44,7 @@ pub(super) async fn grpc(
         let caller = etcd.caller(&sender)?;
         // A balancer with credentials keeps its connection, even if it only checks health.
         if method.kind == Kind::Probes && etcd.ensure_admitted(&caller).is_ok() {
-            sender.connection.release_stranger_place();
+            sender.connection.note_authenticated();
         }
         if let Handler::Streaming(call) = &method.handler {
             let requests = stream::iter([admission::of_stream(method, message)]).boxed();

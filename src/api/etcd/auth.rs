@@ -58,7 +58,7 @@ pub(super) async fn authenticate(
     request: AuthenticateRequest,
 ) -> Result<AuthenticateResponse, Refusal> {
     let token = log_in(&etcd, &caller, request).await?;
-    caller.credentials().connection.release_stranger_place();
+    caller.credentials().connection.note_authenticated();
     Ok(AuthenticateResponse { header: etcd.header_now()?, token })
 }
 

@@ -6,10 +6,10 @@
 //! # Invariants
 //! * There are as many connections as [`aspen_access::open_files::connections_max_count`] allows. One source leaves a
 //!   sixteenth of them to others. This machine, with all its addresses, is one source: its proxies speak for many.
-//! * Strangers have `HTTP_STRANGERS_MAX_COUNT` of them, half of all at most, and one source of strangers
-//!   `HTTP_STRANGERS_OF_SOURCE_MAX_COUNT`. Further ones of that source are closed.
+//! * Up to `HTTP_UNAUTHENTICATED_MAX_COUNT` of them are unauthenticated, half of all at most, and from one source
+//!   `HTTP_UNAUTHENTICATED_OF_SOURCE_MAX_COUNT`. Further ones of that source are closed.
 //! * The unauthenticated connections of [known addresses](super::known_sources) have half of the remaining places.
-//!   Beyond those, they count as strangers.
+//!   Beyond those, the limits above apply.
 //! * Where no place is left, a connection is served one request, or two seconds of HTTP/2, so that a probe gets its
 //!   answer and another client the cause. Of those, the newest `HTTP_PROBES_MAX_COUNT` are kept: a probe sends its
 //!   request at once.
@@ -31,13 +31,13 @@ use aspen_access::open_files::HTTP_PROBES_MAX_COUNT;
 
 /// Connections from other machines on which no request was admitted yet. The rest is left to clients with the
 /// token.
-const HTTP_STRANGERS_MAX_COUNT: usize = 2_048;
+const HTTP_UNAUTHENTICATED_MAX_COUNT: usize = 2_048;
 
 /// The same from one address. It is far more than a client opens at once, and it takes eight addresses to use
 /// up all.
-pub(crate) const HTTP_STRANGERS_OF_SOURCE_MAX_COUNT: usize = 256;
+pub(crate) const HTTP_UNAUTHENTICATED_OF_SOURCE_MAX_COUNT: usize = 256;
 
-const _: () = assert!(HTTP_STRANGERS_OF_SOURCE_MAX_COUNT * 8 <= HTTP_STRANGERS_MAX_COUNT);
+const _: () = assert!(HTTP_UNAUTHENTICATED_OF_SOURCE_MAX_COUNT * 8 <= HTTP_UNAUTHENTICATED_MAX_COUNT);
 
 /// Calls of gRPC's health service that each connection may have in progress: a watch and a check.
 const OWN_HEALTH_CALLS_MAX_COUNT: usize = 2;
@@ -48,7 +48,7 @@ const THIS_MACHINE: Source = Source::Ip(IpAddr::V4(Ipv4Addr::LOCALHOST));
 pub(crate) struct ConnectionPlaces {
     max_count: usize,
     all: ConnectionLimit,
-    strangers: ConnectionLimit,
+    unauthenticated: ConnectionLimit,
     known: Arc<KnownSources>,
     /// The connections without a place, the oldest first. Each ends when its token is cancelled.
     probes: VecDeque<CancellationToken>,
@@ -56,8 +56,8 @@ pub(crate) struct ConnectionPlaces {
 
 /// What a new connection gets.
 pub(crate) enum ConnectionPlace {
-    /// A place, and another one among strangers or spare connections until a request was let in.
-    Placed { place: Place, stranger: Option<Place> },
+    /// A place, and another one among unauthenticated or spare connections until a request was authorized.
+    Placed { place: Place, unauthenticated: Option<Place> },
     /// No place: it may ask one thing, before this is cancelled.
     ForProbe(CancellationToken),
 }
@@ -87,7 +87,7 @@ pub(crate) struct Connection {
     /// Absent on this machine, and in a tunnel.
     pub(crate) origin: Option<Origin>,
     /// Set until a request was let in, where it comes from another machine.
-    stranger: Mutex<Option<Place>>,
+    unauthenticated: Mutex<Option<Place>>,
     /// Cancelled once a request was authorized, or the client has shown a certificate.
     pub(crate) authenticated: CancellationToken,
     /// Whether it is to be answered only if it is a probe.
@@ -103,8 +103,8 @@ fn of_source_max_count(max_count: usize) -> usize {
     max_count - max_count / 16
 }
 
-fn strangers_max_count(max_count: usize) -> usize {
-    HTTP_STRANGERS_MAX_COUNT.min(max_count / 2)
+fn unauthenticated_max_count(max_count: usize) -> usize {
+    HTTP_UNAUTHENTICATED_MAX_COUNT.min(max_count / 2)
 }
 
 fn is_of_this_machine(addr: SocketAddr) -> bool {
@@ -114,10 +114,12 @@ fn is_of_this_machine(addr: SocketAddr) -> bool {
 impl ConnectionPlaces {
     pub(crate) fn new(max_count: usize) -> Self {
         let all = ConnectionLimit::new(max_count, of_source_max_count(max_count));
-        let strangers =
-            ConnectionLimit::new(strangers_max_count(max_count), HTTP_STRANGERS_OF_SOURCE_MAX_COUNT);
-        let known = Arc::new(KnownSources::new((max_count - strangers_max_count(max_count)) / 2));
-        Self { max_count, all, strangers, known, probes: VecDeque::new() }
+        let unauthenticated = ConnectionLimit::new(
+            unauthenticated_max_count(max_count),
+            HTTP_UNAUTHENTICATED_OF_SOURCE_MAX_COUNT,
+        );
+        let known = Arc::new(KnownSources::new((max_count - unauthenticated_max_count(max_count)) / 2));
+        Self { max_count, all, unauthenticated, known, probes: VecDeque::new() }
     }
 
     pub(crate) fn origin(&self, addr: SocketAddr) -> Option<Origin> {
@@ -126,8 +128,8 @@ impl ConnectionPlaces {
 
     /// Names the limit that left no place for a connection from `addr`.
     pub(crate) fn limit_reached(&self, addr: SocketAddr) -> String {
-        if !is_of_this_machine(addr) && self.strangers.free_room().is_none() {
-            format!("{} unauthenticated connections", strangers_max_count(self.max_count))
+        if !is_of_this_machine(addr) && self.unauthenticated.free_room().is_none() {
+            format!("{} unauthenticated connections", unauthenticated_max_count(self.max_count))
         } else if self.all.free_room().is_some() {
             format!("{} connections from one address", of_source_max_count(self.max_count))
         } else {
@@ -135,19 +137,19 @@ impl ConnectionPlaces {
         }
     }
 
-    /// Decides on a connection; none: it must be closed, because its source has all that strangers may have.
+    /// Decides on a connection; none: it must be closed, because its source has too many unauthenticated ones.
     pub(crate) fn admit(&mut self, addr: SocketAddr) -> Option<ConnectionPlace> {
         let is_own = is_of_this_machine(addr);
         let source = if is_own { THIS_MACHINE } else { Source::at(addr) };
         let spare = self.origin(addr).and_then(|origin| origin.take_spare());
-        let stranger = match self.strangers.free_room() {
+        let unauthenticated = match self.unauthenticated.free_room() {
             _ if is_own => None,
             _ if spare.is_some() => spare,
-            Some(room) => Some(self.strangers.take_in(room, source)?),
+            Some(room) => Some(self.unauthenticated.take_in(room, source)?),
             None => return Some(self.admit_for_probe()),
         };
         match self.all.take(source) {
-            Some(place) => Some(ConnectionPlace::Placed { place, stranger }),
+            Some(place) => Some(ConnectionPlace::Placed { place, unauthenticated }),
             None => Some(self.admit_for_probe()),
         }
     }
@@ -170,13 +172,13 @@ impl ConnectionPlaces {
 }
 
 impl Connection {
-    pub(crate) fn new(caller: SocketOwner, stranger: Option<Place>, is_for_probe: bool) -> Self {
+    pub(crate) fn new(caller: SocketOwner, unauthenticated: Option<Place>, is_for_probe: bool) -> Self {
         Self {
             channel: Channel::Plain,
             node_has_tls: false,
             caller,
             origin: None,
-            stranger: Mutex::new(stranger),
+            unauthenticated: Mutex::new(unauthenticated),
             authenticated: CancellationToken::new(),
             is_for_probe,
             login: Arc::new(Semaphore::new(1)),
@@ -185,30 +187,30 @@ impl Connection {
         }
     }
 
-    /// The connection over another channel. A key or a certificate shows that its client is no stranger.
+    /// The connection over another channel. A certificate authenticates it.
     pub(crate) fn over(self, channel: Channel) -> Self {
         if matches!(channel, Channel::Tls(Some(_))) {
-            self.release_stranger_place();
+            self.note_authenticated();
         }
         Self { channel, ..self }
     }
 
-    /// Whether no request was authorized yet, and a stranger may be at the other end.
-    pub(crate) fn is_strangers(&self) -> bool {
-        self.stranger.lock().unwrap_or_else(PoisonError::into_inner).is_some()
+    /// Whether it comes from another machine, and no request was authorized yet.
+    pub(crate) fn is_unauthenticated(&self) -> bool {
+        self.unauthenticated.lock().unwrap_or_else(PoisonError::into_inner).is_some()
     }
 
     /// Returns whether the connection may idle. An unauthenticated one must get a place among the spare ones for that.
     pub(crate) fn try_keep(&self) -> bool {
-        let mut stranger = self.stranger.lock().unwrap_or_else(PoisonError::into_inner);
-        let Some(place) = stranger.as_mut() else { return true };
+        let mut unauthenticated = self.unauthenticated.lock().unwrap_or_else(PoisonError::into_inner);
+        let Some(place) = unauthenticated.as_mut() else { return true };
         self.origin.as_ref().is_some_and(|origin| origin.try_make_spare(place))
     }
 
-    /// Frees the place among strangers and lifts their limits, once a request was authorized.
-    pub(crate) fn release_stranger_place(&self) {
+    /// Frees the place among unauthenticated connections and lifts their limits, once a request was authorized.
+    pub(crate) fn note_authenticated(&self) {
         if !self.authenticated.is_cancelled() {
-            self.stranger.lock().unwrap_or_else(PoisonError::into_inner).take();
+            self.unauthenticated.lock().unwrap_or_else(PoisonError::into_inner).take();
             self.authenticated.cancel();
             if let Some(origin) = &self.origin {
                 origin.note_authenticated();
@@ -232,28 +234,29 @@ mod tests {
     }
 
     #[test]
-    fn one_address_takes_its_part_of_the_strangers_places_until_it_shows_the_token() {
+    fn one_address_takes_its_part_of_the_unauthenticated_places_until_it_shows_the_token() {
         let mut places = ConnectionPlaces::new(MAX_COUNT);
-        let of_source = HTTP_STRANGERS_OF_SOURCE_MAX_COUNT;
+        let of_source = HTTP_UNAUTHENTICATED_OF_SOURCE_MAX_COUNT;
         let mut silent: Vec<_> = (0..of_source).map(|_| admit(&mut places, "192.0.2.1")).collect();
         assert!(silent.iter().all(|place| is_placed(place.as_ref())));
         assert!(admit(&mut places, "192.0.2.1").is_none());
         for other in ["192.0.2.2", "127.0.0.1"] {
             assert!(is_placed(admit(&mut places, other).as_ref()), "{other}");
         }
-        let Some(Some(ConnectionPlace::Placed { stranger, .. })) = silent.first_mut() else {
+        let Some(Some(ConnectionPlace::Placed { unauthenticated, .. })) = silent.first_mut() else {
             panic!("it has a place")
         };
-        *stranger = None;
+        *unauthenticated = None;
         assert!(is_placed(admit(&mut places, "192.0.2.1").as_ref()));
     }
 
     #[test]
-    fn strangers_from_everywhere_leave_room_for_this_machine_and_for_probes() {
+    fn unauthenticated_clients_leave_room_for_this_machine_and_for_probes() {
         let mut places = ConnectionPlaces::new(MAX_COUNT);
-        let addresses = (0..HTTP_STRANGERS_MAX_COUNT).map(|number| format!("198.51.100.{}", number % 200));
-        let strangers: Vec<_> = addresses.map(|from| admit(&mut places, &from)).collect();
-        assert!(strangers.iter().all(|place| is_placed(place.as_ref())));
+        let addresses =
+            (0..HTTP_UNAUTHENTICATED_MAX_COUNT).map(|number| format!("198.51.100.{}", number % 200));
+        let unauthenticated: Vec<_> = addresses.map(|from| admit(&mut places, &from)).collect();
+        assert!(unauthenticated.iter().all(|place| is_placed(place.as_ref())));
         assert!(!is_placed(admit(&mut places, "192.0.2.1").as_ref()));
         assert_eq!(places.limit_reached("192.0.2.1:1".parse().unwrap()), "2048 unauthenticated connections");
         assert!(is_placed(admit(&mut places, "127.0.0.1").as_ref()));
@@ -264,8 +267,8 @@ mod tests {
         let mut places = ConnectionPlaces::new(MAX_COUNT);
         places.origin("192.0.2.1:1".parse().unwrap()).unwrap().note_authenticated();
         let open: Vec<_> = (0..MAX_COUNT).map_while(|_| admit(&mut places, "192.0.2.1")).collect();
-        let spares = (MAX_COUNT - HTTP_STRANGERS_MAX_COUNT) / 4;
-        assert_eq!(open.len(), spares + HTTP_STRANGERS_OF_SOURCE_MAX_COUNT);
+        let spares = (MAX_COUNT - HTTP_UNAUTHENTICATED_MAX_COUNT) / 4;
+        assert_eq!(open.len(), spares + HTTP_UNAUTHENTICATED_OF_SOURCE_MAX_COUNT);
     }
 
     #[test]
@@ -274,12 +277,12 @@ mod tests {
         let addr = "192.0.2.1:1".parse().unwrap();
         places.origin(addr).unwrap().note_authenticated();
         let [first, second, third] = std::array::from_fn(|_| {
-            let Some(ConnectionPlace::Placed { stranger, .. }) = places.admit(addr) else {
+            let Some(ConnectionPlace::Placed { unauthenticated, .. }) = places.admit(addr) else {
                 panic!("it has a place")
             };
             Connection {
                 origin: places.origin(addr),
-                ..Connection::new(SocketOwner::default(), stranger, false)
+                ..Connection::new(SocketOwner::default(), unauthenticated, false)
             }
         });
         assert_eq!([&first, &second, &third].map(Connection::try_keep), [true, true, false]);

@@ -153,14 +153,14 @@ async fn trying_to_log_in_authenticates_no_connection() {
     let guess = r#"{"name":"root","password":"guess"}"#;
     for path in ["/v3/auth/authenticate", "/v3beta/auth/authenticate", "/etcdserverpb.Auth/Authenticate"] {
         assert_ne!(status_of(&router, post(path, guess)).await, 401, "anyone may try");
-        assert!(connection.is_strangers(), "{path}");
+        assert!(connection.is_unauthenticated(), "{path}");
     }
     let long = post("/v3/auth/authenticate", &" ".repeat(20_000));
     assert_eq!(refusal(&router, long).await, (413, "body_too_large".to_owned()));
     let mut bearing = get("/cluster");
     bearing.headers_mut().insert(header::AUTHORIZATION, format!("Bearer {TOKEN}").parse().unwrap());
     assert_eq!(status_of(&router, bearing).await, 200);
-    assert!(!connection.is_strangers());
+    assert!(!connection.is_unauthenticated());
 }
 
 #[tokio::test]
