@@ -40,6 +40,7 @@ use aspen_model::{DeleteRangeResponse, KvError, PutResponse, RangeResponse, Revi
 use aspen_raft::service::Services;
 use tokio::time::Instant;
 
+pub(crate) use self::long_watch_response::WholeLines;
 pub(crate) use self::method::run;
 pub(crate) use self::routes::Methods;
 use super::Shared;

@@ -59,6 +59,7 @@ fn server() -> (Runtime, Router) {
         access: aspen_access::AccessList::default(),
         host_names: Vec::new(),
         client_urls: Arc::default(),
+        memory: Default::default(),
     };
     let router = super::fakes::over(Api::new(state), connection_of(0));
     (runtime, router)

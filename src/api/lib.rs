@@ -89,15 +89,13 @@ use aspen_raft::backend::{ClusterController, KeyValueStore, NodeAgents};
 use aspen_raft::service::Services;
 use aspen_raft::service::offload::Offload;
 use aspen_raft::service::reply_memory::ReplyMemory;
+use aspen_store::memory::MemorySizes;
 
 /// Largest head of an HTTP request. The longest token takes a sixteenth of it, and the heads of all unauthenticated
 /// connections together take 32 MiB.
 pub const HTTP_HEADER_MAX_BYTES: usize = 16 * 1024;
 
 const _: () = assert!(HTTP_TOKEN_MAX_BYTES * 16 <= HTTP_HEADER_MAX_BYTES);
-
-/// Requests that wait for their turn. Each holds its head, and what has arrived of its body.
-const QUEUED_MAX_COUNT: usize = 32_768;
 
 /// Requests that wait for a lock or for an election: one for each connection.
 const WAITS_MAX_COUNT: usize = HTTP_CONNECTIONS_MAX_COUNT;
@@ -110,9 +108,6 @@ const HEALTH_CALLS_MAX_COUNT: usize = 2_048;
 
 /// Streams that are open at a time: for each connection, one for its watches and one that renews its leases.
 pub const STREAMS_MAX_COUNT: usize = 2 * HTTP_CONNECTIONS_MAX_COUNT;
-
-/// Keys of all watches of etcd's API together: 256 bytes for each of two million.
-const WATCH_KEYS_MAX_BYTES: usize = 512 * 1024 * 1024;
 
 /// Renewals in progress that all streams share: the bursts of 64 streams.
 const SHARED_RENEWALS_MAX_COUNT: usize = 65_536;
@@ -147,6 +142,8 @@ pub struct ApiState {
     pub host_names: Vec<AllowedHost>,
     /// The URLs that members advertise.
     pub client_urls: Arc<ClientUrls>,
+    /// The sizes of the queues and pools for requests.
+    pub memory: MemorySizes,
 }
 
 /// The bounds of one router.
@@ -157,17 +154,22 @@ struct Bounds {
     request_timeout: Duration,
 }
 
+#[cfg(test)]
 impl Default for Bounds {
     fn default() -> Self {
-        Self {
-            requests_max_count: limits::CLIENT_REQUESTS_MAX_COUNT,
-            bodies_max_bytes: limits::CLIENT_REQUESTS_MAX_BYTES / 2,
-            request_timeout: Duration::from_millis(limits::HTTP_REQUEST_TIMEOUT_MS),
-        }
+        Self::of(&MemorySizes::LARGEST)
     }
 }
 
 impl Bounds {
+    fn of(memory: &MemorySizes) -> Self {
+        Self {
+            requests_max_count: memory.requests_count,
+            bodies_max_bytes: memory.bodies_bytes,
+            request_timeout: Duration::from_millis(limits::HTTP_REQUEST_TIMEOUT_MS),
+        }
+    }
+
     /// Time that a request waits in a queue that makes no progress. It ends before the requests that block the queue time
     /// out, which would count as progress.
     fn wait(&self) -> Duration {
@@ -208,6 +210,7 @@ struct Shared {
     has_check_read_failed: [AtomicBool; 2],
     /// The bytes of the keys of etcd's watches.
     watch_keys: Arc<Semaphore>,
+    whole_lines: etcd::WholeLines,
     /// Renewals in progress beyond those that each stream has for itself.
     renewals: Arc<Semaphore>,
     /// Held by the one defragmentation that is in progress.
@@ -230,10 +233,12 @@ pub struct Api {
 impl Api {
     /// The API of a node.
     pub fn new(state: ApiState) -> Self {
-        Self::within(state, Bounds::default())
+        let bounds = Bounds::of(&state.memory);
+        Self::within(state, bounds)
     }
 
     fn within(state: ApiState, bounds: Bounds) -> Self {
+        let memory = state.memory;
         let shared = Arc::new(Shared {
             replies: state
                 .service
@@ -244,14 +249,14 @@ impl Api {
             large_calls: Offload::default(),
             api: state,
             bounds,
-            requests: ClassQueues::new(bounds.requests_max_count, bounds.requests_max_count),
+            requests: ClassQueues::new(bounds.requests_max_count, bounds.requests_max_count, &memory),
             waits: Semaphore::new(WAITS_MAX_COUNT),
             logins: Arc::new(Semaphore::new(LOGINS_MAX_COUNT)),
-            login_queue: LoginQueue::new(),
+            login_queue: LoginQueue::new(&memory),
             health_calls: Arc::new(Semaphore::new(HEALTH_CALLS_MAX_COUNT)),
             conditions: OnceLock::new(),
             streams: Arc::new(Semaphore::new(STREAMS_MAX_COUNT)),
-            bodies: BodyMemory::new(bounds.bodies_max_bytes),
+            bodies: BodyMemory::new(bounds.bodies_max_bytes, &memory),
             writes: WriteWindows::default(),
             methods: etcd::methods(),
             figures: RequestFigures::default(),
@@ -261,7 +266,8 @@ impl Api {
             caller_lookups: Mutex::default(),
             check_reads: Semaphore::new(http::checks::READS_MAX_COUNT),
             has_check_read_failed: Default::default(),
-            watch_keys: Arc::new(Semaphore::new(WATCH_KEYS_MAX_BYTES)),
+            watch_keys: Arc::new(Semaphore::new(memory.watch_keys_bytes)),
+            whole_lines: etcd::WholeLines::new(memory.whole_lines_bytes),
             renewals: Arc::new(Semaphore::new(SHARED_RENEWALS_MAX_COUNT)),
             defragmenting: Arc::default(),
         });
@@ -375,7 +381,3 @@ fn routes(shared: Arc<Shared>) -> Router {
         .layer(from_fn_with_state(shared.clone(), middleware::layer))
         .with_state(shared)
 }
-
-/// Large bodies that wait for memory. Each holds what flow control has let its client send, and all together must leave
-/// part of a connection's window to the bodies that have their memory.
-pub(crate) const LARGE_WAITING_MAX_COUNT: usize = 4_096;

@@ -354,7 +354,8 @@ async fn serve_http((mut read, write): Halves, known: Arc<Connection>, server: &
     let throttled_until = (is_for_probe || known.is_unauthenticated()).then(|| known.authenticated.clone());
     let stream = tokio::io::join(http2::Reader::new(read, throttled_until), write);
     let (calls, running_calls) = Calls::new();
-    let connection = http2::builder(calls).serve_connection(TokioIo::new(Gathered::new(stream)), service);
+    let connection = http2::builder(calls, &server.api.shared.api.memory)
+        .serve_connection(TokioIo::new(Gathered::new(stream)), service);
     let replies_are_taken = async {
         while known.untaken.next_turn(server.api.is_short_of_reply_memory()) {
             tokio::time::sleep(write_timeout).await;

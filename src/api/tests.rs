@@ -36,6 +36,7 @@ fn state(kv: FakeStore) -> ApiState {
         access: AccessList::default(),
         host_names: Vec::new(),
         client_urls: Arc::default(),
+        memory: Default::default(),
     }
 }
 

@@ -268,8 +268,8 @@ pub struct RaftConfig {
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct StorageOptions {
-    /// Page cache of the state. The newest log entries take up to 16 MiB beside it.
-    pub cache_bytes: u64,
+    /// Page cache of the state. Absent: in proportion to the memory.
+    pub cache_bytes: Option<u64>,
     /// Longest time between two durable checkpoints of the state.
     pub checkpoint_interval_ms: u64,
     /// Room on the disk that is kept free of data. Absent: in proportion to the disk.

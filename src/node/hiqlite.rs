@@ -139,6 +139,7 @@ pub(super) async fn run(
     tasks.keep_fallible("activity", &figures, |metrics| async move { metrics.keep_sampling(|| 0).await });
     let state = ApiState {
         kv: Arc::new(HiqliteStore::new(link.clone())),
+        memory: Default::default(),
         service: None,
         stopping: http_stop.clone(),
         cluster: cluster.clone(),

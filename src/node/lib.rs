@@ -20,6 +20,7 @@ mod host;
 mod listed;
 pub mod logging;
 mod medium;
+mod memory;
 pub mod metrics;
 pub mod offline;
 pub mod os;

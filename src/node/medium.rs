@@ -7,7 +7,6 @@
 //! - A node in memory never changes what a node on disk has stored in the same directory.
 //! - No node starts under an id whose log and votes in a cluster with other members it lacks.
 
-mod limit;
 mod record;
 
 use std::path::{Path, PathBuf};
@@ -26,13 +25,11 @@ use tokio_util::sync::CancellationToken;
 use self::record::{RECORD_FILE, Record};
 use super::data_dir::DataDirError;
 use crate::config::{Config, Storage};
+use crate::memory;
 use crate::os::statvfs;
 
 /// Pause between two reads of the memory limit. It can be raised while the node runs, and a restart would lose the data.
 const LIMIT_CHECK_INTERVAL_MS: u64 = 1_000;
-
-/// Part of the capacity in memory, as a divisor, that the page cache may take. Its pages are copies of what is in memory.
-const CACHE_DIVISOR: u64 = 16;
 
 /// Why a node cannot start with its `storage`.
 #[derive(Debug, thiserror::Error)]
@@ -86,7 +83,7 @@ impl Medium {
     pub(super) fn new(storage: Storage) -> Self {
         match storage {
             Storage::Redb => Self::DataDir,
-            Storage::Memory => Self::Memory(Arc::new(MemoryDisk::new(limit::capacity_bytes(0)))),
+            Storage::Memory => Self::Memory(Arc::new(MemoryDisk::new(memory::capacity_bytes(0)))),
         }
     }
 
@@ -99,7 +96,6 @@ impl Medium {
         if record != before {
             record.write(dir)?;
         }
-        limit::warn_if_low(self.cache_bytes(config.storage_options.cache_bytes));
         if let Self::Memory(disk) = self {
             tracing::warn!(
                 "storage is \"memory\": this node loses all data and its votes when it exits. It can use {} for its log, state and snapshots",
@@ -160,14 +156,6 @@ impl Medium {
             Self::Memory(disk) => Box::new(move || Ok(disk.room())),
         }
     }
-
-    /// The size of the state's page cache, if `configured` is asked for.
-    pub(super) fn cache_bytes(&self, configured: u64) -> u64 {
-        match self {
-            Self::DataDir => configured,
-            Self::Memory(disk) => configured.min(disk.room().total_bytes / CACHE_DIVISOR),
-        }
-    }
 }
 
 /// Runs beside a node in memory until `stop`. It adjusts the capacity to the memory limit, and records the node's id once
@@ -187,7 +175,7 @@ async fn follow_limit(disk: Arc<MemoryDisk>) -> Result<(), anyhow::Error> {
     loop {
         tokio::time::sleep(Duration::from_millis(LIMIT_CHECK_INTERVAL_MS)).await;
         let held_bytes = disk.held_bytes();
-        disk.set_capacity(tokio::task::spawn_blocking(move || limit::capacity_bytes(held_bytes)).await?);
+        disk.set_capacity(tokio::task::spawn_blocking(move || memory::capacity_bytes(held_bytes)).await?);
     }
 }
 

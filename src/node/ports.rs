@@ -98,7 +98,7 @@ pub(crate) fn serve_peers(
 
 /// What the client port answers from.
 pub(crate) fn api_state(
-    Resources { config, metadata, endpoint, access, .. }: &Resources,
+    Resources { config, metadata, endpoint, access, memory, .. }: &Resources,
     started: &StartedRaft,
     StartedServices { services, cluster, agents, .. }: &StartedServices,
     metrics: &Metrics,
@@ -106,6 +106,7 @@ pub(crate) fn api_state(
 ) -> ApiState {
     let (of_node, of_transport, endpoint) = (metrics.clone(), metrics.clone(), endpoint.clone());
     ApiState {
+        memory: *memory,
         kv: services.kv.clone(),
         service: Some(services.clone()),
         stopping,

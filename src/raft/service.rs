@@ -52,6 +52,7 @@ use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use aspen_model::{ClusterError, KvError, Request, limits};
+use aspen_store::memory::MemorySizes;
 use aspen_store::state::StateReader;
 use aspen_store::state::disk_health::DiskHealth;
 use tokio::time::Instant;
@@ -113,6 +114,8 @@ pub struct ServiceParts {
     pub limits: limits::RequestLimits,
     /// Whether this node compresses the values of those requests.
     pub compresses_values: bool,
+    /// The sizes of the pools for replies.
+    pub memory: MemorySizes,
 }
 
 /// The services of one member, from the lowest to the highest. Clones share them.
@@ -160,6 +163,7 @@ impl Services {
             disk,
             limits,
             compresses_values,
+            memory,
         } = parts;
         let of_members = raft.clone();
         let reports = Reports::new(move || {
@@ -207,7 +211,7 @@ impl Services {
         tokio::spawn(router::follow_leader(Arc::downgrade(&router)));
         tokio::spawn(leases::learn_idle_times(Arc::downgrade(&router)));
         let state = Arc::new(ReplicatedState::start(router));
-        let (replies, audit) = (Arc::new(ReplyMemory::default()), AuditLog::new(state.clone()));
+        let (replies, audit) = (Arc::new(ReplyMemory::new(&memory)), AuditLog::new(state.clone()));
         let leader_reads = LeaderReads::start(state.clone());
         let kv = Arc::new(KvService::new(state.clone(), leader_reads.clone(), replies.clone()));
         let past = past::Past { state: state.clone(), replies: replies.clone() };

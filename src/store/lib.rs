@@ -7,6 +7,8 @@ use std::io;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use self::memory::MemorySizes;
+
 pub mod apply;
 pub mod awaited_writes;
 mod background;
@@ -27,6 +29,7 @@ pub mod history;
 pub mod integrity;
 mod legacy;
 pub mod limits;
+pub mod memory;
 pub mod metadata;
 pub mod migration;
 pub mod mvcc;
@@ -40,9 +43,6 @@ pub mod testing;
 pub mod types;
 pub mod wal;
 
-/// Page cache of the state, by default.
-pub const CACHE_DEFAULT_BYTES: u64 = 128 * 1024 * 1024;
-
 /// Longest time for which a change stays in memory alone, by default. After a crash, later changes are applied again
 /// from the log.
 pub const CHECKPOINT_INTERVAL_MS: u64 = 5_000;
@@ -52,6 +52,8 @@ pub const CHECKPOINT_INTERVAL_MS: u64 = 5_000;
 pub struct StorageOptions {
     /// Page cache of the state.
     pub cache_bytes: u64,
+    /// Memory taken by changes that are not on disk at which applying waits until they are written.
+    pub unsaved_max_bytes: usize,
     /// Longest time for which a change of the state stays in memory alone.
     pub checkpoint_interval: Duration,
 }
@@ -59,13 +61,19 @@ pub struct StorageOptions {
 impl Default for StorageOptions {
     fn default() -> Self {
         Self {
-            cache_bytes: CACHE_DEFAULT_BYTES,
+            cache_bytes: MemorySizes::LARGEST.cache_bytes as u64,
+            unsaved_max_bytes: MemorySizes::LARGEST.unsaved_bytes,
             checkpoint_interval: Duration::from_millis(CHECKPOINT_INTERVAL_MS),
         }
     }
 }
 
 impl StorageOptions {
+    /// Memory taken by changes above which a checkpoint begins early. Twice as much can be applied while it is written.
+    fn unsaved_wanted_bytes(&self) -> usize {
+        self.unsaved_max_bytes / 3
+    }
+
     fn cache(&self) -> usize {
         usize::try_from(self.cache_bytes).unwrap_or(usize::MAX)
     }

@@ -6,7 +6,7 @@
 //! is unknown from then on.
 //!
 //! # Invariants
-//! - An append returns at once unless `QUEUE_MAX_BYTES` are queued.
+//! - An append returns at once unless [`MemorySizes::log_queue_bytes`] are queued.
 //! - A write holds at most `BATCH_MAX_BYTES`, unless one change is larger.
 //! - The committed id on disk never exceeds the entries on disk.
 //! - The log is purged no further than the state on disk. The file of a purged segment is used again or removed.
@@ -36,7 +36,6 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard};
 
-use aspen_model::limits;
 use openraft::OptionalSend;
 use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
 use tokio::sync::{Notify, oneshot};
@@ -62,6 +61,7 @@ use self::writer::Writer;
 use super::disk::{Disk, RealDisk};
 use crate::corruption::CorruptionAlarm;
 use crate::durability::watermarks::Progress;
+use crate::memory::MemorySizes;
 #[cfg(madsim)]
 use crate::testing::planted::{self, Bug};
 use crate::types::{Entry, LogId, TypeConfig, Vote};
@@ -69,18 +69,11 @@ use crate::types::{Entry, LogId, TypeConfig, Vote};
 /// The log's directory in a data directory. Must stay stable.
 pub const LOG_DIR: &str = "raft-log";
 
-/// The newest entries are kept in memory, so that replication and apply need no disk read.
-const TAIL_MAX_BYTES: usize = 16 * 1024 * 1024;
-
 /// Entries in one write. Writing this much takes about as long as a sync, so larger writes would gain little. Small in
 /// tests, so that appends are split and the power fails between the pieces.
 const BATCH_MAX_BYTES: usize = if cfg!(test) { 16 * 1024 } else { 2 * 1024 * 1024 };
 
-/// Entries in the queue. Further appends wait: a stalled disk must slow Raft down, not fill the memory.
-pub(super) const QUEUE_MAX_BYTES: usize = 64 * 1024 * 1024;
-
-const _: () = assert!(BATCH_MAX_BYTES < QUEUE_MAX_BYTES);
-const _: () = assert!(limits::APPEND_BATCH_MAX_BYTES < TAIL_MAX_BYTES);
+const _: () = assert!(BATCH_MAX_BYTES < MemorySizes::within(0).log_queue_bytes);
 
 /// The log in segment files. Dropping it writes what is queued and ends its thread.
 #[derive(Debug)]
@@ -109,6 +102,7 @@ struct State {
     /// changed the view.
     queue: Option<queue::Sender>,
     queued_bytes: usize,
+    memory: MemorySizes,
     failure: Option<Arc<str>>,
     #[cfg(test)]
     observed: tests::Observed,
@@ -139,6 +133,7 @@ impl DiskLog {
             catalog,
             queue: Some(queue),
             queued_bytes: 0,
+            memory: MemorySizes::LARGEST,
             failure: None,
             #[cfg(test)]
             observed: tests::Observed::default(),
@@ -156,6 +151,13 @@ impl DiskLog {
         #[cfg(madsim)]
         let running = Running::start(writer, changes, disk);
         Ok(Self { shared, running: running.map_err(OpenLogError::Thread)? })
+    }
+
+    /// Limits the entries that the log holds in memory.
+    #[must_use]
+    pub fn within(self, memory: MemorySizes) -> Self {
+        self.shared.lock().memory = memory;
+        self
     }
 
     /// A reader, which may outlive the log.
@@ -188,7 +190,7 @@ impl DiskLog {
             let drained = self.shared.drained.notified();
             {
                 let state = self.shared.lock();
-                if state.queued_bytes < QUEUE_MAX_BYTES || state.failure.is_some() {
+                if state.queued_bytes < state.memory.log_queue_bytes || state.failure.is_some() {
                     return;
                 }
             }

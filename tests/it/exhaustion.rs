@@ -10,7 +10,7 @@ use std::time::Duration;
 use aspen_access::open_files;
 use aspen_api::{HTTP_HEADER_MAX_BYTES, STREAMS_MAX_COUNT};
 use aspen_model::limits;
-use aspen_raft::service::reply_memory::REPLIES_MAX_BYTES;
+use aspen_store::memory::MemorySizes;
 use bytes::Bytes;
 use http_body_util::{Full, StreamBody};
 use hyper::Request;
@@ -119,7 +119,7 @@ async fn replies_that_nobody_takes_have_a_bound_in_memory() {
         page.len()
     );
     let mut takers = Vec::new();
-    for _ in 0..2 * REPLIES_MAX_BYTES / limits::RANGE_MAX_BYTES {
+    for _ in 0..2 * MemorySizes::LARGEST.large_replies_bytes / limits::RANGE_MAX_BYTES {
         // The system would take a whole page for one with a buffer of the usual size.
         let taker = TcpSocket::new_v4().unwrap();
         taker.set_recv_buffer_size(4_096).unwrap();
@@ -192,7 +192,7 @@ async fn replies_left_untaken_on_a_living_connection_give_their_memory_back_in_t
     }
     let page = json!({ "range": { "prefix": "" } }).to_string().into_bytes();
     let client = http2(node.http()).await;
-    let asked = (0..REPLIES_MAX_BYTES / limits::RANGE_MAX_BYTES).map(|_| {
+    let asked = (0..MemorySizes::LARGEST.large_replies_bytes / limits::RANGE_MAX_BYTES).map(|_| {
         let (mut client, ask) = (client.clone(), of_http2("/read", "application/json", page.clone()));
         async move { client.send_request(ask).await.unwrap() }
     });

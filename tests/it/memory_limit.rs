@@ -1,18 +1,44 @@
 //! Nodes on disk under a memory limit.
 
+use std::path::Path;
+
+use aspen_model::limits;
+
 use crate::support::node::Node;
 use crate::support::wait_until;
 
-#[test]
-fn node_warns_if_its_page_cache_leaves_too_little_of_the_memory_limit() {
-    const MIB: u64 = 1024 * 1024;
-    for (cache_mib, warns) in [(128, false), (400, true)] {
-        let dir = tempfile::tempdir().unwrap();
-        let mut node = Node::new(1, dir.path(), &[])
-            .with_launcher(&["prlimit", &format!("--data={}:", 512 * MIB)])
-            .with_env("ASPEN_STORAGE_OPTIONS__CACHE_BYTES", &(cache_mib * MIB).to_string());
-        node.start_serving();
-        wait_until("the start is logged", || node.log().contains("the node is up"));
-        assert_eq!(node.log().contains("the memory limit of 512.0 MiB is too low"), warns, "{}", node.log());
+const MIB: u64 = 1024 * 1024;
+
+/// Starts a node with a limit of 512 MiB.
+fn limited(dir: &Path, cache_mib: Option<u64>) -> Node {
+    let mut node = Node::new(1, dir, &[]).with_launcher(&["prlimit", &format!("--data={}:", 512 * MIB)]);
+    if let Some(mib) = cache_mib {
+        node = node.with_env("ASPEN_STORAGE_OPTIONS__CACHE_BYTES", &(mib * MIB).to_string());
     }
+    node.start_serving();
+    wait_until("the start is logged", || node.log().contains("the node is up"));
+    node
+}
+
+#[test]
+fn page_cache_follows_the_limit_unless_it_is_set() {
+    for (cache_mib, size, warns) in
+        [(None, "60.9", false), (Some(128), "128.0", false), (Some(450), "450.0", true)]
+    {
+        let dir = tempfile::tempdir().unwrap();
+        let log = limited(dir.path(), cache_mib).log();
+        assert!(log.contains(&format!("with 512.0 MiB of memory, the page cache gets {size} MiB")), "{log}");
+        assert_eq!(log.contains("the memory limit of 512.0 MiB is too low"), warns, "{log}");
+    }
+}
+
+#[test]
+fn largest_request_is_served_with_the_smallest_pools() {
+    let dir = tempfile::tempdir().unwrap();
+    let node = limited(dir.path(), Some(450));
+    assert!(node.log().contains("request bodies 6.3 MiB"), "{}", node.log());
+    // The escapes make the body larger than its pool.
+    let value = "a\u{1}".repeat(limits::VALUE_MAX_BYTES / 2);
+    node.put("large", &value);
+    assert!(node.value("large") == Some(value));
 }

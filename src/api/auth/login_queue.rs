@@ -7,6 +7,7 @@ use std::hash::{BuildHasher, RandomState};
 use std::time::Duration;
 
 use aspen_access::open_files::HTTP_CONNECTIONS_MAX_COUNT;
+use aspen_store::memory::MemorySizes;
 use tonic::Status;
 
 use super::authenticate::Credentials;
@@ -30,9 +31,10 @@ pub(crate) struct LoginQueue {
 }
 
 impl LoginQueue {
-    pub(crate) fn new() -> Self {
+    pub(crate) fn new(memory: &MemorySizes) -> Self {
         let queue = |capacity| FairQueue::new(capacity, HTTP_CONNECTIONS_MAX_COUNT + LOGINS_MAX_COUNT);
-        Self { hasher: RandomState::new(), of_unknown_sources: queue(1), turns: queue(HASHINGS_MAX_COUNT) }
+        let turns = queue(if memory.is_scarce { 1 } else { HASHINGS_MAX_COUNT });
+        Self { hasher: RandomState::new(), of_unknown_sources: queue(1), turns }
     }
 
     /// Waits for a login's turn, which lasts until the permit is dropped.
@@ -76,7 +78,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn fleet_passes_a_flood_from_many_addresses_after_its_first_login() {
         const FLEET: u64 = 99;
-        let (queue, served) = (&LoginQueue::new(), &RefCell::new(Vec::new()));
+        let (queue, served) = (&LoginQueue::new(&MemorySizes::LARGEST), &RefCell::new(Vec::new()));
         let flood = (1..=10).cycle().take(200);
         let logins = flood.chain([FLEET; 20]).map(|source| async move {
             let is_known = || source == FLEET && served.borrow().contains(&FLEET);

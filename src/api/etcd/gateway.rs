@@ -16,6 +16,7 @@ use serde_json::json;
 use tonic::Status;
 
 use super::framing::Messages;
+use super::long_watch_response::WholeLines;
 use super::method::{Answered, Handler, Method, begin};
 use super::outgoing::Outgoing;
 use super::{Credentials, Etcd, admission, json, long_reply};
@@ -88,14 +89,16 @@ pub(super) async fn answer(
                     tokio::task::coop::consume_budget().await;
                     Some((admission::of_stream(&method, messages.next()?), (messages, method, held)))
                 });
+            let memory = etcd.whole_lines.clone();
             let begun = begin(etcd, sender, requests.boxed(), call).await;
-            Ok(as_lines(begun.unwrap_or_else(|refusal| stream::iter([Err(refusal)]).boxed()), method).await)
+            Ok(as_lines(begun.unwrap_or_else(|refusal| stream::iter([Err(refusal)]).boxed()), method, memory)
+                .await)
         }
     }
 }
 
 /// A line for each message. An error before the first one also decides the status.
-async fn as_lines(mut responses: Messages<Outgoing>, method: Arc<Method>) -> Response {
+async fn as_lines(mut responses: Messages<Outgoing>, method: Arc<Method>, memory: WholeLines) -> Response {
     let first = tokio::time::timeout(Duration::from_millis(FIRST_MESSAGE_WAIT_MS), responses.next()).await;
     let code = GatewayCode::default();
     let head = (JSON, Extension(code.clone()));
@@ -112,7 +115,7 @@ async fn as_lines(mut responses: Messages<Outgoing>, method: Arc<Method>) -> Res
     };
     let lines = responses.flat_map(move |message| {
         let line = match message {
-            Ok(Outgoing::Long(long)) => return long.into_json_line(),
+            Ok(Outgoing::Long(long)) => return long.into_json_line(memory.clone()),
             Ok(Outgoing::Whole(message)) => json!({ "result": json::encode(&method.response, &message) }),
             Err(refusal) => {
                 let status = Status::from(refusal);

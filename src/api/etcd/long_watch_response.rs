@@ -2,8 +2,9 @@
 //!
 //! # Invariants
 //! - A protobuf message has exactly the announced length, or its stream ends with an error.
-//! - Long lines of JSON that are held whole take at most `WHOLE_LINES_MAX_BYTES` together.
+//! - Long lines of JSON that are held whole stay within [`WholeLines`].
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use aspen_model::messages::etcdserverpb::WatchResponse;
@@ -13,7 +14,7 @@ use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
 use prost::encoding::{WireType, encode_key, encode_varint, message};
 use prost::{Message, Name};
-use tokio::sync::{Semaphore, SemaphorePermit};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tonic::Status;
 
 use super::framing::Messages;
@@ -28,10 +29,7 @@ const PREV_KV_FIELD: u32 = 3;
 const KEY_FIELD: u32 = 1;
 const VALUE_FIELD: u32 = 5;
 
-/// Memory for lines of JSON that are sent as one HTTP chunk, as etcd sends them. Some clients parse chunk by chunk.
-const WHOLE_LINES_MAX_BYTES: u32 = 64 * 1024 * 1024;
-
-/// Length up to which a line is not counted against that memory. A connection buffers about as much.
+/// Length up to which a line is not counted against [`WholeLines`]. A connection buffers about as much.
 const UNCOUNTED_LINE_MAX_BYTES: u32 = 512 * 1024;
 
 /// Time for which a line waits for that memory. It is then sent in several chunks, so slow clients stall no other.
@@ -40,7 +38,18 @@ const WHOLE_LINE_WAIT_MS: u64 = 5_000;
 /// Bytes of an event in JSON beside its keys and values, at most.
 const EVENT_JSON_OVERHEAD_BYTES: usize = 400;
 
-static WHOLE_LINES: Semaphore = Semaphore::const_new(WHOLE_LINES_MAX_BYTES as usize);
+/// The memory for lines of JSON that are sent as one HTTP chunk. Clones share it.
+#[derive(Clone)]
+pub(crate) struct WholeLines {
+    free: Arc<Semaphore>,
+    max_bytes: usize,
+}
+
+impl WholeLines {
+    pub(crate) fn new(max_bytes: usize) -> Self {
+        Self { free: Arc::new(Semaphore::new(max_bytes)), max_bytes }
+    }
+}
 
 /// The size of the events of a response.
 #[derive(Clone, Copy, Default)]
@@ -68,7 +77,7 @@ pub(crate) struct LongResponse {
 /// A line of JSON with the memory that it is counted against.
 struct WholeLine {
     text: Vec<u8>,
-    _memory: Option<SemaphorePermit<'static>>,
+    _memory: Option<OwnedSemaphorePermit>,
 }
 
 impl AsRef<[u8]> for WholeLine {
@@ -102,15 +111,16 @@ impl LongResponse {
     }
 
     /// The line of the JSON gateway, in one chunk if there is memory for that.
-    pub(crate) fn into_json_line(self) -> Messages<Bytes> {
+    pub(crate) fn into_json_line(self, lines: WholeLines) -> Messages<Bytes> {
         let max_bytes = self.size.bytes / 3 * 4 + (self.size.count + 1) * EVENT_JSON_OVERHEAD_BYTES;
         let mut chunks = rope::encode(json_layout(&self.head), self.events);
         let line = async move {
             let wait = Duration::from_millis(WHOLE_LINE_WAIT_MS);
             let memory = match u32::try_from(max_bytes) {
                 Ok(..=UNCOUNTED_LINE_MAX_BYTES) => None,
-                Ok(bytes @ ..=WHOLE_LINES_MAX_BYTES) => {
-                    let Ok(memory) = tokio::time::timeout(wait, WHOLE_LINES.acquire_many(bytes)).await else {
+                Ok(bytes) if max_bytes <= lines.max_bytes => {
+                    let Ok(memory) = tokio::time::timeout(wait, lines.free.acquire_many_owned(bytes)).await
+                    else {
                         return Ok(chunks);
                     };
                     Some(memory.expect("nobody closes the semaphore"))
@@ -225,7 +235,9 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn json_is_one_chunk_while_there_is_memory_and_the_same_line_otherwise() {
-        let line = async || long(whole()).into_json_line().try_collect::<Vec<_>>().await.unwrap();
+        let lines = WholeLines::new(64 << 20);
+        let line =
+            async || long(whole()).into_json_line(lines.clone()).try_collect::<Vec<_>>().await.unwrap();
         let one = line().await;
         assert_eq!(one.len(), 1);
         let expected = json::encode(&WatchResponse::full_name(), &whole().encode_to_vec());
@@ -233,9 +245,9 @@ mod tests {
             serde_json::from_str(&format!(r#"{{"result":{expected}}}"#)).unwrap();
         assert!(serde_json::from_slice::<serde_json::Value>(&one[0]).unwrap() == expected);
 
-        let rest = u32::try_from(WHOLE_LINES.available_permits()).unwrap();
-        assert!(rest < WHOLE_LINES_MAX_BYTES, "the line is counted until it is dropped");
-        let _taken = WHOLE_LINES.acquire_many(rest).await.unwrap();
+        let rest = u32::try_from(lines.free.available_permits()).unwrap();
+        assert!(rest < 64 << 20, "the line is counted until it is dropped");
+        let _taken = lines.free.acquire_many(rest).await.unwrap();
         let several = line().await;
         assert!(several.len() > 1 && several.concat() == one[0]);
     }

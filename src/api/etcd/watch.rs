@@ -205,7 +205,7 @@ impl Session {
     fn key_memory(&self, range: &KeyRange) -> Result<OwnedSemaphorePermit, String> {
         let bytes = u32::try_from(range.key.len() + range.range_end.len()).unwrap_or(u32::MAX);
         self.etcd.watch_keys.clone().try_acquire_many_owned(bytes).map_err(|_| {
-            let max_mib = crate::WATCH_KEYS_MAX_BYTES >> 20;
+            let max_mib = self.etcd.api.memory.watch_keys_bytes >> 20;
             format!("this node has reached its limit of {max_mib} MiB of watched keys: use another member")
         })
     }

@@ -16,6 +16,7 @@ use aspen_client::text;
 use aspen_model::KvError;
 use aspen_model::limits::{self, RequestLimits};
 use aspen_raft::service::reply_memory::{FEW_OPERATIONS_MAX_COUNT, Reserved};
+use aspen_store::memory::MemorySizes;
 use axum::body::{Body, Bytes, HttpBody};
 use axum::extract::{FromRequest, Request};
 use axum::http::{HeaderMap, header};
@@ -29,7 +30,7 @@ use crate::elements::{count_in_json, ensure_within_ceiling};
 use crate::error::ApiError;
 use crate::fair_queue::{FairQueue, Flow, Permit};
 use crate::refusal::shortened;
-use crate::{LARGE_WAITING_MAX_COUNT, Shared, middleware};
+use crate::{Shared, middleware};
 
 /// Bytes of a refused body that are read and discarded, so that the client sees the refusal and not a broken
 /// connection.
@@ -48,11 +49,11 @@ pub(crate) struct BodyMemory {
 }
 
 impl BodyMemory {
-    pub(crate) fn new(max_bytes: usize) -> Self {
+    pub(crate) fn new(max_bytes: usize, memory: &MemorySizes) -> Self {
         Self {
             // Other requests have no values, and hold their memory only for a moment.
-            small: ClassQueues::new(max_bytes - max_bytes / 4, max_bytes / 4),
-            large: FairQueue::new(max_bytes, LARGE_WAITING_MAX_COUNT),
+            small: ClassQueues::new(max_bytes - max_bytes / 4, max_bytes / 4, memory),
+            large: FairQueue::new(max_bytes, memory.large_waiting_count),
         }
     }
 }

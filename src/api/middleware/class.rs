@@ -3,7 +3,8 @@
 //! A waiting write keeps its request slot and its body. So each class has its own slots and its own memory for small bodies,
 //! and no number of writes can take those of reads and lease renewals.
 
-use crate::QUEUED_MAX_COUNT;
+use aspen_store::memory::MemorySizes;
+
 use crate::fair_queue::FairQueue;
 
 #[derive(Clone, Copy)]
@@ -31,10 +32,10 @@ pub(crate) struct ClassQueues {
 }
 
 impl ClassQueues {
-    pub(crate) fn new(capacity_of_writes: usize, capacity_of_others: usize) -> Self {
+    pub(crate) fn new(capacity_of_writes: usize, capacity_of_others: usize, memory: &MemorySizes) -> Self {
         Self {
-            writes: FairQueue::new(capacity_of_writes, QUEUED_MAX_COUNT),
-            others: FairQueue::new(capacity_of_others, QUEUED_MAX_COUNT),
+            writes: FairQueue::new(capacity_of_writes, memory.queued_writes_count),
+            others: FairQueue::new(capacity_of_others, memory.queued_count),
         }
     }
 

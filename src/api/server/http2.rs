@@ -14,6 +14,7 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
+use aspen_store::memory::MemorySizes;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use hyper::server::conn::http2::Builder;
@@ -39,22 +40,18 @@ const STREAMS_OF_CONNECTION_MAX_COUNT: u32 = 128 * 1024;
 /// that was refused early is such a frame, so ordinary clients cause some.
 const LOCAL_RESETS_MAX_COUNT: usize = 1_000_000;
 
-/// Bytes of a request that a client may send before the handler reads them. A request that waits for memory holds this
-/// much outside of the node's budget. A larger request takes a round trip for each window.
-const STREAM_WINDOW_BYTES: u32 = 128 * 1024;
+/// The largest window of a stream. A request that waits for memory holds this much outside of the node's budget.
+const STREAM_WINDOW_BYTES: usize = MemorySizes::LARGEST.stream_window_bytes;
 
-/// The same for all streams of a connection. The large requests that may wait for memory take half of it.
+/// Unread bytes of all streams of a connection. The large requests that may wait for memory take half of it.
 /// Memory is taken only for bytes that have arrived.
-const CONNECTION_WINDOW_BYTES: u32 = 8_192 * STREAM_WINDOW_BYTES;
-
-const _: () =
-    assert!(crate::LARGE_WAITING_MAX_COUNT * 2 <= (CONNECTION_WINDOW_BYTES / STREAM_WINDOW_BYTES) as usize);
+const CONNECTION_WINDOW_BYTES: usize = 2 * MemorySizes::LARGEST.large_waiting_count * STREAM_WINDOW_BYTES;
 
 /// h2 counts each small DATA frame that is unread as this many bytes, and ends the connection at half of its window.
-const SMALL_FRAME_COST_BYTES: u32 = 256;
+const SMALL_FRAME_COST_BYTES: usize = 256;
 
 /// The smallest gRPC message.
-const MESSAGE_MIN_BYTES: u32 = 5;
+const MESSAGE_MIN_BYTES: usize = 5;
 
 /// Bytes that are read from an unauthenticated connection before a pause. The first request that is authorized ends the
 /// pause and the limit.
@@ -72,7 +69,7 @@ const _: () = assert!(
 );
 
 /// Returns the builder of a connection, which must read through a [`Reader`].
-pub(super) fn builder<E>(executor: E) -> Builder<E> {
+pub(super) fn builder<E>(executor: E, memory: &MemorySizes) -> Builder<E> {
     let mut builder = Builder::new(executor);
     builder
         .timer(TokioTimer::new())
@@ -83,8 +80,8 @@ pub(super) fn builder<E>(executor: E) -> Builder<E> {
         // All calls of a connection can time out together while the node is paused.
         .max_pending_accept_reset_streams(STREAMS_OF_CONNECTION_MAX_COUNT as usize)
         .max_local_error_reset_streams(LOCAL_RESETS_MAX_COUNT)
-        .initial_stream_window_size(STREAM_WINDOW_BYTES)
-        .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
+        .initial_stream_window_size(u32::try_from(memory.stream_window_bytes).expect("it is some kilobytes"))
+        .initial_connection_window_size(u32::try_from(CONNECTION_WINDOW_BYTES).expect("it is a gigabyte"))
         .max_frame_size(FRAME_MAX_BYTES)
         .header_table_size(TABLE_MAX_BYTES)
         .max_header_list_size(u32::try_from(HTTP_HEADER_MAX_BYTES).expect("it is some kilobytes"));

@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 use std::convert::Infallible;
 use std::time::Duration;
 
+use aspen_store::memory::MemorySizes;
 use axum::http::uri::Authority;
 use bytes::Bytes;
 use http_body_util::{BodyExt, Empty, Full};
@@ -210,7 +211,10 @@ async fn serve(calls: &[Call], read_bytes: usize) -> Vec<Seen> {
         }
     });
     let stream = tokio::io::join(Reader::new(server, None), tokio::io::sink());
-    tokio::spawn(http2::builder(TokioExecutor::new()).serve_connection(TokioIo::new(stream), service));
+    tokio::spawn(
+        http2::builder(TokioExecutor::new(), &MemorySizes::LARGEST)
+            .serve_connection(TokioIo::new(stream), service),
+    );
     client.write_all(&connection_start()).await.unwrap();
     let (mut encoder, mut all) = (Encoder { table: VecDeque::new(), table_size: 4_096 }, Vec::new());
     for (call, stream) in calls.iter().zip((1..).step_by(2)) {
@@ -313,7 +317,10 @@ async fn answer_of_plain_h2(authority: &str, empty_frames: usize) -> u8 {
     let service = service_fn(|request: Request<Incoming>| async {
         request.into_body().collect().await.map(|_| Response::new(Empty::<Bytes>::new()))
     });
-    tokio::spawn(http2::builder(TokioExecutor::new()).serve_connection(TokioIo::new(server), service));
+    tokio::spawn(
+        http2::builder(TokioExecutor::new(), &MemorySizes::LARGEST)
+            .serve_connection(TokioIo::new(server), service),
+    );
     let block = [&POST[..], &[0x41, u8::try_from(authority.len()).unwrap()], authority.as_bytes()].concat();
     let input = [
         connection_start(),
@@ -382,7 +389,10 @@ async fn malformed_or_endless_header_block_ends_the_connection_with_goaway() {
         let service = service_fn(|_| async { Ok::<_, Infallible>(Response::new(Empty::<Bytes>::new())) });
         let stream = TokioIo::new(tokio::io::join(Reader::new(read, None), write));
         assert!(
-            http2::builder(TokioExecutor::new()).serve_connection(stream, service).await.is_err(),
+            http2::builder(TokioExecutor::new(), &MemorySizes::LARGEST)
+                .serve_connection(stream, service)
+                .await
+                .is_err(),
             "{what}"
         );
         let mut answer = Vec::new();
@@ -424,7 +434,9 @@ async fn requests_whose_bodies_stay_unread_do_not_hold_up_other_streams() {
     });
     let (read, write) = tokio::io::split(server);
     let stream = TokioIo::new(tokio::io::join(Reader::new(read, None), write));
-    tokio::spawn(http2::builder(TokioExecutor::new()).serve_connection(stream, service));
+    tokio::spawn(
+        http2::builder(TokioExecutor::new(), &MemorySizes::LARGEST).serve_connection(stream, service),
+    );
     let handshake = hyper::client::conn::http2::handshake(TokioExecutor::new(), TokioIo::new(client));
     let (mut requests, connection) = handshake.await.unwrap();
     tokio::spawn(connection);

@@ -9,7 +9,7 @@ use aspen_raft::consensus::snapshot_policy::SNAPSHOT_EVERY_BYTES;
 use aspen_raft::consensus::start::{REPLICATION_LAG_MAX_ENTRIES, SNAPSHOT_EVERY_ENTRIES};
 use aspen_raft::service::compactor::HISTORY_MIN_AGE_S;
 use aspen_raft::service::disk::abandoned_restore::RESTORE_IDLE_TIMEOUT_S;
-use aspen_store::{CACHE_DEFAULT_BYTES, CHECKPOINT_INTERVAL_MS};
+use aspen_store::CHECKPOINT_INTERVAL_MS;
 
 use super::key::{DAY_S, Default, GIB, KIB, Key, Kind, MIB, TIB};
 use crate::logging;
@@ -371,9 +371,10 @@ pub const KEYS: &[Key] = &[
         .description("The size of applied writes after which the node purges old log entries, however few \
             they are. With fewer than three voters, a large state waits longer."),
     // The root pages of all tables must fit a few times. More than the maximum is a mistaken unit.
-    Key::new("storage_options.cache_bytes", Kind::Number(MIB..=TIB), Default::Number(CACHE_DEFAULT_BYTES))
+    Key::new("storage_options.cache_bytes", Kind::Number(MIB..=TIB), Default::Unset { example: "134217728" })
         .allows("{min} to {max} bytes")
-        .description("The size of the page cache for `state.redb`."),
+        .description("The size of the page cache for `state.redb`. If it is not set, it follows the memory \
+            limit, up to 128 MiB."),
     // Each checkpoint is an fsync, and a start replays all changes since the last one.
     Key::new("storage_options.checkpoint_interval_ms", Kind::Number(100..=600_000),
             Default::Number(CHECKPOINT_INTERVAL_MS))

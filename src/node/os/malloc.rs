@@ -8,16 +8,29 @@
 #[cfg(target_env = "gnu")]
 const MEMORY_ARENAS_MAX_COUNT: i32 = 4;
 
+/// Size from which a freed block goes back to the kernel if memory is scarce. By default glibc raises it up to 32 MiB, and
+/// large requests then leave holes in the heap.
+#[cfg(target_env = "gnu")]
+const MAPPED_MIN_BYTES: i32 = 256 * 1024;
+
 /// Bounds the heaps. To be called while the process has one thread: a heap that exists stays.
 pub fn bound() {
     #[cfg(target_env = "gnu")]
-    {
-        // SAFETY: mallopt takes two numbers by value and touches no memory of ours. It must not run beside
-        // an allocation of another thread, and there is no other thread yet.
-        #[expect(unsafe_code, reason = "the C library offers nothing else to a program that runs already")]
-        let taken = unsafe { libc::mallopt(libc::M_ARENA_MAX, MEMORY_ARENAS_MAX_COUNT) };
-        if taken == 0 {
-            tracing::debug!("the C library refused to limit the number of malloc arenas");
-        }
+    if aspen_store::memory::MemorySizes::within(super::memory::limit_bytes()).is_scarce {
+        set(libc::M_ARENA_MAX, 1);
+        set(libc::M_MMAP_THRESHOLD, MAPPED_MIN_BYTES);
+    } else {
+        set(libc::M_ARENA_MAX, MEMORY_ARENAS_MAX_COUNT);
+    }
+}
+
+#[cfg(target_env = "gnu")]
+fn set(parameter: i32, value: i32) {
+    // SAFETY: mallopt takes two numbers by value and touches no memory of ours. It must not run beside
+    // an allocation of another thread, and there is no other thread yet.
+    #[expect(unsafe_code, reason = "the C library offers nothing else to a program that runs already")]
+    let taken = unsafe { libc::mallopt(parameter, value) };
+    if taken == 0 {
+        tracing::debug!(parameter, value, "the C library refused a setting of malloc");
     }
 }

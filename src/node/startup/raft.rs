@@ -55,7 +55,7 @@ pub(crate) struct StartedRaft {
 
 /// Opens the storage, and starts Raft on it.
 pub(crate) async fn start(resources: &Resources) -> Result<StartedRaft, NodeError> {
-    let Resources { config, medium, data_dir, metadata, endpoint, .. } = resources;
+    let Resources { config, medium, memory, data_dir, metadata, endpoint, .. } = resources;
     let timings = timings(config);
     // Only `snapshot_policy` asks for snapshots, because openraft would not defer one for a member that catches up.
     let entries_max_count = u64::MAX;
@@ -76,10 +76,11 @@ pub(crate) async fn start(resources: &Resources) -> Result<StartedRaft, NodeErro
         return Err(NodeError::LogMissing { path, node_id: metadata.node_id() });
     }
     let options = StorageOptions {
-        cache_bytes: medium.cache_bytes(config.storage_options.cache_bytes),
+        cache_bytes: memory.cache_bytes as u64,
+        unsaved_max_bytes: memory.unsaved_bytes,
         checkpoint_interval: Duration::from_millis(config.storage_options.checkpoint_interval_ms),
     };
-    let log = DiskLog::open_on(medium.disk(), &path, progress.clone())?;
+    let log = DiskLog::open_on(medium.disk(), &path, progress.clone())?.within(*memory);
     let state = store::open_on(medium.disk(), data_dir.path(), options, progress.clone())
         .map_err(|source| NodeError::state(data_dir.path(), source))?;
     if let Some(Gap { applied, purged }) = Gap::between(&log, &state) {

@@ -13,6 +13,7 @@ use aspen_client::token::HttpToken;
 use aspen_model::Founders;
 use aspen_raft::service::membership::stored_admission;
 use aspen_store::disk::{METADATA_FILE, RealDisk};
+use aspen_store::memory::MemorySizes;
 use aspen_store::metadata::Metadata;
 use aspen_store::state::store::STATE_FILE;
 use aspen_store::wal::LOG_DIR;
@@ -38,6 +39,7 @@ pub(crate) struct Resources {
     pub(crate) config: Config,
     pub(crate) data_dir: DataDir,
     pub(crate) medium: Medium,
+    pub(crate) memory: MemorySizes,
     pub(crate) metadata: Metadata,
     pub(crate) endpoint: Arc<NodeEndpoint>,
     /// The initial members, if the settings ask for a static bootstrap.
@@ -127,6 +129,7 @@ impl Resources {
         let endpoint = Box::pin(NodeEndpoint::bind(settings, metadata.clone(), book)).await?;
 
         let resources = Self {
+            memory: crate::memory::sizes(&config),
             config,
             data_dir,
             medium,

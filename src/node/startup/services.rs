@@ -57,6 +57,7 @@ pub(crate) async fn start(
         disk: disk.clone(),
         limits: resources.config.kv.limits(),
         compresses_values: resources.config.kv.compression == crate::config::Compression::Lz4,
+        memory: resources.memory,
     });
     resources.members.borrow().declare(&resources.metadata, &services.replica);
     if let Some(damage) = &resources.repaired {

@@ -19,8 +19,7 @@ use tokio::time::Instant;
 use super::deadline;
 use super::leader_reads::{self, Cursor};
 use super::replica::Replica;
-use super::reply_memory::ReplyMemory;
-use super::reply_memory::{Reserved, WORKSPACE_BYTES};
+use super::reply_memory::{ReplyMemory, Reserved};
 use super::{millis, unreadable};
 use crate::leader_read::{LeaderRead, Position};
 
@@ -272,8 +271,9 @@ impl Keys {
 
     async fn reserve_workspace(&mut self) -> Result<(), KvError> {
         if self.listing().needs_sort_memory() {
-            self.workspace = Some(Arc::new(self.steps.replies.workspaces.reserve(WORKSPACE_BYTES).await?));
-            self.listing_mut().grant_sort_memory();
+            let bytes = self.steps.replies.workspace_bytes;
+            self.workspace = Some(Arc::new(self.steps.replies.workspaces.reserve(bytes).await?));
+            self.listing_mut().grant_sort_memory(bytes);
         }
         Ok(())
     }

@@ -13,7 +13,6 @@ use super::millis;
 use super::replica::Replica;
 use super::replicated_state::ReplicatedState;
 use super::reply_memory::ReplyMemory;
-use super::reply_memory::WORKSPACE_BYTES;
 use super::router::Router;
 use super::{deadline, kv_error, left, unreadable};
 use crate::forward::{ForwardReply, ForwardRequest};
@@ -127,7 +126,8 @@ impl Leases {
         if !more {
             return Ok(Some(LeaseView { time, keys, share: ReplyShare::default() }));
         }
-        let share = self.replies.workspaces.reserve(WORKSPACE_BYTES).await?.keep(WORKSPACE_BYTES);
+        let bytes = self.replies.workspace_bytes;
+        let share = self.replies.workspaces.reserve(bytes).await?.keep(bytes);
         Ok(Some(LeaseView { time, keys: self.replica.keys_of_lease(id, usize::MAX).await?.0, share }))
     }
 

@@ -11,22 +11,10 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use aspen_model::{KvError, RangeResponse, ReplyShare, Request, limits};
+use aspen_store::memory::MemorySizes;
 use aspen_store::state::query::FIRST_STEP_MAX_BYTES;
 use prost::Message;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
-
-/// Keys and values in the pages, and in the chunks of long replies, that are being read or sent.
-pub const REPLIES_MAX_BYTES: usize = 128 * 1024 * 1024;
-
-/// Keys and values in replies that were complete after their first step.
-const SMALL_REPLIES_MAX_BYTES: usize = 64 * 1024 * 1024;
-
-/// Chunks that are kept while the length of their reply is measured, so that they are read once.
-const KEPT_CHUNKS_MAX_BYTES: usize = 128 * 1024 * 1024;
-
-/// Memory that is reserved for writes whose replies hold all of their keys, and whose size is not known before they are
-/// applied. They come from Aspen's own API, or from a cluster of version 1.
-const WHOLE_WRITES_MAX_BYTES: usize = 256 * 1024 * 1024;
 
 /// Memory that an operation of a transaction takes from its decoding until its reply is sent: its request, its listing and
 /// its response. An element of any other list in a request counts the same.
@@ -38,19 +26,9 @@ const UNCOUNTED_OPERATIONS_MAX_COUNT: usize = 8;
 /// Operations of a request that does not wait behind larger ones. A flat transaction within etcd's default limits has fewer.
 pub const FEW_OPERATIONS_MAX_COUNT: usize = 512;
 
-/// Memory for the operations of those requests.
-const FEW_OPERATIONS_MAX_BYTES: usize = 32 * 1024 * 1024;
-
-/// Memory for the operations of larger requests. One that needs more runs alone.
-const MANY_OPERATIONS_MAX_BYTES: usize = 64 * 1024 * 1024;
-
-/// Memory for sorting a large range, or for listing a lease with many keys.
-pub const WORKSPACE_BYTES: usize = 64 * 1024 * 1024;
-
 /// Time that a request waits for memory. A client that takes nothing of its reply loses its connection sooner.
 const WAIT_MS: u64 = 28_000;
 
-const _: () = assert!(limits::ENTRY_MAX_BYTES * 4 <= KEPT_CHUNKS_MAX_BYTES);
 const _: () = assert!(WAIT_MS + limits::REQUEST_TIMEOUT_MS < limits::HTTP_REQUEST_TIMEOUT_MS);
 
 /// The memory of one node.
@@ -61,6 +39,7 @@ pub struct ReplyMemory {
     pub(crate) kept_chunks: Pool,
     whole_writes: Pool,
     pub(crate) workspaces: Pool,
+    pub(crate) workspace_bytes: usize,
     few_operations: Pool,
     many_operations: Pool,
 }
@@ -83,19 +62,24 @@ struct Waiting<'p>(&'p AtomicUsize);
 
 impl Default for ReplyMemory {
     fn default() -> Self {
-        Self {
-            small: Pool::new(SMALL_REPLIES_MAX_BYTES),
-            large: Pool::new(REPLIES_MAX_BYTES),
-            kept_chunks: Pool::new(KEPT_CHUNKS_MAX_BYTES),
-            whole_writes: Pool::new(WHOLE_WRITES_MAX_BYTES),
-            few_operations: Pool::new(FEW_OPERATIONS_MAX_BYTES),
-            many_operations: Pool::new(MANY_OPERATIONS_MAX_BYTES),
-            workspaces: Pool::new(2 * WORKSPACE_BYTES),
-        }
+        Self::new(&MemorySizes::LARGEST)
     }
 }
 
 impl ReplyMemory {
+    pub(crate) fn new(sizes: &MemorySizes) -> Self {
+        Self {
+            small: Pool::new(sizes.small_replies_bytes),
+            large: Pool::new(sizes.large_replies_bytes),
+            kept_chunks: Pool::new(sizes.kept_chunks_bytes),
+            whole_writes: Pool::new(sizes.whole_writes_bytes),
+            few_operations: Pool::new(sizes.few_operations_bytes),
+            many_operations: Pool::new(sizes.many_operations_bytes),
+            workspaces: Pool::new(2 * sizes.workspace_bytes),
+            workspace_bytes: sizes.workspace_bytes,
+        }
+    }
+
     /// Reserves the most that the reply to a write may hold, if that holds all of its keys. It must be called before the
     /// write is proposed.
     ///
@@ -230,6 +214,8 @@ mod tests {
     use futures::poll;
 
     use super::*;
+
+    const REPLIES_MAX_BYTES: usize = MemorySizes::LARGEST.large_replies_bytes;
 
     #[tokio::test(start_paused = true)]
     async fn large_replies_wait_in_order_and_small_ones_pass_them() {

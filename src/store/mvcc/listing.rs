@@ -196,10 +196,10 @@ impl Listing {
         matches!(&self.phase, Phase::Sorted(sort) if sort.needs_memory())
     }
 
-    /// Lets a sort hold up to 64 MiB until the listing is dropped.
-    pub fn grant_sort_memory(&mut self) {
+    /// Lets a sort hold up to so many bytes until the listing is dropped.
+    pub fn grant_sort_memory(&mut self, bytes: usize) {
         if let Phase::Sorted(sort) = &mut self.phase {
-            sort.grant_memory();
+            sort.grant_memory(bytes);
         }
     }
 
@@ -419,7 +419,7 @@ pub(crate) fn read(
         Ok(before) => Listing::page(request.clone(), before),
         Err(refused) => return Ok(Err(refused)),
     };
-    listing.grant_sort_memory();
+    listing.grant_sort_memory(usize::MAX);
     let (mut allowance, mut kvs) =
         (Allowance { bytes: limits::RANGE_MAX_BYTES, rows: usize::MAX }, Vec::new());
     while !listing.is_done() {

@@ -18,8 +18,9 @@ use openraft::storage::RaftSnapshotBuilder;
 use tracing::{error, info, warn};
 
 use super::Snapshot;
-use super::store::{OpenStore, UNSAVED_MAX_BYTES, keeps_snapshot_for_repair};
+use super::store::{OpenStore, keeps_snapshot_for_repair};
 use crate::disk_space::Space;
+use crate::memory::UNSAVED_MAX_BYTES;
 use crate::runtime;
 use crate::snapshot::{SNAPSHOT_MEASURE_MAX_BYTES, SnapshotData, SnapshotError};
 use crate::types::{SnapshotMeta, TypeConfig};

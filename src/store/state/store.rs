@@ -36,8 +36,7 @@ use tracing::{error, warn};
 pub use views::View;
 use views::Views;
 
-pub(super) use self::checkpoint::UNSAVED_MAX_BYTES;
-use self::checkpoint::{SAVE_LOG_WAIT_MS, Saving, UNSAVED_WANTED_BYTES};
+use self::checkpoint::{SAVE_LOG_WAIT_MS, Saving};
 pub(crate) use self::defrag::SHRUNK_STATE_FILE;
 pub use self::defrag::{ShrinkError, Shrunk};
 use self::file::{Handle, content, create_empty, open_existing, remove_leftover};
@@ -337,7 +336,7 @@ impl Store {
             let mut writer = self.writer();
             let unsaved_bytes = writer.unsaved_bytes();
             let applied = batch::apply(&mut writer, entries)?;
-            if writer.unsaved_bytes() - unsaved_bytes >= UNSAVED_WANTED_BYTES {
+            if writer.unsaved_bytes() - unsaved_bytes >= self.options.unsaved_wanted_bytes() {
                 writer.end_oversized_layer();
             }
             let entries = &entries[..applied.results.len()];
@@ -352,7 +351,8 @@ impl Store {
     /// Applies as many of the entries as it can without waiting for the disk or for another thread.
     pub(crate) fn apply_in_task(&self, entries: &[BatchEntry]) -> Result<Vec<Applied>, StateError> {
         let Ok(mut writer) = self.writer.try_lock() else { return Ok(Vec::new()) };
-        let is_long = entries.len() > IN_TASK_MAX_ENTRIES || writer.backlog_bytes() >= UNSAVED_MAX_BYTES;
+        let is_long =
+            entries.len() > IN_TASK_MAX_ENTRIES || writer.backlog_bytes() >= self.options.unsaved_max_bytes;
         if is_long || entries.iter().any(BatchEntry::may_admit) {
             return Ok(Vec::new());
         }
@@ -477,7 +477,7 @@ impl Store {
             *self.admissions.write().unwrap_or_else(PoisonError::into_inner) = admissions;
         }
         self.marks.set(marks);
-        if writer.unsaved_bytes() >= UNSAVED_WANTED_BYTES {
+        if writer.unsaved_bytes() >= self.options.unsaved_wanted_bytes() {
             self.trigger.fire();
         }
     }

@@ -20,7 +20,11 @@ type StorageError = openraft::StorageError<TypeConfig>;
 fn open(disk: &Arc<dyn Disk>, dir: &Path) -> (DiskLog, StateMachine) {
     let progress = Arc::new(Progress::default());
     let log = DiskLog::open_on(disk.clone(), &dir.join(LOG_DIR), progress.clone()).unwrap();
-    let options = StorageOptions { cache_bytes: 1 << 20, checkpoint_interval: Duration::from_secs(600) };
+    let options = StorageOptions {
+        cache_bytes: 1 << 20,
+        checkpoint_interval: Duration::from_secs(600),
+        ..StorageOptions::default()
+    };
     let state = store::open_on(disk.clone(), dir, options, progress.clone()).unwrap();
     // The suite applies what it never appends and purges what it never applies, which no node does:
     // each side is told that the other is far ahead.

@@ -7,7 +7,7 @@ mod model;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use aspen_model::NodeId;
+use aspen_model::{NodeId, limits};
 use bytes::Bytes;
 use futures::TryStreamExt;
 use openraft::entry::RaftEntry;
@@ -505,8 +505,8 @@ async fn a_limited_read_takes_a_bounded_share_and_a_stream_gets_everything() {
 async fn the_tail_is_bounded_and_the_rest_comes_from_disk() {
     let dir = Dir::new();
     let (mut log, _) = dir.open();
-    let count = (TAIL_MAX_BYTES / (1 << 20) + 4) as u64;
+    let count = (MemorySizes::LARGEST.log_tail_bytes / (1 << 20) + 4) as u64;
     log.blocking_append((0..count).map(|index| entry(1, index, 1 << 20))).await.unwrap();
-    assert!(log.shared.lock().view.tail_bytes() <= TAIL_MAX_BYTES);
+    assert!(log.shared.lock().view.tail_bytes() <= MemorySizes::LARGEST.log_tail_bytes);
     assert_eq!(indexes(&log).await, (0..count).collect::<Vec<_>>());
 }

@@ -18,7 +18,7 @@ use super::queue::LogChange;
 use super::queue::{Changes, LogDropped, Patience, Queued};
 use super::segment::Segment;
 use super::view::{LogError, Position};
-use super::{Shared, State, TAIL_MAX_BYTES};
+use super::{Shared, State};
 use crate::durability::fsync_monitor::SyncedFile;
 use crate::types::LogId;
 
@@ -136,7 +136,7 @@ impl Writer {
     /// Enters a batch that is on disk into the view and the catalog.
     fn publish(&mut self, batch: &[Queued], locations: Vec<Location>) {
         let mut state = self.shared.lock();
-        let State { view, catalog, queued_bytes, .. } = &mut *state;
+        let State { view, catalog, queued_bytes, memory, .. } = &mut *state;
         self.files.take_begun().into_iter().for_each(|segment| catalog.begin(segment));
         catalog.end = self.files.end();
         let mut locations = locations.into_iter();
@@ -148,7 +148,7 @@ impl Writer {
         view.vote = catalog.start.vote;
         view.saved_committed = self.committed;
         view.set_flushed(self.position);
-        view.shrink_tail(TAIL_MAX_BYTES);
+        view.shrink_tail(memory.log_tail_bytes);
         self.shared.progress.set_flushed(view.flushed());
         #[cfg(test)]
         state.observed.count_sync();

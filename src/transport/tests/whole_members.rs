@@ -96,6 +96,7 @@ impl Member {
             disk: pressure.clone(),
             limits: Default::default(),
             compresses_values: true,
+            memory: Default::default(),
         });
         let forward = service.forwarded.clone();
         let handlers = Handlers {

@@ -59,6 +59,7 @@ impl Served {
             disk: Arc::new(DiskHealth::new(Arc::new(Space::endless()), Arc::default(), reader.clone())),
             limits: Default::default(),
             compresses_values: true,
+            memory: Default::default(),
         });
         fabric.serve_forwarded(node_id, service.forwarded.clone());
         let recovering = service.clone();

@@ -10,6 +10,7 @@ use aspen_raft::consensus::staleness::Freshness;
 use aspen_raft::consensus::start::{self, RaftSettings, Started};
 use aspen_store::StorageOptions;
 use aspen_store::durability::watermarks::Progress;
+use aspen_store::memory::MemorySizes;
 use aspen_store::snapshot::SnapshotInbox;
 use aspen_store::state::{StateMachine, StateReader, store};
 use aspen_store::testing::memory_log::MemoryLog;
@@ -21,8 +22,11 @@ use tempfile::TempDir;
 use super::PATIENCE;
 use super::network::RouterNetwork;
 
-const OPTIONS: StorageOptions =
-    StorageOptions { cache_bytes: 1024 * 1024, checkpoint_interval: Duration::from_secs(600) };
+const OPTIONS: StorageOptions = StorageOptions {
+    cache_bytes: 1024 * 1024,
+    checkpoint_interval: Duration::from_secs(600),
+    unsaved_max_bytes: MemorySizes::LARGEST.unsaved_bytes,
+};
 
 /// Pause between two attempts to open what a stopped node's last tasks still hold.
 const REOPEN_INTERVAL: Duration = Duration::from_millis(2);

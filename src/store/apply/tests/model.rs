@@ -255,7 +255,7 @@ fn with_all_keys(tables: &Tables, censuses: &Censuses, mut found: Found) -> Resp
         let mut kvs = Vec::new();
         while !listing.is_done() {
             if listing.needs_sort_memory() {
-                listing.grant_sort_memory();
+                listing.grant_sort_memory(usize::MAX);
             }
             let mut allowance = Allowance { bytes: listing.needs_bytes().unwrap_or(0), rows: 2 };
             listing.step(&source, &mut allowance, &mut kvs).unwrap();

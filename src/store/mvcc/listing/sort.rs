@@ -17,7 +17,7 @@ use crate::mvcc::read;
 /// Memory for the selected keys that a sort has without asking. Twice as much is in use before they are pruned.
 const SMALL_BYTES: usize = if cfg!(test) { 3 * ENTRY_BYTES } else { 32 * 1024 };
 
-/// The same once the sort was granted more.
+/// The most that a sort uses of what it is granted.
 const LARGE_BYTES: usize = if cfg!(test) { 5 * ENTRY_BYTES } else { 32 * 1024 * 1024 };
 
 /// Memory that a selected key takes beside its bytes.
@@ -97,8 +97,9 @@ impl Sort {
         self.needs_memory
     }
 
-    pub(super) fn grant_memory(&mut self) {
-        (self.max_bytes, self.needs_memory) = (LARGE_BYTES, false);
+    pub(super) fn grant_memory(&mut self, bytes: usize) {
+        assert!(bytes / 2 > SMALL_BYTES, "a grant is more than a sort has without asking");
+        (self.max_bytes, self.needs_memory) = (LARGE_BYTES.min(bytes / 2), false);
     }
 
     /// Continues the pass in progress, which selects up to `wanted` keys. Returns whether it is complete.
@@ -181,7 +182,7 @@ impl Sort {
         self.entries_bytes = 0;
         for entry in self.entries.iter().take(wanted) {
             if self.entries_bytes + bytes(entry) > self.max_bytes {
-                self.needs_memory = self.max_bytes < LARGE_BYTES;
+                self.needs_memory = self.max_bytes == SMALL_BYTES;
                 if kept > 0 {
                     break;
                 }

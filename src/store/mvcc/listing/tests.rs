@@ -42,7 +42,7 @@ fn list(
     let (mut listing, mut kvs, mut taken) = (Listing::new(request, before), Vec::new(), 0);
     while !listing.is_done() {
         if listing.needs_sort_memory() {
-            listing.grant_sort_memory();
+            listing.grant_sort_memory(usize::MAX);
         }
         let mut allowance = Allowance { bytes: 300, rows };
         listing.step(&source, &mut allowance, &mut kvs).unwrap();
@@ -106,7 +106,7 @@ fn measure(tables: &Tables, request: RangeRequest) -> (Listing, usize) {
     let before = source.point_of(&request).unwrap();
     let (mut listing, mut kvs, mut steps) = (Listing::new(request, before), Vec::new(), 0);
     listing.begin_measuring();
-    listing.grant_sort_memory();
+    listing.grant_sort_memory(usize::MAX);
     while !listing.is_done() {
         listing.step(&source, &mut Allowance { bytes: 10_000, rows: 1_000 }, &mut kvs).unwrap();
         steps += 1;
@@ -133,7 +133,7 @@ fn encode(tables: &Tables, request: RangeRequest, max_bytes: usize) -> Vec<u8> {
     let source = Source::new(tables, Head::load(tables).unwrap().revisions, None);
     let before = source.point_of(&request).unwrap();
     let (mut listing, mut all) = (Listing::new(request, before), Vec::new());
-    listing.grant_sort_memory();
+    listing.grant_sort_memory(usize::MAX);
     while !listing.is_done() {
         let bytes = listing.needs_bytes().unwrap_or(0).max(max_bytes);
         let chunk = listing.step_encoded(&source, &mut Allowance { bytes, rows: 1_000 }, 2).unwrap();

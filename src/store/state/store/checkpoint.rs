@@ -21,12 +21,6 @@ use crate::mvcc::error::StateError;
 use crate::mvcc::head::Head;
 use crate::mvcc::tables::{DiskTables, Tables, Unsaved, raise_format, sweep, write_changes};
 
-/// Memory taken by changes that are not on disk, above which they are written there without waiting for the interval.
-pub(super) const UNSAVED_WANTED_BYTES: usize = 32 * 1024 * 1024;
-
-/// Memory taken by such changes at which applying waits until they are written.
-pub(crate) const UNSAVED_MAX_BYTES: usize = 96 * 1024 * 1024;
-
 /// Time that a save waits for the log to be on disk as far as the state. It is tried again later if the disk is slower.
 pub(super) const SAVE_LOG_WAIT_MS: u64 = 1_000;
 
@@ -35,8 +29,6 @@ const SNAPSHOT_LOG_WAIT_MS: u64 = 30_000;
 
 /// Rows of a table that a restore has replaced which are removed in one transaction.
 const SWEEP_STEP_MAX_ROWS: usize = 4_000;
-
-const _: () = assert!(UNSAVED_WANTED_BYTES < UNSAVED_MAX_BYTES);
 
 /// What is on its way to the disk.
 #[derive(Default)]
@@ -64,7 +56,7 @@ impl Store {
 
     /// Waits until what is not on disk leaves room for more.
     pub(super) fn make_room(&self) -> Result<(), StateError> {
-        let is_full = || self.writer().backlog_bytes() >= UNSAVED_MAX_BYTES;
+        let is_full = || self.writer().backlog_bytes() >= self.options.unsaved_max_bytes;
         while is_full() {
             let mut saving = self.saving();
             // The save that held the lock may have made room.
@@ -225,7 +217,7 @@ impl Store {
         let mut pace = Pace::begin();
         let mut saved_at = Instant::now();
         while !self.closing.load(Ordering::Relaxed) {
-            if self.writer().unsaved_bytes() >= UNSAVED_WANTED_BYTES
+            if self.writer().unsaved_bytes() >= self.options.unsaved_wanted_bytes()
                 || saved_at.elapsed() >= self.options.checkpoint_interval
             {
                 let Ok(_) = self.save(Duration::from_millis(SAVE_LOG_WAIT_MS)) else { return };

@@ -8,7 +8,6 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use super::NEW_STATE_FILE;
-use super::checkpoint::UNSAVED_WANTED_BYTES;
 use super::file::{Handle, build_database, create_database, remove_leftover};
 use crate::batch;
 use crate::corruption::CorruptionAlarm;
@@ -26,6 +25,7 @@ pub(crate) struct Rebuild {
     handle: Arc<Handle>,
     path: PathBuf,
     tables: TableWriter,
+    options: StorageOptions,
 }
 
 impl Rebuild {
@@ -41,7 +41,7 @@ impl Rebuild {
             }
         };
         let tables = TableWriter::on(handle.tables()?);
-        Ok(Self { handle, path, tables })
+        Ok(Self { handle, path, tables, options })
     }
 
     /// Begins an empty state at a path where no file is.
@@ -53,7 +53,7 @@ impl Rebuild {
             other => io::Error::other(other),
         })?;
         let tables = TableWriter::on(handle.tables()?);
-        Ok(Self { handle, path, tables })
+        Ok(Self { handle, path, tables, options })
     }
 
     /// Sets a row that is sealed already.
@@ -69,7 +69,7 @@ impl Rebuild {
     }
 
     fn save_if_due(&mut self) -> Result<(), StateError> {
-        if self.tables.unsaved_bytes() >= UNSAVED_WANTED_BYTES {
+        if self.tables.unsaved_bytes() >= self.options.unsaved_wanted_bytes() {
             self.save()?;
         }
         Ok(())
@@ -86,7 +86,7 @@ impl Rebuild {
     /// Makes the state durable and closes it. Returns where it stands.
     pub(crate) fn finish(mut self) -> Result<PathBuf, StateError> {
         self.save()?;
-        let Self { handle, path, tables } = self;
+        let Self { handle, path, tables, .. } = self;
         drop(tables);
         handle.close()?;
         Ok(path)

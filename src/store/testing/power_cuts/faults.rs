@@ -15,10 +15,11 @@ use openraft::type_config::TypeConfigExt;
 
 use super::store::{Store, dir};
 use crate::disk::SimulatedDisk;
+use crate::memory::LOG_QUEUE_MAX_BYTES;
 use crate::mvcc::encoding::encode_request;
 use crate::state::store::{STATE_FILE, ShrinkError};
 use crate::types::{Entry, SnapshotMeta, TypeConfig, Vote};
-use crate::wal::{LOG_DIR, QUEUE_MAX_BYTES};
+use crate::wal::LOG_DIR;
 
 fn disk() -> SimulatedDisk {
     SimulatedDisk::new(dir(), 1)
@@ -108,7 +109,7 @@ async fn hanging_sync_acknowledges_nothing_and_appends_wait_at_the_bound_of_the_
         assert!(index < 200, "the queue has no end");
     }
     let queued = waiting.len() * ENTRY_BYTES;
-    assert!(queued <= QUEUE_MAX_BYTES + 2 * ENTRY_BYTES, "{queued} bytes wait for the disk");
+    assert!(queued <= LOG_QUEUE_MAX_BYTES + 2 * ENTRY_BYTES, "{queued} bytes wait for the disk");
     assert!(disk.wait_for_held_sync());
     assert_eq!(store.progress.flushed(), None);
     assert!(waiting.iter_mut().all(|on_flush| on_flush.try_recv().is_err()), "nobody is answered");

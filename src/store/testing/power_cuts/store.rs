@@ -36,8 +36,11 @@ impl Store {
             .map_err(|error| error.to_string())?;
         // What comes next must not depend on how far the log's thread is.
         futures::executor::block_on(log.settle());
-        let options =
-            StorageOptions { cache_bytes: CACHE_BYTES, checkpoint_interval: Duration::from_secs(3_600) };
+        let options = StorageOptions {
+            cache_bytes: CACHE_BYTES,
+            checkpoint_interval: Duration::from_secs(3_600),
+            ..StorageOptions::default()
+        };
         let state =
             store::open_on(mount, &dir(), options, progress.clone()).map_err(|error| error.to_string())?;
         Ok(Self { log, state, progress })

@@ -159,6 +159,7 @@ impl Machine {
             limits: Default::default(),
             // Replicas must agree although their settings differ.
             compresses_values: !id.0.is_multiple_of(3),
+            memory: Default::default(),
         });
         let own = self.peer_as(id);
         let cluster = Arc::new(RaftCluster::new(
@@ -189,7 +190,7 @@ impl Machine {
 
     pub(super) fn storage_options(&self) -> StorageOptions {
         let checkpoint_interval = millis(self.site.settings.checkpoint_ms);
-        StorageOptions { cache_bytes: CACHE_BYTES as u64, checkpoint_interval }
+        StorageOptions { cache_bytes: CACHE_BYTES as u64, checkpoint_interval, ..StorageOptions::default() }
     }
 
     fn raft_settings(&self, node_id: NodeId) -> RaftSettings {

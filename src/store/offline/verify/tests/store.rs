@@ -149,7 +149,11 @@ impl Open {
     ) -> Result<Self, Box<dyn std::error::Error>> {
         let metadata = Metadata::open(dir, None, KEY)?;
         let progress = Arc::new(Progress::default());
-        let options = StorageOptions { cache_bytes, checkpoint_interval: Duration::from_secs(3_600) };
+        let options = StorageOptions {
+            cache_bytes,
+            checkpoint_interval: Duration::from_secs(3_600),
+            ..StorageOptions::default()
+        };
         let log = DiskLog::open(&dir.join(LOG_DIR), progress.clone())?;
         let state = open_state(dir, options, progress)?;
         Ok(Self { metadata, log, state })

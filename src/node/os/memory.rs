@@ -1,46 +1,17 @@
-//! The memory limit of the process: whether it is enough, and how much of it a node in memory may fill with its files.
-//!
-//! The lowest limit counts: the machine's memory, the control groups, and the resource limits. The files get half of what the
-//! process itself leaves of that. The other half is for requests, replies and caches.
+//! How much memory the process may use. Each function blocks for a moment.
 
 use std::fs;
 use std::path::Path;
 
-use bytesize::ByteSize;
 use rustix::process::{Resource, getrlimit};
 
-/// Part of the memory, as a divisor, that the files may take.
-const FILES_DIVISOR: u64 = 2;
-
-/// Memory that a busy node takes however little it stores: its code, threads, the tail of its log and unsaved changes.
-const PROCESS_BYTES: u64 = 128 * 1024 * 1024;
-
-/// Smallest capacity. An empty node needs a few megabytes to start.
-const CAPACITY_MIN_BYTES: u64 = 16 * 1024 * 1024;
-
-/// Memory that a node needs beside its page cache under a steady load of small writes, with its requests in flight.
-const BESIDE_CACHE_BYTES: u64 = PROCESS_BYTES + 64 * 1024 * 1024;
-
-/// Warns if the kernel may kill a node with this page cache, which could not log anything then. It blocks for a moment.
-pub(super) fn warn_if_low(cache_bytes: u64) {
-    let (limit, needed) = (ByteSize(limit_bytes()), ByteSize(BESIDE_CACHE_BYTES + cache_bytes));
-    if limit < needed {
-        tracing::warn!(
-            "the memory limit of {limit} is too low: with a page cache of {}, the node needs at least {needed}, and may be killed under load. Raise the limit, or lower storage_options.cache_bytes",
-            ByteSize(cache_bytes)
-        );
-    }
+/// The memory that other programs leave. A unit with `ProcSubset=pid` cannot see it.
+pub(crate) fn available_bytes() -> Option<u64> {
+    available_in(&read("/proc/meminfo"))
 }
 
-/// The capacity for files that have taken `held_bytes` so far. It blocks for a moment.
-pub(super) fn capacity_bytes(held_bytes: u64) -> u64 {
-    // Other programs take memory too. A unit with `ProcSubset=pid` cannot see how much.
-    let available = available_bytes(&read("/proc/meminfo")).unwrap_or(u64::MAX);
-    let of_limit = limit_bytes().saturating_sub(PROCESS_BYTES) / FILES_DIVISOR;
-    of_limit.min(held_bytes.saturating_add(available / FILES_DIVISOR)).max(CAPACITY_MIN_BYTES)
-}
-
-fn limit_bytes() -> u64 {
+/// The lowest of the machine's memory, the limits of the control groups, and the resource limits.
+pub(crate) fn limit_bytes() -> u64 {
     let limits = [
         physical_bytes(),
         cgroup_limit(Path::new("/sys/fs/cgroup"), &read("/proc/self/cgroup")),
@@ -64,7 +35,7 @@ fn physical_bytes() -> Option<u64> {
     u64::try_from(pages).ok()?.checked_mul(u64::try_from(page_bytes).ok()?)
 }
 
-fn available_bytes(meminfo: &str) -> Option<u64> {
+fn available_in(meminfo: &str) -> Option<u64> {
     let kib = meminfo.lines().find_map(|line| line.strip_prefix("MemAvailable:"))?;
     kib.trim().strip_suffix(" kB")?.parse::<u64>().ok()?.checked_mul(1024)
 }
@@ -76,14 +47,21 @@ fn cgroup_limit(root: &Path, groups: &str) -> Option<u64> {
         let (controllers, group) = line.split_once(':')?.1.split_once(':')?;
         let (mount, files): (_, &[&str]) = match controllers {
             "" => (root.to_owned(), &["memory.max", "memory.high"]),
-            "memory" => (root.join("memory"), &["memory.limit_in_bytes"]),
+            _ if controllers.split(',').any(|name| name == "memory") => {
+                (root.join(controllers), &["memory.limit_in_bytes", "memory.stat"])
+            }
             _ => return None,
         };
         let dirs = Path::new(group.trim_start_matches('/')).ancestors().map(|group| mount.join(group));
         let paths = dirs.flat_map(|dir| files.iter().map(move |file| dir.join(file)));
-        paths.filter_map(|path| fs::read_to_string(path).ok()?.trim().parse::<u64>().ok()).min()
+        paths.filter_map(|path| limit_in(&fs::read_to_string(path).ok()?)).min()
     };
     groups.lines().filter_map(of_line).min()
+}
+
+/// Parses a file with a limit, or the statistics of cgroup v1, which include the limits of groups outside of a container.
+fn limit_in(text: &str) -> Option<u64> {
+    text.lines().find_map(|line| line.trim_start_matches("hierarchical_memory_limit ").parse().ok())
 }
 
 #[cfg(test)]
@@ -98,6 +76,7 @@ mod tests {
             ("system.slice/aspen.service/memory.max", "max\n"),
             ("system.slice/throttled.service/memory.high", "200\n"),
             ("memory/memory.limit_in_bytes", "100\n"),
+            ("cpu,memory/memory.stat", "cache 1\nhierarchical_memory_limit 50\n"),
         ] {
             let path = root.path().join(file);
             fs::create_dir_all(path.parent().unwrap()).unwrap();
@@ -108,6 +87,7 @@ mod tests {
             ("0::/system.slice/throttled.service\n", Some(200)),
             ("5:cpu:/system.slice\n4:memory:/docker/1f\n0::/\n", Some(100)),
             ("0::/user.slice\n", None),
+            ("4:cpu,memory:/\n", Some(50)),
             ("", None),
         ] {
             assert_eq!(cgroup_limit(root.path(), groups), limit, "{groups}");
@@ -115,8 +95,7 @@ mod tests {
     }
 
     #[test]
-    fn the_files_get_at_most_half_of_the_machine() {
-        assert_eq!(available_bytes("MemFree: 1 kB\nMemAvailable:    2 kB\n"), Some(2048));
-        assert!((1..=physical_bytes().unwrap() / 2).contains(&capacity_bytes(u64::MAX)));
+    fn available_memory_is_read_in_bytes() {
+        assert_eq!(available_in("MemFree: 1 kB\nMemAvailable:    2 kB\n"), Some(2048));
     }
 }

@@ -1,0 +1,71 @@
+//! Divides a node's memory among what its settings ask for, and its caches and pools.
+//!
+//! The files of a node in memory get half of what the process itself leaves.
+
+use aspen_model::limits;
+use aspen_store::memory::{MEMORY_MIN_BYTES, MemorySizes};
+use bytesize::ByteSize;
+
+use crate::config::{Config, Storage};
+use crate::os::memory::{available_bytes, limit_bytes};
+
+/// Part of the memory, as a divisor, that the files may take.
+const FILES_DIVISOR: u64 = 2;
+
+/// Memory that a node in memory never uses for its files.
+const PROCESS_BYTES: u64 = 128 * 1024 * 1024;
+
+/// Smallest capacity. An empty node needs a few megabytes to start.
+const CAPACITY_MIN_BYTES: u64 = 16 * 1024 * 1024;
+
+/// Part of the capacity in memory, as a divisor, that the page cache may take. Its pages are copies of what is in memory.
+const CACHE_DIVISOR: u64 = 16;
+
+/// Copies of a write that a leader can hold: as JSON, decoded, as an entry, for two followers, and for the log and the state.
+const REQUEST_COPIES_COUNT: u64 = 10;
+
+/// Chooses the sizes and logs them. It warns if the kernel may kill the node, which could not log anything then.
+pub(crate) fn sizes(config: &Config) -> MemorySizes {
+    let limit = ByteSize(limit_bytes());
+    let files_bytes = matches!(config.storage, Storage::Memory).then(|| capacity_bytes(0));
+    let cache_max_bytes = files_bytes.map_or(u64::MAX, |bytes| bytes / CACHE_DIVISOR);
+    let cache_bytes = config.storage_options.cache_bytes.map(|bytes| bytes.min(cache_max_bytes));
+    let larger_cache_bytes =
+        cache_bytes.unwrap_or(0).saturating_sub(MemorySizes::within(0).cache_bytes as u64);
+    let larger_request_bytes = config.kv.max_request_bytes.saturating_sub(limits::REQUEST_MAX_BYTES) as u64;
+    let reserved_bytes =
+        files_bytes.unwrap_or(0) + larger_cache_bytes + REQUEST_COPIES_COUNT * larger_request_bytes;
+
+    let needed = ByteSize(MEMORY_MIN_BYTES + reserved_bytes);
+    if limit < needed {
+        tracing::warn!(
+            "the memory limit of {limit} is too low: the node needs at least {needed}, and may be killed under load. Raise the limit, or lower storage_options.cache_bytes or kv.max_request_bytes if they are set"
+        );
+    }
+    let sizes = MemorySizes::within(limit.0.saturating_sub(reserved_bytes));
+    let cache = ByteSize(cache_bytes.unwrap_or(cache_max_bytes.min(sizes.cache_bytes as u64)));
+    let [unsaved, bodies, replies] =
+        [sizes.unsaved_bytes, 2 * sizes.bodies_bytes, sizes.small_replies_bytes + sizes.large_replies_bytes]
+            .map(|bytes| ByteSize(bytes as u64));
+    tracing::info!(
+        "with {limit} of memory, the page cache gets {cache}, changes since the last checkpoint {unsaved}, request bodies {bodies}, and replies {replies}"
+    );
+    MemorySizes { cache_bytes: usize::try_from(cache.0).unwrap_or(usize::MAX), ..sizes }
+}
+
+/// The capacity for files in memory that have taken `held_bytes` so far. It blocks for a moment.
+pub(crate) fn capacity_bytes(held_bytes: u64) -> u64 {
+    let available = available_bytes().unwrap_or(u64::MAX);
+    let of_limit = limit_bytes().saturating_sub(PROCESS_BYTES) / FILES_DIVISOR;
+    of_limit.min(held_bytes.saturating_add(available / FILES_DIVISOR)).max(CAPACITY_MIN_BYTES)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_files_get_at_most_half_of_the_limit() {
+        assert!((1..=limit_bytes() / 2).contains(&capacity_bytes(u64::MAX)));
+    }
+}
