@@ -28,6 +28,7 @@ pub(crate) mod peer_uid;
 mod tests;
 pub(crate) mod tls;
 mod untaken;
+pub(crate) mod uploads;
 mod write_coalescing;
 
 use std::io::{self, Cursor};
@@ -352,10 +353,10 @@ async fn serve_http((mut read, write): Halves, known: Arc<Connection>, server: &
         return finish(connection, shutdown).await;
     }
     let throttled_until = (is_for_probe || known.is_unauthenticated()).then(|| known.authenticated.clone());
-    let stream = tokio::io::join(http2::Reader::new(read, throttled_until), write);
+    let stream = tokio::io::join(http2::Reader::new(read, known.uploads.clone(), throttled_until), write);
+    let stream = TokioIo::new(Gathered::new(stream, known.uploads.clone()));
     let (calls, running_calls) = Calls::new();
-    let connection = http2::builder(calls, &server.api.shared.api.memory)
-        .serve_connection(TokioIo::new(Gathered::new(stream)), service);
+    let connection = http2::builder(calls, &server.api.shared.api.memory).serve_connection(stream, service);
     let replies_are_taken = async {
         while known.untaken.next_turn(server.api.is_short_of_reply_memory()) {
             tokio::time::sleep(write_timeout).await;

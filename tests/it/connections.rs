@@ -29,7 +29,7 @@ use crate::support::http::connect;
 use crate::support::node::Node;
 use crate::support::tunnel::Tunnel;
 use crate::support::{PATIENCE, skipped, wait_until};
-use frames::{Client, DATA, END_STREAM, RST_STREAM, framed};
+use frames::{Client, DATA, END_STREAM, RST_STREAM, WINDOW_UPDATE, framed};
 
 /// What gRPC clients send as `:authority`.
 const AUTHORITIES: [&str; 10] = [
@@ -211,6 +211,55 @@ async fn renewals_of_ten_thousand_leases_in_one_burst_are_all_answered() {
         (message, rest) = rest[5..].split_at(usize::from(prefix[4]));
         let renewed = LeaseKeepAliveResponse::decode(message).unwrap();
         assert_eq!((renewed.id, renewed.ttl), (id, TTL_S));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn put_of_a_megabyte_takes_two_flights() {
+    let (_dir, node) = serving();
+    let mut client = Client::connect(node.http()).await;
+    let value: String = (100_000..270_000).map(|number| number.to_string()).collect();
+    let put = framed(&aspen_model::PutRequest::new("a", value.clone()).encode_to_vec());
+    let stream = client.open_grpc("localhost", "KV/Put").await;
+    let mut window = client.stream_window_bytes as usize;
+    for flight in [&put[..window], &put[window..]] {
+        while window < flight.len() {
+            let frame = client.receive().await;
+            if (frame.kind, frame.stream) == (WINDOW_UPDATE, stream) {
+                window += u32::from_be_bytes(frame.payload.try_into().unwrap()) as usize;
+            }
+        }
+        window -= flight.len();
+        for data in flight.chunks(16 * 1024) {
+            client.send(DATA, 0, stream, data).await;
+        }
+    }
+    client.send(DATA, END_STREAM, stream, &[]).await;
+    assert!(!client.body_of(stream).await.is_empty());
+    assert!(node.value("a") == Some(value));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn large_puts_that_share_a_connection_arrive_intact_unless_they_exceed_their_length() {
+    let (_dir, node) = serving();
+    let stream = TokioIo::new(tokio::net::TcpStream::connect(node.http()).await.unwrap());
+    let (mut requests, connection) = http2::handshake(TokioExecutor::new(), stream).await.unwrap();
+    tokio::spawn(connection);
+    let puts = [("one", 0), ("two", 1), ("three", 0), ("four", 1_000_000), ("five", 0)];
+    let calls = puts.map(|(key, excess_bytes)| {
+        let mut put = framed(&aspen_model::PutRequest::new(key, key.repeat(200_000)).encode_to_vec());
+        put.resize(put.len() + excess_bytes, 0);
+        // A stream has no `content-length`.
+        let body = http_body_util::StreamBody::new(http_body_util::BodyStream::new(Full::<Bytes>::from(put)));
+        let request =
+            Request::post("http://localhost/etcdserverpb.KV/Put").header("content-type", "application/grpc");
+        requests.send_request(request.body(body).unwrap())
+    });
+    for ((key, excess_bytes), call) in puts.into_iter().zip(calls) {
+        let response = tokio::time::timeout(PATIENCE, call).await.unwrap().unwrap();
+        let refusal = response.headers().get("grpc-message").map(|message| message.to_str().unwrap());
+        assert_eq!(refusal.is_some_and(|text| text.contains("declared")), excess_bytes > 0, "{refusal:?}");
+        assert!(node.value(key) == (excess_bytes == 0).then(|| key.repeat(200_000)), "{key}");
     }
 }
 

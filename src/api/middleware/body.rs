@@ -30,6 +30,7 @@ use crate::elements::{count_in_json, ensure_within_ceiling};
 use crate::error::ApiError;
 use crate::fair_queue::{FairQueue, Flow, Permit};
 use crate::refusal::shortened;
+use crate::server::uploads::{StreamId, Upload};
 use crate::{Shared, middleware};
 
 /// Bytes of a refused body that are read and discarded, so that the client sees the refusal and not a broken
@@ -145,13 +146,13 @@ impl RawBody {
         max_bytes: usize,
         length: impl Fn(&[u8]) -> Option<usize>,
     ) -> Result<Self, ApiError> {
-        let mut body = std::mem::take(request.body_mut());
         let bound = shared.bounds.request_timeout;
         let class = Class::of(request.uri().path());
         let arrived = sender
             .deadline()
-            .limit(bound, pin!(read(&mut body, max_bytes, length, shared, sender, class)))
+            .limit(bound, pin!(read(request, max_bytes, length, shared, sender, class)))
             .await;
+        let body = std::mem::take(request.body_mut());
         match arrived {
             Some(Err(refused @ (ApiError::BodyTooLarge { .. } | ApiError::BodiesFull { .. }))) => {
                 Box::pin(drain(body)).await;
@@ -199,7 +200,7 @@ fn check_content_type(headers: &HeaderMap) -> Result<(), ApiError> {
 }
 
 async fn read(
-    body: &mut Body,
+    request: &mut Request,
     max_bytes: usize,
     length: impl Fn(&[u8]) -> Option<usize>,
     shared: &Shared,
@@ -211,7 +212,7 @@ async fn read(
         match length(&bytes) {
             Some(length) => break length,
             None if bytes.len() > SMALL_MAX_BYTES => break max_bytes,
-            None if !read_more(body, &mut bytes).await? => break bytes.len(),
+            None if !read_more(request.body_mut(), &mut bytes).await? => break bytes.len(),
             None => {}
         }
     };
@@ -222,14 +223,42 @@ async fn read(
         .deadline()
         .suspend_for(pin!(BodyBudget::reserve(shared, sender.flow(), class, needed)))
         .await?;
-    while bytes.len() <= needed && read_more(body, &mut bytes).await? {}
-    match bytes.len() {
+    let exceeds_window = needed > shared.api.memory.stream_window_bytes && !request.body().is_end_stream();
+    let length = if exceeds_window && let Some(stream) = StreamId::of(request) {
+        let upload = sender.connection.uploads.open(stream, needed.saturating_sub(bytes.len()));
+        Box::pin(read_upload(request.body_mut(), &mut bytes, needed, upload)).await?
+    } else {
+        read_rest(request.body_mut(), &mut bytes, needed).await?
+    };
+    match length {
         length if length > max_bytes => Err(ApiError::BodyTooLarge { max_bytes }),
         length if length > needed => {
             Err(ApiError::BrokenBody { reason: "it is longer than its declared length".to_owned() })
         }
         _ => Ok(RawBody { bytes, held }),
     }
+}
+
+/// Reads a body to its end and returns its length, or stops at a length above `max_bytes`.
+async fn read_rest(body: &mut Body, bytes: &mut Bytes, max_bytes: usize) -> Result<usize, ApiError> {
+    while bytes.len() <= max_bytes && read_more(body, bytes).await? {}
+    Ok(bytes.len())
+}
+
+/// The same for a body that continues in an upload.
+async fn read_upload(
+    body: &mut Body,
+    bytes: &mut Bytes,
+    max_bytes: usize,
+    upload: Upload<'_>,
+) -> Result<usize, ApiError> {
+    tokio::select! {
+        read = read_rest(body, bytes, max_bytes) => read.map(drop)?,
+        () = upload.exceeded() => {}
+    }
+    let Some(rest) = upload.finish() else { return Ok(max_bytes + 1) };
+    *bytes = [&bytes[..], &rest].concat().into();
+    Ok(bytes.len())
 }
 
 /// Appends the next frame of a body. Returns false at its end.

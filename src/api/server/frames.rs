@@ -2,7 +2,7 @@
 //!
 //! Header blocks are collected, passed through the [`AuthorityFilter`], and framed again without padding and priority,
 //! which h2 ignores. Empty DATA frames that do not end their stream are dropped: they mean nothing, and h2 closes a
-//! connection after 100 of them. All other frames pass unchanged, and h2 validates them.
+//! connection after 100 of them. The DATA of [`Uploads`] is diverted. All other frames pass unchanged, and h2 validates them.
 //!
 //! # Invariants
 //! * The output does not depend on how the input is split.
@@ -11,6 +11,7 @@
 
 use super::HTTP2_PREFACE;
 use super::authority::AuthorityFilter;
+use super::uploads::{StreamId, Uploads};
 use crate::HTTP_HEADER_MAX_BYTES;
 
 /// Largest payload of a frame. It is the default of HTTP/2.
@@ -65,7 +66,7 @@ enum Next {
     Passed { left: usize },
     /// The rest of a head.
     Head { bytes: [u8; HEAD_BYTES], filled: usize },
-    /// The rest of the payload of a HEADERS or CONTINUATION frame.
+    /// The rest of the payload of a HEADERS, CONTINUATION or diverted DATA frame.
     Fragment { head: Head, left: usize },
     /// Input after an error.
     Discarded,
@@ -84,10 +85,11 @@ pub(super) struct FrameFilter {
     block: Vec<u8>,
     filtered: Vec<u8>,
     authorities: AuthorityFilter,
+    uploads: Uploads,
 }
 
-impl Default for FrameFilter {
-    fn default() -> Self {
+impl FrameFilter {
+    pub(super) fn new(uploads: Uploads) -> Self {
         Self {
             next: Next::Passed { left: HTTP2_PREFACE.len() },
             opening: None,
@@ -95,11 +97,10 @@ impl Default for FrameFilter {
             block: Vec::new(),
             filtered: Vec::new(),
             authorities: AuthorityFilter::default(),
+            uploads,
         }
     }
-}
 
-impl FrameFilter {
     /// Skips so many bytes of input if they all pass unchanged, so that the caller need not copy them.
     pub(super) fn try_skip(&mut self, length: usize) -> bool {
         let Next::Passed { left } = &mut self.next else { return false };
@@ -109,7 +110,7 @@ impl FrameFilter {
     /// Takes the next bytes of the connection, and appends what h2 is to read to `output`.
     pub(super) fn filter(&mut self, input: &[u8], output: &mut Vec<u8>) {
         if self.try_filter(input, output).is_none() {
-            tracing::debug!("an HTTP/2 client sent a header block that is malformed or too large");
+            tracing::debug!("an HTTP/2 client sent a frame or header block that is malformed or too large");
             self.next = Next::Discarded;
             // h2 answers a CONTINUATION frame that continues nothing with GOAWAY.
             Head { length: 0, kind: CONTINUATION, flags: END_HEADERS, stream: 1 }.put(output);
@@ -152,6 +153,9 @@ impl FrameFilter {
             (Some(opening), CONTINUATION) if opening.stream == head.stream => {}
             (Some(_), _) => return None,
             (None, DATA) if head.length == 0 && head.flags == 0 => return Some(NEXT_FRAME),
+            (None, DATA) if head.length <= FRAME_MAX_BYTES as usize && self.uploads.is_open(head.stream) => {
+                self.framed_bytes = 0;
+            }
             (None, _) => {
                 head.put(output);
                 return Some(Next::Passed { left: head.length });
@@ -162,19 +166,31 @@ impl FrameFilter {
     }
 
     fn end_fragment(&mut self, head: Head, output: &mut Vec<u8>) -> Option<()> {
-        if head.kind == HEADERS {
+        if head.kind != CONTINUATION {
             let is_padded = head.flags & PADDED != 0;
             let padding = if is_padded { usize::from(*self.block.first()?) } else { 0 };
-            let start = usize::from(is_padded) + if head.flags & PRIORITY == 0 { 0 } else { PRIORITY_BYTES };
+            let has_priority = head.kind == HEADERS && head.flags & PRIORITY != 0;
+            let start = usize::from(is_padded) + if has_priority { PRIORITY_BYTES } else { 0 };
             let end = self.block.len().checked_sub(padding).filter(|end| *end >= start)?;
             self.block.truncate(end);
             self.block.drain(..start);
+        }
+        if head.kind == DATA {
+            self.uploads.receive(head.stream, &self.block, head.length);
+            self.block.clear();
+            if head.flags & END_STREAM != 0 {
+                Head { length: 0, flags: END_STREAM, ..head }.put(output);
+            }
+            return Some(());
         }
         if head.flags & END_HEADERS == 0 {
             return Some(());
         }
         let opening = self.opening.take().expect("a fragment belongs to a block");
         self.authorities.filter(&self.block, &mut self.filtered)?;
+        if opening.flags & END_STREAM == 0 {
+            StreamId::put(opening.stream, &mut self.filtered);
+        }
         put_block(opening, &self.filtered, output);
         for buffer in [&mut self.block, &mut self.filtered] {
             buffer.clear();

@@ -10,6 +10,7 @@
 //! * An unauthenticated connection is read at about `UNAUTHENTICATED_BURST_BYTES` each `UNAUTHENTICATED_PAUSE_MS`.
 
 use std::io;
+use std::mem::MaybeUninit;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
@@ -24,6 +25,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::authority::TABLE_MAX_BYTES;
 use super::frames::{FRAME_MAX_BYTES, FrameFilter, KEPT_BUFFER_BYTES};
+use super::uploads::Uploads;
 use crate::{HTTP_HEADER_MAX_BYTES, STREAMS_MAX_COUNT, WAITS_MAX_COUNT};
 
 /// Silence after which the node pings a client.
@@ -105,12 +107,36 @@ struct Throttle {
     pause: Option<BoxFuture<'static, ()>>,
 }
 
-impl<R> Reader<R> {
+impl<R: AsyncRead + Unpin> Reader<R> {
     /// If `throttled_until` is given, the rate is limited until that token is cancelled.
-    pub(super) fn new(inner: R, throttled_until: Option<CancellationToken>) -> Self {
+    pub(super) fn new(inner: R, uploads: Uploads, throttled_until: Option<CancellationToken>) -> Self {
         let throttle =
             throttled_until.map(|authenticated| Throttle { authenticated, read_bytes: 0, pause: None });
-        Self { inner, frames: FrameFilter::default(), output: Vec::new(), delivered: 0, throttle }
+        Self { inner, frames: FrameFilter::new(uploads), output: Vec::new(), delivered: 0, throttle }
+    }
+
+    fn poll_input(&mut self, context: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        ready!(self.poll_throttle(context));
+        let start = buffer.filled().len();
+        ready!(Pin::new(&mut self.inner).poll_read(context, buffer))?;
+        if let Some(throttle) = &mut self.throttle {
+            throttle.read_bytes += buffer.filled().len() - start;
+        }
+        Poll::Ready(Ok(()))
+    }
+
+    /// Reads until there is output, or the input ends. h2's buffer may have only a few bytes left for all of an upload.
+    fn poll_output(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let mut space = [MaybeUninit::uninit(); FRAME_MAX_BYTES as usize];
+        while self.output.is_empty() {
+            let mut input = ReadBuf::uninit(&mut space);
+            ready!(self.poll_input(context, &mut input))?;
+            if input.filled().is_empty() {
+                break;
+            }
+            self.frames.filter(input.filled(), &mut self.output);
+        }
+        Poll::Ready(Ok(()))
     }
 
     fn poll_throttle(&mut self, context: &mut Context<'_>) -> Poll<()> {
@@ -136,20 +162,19 @@ impl<R: AsyncRead + Unpin> AsyncRead for Reader<R> {
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         let this = self.get_mut();
-        while this.output.is_empty() {
-            ready!(this.poll_throttle(context));
+        if this.output.is_empty() {
             let start = buffer.filled().len();
-            ready!(Pin::new(&mut this.inner).poll_read(context, buffer))?;
+            ready!(this.poll_input(context, buffer))?;
             let input = &buffer.filled()[start..];
-            if let Some(throttle) = &mut this.throttle {
-                throttle.read_bytes += input.len();
-            }
             if input.is_empty() || this.frames.try_skip(input.len()) {
                 return Poll::Ready(Ok(()));
             }
             this.output.reserve(input.len());
             this.frames.filter(input, &mut this.output);
             buffer.set_filled(start);
+        }
+        if this.output.is_empty() {
+            ready!(this.poll_output(context))?;
         }
         let rest = &this.output[this.delivered..];
         let length = rest.len().min(buffer.remaining());

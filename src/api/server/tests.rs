@@ -27,6 +27,7 @@ use super::frames::{
     PRIORITY,
 };
 use super::http2::{self, Reader, UNAUTHENTICATED_BURST_BYTES, UNAUTHENTICATED_PAUSE_MS};
+use super::uploads::{StreamId, Uploads};
 
 const RST_STREAM: u8 = 0x3;
 const SETTINGS: u8 = 0x4;
@@ -47,7 +48,7 @@ fn connection_start() -> Vec<u8> {
 }
 
 fn filtered(input: &[u8], chunk_bytes: usize) -> Vec<u8> {
-    let (mut filter, mut output) = (FrameFilter::default(), Vec::new());
+    let (mut filter, mut output) = (FrameFilter::new(Uploads::default()), Vec::new());
     for chunk in input.chunks(chunk_bytes) {
         if filter.try_skip(chunk.len()) {
             output.extend_from_slice(chunk);
@@ -188,7 +189,9 @@ fn sorted<'a>(fields: impl Iterator<Item = (&'a str, &'a [u8])>) -> Vec<(String,
 async fn seen(request: Request<Incoming>) -> Seen {
     let fields =
         |map: &hyper::HeaderMap| sorted(map.iter().map(|(name, value)| (name.as_str(), value.as_bytes())));
-    let (head, body) = request.into_parts();
+    assert!(StreamId::of(&request).is_some());
+    let (mut head, body) = request.into_parts();
+    head.headers.remove("age");
     let body = body.collect().await.unwrap();
     let trailers = body.trailers().map(fields).unwrap_or_default();
     assert_eq!(body.to_bytes(), "body");
@@ -210,7 +213,7 @@ async fn serve(calls: &[Call], read_bytes: usize) -> Vec<Seen> {
             Ok::<_, Infallible>(Response::new(Empty::<Bytes>::new()))
         }
     });
-    let stream = tokio::io::join(Reader::new(server, None), tokio::io::sink());
+    let stream = tokio::io::join(Reader::new(server, Uploads::default(), None), tokio::io::sink());
     tokio::spawn(
         http2::builder(TokioExecutor::new(), &MemorySizes::LARGEST)
             .serve_connection(TokioIo::new(stream), service),
@@ -294,8 +297,8 @@ proptest! {
         }
         let input = [connection_start(), frames].concat();
         let output = filtered(&input, input.len());
-        // Only the heads of frames are ever added.
-        prop_assert!(output.len() <= input.len() + 9 * (1 + input.len() / 16_384));
+        // Only stream IDs and the heads of frames are ever added.
+        prop_assert!(output.len() <= input.len() + 11 * (2 * calls.len() + 8) + 9 * (1 + input.len() / 16_384));
         prop_assert_eq!(filtered(&input, chunk_bytes), output);
     }
 }
@@ -305,7 +308,7 @@ proptest! {
     fn any_bytes_as_a_block_or_as_a_huffman_authority_never_grow(bytes in vec(any::<u8>(), 0..100)) {
         let authority = [&[0x41, 0x80 | u8::try_from(bytes.len()).unwrap()][..], &bytes].concat();
         for block in [bytes, authority] {
-            let input = [connection_start(), frame(HEADERS, END_HEADERS, 1, &block)].concat();
+            let input = [connection_start(), frame(HEADERS, END_HEADERS | END_STREAM, 1, &block)].concat();
             prop_assert!(filtered(&input, input.len()).len() <= input.len());
         }
     }
@@ -349,7 +352,7 @@ async fn plain_h2_still_refuses_what_the_filter_removes() {
 }
 
 #[test]
-fn ordinary_requests_pass_byte_for_byte() {
+fn requests_without_a_body_pass_byte_for_byte() {
     // The requests of RFC 7541, C.4.
     let blocks: [&[u8]; 3] = [
         b"\x82\x86\x84\x41\x8c\xf1\xe3\xc2\xe5\xf2\x3a\x6b\xa0\xab\x90\xf4\xff",
@@ -358,8 +361,7 @@ fn ordinary_requests_pass_byte_for_byte() {
     ];
     let mut input = connection_start();
     for (block, stream) in blocks.into_iter().zip([1, 3, 5]) {
-        input.extend(frame(HEADERS, END_HEADERS, stream, block));
-        input.extend(frame(DATA, END_STREAM, stream, b""));
+        input.extend(frame(HEADERS, END_HEADERS | END_STREAM, stream, block));
     }
     input.extend(frame(HEADERS, END_STREAM, 7, &[0x82; 16_384]));
     input.extend(frame(CONTINUATION, END_HEADERS, 7, &[0x82]));
@@ -387,7 +389,7 @@ async fn malformed_or_endless_header_block_ends_the_connection_with_goaway() {
         client.write_all(&[connection_start(), frames].concat()).await.unwrap();
         let (read, write) = tokio::io::split(server);
         let service = service_fn(|_| async { Ok::<_, Infallible>(Response::new(Empty::<Bytes>::new())) });
-        let stream = TokioIo::new(tokio::io::join(Reader::new(read, None), write));
+        let stream = TokioIo::new(tokio::io::join(Reader::new(read, Uploads::default(), None), write));
         assert!(
             http2::builder(TokioExecutor::new(), &MemorySizes::LARGEST)
                 .serve_connection(stream, service)
@@ -405,7 +407,7 @@ async fn malformed_or_endless_header_block_ends_the_connection_with_goaway() {
 async fn connection_is_read_slowly_until_it_authenticates() {
     let (pause, authenticated) = (Duration::from_millis(UNAUTHENTICATED_PAUSE_MS), CancellationToken::new());
     let input = [connection_start(), frame(DATA, 0, 1, &[0; 1_000]).repeat(1_000)].concat();
-    let mut reader = Reader::new(&input[..], Some(authenticated.clone()));
+    let mut reader = Reader::new(&input[..], Uploads::default(), Some(authenticated.clone()));
     let (start, mut burst) = (Instant::now(), vec![0; UNAUTHENTICATED_BURST_BYTES]);
     for _ in 0..4 {
         reader.read_exact(&mut burst).await.unwrap();
@@ -433,7 +435,7 @@ async fn requests_whose_bodies_stay_unread_do_not_hold_up_other_streams() {
         Response::builder().header("length", length).body(Empty::<Bytes>::new())
     });
     let (read, write) = tokio::io::split(server);
-    let stream = TokioIo::new(tokio::io::join(Reader::new(read, None), write));
+    let stream = TokioIo::new(tokio::io::join(Reader::new(read, Uploads::default(), None), write));
     tokio::spawn(
         http2::builder(TokioExecutor::new(), &MemorySizes::LARGEST).serve_connection(stream, service),
     );
@@ -449,4 +451,28 @@ async fn requests_whose_bodies_stay_unread_do_not_hold_up_other_streams() {
     assert!(tokio::time::timeout(stall, &mut waiting).await.is_err());
     let served = tokio::time::timeout(stall, send("/put")).await.expect("the connection has window left");
     assert_eq!(served.unwrap().headers()["length"], "1500000");
+}
+
+#[test]
+fn upload_gets_the_data_of_its_stream_and_the_client_gets_its_windows_back() {
+    let update = |stream, bytes: u32| frame(0x8, 0, stream, &bytes.to_be_bytes());
+    let request = Request::builder().version(hyper::Version::HTTP_2).header("age", "1").header("age", "3");
+    let stream = StreamId::of(&request.body(()).unwrap()).unwrap();
+    let uploads = Uploads::default();
+    let (mut filter, mut output) = (FrameFilter::new(uploads.clone()), Vec::new());
+    let upload = uploads.open(stream, 2 << 20);
+    assert_eq!(uploads.take_updates(std::task::Waker::noop()), update(3, 2 << 20));
+
+    let (full, other) = (frame(DATA, 0, 3, &[7; 16_384]), frame(DATA, 0, 1, b"other"));
+    let last = frame(DATA, PADDED | END_STREAM, 3, &[2, 7, 0, 0]);
+    for chunk in [connection_start(), full.repeat(64), other.clone(), last].concat().chunks(1_000) {
+        filter.filter(chunk, &mut output);
+    }
+    assert_eq!(output, [connection_start(), other, frame(DATA, END_STREAM, 3, b"")].concat());
+    assert_eq!(uploads.take_updates(std::task::Waker::noop()), [update(0, 1 << 20), update(3, 3)].concat());
+    assert!(upload.finish() == Some(vec![7; (1 << 20) + 1]));
+
+    let exceeded = uploads.open(stream, 16_383);
+    filter.filter(&full, &mut output);
+    assert_eq!(exceeded.finish(), None);
 }

@@ -13,7 +13,7 @@ pub const RST_STREAM: u8 = 0x3;
 const SETTINGS: u8 = 0x4;
 const PING: u8 = 0x6;
 const GOAWAY: u8 = 0x7;
-const WINDOW_UPDATE: u8 = 0x8;
+pub const WINDOW_UPDATE: u8 = 0x8;
 
 pub const END_STREAM: u8 = 0x1;
 const ACK: u8 = 0x1;
@@ -36,6 +36,8 @@ pub struct Frame {
 pub struct Client {
     io: BufStream<Box<dyn Transport>>,
     next_stream: u32,
+    /// What the node lets a new stream send.
+    pub stream_window_bytes: u32,
     /// The entries that this client has put into the node's HPACK table, the oldest first. They all fit.
     table: Vec<(String, String)>,
 }
@@ -54,11 +56,19 @@ impl Client {
 
     /// Returns once the settings and the connection window of the node have arrived.
     pub async fn over(io: impl AsyncRead + AsyncWrite + Unpin + 'static) -> Self {
-        let mut client = Self { io: BufStream::new(Box::new(io)), next_stream: 1, table: Vec::new() };
+        let mut client = Self {
+            io: BufStream::new(Box::new(io)),
+            next_stream: 1,
+            stream_window_bytes: 0,
+            table: Vec::new(),
+        };
         client.io.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n").await.unwrap();
         client.send(SETTINGS, 0, 0, &[&[0, 4], &WINDOW_BYTES.to_be_bytes()[..]].concat()).await;
         client.send(WINDOW_UPDATE, 0, 0, &WINDOW_BYTES.to_be_bytes()).await;
-        assert_eq!(client.receive().await.kind, SETTINGS);
+        let settings = client.receive().await;
+        assert_eq!(settings.kind, SETTINGS);
+        let window = settings.payload.chunks(6).find_map(|setting| setting.strip_prefix(&[0, 4])).unwrap();
+        client.stream_window_bytes = u32::from_be_bytes(window.try_into().unwrap());
         client.send(SETTINGS, ACK, 0, &[]).await;
         while client.receive().await.kind != WINDOW_UPDATE {}
         client
