@@ -2,20 +2,22 @@
 
 use crate::mvcc::tables::Unsaved;
 
-/// Memory taken by changes that are kept for the copy. If there are more, the copy is given up.
-pub(super) const SHRINK_BEHIND_MAX_BYTES: usize = 256 * 1024 * 1024;
-
 /// What was written to disk since a copy was begun, the oldest first.
-#[derive(Default)]
 pub(super) struct Behind {
     pub(crate) changes: Vec<Unsaved>,
     pub(super) bytes: usize,
+    /// With more, the copy is given up.
+    pub(super) max_bytes: usize,
 }
 
 impl Behind {
+    pub(super) fn new(max_bytes: usize) -> Self {
+        Self { changes: Vec::new(), bytes: 0, max_bytes }
+    }
+
     pub(super) fn push(&mut self, changes: Unsaved) {
         self.bytes += changes.bytes();
-        if self.bytes <= SHRINK_BEHIND_MAX_BYTES {
+        if self.bytes <= self.max_bytes {
             self.changes.push(changes);
         } else {
             self.changes.clear();
@@ -24,6 +26,6 @@ impl Behind {
 
     /// Whether no change was dropped.
     pub(super) fn is_whole(&self) -> bool {
-        self.bytes <= SHRINK_BEHIND_MAX_BYTES
+        self.bytes <= self.max_bytes
     }
 }

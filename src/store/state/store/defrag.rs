@@ -9,7 +9,7 @@
 //! # Invariants
 //! - A crash at any point leaves the old file or the new one, whole: the copy has another name until it
 //!   is on disk, and it never is ahead of the log.
-//! - At most `SHRINK_BEHIND_MAX_BYTES` of changes are kept for the copy; it is given up above
+//! - At most `BEHIND_MAX_CHECKPOINTS` full checkpoints of changes are kept for the copy; it is given up above
 //!   that, when the store closes, and when a snapshot from a peer replaces the state.
 
 use std::io;
@@ -37,6 +37,9 @@ use crate::mvcc::tables::{Tables, append_rows, write_changes};
 use crate::snapshot::format;
 use crate::types::LogId;
 use crate::{StorageError, disk};
+
+/// Checkpoints of the usual size whose changes are kept in memory for the copy: 256 MiB at most.
+const BEHIND_MAX_CHECKPOINTS: usize = 8;
 
 /// Smallest file that is copied into a smaller one. The gain for a smaller file is not worth the work.
 const SHRINK_MIN_BYTES: u64 = 64 * 1024 * 1024;
@@ -220,7 +223,8 @@ impl Store {
 
     fn copy_and_replace(&self, path: &Path) -> Result<(), ShrinkError> {
         remove_leftover(&*self.disk, path)?;
-        let tables = self.save_to(|saving| saving.behind = Some(Behind::default()))?;
+        let behind = Behind::new(BEHIND_MAX_CHECKPOINTS * self.options.unsaved_wanted_bytes());
+        let tables = self.save_to(|saving| saving.behind = Some(behind))?;
         let handle = create_database(&self.disk, path, self.options, &self.alarm)?;
         handle.commit(|transaction| self.update_format(transaction))?;
         let copy = Copy { store: self, path: path.to_owned(), handle };
@@ -261,7 +265,7 @@ fn copy_bytes(rows_bytes: u64) -> u64 {
 fn take_behind(saving: &mut Saving) -> Result<Behind, ShrinkError> {
     let behind = saving.behind.as_mut().ok_or(ShrinkError::Superseded)?;
     ensure_whole(behind)?;
-    Ok(std::mem::take(behind))
+    Ok(std::mem::replace(behind, Behind::new(behind.max_bytes)))
 }
 
 fn is_due(file_bytes: u64, rows_bytes: u64) -> bool {

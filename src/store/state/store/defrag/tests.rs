@@ -20,7 +20,6 @@ use crate::corruption::{CorruptionAlarm, Place};
 use crate::disk::{Disk, RealDisk};
 use crate::durability::watermarks::Progress;
 use crate::mvcc::tables::TableWriter;
-use crate::state::store::behind::SHRINK_BEHIND_MAX_BYTES;
 use crate::state::store::{NEW_STATE_FILE, OpenStore, STATE_FILE, start_periodic};
 use crate::types::{LogId, TypeConfig};
 
@@ -142,7 +141,8 @@ fn what_is_kept_for_a_copy_is_bounded() {
     let mut writer = TableWriter::default();
     writer.put(Table::Keys, b"key", &b"value"[..]);
     let changes = writer.set_apart().unwrap();
-    let mut behind = Behind { changes: vec![changes.clone()], bytes: SHRINK_BEHIND_MAX_BYTES };
+    let mut behind = Behind::new(changes.bytes());
+    behind.push(changes.clone());
     ensure_whole(&behind).unwrap();
     behind.push(changes);
     assert!(ensure_whole(&behind).is_err() && behind.changes.is_empty());
@@ -228,7 +228,7 @@ fn a_copy_is_given_up_when_the_state_is_replaced() {
     store.put(0..100);
     let (meta, data) = store.state().build_snapshot().unwrap();
     let inner = &store.state().store;
-    let tables = inner.save_to(|saving| saving.behind = Some(Behind::default())).unwrap();
+    let tables = inner.save_to(|saving| saving.behind = Some(Behind::new(usize::MAX))).unwrap();
     let path = store.path(SHRUNK_STATE_FILE);
     let copy = || Copy {
         store: inner,
