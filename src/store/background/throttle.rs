@@ -1,55 +1,113 @@
-//! Pauses in work that could take the disk and a processor for itself.
+//! Makes background work yield to the log.
 //!
-//! Whoever copies a state does it in steps, makes each step durable, and then rests as long as the step
-//! took. A burst of a gigabyte that is synced at its end would hold up the syncs of the log for as long.
-//! Also with small ones a sync of the log waits for the step that is on its way to the disk, and its thread
-//! for the processor that the step is on: so a step of a file is no larger than what this machine does in
-//! `COPY_STEP_TARGET_US`.
-//!
-//! # Invariants
-//! - A step has `COPY_STEP_MIN_BYTES` to `COPY_STEP_BYTES`.
-//! - The pauses of one piece of work end after `COPY_PAUSES_MAX_MS`; from then on it runs
-//!   through, because it holds an old view of the state open.
+//! The work goes in steps, and syncs what each step has written, so it leaves no dirty pages for the system to write in a burst.
+//! This module observes the node and takes the pauses. `pacing` decides on them.
 
 use std::io::{self, Write};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-/// Bytes of the largest step in which a file is copied or a snapshot is made. After each step follows a pause
-/// of the same length, so that writes get half of the disk and of the processors.
-pub(crate) const COPY_STEP_BYTES: usize = 4 * 1024 * 1024;
+pub(crate) use super::pacing::STEP_MAX_BYTES;
+use super::pacing::{Pacing, Step};
+use crate::durability::fsync_monitor::{LogSyncs, SyncedFile};
+use crate::durability::watermarks::Progress;
 
-/// Bytes of the smallest step. A sync of fewer bytes takes just as long.
-const COPY_STEP_MIN_BYTES: usize = 256 * 1024;
+/// What grows while background work takes its time: the state's file, whose pages an open view keeps from being reused, and the
+/// log, which is not purged meanwhile.
+#[derive(Debug, Default)]
+pub(crate) struct Sizes {
+    /// What the state's file took up at the last check.
+    pub(crate) file_bytes: AtomicU64,
+    /// Bytes of requests applied since the store was opened.
+    pub(crate) applied_bytes: AtomicU64,
+}
 
-/// Time that one step of a snapshot should take. A write waits for the disk no longer than a step, and for a
-/// processor no longer than the system's time slice of some 3 ms.
-const COPY_STEP_TARGET_US: u64 = 1_500;
+impl Sizes {
+    fn load(&self) -> (u64, u64) {
+        (self.file_bytes.load(Ordering::Relaxed), self.applied_bytes.load(Ordering::Relaxed))
+    }
+}
 
-/// Time after which a copy of the state makes no more pauses. It reads an old view, whose pages cannot be
-/// reused meanwhile, so the file grows with every write until the copy ends.
-const COPY_PAUSES_MAX_MS: u64 = 10_000;
-
-const _: () = assert!(COPY_STEP_MIN_BYTES < COPY_STEP_BYTES);
-
-/// The rhythm of one piece of work.
+/// The throttle of one piece of work.
 pub(crate) struct Pace {
-    began: Instant,
+    progress: Arc<Progress>,
+    sizes: Arc<Sizes>,
+    first_sizes: (u64, u64),
+    pacing: Pacing,
+    last_step_ended: Instant,
+    /// The log's totals at that time.
+    log: LogSyncs,
     step_began: Instant,
+    /// What this step has done so far.
+    counted_bytes: usize,
 }
 
 impl Pace {
-    pub(crate) fn begin() -> Self {
-        let now = Instant::now();
-        Self { began: now, step_began: now }
+    pub(crate) fn begin(progress: Arc<Progress>, sizes: Arc<Sizes>) -> Self {
+        let (now, log, first_sizes) = (Instant::now(), progress.syncs().of_log(), sizes.load());
+        let pacing = Pacing::new(first_sizes.0, log.usual);
+        Self {
+            progress,
+            sizes,
+            first_sizes,
+            pacing,
+            last_step_ended: now,
+            log,
+            step_began: now,
+            counted_bytes: 0,
+        }
     }
 
-    /// Rests as long as the step that ends here took.
-    pub(crate) fn end_step(&mut self) {
-        // In the simulation there is one thread, and time stands still while it rests.
-        if !cfg!(madsim) && self.began.elapsed() < Duration::from_millis(COPY_PAUSES_MAX_MS) {
-            std::thread::sleep(self.step_began.elapsed());
-        }
+    /// The bytes that this step may still do.
+    pub(crate) fn left_bytes(&self) -> usize {
+        self.pacing.step_bytes.saturating_sub(self.counted_bytes)
+    }
+
+    /// Counts bytes for this step, and returns whether it is complete.
+    pub(crate) fn count(&mut self, bytes: usize) -> bool {
+        self.counted_bytes += bytes;
+        self.left_bytes() == 0
+    }
+
+    /// Counts the time since the last step as a pause.
+    pub(crate) fn begin_step(&mut self) {
         self.step_began = Instant::now();
+    }
+
+    /// Ends a step, and blocks until the next one may begin.
+    pub(crate) fn end_step(&mut self) {
+        let pause = self.next_pause();
+        // In the simulation there is one thread, and time stands still while it sleeps.
+        if !cfg!(madsim) {
+            std::thread::sleep(pause);
+        }
+        self.begin_step();
+    }
+
+    /// The same for a task.
+    pub(crate) async fn end_step_in_task(&mut self) {
+        let pause = self.next_pause();
+        if !pause.is_zero() {
+            tokio::time::sleep(pause).await;
+        }
+        self.begin_step();
+    }
+
+    fn next_pause(&mut self) -> Duration {
+        let (now, syncs) = (Instant::now(), self.progress.syncs());
+        let log = syncs.of_log();
+        let ((file, applied), (first_file, first_applied)) = (self.sizes.load(), self.first_sizes);
+        let (pacing, pause) = self.pacing.after(Step {
+            took: now - self.step_began,
+            elapsed: now - self.last_step_ended,
+            log_syncs: u32::try_from(log.count - self.log.count).unwrap_or(u32::MAX),
+            log_sync_time: log.time - self.log.time,
+            is_log_syncing: syncs.under_way_to(SyncedFile::Log, now).is_some(),
+            grown_bytes: file.saturating_sub(first_file).max(applied - first_applied),
+        });
+        (self.pacing, self.log, self.last_step_ended, self.counted_bytes) = (pacing, log, now, 0);
+        pause
     }
 }
 
@@ -57,30 +115,22 @@ impl Pace {
 pub(crate) struct PacedWriter<W, S> {
     file: W,
     sync: S,
-    /// Written since the last sync.
-    step_bytes: usize,
-    /// After how much the next one comes.
-    step_limit: usize,
     pace: Pace,
 }
 
 impl<W: Write, S: Fn() -> io::Result<()>> PacedWriter<W, S> {
     /// Writes to `file`; `sync` makes durable what was written.
-    pub(crate) fn new(file: W, sync: S) -> Self {
-        Self { file, sync, step_bytes: 0, step_limit: COPY_STEP_MIN_BYTES, pace: Pace::begin() }
+    pub(crate) fn new(pace: Pace, file: W, sync: S) -> Self {
+        Self { file, sync, pace }
     }
 }
 
 impl<W: Write, S: Fn() -> io::Result<()>> Write for PacedWriter<W, S> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        // Larger buffers come than a step may be.
-        let room = self.step_limit - self.step_bytes;
-        let written = self.file.write(&bytes[..bytes.len().min(room)])?;
-        self.step_bytes += written;
-        if self.step_bytes >= self.step_limit {
-            self.step_bytes = 0;
+        // A buffer may be larger than a step.
+        let written = self.file.write(&bytes[..bytes.len().min(self.pace.left_bytes())])?;
+        if self.pace.count(written) {
             (self.sync)()?;
-            self.step_limit = next_limit(self.step_limit, self.pace.step_began.elapsed());
             self.pace.end_step();
         }
         Ok(written)
@@ -88,18 +138,6 @@ impl<W: Write, S: Fn() -> io::Result<()>> Write for PacedWriter<W, S> {
 
     fn flush(&mut self) -> io::Result<()> {
         self.file.flush()
-    }
-}
-
-/// The next step's size, after one that took so long.
-fn next_limit(limit: usize, took: Duration) -> usize {
-    let target = Duration::from_micros(COPY_STEP_TARGET_US);
-    if took > target {
-        (limit / 2).max(COPY_STEP_MIN_BYTES)
-    } else if took < target / 2 {
-        (limit * 2).min(COPY_STEP_BYTES)
-    } else {
-        limit
     }
 }
 
@@ -112,27 +150,30 @@ mod tests {
     #[test]
     fn a_paced_file_is_synced_step_by_step() {
         let (mut written, syncs) = (Vec::new(), Cell::new(0));
-        let mut paced = PacedWriter::new(&mut written, || {
+        let mut paced = PacedWriter::new(Pace::begin(Arc::default(), Arc::default()), &mut written, || {
             syncs.set(syncs.get() + 1);
             Ok(())
         });
-        let piece = vec![7; COPY_STEP_BYTES];
-        for _ in 0..5 {
-            paced.write_all(&piece).unwrap();
-        }
-        assert_eq!(written.len(), 5 * piece.len());
-        // How large the steps are depends on the time that they take.
-        let steps = 5..=5 * COPY_STEP_BYTES / COPY_STEP_MIN_BYTES;
-        assert!(steps.contains(&syncs.get()), "{} syncs", syncs.get());
+        paced.write_all(&vec![7; 3 * STEP_MAX_BYTES]).unwrap();
+        assert_eq!(written.len(), 3 * STEP_MAX_BYTES);
+        assert_eq!(syncs.get(), 4 + 2, "four steps grow to the largest size");
     }
 
     #[test]
-    fn a_step_is_as_large_as_the_disk_takes_in_its_time() {
-        let (quick, slow) = (Duration::from_micros(1), Duration::from_millis(50));
-        let smallest = COPY_STEP_MIN_BYTES;
-        assert_eq!(next_limit(smallest, slow), smallest);
-        assert_eq!(next_limit(smallest, quick), 2 * smallest);
-        assert_eq!(next_limit(COPY_STEP_BYTES, quick), COPY_STEP_BYTES);
-        assert_eq!(next_limit(4 * smallest, Duration::from_micros(COPY_STEP_TARGET_US)), 4 * smallest);
+    fn work_pauses_once_the_log_is_synced_and_until_the_file_or_the_log_has_grown() {
+        let pauses = |pace: &mut Pace| {
+            pace.step_began -= Duration::from_millis(10);
+            !pace.next_pause().is_zero()
+        };
+        let (progress, sizes) = (Arc::<Progress>::default(), Arc::<Sizes>::default());
+        for size in [&sizes.applied_bytes, &sizes.file_bytes] {
+            let mut pace = Pace::begin(progress.clone(), sizes.clone());
+            assert!(!pauses(&mut pace));
+            progress.syncs().time(SyncedFile::Log, || ());
+            assert!(pauses(&mut pace));
+            progress.syncs().time(SyncedFile::Log, || ());
+            size.store(1 << 30, Ordering::Relaxed);
+            assert!(!pauses(&mut pace));
+        }
     }
 }

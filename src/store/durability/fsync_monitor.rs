@@ -28,6 +28,9 @@ const DISK_COOL_DOWN_MS: u64 = 30_000;
 /// Time after a heartbeat for which the process counts as running. A pause adds at most this much to a sync.
 pub(crate) const HEARTBEAT_GAP_MAX_MS: u64 = 750;
 
+/// Syncs over which the log's usual time is averaged. One checkpoint delays far fewer.
+const USUAL_SYNCS_COUNT: u32 = 256;
+
 const _: () = assert!(HEARTBEAT_GAP_MAX_MS < SYNC_SLOW_MS && SYNC_SLOW_MS < SYNC_STALLED_MS);
 
 /// A file whose syncs are watched.
@@ -61,6 +64,26 @@ pub struct Syncs {
     stalled_us: AtomicU64,
     /// The moving average of the log's syncs; 0 if there was none.
     log_average_us: AtomicU64,
+    log: Mutex<LogSyncs>,
+}
+
+/// The log's syncs since the start.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct LogSyncs {
+    pub(crate) count: u64,
+    /// Their total time.
+    pub(crate) time: Duration,
+    /// A slow moving average of their times.
+    pub(crate) usual: Duration,
+}
+
+impl LogSyncs {
+    fn add(&mut self, took: Duration) {
+        self.count += 1;
+        self.time += took;
+        let averaged = u32::try_from(self.count).unwrap_or(u32::MAX).min(USUAL_SYNCS_COUNT);
+        self.usual = (self.usual * (averaged - 1) + took) / averaged;
+    }
 }
 
 /// Counts the time for which the process has run.
@@ -94,6 +117,7 @@ impl Default for Syncs {
             since_us: Default::default(),
             stalled_us: AtomicU64::new(0),
             log_average_us: AtomicU64::new(0),
+            log: Mutex::default(),
         }
     }
 }
@@ -129,6 +153,7 @@ impl Syncs {
             let average_us =
                 self.log_average_us().map_or(took_us, |before| before - before / 8 + took_us / 8);
             self.log_average_us.store(average_us.max(1), Ordering::Relaxed);
+            self.log().add(took);
         } else {
             metrics::histogram!("etcd_disk_backend_commit_duration_seconds").record(took);
         }
@@ -146,6 +171,14 @@ impl Syncs {
     /// The moving average of the log's syncs in microseconds, in which the last one weighs an eighth.
     pub fn log_average_us(&self) -> Option<u64> {
         Some(self.log_average_us.load(Ordering::Relaxed)).filter(|average| *average > 0)
+    }
+
+    pub(crate) fn of_log(&self) -> LogSyncs {
+        *self.log()
+    }
+
+    fn log(&self) -> MutexGuard<'_, LogSyncs> {
+        self.log.lock().expect("no code panics while it holds this lock")
     }
 
     /// The sync that has been under way for longest, and for how long.

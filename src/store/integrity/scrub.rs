@@ -20,6 +20,7 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use metrics::{counter, gauge};
 
+use crate::background::throttle::Pace;
 use crate::corruption::Corruption;
 use crate::disk_space::Space;
 use crate::limits::SCRUB_STEP_MAX_BYTES;
@@ -44,6 +45,7 @@ pub struct Pass {
     stage: Stage,
     started: Instant,
     tally: Tally,
+    pace: Pace,
 }
 
 /// What a pass has looked at.
@@ -93,15 +95,17 @@ impl Scrubber {
             stage: Stage::Log { from: ScrubPosition::START },
             started: Instant::now(),
             tally: Tally::default(),
+            pace: self.state.pace(),
         }
     }
 
-    /// Goes on. Returns the bytes that this step has read, none at the end. It blocks on the disk.
+    /// Goes on. Returns the bytes that this step has read, none at the end. It blocks on the disk, and yields to the log.
     ///
     /// # Errors
     /// The first damage; whoever waits for [`Self::damage`] is told as well.
     pub fn step(&self, pass: &mut Pass) -> Result<Option<u64>, Corruption> {
         let before = pass.tally;
+        pass.pace.begin_step();
         pass.stage = match std::mem::replace(&mut pass.stage, Stage::Done) {
             Stage::Log { from } => {
                 let done = self.log.writes(from)?;
@@ -131,6 +135,7 @@ impl Scrubber {
         };
         counter!("aspen_scrub_records_total").increment(pass.tally.records - before.records);
         counter!("aspen_scrub_bytes_total").increment(pass.tally.bytes - before.bytes);
+        pass.pace.end_step();
         Ok(Some(pass.tally.bytes - before.bytes))
     }
 

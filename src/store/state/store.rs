@@ -25,7 +25,7 @@ use std::io;
 use std::ops::Deref;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 use std::time::Duration;
 
@@ -46,6 +46,7 @@ pub use self::snapshots::keeps_snapshot_for_repair;
 use super::StateMachine;
 use crate::apply::lease_clock::LeaseClock;
 use crate::background::periodic::{PeriodicWork, Trigger};
+use crate::background::throttle::{Pace, Sizes};
 use crate::batch::{self, BatchEntry, Marks, PublishedMarks};
 use crate::cluster_clock::ClusterClock;
 use crate::corruption::{Corruption, CorruptionAlarm, Place, panic_message};
@@ -146,8 +147,7 @@ pub(crate) struct Store {
     pub(super) clock: ClusterClock,
     /// Admissions, users and roles, copied into memory: handshakes and authorization must not wait for the disk.
     admissions: RwLock<Tables>,
-    /// What the file took up at the last look.
-    file_bytes: AtomicU64,
+    sizes: Arc<Sizes>,
     /// Starts a save early when many changes are unsaved.
     trigger: Arc<Trigger>,
     /// The open file. It is replaced when a snapshot is installed, and by a smaller copy.
@@ -167,8 +167,6 @@ pub(crate) struct Store {
     shrink_check: Mutex<defrag::LastCheck>,
     /// Set when the store is about to be closed.
     closing: AtomicBool,
-    /// Bytes of requests applied since the store was opened.
-    applied_bytes: AtomicU64,
 }
 
 impl OpenStore {
@@ -270,7 +268,7 @@ impl Store {
             clock: ClusterClock::default(),
             leases,
             admissions: RwLock::new(admissions),
-            file_bytes: AtomicU64::default(),
+            sizes: Arc::default(),
             trigger: Arc::default(),
             handle: RwLock::new(handle),
             tables: RwLock::new(Tables::from(&writer)),
@@ -282,12 +280,16 @@ impl Store {
             shrinking: Mutex::default(),
             shrink_check: Mutex::default(),
             closing: AtomicBool::default(),
-            applied_bytes: AtomicU64::default(),
         })
     }
 
     pub(crate) fn snapshots(&self) -> &Arc<SnapshotDir> {
         &self.snapshots
+    }
+
+    /// A throttle for background work that begins now.
+    pub(crate) fn pace(&self) -> Pace {
+        Pace::begin(self.progress.clone(), self.sizes.clone())
     }
 
     pub(crate) fn marks(&self) -> &PublishedMarks {
@@ -320,12 +322,12 @@ impl Store {
 
     /// Bytes of requests applied since the store was opened.
     pub(crate) fn applied_bytes(&self) -> u64 {
-        self.applied_bytes.load(Ordering::Relaxed)
+        self.sizes.applied_bytes.load(Ordering::Relaxed)
     }
 
     /// Counts bytes of requests that are applied.
     pub(crate) fn count_applied(&self, bytes: usize) {
-        self.applied_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
+        self.sizes.applied_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
     }
 
     /// Applies entries, the first one at least, and returns their results. It waits for the disk.
@@ -387,7 +389,7 @@ impl Store {
 
     /// What the file took up at the last look, without another one.
     pub(crate) fn last_file_bytes(&self) -> u64 {
-        self.file_bytes.load(Ordering::Relaxed)
+        self.sizes.file_bytes.load(Ordering::Relaxed)
     }
 
     pub(crate) fn is_on_disk(&self, index: u64) -> bool {

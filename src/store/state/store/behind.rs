@@ -24,6 +24,11 @@ impl Behind {
         }
     }
 
+    /// Whether the copy must go on without pauses, so that it ends before it is given up.
+    pub(super) fn is_urgent(&self) -> bool {
+        self.bytes > SHRINK_BEHIND_MAX_BYTES / 8
+    }
+
     /// Whether no change was dropped.
     pub(super) fn is_whole(&self) -> bool {
         self.bytes <= self.max_bytes

@@ -14,7 +14,6 @@ use tracing::{error, warn};
 
 use super::behind::Behind;
 use super::{Store, views};
-use crate::background::throttle::Pace;
 use crate::durability::watermarks::FLUSH_POLL_INTERVAL_MS;
 use crate::mvcc::admissions;
 use crate::mvcc::error::StateError;
@@ -214,7 +213,7 @@ impl Store {
 
     /// Removes the rows of tables that a restore has replaced. Others who write to the disk get their turn after each step.
     pub(super) fn sweep(&self) {
-        let mut pace = Pace::begin();
+        let mut pace = self.pace();
         let mut saved_at = Instant::now();
         while !self.closing.load(Ordering::Relaxed) {
             if self.writer().unsaved_bytes() >= self.options.unsaved_wanted_bytes()

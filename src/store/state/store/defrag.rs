@@ -26,7 +26,7 @@ use super::checkpoint::Saving;
 use super::file::{Handle, create_database, remove_leftover};
 use super::snapshots::Counted;
 use super::{Store, caught};
-use crate::background::throttle::{COPY_STEP_BYTES, Pace, PacedWriter};
+use crate::background::throttle::{PacedWriter, STEP_MAX_BYTES};
 use crate::corruption::{Corruption, Place};
 use crate::disk_space::Space;
 use crate::mvcc::encoding::Change;
@@ -122,7 +122,7 @@ impl Store {
         space: &Space,
         gain_min_bytes: u64,
     ) -> Result<Option<Shrunk>, ShrinkError> {
-        let copy_bytes = copy_bytes(self.measure_snapshot()?);
+        let copy_bytes = copy_bytes(self.watched_io(|| self.measure_with_pauses(&self.tables()))?);
         if gain_min_bytes > 0 && self.file_bytes()? < copy_bytes + gain_min_bytes {
             return Ok(None);
         }
@@ -136,7 +136,7 @@ impl Store {
     /// What the state's file takes up.
     pub(crate) fn file_bytes(&self) -> io::Result<u64> {
         let bytes = self.disk.allocated_bytes(&self.path)?;
-        self.file_bytes.store(bytes, Ordering::Relaxed);
+        self.sizes.file_bytes.store(bytes, Ordering::Relaxed);
         Ok(bytes)
     }
 
@@ -190,7 +190,7 @@ impl Store {
             true => Err(io::Error::other("the state is being closed")),
             false => Ok(()),
         };
-        format::write(tables, &mut PacedWriter::new(&mut rows, go_on))?;
+        format::write(tables, &mut PacedWriter::new(self.pace(), &mut rows, go_on))?;
         Ok(rows.0)
     }
 
@@ -281,23 +281,27 @@ struct Copy<'s> {
 
 impl Copy<'_> {
     fn copy_rows(&self, from: &Tables) -> Result<(), ShrinkError> {
-        let mut pace = Pace::begin();
+        let mut pace = self.store.pace();
         for table in Table::ALL {
             let mut rows = from.all_rows(table)?;
             let (mut found, mut more) = (0, true);
             while more {
                 self.ensure_wanted()?;
+                let is_urgent = self.store.saving().behind.as_ref().is_some_and(Behind::is_urgent);
+                let step_bytes = if is_urgent { STEP_MAX_BYTES } else { pace.left_bytes() };
                 let (count, more_rows) = self
                     .handle
-                    .commit(|transaction| append_rows(transaction, table, &mut rows, COPY_STEP_BYTES))?;
+                    .commit_step(|transaction| append_rows(transaction, table, &mut rows, step_bytes))?;
                 (found, more) = (found + count, more_rows);
-                pace.end_step();
+                if !is_urgent {
+                    pace.end_step();
+                }
             }
             if let Some(expected) = from.count_on_disk(table)?.filter(|expected| *expected != found) {
                 return Err(StateError::Rows { table, expected, found }.into());
             }
         }
-        Ok(())
+        self.handle.commit(|_| Ok(()))
     }
 
     fn ensure_wanted(&self) -> Result<(), ShrinkError> {

@@ -51,6 +51,18 @@ impl Handle {
         Ok(written)
     }
 
+    /// The same with one sync, and at a cost that does not grow with the file. It is for a file that a crash discards, and
+    /// [`Self::commit`] must follow before the file gets the state's name.
+    pub(super) fn commit_step<T, E: From<StateError>>(
+        &self,
+        write: impl FnOnce(&WriteTransaction) -> Result<T, E>,
+    ) -> Result<T, E> {
+        let transaction = self.database.begin_write().map_err(StateError::database)?;
+        let written = write(&transaction)?;
+        transaction.commit().map_err(StateError::database)?;
+        Ok(written)
+    }
+
     /// Closes the file, which nobody else may have open.
     pub(super) fn close(self: Arc<Self>) -> Result<(), StateError> {
         let Self { database, .. } = Arc::into_inner(self).expect("nobody else has it open");

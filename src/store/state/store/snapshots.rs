@@ -57,7 +57,7 @@ impl Store {
         self.watched_io(|| {
             let tables = self.saved_tables()?;
             let file = self.snapshots.create_temporary()?;
-            let mut out = BufWriter::new(PacedWriter::new(file.writer(), || file.sync()));
+            let mut out = BufWriter::new(PacedWriter::new(self.pace(), file.writer(), || file.sync()));
             let meta = format::write(&tables, &mut out)?;
             out.flush()?;
             drop(out);

@@ -1,0 +1,112 @@
+//! Decides how large the next step of background work is, and how long the pause before it. It reads no clock.
+//!
+//! While the log is written, steps are short, because a sync of the log waits for the step that is on its way to the disk. The
+//! time that these syncs take beyond their usual time is a debt, which the work pays off with pauses. That includes delays
+//! which the work causes through another process, such as a receiver on the same disk.
+//!
+//! # Invariants
+//! - There is no pause while the log is idle.
+//! - A pause is at most `PAUSE_MAX_FACTOR` times a step or `STEP_TARGET`, so the work ends under any load.
+//! - There is no pause once the state has grown by its allowance, so pauses add no more than that to its growth.
+
+use std::time::Duration;
+
+/// Bytes of the largest step. Larger ones are no faster.
+pub(crate) const STEP_MAX_BYTES: usize = 4 * 1024 * 1024;
+
+/// Bytes of the smallest step. A sync of fewer bytes takes just as long.
+pub(super) const STEP_MIN_BYTES: usize = 256 * 1024;
+
+/// Time that a step should take while the log is written. About half of it is spent on the disk.
+const STEP_TARGET: Duration = Duration::from_millis(10);
+
+/// Time without a sync after which the log counts as idle.
+const IDLE_AFTER: Duration = Duration::from_millis(250);
+
+/// The log may lose one in so many seconds to the work.
+const LOG_DELAY_DIVISOR: u32 = 4;
+
+/// The shortest pause is a step divided by this. It leaves CPU time to requests, whose wait for a core the log does not show.
+const PAUSE_MIN_DIVISOR: u32 = 4;
+
+/// The longest pause as a multiple of a step. The log may be slow for reasons that no pause removes.
+const PAUSE_MAX_FACTOR: u32 = 4;
+
+/// Limit of the debt and of a pause, so that one stall of the disk is soon forgotten and no receiver times out.
+const DEBT_MAX: Duration = Duration::from_secs(1);
+
+/// The allowance is the size of the state's file divided by this. A disk is sized for far more.
+const ALLOWANCE_DIVISOR: u64 = 4;
+
+/// The allowance of a small state, which is about two checkpoints.
+const ALLOWANCE_MIN_BYTES: u64 = 64 * 1024 * 1024;
+
+/// What was observed from the end of one step to the end of the next.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Step {
+    /// The time of the step alone.
+    pub(super) took: Duration,
+    /// The same with the pause before it.
+    pub(super) elapsed: Duration,
+    /// The syncs of the log that have ended.
+    pub(super) log_syncs: u32,
+    /// Their total time.
+    pub(super) log_sync_time: Duration,
+    pub(super) is_log_syncing: bool,
+    /// The growth of the state since the work began.
+    pub(super) grown_bytes: u64,
+}
+
+/// The state of the decisions for one piece of work.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Pacing {
+    /// The size of the next step.
+    pub(super) step_bytes: usize,
+    usual_sync: Duration,
+    allowance_bytes: u64,
+    /// Time since the log was last written.
+    quiet: Duration,
+    /// Time that must pass until the log's delay is within its share.
+    debt: Duration,
+}
+
+impl Pacing {
+    /// For work on a state of this size, on a node whose log has taken `usual_sync` for a sync.
+    pub(super) fn new(state_bytes: u64, usual_sync: Duration) -> Self {
+        Self {
+            step_bytes: STEP_MIN_BYTES,
+            usual_sync,
+            allowance_bytes: (state_bytes / ALLOWANCE_DIVISOR).max(ALLOWANCE_MIN_BYTES),
+            quiet: IDLE_AFTER,
+            debt: Duration::ZERO,
+        }
+    }
+
+    /// The state after a step, and the pause before the next one.
+    pub(super) fn after(self, step: Step) -> (Self, Duration) {
+        let is_written = step.log_syncs > 0 || step.is_log_syncing;
+        let quiet = if is_written { Duration::ZERO } else { self.quiet + step.elapsed };
+        let larger = (2 * self.step_bytes).min(STEP_MAX_BYTES);
+        if quiet >= IDLE_AFTER || step.grown_bytes >= self.allowance_bytes {
+            return (Self { step_bytes: larger, quiet, debt: Duration::ZERO, ..self }, Duration::ZERO);
+        }
+        let owed = self.debt + step.log_sync_time * LOG_DELAY_DIVISOR;
+        let paid = step.elapsed + self.usual_sync * step.log_syncs * LOG_DELAY_DIVISOR;
+        let debt = owed.saturating_sub(paid).min(DEBT_MAX);
+        let longest = step.took.max(STEP_TARGET) * PAUSE_MAX_FACTOR;
+        let pause = debt.clamp(step.took / PAUSE_MIN_DIVISOR, longest).min(DEBT_MAX);
+
+        let on_target = self.step_bytes as u128 * STEP_TARGET.as_micros() / step.took.as_micros().max(1);
+        let step_bytes = usize::try_from(on_target).unwrap_or(usize::MAX).clamp(STEP_MIN_BYTES, larger);
+        (Self { step_bytes, quiet, debt, ..self }, self.shortened(pause, step.grown_bytes))
+    }
+
+    /// Pauses fade out over the second half of the allowance, so that writes do not slow down all at once.
+    fn shortened(self, pause: Duration, grown_bytes: u64) -> Duration {
+        let left = 1.0 - grown_bytes as f64 / self.allowance_bytes as f64;
+        pause.mul_f64((2.0 * left).min(1.0))
+    }
+}
+
+#[cfg(test)]
+mod tests;
