@@ -141,6 +141,11 @@ pub trait Disk: fmt::Debug + Send + Sync {
     /// Removes a file if it is there. A task does not wait for it; a thread outside the runtime does.
     fn discard(&self, path: &Path);
 
+    /// The same for a file that the caller has open. It is closed after its name is gone, so that its space can be freed in steps.
+    fn discard_open(&self, path: &Path, _file: Arc<dyn DiskFile>) {
+        self.discard(path);
+    }
+
     /// Makes the names in a directory durable.
     ///
     /// # Errors

@@ -1,26 +1,27 @@
 //! Complete states as files: made here, sent to a peer, received from one.
 //!
-//! A snapshot is read from the file while it is sent, never held in memory as a whole. A received one
+//! A snapshot is read from the file while it is sent, which may begin before it is complete. A received one
 //! is a temporary file until every byte of it was verified and the state machine has taken it. If its transfer is cut,
 //! the file stays, and the next transfer of the same snapshot continues it.
 //!
 //! # Invariants
-//! A piece has `SNAPSHOT_PIECE_BYTES`, the last one at least one byte and at most that.
+//! A piece has at least one byte and at most `SNAPSHOT_PIECE_BYTES`.
 
 use std::io::{self, BufReader, Read};
 use std::path::Path;
 use std::sync::Arc;
 
-use bytes::{Bytes, BytesMut};
-use futures::Stream;
+use bytes::Bytes;
+use futures::{Stream, TryFutureExt};
 
 use super::disk::{Disk, DiskFile};
-use crate::format::blocks::BlockError;
+use crate::format::blocks::{BLOCK_HEAD_BYTES, BlockError};
 use crate::runtime;
 use crate::types::SnapshotMeta;
 
 pub(crate) mod files;
 pub(crate) mod format;
+pub(crate) mod growing;
 mod partial;
 #[cfg(test)]
 mod tests;
@@ -28,89 +29,91 @@ mod tests;
 pub use crate::format::blocks::Part;
 use files::{SnapshotDir, TemporaryFile};
 pub use format::SnapshotError;
-pub use partial::{Receiving, SnapshotId};
+use growing::GrowingFile;
+pub use growing::SNAPSHOT_PIECE_BYTES;
+pub use partial::Receiving;
 
 /// Bytes of a state that are read only to learn whether a snapshot of them fits onto the disk. Applying waits
 /// for that, a second or two.
 pub const SNAPSHOT_MEASURE_MAX_BYTES: u64 = 1024 * 1024 * 1024;
 
-/// Bytes of a snapshot or backup that are read and sent at a time.
-pub const SNAPSHOT_PIECE_BYTES: usize = 256 * 1024;
+/// Bytes that a receiver writes between two syncs. The log of another member may be on the same disk.
+const RECEIVE_STEP_BYTES: u64 = 2 * 1024 * 1024;
 
-/// A complete snapshot: a file, open as long as this lives even if the file's name goes away. A clone shares it. A
+/// A snapshot: a file, open as long as this lives even if the file's name goes away. A clone shares it. A
 /// checkpoint that stands for a snapshot has no file, and reading it fails.
 #[derive(Clone, Debug)]
 pub struct SnapshotData(Option<Arc<SnapshotFile>>);
 
 #[derive(Debug)]
 struct SnapshotFile {
-    file: Arc<dyn DiskFile>,
-    len: u64,
+    content: GrowingFile,
     /// Removes the file's name, if it is not kept.
     temporary: Option<TemporaryFile>,
 }
 
 impl SnapshotData {
     fn open(disk: &dyn Disk, path: &Path) -> io::Result<Self> {
-        Self::new(disk.open(path)?, None)
+        Self::complete(disk.open(path)?, None)
     }
 
-    fn temporary(temporary: TemporaryFile) -> io::Result<Self> {
-        Self::new(temporary.file.clone(), Some(temporary))
+    fn complete(file: Arc<dyn DiskFile>, temporary: Option<TemporaryFile>) -> io::Result<Self> {
+        Ok(Self(Some(Arc::new(SnapshotFile { content: GrowingFile::complete(file)?, temporary }))))
     }
 
-    fn new(file: Arc<dyn DiskFile>, temporary: Option<TemporaryFile>) -> io::Result<Self> {
-        Ok(Self(Some(Arc::new(SnapshotFile { len: file.len()?, file, temporary }))))
+    fn growing(content: GrowingFile) -> Self {
+        Self(Some(Arc::new(SnapshotFile { content, temporary: None })))
     }
 
     fn unwritten() -> Self {
         Self(None)
     }
 
-    /// Whether it has a file.
-    pub fn is_written(&self) -> bool {
+    /// Whether it has a file, which may still grow.
+    pub fn has_file(&self) -> bool {
         self.0.is_some()
     }
 
+    /// Whether it has a file that is written to its end.
+    pub fn is_complete(&self) -> bool {
+        self.content().is_ok_and(GrowingFile::is_complete)
+    }
+
+    /// Waits for that. The caller limits the time.
+    ///
+    /// # Errors
+    /// If it has no file, or writing it has failed.
+    pub async fn completed(&self) -> io::Result<()> {
+        self.content()?.clone().bytes_after(u64::MAX).await.map(drop)
+    }
+
+    fn content(&self) -> io::Result<&GrowingFile> {
+        self.0.as_ref().map(|file| &file.content).ok_or_else(not_written)
+    }
+
     fn file(&self) -> Option<Arc<dyn DiskFile>> {
-        self.0.as_ref().map(|written| written.file.clone())
+        self.0.as_ref().map(|file| file.content.file.clone())
     }
 
-    /// Its length in bytes.
+    /// Its length in bytes so far.
     pub fn len(&self) -> u64 {
-        self.0.as_ref().map_or(0, |written| written.len)
+        self.content().map_or(0, GrowingFile::len)
     }
 
-    /// Whether it has no bytes, and so is none.
+    /// Whether it has no bytes.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    /// Its bytes, in order. Each piece is read when it is asked for, off the async threads.
+    /// Its bytes in order, as they are written. Each piece is read when it is asked for, off the async threads.
     pub fn pieces(self) -> impl Stream<Item = io::Result<Bytes>> + Send + 'static {
         self.pieces_from(0)
     }
 
-    /// The same from an offset, which must not be past its end.
-    pub fn pieces_from(self, offset: u64) -> impl Stream<Item = io::Result<Bytes>> + Send + 'static {
-        futures::stream::try_unfold((self, offset), |(data, offset)| async move {
-            let piece = data.piece(offset).await?;
-            let next = offset + piece.len() as u64;
-            Ok((!piece.is_empty()).then_some((piece, (data, next))))
-        })
-    }
-
-    async fn piece(&self, offset: u64) -> io::Result<Bytes> {
-        let left = self.len() - offset;
-        let length = left.min(SNAPSHOT_PIECE_BYTES as u64);
-        let length = usize::try_from(length).expect("a piece fits into memory");
-        let file = self.file().ok_or_else(not_written)?;
-        runtime::blocking(move || {
-            let mut piece = BytesMut::zeroed(length);
-            file.read_exact_at(offset, &mut piece)?;
-            Ok(piece.freeze())
-        })
-        .await?
+    /// The same from an offset.
+    pub(crate) fn pieces_from(self, offset: u64) -> impl Stream<Item = io::Result<Bytes>> + Send + 'static {
+        let pieces = self.content().cloned().map(|content| content.pieces_from(offset));
+        std::future::ready(pieces).try_flatten_stream()
     }
 
     /// Reads it to its end, off the async threads, and looks at every checksum and at the state that it is of.
@@ -156,11 +159,7 @@ impl SnapshotData {
     }
 
     fn is_same_as(&self, other: &Self) -> bool {
-        self.0.as_ref().zip(other.0.as_ref()).is_some_and(|(one, other)| Arc::ptr_eq(one, other))
-    }
-
-    fn temporary_path(&self) -> Option<&Path> {
-        self.0.as_ref()?.temporary.as_ref().map(|temporary| &*temporary.path)
+        self.reader().has_file_of(&other.reader())
     }
 }
 
@@ -169,15 +168,36 @@ fn not_written() -> io::Error {
 }
 
 /// The bytes of a snapshot, from its start.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct SnapshotBytes {
     file: Option<Arc<dyn DiskFile>>,
     offset: u64,
 }
 
+impl SnapshotBytes {
+    pub(crate) fn has_file_of(&self, other: &Self) -> bool {
+        self.file.as_ref().zip(other.file.as_ref()).is_some_and(|(one, other)| Arc::ptr_eq(one, other))
+    }
+
+    /// The bytes that were read.
+    pub(crate) fn offset(&self) -> u64 {
+        self.offset
+    }
+
+    /// Whether a chunk comes next that lies within the first `bytes` of the file. Reading the chunk verifies its length.
+    pub(crate) fn has_chunk_within(&self, bytes: u64) -> io::Result<bool> {
+        let Some(left) = bytes.checked_sub(self.offset + BLOCK_HEAD_BYTES as u64) else { return Ok(false) };
+        let mut length = [0; size_of::<u32>()];
+        self.clone().read_exact(&mut length)?;
+        Ok((1..=left).contains(&u64::from(u32::from_le_bytes(length))))
+    }
+}
+
 impl Read for SnapshotBytes {
     fn read(&mut self, buf: &mut [u8]) -> io::Result<usize> {
-        let read = self.file.as_ref().ok_or_else(not_written)?.read_at(self.offset, buf)?;
+        let file = self.file.as_deref().ok_or_else(not_written)?;
+        let read = file.read_at(self.offset, buf)?;
+        growing::evict_behind(file, self.offset, read as u64);
         self.offset += read as u64;
         Ok(read)
     }
@@ -199,29 +219,31 @@ impl SnapshotInbox {
     pub async fn begin(&self) -> io::Result<IncomingSnapshot> {
         let dir = self.0.clone();
         let file = runtime::blocking(move || dir.create_temporary()).await??;
-        Ok(IncomingSnapshot { file, len: 0 })
+        Ok(IncomingSnapshot { file, len: 0, synced: 0 })
     }
 
     /// Begins to receive a snapshot, or continues after the intact chunks that an earlier transfer of it has left. What is
     /// left of other snapshots is removed. It waits until the last transfer has ended and its snapshot is installed, so the
-    /// caller limits the time.
+    /// caller limits the time. A snapshot that still grows has no `checksum`, and `len` is an upper limit.
     ///
     /// # Errors
     /// If no file can be made for it.
-    pub async fn resume(&self, id: SnapshotId) -> io::Result<Resumed> {
+    pub async fn resume(&self, meta: SnapshotMeta, len: u64, checksum: Option<u32>) -> io::Result<Resumed> {
         let (dir, turn) = (self.0.clone(), self.0.turn().await);
         runtime::blocking(move || {
-            let is_same = |(meta, data): &(SnapshotMeta, SnapshotData)| {
-                data.read_checksum().is_ok_and(|checksum| SnapshotId::new(meta, data.len(), checksum) == id)
+            let is_same = |(own, data): &(SnapshotMeta, SnapshotData)| {
+                *own == meta
+                    && data.len() == len
+                    && data.read_checksum().is_ok_and(|own| Some(own) == checksum)
             };
+            turn.begin(len);
             if let Some((_, data)) = dir.current().filter(is_same) {
                 return Ok(Resumed::Complete(data));
             }
-            let file = dir.open_partial(id, turn)?;
-            let len =
-                format::intact_bytes(SnapshotBytes { file: Some(file.reader()), offset: 0 }).min(id.len);
+            let file = dir.open_partial(partial::SnapshotId::of(&meta), turn)?;
+            let len = format::intact_bytes(SnapshotBytes { file: Some(file.reader()), offset: 0 }).min(len);
             file.report_received(len);
-            Ok(Resumed::Partial(IncomingSnapshot { file, len }))
+            Ok(Resumed::Partial(IncomingSnapshot { file, len, synced: len }))
         })
         .await?
     }
@@ -241,6 +263,8 @@ pub enum Resumed {
 pub struct IncomingSnapshot {
     file: TemporaryFile,
     len: u64,
+    /// Its length at the end of the last step.
+    synced: u64,
 }
 
 impl IncomingSnapshot {
@@ -249,8 +273,17 @@ impl IncomingSnapshot {
         self.len
     }
 
-    /// Removes what was received, so that no transfer continues it.
-    pub fn discard(mut self) {
+    /// Whether the last piece has ended a step, so that all pieces are synced.
+    pub fn has_ended_step(&self) -> bool {
+        self.synced == self.len
+    }
+
+    pub(crate) fn reader(&self) -> SnapshotBytes {
+        SnapshotBytes { file: Some(self.file.reader()), offset: 0 }
+    }
+
+    /// Has what was received removed when this is dropped, so that no transfer continues it.
+    pub fn discard(&mut self) {
         self.file.outlives_drop = false;
     }
 
@@ -261,17 +294,32 @@ impl IncomingSnapshot {
     pub async fn write(&mut self, piece: Bytes) -> io::Result<()> {
         let (file, offset) = (self.file.file.clone(), self.len);
         self.len += piece.len() as u64;
-        let written = runtime::blocking(move || file.write_all_at(offset, &piece)).await?;
+        let ends_step = self.len - self.synced >= RECEIVE_STEP_BYTES;
+        if ends_step {
+            self.synced = self.len;
+        }
+        let write = move || {
+            file.write_all_at(offset, &piece)?;
+            if ends_step { file.sync() } else { Ok(()) }
+        };
+        let written = runtime::blocking(write).await?;
         self.file.outlives_drop &= written.is_ok();
         self.file.report_received(self.len);
         written
     }
 
-    /// Makes what was received durable. Whether it is whole is for [`SnapshotData::verify`] to find out.
+    /// Makes what was received durable. It does not verify it.
     ///
     /// # Errors
-    /// Where it cannot be made durable.
+    /// If it cannot be made durable, or the file has further bytes, which are of another snapshot. It is removed then.
     pub async fn finish(self) -> io::Result<SnapshotData> {
-        runtime::blocking(move || self.file.finish()).await?
+        let Self { file, len, .. } = self;
+        let data = runtime::blocking(move || file.finish()).await??;
+        if data.len() != len {
+            return Err(io::Error::other(
+                "an earlier transfer has left a longer file, so the next one starts from the beginning",
+            ));
+        }
+        Ok(data)
     }
 }

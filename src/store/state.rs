@@ -31,6 +31,7 @@ mod past;
 pub mod query;
 mod reader;
 mod snapshot_builder;
+mod snapshot_transfer;
 mod staged_restore;
 pub mod store;
 pub mod watch;

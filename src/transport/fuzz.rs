@@ -40,7 +40,8 @@ use super::tunnel::{self, ClientTicket, Report};
 use crate::bootstrap::apply;
 use crate::bootstrap::by_name::{self, Answer, Proved};
 use crate::bootstrap::join::{JOIN_REQUEST_MAX_BYTES, JoinProtocol, JoinRequest, Welcomed};
-use crate::raft::snapshot::take_in;
+use crate::raft::snapshot::Length;
+use crate::raft::snapshot::receive::take_in;
 use crate::split::statement::{STATEMENT_MAX_BYTES, Statement};
 use crate::ticket::join::{JoinSecret, JoinTicket};
 use crate::ticket::node::{NodeTicket, endpoint_addr};
@@ -49,8 +50,8 @@ use crate::wire::frame::{
 };
 use crate::wire::messages::{
     Append, AppendStream, CastVote, ForwardAnswer, ForwardStream, Forwarded, Hello, HelloProtocol,
-    InstallSnapshot, OfferAnswer, RaftRpcProtocol, Refusal, SnapshotRpcProtocol, TellMembers, TellReached,
-    VouchTo, Welcome,
+    InstallSnapshot, OfferAnswer, OfferSnapshot, RaftRpcProtocol, Refusal, SnapshotRpcProtocol, TellMembers,
+    TellReached, VouchTo, Welcome,
 };
 use crate::wire::mux::Numbered;
 
@@ -221,9 +222,14 @@ pub fn wire_snapshot(input: &[u8]) -> bool {
     let Some((&kind, mut recv)) = input.split_first() else { return false };
     match kind {
         0 => {
-            let header = match first(&mut recv) {
-                Some(SnapshotRpcProtocol::Install(header)) => header,
-                Some(SnapshotRpcProtocol::Offer(offer)) => offer.header,
+            let (length, allowed) = match first(&mut recv) {
+                Some(
+                    SnapshotRpcProtocol::Install(header)
+                    | SnapshotRpcProtocol::Offer(OfferSnapshot { header, .. }),
+                ) => (Length::Exactly(header.len), header.len..=header.len),
+                Some(SnapshotRpcProtocol::OfferGrowing(offer)) => {
+                    (Length::AtMost(offer.0.len), 0..=offer.0.len)
+                }
                 None => return false,
             };
             let mut pieces: Vec<Result<Bytes, String>> = Vec::new();
@@ -231,9 +237,12 @@ pub fn wire_snapshot(input: &[u8]) -> bool {
                 pieces.push(Err("it broke off".to_owned()));
             }
             let arrived = async {
-                let incoming = fuzz::inbox().begin().await.expect("the disk has room");
-                let data = take_in(header.len, futures::stream::iter(pieces), incoming).await.ok()?;
-                assert_eq!(data.len(), header.len, "a snapshot is as long as it was announced");
+                let mut incoming = fuzz::inbox().begin().await.expect("the disk has room");
+                take_in(length, futures::stream::iter(pieces), &mut incoming, |_| async { Ok(()) })
+                    .await
+                    .ok()?;
+                let data = incoming.finish().await.expect("the disk works");
+                assert!(allowed.contains(&data.len()), "a snapshot is as long as it was announced");
                 let pieces: Vec<Bytes> = data.pieces().try_collect().await.expect("it was just written");
                 Some(pieces.concat())
             };

@@ -11,7 +11,7 @@ use aspen_model::{NodeId, NodeInfo, limits};
 use aspen_store::snapshot::SnapshotData;
 use aspen_store::state::StateReader;
 use aspen_store::types::{TypeConfig, Vote};
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, Shared};
 use futures::stream::BoxStream;
 use futures::{FutureExt, Stream, StreamExt};
 use openraft::alias::SnapshotOf;
@@ -77,6 +77,7 @@ impl<N> TimedNetwork<N> {
             check: ReplyCheck::new(self.followers.clone(), target),
             log,
             reader: self.reader.clone(),
+            writing: None,
         }
     }
 }
@@ -114,6 +115,8 @@ pub(crate) struct TimedClient<C> {
     check: ReplyCheck,
     log: VoterLog,
     reader: StateReader,
+    /// The writing of a snapshot, which goes on during its transfer. If it fails, the next attempt reports that and pauses.
+    writing: Option<Shared<BoxFuture<'static, ()>>>,
 }
 
 /// The requests of one stream that wait for their answers, which come in the same order.
@@ -241,25 +244,28 @@ impl<C: NetSnapshot<TypeConfig, SnapshotData = SnapshotData>> NetSnapshot<TypeCo
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         option: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
-        if snapshot.snapshot.is_written() {
+        if snapshot.snapshot.has_file() {
             let last = snapshot.meta.last_log_id;
             let response = self.client.full_snapshot(vote, snapshot, cancel, option).await?;
             self.check.snapshot(&vote, last, response.vote).map_err(|reply| self.check.reject(reply))?;
             return Ok(response);
         }
         if self.clock.has_answered_within(self.target, SNAPSHOT_FOR_ANSWER_WITHIN) {
+            let write = || write_snapshot_for(self.target, self.reader.clone()).boxed().shared();
+            let writing = self.writing.get_or_insert_with(write).clone();
             tokio::select! {
                 biased;
                 closed = cancel => return Err(StreamingError::Closed(closed)),
-                () = write_snapshot_for(self.target, &self.reader) => {}
+                () = writing => self.writing = None,
+                () = self.reader.snapshot_begun() => {}
             }
         }
-        // A file that was written now has a later last entry than this snapshot. Raft learns it by asking again.
+        // A file that was begun now has a later last entry than this snapshot. Raft learns it by asking again.
         Err(StreamingError::Unreachable(Unreachable::from_string("the snapshot was not written yet")))
     }
 }
 
-async fn write_snapshot_for(target: NodeId, reader: &StateReader) {
+async fn write_snapshot_for(target: NodeId, reader: StateReader) {
     if let Err(error) = reader.write_snapshot_if_missing().await {
         metrics::counter!("aspen_storage_snapshots_put_off_total").increment(1);
         tracing::warn!(peer = %target, "node {target} cannot catch up until this node has written a snapshot for it: {error}");

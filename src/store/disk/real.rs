@@ -5,6 +5,7 @@ use std::io;
 use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Instant;
 
 use redb::StorageBackend;
 use tracing::warn;
@@ -12,6 +13,12 @@ use tracing::warn;
 use super::ballast::{self, SparedFile};
 use super::{DirLock, Disk, DiskFile};
 use crate::{disk, runtime};
+
+/// Length up to which a removed file is freed at once. It is far above that of the log's segments, which may be open twice.
+const FREE_AT_ONCE_MAX_BYTES: u64 = 128 * 1024 * 1024;
+
+/// Bytes of a larger file that are freed at a time. It takes a few milliseconds.
+const FREE_STEP_BYTES: u64 = 16 * 1024 * 1024;
 
 /// The real thing.
 #[derive(Clone, Copy, Debug, Default)]
@@ -126,16 +133,41 @@ impl Disk for RealDisk {
 
     fn discard(&self, path: &Path) {
         let path = path.to_owned();
+        runtime::hand_off(move || remove_obsolete(&path));
+    }
+
+    fn discard_open(&self, path: &Path, file: Arc<dyn DiskFile>) {
+        let path = path.to_owned();
         runtime::hand_off(move || {
-            if let Err(error) = disk::remove_if_there(&Self, &path) {
-                warn!(file = %path.display(), %error, "cannot remove an obsolete file");
-            }
+            remove_obsolete(&path);
+            drop(file);
         });
     }
 
     fn sync_dir(&self, dir: &Path) -> io::Result<()> {
         File::open(dir)?.sync_all()
     }
+}
+
+fn remove_obsolete(path: &Path) {
+    if let Err(error) = disk::remove_if_there(&RealDisk, path) {
+        warn!(file = %path.display(), %error, "cannot remove an obsolete file");
+    }
+}
+
+/// Shortens a large file that has no name any more. Freeing gigabytes at once delays the log's syncs, in the file system's journal
+/// and with discards. It fails for a file that is open only for reading.
+fn free_in_steps(file: &File) -> io::Result<()> {
+    let metadata = file.metadata()?;
+    let mut length = metadata.len();
+    while metadata.nlink() == 0 && length > FREE_AT_ONCE_MAX_BYTES {
+        let began = Instant::now();
+        length -= FREE_STEP_BYTES;
+        file.set_len(length)?;
+        file.sync_all()?;
+        std::thread::sleep(began.elapsed());
+    }
+    Ok(())
 }
 
 fn open_to_write(path: &Path) -> io::Result<File> {
@@ -168,8 +200,10 @@ impl OpenFile {
 
 impl Drop for OpenFile {
     fn drop(&mut self) {
-        let file = self.0.take();
-        runtime::hand_off(move || drop(file));
+        if let Some(file) = self.0.take() {
+            // After an error, closing the file frees the rest.
+            runtime::hand_off(move || drop(free_in_steps(&file)));
+        }
     }
 }
 
@@ -206,5 +240,27 @@ impl DiskFile for OpenFile {
 
     fn sync_data(&self) -> io::Result<()> {
         self.file().sync_data()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_large_file_is_shortened_only_after_its_last_name_and_its_last_user_are_gone() {
+        let dir = tempfile::tempdir().unwrap();
+        let [path, link] = ["large", "link"].map(|name| dir.path().join(name));
+        let length = FREE_AT_ONCE_MAX_BYTES + 2 * FREE_STEP_BYTES;
+        let observer = create_new(&path).unwrap();
+        observer.set_len(length).unwrap();
+        fs::hard_link(&path, &link).unwrap();
+        RealDisk.discard_open(&path, RealDisk.open_to_write(&path).unwrap());
+
+        let file = RealDisk.open_to_write(&link).unwrap();
+        RealDisk.discard_open(&link, file.clone());
+        assert_eq!(file.len().unwrap(), length);
+        drop(file);
+        assert_eq!(observer.metadata().unwrap().len(), FREE_AT_ONCE_MAX_BYTES);
     }
 }

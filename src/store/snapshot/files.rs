@@ -6,17 +6,19 @@
 //! covers it.
 //!
 //! A checkpoint of the state can take the place of the snapshot. Raft purges the log up to it all the same, and a file is
-//! written once a member needs one.
+//! written once a member needs one. That file takes the checkpoint's place from its first byte on, so that it is sent as it grows.
 
 use std::io::{self, BufReader};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
+use tokio::sync::watch;
 use tracing::warn;
 
 use super::SnapshotData;
 use super::format::{self, SnapshotError};
+use super::growing::GrowingFile;
 use super::partial::{self, PARTIAL, Receiving, SnapshotId, Turn, Turns};
 use crate::StorageError;
 use crate::disk::{Appender, Disk, DiskFile};
@@ -35,6 +37,8 @@ pub(crate) struct SnapshotDir {
     current: Mutex<Option<(SnapshotMeta, SnapshotData)>>,
     /// The last checkpoint that has taken the place of a snapshot. A current snapshot is never older than it.
     checkpoint: Mutex<Option<SnapshotMeta>>,
+    /// The snapshot that is being written. It is of a durable checkpoint too.
+    growing: watch::Sender<Option<(SnapshotMeta, SnapshotData)>>,
     /// Held by whoever makes a snapshot the current one.
     keeping: Mutex<()>,
     transfers: Turns,
@@ -76,6 +80,7 @@ impl SnapshotDir {
             path,
             current: Mutex::new(current),
             checkpoint: Mutex::default(),
+            growing: watch::Sender::new(None),
             keeping: Mutex::default(),
             transfers: Turns::default(),
         })
@@ -86,9 +91,32 @@ impl SnapshotDir {
         self.lock().clone()
     }
 
-    /// The newest snapshot, or the checkpoint in its place.
+    /// The newest snapshot, or what is in its place: a checkpoint, or the snapshot that is being written to replace that.
     pub(crate) fn current_or_checkpoint(&self) -> Option<(SnapshotMeta, SnapshotData)> {
-        self.current().or_else(|| Some((self.checkpoint().clone()?, SnapshotData::unwritten())))
+        let growing = self.growing.borrow().clone();
+        self.current().or_else(|| {
+            let checkpoint = self.checkpoint().clone()?;
+            let growing = growing.filter(|(meta, _)| meta.last_log_id >= checkpoint.last_log_id);
+            Some(growing.unwrap_or((checkpoint, SnapshotData::unwritten())))
+        })
+    }
+
+    /// Shows a snapshot to its senders while `write` writes and keeps it. `write` must not panic.
+    pub(crate) fn while_growing<T>(
+        &self,
+        meta: SnapshotMeta,
+        file: GrowingFile,
+        write: impl FnOnce() -> T,
+    ) -> T {
+        self.growing.send_replace(Some((meta, SnapshotData::growing(file))));
+        let written = write();
+        self.growing.send_replace(None);
+        written
+    }
+
+    /// Waits until a snapshot is being written.
+    pub(crate) async fn until_growing(&self) {
+        self.growing.subscribe().wait_for(Option::is_some).await.expect("this directory holds the sender");
     }
 
     /// Puts a durable checkpoint in the place of the current snapshot and removes that, unless it is as new. Returns what is
@@ -100,8 +128,8 @@ impl SnapshotDir {
         }
         *self.checkpoint() = Some(meta.clone());
         let older = self.lock().take();
-        drop(older);
         self.remove_all_but(None, &meta);
+        self.close_removed(older);
         (meta, SnapshotData::unwritten())
     }
 
@@ -147,7 +175,6 @@ impl SnapshotDir {
             }
         }
         let file = if is_there { self.disk.open_to_write(&path)? } else { self.disk.create(&path)? };
-        turn.begin(id.len);
         Ok(TemporaryFile { disk: self.disk.clone(), file, path, outlives_drop: true, turn: Some(turn) })
     }
 
@@ -165,9 +192,11 @@ impl SnapshotDir {
             return Ok(kept);
         }
         let path = self.path.join(file_name(&meta));
-        match data.temporary_path() {
-            Some(temporary) if temporary.parent() == Some(&*self.path) => {
-                self.disk.rename(temporary, &path)?;
+        // The file is not opened again: it is shortened when its descriptor is closed, so all senders must share that.
+        let file = match data.0.as_ref().and_then(|data| data.temporary.as_ref()) {
+            Some(temporary) if temporary.path.parent() == Some(&*self.path) => {
+                self.disk.rename(&temporary.path, &path)?;
+                temporary.reader()
             }
             // It is another store's.
             _ => {
@@ -175,14 +204,24 @@ impl SnapshotDir {
                 io::copy(&mut data.reader(), &mut copy.writer())?;
                 copy.file.sync()?;
                 self.disk.rename(&copy.path, &path)?;
+                copy.reader()
             }
-        }
+        };
         self.disk.sync_dir(&self.path)?;
-        let kept = SnapshotData::open(&*self.disk, &path)?;
+        let kept = SnapshotData::complete(file, None)?;
         let older = self.lock().replace((meta.clone(), kept.clone()));
-        drop(older);
         self.remove_all_but(Some(&path), &meta);
+        self.close_removed(older);
         Ok((meta, kept))
+    }
+
+    /// Closing shortens a removed file, so a power cut must not bring its name back.
+    fn close_removed(&self, snapshot: Option<(SnapshotMeta, SnapshotData)>) {
+        if snapshot.is_some()
+            && let Err(error) = self.disk.sync_dir(&self.path)
+        {
+            warn!(dir = %self.path.display(), %error, "cannot sync the removal of an old snapshot");
+        }
     }
 
     fn remove_all_but(&self, kept: Option<&Path>, meta: &SnapshotMeta) {
@@ -235,11 +274,6 @@ impl TemporaryFile {
         self.file.clone()
     }
 
-    /// Makes durable what has been written so far.
-    pub(crate) fn sync(&self) -> io::Result<()> {
-        self.file.sync()
-    }
-
     pub(super) fn report_received(&self, bytes: u64) {
         if let Some(turn) = &self.turn {
             turn.report_received(bytes);
@@ -250,14 +284,14 @@ impl TemporaryFile {
     pub(crate) fn finish(mut self) -> io::Result<SnapshotData> {
         self.outlives_drop = false;
         self.file.sync()?;
-        SnapshotData::temporary(self)
+        SnapshotData::complete(self.reader(), Some(self))
     }
 }
 
 impl Drop for TemporaryFile {
     fn drop(&mut self) {
         if !self.outlives_drop {
-            self.disk.discard(&self.path);
+            self.disk.discard_open(&self.path, self.reader());
         }
     }
 }

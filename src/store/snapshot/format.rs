@@ -136,6 +136,10 @@ impl<R: Read> SnapshotCheck<R> {
         &self.meta
     }
 
+    pub(crate) fn input(&self) -> &R {
+        &self.input
+    }
+
     /// Rows read so far.
     pub(crate) fn rows(&self) -> u64 {
         self.totals.rows

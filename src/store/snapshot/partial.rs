@@ -1,7 +1,8 @@
 //! The file of a snapshot whose transfer can be cut and continued: its name, and who may write to it.
 //!
-//! The name says which snapshot the file is the start of: `00000000000000020001-1048576-9f3a01c4-7.partial` covers 20,001
-//! entries, will have 1,048,576 bytes, and has the checksum `9f3a01c4`. The last number makes the name unique.
+//! The name says which snapshot the file is the start of: `00000000000000020001-9f3a01c4-7.partial` covers 20,001 entries, and its
+//! metadata has the checksum `9f3a01c4`. The last number makes the name unique. If two snapshots with the same metadata differ, a
+//! file that mixes them does not match its trailer, and is discarded.
 //!
 //! # Invariants
 //! One transfer at a time has a [`Turn`], from its start until its snapshot is installed or given up.
@@ -15,11 +16,10 @@ use crate::types::SnapshotMeta;
 
 pub(super) const PARTIAL: &str = "partial";
 
-/// Tells the bytes of one snapshot from those of any other.
+/// Names a snapshot, also before it is complete.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct SnapshotId {
+pub(super) struct SnapshotId {
     entries: u64,
-    pub(super) len: u64,
     checksum: u32,
 }
 
@@ -27,6 +27,7 @@ pub struct SnapshotId {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Receiving {
     pub received_bytes: u64,
+    /// An upper limit, if the leader was still writing the snapshot.
     pub total_bytes: u64,
 }
 
@@ -45,9 +46,9 @@ pub(super) struct Turn {
 }
 
 impl SnapshotId {
-    /// The ID of a snapshot of `len` bytes, with the checksum from its trailer.
-    pub fn new(meta: &SnapshotMeta, len: u64, checksum: u32) -> Self {
-        Self { entries: entries_of(meta), len, checksum }
+    pub(super) fn of(meta: &SnapshotMeta) -> Self {
+        let encoded = postcard::to_stdvec(meta).expect("metadata has only types that postcard can encode");
+        Self { entries: entries_of(meta), checksum: crc32c::crc32c(&encoded) }
     }
 
     pub(super) fn file_name(&self, number: u64) -> String {
@@ -60,7 +61,7 @@ impl SnapshotId {
     }
 
     fn prefix(&self) -> String {
-        format!("{:020}-{}-{:08x}-", self.entries, self.len, self.checksum)
+        format!("{:020}-{:08x}-", self.entries, self.checksum)
     }
 }
 

@@ -16,7 +16,6 @@ use super::newer_auth::{AuthCopy, NewerAuth};
 use super::query::{Found, Query};
 use super::store::{OpenStore, ShrinkError, Shrunk, Turn, View};
 use super::watch::{WatchStream, WatchedState};
-use super::{Snapshot, snapshot_builder};
 use crate::apply;
 use crate::apply::lease_clock::LeaseClock;
 use crate::awaited_writes::AwaitedWrites;
@@ -25,7 +24,6 @@ use crate::batch::PublishedMarks;
 use crate::cluster_clock::ClusterClock;
 use crate::disk_space::Space;
 use crate::etcd_snapshot::Export;
-use crate::format::blocks::BlockError;
 use crate::mvcc::auth::AuthView;
 use crate::mvcc::error::StateError;
 use crate::mvcc::head::{self, AuthMark, Revisions};
@@ -35,7 +33,6 @@ use crate::mvcc::machine::Machine;
 use crate::mvcc::release::{self, Release};
 use crate::mvcc::{admissions, audit, read};
 use crate::runtime;
-use crate::snapshot::{Receiving, SnapshotData, SnapshotError};
 
 /// Space that a copy of the state's file must free to be made because the disk is full. A new file has about
 /// as much that is empty.
@@ -438,57 +435,9 @@ impl StateReader {
         self.state.measure_export(export)
     }
 
-    /// Checks a snapshot of this state before it is sent, every byte of it. One that is damaged is made anew
-    /// before this returns.
-    ///
-    /// # Errors
-    /// [`SnapshotError`]: it is damaged, or cannot be read.
-    pub async fn check_snapshot(&self, snapshot: &Snapshot) -> Result<(), SnapshotError> {
-        let Err(problem) = snapshot.snapshot.verify(&snapshot.meta).await else { return Ok(()) };
-        let (state, space, Snapshot { meta, snapshot }) =
-            (self.state.clone(), self.space.clone(), snapshot.clone());
-        runtime::blocking(move || {
-            snapshot_builder::make_anew(&state, &space, &meta, &snapshot, &problem);
-            Err(problem)
-        })
-        .await
-        .map_err(BlockError::Io)?
-    }
-
-    /// Whether no newer snapshot has replaced this one.
-    pub fn is_current_snapshot(&self, snapshot: &SnapshotData) -> bool {
-        self.state.snapshots().is_current(snapshot)
-    }
-
-    /// The snapshot that this node is receiving or installing.
-    pub fn receiving_snapshot(&self) -> Option<Receiving> {
-        self.state.snapshots().receiving()
-    }
-
     /// Free disk space beyond the reserve, as it was a moment ago.
     pub fn spare_disk_bytes(&self) -> u64 {
         self.space.found().map_or(u64::MAX, |found| found.free_bytes.saturating_sub(found.reserve_bytes))
-    }
-
-    /// The length of the current snapshot; absent if there is none, or if a checkpoint stands in its place.
-    pub fn snapshot_bytes(&self) -> Option<u64> {
-        self.state.snapshots().current().map(|(_, data)| data.len())
-    }
-
-    /// Writes a snapshot if a checkpoint stands in its place.
-    ///
-    /// # Errors
-    /// If it does not fit onto the disk, or cannot be written.
-    pub async fn write_snapshot_if_missing(&self) -> io::Result<()> {
-        snapshot_builder::write_if_missing(&self.state, &self.space).await
-    }
-
-    /// Looks whether a snapshot fits onto the disk.
-    ///
-    /// # Errors
-    /// It does not, or the disk cannot be asked.
-    pub async fn ensure_room_for_snapshot(&self) -> io::Result<()> {
-        snapshot_builder::fits(&self.state, &self.space).await
     }
 
     /// Whether what the log holds up to an index would be there after a crash: in the log, or in the state.

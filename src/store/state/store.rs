@@ -14,6 +14,8 @@ mod behind;
 mod checkpoint;
 mod defrag;
 mod file;
+mod install;
+mod new_database;
 mod read_pool;
 mod rebuild;
 mod scrub;
@@ -40,6 +42,8 @@ use self::checkpoint::{SAVE_LOG_WAIT_MS, Saving};
 pub(crate) use self::defrag::SHRUNK_STATE_FILE;
 pub use self::defrag::{ShrinkError, Shrunk};
 use self::file::{Handle, content, create_empty, open_existing, remove_leftover};
+pub use self::install::Preparation;
+use self::new_database::NewDatabase;
 use self::read_pool::Reads;
 pub(crate) use self::read_pool::Turn;
 pub use self::snapshots::keeps_snapshot_for_repair;
@@ -162,6 +166,8 @@ pub(crate) struct Store {
     saving: Mutex<Saving>,
     /// Held while a snapshot is written, and while a checkpoint takes its place; taken before `saving`.
     snapshotting: Mutex<()>,
+    /// The database that is being built from a snapshot. Held while its file is changed or renamed; taken before `saving`.
+    installing: Mutex<Option<NewDatabase>>,
     /// Held while the state is copied into a smaller file.
     shrinking: Mutex<()>,
     shrink_check: Mutex<defrag::LastCheck>,
@@ -277,6 +283,7 @@ impl Store {
             writer: Mutex::new(writer),
             saving: Mutex::default(),
             snapshotting: Mutex::default(),
+            installing: Mutex::default(),
             shrinking: Mutex::default(),
             shrink_check: Mutex::default(),
             closing: AtomicBool::default(),

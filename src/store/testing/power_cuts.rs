@@ -26,6 +26,7 @@ mod faults;
 mod model;
 mod planted;
 mod store;
+mod transfers;
 mod workload;
 
 /// Cuts in the life of one store.

@@ -245,6 +245,6 @@ async fn serve_snapshot_stream(
 ) -> Result<(), StreamError> {
     let request = read_request::<SnapshotRpcProtocol>(send, recv).await?;
     // In its own task, so that a snapshot which has arrived is installed even if its connection is lost.
-    log_panic(tokio::spawn(crate::raft::snapshot::serve(handlers, check, request)).await);
+    log_panic(tokio::spawn(crate::raft::snapshot::receive::serve(handlers, check, request)).await);
     Ok(())
 }

@@ -1,26 +1,29 @@
-//! Snapshots whose transfer is cut, and peers of release 7a7473f, which know no offers.
+//! Snapshots that still grow or whose transfer is cut, and peers of earlier releases, which know fewer offers.
 
 use aspen_model::{NodeId, RangeRequest, Request};
 use aspen_store::mvcc::encoding::encode_request;
 use aspen_store::snapshot::SnapshotData;
-use aspen_store::types::{TypeConfig, Vote};
+use aspen_store::types::{Entry, TypeConfig, Vote};
 use bytes::Bytes;
 use futures::TryStreamExt;
 use iroh::endpoint::Connection;
 use irpc::WithChannels;
 use irpc::channel::mpsc;
 use openraft::alias::SnapshotOf;
-use openraft::raft::SnapshotResponse;
+use openraft::entry::RaftEntry;
+use openraft::raft::{AppendEntriesRequest, SnapshotResponse};
+use openraft::{EntryPayload, Membership};
 
 use super::follower::Follower;
-use super::support::{Caller, PATIENCE, TestNode, nodes, say};
+use super::support::{Caller, Identity, PATIENCE, TestNode, nodes, say};
 use crate::connection::call::{Callee, call};
 use crate::raft::snapshot::send;
 use crate::wire::messages::{
-    ALPN_SNAPSHOT, InstallSnapshot, OfferAnswer, OfferSnapshot, SnapshotRpcMessage, SnapshotRpcProtocol,
+    ALPN_SNAPSHOT, InstallSnapshot, OfferAnswer, OfferGrowing, OfferSnapshot, SnapshotRpcMessage,
+    SnapshotRpcProtocol,
 };
 
-const KEYS: u8 = 8;
+const KEYS: u8 = 16;
 
 type Snapshot = SnapshotOf<TypeConfig, SnapshotData>;
 
@@ -101,6 +104,53 @@ async fn transfer_continues_after_a_lost_connection_and_is_not_repeated_for_a_lo
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn growing_snapshot_is_verified_as_it_arrives_continues_after_a_cut_and_needs_its_end_marker() {
+    let (snapshot, bytes) = snapshot_of(&TestNode::start(2).await).await;
+    let node = TestNode::start(1).await;
+    let caller = Caller::known_to(&node).await;
+    let connection = connect(&caller, &node).await;
+    let offer = async |len| {
+        let offer = OfferGrowing(InstallSnapshot { len, ..header(&snapshot) });
+        let opened = call(Callee::Connected(&connection), PATIENCE, |client| {
+            client.bidi_streaming::<_, Bytes, _>(offer, 1, 1)
+        });
+        opened.await.unwrap()
+    };
+    let max_bytes = 2 * snapshot.snapshot.len();
+
+    println!("phase: the limit does not fit onto the disk");
+    let (_pieces, mut answers) = offer(u64::MAX).await;
+    assert!(tokio::time::timeout(PATIENCE, answers.recv()).await.unwrap().unwrap().is_none());
+
+    println!("phase: the transfer ends without its marker");
+    let (pieces, mut answers) = offer(max_bytes).await;
+    assert!(matches!(next(&mut answers).await, OfferAnswer::SendFrom(0)));
+    pieces.send(bytes.slice(..500_000)).await.unwrap();
+    drop(pieces);
+    assert!(matches!(next(&mut answers).await, OfferAnswer::Ended(Err(_))));
+
+    println!("phase: it continues, and a flipped bit is found before the end");
+    let (pieces, mut answers) = offer(max_bytes).await;
+    let OfferAnswer::SendFrom(offset @ 400_000..500_000) = next(&mut answers).await else {
+        panic!("it resumes")
+    };
+    let mut corrupt = bytes[usize::try_from(offset).unwrap()..3_000_000].to_vec();
+    corrupt[1_000] ^= 1;
+    pieces.send(corrupt.into()).await.unwrap();
+    assert!(
+        matches!(next(&mut answers).await, OfferAnswer::Ended(Err(reason)) if reason.contains("corrupt"))
+    );
+
+    println!("phase: it is complete");
+    let (pieces, mut answers) = offer(max_bytes).await;
+    let OfferAnswer::SendFrom(offset) = next(&mut answers).await else { panic!("it needs the snapshot") };
+    pieces.send(bytes.slice(usize::try_from(offset).unwrap()..)).await.unwrap();
+    pieces.send(Bytes::new()).await.unwrap();
+    assert!(matches!(next(&mut answers).await, OfferAnswer::Ended(Ok(_))));
+    assert_installed(&node);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn snapshot_of_a_leader_that_makes_no_offer_is_installed() {
     let (snapshot, bytes) = snapshot_of(&TestNode::start(2).await).await;
     let node = TestNode::start(1).await;
@@ -140,4 +190,65 @@ async fn follower_that_drops_the_offer_gets_all_of_the_snapshot() {
         tokio::time::timeout(PATIENCE, futures::future::join(sent, receive)).await.unwrap();
     assert_eq!(sent.unwrap().vote, vote());
     assert!(received == bytes);
+}
+
+/// Has a node of a cluster with three voters begin a snapshot, which stays incomplete until the syncs of its disk are released.
+async fn growing_snapshot_of(node: &TestNode) -> Snapshot {
+    let voters = nodes(&[7, 8, 9].map(|id| Identity::of(id).at(node.addr())));
+    let membership = Membership::new(vec![voters.keys().copied().collect()], voters).unwrap();
+    let first = openraft::testing::log_id::<TypeConfig>(1, NodeId(7), 0);
+    let append = AppendEntriesRequest {
+        vote: Vote::new_committed(1, NodeId(7)),
+        prev_log_id: None,
+        entries: vec![Entry::new(first, EntryPayload::Membership(membership))],
+        leader_commit: Some(first),
+    };
+    node.raft.append_entries(append).await.unwrap();
+    node.wait("the membership", |metrics| metrics.last_applied.is_some()).await;
+    node.raft.trigger().snapshot().await.unwrap();
+    node.wait("a checkpoint", |metrics| metrics.snapshot.is_some()).await;
+    node.state_disk.hold_syncs(aspen_store::state::store::SNAPSHOT_DIR);
+    let reader = node.reader.clone();
+    tokio::spawn(async move { reader.write_snapshot_if_missing().await });
+    tokio::time::timeout(PATIENCE, node.reader.snapshot_begun()).await.unwrap();
+    node.raft.get_snapshot().await.unwrap().unwrap()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn snapshot_is_sent_before_it_is_complete_unless_the_follower_drops_that_offer() {
+    for is_dropped in [false, true] {
+        let follower = Follower::start_patient().await;
+        let snapshot = growing_snapshot_of(&follower.node).await;
+        let (data, disk) = (snapshot.snapshot.clone(), &follower.node.state_disk);
+        let receive = async {
+            let connection = follower.welcome().await;
+            let request =
+                async || irpc_iroh::read_request::<SnapshotRpcProtocol>(&connection).await.unwrap().unwrap();
+            let SnapshotRpcMessage::OfferGrowing(growing) = request().await else { panic!("it grows") };
+            let (tx, mut rx) = if is_dropped {
+                drop(growing);
+                disk.release_syncs();
+                let SnapshotRpcMessage::Offer(offer) = request().await else { panic!("it is complete") };
+                assert_eq!(offer.inner.header.len, data.len());
+                (offer.tx, offer.rx)
+            } else {
+                (growing.tx, growing.rx)
+            };
+            tx.send(OfferAnswer::SendFrom(0)).await.unwrap();
+            let mut received = Vec::new();
+            while let Some(piece) = rx.recv().await.unwrap() {
+                received.push(piece);
+                disk.release_syncs();
+            }
+            tx.send(OfferAnswer::Ended(Ok(SnapshotResponse::new(vote())))).await.unwrap();
+            (received, connection.clone())
+        };
+        let sent = send(&follower.node.transport, NodeId(2), vote(), snapshot, std::future::pending());
+        let ended = tokio::time::timeout(PATIENCE, futures::future::join(sent, receive)).await;
+        disk.release_syncs();
+        let (sent, (received, _)) = ended.unwrap();
+        assert_eq!(sent.unwrap().vote, vote());
+        assert_eq!(received.last().unwrap().is_empty(), !is_dropped);
+        assert_eq!(received.concat(), data.pieces().try_collect::<Vec<_>>().await.unwrap().concat());
+    }
 }

@@ -158,6 +158,7 @@ pub(super) struct TestNode {
     pub(super) metadata: Metadata,
     pub(super) raft: RaftHandle,
     pub(super) reader: StateReader,
+    pub(super) state_disk: SimulatedDisk,
     pub(super) freshness: Arc<Freshness>,
     pub(super) service: Arc<Service>,
     /// The connections that members have opened for the control plane.
@@ -189,9 +190,10 @@ impl TestNode {
         let endpoint = NodeEndpoint::bind(settings, metadata.clone(), book).await.unwrap();
 
         let progress = Arc::new(Progress::default());
-        let state = store::in_memory(progress.clone());
-        let (reader, inbox) = (state.reader(), state.inbox());
         let dir = std::path::Path::new("/node");
+        let state_disk = SimulatedDisk::new(dir, 0);
+        let state = store::open_on(state_disk.mount(), dir, Default::default(), progress.clone()).unwrap();
+        let (reader, inbox) = (state.reader(), state.inbox());
         let log = DiskLog::open_on(SimulatedDisk::new(dir, 0).mount(), &dir.join(LOG_DIR), progress).unwrap();
         let storage = OpenedStorage { reader: reader.clone(), found: Reached::default(), log: log.reader() };
         let transport = Dialer::new(endpoint, storage);
@@ -229,6 +231,7 @@ impl TestNode {
             metadata,
             raft,
             reader,
+            state_disk,
             freshness,
             service,
             control,

@@ -297,7 +297,15 @@ pub(crate) enum SnapshotRpcProtocol {
     /// A snapshot, from the offset that the receiver names. Release 7a7473f drops this stream.
     #[rpc(tx = mpsc::Sender<OfferAnswer>, rx = mpsc::Receiver<Bytes>)]
     Offer(OfferSnapshot),
+    /// The same while the snapshot is being written. An empty piece marks its end. Release d3cc058 drops this stream, and so
+    /// does a receiver that needs the exact length to know whether it has the space.
+    #[rpc(tx = mpsc::Sender<OfferAnswer>, rx = mpsc::Receiver<Bytes>)]
+    OfferGrowing(OfferGrowing),
 }
+
+/// A snapshot that is being written. Its `len` is an upper limit.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct OfferGrowing(pub InstallSnapshot);
 
 /// A snapshot of which the receiver may have a part already.
 #[derive(Debug, Serialize, Deserialize)]

@@ -58,7 +58,7 @@ pub(super) fn status(
     }
     if let Some(Receiving { received_bytes, total_bytes }) = replica.reader.receiving_snapshot() {
         let (received, total) = (ByteSize(received_bytes), ByteSize(total_bytes));
-        let transfer = format!("has received {received} of the leader's snapshot of {total}");
+        let transfer = format!("has received {received} of the leader's snapshot of up to {total}");
         detail = match state {
             NodeState::WaitingForInit => format!("node {} is joining, and {transfer}", metrics.id),
             _ => format!("{detail}; it {transfer}"),

@@ -26,7 +26,7 @@ impl Behind {
 
     /// Whether the copy must go on without pauses, so that it ends before it is given up.
     pub(super) fn is_urgent(&self) -> bool {
-        self.bytes > SHRINK_BEHIND_MAX_BYTES / 8
+        self.bytes > self.max_bytes / 8
     }
 
     /// Whether no change was dropped.

@@ -1,10 +1,8 @@
-//! An open database of the state: made empty, made of a snapshot, or opened as it is.
+//! An open database of the state: made empty, or opened as it is.
 
-use std::io::{self, BufReader, Read};
 use std::path::Path;
 use std::sync::Arc;
 
-use bytes::Bytes;
 use redb::{Database, WriteTransaction};
 
 use super::{NEW_STATE_FILE, STATE_FILE};
@@ -12,12 +10,7 @@ use crate::corruption::CorruptionAlarm;
 use crate::db::checksummed_file::ChecksummedFile;
 use crate::disk::{self, Disk};
 use crate::mvcc::error::StateError;
-use crate::mvcc::head;
-use crate::mvcc::table::Table;
-use crate::mvcc::tables::{DiskTables, Tables, append_rows, create_all, has_discarded, raise_format};
-use crate::snapshot::format::SnapshotCheck;
-use crate::snapshot::{SnapshotData, SnapshotError, format};
-use crate::types::SnapshotMeta;
+use crate::mvcc::tables::{DiskTables, create_all, has_discarded};
 use crate::{StorageError, StorageOptions, db};
 
 /// An open database.
@@ -86,46 +79,6 @@ pub(super) fn create_empty(
     drop(create_database(disk, &new_path, options, &CorruptionAlarm::default())?);
     disk.rename(&new_path, &path).map_err(StorageError::io("rename to", &path))?;
     disk.sync_dir(dir).map_err(StorageError::io("sync the data directory", dir))
-}
-
-/// Makes a database of a snapshot, durable but not under its final name.
-pub(super) fn build_database(
-    disk: &Arc<dyn Disk>,
-    path: &Path,
-    options: StorageOptions,
-    alarm: &CorruptionAlarm,
-    meta: &SnapshotMeta,
-    data: &SnapshotData,
-) -> io::Result<Arc<Handle>> {
-    remove_leftover(&**disk, path).map_err(io::Error::other)?;
-    let handle = create_database(disk, path, options, alarm).map_err(io::Error::other)?;
-    handle.commit(|transaction| {
-        let mut snapshot = SnapshotCheck::begin(BufReader::new(data.reader()))?;
-        if !format::is_for_first_version(data.reader())? {
-            raise_format(transaction)?;
-        }
-        while append_chunk(transaction, &mut snapshot)? {}
-        format::ensure_same(snapshot.meta().clone(), meta)
-    })?;
-    format::ensure_same(head::snapshot_meta(&Tables::on(handle.tables()?))?, meta)?;
-    Ok(handle)
-}
-
-/// Adds the rows of the next chunk; there is none at the end.
-fn append_chunk(
-    transaction: &WriteTransaction,
-    snapshot: &mut SnapshotCheck<impl Read>,
-) -> Result<bool, SnapshotError> {
-    let mut rows: Vec<(Table, Bytes, Bytes)> = Vec::new();
-    let read = snapshot.next_chunk(|table, key, value| {
-        rows.push((table, Bytes::copy_from_slice(key), Bytes::copy_from_slice(value)));
-        Ok(())
-    })?;
-    for rows in rows.chunk_by(|(left, ..), (right, ..)| left == right) {
-        let mut of_table = rows.iter().map(|(_, key, value)| Ok((key.clone(), value.clone())));
-        append_rows(transaction, rows[0].0, &mut of_table, usize::MAX)?;
-    }
-    Ok(read.is_some())
 }
 
 /// Makes a database with empty tables at a path where nothing stands.

@@ -8,7 +8,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use super::NEW_STATE_FILE;
-use super::file::{Handle, build_database, create_database, remove_leftover};
+use super::file::{Handle, create_database, remove_leftover};
+use super::new_database::NewDatabase;
 use crate::batch;
 use crate::corruption::CorruptionAlarm;
 use crate::db::OpenDatabaseError;
@@ -34,7 +35,9 @@ impl Rebuild {
         let (disk, path): (Arc<dyn Disk>, _) = (Arc::new(RealDisk), dir.join(NEW_STATE_FILE));
         let (options, alarm) = (StorageOptions::default(), CorruptionAlarm::default());
         let handle = match snapshot {
-            Some((meta, data)) => build_database(&disk, &path, options, &alarm, meta, data)?,
+            Some((meta, data)) => {
+                NewDatabase::begin(&disk, &path, options, &alarm, &data.reader())?.finish(meta, data.len())?
+            }
             None => {
                 remove_leftover(&*disk, &path).map_err(io::Error::other)?;
                 create_database(&disk, &path, options, &alarm).map_err(io::Error::other)?

@@ -1,16 +1,12 @@
-//! Writes the state into a snapshot, and replaces the state by a snapshot from a peer.
+//! Writes the state into a snapshot.
 
 use std::io::{self, BufWriter, Write};
 use std::sync::{MutexGuard, PoisonError};
 
-use super::checkpoint::Saving;
-use super::file::{build_database, remove_leftover};
-use super::{NEW_STATE_FILE, Store};
+use super::{Store, caught};
 use crate::background::throttle::PacedWriter;
-use crate::batch::Marks;
-use crate::disk;
-use crate::mvcc::tables::TableWriter;
-use crate::mvcc::{admissions, head};
+use crate::mvcc::head;
+use crate::snapshot::growing::GrowingFile;
 use crate::snapshot::{SnapshotData, format};
 use crate::types::{SnapshotMeta, StoredMembership};
 
@@ -56,12 +52,20 @@ impl Store {
     fn write_snapshot(&self) -> io::Result<(SnapshotMeta, SnapshotData)> {
         self.watched_io(|| {
             let tables = self.saved_tables()?;
-            let file = self.snapshots.create_temporary()?;
-            let mut out = BufWriter::new(PacedWriter::new(self.pace(), file.writer(), || file.sync()));
-            let meta = format::write(&tables, &mut out)?;
-            out.flush()?;
-            drop(out);
-            let kept = self.snapshots.keep(meta, &file.finish()?)?;
+            let temporary = self.snapshots.create_temporary()?;
+            let file = temporary.reader();
+            let paced = PacedWriter::new(self.pace(), temporary.writer(), || file.sync());
+            let (mut published, growing) = GrowingFile::begin(file.clone(), paced);
+            let meta = head::snapshot_meta(&tables)?;
+            let write = || {
+                let mut out = BufWriter::new(&mut published);
+                let meta = format::write(&tables, &mut out)?;
+                out.flush()?;
+                self.snapshots.keep(meta, &temporary.finish()?)
+            };
+            let kept = self.snapshots.while_growing(meta, growing, || caught(write));
+            published.end(kept.as_ref().map(|_| ()));
+            let kept = kept?;
             // This may be a newer snapshot that is still being installed. Raft purges the log up to it, so wait for that.
             drop(self.saving());
             Ok(kept)
@@ -75,31 +79,6 @@ impl Store {
             format::write(&self.tables(), &mut out)?;
             Ok(out.0)
         })
-    }
-
-    pub(crate) fn install_snapshot(&self, meta: &SnapshotMeta, data: &SnapshotData) -> io::Result<()> {
-        // Every byte is checked on the way into the new file, which has no name before it is whole.
-        let dir = disk::parent(&self.path);
-        let new_path = dir.join(NEW_STATE_FILE);
-        let built = build_database(&self.disk, &new_path, self.options, &self.alarm, meta, data);
-        let handle = built.inspect_err(|_| {
-            // The next install removes the file if this fails.
-            remove_leftover(&*self.disk, &new_path).ok();
-        })?;
-        let new = TableWriter::on(handle.tables()?);
-        let (marks, admissions) = (Marks::load(&new)?, admissions::copy(&new)?);
-
-        let (mut saving, mut writer) = (self.saving(), self.writer());
-        self.snapshots.keep(meta.clone(), data)?;
-        self.disk.rename(&new_path, &self.path)?;
-        self.disk.sync_dir(dir)?;
-        self.replace_handle(handle);
-        self.leases.replace(&new)?;
-        *writer = new;
-        *saving = Saving::default();
-        self.publish(&writer, marks, Some(admissions));
-        self.progress.set_durable(marks.applied_index);
-        Ok(())
     }
 }
 

@@ -76,7 +76,7 @@ async fn a_start_without_room_for_a_snapshot_gets_a_checkpoint_and_a_member_is_t
     let mut state = disk.open().within(space);
     puts(&mut state, 0, 10).await;
     let built = state.checkpoint_builder().build_snapshot().await.unwrap();
-    assert_eq!((built.meta.last_log_id, built.snapshot.is_written()), (Some(log_id(9)), false));
+    assert_eq!((built.meta.last_log_id, built.snapshot.has_file()), (Some(log_id(9)), false));
     assert_eq!(disk.progress.durable(), Some(9));
     let error = state.reader().write_snapshot_if_missing().await.unwrap_err();
     assert_eq!(error.kind(), io::ErrorKind::StorageFull);

@@ -21,12 +21,12 @@ use crate::state::store::{STATE_FILE, ShrinkError};
 use crate::types::{Entry, SnapshotMeta, TypeConfig, Vote};
 use crate::wal::LOG_DIR;
 
-fn disk() -> SimulatedDisk {
+pub(super) fn disk() -> SimulatedDisk {
     SimulatedDisk::new(dir(), 1)
 }
 
 /// Puts `k` to the index.
-fn entry(index: u64, value_bytes: usize) -> Entry {
+pub(super) fn entry(index: u64, value_bytes: usize) -> Entry {
     let value = format!("{index:020}").into_bytes();
     let value = value.into_iter().chain(std::iter::repeat_n(b'.', value_bytes)).collect::<Vec<_>>();
     let put = Request::put(Bytes::from("k"), Bytes::from(value));
@@ -34,7 +34,10 @@ fn entry(index: u64, value_bytes: usize) -> Entry {
     Entry::new(log_id::<TypeConfig>(1, NodeId(1), index), payload)
 }
 
-async fn apply(store: &mut Store, entries: impl IntoIterator<Item = Entry>) -> std::io::Result<()> {
+pub(super) async fn apply(
+    store: &mut Store,
+    entries: impl IntoIterator<Item = Entry>,
+) -> std::io::Result<()> {
     let entries: Vec<_> = entries.into_iter().map(|entry| Ok((entry, None))).collect();
     store.state.apply(stream::iter(entries)).await
 }

@@ -270,6 +270,10 @@ impl Workload<'_> {
             for piece in bytes.chunks(3_000) {
                 incoming.write(bytes::Bytes::copy_from_slice(piece)).await?;
             }
+            // Every other database is built before Raft installs it.
+            if to.is_multiple_of(2) {
+                store.state.reader().prepare_install(&incoming).step(incoming.received_bytes()).await?;
+            }
             incoming.finish().await
         };
         let data = self.end(received.await, "receiving a snapshot")?;

@@ -1,0 +1,87 @@
+//! What the sender and the receiver of a snapshot need from the state.
+
+use std::io;
+
+use bytes::Bytes;
+use futures::stream::BoxStream;
+use futures::{StreamExt, TryStreamExt};
+
+use super::store::Preparation;
+use super::{Snapshot, StateReader, snapshot_builder};
+use crate::format::blocks::BlockError;
+use crate::runtime;
+use crate::snapshot::{IncomingSnapshot, Receiving, SnapshotData, SnapshotError};
+
+impl StateReader {
+    /// Checks a complete snapshot of this state, every byte of it. One that is damaged is made anew
+    /// before this returns.
+    ///
+    /// # Errors
+    /// [`SnapshotError`]: it is damaged, or cannot be read.
+    pub async fn check_snapshot(&self, snapshot: &Snapshot) -> Result<(), SnapshotError> {
+        let Err(problem) = snapshot.snapshot.verify(&snapshot.meta).await else { return Ok(()) };
+        let (state, space, Snapshot { meta, snapshot }) =
+            (self.state.clone(), self.space.clone(), snapshot.clone());
+        runtime::blocking(move || {
+            snapshot_builder::make_anew(&state, &space, &meta, &snapshot, &problem);
+            Err(problem)
+        })
+        .await
+        .map_err(BlockError::Io)?
+    }
+
+    /// Whether no newer snapshot has replaced this one.
+    pub fn is_current_snapshot(&self, snapshot: &SnapshotData) -> bool {
+        self.state.snapshots().is_current(snapshot)
+    }
+
+    /// The snapshot that this node is receiving or installing.
+    pub fn receiving_snapshot(&self) -> Option<Receiving> {
+        self.state.snapshots().receiving()
+    }
+
+    /// The length of the current snapshot; absent if there is none, or if a checkpoint stands in its place.
+    pub fn snapshot_bytes(&self) -> Option<u64> {
+        self.state.snapshots().current().map(|(_, data)| data.len())
+    }
+
+    /// Writes a snapshot if a checkpoint stands in its place.
+    ///
+    /// # Errors
+    /// If it does not fit onto the disk, or cannot be written.
+    pub async fn write_snapshot_if_missing(&self) -> io::Result<()> {
+        snapshot_builder::write_if_missing(&self.state, &self.space).await
+    }
+
+    /// Looks whether a snapshot fits onto the disk.
+    ///
+    /// # Errors
+    /// It does not, or the disk cannot be asked.
+    pub async fn ensure_room_for_snapshot(&self) -> io::Result<()> {
+        snapshot_builder::fits(&self.state, &self.space).await
+    }
+
+    /// Waits until a snapshot is being written, and so can be sent. The caller limits the time.
+    pub async fn snapshot_begun(&self) {
+        self.state.snapshots().until_growing().await;
+    }
+
+    /// The bytes of a snapshot from an offset on, with pauses for this node's log. They throttle the receiver too, which has no log
+    /// to yield to, but may share this node's disk.
+    pub fn paced_pieces(&self, snapshot: SnapshotData, offset: u64) -> BoxStream<'static, io::Result<Bytes>> {
+        let begin = (snapshot.pieces_from(offset).boxed(), self.state.pace());
+        let paced = futures::stream::try_unfold(begin, |(mut pieces, mut pace)| async move {
+            let Some(piece) = pieces.try_next().await? else { return Ok(None) };
+            if pace.count(piece.len()) {
+                pace.end_step_in_task().await;
+            }
+            Ok(Some((piece, (pieces, pace))))
+        });
+        paced.boxed()
+    }
+
+    /// Begins to prepare the installation of a snapshot that is arriving.
+    pub fn prepare_install(&self, incoming: &IncomingSnapshot) -> Preparation {
+        Preparation::new(self.state.clone(), incoming)
+    }
+}

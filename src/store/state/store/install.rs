@@ -1,0 +1,126 @@
+//! Replaces the state by a snapshot from a peer.
+//!
+//! The new database is built while the snapshot arrives, so that Raft's installation is little more than a rename. What was not
+//! prepared is built then.
+//!
+//! # Invariants
+//! There is one new database, and it is used only for the file that it was built from. Work for another file replaces it.
+
+use std::io;
+use std::path::PathBuf;
+use std::sync::{Arc, MutexGuard, PoisonError};
+
+use futures::future::BoxFuture;
+
+use super::checkpoint::Saving;
+use super::file::remove_leftover;
+use super::new_database::NewDatabase;
+use super::{NEW_STATE_FILE, OpenStore, Store};
+use crate::batch::Marks;
+use crate::mvcc::admissions;
+use crate::mvcc::tables::TableWriter;
+use crate::snapshot::{IncomingSnapshot, SnapshotBytes, SnapshotData};
+use crate::types::SnapshotMeta;
+use crate::{disk, runtime};
+
+/// Verifies a snapshot and builds its database while it arrives. It does not change the state.
+#[derive(Clone)]
+pub struct Preparation {
+    store: Arc<OpenStore>,
+    bytes: SnapshotBytes,
+}
+
+impl Preparation {
+    pub(crate) fn new(store: Arc<OpenStore>, incoming: &IncomingSnapshot) -> Self {
+        Self { store, bytes: incoming.reader() }
+    }
+
+    /// Builds on with what has arrived. A step here may be larger than a step of the transfer, and so catches up after a cut.
+    ///
+    /// # Errors
+    /// If the snapshot is corrupt, or the disk fails or is full.
+    pub fn step(&self, arrived_bytes: u64) -> BoxFuture<'static, io::Result<()>> {
+        self.build(move |new| new.step(arrived_bytes))
+    }
+
+    /// Builds the rest, once all `len` bytes have arrived.
+    ///
+    /// # Errors
+    /// Those of [`Self::step`], and if the snapshot is incomplete or not the announced one.
+    pub fn finish(&self, meta: SnapshotMeta, len: u64) -> BoxFuture<'static, io::Result<()>> {
+        self.build(move |new| new.finish(&meta, len).map(drop))
+    }
+
+    /// Removes the database, unless it was installed. Without this call, the next snapshot or start removes it.
+    pub async fn end(self) {
+        let Self { store, bytes } = self;
+        let remove = move || {
+            let mut installing = store.installing();
+            if installing.take_if(|new| new.is_of(&bytes)).is_some() {
+                store.remove_new_database();
+            }
+        };
+        runtime::blocking(remove).await.ok();
+    }
+
+    fn build(
+        &self,
+        work: impl FnOnce(&mut NewDatabase) -> io::Result<()> + Send + 'static,
+    ) -> BoxFuture<'static, io::Result<()>> {
+        let Self { store, bytes } = self.clone();
+        let build = move || store.build_new(&mut store.installing(), &bytes, work);
+        Box::pin(async { runtime::blocking(build).await? })
+    }
+}
+
+impl Store {
+    pub(crate) fn install_snapshot(&self, meta: &SnapshotMeta, data: &SnapshotData) -> io::Result<()> {
+        let mut installing = self.installing();
+        let handle = self.build_new(&mut installing, &data.reader(), |new| new.finish(meta, data.len()))?;
+        *installing = None;
+        let new = TableWriter::on(handle.tables()?);
+        let (marks, admissions) = (Marks::load(&new)?, admissions::copy(&new)?);
+
+        let (mut saving, mut writer) = (self.saving(), self.writer());
+        self.snapshots.keep(meta.clone(), data)?;
+        self.disk.rename(&self.new_path(), &self.path)?;
+        self.disk.sync_dir(disk::parent(&self.path))?;
+        self.replace_handle(handle);
+        self.leases.replace(&new)?;
+        *writer = new;
+        *saving = Saving::default();
+        self.publish(&writer, marks, Some(admissions));
+        self.progress.set_durable(marks.applied_index);
+        Ok(())
+    }
+
+    /// Works on the new database of a snapshot. It is begun if there is none, and removed after an error.
+    fn build_new<T>(
+        &self,
+        installing: &mut Option<NewDatabase>,
+        bytes: &SnapshotBytes,
+        work: impl FnOnce(&mut NewDatabase) -> io::Result<T>,
+    ) -> io::Result<T> {
+        let begun = match installing.take().filter(|new| new.is_of(bytes)) {
+            Some(new) => Ok(new),
+            None => NewDatabase::begin(&self.disk, &self.new_path(), self.options, &self.alarm, bytes),
+        };
+        let built = begun.and_then(|mut new| Ok((work(&mut new)?, new)));
+        let (done, new) = built.inspect_err(|_| self.remove_new_database())?;
+        *installing = Some(new);
+        Ok(done)
+    }
+
+    fn remove_new_database(&self) {
+        // The next snapshot or start removes the file if this fails.
+        remove_leftover(&*self.disk, &self.new_path()).ok();
+    }
+
+    fn new_path(&self) -> PathBuf {
+        self.path.with_file_name(NEW_STATE_FILE)
+    }
+
+    fn installing(&self) -> MutexGuard<'_, Option<NewDatabase>> {
+        self.installing.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
