@@ -13,6 +13,7 @@ use super::write_secret;
 use crate::support::bearer::post;
 use crate::support::hosts::{Host, Hosts};
 use crate::support::http::connect;
+use crate::support::node::Node;
 use crate::support::{skipped, wait_until};
 
 const TOKEN: &str = "0123456789abcdef";
@@ -92,4 +93,30 @@ async fn fleet_keeps_spare_connections_and_logs_in_beside_a_flood() {
     for (client, login) in fleet.iter_mut().zip(logins) {
         assert!(!client.body_of(login).await.is_empty());
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn logins_with_argon2_give_their_memory_back() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut node = Node::new(1, dir.path(), &[]);
+    node.start_serving();
+    // bcrypt would truncate it.
+    let password = "long".repeat(20);
+    for (path, body) in [
+        ("/v3/auth/user/add", json!({"name": "root", "password": password})),
+        ("/v3/auth/user/grant", json!({"user": "root", "role": "root"})),
+        ("/v3/auth/enable", json!({})),
+    ] {
+        node.post(path, &body).ok();
+    }
+    let (before_mib, mut fleet) = (node.peak_mib(), Vec::new());
+    for _ in 0..60 {
+        let mut client = Client::over(tokio::net::TcpStream::connect(node.http()).await.unwrap()).await;
+        let login = begin_login(&mut client, &password, "1H").await;
+        fleet.push((client, login));
+    }
+    for (client, login) in &mut fleet {
+        assert!(!client.body_of(*login).await.is_empty());
+    }
+    assert!(node.peak_mib() < before_mib + 60, "{before_mib} MiB grew to {}", node.peak_mib());
 }
