@@ -114,7 +114,7 @@ async fn only_a_snapshot_for_etcd_expands_on_the_disk_and_is_then_refused_with_i
             "POST /v3/maintenance/snapshot HTTP/1.0\r\nhost: localhost\r\ncontent-length: 2\r\n\r\n{}";
         stream.write_all(request.as_bytes()).unwrap();
         stream.read_to_end(&mut reply).ok();
-        reply.len() < 10_000 && String::from_utf8_lossy(&reply).contains("out of storage space")
+        reply.len() < 10_000 && String::from_utf8_lossy(&reply).contains("database space exceeded")
     });
     node.put("writes", "go on");
     assert!(node.terminate().success());
