@@ -343,7 +343,7 @@ fn a_single_node_repairs_its_state_three_times_and_ends_when_its_log_is_damaged(
 
 /// Who was away for long gets a snapshot. One that rotted on the leader's disk ends neither of them.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_snapshot_damaged_at_the_leader_is_made_anew_before_it_is_sent() {
+async fn a_snapshot_damaged_at_the_leader_is_rebuilt_and_ends_no_node() {
     let dir = tempfile::tempdir().unwrap();
     let node = |id| Node::new(id, dir.path(), &[]).with_env("ASPEN_RAFT__SNAPSHOT_EVERY_ENTRIES", "20");
     let nodes = (1..=3).map(node).collect();
