@@ -178,9 +178,9 @@ fn commands_in_errors_and_notes_work_when_pasted() {
     }
     assert_parts(&user.pastes(&suggested(&user.types("get missing").stderr, " range")), &["k 1"]);
 
-    let second = suggested(&user.types("range --prefix k --limit 1 --keys-only").stderr, "--keys-only");
+    let second = suggested(&user.types("range --prefix k --limit 1 --keys-only").stderr, " --rev 4");
     assert_eq!(user.pastes(&second), "k it's\n");
-    let third = suggested(&user.shell(&second).stderr, "--keys-only");
+    let third = suggested(&user.shell(&second).stderr, " --rev 4");
     assert_eq!(user.pastes(&third), "k\\xff\n");
 
     assert_parts(&user.pastes(&suggested(&user.types("client list").stderr, " NAME")), &["aspenclient"]);
