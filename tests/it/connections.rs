@@ -263,6 +263,26 @@ async fn large_puts_that_share_a_connection_arrive_intact_unless_they_exceed_the
     }
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn node_with_little_memory_refuses_a_flood_of_puts_before_their_bodies_arrive() {
+    let dir = tempfile::tempdir().unwrap();
+    // This cache leaves the least to the pools, which then take 280 of these puts.
+    let cache_bytes = (1_u64 << 40).to_string();
+    let mut node = Node::new(1, dir.path(), &[]).with_env("ASPEN_STORAGE_OPTIONS__CACHE_BYTES", &cache_bytes);
+    node.start_serving();
+    let mut client = Client::connect(node.http()).await;
+    let (put, mut last) = (framed(&vec![0; 42_000]), 0);
+    for _ in 0..300 {
+        last = client.open_grpc("localhost", "KV/Put").await;
+        client.send(DATA, 0, last, &put[..100]).await;
+    }
+    let mut refusal = client.receive().await;
+    while refusal.stream == 0 || refusal.flags & END_STREAM == 0 {
+        refusal = client.receive().await;
+    }
+    assert!(refusal.stream > last / 2, "an early put timed out first");
+}
+
 /// Sends a GET that leaves the connection open, and reads its answer, which must be a success.
 fn assert_gets(stream: &mut TcpStream, token: &str, path: &str) {
     let request = format!("GET {path} HTTP/1.1\r\nhost: localhost\r\n{}\r\n", headers(token));

@@ -19,7 +19,7 @@ use aspen_raft::service::reply_memory::{FEW_OPERATIONS_MAX_COUNT, Reserved};
 use aspen_store::memory::MemorySizes;
 use axum::body::{Body, Bytes, HttpBody};
 use axum::extract::{FromRequest, Request};
-use axum::http::{HeaderMap, header};
+use axum::http::{HeaderMap, Version, header};
 use bytes::BytesMut;
 use http_body_util::BodyExt;
 use serde::de::DeserializeOwned;
@@ -154,6 +154,10 @@ impl RawBody {
             .await;
         let body = std::mem::take(request.body_mut());
         match arrived {
+            // A stream can end by itself. Draining would keep its slot, while others queue up with their unread data.
+            Some(Err(full @ ApiError::BodiesFull { .. })) if request.version() == Version::HTTP_2 => {
+                Err(full)
+            }
             Some(Err(refused @ (ApiError::BodyTooLarge { .. } | ApiError::BodiesFull { .. }))) => {
                 Box::pin(drain(body)).await;
                 Err(refused)
@@ -174,8 +178,9 @@ impl BodyBudget {
         class: Class,
         bytes: usize,
     ) -> Result<Self, ApiError> {
-        let pool =
-            if bytes <= SMALL_MAX_BYTES { shared.bodies.small.of(class) } else { &shared.bodies.large };
+        // Many more small bodies may wait than large ones, so their size shrinks with the node's memory.
+        let is_small = bytes <= SMALL_MAX_BYTES.min(shared.api.memory.stream_window_bytes / 2);
+        let pool = if is_small { shared.bodies.small.of(class) } else { &shared.bodies.large };
         let permit = pool.acquire(flow, bytes, shared.bounds.wait()).await;
         let permit = permit.ok_or_else(|| ApiError::BodiesFull { max_bytes: pool.usage().capacity })?;
         Ok(Self { bytes: permit, elements: None, is_large: bytes > SMALL_MAX_BYTES })
