@@ -107,7 +107,8 @@ document = "".join(Path(page).read_text() for page in pages)
 examples = list(Path("nixos/examples").glob("*.nix"))
 assert examples, "there are no examples"
 for example in examples:
-    assert f"```nix\n{example.read_text()}```\n" in document, f"none of {pages} shows {example} as it is"
+    is_shown = f"```nix\n{example.read_text()}```\n" in document
+    assert is_shown or f"/{example})" in document, f"none of {pages} links to {example} or shows it as it is"
 END
 }
 
