@@ -105,7 +105,7 @@ def user_signs_in_once_authentication_is_on(person, *_):
         _enter_password(person, "ann", "second")
         person.see("Permission denied")
         person.visit("Keys")
-        person.see("app/colour green")
+        person.see("colour green", ".keys")
         person.click("Sign out")
 
         person.click("Use a password")
