@@ -4,8 +4,9 @@ use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt;
 
 use aspen_client::{Changes, KvClient};
-use aspen_model::json::{ChangesForm, Encoding};
+use aspen_model::json::{ChangeForm, ChangesForm, Encoding, FormError, KeyValueForm};
 use aspen_model::{EventType, KeyRange, KeyValue, RangeRequest, Revision};
+use serde::Serialize;
 use tokio::process::Command;
 
 use super::args::WatchArgs;
@@ -13,11 +14,38 @@ use super::colour::{BAD, GOOD};
 use super::error::{CliError, Exit};
 use super::kv::bytes;
 use super::outage::Outage;
-use super::output::{Encoded, Terminal, cell, readable};
+use super::output::{Encoded, Leased, Terminal, cell, readable};
 use super::password::SHELL_VARIABLE;
 
 /// Longest value in the environment of a command. Linux allows 128 KiB for a variable with its name.
 const VARIABLE_MAX_BYTES: usize = 127 * 1024;
+
+/// A [`ChangesForm`] with hexadecimal lease IDs.
+#[derive(Serialize)]
+struct Line {
+    revision: u64,
+    changes: Vec<Change>,
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "snake_case")]
+enum Change {
+    Put(Leased<KeyValueForm>),
+    Delete { key: String },
+}
+
+impl Line {
+    fn new(Changes { revision, events }: &Changes, encoding: Encoding) -> Result<Self, FormError> {
+        let ChangesForm { revision, changes } = ChangesForm::new(*revision, events, encoding)?;
+        let leases = events.iter().map(|event| event.kv.as_ref().map_or(0, |kv| kv.lease.cast_unsigned()));
+        // The watch asks for no previous values.
+        let changes = changes.into_iter().zip(leases).map(|(change, lease)| match change {
+            ChangeForm::Put { kv, .. } => Change::Put(Leased::new(kv, lease)),
+            ChangeForm::Delete { key, .. } => Change::Delete { key },
+        });
+        Ok(Self { revision, changes: changes.collect() })
+    }
+}
 
 /// Tells changes until it is interrupted or fails.
 pub(super) async fn watch(
@@ -74,8 +102,7 @@ pub(super) async fn watch(
 fn print(terminal: &mut Terminal<'_>, json: bool, changes: &Changes) -> Result<(), CliError> {
     let Changes { revision, events } = changes;
     if json {
-        return terminal
-            .json(&Encoded::new(|encoding: Encoding| ChangesForm::new(*revision, events, encoding))?);
+        return terminal.json(&Encoded::new(|encoding| Line::new(changes, encoding))?);
     }
     for event in events {
         let kv = event.kv.clone().unwrap_or_default();

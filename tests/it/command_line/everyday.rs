@@ -18,6 +18,8 @@ fn put_takes_a_file_a_ttl_and_a_condition() {
     let hex = owner["lease_hex"].as_str().unwrap();
     user.runs(&format!("aspen lease show {hex}"), 0, "owner");
     user.runs(&format!("! aspen put a 1 --lease {}", owner["lease"]), 0, &format!("pass {hex}"));
+    let first_event = "exec 3< <(exec aspen watch owner --from 1 --json); head -1 <&3; kill $!";
+    user.runs(first_event, 0, &format!(r#""lease_hex":"{hex}"}}}}]"#));
     user.runs("! aspen lease revoke 255", 0, "pass ff");
 }
 
