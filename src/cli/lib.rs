@@ -119,10 +119,24 @@ async fn client_for(
     if !globals.json && token.as_ref().is_some_and(HttpToken::is_quoted) {
         terminal.note("the token in the token file is in quotes, which are sent as part of it");
     }
-    let client = client_with(globals, token, known)?;
-    if globals.login.is_some() && client.log_in().await?.is_none() && !globals.json {
-        terminal
-            .note("warning: authentication is disabled, so the user's password and roles are not checked");
+    let mut client = client_with(globals, token, known.clone())?;
+    if globals.login.is_none() {
+        return Ok(client);
+    }
+    let is_diagnostic = matches!(command, Command::Status | Command::Doctor);
+    let warning = match client.log_in().await {
+        Ok(Some(_)) => return Ok(client),
+        Ok(None) => "warning: authentication is disabled, so the user's password and roles are not checked",
+        // A node needs a quorum to confirm that authentication is disabled.
+        Err(error) if is_diagnostic && matches!(error.code(), "no_quorum" | "timeout") => {
+            globals.login = None;
+            client = client_with(globals, None, known)?;
+            "warning: the cluster cannot check the login now, so the command runs without it"
+        }
+        Err(error) => return Err(error.into()),
+    };
+    if !globals.json {
+        terminal.note(warning);
     }
     Ok(client)
 }

@@ -2,6 +2,8 @@
 
 use super::etcd_habits::User;
 use super::{REFUSED, USAGE};
+use crate::support::cluster::Cluster;
+use crate::support::node::coverage_file;
 
 const ANN: &str = "aspen --user ann --password-file password";
 
@@ -58,4 +60,20 @@ fn long_commands_log_in_again_until_the_password_changes() {
     );
     let watch = format!("aspen put app/a 1; {ANN} watch app/a --from 1 -- sh -c '{script}'");
     assert!(user.runs(&watch, REFUSED, "survived").contains("invalid user name or password"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn status_and_doctor_report_an_outage_that_prevents_the_login() {
+    let mut cluster = Cluster::start(3, &[]).await;
+    let survivor = cluster.nodes.remove((cluster.leader().await + 1) % 3);
+    for node in &mut cluster.nodes {
+        node.kill();
+    }
+    for command in ["status", "doctor"] {
+        let mut aspen = std::process::Command::new(env!("CARGO_BIN_EXE_aspen"));
+        aspen.env_clear().envs(coverage_file()).env("ASPEN_USER", "ann").env("ASPEN_PASSWORD", "secret");
+        let output = aspen.args(["--addr", &survivor.http().to_string(), command]).output().unwrap();
+        let is_warned = String::from_utf8_lossy(&output.stderr).contains("runs without it");
+        assert!(is_warned && !output.stdout.is_empty(), "{output:?}");
+    }
 }
