@@ -426,3 +426,12 @@ async fn parallel_writes_have_a_session_each() {
         node.requests().iter().map(|request| request["session"]["id"].to_string()).collect();
     assert_eq!(sessions.len(), 3);
 }
+
+#[tokio::test]
+async fn login_keeps_its_place_for_longer_than_an_ordinary_attempt() {
+    let node = FakeNode::start([Act::Hang]).await;
+    let timeout = Duration::from_millis(limits::CLIENT_ATTEMPT_TIMEOUT_MS + 1_000);
+    let builder = KvClient::builder().addresses([Address::from(node.address)]).timeout(timeout);
+    builder.login(Login::new("ann", "secret")).build().unwrap().log_in().await.unwrap_err();
+    assert_eq!(node.requests().len(), 1);
+}

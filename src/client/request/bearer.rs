@@ -72,7 +72,11 @@ impl Http {
     ) -> Result<Option<HttpToken>, ClientError> {
         let call =
             Call::new(Method::POST, "/v3/auth/authenticate", login.request(), Repeat::Freely, deadline);
-        match self.send::<Issued>(&Call { gateway: Some(Subject::default()), ..call }).await {
+        // Logins queue at a node, and a new attempt starts at the back. So each address gets its share of the time in one piece.
+        let addresses = u32::try_from(self.addresses().len().max(1)).unwrap_or(u32::MAX);
+        let attempt_timeout = call.attempt_timeout.max((deadline.at - deadline.began) / addresses);
+        match self.send::<Issued>(&Call { attempt_timeout, gateway: Some(Subject::default()), ..call }).await
+        {
             Ok(issued) => Ok(Some(issued.token)),
             Err(error) if error.code() == "auth_not_enabled" => Ok(None),
             Err(error) => Err(error),
