@@ -14,6 +14,7 @@ use redb::StorageBackend;
 use rustix::io::Errno;
 
 mod ballast;
+mod freeing;
 pub(crate) mod locks;
 mod memory;
 pub mod real;

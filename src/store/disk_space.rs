@@ -17,6 +17,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use aspen_model::limits;
+use bytesize::ByteSize;
 use tokio::sync::Notify;
 
 use crate::apply::{COPY_CEILING_BYTES, DELETE_CEILING_BYTES};
@@ -89,6 +90,15 @@ pub struct NoRoom {
     pub kept_bytes: u64,
     /// What the change may take.
     pub needed_bytes: u64,
+}
+
+impl NoRoom {
+    /// The error of a file that does not fit.
+    pub(crate) fn into_error(self) -> io::Error {
+        let [needed, free, kept] = [self.needed_bytes, self.free_bytes, self.kept_bytes].map(ByteSize);
+        let reason = format!("it needs up to {needed}, with {free} free and {kept} reserved");
+        io::Error::new(io::ErrorKind::StorageFull, reason)
+    }
 }
 
 /// How full the disk is.
@@ -249,6 +259,11 @@ impl Space {
     pub fn found(&self) -> Option<Found> {
         let watched = self.0.as_ref()?;
         Some(watched.found(&watched.lock()))
+    }
+
+    /// What is free beyond the reserve, by the last look.
+    pub(crate) fn spare_bytes(&self) -> u64 {
+        self.found().map_or(u64::MAX, |found| found.free_bytes.saturating_sub(found.reserve_bytes))
     }
 
     /// Whether every request fits, whatever it does.

@@ -175,6 +175,11 @@ pub(crate) struct SnapshotBytes {
 }
 
 impl SnapshotBytes {
+    /// Reads any file of blocks from an offset.
+    pub(crate) fn at(file: Option<Arc<dyn DiskFile>>, offset: u64) -> Self {
+        Self { file, offset }
+    }
+
     pub(crate) fn has_file_of(&self, other: &Self) -> bool {
         self.file.as_ref().zip(other.file.as_ref()).is_some_and(|(one, other)| Arc::ptr_eq(one, other))
     }

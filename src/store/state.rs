@@ -79,6 +79,7 @@ impl StateMachine {
     /// The same state, of which no snapshot is made that has no room.
     #[must_use]
     pub fn within(self, space: Arc<Space>) -> Self {
+        self.state.keep_within(space.clone());
         Self { space, ..self }
     }
 

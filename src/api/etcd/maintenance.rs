@@ -83,7 +83,7 @@ fn not_defragmented(error: DefragmentError) -> Refusal {
         | DefragmentError::Purge(KvError::DiskFull { .. }) => Code::ResourceExhausted,
         DefragmentError::Snapshot(error) if error.kind() == ErrorKind::StorageFull => Code::ResourceExhausted,
         DefragmentError::Purge(_) => Code::Unavailable,
-        DefragmentError::Shrink(ShrinkError::TooFarBehind | ShrinkError::Superseded) => Code::Aborted,
+        DefragmentError::Shrink(ShrinkError::Backlog(_) | ShrinkError::Superseded) => Code::Aborted,
         DefragmentError::Shrink(_) | DefragmentError::Snapshot(_) => Code::Internal,
     };
     Status::new(code, error.to_string()).into()

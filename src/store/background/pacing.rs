@@ -41,6 +41,9 @@ const ALLOWANCE_DIVISOR: u64 = 4;
 /// The allowance of a small state, which is about two checkpoints.
 const ALLOWANCE_MIN_BYTES: u64 = 64 * 1024 * 1024;
 
+/// The allowance is at most the spare disk space divided by this: the file and the log both grow, and go on growing after it.
+const SPARE_DIVISOR: u64 = 4;
+
 /// What was observed from the end of one step to the end of the next.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Step {
@@ -80,6 +83,11 @@ impl Pacing {
             quiet: IDLE_AFTER,
             debt: Duration::ZERO,
         }
+    }
+
+    /// The same on a disk with so much space for growth.
+    pub(super) fn within(self, spare_bytes: u64) -> Self {
+        Self { allowance_bytes: self.allowance_bytes.min(spare_bytes / SPARE_DIVISOR), ..self }
     }
 
     /// The state after a step, and the pause before the next one.

@@ -59,6 +59,11 @@ impl Pace {
         }
     }
 
+    /// The same on a disk with so much space for growth.
+    pub(crate) fn within(self, spare_bytes: u64) -> Self {
+        Self { pacing: self.pacing.within(spare_bytes), ..self }
+    }
+
     /// The bytes that this step may still do.
     pub(crate) fn left_bytes(&self) -> usize {
         self.pacing.step_bytes.saturating_sub(self.counted_bytes)

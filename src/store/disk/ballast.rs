@@ -77,6 +77,8 @@ fn fill_holes(path: &Path) {
 #[derive(Debug)]
 pub(super) struct SparedFile {
     file: FileBackend,
+    /// A second descriptor, to free the file with. There is none if the file system does not count a file's names.
+    to_free: Option<File>,
     inode: u64,
     /// The name that the file has while it is in use.
     path: PathBuf,
@@ -84,9 +86,11 @@ pub(super) struct SparedFile {
 
 impl SparedFile {
     pub(super) fn new(file: File, path: &Path) -> io::Result<Self> {
-        let inode = file.metadata()?.ino();
+        let metadata = file.metadata()?;
+        let (inode, to_free) =
+            (metadata.ino(), (metadata.nlink() > 0).then(|| file.try_clone()).transpose()?);
         let path = path_in_use(path);
-        Ok(Self { file: FileBackend::new(file).map_err(io::Error::other)?, inode, path })
+        Ok(Self { file: FileBackend::new(file).map_err(io::Error::other)?, to_free, inode, path })
     }
 
     fn with_room(&self, write: impl Fn() -> io::Result<()>) -> io::Result<()> {
@@ -97,6 +101,17 @@ impl SparedFile {
     fn take_spare_room(&self) -> bool {
         let is_in_use = fs::metadata(&self.path).is_ok_and(|found| found.ino() == self.inode);
         is_in_use && take(disk::parent(&self.path))
+    }
+}
+
+impl Drop for SparedFile {
+    fn drop(&mut self) {
+        if let Some(file) = &self.to_free
+            && fs::metadata(&self.path).is_ok_and(|found| found.ino() != self.inode)
+        {
+            // After an error, closing the file frees it.
+            super::freeing::free_replaced(file, disk::parent(&self.path)).ok();
+        }
     }
 }
 

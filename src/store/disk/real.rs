@@ -5,20 +5,14 @@ use std::io;
 use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Instant;
 
 use redb::StorageBackend;
 use tracing::warn;
 
 use super::ballast::{self, SparedFile};
+use super::freeing::free_in_steps;
 use super::{DirLock, Disk, DiskFile};
 use crate::{disk, runtime};
-
-/// Length up to which a removed file is freed at once. It is far above that of the log's segments, which may be open twice.
-const FREE_AT_ONCE_MAX_BYTES: u64 = 128 * 1024 * 1024;
-
-/// Bytes of a larger file that are freed at a time. It takes a few milliseconds.
-const FREE_STEP_BYTES: u64 = 16 * 1024 * 1024;
 
 /// The real thing.
 #[derive(Clone, Copy, Debug, Default)]
@@ -155,21 +149,6 @@ fn remove_obsolete(path: &Path) {
     }
 }
 
-/// Shortens a large file that has no name any more. Freeing gigabytes at once delays the log's syncs, in the file system's journal
-/// and with discards. It fails for a file that is open only for reading.
-fn free_in_steps(file: &File) -> io::Result<()> {
-    let metadata = file.metadata()?;
-    let mut length = metadata.len();
-    while metadata.nlink() == 0 && length > FREE_AT_ONCE_MAX_BYTES {
-        let began = Instant::now();
-        length -= FREE_STEP_BYTES;
-        file.set_len(length)?;
-        file.sync_all()?;
-        std::thread::sleep(began.elapsed());
-    }
-    Ok(())
-}
-
 fn open_to_write(path: &Path) -> io::Result<File> {
     File::options().read(true).write(true).open(path)
 }
@@ -245,7 +224,10 @@ impl DiskFile for OpenFile {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Instant;
+
     use super::*;
+    use crate::disk::freeing::{FREE_AT_ONCE_MAX_BYTES, FREE_STEP_BYTES};
 
     #[test]
     fn a_large_file_is_shortened_only_after_its_last_name_and_its_last_user_are_gone() {
@@ -262,5 +244,28 @@ mod tests {
         assert_eq!(file.len().unwrap(), length);
         drop(file);
         assert_eq!(observer.metadata().unwrap().len(), FREE_AT_ONCE_MAX_BYTES);
+    }
+
+    #[test]
+    fn a_replaced_database_is_shortened_unless_it_has_another_name() {
+        let dir = tempfile::tempdir().unwrap();
+        let length = FREE_AT_ONCE_MAX_BYTES + 2 * FREE_STEP_BYTES;
+        let [linked, unlinked] = ["linked.redb", "unlinked.redb"].map(|name| {
+            let path = dir.path().join(name);
+            let (database, observer) = (RealDisk.create_database(&path).unwrap(), File::open(&path).unwrap());
+            database.set_len(length).unwrap();
+            if name == "linked.redb" {
+                fs::hard_link(&path, dir.path().join("link")).unwrap();
+            }
+            fs::remove_file(&path).unwrap();
+            create_new(&path).unwrap();
+            observer
+        });
+        let began = Instant::now();
+        while unlinked.metadata().unwrap().len() > FREE_AT_ONCE_MAX_BYTES {
+            assert!(began.elapsed().as_secs() < 60, "it was not shortened");
+            std::thread::yield_now();
+        }
+        assert_eq!(linked.metadata().unwrap().len(), length);
     }
 }

@@ -20,12 +20,14 @@ use bytes::{Bytes, BytesMut};
 use super::error::StateError;
 use super::table::Table;
 
+mod change_blocks;
 mod layer;
 mod on_disk;
 mod schema;
 mod split_rows;
 mod writer;
 
+pub(crate) use change_blocks::{encode_changes, write_change_block};
 pub(crate) use on_disk::{DiskTables, append_rows, write_changes};
 pub(crate) use schema::{create_all, has_discarded, raise_format, sweep};
 pub(crate) use writer::{Savepoint, TableWriter};

@@ -153,7 +153,9 @@ impl DiskHealth {
     ///
     /// # Errors
     /// [`NoRoom`].
-    pub fn room_for_snapshot(&self, needed_bytes: u64) -> Result<(), NoRoom> {
+    pub async fn room_for_snapshot(&self, needed_bytes: u64) -> Result<(), NoRoom> {
+        // The last look may have seen the database of a transfer that was cut.
+        self.space.refresh().await;
         let fits = self.space.fits(needed_bytes);
         self.note_refusal(fits.err());
         fits

@@ -437,7 +437,7 @@ impl StateReader {
 
     /// Free disk space beyond the reserve, as it was a moment ago.
     pub fn spare_disk_bytes(&self) -> u64 {
-        self.space.found().map_or(u64::MAX, |found| found.free_bytes.saturating_sub(found.reserve_bytes))
+        self.space.spare_bytes()
     }
 
     /// Whether what the log holds up to an index would be there after a crash: in the log, or in the state.

@@ -13,13 +13,12 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytesize::ByteSize;
 use openraft::storage::RaftSnapshotBuilder;
 use tracing::{error, info, warn};
 
 use super::Snapshot;
 use super::store::{OpenStore, keeps_snapshot_for_repair};
-use crate::disk_space::Space;
+use crate::disk_space::{NoRoom, Space};
 use crate::memory::UNSAVED_MAX_BYTES;
 use crate::runtime;
 use crate::snapshot::{SNAPSHOT_MEASURE_MAX_BYTES, SnapshotData, SnapshotError};
@@ -131,17 +130,7 @@ fn fits_on_disk(state: &OpenStore, space: &Space) -> io::Result<()> {
     }
     // The file may be mostly empty, after deletes. To read it all takes a while.
     let bytes = if most <= SNAPSHOT_MEASURE_MAX_BYTES { state.measure_snapshot()? } else { most };
-    space.fits_now(bytes).map_err(|no_room| {
-        io::Error::new(
-            io::ErrorKind::StorageFull,
-            format!(
-                "it needs up to {}, with {} free and {} reserved",
-                ByteSize(no_room.needed_bytes),
-                ByteSize(no_room.free_bytes),
-                ByteSize(no_room.kept_bytes)
-            ),
-        )
-    })
+    space.fits_now(bytes).map_err(NoRoom::into_error)
 }
 
 /// Makes a damaged snapshot anew, unless another one is the current one by now. It blocks for as long as a

@@ -55,6 +55,7 @@ use crate::batch::{self, BatchEntry, Marks, PublishedMarks};
 use crate::cluster_clock::ClusterClock;
 use crate::corruption::{Corruption, CorruptionAlarm, Place, panic_message};
 use crate::disk::{self, Disk, RealDisk};
+use crate::disk_space::Space;
 use crate::durability::fsync_monitor::SyncedFile;
 use crate::durability::watermarks::Progress;
 use crate::mvcc::error::StateError;
@@ -152,6 +153,7 @@ pub(crate) struct Store {
     /// Admissions, users and roles, copied into memory: handshakes and authorization must not wait for the disk.
     admissions: RwLock<Tables>,
     sizes: Arc<Sizes>,
+    space: RwLock<Arc<Space>>,
     /// Starts a save early when many changes are unsaved.
     trigger: Arc<Trigger>,
     /// The open file. It is replaced when a snapshot is installed, and by a smaller copy.
@@ -275,6 +277,7 @@ impl Store {
             leases,
             admissions: RwLock::new(admissions),
             sizes: Arc::default(),
+            space: RwLock::new(Arc::new(Space::endless())),
             trigger: Arc::default(),
             handle: RwLock::new(handle),
             tables: RwLock::new(Tables::from(&writer)),
@@ -296,7 +299,21 @@ impl Store {
 
     /// A throttle for background work that begins now.
     pub(crate) fn pace(&self) -> Pace {
-        Pace::begin(self.progress.clone(), self.sizes.clone())
+        Pace::begin(self.progress.clone(), self.sizes.clone()).within(self.space().spare_bytes())
+    }
+
+    /// The same for work that puts a copy of the state onto the disk.
+    fn pace_of_copy(&self) -> Pace {
+        self.pace().within(self.space().spare_bytes().saturating_sub(self.last_file_bytes()))
+    }
+
+    /// Sets the disk space that limits background work.
+    pub(super) fn keep_within(&self, space: Arc<Space>) {
+        *self.space.write().unwrap_or_else(PoisonError::into_inner) = space;
+    }
+
+    fn space(&self) -> Arc<Space> {
+        self.space.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     pub(crate) fn marks(&self) -> &PublishedMarks {
@@ -508,6 +525,12 @@ impl Store {
     fn replace_handle(&self, handle: Arc<Handle>) {
         handle.file.time_as(SyncedFile::State, self.progress.clone());
         *self.handle.write().unwrap_or_else(PoisonError::into_inner) = handle;
+    }
+
+    /// Makes durable that another file has taken the name of `old`. If that fails, `old` is never closed: closing shortens it,
+    /// and a power cut may bring its name back.
+    fn sync_replacement(&self, old: Arc<Handle>) -> io::Result<()> {
+        self.disk.sync_dir(disk::parent(&self.path)).inspect_err(|_| std::mem::forget(old))
     }
 
     fn keep_spare_room(&self) {

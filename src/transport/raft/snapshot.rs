@@ -41,6 +41,15 @@ const INSTALL_BYTES_PER_S: u64 = 1024 * 1024;
 /// Pieces that may wait for the stream.
 const PIECES_QUEUED_MAX_COUNT: usize = 8;
 
+/// Time for the answer of a receiver that has stopped taking pieces. It has sent that answer first.
+const LAST_ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// How a receiver's answer begins if the snapshot fails its checks. Must stay stable.
+const ARRIVED_CORRUPT: &str = "it arrived corrupt or incomplete";
+
+/// How an error of the sender's own file begins.
+const UNREADABLE: &str = "the snapshot cannot be read";
+
 type Snapshot = SnapshotOf<TypeConfig, SnapshotData>;
 
 /// The answer for Raft, or why there is none.
@@ -86,8 +95,10 @@ pub(crate) async fn send(
             dialer.connection(target, ConnectionClass::Snapshot).await.map_err(|error| error.to_string())?;
         let transfer = Transfer { dialer, connection, target, vote, snapshot };
         let sent = transfer.run().await;
-        // The receiver verifies each chunk, so the file is read an extra time only to explain a failure.
-        if sent.is_err() && transfer.reader().is_current_snapshot(&transfer.snapshot.snapshot) {
+        // The receiver verifies each chunk, so the file is read an extra time only if it may be the cause.
+        if sent.as_ref().is_err_and(|reason| blames_file(reason))
+            && transfer.reader().is_current_snapshot(&transfer.snapshot.snapshot)
+        {
             transfer.verify().await?;
         }
         sent
@@ -99,6 +110,10 @@ pub(crate) async fn send(
             StreamingError::Unreachable(Unreachable::from_string(reason))
         }),
     }
+}
+
+fn blames_file(reason: &str) -> bool {
+    reason.starts_with(ARRIVED_CORRUPT) || reason.starts_with(UNREADABLE)
 }
 
 /// One attempt to send a snapshot.
@@ -155,7 +170,7 @@ impl Transfer<'_> {
 
     async fn offer_complete(&self) -> Offered {
         let (data, len) = (&self.snapshot.snapshot, self.snapshot.snapshot.len());
-        let checksum = data.checksum().await.map_err(|error| error.to_string())?;
+        let checksum = data.checksum().await.map_err(|error| format!("{UNREADABLE}: {error}"))?;
         let offer = OfferSnapshot { header: self.header(len), checksum };
         let opened = call(Callee::Connected(&self.connection), install_timeout(len), |client| {
             client.bidi_streaming::<_, Bytes, _>(offer, PIECES_QUEUED_MAX_COUNT, 1)
@@ -179,7 +194,12 @@ impl Transfer<'_> {
             Some(OfferAnswer::SendFrom(offset)) if offset <= len => offset,
             Some(OfferAnswer::SendFrom(offset)) => return Err(format!("it asks for byte {offset} of {len}")),
         };
-        self.send_from(offset, length, pieces).await?;
+        if let Err(reason) = self.send_from(offset, length, pieces).await {
+            return match tokio::time::timeout(LAST_ANSWER_TIMEOUT, answers.recv()).await {
+                Ok(Ok(Some(OfferAnswer::Ended(Err(answer))))) if blames_file(&answer) => Err(answer),
+                _ => Err(reason),
+            };
+        }
         match in_install_time(len, answers.recv()).await? {
             Some(OfferAnswer::Ended(installed)) => installed.map(Some),
             Some(OfferAnswer::SendFrom(_)) | None => {
@@ -209,7 +229,7 @@ impl Transfer<'_> {
         let (target, data, bytes) = (self.target, &self.snapshot.snapshot, length.max_bytes());
         tracing::info!(peer = %target, offset, bytes, "sending a snapshot of {length} to node {target}");
         let mut file = self.reader().paced_pieces(data.clone(), offset);
-        let unreadable = |reason| format!("the snapshot cannot be read: {reason}");
+        let unreadable = |reason| format!("{UNREADABLE}: {reason}");
         while let Some(piece) = in_piece_time(file.try_next()).await.map_err(unreadable)? {
             // The log after a replaced snapshot is purged, so the receiver would need the newer one too.
             if data.is_complete() && offset < data.len() / 2 && !self.reader().is_current_snapshot(data) {

@@ -252,3 +252,59 @@ async fn snapshot_is_sent_before_it_is_complete_unless_the_follower_drops_that_o
         assert_eq!(received.concat(), data.pieces().try_collect::<Vec<_>>().await.unwrap().concat());
     }
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn leader_verifies_its_snapshot_only_if_the_receiver_blames_it() {
+    for (answer, is_rebuilt) in
+        [("not enough disk space", false), ("it arrived corrupt or incomplete: chunk 0", true)]
+    {
+        let follower = Follower::start_patient().await;
+        let (snapshot, _) = snapshot_of(&follower.node).await;
+        let (data, disk) = (snapshot.snapshot.clone(), follower.node.state_disk.mount());
+        let files = disk.list("/node/snapshots".as_ref()).unwrap();
+        disk.open_to_write(&files[0]).unwrap().write_all_at(100_000, b"damage").unwrap();
+        let refuse = async {
+            let connection = follower.welcome().await;
+            let request = irpc_iroh::read_request::<SnapshotRpcProtocol>(&connection).await.unwrap();
+            let Some(SnapshotRpcMessage::Offer(offer)) = request else { panic!("it is complete") };
+            offer.tx.send(OfferAnswer::SendFrom(0)).await.unwrap();
+            offer.tx.send(OfferAnswer::Ended(Err(answer.to_owned()))).await.unwrap();
+            connection
+        };
+        let sent = send(&follower.node.transport, NodeId(2), vote(), snapshot, std::future::pending());
+        let (sent, _) = tokio::time::timeout(PATIENCE, futures::future::join(sent, refuse)).await.unwrap();
+        assert!(sent.is_err());
+        assert_eq!(!follower.node.reader.is_current_snapshot(&data), is_rebuilt, "{answer}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn growing_snapshot_outlasts_a_leader_change_and_a_purge_and_keeps_the_log_after_it() {
+    let node = TestNode::start(1).await;
+    let growing = growing_snapshot_of(&node).await;
+    let (first, next) = (growing.meta.last_log_id, openraft::testing::log_id::<TypeConfig>(2, NodeId(8), 1));
+
+    println!("phase: a new leader commits an entry, and a purge is due while the writer is held");
+    let append = AppendEntriesRequest {
+        vote: Vote::new_committed(2, NodeId(8)),
+        prev_log_id: first,
+        entries: vec![Entry::new_blank(next)],
+        leader_commit: Some(next),
+    };
+    node.raft.append_entries(append).await.unwrap();
+    node.wait("the entry", |metrics| metrics.last_applied == Some(next)).await;
+    node.raft.trigger().snapshot().await.unwrap();
+    node.raft.trigger().purge_log(next.index).await.unwrap();
+    node.wait("a purge up to the snapshot", |metrics| metrics.purged == first).await;
+    let offered = node.raft.get_snapshot().await.unwrap().unwrap();
+    let was_growing = offered.snapshot.has_file() && !offered.snapshot.is_complete();
+
+    println!("phase: the writer ends, and a checkpoint replaces its snapshot");
+    node.state_disk.release_syncs();
+    assert!(was_growing && offered.meta == growing.meta);
+    node.wait("the checkpoint", |metrics| metrics.snapshot == Some(next)).await;
+    node.raft.trigger().purge_log(next.index).await.unwrap();
+    node.wait("the purge", |metrics| metrics.purged == Some(next)).await;
+    assert_eq!(node.raft.get_snapshot().await.unwrap().unwrap().meta.last_log_id, Some(next));
+    growing.snapshot.verify(&growing.meta).await.unwrap();
+}

@@ -120,3 +120,10 @@ fn pauses_add_no_more_than_the_allowance_to_the_growth_of_the_state() {
         );
     }
 }
+
+#[test]
+fn pauses_end_before_the_spare_disk_space_does() {
+    let step = Step { took: STEP_TARGET, log_syncs: 1, grown_bytes: 30 * MIB, ..Step::default() };
+    let pauses = |mib: u64| !Pacing::new(4_000 * MIB, USUAL_SYNC).within(mib * MIB).after(step).1.is_zero();
+    assert_eq!([0, 100, 1_000].map(pauses), [false, false, true]);
+}

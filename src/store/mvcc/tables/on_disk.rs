@@ -134,14 +134,14 @@ impl DiskTables {
 }
 
 /// One table in a write transaction.
-struct OpenTable<'t> {
+pub(super) struct OpenTable<'t> {
     table: Table,
     rows: redb::Table<'t, Raw, Raw>,
     bodies: Option<redb::Table<'t, Raw, Raw>>,
 }
 
 impl<'t> OpenTable<'t> {
-    fn open(transaction: &'t WriteTransaction, table: Table) -> Result<Self, StateError> {
+    pub(super) fn open(transaction: &'t WriteTransaction, table: Table) -> Result<Self, StateError> {
         let open = |name| transaction.open_table(named(name)).map_err(StateError::database);
         let bodies = match bodies_of(table) {
             Some(name) if schema::writes_split_rows(transaction)? => Some(open(name)?),
@@ -167,7 +167,7 @@ impl<'t> OpenTable<'t> {
     }
 
     /// Sets a row, or removes it.
-    fn set(&mut self, key: &[u8], row: Option<&[u8]>) -> redb::Result<()> {
+    pub(super) fn set(&mut self, key: &[u8], row: Option<&[u8]>) -> redb::Result<()> {
         let parts = row.filter(|_| self.bodies.is_some()).and_then(split_rows::split);
         let before = match parts.as_ref().map(|(_, stored)| &**stored).or(row) {
             Some(stored) => self.rows.insert(key, stored)?,

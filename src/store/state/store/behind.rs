@@ -1,36 +1,60 @@
-//! The changes that are checkpointed while a defragmentation copies the state, and that its copy still lacks.
+//! The changes that are checkpointed while a defragmentation copies the state. They wait for the copy in a temporary file.
+//!
+//! # Invariants
+//! The file stays out of the disk's last reserve. If it cannot be written, the defragmentation fails and the checkpoint does not.
 
-use crate::mvcc::tables::Unsaved;
+use std::io;
+use std::sync::Arc;
+
+use super::Store;
+use crate::disk::{Appender, DiskFile};
+use crate::disk_space::NoRoom;
+use crate::mvcc::tables::{Unsaved, encode_changes};
+use crate::snapshot::files::TemporaryFile;
 
 /// What was written to disk since a copy was begun, the oldest first.
+#[derive(Default)]
 pub(super) struct Behind {
-    pub(crate) changes: Vec<Unsaved>,
-    pub(super) bytes: usize,
-    /// With more, the copy is given up.
-    pub(super) max_bytes: usize,
+    /// The first change creates it.
+    file: Option<(TemporaryFile, Appender)>,
+    bytes: u64,
+    failure: Option<Arc<io::Error>>,
+}
+
+/// The changes up to one checkpoint.
+pub(super) struct Backlog {
+    pub(super) file: Option<Arc<dyn DiskFile>>,
+    /// The offset at which they end.
+    pub(super) end: u64,
 }
 
 impl Behind {
-    pub(super) fn new(max_bytes: usize) -> Self {
-        Self { changes: Vec::new(), bytes: 0, max_bytes }
-    }
-
-    pub(super) fn push(&mut self, changes: Unsaved) {
-        self.bytes += changes.bytes();
-        if self.bytes <= self.max_bytes {
-            self.changes.push(changes);
-        } else {
-            self.changes.clear();
+    pub(super) fn push(&mut self, store: &Store, changes: &Unsaved) {
+        if self.failure.is_none() {
+            self.failure = self.append(store, changes).err().map(Arc::new);
         }
     }
 
-    /// Whether the copy must go on without pauses, so that it ends before it is given up.
-    pub(super) fn is_urgent(&self) -> bool {
-        self.bytes > self.max_bytes / 8
+    fn append(&mut self, store: &Store, changes: &Unsaved) -> io::Result<()> {
+        store.space().fits_now(changes.bytes() as u64).map_err(NoRoom::into_error)?;
+        let (temporary, writer) = if let Some(file) = &mut self.file {
+            file
+        } else {
+            let temporary = store.snapshots.create_temporary()?;
+            let writer = temporary.writer();
+            self.file.insert((temporary, writer))
+        };
+        encode_changes(changes, writer)?;
+        self.bytes = temporary.reader().len()?;
+        // The system would write the dirty pages in a burst, which delays the log.
+        temporary.reader().sync_data()
     }
 
-    /// Whether no change was dropped.
-    pub(super) fn is_whole(&self) -> bool {
-        self.bytes <= self.max_bytes
+    /// All changes so far, unless one was dropped.
+    pub(super) fn backlog(&self) -> Result<Backlog, Arc<io::Error>> {
+        match &self.failure {
+            Some(failure) => Err(failure.clone()),
+            None => Ok(Backlog { file: self.file.as_ref().map(|(file, _)| file.reader()), end: self.bytes }),
+        }
     }
 }

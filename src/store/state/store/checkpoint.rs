@@ -105,7 +105,7 @@ impl Store {
             self.go_on_above(changes, handle.tables()?);
             let (changes, _) = saving.apart.take().expect("it was just written");
             if let Some(behind) = &mut saving.behind {
-                behind.push(changes);
+                behind.push(self, &changes);
             }
             saving.has_ended = false;
             self.sweep_if_due()?;

@@ -1,16 +1,16 @@
 //! Giving disk space back: the state is copied into a new file, which takes the old one's place.
 //!
 //! A database file never gets smaller by itself: what is deleted leaves free pages behind. The copy is made from the
-//! tables on disk as they are when it begins. What is written to disk meanwhile is kept in memory, and written to the copy
-//! as well before it takes the file's place. Nobody who reads or writes waits for any of that.
+//! tables on disk as they are when it begins. What is written to disk meanwhile is kept in a temporary file, and written to the copy
+//! as well before it takes the file's place. Checkpoints wait for that only as far as they outrun the copy.
 //!
 //! Damage must never be copied: each row's checksum is looked at, and the rows are counted.
 //!
 //! # Invariants
 //! - A crash at any point leaves the old file or the new one, whole: the copy has another name until it
 //!   is on disk, and it never is ahead of the log.
-//! - At most `BEHIND_MAX_CHECKPOINTS` full checkpoints of changes are kept for the copy; it is given up above
-//!   that, when the store closes, and when a snapshot from a peer replaces the state.
+//! - The copy catches up under any load. It is given up when the disk fills up, when the store closes, and when a snapshot from a
+//!   peer replaces the state.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -21,7 +21,7 @@ use std::time::Instant;
 use bytesize::ByteSize;
 use tracing::{debug, error, info, warn};
 
-use super::behind::Behind;
+use super::behind::{Backlog, Behind};
 use super::checkpoint::Saving;
 use super::file::{Handle, create_database, remove_leftover};
 use super::snapshots::Counted;
@@ -29,17 +29,15 @@ use super::{Store, caught};
 use crate::background::throttle::{PacedWriter, STEP_MAX_BYTES};
 use crate::corruption::{Corruption, Place};
 use crate::disk_space::Space;
+use crate::format::blocks::{BlockError, Part, read_block};
 use crate::mvcc::encoding::Change;
 use crate::mvcc::error::StateError;
 use crate::mvcc::head;
 use crate::mvcc::table::Table;
-use crate::mvcc::tables::{Tables, append_rows, write_changes};
-use crate::snapshot::format;
+use crate::mvcc::tables::{Tables, append_rows, write_change_block};
+use crate::snapshot::{SnapshotBytes, format};
 use crate::types::LogId;
 use crate::{StorageError, disk};
-
-/// Checkpoints of the usual size whose changes are kept in memory for the copy: 256 MiB at most.
-const BEHIND_MAX_CHECKPOINTS: usize = 8;
 
 /// Smallest file that is copied into a smaller one. The gain for a smaller file is not worth the work.
 const SHRINK_MIN_BYTES: u64 = 64 * 1024 * 1024;
@@ -86,9 +84,11 @@ pub enum ShrinkError {
     /// The state was replaced, or the store is being closed.
     #[error("the state was replaced or closed during defragmentation")]
     Superseded,
-    /// The copy does not catch up.
-    #[error("the state changes faster than defragmentation can copy it")]
-    TooFarBehind,
+    /// The changes since the copy began cannot be written to their file, or read from it.
+    #[error(
+        "defragmentation cannot use its temporary file of recent writes: {0}. Check the disk and its free space, and try again"
+    )]
+    Backlog(Arc<io::Error>),
     /// A database failed, or a row is damaged.
     #[error(transparent)]
     State(#[from] StateError),
@@ -126,10 +126,7 @@ impl Store {
         if gain_min_bytes > 0 && self.file_bytes()? < copy_bytes + gain_min_bytes {
             return Ok(None);
         }
-        space.fits_now(copy_bytes).map_err(|no_room| ShrinkError::NoRoom {
-            needed_bytes: copy_bytes + no_room.kept_bytes,
-            free_bytes: no_room.free_bytes,
-        })?;
+        ensure_fits(space, copy_bytes)?;
         self.shrink().map(Some)
     }
 
@@ -201,7 +198,9 @@ impl Store {
         let started = Instant::now();
         let before_bytes = self.file_bytes()?;
         let copied = caught(|| self.copy_and_replace(&path)).map_err(|error| self.noticed_in_copy(error));
-        self.saving().behind = None;
+        let behind = self.saving().behind.take();
+        // Freeing its file takes a while, for which checkpoints must not wait.
+        drop(behind);
         if let Err(error) = copied {
             remove_leftover(&*self.disk, &path)?;
             return Err(error);
@@ -223,18 +222,13 @@ impl Store {
 
     fn copy_and_replace(&self, path: &Path) -> Result<(), ShrinkError> {
         remove_leftover(&*self.disk, path)?;
-        let behind = Behind::new(BEHIND_MAX_CHECKPOINTS * self.options.unsaved_wanted_bytes());
-        let tables = self.save_to(|saving| saving.behind = Some(behind))?;
+        let tables = self.save_to(|saving| saving.behind = Some(Behind::default()))?;
         let handle = create_database(&self.disk, path, self.options, &self.alarm)?;
         handle.commit(|transaction| self.update_format(transaction))?;
-        let copy = Copy { store: self, path: path.to_owned(), handle };
+        let mut copy = Copy { store: self, path: path.to_owned(), handle, caught_up: 0 };
         copy.copy_rows(&tables)?;
         drop(tables);
-        // The second time there is little, so that nothing else is kept from the disk for long.
-        for _ in 0..2 {
-            let behind = take_behind(&mut self.saving())?;
-            copy.write(&behind)?;
-        }
+        copy.catch_up()?;
         copy.replace()
     }
 
@@ -261,11 +255,11 @@ fn copy_bytes(rows_bytes: u64) -> u64 {
     rows_bytes * 2
 }
 
-/// What was written since the copy was begun or the last call.
-fn take_behind(saving: &mut Saving) -> Result<Behind, ShrinkError> {
-    let behind = saving.behind.as_mut().ok_or(ShrinkError::Superseded)?;
-    ensure_whole(behind)?;
-    Ok(std::mem::replace(behind, Behind::new(behind.max_bytes)))
+fn ensure_fits(space: &Space, bytes: u64) -> Result<(), ShrinkError> {
+    space.fits_now(bytes).map_err(|no_room| ShrinkError::NoRoom {
+        needed_bytes: bytes + no_room.kept_bytes,
+        free_bytes: no_room.free_bytes,
+    })
 }
 
 fn is_due(file_bytes: u64, rows_bytes: u64) -> bool {
@@ -277,53 +271,79 @@ struct Copy<'s> {
     store: &'s Store,
     path: PathBuf,
     handle: Arc<Handle>,
+    /// The offset in the backlog up to which it has the changes.
+    caught_up: u64,
 }
 
 impl Copy<'_> {
     fn copy_rows(&self, from: &Tables) -> Result<(), ShrinkError> {
-        let mut pace = self.store.pace();
+        let mut pace = self.store.pace_of_copy();
         for table in Table::ALL {
             let mut rows = from.all_rows(table)?;
             let (mut found, mut more) = (0, true);
             while more {
-                self.ensure_wanted()?;
-                let is_urgent = self.store.saving().behind.as_ref().is_some_and(Behind::is_urgent);
-                let step_bytes = if is_urgent { STEP_MAX_BYTES } else { pace.left_bytes() };
+                if self.backlog(&self.store.saving())?.end > 0 {
+                    // Writes have taken some of the space that the copy began with.
+                    ensure_fits(&self.store.space(), 0)?;
+                }
+                let step_bytes = pace.left_bytes();
                 let (count, more_rows) = self
                     .handle
                     .commit_step(|transaction| append_rows(transaction, table, &mut rows, step_bytes))?;
                 (found, more) = (found + count, more_rows);
-                if !is_urgent {
-                    pace.end_step();
-                }
+                pace.end_step();
             }
             if let Some(expected) = from.count_on_disk(table)?.filter(|expected| *expected != found) {
                 return Err(StateError::Rows { table, expected, found }.into());
             }
         }
-        self.handle.commit(|_| Ok(()))
+        Ok(())
     }
 
-    fn ensure_wanted(&self) -> Result<(), ShrinkError> {
-        if self.store.closing.load(Ordering::Relaxed) {
-            return Err(ShrinkError::Superseded);
+    /// What was written since the copy was begun, unless the copy is to be given up.
+    fn backlog(&self, saving: &Saving) -> Result<Backlog, ShrinkError> {
+        let behind = saving.behind.as_ref().filter(|_| !self.store.closing.load(Ordering::Relaxed));
+        behind.ok_or(ShrinkError::Superseded)?.backlog().map_err(ShrinkError::Backlog)
+    }
+
+    /// Writes the backlog until little is left. Each round shortens it by half of the round's size or more.
+    fn catch_up(&mut self) -> Result<(), ShrinkError> {
+        let store = self.store;
+        let round_bytes = store.options.unsaved_wanted_bytes() as u64;
+        let mut backlog = self.backlog(&store.saving())?;
+        while backlog.end - self.caught_up > round_bytes {
+            let left_max_bytes = backlog.end - self.caught_up - round_bytes / 2;
+            self.write(&backlog, self.caught_up + round_bytes)?;
+            let saving = store.saving();
+            backlog = self.backlog(&saving)?;
+            self.write(&backlog, backlog.end - left_max_bytes)?;
         }
-        ensure_whole(self.store.saving().behind.as_ref().ok_or(ShrinkError::Superseded)?)
+        self.write(&backlog, backlog.end)
     }
 
-    fn write(&self, behind: &Behind) -> Result<(), ShrinkError> {
-        for changes in &behind.changes {
-            self.handle.commit(|transaction| write_changes(transaction, changes))?;
+    /// Writes the blocks of the backlog that begin before an offset.
+    fn write(&mut self, backlog: &Backlog, until: u64) -> Result<(), ShrinkError> {
+        let mut blocks = SnapshotBytes::at(backlog.file.clone(), self.caught_up);
+        while self.caught_up < until {
+            let step_end = until.min(self.caught_up + STEP_MAX_BYTES as u64);
+            ensure_fits(&self.store.space(), copy_bytes(step_end - self.caught_up))?;
+            self.caught_up = self.handle.commit_step(|transaction| {
+                while blocks.offset() < step_end {
+                    write_change_block(transaction, &next_block(&mut blocks)?)?;
+                }
+                Ok::<_, ShrinkError>(blocks.offset())
+            })?;
         }
         Ok(())
     }
 
     /// Writes the rest and takes the old file's place, while nobody else writes to the disk.
-    fn replace(self) -> Result<(), ShrinkError> {
+    fn replace(mut self) -> Result<(), ShrinkError> {
         let store = self.store;
         let mut saving = store.saving();
-        let behind = take_behind(&mut saving)?;
-        self.write(&behind)?;
+        let backlog = self.backlog(&saving)?;
+        self.write(&backlog, backlog.end)?;
+        self.handle.commit(|_| Ok::<_, StateError>(()))?;
         let tables = self.handle.tables()?;
         let [copied, there] = [tables.clone(), store.handle().tables()?].map(Tables::on);
         assert_eq!(
@@ -332,6 +352,7 @@ impl Copy<'_> {
             "the copy holds what the file does"
         );
         store.disk.rename(&self.path, &store.path)?;
+        let old = store.handle();
         store.replace_handle(self.handle);
         {
             let mut writer = store.writer();
@@ -340,7 +361,7 @@ impl Copy<'_> {
         }
         // A power cut would bring the old file back, and the log must not be purged by what only the new one has.
         let dir = disk::parent(&store.path);
-        store.disk.sync_dir(dir).map_err(|error| {
+        store.sync_replacement(old).map_err(|error| {
             saving.ends();
             store.alarm.raise(Corruption::failure(dir, Place::File, &error));
             ShrinkError::NotDurable(error)
@@ -348,8 +369,12 @@ impl Copy<'_> {
     }
 }
 
-fn ensure_whole(behind: &Behind) -> Result<(), ShrinkError> {
-    if behind.is_whole() { Ok(()) } else { Err(ShrinkError::TooFarBehind) }
+fn next_block(blocks: &mut SnapshotBytes) -> Result<Vec<u8>, ShrinkError> {
+    match read_block(blocks, Part::Chunk(0)) {
+        Ok(Some((_, block))) => Ok(block),
+        Err(BlockError::Io(error)) => Err(ShrinkError::Backlog(error.into())),
+        _ => Err(ShrinkError::Backlog(io::Error::other("it is corrupt").into())),
+    }
 }
 
 #[cfg(test)]

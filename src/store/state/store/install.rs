@@ -19,9 +19,9 @@ use super::{NEW_STATE_FILE, OpenStore, Store};
 use crate::batch::Marks;
 use crate::mvcc::admissions;
 use crate::mvcc::tables::TableWriter;
+use crate::runtime;
 use crate::snapshot::{IncomingSnapshot, SnapshotBytes, SnapshotData};
 use crate::types::SnapshotMeta;
-use crate::{disk, runtime};
 
 /// Verifies a snapshot and builds its database while it arrives. It does not change the state.
 #[derive(Clone)]
@@ -84,7 +84,7 @@ impl Store {
         let (mut saving, mut writer) = (self.saving(), self.writer());
         self.snapshots.keep(meta.clone(), data)?;
         self.disk.rename(&self.new_path(), &self.path)?;
-        self.disk.sync_dir(disk::parent(&self.path))?;
+        self.sync_replacement(self.handle())?;
         self.replace_handle(handle);
         self.leases.replace(&new)?;
         *writer = new;

@@ -3,6 +3,7 @@
 use std::io::{self, BufWriter, Write};
 use std::sync::{MutexGuard, PoisonError};
 
+use super::within_space::snapshot_within;
 use super::{Store, caught};
 use crate::background::throttle::PacedWriter;
 use crate::mvcc::head;
@@ -54,8 +55,9 @@ impl Store {
             let tables = self.saved_tables()?;
             let temporary = self.snapshots.create_temporary()?;
             let file = temporary.reader();
-            let paced = PacedWriter::new(self.pace(), temporary.writer(), || file.sync());
-            let (mut published, growing) = GrowingFile::begin(file.clone(), paced);
+            let paced = PacedWriter::new(self.pace_of_copy(), temporary.writer(), || file.sync());
+            let (mut published, growing) =
+                GrowingFile::begin(file.clone(), snapshot_within(paced, self.space()));
             let meta = head::snapshot_meta(&tables)?;
             let write = || {
                 let mut out = BufWriter::new(&mut published);

@@ -1,4 +1,4 @@
-//! Ends a backup before its temporary file takes the disk space that the log needs.
+//! Ends a backup or a snapshot before its temporary file takes the disk space that the log needs.
 //!
 //! A snapshot for etcd holds original values, so the size of the state does not limit its size. Before a copy uses the reserve, which makes
 //! writes fail, it is measured, and it continues only if all that was measured fits.
@@ -25,12 +25,23 @@ pub(crate) struct WithinSpace<W, M> {
     unchecked_bytes: usize,
     /// Returns the whole length, or a lower bound. It reads all of the state, and so is called at most once.
     measure: Option<M>,
+    full: fn(NoRoom) -> io::Error,
+}
+
+/// The file of a snapshot. It is not measured, because all of it did fit when it began.
+pub(super) fn snapshot_within(file: impl Write, space: Arc<Space>) -> impl Write {
+    let full = |no_room: NoRoom| {
+        let [free, kept] = [no_room.free_bytes, no_room.kept_bytes].map(ByteSize);
+        let reason = format!("the disk filled up while it was written, with {free} free and {kept} reserved");
+        io::Error::new(io::ErrorKind::StorageFull, reason)
+    };
+    WithinSpace { full, ..WithinSpace::new(file, space, || Ok(0)) }
 }
 
 impl<W, M: FnOnce() -> io::Result<u64>> WithinSpace<W, M> {
     pub(crate) fn new(file: W, space: Arc<Space>, measure: M) -> Self {
         space.note_temporary_use();
-        Self { file, space, written_bytes: 0, unchecked_bytes: 0, measure: Some(measure) }
+        Self { file, space, written_bytes: 0, unchecked_bytes: 0, measure: Some(measure), full }
     }
 
     fn check(&mut self, next_bytes: u64) -> io::Result<()> {
@@ -39,7 +50,7 @@ impl<W, M: FnOnce() -> io::Result<u64>> WithinSpace<W, M> {
             None => next_bytes,
         };
         self.space.note_temporary_use();
-        self.space.fits_now(needed_bytes).map_err(full)
+        self.space.fits_now(needed_bytes).map_err(self.full)
     }
 }
 

@@ -115,3 +115,30 @@ async fn backup_copies_compressed_values_and_ends_before_it_fills_the_disk() {
     let error = pieces.try_collect::<Vec<_>>().await.map(drop).unwrap_err();
     assert!(error.to_string().contains("the backup was stopped"), "{error}");
 }
+
+/// A disk whose last reserve is 4 MiB, and its free bytes.
+fn full_disk() -> (Arc<Space>, Arc<AtomicU64>) {
+    let free = Arc::new(AtomicU64::new(4 * MIB));
+    let asked = free.clone();
+    let probe = move || Ok(Room { total_bytes: 64 * MIB, free_bytes: asked.load(Ordering::Relaxed) });
+    (Arc::new(Space::watch(Box::new(probe), None, Arc::default()).unwrap()), free)
+}
+
+#[tokio::test]
+async fn admitted_snapshot_stops_at_the_last_reserve() {
+    let (disk, (space, free)) = (Disk::new(), full_disk());
+    let mut state = disk.open().within(space);
+    apply(&mut state, vec![entry(0, &put("k", &"x".repeat(500_000)))]).await;
+    assert_eq!(state.state.build_snapshot().unwrap_err().kind(), io::ErrorKind::StorageFull);
+    free.store(6 * MIB, Ordering::Relaxed);
+    state.state.build_snapshot().unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn offered_snapshot_finds_space_that_was_freed_a_moment_ago() {
+    let (disk, (space, free)) = (Disk::new(), full_disk());
+    let health = disk_health::DiskHealth::new(space, Arc::default(), disk.open().reader());
+    health.room_for_snapshot(MIB).await.unwrap_err();
+    free.store(6 * MIB, Ordering::Relaxed);
+    health.room_for_snapshot(MIB).await.unwrap();
+}

@@ -15,7 +15,7 @@ use futures::{Stream, TryStreamExt};
 use irpc::WithChannels;
 use irpc::channel::mpsc;
 
-use super::{Installed, Length, Snapshot, WIRE_SNAPSHOT_PIECE_TIMEOUT_MS, in_install_time};
+use super::{ARRIVED_CORRUPT, Installed, Length, Snapshot, WIRE_SNAPSHOT_PIECE_TIMEOUT_MS, in_install_time};
 use crate::handlers::Handlers;
 use crate::wire::messages::{InstallSnapshot, OfferAnswer, OfferGrowing, SnapshotRpcMessage};
 
@@ -63,7 +63,7 @@ async fn receive_all(
     pieces: &mut mpsc::Receiver<Bytes>,
 ) -> Installed {
     check.snapshot(header.vote, &header.meta).await.map_err(|withheld| withheld.to_string())?;
-    ensure_room(handlers, header.len, 0)?;
+    ensure_room(handlers, header.len, 0).await?;
     let incoming = handlers.inbox.begin().await.map_err(|error| error.to_string())?;
     install(handlers, Length::Exactly(header.len), header, pieces, incoming).await
 }
@@ -92,7 +92,7 @@ async fn receive_rest(
         }
     };
     let offset = incoming.received_bytes();
-    if let Err(reason) = ensure_room(handlers, bytes, offset) {
+    if let Err(reason) = ensure_room(handlers, bytes, offset).await {
         incoming.discard();
         return Err(reason);
     }
@@ -107,9 +107,9 @@ async fn receive_rest(
 }
 
 /// Refuses a snapshot of `len` bytes, of which `received` are on the disk already, if the rest does not fit.
-fn ensure_room(handlers: &Handlers, len: u64, received: u64) -> Result<(), String> {
+async fn ensure_room(handlers: &Handlers, len: u64, received: u64) -> Result<(), String> {
     let needed = len.saturating_mul(DISK_BYTES_PER_SNAPSHOT_BYTE) - received;
-    handlers.disk.room_for_snapshot(needed).map_err(|no_room| {
+    handlers.disk.room_for_snapshot(needed).await.map_err(|no_room| {
         format!(
             "not enough disk space: it needs up to {}, {} are free, and {} are reserved",
             ByteSize(needed),
@@ -195,7 +195,7 @@ pub(crate) async fn take_in<F: Future<Output = io::Result<()>>>(
 
 fn not_built(error: &io::Error) -> String {
     match error.kind() {
-        io::ErrorKind::InvalidData => format!("it arrived corrupt or incomplete: {error}"),
+        io::ErrorKind::InvalidData => format!("{ARRIVED_CORRUPT}: {error}"),
         _ => format!("its database cannot be built: {error}"),
     }
 }

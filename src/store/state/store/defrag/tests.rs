@@ -14,12 +14,13 @@ use tempfile::TempDir;
 use super::*;
 use crate::StorageOptions;
 use crate::apply::COMPACT_STEP_MAX_RECORDS;
+use crate::apply::tests::restore_steps;
 use crate::background::periodic::Trigger;
 use crate::batch::{BatchEntry, BatchPayload};
 use crate::corruption::{CorruptionAlarm, Place};
 use crate::disk::{Disk, RealDisk};
 use crate::durability::watermarks::Progress;
-use crate::mvcc::tables::TableWriter;
+use crate::mvcc::tables::{TableWriter, write_changes};
 use crate::state::store::{NEW_STATE_FILE, OpenStore, STATE_FILE, start_periodic};
 use crate::types::{LogId, TypeConfig};
 
@@ -30,6 +31,7 @@ struct Store {
     state: Option<OpenStore>,
     progress: Arc<Progress>,
     next: u64,
+    options: StorageOptions,
     dir: TempDir,
 }
 
@@ -37,7 +39,13 @@ impl Store {
     fn new() -> Self {
         let progress = Arc::new(Progress::default());
         progress.set_flushed(Some(u64::MAX - 1));
-        let mut store = Self { state: None, progress, next: 0, dir: tempfile::tempdir().unwrap() };
+        let mut store = Self {
+            state: None,
+            progress,
+            next: 0,
+            options: StorageOptions::default(),
+            dir: tempfile::tempdir().unwrap(),
+        };
         store.open();
         store
     }
@@ -48,7 +56,7 @@ impl Store {
 
     fn open_checking(&mut self, whole_check_max_bytes: u64) {
         let checkpoint_interval = Duration::from_secs(3_600);
-        let options = StorageOptions { checkpoint_interval, ..StorageOptions::default() };
+        let options = StorageOptions { checkpoint_interval, ..self.options };
         let (disk, progress) = (Arc::new(RealDisk), self.progress.clone());
         let state = OpenStore::open(disk, self.dir.path(), options, progress, whole_check_max_bytes).unwrap();
         self.next = state.marks().applied_index().map_or(0, |index| index + 1);
@@ -136,16 +144,47 @@ fn an_old_snapshot_neither_causes_nor_prevents_a_copy() {
     assert!(store.state().file_bytes().unwrap() < SHRINK_MIN_BYTES / 8);
 }
 
+/// A copy of the rows as they are now.
+fn begin_copy(store: &crate::state::store::Store) -> Copy<'_> {
+    let tables = store.save_to(|saving| saving.behind = Some(Behind::default())).unwrap();
+    let path = store.path.with_file_name(SHRUNK_STATE_FILE);
+    let handle = create_database(&store.disk, &path, store.options, &store.alarm).unwrap();
+    let copy = Copy { store, path, handle, caught_up: 0 };
+    copy.copy_rows(&tables).unwrap();
+    copy
+}
+
 #[test]
-fn what_is_kept_for_a_copy_is_bounded() {
-    let mut writer = TableWriter::default();
-    writer.put(Table::Keys, b"key", &b"value"[..]);
-    let changes = writer.set_apart().unwrap();
-    let mut behind = Behind::new(changes.bytes());
-    behind.push(changes.clone());
-    ensure_whole(&behind).unwrap();
-    behind.push(changes);
-    assert!(ensure_whole(&behind).is_err() && behind.changes.is_empty());
+fn a_copy_catches_up_with_more_changes_than_fit_into_memory() {
+    let mut store = Store::new();
+    (store.state, store.options.unsaved_max_bytes) = (None, 256 * 1024);
+    store.open();
+    let inner = store.state().store.clone();
+    let mut copy = begin_copy(&inner);
+    let restore = restore_steps(aspen_model::RestoreId(uuid::Uuid::from_u128(1)), &[vec!["a"]]);
+    store.apply(restore.into_iter().map(Request::new).collect());
+    assert_eq!(store.state().begin_read_for_test()().1.kvs.len(), 1, "the restore has moved tables");
+    store.put_and_delete(2_000, 1_500);
+    copy.catch_up().unwrap();
+    store.put(0..10);
+    assert!(store.state().checkpoint().unwrap());
+    let rows = store.state().dump();
+    copy.replace().unwrap();
+    drop((inner, store.state.take()));
+    store.open();
+    assert!(store.state().dump() == rows);
+}
+
+#[test]
+fn a_backlog_without_space_ends_the_copy_and_not_the_checkpoint() {
+    let mut store = Store::new();
+    let inner = store.state().store.clone();
+    let copy = begin_copy(&inner);
+    let probe = || Ok(disk::Room { total_bytes: 1 << 30, free_bytes: 0 });
+    inner.keep_within(Arc::new(Space::watch(Box::new(probe), None, Arc::default()).unwrap()));
+    store.put(0..10);
+    assert!(store.state().checkpoint().unwrap());
+    assert!(matches!(copy.replace(), Err(ShrinkError::Backlog(_))));
 }
 
 #[test]
@@ -228,10 +267,11 @@ fn a_copy_is_given_up_when_the_state_is_replaced() {
     store.put(0..100);
     let (meta, data) = store.state().build_snapshot().unwrap();
     let inner = &store.state().store;
-    let tables = inner.save_to(|saving| saving.behind = Some(Behind::new(usize::MAX))).unwrap();
+    let tables = inner.save_to(|saving| saving.behind = Some(Behind::default())).unwrap();
     let path = store.path(SHRUNK_STATE_FILE);
     let copy = || Copy {
         store: inner,
+        caught_up: 0,
         path: path.clone(),
         handle: create_database(&inner.disk, &path, StorageOptions::default(), &CorruptionAlarm::default())
             .unwrap(),

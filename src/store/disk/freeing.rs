@@ -1,0 +1,49 @@
+//! Frees large files in steps. It must never shorten a file that has a name.
+
+use std::fs::File;
+use std::io;
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
+use std::time::Instant;
+
+/// Length up to which a removed file is freed at once. It is far above that of the log's segments, which may be open twice.
+pub(super) const FREE_AT_ONCE_MAX_BYTES: u64 = 128 * 1024 * 1024;
+
+/// Bytes of a larger file that are freed at a time. It takes a few milliseconds.
+pub(super) const FREE_STEP_BYTES: u64 = 16 * 1024 * 1024;
+
+/// Shortens a large file that has no name any more. Freeing gigabytes at once delays the log's syncs, in the file system's journal
+/// and with discards. It fails for a file that is open only for reading.
+pub(super) fn free_in_steps(file: &File) -> io::Result<()> {
+    let metadata = file.metadata()?;
+    let mut length = metadata.len();
+    while metadata.nlink() == 0 && length > FREE_AT_ONCE_MAX_BYTES {
+        let began = Instant::now();
+        length -= FREE_STEP_BYTES;
+        file.set_len(length)?;
+        file.sync_all()?;
+        std::thread::sleep(began.elapsed());
+    }
+    Ok(())
+}
+
+/// Frees a large database in steps, if another file has replaced it in `dir` and the disk can wait for the space.
+pub(super) fn free_replaced(file: &File, dir: &Path) -> io::Result<()> {
+    let metadata = file.metadata()?;
+    if metadata.nlink() > 0 || metadata.len() <= FREE_AT_ONCE_MAX_BYTES {
+        return Ok(());
+    }
+    let (file, dir) = (file.try_clone()?, dir.to_owned());
+    let free = move || {
+        // A power cut must not bring the name of a shortened file back.
+        File::open(dir)?.sync_all()?;
+        let disk = rustix::fs::fstatvfs(&file)?;
+        if disk.f_bavail.saturating_mul(disk.f_frsize) < metadata.len() {
+            Ok(())
+        } else {
+            free_in_steps(&file)
+        }
+    };
+    // The last user may hold the state's locks, on a thread without a runtime.
+    std::thread::Builder::new().name("state-free".to_owned()).spawn(free).map(drop)
+}

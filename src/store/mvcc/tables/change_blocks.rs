@@ -1,0 +1,67 @@
+//! The changes of checkpoints as checksummed blocks, which can be written to a database in any number of transactions.
+//!
+//! Only the process that has encoded a block reads it, so the encoding may change.
+
+use std::io::{self, Write};
+
+use bytes::Bytes;
+use redb::WriteTransaction;
+use serde::{Deserialize, Serialize};
+
+use super::on_disk::OpenTable;
+use super::{SAME_BELOW, Stacked, Unsaved, schema};
+use crate::format::blocks::{SNAPSHOT_CHUNK_MAX_BYTES, write_block};
+use crate::mvcc::error::StateError;
+use crate::mvcc::table::Table;
+
+#[derive(Serialize, Deserialize)]
+enum Block {
+    /// Tables replace others, as in a restore.
+    Moves([Option<u8>; Table::COUNT]),
+    /// Keys of one table, each with its row unless that is removed.
+    Rows(u8, Vec<(Bytes, Option<Bytes>)>),
+}
+
+/// Appends the blocks of one checkpoint.
+pub(crate) fn encode_changes(changes: &Unsaved, out: &mut impl Write) -> io::Result<()> {
+    let mut write = |block: Block| {
+        write_block(out, &postcard::to_allocvec(&block).expect("a block has only numbers and bytes"))
+            .map(drop)
+    };
+    for Stacked { layer, below, .. } in &changes.layers {
+        if *below != SAME_BELOW {
+            write(Block::Moves(below.map(|table| table.map(Table::id))))?;
+        }
+        for table in Table::ALL {
+            let (mut rows, mut block_bytes) = (Vec::new(), 0);
+            layer.newest(table, |key, row| {
+                let row_bytes = key.len() + row.map_or(0, Bytes::len);
+                if block_bytes + row_bytes > SNAPSHOT_CHUNK_MAX_BYTES && !rows.is_empty() {
+                    write(Block::Rows(table.id(), std::mem::take(&mut rows)))?;
+                    block_bytes = 0;
+                }
+                block_bytes += row_bytes;
+                rows.push((key.clone(), row.cloned()));
+                io::Result::Ok(())
+            })?;
+            if !rows.is_empty() {
+                write(Block::Rows(table.id(), rows))?;
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Writes the changes in a block whose checksum was verified.
+pub(crate) fn write_change_block(transaction: &WriteTransaction, block: &[u8]) -> Result<(), StateError> {
+    let table = |id| Table::from_id(id).expect("this process has encoded the table");
+    match postcard::from_bytes(block).expect("this process has encoded the block") {
+        Block::Moves(below) => schema::move_tables(transaction, &below.map(|id| id.map(table))),
+        Block::Rows(id, rows) => {
+            let mut table = OpenTable::open(transaction, table(id))?;
+            rows.iter()
+                .try_for_each(|(key, row)| table.set(key, row.as_deref()))
+                .map_err(StateError::database)
+        }
+    }
+}
