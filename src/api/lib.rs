@@ -24,6 +24,7 @@ mod client_urls;
 mod conditions;
 mod console;
 mod deadline;
+mod element_turns;
 mod elements;
 mod error;
 mod etcd;
@@ -62,12 +63,14 @@ use tower::ServiceExt;
 use self::auth::authenticate::Credentials;
 pub use self::auth::declared::ensure_declared_users;
 use self::auth::login_queue::LoginQueue;
+use self::element_turns::ElementTurns;
 pub use self::error::PeerError;
 pub use self::http::peers::PeerExchange;
 use self::metrics::requests::{RequestFigures, TunnelMetrics};
 use self::middleware::body::BodyMemory;
 use self::middleware::class::ClassQueues;
 use self::middleware::cluster_id::OwnCluster;
+use self::middleware::large_waiters::LargeWaiters;
 use self::server::connection::Connection;
 pub use self::server::tls::expiry::{CertificateRole, Expiry};
 pub use self::server::tls::{Tls, TlsPaths, TlsProblem};
@@ -190,6 +193,8 @@ struct Shared {
     conditions: OnceLock<conditions::Subscription>,
     streams: Arc<Semaphore>,
     bodies: BodyMemory,
+    large_waiters: LargeWaiters,
+    element_turns: ElementTurns,
     writes: WriteWindows,
     /// Has the memory for decoded operations.
     replies: Arc<ReplyMemory>,
@@ -257,6 +262,8 @@ impl Api {
             conditions: OnceLock::new(),
             streams: Arc::new(Semaphore::new(STREAMS_MAX_COUNT)),
             bodies: BodyMemory::new(bounds.bodies_max_bytes, &memory),
+            large_waiters: LargeWaiters::new(&memory),
+            element_turns: ElementTurns::new(&memory),
             writes: WriteWindows::default(),
             methods: etcd::methods(),
             figures: RequestFigures::default(),

@@ -5,6 +5,7 @@ pub(crate) mod body;
 pub(crate) mod class;
 pub(crate) mod cluster_id;
 mod cross_site;
+pub(crate) mod large_waiters;
 pub(crate) mod reply_budget;
 mod request_id;
 pub(crate) mod stream_limit;
@@ -169,7 +170,7 @@ async fn answer<F: Future<Output = Response>>(
     route: Option<&str>,
     kind: Kind,
     sender: &Credentials,
-    request: Request,
+    mut request: Request,
     handler: impl FnOnce(Request) -> F,
 ) -> Result<Response, ApiError> {
     let is_counted = !is_open(route) && route.is_some_and(|route| !UNCOUNTED_PATHS.contains(&route));
@@ -181,8 +182,11 @@ async fn answer<F: Future<Output = Response>>(
         });
     }
     let class = route.map_or(Class::Other, Class::of);
-    let _turn =
-        if is_counted && kind == Kind::Usual { Some(await_turn(shared, class, sender).await?) } else { None };
+    let _turn = if is_counted && kind == Kind::Usual {
+        Some(await_turn(shared, class, sender, &mut request).await?)
+    } else {
+        None
+    };
     let _permit = match kind {
         _ if !is_counted => None,
         Kind::Usual => None,
@@ -300,8 +304,18 @@ fn is_of_etcd(route: &str) -> bool {
 }
 
 /// Waits until fewer requests are in flight than the node takes, and the sender's connection has its turn.
-async fn await_turn(shared: &Shared, class: Class, sender: &Credentials) -> Result<Permit, KvError> {
-    let turn = shared.requests.of(class).acquire(sender.flow(), 1, shared.bounds.wait()).await;
+async fn await_turn(
+    shared: &Shared,
+    class: Class,
+    sender: &Credentials,
+    request: &mut Request,
+) -> Result<Permit, KvError> {
+    let turn = tokio::select! {
+        biased;
+        turn = shared.requests.of(class).acquire(sender.flow(), 1, shared.bounds.wait()) => turn,
+        // Boxed, so that only a request that waits pays for it.
+        () = async { Box::pin(shared.large_waiters.refuse(request)).await }, if matches!(class, Class::Write) => None,
+    };
     turn.ok_or(KvError::Overloaded { in_work: shared.bounds.requests_max_count })
 }
 

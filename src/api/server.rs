@@ -15,6 +15,7 @@
 //!
 //! Bytes that are no HTTP are answered with a bare 400 and the end of the connection.
 
+mod arrivals;
 mod authority;
 mod calls;
 pub(crate) mod connection;

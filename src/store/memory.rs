@@ -61,11 +61,9 @@ pub struct MemorySizes {
     pub requests_count: usize,
     /// Requests that wait for their turn. Each holds its head, and what has arrived of its body.
     pub queued_count: usize,
-    /// The same for writes. Each can hold a stream's window, which shrinks less than the other sizes.
-    pub queued_writes_count: usize,
     /// Small request bodies, and as much for large ones.
     pub bodies_bytes: usize,
-    /// Large bodies that wait for that memory.
+    /// Large bodies that wait for that memory. If memory is scarce, only as many wait for their turn.
     pub large_waiting_count: usize,
     /// What an HTTP/2 client may send of a body that waits.
     pub stream_window_bytes: usize,
@@ -99,16 +97,13 @@ impl MemorySizes {
     /// The sizes for a node that may use so much memory.
     pub const fn within(limit_bytes: u64) -> Self {
         let window_bytes = scaled(STREAM_WINDOW_MAX_BYTES, limit_bytes);
-        let is_scarce = limit_bytes < SCARCE_BYTES;
-        let queued_count = scaled(QUEUED_MAX_COUNT, limit_bytes);
         Self {
             cache_bytes: scaled(STATE_CACHE_BYTES, limit_bytes),
             unsaved_bytes: scaled(UNSAVED_MAX_BYTES, limit_bytes),
             log_tail_bytes: scaled(LOG_TAIL_MAX_BYTES, limit_bytes),
             log_queue_bytes: scaled(LOG_QUEUE_MAX_BYTES, limit_bytes),
             requests_count: scaled(limits::CLIENT_REQUESTS_MAX_COUNT, limit_bytes),
-            queued_count,
-            queued_writes_count: if is_scarce { queued_count / 4 } else { queued_count },
+            queued_count: scaled(QUEUED_MAX_COUNT, limit_bytes),
             bodies_bytes: scaled(limits::CLIENT_REQUESTS_MAX_BYTES / 2, limit_bytes),
             large_waiting_count: scaled(LARGE_WAITING_MAX_COUNT, limit_bytes),
             stream_window_bytes: window_bytes.next_multiple_of(STREAM_WINDOW_MIN_BYTES),
@@ -121,7 +116,7 @@ impl MemorySizes {
             whole_lines_bytes: scaled(WHOLE_LINES_MAX_BYTES, limit_bytes),
             workspace_bytes: scaled(WORKSPACE_BYTES, limit_bytes),
             watch_keys_bytes: scaled(WATCH_KEYS_MAX_BYTES, limit_bytes),
-            is_scarce,
+            is_scarce: limit_bytes < SCARCE_BYTES,
         }
     }
 }

@@ -4,7 +4,6 @@
 //! - A call reserves memory for its list elements before they are decoded, and holds it until its reply is sent.
 //! - No task thread handles a message with more than [`IN_TASK_MAX_FIELDS`] fields.
 
-use std::pin::pin;
 use std::sync::Arc;
 
 use aspen_model::{KvError, ReplyShare};
@@ -13,6 +12,7 @@ use futures::FutureExt;
 
 use super::method::{Answered, Handler, Method, run_unary};
 use super::{Credentials, Etcd};
+use crate::element_turns;
 use crate::elements::{IN_TASK_MAX_FIELDS, ensure_within_ceiling};
 use crate::refusal::Refusal;
 
@@ -54,7 +54,7 @@ async fn call_counted(
     elements: usize,
 ) -> Result<Answered, Refusal> {
     let Handler::Unary(call) = &method.handler else { panic!("a stream was called with one request") };
-    let reserved = sender.deadline().suspend_for(pin!(etcd.replies.reserve_operations(elements))).await?;
+    let reserved = element_turns::reserve(etcd, sender, elements).await?;
     let mut answered = run_unary(etcd, sender, message, call).await?;
     if let Some(reserved) = reserved {
         let share = match &mut answered {

@@ -31,7 +31,7 @@ use crate::error::ApiError;
 use crate::fair_queue::{FairQueue, Flow, Permit};
 use crate::refusal::shortened;
 use crate::server::uploads::{StreamId, Upload};
-use crate::{Shared, middleware};
+use crate::{Shared, element_turns, middleware};
 
 /// Bytes of a refused body that are read and discarded, so that the client sees the refusal and not a broken
 /// connection.
@@ -95,8 +95,7 @@ impl<T: DeserializeOwned + Send + 'static> FromRequest<Arc<Shared>> for JsonBody
         let count = |json: &[u8]| count_in_json(text::to_utf8(json).as_deref().unwrap_or(json));
         let elements = parse_json(shared, bytes.clone(), count).await?;
         ensure_within_ceiling(elements)?;
-        held.elements =
-            sender.deadline().suspend_for(pin!(shared.replies.reserve_operations(elements))).await?;
+        held.elements = element_turns::reserve(shared, &sender, elements).await?;
         held.is_large |= elements > FEW_OPERATIONS_MAX_COUNT;
         let value = parse_json(shared, bytes, |json| text::from_json(json).map_err(shortened)).await?;
         middleware::authorize_again(shared, &request.into_parts().0).await?;
@@ -224,6 +223,10 @@ async fn read(
     if needed > max_bytes {
         return Err(ApiError::BodyTooLarge { max_bytes });
     }
+    let _turn = match needed > SMALL_MAX_BYTES {
+        true => Some(sender.deadline().suspend_for(Box::pin(sender.connection.arrivals.turn(needed))).await),
+        false => None,
+    };
     let held = sender
         .deadline()
         .suspend_for(pin!(BodyBudget::reserve(shared, sender.flow(), class, needed)))

@@ -34,7 +34,7 @@ pub(crate) struct ClassQueues {
 impl ClassQueues {
     pub(crate) fn new(capacity_of_writes: usize, capacity_of_others: usize, memory: &MemorySizes) -> Self {
         Self {
-            writes: FairQueue::new(capacity_of_writes, memory.queued_writes_count),
+            writes: FairQueue::new(capacity_of_writes, memory.queued_count),
             others: FairQueue::new(capacity_of_others, memory.queued_count),
         }
     }

@@ -22,6 +22,7 @@ use aspen_model::PublicKey;
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 
+use super::arrivals::Arrivals;
 use super::known_sources::{KnownSources, Origin};
 use super::peer_uid::SocketOwner;
 use super::tls::ClientCertificate;
@@ -98,6 +99,7 @@ pub(crate) struct Connection {
     pub(crate) health_calls: Arc<Semaphore>,
     pub(crate) untaken: Untaken,
     pub(crate) uploads: Uploads,
+    pub(crate) arrivals: Arrivals,
 }
 
 /// Connections from one address. Nearly all can come from there, as behind a proxy, and other clients still get in.
@@ -187,6 +189,7 @@ impl Connection {
             health_calls: Arc::new(Semaphore::new(OWN_HEALTH_CALLS_MAX_COUNT)),
             untaken: Untaken::default(),
             uploads: Uploads::default(),
+            arrivals: Arrivals::default(),
         }
     }
 

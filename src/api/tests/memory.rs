@@ -182,3 +182,42 @@ async fn long_replies_are_written_on_a_thread_that_answers_nobody_else() {
     assert_eq!(crate::middleware::reply_budget::write_out(100, thread).await.unwrap(), thread());
     assert_ne!(crate::middleware::reply_budget::write_out(1_000_000, thread).await.unwrap(), thread());
 }
+
+/// A put without a length in its head, whose frames take turns on a link of 10 Mbit/s.
+fn put_over(link: &Arc<tokio::sync::Mutex<()>>, bytes: usize) -> Request<Body> {
+    let link = link.clone();
+    plain_put(bytes).map(|body| {
+        let frames = body.into_data_stream().flat_map(|all| {
+            let all = all.unwrap();
+            stream::iter(all.chunks(16 * 1024).map(|frame| all.slice_ref(frame)).collect::<Vec<_>>())
+        });
+        Body::from_stream(frames.zip(stream::repeat(link)).then(|(frame, link)| async move {
+            let _link = link.lock().await;
+            tokio::time::sleep(Duration::from_nanos(800 * frame.len() as u64)).await;
+            Ok::<_, std::io::Error>(frame)
+        }))
+    })
+}
+
+/// Sends requests at once, and counts those that reach their handler.
+async fn count_served(router: &Router, requests: impl Iterator<Item = Request<Body>>) -> usize {
+    let calls: tokio::task::JoinSet<_> = requests.map(|request| router.clone().oneshot(request)).collect();
+    calls.join_all().await.iter().flatten().filter(|response| code(response) == Code::Unimplemented).count()
+}
+
+#[tokio::test(start_paused = true)]
+async fn burst_over_a_narrow_link_of_the_client_is_served_in_full() {
+    let connection = Connection::new(SocketOwner { user: Arc::default(), ends: None }, None, false);
+    let (router, link) = (over(Api::new(state(FakeStore::default())), Arc::new(connection)), Arc::default());
+    assert_eq!(count_served(&router, (0..70).map(|_| put_over(&link, 1_000_000))).await, 70);
+}
+
+#[tokio::test(start_paused = true)]
+async fn smallest_node_queues_thousands_of_small_writes_and_fewer_large_ones() {
+    let memory = aspen_store::memory::MemorySizes::within(0);
+    let bounds = Bounds { requests_max_count: memory.requests_count, ..Bounds::default() };
+    let router = router_within(ApiState { memory, ..state(FakeStore::default()) }, bounds);
+    let puts = |bytes| (0..2_000).map(move |_| put_over(&Arc::default(), bytes));
+    assert_eq!(count_served(&router, puts(100)).await, 2_000);
+    assert_eq!(count_served(&router, puts(20_000)).await, memory.requests_count + memory.large_waiting_count);
+}

@@ -21,7 +21,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 const OPERATION_BYTES: usize = 1_024;
 
 /// Operations of a request that hold no memory that is counted. A write of Kubernetes has three.
-const UNCOUNTED_OPERATIONS_MAX_COUNT: usize = 8;
+pub const UNCOUNTED_OPERATIONS_MAX_COUNT: usize = 8;
 
 /// Operations of a request that does not wait behind larger ones. A flat transaction within etcd's default limits has fewer.
 pub const FEW_OPERATIONS_MAX_COUNT: usize = 512;
