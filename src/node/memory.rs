@@ -30,25 +30,28 @@ pub(crate) fn sizes(config: &Config) -> MemorySizes {
     let files_bytes = matches!(config.storage, Storage::Memory).then(|| capacity_bytes(0));
     let cache_max_bytes = files_bytes.map_or(u64::MAX, |bytes| bytes / CACHE_DIVISOR);
     let cache_bytes = config.storage_options.cache_bytes.map(|bytes| bytes.min(cache_max_bytes));
-    let larger_cache_bytes =
-        cache_bytes.unwrap_or(0).saturating_sub(MemorySizes::within(0).cache_bytes as u64);
+    let cache_beyond_default = |limit_bytes| {
+        cache_bytes.unwrap_or(0).saturating_sub(MemorySizes::within(limit_bytes).cache_bytes as u64)
+    };
     let larger_request_bytes = config.kv.max_request_bytes.saturating_sub(limits::REQUEST_MAX_BYTES) as u64;
-    let reserved_bytes =
-        files_bytes.unwrap_or(0) + larger_cache_bytes + REQUEST_COPIES_COUNT * larger_request_bytes;
+    let reserved_bytes = files_bytes.unwrap_or(0) + REQUEST_COPIES_COUNT * larger_request_bytes;
 
-    let needed = ByteSize(MEMORY_MIN_BYTES + reserved_bytes);
+    let needed = ByteSize(MEMORY_MIN_BYTES + reserved_bytes + cache_beyond_default(MEMORY_MIN_BYTES));
     if limit < needed {
         tracing::warn!(
             "the memory limit of {limit} is too low: the node needs at least {needed}, and may be killed under load. Raise the limit, or lower storage_options.cache_bytes or kv.max_request_bytes if they are set"
         );
     }
-    let sizes = MemorySizes::within(limit.0.saturating_sub(reserved_bytes));
+    let left_bytes = limit.0.saturating_sub(reserved_bytes);
+    let sizes = MemorySizes::within(left_bytes.saturating_sub(cache_beyond_default(left_bytes)));
     let cache = ByteSize(cache_bytes.unwrap_or(cache_max_bytes.min(sizes.cache_bytes as u64)));
     let [unsaved, bodies, replies] =
         [sizes.unsaved_bytes, 2 * sizes.bodies_bytes, sizes.small_replies_bytes + sizes.large_replies_bytes]
             .map(|bytes| ByteSize(bytes as u64));
     tracing::info!(
-        "with {limit} of memory, the page cache gets {cache}, changes since the last checkpoint {unsaved}, request bodies {bodies}, and replies {replies}"
+        "with {limit} of memory, the page cache gets {cache}, changes since the last checkpoint {unsaved}, request bodies {bodies}, and replies {replies}; {} writes can run at once, and {} more can wait",
+        sizes.requests_count,
+        sizes.queued_count
     );
     MemorySizes { cache_bytes: usize::try_from(cache.0).unwrap_or(usize::MAX), ..sizes }
 }

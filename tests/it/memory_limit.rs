@@ -2,8 +2,9 @@
 
 use std::path::Path;
 
-use aspen_model::limits;
+use aspen_model::{PutRequest, PutResponse, limits};
 
+use crate::support::grpc::Grpc;
 use crate::support::node::Node;
 use crate::support::wait_until;
 
@@ -35,10 +36,28 @@ fn page_cache_follows_the_limit_unless_it_is_set() {
 #[test]
 fn largest_request_is_served_with_the_smallest_pools() {
     let dir = tempfile::tempdir().unwrap();
-    let node = limited(dir.path(), Some(450));
+    let node = limited(dir.path(), Some(480));
     assert!(node.log().contains("request bodies 6.3 MiB"), "{}", node.log());
     // The escapes make the body larger than its pool.
     let value = "a\u{1}".repeat(limits::VALUE_MAX_BYTES / 2);
     node.put("large", &value);
     assert!(node.value("large") == Some(value));
+}
+
+#[test]
+fn cache_of_the_default_size_takes_nothing_from_requests() {
+    let dir = tempfile::tempdir().unwrap();
+    let log = limited(dir.path(), Some(60)).log();
+    assert!(log.contains("3894 writes can run at once"), "{log}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn two_thousand_small_puts_at_once_are_served_with_the_smallest_pools() {
+    let dir = tempfile::tempdir().unwrap();
+    let node = limited(dir.path(), Some(480));
+    let clients = futures::future::join_all((0..20).map(|_| Grpc::connect(node.http()))).await;
+    let request = PutRequest::new("k", vec![7; 100]);
+    let puts =
+        clients.iter().cycle().take(2_000).map(|client| client.call::<PutResponse>("KV/Put", &request));
+    futures::future::try_join_all(puts).await.unwrap();
 }
