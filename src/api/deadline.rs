@@ -7,7 +7,6 @@ use std::sync::{Mutex, MutexGuard};
 use std::task::Poll;
 use std::time::Duration;
 
-use aspen_store::runtime::lazy_timeout;
 use tokio::time::Instant;
 
 /// A request waits in one queue at a time.
@@ -34,7 +33,7 @@ impl Deadline {
     ) -> Option<F::Output> {
         let mut left = timeout;
         while !left.is_zero() {
-            if let Some(output) = lazy_timeout(left, work.as_mut()).await {
+            if let Ok(output) = tokio::time::timeout(left, work.as_mut()).await {
                 return Some(output);
             }
             left = match *self.lock() {
