@@ -4,6 +4,7 @@ use std::cell::Cell;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
+use etcd_client::{Client, LeaseKeepAliveStream, LeaseKeeper};
 use site_programs::values::Values;
 
 use super::workers;
@@ -64,13 +65,32 @@ pub async fn run(endpoint: &str) -> anyhow::Result<(Timed, Figures)> {
         Ok(())
     });
     let renewals = p99_ms(&has_ended, async || {
-        keeper.keep_alive().await?;
-        let answer = answers.message().await?.context("the keep-alive stream ended")?;
+        let answer = loop {
+            keeper.keep_alive().await?;
+            match answers.message().await {
+                Err(error) if is_behind(&error) => (keeper, answers) = reopen(&other, lease).await?,
+                answer => break answer?.context("the keep-alive stream ended")?,
+            }
+        };
         ensure!(answer.ttl() > 0, "the lease has expired");
         Ok(())
     });
     let (timed, gets, puts, renewals) = tokio::try_join!(large_puts, gets, puts, renewals)?;
     Ok((timed, [(Figure::GetP99, gets), (Figure::PutP99, puts), (Figure::RenewalP99, renewals)].into()))
+}
+
+/// Whether a saturated etcd has ended the stream of renewals. Its clients open another, and the time counts as latency.
+fn is_behind(error: &etcd_client::Error) -> bool {
+    error.to_string().contains("waiting for the applied index took too long")
+}
+
+async fn reopen(client: &Client, lease: i64) -> anyhow::Result<(LeaseKeeper, LeaseKeepAliveStream)> {
+    loop {
+        match client.lease_client().keep_alive(lease).await {
+            Err(error) if is_behind(&error) => {}
+            opened => return Ok(opened?),
+        }
+    }
 }
 
 /// Repeats a request until the large puts have ended.
