@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use aspen_cli::Cli;
-use aspen_node::config::Flags;
+use aspen_node::config::{Flags, KEYS};
 use clap::{Arg, Command, CommandFactory};
 
 use super::{assert_complete, assert_page, row_names, spans};
@@ -68,6 +68,11 @@ fn row(argument: &Arg) -> String {
     format!("| {short}`{}` | {} |\n", argument.to_string().replace('|', "\\|"), help.replace('|', "\\|"))
 }
 
+fn is_setting(argument: &Arg) -> bool {
+    let flag = format!("--{}", argument.get_long().unwrap_or_default());
+    KEYS.iter().any(|key| key.flag_names().into_iter().any(|name| name == flag))
+}
+
 fn section(command: &Command) -> String {
     let is_program = !path(command).contains(' ');
     let usage = command.clone().render_usage().to_string();
@@ -77,14 +82,19 @@ fn section(command: &Command) -> String {
     let mut text =
         format!("{level} {}\n\n{}\n\n```text\n{}\n```\n\n", path(command), about(command), usage.join("\n"));
 
+    let is_node = path(command) == "aspen-node";
     let is_listed = |argument: &&Arg| {
         !argument.is_hide_set()
             && !["help", "version"].contains(&argument.get_id().as_str())
             && (is_program || !argument.is_global_set())
+            && !(is_node && is_setting(argument))
     };
     let rows: String = command.get_arguments().filter(is_listed).map(row).collect();
     if !rows.is_empty() {
         text += &format!("| argument | description |\n|---|---|\n{rows}\n");
+    }
+    if is_node {
+        text += "All other flags are listed with their [settings](configuration.md).\n\n";
     }
     if let Some(notes) = command.get_after_long_help().or(command.get_after_help()) {
         text += &format!("```text\n{notes}\n```\n\n");
