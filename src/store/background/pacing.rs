@@ -6,7 +6,7 @@
 //!
 //! # Invariants
 //! - There is no pause while the log is idle.
-//! - A pause is at most `PAUSE_MAX_FACTOR` times a step or `STEP_TARGET`, so the work ends under any load.
+//! - A pause is at most a fixed multiple of a step or `STEP_TARGET`, so the work ends under any load.
 //! - There is no pause once the state has grown by its allowance, so pauses add no more than that to its growth.
 
 use std::time::Duration;
@@ -31,6 +31,9 @@ const PAUSE_MIN_DIVISOR: u32 = 4;
 
 /// The longest pause as a multiple of a step. The log may be slow for reasons that no pause removes.
 const PAUSE_MAX_FACTOR: u32 = 4;
+
+/// The shortest pause of work that is in no hurry, as a multiple of a step.
+const UNHURRIED_PAUSE_FACTOR: u32 = 9;
 
 /// Limit of the debt and of a pause, so that one stall of the disk is soon forgotten and no receiver times out.
 const DEBT_MAX: Duration = Duration::from_secs(1);
@@ -67,6 +70,7 @@ pub(super) struct Pacing {
     pub(super) step_bytes: usize,
     usual_sync: Duration,
     allowance_bytes: u64,
+    is_unhurried: bool,
     /// Time since the log was last written.
     quiet: Duration,
     /// Time that must pass until the log's delay is within its share.
@@ -80,6 +84,7 @@ impl Pacing {
             step_bytes: STEP_MIN_BYTES,
             usual_sync,
             allowance_bytes: (state_bytes / ALLOWANCE_DIVISOR).max(ALLOWANCE_MIN_BYTES),
+            is_unhurried: false,
             quiet: IDLE_AFTER,
             debt: Duration::ZERO,
         }
@@ -88,6 +93,11 @@ impl Pacing {
     /// The same on a disk with so much space for growth.
     pub(super) fn within(self, spare_bytes: u64) -> Self {
         Self { allowance_bytes: self.allowance_bytes.min(spare_bytes / SPARE_DIVISOR), ..self }
+    }
+
+    /// The same for work that holds no view, and that nobody waits for.
+    pub(super) fn unhurried(self) -> Self {
+        Self { allowance_bytes: u64::MAX, is_unhurried: true, ..self }
     }
 
     /// The state after a step, and the pause before the next one.
@@ -102,7 +112,12 @@ impl Pacing {
         let paid = step.elapsed + self.usual_sync * step.log_syncs * LOG_DELAY_DIVISOR;
         let debt = owed.saturating_sub(paid).min(DEBT_MAX);
         let longest = step.took.max(STEP_TARGET) * PAUSE_MAX_FACTOR;
-        let pause = debt.clamp(step.took / PAUSE_MIN_DIVISOR, longest).min(DEBT_MAX);
+        let shortest = if self.is_unhurried {
+            step.took * UNHURRIED_PAUSE_FACTOR
+        } else {
+            step.took / PAUSE_MIN_DIVISOR
+        };
+        let pause = debt.min(longest).max(shortest).min(DEBT_MAX);
 
         let on_target = self.step_bytes as u128 * STEP_TARGET.as_micros() / step.took.as_micros().max(1);
         let step_bytes = usize::try_from(on_target).unwrap_or(usize::MAX).clamp(STEP_MIN_BYTES, larger);

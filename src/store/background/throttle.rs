@@ -64,6 +64,11 @@ impl Pace {
         Self { pacing: self.pacing.within(spare_bytes), ..self }
     }
 
+    /// The same for work that holds no view, and that nobody waits for.
+    pub(crate) fn unhurried(self) -> Self {
+        Self { pacing: self.pacing.unhurried(), ..self }
+    }
+
     /// The bytes that this step may still do.
     pub(crate) fn left_bytes(&self) -> usize {
         self.pacing.step_bytes.saturating_sub(self.counted_bytes)

@@ -95,7 +95,7 @@ impl Scrubber {
             stage: Stage::Log { from: ScrubPosition::START },
             started: Instant::now(),
             tally: Tally::default(),
-            pace: self.state.pace(),
+            pace: self.state.pace().unhurried(),
         }
     }
 

@@ -127,3 +127,11 @@ fn pauses_end_before_the_spare_disk_space_does() {
     let pauses = |mib: u64| !Pacing::new(4_000 * MIB, USUAL_SYNC).within(mib * MIB).after(step).1.is_zero();
     assert_eq!([0, 100, 1_000].map(pauses), [false, false, true]);
 }
+
+#[test]
+fn unhurried_work_takes_a_tenth_of_the_time_however_much_is_written() {
+    let pacing = Pacing::new(MIB, USUAL_SYNC).unhurried();
+    let idle = Step { took: STEP_TARGET, elapsed: STEP_TARGET, grown_bytes: 10_000 * MIB, ..Step::default() };
+    assert_eq!(pacing.after(idle).1, Duration::ZERO);
+    assert_eq!(pacing.after(Step { log_syncs: 1, log_sync_time: USUAL_SYNC, ..idle }).1, 9 * STEP_TARGET);
+}
