@@ -208,6 +208,14 @@ pub trait DiskFile: fmt::Debug + Send + Sync {
         self.sync()
     }
 
+    /// Waits for the bytes of the previous call, and sends newer ones to the disk. It makes nothing durable.
+    ///
+    /// # Errors
+    /// Those of [`Self::sync`], which does not report them again.
+    fn write_behind(&self) -> io::Result<()> {
+        self.sync()
+    }
+
     /// Has the system read a range from the disk the next time, and not from its memory. What it has not
     /// written yet, it keeps. It may do nothing.
     fn forget_cached(&self, offset: u64, length: u64);

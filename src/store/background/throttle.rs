@@ -1,6 +1,6 @@
 //! Makes background work yield to the log.
 //!
-//! The work goes in steps, and syncs what each step has written, so it leaves no dirty pages for the system to write in a burst.
+//! The work goes in steps, and sends each one to the disk, so it leaves no dirty pages for the system to write in a burst.
 //! This module observes the node and takes the pauses. `pacing` decides on them.
 
 use std::io::{self, Write};
@@ -129,7 +129,7 @@ pub(crate) struct PacedWriter<W, S> {
 }
 
 impl<W: Write, S: Fn() -> io::Result<()>> PacedWriter<W, S> {
-    /// Writes to `file`; `sync` makes durable what was written.
+    /// Writes to `file`; `sync` sends what was written to the disk.
     pub(crate) fn new(pace: Pace, file: W, sync: S) -> Self {
         Self { file, sync, pace }
     }

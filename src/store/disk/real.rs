@@ -71,19 +71,11 @@ impl Disk for RealDisk {
 
     #[cfg(target_os = "linux")]
     fn write_back(&self, path: &Path, range: std::ops::Range<u64>) {
-        use std::os::fd::AsRawFd;
-
-        use libc::{SYNC_FILE_RANGE_WAIT_AFTER, SYNC_FILE_RANGE_WRITE};
         // Linux reports a failed write once to each descriptor, so this one takes nothing from the writer's.
-        let (Ok(file), Ok(offset), Ok(length)) =
-            (File::open(path), range.start.try_into(), (range.end - range.start).try_into())
-        else {
-            return;
-        };
-        let flags = SYNC_FILE_RANGE_WRITE | SYNC_FILE_RANGE_WAIT_AFTER;
-        // SAFETY: the call takes numbers by value, and the descriptor stays open until it returns.
-        #[expect(unsafe_code, reason = "neither the standard library nor rustix has this call")]
-        let _ = unsafe { libc::sync_file_range(file.as_raw_fd(), offset, length, flags) };
+        if let Ok(file) = File::open(path) {
+            sync_file_range(&file, range, libc::SYNC_FILE_RANGE_WRITE | libc::SYNC_FILE_RANGE_WAIT_AFTER)
+                .ok();
+        }
     }
 
     fn allocated_bytes(&self, path: &Path) -> io::Result<u64> {
@@ -157,6 +149,18 @@ fn create_new(path: &Path) -> io::Result<File> {
     File::options().read(true).write(true).create_new(true).open(path)
 }
 
+#[cfg(target_os = "linux")]
+fn sync_file_range(file: &File, range: std::ops::Range<u64>, flags: libc::c_uint) -> io::Result<()> {
+    use std::os::fd::AsRawFd;
+
+    let offset = range.start.try_into().map_err(io::Error::other)?;
+    let length = (range.end - range.start).try_into().map_err(io::Error::other)?;
+    // SAFETY: the call takes numbers by value, and the descriptor stays open until it returns.
+    #[expect(unsafe_code, reason = "neither the standard library nor rustix has this call")]
+    let result = unsafe { libc::sync_file_range(file.as_raw_fd(), offset, length, flags) };
+    if result == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
+}
+
 #[cfg_attr(not(target_os = "linux"), expect(unused_variables))]
 fn forget_cached(file: &File, offset: u64, length: u64) {
     // Advice that is not taken costs a scrub its sight of the disk, and nothing else.
@@ -210,6 +214,20 @@ impl DiskFile for OpenFile {
         match retry_on_intr(|| fallocate(self.file(), FallocateFlags::empty(), offset, length)) {
             Err(Errno::OPNOTSUPP | Errno::INVAL | Errno::PERM) => Err(io::ErrorKind::Unsupported.into()),
             allocated => Ok(allocated?),
+        }
+    }
+
+    #[cfg(target_os = "linux")]
+    fn write_behind(&self) -> io::Result<()> {
+        use libc::{ENOSYS, EOPNOTSUPP, EPERM, SYNC_FILE_RANGE_WAIT_BEFORE, SYNC_FILE_RANGE_WRITE};
+        match sync_file_range(
+            self.file(),
+            0..self.len()?,
+            SYNC_FILE_RANGE_WAIT_BEFORE | SYNC_FILE_RANGE_WRITE,
+        ) {
+            // A sandbox may lack the call.
+            Err(error) if matches!(error.raw_os_error(), Some(ENOSYS | EOPNOTSUPP | EPERM)) => self.sync(),
+            started => started,
         }
     }
 

@@ -17,8 +17,8 @@ use crate::runtime;
 /// Bytes of a snapshot or backup that are read and sent at a time.
 pub const SNAPSHOT_PIECE_BYTES: usize = 256 * 1024;
 
-/// Bytes that leave the page cache at a time, and their distance from the reader. Only synced pages can leave it.
-const EVICT_BYTES: u64 = STEP_MAX_BYTES as u64;
+/// Bytes that leave the page cache at a time, and their distance from the reader. Only pages that are on disk can leave it.
+const EVICT_BYTES: u64 = 2 * STEP_MAX_BYTES as u64;
 
 /// How much is written, and whether that is all.
 #[derive(Clone, Debug, Default)]

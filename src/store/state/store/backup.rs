@@ -52,7 +52,7 @@ impl Store {
         let (store, tables) = (self.clone(), self.tables());
         let temporary = self.snapshots.create_temporary()?;
         let file = temporary.reader();
-        let paced = PacedWriter::new(self.pace_of_copy(), temporary.writer(), move || file.sync());
+        let paced = PacedWriter::new(self.pace_of_copy(), temporary.writer(), move || file.write_behind());
         let same_tables = tables.clone();
         let measure = move || measure(&same_tables);
         let (published, pieces) = growing(temporary, WithinSpace::new(paced, space, measure));

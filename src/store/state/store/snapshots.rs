@@ -55,7 +55,7 @@ impl Store {
             let tables = self.saved_tables()?;
             let temporary = self.snapshots.create_temporary()?;
             let file = temporary.reader();
-            let paced = PacedWriter::new(self.pace_of_copy(), temporary.writer(), || file.sync());
+            let paced = PacedWriter::new(self.pace_of_copy(), temporary.writer(), || file.write_behind());
             let (mut published, growing) =
                 GrowingFile::begin(file.clone(), snapshot_within(paced, self.space()));
             let meta = head::snapshot_meta(&tables)?;
