@@ -37,7 +37,7 @@ pub use partial::Receiving;
 /// for that, a second or two.
 pub const SNAPSHOT_MEASURE_MAX_BYTES: u64 = 1024 * 1024 * 1024;
 
-/// Bytes that a receiver writes between two syncs. The log of another member may be on the same disk.
+/// Bytes that a receiver sends to the disk at a time. The log of another member may be on the same disk.
 const RECEIVE_STEP_BYTES: u64 = 2 * 1024 * 1024;
 
 /// A snapshot: a file, open as long as this lives even if the file's name goes away. A clone shares it. A
@@ -224,7 +224,7 @@ impl SnapshotInbox {
     pub async fn begin(&self) -> io::Result<IncomingSnapshot> {
         let dir = self.0.clone();
         let file = runtime::blocking(move || dir.create_temporary()).await??;
-        Ok(IncomingSnapshot { file, len: 0, synced: 0 })
+        Ok(IncomingSnapshot { file, len: 0, step_began_at: 0 })
     }
 
     /// Begins to receive a snapshot, or continues after the intact chunks that an earlier transfer of it has left. What is
@@ -248,7 +248,7 @@ impl SnapshotInbox {
             let file = dir.open_partial(partial::SnapshotId::of(&meta), turn)?;
             let len = format::intact_bytes(SnapshotBytes { file: Some(file.reader()), offset: 0 }).min(len);
             file.report_received(len);
-            Ok(Resumed::Partial(IncomingSnapshot { file, len, synced: len }))
+            Ok(Resumed::Partial(IncomingSnapshot { file, len, step_began_at: len }))
         })
         .await?
     }
@@ -269,7 +269,7 @@ pub struct IncomingSnapshot {
     file: TemporaryFile,
     len: u64,
     /// Its length at the end of the last step.
-    synced: u64,
+    step_began_at: u64,
 }
 
 impl IncomingSnapshot {
@@ -278,9 +278,9 @@ impl IncomingSnapshot {
         self.len
     }
 
-    /// Whether the last piece has ended a step, so that all pieces are synced.
+    /// Whether the last piece has ended a step.
     pub fn has_ended_step(&self) -> bool {
-        self.synced == self.len
+        self.step_began_at == self.len
     }
 
     pub(crate) fn reader(&self) -> SnapshotBytes {
@@ -299,13 +299,13 @@ impl IncomingSnapshot {
     pub async fn write(&mut self, piece: Bytes) -> io::Result<()> {
         let (file, offset) = (self.file.file.clone(), self.len);
         self.len += piece.len() as u64;
-        let ends_step = self.len - self.synced >= RECEIVE_STEP_BYTES;
+        let ends_step = self.len - self.step_began_at >= RECEIVE_STEP_BYTES;
         if ends_step {
-            self.synced = self.len;
+            self.step_began_at = self.len;
         }
         let write = move || {
             file.write_all_at(offset, &piece)?;
-            if ends_step { file.sync() } else { Ok(()) }
+            if ends_step { file.write_behind() } else { Ok(()) }
         };
         let written = runtime::blocking(write).await?;
         self.file.outlives_drop &= written.is_ok();
