@@ -223,6 +223,10 @@ struct Shared {
 }
 
 impl Shared {
+    fn connections_max_count(&self) -> usize {
+        aspen_access::open_files::connections_max_count().min(self.api.memory.connections_count)
+    }
+
     fn request_limits(&self) -> limits::RequestLimits {
         self.api.service.as_ref().map(|services| services.kv.limits()).unwrap_or_default()
     }

@@ -177,9 +177,7 @@ async fn answer<F: Future<Output = Response>>(
     // Where there is a token, the request has shown it by now.
     let has_shown_token = shared.api.access.needs_token();
     if is_counted && !has_shown_token && sender.connection.is_for_probe {
-        return Err(ApiError::ConnectionsFull {
-            max_count: aspen_access::open_files::connections_max_count(),
-        });
+        return Err(ApiError::ConnectionsFull { max_count: shared.connections_max_count() });
     }
     let class = route.map_or(Class::Other, Class::of);
     let _turn = if is_counted && kind == Kind::Usual {

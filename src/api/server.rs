@@ -69,7 +69,6 @@ use self::write_coalescing::Gathered;
 use super::{Api, HTTP_HEADER_MAX_BYTES};
 use aspen_access::connection_limit::{ACCEPT_RETRY_MS, Place};
 use aspen_access::log_throttle::LogThrottle;
-use aspen_access::open_files;
 use aspen_access::tunneled::{Halves, Tunneled};
 use idle::HeadTimer;
 
@@ -137,7 +136,7 @@ pub fn serve(
             withdrawn_certificates: Mutex::default(),
             shutdown,
         });
-        let max_count = open_files::connections_max_count();
+        let max_count = server.api.shared.connections_max_count();
         let mut places = ConnectionPlaces::new(max_count);
         let (mut closed, mut full) = (LogThrottle::default(), LogThrottle::default());
         let connections = TaskTracker::new();

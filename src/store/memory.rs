@@ -43,6 +43,9 @@ const STREAM_WINDOW_MIN_BYTES: usize = 32 * 1024;
 /// Memory below which a node checks one password at a time, and its allocator saves memory instead of time.
 const SCARCE_BYTES: u64 = 256 * 1024 * 1024;
 
+/// Scarce memory for each connection. One with a request takes about half of this, and the pools need the rest.
+const CONNECTION_BYTES: usize = 96 * 1024;
+
 const _: () = assert!(limits::APPEND_BATCH_MAX_BYTES < LOG_TAIL_MAX_BYTES);
 const _: () = assert!(limits::ENTRY_MAX_BYTES * 4 <= KEPT_CHUNKS_MAX_BYTES);
 
@@ -57,6 +60,8 @@ pub struct MemorySizes {
     pub log_tail_bytes: usize,
     /// Entries that wait for the disk. Further appends wait: a stalled disk must slow Raft down, not fill the memory.
     pub log_queue_bytes: usize,
+    /// Client connections. Only scarce memory limits them, because idle ones take little.
+    pub connections_count: usize,
     /// Client requests in flight.
     pub requests_count: usize,
     /// Requests that wait for their turn. Each holds its head, and what has arrived of its body.
@@ -97,11 +102,13 @@ impl MemorySizes {
     /// The sizes for a node that may use so much memory.
     pub const fn within(limit_bytes: u64) -> Self {
         let window_bytes = scaled(STREAM_WINDOW_MAX_BYTES, limit_bytes);
+        let spare_bytes = scaled((AMPLE_BYTES - IDLE_NODE_BYTES) as usize, limit_bytes);
         Self {
             cache_bytes: scaled(STATE_CACHE_BYTES, limit_bytes),
             unsaved_bytes: scaled(UNSAVED_MAX_BYTES, limit_bytes),
             log_tail_bytes: scaled(LOG_TAIL_MAX_BYTES, limit_bytes),
             log_queue_bytes: scaled(LOG_QUEUE_MAX_BYTES, limit_bytes),
+            connections_count: if is_scarce { spare_bytes / CONNECTION_BYTES } else { usize::MAX },
             requests_count: scaled(limits::CLIENT_REQUESTS_MAX_COUNT, limit_bytes),
             queued_count: scaled(QUEUED_MAX_COUNT, limit_bytes),
             bodies_bytes: scaled(limits::CLIENT_REQUESTS_MAX_BYTES / 2, limit_bytes),

@@ -5,6 +5,7 @@ use std::path::Path;
 use aspen_model::{PutRequest, PutResponse, limits};
 
 use crate::support::grpc::Grpc;
+use crate::support::http::connect;
 use crate::support::node::Node;
 use crate::support::wait_until;
 
@@ -60,4 +61,12 @@ async fn two_thousand_small_puts_at_once_are_served_with_the_smallest_pools() {
     let puts =
         clients.iter().cycle().take(2_000).map(|client| client.call::<PutResponse>("KV/Put", &request));
     futures::future::try_join_all(puts).await.unwrap();
+}
+
+#[test]
+fn smallest_node_limits_its_connections() {
+    let dir = tempfile::tempdir().unwrap();
+    let node = limited(dir.path(), Some(480));
+    let _open: Vec<_> = (0..500).map(|_| connect(node.http())).collect();
+    wait_until("the limit is logged", || node.log().contains("480 connections from one address"));
 }

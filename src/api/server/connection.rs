@@ -4,7 +4,7 @@
 //! connections must not use up the places of clients with the token, nor those of probes.
 //!
 //! # Invariants
-//! * There are as many connections as [`aspen_access::open_files::connections_max_count`] allows. One source leaves a
+//! * There are as many connections as the limits on open files and memory allow. One source leaves a
 //!   sixteenth of them to others. This machine, with all its addresses, is one source: its proxies speak for many.
 //! * Up to `HTTP_UNAUTHENTICATED_MAX_COUNT` of them are unauthenticated, half of all at most, and from one source
 //!   `HTTP_UNAUTHENTICATED_OF_SOURCE_MAX_COUNT`. Further ones of that source are closed.
