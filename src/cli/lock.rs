@@ -8,8 +8,12 @@ use std::time::Duration;
 
 use aspen_client::{Held, KvClient};
 use aspen_model::KeyValue;
+use bytes::Bytes;
+use futures::FutureExt;
 use rustix::process::Signal;
 use tokio::signal::unix::{SignalKind, signal};
+use tokio::sync::Notify;
+use tokio::time::timeout;
 
 use self::child::Job;
 use super::args::{ElectArgs, LockArgs};
@@ -42,10 +46,18 @@ pub(super) async fn lock(
         terminal.note(&format!("waiting for the lock, which is held by {}", describe(&holder)));
     }
     let (mut stop, mut interrupt) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
-    let mut held = tokio::select! {
-        held = Box::pin(acquire(client, &args)) => held?,
-        _ = interrupt.recv() => return Ok(stop_waiting(terminal, Signal::INT, args.ttl)),
-        _ = stop.recv() => return Ok(stop_waiting(terminal, Signal::TERM, args.ttl)),
+    let claim = Claim {
+        name: name.clone(),
+        value: bytes(args.holder.unwrap_or_default()),
+        ttl_s: args.ttl,
+        wait: args.wait,
+    };
+    let mut held = match claim.acquire(client, terminal, either(&mut stop, &mut interrupt)).await? {
+        Ok(held) => held,
+        Err(signalled) => {
+            terminal.note("the command was not run");
+            return Ok(signalled);
+        }
     };
     let (program, arguments) = args.command.split_first().expect("the command line asks for a command");
     let mut job = match Job::start(program, arguments, &held) {
@@ -79,11 +91,55 @@ pub(super) async fn lock(
     Ok(status.into())
 }
 
-async fn acquire(client: &KvClient, args: &LockArgs) -> Result<Held, CliError> {
-    let (name, value) = (bytes(args.name.clone()), bytes(args.holder.clone().unwrap_or_default()));
-    let Some(wait) = args.wait else { return Ok(client.hold(name, value, args.ttl).await?) };
-    let held = client.hold_within(name.clone(), value, args.ttl, wait).await?;
-    held.map_err(|holder| CliError::LockHeld { name: readable(&name), holder: describe(&holder) })
+/// What a client queues for.
+struct Claim {
+    name: Bytes,
+    value: Bytes,
+    ttl_s: u64,
+    wait: Option<Duration>,
+}
+
+impl Claim {
+    /// Waits for the name. After a signal it leaves the queue, where its key would otherwise hold the name until it expires.
+    async fn acquire(
+        self,
+        client: &KvClient,
+        terminal: &mut Terminal<'_>,
+        signalled: impl Future<Output = Signal>,
+    ) -> Result<Result<Held, Exit>, CliError> {
+        let Self { name, value, ttl_s, wait } = self;
+        let leave = Notify::new();
+        let give_up = timeout(wait.unwrap_or(Duration::MAX), leave.notified()).map(drop);
+        let mut queued = Box::pin(client.hold_unless(name.clone(), value, ttl_s, give_up));
+        let signal = tokio::select! {
+            held = &mut queued => {
+                return held?.map(Ok).map_err(|holder| CliError::LockHeld { name: readable(&name), holder: describe(&holder) });
+            }
+            signal = signalled => signal,
+        };
+        leave.notify_one();
+        let left = async {
+            match queued.await? {
+                Ok(held) => held.release().await,
+                Err(_holder) => Ok(()),
+            }
+        };
+        if !matches!(timeout(RELEASE_TIMEOUT, Box::pin(left)).await, Ok(Ok(()))) {
+            terminal
+                .note(&format!("could not leave the queue, so this place in it expires within {ttl_s} s"));
+        }
+        Ok(Err(ExitStatus::from_raw(signal.as_raw()).into()))
+    }
+}
+
+async fn either(
+    stop: &mut tokio::signal::unix::Signal,
+    interrupt: &mut tokio::signal::unix::Signal,
+) -> Signal {
+    tokio::select! {
+        _ = stop.recv() => Signal::TERM,
+        _ = interrupt.recv() => Signal::INT,
+    }
 }
 
 fn describe(holder: &KeyValue) -> String {
@@ -95,12 +151,6 @@ fn describe(holder: &KeyValue) -> String {
     } else {
         format!("{} (key {key}) since revision {}", cell(&holder.value), holder.create_revision)
     }
-}
-
-fn stop_waiting(terminal: &mut Terminal<'_>, signal: Signal, ttl_s: u64) -> Exit {
-    terminal
-        .note(&format!("the command was not run; its place in the lock's queue expires within {ttl_s} s"));
-    ExitStatus::from_raw(signal.as_raw()).into()
 }
 
 /// Returns when a release is to be given up because of Ctrl-C.
@@ -117,18 +167,21 @@ pub(super) async fn elect(
     args: ElectArgs,
 ) -> Result<Exit, CliError> {
     let name = bytes(args.name);
-    let mut held: Held = client.hold(name.clone(), bytes(args.value), args.ttl).await?;
+    let (mut stop, mut interrupt) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
+    let claim = Claim { name: name.clone(), value: bytes(args.value), ttl_s: args.ttl, wait: None };
+    let mut held = match claim.acquire(client, terminal, either(&mut stop, &mut interrupt)).await? {
+        Ok(held) => held,
+        Err(signalled) => return Ok(signalled),
+    };
     if json {
         terminal.json(&serde_json::json!({ "key": readable(&held.key), "revision": held.created }))?;
     } else {
         terminal.line(&readable(&held.key))?;
     }
     terminal.flush()?;
-    let (mut stop, mut interrupt) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
     tokio::select! {
         source = held.lost() => return Err(CliError::Lost { name: readable(&name), source: source.into() }),
-        _ = interrupt.recv() => {}
-        _ = stop.recv() => {}
+        _ = either(&mut stop, &mut interrupt) => {}
     }
     tokio::select! {
         released = held.release() => released?,

@@ -104,23 +104,23 @@ impl KvClient {
         Ok(held)
     }
 
-    /// Like [`KvClient::hold`], but if another client holds the name after `wait`, it leaves the queue and returns that
-    /// client's key. A free name is taken even if `wait` is zero.
+    /// Like [`KvClient::hold`], but if another client holds the name when `give_up` completes, it leaves the queue and
+    /// returns that client's key. A free name is taken even if `give_up` is ready at once.
     ///
     /// # Errors
     /// Those of [`KvClient::hold`].
-    pub async fn hold_within(
+    pub async fn hold_unless(
         &self,
         name: impl Into<Bytes>,
         value: impl Into<Bytes>,
         ttl_s: u64,
-        wait: Duration,
+        give_up: impl Future<Output = ()>,
     ) -> Result<Result<Held, KeyValue>, ClientError> {
-        let (name, timer) = (name.into(), tokio::time::sleep(wait));
+        let name = name.into();
         let mut held = self.enqueue(&name, value.into(), ttl_s).await?;
         let own = held.key.clone();
         let other_holder = async {
-            timer.await;
+            give_up.await;
             self.holder(&name).await.map(|holder| holder.filter(|holder| holder.key != own)).transpose()
         };
         let holder = tokio::select! {

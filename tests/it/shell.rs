@@ -220,6 +220,7 @@ fn ctrl_c_ends_the_wait_for_a_lock_and_a_held_lock_lasts_as_long_as_its_child() 
     wait_until("the second shell waits for the lock", || queue().lines().count() == 2);
     waiter.press(CTRL_C).shows("the command was not run");
     waiter.shows(NEW_PROMPT);
+    assert_eq!(queue(), held, "the waiter has left the queue");
 
     assert!(!holder.press(CTRL_C).shows("cleaning").contains(NEW_PROMPT));
     assert!(queue().contains(&held));
