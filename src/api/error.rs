@@ -190,7 +190,7 @@ impl ApiError {
             ),
             Self::NotOperator { .. } => (
                 "not_operator",
-                "run the command with sudo, or set http_token_file on the node and send the token",
+                "run the command with sudo, log in as a user with the role root, or set http_token_file on the node and send the token",
             ),
             Self::OperatorUnknown { .. } => (
                 "not_operator",

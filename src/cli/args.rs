@@ -177,7 +177,7 @@ pub enum Command {
     /// Measure the load of the whole cluster by client and by prefix: requests, bytes, errors and watches
     #[command(after_help = "Examples:\n  aspen top\n  aspen top /registry/ --for 10s")]
     Top(TopArgs),
-    /// Show what takes space: keys, bytes and history for each next path segment, and the largest keys
+    /// Show what takes space: keys, bytes and history for each next path segment, and the largest keys with their history
     #[command(after_help = "Examples:\n  aspen du\n  aspen du /registry/ --limit 50")]
     Du(DuArgs),
     /// Wait until the local node serves and, unless it is a permanent learner, votes; exits with 3 at the timeout

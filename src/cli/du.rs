@@ -1,6 +1,6 @@
 //! `aspen du`: the sizes of prefixes, and the largest keys.
 
-use aspen_client::KvClient;
+use aspen_client::{ClientError, KvClient};
 use aspen_model::json::{DuForm, DuReplyForm, SizeForm};
 use bytesize::ByteSize;
 
@@ -16,7 +16,7 @@ pub(super) async fn run(
 ) -> Result<Exit, CliError> {
     let mut form = DuForm::default();
     form.prefix.bytes = args.prefix.unwrap_or_default().into_encoded_bytes();
-    let mut reply = client.du(&form).await.map_err(crate::past::explain)?;
+    let mut reply = client.du(&form).await.map_err(explain)?;
     reply.prefixes.truncate(args.limit);
     reply.largest_keys.truncate(args.limit);
     if json {
@@ -25,6 +25,16 @@ pub(super) async fn run(
         print(terminal, &reply)?;
     }
     Ok(Exit::Done)
+}
+
+/// Improves the advice of a failed `du` or `top`.
+pub(crate) fn explain(mut failure: ClientError) -> ClientError {
+    if let ClientError::Refused { error, .. } = &mut failure
+        && error.code == "permission_denied"
+    {
+        error.action = format!("pass a prefix whose keys you may all read, or {}", error.action);
+    }
+    crate::past::explain(failure)
 }
 
 fn print(terminal: &mut Terminal<'_>, reply: &DuReplyForm) -> Result<(), CliError> {

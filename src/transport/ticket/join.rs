@@ -53,7 +53,7 @@ pub struct JoinTicket {
 
 /// A string that is no join ticket. It says nothing of the string, which may be a secret.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("it is not a join ticket ({reason}): a ticket starts with '{kind}', and `aspen ticket new` on a member prints one", kind = JoinTicket::KIND)]
+#[error("it is not a join ticket ({reason}): a ticket starts with '{kind}', and `aspen ticket new` on a member prints one. Copy all of it", kind = JoinTicket::KIND)]
 pub struct ParseJoinTicketError {
     reason: String,
 }

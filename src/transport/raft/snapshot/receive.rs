@@ -124,7 +124,9 @@ fn arriving(pieces: &mut mpsc::Receiver<Bytes>) -> impl Stream<Item = Result<Byt
     futures::stream::unfold(pieces, move |pieces| async move {
         let piece = tokio::time::timeout(stall, pieces.recv()).await;
         let piece = match piece {
-            Ok(piece) => piece.map_err(|error| error.to_string()).transpose()?,
+            Ok(piece) => piece
+                .map_err(|error| format!("the transfer broke off ({error}), and the leader will try again"))
+                .transpose()?,
             Err(_) => Err("the leader stopped sending".to_owned()),
         };
         Some((piece, pieces))
