@@ -87,9 +87,13 @@ fn section(command: &Command) -> String {
         !argument.is_hide_set()
             && !["help", "version"].contains(&argument.get_id().as_str())
             && (is_program || !argument.is_global_set())
-            && !(is_node && is_setting(argument))
     };
-    let rows: String = command.get_arguments().filter(is_listed).map(row).collect();
+    let rows: String = command
+        .get_arguments()
+        .filter(is_listed)
+        .filter(|argument| !(is_node && is_setting(argument)))
+        .map(row)
+        .collect();
     if !rows.is_empty() {
         text += &format!("| argument | description |\n|---|---|\n{rows}\n");
     }
