@@ -329,6 +329,10 @@ impl Http {
         loop {
             progress.hope = Hope::None;
             for address in self.targets.in_order() {
+                // An attempt without time would replace the true cause in the error.
+                if call.deadline.has_passed() {
+                    break;
+                }
                 progress.saw(&address);
                 let attempt = match self.begin(call, &address).await {
                     Ok(Begun { response, stray: None }) if response.status().is_success() => {
