@@ -108,7 +108,11 @@ impl MemorySizes {
             unsaved_bytes: scaled(UNSAVED_MAX_BYTES, limit_bytes),
             log_tail_bytes: scaled(LOG_TAIL_MAX_BYTES, limit_bytes),
             log_queue_bytes: scaled(LOG_QUEUE_MAX_BYTES, limit_bytes),
-            connections_count: if is_scarce { spare_bytes / CONNECTION_BYTES } else { usize::MAX },
+            connections_count: if limit_bytes < SCARCE_BYTES {
+                spare_bytes / CONNECTION_BYTES
+            } else {
+                usize::MAX
+            },
             requests_count: scaled(limits::CLIENT_REQUESTS_MAX_COUNT, limit_bytes),
             queued_count: scaled(QUEUED_MAX_COUNT, limit_bytes),
             bodies_bytes: scaled(limits::CLIENT_REQUESTS_MAX_BYTES / 2, limit_bytes),
