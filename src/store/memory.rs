@@ -43,8 +43,8 @@ const STREAM_WINDOW_MIN_BYTES: usize = 32 * 1024;
 /// Memory below which a node checks one password at a time, and its allocator saves memory instead of time.
 const SCARCE_BYTES: u64 = 256 * 1024 * 1024;
 
-/// Scarce memory for each connection. One with a request takes about half of this, and the pools need the rest.
-const CONNECTION_BYTES: usize = 96 * 1024;
+/// One for each 96 KiB. A connection with a request takes about half of that, and the pools need the rest.
+const CONNECTIONS_COUNT: usize = 10_420;
 
 const _: () = assert!(limits::APPEND_BATCH_MAX_BYTES < LOG_TAIL_MAX_BYTES);
 const _: () = assert!(limits::ENTRY_MAX_BYTES * 4 <= KEPT_CHUNKS_MAX_BYTES);
@@ -102,14 +102,13 @@ impl MemorySizes {
     /// The sizes for a node that may use so much memory.
     pub const fn within(limit_bytes: u64) -> Self {
         let window_bytes = scaled(STREAM_WINDOW_MAX_BYTES, limit_bytes);
-        let spare_bytes = scaled((AMPLE_BYTES - IDLE_NODE_BYTES) as usize, limit_bytes);
         Self {
             cache_bytes: scaled(STATE_CACHE_BYTES, limit_bytes),
             unsaved_bytes: scaled(UNSAVED_MAX_BYTES, limit_bytes),
             log_tail_bytes: scaled(LOG_TAIL_MAX_BYTES, limit_bytes),
             log_queue_bytes: scaled(LOG_QUEUE_MAX_BYTES, limit_bytes),
             connections_count: if limit_bytes < SCARCE_BYTES {
-                spare_bytes / CONNECTION_BYTES
+                scaled(CONNECTIONS_COUNT, limit_bytes)
             } else {
                 usize::MAX
             },
