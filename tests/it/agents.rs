@@ -97,6 +97,8 @@ async fn every_node_shows_all_nodes_within_a_second_whatever_has_become_of_one()
         assert!(dead["reason"].as_str().is_some_and(|reason| !reason.is_empty()), "{dead}");
         assert!(is_reachable(asked, 1) && is_reachable(asked, 2));
         assert_eq!(view(asked, 3)["unreachable_since_ms"], json!(since_ms), "it stays the same");
+        // Until the connection has timed out, a call is sent, and its outcome is unknown.
+        wait_until("the session has ended", || operate(asked, 3, "snapshot", &json!({})).status != 504);
         assert_refused(&operate(asked, 3, "snapshot", &json!({})), 502, "node_unreachable");
     }
 

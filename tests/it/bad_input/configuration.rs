@@ -71,7 +71,7 @@ fn files_with_a_mistake_are_refused_with_the_file_and_the_key() {
         ("peers = \"one\"", &["peers = \"one\"", "tickets of other nodes"]),
         ("peers = [\"one\"]", &["'one", "is not a node ticket"]),
         (
-            "[raft]\nheartbeat_interval_ms = \"1s\"",
+            "[raft]\nheartbeat_interval_ms = \"soon\"",
             &["raft.heartbeat_interval_ms", "10 or more milliseconds"],
         ),
         ("raft = 3", &["'raft'", "[raft]"]),

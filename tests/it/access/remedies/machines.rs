@@ -126,8 +126,9 @@ fn only_administrators_see_the_check_of_the_cluster_secret() {
 async fn nothing_on_a_removed_machine_lets_it_in_and_it_returns_once_it_is_reinstalled() {
     let mut machines = Machines::start(APP);
     await_login(&machines.nodes, "app", "old");
-    wait_until("its name is known", || administer(&machines.nodes[0], "member list").contains("m3"));
     let [others @ .., stolen] = &mut machines.nodes[..] else { unreachable!() };
+    // It may stop before the leader has recorded its name.
+    let stolen_id = stolen.peer().node_id;
     assert!(stolen.terminate().success());
     let [of_app, of_root] = tokens_from_disk(&stolen.dir, ["app", "root"]);
     await_admitted(others, &of_app);
@@ -136,7 +137,7 @@ async fn nothing_on_a_removed_machine_lets_it_in_and_it_returns_once_it_is_reins
     println!("phase: the secrets are replaced, the member is removed, and the passwords are changed");
     replace(others, "secret", NEW_SECRET);
     replace(others, "token", NEW_TOKEN);
-    administer(&others[0], "member remove m3");
+    administer(&others[0], &format!("member remove {stolen_id}"));
     revoke_all_tickets(&others[0]);
     replace(others, "password", "new");
     await_login(others, "app", "new");
