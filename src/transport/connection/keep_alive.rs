@@ -41,7 +41,7 @@ pub(crate) async fn run(dialer: Dialer) {
     loop {
         aspen_raft::ticks::pause(interval).await;
         let before = std::mem::take(&mut peers);
-        for key in links.peers().into_iter().filter(|key| !may_be_relayed(&dialer, key)) {
+        for key in links.peers().into_iter().filter(|key| is_watched(&dialer, key)) {
             let connections = links.connections_of(key);
             let samples: Vec<_> = connections.iter().map(Sample::of).collect();
             let all = check(before.get(&key).map_or(&[], Vec::as_slice), &samples);
@@ -63,11 +63,12 @@ pub(crate) async fn run(dialer: Dialer) {
     }
 }
 
-/// iroh keeps a dead path selected while any connection has it, so such connections need QUIC's timeouts for each path.
-fn may_be_relayed(dialer: &Dialer, key: &PublicKey) -> bool {
-    let peer = || dialer.book().lookup(dialer.book().admitted(key)?);
-    !matches!(dialer.endpoint.reach.relay, Relay::Disabled)
-        && peer().is_none_or(|peer| peer.info.relay_url.is_some())
+/// Whether a key is that of a node that cannot use a relay. iroh keeps a dead path selected while any connection has it, so
+/// with a relay each path needs QUIC's timeouts. A client keeps them too, which gives it time to change its network.
+fn is_watched(dialer: &Dialer, key: &PublicKey) -> bool {
+    let Some(node_id) = dialer.book().admitted(key) else { return false };
+    matches!(dialer.endpoint.reach.relay, Relay::Disabled)
+        || dialer.book().lookup(node_id).is_some_and(|peer| peer.info.relay_url.is_none())
 }
 
 /// The longest estimate, because only a busy connection has measured the link's queue.
