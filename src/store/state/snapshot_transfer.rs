@@ -13,7 +13,7 @@ use crate::runtime;
 use crate::snapshot::{IncomingSnapshot, Receiving, SnapshotData, SnapshotError};
 
 impl StateReader {
-    /// Checks a complete snapshot of this state, every byte of it. One that is damaged is made anew
+    /// Checks a complete snapshot of this state, every byte of it. One that is corrupt is rebuilt
     /// before this returns.
     ///
     /// # Errors
