@@ -2,7 +2,8 @@
 
 use aspen_model::{BackupCatalog, BackupLease, Revision};
 
-use super::{Seeds, a_cluster, mend};
+use super::checksums::mend;
+use super::{Seeds, a_cluster};
 use crate::backup::changes::MAGIC;
 use crate::backup::{BackupRow, ChainId, ChangeError, ChangeReader, ChangeRow, ChangeWriter, Position};
 

@@ -2,7 +2,8 @@
 
 use aspen_model::{BackupOrigin, NodeId, Revision};
 
-use super::{Seeds, take_backup};
+use super::Seeds;
+use super::backups::take_backup;
 use crate::backup::compressed::{EXPANDED_MAX_BYTES, expand};
 use crate::backup::{BackupHeader, VERSION, rows_of};
 use crate::format::blocks::{BLOCK_HEAD_BYTES, ChunkWriter};
