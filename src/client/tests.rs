@@ -214,6 +214,17 @@ async fn deadline_is_respected_and_silence_of_a_write_is_an_unknown_outcome() {
 }
 
 #[tokio::test]
+async fn stream_tries_no_member_after_its_deadline() {
+    let (silent, next) = (FakeNode::start([Act::Hang]).await, FakeNode::start([Act::Hang]).await);
+    // The paused clock reaches the deadline only while the first attempt waits.
+    tokio::time::pause();
+    let client = client_within(&[silent.address, next.address], Duration::from_millis(100));
+    let error = client.watch(&KeyRange::all(), None).unwrap().next().await.unwrap_err();
+    let ClientError::Unreachable { tried, .. } = &error else { panic!("{error}") };
+    assert_eq!(*tried, [Address::from(silent.address)], "{error}");
+}
+
+#[tokio::test]
 async fn write_that_no_node_saw_is_known_not_to_have_happened() {
     let address = dead().await;
     let client = client_within(&[address], Duration::from_millis(200));
