@@ -229,6 +229,33 @@ fn ctrl_c_ends_the_wait_for_a_lock_and_a_held_lock_lasts_as_long_as_its_child() 
 }
 
 #[test]
+fn ctrl_c_makes_a_candidate_leave_the_queue_and_a_leader_resign() {
+    let machine = Machine::start();
+    let queue = || machine.says(&["range", "--prefix", "job/", "--keys-only"]);
+    let campaign = |name| Screen::of(machine.aspen(&["elect", "job", name, "--ttl", "600"]));
+    let mut leader = campaign("ann");
+    leader.shows("job/");
+    let held = queue();
+
+    let mut candidate = campaign("bob");
+    wait_until("bob is a candidate", || queue().lines().count() == 2);
+    candidate.press(CTRL_C);
+    wait_until("bob exits with 130", || {
+        matches!(candidate.0.process().status(), Some(WaitStatus::Exited(_, 130)))
+    });
+    assert_eq!(queue(), held, "bob has left the queue");
+
+    let mut successor = machine.shell();
+    successor.press("elect job eve --ttl 600\r");
+    wait_until("eve is a candidate", || queue().lines().count() == 2);
+    leader.leave_with(CTRL_C);
+    successor.shows("job/");
+    successor.press(CTRL_C).shows(NEW_PROMPT);
+    assert_eq!(queue(), "", "both leaders have resigned");
+    assert_eq!(machine.says(&["lease", "list"]), "");
+}
+
+#[test]
 fn colours_are_for_terminals_alone() {
     let machine = Machine::start();
     let on_terminal = |command| Screen::of(command).0.exp_eof().unwrap();
