@@ -56,6 +56,7 @@ fn other_users_of_the_machine_read_and_write_keys_and_administer_nothing() {
         assert_eq!(status, 403, "{path}: {answer}");
         let error: Value = serde_json::from_str(&answer).unwrap();
         assert_eq!(error["error"]["code"], "not_operator", "{path}: {answer}");
+        assert!(answer.contains("log in as a user with the role root"), "{path}: {answer}");
         assert!(answer.contains(&OTHER_USER.to_string()) && answer.contains("sudo"), "{path}: {answer}");
     }
     assert_eq!(node.get("/tickets").ok()["tickets"], json!([]));

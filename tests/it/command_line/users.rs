@@ -36,6 +36,10 @@ fn users_and_roles_are_managed_and_enforced() {
     user.runs("ASPEN_PASSWORD=wrong aspen --user ann get app/a", REFUSED, "invalid user name or password");
     user.runs("aspen --user ann get app/a", USAGE, "--password-file");
     user.runs("aspen --user ann completion bash > script; . ./script; complete -p aspen", 0, "_aspen");
+    for command in ["du", "top --for 1s"] {
+        user.runs(&format!("{ANN} {command}"), REFUSED, "pass a prefix whose keys you may all read, or ");
+        user.runs(&format!("{ANN} {command} app/"), 0, "");
+    }
     user.runs(&format!("{ANN} user list"), REFUSED, "permission denied");
     user.runs(&format!("aspen role revoke-permission app app/ --prefix; {ANN} get app/a"), REFUSED, "denied");
 

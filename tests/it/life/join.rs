@@ -144,7 +144,10 @@ fn a_ticket_that_is_used_expired_or_of_another_cluster_is_refused_with_the_reaso
     assert_turned_away(&mut joining(6, dir.path(), &guessed.to_string()), &["unknown ticket"]);
     assert_eq!(cluster(&one)["last_log_index"], before, "a stranger's guess costs no entry");
 
-    assert_turned_away(&mut joining(7, dir.path(), "nonsense"), &["not a join ticket", "aspenjoin"]);
+    assert_turned_away(
+        &mut joining(7, dir.path(), "nonsense"),
+        &["not a join ticket", "aspenjoin", "Copy all of it"],
+    );
     assert_eq!(ids(&one, |_| true), [1, 2]);
 }
 
