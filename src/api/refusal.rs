@@ -23,9 +23,9 @@ const REASON_MAX_BYTES: usize = 1_024;
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Refusal {
     #[error(transparent)]
-    Kv(KvError),
+    Kv(#[from] KvError),
     #[error(transparent)]
-    Cluster(ClusterError),
+    Cluster(#[from] ClusterError),
     /// What only clients of etcd are told.
     #[error("{}", .0.message())]
     Status(Status),
@@ -43,12 +43,6 @@ impl Refusal {
     }
 }
 
-impl From<KvError> for Refusal {
-    fn from(error: KvError) -> Self {
-        Self::Kv(error)
-    }
-}
-
 impl From<AuthError> for Refusal {
     fn from(error: AuthError) -> Self {
         Self::Kv(error.into())
@@ -58,12 +52,6 @@ impl From<AuthError> for Refusal {
 impl From<StateError> for Refusal {
     fn from(error: StateError) -> Self {
         Self::Kv(KvError::Storage { reason: error.to_string() })
-    }
-}
-
-impl From<ClusterError> for Refusal {
-    fn from(error: ClusterError) -> Self {
-        Self::Cluster(error)
     }
 }
 

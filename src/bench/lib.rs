@@ -15,8 +15,6 @@ pub mod load;
 pub mod plan;
 pub mod report;
 
-use std::fmt;
-
 pub use plan::{Kind, Mix, Operation, Plan};
 
 /// A store under load.
@@ -35,13 +33,6 @@ pub trait Session: Send + 'static {
 }
 
 /// Why an operation failed.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
 pub struct OperationError(pub String);
-
-impl fmt::Display for OperationError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0)
-    }
-}
-
-impl std::error::Error for OperationError {}
