@@ -20,6 +20,9 @@ pub const ENDPOINT_FILE_NAME: &str = "endpoint";
 
 const LOCK_FILE_NAME: &str = "lock";
 
+/// The extension of a file that is still being written.
+const UNFINISHED_EXTENSION: &str = "new";
+
 /// The directory of an embedded Hiqlite node. The name must stay stable.
 pub const HIQLITE_DIR: &str = "hiqlite";
 
@@ -255,19 +258,21 @@ pub(super) fn write_endpoint_file(dir: &Path, ticket: &str) -> Result<(), DataDi
     if fs::read_to_string(&path).is_ok_and(|written| written.trim_end() == ticket) {
         return Ok(());
     }
-    let unfinished = path.with_extension("new");
-    let write = || {
-        let mut file = File::create(&unfinished)?;
-        writeln!(file, "{ticket}")?;
-        file.sync_all()?;
-        fs::rename(&unfinished, &path)?;
-        File::open(dir)?.sync_all()
-    };
-    let written = write();
+    let written = replace_file(&path, format!("{ticket}\n").as_bytes());
     if written.is_err() {
-        fs::remove_file(&unfinished).ok();
+        fs::remove_file(path.with_extension(UNFINISHED_EXTENSION)).ok();
     }
     written.map_err(|source| DataDirError::of(&path, source))
+}
+
+/// Replaces a file atomically and durably. Unlike [`disk::replace_file`], it leaves the mode to the umask.
+pub(super) fn replace_file(path: &Path, bytes: &[u8]) -> io::Result<()> {
+    let unfinished = path.with_extension(UNFINISHED_EXTENSION);
+    let mut file = File::create(&unfinished)?;
+    file.write_all(bytes)?;
+    file.sync_all()?;
+    fs::rename(&unfinished, path)?;
+    RealDisk.sync_dir(disk::parent(path))
 }
 
 /// Makes the directory, and those above it, where they are missing. As long as it holds no node's data, their names

@@ -5,14 +5,14 @@
 //! ```
 
 use std::collections::BTreeSet;
-use std::fs::{self, File};
-use std::io::{self, Write};
+use std::fs;
+use std::io;
 use std::path::Path;
 
 use aspen_model::NodeId;
 use serde::{Deserialize, Serialize};
 
-use crate::data_dir::DataDirError;
+use crate::data_dir::{DataDirError, replace_file};
 
 /// The file's name. It must stay stable.
 pub(super) const RECORD_FILE: &str = "in-memory";
@@ -50,15 +50,8 @@ impl Record {
     /// Replaces the record atomically and durably.
     pub(super) fn write(&self, dir: &Path) -> Result<(), DataDirError> {
         let path = dir.join(RECORD_FILE);
-        let unfinished = path.with_extension("new");
-        let write = || {
-            let mut file = File::create(&unfinished)?;
-            file.write_all(&serde_json::to_vec(self)?)?;
-            file.sync_all()?;
-            fs::rename(&unfinished, &path)?;
-            File::open(dir)?.sync_all()
-        };
-        write().map_err(|source| DataDirError::of(&path, source))
+        let json = serde_json::to_vec(self).expect("a record is JSON");
+        replace_file(&path, &json).map_err(|source| DataDirError::of(&path, source))
     }
 }
 
