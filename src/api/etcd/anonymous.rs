@@ -10,7 +10,7 @@ use std::time::Duration;
 use aspen_model::limits::HTTP_HEADER_TIMEOUT_MS;
 use axum::body::Body;
 use axum::extract::Request;
-use axum::http::{HeaderMap, header};
+use axum::http::HeaderMap;
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use futures::{StreamExt, stream};
@@ -19,7 +19,7 @@ use tokio::sync::OwnedSemaphorePermit;
 
 use super::framing::unframe;
 use super::method::{Answered, Handler, Method};
-use super::outgoing::{Outgoing, grpc_body};
+use super::outgoing::{Outgoing, grpc_response};
 use super::{Credentials, Etcd, admission, gateway};
 use crate::error::ApiError;
 use crate::middleware::Kind;
@@ -59,7 +59,7 @@ pub(super) async fn grpc(
         Ok(stream::iter([Ok(Outgoing::Whole(Bytes::copy_from_slice(answer.message())))]).boxed())
     };
     match answered.await {
-        Ok(responses) => ([(header::CONTENT_TYPE, "application/grpc")], grpc_body(responses)).into_response(),
+        Ok(responses) => grpc_response(responses),
         Err(refusal) => refused(refusal),
     }
 }

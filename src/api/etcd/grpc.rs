@@ -10,7 +10,7 @@ use aspen_model::ReplyShare;
 use axum::body::Body;
 use axum::extract::Request;
 use axum::http::{HeaderMap, HeaderValue, header};
-use axum::response::{IntoResponse, Response};
+use axum::response::Response;
 use bytes::Bytes;
 use futures::{StreamExt, stream};
 use http_body_util::StreamBody;
@@ -20,7 +20,7 @@ use tonic::Status;
 use super::framing::{framed_bytes, framed_max_bytes, unframe};
 use super::long_reply::{self, Chunks};
 use super::method::{Answered, Method, Streaming, begin};
-use super::outgoing::grpc_body;
+use super::outgoing::{grpc_response, trailers};
 use super::{Credentials, Etcd, admission, messages_in};
 use crate::middleware::body::RawBody;
 use crate::middleware::reply_budget;
@@ -80,16 +80,11 @@ fn succeeded() -> HeaderMap {
 fn with_trailers(chunks: Chunks) -> Body {
     let frames = stream::unfold(Some(chunks), |chunks| async move {
         let mut chunks = chunks?;
-        let trailers = match chunks.next().await {
-            Some(Ok(chunk)) => return Some((Frame::data(chunk), Some(chunks))),
-            Some(Err(error)) => {
-                let mut trailers = HeaderMap::new();
-                refusal::of(&error).add_header(&mut trailers).expect("a status is percent-encoded");
-                trailers
-            }
-            None => succeeded(),
-        };
-        Some((Frame::trailers(trailers), None))
+        Some(match chunks.next().await {
+            Some(Ok(chunk)) => (Frame::data(chunk), Some(chunks)),
+            Some(Err(error)) => (trailers(refusal::of(&error)), None),
+            None => (Frame::trailers(succeeded()), None),
+        })
     });
     Body::new(StreamBody::new(frames.map(Ok::<_, Infallible>)))
 }
@@ -104,7 +99,7 @@ pub(super) async fn streaming(
     let requests = messages_in::messages(etcd.clone(), sender.flow(), request.into_body());
     let requests = requests.map(move |message| admission::of_stream(&method, message?)).boxed();
     match begin(etcd, sender, requests, call).await {
-        Ok(responses) => ([(header::CONTENT_TYPE, "application/grpc")], grpc_body(responses)).into_response(),
+        Ok(responses) => grpc_response(responses),
         Err(refusal) => refused(refusal),
     }
 }

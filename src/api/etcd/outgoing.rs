@@ -6,7 +6,8 @@ use std::convert::Infallible;
 use std::task::{Context, Poll, ready};
 
 use axum::body::Body;
-use axum::http::HeaderMap;
+use axum::http::{HeaderMap, header};
+use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use futures::{StreamExt, stream};
 use http_body_util::StreamBody;
@@ -26,11 +27,12 @@ pub(super) enum Outgoing {
     Long(Box<LongResponse>),
 }
 
-/// The body of a streaming gRPC response, with its status in the trailers.
-pub(super) fn grpc_body(responses: Messages<Outgoing>) -> Body {
+/// A streaming gRPC response, with its status in the trailers.
+pub(super) fn grpc_response(responses: Messages<Outgoing>) -> Response {
     let mut frames = Frames::Open { responses, long: None };
     let frames = stream::poll_fn(move |context| frames.poll_next(context));
-    Body::new(StreamBody::new(frames.map(Ok::<_, Infallible>)))
+    let body = Body::new(StreamBody::new(frames.map(Ok::<_, Infallible>)));
+    ([(header::CONTENT_TYPE, "application/grpc")], body).into_response()
 }
 
 enum Frames {
@@ -77,7 +79,7 @@ impl Frames {
     }
 }
 
-fn trailers(status: Status) -> Frame<Bytes> {
+pub(super) fn trailers(status: Status) -> Frame<Bytes> {
     let mut trailers = HeaderMap::new();
     status.add_header(&mut trailers).expect("the text of a status is percent-encoded");
     Frame::trailers(trailers)
