@@ -5,12 +5,13 @@
 //! is the key that the data directory belongs to is for `aspen_store::metadata` to say. The secret must
 //! never be logged, printed, or replaced once it stands.
 
-use std::fs::{self, File, OpenOptions};
+use std::fs::{self, OpenOptions};
 use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
 use aspen_model::PublicKey;
+use aspen_store::disk::{self, Disk, RealDisk};
 use data_encoding::HEXLOWER;
 use iroh::SecretKey;
 
@@ -175,11 +176,11 @@ fn write_new(path: &Path, secret_key: &SecretKey) -> Result<(), IdentityError> {
     let mut unfinished = path.as_os_str().to_owned();
     unfinished.push(".new");
     let unfinished = PathBuf::from(unfinished);
-    remove_if_there(&unfinished).map_err(failed)?;
+    disk::remove_if_there(&RealDisk, &unfinished).map_err(failed)?;
     let written = write_private(&unfinished, secret_key).and_then(|()| rename_new(&unfinished, path));
-    remove_if_there(&unfinished).map_err(failed)?;
+    disk::remove_if_there(&RealDisk, &unfinished).map_err(failed)?;
     written.map_err(failed)?;
-    sync_parent(path).map_err(failed)
+    RealDisk.sync_dir(disk::parent(path)).map_err(failed)
 }
 
 /// Gives a file a new name unless that is taken. A hard link does so in one step, but many shares have none.
@@ -198,18 +199,6 @@ fn write_private(path: &Path, secret_key: &SecretKey) -> io::Result<()> {
     let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path)?;
     writeln!(file, "{}", HEXLOWER.encode(&secret_key.to_bytes()))?;
     file.sync_all()
-}
-
-fn remove_if_there(path: &Path) -> io::Result<()> {
-    match fs::remove_file(path) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
-        _ => Ok(()),
-    }
-}
-
-fn sync_parent(path: &Path) -> io::Result<()> {
-    let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty());
-    File::open(parent.unwrap_or(Path::new(".")))?.sync_all()
 }
 
 #[cfg(test)]
