@@ -1,4 +1,4 @@
-//! The membership as nodes tell it to each other.
+//! The membership as nodes tell it to each other, and its quorums.
 
 use std::collections::BTreeMap;
 
@@ -30,4 +30,10 @@ impl Members {
     pub(crate) fn has_key(&self, key: &PublicKey) -> bool {
         self.keys().any(|member| member == *key)
     }
+}
+
+/// Whether the voters for which `counts` holds are a majority, of both sets while the membership is joint.
+pub fn is_quorum(membership: &StoredMembership, counts: impl Fn(NodeId) -> bool) -> bool {
+    let sets = membership.get_joint_config();
+    sets.iter().all(|voters| voters.iter().filter(|voter| counts(**voter)).count() > voters.len() / 2)
 }

@@ -92,9 +92,7 @@ impl Own {
 
     /// Whether the voters for which `counts` holds are a majority, of both sets while the membership is joint.
     pub(super) fn is_quorum(&self, counts: impl Fn(NodeId) -> bool) -> bool {
-        let is_majority =
-            |voters: &BTreeSet<NodeId>| voters.iter().filter(|id| counts(**id)).count() * 2 > voters.len();
-        self.membership.get_joint_config().iter().all(is_majority)
+        crate::members::is_quorum(&self.membership, counts)
     }
 
     pub(super) fn is_sole_voter(&self) -> bool {

@@ -12,6 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
+use aspen_membership::members::is_quorum;
 use aspen_model::{DiskStatus, NodeId};
 
 use super::membership::matched_index;
@@ -55,14 +56,6 @@ impl DiskReports {
     }
 }
 
-/// Whether those voters that pass are a majority of the voters, in each of two sets while these change.
-pub fn is_majority(metrics: &Metrics, passes: impl Fn(NodeId) -> bool) -> bool {
-    metrics.membership_config.get_joint_config().iter().all(|voters| {
-        let passing = voters.iter().filter(|voter| passes(**voter)).count();
-        passing > voters.len() / 2
-    })
-}
-
 /// The voter to hand over to: of those whose disks are well and that answer, the one whose log is
 /// longest. None unless they are a majority without this node.
 pub fn successor(metrics: &Metrics, unwell: &Unwell, answered_within: Duration) -> Option<NodeId> {
@@ -71,7 +64,7 @@ pub fn successor(metrics: &Metrics, unwell: &Unwell, answered_within: Duration) 
             && !unwell.contains_key(&node_id)
             && observe::answers(metrics, node_id, answered_within)
     };
-    if !is_majority(metrics, fit) {
+    if !is_quorum(&metrics.membership_config, fit) {
         return None;
     }
     let voters = metrics.membership_config.voter_ids().filter(|voter| fit(*voter));

@@ -12,6 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use aspen_membership::members::is_quorum;
 use aspen_model::{NodeId, NodeInfo, limits};
 use aspen_store::types::{StoredMembership, TypeConfig, Vote};
 use futures::future::BoxFuture;
@@ -65,7 +66,7 @@ impl Voters {
         membership: &StoredMembership,
         mut followers: BTreeSet<NodeId>,
     ) -> bool {
-        if is_majority(membership, &followers) {
+        if is_quorum(membership, |voter| followers.contains(&voter)) {
             return true;
         }
         let others = membership.voter_ids().filter(|voter| !followers.contains(voter)).collect();
@@ -76,7 +77,7 @@ impl Voters {
         let mut hoped_for = followers.clone();
         let mut answers = FuturesUnordered::new();
         loop {
-            while is_late || !is_majority(membership, &hoped_for) {
+            while is_late || !is_quorum(membership, |voter| hoped_for.contains(&voter)) {
                 let Some(voter) = others.pop_front() else { break };
                 let node = membership.get_node(&voter).cloned().unwrap_or_default();
                 let answer = (self.ask)(voter, node, vote);
@@ -88,7 +89,7 @@ impl Voters {
                 answer = answers.next() => match answer {
                     Some((voter, true)) => {
                         followers.insert(voter);
-                        if is_majority(membership, &followers) {
+                        if is_quorum(membership, |voter| followers.contains(&voter)) {
                             return true;
                         }
                     }
@@ -101,12 +102,6 @@ impl Voters {
             }
         }
     }
-}
-
-/// While the membership changes, a majority of the old voters and one of the new voters are needed.
-fn is_majority(membership: &StoredMembership, nodes: &BTreeSet<NodeId>) -> bool {
-    let sets = membership.membership().get_joint_config();
-    sets.iter().all(|voters| voters.intersection(nodes).count() > voters.len() / 2)
 }
 
 /// Clients of other nodes, kept from one question to the next.

@@ -6,6 +6,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use aspen_membership::members::is_quorum;
 use aspen_model::duration::human;
 use aspen_model::request::Op;
 use aspen_model::request_op::Request as OneOf;
@@ -116,7 +117,7 @@ impl DiskAdmission {
             Growth::Frees => status.state == DiskState::Exhausted,
         };
         let takes = |node_id: NodeId| !unwell.get(&node_id).is_some_and(&lacks_room);
-        if observe::look(&self.replica.raft, |metrics| disk_reports::is_majority(metrics, takes)) {
+        if observe::look(&self.replica.raft, |metrics| is_quorum(&metrics.membership_config, takes)) {
             return Ok(());
         }
         let (node_id, status) = unwell
