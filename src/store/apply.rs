@@ -77,23 +77,14 @@ pub(crate) struct Before {
 }
 
 /// Why a request was not applied.
+#[derive(Debug, thiserror::Error)]
 pub(crate) enum Failure {
     /// The client is told so, by every replica.
-    Refused(KvError),
+    #[error(transparent)]
+    Refused(#[from] KvError),
     /// The store is broken.
-    Broken(StateError),
-}
-
-impl From<KvError> for Failure {
-    fn from(error: KvError) -> Self {
-        Self::Refused(error)
-    }
-}
-
-impl From<StateError> for Failure {
-    fn from(error: StateError) -> Self {
-        Self::Broken(error)
-    }
+    #[error(transparent)]
+    Broken(#[from] StateError),
 }
 
 impl<'t> Applier<'t> {

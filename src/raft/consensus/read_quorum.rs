@@ -105,6 +105,7 @@ impl Voters {
 }
 
 /// Clients of other nodes, kept from one question to the next.
+#[derive(Clone)]
 struct Clients<N: RaftNetworkFactory<TypeConfig>> {
     network: N,
     idle: Arc<Mutex<Idle<N>>>,
@@ -114,12 +115,6 @@ type Client<N> = <N as RaftNetworkFactory<TypeConfig>>::Network;
 
 /// Clients that wait for a question, with the time of their last answer.
 type Idle<N> = BTreeMap<NodeId, Vec<(Client<N>, Instant)>>;
-
-impl<N: RaftNetworkFactory<TypeConfig> + Clone> Clone for Clients<N> {
-    fn clone(&self) -> Self {
-        Self { network: self.network.clone(), idle: self.idle.clone() }
-    }
-}
 
 impl<N: RaftNetworkFactory<TypeConfig>> Clients<N> {
     async fn ask(mut self, voter: NodeId, node: NodeInfo, vote: Vote) -> bool {
