@@ -8,6 +8,7 @@ use madsim::time::sleep;
 
 use super::super::fleet::{Fleet, Form};
 use super::super::ledger::Ledger;
+use super::super::server::Server;
 use super::super::{POLL_INTERVAL, linger, until};
 use super::{Schedule, roll_back, shuffled, start_writers, wipe_diverged};
 use crate::chance;
@@ -175,6 +176,12 @@ pub(super) async fn fork(fleet: &Fleet, ledger: &Ledger) {
         sleep(TELLING).await;
         image = b.machine.image();
     }
+    // A can testify against B only if it has stored the start that B forgets, and only until it hears C and is outvoted.
+    let testifies = !resumes && chance::happens(0.5);
+    if testifies {
+        cluster.world().count("late witnesses");
+        until(|| has_stored_start(&a, &b)).await;
+    }
     let lost = Ledger::new(cluster);
     lost.write(&b, chance::between(1, 4)).await;
     sleep(chance::millis(0, chance::one_of(&[0, 0, 2_000]))).await;
@@ -194,10 +201,18 @@ pub(super) async fn fork(fleet: &Fleet, ledger: &Ledger) {
     lock(&fleet.rules).released(a.machine.id());
     cluster.world().check_only(Invariants::of_one_history());
     start_writers(&fleet.declared, ledger);
+    let links = [(a.machine.id(), c.machine.id()), (c.machine.id(), a.machine.id())];
+    if testifies {
+        links.into_iter().for_each(|(from, to)| cluster.network().weather().cut(from, to));
+    }
     a.machine.start();
     let has_shown_writes = tokio::time::timeout(TELLING, until(|| lost.is_held_by(&a))).await.is_ok();
     lock(&fleet.rules).diverged = has_shown_writes.then_some(a.key);
     let end = a.machine.view().and_then(|view| view.applied);
+    if testifies {
+        sleep(TELLING).await;
+        links.into_iter().for_each(|(from, to)| cluster.network().weather().mend(from, to));
+    }
     linger().await;
     // A leader that has resumed keeps its random number, so only the entries in its log tell the two histories apart.
     let is_hidden = resumes && cluster.views().iter().any(|view| view.leads && view.purged >= end);
@@ -205,4 +220,11 @@ pub(super) async fn fork(fleet: &Fleet, ledger: &Ledger) {
         cluster.world().count("diverged nodes wiped");
         wipe_diverged(&a).await;
     }
+}
+
+/// Whether a witness has the running process of another host on its disk.
+fn has_stored_start(witness: &Server, other: &Server) -> bool {
+    let stored = witness.machine.running().map(|it| it.metadata.processes()).unwrap_or_default();
+    let boot = other.machine.running().map(|it| it.metadata.boots()[0]);
+    stored.iter().any(|(_, process)| Some(process.boot) == boot)
 }
