@@ -82,13 +82,12 @@ pub fn hunt(bugs: &[Bug], from: u64, jobs: usize, begins: impl Fn(Bug)) -> Vec<C
         begins(bug);
         let scenario = Scenario::named(scenario_for(bug)).expect("bugs are looked for in known scenarios");
         let from = first_seed(bug, from);
-        // A bug of one schedule is looked for only in the seeds of that schedule, and in as many as any other bug.
-        let has_schedule = rollbacks::rule_and_seed_for(bug).is_some();
-        let step = if has_schedule { rollbacks::SCHEDULES_COUNT } else { 1 };
-        let end = from + SEEDS_MAX * step;
+        let end = from + SEEDS_MAX;
         let (mut next, mut found) = (from, None);
         while next < end && found.is_none() {
-            let seeds = if has_schedule { 1 } else { end - next };
+            // A bug of one schedule is looked for only in the seeds of that schedule.
+            let has_schedule = rollbacks::rule_and_seed_for(bug).is_some();
+            let (seeds, step) = if has_schedule { (1, rollbacks::SCHEDULES_COUNT) } else { (end - next, 1) };
             let plan = Plan { from: next, seeds, until: None, jobs, stops_at_failure: true };
             let first = first_failure(scenario, plan, Some(bug));
             next = first.as_ref().map_or(next + seeds - 1, |(seed, ..)| *seed) + step;
