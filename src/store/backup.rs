@@ -12,6 +12,7 @@ mod format;
 mod older;
 mod past;
 mod plan;
+pub(crate) mod read_ahead;
 mod row;
 pub(crate) mod stream;
 mod writer;

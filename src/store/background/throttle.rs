@@ -4,8 +4,8 @@
 //! This module observes the node and takes the pauses. `pacing` decides on them.
 
 use std::io::{self, Write};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 pub(crate) use super::pacing::STEP_MAX_BYTES;
@@ -121,27 +121,38 @@ impl Pace {
     }
 }
 
+/// The throttle of work that writes several files in turn.
+#[derive(Clone)]
+pub(crate) struct SharedPace(Arc<Mutex<Pace>>);
+
+impl From<Pace> for SharedPace {
+    fn from(pace: Pace) -> Self {
+        Self(Arc::new(Mutex::new(pace)))
+    }
+}
+
 /// A file that is written in steps.
 pub(crate) struct PacedWriter<W, S> {
     file: W,
     sync: S,
-    pace: Pace,
+    pace: SharedPace,
 }
 
 impl<W: Write, S: Fn() -> io::Result<()>> PacedWriter<W, S> {
     /// Writes to `file`; `sync` sends what was written to the disk.
-    pub(crate) fn new(pace: Pace, file: W, sync: S) -> Self {
-        Self { file, sync, pace }
+    pub(crate) fn new(pace: impl Into<SharedPace>, file: W, sync: S) -> Self {
+        Self { file, sync, pace: pace.into() }
     }
 }
 
 impl<W: Write, S: Fn() -> io::Result<()>> Write for PacedWriter<W, S> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let mut pace = self.pace.0.lock().unwrap_or_else(PoisonError::into_inner);
         // A buffer may be larger than a step.
-        let written = self.file.write(&bytes[..bytes.len().min(self.pace.left_bytes())])?;
-        if self.pace.count(written) {
+        let written = self.file.write(&bytes[..bytes.len().min(pace.left_bytes())])?;
+        if pace.count(written) {
             (self.sync)()?;
-            self.pace.end_step();
+            pace.end_step();
         }
         Ok(written)
     }

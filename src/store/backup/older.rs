@@ -83,7 +83,7 @@ pub(crate) fn write(
     out: &mut Vec<u8>,
 ) -> io::Result<()> {
     let (mut compressed, mut conversion) = (Vec::new(), Conversion::to(super::PLAIN_VERSION));
-    super::BackupPlan::from(origin).write(tables, &mut compressed)?;
+    super::BackupPlan::from(origin).write(tables, None, &mut compressed)?;
     conversion.decoder.feed(&compressed);
     while let Some(part) = conversion.next_part()? {
         out.extend_from_slice(&part);

@@ -10,6 +10,7 @@ use aspen_model::{BackupLease, BackupOrigin, KeyRange, Revision, limits};
 
 use super::catalog;
 use super::format::BackupHeader;
+use super::read_ahead::ReadAhead;
 use super::writer::StateWriter;
 use crate::mvcc::encoding::{Change, Live};
 use crate::mvcc::head::Head;
@@ -26,6 +27,7 @@ pub(super) fn write_at(
     origin: BackupOrigin,
     revision: Revision,
     compresses: bool,
+    ahead: Option<ReadAhead>,
     out: &mut dyn Write,
 ) -> io::Result<()> {
     let (mut keys, mut used_leases) = (0, BTreeSet::new());
@@ -38,7 +40,8 @@ pub(super) fn write_at(
     })?;
     let mut catalog = catalog::of(tables)?;
     limit_leases(&mut catalog.leases, used_leases, limits::LEASES_MAX_COUNT);
-    let mut writer = StateWriter::begin(out, BackupHeader { origin, revision, keys }, &catalog, compresses)?;
+    let mut writer =
+        StateWriter::begin(out, BackupHeader { origin, revision, keys }, &catalog, compresses, ahead)?;
     visit_keys(tables, revision, &mut |key, live, lease_ttl_s| writer.push(tables, key, live, lease_ttl_s))?;
     writer.finish()
 }

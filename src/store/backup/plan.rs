@@ -5,6 +5,7 @@ use std::io::{self, Write};
 use aspen_model::{BackupOrigin, KeyRange, Revision};
 
 use super::format::BackupHeader;
+use super::read_ahead::ReadAhead;
 use super::writer::StateWriter;
 use super::{catalog, past};
 use crate::mvcc::head::Head;
@@ -30,14 +31,19 @@ impl From<BackupOrigin> for BackupPlan {
 
 impl BackupPlan {
     /// Writes the live keys of the revision, and the catalog.
-    pub(crate) fn write(self, tables: &Tables, out: &mut dyn Write) -> io::Result<()> {
+    pub(crate) fn write(
+        self,
+        tables: &Tables,
+        ahead: Option<ReadAhead>,
+        out: &mut dyn Write,
+    ) -> io::Result<()> {
         let Self { origin, revision, compresses } = self;
         if let Some(revision) = revision {
-            return past::write_at(tables, origin, revision, compresses, out);
+            return past::write_at(tables, origin, revision, compresses, ahead, out);
         }
         let Head { revisions, keys, .. } = Head::load(tables)?;
         let header = BackupHeader { origin, revision: revisions.current, keys };
-        let mut writer = StateWriter::begin(out, header, &catalog::of(tables)?, compresses)?;
+        let mut writer = StateWriter::begin(out, header, &catalog::of(tables)?, compresses, ahead)?;
         read::visit_live(tables, &KeyRange::all(), |key, live| {
             let lease_ttl_s = leases::lease(tables, live.lease)?.map_or(0, |lease| lease.ttl_s);
             writer.push(tables, key, live, lease_ttl_s).map(|()| true)

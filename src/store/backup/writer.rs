@@ -8,6 +8,7 @@ use bytes::BytesMut;
 use super::catalog;
 use super::compressed::CompressedChunks;
 use super::format::{BackupHeader, MAGIC, PLAIN_VERSION, VERSION};
+use super::read_ahead::ReadAhead;
 use super::row::{BackupRow, RowLimits};
 use crate::format::blocks::{ChunkWriter, SNAPSHOT_CHUNK_MAX_BYTES, Totals};
 use crate::mvcc::encoding::Live;
@@ -58,6 +59,7 @@ pub(super) struct StateWriter<W> {
     rows: Rows,
     declared_keys: u64,
     buffer: BytesMut,
+    ahead: Option<ReadAhead>,
 }
 
 impl<W: Write> StateWriter<W> {
@@ -66,6 +68,7 @@ impl<W: Write> StateWriter<W> {
         header: BackupHeader,
         catalog: &BackupCatalog,
         compresses: bool,
+        ahead: Option<ReadAhead>,
     ) -> io::Result<Self> {
         let chunks = CompressedChunks::new(begin(out, VERSION, header, catalog)?, compresses);
         Ok(Self {
@@ -73,10 +76,11 @@ impl<W: Write> StateWriter<W> {
             rows: Rows::at(header.revision),
             declared_keys: header.keys,
             buffer: BytesMut::new(),
+            ahead,
         })
     }
 
-    /// Adds a key, which must be above the last one.
+    /// Adds the next key of the revision.
     pub(super) fn push(
         &mut self,
         tables: &Tables,
@@ -87,10 +91,40 @@ impl<W: Write> StateWriter<W> {
         let Live { create_revision, changed, version, lease } = live;
         let mod_revision = changed.revision;
         let row = BackupRow { key, create_revision, mod_revision, version, lease, lease_ttl_s, value: &[] };
-        let stored = ValueRow::find_in(&mut self.buffer, tables, key, &live)?;
-        let value = stored.verify(key, &live)?;
+        let copy = self.read_ahead(tables, key, &live)?;
+        let stored;
+        let value = if let Some(Ok(value)) = copy.as_ref().map(|copy| copy.verify(key, &live)) {
+            value
+        } else {
+            stored = ValueRow::find_in(&mut self.buffer, tables, key, &live)?;
+            stored.verify(key, &live)?
+        };
+        if let Some(ahead) = &mut self.ahead {
+            ahead.count_written(row.bytes() + value.len());
+        }
         self.rows.add(&row).map_err(invalid)?;
         self.chunks.push(&row, value.form)
+    }
+
+    /// Only an error of the state ends the backup.
+    fn read_ahead(
+        &mut self,
+        tables: &Tables,
+        key: &[u8],
+        live: &Live,
+    ) -> Result<Option<ValueRow>, StateError> {
+        let Some(ahead) = &mut self.ahead else { return Ok(None) };
+        match ahead.next(tables, self.rows.revision, key, live).map_err(io::Error::downcast) {
+            Ok(row) => Ok(row),
+            Err(Ok(error)) => Err(error),
+            Err(Err(error)) => {
+                tracing::warn!(
+                    "a backup continues more slowly, because it cannot sort in the data directory: {error}"
+                );
+                self.ahead = None;
+                Ok(None)
+            }
+        }
     }
 
     pub(super) fn finish(mut self) -> io::Result<()> {

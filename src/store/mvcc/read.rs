@@ -47,6 +47,12 @@ pub(crate) fn open_key_row(key: &[u8], sealed: &[u8]) -> Result<(Live, Option<us
 /// The row that holds a value. Its length is known before it is verified and copied.
 pub(crate) struct ValueRow(Slice);
 
+impl From<Bytes> for ValueRow {
+    fn from(sealed: Bytes) -> Self {
+        Self(Slice::Memory(sealed))
+    }
+}
+
 impl ValueRow {
     pub(crate) fn find(tables: &Tables, key: &[u8], live: &Live) -> Result<Self, StateError> {
         let row = Self::find_in(&mut BytesMut::new(), tables, key, live)?;

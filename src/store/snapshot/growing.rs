@@ -124,7 +124,7 @@ fn read_piece(file: &dyn DiskFile, offset: u64, length: u64) -> io::Result<Bytes
 }
 
 /// Removes what precedes a read from the page cache. The file is read once, and would push the state out of that cache.
-pub(super) fn evict_behind(file: &dyn DiskFile, offset: u64, length: u64) {
+pub(crate) fn evict_behind(file: &dyn DiskFile, offset: u64, length: u64) {
     let [from, to] = [offset, offset + length].map(|at| (at / EVICT_BYTES).saturating_sub(1) * EVICT_BYTES);
     if from < to {
         file.forget_cached(from, to - from);

@@ -38,7 +38,7 @@ fn compressed_of(lengths: &[usize], compresses: bool) -> Vec<u8> {
     for (number, length) in lengths.iter().enumerate() {
         apply(&mut tables, &put(&format!("key-{number}"), &"v".repeat(*length))).unwrap();
     }
-    BackupPlan { compresses, ..ORIGIN.into() }.write(&tables, &mut bytes).unwrap();
+    BackupPlan { compresses, ..ORIGIN.into() }.write(&tables, None, &mut bytes).unwrap();
     bytes
 }
 

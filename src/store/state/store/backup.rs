@@ -6,12 +6,16 @@ use std::sync::Arc;
 use super::Store;
 use super::snapshots::Counted;
 use super::within_space::{MEASURE_TIMEOUT, WithinSpace, measure_within};
-use crate::background::throttle::PacedWriter;
+use crate::background::throttle::{PacedWriter, SharedPace};
 use crate::backup::growing;
+use crate::backup::read_ahead::{self, ReadAhead};
 use crate::backup::{BackupPieces, BackupPlan};
 use crate::disk_space::Space;
 use crate::etcd_snapshot::Export;
+use crate::memory::MemorySizes;
+use crate::mvcc::head::Head;
 use crate::mvcc::tables::Tables;
+use crate::snapshot::files::TemporaryFile;
 
 impl Store {
     /// Takes a view of the newest state. The first result writes the backup of it, which takes as long as
@@ -21,8 +25,30 @@ impl Store {
         space: Arc<Space>,
         plan: BackupPlan,
     ) -> io::Result<(impl FnOnce() + Send + use<>, BackupPieces)> {
-        let copy = move |tables: &Tables, out: &mut dyn Write| plan.write(tables, out);
-        self.begin_copy(space, copy, move |tables| measure_within(MEASURE_TIMEOUT, |out| copy(tables, out)))
+        let pace = SharedPace::from(self.pace_of_copy());
+        let ahead = self.read_ahead(&space, &pace)?;
+        self.begin_copy(
+            space,
+            pace,
+            move |tables, out| plan.write(tables, ahead, out),
+            move |tables| measure_within(MEASURE_TIMEOUT, |out| plan.write(tables, None, out)),
+        )
+    }
+
+    /// Prepares to read ahead if that pays, and if the disk has space for its file beside the backup.
+    fn read_ahead(&self, space: &Arc<Space>, pace: &SharedPace) -> io::Result<Option<ReadAhead>> {
+        let (file_bytes, keys) =
+            (self.file_bytes()?, self.watched_io(|| Ok(Head::load(&self.tables())?.keys))?);
+        if !read_ahead::is_worthwhile(file_bytes, keys, self.options.cache_bytes)
+            || !space.fits_beside_writes(2 * file_bytes)
+        {
+            return Ok(None);
+        }
+        let file = self.snapshots.create_temporary()?;
+        let writer = paced(&file, pace.clone());
+        let memory_bytes = (self.options.cache() / 2)
+            .clamp(MemorySizes::within(0).workspace_bytes, MemorySizes::LARGEST.workspace_bytes);
+        Ok(Some(ReadAhead::new(file, writer, space.clone(), memory_bytes)))
     }
 
     /// The same for a snapshot in etcd's format.
@@ -35,6 +61,7 @@ impl Store {
         let measured = export.clone();
         self.begin_copy(
             space,
+            self.pace_of_copy().into(),
             move |tables, out| export.write(tables, out),
             move |tables| measured.measure(tables),
         )
@@ -46,13 +73,13 @@ impl Store {
     >(
         self: &Arc<Self>,
         space: Arc<Space>,
+        pace: SharedPace,
         copy: C,
         measure: M,
     ) -> io::Result<(impl FnOnce() + Send + use<C, M>, BackupPieces)> {
         let (store, tables) = (self.clone(), self.tables());
         let temporary = self.snapshots.create_temporary()?;
-        let file = temporary.reader();
-        let paced = PacedWriter::new(self.pace_of_copy(), temporary.writer(), move || file.write_behind());
+        let paced = paced(&temporary, pace);
         let same_tables = tables.clone();
         let measure = move || measure(&same_tables);
         let (published, pieces) = growing(temporary, WithinSpace::new(paced, space, measure));
@@ -69,7 +96,7 @@ impl Store {
     pub(crate) fn measure_backup(&self, plan: BackupPlan) -> io::Result<u64> {
         self.watched_io(|| {
             let mut out = Counted(0);
-            plan.write(&self.tables(), &mut out)?;
+            plan.write(&self.tables(), None, &mut out)?;
             Ok(out.0)
         })
     }
@@ -78,4 +105,9 @@ impl Store {
     pub(crate) fn measure_export(&self, export: &Export) -> io::Result<u64> {
         self.watched_io(|| export.measure(&self.tables()))
     }
+}
+
+fn paced(temporary: &TemporaryFile, pace: SharedPace) -> impl Write + Send + use<> {
+    let file = temporary.reader();
+    PacedWriter::new(pace, temporary.writer(), move || file.write_behind())
 }

@@ -116,6 +116,29 @@ async fn backup_copies_compressed_values_and_ends_before_it_fills_the_disk() {
     assert!(error.to_string().contains("the backup was stopped"), "{error}");
 }
 
+#[tokio::test]
+async fn large_backup_sorts_in_a_second_file_only_if_both_fit() {
+    let (disk, (space, free)) = (Disk::new(), full_disk());
+    let options = StorageOptions { cache_bytes: MIB / 4, ..StorageOptions::default() };
+    let mut state = store::open(disk.dir.path(), options, disk.progress.clone()).unwrap();
+    let scattered = |index| entry(index, &put(&format!("k{}", index * 7 % 1_000), &format!("{index:1500}")));
+    apply(&mut state, (0..1_000).map(scattered).collect()).await;
+    state.state.checkpoint().unwrap();
+    let origin = BackupOrigin { cluster_id: None, node_id: NodeId(1), created_ms: 0 };
+    let mut backups = Vec::new();
+    for (first_free, later_free, files_count) in [(8, 8, 1), (999, 999, 2), (999, 8, 2)] {
+        free.store(first_free * MIB, Ordering::Relaxed);
+        let before = files(&disk.dir.path().join("snapshots"));
+        let (write, pieces) = state.state.begin_backup(space.clone(), origin.into()).unwrap();
+        let after = files(&disk.dir.path().join("snapshots"));
+        assert_eq!(after.iter().filter(|name| !before.contains(name)).count(), files_count);
+        free.store(later_free * MIB, Ordering::Relaxed);
+        write();
+        backups.push(pieces.stream().try_collect::<Vec<_>>().await.unwrap().concat());
+    }
+    assert!(backups.iter().all(|backup| *backup == backups[0]));
+}
+
 /// A disk whose last reserve is 4 MiB, and its free bytes.
 fn full_disk() -> (Arc<Space>, Arc<AtomicU64>) {
     let free = Arc::new(AtomicU64::new(4 * MIB));

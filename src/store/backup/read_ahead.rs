@@ -1,0 +1,196 @@
+//! Reads the values of a large backup sequentially.
+//!
+//! A backup is ordered by key, but values are stored by revision, so each would take a random read. Instead, the rows of a batch
+//! of keys are read by revision, and written to a temporary file in runs that are sorted by key. Each run covers one range of
+//! revisions, so a key's revision says which run has its row next.
+//!
+//! # Invariants
+//! - It is only a cache. A row that it lacks, or that fails its checksum, is read from the state, so the backup has the same
+//!   bytes with any timing, and a corrupt temporary file never counts against the state.
+//! - Sorting pauses regularly while some keys are read from the state, so the receiver does not time out.
+//! - It gives up its file before the disk gets too full for writes.
+
+mod runs;
+#[cfg(test)]
+mod tests;
+
+use std::cmp::Reverse;
+use std::io::{self, Write};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use aspen_model::{KeyRange, Revision};
+use bytes::Bytes;
+
+use self::runs::Runs;
+use crate::disk_space::Space;
+use crate::format::blocks::SNAPSHOT_CHUNK_MAX_BYTES;
+use crate::mvcc::encoding::{Change, Live};
+use crate::mvcc::error::StateError;
+use crate::mvcc::head::Head;
+use crate::mvcc::listing::{Pause, Scan};
+use crate::mvcc::read::ValueRow;
+use crate::mvcc::table::Table;
+use crate::mvcc::tables::Tables;
+use crate::snapshot::files::TemporaryFile;
+
+/// Time for which sorting holds up the backup. It also delays noticing that the receiver has gone.
+const SORT_SLICE: Duration = Duration::from_secs(1);
+
+/// Bytes that are read from the state between two slices. They complete a chunk of any format.
+const BETWEEN_SLICES_BYTES: usize = 2 * SNAPSHOT_CHUNK_MAX_BYTES;
+
+/// Rows that are listed between two readings of the clock, or returned between two checks of the free space.
+const STEP_ROWS_COUNT: u32 = 1024;
+
+/// With more of the state's file for each key, values are long or far apart, and sorting saves no reads.
+const FILE_BYTES_PER_KEY_MAX: u64 = 32 * 1024;
+
+/// The share of the memory in which a run is sorted. The rest lists the keys of a batch, and later buffers its runs.
+const RUN_MEMORY_DIVISOR: usize = 4;
+
+/// Whether sorting pays for a state of this size.
+pub(crate) fn is_worthwhile(file_bytes: u64, keys: u64, cache_bytes: u64) -> bool {
+    file_bytes / 2 > cache_bytes && file_bytes <= keys.saturating_mul(FILE_BYTES_PER_KEY_MAX)
+}
+
+/// The rows of the keys of one backup.
+pub(crate) struct ReadAhead {
+    runs: Runs,
+    space: Arc<Space>,
+    memory_bytes: usize,
+    slice: Duration,
+    /// The keys after those that are listed. It is absent once the batch is complete.
+    scan: Option<Scan>,
+    listed_count: u32,
+    /// The listed keys whose rows are in no run yet.
+    wanted: Vec<Wanted>,
+    /// The position in the batch of the key that the backup needs next.
+    next_rank: u32,
+    /// What is to be read from the state before sorting continues.
+    unsorted_left_bytes: usize,
+}
+
+/// A change, and its key's position in the batch. It is flat, because padding would add half to a [`Change`].
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Wanted {
+    revision: Revision,
+    sub: u32,
+    rank: u32,
+}
+
+impl ReadAhead {
+    /// Sorts in an empty `file`, to which `writer` appends.
+    pub(crate) fn new(
+        file: TemporaryFile,
+        writer: impl Write + Send + 'static,
+        space: Arc<Space>,
+        memory_bytes: usize,
+    ) -> Self {
+        Self {
+            runs: Runs::new(file, Box::new(writer)),
+            space,
+            memory_bytes,
+            slice: SORT_SLICE,
+            scan: None,
+            listed_count: 0,
+            wanted: Vec::new(),
+            next_rank: 0,
+            unsorted_left_bytes: BETWEEN_SLICES_BYTES,
+        }
+    }
+
+    /// The unverified row of a key, if it was read ahead. Each key of `revision` must be passed in turn, until an error.
+    pub(super) fn next(
+        &mut self,
+        tables: &Tables,
+        revision: Revision,
+        key: &[u8],
+        live: &Live,
+    ) -> io::Result<Option<ValueRow>> {
+        if self.next_rank >= self.listed_count {
+            let rest = KeyRange::span(Bytes::copy_from_slice(key), None);
+            self.scan = Some(Scan::new(rest, Change::after(revision)));
+            (self.listed_count, self.next_rank) = (0, 0);
+            self.wanted.clear();
+            self.runs.clear();
+        }
+        if !self.is_sorted() && self.unsorted_left_bytes == 0 {
+            self.sort_for_a_slice(tables)?;
+            self.unsorted_left_bytes = BETWEEN_SLICES_BYTES;
+        }
+        let rank = self.next_rank;
+        self.next_rank += 1;
+        if !self.is_sorted() {
+            return Ok(None);
+        }
+        if rank.is_multiple_of(STEP_ROWS_COUNT) {
+            self.ensure_space()?;
+        }
+        Ok(self.runs.take(live.changed, rank, self.batch_bytes())?.map(ValueRow::from))
+    }
+
+    /// Counts the bytes of a row that went into the backup.
+    pub(super) fn count_written(&mut self, bytes: usize) {
+        self.unsorted_left_bytes = self.unsorted_left_bytes.saturating_sub(bytes);
+    }
+
+    fn batch_bytes(&self) -> usize {
+        self.memory_bytes - self.memory_bytes / RUN_MEMORY_DIVISOR
+    }
+
+    fn is_sorted(&self) -> bool {
+        self.scan.is_none() && self.wanted.is_empty()
+    }
+
+    fn sort_for_a_slice(&mut self, tables: &Tables) -> io::Result<()> {
+        let until = Instant::now() + self.slice;
+        loop {
+            match self.scan.take() {
+                Some(scan) => self.list_keys(tables, scan)?,
+                None => self.read_row(tables)?,
+            }
+            if self.is_sorted() || Instant::now() >= until {
+                return Ok(());
+            }
+        }
+    }
+
+    fn list_keys(&mut self, tables: &Tables, mut scan: Scan) -> Result<(), StateError> {
+        let max_count = self.batch_bytes() / size_of::<Wanted>();
+        let next = Change::after(Head::load(tables)?.revisions.current);
+        let pause = scan.run(tables, next, &mut (STEP_ROWS_COUNT as usize), |_, live| {
+            let Change { revision, sub } = live.changed;
+            self.wanted.push(Wanted { revision, sub, rank: self.listed_count });
+            self.listed_count += 1;
+            Ok(self.wanted.len() < max_count)
+        })?;
+        if pause == Pause::OutOfRows {
+            self.scan = Some(scan);
+        } else {
+            self.wanted.sort_unstable_by_key(|wanted| Reverse(*wanted));
+        }
+        Ok(())
+    }
+
+    fn read_row(&mut self, tables: &Tables) -> io::Result<()> {
+        let Wanted { revision, sub, rank } = self.wanted.pop().expect("an unsorted batch has a key left");
+        let change = Change { revision, sub };
+        let row = tables.get(Table::Changes, &change.to_key())?;
+        self.runs.push(change, rank, row.as_deref().unwrap_or_default());
+        if self.wanted.is_empty() || self.runs.open_bytes() >= self.memory_bytes / RUN_MEMORY_DIVISOR {
+            self.ensure_space()?;
+            self.runs.end_run()?;
+        }
+        if self.wanted.is_empty() {
+            // Reading the runs takes this memory.
+            self.wanted = Vec::new();
+        }
+        Ok(())
+    }
+
+    fn ensure_space(&self) -> io::Result<()> {
+        let fits = self.space.fits_beside_writes((STEP_ROWS_COUNT as usize * runs::ROW_MAX_BYTES) as u64);
+        if fits { Ok(()) } else { Err(io::ErrorKind::StorageFull.into()) }
+    }
+}
