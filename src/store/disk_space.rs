@@ -307,6 +307,12 @@ impl Space {
         state.free() >= watched.recovered_mark(&state).saturating_add(needed_bytes)
     }
 
+    /// [`Self::fits_now`] for a write to a temporary file, which it also announces.
+    pub(crate) fn admit_temporary(&self, needed_bytes: u64) -> Result<(), NoRoom> {
+        self.note_temporary_use();
+        self.fits_now(needed_bytes)
+    }
+
     /// Announces a write to a temporary file. Writes that are accepted now must be accepted again when that file is gone, even
     /// if less is free than a recovery usually takes.
     pub(crate) fn note_temporary_use(&self) {

@@ -36,7 +36,7 @@ impl Behind {
     }
 
     fn append(&mut self, store: &Store, changes: &Unsaved) -> io::Result<()> {
-        store.space().fits_now(changes.bytes() as u64).map_err(NoRoom::into_error)?;
+        store.space().admit_temporary(changes.bytes() as u64).map_err(NoRoom::into_error)?;
         let (temporary, writer) = if let Some(file) = &mut self.file {
             file
         } else {

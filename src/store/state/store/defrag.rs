@@ -256,7 +256,7 @@ fn copy_bytes(rows_bytes: u64) -> u64 {
 }
 
 fn ensure_fits(space: &Space, bytes: u64) -> Result<(), ShrinkError> {
-    space.fits_now(bytes).map_err(|no_room| ShrinkError::NoRoom {
+    space.admit_temporary(bytes).map_err(|no_room| ShrinkError::NoRoom {
         needed_bytes: bytes + no_room.kept_bytes,
         free_bytes: no_room.free_bytes,
     })

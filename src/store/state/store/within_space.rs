@@ -49,8 +49,7 @@ impl<W, M: FnOnce() -> io::Result<u64>> WithinSpace<W, M> {
             Some(measure) => measure()?.saturating_sub(self.written_bytes).max(next_bytes),
             None => next_bytes,
         };
-        self.space.note_temporary_use();
-        self.space.fits_now(needed_bytes).map_err(self.full)
+        self.space.admit_temporary(needed_bytes).map_err(self.full)
     }
 }
 

@@ -188,6 +188,22 @@ fn a_backlog_without_space_ends_the_copy_and_not_the_checkpoint() {
 }
 
 #[test]
+fn writes_that_a_copy_has_stopped_resume_when_its_file_is_gone() {
+    // The reserve is 16 MiB, and a recovery usually takes 20 MiB.
+    let free_mib = Arc::new(std::sync::atomic::AtomicU64::new(18));
+    let asked = free_mib.clone();
+    let probe =
+        move || Ok(disk::Room { total_bytes: 64 << 20, free_bytes: asked.load(Ordering::Relaxed) << 20 });
+    let space = Space::watch(Box::new(probe), None, Arc::default()).unwrap();
+    ensure_fits(&space, 10 << 20).unwrap();
+    let accepts_writes_with = |mib| {
+        free_mib.store(mib, Ordering::Relaxed);
+        space.look().unwrap().fullness == crate::disk_space::Fullness::Roomy
+    };
+    assert_eq!([8, 18].map(accepts_writes_with), [false, true]);
+}
+
+#[test]
 fn the_space_of_deleted_keys_is_given_back_and_every_row_stays() {
     let mut store = Store::new();
     store.put_and_delete(8_000, 100);
