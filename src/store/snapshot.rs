@@ -303,9 +303,11 @@ impl IncomingSnapshot {
         if ends_step {
             self.step_began_at = self.len;
         }
+        let (disk, path) = (self.file.disk.clone(), self.file.path.clone());
         let write = move || {
             file.write_all_at(offset, &piece)?;
-            if ends_step { file.write_behind() } else { Ok(()) }
+            // The kernel reports a lost write only once, and the caller may be gone by then.
+            if ends_step { file.write_behind().inspect_err(|_| disk.discard(&path)) } else { Ok(()) }
         };
         let written = runtime::blocking(write).await?;
         self.file.outlives_drop &= written.is_ok();

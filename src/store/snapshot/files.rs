@@ -254,7 +254,7 @@ impl SnapshotDir {
 /// is given twice.
 #[derive(Debug)]
 pub(crate) struct TemporaryFile {
-    disk: Arc<dyn Disk>,
+    pub(super) disk: Arc<dyn Disk>,
     pub(super) file: Arc<dyn DiskFile>,
     pub(super) path: PathBuf,
     /// Whether it stays for a later transfer to continue.
