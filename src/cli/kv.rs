@@ -7,7 +7,7 @@ use std::path::Path;
 use aspen_backup::rows::{Reading, Rows};
 use aspen_client::{ClientError, Deleted, KvClient};
 use aspen_model::compare::{CompareResult, TargetUnion};
-use aspen_model::json::{Encoding, TxnForm, WriteReplyForm};
+use aspen_model::json::{Encoding, KeyValueForm, OpResultForm, TxnForm, WriteReplyForm};
 use aspen_model::response_op::Response;
 use aspen_model::{Compare, KeyRange, PutRequest, Reply, Revision, TxnRequest, key_count, limits, signed};
 use bytes::Bytes;
@@ -138,11 +138,45 @@ pub(super) async fn txn(
     let txn = form.into_txn(encoding)?;
     let reply = client.txn(txn).await?;
     if json {
-        terminal.json(&Encoded::new(|encoding| WriteReplyForm::new(&reply, encoding))?)?;
+        terminal
+            .json(&Encoded::new(|encoding| WriteReplyForm::new(&reply, encoding).map(TxnOutput::from))?)?;
     } else {
         print_results(terminal, &reply)?;
     }
     Ok(if reply.succeeded() { Exit::Done } else { Exit::NotFound })
+}
+
+/// A [`WriteReplyForm`] whose keys also have hexadecimal lease IDs.
+#[derive(Serialize)]
+struct TxnOutput {
+    revision: u64,
+    succeeded: bool,
+    results: Vec<ResultOutput>,
+    replayed: bool,
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "snake_case")]
+enum ResultOutput {
+    Range {
+        kvs: Vec<Leased<KeyValueForm>>,
+        more: bool,
+    },
+    #[serde(untagged)]
+    Other(OpResultForm),
+}
+
+impl From<WriteReplyForm> for TxnOutput {
+    fn from(WriteReplyForm { revision, succeeded, results, replayed }: WriteReplyForm) -> Self {
+        let leased = |kv @ KeyValueForm { lease, .. }: KeyValueForm| Leased::new(kv, lease);
+        let results = results.into_iter().map(|result| match result {
+            OpResultForm::Range { kvs, more } => {
+                ResultOutput::Range { kvs: kvs.into_iter().map(leased).collect(), more }
+            }
+            other => ResultOutput::Other(other),
+        });
+        Self { revision, succeeded, results: results.collect(), replayed }
+    }
 }
 
 fn print_results(terminal: &mut Terminal<'_>, reply: &Reply) -> Result<(), CliError> {

@@ -20,6 +20,13 @@ fn put_takes_a_file_a_ttl_and_a_condition() {
     user.runs(&format!("! aspen put a 1 --lease {}", owner["lease"]), 0, &format!("pass {hex}"));
     let first_event = "exec 3< <(exec aspen watch owner --from 1 --json); head -1 <&3; kill $!";
     user.runs(first_event, 0, &format!(r#""lease_hex":"{hex}"}}}}]"#));
+    let txn =
+        r#"echo '{"success":[{"get":{"key":"owner"}},{"put":{"key":"b","value":"1"}}]}' | aspen txn --json"#;
+    user.runs(
+        txn,
+        0,
+        &format!(r#""lease_hex":"{hex}"}}],"more":false}}}},{{"put":{{}}}}],"replayed":false"#),
+    );
     user.runs("! aspen lease revoke 255", 0, "pass ff");
 }
 
