@@ -25,6 +25,7 @@ use bytes::Bytes;
 use self::runs::Runs;
 use crate::disk_space::Space;
 use crate::format::blocks::SNAPSHOT_CHUNK_MAX_BYTES;
+use crate::memory::MemorySizes;
 use crate::mvcc::encoding::{Change, Live};
 use crate::mvcc::error::StateError;
 use crate::mvcc::head::Head;
@@ -40,8 +41,17 @@ const SORT_SLICE: Duration = Duration::from_secs(1);
 /// Bytes that are read from the state between two slices. They complete a chunk of any format.
 const BETWEEN_SLICES_BYTES: usize = 2 * SNAPSHOT_CHUNK_MAX_BYTES;
 
-/// Rows that are listed between two readings of the clock, or returned between two checks of the free space.
-const STEP_ROWS_COUNT: u32 = 1024;
+/// Rows that are listed between two readings of the clock.
+const LIST_STEP_ROWS_COUNT: usize = 1024;
+
+/// Bytes of the backup between two checks of the free space.
+const SPACE_CHECK_INTERVAL_BYTES: usize = 8 * 1024 * 1024;
+
+/// Space that must be free beyond what writes need. It is more than is written between two checks.
+const SPACE_MARGIN_BYTES: u64 = 64 * 1024 * 1024;
+
+/// With a smaller buffer for each run, reading the runs would be as random as reading the state.
+const RUN_BUFFER_MIN_BYTES: u64 = 8 * 1024;
 
 /// With more of the state's file for each key, values are long or far apart, and sorting saves no reads.
 const FILE_BYTES_PER_KEY_MAX: u64 = 32 * 1024;
@@ -49,9 +59,15 @@ const FILE_BYTES_PER_KEY_MAX: u64 = 32 * 1024;
 /// The share of the memory in which a run is sorted. The rest lists the keys of a batch, and later buffers its runs.
 const RUN_MEMORY_DIVISOR: usize = 4;
 
-/// Whether sorting pays for a state of this size.
-pub(crate) fn is_worthwhile(file_bytes: u64, keys: u64, cache_bytes: u64) -> bool {
-    file_bytes / 2 > cache_bytes && file_bytes <= keys.saturating_mul(FILE_BYTES_PER_KEY_MAX)
+/// The memory in which to sort a state of this size, unless sorting would save nothing.
+pub(crate) fn memory_bytes_for(file_bytes: u64, keys: u64, cache_bytes: usize) -> Option<usize> {
+    let [least, most] = [MemorySizes::within(0), MemorySizes::LARGEST].map(|sizes| sizes.workspace_bytes);
+    let memory_bytes = (cache_bytes / 2).clamp(least, most);
+    let runs_count = file_bytes / (memory_bytes / RUN_MEMORY_DIVISOR) as u64;
+    let is_worthwhile = file_bytes / 2 > cache_bytes as u64
+        && file_bytes <= keys.saturating_mul(FILE_BYTES_PER_KEY_MAX)
+        && runs_count * RUN_BUFFER_MIN_BYTES <= memory_bytes as u64;
+    is_worthwhile.then_some(memory_bytes)
 }
 
 /// The rows of the keys of one backup.
@@ -69,6 +85,8 @@ pub(crate) struct ReadAhead {
     next_rank: u32,
     /// What is to be read from the state before sorting continues.
     unsorted_left_bytes: usize,
+    /// What the backup has written since the free space was checked.
+    unchecked_bytes: usize,
 }
 
 /// A change, and its key's position in the batch. It is flat, because padding would add half to a [`Change`].
@@ -97,6 +115,7 @@ impl ReadAhead {
             wanted: Vec::new(),
             next_rank: 0,
             unsorted_left_bytes: BETWEEN_SLICES_BYTES,
+            unchecked_bytes: 0,
         }
     }
 
@@ -108,6 +127,9 @@ impl ReadAhead {
         key: &[u8],
         live: &Live,
     ) -> io::Result<Option<ValueRow>> {
+        if self.unchecked_bytes >= SPACE_CHECK_INTERVAL_BYTES {
+            self.ensure_space()?;
+        }
         if self.next_rank >= self.listed_count {
             let rest = KeyRange::span(Bytes::copy_from_slice(key), None);
             self.scan = Some(Scan::new(rest, Change::after(revision)));
@@ -124,15 +146,13 @@ impl ReadAhead {
         if !self.is_sorted() {
             return Ok(None);
         }
-        if rank.is_multiple_of(STEP_ROWS_COUNT) {
-            self.ensure_space()?;
-        }
         Ok(self.runs.take(live.changed, rank, self.batch_bytes())?.map(ValueRow::from))
     }
 
     /// Counts the bytes of a row that went into the backup.
     pub(super) fn count_written(&mut self, bytes: usize) {
         self.unsorted_left_bytes = self.unsorted_left_bytes.saturating_sub(bytes);
+        self.unchecked_bytes += bytes;
     }
 
     fn batch_bytes(&self) -> usize {
@@ -140,7 +160,7 @@ impl ReadAhead {
     }
 
     fn is_sorted(&self) -> bool {
-        self.scan.is_none() && self.wanted.is_empty()
+        self.scan.is_none() && self.wanted.is_empty() && !self.runs.is_writing()
     }
 
     fn sort_for_a_slice(&mut self, tables: &Tables) -> io::Result<()> {
@@ -148,6 +168,7 @@ impl ReadAhead {
         loop {
             match self.scan.take() {
                 Some(scan) => self.list_keys(tables, scan)?,
+                None if self.runs.is_writing() => self.runs.write_step()?,
                 None => self.read_row(tables)?,
             }
             if self.is_sorted() || Instant::now() >= until {
@@ -159,11 +180,14 @@ impl ReadAhead {
     fn list_keys(&mut self, tables: &Tables, mut scan: Scan) -> Result<(), StateError> {
         let max_count = self.batch_bytes() / size_of::<Wanted>();
         let next = Change::after(Head::load(tables)?.revisions.current);
-        let pause = scan.run(tables, next, &mut (STEP_ROWS_COUNT as usize), |_, live| {
+        let mut rows_left = LIST_STEP_ROWS_COUNT;
+        let pause = scan.run_with_lengths(tables, next, &mut rows_left, |_, live, length| {
             let Change { revision, sub } = live.changed;
-            self.wanted.push(Wanted { revision, sub, rank: self.listed_count });
+            if length.is_none_or(|length| length < runs::ROW_MAX_BYTES) {
+                self.wanted.push(Wanted { revision, sub, rank: self.listed_count });
+            }
             self.listed_count += 1;
-            Ok(self.wanted.len() < max_count)
+            Ok((self.listed_count as usize) < max_count)
         })?;
         if pause == Pause::OutOfRows {
             self.scan = Some(scan);
@@ -176,11 +200,12 @@ impl ReadAhead {
     fn read_row(&mut self, tables: &Tables) -> io::Result<()> {
         let Wanted { revision, sub, rank } = self.wanted.pop().expect("an unsorted batch has a key left");
         let change = Change { revision, sub };
-        let row = tables.get(Table::Changes, &change.to_key())?;
-        self.runs.push(change, rank, row.as_deref().unwrap_or_default());
+        if let Some(row) = tables.get(Table::Changes, &change.to_key())? {
+            self.runs.push(change, rank, &row);
+        }
         if self.wanted.is_empty() || self.runs.open_bytes() >= self.memory_bytes / RUN_MEMORY_DIVISOR {
             self.ensure_space()?;
-            self.runs.end_run()?;
+            self.runs.end_run();
         }
         if self.wanted.is_empty() {
             // Reading the runs takes this memory.
@@ -189,8 +214,9 @@ impl ReadAhead {
         Ok(())
     }
 
-    fn ensure_space(&self) -> io::Result<()> {
-        let fits = self.space.fits_beside_writes((STEP_ROWS_COUNT as usize * runs::ROW_MAX_BYTES) as u64);
+    fn ensure_space(&mut self) -> io::Result<()> {
+        self.unchecked_bytes = 0;
+        let fits = self.space.fits_beside_writes(SPACE_MARGIN_BYTES);
         if fits { Ok(()) } else { Err(io::ErrorKind::StorageFull.into()) }
     }
 }

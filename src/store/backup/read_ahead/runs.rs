@@ -1,6 +1,7 @@
 //! Sorted runs of rows in a temporary file. A row follows its rank and its length, and only this process reads it.
 
-use std::io::{self, BufReader, BufWriter, Read, Write};
+use std::cmp::Reverse;
+use std::io::{self, BufRead, BufReader, Read, Write};
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -17,73 +18,95 @@ pub(super) const ROW_MAX_BYTES: usize = 64 * 1024;
 /// Bytes of one read or write. More are no faster.
 const BUFFER_MAX_BYTES: usize = 256 * 1024;
 
+const _: () = assert!(2 * ROW_MAX_BYTES <= BUFFER_MAX_BYTES);
+
 pub(super) struct Runs {
     file: TemporaryFile,
-    writer: BufWriter<Box<dyn Write + Send>>,
+    writer: Box<dyn Write + Send>,
     written_bytes: u64,
-    /// The first change of the run that is still in memory.
+    /// The first change of the run that still takes rows.
     open_from: Option<Change>,
-    open_rows: Vec<u8>,
-    /// The rank of each of those rows, and its place.
-    open_index: Vec<(u32, Range<usize>)>,
-    written: Vec<Run>,
+    /// The rows of that run, or of the one that is being written.
+    rows: Vec<u8>,
+    /// The rank and the place of each row that is not written yet.
+    index: Vec<(u32, Range<usize>)>,
+    ended: Vec<Run>,
 }
 
 struct Run {
     first: Change,
     place: Range<u64>,
     reader: Option<BufReader<Section>>,
+    /// The rank of the next row, if that was read already.
+    next_rank: Option<u32>,
 }
 
 impl Runs {
     pub(super) fn new(file: TemporaryFile, writer: Box<dyn Write + Send>) -> Self {
         Self {
             file,
-            writer: BufWriter::with_capacity(BUFFER_MAX_BYTES, writer),
+            writer,
             written_bytes: 0,
             open_from: None,
-            open_rows: Vec::new(),
-            open_index: Vec::new(),
-            written: Vec::new(),
+            rows: Vec::new(),
+            index: Vec::new(),
+            ended: Vec::new(),
         }
     }
 
     /// Forgets all rows.
     pub(super) fn clear(&mut self) {
         self.open_from = None;
-        self.open_rows.clear();
-        self.open_index.clear();
-        self.written.clear();
+        self.rows.clear();
+        self.index.clear();
+        self.ended.clear();
     }
 
     /// Adds the row of a change, which must be later than the last one.
     pub(super) fn push(&mut self, change: Change, rank: u32, row: &[u8]) {
-        let (row, start) = (if row.len() <= ROW_MAX_BYTES { row } else { &[] }, self.open_rows.len());
+        assert!(!self.is_writing(), "a run is written before the next one begins");
+        if row.len() > ROW_MAX_BYTES {
+            return;
+        }
+        let start = self.rows.len();
         self.open_from.get_or_insert(change);
-        self.open_rows.extend(rank.to_le_bytes());
-        self.open_rows.extend(u32::try_from(row.len()).expect("a long row is left out").to_le_bytes());
-        self.open_rows.extend(row);
-        self.open_index.push((rank, start..self.open_rows.len()));
+        self.rows.extend(rank.to_le_bytes());
+        self.rows.extend(u32::try_from(row.len()).expect("a long row is left out").to_le_bytes());
+        self.rows.extend(row);
+        self.index.push((rank, start..self.rows.len()));
     }
 
     /// The memory of the rows since the last run.
     pub(super) fn open_bytes(&self) -> usize {
-        self.open_rows.len() + size_of_val(self.open_index.as_slice())
+        self.rows.len() + size_of_val(self.index.as_slice())
     }
 
-    /// Writes those rows in the order of their ranks.
-    pub(super) fn end_run(&mut self) -> io::Result<()> {
-        let first = self.open_from.take().expect("a run has a row");
-        self.open_index.sort_unstable_by_key(|(rank, _)| *rank);
-        for (_, place) in self.open_index.drain(..) {
-            self.writer.write_all(&self.open_rows[place])?;
+    /// Sorts those rows by rank, for [`Self::write_step`].
+    pub(super) fn end_run(&mut self) {
+        let Some(first) = self.open_from.take() else { return };
+        self.index.sort_unstable_by_key(|(rank, _)| Reverse(*rank));
+        let place = self.written_bytes..self.written_bytes + self.rows.len() as u64;
+        self.ended.push(Run { first, place, reader: None, next_rank: None });
+    }
+
+    pub(super) fn is_writing(&self) -> bool {
+        self.open_from.is_none() && !self.index.is_empty()
+    }
+
+    /// Writes the next rows of the last run. A whole run could take longer than the receiver of the backup waits.
+    pub(super) fn write_step(&mut self) -> io::Result<()> {
+        let mut buffer = Vec::with_capacity(BUFFER_MAX_BYTES);
+        while let Some((_, place)) =
+            self.index.pop_if(|(_, place)| buffer.len() + place.len() <= BUFFER_MAX_BYTES)
+        {
+            buffer.extend(&self.rows[place]);
         }
-        self.writer.flush()?;
-        let (start, length) = (self.written_bytes, self.open_rows.len() as u64);
-        evict_behind(&*self.file.reader(), start, length);
-        self.open_rows.clear();
-        self.written_bytes += length;
-        self.written.push(Run { first, place: start..self.written_bytes, reader: None });
+        self.writer.write_all(&buffer)?;
+        evict_behind(&*self.file.reader(), self.written_bytes, buffer.len() as u64);
+        self.written_bytes += buffer.len() as u64;
+        if self.index.is_empty() {
+            self.rows.clear();
+        }
         Ok(())
     }
 
@@ -94,24 +117,28 @@ impl Runs {
         rank: u32,
         memory_bytes: usize,
     ) -> io::Result<Option<Bytes>> {
-        let corrupt = || io::Error::new(io::ErrorKind::InvalidData, "the temporary file is corrupt");
-        let index =
-            self.written.partition_point(|run| run.first <= change).checked_sub(1).ok_or_else(corrupt)?;
-        let buffer_bytes = (memory_bytes / self.written.len()).min(BUFFER_MAX_BYTES);
-        let Run { place, reader, .. } = &mut self.written[index];
+        let Some(index) = self.ended.partition_point(|run| run.first <= change).checked_sub(1) else {
+            return Ok(None);
+        };
+        let buffer_bytes = (memory_bytes / self.ended.len()).clamp(1, BUFFER_MAX_BYTES);
+        let Run { place, reader, next_rank, .. } = &mut self.ended[index];
         let reader = reader.get_or_insert_with(|| {
             let section = Section { file: self.file.reader(), start: place.start, rest: place.clone() };
             BufReader::with_capacity(buffer_bytes, section)
         });
         loop {
-            let (found, length) = (read_number(reader)?, read_number(reader)? as usize);
-            if found > rank || length > ROW_MAX_BYTES {
-                return Err(corrupt());
+            if next_rank.is_none() && !reader.fill_buf()?.is_empty() {
+                *next_rank = Some(read_number(reader)?);
+            }
+            let Some(found) = next_rank.take_if(|found| *found <= rank) else { return Ok(None) };
+            let length = read_number(reader)? as usize;
+            if length > ROW_MAX_BYTES {
+                return Err(io::Error::new(io::ErrorKind::InvalidData, "the temporary file is corrupt"));
             }
             let mut row = vec![0; length];
             reader.read_exact(&mut row)?;
             if found == rank {
-                return Ok((length > 0).then(|| row.into()));
+                return Ok(Some(row.into()));
             }
         }
     }

@@ -1,5 +1,7 @@
 //! Reading ahead returns most rows, and never changes a backup.
 
+use std::sync::atomic::{AtomicBool, Ordering};
+
 use aspen_model::{BackupOrigin, DeleteRangeRequest, NodeId, Request};
 use tempfile::TempDir;
 
@@ -90,7 +92,8 @@ fn rows_that_the_state_has_supplied_meanwhile_are_skipped() {
     for (sub, rank) in (0..).zip([2, 0, 1]) {
         runs.push(change(sub), rank, format!("row {rank}").as_bytes());
     }
-    runs.end_run().unwrap();
+    runs.end_run();
+    runs.write_step().unwrap();
     assert_eq!(runs.take(change(0), 2, 100).unwrap().unwrap(), "row 2");
 }
 
@@ -111,11 +114,13 @@ fn backup_has_the_same_bytes_with_any_memory_and_timing() {
 
 type Fault = fn(&mut Vec<u8>) -> io::Result<()>;
 
-struct Faulty(Appender, Fault);
+/// A file, what happens to each write, and whether there was one.
+struct Faulty(Appender, Fault, Arc<AtomicBool>);
 
 impl Write for Faulty {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let mut changed = bytes.to_vec();
+        self.2.store(true, Ordering::Relaxed);
         self.1(&mut changed)?;
         self.0.write_all(&changed).map(|()| bytes.len())
     }
@@ -145,14 +150,19 @@ fn faulty_temporary_file_changes_nothing_and_is_removed() {
         },
     ];
     for (number, fault) in faults.into_iter().enumerate() {
-        let ahead = ahead_in(&dir, 200_000, Duration::from_secs(3_600), |file| Faulty(file, fault));
+        let was_written = Arc::<AtomicBool>::default();
+        let ahead = ahead_in(&dir, 200_000, Duration::from_secs(3_600), |file| {
+            Faulty(file, fault, was_written.clone())
+        });
         assert!(backup(&tables, None, Some(ahead)) == expected, "with fault {number}");
+        assert!(was_written.load(Ordering::Relaxed));
         assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0);
     }
 }
 
 #[test]
 fn only_a_large_state_of_many_keys_is_sorted() {
-    let sorts = |(file_mib, keys): (u64, u64)| is_worthwhile(file_mib << 20, keys, 128 << 20);
+    let sorts = |(file_mib, keys): (u64, u64)| memory_bytes_for(file_mib << 20, keys, 128 << 20).is_some();
     assert_eq!([(200, 100_000), (2_000, 1_000_000), (2_000, 10_000)].map(sorts), [false, true, false]);
+    assert_eq!([300, 400].map(|mib| memory_bytes_for(mib << 20, 100_000, 0).is_some()), [true, false]);
 }

@@ -72,7 +72,7 @@ impl Scan {
     }
 
     /// [`Self::run`] that also shows the length of each value, if the key's row has it.
-    pub(super) fn run_with_lengths(
+    pub(crate) fn run_with_lengths(
         &mut self,
         tables: &Tables,
         next: Change,

@@ -12,7 +12,6 @@ use crate::backup::read_ahead::{self, ReadAhead};
 use crate::backup::{BackupPieces, BackupPlan};
 use crate::disk_space::Space;
 use crate::etcd_snapshot::Export;
-use crate::memory::MemorySizes;
 use crate::mvcc::head::Head;
 use crate::mvcc::tables::Tables;
 use crate::snapshot::files::TemporaryFile;
@@ -39,15 +38,12 @@ impl Store {
     fn read_ahead(&self, space: &Arc<Space>, pace: &SharedPace) -> io::Result<Option<ReadAhead>> {
         let (file_bytes, keys) =
             (self.file_bytes()?, self.watched_io(|| Ok(Head::load(&self.tables())?.keys))?);
-        if !read_ahead::is_worthwhile(file_bytes, keys, self.options.cache_bytes)
-            || !space.fits_beside_writes(2 * file_bytes)
-        {
+        let memory_bytes = read_ahead::memory_bytes_for(file_bytes, keys, self.options.cache());
+        let Some(memory_bytes) = memory_bytes.filter(|_| space.fits_beside_writes(2 * file_bytes)) else {
             return Ok(None);
-        }
+        };
         let file = self.snapshots.create_temporary()?;
         let writer = paced(&file, pace.clone());
-        let memory_bytes = (self.options.cache() / 2)
-            .clamp(MemorySizes::within(0).workspace_bytes, MemorySizes::LARGEST.workspace_bytes);
         Ok(Some(ReadAhead::new(file, writer, space.clone(), memory_bytes)))
     }
 

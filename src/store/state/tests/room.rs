@@ -126,14 +126,21 @@ async fn large_backup_sorts_in_a_second_file_only_if_both_fit() {
     state.state.checkpoint().unwrap();
     let origin = BackupOrigin { cluster_id: None, node_id: NodeId(1), created_ms: 0 };
     let mut backups = Vec::new();
-    for (first_free, later_free, files_count) in [(8, 8, 1), (999, 999, 2), (999, 8, 2)] {
+    let dir = disk.dir.path().join("snapshots");
+    let cases: [(u64, u64, &[bool]); 3] =
+        [(8, 8, &[true]), (999, 999, &[true, true]), (999, 8, &[false, true])];
+    for (first_free, later_free, expected) in cases {
         free.store(first_free * MIB, Ordering::Relaxed);
-        let before = files(&disk.dir.path().join("snapshots"));
+        let before = files(&dir);
         let (write, pieces) = state.state.begin_backup(space.clone(), origin.into()).unwrap();
-        let after = files(&disk.dir.path().join("snapshots"));
-        assert_eq!(after.iter().filter(|name| !before.contains(name)).count(), files_count);
+        let created = files(&dir).into_iter().filter(|name| !before.contains(name));
+        let created: Vec<_> = created.map(|name| fs::File::open(dir.join(name)).unwrap()).collect();
         free.store(later_free * MIB, Ordering::Relaxed);
         write();
+        let mut were_written: Vec<_> =
+            created.iter().map(|file| file.metadata().unwrap().len() > 0).collect();
+        were_written.sort_unstable();
+        assert_eq!(were_written, expected);
         backups.push(pieces.stream().try_collect::<Vec<_>>().await.unwrap().concat());
     }
     assert!(backups.iter().all(|backup| *backup == backups[0]));
