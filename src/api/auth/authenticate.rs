@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use aspen_model::messages::authpb::User;
 use aspen_model::{AuthError, Client};
-use axum::http::{HeaderMap, header};
+use axum::http::HeaderMap;
 
 use super::user_token;
 use crate::deadline::Deadline;
@@ -39,13 +39,25 @@ pub(crate) struct Credentials {
 impl Credentials {
     /// Reads them where clients of etcd put them, and where those of Aspen do.
     pub(crate) fn of(headers: &HeaderMap, connection: Arc<Connection>, api: &ApiState) -> Self {
-        let sent = headers.get("token").or_else(|| headers.get(header::AUTHORIZATION));
+        let (mut sent, mut has_leader, mut proxy) = (None, None, None);
+        // Most requests have none of these, and one pass costs far less than a lookup of each.
+        for name in headers.keys() {
+            match name.as_str() {
+                "token" => sent = headers.get(name),
+                "authorization" => sent = sent.or(headers.get(name)),
+                "hasleader" => has_leader = headers.get(name),
+                // The JSON gateway takes gRPC's metadata under a prefix.
+                "grpc-metadata-hasleader" => has_leader = has_leader.or(headers.get(name)),
+                name if PROXY_HEADERS.contains(&name) => {
+                    proxy = PROXY_HEADERS.into_iter().find(|header| headers.contains_key(*header));
+                }
+                _ => {}
+            }
+        }
         let bare = |sent: &[u8]| match sent.split_at_checked("Bearer ".len()) {
             Some((scheme, token)) if scheme.eq_ignore_ascii_case(b"Bearer ") => token.trim_ascii().to_vec(),
             _ => sent.to_vec(),
         };
-        // The JSON gateway takes gRPC's metadata under a prefix.
-        let has_leader = headers.get("hasleader").or_else(|| headers.get("grpc-metadata-hasleader"));
         let needs_leader = has_leader.is_some_and(|value| value == "true");
         let token = sent.map(|sent| bare(sent.as_bytes()));
         let socket = &connection.caller;
@@ -58,7 +70,7 @@ impl Credentials {
                 socket.user.get().copied(),
             ),
             connection,
-            proxy: PROXY_HEADERS.into_iter().find(|header| headers.contains_key(*header)),
+            proxy,
             needs_leader,
             timeout: None,
         }
