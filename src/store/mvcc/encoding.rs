@@ -8,6 +8,8 @@
 //! # Invariants
 //! Everything here is on disk. Structures are never changed; a new form gets a new version.
 
+use std::sync::LazyLock;
+
 use aspen_model::{KvError, Request, Revision, limits};
 use bytes::Bytes;
 use prost::Message;
@@ -259,7 +261,9 @@ pub(crate) fn unseal_open<'a, H: Deserialize<'a>>(
 }
 
 fn checksum(table: Table, key: &[u8], content: &[u8]) -> u32 {
-    let checksum = crc32c::crc32c_append(crc32c::crc32c(&[table.id()]), key);
+    static OF_TABLE: LazyLock<[u32; Table::COUNT]> =
+        LazyLock::new(|| Table::ALL.map(|table| crc32c::crc32c(&[table.id()])));
+    let checksum = crc32c::crc32c_append(OF_TABLE[table.index()], key);
     crc32c::crc32c_append(checksum, content)
 }
 
