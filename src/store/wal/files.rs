@@ -13,7 +13,7 @@
 
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 use std::time::Instant;
 
 use tracing::{info, warn};
@@ -453,8 +453,9 @@ impl Unfinished {
 
     /// Fills a part with zeros.
     fn fill(&mut self, need: Need) -> io::Result<()> {
+        static ZEROS: LazyLock<Vec<u8>> = LazyLock::new(|| vec![0; as_len(FILL_STEP_BYTES)]);
         let step = FILL_STEP_BYTES.min(self.length - self.filled);
-        self.file.write_all_at(self.filled, &vec![0; as_len(step)])?;
+        self.file.write_all_at(self.filled, &ZEROS[..as_len(step)])?;
         if need == Need::Later || self.filled + step == self.length {
             self.file.sync()?;
         }
