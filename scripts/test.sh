@@ -28,7 +28,7 @@ declare -A STEPS_OF=(
   [suites]='hosts kubernetes etcd-clients openapi console s3 smoke sites monitoring nat nix documents deploy'
   [hiqlite]='hiqlite-build hiqlite-clippy hiqlite-tests hiqlite-smoke'
   [simulation]='simulation-clippy simulation-test simulate simulate-planted'
-  [static]='deny default-build rustdoc doctests netdev-clippy benchmarks-clippy api'
+  [static]='deny fuzz-lock default-build rustdoc doctests netdev-clippy benchmarks-clippy api'
 )
 # These run only by name. What `advisories` finds is no fault of a change, and `stress` repeats tests of `short`.
 OTHER_STEPS='advisories stress'

@@ -259,6 +259,10 @@ lint_benchmarks() {
 }
 
 step_deny() { step deny 'licences, bans and sources of the dependencies' in_deny licenses bans sources; }
+step_fuzz-lock() {
+  step fuzz-lock 'that the lock file of the fuzzers is current' \
+    cargo update --workspace --locked --manifest-path fuzz/Cargo.toml
+}
 step_default-build() { step default-build 'a type check with the features that users build with' check_default_build; }
 step_rustdoc() { step rustdoc 'documentation of the crates, private items included' in_rustdoc; }
 step_doctests() { step doctests 'examples in that documentation' tested_cargo test --locked --no-fail-fast --doc; }
