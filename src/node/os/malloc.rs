@@ -8,6 +8,11 @@
 #[cfg(target_env = "gnu")]
 const MEMORY_ARENAS_MAX_COUNT: i32 = 4;
 
+/// Memory below which there is one heap. Each heap can keep as much as two caches, which a defragmentation fills, so four
+/// of them take about all the memory that the caches were sized for.
+#[cfg(target_env = "gnu")]
+const SEVERAL_ARENAS_MIN_BYTES: u64 = 2 * aspen_store::memory::AMPLE_BYTES;
+
 /// Size from which a freed block goes back to the kernel. By default glibc raises it up to 32 MiB, and each Argon2 hash
 /// can then leave a hole of 19 MiB that is too small for the next, aligned one.
 #[cfg(target_env = "gnu")]
@@ -20,15 +25,23 @@ const SCARCE_MAPPED_MIN_BYTES: i32 = 256 * 1024;
 /// Bounds the heaps. To be called while the process has one thread: a heap that exists stays.
 pub fn bound() {
     #[cfg(target_env = "gnu")]
-    if aspen_store::memory::MemorySizes::within(super::memory::limit_bytes()).is_scarce {
-        set(libc::M_ARENA_MAX, 1);
-        set(libc::M_MMAP_THRESHOLD, SCARCE_MAPPED_MIN_BYTES);
-    } else {
-        set(libc::M_ARENA_MAX, MEMORY_ARENAS_MAX_COUNT);
-        set(libc::M_MMAP_THRESHOLD, MAPPED_MIN_BYTES);
-        // glibc keeps this relation by itself only while neither is set.
-        set(libc::M_TRIM_THRESHOLD, 2 * MAPPED_MIN_BYTES);
+    for (parameter, value) in settings(super::memory::limit_bytes()) {
+        set(parameter, value);
     }
+}
+
+#[cfg(target_env = "gnu")]
+fn settings(limit_bytes: u64) -> Vec<(i32, i32)> {
+    let arenas_count = if limit_bytes < SEVERAL_ARENAS_MIN_BYTES { 1 } else { MEMORY_ARENAS_MAX_COUNT };
+    let mut settings = vec![(libc::M_ARENA_MAX, arenas_count)];
+    if aspen_store::memory::MemorySizes::within(limit_bytes).is_scarce {
+        settings.push((libc::M_MMAP_THRESHOLD, SCARCE_MAPPED_MIN_BYTES));
+    } else {
+        settings.push((libc::M_MMAP_THRESHOLD, MAPPED_MIN_BYTES));
+        // glibc keeps this relation by itself only while neither is set.
+        settings.push((libc::M_TRIM_THRESHOLD, 2 * MAPPED_MIN_BYTES));
+    }
+    settings
 }
 
 #[cfg(target_env = "gnu")]
@@ -39,5 +52,17 @@ fn set(parameter: i32, value: i32) {
     let taken = unsafe { libc::mallopt(parameter, value) };
     if taken == 0 {
         tracing::debug!(parameter, value, "the C library refused a setting of malloc");
+    }
+}
+
+#[cfg(test)]
+#[cfg(target_env = "gnu")]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_node_whose_caches_follow_its_limit_has_one_heap() {
+        let has_one = |mib: u64| settings(mib << 20).contains(&(libc::M_ARENA_MAX, 1));
+        assert_eq!([96, 256, 1024, 2048].map(has_one), [true, true, true, false]);
     }
 }
