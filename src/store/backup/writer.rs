@@ -1,5 +1,6 @@
 //! Writes a backup key by key: to a file, or as the chunks of a restore. It refuses what the decoder would refuse.
 
+use std::fmt::Display;
 use std::io::{self, Write};
 
 use aspen_model::{BackupCatalog, BackupTotals, RestoreId, RestoreStep, Revision};
@@ -96,6 +97,9 @@ impl<W: Write> StateWriter<W> {
         let value = if let Some(Ok(value)) = copy.as_ref().map(|copy| copy.verify(key, &live)) {
             value
         } else {
+            if copy.is_some() {
+                self.stop_reading_ahead("a row fails its checksum, so check the disk");
+            }
             stored = ValueRow::find_in(&mut self.buffer, tables, key, &live)?;
             stored.verify(key, &live)?
         };
@@ -118,13 +122,17 @@ impl<W: Write> StateWriter<W> {
             Ok(row) => Ok(row),
             Err(Ok(error)) => Err(error),
             Err(Err(error)) => {
-                tracing::warn!(
-                    "a backup continues more slowly, because it cannot sort in the data directory: {error}"
-                );
-                self.ahead = None;
+                self.stop_reading_ahead(error);
                 Ok(None)
             }
         }
+    }
+
+    fn stop_reading_ahead(&mut self, reason: impl Display) {
+        tracing::warn!(
+            "a backup continues more slowly, because it cannot sort in the data directory: {reason}"
+        );
+        self.ahead = None;
     }
 
     pub(super) fn finish(mut self) -> io::Result<()> {
