@@ -307,7 +307,7 @@ impl IncomingSnapshot {
         let write = move || {
             file.write_all_at(offset, &piece)?;
             // The kernel reports a lost write only once, and the caller may be gone by then.
-            if ends_step { file.write_behind().inspect_err(|_| disk.discard(&path)) } else { Ok(()) }
+            if ends_step { file.write_behind().inspect_err(|_| drop(disk.remove(&path))) } else { Ok(()) }
         };
         let written = runtime::blocking(write).await?;
         self.file.outlives_drop &= written.is_ok();
