@@ -97,11 +97,12 @@ impl<W: Write> StateWriter<W> {
         let value = if let Some(Ok(value)) = copy.as_ref().map(|copy| copy.verify(key, &live)) {
             value
         } else {
+            stored = ValueRow::find_in(&mut self.buffer, tables, key, &live)?;
+            let value = stored.verify(key, &live)?;
             if copy.is_some() {
                 self.stop_reading_ahead("a row fails its checksum, so check the disk");
             }
-            stored = ValueRow::find_in(&mut self.buffer, tables, key, &live)?;
-            stored.verify(key, &live)?
+            value
         };
         if let Some(ahead) = &mut self.ahead {
             ahead.count_written(row.bytes() + value.len());
