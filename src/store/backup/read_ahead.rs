@@ -16,14 +16,12 @@ mod tests;
 
 use std::cmp::Reverse;
 use std::io::{self, Write};
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use aspen_model::{KeyRange, Revision};
 use bytes::Bytes;
 
 use self::runs::Runs;
-use crate::disk_space::Space;
 use crate::format::blocks::SNAPSHOT_CHUNK_MAX_BYTES;
 use crate::memory::MemorySizes;
 use crate::mvcc::encoding::{Change, Live};
@@ -73,7 +71,8 @@ pub(crate) fn memory_bytes_for(file_bytes: u64, keys: u64, cache_bytes: usize) -
 /// The rows of the keys of one backup.
 pub(crate) struct ReadAhead {
     runs: Runs,
-    space: Arc<Space>,
+    /// Whether so many more bytes leave space for writes.
+    fits: Box<dyn Fn(u64) -> bool + Send>,
     memory_bytes: usize,
     slice: Duration,
     /// The keys after those that are listed. It is absent once the batch is complete.
@@ -102,12 +101,12 @@ impl ReadAhead {
     pub(crate) fn new(
         file: TemporaryFile,
         writer: impl Write + Send + 'static,
-        space: Arc<Space>,
+        fits: impl Fn(u64) -> bool + Send + 'static,
         memory_bytes: usize,
     ) -> Self {
         Self {
             runs: Runs::new(file, Box::new(writer)),
-            space,
+            fits: Box::new(fits),
             memory_bytes,
             slice: SORT_SLICE,
             scan: None,
@@ -216,7 +215,6 @@ impl ReadAhead {
 
     fn ensure_space(&mut self) -> io::Result<()> {
         self.unchecked_bytes = 0;
-        let fits = self.space.fits_beside_writes(SPACE_MARGIN_BYTES);
-        if fits { Ok(()) } else { Err(io::ErrorKind::StorageFull.into()) }
+        if (self.fits)(SPACE_MARGIN_BYTES) { Ok(()) } else { Err(io::ErrorKind::StorageFull.into()) }
     }
 }

@@ -1,5 +1,6 @@
 //! Reading ahead returns most rows, and never changes a backup.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use aspen_model::{BackupOrigin, DeleteRangeRequest, NodeId, Request};
@@ -43,7 +44,7 @@ fn ahead_in<W: Write + Send + 'static>(
     let file =
         SnapshotDir::open(Arc::new(RealDisk), dir.path().to_owned()).unwrap().create_temporary().unwrap();
     let writer = wrap(file.writer());
-    ReadAhead { slice, ..ReadAhead::new(file, writer, Arc::new(Space::endless()), memory_bytes) }
+    ReadAhead { slice, ..ReadAhead::new(file, writer, |_| true, memory_bytes) }
 }
 
 fn backup(tables: &Tables, revision: Option<Revision>, ahead: Option<ReadAhead>) -> Vec<u8> {

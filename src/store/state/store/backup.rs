@@ -44,7 +44,8 @@ impl Store {
         };
         let file = self.snapshots.create_temporary()?;
         let writer = paced(&file, pace.clone());
-        Ok(Some(ReadAhead::new(file, writer, space.clone(), memory_bytes)))
+        let space = space.clone();
+        Ok(Some(ReadAhead::new(file, writer, move |bytes| space.fits_beside_writes(bytes), memory_bytes)))
     }
 
     /// The same for a snapshot in etcd's format.
