@@ -28,7 +28,7 @@ in_memory!(
 );
 on_disk!(a_restarted_follower_serves_reads_once_it_has_caught_up);
 
-/// A write that was acknowledged is seen by whoever reads after it, on whichever node.
+/// A write that was acknowledged is seen by every later read, on any node.
 async fn a_write_on_the_leader_is_read_on_every_node(storage: Storage) {
     let (_router, services) = three(storage).await;
     for round in 0..5 {
@@ -222,7 +222,7 @@ async fn answers_from_before_a_read_do_not_confirm_the_leader(storage: Storage) 
     assert_eq!(refused.code(), "no_quorum", "{refused}");
 }
 
-/// Whoever takes an old answer gets one from any node, and learns that it may be old.
+/// Any node serves a stale read, and marks the response as stale.
 async fn a_stale_read_is_served_alone_and_says_how_old_it_is(storage: Storage) {
     let (router, services) = three(storage).await;
     services[0].kv.write(put("k", "v")).await.unwrap();

@@ -32,7 +32,7 @@ async fn a_node_of_no_cluster_serves_nobody(storage: Storage) {
     assert_eq!(service.kv.read(stale).await, Err(KvError::NotInitialized));
 }
 
-/// Whoever still asks a removed node is told, and goes elsewhere; there is nothing to wait for.
+/// A removed node refuses at once, so that its clients go to another one.
 async fn a_removed_node_says_so_at_once(storage: Storage) {
     let (router, services) = three(storage).await;
     services[2].kv.write(put("k", "v")).await.unwrap();
