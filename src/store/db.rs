@@ -89,7 +89,8 @@ pub(super) fn open_checked(
     whole_check_max_bytes: u64,
 ) -> Result<(Database, ChecksummedFile), OpenDatabaseError> {
     let file = open_file(&**disk, path)?;
-    let file_bytes = file.len().map_err(|source| OpenDatabaseError::Io { path: path.to_owned(), source })?;
+    let file_bytes =
+        file.len().map_err(|error| OpenDatabaseError::Io { path: path.to_owned(), source: error.into() })?;
     let check = file_bytes <= whole_check_max_bytes;
     let file = ChecksummedFile::new(file, Some(disk.clone()), path, alarm.clone());
     let check = check
@@ -135,7 +136,7 @@ fn open_file(disk: &dyn Disk, path: &Path) -> Result<Box<dyn StorageBackend>, Op
     let io = |source| OpenDatabaseError::Io { path: path.to_owned(), source };
     let file = disk.open_database(path).map_err(io)?;
     // The database library would take an empty file for a new database.
-    if file.len().map_err(io)? == 0 {
+    if file.len().map_err(|error| io(error.into()))? == 0 {
         return Err(OpenDatabaseError::empty(path));
     }
     Ok(file)
@@ -253,7 +254,7 @@ impl Corruption {
 mod tests {
     use std::fs;
 
-    use redb::{ReadableDatabase, TableDefinition};
+    use redb::{ReadableDatabase, ReadableTable, TableDefinition};
     use tempfile::TempDir;
 
     use super::*;

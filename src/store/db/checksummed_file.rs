@@ -19,7 +19,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, RwLock, RwLockReadGuard};
 
-use redb::StorageBackend;
+use redb::{BackendError, StorageBackend};
 
 use super::header;
 use super::page_checksums::{PageChecksums, Verdict};
@@ -128,7 +128,12 @@ impl ChecksummedFile {
         let offset = from * BLOCK_BYTES as u64;
         let unreadable =
             |error: io::Error| file.raise(Corruption::of_io(&file.path, Place::Offset(offset), &error));
-        let length = file.inner.len().map_err(unreadable)?.saturating_sub(offset).min(max_bytes as u64);
+        let length = file
+            .inner
+            .len()
+            .map_err(|error| unreadable(error.into()))?
+            .saturating_sub(offset)
+            .min(max_bytes as u64);
         let length = usize::try_from(length).expect("it is at most the bytes of a step");
         let length = length - length % BLOCK_BYTES;
         let before = file.known(offset, length);
@@ -142,7 +147,7 @@ impl ChecksummedFile {
         }
         file.forget_cached(offset, length);
         let mut bytes = vec![0; length];
-        if let Err(error) = file.inner.read(offset, &mut bytes) {
+        if let Err(error) = file.inner.read(offset, &mut bytes).map_err(io::Error::from) {
             // The file may have become shorter since; that is for the database to judge.
             return match error.kind() {
                 io::ErrorKind::UnexpectedEof if !file.reaches(offset + length as u64) => Ok(done),
@@ -253,21 +258,26 @@ impl Checked {
     }
 
     /// Keeps the first failure.
-    fn noted<T>(&self, done: io::Result<T>) -> io::Result<T> {
-        done.inspect_err(|error| {
+    fn noted<T>(&self, done: Result<T, impl Into<io::Error>>) -> Result<T, BackendError> {
+        done.map_err(|error| {
+            let error: io::Error = error.into();
             self.failure.get_or_init(|| (error.kind(), error.to_string()));
+            error.into()
         })
     }
 
     /// Runs a write to the file.
-    fn write<T>(&self, write: impl FnOnce(&dyn StorageBackend) -> io::Result<T>) -> io::Result<T> {
+    fn write<T>(
+        &self,
+        write: impl FnOnce(&dyn StorageBackend) -> Result<T, BackendError>,
+    ) -> Result<T, BackendError> {
         self.noted(match self.timed.get() {
             Some((progress, file)) => progress.syncs().watch(*file, || write(&*self.inner)),
             None => write(&*self.inner),
         })
     }
 
-    fn sync(&self) -> io::Result<()> {
+    fn sync(&self) -> Result<(), BackendError> {
         let unsynced = std::mem::take(&mut *self.unsynced());
         // Until it is in use, the file has another name.
         if let Some((disk, (progress, file))) = self.disk.as_ref().zip(self.timed.get()) {
@@ -310,11 +320,11 @@ fn sum(block: &[u8]) -> u32 {
 }
 
 impl StorageBackend for ChecksummedFile {
-    fn len(&self) -> io::Result<u64> {
+    fn len(&self) -> Result<u64, BackendError> {
         self.0.noted(self.0.inner.len())
     }
 
-    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+    fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
         let before = self.0.known(offset, out.len());
         self.0.noted(self.0.inner.read(offset, out))?;
         let compared = self.0.verify_first_read(offset, out, &before).and_then(|()| {
@@ -325,17 +335,17 @@ impl StorageBackend for ChecksummedFile {
         self.0.noted(header::check_read(&self.0.path, offset, out))
     }
 
-    fn set_len(&self, len: u64) -> io::Result<()> {
+    fn set_len(&self, len: u64) -> Result<(), BackendError> {
         let blocks = usize::try_from(len / BLOCK_BYTES as u64).unwrap_or(usize::MAX);
         self.0.sums.write().unwrap_or_else(PoisonError::into_inner).truncate(blocks);
         self.0.write(|file| file.set_len(len))
     }
 
-    fn sync_data(&self) -> io::Result<()> {
+    fn sync_data(&self) -> Result<(), BackendError> {
         self.0.sync()
     }
 
-    fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+    fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
         let start = offset % BLOCK_BYTES as u64;
         let touched =
             (usize::try_from(start).expect("it is less than a block") + data.len()).div_ceil(BLOCK_BYTES);
@@ -348,7 +358,7 @@ impl StorageBackend for ChecksummedFile {
         Ok(())
     }
 
-    fn close(&self) -> io::Result<()> {
+    fn close(&self) -> Result<(), BackendError> {
         self.0.inner.close()
     }
 
@@ -389,22 +399,22 @@ mod tests {
     }
 
     impl StorageBackend for Disk {
-        fn len(&self) -> io::Result<u64> {
+        fn len(&self) -> Result<u64, BackendError> {
             self.bytes.len()
         }
-        fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+        fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
             if self.fails.load(Ordering::Relaxed) {
-                return Err(io::Error::from_raw_os_error(rustix::io::Errno::IO.raw_os_error()));
+                return Err(io::Error::from_raw_os_error(rustix::io::Errno::IO.raw_os_error()).into());
             }
             self.bytes.read(offset, out)
         }
-        fn set_len(&self, len: u64) -> io::Result<()> {
+        fn set_len(&self, len: u64) -> Result<(), BackendError> {
             self.bytes.set_len(len)
         }
-        fn sync_data(&self) -> io::Result<()> {
+        fn sync_data(&self) -> Result<(), BackendError> {
             self.bytes.sync_data()
         }
-        fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+        fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
             self.bytes.write(offset, data)
         }
     }
@@ -415,7 +425,7 @@ mod tests {
         let mut two = [0; 2 * BLOCK_BYTES];
         file.read(BLOCK, &mut two).unwrap();
         disk.write(2 * BLOCK + 17, &[1]).unwrap();
-        let error = file.read(BLOCK, &mut two).unwrap_err();
+        let error = io::Error::from(file.read(BLOCK, &mut two).unwrap_err());
         assert_eq!(error.kind(), io::ErrorKind::InvalidData);
         assert!(error.to_string().starts_with("x.redb, offset 8192, is corrupt"), "{error}");
         assert_eq!(alarm.get().unwrap().place, Place::Offset(8192));

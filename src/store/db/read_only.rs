@@ -107,11 +107,11 @@ fn overlap(block: u64, offset: u64, length: usize) -> (std::ops::Range<usize>, s
 }
 
 impl StorageBackend for Overlay {
-    fn len(&self) -> io::Result<u64> {
+    fn len(&self) -> Result<u64, BackendError> {
         Ok(self.0.above().length)
     }
 
-    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+    fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
         self.0.last_read.store(offset, Ordering::Relaxed);
         let above = self.0.above();
         if offset + out.len() as u64 > above.length {
@@ -122,7 +122,8 @@ impl StorageBackend for Overlay {
                     above.length,
                     out.len()
                 ),
-            ));
+            )
+            .into());
         }
         self.0.read_below(&above, offset, out)?;
         let length = out.len();
@@ -130,10 +131,10 @@ impl StorageBackend for Overlay {
             let (from, to) = overlap(*number, offset, length);
             out[to].copy_from_slice(&block[from]);
         }
-        header::check_read(&self.0.path, offset, out)
+        Ok(header::check_read(&self.0.path, offset, out)?)
     }
 
-    fn set_len(&self, len: u64) -> io::Result<()> {
+    fn set_len(&self, len: u64) -> Result<(), BackendError> {
         let mut above = self.0.above();
         if len < above.length {
             let first_gone = len.div_ceil(BLOCK_BYTES);
@@ -147,11 +148,11 @@ impl StorageBackend for Overlay {
         Ok(())
     }
 
-    fn sync_data(&self) -> io::Result<()> {
+    fn sync_data(&self) -> Result<(), BackendError> {
         Ok(())
     }
 
-    fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+    fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
         let mut above = self.0.above();
         for number in blocks(offset, data.len()) {
             let (to, from) = overlap(number, offset, data.len());

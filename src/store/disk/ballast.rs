@@ -13,8 +13,8 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use bytesize::ByteSize;
-use redb::StorageBackend;
 use redb::backends::FileBackend;
+use redb::{BackendError, StorageBackend};
 use tracing::warn;
 
 use super::METADATA_FILE;
@@ -90,11 +90,11 @@ impl SparedFile {
         let (inode, to_free) =
             (metadata.ino(), (metadata.nlink() > 0).then(|| file.try_clone()).transpose()?);
         let path = path_in_use(path);
-        Ok(Self { file: FileBackend::new(file).map_err(io::Error::other)?, to_free, inode, path })
+        Ok(Self { file: FileBackend::new(file), to_free, inode, path })
     }
 
-    fn with_room(&self, write: impl Fn() -> io::Result<()>) -> io::Result<()> {
-        disk::with_room(write, || self.take_spare_room())
+    fn with_room(&self, write: impl Fn() -> Result<(), BackendError>) -> Result<(), BackendError> {
+        Ok(disk::with_room(|| Ok(write()?), || self.take_spare_room())?)
     }
 
     /// Returns whether there was any.
@@ -124,27 +124,27 @@ fn path_in_use(path: &Path) -> PathBuf {
 }
 
 impl StorageBackend for SparedFile {
-    fn len(&self) -> io::Result<u64> {
+    fn len(&self) -> Result<u64, BackendError> {
         self.file.len()
     }
 
-    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+    fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
         self.file.read(offset, out)
     }
 
-    fn set_len(&self, len: u64) -> io::Result<()> {
+    fn set_len(&self, len: u64) -> Result<(), BackendError> {
         self.with_room(|| self.file.set_len(len))
     }
 
-    fn sync_data(&self) -> io::Result<()> {
+    fn sync_data(&self) -> Result<(), BackendError> {
         self.file.sync_data()
     }
 
-    fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+    fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
         self.with_room(|| self.file.write(offset, data))
     }
 
-    fn close(&self) -> io::Result<()> {
+    fn close(&self) -> Result<(), BackendError> {
         self.file.close()
     }
 
@@ -174,7 +174,7 @@ mod tests {
         fs::write(dir.path().join("state.redb"), b"").unwrap();
         let file = SparedFile::new(File::create_new(&copy).unwrap(), &copy).unwrap();
         let full_once = || match spare.exists() {
-            true => Err(io::ErrorKind::StorageFull.into()),
+            true => Err(io::Error::from(io::ErrorKind::StorageFull).into()),
             false => Ok(()),
         };
         assert!(file.with_room(full_once).is_err() && spare.exists(), "the copy is given up");

@@ -25,7 +25,7 @@ use super::bolt::reader::Database;
 use super::bolt::{HEADER_BYTES, MAGIC};
 use super::buckets::{self, ChangeKey, Lease};
 use super::error::ReadError;
-use super::index::{self, Index};
+use super::index::Index;
 use crate::backup::{BackupHeader, BackupRow, BackupWriter};
 
 /// The bytes at the start of a file that [`is_snapshot`] needs.
@@ -70,7 +70,7 @@ pub fn to_backup(
 ) -> Result<Converted, ReadError> {
     let saved = file.metadata()?.modified()?.duration_since(UNIX_EPOCH).unwrap_or_default();
     let saved_ms = u64::try_from(saved.as_millis()).unwrap_or(u64::MAX);
-    convert(file, saved_ms, FileBackend::new(scratch).map_err(index::failed)?, out, &mut progress)
+    convert(file, saved_ms, FileBackend::new(scratch), out, &mut progress)
 }
 
 pub(super) fn convert(

@@ -177,7 +177,7 @@ impl OldState {
     }
 
     pub(super) fn fact<T: Default + DeserializeOwned>(&self, name: &[u8]) -> Result<T, Corruption> {
-        let Some(sealed) = self.table(META)?.get(name).map_err(|error| self.unreadable(error))? else {
+        let Some(sealed) = self.table(META)?.get_owned(name).map_err(|error| self.unreadable(error))? else {
             return Ok(T::default());
         };
         Ok(self.unseal(META, name, sealed.value())?.0)

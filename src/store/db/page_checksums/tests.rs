@@ -1,9 +1,8 @@
-use std::io;
 use std::sync::Arc;
 
 use proptest::prelude::*;
 use redb::backends::InMemoryBackend;
-use redb::{Builder, ReadableDatabase, ReadableTable, StorageBackend, TableDefinition};
+use redb::{BackendError, Builder, ReadableDatabase, ReadableTable, StorageBackend, TableDefinition};
 
 use super::*;
 
@@ -20,11 +19,11 @@ type Pages = Vec<(u64, Vec<u8>)>;
 struct Recording(Arc<(InMemoryBackend, Mutex<Pages>)>);
 
 impl StorageBackend for Recording {
-    fn len(&self) -> io::Result<u64> {
+    fn len(&self) -> Result<u64, BackendError> {
         self.0.0.len()
     }
 
-    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+    fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
         self.0.0.read(offset, out)?;
         if offset > 0 {
             self.0.1.lock().unwrap().push((offset, out.to_vec()));
@@ -32,15 +31,15 @@ impl StorageBackend for Recording {
         Ok(())
     }
 
-    fn set_len(&self, len: u64) -> io::Result<()> {
+    fn set_len(&self, len: u64) -> Result<(), BackendError> {
         self.0.0.set_len(len)
     }
 
-    fn sync_data(&self) -> io::Result<()> {
+    fn sync_data(&self) -> Result<(), BackendError> {
         Ok(())
     }
 
-    fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+    fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
         self.0.0.write(offset, data)
     }
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 use redb::{
-    AccessGuard, CursorError, Database, Range, ReadOnlyTable, ReadableDatabase, ReadableTable,
+    CursorError, Database, OwnedAccessGuard, OwnedRange, ReadOnlyTable, ReadableDatabase, ReadableTable,
     ReadableTableMetadata, WriteTransaction,
 };
 
@@ -19,8 +19,8 @@ use crate::mvcc::table::Table;
 
 /// The bytes of a key or a row on disk.
 pub(crate) enum DiskSlice {
-    /// In a page of the database.
-    Page(AccessGuard<'static, Raw>),
+    /// In a page of the database. It keeps its read transaction open, so it must not be held for long.
+    Page(OwnedAccessGuard<Raw>),
     /// Joined from two parts.
     Joined(Bytes),
 }
@@ -45,7 +45,7 @@ impl Bodies {
         &self,
         buffer: &mut BytesMut,
         key: &[u8],
-        stored: AccessGuard<'static, Raw>,
+        stored: OwnedAccessGuard<Raw>,
     ) -> Result<DiskSlice, StateError> {
         let Self(table, Some(bodies)) = self else { return Ok(DiskSlice::Page(stored)) };
         let Some(rest) = split_rows::rest_of(stored.value()) else { return Ok(DiskSlice::Page(stored)) };
@@ -58,11 +58,11 @@ impl Bodies {
     }
 }
 
-type Pair = redb::Result<(AccessGuard<'static, Raw>, AccessGuard<'static, Raw>)>;
+type Pair = redb::Result<(OwnedAccessGuard<Raw>, OwnedAccessGuard<Raw>)>;
 type DiskRow = Result<(DiskSlice, DiskSlice), StateError>;
 
 /// Rows in the order of their keys, from either end.
-pub(crate) struct DiskRows(Range<'static, Raw, Raw>, Bodies);
+pub(crate) struct DiskRows(OwnedRange<Raw, Raw>, Bodies);
 
 impl DiskRows {
     fn row(&self, pair: Pair) -> DiskRow {
@@ -117,14 +117,14 @@ impl DiskTables {
         key: &[u8],
     ) -> Result<Option<DiskSlice>, StateError> {
         let (rows, bodies) = &self.tables[table.index()];
-        let found = rows.get(key).map_err(StateError::database)?;
+        let found = rows.get_owned(key).map_err(StateError::database)?;
         found.map(|stored| bodies.whole_row(buffer, key, stored)).transpose()
     }
 
     /// The rows of a range of keys.
     pub(crate) fn rows(&self, table: Table, bounds: RowBounds<'_>) -> Result<DiskRows, StateError> {
         let (rows, bodies) = &self.tables[table.index()];
-        Ok(DiskRows(rows.range::<&[u8]>(bounds).map_err(StateError::database)?, bodies.clone()))
+        Ok(DiskRows(rows.range_owned(bounds).map_err(StateError::database)?, bodies.clone()))
     }
 
     /// How many rows a table says that it has.

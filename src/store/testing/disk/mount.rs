@@ -233,30 +233,30 @@ fn is_whole(start: Bound<u64>, end: Bound<u64>) -> bool {
 }
 
 impl StorageBackend for OpenFile {
-    fn len(&self) -> io::Result<u64> {
-        DiskFile::len(self)
+    fn len(&self) -> Result<u64, BackendError> {
+        Ok(DiskFile::len(self)?)
     }
 
-    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
-        self.read_exact_at(offset, out)
+    fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
+        Ok(self.read_exact_at(offset, out)?)
     }
 
-    fn set_len(&self, len: u64) -> io::Result<()> {
-        self.change(Operation::SetLen, |state| {
+    fn set_len(&self, len: u64) -> Result<(), BackendError> {
+        Ok(self.change(Operation::SetLen, |state| {
             state.file(self.id).image.set_len(in_memory(len));
             Ok(())
-        })
+        })?)
     }
 
-    fn sync_data(&self) -> io::Result<()> {
-        self.sync()
+    fn sync_data(&self) -> Result<(), BackendError> {
+        Ok(self.sync()?)
     }
 
-    fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
-        self.write_all_at(offset, data)
+    fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
+        Ok(self.write_all_at(offset, data)?)
     }
 
-    fn close(&self) -> io::Result<()> {
+    fn close(&self) -> Result<(), BackendError> {
         if let Ok(mut state) = self.disk.enter(self.life) {
             state.file(self.id).is_locked = false;
         }
