@@ -2,54 +2,45 @@
 # another way, or not at all, ends the evaluation.
 {
   lib,
+  nixos,
   pkgs,
   runCommand,
   module,
   withoutHiqlite,
 }:
 let
-  # The module with no more of NixOS than it takes to ask for its assertions.
-  evaluate = evaluateWith { };
-  evaluateWith =
+  system =
     other: aspen:
-    (lib.evalModules {
-      modules = [
+    nixos {
+      imports = [
         module
         other
-        {
-          options.assertions = lib.mkOption { type = lib.types.listOf lib.types.raw; };
-          options.warnings = lib.mkOption { type = lib.types.listOf lib.types.str; };
-          # Lists of several modules are joined, as NixOS does.
-          options.systemd = lib.mkOption { inherit (pkgs.formats.json { }) type; };
-          options.networking.hostName = lib.mkOption { default = "paris"; };
-          options.environment.etc = lib.mkOption { type = lib.types.attrsOf lib.types.raw; };
-          config = {
-            systemd.package = pkgs.systemd;
-            systemd.units."aspen.service".text = "";
-            systemd.services.aspen = {
-              restartIfChanged = true;
-              reloadIfChanged = false;
-            };
-            _module.check = false;
-            _module.args.pkgs = pkgs;
-            services.aspen = {
-              enable = true;
-            }
-            // aspen;
-          };
-        }
       ];
-    }).config;
+      networking.hostName = "paris";
+      system.stateVersion = lib.trivial.release;
+      services.aspen = {
+        enable = true;
+      }
+      // aspen;
+    };
+  evaluateWith = other: aspen: (system other aspen).config;
+  evaluate = evaluateWith { };
+
+  # The module's own entries of a list. The assertions and warnings of all NixOS take seconds for each case.
+  own =
+    option: aspen:
+    let
+      definitions = (system { } aspen).options.${option}.definitionsWithLocations;
+      isOwn = definition: lib.hasPrefix (toString ../module) definition.file;
+    in
+    lib.concatLists (lib.catAttrs "value" (lib.filter isOwn definitions));
 
   # A sentence may be filled into lines in any way.
   inOneLine =
     text: lib.trim (lib.concatStringsSep " " (lib.filter lib.isString (lib.split "[ \n]+" text)));
 
-  sentences =
-    aspen:
-    map (broken: inOneLine broken.message) (
-      lib.filter (stated: !stated.assertion) (evaluate aspen).assertions
-    );
+  broken = aspen: lib.filter (stated: !stated.assertion) (own "assertions" aspen);
+  sentences = aspen: map inOneLine (lib.catAttrs "message" (broken aspen));
 
   # Whether the options take these values, whatever they mean together.
   hasRightTypes =
@@ -501,7 +492,7 @@ let
     };
   };
 
-  installed = system: lib.concatLists (lib.catAttrs "used" system.systemd.packages);
+  installed = config: lib.concatLists (lib.catAttrs "used" config.systemd.packages);
 
   unlisted = good // {
     peers = { inherit (peers) paris; };
@@ -509,7 +500,8 @@ let
   olderPackage.package = withoutHiqlite // {
     version = "0.1.0";
   };
-  warningsOf = initialCluster: lib.length (evaluate (byName // { inherit initialCluster; })).warnings;
+  warnings = aspen: lib.length (own "warnings" aspen);
+  warningsOf = initialCluster: warnings (byName // { inherit initialCluster; });
   peerNames = aspen: lib.catAttrs "name" (evaluate aspen).services.aspen.settings.peers;
 
   expect = expr: expected: { inherit expr expected; };
@@ -542,7 +534,7 @@ let
       "test: one configuration for all nodes" = expect (sentences byName) [ ];
       "test: a list of one host" = expect (sentences (byName // { initialCluster = [ "berlin" ]; })) [ ];
       "test: a node that leaves the list is accepted" = expect (sentences unlisted) [ ];
-      "test: a node that leaves the list is warned" = expect (lib.length (evaluate unlisted).warnings) 1;
+      "test: a node that leaves the list is warned" = expect (warnings unlisted) 1;
       "test: a listed port that the node does not bind" =
         expect
           (map warningsOf [

@@ -1,30 +1,21 @@
 # The options of each release still exist, and take the values that they took then. A failure ends the evaluation.
 {
   lib,
-  pkgs,
+  nixos,
   runCommand,
   module,
 }:
 let
   evaluate =
     aspen:
-    lib.evalModules {
-      modules = [
-        module
-        {
-          options.systemd = lib.mkOption { inherit (pkgs.formats.json { }) type; };
-          options.environment.etc = lib.mkOption { type = lib.types.attrsOf lib.types.raw; };
-          config = {
-            _module.check = false;
-            _module.args = { inherit pkgs; };
-            services.aspen = {
-              enable = true;
-              nodeId = 1;
-            }
-            // aspen;
-          };
-        }
-      ];
+    nixos {
+      imports = [ module ];
+      system.stateVersion = lib.trivial.release;
+      services.aspen = {
+        enable = true;
+        nodeId = 1;
+      }
+      // aspen;
     };
   options = aspen: (evaluate aspen).config.services.aspen;
   written = aspen: (evaluate aspen).config.environment.etc."aspen/aspen.toml".source.settings;

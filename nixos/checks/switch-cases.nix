@@ -20,17 +20,22 @@ let
 
   # What a switch from `good` does to the node.
   switchWith =
-    other: aspen:
+    other:
     let
-      unit = given: (evaluateWith other given).systemd.services.aspen;
-      changes = part: builtins.toJSON (part (unit aspen)) != builtins.toJSON (part (unit good));
+      unit = aspen: (evaluateWith other aspen).systemd.units."aspen.service".text;
+      before = lib.splitString "\n" (unit good);
     in
-    if changes (service: removeAttrs service [ "reloadTriggers" ]) then
-      "restart"
-    else if changes (service: service.reloadTriggers) then
+    aspen:
+    let
+      after = lib.splitString "\n" (unit aspen);
+      changed = lib.subtractLists before after ++ lib.subtractLists after before;
+    in
+    if changed == [ ] then
+      "nothing"
+    else if lib.all (lib.hasPrefix "X-Reload-Triggers=") changed then
       "reload"
     else
-      "nothing";
+      "restart";
   switch = switchWith { };
 in
 {

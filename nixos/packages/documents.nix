@@ -2,21 +2,12 @@
 # docs/nixos-options.md, and tests/fixtures/nixos-settings.toml, which a test gives to the daemon.
 {
   lib,
-  pkgs,
   linkFarm,
+  nixos,
   writeText,
 }:
 let
-  evaluated = lib.evalModules {
-    modules = [
-      ../module.nix
-      {
-        # What the module sets elsewhere is not of interest here.
-        _module.check = false;
-        _module.args = { inherit pkgs; };
-      }
-    ];
-  };
+  evaluated = nixos ../module.nix;
   options = lib.filter (option: option.visible && !option.internal) (
     lib.optionAttrSetToDocList evaluated.options.services.aspen
   );
