@@ -7,6 +7,10 @@ STARTED=/run/aspen/nixos-started
 LOADED=/run/aspen/nixos-loaded
 RESULT=/run/aspen/reload
 
+# Before systemd 260, credentials change only at a start, and a sandboxed ExecReload= cannot read them
+# (https://github.com/systemd/systemd/issues/35227).
+reload_has_secrets() { [[ $START_CREDENTIALS != . ]]; }
+
 # digest PREFIX PATTERN: identifies a configuration together with the credentials whose names match.
 digest() {
   local file
@@ -16,20 +20,21 @@ digest() {
   done
 }
 start_digest() { digest "$START_DIGEST" "$START_CREDENTIALS"; }
-reload_digest() { digest "$RELOAD_DIGEST" .; }
+reload_digest() { if reload_has_secrets; then digest "$RELOAD_DIGEST" .; else echo "$RELOAD_DIGEST"; fi; }
 needs_restart() { [[ ! -r $STARTED || $(<"$STARTED") != "$(start_digest)" ]]; }
 needs_reload() { [[ ! -r $LOADED || $(<"$LOADED") != "$(reload_digest)" ]]; }
 
 # Names each secret that systemd has replaced by a blank one, and fails if the node needs it.
 find_secrets() {
-  local credential is_required name code=0
+  local credential is_required name code=0 action=restart
+  if reload_has_secrets; then action=reload; fi
   while read -r credential is_required name; do
     if grep --quiet '[^[:space:]]' "$CREDENTIALS_DIRECTORY/$credential"; then continue; fi
     if [[ $is_required == true ]]; then
       echo "<3>$name, which is missing or empty. Put the secret there, or correct the option." >&2
       code=1
     else
-      echo "<4>$name, which is missing or empty. If the node needs it, put it there, and run 'systemctl reload aspen'." >&2
+      echo "<4>$name, which is missing or empty. If the node needs it, put it there, and run 'systemctl $action aspen'." >&2
     fi
   done <"$SECRETS"
   return "$code"
@@ -37,12 +42,13 @@ find_secrets() {
 
 check_config() { aspen-node --config /etc/aspen/aspen.toml --check-config; }
 check() { find_secrets && check_config; }
+if_reload_has_secrets() { ! reload_has_secrets || "$@"; }
 
 # Does what ExecReload= does in the package's unit. The signal comes first, so that the node itself reports a refusal.
 reload() {
   if [[ ! -e $RESULT ]]; then
     # Releases before 0.1.4 write no result.
-    kill -HUP "$MAINPID" && check
+    kill -HUP "$MAINPID" && if_reload_has_secrets check
     return
   fi
   : >"$RESULT" && kill -HUP "$MAINPID" || return
@@ -50,7 +56,7 @@ reload() {
     if [[ -s $RESULT ]]; then break; fi
     sleep 0.1
   done
-  find_secrets && [[ $(<"$RESULT") == applied ]]
+  if_reload_has_secrets find_secrets && [[ $(<"$RESULT") == applied ]]
 }
 
 case $1 in
@@ -63,10 +69,13 @@ case $1 in
     rm --force "$LOADED"
     reload || exit
     # A reload accepts some of what a start refuses. That is not recorded, so every switch fails until it is corrected.
-    if [[ $CHECKS_RELOAD == false ]] || check_config >/dev/null; then reload_digest >"$LOADED"; fi
+    if [[ $CHECKS_RELOAD == false ]] || if_reload_has_secrets check_config >/dev/null; then reload_digest >"$LOADED"; fi
     ;;
   check)
     if needs_restart; then
+      check
+    elif [[ $CHECKS_RELOAD == true ]] && ! reload_has_secrets; then
+      # No reload has checked the settings that it recorded, so every switch does.
       check
     elif needs_reload; then
       # This only shows the reason in the switch's output. The node is reloaded first, and then `apply` fails.
