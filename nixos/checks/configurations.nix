@@ -146,6 +146,10 @@ runCommand "aspen-configurations" { } ''
     grep -Fx LoadCredential=http-token:/run/secrets/token $units/$unit
     grep -Fx LoadCredential=aspen.password.patroni:${named.services.patroni.environmentFiles.PATRONI_ETCD3_PASSWORD} $units/$unit
   done
+  for unit in aspen.service aspen-switch.service; do
+    grep -Fx ImportCredential=aspen.join-ticket:join-ticket $units/$unit
+    if grep -E '^(Load|Import)Credential=.*aspen.http-token' $units/$unit; then false; fi
+  done
   grep -Fx ProtectSystem=strict $units/aspen-switch.service
   test ! -e $units/aspen-connect.service
   # Generators of TOML differ in their spaces and line breaks.

@@ -15,6 +15,7 @@ let
   service = config.systemd.services.aspen;
   overrides = config.systemd.units."aspen.service";
   secrets = import ./secrets.nix { inherit lib cfg; };
+  packaged = import ./packaged-units.nix { inherit config lib pkgs; };
 
   digest = lines: builtins.hashString "sha256" (lib.concatLines ([ "${cfg.package}" ] ++ lines));
   lines = lib.filter (line: !lib.hasPrefix "WantedBy=" line) (lib.splitString "\n" overrides.text);
@@ -78,7 +79,7 @@ let
         install -D --mode=444 ${dropIn} $out/lib/systemd/system/aspen.service.d/10-switch.conf
         {
           printf '[Service]\nUser=aspen\n'
-          for file in ${cfg.package}/lib/systemd/system/aspen.service ${dropIn} ${pkgs.writeText "aspen-overrides.conf" overrides.text}; do
+          for file in ${packaged}/aspen.service ${dropIn} ${pkgs.writeText "aspen-overrides.conf" overrides.text}; do
             sed --quiet '/^\[Service]/,/^\[/p' $file
           done | grep --invert-match --extended-regexp \
             '^([[#]|X-|Type=|Exec(Condition|Start|Reload|Stop)|Restart|RefreshOnReload|Runtime|Timeout|Watchdog)'

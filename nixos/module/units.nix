@@ -9,6 +9,7 @@
 let
   cfg = config.services.aspen;
   inherit (config) systemd;
+  packaged = import ./packaged-units.nix { inherit config lib pkgs; };
 
   # A configuration may also start a unit without its option.
   isWanted = unit: unit.wantedBy or [ ] ++ unit.requiredBy or [ ] != [ ];
@@ -27,9 +28,7 @@ let
   used = lib.attrNames (lib.filterAttrs (_: lib.id) isUsed);
   units = pkgs.runCommand "aspen-used-units" { passthru = { inherit used; }; } ''
     mkdir -p $out/lib/systemd/system
-    ln -s ${
-      lib.concatMapStringsSep " " (unit: "${cfg.package}/lib/systemd/system/${unit}") used
-    } $out/lib/systemd/system
+    ln -s ${lib.concatMapStringsSep " " (unit: "${packaged}/${unit}") used} $out/lib/systemd/system
   '';
 in
 {

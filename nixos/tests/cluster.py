@@ -23,6 +23,9 @@ with subtest("the state directory is the node's alone"):
 with subtest("logs are in the journal, with their fields"):
     node1.succeed("journalctl --unit=aspen ASPEN_NODE_ID=1 | grep 'the node is up'")
 
+with subtest("a start does not log the credentials that are absent"):
+    assert "inherited credential 'aspen" not in node1.succeed("journalctl --boot --output=cat")
+
 with subtest("snapshots are made below the hardening"):
     for id, machine in [(1, node1), (2, node2), (3, node3)]:
         machine.succeed(f"aspen node snapshot {id}")
