@@ -17,7 +17,7 @@ EXPOSURE_MAX=15
 # tests/e2e/healing covers the events of `replace`.
 NIXOS_ONLY='^(k3s|kubernetes|refused|replace|secrets|single)$'
 # Directives by the version of systemd that introduced them. Older ones pass them over, with a warning.
-declare -A SINCE=([RestartSteps]=254 [RestartMaxDelaySec]=254 [ImportCredential]=254 [RefreshOnReload]=260)
+declare -A SINCE=([LogFilterPatterns]=253 [RestartSteps]=254 [RestartMaxDelaySec]=254 [ImportCredential]=254 [RefreshOnReload]=260)
 
 source scripts/lib/rust-tool.sh
 WORK="$(mktemp -d)"
@@ -162,6 +162,13 @@ settings() {
   env --unset=ASPEN_BINARIES "$ASPEN_BINARIES/aspen-node" --config tests/fixtures/nixos-settings.toml --print-config >/dev/null
 }
 
+# switch_steps VERSION: reloads and switches, as that systemd runs them on NixOS.
+switch_steps() {
+  source scripts/lib/tested-build.sh
+  find_binaries
+  PATH="$(realpath "$ASPEN_BINARIES"):$PATH" env --unset=ASPEN_BINARIES nixos/checks/switch-steps.sh "$1"
+}
+
 # The documents are those that the options make, where a nix that knows flakes and can reach nixpkgs is there.
 can_evaluate() {
   command -v nix >/dev/null &&
@@ -227,6 +234,8 @@ else
   skip "units are valid, the node's unit is closed" "systemd-analyze or /bin/kill cannot be installed (Debian: systemd, procps)"
 fi
 check "the daemon takes what the module writes" settings
+check "reloads and switches work on systemd 257" switch_steps 257
+check "reloads and switches work on systemd 260" switch_steps 260
 if can_evaluate; then
   check "docs/nixos-options.md is current" document nixos-options.md docs/nixos-options.md
   check "tests/fixtures/nixos-settings.toml is current" document nixos-settings.toml tests/fixtures/nixos-settings.toml

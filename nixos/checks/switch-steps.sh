@@ -1,0 +1,78 @@
+#!/usr/bin/env bash
+# Runs the steps of nixos/module/switch.sh against the aspen-node on the PATH, in place of a systemd of that version.
+# The scenarios run only on the systemd of the pinned nixpkgs.
+#
+#   nixos/checks/switch-steps.sh VERSION
+set -euo pipefail
+WORK="$(mktemp -d)"
+trap '[[ -z ${MAINPID:-} ]] || { kill "$MAINPID" && wait; }; rm -rf "$WORK"' EXIT
+sed "s#/run/aspen#$WORK/run#; s#/etc/aspen#$WORK#" "$(dirname "$0")/../module/switch.sh" >"$WORK/switch.sh"
+cd "$WORK"
+umask 077
+mkdir bin credentials run
+
+export WORK MAINPID PATH="$WORK/bin:$PATH" CREDENTIALS_DIRECTORY="$WORK/credentials" SECRETS="$WORK/secrets"
+export START_DIGEST=first RELOAD_DIGEST=first MAY_RESTART=true CHECKS_RELOAD=true
+if (($1 < 260)); then
+  # A sandboxed ExecReload= gets no credentials.
+  export START_CREDENTIALS=. RELOAD_ENVIRONMENT=--unset=CREDENTIALS_DIRECTORY
+else
+  export START_CREDENTIALS='^iroh-secret-key$' RELOAD_ENVIRONMENT=--
+fi
+
+cat >bin/systemctl <<'END'
+#!/bin/sh
+[ "$1" = is-active ] || echo "$1" >>"$WORK/actions"
+[ "$1" != reload ] || exec env "$RELOAD_ENVIRONMENT" bash -euo pipefail "$WORK/switch.sh" reload
+END
+chmod +x bin/systemctl
+
+step() { bash -euo pipefail switch.sh "$1"; }
+switch() { step check && step apply; }
+
+# configure LINE [DATA_DIRECTORY]: installs the settings with this line added.
+configure() {
+  printf '%s\n' "data_dir = '$WORK/${2:-data}'" "http_addr = '127.0.0.1:0'" "iroh_addr = '127.0.0.1:0'" "$1" >aspen.toml
+  RELOAD_DIGEST=$*
+}
+
+# expect DESCRIPTION OUTCOME COMMAND...: the outcome is a pattern for "ok" or "failed" and the calls of systemctl.
+expect() {
+  local outcome=ok
+  : >actions
+  "${@:3}" || outcome=failed
+  outcome=$(echo "$outcome" | cat - actions | xargs)
+  [[ $outcome =~ ^$2$ ]] || { echo "$1: expected '$2', got '$outcome'" && exit 1; }
+}
+
+echo for-tests-alone-as-everyone-can-read-it >credentials/http-token
+echo "http-token true services.aspen.httpTokenFile is /etc/token" >secrets
+configure "log_filter = 'info'"
+step start
+NOTIFY_SOCKET="$WORK/notify" RUNTIME_DIRECTORY="$WORK/run" aspen-node --config aspen.toml >log 2>&1 &
+MAINPID=$!
+timeout 60 sh -c 'until [ -e run/reload ] && grep -q "the node is up" log; do sleep 0.1; done' || { cat log && exit 1; }
+
+expect "a reload" "ok reload" systemctl reload
+expect "a switch without changes" ok switch
+configure "log_filter = 'warn'"
+expect "a switch to reloadable settings" "ok reload" switch
+expect "the same switch again" ok switch
+
+configure "log_filter = 1"
+expect "a reload of invalid settings" "failed reload" systemctl reload
+expect "a switch to invalid settings" "failed( reload)?" switch
+
+# A reload does not look into the data directory.
+mkdir -p other/hiqlite
+configure "log_filter = 'info'" other
+expect "a reload of settings that only a start refuses" "ok reload" systemctl reload
+expect "a switch to them" "failed( reload)?" switch
+expect "the same switch again" "failed( reload)?" switch
+
+configure "log_filter = 'info'"
+expect "a rollback" "ok reload" switch
+
+echo another-token-that-everyone-can-read-too >credentials/http-token
+if (($1 < 260)); then action=restart; else action=reload; fi
+expect "a switch to another token" "ok $action" switch
