@@ -38,6 +38,7 @@ pub(crate) const CONNECT_TIMEOUT_MS: u64 = 2_000;
 
 /// The cryptography of the client port and of its clients.
 pub fn provider() -> Arc<CryptoProvider> {
+    #[allow(deprecated, reason = "ring lacks post-quantum algorithms, but iroh uses it too")]
     let provider = ring::default_provider();
     #[cfg(feature = "aws-lc")]
     let provider = aws_lc::extend(provider);

@@ -22,6 +22,7 @@ pub(super) fn extend(provider: CryptoProvider) -> CryptoProvider {
 }
 
 fn prefer_ring(algorithms: &[Algorithm]) -> &'static [Algorithm] {
+    #[allow(deprecated, reason = "ring lacks post-quantum algorithms, but iroh uses it too")]
     let fast = ring::default_provider().signature_verification_algorithms.all;
     let id = |algorithm: &Algorithm| (algorithm.public_key_alg_id(), algorithm.signature_alg_id());
     let best = algorithms.iter().map(|slow| *fast.iter().find(|fast| id(fast) == id(slow)).unwrap_or(slow));

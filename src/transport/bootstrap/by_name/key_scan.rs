@@ -57,6 +57,7 @@ async fn scan(addr: SocketAddr, timeout: Duration) -> Result<PublicKey, String> 
 }
 
 fn client_config(recorder: Arc<KeyRecorder>) -> noq::ClientConfig {
+    #[allow(deprecated, reason = "ring lacks post-quantum algorithms, but iroh uses it too")]
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let mut tls = rustls::ClientConfig::builder_with_provider(provider)
         .with_protocol_versions(&[&rustls::version::TLS13])
