@@ -1,5 +1,6 @@
 //! Starts openraft, observes it, and adds what it lacks.
 
+pub mod apply_from_log;
 mod ballots;
 pub(crate) mod carried_view;
 pub(crate) mod catching_up;
@@ -12,7 +13,6 @@ mod follower_replies;
 pub(crate) mod gate;
 mod heartbeat_gaps;
 pub mod inbound;
-pub mod install_snapshot;
 pub mod membership;
 pub mod observe;
 pub mod operations;

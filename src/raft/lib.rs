@@ -19,4 +19,4 @@ pub mod service;
 pub mod ticks;
 
 /// A running Raft node.
-pub type RaftHandle = openraft::Raft<aspen_store::types::TypeConfig, aspen_store::state::StateMachine>;
+pub type RaftHandle = openraft::Raft<aspen_store::types::TypeConfig, consensus::apply_from_log::ApplyFromLog>;

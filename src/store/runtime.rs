@@ -1,37 +1,14 @@
 //! What Raft's tasks, timers and channels run on: Tokio, or the simulation.
 
 #[cfg(not(madsim))]
-mod on_tokio;
+pub use openraft_rt_tokio::TokioRuntime as Runtime;
 
-#[cfg(not(madsim))]
-pub use self::on_tokio::Runtime;
 #[cfg(madsim)]
 pub use crate::testing::runtime::SimulatedRuntime as Runtime;
 
-use std::any::type_name;
 use std::io;
 use std::pin::Pin;
 use std::time::Duration;
-
-use openraft::errors::RPCError;
-use openraft::raft::VoteResponse;
-
-use crate::durability::fsync_monitor::SYNC_STALLED_MS;
-use crate::types::TypeConfig;
-
-/// Time for a voter to finish the sync in progress, and then that of its vote.
-const VOTE_SYNC_TIMEOUT: Duration = Duration::from_millis(2 * SYNC_STALLED_MS);
-
-/// The timeout for a future of openraft whose output is `R`.
-///
-/// openraft 0.10.0-alpha.37 drops a vote request after `election_timeout_min`. It has no setting that lengthens this
-/// without delaying every failover, so the runtime recognizes the request by its output. The router's test
-/// `a_vote_that_takes_longer_than_the_election_timeout_counts` fails if that stops working.
-pub(crate) fn timeout_for<R>(asked: Duration) -> Duration {
-    // `TypeId` would need `R: 'static`, which openraft's trait does not promise.
-    let is_vote = type_name::<R>() == type_name::<Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>>>();
-    if is_vote { asked + VOTE_SYNC_TIMEOUT } else { asked }
-}
 
 /// Longest proposal that a task decodes itself. If it consists of tiny operations, that takes about two milliseconds.
 pub const DECODE_IN_TASK_MAX_BYTES: usize = 64 * 1024;
@@ -61,7 +38,9 @@ where
     // Raft's own runtime starts a thread for each call.
     #[cfg(not(madsim))]
     {
-        let result = on_tokio::spawn_blocking(Box::new(|| Box::new(work()))).await?;
+        // The work and its result are boxed, because Tokio's task code is compiled again for each type that is spawned.
+        let work: Box<dyn FnOnce() -> Box<dyn std::any::Any + Send> + Send> = Box::new(|| Box::new(work()));
+        let result = tokio::task::spawn_blocking(work).await?;
         Ok(*result.downcast().expect("the work returns its own type"))
     }
     #[cfg(madsim)]

@@ -116,6 +116,7 @@ impl StateMachine {
     }
 
     /// Puts a checkpoint in the place of the snapshot, which needs no room for a copy.
+    #[cfg(test)]
     pub(crate) fn checkpoint_builder(&self) -> SnapshotBuilder {
         SnapshotBuilder::new(self.state.clone(), self.space.clone(), Form::Checkpoint)
     }
@@ -185,9 +186,9 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     /// None where there is no room: the log stays as long as it is, and Raft asks again later. A
     /// snapshot that fails would end the node.
     async fn try_create_snapshot_builder(&mut self, force: bool) -> Option<SnapshotBuilder> {
-        // A node's start never forces one, because it calls `log_gap::cover_with_snapshot` first.
+        // Raft forces one while it starts, if no snapshot covers the purged entries. That must work on a full disk.
         let form = match force {
-            true => Ok(Form::File),
+            true => Ok(Form::LastCheckpoint),
             false => snapshot_builder::form_for_purge(&self.state, &self.space).await,
         };
         match form {

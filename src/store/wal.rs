@@ -51,6 +51,7 @@ pub(super) use open::unfinished;
 pub use reader::DiskLogReader;
 pub(crate) use reader::Slot;
 pub(super) use scrub::{LogScrub, ScrubPosition};
+pub use view::half_open;
 
 use self::files::Files;
 use self::index::Catalog;

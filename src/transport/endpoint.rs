@@ -212,11 +212,6 @@ impl NodeEndpoint {
         self.boot
     }
 
-    /// Time after which an unanswered heartbeat closes its connection.
-    pub fn heartbeat_timeout(&self) -> Duration {
-        self.timeouts.rpc
-    }
-
     /// The nodes that this one knows.
     pub fn book(&self) -> &AddressBook {
         &self.book

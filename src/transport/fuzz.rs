@@ -29,10 +29,7 @@ use futures::{FutureExt, TryStreamExt};
 use iroh_tickets::Ticket;
 use openraft::EntryPayload;
 use openraft::entry::RaftEntry;
-use openraft::raft::{
-    AppendEntriesRequest, SnapshotResponse, StreamAppendResult, TransferLeaderResponse, VoteRequest,
-    VoteResponse,
-};
+use openraft::raft::{AppendEntriesRequest, VoteRequest, VoteResponse};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -54,6 +51,7 @@ use crate::wire::messages::{
     TellReached, VouchTo, Welcome,
 };
 use crate::wire::mux::Numbered;
+use crate::wire::raft::{AppendReply, AppendRequest, SnapshotReply, TransferReply, VoteReply};
 
 thread_local! {
     static RUNTIME: tokio::runtime::Runtime = tokio::runtime::Builder::new_current_thread()
@@ -118,9 +116,9 @@ pub fn wire_raft(input: &[u8]) -> bool {
     let Some((&kind, mut recv)) = input.split_first() else { return false };
     match kind {
         0 => raft_stream(&mut recv),
-        1 => decoded::<StreamAppendResult<TypeConfig>>(recv).is_some(),
-        2 => decoded::<Result<VoteResponse<TypeConfig>, String>>(recv).is_some(),
-        3 => decoded::<Result<TransferLeaderResponse<TypeConfig>, String>>(recv).is_some(),
+        1 => decoded::<AppendReply>(recv).is_some(),
+        2 => decoded::<Result<VoteReply, String>>(recv).is_some(),
+        3 => decoded::<Result<TransferReply, String>>(recv).is_some(),
         4 => decoded::<ForwardAnswer>(recv).is_some(),
         5 => decoded::<Members>(recv).is_some(),
         6 => decoded::<Numbered<ForwardAnswer>>(recv).is_some(),
@@ -135,7 +133,7 @@ fn raft_stream(recv: &mut &[u8]) -> bool {
         None => false,
         Some(RaftRpcProtocol::Append(_)) => {
             let take = |Append { request, .. }| {
-                for entry in request.entries {
+                for entry in AppendEntriesRequest::from(request).entries {
                     if let EntryPayload::Normal(proposal) = &entry.payload {
                         fuzz::request(proposal);
                     }
@@ -249,7 +247,7 @@ pub fn wire_snapshot(input: &[u8]) -> bool {
             let arrived = RUNTIME.with(|runtime| runtime.block_on(arrived));
             arrived.is_some_and(|snapshot| fuzz::snapshot_file(&snapshot))
         }
-        1 => decoded::<Result<SnapshotResponse<TypeConfig>, String>>(recv).is_some(),
+        1 => decoded::<SnapshotReply>(recv).is_some(),
         2 => decoded::<OfferAnswer>(recv).is_some(),
         _ => false,
     }
@@ -395,15 +393,24 @@ pub fn raft_seeds() -> Seeds {
         incarnation: 9,
     };
     vec![
-        ("append", seed(0, &[message(&RaftRpcProtocol::Append(AppendStream)), message(&append)])),
-        ("vote", seed(0, &[message(&RaftRpcProtocol::Vote(CastVote(ask)))])),
+        (
+            "append",
+            seed(
+                0,
+                &[message(&RaftRpcProtocol::Append(AppendStream)), message(&AppendRequest::from(append))],
+            ),
+        ),
+        ("vote", seed(0, &[message(&RaftRpcProtocol::Vote(CastVote(ask.into())))])),
         (
             "forward",
             seed(0, &[message(&RaftRpcProtocol::Forward(Forwarded(ForwardRequest::ReadIndex(None))))]),
         ),
         ("forward-many", seed(0, &[message(&RaftRpcProtocol::ForwardMany(ForwardStream)), message(&many)])),
-        ("appended", answer(1, &StreamAppendResult::<TypeConfig>::Ok(Some(log_id(5))))),
-        ("voted", answer(2, &Ok::<_, String>(VoteResponse::<TypeConfig>::new(vote, Some(log_id(5)), true)))),
+        ("appended", answer(1, &AppendReply::Ok(Some(log_id(5))))),
+        (
+            "voted",
+            answer(2, &Ok::<_, String>(VoteReply::from(VoteResponse::new(vote, Some(log_id(5)), true)))),
+        ),
         ("proposed", answer(4, &Ok::<_, ClusterError>(ForwardReply::Proposed { index: 7, reply }))),
         ("refused", answer(4, &Err::<ForwardReply, _>(ClusterError::from(refused)))),
         ("members", answer(5, &members)),
@@ -469,7 +476,7 @@ pub fn snapshot_seeds() -> Seeds {
     let (begin, end) = snapshot.split_at(20);
     let pieces = [begin, end].map(|piece| message(&Bytes::copy_from_slice(piece)));
     let first = message(&SnapshotRpcProtocol::Install(header));
-    let installed = SnapshotResponse::<TypeConfig>::new(Vote::new(3, NodeId(1)));
+    let installed = Vote::new(3, NodeId(1));
     vec![
         ("install", seed(0, &[&[first][..], &pieces].concat())),
         ("installed", answer(1, &Ok::<_, String>(installed))),

@@ -12,6 +12,7 @@ mod handshake;
 mod heartbeats;
 mod reach;
 mod relay;
+mod samples;
 mod screening;
 mod silence;
 mod slow_disk;

@@ -3,3 +3,4 @@
 pub(crate) mod frame;
 pub mod messages;
 pub(crate) mod mux;
+pub(crate) mod raft;

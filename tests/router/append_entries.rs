@@ -1,11 +1,14 @@
 //! What a follower does with entries, and a leader with a follower's answers.
 
-use aspen_model::NodeId;
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
+
+use aspen_model::{NodeId, limits};
 use aspen_raft::consensus::start::APPEND_BATCH_MAX_ENTRIES;
-use aspen_store::types::{LogId, Vote};
+use aspen_store::types::{Entry, LogId, Vote};
 use futures::StreamExt;
-use openraft::ServerState;
-use openraft::raft::{AppendEntriesResponse, StreamAppendError};
+use openraft::raft::{AppendError, AppendResult};
+use openraft::{EntryPayload, ServerState};
 
 use crate::support::by_hand::{append, blanks, membership_entry, strange, urgent_vote};
 use crate::support::faults::{Failure, Fate};
@@ -35,6 +38,7 @@ in_memory!(
     a_follower_is_served_again_after_a_backoff,
     a_batch_accepted_in_part_is_continued_where_it_ended,
     a_lost_learner_holds_up_no_commit,
+    a_long_committed_range_is_read_again_shortly_before_it_is_applied,
 );
 
 /// A node whose log has entries of these terms, committed up to an index.
@@ -44,7 +48,7 @@ async fn follower(storage: Storage, terms: &[u64], commit: Option<u64>) -> Aspen
     if !terms.is_empty() {
         let commit = commit.map(|at| strange(terms[usize::try_from(at).unwrap()], at));
         let filled = router.raft(1).append_entries(append(None, blanks(0, terms), commit)).await.unwrap();
-        assert_eq!(filled, AppendEntriesResponse::Success);
+        assert!(filled.is_ok());
         router.wait(1).applied_index(commit.map(|log_id| log_id.index), "the commit").await.unwrap();
     }
     router
@@ -60,70 +64,73 @@ async fn feed(
     prev: Option<LogId>,
     from: u64,
     terms: &[u64],
-) -> AppendEntriesResponse<aspen_store::types::TypeConfig> {
+) -> AppendResult<aspen_store::types::TypeConfig> {
     router.raft(1).append_entries(append(prev, blanks(from, terms), None)).await.unwrap()
 }
 
 /// A node without a log takes entries that follow nothing.
 async fn an_empty_log_takes_entries_from_the_very_beginning(storage: Storage) {
     let router = follower(storage, &[], None).await;
-    assert_eq!(feed(&router, None, 0, &[]).await, AppendEntriesResponse::Success);
+    assert!(feed(&router, None, 0, &[]).await.is_ok());
     assert!(terms(&router).await.is_empty());
-    assert_eq!(feed(&router, None, 0, &[0, 1]).await, AppendEntriesResponse::Success);
+    assert!(feed(&router, None, 0, &[0, 1]).await.is_ok());
     assert_eq!(terms(&router).await, [0, 1]);
 }
 
 /// A message that arrives twice leaves the log as it is, even where it ends before the log does.
 async fn entries_that_are_there_already_change_nothing(storage: Storage) {
     let router = follower(storage, &[1, 1, 1, 1], Some(0)).await;
-    assert_eq!(feed(&router, Some(strange(1, 0)), 1, &[1, 1, 1]).await, AppendEntriesResponse::Success);
-    assert_eq!(feed(&router, Some(strange(1, 0)), 1, &[1]).await, AppendEntriesResponse::Success);
+    assert!(feed(&router, Some(strange(1, 0)), 1, &[1, 1, 1]).await.is_ok());
+    assert!(feed(&router, Some(strange(1, 0)), 1, &[1]).await.is_ok());
     assert_eq!(terms(&router).await, [1, 1, 1, 1]);
 }
 
 /// Conflict, case 1: the previous entry is committed, so it matches, and so does what follows it.
 async fn case_1_a_previous_entry_below_the_commit_matches_and_nothing_is_cut(storage: Storage) {
     let router = follower(storage, &[0, 1, 1, 1, 1], Some(2)).await;
-    assert_eq!(feed(&router, Some(strange(1, 1)), 2, &[1]).await, AppendEntriesResponse::Success);
+    assert!(feed(&router, Some(strange(1, 1)), 2, &[1]).await.is_ok());
     assert_eq!(terms(&router).await, [0, 1, 1, 1, 1]);
 }
 
 /// Conflict, case 2: the previous entry is the last committed one, and what is behind it differs.
 async fn case_2_an_entry_that_differs_right_behind_the_commit_replaces_the_rest(storage: Storage) {
     let router = follower(storage, &[0, 1, 1, 1, 1], Some(2)).await;
-    assert_eq!(feed(&router, Some(strange(1, 2)), 3, &[2]).await, AppendEntriesResponse::Success);
+    assert!(feed(&router, Some(strange(1, 2)), 3, &[2]).await.is_ok());
     assert_eq!(terms(&router).await, [0, 1, 1, 2]);
 }
 
 /// Conflict, case 3: the previous entry is there with another term, so that it and the rest are cut.
 async fn case_3_a_previous_entry_of_another_term_is_refused_and_the_log_cut_before_it(storage: Storage) {
     let router = follower(storage, &[0, 1, 1, 2, 2], Some(2)).await;
-    assert_eq!(feed(&router, Some(strange(3, 3)), 4, &[3]).await, AppendEntriesResponse::Conflict);
+    assert!(matches!(feed(&router, Some(strange(3, 3)), 4, &[3]).await, Err(AppendError::Conflict { .. })));
     assert_eq!(terms(&router).await, [0, 1, 1]);
-    assert_eq!(feed(&router, Some(strange(1, 2)), 3, &[3, 3]).await, AppendEntriesResponse::Success);
+    assert!(feed(&router, Some(strange(1, 2)), 3, &[3, 3]).await.is_ok());
     assert_eq!(terms(&router).await, [0, 1, 1, 3, 3]);
 }
 
 /// Conflict, case 4: the previous entry matches behind the commit, and an entry after it differs.
 async fn case_4_entries_behind_a_matching_one_replace_those_that_differ(storage: Storage) {
     let router = follower(storage, &[0, 1, 1, 2, 2, 2], Some(2)).await;
-    assert_eq!(feed(&router, Some(strange(2, 3)), 4, &[3]).await, AppendEntriesResponse::Success);
+    assert!(feed(&router, Some(strange(2, 3)), 4, &[3]).await.is_ok());
     assert_eq!(terms(&router).await, [0, 1, 1, 2, 3]);
 }
 
 /// Conflict, case 5: the previous entry lies beyond the end of the log.
 async fn case_5_a_previous_entry_beyond_the_end_is_refused_and_nothing_changes(storage: Storage) {
     let router = follower(storage, &[0, 1, 1], Some(1)).await;
-    assert_eq!(feed(&router, Some(strange(1, 200)), 201, &[1]).await, AppendEntriesResponse::Conflict);
+    assert!(matches!(
+        feed(&router, Some(strange(1, 200)), 201, &[1]).await,
+        Err(AppendError::Conflict { .. })
+    ));
     assert_eq!(terms(&router).await, [0, 1, 1]);
 }
 
 /// A leader learns of a gap from a message without entries: else it would wait for the next write.
 async fn a_conflict_is_reported_without_entries_too(storage: Storage) {
     let router = follower(storage, &[0, 1], Some(0)).await;
-    assert_eq!(feed(&router, Some(strange(1, 5)), 6, &[]).await, AppendEntriesResponse::Conflict);
-    assert_eq!(feed(&router, Some(strange(2, 1)), 2, &[]).await, AppendEntriesResponse::Conflict);
-    assert_eq!(feed(&router, Some(strange(0, 0)), 1, &[]).await, AppendEntriesResponse::Success);
+    assert!(matches!(feed(&router, Some(strange(1, 5)), 6, &[]).await, Err(AppendError::Conflict { .. })));
+    assert!(matches!(feed(&router, Some(strange(2, 1)), 2, &[]).await, Err(AppendError::Conflict { .. })));
+    assert!(feed(&router, Some(strange(0, 0)), 1, &[]).await.is_ok());
 }
 
 /// A follower follows the leader of a higher term from its first message on.
@@ -131,7 +138,7 @@ async fn a_higher_vote_is_taken_over_with_the_entries(storage: Storage) {
     let router = follower(storage, &[0, 1], Some(0)).await;
     let mut request = append(Some(strange(1, 1)), blanks(2, &[6]), None);
     request.vote = Vote::new_committed(6, NodeId(9));
-    assert_eq!(router.raft(1).append_entries(request).await.unwrap(), AppendEntriesResponse::Success);
+    assert!(router.raft(1).append_entries(request).await.unwrap().is_ok());
     router.wait(1).vote(Vote::new_committed(6, NodeId(9)), "the higher vote").await.unwrap();
     assert_eq!(router.metrics(1).current_leader, Some(NodeId(9)));
     assert_eq!(terms(&router).await, [0, 1, 6]);
@@ -143,9 +150,38 @@ async fn appends_of_a_deposed_leader_are_refused_without_a_trace(storage: Storag
     let mut request = append(Some(strange(0, 0)), blanks(1, &[4, 4]), Some(strange(4, 2)));
     request.vote = Vote::new_committed(4, NodeId(9));
     let refused = router.raft(1).append_entries(request).await.unwrap();
-    assert_eq!(refused, AppendEntriesResponse::HigherVote(Vote::new_committed(5, NodeId(9))));
+    assert_eq!(refused, Err(AppendError::HigherVote(Vote::new_committed(5, NodeId(9)))));
     assert_eq!(terms(&router).await, [0, 1]);
     assert_eq!(index(router.metrics(1).last_applied), Some(0));
+}
+
+/// openraft alone would load all of the range into memory first.
+async fn a_long_committed_range_is_read_again_shortly_before_it_is_applied(storage: Storage) {
+    const VALUE_BYTES: usize = 512 * 1024;
+    const LAST: u64 = 80;
+    let router = follower(storage, &[0], Some(0)).await;
+    let entry = |index| {
+        let payload = EntryPayload::Normal(router.put(format!("key {index}"), vec![7; VALUE_BYTES]));
+        Entry { log_id: strange(1, index), payload }
+    };
+    let entries = append(Some(strange(0, 0)), (1..=LAST).map(entry).collect(), None);
+    router.raft(1).append_entries(entries).await.unwrap().unwrap();
+
+    // For each entry, how far it was ahead of the state when it was last read.
+    let (state, ahead) = (router.reader(1).clone(), Arc::new(Mutex::new(BTreeMap::new())));
+    let (seen, before) = (ahead.clone(), state.revision());
+    router.observe_reads(1, move |read| {
+        let applied = state.applied_index().unwrap_or(0);
+        let indexes = read.iter().map(|entry| entry.log_id.index);
+        seen.lock().unwrap().extend(indexes.map(|index| (index, index.saturating_sub(applied))));
+    });
+    let commit = Some(strange(1, LAST));
+    router.raft(1).append_entries(append(commit, Vec::new(), commit)).await.unwrap().unwrap();
+    router.await_applied(&[1], LAST).await;
+
+    assert_eq!(router.reader(1).revision().0 - before.0, LAST, "each entry is a put");
+    let ahead_bytes = ahead.lock().unwrap().values().max().unwrap() * VALUE_BYTES as u64;
+    assert!((1..=4 * limits::APPEND_BATCH_MAX_BYTES as u64).contains(&ahead_bytes), "{ahead_bytes} bytes");
 }
 
 /// On a stream, answers come in order, and none after a conflict: what follows builds on a gap.
@@ -159,9 +195,11 @@ async fn a_stream_ends_with_its_first_conflict(storage: Storage) {
     ];
     let answers = router.raft(1).stream_append(futures::stream::iter(requests));
     let answers: Vec<_> = answers.map(Result::unwrap).collect().await;
-    let expected =
-        [Ok(Some(strange(1, 1))), Ok(Some(strange(1, 2))), Err(StreamAppendError::Conflict(strange(1, 7)))];
-    assert_eq!(answers, expected);
+    let [first, second, Err(AppendError::Conflict { log_id, .. })] = &answers[..] else {
+        panic!("{answers:?}")
+    };
+    assert_eq!([first, second], [&Ok(Some(strange(1, 1))), &Ok(Some(strange(1, 2)))]);
+    assert_eq!(*log_id, strange(1, 7));
     assert_eq!(terms(&router).await, [0, 1, 1]);
 }
 
@@ -171,11 +209,11 @@ async fn a_membership_holds_once_appended_and_goes_when_it_is_cut(storage: Stora
     router.add_node(1).await;
     let entries = vec![membership_entry(strange(1, 0), &[9]), membership_entry(strange(1, 1), &[1, 9])];
     let first = append(None, entries, Some(strange(1, 0)));
-    assert_eq!(router.raft(1).append_entries(first).await.unwrap(), AppendEntriesResponse::Success);
+    assert!(router.raft(1).append_entries(first).await.unwrap().is_ok());
     router.wait(1).voter_ids(ids(&[1, 9]), "the second membership").await.unwrap();
     router.wait(1).state(ServerState::Follower, "a voter").await.unwrap();
 
-    assert_eq!(feed(&router, Some(strange(1, 0)), 1, &[2]).await, AppendEntriesResponse::Success);
+    assert!(feed(&router, Some(strange(1, 0)), 1, &[2]).await.is_ok());
     router.wait(1).voter_ids(ids(&[9]), "the first membership again").await.unwrap();
     router.wait(1).state(ServerState::Learner, "no voter any more").await.unwrap();
 }
@@ -185,7 +223,7 @@ async fn a_leader_that_meets_a_higher_vote_steps_down(storage: Storage) {
     let mut router = AspenRouter::new(storage);
     router.new_cluster(&[1, 2, 3], &[]).await;
     let last = router.last_log_id(2).await;
-    let granted = router.raft(2).vote(urgent_vote(7, 3, Some(last))).await.unwrap();
+    let granted = urgent_vote(router.raft(2), 7, 3, Some(last)).await;
     assert!(granted.vote_granted);
     let stepped_down =
         router.until(1, "stepped down", |metrics| metrics.state == ServerState::Follower).await;

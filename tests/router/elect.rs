@@ -29,6 +29,7 @@ in_memory!(
     a_follower_that_hears_but_cannot_speak_does_not_campaign,
     a_transfer_does_not_wait_for_the_lease,
     a_failed_transfer_ends_although_no_other_voter_campaigns,
+    a_leader_does_not_compete_with_the_slow_target_of_its_transfer,
     a_vote_that_takes_longer_than_the_election_timeout_counts,
     an_election_triggered_on_the_leader_is_ignored,
 );
@@ -62,12 +63,12 @@ async fn a_candidate_whose_log_is_shorter_gets_no_vote(storage: Storage) {
     let own = router.last_log_id(2).await;
     let shorter = LogId { index: own.index - 1, ..own };
     for behind in [None, Some(shorter)] {
-        let refused = router.raft(2).vote(urgent_vote(50, 3, behind)).await.unwrap();
+        let refused = urgent_vote(router.raft(2), 50, 3, behind).await;
         assert!(!refused.vote_granted);
         assert_eq!(refused.last_log_id, Some(own), "the candidate learns how far behind it is");
     }
     assert_eq!(router.metrics(2).current_term, 1, "a refusal leaves the term alone");
-    assert!(router.raft(2).vote(urgent_vote(50, 3, Some(own))).await.unwrap().vote_granted);
+    assert!(urgent_vote(router.raft(2), 50, 3, Some(own)).await.vote_granted);
 }
 
 /// The last entry's term decides before the length of the log does.
@@ -79,16 +80,16 @@ async fn a_longer_log_of_an_older_term_loses_against_a_newer_term(storage: Stora
     let own = router.last_log_id(3).await;
     assert_eq!(own.leader_id.term, 2);
     let longer_but_older = log_id(1, 1, own.index + 100);
-    assert!(!router.raft(3).vote(urgent_vote(50, 1, Some(longer_but_older))).await.unwrap().vote_granted);
+    assert!(!urgent_vote(router.raft(3), 50, 1, Some(longer_but_older)).await.vote_granted);
     let shorter_but_newer = log_id(3, 1, 1);
-    assert!(router.raft(3).vote(urgent_vote(50, 1, Some(shorter_but_newer))).await.unwrap().vote_granted);
+    assert!(urgent_vote(router.raft(3), 50, 1, Some(shorter_but_newer)).await.vote_granted);
 }
 
 /// A leader that grants a vote of a higher term leads no longer, and takes no writes.
 async fn a_leader_steps_down_for_a_higher_vote(storage: Storage) {
     let router = three(storage).await;
     let own = router.last_log_id(1).await;
-    assert!(router.raft(1).vote(urgent_vote(9, 2, Some(own))).await.unwrap().vote_granted);
+    assert!(urgent_vote(router.raft(1), 9, 2, Some(own)).await.vote_granted);
     let metrics = router.wait(1).state(ServerState::Follower, "stepped down").await.unwrap();
     assert_eq!(metrics.vote, Vote::new(9, NodeId(2)));
     let refused = router.raft(1).client_write(router.next_command()).await.unwrap_err();
@@ -277,4 +278,21 @@ async fn a_vote_that_takes_longer_than_the_election_timeout_counts(storage: Stor
     votes.open();
     let elected = router.until(2, "it leads", |metrics| metrics.state == ServerState::Leader).await;
     assert_eq!(elected.current_term, 2);
+}
+
+/// openraft alone would let the leader campaign after one election timeout, and its higher ID would win.
+async fn a_leader_does_not_compete_with_the_slow_target_of_its_transfer(storage: Storage) {
+    let router = three(storage).await;
+    router.transfer(1, 3).await;
+    router.wait_applied_own(3).await;
+    let term = router.metrics(3).current_term;
+    router.raft(3).runtime_config().elect(true);
+    // While a target syncs its vote, it asks no voter and answers no leader.
+    let votes = [2, 3].map(|voter| router.hold(voter, RpcKind::Vote));
+    let appends = [RpcKind::Heartbeat, RpcKind::Append].map(|kind| router.hold(1, kind));
+    router.raft(3).trigger().transfer_leader(NodeId(1)).await.unwrap();
+    router.never(3, 2, "it campaigns", |metrics| metrics.current_term > term).await;
+    votes.iter().chain(&appends).for_each(|held| held.open());
+    let elected = router.until(1, "it leads", |metrics| metrics.state == ServerState::Leader).await;
+    assert_eq!(elected.current_term, term + 1);
 }

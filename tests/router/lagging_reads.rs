@@ -209,14 +209,14 @@ async fn new_member_serves_no_stale_read_before_its_first_state(storage: Storage
     let last = strange(1, 1);
     let mut entries = blanks(0, &[1]);
     entries.push(membership_entry(last, &[1, 2, 3]));
-    router.raft(1).append_entries(append(None, entries, None)).await.unwrap();
+    router.raft(1).append_entries(append(None, entries, None)).await.unwrap().unwrap();
     router
         .until(1, "it knows the members", |metrics| metrics.membership_config.voter_ids().count() == 3)
         .await;
     let read = async || member.kv.read(RangeRequest { serializable: true, ..RangeRequest::get("a") }).await;
     assert_eq!(read().await.unwrap_err().code(), "recovering");
 
-    router.raft(1).append_entries(append(Some(last), Vec::new(), Some(last))).await.unwrap();
+    router.raft(1).append_entries(append(Some(last), Vec::new(), Some(last))).await.unwrap().unwrap();
     router.await_applied(&[1], last.index).await;
     assert!(read().await.unwrap().range.kvs.is_empty());
 }
@@ -227,7 +227,7 @@ async fn late_initial_member_serves_no_stale_read_before_its_first_state(storage
     let member = router.serve(1).await;
     let mut entries = vec![membership_entry(strange(1, 0), &[1, 2, 3])];
     entries.extend(blanks(1, &[1, 1]));
-    router.raft(1).append_entries(append(None, entries, None)).await.unwrap();
+    router.raft(1).append_entries(append(None, entries, None)).await.unwrap().unwrap();
     router.until(1, "it has the entries", |metrics| metrics.last_log_index == Some(2)).await;
     let read = member.kv.read(RangeRequest { serializable: true, ..RangeRequest::get("a") }).await;
     assert_eq!(read.unwrap_err().code(), "recovering");

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use aspen_model::NodeId;
+use aspen_model::{NodeId, NodeInfo};
 use aspen_raft::consensus::membership::matched_index;
 use aspen_store::types::Vote;
 use openraft::errors::{ClientWriteError, Fatal, InitializeError, RaftError};
@@ -22,7 +22,11 @@ on_each_storage!(
     a_follower_that_ends_stops_nobody_else,
     a_wiped_follower_comes_back_under_a_new_id,
 );
-in_memory!(a_fresh_node_is_passive, a_leader_continues_without_a_follower_whose_log_is_gone);
+in_memory!(
+    a_fresh_node_is_passive,
+    a_leader_continues_without_a_follower_whose_log_is_gone,
+    a_lost_log_is_noticed_after_the_address_of_its_follower_has_changed,
+);
 on_disk!(
     a_node_that_has_just_started_knows_what_it_has,
     a_single_node_is_back_by_itself_with_all_it_had,
@@ -153,12 +157,12 @@ async fn a_restarted_node_remembers_its_vote(storage: Storage) {
     let mut router = AspenRouter::new(storage);
     router.new_cluster(&[1, 2, 3], &[]).await;
     let last = Some(router.last_log_id(2).await);
-    assert!(router.raft(2).vote(urgent_vote(7, 3, last)).await.unwrap().vote_granted);
+    assert!(urgent_vote(router.raft(2), 7, 3, last).await.vote_granted);
     router.isolate(2);
     router.restart(2).await;
     router.wait(2).vote(Vote::new(7, NodeId(3)), "the vote that it gave").await.unwrap();
-    assert!(!router.raft(2).vote(urgent_vote(7, 1, last)).await.unwrap().vote_granted, "term 7 is taken");
-    assert!(!router.raft(2).vote(urgent_vote(6, 3, last)).await.unwrap().vote_granted, "term 6 is over");
+    assert!(!urgent_vote(router.raft(2), 7, 1, last).await.vote_granted, "term 7 is taken");
+    assert!(!urgent_vote(router.raft(2), 6, 3, last).await.vote_granted, "term 6 is over");
 }
 
 /// A follower that starts finds its leader before it thinks of an election.
@@ -231,6 +235,22 @@ async fn a_leader_continues_without_a_follower_whose_log_is_gone(storage: Storag
     router.add_node(3).await;
     router.until(3, "it hears the leader", |metrics| metrics.current_term == 1).await;
     router.write(1, 1).await;
+    router.never(3, 5, "its log is refilled", |metrics| metrics.last_log_index.is_some()).await;
+    let last = router.write(1, 1).await;
+    router.assert_same_state(&[1, 2], last).await;
+}
+
+/// openraft replaces its clients of a follower that has moved, but remembers how far that follower's log went.
+async fn a_lost_log_is_noticed_after_the_address_of_its_follower_has_changed(storage: Storage) {
+    let mut router = AspenRouter::new(storage);
+    router.new_cluster(&[1, 2, 3], &[]).await;
+    let last = router.write(1, 3).await;
+    router.until(1, "node 3 acknowledges", |metrics| matched_index(metrics, NodeId(3)) == Some(last)).await;
+    router.remove_node(3).await;
+    let moved = NodeInfo { relay_url: Some("https://relay.example/".to_owned()), ..info(3) };
+    let change = ChangeMembers::SetNodes(BTreeMap::from([(NodeId(3), moved)]));
+    router.raft(1).change_membership(change, true).await.unwrap();
+    router.add_node(3).await;
     router.never(3, 5, "its log is refilled", |metrics| metrics.last_log_index.is_some()).await;
     let last = router.write(1, 1).await;
     router.assert_same_state(&[1, 2], last).await;

@@ -51,9 +51,7 @@ mod joint;
 
 type Written = Result<ClientWriteResponse<TypeConfig>, RaftError<TypeConfig, ClientWriteError<TypeConfig>>>;
 
-fn refusal(
-    written: Written,
-) -> ChangeMembershipError<openraft::alias::CommittedLeaderIdOf<TypeConfig>, NodeId> {
+fn refusal(written: Written) -> openraft::alias::ChangeMembershipErrorOf<TypeConfig> {
     match written {
         Err(RaftError::APIError(ClientWriteError::ChangeMembershipError(refusal))) => refusal,
         other => panic!("the change was not refused: {other:?}"),

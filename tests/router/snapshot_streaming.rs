@@ -1,7 +1,6 @@
 //! Snapshots on their way to nodes that the log cannot help any more.
 
 use aspen_model::NodeId;
-use aspen_raft::consensus::install_snapshot;
 use aspen_raft::consensus::observe::Metrics;
 use aspen_store::types::Vote;
 use openraft::ServerState;
@@ -17,7 +16,7 @@ on_each_storage!(
     a_snapshot_that_breaks_off_is_sent_again_whole,
     a_snapshot_older_than_the_state_changes_nothing,
     a_snapshot_of_a_deposed_leader_is_refused,
-    a_snapshot_of_what_the_log_has_is_not_installed,
+    a_snapshot_that_ends_inside_the_log_keeps_the_later_entries,
     a_snapshot_replaces_entries_that_were_never_committed,
     a_snapshot_brings_the_membership_with_it,
     after_a_snapshot_the_log_is_enough,
@@ -142,8 +141,8 @@ async fn a_snapshot_of_a_deposed_leader_is_refused(storage: Storage) {
 }
 
 /// A follower's answers are lost, so a leader that has purged its log sends it a snapshot that ends before the follower's
-/// log does. Installing it would make Raft treat the log as no longer than the snapshot, so it is only acknowledged.
-async fn a_snapshot_of_what_the_log_has_is_not_installed(storage: Storage) {
+/// log does. The follower keeps the entries after it.
+async fn a_snapshot_that_ends_inside_the_log_keeps_the_later_entries(storage: Storage) {
     let mut router = AspenRouter::new(storage);
     router.new_cluster(&[1, 2, 3], &[]).await;
     let before = router.write(1, 3).await;
@@ -159,10 +158,10 @@ async fn a_snapshot_of_what_the_log_has_is_not_installed(storage: Storage) {
     let snapshot = router.snapshot(1).await;
     assert_eq!(snapshot.index, before + 4, "the rest cannot be committed yet");
     let (leader, copy) = (Vote::new_committed(1, NodeId(1)), router.copy_snapshot(1, 3).await);
-    let answer = install_snapshot::install(router.raft(3), router.reader(3), leader, copy).await.unwrap();
+    let answer = router.raft(3).install_full_snapshot(leader, copy).await.unwrap();
     assert_eq!(answer.vote, leader);
     let metrics = router.metrics(3);
-    assert_eq!((metrics.snapshot, metrics.last_log_index), (None, Some(before + 10)));
+    assert_eq!(metrics.last_log_index, Some(before + 10));
     router.unhook();
     router.lift_quota(2);
     router.rejoin(3);

@@ -253,6 +253,12 @@ impl AspenRouter {
         self.node(id).log.entries().await
     }
 
+    /// Shows every later read of a node's log, which must be in memory.
+    pub fn observe_reads(&self, id: u64, observe: impl Fn(&[Entry]) + Send + Sync + 'static) {
+        let LogReader::Memory(log) = &self.node(id).log else { panic!("node {id} has its log on disk") };
+        log.observe_reads(observe);
+    }
+
     /// The ids of the entries in a node's log.
     pub async fn log_ids(&self, id: u64) -> Vec<LogId> {
         self.log(id).await.into_iter().map(|entry| entry.log_id).collect()

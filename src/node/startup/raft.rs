@@ -12,7 +12,7 @@ use aspen_raft::consensus::timings::RaftTimings;
 use aspen_store::disk_space::Space;
 use aspen_store::durability::watermarks::Progress;
 use aspen_store::integrity::foreign_state::KnownKeys;
-use aspen_store::integrity::log_gap::{self, Gap};
+use aspen_store::integrity::log_gap::Gap;
 use aspen_store::integrity::scrub::Scrubber;
 use aspen_store::metadata::Metadata;
 use aspen_store::metadata::rollback::Reached;
@@ -59,15 +59,7 @@ pub(crate) async fn start(resources: &Resources) -> Result<StartedRaft, NodeErro
     let timings = timings(config);
     // Only `snapshot_policy` asks for snapshots, because openraft would not defer one for a member that catches up.
     let entries_max_count = u64::MAX;
-    // The transport closes a connection whose heartbeat takes longer, so Raft must give the heartbeat up first.
-    let transport_ms = u64::try_from(endpoint.heartbeat_timeout().as_millis() * 9 / 10).unwrap_or(u64::MAX);
-    let settings = RaftSettings {
-        heartbeat_timeout_ms: timings
-            .heartbeat_timeout_ms()
-            .min(transport_ms)
-            .max(timings.heartbeat_interval_ms),
-        ..RaftSettings::new(metadata.node_id(), timings, entries_max_count)
-    };
+    let settings = RaftSettings::new(metadata.node_id(), timings, entries_max_count);
     let progress = Arc::new(Progress::default());
     let path = data_dir.path().join(LOG_DIR);
     let is_there = wal::is_there(&*medium.disk(), &path);
@@ -98,9 +90,6 @@ pub(crate) async fn start(resources: &Resources) -> Result<StartedRaft, NodeErro
     if is_foreign(metadata, &log, &mut state).await.map_err(unreadable)? {
         return Err(NodeError::ForeignState { dir: data_dir.path().to_owned() });
     }
-    let unwritten =
-        |source| NodeError::Storage(StorageError::io("write a snapshot in", data_dir.path())(source));
-    log_gap::cover_with_snapshot(&log, &mut state).await.map_err(unwritten)?;
     let found = Reached::found_in(&log, &mut state).await.map_err(unreadable)?;
     let (reader, inbox) = (state.reader(), state.inbox());
     let disk = DiskHealth::new(space, progress, reader.clone());

@@ -102,10 +102,17 @@ impl Elections {
         }
     }
 
+    /// Whether a pre-vote of this node would compete with the target of its own transfer, which may still be syncing its vote.
+    pub(super) fn competes_with_transfer(&self, pre_vote: &Vote) -> bool {
+        let term =
+            self.lock().transfer.as_ref().map(|(transfer, _)| transfer.from_leader().leader_id().term + 1);
+        term == Some(pre_vote.leader_id().term)
+    }
+
     /// Steps down if the target of a transfer has not taken over in time, so that this node can be elected again.
     ///
-    /// openraft cannot cancel a transfer. Its leader would neither serve nor campaign, although it may have the only
-    /// log that can win.
+    /// openraft would end the transfer by a campaign of this node, after one election timeout. That is too early for a target
+    /// with a slow disk, and never happens if this node must not campaign, for example because its disk is full.
     pub(crate) async fn end_failed_transfer(&self, raft: &RaftHandle, timings: &RaftTimings) {
         #[cfg(madsim)]
         if planted::has(Bug::TransferNeverEnds) {
@@ -118,7 +125,7 @@ impl Elections {
         let step_down = VoteRequest {
             vote: Vote::new(transfer.from_leader().leader_id().term + 1, NO_CANDIDATE),
             last_log_id: transfer.last_log_id().copied(),
-            leadership_transfer: true,
+            leadership_transfer_from: Some(*transfer.from_leader()),
         };
         // Raft refuses this if the transfer has led to an election.
         if raft.vote(step_down).await.is_ok_and(|response| response.vote_granted) {

@@ -149,15 +149,14 @@ pub(crate) async fn follow(raft: RaftHandle, mut announcements: mpsc::Receiver<L
             announced = None;
         } else if let Some(both) = flushed_on_both(entry, &flush).filter(|both| Some(*both) > committed) {
             committed = Some(both);
-            let (raft, vote) = (raft.clone(), vote_of(both));
             let request = AppendEntriesRequest {
-                vote,
+                vote: vote_of(both),
                 prev_log_id: None,
                 leader_commit: committed,
                 entries: Vec::new(),
             };
-            // Raft commits at once, but answers only after its next flush. If it has stopped, its actor reports that.
-            tokio::spawn(async move { raft.append_entries(request).await.ok() });
+            // If Raft has stopped, its actor reports that.
+            raft.append_entries(request).await.ok();
         }
     }
 }

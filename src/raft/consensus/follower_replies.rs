@@ -4,13 +4,17 @@
 //! breaks this becomes a network error here. The leader continues without that follower, and does not refill its log.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use std::time::{Duration, Instant};
 
 use aspen_model::NodeId;
 use aspen_store::types::{LogId, TypeConfig, Vote};
+use openraft::alias::WatchReceiverOf;
+use openraft::async_runtime::WatchReceiver;
 use openraft::errors::Unreachable;
-use openraft::raft::{AppendEntriesRequest, StreamAppendError, StreamAppendResult};
+use openraft::raft::{AppendEntriesRequest, AppendError, AppendResult};
+
+use super::observe::Metrics;
 
 /// The least time between two errors in the log about one follower.
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
@@ -54,8 +58,12 @@ pub(super) enum BadReply {
 }
 
 /// What the clients of all followers share.
-#[derive(Debug, Default)]
-pub(super) struct Followers(Mutex<BTreeMap<NodeId, Follower>>);
+#[derive(Default)]
+pub(super) struct Followers {
+    known: Mutex<BTreeMap<NodeId, Follower>>,
+    /// Raft's metrics, once Raft has started.
+    pub(super) metrics: OnceLock<WatchReceiverOf<TypeConfig, Metrics>>,
+}
 
 #[derive(Debug, Default)]
 struct Follower {
@@ -66,11 +74,11 @@ struct Follower {
 
 impl Followers {
     fn lock(&self) -> MutexGuard<'_, BTreeMap<NodeId, Follower>> {
-        self.0.lock().expect("no code panics while it holds this lock")
+        self.known.lock().expect("no code panics while it holds this lock")
     }
 }
 
-/// The check of one client's replies. It lasts as long as openraft's record of that follower's progress.
+/// The check of one client's replies.
 pub(super) struct ReplyCheck {
     followers: Arc<Followers>,
     node_id: NodeId,
@@ -90,20 +98,16 @@ impl ReplyCheck {
         self.acknowledged = self.acknowledged.max(matched);
     }
 
-    pub(super) fn append(
-        &mut self,
-        sent: &Sent,
-        reply: &StreamAppendResult<TypeConfig>,
-    ) -> Result<(), BadReply> {
-        match *reply {
+    pub(super) fn append(&mut self, sent: &Sent, reply: &AppendResult<TypeConfig>) -> Result<(), BadReply> {
+        match reply.clone() {
             Ok(matched) if sent.covers(matched) => {
                 self.note_matched(matched);
                 Ok(())
             }
-            Err(StreamAppendError::HigherVote(higher)) => higher_vote(&sent.vote, higher),
-            Err(StreamAppendError::Conflict(at)) if sent.prev == Some(at) => {
-                let is_lost =
-                    self.acknowledged.max(self.snapshot_sent()).is_some_and(|had| at.index <= had.index);
+            Err(AppendError::HigherVote(higher)) => higher_vote(&sent.vote, higher),
+            Err(AppendError::Conflict { log_id: at, .. }) if sent.prev == Some(at) => {
+                let had = self.acknowledged.max(self.snapshot_sent()).max(self.recorded_under(&sent.vote));
+                let is_lost = had.is_some_and(|had| at.index <= had.index);
                 if is_lost { Err(BadReply::LostEntry(at.index)) } else { Ok(()) }
             }
             _ => Err(BadReply::Mismatch),
@@ -119,6 +123,13 @@ impl ReplyCheck {
         follower.snapshots_count += 1;
         follower.last_snapshot = last;
         Ok(())
+    }
+
+    /// openraft's record of the follower's progress, as its metrics last showed it. When the follower's address changes, openraft
+    /// keeps that record, but replaces the client and so this check.
+    fn recorded_under(&self, vote: &Vote) -> Option<LogId> {
+        let metrics = self.followers.metrics.get()?.borrow_watched();
+        *metrics.replication.as_ref().filter(|_| metrics.vote == *vote)?.get(&self.node_id)?
     }
 
     fn snapshot_sent(&self) -> Option<LogId> {
@@ -189,18 +200,19 @@ mod tests {
             ![id(1, 4), id(3, 10), id(2, 99), id(4, 7)].into_iter().any(|matched| fits(Ok(Some(matched))))
         );
         assert!(!fits(Ok(None)));
-        assert_eq!([5, 4].map(|index| fits(Err(StreamAppendError::Conflict(id(1, index))))), [true, false]);
+        assert_eq!(
+            [5, 4].map(|index| fits(Err(AppendError::Conflict { log_id: id(1, index), hint: None }))),
+            [true, false]
+        );
         let votes = [(4, 2), (2, 2), (4, 1), (u64::MAX, 2)]
             .map(|(term, node)| Vote::new_committed(term, NodeId(node)));
-        assert_eq!(
-            votes.map(|vote| fits(Err(StreamAppendError::HigherVote(vote)))),
-            [true, false, false, false]
-        );
+        assert_eq!(votes.map(|vote| fits(Err(AppendError::HigherVote(vote)))), [true, false, false, false]);
     }
 
     #[test]
     fn a_conflict_in_acknowledged_entries_or_snapshots_is_a_loss() {
-        let (followers, conflict) = (Arc::<Followers>::default(), Err(StreamAppendError::Conflict(id(1, 5))));
+        let (followers, conflict) =
+            (Arc::<Followers>::default(), Err(AppendError::Conflict { log_id: id(1, 5), hint: None }));
         let client = || ReplyCheck::new(followers.clone(), NodeId(2));
         let (mut by_entries, mut by_snapshot) = (client(), client());
         by_entries.append(&sent(), &Ok(sent().last)).unwrap();

@@ -1,12 +1,12 @@
 //! Passes the requests of leaders and candidates to Raft, so that a slow disk costs no leader its place.
 //!
-//! openraft answers a heartbeat only when all entries before it are flushed. A follower that is busy with a slow sync
-//! would look dead, so the heartbeat is answered here.
+//! While openraft installs a snapshot, its replies to heartbeats wait for the end of that. The follower would look dead, so
+//! those heartbeats are answered here.
 //!
 //! # Invariants
 //! - Such an answer acknowledges only entries that are flushed under the leader's vote, and Raft still had that vote
 //!   after the heartbeat arrived.
-//! - A follower whose log is stalled gives no such answer, because it cannot be part of a quorum.
+//! - A follower whose log is stalled accepts no heartbeat, because it cannot be part of a quorum. openraft alone would accept them.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -17,19 +17,16 @@ use aspen_store::types::{LogId, TypeConfig, Vote};
 use futures::stream::{self, BoxStream};
 use futures::{Stream, StreamExt};
 use openraft::errors::{Fatal, RaftError};
-use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, StreamAppendError, StreamAppendResult, VoteRequest,
-    VoteResponse,
-};
+use openraft::raft::{AppendEntriesRequest, AppendResult, VoteRequest, VoteResponse};
 
 use super::staleness::Freshness;
 use crate::RaftHandle;
 
-/// Time for Raft's own answer to a heartbeat, which costs less. A healthy disk flushes sooner.
-const FLUSH_WAIT: Duration = Duration::from_millis(20);
+/// Time for Raft's own answer to a heartbeat, which costs less.
+const OWN_ANSWER_WAIT: Duration = Duration::from_millis(20);
 
 type Request = AppendEntriesRequest<TypeConfig>;
-type Answer = Result<StreamAppendResult<TypeConfig>, Fatal<TypeConfig>>;
+type Answer = Result<AppendResult<TypeConfig>, Fatal<TypeConfig>>;
 
 /// Answers a pre-vote. It is refused while an election waits for slow disks.
 ///
@@ -45,7 +42,7 @@ pub async fn pre_vote(
     Ok(response)
 }
 
-/// Answers a leader's stream of requests in order, up to the first refusal.
+/// Answers a leader's stream of requests in order, up to the first refusal. The stream ends at a heartbeat if the log is stalled.
 pub fn appends(
     raft: RaftHandle,
     freshness: Arc<Freshness>,
@@ -61,40 +58,33 @@ pub fn appends(
             let rest = raft.stream_append(stream::iter([request]).chain(requests));
             return Some((rest.boxed().left_stream(), None));
         }
-        let answer = heartbeat(&raft, &disk, request).await;
+        let answer = heartbeat(&raft, request).await;
+        if matches!(answer, Ok(Ok(_))) && is_stalled(&disk) {
+            return None;
+        }
         let next = matches!(answer, Ok(Ok(_))).then_some((raft, disk, requests));
         Some((stream::iter([answer]).right_stream(), next))
     });
     answers.flatten().boxed()
 }
 
-async fn heartbeat(raft: &RaftHandle, disk: &DiskHealth, request: Request) -> Answer {
+async fn heartbeat(raft: &RaftHandle, request: Request) -> Answer {
     let (vote, matched) = (request.vote, request.prev_log_id);
-    let response = tokio::select! {
+    tokio::select! {
         biased;
-        response = raft.append_entries(request) => response.map_err(RaftError::unwrap_fatal)?,
-        true = follows_during_sync(raft, disk, vote, matched) => AppendEntriesResponse::Success,
-    };
-    Ok(match response {
-        AppendEntriesResponse::Success | AppendEntriesResponse::PartialSuccess(_) => Ok(matched),
-        AppendEntriesResponse::HigherVote(higher) => Err(StreamAppendError::HigherVote(higher)),
-        AppendEntriesResponse::Conflict => {
-            Err(StreamAppendError::Conflict(matched.expect("the start of the log never conflicts")))
-        }
-    })
+        answer = raft.append_entries(request) => answer.map_err(RaftError::unwrap_fatal),
+        true = follows_while_busy(raft, vote, matched) => Ok(Ok(matched)),
+    }
 }
 
-async fn follows_during_sync(
-    raft: &RaftHandle,
-    disk: &DiskHealth,
-    vote: Vote,
-    matched: Option<LogId>,
-) -> bool {
-    tokio::time::sleep(FLUSH_WAIT).await;
+async fn follows_while_busy(raft: &RaftHandle, vote: Vote, matched: Option<LogId>) -> bool {
+    tokio::time::sleep(OWN_ANSWER_WAIT).await;
     let has_vote = raft.with_raft_state(move |state| *state.vote_ref() == vote).await.unwrap_or(false);
     let flushed = raft.watch_log_progress().get();
-    let sync = disk.syncs().under_way_to(SyncedFile::Log, Instant::now()).unwrap_or_default();
-    has_vote
-        && flushed.is_some_and(|flushed| flushed.vote == vote && flushed.last_log_id >= matched)
-        && sync < Duration::from_millis(SYNC_STALLED_MS)
+    has_vote && flushed.is_some_and(|flushed| flushed.vote == vote && flushed.last_log_id >= matched)
+}
+
+fn is_stalled(disk: &DiskHealth) -> bool {
+    let sync = disk.syncs().under_way_to(SyncedFile::Log, Instant::now());
+    sync >= Some(Duration::from_millis(SYNC_STALLED_MS))
 }

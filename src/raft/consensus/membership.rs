@@ -3,6 +3,7 @@
 //! # Invariants
 //! - A new voter is one whose log has all that the leader had a few seconds ago: a mistyped address never
 //!   counts towards a quorum.
+//! - A change of the voters passes through a joint membership, so it needs a majority of the old voters and one of the new.
 //! - Only a committed membership is reported as the result of a change.
 //! - The last voter is never removed, nor so many that too few are left that answer, unless forced.
 
@@ -14,9 +15,9 @@ use aspen_model::{
     ClusterError, KvError, LeaderHint, MembershipChange, MembershipChanged, NodeId, NodeInfo, Peer, limits,
 };
 use aspen_store::types::TypeConfig;
-use openraft::ChangeMembers;
 use openraft::errors::{ChangeMembershipError, ClientWriteError, InitializeError, RaftError};
-use openraft::raft::ClientWriteResponse;
+use openraft::raft::{ClientWriteResponse, Precondition};
+use openraft::{ChangeMembers, EntryPayload, Membership, ServerState};
 
 use super::observe::{self, Metrics};
 use crate::RaftHandle;
@@ -25,9 +26,15 @@ use crate::RaftHandle;
 /// the error names this reason.
 const CATCH_UP_TIMEOUT_MS: u64 = 20_000;
 
+/// Time for a new leader to commit its first entry, which takes a sync on the disks of a majority.
+const FIRST_COMMIT_TIMEOUT_MS: u64 = 3_000;
+
 const _: () = assert!(CAUGHT_UP_WITHIN.as_millis() < limits::REQUEST_TIMEOUT_MS as u128);
 const _: () = assert!(limits::REQUEST_TIMEOUT_MS < CATCH_UP_TIMEOUT_MS);
-const _: () = assert!(limits::REQUEST_TIMEOUT_MS + CATCH_UP_TIMEOUT_MS < limits::MEMBERSHIP_TIMEOUT_MS);
+const _: () = assert!(
+    FIRST_COMMIT_TIMEOUT_MS + limits::REQUEST_TIMEOUT_MS + CATCH_UP_TIMEOUT_MS
+        < limits::MEMBERSHIP_TIMEOUT_MS
+);
 
 type WriteError = RaftError<TypeConfig, ClientWriteError<TypeConfig>>;
 type Written = Result<ClientWriteResponse<TypeConfig>, WriteError>;
@@ -42,6 +49,9 @@ pub async fn init(raft: &RaftHandle, own: Peer, others: Vec<Peer>) -> Result<(),
     raft.initialize(members.collect::<BTreeMap<_, _>>()).await.map_err(|error| match error {
         RaftError::APIError(InitializeError::NotAllowed(_) | InitializeError::NotInMembers(_)) => {
             ClusterError::AlreadyInitialized { node_id }
+        }
+        RaftError::APIError(error) => {
+            unreachable!("a membership of voters that each have a node is valid: {error}")
         }
         RaftError::Fatal(fatal) => KvError::Stopping { reason: fatal.to_string() }.into(),
     })
@@ -171,6 +181,7 @@ async fn write_in_steps(
     remove: BTreeSet<NodeId>,
 ) -> Result<MembershipChanged, ClusterError> {
     if let Some(voters) = voters {
+        enter_joint(raft, &voters).await?;
         changed = within_bound(raft.change_membership(voters, true)).await?;
     }
     if !remove.is_empty() {
@@ -178,6 +189,38 @@ async fn write_in_steps(
         changed = within_bound(raft.change_membership(remove, true)).await?;
     }
     Ok(changed)
+}
+
+/// Commits the joint membership of the current voters and the new ones.
+///
+/// openraft would skip it if every old majority meets every new one. A leader could then commit a change without a majority of the
+/// old voters, for example remove the other one of two voters by itself.
+async fn enter_joint(
+    raft: &RaftHandle,
+    voters: &BTreeSet<NodeId>,
+) -> Result<MembershipChanged, ClusterError> {
+    let metrics = observe::metrics(raft);
+    let nodes: BTreeMap<_, _> =
+        metrics.membership_config.nodes().map(|(id, node)| (*id, node.clone())).collect();
+    // The nodes are missing only if another leader has changed the membership meanwhile.
+    let joint = Membership::new(vec![newest_voters(&metrics), voters.clone()], nodes)
+        .map_err(|error| no_leader(&error.to_string()))?;
+    let unchanged =
+        Precondition::LastMembershipLogId { last_membership_log_id: *metrics.membership_config.log_id() };
+    within_bound(raft.append_membership(joint, EntryPayload::Blank, [unchanged])).await
+}
+
+/// Waits until this node, if it leads, has committed an entry of its own term. openraft refuses a change before that.
+pub(super) async fn await_established(raft: &RaftHandle) {
+    let is_established = |metrics: &Metrics| {
+        metrics.state != ServerState::Leader
+            || metrics
+                .cluster_committed
+                .is_some_and(|committed| committed.leader_id == *metrics.vote.leader_id())
+    };
+    let wait = raft.wait(Some(Duration::from_millis(FIRST_COMMIT_TIMEOUT_MS)));
+    // After a timeout, the change fails with openraft's reason.
+    wait.metrics(is_established, "the leader has committed an entry").await.ok();
 }
 
 /// What to say where a step failed behind one that was written: not that nothing was changed.
@@ -246,7 +289,7 @@ pub fn current(metrics: &Metrics) -> MembershipChanged {
     let membership = metrics.membership_config.membership();
     MembershipChanged {
         voters: membership.voter_ids().collect(),
-        learners: membership.learner_ids().collect(),
+        learners: membership.non_write_voter_ids().collect(),
         log_index: metrics.membership_config.log_id().as_ref().map_or(0, |log_id| log_id.index()),
     }
 }
@@ -301,7 +344,7 @@ async fn within_bound(written: impl Future<Output = Written>) -> Result<Membersh
     let membership = response.membership.expect("a membership change answers with the membership");
     Ok(MembershipChanged {
         voters: membership.voter_ids().collect(),
-        learners: membership.learner_ids().collect(),
+        learners: membership.non_write_voter_ids().collect(),
         log_index: response.log_id.index(),
     })
 }
@@ -334,9 +377,9 @@ fn translate(error: WriteError) -> ClusterError {
             ClusterError::UnknownNode { node_id: missing.node_id }
         }
         ClientWriteError::ChangeMembershipError(other) => no_leader(&other.to_string()).into(),
-        ClientWriteError::LogEntryDiscarded(_) | ClientWriteError::PreconditionFailed(_) => {
-            KvError::OutcomeUnknown { waited_ms: 0 }.into()
-        }
+        // Another change came first, and this step was not written.
+        ClientWriteError::PreconditionFailed(_) => ClusterError::ChangeInProgress,
+        ClientWriteError::LogEntryDiscarded(_) => KvError::OutcomeUnknown { waited_ms: 0 }.into(),
     }
 }
 

@@ -55,6 +55,9 @@ impl Operation {
     }
 
     async fn apply(self, raft: &RaftHandle) -> OperationResult {
+        if !matches!(self, Self::Init { .. }) {
+            membership::await_established(raft).await;
+        }
         match self {
             Self::Init { own, others } => {
                 membership::init(raft, own, others).await?;

@@ -1,8 +1,7 @@
 //! The time at which a majority of the voters last accepted this node as their leader.
 //!
-//! openraft keeps such a time as well, but it takes the answer to an append also for the answer to a later append that
-//! carries no entries. A leader that stood still while others elected another one would then be confirmed by answers
-//! from before. Here, each answer counts for the request that it belongs to.
+//! openraft keeps such a time as well, but Aspen cannot use it. openraft does not see the heartbeats that confirm a read
+//! (`read_quorum.rs`), and it counts the probes that this node has answered in a voter's place (`voter_logs.rs`).
 //!
 //! # Invariants
 //! The time is never later than the truth: it is taken before a request leaves this node.

@@ -20,7 +20,7 @@ use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
 use openraft::RaftNetworkFactory;
 use openraft::network::{NetStreamAppend, RPCOption};
-use openraft::raft::{AppendEntriesRequest, StreamAppendError};
+use openraft::raft::{AppendEntriesRequest, AppendError};
 use tokio::time::Instant;
 
 use super::quorum_clock::QuorumClock;
@@ -150,7 +150,7 @@ async fn follows(client: &mut impl NetStreamAppend<TypeConfig>, vote: Vote) -> b
         answers.next().await?.ok()
     };
     let answer = tokio::time::timeout(PATIENCE, answer).await;
-    matches!(answer, Ok(Some(Ok(_) | Err(StreamAppendError::Conflict(_)))))
+    matches!(answer, Ok(Some(Ok(_) | Err(AppendError::Conflict { .. }))))
 }
 
 #[cfg(test)]

@@ -1,8 +1,8 @@
 //! Builds a Raft node from its parts, with the settings that keep acknowledged writes.
 //!
 //! # Invariants
-//! - A restarted leader never restores itself: it could reuse a log id that a quorum has committed
-//!   while its own flush was still under way.
+//! - A restarted leader waits like any other voter. With `enable_leader_restore`, it would campaign at once, and skip the pre-vote
+//!   and the guard's check that its data directory was not rolled back.
 //! - Pre-vote is on, so that a node which was cut off cannot unseat a leader when it comes back.
 //! - A leader that no majority answers falls silent (`check_quorum.rs`), so that the nodes which still hear it elect another
 //!   one.
@@ -13,10 +13,12 @@ use aspen_model::{NodeId, limits};
 use aspen_store::snapshot::SnapshotData;
 use aspen_store::state::StateMachine;
 use aspen_store::types::TypeConfig;
+use openraft::errors::RaftError;
 use openraft::network::NetSnapshot;
 use openraft::storage::RaftLogStorage;
 use openraft::{Config, ConfigError, RaftNetworkFactory, SnapshotPolicy};
 
+use super::apply_from_log::ApplyFromLog;
 use super::read_quorum::Voters;
 use super::staleness::Freshness;
 use super::timed_log::TimedLog;
@@ -120,7 +122,7 @@ pub struct Started {
 pub async fn start<L, N>(
     settings: &RaftSettings,
     network: N,
-    log: L,
+    mut log: L,
     state: StateMachine,
 ) -> Result<Started, RaftStartError>
 where
@@ -132,8 +134,14 @@ where
     let freshness = Arc::new(Freshness::default());
     let network = TimedNetwork::new(network, &freshness, state.reader());
     let voters = Voters::over(network.clone(), freshness.quorum.clone());
+    let state = ApplyFromLog::new(state, log.get_log_reader().await);
     let log = TimedLog { log, elections: freshness.elections.clone() };
-    let raft = RaftHandle::new(settings.node_id, config, network, log, state).await?;
+    let raft = match RaftHandle::new(settings.node_id, config, network.clone(), log, state).await {
+        Ok(raft) => raft,
+        Err(RaftError::APIError(invalid)) => return Err(invalid.into()),
+        Err(RaftError::Fatal(fatal)) => return Err(fatal.into()),
+    };
+    network.observe(&raft);
     // Until its task has run, Raft's metrics are those of a node without a log: whoever read them would
     // take this one for a new one, or for one that has nothing to recover.
     raft.with_raft_state(|_| ()).await?;
@@ -147,7 +155,7 @@ fn config(settings: &RaftSettings) -> Config {
         heartbeat_interval: settings.heartbeat_timeout_ms,
         election_timeout_min: timings.election_timeout_min_ms,
         election_timeout_max: timings.election_timeout_max_ms,
-        enable_leader_restore: Some(restores_leader()),
+        enable_leader_restore: Some(false),
         enable_pre_vote: Some(true),
         enable_elect: !settings.is_guarded,
         allow_log_reversion: Some(false),
@@ -158,13 +166,4 @@ fn config(settings: &RaftSettings) -> Config {
         max_in_snapshot_log_to_keep: settings.log_kept_entries,
         ..Config::default()
     }
-}
-
-/// Whether a leader that restarts within its lease leads on. It must not.
-fn restores_leader() -> bool {
-    #[cfg(madsim)]
-    if aspen_store::testing::planted::has(aspen_store::testing::planted::Bug::LeaderRestored) {
-        return true;
-    }
-    false
 }

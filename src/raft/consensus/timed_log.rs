@@ -8,6 +8,7 @@ use openraft::OptionalSend;
 use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
 use tokio::time::Instant;
 
+use super::apply_from_log::Placeholders;
 use super::elections::Elections;
 
 pub(super) struct TimedLog<L> {
@@ -16,7 +17,7 @@ pub(super) struct TimedLog<L> {
 }
 
 impl<L: RaftLogStorage<TypeConfig>> RaftLogStorage<TypeConfig> for TimedLog<L> {
-    type LogReader = L::LogReader;
+    type LogReader = Placeholders<L::LogReader>;
 
     async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
         let began = Instant::now();
@@ -30,8 +31,8 @@ impl<L: RaftLogStorage<TypeConfig>> RaftLogStorage<TypeConfig> for TimedLog<L> {
         self.log.get_log_state().await
     }
 
-    async fn get_log_reader(&mut self) -> L::LogReader {
-        self.log.get_log_reader().await
+    async fn get_log_reader(&mut self) -> Self::LogReader {
+        Placeholders(self.log.get_log_reader().await)
     }
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> io::Result<()> {

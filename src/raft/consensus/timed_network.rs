@@ -7,7 +7,8 @@ use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
-use aspen_model::{NodeId, NodeInfo, limits};
+use aspen_model::{NodeId, NodeInfo};
+use aspen_store::durability::fsync_monitor::SYNC_STALLED_MS;
 use aspen_store::snapshot::SnapshotData;
 use aspen_store::state::StateReader;
 use aspen_store::types::{TypeConfig, Vote};
@@ -20,8 +21,8 @@ use openraft::network::{
     Backoff, NetBackoff, NetSnapshot, NetStreamAppend, NetTransferLeader, NetVote, RPCOption,
 };
 use openraft::raft::{
-    AppendEntriesRequest, SnapshotResponse, StreamAppendError, StreamAppendResult, TransferLeaderRequest,
-    TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendError, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse,
+    VoteRequest, VoteResponse,
 };
 use openraft::{OptionalSend, RaftNetworkFactory};
 use tokio::time::Instant;
@@ -32,12 +33,16 @@ use super::follower_replies::{BadReply, Followers, ReplyCheck, Sent};
 use super::quorum_clock::{Accepted, QuorumClock};
 use super::staleness::Freshness;
 use super::voter_logs::{VoterLog, VoterLogs};
+use crate::RaftHandle;
 
 /// No snapshot is written for a member that has not answered within this time.
 const SNAPSHOT_FOR_ANSWER_WITHIN: Duration = Duration::from_secs(10);
 
 /// Pause after a snapshot could not be written. An attempt may read all of the state.
 const SNAPSHOT_RETRY_PAUSE: Duration = Duration::from_secs(5);
+
+/// Time for a voter to finish the sync in progress, and then that of its vote.
+const VOTE_SYNC_TIMEOUT: Duration = Duration::from_millis(2 * SYNC_STALLED_MS);
 
 /// A network with these additions.
 #[derive(Clone)]
@@ -64,6 +69,11 @@ impl<N> TimedNetwork<N> {
             voter_logs: Arc::default(),
             reader,
         }
+    }
+
+    /// Lets the check of replies read the metrics of the Raft that uses this network.
+    pub(super) fn observe(&self, raft: &RaftHandle) {
+        self.followers.metrics.get_or_init(|| raft.metrics());
     }
 
     fn timed<C>(&self, client: C, target: NodeId) -> TimedClient<C> {
@@ -130,7 +140,7 @@ impl Unanswered {
 }
 
 type RpcError = RPCError<TypeConfig>;
-type AppendResult = StreamAppendResult<TypeConfig>;
+type AppendResult = openraft::raft::AppendResult<TypeConfig>;
 
 impl<C: NetStreamAppend<TypeConfig>> NetStreamAppend<TypeConfig> for TimedClient<C> {
     fn stream_append<'s, S>(
@@ -148,10 +158,7 @@ impl<C: NetStreamAppend<TypeConfig>> NetStreamAppend<TypeConfig> for TimedClient
             None => input.boxed(),
         };
         async move {
-            // The entries that Raft was to begin with may be purged. It notices that only when the stream ends.
-            let first =
-                tokio::time::timeout(Duration::from_millis(limits::STREAM_IDLE_MS), input.next()).await;
-            let Ok(Some(first)) = first else { return Ok(futures::stream::empty().boxed()) };
+            let Some(first) = input.next().await else { return Ok(futures::stream::empty().boxed()) };
             if let Some(matching) = self.log.matching(&first) {
                 self.check.note_matched(Some(matching));
                 return Ok(futures::stream::iter([Ok(Ok(Some(matching)))]).boxed());
@@ -169,7 +176,7 @@ impl<C: NetStreamAppend<TypeConfig>> NetStreamAppend<TypeConfig> for TimedClient
                 let (reply, sent) = (answer?, unanswered.lock().pop_front());
                 let sent = sent.ok_or_else(|| check.reject(BadReply::Mismatch))?;
                 check.append(&sent, &reply).map_err(|reply| check.reject(reply))?;
-                if !matches!(reply, Err(StreamAppendError::HigherVote(_))) {
+                if !matches!(reply, Err(AppendError::HigherVote(_))) {
                     clock.note(
                         target,
                         Accepted { vote: sent.vote, sent_at: sent.at, took: sent.at.elapsed() },
@@ -197,10 +204,12 @@ impl<C: NetVote<TypeConfig>> NetVote<TypeConfig> for TimedClient<C> {
     ) -> Result<VoteResponse<TypeConfig>, RpcError> {
         self.elections.with_ballots(|ballots| ballots.note_request(self.target, &rpc));
         // A voter answers after its sync. Asking again is harmless, and also replaces a request that was lost.
+        let deadline = Instant::now() + option.hard_ttl() + VOTE_SYNC_TIMEOUT;
+        let is_awaited = || Instant::now() < deadline && self.elections.awaits(&rpc.vote);
         let response = loop {
             let began = Instant::now();
             match self.client.vote(rpc.clone(), option.clone()).await {
-                Err(_) if began.elapsed() >= option.soft_ttl() && self.elections.awaits(&rpc.vote) => {}
+                Err(_) if began.elapsed() >= option.soft_ttl() && is_awaited() => {}
                 answer => break answer?,
             }
         };
@@ -214,7 +223,7 @@ impl<C: NetVote<TypeConfig>> NetVote<TypeConfig> for TimedClient<C> {
         rpc: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RpcError> {
-        if self.elections.is_in_progress() {
+        if self.elections.is_in_progress() || self.elections.competes_with_transfer(&rpc.vote) {
             return Err(RpcError::Unreachable(Unreachable::from_string("an election is in progress")));
         }
         let answer = self.client.pre_vote(rpc.clone(), option).await;

@@ -41,7 +41,7 @@ pub struct LinkTimeouts {
     pub path_idle: Duration,
     /// Setting a connection up, hello included.
     pub connect: Duration,
-    /// An answer to a heartbeat.
+    /// The answer to a short request, such as a heartbeat.
     pub rpc: Duration,
     /// The next answer on a stream of appends or the next piece of a snapshot; it includes an fsync.
     pub stall: Duration,

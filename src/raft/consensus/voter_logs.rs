@@ -1,8 +1,8 @@
 //! Tells a new leader at once how far the logs of its voters match its own.
 //!
-//! openraft finds that out by a binary search from the middle of the log. Each step takes a round trip and sends up to a
-//! thousand entries again, and nothing is committed meanwhile. A vote names the voter's last entry, so the steps below that
-//! entry are answered here.
+//! If a voter lacks some of the leader's last entries, openraft finds the end of its log by a binary search. Each step takes a
+//! round trip, and nothing is committed meanwhile. A vote names the voter's last entry, so the steps below that entry are
+//! answered here.
 //!
 //! # Invariants
 //! - Only entries of earlier terms are answered here, and Raft never commits by those.

@@ -78,14 +78,17 @@ impl Guard {
         }
     }
 
-    /// Raft would notice only at its next tick that the election timer has expired while the node waited.
+    /// Campaigns at once if the node has waited for a lease without a leader, or is the only voter. After a start, openraft would
+    /// wait for a lease and an election timeout.
     async fn campaign_if_overdue(&self, waited: Duration) {
         let own = self.own();
         let (node_id, lease) = (own.introduction.node_id, self.parts.timings.election_timeout_max_ms);
-        let is_overdue = own.membership.voter_ids().eq([node_id]) || waited >= Duration::from_millis(lease);
+        let is_alone = own.membership.voter_ids().eq([node_id]);
+        let is_overdue = is_alone || waited >= Duration::from_millis(lease);
         let follows = |state: &openraft::RaftState<_>| state.server_state == openraft::ServerState::Follower;
         if is_overdue && !own.has_leader && self.parts.raft.with_raft_state(follows).await.unwrap_or(false) {
-            let with_pre_vote = true;
+            // openraft skips a pre-vote within the lease of the leader that this node followed before its start.
+            let with_pre_vote = !is_alone;
             // If Raft has stopped, its actor reports that.
             self.parts.raft.trigger().elect(with_pre_vote).await.ok();
         }

@@ -116,7 +116,7 @@ impl Leader {
         // this read.
         let within_lease = LinearizerOption::new(None, false);
         let read_log_id = match raft.get_read_linearizer(within_lease).await {
-            Ok(linearizer) => *linearizer.read_log_id(),
+            Ok(linearizer) => linearizer.read_log_id(),
             Err(RaftError::APIError(error)) => return Attempt::NotDelivered(error.to_string()),
             Err(RaftError::Fatal(fatal)) => return Attempt::Done(Err(stopping(&fatal.to_string()).into())),
         };

@@ -1,7 +1,7 @@
 //! Heartbeats and elections, at the times that openraft's fixed settings cannot express.
 //!
-//! openraft drops a heartbeat that is not answered within its interval, and campaigns only a whole election timeout after
-//! the leader's lease has ended. Here, heartbeats are sent more often than they time out, and a follower campaigns at the
+//! openraft has one setting for the interval of heartbeats and for their timeout, and campaigns only a whole election timeout
+//! after the leader's lease has ended. Here, heartbeats are sent more often than they time out, and a follower campaigns at the
 //! end of the lease if its link has been steady. On a link with long gaps it waits longer, up to openraft's own timer.
 //!
 //! # Invariants
@@ -30,19 +30,19 @@ const PRE_VOTES_PER_HEARTBEAT: u32 = 4;
 
 /// Sends heartbeats while this node leads a majority, and notices failed transfers and elections, until the replica is dropped.
 pub(super) async fn send_heartbeats(replica: Weak<Replica>) {
-    let Some(timings) = replica.upgrade().map(|replica| replica.timings) else { return };
+    let take_over = |replica: Arc<Replica>| {
+        replica.raft.runtime_config().heartbeat(false);
+        replica.timings
+    };
+    let Some(timings) = replica.upgrade().map(take_over) else { return };
     let mut ticks = crate::ticks::every(Duration::from_millis(timings.heartbeat_interval_ms));
-    let (mut check_quorum, mut heard_at) = (CheckQuorum::default(), None);
+    let mut check_quorum = CheckQuorum::default();
     loop {
         ticks.tick().await;
         let Some(replica) = replica.upgrade() else { return };
         let Replica { raft, timings, freshness, .. } = &*replica;
-        raft.runtime_config().heartbeat(false);
         let leads = observe::look(raft, |metrics| metrics.state == ServerState::Leader);
         let beats = check_quorum.allows_heartbeat(raft, freshness, timings) && leads;
-        let hears = std::mem::replace(&mut heard_at, freshness.heard_at()) != heard_at;
-        // openraft's ticks only check its election timer, which cannot expire within two intervals of a heartbeat.
-        raft.runtime_config().tick(!beats && !hears);
         leader_view::renew(&replica).await;
         if beats {
             // If Raft has stopped, its actor reports that.

@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use super::fsync_monitor::Syncs;
 
 /// Pause between two checks how far the log is on disk. It is a little shorter than an fsync.
-pub const FLUSH_POLL_INTERVAL_MS: u64 = 1;
+pub(crate) const FLUSH_POLL_INTERVAL_MS: u64 = 1;
 
 /// Positions as counts of entries (index + 1), so that 0 is none.
 #[derive(Debug, Default)]

@@ -162,7 +162,7 @@ mod tests {
             })
     }
 
-    fn any_payload() -> impl Strategy<Value = EntryPayload<Proposal, NodeId, NodeInfo>> {
+    fn any_payload() -> impl Strategy<Value = openraft::alias::PayloadOf<crate::types::TypeConfig>> {
         prop_oneof![
             Just(EntryPayload::Blank),
             prop::collection::vec(any::<u8>(), 0..300)

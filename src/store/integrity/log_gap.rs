@@ -1,11 +1,6 @@
 //! Entries that are missing from the log when a node starts.
 //!
-//! If the state lacks them too, Raft would start from the older state and say nothing. If only the snapshot lacks them,
-//! Raft could not bring a follower up to date.
-
-use std::io;
-
-use openraft::storage::RaftSnapshotBuilder;
+//! If the state lacks them too, the node has lost writes, and must be healed.
 
 use crate::state::StateMachine;
 use crate::wal::DiskLog;
@@ -25,23 +20,6 @@ impl Gap {
         let applied = state.reader().applied_index().max(state.snapshot_index());
         log.purged_index().filter(|purged| applied < Some(*purged)).map(|purged| Self { applied, purged })
     }
-}
-
-/// Puts a checkpoint in the place of the snapshot if the state has entries that are neither in the log nor in the current snapshot.
-///
-/// That happens when the node keeps no snapshot or has lost it, or when the end of the log was wiped and Raft is about to purge the log up to the
-/// state. Raft itself builds a snapshot only if there is none at all.
-///
-/// # Errors
-/// If the checkpoint cannot be written.
-pub async fn cover_with_snapshot(log: &DiskLog, state: &mut StateMachine) -> io::Result<()> {
-    let applied = state.reader().applied_index();
-    let is_state_ahead = applied > log.last_log_id().map(|last| last.index);
-    let last_missing = if is_state_ahead { applied } else { log.purged_index() };
-    if state.snapshot_index() < last_missing {
-        state.checkpoint_builder().build_snapshot().await?;
-    }
-    Ok(())
 }
 
 #[cfg(test)]

@@ -440,11 +440,6 @@ impl StateReader {
         self.space.spare_bytes()
     }
 
-    /// Whether what the log holds up to an index would be there after a crash: in the log, or in the state.
-    pub fn is_on_disk(&self, index: u64) -> bool {
-        self.state.is_on_disk(index)
-    }
-
     /// Writes the applied state to disk now, if the log is there as far as that. Returns whether it is. It blocks.
     ///
     /// # Errors

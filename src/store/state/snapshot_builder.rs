@@ -42,6 +42,8 @@ pub struct SnapshotBuilder {
 pub(super) enum Form {
     File,
     Checkpoint,
+    /// The checkpoint that is on disk already. It covers all purged entries, and takes no write.
+    LastCheckpoint,
 }
 
 impl SnapshotBuilder {
@@ -55,8 +57,13 @@ impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
 
     /// Where the room is taken by somebody else on the way, it begins again once there is some.
     async fn build_snapshot(&mut self) -> io::Result<Snapshot> {
-        if self.form == Form::Checkpoint {
-            let (meta, snapshot) = on_saved_log(&self.state, |state| state.checkpoint_as_snapshot()).await?;
+        if self.form != Form::File {
+            let (meta, snapshot) = match self.form {
+                Form::LastCheckpoint => {
+                    on_saved_log(&self.state, |state| state.last_checkpoint_as_snapshot()).await?
+                }
+                _ => on_saved_log(&self.state, |state| state.checkpoint_as_snapshot()).await?,
+            };
             return Ok(Snapshot { meta, snapshot });
         }
         loop {

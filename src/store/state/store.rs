@@ -416,10 +416,6 @@ impl Store {
         self.sizes.file_bytes.load(Ordering::Relaxed)
     }
 
-    pub(crate) fn is_on_disk(&self, index: u64) -> bool {
-        self.progress.flushed().max(self.progress.durable()) >= Some(index)
-    }
-
     #[cfg(any(test, feature = "simulated-disk"))]
     pub(crate) fn digest(&self) -> Result<crate::testing::digest::StateDigest, StateError> {
         crate::testing::digest::digest(&self.tables())

@@ -6,7 +6,7 @@
 use std::fmt::Debug;
 use std::io;
 use std::ops::{Range, RangeBounds};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 
 use aspen_model::limits;
 use openraft::OptionalSend;
@@ -14,19 +14,35 @@ use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
 
 use crate::durability::watermarks::Progress;
 use crate::types::{Entry, LogId, TypeConfig, Vote};
-use crate::wal::view::{LogView, half_open, refuse_purged};
+use crate::wal::view::{LogError, LogView, half_open};
 
 /// A log in memory, which is its own reader.
 #[derive(Clone, Debug)]
 pub struct MemoryLog {
     view: Arc<Mutex<LogView>>,
     progress: Arc<Progress>,
+    on_read: Arc<OnceLock<OnRead>>,
+}
+
+type Observer = dyn Fn(&[Entry]) + Send + Sync;
+
+struct OnRead(Box<Observer>);
+
+impl Debug for OnRead {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("OnRead")
+    }
 }
 
 impl MemoryLog {
     /// An empty log.
     pub fn new(progress: Arc<Progress>) -> Self {
-        Self { view: Arc::default(), progress }
+        Self { view: Arc::default(), progress, on_read: Arc::default() }
+    }
+
+    /// Shows the entries of every later read to a test. Only the first call counts.
+    pub fn observe_reads(&self, observe: impl Fn(&[Entry]) + Send + Sync + 'static) {
+        self.on_read.get_or_init(|| OnRead(Box::new(observe)));
     }
 
     fn lock(&self) -> MutexGuard<'_, LogView> {
@@ -35,7 +51,9 @@ impl MemoryLog {
 
     fn read(&self, range: &Range<u64>, max_bytes: usize) -> Vec<Entry> {
         let view = self.lock();
-        view.read_tail(&view.clamp(range), max_bytes)
+        let entries = view.read_tail(&view.clamp(range), max_bytes);
+        self.on_read.get().inspect(|OnRead(observe)| observe(&entries));
+        entries
     }
 
     /// Publishes that all there is counts as flushed.
@@ -60,7 +78,7 @@ impl RaftLogReader<TypeConfig> for MemoryLog {
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<Entry>, io::Error> {
         let first = self.lock().indexes().start;
         if start < first && start < end {
-            return Err(refuse_purged(start, first).await);
+            return Err(LogError::Purged { index: start, first }.into());
         }
         Ok(self.read(&(start..end), limits::APPEND_BATCH_MAX_BYTES))
     }

@@ -14,8 +14,6 @@ pub enum Bug {
     FlushBeforeSync,
     /// The log tells that a vote is on disk before it is synced.
     VoteNotSynced,
-    /// A leader that restarts within its lease leads on without an election.
-    LeaderRestored,
     /// A snapshot is made of a state that is not on disk, and the log is purged up to it all the same. Both
     /// sides are wrong here: each of them alone is enough to keep the log.
     PurgePastCheckpoint,
@@ -123,10 +121,9 @@ pub enum Bug {
 
 impl Bug {
     /// All of them.
-    pub const ALL: [Self; 54] = [
+    pub const ALL: [Self; 53] = [
         Self::FlushBeforeSync,
         Self::VoteNotSynced,
-        Self::LeaderRestored,
         Self::PurgePastCheckpoint,
         Self::StaleReadAsLinearizable,
         Self::RetryAppliedTwice,
@@ -185,7 +182,6 @@ impl Bug {
         match self {
             Self::FlushBeforeSync => "flush acknowledged before fsync",
             Self::VoteNotSynced => "vote not fsynced",
-            Self::LeaderRestored => "leader restore on",
             Self::PurgePastCheckpoint => "log purged past the checkpoint",
             Self::StaleReadAsLinearizable => "stale read served as linearizable",
             Self::RetryAppliedTwice => "retry applied twice",

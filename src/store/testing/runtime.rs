@@ -77,7 +77,7 @@ impl AsyncRuntime for SimulatedRuntime {
     }
 
     fn timeout<R, F: Future<Output = R> + OptionalSend>(duration: Duration, future: F) -> Timeout<F> {
-        Timeout::new(future, madsim::time::sleep(crate::runtime::timeout_for::<R>(duration)))
+        Timeout::new(future, madsim::time::sleep(duration))
     }
 
     fn timeout_at<R, F: Future<Output = R> + OptionalSend>(deadline: Instant, future: F) -> Timeout<F> {

@@ -10,11 +10,10 @@ use std::ops::{Range, RangeBounds};
 use std::sync::Arc;
 
 use aspen_model::limits;
-use futures::{Stream, TryStreamExt, stream};
 use openraft::OptionalSend;
 use openraft::storage::RaftLogReader;
 
-use super::view::{LogError, half_open, refuse_purged};
+use super::view::{LogError, half_open};
 use super::{Shared, index};
 use crate::corruption::{Corruption, Place};
 use crate::metadata::rollback::Reached;
@@ -138,35 +137,8 @@ impl RaftLogReader<TypeConfig> for DiskLogReader {
             None => self.shared.lock().view.indexes().start,
         };
         if start < end && start < first {
-            return Err(refuse_purged(start, first).await);
+            return Err(LogError::Purged { index: start, first }.into());
         }
         Ok(entries)
-    }
-
-    /// Reads batch by batch while the stream is consumed: a replay after a start may be long.
-    async fn entries_stream<RB>(
-        &mut self,
-        range: RB,
-    ) -> impl Stream<Item = Result<Entry, io::Error>> + OptionalSend
-    where
-        RB: RangeBounds<u64> + Clone + Debug + OptionalSend,
-    {
-        let range = self.shared.lock().view.clamp(&half_open(&range));
-        let reader = self.clone();
-        stream::try_unfold((reader, range), async |(reader, range)| {
-            if range.is_empty() {
-                return Ok(None);
-            }
-            let batch = reader.read(range.clone(), limits::APPEND_BATCH_MAX_BYTES).await?;
-            match batch.first().map(|entry| entry.log_id.index) {
-                Some(first) if first == range.start => {}
-                Some(first) => return Err(LogError::Purged { index: range.start, first }),
-                None => return Err(LogError::Removed(range.start)),
-            }
-            let next = range.start + batch.len() as u64;
-            Ok(Some((stream::iter(batch.into_iter().map(Ok::<_, LogError>)), (reader, next..range.end))))
-        })
-        .try_flatten()
-        .map_err(io::Error::from)
     }
 }

@@ -9,7 +9,6 @@ use std::sync::Arc;
 
 use aspen_model::{NodeId, limits};
 use bytes::Bytes;
-use futures::TryStreamExt;
 use openraft::entry::RaftEntry;
 use openraft::storage::{IOFlushed, RaftLogReader, RaftLogStorage, RaftLogStorageExt};
 use openraft::testing::log_id;
@@ -460,9 +459,8 @@ async fn reader_is_not_disturbed_by_a_purge_and_what_is_written_behind_it() {
     assert_eq!(index::read(&held).unwrap(), written);
 }
 
-/// The clock is paused, and jumps to the end of each wait.
-#[tokio::test(start_paused = true)]
-async fn a_limited_read_of_what_was_purged_is_refused_after_its_stream_has_ended() {
+#[tokio::test]
+async fn a_limited_read_of_what_was_purged_is_refused() {
     let dir = Dir::new();
     let (mut log, progress) = dir.open();
     log.blocking_append(entries(1, 0..20)).await.unwrap();
@@ -470,17 +468,15 @@ async fn a_limited_read_of_what_was_purged_is_refused_after_its_stream_has_ended
     log.purge(id(1, 9)).await.unwrap();
     let mut reader = log.reader();
     for (start, end) in [(5, 15), (5, 10), (0, 3)] {
-        let began = tokio::time::Instant::now();
         let error = reader.limited_get_log_entries(start, end).await.unwrap_err().to_string();
         assert!(error.contains(&format!("entry {start} was purged")), "{error}");
-        assert!(began.elapsed().as_millis() > limits::STREAM_IDLE_MS.into());
     }
     assert_eq!(reader.limited_get_log_entries(10, 12).await.unwrap(), entries(1, 10..12));
     assert_eq!(reader.limited_get_log_entries(3, 3).await.unwrap(), [], "nothing was asked for");
 }
 
 #[tokio::test]
-async fn a_limited_read_takes_a_bounded_share_and_a_stream_gets_everything() {
+async fn a_limited_read_takes_a_bounded_share() {
     let dir = Dir::new();
     let (mut log, _) = dir.open();
     let large = limits::APPEND_BATCH_MAX_BYTES / 3 + 1;
@@ -493,8 +489,6 @@ async fn a_limited_read_takes_a_bounded_share_and_a_stream_gets_everything() {
         let mut reader = log.reader();
         let read = reader.limited_get_log_entries(2, 12).await.unwrap();
         assert_eq!(read, all[2..4], "two fit, three do not");
-        let read: Vec<Entry> = reader.entries_stream(3..100).await.try_collect().await.unwrap();
-        assert_eq!(read, all[3..]);
     }
     let too_large = entry(1, 12, limits::APPEND_BATCH_MAX_BYTES + 1);
     log.blocking_append([too_large.clone()]).await.unwrap();

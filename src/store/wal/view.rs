@@ -11,19 +11,11 @@ use std::collections::VecDeque;
 use std::io;
 use std::ops::{Bound, Range, RangeBounds};
 use std::sync::Arc;
-use std::time::Duration;
 
-use aspen_model::limits;
 use openraft::EntryPayload;
-use tracing::info;
 
 use crate::corruption::Corruption;
 use crate::types::{Entry, LogId, Vote};
-
-/// Time for which replication waits after it asked for purged entries. The network ends an idle stream earlier.
-const PURGED_READ_WAIT_MS: u64 = 20_000;
-
-const _: () = assert!(limits::STREAM_IDLE_MS * 2 < PURGED_READ_WAIT_MS);
 
 /// Why a call to the log failed.
 #[derive(Clone, Debug, thiserror::Error)]
@@ -65,9 +57,6 @@ pub enum LogError {
         /// First index there is.
         first: u64,
     },
-    /// Entries were truncated during a read that goes on in batches.
-    #[error("entry {0} was removed from the log while it was being read")]
-    Removed(u64),
     /// An entry cannot be read, or trusted.
     #[error(transparent)]
     Disk(#[from] Corruption),
@@ -280,18 +269,6 @@ impl LogView {
     }
 }
 
-/// Refuses to read purged entries for replication, after a wait.
-///
-/// A leader may purge entries that a follower's stream is about to ask for again after a failure. To openraft, a failed
-/// read is a failed disk, and the leader stops for good, although the follower only needs a snapshot. So the read waits
-/// until the network has ended the idle stream. The next stream begins with the snapshot.
-pub(crate) async fn refuse_purged(index: u64, first: u64) -> io::Error {
-    let error = LogError::Purged { index, first };
-    info!("replication to a follower pauses until its stream restarts with a snapshot: {error}");
-    tokio::time::sleep(Duration::from_millis(PURGED_READ_WAIT_MS)).await;
-    error.into()
-}
-
 /// Bytes that an entry takes in memory, roughly.
 pub(crate) fn entry_bytes(entry: &Entry) -> usize {
     const FLAT_BYTES: usize = 64;
@@ -304,7 +281,7 @@ pub(crate) fn entry_bytes(entry: &Entry) -> usize {
 }
 
 /// Any range of indexes as one with a start and an end.
-pub(crate) fn half_open(range: &impl RangeBounds<u64>) -> Range<u64> {
+pub fn half_open(range: &impl RangeBounds<u64>) -> Range<u64> {
     let start = match range.start_bound() {
         Bound::Included(start) => *start,
         Bound::Excluded(start) => start.saturating_add(1),

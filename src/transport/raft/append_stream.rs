@@ -9,10 +9,10 @@ use irpc::channel::mpsc;
 use openraft::errors::RPCError;
 use openraft::errors::Unreachable;
 use openraft::raft::AppendEntriesRequest;
-use openraft::raft::StreamAppendResult;
 
 use crate::connection::call::{CallError, Callee, call};
 use crate::wire::messages::{Append, AppendStream};
+use crate::wire::raft::AppendReply;
 
 /// The code that a connection is closed with when its answers stop coming.
 pub(crate) const STALLED: u32 = 408;
@@ -21,13 +21,13 @@ pub(crate) type RpcError = RPCError<TypeConfig>;
 
 pub(crate) type AppendRequest = AppendEntriesRequest<TypeConfig>;
 
-pub(crate) type AppendResult = StreamAppendResult<TypeConfig>;
+pub(crate) type AppendResult = openraft::raft::AppendResult<TypeConfig>;
 
 /// Opens a stream of appends on a connection. One on which none can be opened in time is closed.
 pub(crate) async fn open_append_stream(
     connection: &Connection,
     patience: Duration,
-) -> Result<(mpsc::Sender<Append>, mpsc::Receiver<AppendResult>), RpcError> {
+) -> Result<(mpsc::Sender<Append>, mpsc::Receiver<AppendReply>), RpcError> {
     let opened = call(Callee::Connected(connection), patience, |client| {
         client.bidi_streaming(AppendStream, PIPELINE_DEPTH, PIPELINE_DEPTH)
     });

@@ -5,18 +5,18 @@
 //! never be taken for that of another beat.
 //!
 //! # Invariants
-//! One beat is on its way at a time.
+//! - One beat is on its way at a time.
+//! - A late answer ends only the stream. The follower may just be slow, and a new handshake would slow it further.
 
 use std::time::{Duration, Instant};
 
 use aspen_raft::consensus::staleness::Freshness;
-use iroh::endpoint::{Connection, VarInt};
+use iroh::endpoint::Connection;
 use irpc::channel::mpsc;
 
-use super::append_stream::{
-    AppendRequest, AppendResult, RpcError, STALLED, broken, open_append_stream, unreachable,
-};
+use super::append_stream::{AppendRequest, AppendResult, RpcError, broken, open_append_stream, unreachable};
 use crate::wire::messages::Append;
+use crate::wire::raft::{AppendReply, append_result};
 
 /// The stream, where one is open.
 #[derive(Default)]
@@ -25,7 +25,7 @@ pub(crate) struct HeartbeatLine(Option<OpenLine>);
 struct OpenLine {
     connection: Connection,
     requests: mpsc::Sender<Append>,
-    results: mpsc::Receiver<AppendResult>,
+    results: mpsc::Receiver<AppendReply>,
     /// When its last answer arrived.
     answered_at: Option<Instant>,
 }
@@ -48,13 +48,9 @@ impl HeartbeatLine {
             }
         };
         let view = line.answered_at.and_then(|at| freshness.view_for(&request, at)).map(Box::new);
-        let answer = match tokio::time::timeout(patience, line.exchange(Append { request, view })).await {
-            Ok(answer) => answer?,
-            Err(_) => {
-                line.connection.close(VarInt::from_u32(STALLED), b"the peer stopped answering");
-                return Err(broken("the peer stopped answering"));
-            }
-        };
+        let answer =
+            tokio::time::timeout(patience, line.exchange(Append { request: request.into(), view })).await;
+        let answer = answer.map_err(|_| broken("the peer did not answer in time"))??;
         line.answered_at = Some(Instant::now());
         // A refusal is the last answer of a stream.
         self.0 = answer.is_ok().then_some(line);
@@ -66,6 +62,6 @@ impl OpenLine {
     async fn exchange(&mut self, beat: Append) -> Result<AppendResult, RpcError> {
         self.requests.send(beat).await.map_err(|error| unreachable(&error))?;
         let answer = self.results.recv().await.map_err(|error| unreachable(&error))?;
-        answer.ok_or_else(|| broken("the peer ended the stream"))
+        answer.map(append_result).ok_or_else(|| broken("the peer ended the stream"))
     }
 }

@@ -39,9 +39,9 @@ use crate::connection::dialer::Dialer;
 use crate::connection::links::ConnectionClass;
 use crate::connection::stall::stalled;
 use crate::wire::messages::{Append, CastPreVote, CastVote, HandOver, RaftRpcProtocol};
+use crate::wire::raft::{AppendReply, append_result};
 
-/// A stream without requests ends after this time. Raft looks then whether it still has the right ones to
-/// send: those that it was to begin with may be purged.
+/// A stream without requests ends after this time. The follower would otherwise end it, which counts as a failure.
 const IDLE: Duration = Duration::from_millis(limits::STREAM_IDLE_MS);
 
 /// How often a stream looks whether it is idle or stalled, in the time after which it is. To be told of each
@@ -114,26 +114,29 @@ impl PeerClient {
     }
 
     /// One beat after the other, until one fails or is refused.
-    fn beats<S>(&mut self, input: S) -> impl Stream<Item = Result<AppendResult, RpcError>> + Send
+    fn beats<S>(
+        &mut self,
+        input: S,
+        timeout: Duration,
+    ) -> impl Stream<Item = Result<AppendResult, RpcError>> + Send
     where
         S: Stream<Item = AppendRequest> + Send + Unpin + 'static,
     {
-        futures::stream::unfold(Some((self, input)), |state| async move {
+        futures::stream::unfold(Some((self, input)), move |state| async move {
             let (client, mut input) = state?;
             let request = input.next().await?;
             let attempt = Traffic::Rpc(Rpc::Heartbeat).begin();
-            let result = client.beat(request).await;
+            let result = client.beat(request, timeout).await;
             attempt.end(result.is_ok());
             let goes_on = matches!(result, Ok(Ok(_)));
             Some((result, goes_on.then_some((client, input))))
         })
     }
 
-    async fn beat(&mut self, request: AppendRequest) -> Result<AppendResult, RpcError> {
+    async fn beat(&mut self, request: AppendRequest, timeout: Duration) -> Result<AppendResult, RpcError> {
         let connection = self.connect(ConnectionClass::Control).await?;
-        let patience = self.dialer.endpoint.timeouts.rpc;
         let line = self.heartbeats.as_mut().expect("only a client for heartbeats beats");
-        line.beat(connection, patience, request, self.dialer.guard().freshness()).await
+        line.beat(connection, timeout, request, self.dialer.guard().freshness()).await
     }
 
     async fn open_pipe<S>(&self, input: S) -> Result<AppendPipe, RpcError>
@@ -157,7 +160,7 @@ where
 {
     while let Some(request) = input.next().await {
         sent.fetch_add(1, Ordering::Release);
-        if requests.send(Append { request, view: None }).await.is_err() {
+        if requests.send(Append { request: request.into(), view: None }).await.is_err() {
             return;
         }
     }
@@ -166,7 +169,7 @@ where
 /// An open stream of appends.
 struct AppendPipe {
     connection: Connection,
-    results: mpsc::Receiver<AppendResult>,
+    results: mpsc::Receiver<AppendReply>,
     sent: Arc<AtomicU64>,
     received: u64,
     stall: Duration,
@@ -192,7 +195,7 @@ impl AppendPipe {
                     return match result {
                         Ok(Some(result)) => {
                             self.received += 1;
-                            Some(Ok(result))
+                            Some(Ok(append_result(result)))
                         }
                         Ok(None) if self.sent.load(Ordering::Acquire) == self.received => None,
                         Ok(None) => Some(Err(broken("the peer ended the stream"))),
@@ -226,14 +229,16 @@ impl NetStreamAppend<TypeConfig> for PeerClient {
     fn stream_append<'s, S>(
         &'s mut self,
         mut input: S,
-        _option: RPCOption,
+        option: RPCOption,
     ) -> futures::future::BoxFuture<'s, Result<BoxStream<'s, Result<AppendResult, RpcError>>, RpcError>>
     where
         S: Stream<Item = AppendRequest> + OptionalSend + Unpin + 'static,
     {
         async move {
             if self.heartbeats.is_some() {
-                return Ok(self.beats(input).boxed());
+                // openraft waits for a heartbeat until it ends here, and counts a late answer too.
+                let timeout = option.hard_ttl().max(self.dialer.endpoint.timeouts.rpc);
+                return Ok(self.beats(input, timeout).boxed());
             }
             // Raft waits out its backoff inside the stream of requests. A peer that refuses at once would
             // be dialed without a pause if no request were asked for first.
@@ -266,7 +271,9 @@ impl NetVote<TypeConfig> for PeerClient {
         rpc: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RpcError> {
-        self.call(Rpc::Vote, &option, |client| async move { client.rpc(CastVote(rpc)).await }).await
+        self.call(Rpc::Vote, &option, |client| async move { client.rpc(CastVote(rpc.into())).await })
+            .await
+            .map(Into::into)
     }
 
     async fn pre_vote(
@@ -274,7 +281,9 @@ impl NetVote<TypeConfig> for PeerClient {
         rpc: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RpcError> {
-        self.call(Rpc::PreVote, &option, |client| async move { client.rpc(CastPreVote(rpc)).await }).await
+        self.call(Rpc::PreVote, &option, |client| async move { client.rpc(CastPreVote(rpc.into())).await })
+            .await
+            .map(Into::into)
     }
 }
 
@@ -284,7 +293,10 @@ impl NetTransferLeader<TypeConfig> for PeerClient {
         req: TransferLeaderRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<TransferLeaderResponse<TypeConfig>, RpcError> {
-        self.call(Rpc::TransferLeader, &option, |client| async move { client.rpc(HandOver(req)).await }).await
+        let reply = self.call(Rpc::TransferLeader, &option, |client| async move {
+            client.rpc(HandOver(req.into())).await
+        });
+        Ok(reply.await?.map_err(Into::into))
     }
 }
 

@@ -26,6 +26,7 @@ use crate::connection::call::{Callee, call};
 use crate::connection::dialer::Dialer;
 use crate::connection::links::ConnectionClass;
 use crate::wire::messages::{InstallSnapshot, OfferAnswer, OfferGrowing, OfferSnapshot};
+use crate::wire::raft::SnapshotReply;
 
 pub(crate) mod receive;
 
@@ -52,11 +53,8 @@ const UNREADABLE: &str = "the snapshot cannot be read";
 
 type Snapshot = SnapshotOf<TypeConfig, SnapshotData>;
 
-/// The answer for Raft, or why there is none.
-type Installed = Result<SnapshotResponse<TypeConfig>, String>;
-
-/// The same for an offer, which has no answer if the receiver drops it.
-type Offered = Result<Option<SnapshotResponse<TypeConfig>>, String>;
+/// The receiver's vote, or why the transfer has failed. An offer has no reply if the receiver drops it.
+type Offered = Result<Option<Vote>, String>;
 
 /// The announced length of a snapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -105,7 +103,7 @@ pub(crate) async fn send(
     };
     tokio::select! {
         closed = cancel => Err(StreamingError::Closed(closed)),
-        sent = transfer => sent.map_err(|reason: String| {
+        sent = transfer => sent.map(SnapshotResponse::new).map_err(|reason: String| {
             tracing::warn!(peer = %target, "sending a snapshot to node {target} failed: {reason}");
             StreamingError::Unreachable(Unreachable::from_string(reason))
         }),
@@ -127,7 +125,7 @@ struct Transfer<'d> {
 
 impl Transfer<'_> {
     /// Uses the newest way that the receiver accepts.
-    async fn run(&self) -> Installed {
+    async fn run(&self) -> SnapshotReply {
         let data = &self.snapshot.snapshot;
         if !data.is_complete() {
             // Rows take more space in the state's file, unless the file system compresses it.
@@ -209,7 +207,7 @@ impl Transfer<'_> {
     }
 
     /// Sends the snapshot from its start, as release 7a7473f expects it.
-    async fn send_all(&self) -> Installed {
+    async fn send_all(&self) -> SnapshotReply {
         self.verify().await?;
         let len = self.snapshot.snapshot.len();
         let opened = call(Callee::Connected(&self.connection), install_timeout(len), |client| async move {

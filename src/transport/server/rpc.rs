@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use aspen_model::limits;
+use aspen_raft::RaftHandle;
 use aspen_raft::consensus::{inbound, observe};
 use aspen_raft::guard::LeaderCheck;
 use aspen_store::types::TypeConfig;
@@ -13,7 +14,7 @@ use irpc::WithChannels;
 use irpc::channel::mpsc;
 use irpc::rpc::RemoteService;
 use openraft::EntryPayload;
-use openraft::raft::AppendEntriesRequest;
+use openraft::raft::{AppendEntriesRequest, VoteRequest};
 use tokio::task::JoinSet;
 
 use crate::bootstrap::static_cluster::StaticBootstrap;
@@ -29,6 +30,7 @@ use crate::wire::frame::{StreamError, read_first, read_request};
 use crate::wire::messages::{
     ALPN_SNAPSHOT, Append, AppendStream, RaftRpcMessage, RaftRpcProtocol, SnapshotRpcProtocol, protocol_of,
 };
+use crate::wire::{self, raft::append_reply};
 
 /// Time after which a follower ends a stream on which the leader sends nothing. The leader ends an idle
 /// stream earlier.
@@ -98,29 +100,31 @@ impl RpcServer {
             RaftRpcMessage::Vote(WithChannels { inner, tx, .. }) => {
                 let vote = async {
                     self.bootstrap.ensure_may_vote(raft)?;
-                    guard.may_vote(&inner.0).await.map_err(|withheld| withheld.to_string())?;
-                    let response = raft.vote(inner.0).await.map_err(|error| error.to_string())?;
+                    let request = vote_request(raft, inner.0).await?;
+                    guard.may_vote(&request).await.map_err(|withheld| withheld.to_string())?;
+                    let response = raft.vote(request).await.map_err(|error| error.to_string())?;
                     if response.vote_granted {
                         guard.prepare_for(self.witnesses.clone(), key, response.vote);
                     }
-                    Ok(response)
+                    Ok(response.into())
                 };
                 tx.send(vote.await).await
             }
             RaftRpcMessage::PreVote(WithChannels { inner, tx, .. }) => {
                 let vote = async {
                     self.bootstrap.ensure_may_vote(raft)?;
-                    guard.may_vote(&inner.0).await.map_err(|withheld| withheld.to_string())?;
-                    inbound::pre_vote(raft, &handlers.freshness, inner.0)
-                        .await
-                        .map_err(|error| error.to_string())
+                    let request = vote_request(raft, inner.0).await?;
+                    guard.may_vote(&request).await.map_err(|withheld| withheld.to_string())?;
+                    let response = inbound::pre_vote(raft, &handlers.freshness, request).await;
+                    response.map(Into::into).map_err(|error| error.to_string())
                 };
                 tx.send(vote.await).await
             }
             RaftRpcMessage::TransferLeader(WithChannels { inner, tx, .. }) => {
                 let transfer = async {
                     guard.takes_part().await.map_err(|withheld| withheld.to_string())?;
-                    raft.handle_transfer_leader(inner.0).await.map_err(|error| error.to_string())
+                    let response = raft.handle_transfer_leader(inner.0.into()).await;
+                    Ok(response.map_err(|error| error.to_string())?.map_err(Into::into))
                 };
                 tx.send(transfer.await).await
             }
@@ -162,6 +166,15 @@ impl RpcServer {
     }
 }
 
+async fn vote_request(
+    raft: &RaftHandle,
+    request: wire::raft::VoteRequest,
+) -> Result<VoteRequest<TypeConfig>, String> {
+    // Raft's metrics would not show a vote that is still being written.
+    let own = raft.with_raft_state(|state| *state.vote_ref()).await;
+    Ok(request.for_voter(own.map_err(|error| error.to_string())?))
+}
+
 pub(super) fn log_panic(ended: Result<(), tokio::task::JoinError>) {
     if let Err(error) = ended
         && error.is_panic()
@@ -196,6 +209,7 @@ impl Appends {
         };
         let Append { request, view } =
             received.inspect_err(|error| tracing::debug!("a stream of appends failed: {error}")).ok()??;
+        let request = AppendEntriesRequest::from(request);
         self.check.append(&request).await.inspect_err(|withheld| tracing::debug!("{withheld}")).ok()?;
         // Heartbeats pass a full disk, so that the leader is not lost; it sends the entries again later.
         if !request.entries.is_empty() {
@@ -223,7 +237,7 @@ async fn append(
     let mut results = inbound::appends(handlers.raft, handlers.freshness, handlers.disk, requests);
     while let Some(result) = results.next().await {
         let result = result.map_err(|fatal| StreamError::Send(fatal.to_string()))?;
-        tx.send(result).await.map_err(|error| StreamError::Send(error.to_string()))?;
+        tx.send(append_reply(result)).await.map_err(|error| StreamError::Send(error.to_string()))?;
     }
     Ok(())
 }

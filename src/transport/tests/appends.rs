@@ -13,7 +13,7 @@ use openraft::RaftNetworkFactory;
 use openraft::entry::RaftEntry;
 use openraft::errors::RPCError;
 use openraft::network::{NetStreamAppend, NetVote, RPCOption};
-use openraft::raft::{AppendEntriesRequest, StreamAppendError, StreamAppendResult, VoteRequest};
+use openraft::raft::{AppendEntriesRequest, AppendError, AppendResult, VoteRequest};
 use openraft::vote::RaftLeaderIdExt;
 
 use super::follower::{Arrived, Follower, Request, STALL};
@@ -21,7 +21,7 @@ use super::support::{PATIENCE, TestNode, agree_to_found, two_nodes};
 use crate::raft::network::Network;
 use crate::raft::network::PeerClient;
 
-type Answer = StreamAppendResult<TypeConfig>;
+type Answer = AppendResult<TypeConfig>;
 type Answers<'a> = BoxStream<'a, Result<Answer, RPCError<TypeConfig>>>;
 
 fn log_id(index: u64) -> LogId {
@@ -74,7 +74,10 @@ async fn a_refusal_is_the_last_answer_of_a_stream() {
     let with_a_gap = [append(0), append(5), append(6)];
     let mut answers = open(&mut client, futures::stream::iter(with_a_gap)).await;
     assert_eq!(next(&mut answers).await.unwrap().unwrap(), Ok(Some(log_id(0))));
-    assert_eq!(next(&mut answers).await.unwrap().unwrap(), Err(StreamAppendError::Conflict(log_id(4))));
+    assert_eq!(
+        next(&mut answers).await.unwrap().unwrap(),
+        Err(AppendError::Conflict { log_id: log_id(4), hint: None })
+    );
     assert!(next(&mut answers).await.is_none());
     drop(answers);
     assert_eq!(follower.metrics().last_log_index, Some(0));
@@ -118,7 +121,7 @@ async fn a_deposed_leader_keeps_nobody_fresh() {
     follower.wait("the vote", |metrics| metrics.vote == newer).await;
 
     let mut answers = open(&mut client, futures::stream::iter([append(0)])).await;
-    assert_eq!(next(&mut answers).await.unwrap().unwrap(), Err(StreamAppendError::HigherVote(newer)));
+    assert_eq!(next(&mut answers).await.unwrap().unwrap(), Err(AppendError::HigherVote(newer)));
     drop(answers);
     assert_eq!(follower.freshness.last_heard(), None);
 

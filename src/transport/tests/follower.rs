@@ -6,17 +6,17 @@ use aspen_store::types::TypeConfig;
 use iroh::endpoint::Connection;
 use irpc::WithChannels;
 use irpc::channel::mpsc;
-use openraft::raft::{AppendEntriesRequest, StreamAppendResult};
+use openraft::raft::AppendEntriesRequest;
 
 use super::support::{Caller, Identity, PATIENCE, TestNode, process};
 use crate::LinkTimeouts;
 use crate::wire::messages::{Append, HelloMessage, HelloProtocol, RaftRpcMessage, RaftRpcProtocol, Welcome};
+use crate::wire::raft::AppendReply;
 
 /// How long its leader waits for an answer.
 pub(super) const STALL: Duration = Duration::from_millis(500);
 
 pub(super) type Request = AppendEntriesRequest<TypeConfig>;
-type Answer = StreamAppendResult<TypeConfig>;
 
 /// A follower whose answers the test gives.
 pub(super) struct Follower {
@@ -29,7 +29,7 @@ pub(super) struct Follower {
 pub(super) struct Arrived {
     pub(super) connection: Connection,
     pub(super) requests: mpsc::Receiver<Append>,
-    pub(super) answers: mpsc::Sender<Answer>,
+    pub(super) answers: mpsc::Sender<AppendReply>,
 }
 
 impl Arrived {
@@ -42,7 +42,7 @@ impl Arrived {
 
     /// Takes one request and answers it.
     pub(super) async fn answer_one(&mut self) {
-        let request = self.requests.recv().await.unwrap().expect("a request comes").request;
+        let request = Request::from(self.requests.recv().await.unwrap().expect("a request comes").request);
         let last = request.entries.last().map(|entry| entry.log_id);
         self.answers.send(Ok(last)).await.unwrap();
     }

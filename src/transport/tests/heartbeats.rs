@@ -8,16 +8,17 @@ use futures::StreamExt;
 use openraft::RaftNetworkFactory;
 use openraft::errors::RPCError;
 use openraft::network::{NetStreamAppend, RPCOption};
-use openraft::raft::{StreamAppendError, StreamAppendResult};
+use openraft::raft::{AppendError, AppendResult};
 
-use super::follower::{Arrived, Follower, Request};
+use super::follower::{Arrived, Follower, Request, STALL};
 use super::support::{Caller, PATIENCE, TestNode};
 use crate::raft::append_stream::open_append_stream;
 use crate::raft::network::Network;
 use crate::raft::network::PeerClient;
 use crate::wire::messages::Append;
+use crate::wire::raft::{AppendRefusal, AppendRequest};
 
-type Answer = Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>;
+type Answer = Result<AppendResult<TypeConfig>, RPCError<TypeConfig>>;
 
 async fn client_of(follower: &Follower) -> PeerClient {
     Network::new(follower.node.transport.clone()).new_heartbeat_client(NodeId(2), &NodeInfo::default()).await
@@ -30,13 +31,13 @@ fn heartbeat(leader: u64) -> Request {
 
 fn with_view(request: Request) -> Append {
     let view = LeaderView { applied_index: 7, confirmed_ago: Duration::ZERO, members: Vec::new() };
-    Append { request, view: Some(Box::new(view)) }
+    Append { request: request.into(), view: Some(Box::new(view)) }
 }
 
 /// Sends one heartbeat as Raft does: the answer, and then to the end of the answers.
 async fn beat(client: &mut PeerClient) -> Answer {
     let input = Box::pin(futures::stream::once(async { heartbeat(1) }));
-    let mut answers = client.stream_append(input, RPCOption::new(PATIENCE)).await?;
+    let mut answers = client.stream_append(input, RPCOption::new(STALL)).await?;
     let answer = answers.next().await.expect("each heartbeat is answered");
     assert!(answers.next().await.is_none(), "one answer to one heartbeat");
     answer
@@ -75,10 +76,10 @@ async fn a_delayed_heartbeat_makes_no_follower_fresher_than_its_previous_answer(
 
 #[test]
 fn releases_without_views_read_and_write_the_same_heartbeats() {
-    let old = postcard::to_stdvec(&heartbeat(1)).unwrap();
+    let old = postcard::to_stdvec(&AppendRequest::from(heartbeat(1))).unwrap();
     assert_eq!(postcard::to_stdvec(&postcard::from_bytes::<Append>(&old).unwrap()).unwrap(), old);
     let new = postcard::to_stdvec(&with_view(heartbeat(1))).unwrap();
-    assert_eq!(postcard::to_stdvec(&postcard::from_bytes::<Request>(&new).unwrap()).unwrap(), old);
+    assert_eq!(postcard::to_stdvec(&postcard::from_bytes::<AppendRequest>(&new).unwrap()).unwrap(), old);
 }
 
 #[tokio::test]
@@ -112,7 +113,7 @@ async fn a_late_answer_is_never_taken_for_that_of_another_heartbeat() {
     };
     // The answer to the beat that was given up: a refusal, which the next beat must not see.
     let newer = Vote::new_committed(7, NodeId(2));
-    arrived.answers.send(Err(StreamAppendError::HigherVote(newer))).await.ok();
+    arrived.answers.send(Err(AppendRefusal::HigherVote(newer))).await.ok();
 
     answered_on_a_new_stream(&mut client, &arrived).await;
 }
@@ -125,19 +126,20 @@ async fn a_refused_heartbeat_is_the_last_of_its_stream() {
     let (refused, arrived) = tokio::join!(beat(&mut client), async {
         let mut arrived = follower.accept().await;
         arrived.requests.recv().await.unwrap().expect("the beat arrives");
-        arrived.answers.send(Err(StreamAppendError::HigherVote(newer))).await.unwrap();
+        arrived.answers.send(Err(AppendRefusal::HigherVote(newer))).await.unwrap();
         arrived
     });
-    assert_eq!(refused.unwrap(), Err(StreamAppendError::HigherVote(newer)));
+    assert_eq!(refused.unwrap(), Err(AppendError::HigherVote(newer)));
 
     answered_on_a_new_stream(&mut client, &arrived).await;
 }
 
 #[tokio::test]
-async fn a_heartbeat_without_an_answer_fails_within_its_bound_and_closes_the_connection() {
+async fn a_heartbeat_without_an_answer_fails_within_its_bound_and_leaves_the_connection_open() {
     let follower = Follower::start().await;
     let mut client = client_of(&follower).await;
     let (silent, arrived) = tokio::join!(beat(&mut client), follower.accept());
     assert!(matches!(silent, Err(RPCError::Unreachable(_))), "{silent:?}");
-    tokio::time::timeout(PATIENCE, arrived.connection.closed()).await.expect("it is closed");
+
+    answered_on_a_new_stream(&mut client, &arrived).await;
 }

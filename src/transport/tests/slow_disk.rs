@@ -4,6 +4,7 @@ use std::time::{Duration, Instant};
 
 use aspen_model::{DiskState, NodeState, RangeRequest};
 use aspen_raft::backend::{ClusterController, KeyValueStore};
+use aspen_raft::consensus::observe;
 use aspen_store::durability::fsync_monitor::SYNC_STALLED_MS;
 use aspen_store::wal::LOG_DIR;
 use bytes::Bytes;
@@ -55,6 +56,24 @@ async fn follower_whose_disk_hangs_costs_the_leader_nothing() {
     assert!(nodes.iter().all(|node| node.leader() == Some(leading.id())));
     stuck.disk.release_syncs();
     eventually("it has caught up", async || stuck.has("after").await).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn follower_whose_disk_hangs_answers_heartbeats_only_until_it_counts_as_stalled() {
+    let nodes = cluster().await;
+    let leading = leader(&nodes).await;
+    let stuck = nodes.iter().find(|node| node.id() != leading.id()).unwrap();
+    let unheard = || observe::look(&leading.raft, |it| observe::unheard_for(it, stuck.id()));
+    stuck.disk.hold_syncs(LOG_DIR);
+    let hung = Instant::now();
+    leading.put("meanwhile").await;
+    let a_second = Duration::from_secs(1);
+    let is_heard_during_the_sync =
+        async || unheard().is_some_and(|unheard| unheard + a_second < hung.elapsed());
+    eventually("it answers although its sync has lasted a second", is_heard_during_the_sync).await;
+    eventually("its answers end", async || unheard() > Some(2 * a_second)).await;
+    stuck.disk.release_syncs();
+    eventually("it answers again", async || unheard().is_some_and(|unheard| unheard < a_second)).await;
 }
 
 #[test]

@@ -11,15 +11,16 @@ use irpc::WithChannels;
 use irpc::channel::mpsc;
 use openraft::alias::SnapshotOf;
 use openraft::entry::RaftEntry;
-use openraft::raft::{AppendEntriesRequest, SnapshotResponse};
+use openraft::raft::AppendEntriesRequest;
 use openraft::{EntryPayload, Membership};
 
 use super::follower::Follower;
 use super::support::{Caller, Identity, PATIENCE, TestNode, nodes, say};
 use crate::connection::call::{Callee, call};
+use crate::raft::append_stream::open_append_stream;
 use crate::raft::snapshot::send;
 use crate::wire::messages::{
-    ALPN_SNAPSHOT, InstallSnapshot, OfferAnswer, OfferGrowing, OfferSnapshot, SnapshotRpcMessage,
+    ALPN_SNAPSHOT, Append, InstallSnapshot, OfferAnswer, OfferGrowing, OfferSnapshot, SnapshotRpcMessage,
     SnapshotRpcProtocol,
 };
 
@@ -63,6 +64,49 @@ async fn next(answers: &mut mpsc::Receiver<OfferAnswer>) -> OfferAnswer {
 fn assert_installed(node: &TestNode) {
     let (_, last) = node.reader.read(&RangeRequest::get(vec![b'k', KEYS - 1])).unwrap();
     assert_eq!(last.kvs.len(), 1);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn follower_answers_heartbeats_while_it_installs_a_snapshot() {
+    let (snapshot, bytes) = snapshot_of(&TestNode::start(2).await).await;
+    let node = TestNode::start(1).await;
+    let caller = Caller::known_to(&node).await;
+    let control = caller.enter(&node).await;
+    let beat = async || {
+        let (requests, mut answers) = open_append_stream(&control, PATIENCE).await.unwrap();
+        let request = AppendEntriesRequest {
+            vote: vote(),
+            prev_log_id: None,
+            entries: Vec::new(),
+            leader_commit: None,
+        };
+        requests.send(Append { request: request.into(), view: None }).await.unwrap();
+        tokio::time::timeout(PATIENCE, answers.recv()).await.expect("it is answered").unwrap()
+    };
+    assert_eq!(beat().await, Some(Ok(None)));
+
+    println!("phase: the installation waits behind other work of the state machine");
+    let (release, released) = tokio::sync::oneshot::channel::<()>();
+    node.raft
+        .external_state_machine_request(|_| Box::pin(async move { drop(released.await) }))
+        .await
+        .unwrap();
+    let connection = connect(&caller, &node).await;
+    let offer =
+        OfferSnapshot { header: header(&snapshot), checksum: snapshot.snapshot.checksum().await.unwrap() };
+    let opened = call(Callee::Connected(&connection), PATIENCE, |client| {
+        client.bidi_streaming::<_, Bytes, _>(offer, 1, 1)
+    });
+    let (pieces, mut answers) = opened.await.unwrap();
+    assert!(matches!(next(&mut answers).await, OfferAnswer::SendFrom(0)));
+    pieces.send(bytes).await.unwrap();
+    drop(pieces);
+    node.wait("Raft has accepted the snapshot", |metrics| metrics.last_log_index.is_some()).await;
+    assert_eq!(beat().await, Some(Ok(None)));
+
+    drop(release);
+    assert!(matches!(next(&mut answers).await, OfferAnswer::Ended(Ok(_))));
+    assert_installed(&node);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -182,7 +226,7 @@ async fn follower_that_drops_the_offer_gets_all_of_the_snapshot() {
         while let Some(piece) = rx.recv().await.unwrap() {
             received.extend(piece);
         }
-        tx.send(Ok(SnapshotResponse::new(vote()))).await.unwrap();
+        tx.send(Ok(vote())).await.unwrap();
         (received, connection.clone())
     };
     let sent = send(&follower.node.transport, NodeId(2), vote(), snapshot, std::future::pending());
@@ -203,7 +247,7 @@ async fn growing_snapshot_of(node: &TestNode) -> Snapshot {
         entries: vec![Entry::new(first, EntryPayload::Membership(membership))],
         leader_commit: Some(first),
     };
-    node.raft.append_entries(append).await.unwrap();
+    node.raft.append_entries(append).await.unwrap().unwrap();
     node.wait("the membership", |metrics| metrics.last_applied.is_some()).await;
     node.raft.trigger().snapshot().await.unwrap();
     node.wait("a checkpoint", |metrics| metrics.snapshot.is_some()).await;
@@ -240,7 +284,7 @@ async fn snapshot_is_sent_before_it_is_complete_unless_the_follower_drops_that_o
                 received.push(piece);
                 disk.release_syncs();
             }
-            tx.send(OfferAnswer::Ended(Ok(SnapshotResponse::new(vote())))).await.unwrap();
+            tx.send(OfferAnswer::Ended(Ok(vote()))).await.unwrap();
             (received, connection.clone())
         };
         let sent = send(&follower.node.transport, NodeId(2), vote(), snapshot, std::future::pending());
@@ -291,7 +335,7 @@ async fn growing_snapshot_outlasts_a_leader_change_and_a_purge_and_keeps_the_log
         entries: vec![Entry::new_blank(next)],
         leader_commit: Some(next),
     };
-    node.raft.append_entries(append).await.unwrap();
+    node.raft.append_entries(append).await.unwrap().unwrap();
     node.wait("the entry", |metrics| metrics.last_applied == Some(next)).await;
     node.raft.trigger().snapshot().await.unwrap();
     node.raft.trigger().purge_log(next.index).await.unwrap();

@@ -42,7 +42,7 @@ use crate::{Dialer, EndpointSettings, LinkTimeouts, NodeEndpoint, OpenedStorage}
 /// A node with all that a real one has between its endpoint and its log.
 pub(super) struct Member {
     pub transport: Dialer,
-    raft: RaftHandle,
+    pub raft: RaftHandle,
     freshness: Arc<Freshness>,
     pub service: Services,
     pub cluster: RaftCluster,

@@ -11,19 +11,18 @@ use aspen_model::{ClusterError, ClusterId, ClusterVersion, Founding, LeaderView,
 use aspen_raft::forward::{ForwardReply, ForwardRequest};
 use aspen_store::metadata::rollback::{Process, Reached};
 use aspen_store::metadata::vouchers::Voucher;
-use aspen_store::types::{SnapshotMeta, TypeConfig, Vote};
+use aspen_store::types::{SnapshotMeta, Vote};
 use bytes::Bytes;
 use iroh::endpoint::{ConnectError, ConnectOptions, Connection};
 use iroh::{Endpoint, EndpointAddr};
 use irpc::channel::{mpsc, oneshot};
 use irpc::rpc_requests;
-use openraft::raft::{
-    AppendEntriesRequest, SnapshotResponse, StreamAppendResult, TransferLeaderRequest,
-    TransferLeaderResponse, VoteRequest, VoteResponse,
-};
 use serde::{Deserialize, Serialize};
 
 use super::mux::Numbered;
+use super::raft::{
+    AppendReply, AppendRequest, SnapshotReply, TransferReply, TransferRequest, VoteReply, VoteRequest,
+};
 pub(crate) use crate::protocols::{
     ALPN_ACTOR, ALPN_AGENT, ALPN_APPLY, ALPN_CLIENT, ALPN_JOIN, ALPN_NAME, ALPN_RAFT, ALPN_RECOVERY,
     ALPN_SNAPSHOT, ALPN_VOUCHER,
@@ -163,16 +162,16 @@ pub(crate) enum Refusal {
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum RaftRpcProtocol {
     /// A stream of append-entries, answered in order.
-    #[rpc(tx = mpsc::Sender<StreamAppendResult<TypeConfig>>, rx = mpsc::Receiver<Append>)]
+    #[rpc(tx = mpsc::Sender<AppendReply>, rx = mpsc::Receiver<Append>)]
     Append(AppendStream),
     /// A request for a vote.
-    #[rpc(tx = oneshot::Sender<Result<VoteResponse<TypeConfig>, String>>)]
+    #[rpc(tx = oneshot::Sender<Result<VoteReply, String>>)]
     Vote(CastVote),
     /// A question whether a vote would be granted.
-    #[rpc(tx = oneshot::Sender<Result<VoteResponse<TypeConfig>, String>>)]
+    #[rpc(tx = oneshot::Sender<Result<VoteReply, String>>)]
     PreVote(CastPreVote),
     /// The leader hands over.
-    #[rpc(tx = oneshot::Sender<Result<TransferLeaderResponse<TypeConfig>, String>>)]
+    #[rpc(tx = oneshot::Sender<Result<TransferReply, String>>)]
     TransferLeader(HandOver),
     /// A request that only the leader can serve. Only members without a control actor send it.
     #[rpc(tx = oneshot::Sender<ForwardAnswer>)]
@@ -217,7 +216,7 @@ pub(crate) struct AppendStream;
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Append {
     /// Raft's request.
-    pub request: AppendEntriesRequest<TypeConfig>,
+    pub request: AppendRequest,
     /// The leader's view, with a heartbeat. Releases up to 0.1.3 ignore it. Its absence takes no byte.
     #[serde(deserialize_with = "or_empty", skip_serializing_if = "Option::is_none")]
     pub view: Option<Box<LeaderView>>,
@@ -225,15 +224,15 @@ pub(crate) struct Append {
 
 /// A request for a vote.
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct CastVote(pub VoteRequest<TypeConfig>);
+pub(crate) struct CastVote(pub VoteRequest);
 
 /// A question whether a vote would be granted.
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct CastPreVote(pub VoteRequest<TypeConfig>);
+pub(crate) struct CastPreVote(pub VoteRequest);
 
 /// The leader hands over.
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct HandOver(pub TransferLeaderRequest<TypeConfig>);
+pub(crate) struct HandOver(pub TransferRequest);
 
 /// A request that only the leader can serve.
 #[derive(Debug, Serialize, Deserialize)]
@@ -292,7 +291,7 @@ pub(crate) struct TellObserved(pub SocketAddr);
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum SnapshotRpcProtocol {
     /// A whole snapshot, in pieces.
-    #[rpc(tx = oneshot::Sender<Result<SnapshotResponse<TypeConfig>, String>>, rx = mpsc::Receiver<Bytes>)]
+    #[rpc(tx = oneshot::Sender<SnapshotReply>, rx = mpsc::Receiver<Bytes>)]
     Install(InstallSnapshot),
     /// A snapshot, from the offset that the receiver names. Release 7a7473f drops this stream.
     #[rpc(tx = mpsc::Sender<OfferAnswer>, rx = mpsc::Receiver<Bytes>)]
@@ -322,7 +321,7 @@ pub(crate) enum OfferAnswer {
     /// It has the bytes before this offset, and waits for the rest.
     SendFrom(u64),
     /// Its last word: the snapshot is installed, or why it is not.
-    Ended(Result<SnapshotResponse<TypeConfig>, String>),
+    Ended(SnapshotReply),
 }
 
 /// What comes before the pieces of a snapshot.

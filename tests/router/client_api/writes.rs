@@ -55,7 +55,7 @@ async fn a_batch_is_answered_in_its_order(storage: Storage) {
     let mut router = AspenRouter::new(storage);
     let before = router.new_cluster(&[1, 2, 3], &[]).await;
     let batch: Vec<_> = (0..50).map(|_| router.next_command()).collect();
-    let answers = router.raft(1).client_write_many(batch).await.unwrap();
+    let answers = router.raft(1).client_write_many(batch, Default::default()).await.unwrap();
     let indexes: Vec<_> = answers.map(|answer| answer.unwrap().unwrap().log_id.index).collect().await;
     assert_eq!(indexes, (before + 1..=before + 50).collect::<Vec<_>>());
     router.assert_same_state(&[1, 2, 3], before + 50).await;

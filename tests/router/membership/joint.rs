@@ -4,6 +4,7 @@ use aspen_model::{MembershipChange, NodeId};
 use aspen_raft::RaftHandle;
 use aspen_raft::consensus::membership;
 use aspen_raft::consensus::observe::Metrics;
+use aspen_raft::consensus::operations::{Operation, Operations};
 use aspen_raft::service::membership::reconciler;
 use openraft::errors::ChangeMembershipError;
 use tokio_util::task::AbortOnDropHandle;
@@ -11,10 +12,12 @@ use tokio_util::task::AbortOnDropHandle;
 use super::{Written, lose_appends, parts, refusal};
 use crate::support::faults::{Failure, Fate};
 use crate::support::storage::Storage;
-use crate::support::{AspenRouter, ids, index};
+use crate::support::{AspenRouter, PATIENCE, ids, index};
 
 on_each_storage!(a_change_passes_through_a_joint_membership);
 in_memory!(
+    a_leader_cannot_remove_the_other_one_of_two_voters_by_itself,
+    a_change_waits_for_the_first_entry_of_a_new_leader,
     a_joint_membership_needs_the_new_majority,
     a_joint_membership_needs_the_old_majority,
     a_second_change_is_refused_while_one_is_under_way,
@@ -35,6 +38,39 @@ fn membership_index(metrics: &Metrics) -> Option<u64> {
 
 fn committed_membership_index(metrics: &Metrics) -> Option<u64> {
     index(*metrics.committed_membership_config.log_id())
+}
+
+/// openraft alone would commit this change in one entry, and by the remaining voter alone.
+async fn a_leader_cannot_remove_the_other_one_of_two_voters_by_itself(storage: Storage) {
+    let mut router = AspenRouter::new(storage);
+    let before = router.new_cluster(&[1, 2], &[]).await;
+    lose_appends(&router, 1, &[2]);
+    let raft = router.raft(1).clone();
+    let change = MembershipChange { voters: Some(ids(&[1])), ..MembershipChange::default() };
+    let changed = tokio::spawn(async move { membership::change(&raft, change).await });
+    let begun =
+        router.until(1, "the change is logged", |metrics| membership_index(metrics) > Some(before)).await;
+    assert_eq!(parts(&begun), [vec![1, 2], vec![1]]);
+    router.never(1, 3, "it is committed", |metrics| committed_membership_index(metrics) > Some(before)).await;
+    router.unhook();
+    assert_eq!(changed.await.unwrap().unwrap().voters, ids(&[1]));
+}
+
+/// openraft refuses a change until the leader has committed an entry of its own term.
+async fn a_change_waits_for_the_first_entry_of_a_new_leader(storage: Storage) {
+    let mut router = AspenRouter::new(storage);
+    router.new_cluster(&[1, 2, 3], &[4]).await;
+    lose_appends(&router, 2, &[1, 3]);
+    router.raft(1).trigger().transfer_leader(NodeId(2)).await.unwrap();
+    router.until(2, "a majority follows it", |metrics| metrics.last_quorum_acked.is_some()).await;
+    let operations = Operations::on(router.raft(2).clone());
+    let change = MembershipChange { remove: ids(&[4]), ..MembershipChange::default() };
+    let changed = tokio::spawn(async move { operations.run(Operation::Change(change), PATIENCE).await });
+    router
+        .never(2, 1, "the learner is removed", |it| it.membership_config.get_node(&NodeId(4)).is_none())
+        .await;
+    router.unhook();
+    assert_eq!(changed.await.unwrap().unwrap().unwrap().learners, ids(&[]));
 }
 
 /// Voters change in two entries: both sets together, then the new one.

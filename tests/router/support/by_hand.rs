@@ -3,11 +3,12 @@
 use std::collections::BTreeSet;
 
 use aspen_model::{NodeId, NodeInfo};
+use aspen_raft::RaftHandle;
 use aspen_store::types::{Entry, LogId, TypeConfig, Vote};
 use openraft::Membership;
 use openraft::alias::LeaderIdOf;
 use openraft::entry::RaftEntry;
-use openraft::raft::{AppendEntriesRequest, VoteRequest};
+use openraft::raft::{AppendEntriesRequest, VoteRequest, VoteResponse};
 
 /// The node that pretends to lead where there is no real leader.
 pub const STRANGER: u64 = 9;
@@ -43,10 +44,15 @@ pub fn append(
     AppendEntriesRequest { vote, prev_log_id: prev, entries, leader_commit: commit }
 }
 
-/// A request for a vote which the lease of a living leader does not hold up, as in a transfer of the
+/// Asks a node for a vote which the lease of a living leader does not hold up, as in a transfer of the
 /// leadership.
-pub fn urgent_vote(term: u64, candidate: u64, last: Option<LogId>) -> VoteRequest<TypeConfig> {
+pub async fn urgent_vote(
+    raft: &RaftHandle,
+    term: u64,
+    candidate: u64,
+    last: Option<LogId>,
+) -> VoteResponse<TypeConfig> {
     let mut request = VoteRequest::new(Vote::new(term, NodeId(candidate)), last);
-    request.leadership_transfer = true;
-    request
+    request.leadership_transfer_from = Some(raft.with_raft_state(|state| *state.vote_ref()).await.unwrap());
+    raft.vote(request).await.unwrap()
 }

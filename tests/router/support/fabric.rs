@@ -10,7 +10,6 @@ use aspen_raft::consensus::staleness::Freshness;
 use aspen_raft::forward::ForwardHandler;
 use aspen_store::metadata::rollback::Process;
 use aspen_store::snapshot::SnapshotInbox;
-use aspen_store::state::StateReader;
 
 use super::faults::{Failure, Fate, Faults};
 use super::rpc::{Recorder, Rpc};
@@ -35,7 +34,6 @@ pub struct Door {
     pub(super) session: u64,
     pub(super) raft: RaftHandle,
     pub(super) inbox: SnapshotInbox,
-    pub(super) reader: StateReader,
     pub(super) freshness: Arc<Freshness>,
     pub(super) forward: Option<Arc<dyn ForwardHandler>>,
 }
@@ -47,7 +45,6 @@ impl Door {
             session: SESSIONS.fetch_add(1, Ordering::Relaxed),
             raft: opened.raft.clone(),
             inbox: opened.inbox.clone(),
-            reader: opened.reader.clone(),
             freshness: opened.freshness.clone(),
             forward: None,
         }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use aspen_model::{NodeId, NodeInfo};
 use aspen_raft::RaftHandle;
-use aspen_raft::consensus::{install_snapshot, observe};
+use aspen_raft::consensus::observe;
 use aspen_store::snapshot::SnapshotData;
 use aspen_store::types::{TypeConfig, Vote};
 use futures::future::BoxFuture;
@@ -18,8 +18,8 @@ use openraft::network::{
     Backoff, NetBackoff, NetSnapshot, NetStreamAppend, NetTransferLeader, NetVote, RPCOption,
 };
 use openraft::raft::{
-    AppendEntriesRequest, SnapshotResponse, StreamAppendResult, TransferLeaderRequest,
-    TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse, VoteRequest,
+    VoteResponse,
 };
 use openraft::{OptionalSend, RaftNetworkFactory};
 use tokio_util::sync::{CancellationToken, DropGuard};
@@ -30,7 +30,7 @@ use super::rpc::{Message, Rpc};
 
 type RpcError = RPCError<TypeConfig>;
 type AppendRequest = AppendEntriesRequest<TypeConfig>;
-type AppendResult = StreamAppendResult<TypeConfig>;
+type AppendResult = openraft::raft::AppendResult<TypeConfig>;
 
 /// Makes clients of other nodes for one node's Raft.
 #[derive(Clone)]
@@ -197,7 +197,7 @@ impl Wire {
         }
         let received = incoming.finish().await.map_err(unreachable)?;
         let snapshot = SnapshotOf::<TypeConfig, SnapshotData> { meta, snapshot: received };
-        let answer = install_snapshot::install(&door.raft, &door.reader, vote, snapshot).await;
+        let answer = door.raft.install_full_snapshot(vote, snapshot).await;
         let answer = answer.map_err(unreachable)?;
         self.fabric.come_back(&rpc).await?;
         Ok(answer)

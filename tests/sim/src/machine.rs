@@ -101,6 +101,8 @@ struct State {
     free_bytes: Option<u64>,
     /// Whether the next process continues the one whose disk it has.
     resumes: bool,
+    /// The disk of a host at the moment at which it last won an election.
+    elected: Option<Image>,
     /// The stage of its guard at the last look.
     stage: Option<Stage>,
     /// The last answer to an application for its data directory.

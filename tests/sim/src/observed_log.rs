@@ -16,12 +16,13 @@ pub struct ObservedLog {
     log: DiskLog,
     node: NodeId,
     world: World,
+    on_elected: Box<dyn Fn() + Send + Sync>,
 }
 
 impl ObservedLog {
-    /// The log of a node.
-    pub fn new(log: DiskLog, node: NodeId, world: World) -> Self {
-        Self { log, node, world }
+    /// The log of a node. It calls `on_elected` when the node has stored its victory, before the first entry of its term.
+    pub fn new(log: DiskLog, node: NodeId, world: World, on_elected: Box<dyn Fn() + Send + Sync>) -> Self {
+        Self { log, node, world, on_elected }
     }
 }
 
@@ -40,6 +41,9 @@ impl RaftLogStorage<TypeConfig> for ObservedLog {
         self.log.save_vote(vote).await?;
         self.world.milestone(self.node, format_args!("saved vote {vote}"));
         self.world.saw(&Event::VoteSaved { node: self.node, vote: *vote });
+        if vote.is_committed() && vote.leader_id().node_id == self.node {
+            (self.on_elected)();
+        }
         Ok(())
     }
 

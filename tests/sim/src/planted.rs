@@ -18,7 +18,7 @@ pub const SEEDS_MAX: u64 = 500;
 /// The scenario that looks for a bug: the mixed one, unless that is too unlikely to meet it.
 fn scenario_for(bug: Bug) -> &'static str {
     match bug {
-        Bug::VoteNotSynced | Bug::LeaderRestored => "elections",
+        Bug::VoteNotSynced => "elections",
         Bug::OldSessionAdmitted => "churn",
         Bug::PurgePastCheckpoint => "purges",
         Bug::LeadsWithoutQuorum | Bug::UnconfirmedTakenForFresh => "partitions",

@@ -87,7 +87,7 @@ pub(super) fn status(
     }
     for (old, new) in replica.reader.departures().into_iter().flatten() {
         let is_learner =
-            |new: &NodeId| metrics.membership_config.membership().learner_ids().any(|id| id == *new);
+            |new: &NodeId| metrics.membership_config.membership().non_write_voter_ids().any(|id| id == *new);
         if let Some(new) = new.filter(is_learner) {
             detail = format!(
                 "{detail}; node {new} replaces node {old} once it has caught up, unless you remove node {new}"

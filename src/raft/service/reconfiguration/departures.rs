@@ -30,7 +30,7 @@ pub(super) async fn add(
 ) -> Attempt<ForwardReply> {
     let edit = |departures: &mut Departures| {
         let membership = observe::look(&admissions.replica.raft, |metrics| metrics.membership_config.clone());
-        let is_learner = membership.membership().learner_ids().any(|id| id == new.node_id);
+        let is_learner = membership.membership().non_write_voter_ids().any(|id| id == new.node_id);
         // A voter needs no catching up, and a member with another key is refused.
         let is_successor =
             |known: &NodeInfo| replaces.is_some() && is_learner && known.public_key == new.info.public_key;

@@ -7,6 +7,7 @@ use super::within_space::snapshot_within;
 use super::{Store, caught};
 use crate::background::throttle::PacedWriter;
 use crate::mvcc::head;
+use crate::mvcc::tables::Tables;
 use crate::snapshot::growing::GrowingFile;
 use crate::snapshot::{SnapshotData, format};
 use crate::types::{SnapshotMeta, StoredMembership};
@@ -29,6 +30,14 @@ impl Store {
             // This may be a newer snapshot that is still being installed. Raft purges the log up to it, so wait for that.
             drop(self.saving());
             Ok(kept)
+        })
+    }
+
+    /// Puts the checkpoint that is on disk in the place of the snapshot.
+    pub(crate) fn last_checkpoint_as_snapshot(&self) -> io::Result<(SnapshotMeta, SnapshotData)> {
+        let _one = self.snapshotting();
+        self.watched_io(|| {
+            Ok(self.snapshots.keep_checkpoint(head::snapshot_meta(&Tables::on(self.handle().tables()?))?))
         })
     }
 

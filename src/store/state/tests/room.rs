@@ -69,7 +69,7 @@ async fn a_snapshot_that_runs_out_of_room_begins_again_once_there_is_some() {
 }
 
 #[tokio::test]
-async fn a_start_without_room_for_a_snapshot_gets_a_checkpoint_and_a_member_is_told_of_the_room() {
+async fn a_checkpoint_needs_no_room_for_a_snapshot_and_a_member_is_told_of_the_room() {
     let disk = Disk::new();
     let probe = || Ok(Room { total_bytes: 64 * MIB, free_bytes: 0 });
     let space = Arc::new(Space::watch(Box::new(probe), None, Arc::default()).unwrap());
@@ -81,6 +81,18 @@ async fn a_start_without_room_for_a_snapshot_gets_a_checkpoint_and_a_member_is_t
     let error = state.reader().write_snapshot_if_missing().await.unwrap_err();
     assert_eq!(error.kind(), io::ErrorKind::StorageFull);
     assert!(error.to_string().contains("with 0 B free"));
+}
+
+#[tokio::test]
+async fn a_forced_snapshot_is_the_last_checkpoint_and_takes_no_write() {
+    let disk = Disk::new();
+    let mut state = disk.open();
+    puts(&mut state, 0, 10).await;
+    assert!(state.reader().save().unwrap());
+    puts(&mut state, 10, 15).await;
+    let built = state.try_create_snapshot_builder(true).await.unwrap().build_snapshot().await.unwrap();
+    assert_eq!((built.meta.last_log_id, built.snapshot.has_file()), (Some(log_id(9)), false));
+    assert_eq!(disk.progress.durable(), Some(9));
 }
 
 #[tokio::test]

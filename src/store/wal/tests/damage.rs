@@ -75,8 +75,7 @@ async fn a_flipped_bit_is_noticed_when_an_entry_is_read() {
     let error = reader.try_get_log_entries(0..12).await.unwrap_err().to_string();
     assert!(error.contains(&format!("1.segment, offset {at}, is corrupt")), "{error}");
     assert!(log.alarm().get().unwrap().is_damage());
-    let streamed: Result<Vec<Entry>, _> = reader.entries_stream(..).await.try_collect().await;
-    assert!(streamed.is_err());
+    assert!(reader.limited_get_log_entries(0, 12).await.is_err());
 }
 
 #[tokio::test]

@@ -114,8 +114,6 @@ async fn check(log: &mut DiskLog, model: &Model) {
     let mut reader = log.reader();
     assert_eq!(reader.read_vote().await.unwrap(), model.vote);
     assert_eq!(reader.try_get_log_entries(..).await.unwrap(), model.entries);
-    let streamed: Vec<Entry> = reader.entries_stream(..).await.try_collect().await.unwrap();
-    assert_eq!(streamed, model.entries);
 }
 
 proptest! {

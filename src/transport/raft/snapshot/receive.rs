@@ -6,18 +6,20 @@
 use std::io;
 use std::time::Duration;
 
-use aspen_raft::consensus::install_snapshot;
 use aspen_raft::guard::LeaderCheck;
 use aspen_store::snapshot::{IncomingSnapshot, Resumed};
+use aspen_store::types::Vote;
 use bytes::Bytes;
 use bytesize::ByteSize;
 use futures::{Stream, TryStreamExt};
 use irpc::WithChannels;
 use irpc::channel::mpsc;
+use openraft::raft::SnapshotResponse;
 
-use super::{ARRIVED_CORRUPT, Installed, Length, Snapshot, WIRE_SNAPSHOT_PIECE_TIMEOUT_MS, in_install_time};
+use super::{ARRIVED_CORRUPT, Length, Snapshot, WIRE_SNAPSHOT_PIECE_TIMEOUT_MS, in_install_time};
 use crate::handlers::Handlers;
 use crate::wire::messages::{InstallSnapshot, OfferAnswer, OfferGrowing, SnapshotRpcMessage};
+use crate::wire::raft::SnapshotReply;
 
 /// Disk space that each byte of a snapshot takes until it is installed: the snapshot, and a database made of
 /// it.
@@ -61,7 +63,7 @@ async fn receive_all(
     check: &mut LeaderCheck,
     header: InstallSnapshot,
     pieces: &mut mpsc::Receiver<Bytes>,
-) -> Installed {
+) -> SnapshotReply {
     check.snapshot(header.vote, &header.meta).await.map_err(|withheld| withheld.to_string())?;
     ensure_room(handlers, header.len, 0).await?;
     let incoming = handlers.inbox.begin().await.map_err(|error| error.to_string())?;
@@ -76,7 +78,7 @@ async fn receive_rest(
     checksum: Option<u32>,
     answers: &mpsc::Sender<OfferAnswer>,
     pieces: &mut mpsc::Receiver<Bytes>,
-) -> Installed {
+) -> SnapshotReply {
     check.snapshot(header.vote, &header.meta).await.map_err(|withheld| withheld.to_string())?;
     let bytes = header.len;
     let length = if checksum.is_some() { Length::Exactly(bytes) } else { Length::AtMost(bytes) };
@@ -88,7 +90,7 @@ async fn receive_rest(
             let snapshot = Snapshot { meta: header.meta, snapshot };
             let intact = handlers.reader.check_snapshot(&snapshot).await;
             intact.map_err(|damage| format!("this node's copy of it is corrupt: {damage}"))?;
-            return install_snapshot::install(&handlers.raft, &handlers.reader, header.vote, snapshot).await;
+            return pass_to_raft(handlers, header.vote, snapshot).await;
         }
     };
     let offset = incoming.received_bytes();
@@ -139,7 +141,7 @@ async fn install(
     InstallSnapshot { vote, meta, .. }: InstallSnapshot,
     pieces: &mut mpsc::Receiver<Bytes>,
     mut incoming: IncomingSnapshot,
-) -> Installed {
+) -> SnapshotReply {
     let preparation = handlers.reader.prepare_install(&incoming);
     if let Err(reason) =
         take_in(length, arriving(pieces), &mut incoming, |bytes| preparation.step(bytes)).await
@@ -153,11 +155,17 @@ async fn install(
         let bytes = snapshot.len();
         preparation.finish(meta.clone(), bytes).await.map_err(|error| not_built(&error))?;
         tracing::info!(bytes, "a snapshot of {} arrived from the leader", ByteSize(bytes));
-        install_snapshot::install(&handlers.raft, &handlers.reader, vote, Snapshot { meta, snapshot }).await
+        pass_to_raft(handlers, vote, Snapshot { meta, snapshot }).await
     };
     let installed = installing.await;
     preparation.end().await;
     installed
+}
+
+/// Returns once all that the snapshot covers is on disk.
+async fn pass_to_raft(handlers: &Handlers, vote: Vote, snapshot: Snapshot) -> SnapshotReply {
+    let response = handlers.raft.install_full_snapshot(vote, snapshot).await;
+    response.map(|SnapshotResponse { vote }| vote).map_err(|error| error.to_string())
 }
 
 /// Takes in the missing pieces of a snapshot. After each step it calls `build` with the bytes that have arrived, and the sender

@@ -59,6 +59,19 @@ impl Machine {
         Image(self.disk().after_power_cut())
     }
 
+    /// Its disk at the moment at which it won its last election. Only from there can a leader resume, because openraft refuses
+    /// to rebuild a leader whose log has entries of its own term.
+    pub fn take_image_of_election(&self) -> Image {
+        lock(&self.state).elected.take().expect("the host was elected")
+    }
+
+    pub(super) fn note_elected(&self) {
+        if self.host.is_some() {
+            let image = self.image();
+            lock(&self.state).elected = Some(image);
+        }
+    }
+
     /// Ends its process, and gives it an empty disk.
     pub fn wipe(&self) {
         self.replace_disk(empty_disk(&self.site.settings), "FAULT its disk is empty");
@@ -71,7 +84,7 @@ impl Machine {
     }
 
     /// Has its next process continue the one that wrote its disk, as after a snapshot with memory: it keeps the number of that
-    /// start, asks no member, and leads on. It lacks what that process had not stored.
+    /// start, asks no member, and leads on. The disk must come from [`Self::take_image_of_election`].
     pub fn resume_next(&self) {
         lock(&self.state).resumes = true;
     }

@@ -21,15 +21,14 @@ use aspen_store::StorageOptions;
 use aspen_store::disk::{Disk, METADATA_FILE, Room};
 use aspen_store::disk_space::Space;
 use aspen_store::durability::watermarks::Progress;
-use aspen_store::integrity::log_gap;
 use aspen_store::metadata::Metadata;
 use aspen_store::metadata::rollback::Reached;
 use aspen_store::state::disk_health::DiskHealth;
 use aspen_store::state::{StateReader, store};
-use aspen_store::testing::planted::{self, Bug};
 use aspen_store::types::StoredMembership;
 use aspen_store::wal::{DiskLog, LOG_DIR};
 use openraft::async_runtime::WatchReceiver;
+use openraft::raft::VoteRequest;
 use openraft::storage::{RaftLogReader, RaftLogStorage};
 
 use super::entry::{Driver, JoinTicket};
@@ -119,7 +118,6 @@ impl Machine {
         let (id, world, progress) = (station.id, &station.world, Arc::new(Progress::default()));
         let mut log = DiskLog::open_on(disk.clone(), &dir.join(LOG_DIR), progress.clone())?;
         let mut state = store::open_on(disk.clone(), dir, self.storage_options(), progress.clone())?;
-        log_gap::cover_with_snapshot(&log, &mut state).await?;
         let reached = Reached::found_in(&log, &mut state).await?;
         self.check_progress(&reached);
         let (reader, inbox) = (state.reader(), state.inbox());
@@ -128,13 +126,15 @@ impl Machine {
         world.saw(&Event::Started { node: id, life, found: &found });
 
         let (log_reader, resumes) = (log.reader(), std::mem::take(&mut lock(&self.state).resumes));
-        let (peers, log) =
-            (SimulatedNetwork::new(self.address, network.clone()), ObservedLog::new(log, id, world.clone()));
-        // A process that resumes with its memory leads on without an election.
-        let bug = resumes.then(|| planted::plant(Some(Bug::LeaderRestored)));
-        let started = start::start(&self.raft_settings(id), peers, log, state).await;
-        bug.map(planted::plant);
-        let Started { raft, freshness, voters } = started?;
+        let (peers, machine) = (SimulatedNetwork::new(self.address, network.clone()), self.clone());
+        let log = ObservedLog::new(log, id, world.clone(), Box::new(move || machine.note_elected()));
+        let Started { raft, freshness, voters } = start::start(&self.raft_settings(id), peers, log, state).await?;
+        if resumes {
+            // openraft has demoted the stored vote. A request with that vote makes the node lead on without an election.
+            let vote = reached.vote.expect("the image is that of a leader");
+            let response = raft.vote(VoteRequest::new(vote, log_reader.last())).await?;
+            assert!(response.vote_granted, "a resumed leader takes its own vote back");
+        }
         if settings.is_guarded {
             let storage = OpenedStorage { reader: reader.clone(), found: reached, log: log_reader.clone() };
             let guard = self.new_guard(&metadata, storage, &raft, &freshness);
@@ -332,6 +332,6 @@ fn membership_text(membership: &StoredMembership) -> String {
     let ids = |nodes: BTreeSet<NodeId>| nodes.iter().map(|id| format!("n{id}")).collect::<Vec<_>>().join(" ");
     let joint = membership.membership().get_joint_config();
     let voters: Vec<String> = joint.iter().map(|voters| ids(voters.clone())).collect();
-    let learners = ids(membership.membership().learner_ids().collect());
+    let learners = ids(membership.membership().non_write_voter_ids().collect());
     format!("membership: voters [{}], learners [{learners}]", voters.join("] and ["))
 }

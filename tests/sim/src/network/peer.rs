@@ -16,7 +16,7 @@ use openraft::network::{
     Backoff, NetBackoff, NetSnapshot, NetStreamAppend, NetTransferLeader, NetVote, RPCOption,
 };
 use openraft::raft::{
-    AppendEntriesRequest, SnapshotResponse, StreamAppendResult, TransferLeaderRequest,
+    AppendEntriesRequest, SnapshotResponse, TransferLeaderRequest,
     TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft::{OptionalSend, RaftNetworkFactory};
@@ -24,11 +24,12 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::call::Serve;
+use super::stream::AppendReply;
 use super::{Address, CallError, Handlers, Lane, Network};
 
 type RpcError = RPCError<TypeConfig>;
 type AppendRequest = AppendEntriesRequest<TypeConfig>;
-type AppendResult = StreamAppendResult<TypeConfig>;
+type AppendResult = openraft::raft::AppendResult<TypeConfig>;
 /// What a node answers, or why its Raft could not.
 type Answer<A> = Result<A, String>;
 /// A heartbeat, with the leader's view and the arrival of the previous one. A real follower keeps that time with its stream.
@@ -93,7 +94,8 @@ impl PeerClient {
     {
         let way = (self.own, self.target, Lane::Control);
         let answer = self.network.call(way, rpc.name(), request, patience, serve).await;
-        if matches!(answer, Err(CallError::NoAnswer(_))) {
+        // A late heartbeat closes no connection of the real transport.
+        if matches!(answer, Err(CallError::NoAnswer(_))) && !matches!(rpc, Rpc::Heartbeat) {
             self.network.drop_link(self.own, self.target, Lane::Control);
         }
         let answer = answer.map_err(|error| error.to_string()).and_then(|answer| answer);
@@ -101,26 +103,26 @@ impl PeerClient {
         answer.map_err(|reason| unreachable(&reason))
     }
 
-    async fn beat(&mut self, request: AppendRequest) -> Result<AppendResult, RpcError> {
+    async fn beat(&mut self, request: AppendRequest, timeout: Duration) -> Result<AppendResult, RpcError> {
         let view = self.last_beat.take().and_then(|(arrived_at, answered_at)| {
             let freshness = self.network.station(self.own)?.handlers()?.freshness;
             Some((freshness.view_for(&request, answered_at)?, arrived_at))
         });
         let (result, arrived_at) =
-            self.call(Rpc::Heartbeat, &(request, view), self.network.0.timeouts.rpc, serve_beat).await?;
+            self.call(Rpc::Heartbeat, &(request, view), timeout, serve_beat).await?;
         self.last_beat = result.is_ok().then(|| (arrived_at, Instant::now()));
-        Ok(result)
+        Ok(result.map_err(Into::into))
     }
 
     /// One beat after the other, until one fails or is refused.
-    fn beats<S>(&mut self, input: S) -> impl Stream<Item = Result<AppendResult, RpcError>> + Send
+    fn beats<S>(&mut self, input: S, timeout: Duration) -> impl Stream<Item = Result<AppendResult, RpcError>> + Send
     where
         S: Stream<Item = AppendRequest> + Send + Unpin + 'static,
     {
-        futures::stream::unfold(Some((self, input)), |state| async move {
+        futures::stream::unfold(Some((self, input)), move |state| async move {
             let (client, mut input) = state?;
             let request = input.next().await?;
-            let result = client.beat(request).await;
+            let result = client.beat(request, timeout).await;
             let goes_on = matches!(result, Ok(Ok(_)));
             Some((result, goes_on.then_some((client, input))))
         })
@@ -134,7 +136,7 @@ fn unreachable(reason: &str) -> RpcError {
 fn serve_beat(
     handlers: Handlers,
     (request, view): Beat,
-) -> BoxFuture<'static, Answer<(AppendResult, SystemTime)>> {
+) -> BoxFuture<'static, Answer<(AppendReply, SystemTime)>> {
     async move {
         if let Some(mut check) = handlers.check_leader() {
             check.append(&request).await.map_err(|withheld| withheld.to_string())?;
@@ -153,7 +155,7 @@ fn serve_beat(
         let beat = futures::stream::iter([request]);
         let mut results = inbound::appends(handlers.raft, handlers.freshness, handlers.disk, beat);
         match results.next().await {
-            Some(Ok(result)) => Ok((result, arrived_at)),
+            Some(Ok(result)) => Ok((result.map_err(Into::into), arrived_at)),
             Some(Err(fatal)) => Err(fatal.to_string()),
             None => Err("no result".to_owned()),
         }
@@ -172,14 +174,15 @@ impl NetStreamAppend<TypeConfig> for PeerClient {
     fn stream_append<'s, S>(
         &'s mut self,
         input: S,
-        _option: RPCOption,
+        option: RPCOption,
     ) -> BoxFuture<'s, Result<BoxStream<'s, Result<AppendResult, RpcError>>, RpcError>>
     where
         S: Stream<Item = AppendRequest> + OptionalSend + Unpin + 'static,
     {
         async move {
             if self.beats {
-                return Ok(self.beats(input).boxed());
+                let timeout = option.hard_ttl().max(self.network.0.timeouts.rpc);
+                return Ok(self.beats(input, timeout).boxed());
             }
             let (network, way) = (&self.network, self.way());
             let pipe = network.open_appends(self.own, self.target, input).await.map_err(|reason| {

@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use aspen_model::NodeId;
-use aspen_raft::consensus::install_snapshot;
 use aspen_store::snapshot::SnapshotData;
 use aspen_store::types::{SnapshotMeta, TypeConfig, Vote};
 use bytes::Bytes;
@@ -105,5 +104,5 @@ async fn receive(
     world.count("snapshots received");
     world.saw(&Event::SnapshotArrived { node: own, meta: &meta });
     let snapshot = Snapshot { meta, snapshot };
-    install_snapshot::install(&handlers.raft, &handlers.reader, vote, snapshot).await
+    handlers.raft.install_full_snapshot(vote, snapshot).await.map_err(|error| error.to_string())
 }

@@ -21,7 +21,10 @@ use crate::chance;
 use crate::world::lock;
 
 type AppendRequest = AppendEntriesRequest<TypeConfig>;
-type AppendResult = StreamAppendResult<TypeConfig>;
+type AppendResult = openraft::raft::AppendResult<TypeConfig>;
+
+/// A result as it is sent. Like the real message, it has no hint of a conflict.
+pub(super) type AppendReply = StreamAppendResult<TypeConfig>;
 
 /// How often a message that is held back looks for its way.
 const HELD_POLL: Duration = Duration::from_millis(10);
@@ -192,7 +195,7 @@ async fn serve_appends(
     });
     let mut results = inbound::appends(handlers.raft, handlers.freshness, handlers.disk, requests);
     while let Some(Ok(result)) = results.next().await {
-        answers.send(encode(&result));
+        answers.send(encode::<AppendReply>(&result.map_err(Into::into)));
     }
     answers.finish();
 }
@@ -228,7 +231,7 @@ impl AppendPipe {
         loop {
             let outstanding = self.sent.load(Ordering::Relaxed) > self.received;
             let is_idle = !outstanding && !self.pump.is_finished();
-            // As in the real transport: Raft looks whether it still has the right things to send.
+            // The real transport ends an idle stream too.
             if is_idle && idle_since.elapsed() >= Duration::from_millis(limits::STREAM_IDLE_MS) {
                 return None;
             }
@@ -238,7 +241,7 @@ impl AppendPipe {
             let reason = match tokio::time::timeout(stall / 8, self.results.recv()).await {
                 Ok(Some(result)) => {
                     self.received += 1;
-                    return Some(Ok(decode(&result)));
+                    return Some(Ok(decode::<AppendReply>(&result).map_err(Into::into)));
                 }
                 Ok(None) if !outstanding => return None,
                 Ok(None) => "the peer ended the stream",

@@ -60,8 +60,12 @@ pub(super) async fn forget_writes(fleet: &Fleet, ledger: &Ledger, schedule: Sche
 /// The leader resumes from a snapshot with memory, while the others run.
 pub(super) async fn resume_leader(fleet: &Fleet, ledger: &Ledger) {
     sleep(TELLING).await;
+    // The first leader was elected before the cluster had a version that tells histories apart.
+    let first = fleet.leader().await;
+    first.crash();
     let b = fleet.leader().await;
-    let image = b.machine.image();
+    first.machine.start();
+    let image = b.machine.take_image_of_election();
     ledger.write(&b, chance::between(1, 20)).await;
     fleet.converge().await;
     roll_back(&b, &image, Past::RolledBack);
@@ -173,8 +177,7 @@ pub(super) async fn fork(fleet: &Fleet, ledger: &Ledger) {
     pair.sort_by_key(|(_, server)| server.key == leader.key);
     let ([(_, a), (mut image, b)], resumes) = (pair, chance::happens(0.3));
     if resumes {
-        sleep(TELLING).await;
-        image = b.machine.image();
+        image = b.machine.take_image_of_election();
     }
     // A can testify against B only if it has stored the start that B forgets, and only until it hears C and is outvoted.
     let testifies = !resumes && chance::happens(0.5);
@@ -208,15 +211,12 @@ pub(super) async fn fork(fleet: &Fleet, ledger: &Ledger) {
     a.machine.start();
     let has_shown_writes = tokio::time::timeout(TELLING, until(|| lost.is_held_by(&a))).await.is_ok();
     lock(&fleet.rules).diverged = has_shown_writes.then_some(a.key);
-    let end = a.machine.view().and_then(|view| view.applied);
     if testifies {
         sleep(TELLING).await;
         links.into_iter().for_each(|(from, to)| cluster.network().weather().mend(from, to));
     }
     linger().await;
-    // A leader that has resumed keeps its random number, so only the entries in its log tell the two histories apart.
-    let is_hidden = resumes && cluster.views().iter().any(|view| view.leads && view.purged >= end);
-    if has_shown_writes && !is_hidden || a.machine.stage() == Some(Stage::Diverged) {
+    if has_shown_writes || a.machine.stage() == Some(Stage::Diverged) {
         cluster.world().count("diverged nodes wiped");
         wipe_diverged(&a).await;
     }
