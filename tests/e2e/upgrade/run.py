@@ -4,6 +4,7 @@ import os
 import secrets
 import shutil
 import sys
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
@@ -27,6 +28,8 @@ HEALING_VERSION = 4
 # Builds that support this cluster version count their load for `aspen top`.
 TOP_VERSION = 5
 WRITES_EACH = 20
+# A snapshot purges all but the last 5,000 log entries.
+PURGED_AFTER_COUNT = 5_200
 
 
 class NamedAspen(Aspen):
@@ -123,6 +126,19 @@ def upgrade_all(store: Aspen, load: Load) -> None:
         start(store, load, member, NEW)
 
 
+def write_snapshots(store: Aspen) -> None:
+    for node_id in [member["node_id"] for member in status(store, 1)["members"]]:
+        wait_for("a snapshot", lambda node_id=node_id: store.request(1, f"/nodes/{node_id}/snapshot", {}))
+
+
+def purge_first_entries(store: Aspen) -> None:
+    """Afterwards, a member that has lost its data can catch up only by a snapshot."""
+    client = Client(store.address(store.leader()))
+    with ThreadPoolExecutor(16) as writers:
+        list(writers.map(lambda _: client.call_retried("Put", key=b"filler"), range(PURGED_AFTER_COUNT)))
+    write_snapshots(store)
+
+
 def wipe(store: Aspen, load: Load, member: int) -> None:
     lost_id = status(store, member)["node_id"]
 
@@ -134,15 +150,18 @@ def wipe(store: Aspen, load: Load, member: int) -> None:
     shutil.rmtree(f"aspen{member}")
     store.start([member])
     wait_for(f"member {member} to vote under a new ID", lambda: all(map(is_replaced, store.members)))
+    assert "arrived from the leader" in store.programs[member].log.read_text(), f"member {member} got no snapshot"
     load.await_writes(WRITES_EACH)
     load.check()
 
 
 def heal_mixed_cluster(store: Aspen, load: Load, old_version: int) -> None:
-    """The first member is new, and the last one old. Each heals while the other leads."""
+    """The first member is new, and the last one old. Each heals by a snapshot of the other."""
     if old_version < HEALING_VERSION:
         return
     new, old = store.members[0], store.members[-1]
+    with phase("the members purge the beginning of their logs"):
+        purge_first_entries(store)
     with phase(f"member {new} (new) is wiped while member {old} (old) leads, and heals"):
         make_leader(store, old)
         wipe(store, load, new)
@@ -160,8 +179,7 @@ def roll_back_and_forward(store: Aspen, load: Load, old_program: str, old_versio
             assert status(store, 1)["upgrade"]["rollback_until_ms"]
             first_starts = dict(timer(store, 1)["old_starts"])
     with phase("each member writes a snapshot"):
-        for node_id in [member["node_id"] for member in status(store, 1)["members"]]:
-            wait_for("a snapshot", lambda node_id=node_id: store.request(1, f"/nodes/{node_id}/snapshot", {}))
+        write_snapshots(store)
     with phase("the earlier release verifies each directory and runs on it, also after a crash"):
         for member in store.members:
             if member == 2:
