@@ -1,33 +1,68 @@
-//! Whether the path that iroh has chosen to a node still leads there.
+//! Whether the path that iroh has chosen to a node still leads there, which tells a slow dial from a lost one.
 //!
-//! iroh sends what begins a connection over that path alone, and chooses anew only when the last connection
-//! to the node is gone, also where one of them works over another path.
+//! iroh sends what begins a connection over that path alone, and chooses again only when the last connection
+//! to the node is gone, even if one of them works over another path.
 //!
 //! # Invariants
-//! A path is silent only if nothing came over it for longer than the pause between two signs of life.
+//! Time is counted in checks, so a pause of this node makes no path unresponsive.
 
 use std::collections::HashMap;
 use std::time::Duration;
 
 use aspen_model::PublicKey;
-use iroh::endpoint::Connection;
+use bytes::Bytes;
+use iroh::endpoint::{Connection, Side};
 
-use super::links::Links;
+use super::links::{Links, PeerConnection, lock};
 
-/// Waits until nothing has come for a while over the chosen path to the owner of a key. It never ends
-/// where there is none, or where it works.
-pub(crate) async fn chosen_path_is_silent(links: &Links, keep_alive: Duration, key: PublicKey) {
-    let before = received(&links.connections_of(key));
-    if !before.is_empty() {
-        // Long enough for a sign of life.
-        tokio::time::sleep(keep_alive * 3 / 2).await;
-        let now = received(&links.connections_of(key));
+/// Checks in one timeout. The connections are pinged during the second half of them.
+const CHECKS_COUNT: u32 = 6;
+
+/// The least timeout on a congested link. It is about QUIC's three probe timeouts.
+const TIMEOUT_MIN_ROUND_TRIPS: u32 = 6;
+
+/// Returns once none of the connections has received anything over the chosen path for `timeout`.
+pub(super) async fn unresponsive(timeout: Duration, connections: impl Fn() -> Vec<Connection>) {
+    let interval = timeout / CHECKS_COUNT;
+    let (mut before, mut quiet_checks) = (received(&connections()), 0);
+    loop {
+        tokio::time::sleep(interval).await;
+        let connections = connections();
+        let now = received(&connections);
         // A connection that is new since has received something on its own.
-        if now.iter().all(|(id, count)| *count <= before.get(id).copied().unwrap_or(0)) {
+        let is_heard = now.iter().any(|(id, count)| *count > before.get(id).copied().unwrap_or(0));
+        (before, quiet_checks) = (now, if is_heard { 0 } else { quiet_checks + 1 });
+        if quiet_checks >= CHECKS_COUNT && interval * quiet_checks >= least_timeout(&connections) {
             return;
         }
+        if quiet_checks >= CHECKS_COUNT / 2 {
+            connections.iter().for_each(ping);
+        }
     }
-    std::future::pending::<()>().await;
+}
+
+/// Whether a node may have left the chosen path, although packets still count as received over it.
+///
+/// When a node's router gets a new address, QUIC moves the connections that this node has accepted, and iroh keeps their old
+/// address. Those that this node has dialed cannot move, so they time out or fall back to the relay.
+pub(super) fn may_be_stale(links: &Links, key: PublicKey) -> bool {
+    let has_left = |connection: &Connection| {
+        connection.side() == Side::Client && !connection.paths().iter().any(|path| path.is_selected())
+    };
+    let has_timed_out = lock(&links.timed_out).contains(&key);
+    has_timed_out || links.connections_of(key).iter().any(has_left)
+}
+
+/// Makes the peer acknowledge a packet, unless the connection has just closed.
+pub(super) fn ping(connection: &Connection) {
+    connection.send_datagram(Bytes::new()).ok();
+}
+
+/// The time that a congested link or a slow peer needs to answer.
+pub(super) fn least_timeout(connections: &[Connection]) -> Duration {
+    // The longest estimate counts, because only a busy connection has measured the link's queue.
+    let round_trips = connections.iter().filter_map(|connection| PeerConnection::of(connection, None).rtt);
+    round_trips.max().unwrap_or_default() * TIMEOUT_MIN_ROUND_TRIPS
 }
 
 /// Datagrams that have come over the chosen path, on each connection.

@@ -47,7 +47,7 @@ pub struct ControlConnection {
 }
 
 impl ControlConnection {
-    /// Connects to a member, within the connect timeout.
+    /// Connects to a member, within the timeouts of a dial.
     ///
     /// # Errors
     /// Why there is no connection.

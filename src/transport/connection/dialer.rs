@@ -1,8 +1,9 @@
 //! Connections to other nodes, one for each purpose, dialed when needed and again when lost.
 //!
 //! # Invariants
-//! - One dial to a node and purpose is under way at a time, within the connect timeout; a caller that
-//!   gives up does not stop it.
+//! - One dial to a node and purpose is in progress at a time. A caller that gives up does not stop it.
+//! - A dial ends once the node has been unresponsive for the connect timeout, or after `SLOW_CONNECT_TIMEOUT`.
+//! - A slow dial closes no connection that works, because more handshakes would slow both nodes further.
 //! - A connection is used for requests only after its hello was accepted.
 //! - A dial tries all addresses of a node at once, and new ones as soon as they are known, at most
 //!   `DIAL_PLACES_MAX_COUNT` times.
@@ -20,7 +21,7 @@ use iroh::endpoint::{ConnectOptions, Connection, ConnectionError, VarInt};
 use tokio::sync::OwnedMutexGuard;
 
 use super::call::{CallError, Callee, call};
-use super::chosen_path::chosen_path_is_silent;
+use super::chosen_path::{may_be_stale, unresponsive};
 use super::errors::LinkError;
 use super::hello::Hellos;
 use super::links::{ConnectionClass, Links, PeerConnection, REMOVED, close, lock};
@@ -32,7 +33,7 @@ use crate::endpoint::observed::observe;
 use crate::endpoint::quic::quic_to_peer;
 use crate::ticket::node::public_key;
 use crate::wire::messages::REFUSED;
-use crate::wire::messages::{self, DIAL_AGAIN, Refusal};
+use crate::wire::messages::{self, DIAL_AGAIN, HelloProtocol, Refusal};
 use crate::{WIRE_CONNECT_TIMEOUT_MS, legacy};
 
 /// Time without an answer after which the members are asked for a node's address. A dial in one network takes
@@ -43,7 +44,11 @@ const DIAL_SLOW_MS: u64 = 500;
 /// ending.
 const DIAL_PLACES_MAX_COUNT: usize = 4;
 
+/// Time to set up a connection with a node that is slow but responds. A machine that is short of CPU time needs seconds.
+pub(crate) const SLOW_CONNECT_TIMEOUT: Duration = Duration::from_secs(15);
+
 const _: () = assert!(DIAL_SLOW_MS < WIRE_CONNECT_TIMEOUT_MS);
+const _: () = assert!((WIRE_CONNECT_TIMEOUT_MS as u128) < SLOW_CONNECT_TIMEOUT.as_millis());
 
 /// Pause before who was told to dial again does so.
 const RECONNECT_PAUSE: Duration = Duration::from_millis(50);
@@ -184,10 +189,8 @@ impl Dialer {
         target: NodeId,
         lane: ConnectionClass,
     ) -> Result<Connection, LinkError> {
-        let limit = self.endpoint.timeouts.connect;
-        let before =
-            self.endpoint.book.lookup(target).map(|peer| self.links.connections_of(peer.info.public_key));
-        let before = before.unwrap_or_default();
+        let key = self.key_of(target);
+        let before = key.map(|key| self.links.connections_of(key)).unwrap_or_default();
         let dialed = async {
             match self.dial(target, lane).await {
                 Err(LinkError::Restarted) => {
@@ -200,15 +203,37 @@ impl Dialer {
                 dialed => dialed,
             }
         };
-        let dialed = tokio::time::timeout(limit, dialed).await;
-        let dialed = dialed.unwrap_or_else(|_| Err(LinkError::ConnectTimeout(limit)));
+        let dialed = tokio::time::timeout(SLOW_CONNECT_TIMEOUT, dialed).await;
+        let dialed = dialed.unwrap_or(Err(LinkError::ConnectTimeout(SLOW_CONNECT_TIMEOUT)));
         if lane.is_vital() && dialed.as_ref().is_err_and(LinkError::is_lost) {
-            // A node that does not answer where its connections lead may answer elsewhere, but iroh
-            // tries other addresses only when none of them is left.
-            close(&before, DIAL_AGAIN, b"no answer to a new connection");
+            let may_have_moved = matches!(dialed, Err(LinkError::OtherKey(_)))
+                || key.is_some_and(|key| may_be_stale(&self.links, key))
+                || self.links.lost_for(target).is_some_and(|lost| lost >= SLOW_CONNECT_TIMEOUT);
+            if may_have_moved {
+                // iroh tries other addresses only when no connection is left.
+                close(&before, DIAL_AGAIN, b"no answer to a new connection");
+            }
             self.endpoint.book.have_members_asked();
         }
         dialed
+    }
+
+    fn key_of(&self, target: NodeId) -> Option<PublicKey> {
+        self.endpoint.book.lookup(target).map(|peer| peer.info.public_key)
+    }
+
+    /// Runs one step of a dial, until `connections` have been unresponsive for the connect timeout.
+    async fn while_responsive<T>(
+        &self,
+        connections: impl Fn() -> Vec<Connection>,
+        step: impl Future<Output = T>,
+    ) -> Result<T, LinkError> {
+        let limit = self.endpoint.timeouts.connect;
+        tokio::select! {
+            biased;
+            done = step => Ok(done),
+            () = unresponsive(limit, connections) => Err(LinkError::ConnectTimeout(limit)),
+        }
     }
 
     pub(crate) async fn dial(&self, target: NodeId, lane: ConnectionClass) -> Result<Connection, LinkError> {
@@ -219,7 +244,12 @@ impl Dialer {
         if let Some(reason) = guard.reason().filter(|_| guard.stage().is_excluded()) {
             return Err(LinkError::Excluded(reason));
         }
-        let connection = self.connect(target, lane).await?;
+        // A handshake has no statistics, so the other connections show whether the node responds.
+        let others = || {
+            let key = self.key_of(target).filter(|key| !may_be_stale(&self.links, *key));
+            key.map(|key| self.links.connections_of(key)).unwrap_or_default()
+        };
+        let connection = self.while_responsive(others, Box::pin(self.connect(target, lane))).await??;
         let told = self.exchange_hellos(&connection, target).await?;
         if !self.keep(&connection) {
             return Err(LinkError::Unknown);
@@ -238,12 +268,11 @@ impl Dialer {
         let hello = self.hellos.hello(target).await;
         let own = hello.info.clone();
         let began = Instant::now();
-        let limit = self.endpoint.timeouts.connect;
-        let answer =
-            call(Callee::Connected(connection), limit, |client| async move { client.rpc(hello).await });
-        let answer = match answer.await {
+        let request = |client: irpc::Client<HelloProtocol>| async move { client.rpc(hello).await };
+        let answer = call(Callee::Connected(connection), SLOW_CONNECT_TIMEOUT, request);
+        let answer = match self.while_responsive(|| vec![connection.clone()], answer).await? {
             Ok(answer) => answer,
-            Err(CallError::TimedOut(_)) => return Err(LinkError::ConnectTimeout(limit)),
+            Err(CallError::TimedOut(limit)) => return Err(LinkError::ConnectTimeout(limit)),
             Err(error) => {
                 // A stranger is let through the handshake on its own side and closed right after.
                 let closed = connection.close_reason();
@@ -349,14 +378,17 @@ impl Dialer {
             // With all addresses: iroh asks its lookup only about nodes that it does not know at all.
             let addr = self.endpoint.addr_of(&peer.info).ok_or(LinkError::Unknown)?;
             places += 1;
+            let connections = || self.links.connections_of(key);
+            let has_chosen_path = !path_given_up && !connections().is_empty();
             tokio::select! {
                 connected = messages::connect_with(&self.endpoint.iroh, addr, lane.alpn(), self.options_for(target)) => {
                     return connected.map_err(|error| LinkError::of(target, &error));
                 }
                 () = self.found_elsewhere(&peer), if places < DIAL_PLACES_MAX_COUNT => {}
-                () = chosen_path_is_silent(&self.links, self.endpoint.timeouts.keep_alive, peer.info.public_key), if !path_given_up => {
+                // Long enough for a keep-alive.
+                () = unresponsive(self.endpoint.timeouts.keep_alive * 3 / 2, connections), if has_chosen_path => {
                     path_given_up = true;
-                    self.links.close_all_of(peer.info.public_key, b"the selected path is unresponsive");
+                    self.links.close_all_of(key, b"the selected path is unresponsive");
                     // iroh has to see them closed before it tries other addresses.
                     tokio::time::sleep(RECONNECT_PAUSE).await;
                 }

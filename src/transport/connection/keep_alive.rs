@@ -11,14 +11,12 @@
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
-use std::time::Duration;
 
 use aspen_model::PublicKey;
-use bytes::Bytes;
 use iroh::endpoint::Connection;
 
+use super::chosen_path::{least_timeout, ping};
 use super::dialer::Dialer;
-use super::links::PeerConnection;
 use crate::endpoint::observed::observe;
 use crate::endpoint::reach::Relay;
 
@@ -27,9 +25,6 @@ const UNRESPONSIVE_AFTER_CHECKS: u32 = 2;
 
 /// Packets that a working connection may send without an answer: an acknowledgement, and one that is still on its way.
 const UNANSWERED_MAX_COUNT: u64 = 2;
-
-/// The least timeout on a congested link. It is about QUIC's three probe timeouts.
-const TIMEOUT_MIN_ROUND_TRIPS: u32 = 6;
 
 /// Pings and closes the connections that cannot use a relay. It never ends.
 pub(crate) async fn run(dialer: Dialer) {
@@ -49,13 +44,10 @@ pub(crate) async fn run(dialer: Dialer) {
                 // One ping and its acknowledgement serve both sides.
                 let pings_path = index == 0 && own_key < key;
                 let quiet = interval * watched.quiet_checks;
-                if quiet >= endpoint.timeouts.idle
-                    && quiet >= round_trip(&connections) * TIMEOUT_MIN_ROUND_TRIPS
-                {
+                if quiet >= endpoint.timeouts.idle && quiet >= least_timeout(&connections) {
                     links.time_out(connection);
                 } else if watched.must_answer || pings_path && watched.quiet_checks > 0 {
-                    // It fails if the connection has just closed.
-                    connection.send_datagram(Bytes::new()).ok();
+                    ping(connection);
                 }
             }
             peers.insert(key, all);
@@ -69,15 +61,6 @@ fn is_watched(dialer: &Dialer, key: &PublicKey) -> bool {
     let Some(node_id) = dialer.book().admitted(key) else { return false };
     matches!(dialer.endpoint.reach.relay, Relay::Disabled)
         || dialer.book().lookup(node_id).is_some_and(|peer| peer.info.relay_url.is_none())
-}
-
-/// The longest estimate, because only a busy connection has measured the link's queue.
-fn round_trip(connections: &[Connection]) -> Duration {
-    connections
-        .iter()
-        .filter_map(|connection| PeerConnection::of(connection, None).rtt)
-        .max()
-        .unwrap_or_default()
 }
 
 /// A connection's path and packet counts at one check.

@@ -3,8 +3,8 @@
 //! When iroh finds a direct path to a node, it opens that path on every connection to the node. If this fails on one of
 //! them, iroh tries again only when a connection is added.
 //!
-//! When a node's router gets a new address, QUIC moves the connections that this node has accepted to it, but iroh still
-//! selects the old address, for as long as any of them is open. The other connections then stay on the relay.
+//! When a node's router gets a new address, iroh still selects the old one (`chosen_path.rs`), and the connections that this
+//! node has dialed stay on the relay.
 
 use std::time::{Duration, Instant};
 
