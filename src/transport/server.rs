@@ -33,7 +33,7 @@ use crate::bootstrap::join::JoinServer;
 use crate::bootstrap::static_cluster::StaticBootstrap;
 use crate::connection::control::ControlConnection;
 use crate::connection::control::ControlProtocol;
-use crate::connection::dialer::{Dialer, STOPPED};
+use crate::connection::dialer::{Dialer, SLOW_CONNECT_TIMEOUT, STOPPED};
 use crate::connection::keep_alive;
 use crate::connection::rate_limit::RateLimit;
 use crate::connection::rate_limit::{Entry, source_of};
@@ -285,10 +285,12 @@ impl Server {
 
     /// Sees a connection through its handshake.
     async fn shake_hands(&self, incoming: Incoming, source: Source) -> Option<Connection> {
-        let limit = Duration::from_millis(WIRE_CONNECT_TIMEOUT_MS);
         let (addr, is_proven) = (incoming.remote_addr(), incoming.remote_addr_validated());
+        let (config, limit) = match self.is_known_at(&addr) {
+            true => (&self.of_peer, SLOW_CONNECT_TIMEOUT),
+            false => (&self.unknown, Duration::from_millis(WIRE_CONNECT_TIMEOUT_MS)),
+        };
         let shaken = async {
-            let config = if self.is_known_at(&addr) { &self.of_peer } else { &self.unknown };
             let accepting = incoming.accept_with(config.clone())?;
             if !self.screening.is_on() {
                 return accepting.await.map(Some);
@@ -325,13 +327,13 @@ impl Server {
         None
     }
 
-    /// Sees a connection through its hello.
+    /// Sees a connection through its hello. The handshake has proved that the caller is a known node, which may be slow.
     async fn welcome(&self, connection: Connection, began: Instant) -> Option<Connection> {
-        let limit = Duration::from_millis(WIRE_CONNECT_TIMEOUT_MS);
-        match tokio::time::timeout(limit, self.answer_hello(&connection, began)).await {
+        match tokio::time::timeout(SLOW_CONNECT_TIMEOUT, self.answer_hello(&connection, began)).await {
             Ok(Ok(true)) => return self.dialer.keep(&connection).then_some(connection),
             Ok(Ok(false)) => {
                 // The refusal is on its way; the caller closes once it has read it.
+                let limit = Duration::from_millis(WIRE_CONNECT_TIMEOUT_MS);
                 tokio::time::timeout(limit, connection.closed()).await.ok();
             }
             Ok(Err(error)) => {

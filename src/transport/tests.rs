@@ -16,6 +16,7 @@ mod samples;
 mod screening;
 mod silence;
 mod slow_disk;
+mod slow_peer;
 mod snapshots;
 mod statements;
 mod streams;
