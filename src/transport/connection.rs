@@ -6,6 +6,7 @@ pub mod control;
 pub mod dialer;
 pub(crate) mod errors;
 pub(crate) mod hello;
+pub mod idle_pause;
 pub(crate) mod keep_alive;
 pub mod left_on_relay;
 pub(crate) mod links;

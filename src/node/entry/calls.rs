@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Duration;
 
 use aspen_membership::application::{Answer, Application};
 use aspen_membership::bootstrap::by_name::{Polled, Reached};
@@ -15,12 +16,18 @@ use aspen_transport::bootstrap::apply::{ApplyRequest, Ask, ask};
 use aspen_transport::bootstrap::by_name::caller::{Caller, PolledName};
 use aspen_transport::bootstrap::by_name::{self, Request};
 use aspen_transport::bootstrap::join::{JoinRequest, ask_to_join};
+use aspen_transport::connection::idle_pause::idle_pause;
 use futures::future::join_all;
 use futures::stream::{FuturesUnordered, StreamExt};
+use tokio_util::task::AbortOnDropHandle;
 
 use super::{Driver, Node, blocking, lock, poll};
 use crate::declaration::InitialCluster;
 use crate::error::NodeError;
+
+/// Idle time that a running node's probe takes if it finds no leader. It is shorter than the pause between two applications,
+/// so it delays only a busy node.
+const FUTILE_PROBE_PAUSE: Duration = Duration::from_millis(400);
 
 impl Driver<'_> {
     async fn endpoint(&self) -> Result<Arc<NodeEndpoint>, NodeError> {
@@ -115,6 +122,7 @@ impl Driver<'_> {
                 .and_modify(|it| it.addresses.extend(&node.addresses))
                 .or_insert(node);
         }
+        let pause = AbortOnDropHandle::new(tokio::spawn(idle_pause(FUTILE_PROBE_PAUSE)));
         let mut probes: FuturesUnordered<_> =
             by_key.into_values().map(|info| member_at(&endpoint, info)).collect();
         let mut found: Vec<Found> = Vec::new();
@@ -125,6 +133,9 @@ impl Driver<'_> {
         }
         while let Ok(Some(answer)) = tokio::time::timeout(OTHERS_TIMEOUT, probes.next()).await {
             found.extend(answer);
+        }
+        if matches!(self.node, Node::Running(..)) && !found.iter().any(|member| member.has_leader) {
+            pause.await.ok();
         }
         let dir = self.dir();
         Ok(Event::Probed(found, blocking(move || diverged::read(&RealDisk, &dir)).await))

@@ -19,11 +19,13 @@ use aspen_raft::service::membership::applicant::WAITS_TO_JOIN;
 use futures::future::join_all;
 use iroh::endpoint::{Connection, VarInt};
 use iroh::{Endpoint, SecretKey};
-use tokio::time::{sleep, timeout, timeout_at};
+use tokio::time::{sleep, sleep_until, timeout, timeout_at};
+use tokio_util::task::AbortOnDropHandle;
 
 use super::statement::{STATEMENT_MAX_BYTES, Statement};
 use super::watch::SplitWatch;
 use crate::connection::hello::ASK_TIMEOUT;
+use crate::connection::idle_pause::idle_pause;
 use crate::connection::links::ConnectionClass;
 use crate::endpoint::reach::{Paths, Reach, Relay};
 use crate::endpoint::{close_endpoint, netwatch};
@@ -38,6 +40,9 @@ const ROUND_INTERVAL: Duration = Duration::from_secs(1);
 /// The same on a node that its cluster does not admit, which needs that limit for its applications.
 const OUTSIDE_ROUND_INTERVAL: Duration = Duration::from_secs(4);
 
+/// Longest time from one round to the next on a busy node that has not caught up. An answer counts for only five seconds.
+const CATCHING_UP_ROUND_INTERVAL_MAX: Duration = Duration::from_secs(4);
+
 /// Pause before a member that could not be dialed is dialed again in the first round. The network may just be coming up.
 /// Later rounds dial once, because each dial costs a handshake if another node has taken the member's address.
 const REDIAL_PAUSE: Duration = Duration::from_millis(400);
@@ -49,19 +54,33 @@ impl SplitWatch {
         loop {
             let is_outside = replica.findings.first_of(WAITS_TO_JOIN).is_some();
             let interval = if is_outside { OUTSIDE_ROUND_INTERVAL } else { ROUND_INTERVAL };
-            let (next, round, members) = (Instant::now() + interval, self.lock().round(), self.members());
+            let (began, round, members) = (Instant::now(), self.lock().round(), self.members());
             let asks_all = sent.replace(round.clone()).as_ref() != Some(&round) || !replica.has_leader();
             let is_due = |key: &PublicKey| asks_all || guard.is_untold(key) || !self.is_connected(key);
-            let due =
-                members.iter().filter(|(key, _)| is_due(key)).map(|(_, node_id)| self.ask_member(*node_id));
+            let due: Vec<NodeId> = members.iter().filter(|(key, _)| is_due(key)).map(|(_, id)| *id).collect();
             let listed_count = if guard.asks_listed() { (self.parts.listed)(&members).len() } else { 0 };
+            // A round without handshakes needs no such pause, which would wake an idle node.
+            let idle = (due.len() + listed_count > 0)
+                .then(|| AbortOnDropHandle::new(tokio::spawn(idle_pause(ROUND_INTERVAL))));
+            let due = due.into_iter().map(|node_id| self.ask_member(node_id));
             let listed = (0..listed_count).map(|number| self.ask_listed(&members, number));
             timeout(ASK_TIMEOUT, Box::pin(async { tokio::join!(join_all(due), join_all(listed)) }))
                 .await
                 .ok();
             guard.has_asked().await;
             self.step(Event::Asked(&round));
-            timeout_at(next.into(), guard.is_to_ask()).await.ok();
+            let pause = async {
+                sleep_until((began + interval).into()).await;
+                let Some(idle) = idle else { return };
+                match guard.asks_listed() {
+                    true => drop(timeout_at((began + CATCHING_UP_ROUND_INTERVAL_MAX).into(), idle).await),
+                    false => drop(idle.await),
+                }
+            };
+            tokio::select! {
+                () = pause => {}
+                () = guard.is_to_ask() => {}
+            }
         }
     }
 

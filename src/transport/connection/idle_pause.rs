@@ -1,0 +1,51 @@
+//! The pause between two polls that each cost a handshake.
+//!
+//! A node without a leader polls its members. On a slow machine, these handshakes could take all CPU time, so that no
+//! election succeeds and the polls never end. This pause therefore counts only the time in which the node is idle.
+
+use std::time::Duration;
+
+use futures::future::BoxFuture;
+use tokio::time::{sleep, timeout};
+
+/// The time that one turn of the runtime counts at most. A handshake that takes longer delays the pause.
+const STEP: Duration = Duration::from_millis(20);
+
+/// Longest pause. A node that is always busy must still find out that it was removed or replaced.
+const PAUSE_MAX: Duration = Duration::from_secs(15);
+
+/// Sleeps for `pause` on an idle node, and up to `PAUSE_MAX` on a busy one.
+pub fn idle_pause(pause: Duration) -> BoxFuture<'static, ()> {
+    Box::pin(async move {
+        let steps = async {
+            for _ in 0..pause.as_millis() / STEP.as_millis() {
+                sleep(STEP).await;
+            }
+        };
+        timeout(PAUSE_MAX, steps).await.ok();
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::FutureExt;
+    use tokio::time::{Instant, advance};
+
+    use super::*;
+
+    /// The length of a pause of one second, if each turn of the runtime takes `turn`.
+    async fn length_with(turn: Duration) -> Duration {
+        let (began, mut pause) = (Instant::now(), idle_pause(Duration::from_secs(1)));
+        while (&mut pause).now_or_never().is_none() {
+            advance(turn).await;
+        }
+        began.elapsed()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_busy_node_pauses_longer_up_to_the_limit() {
+        assert_eq!(length_with(STEP).await, Duration::from_secs(1));
+        assert_eq!(length_with(STEP * 5).await, Duration::from_secs(5));
+        assert_eq!(length_with(STEP * 50).await, PAUSE_MAX);
+    }
+}
