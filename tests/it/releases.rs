@@ -3,10 +3,12 @@
 //! Each `tests/fixtures/release-*` was written by that release and is never rewritten: a data directory after a clean
 //! stop, one after `kill -9`, a backup, and what they hold (`expected*.json`). Its secrets are for tests alone.
 //! Release e7f28e7 also has a backup with a value that is stored in several rows, and a snapshot in etcd's format.
-//! Release d3cc058 also has a backup chain, and its data has compressed values and times of revisions.
+//! From release d3cc058 on, each also has a backup chain, and its data has compressed values and times of revisions.
+//! Release cd91eba also has an export. Its backups are compressed, and its log has a lineage.
 
 mod backup;
 mod chain;
+mod export;
 mod upgrade;
 
 use std::fs;
@@ -46,15 +48,21 @@ fn expected_after_kill(release: &str) -> Value {
     expected
 }
 
-/// Reads an expected file of d3cc058, and adds what its samples hold but the file leaves out.
-fn expected_of_d3cc058(file: &str) -> Value {
-    let mut expected = read_json(&format!("d3cc058/{file}"));
+/// Reads an expected file of d3cc058 or a later release, and adds what its samples hold but the file leaves out.
+fn expected_of(release: &str, file: &str) -> Value {
+    let (cluster_id, cluster_version) = match release {
+        "d3cc058" => ("d2864eb3-d50e-4ce5-a627-c07814139ba1", 4),
+        "cd91eba" => ("f64450c5-d11f-4f37-be1f-76dbe578ad74", 5),
+        _ => panic!("the cluster of {release} is not listed"),
+    };
+    let mut expected = read_json(&format!("{release}/{file}"));
     // The last write of each sample is a put.
     let revision = list(&expected["kvs"]).iter().map(|kv| number(&kv["mod_revision"])).max();
     expected["revision"] = json!(revision);
     expected["compacted_revision"] = json!(20);
     expected["node_id"] = json!(1);
-    expected["cluster_id"] = json!("d2864eb3-d50e-4ce5-a627-c07814139ba1");
+    expected["cluster_id"] = json!(cluster_id);
+    expected["cluster_version"] = json!(cluster_version);
     expected["roles"] = json!({ "reader": [{ "permType": "READ", "key": "key/", "range_end": "key0" }] });
     expected["auth_enabled"] = json!(false);
     expected["clients"] = json!([]);
@@ -220,7 +228,7 @@ fn assert_access(node: &Node, expected: &Value) {
 
 /// Enables authentication, without which no password is checked.
 fn assert_passwords(node: &Node, expected: &Value) {
-    // Authentication requires the user `root`, which the samples of d3cc058 do not have.
+    // Authentication requires the user `root`, which the samples from d3cc058 on do not have.
     if expected["users"]["root"].is_null() {
         etcd(node, "auth/user/add", &json!({ "name": "root", "password": "root-password" }));
         etcd(node, "auth/user/grant", &json!({ "user": "root", "role": "root" }));
@@ -308,8 +316,8 @@ fn assert_opens(archive: &str, expected: &Value) {
     assert_ticket_is_stored(&node.dir, expected);
 }
 
-/// The expected files of d3cc058 have times of revisions, but no log indexes or tickets.
-fn assert_d3cc058_opens(archive: &str, expected: &Value) {
+/// From d3cc058 on, the expected files have times of revisions, but no log indexes or tickets.
+fn assert_opens_with_times(archive: &str, expected: &Value) {
     let base = tempfile::tempdir().unwrap();
     let mut node = unpacked(archive, base.path());
     assert_verifies(&node.dir);
@@ -317,7 +325,7 @@ fn assert_d3cc058_opens(archive: &str, expected: &Value) {
     let public_key = node.peer().info.public_key;
     let assert_intact = |node: &Node| {
         let status = node.get("/cluster").ok();
-        for field in ["node_id", "cluster_id", "compacted_revision"] {
+        for field in ["node_id", "cluster_id", "cluster_version", "compacted_revision"] {
             assert_eq!(status[field], expected[field], "{field}");
         }
         assert_eq!(node.peer().info.public_key, public_key);
@@ -339,13 +347,29 @@ fn assert_d3cc058_opens(archive: &str, expected: &Value) {
 }
 
 #[test]
+fn the_data_directory_of_a_stopped_cd91eba_opens_intact() {
+    assert_opens_with_times("cd91eba/data-dir.tar.gz", &expected_of("cd91eba", "expected.json"));
+}
+
+#[test]
+fn the_data_directory_of_a_killed_cd91eba_opens_intact() {
+    assert_opens_with_times(
+        "cd91eba/data-dir-killed.tar.gz",
+        &expected_of("cd91eba", "expected-killed.json"),
+    );
+}
+
+#[test]
 fn the_data_directory_of_a_stopped_d3cc058_opens_intact() {
-    assert_d3cc058_opens("d3cc058/data-dir.tar.gz", &expected_of_d3cc058("expected.json"));
+    assert_opens_with_times("d3cc058/data-dir.tar.gz", &expected_of("d3cc058", "expected.json"));
 }
 
 #[test]
 fn the_data_directory_of_a_killed_d3cc058_opens_intact() {
-    assert_d3cc058_opens("d3cc058/data-dir-killed.tar.gz", &expected_of_d3cc058("expected-killed.json"));
+    assert_opens_with_times(
+        "d3cc058/data-dir-killed.tar.gz",
+        &expected_of("d3cc058", "expected-killed.json"),
+    );
 }
 
 #[tokio::test]

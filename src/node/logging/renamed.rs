@@ -13,7 +13,7 @@ use std::collections::BTreeSet;
 
 use tracing::level_filters::LevelFilter;
 
-/// Today's path of a module, and its other paths in the releases. Release d3cc058 has today's paths. Submodules follow their
+/// Today's path of a module, and its other paths in the releases. Release cd91eba has today's paths. Submodules follow their
 /// parent unless they have a row. When a module moves, change its first column and add the former path to the second, or
 /// add a row with all of its released paths.
 const MODULES: &[(&str, &[&str])] = &[

@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use super::{
     all_keys_at, aspen, assert_access, assert_keys, assert_large_value, assert_leases, assert_passwords,
-    etcd, expected_of_d3cc058, fixture, list, number, output_of, read_json, restored_at, write_and_restart,
+    etcd, expected_of, fixture, list, number, output_of, read_json, restored_at, write_and_restart,
 };
 use crate::support::node::Node;
 
@@ -94,8 +94,16 @@ fn a_snapshot_that_e7f28e7_wrote_for_etcd_is_restored_with_its_users_and_clients
 
 #[test]
 fn a_backup_of_d3cc058_is_restored_with_its_users() {
-    let (expected, base) = (expected_of_d3cc058("expected.json"), tempfile::tempdir().unwrap());
+    let (expected, base) = (expected_of("d3cc058", "expected.json"), tempfile::tempdir().unwrap());
     let node = assert_backup_restores(&fixture("d3cc058/backup.aspen"), &expected, base.path());
+    assert_access(&node, &expected);
+    assert_passwords(&node, &expected);
+}
+
+#[test]
+fn a_compressed_backup_of_cd91eba_is_restored_with_its_users() {
+    let (expected, base) = (expected_of("cd91eba", "expected.json"), tempfile::tempdir().unwrap());
+    let node = assert_backup_restores(&fixture("cd91eba/backup.aspen"), &expected, base.path());
     assert_access(&node, &expected);
     assert_passwords(&node, &expected);
 }
