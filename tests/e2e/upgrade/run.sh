@@ -5,15 +5,15 @@
 # version rises only when the upgrade is finalized. From a build that already has the newest cluster version, the
 # rollback window and the rise are not tested. From a release before 0.1.3, no member is wiped.
 #
-#   tests/e2e/upgrade/run.sh              from d3cc058, which it builds from git's history in the target directory
-#   tests/e2e/upgrade/run.sh COMMIT       from another commit or tag, such as e7f28e7
+#   tests/e2e/upgrade/run.sh              from cd91eba, which it builds from git's history in the target directory
+#   tests/e2e/upgrade/run.sh COMMIT       from another commit or tag, such as d3cc058
 #   tests/e2e/upgrade/run.sh DIRECTORY    from the aspen-node in this directory
 #
 # Needs root or user namespaces. ASPEN_BINARIES is a directory with the aspen-node and aspen to upgrade to; without it
 # they are built with the profile release.
 # Exit code: 0 passed, 1 failed, 2 wrong arguments, 77 it cannot run here.
 set -euo pipefail
-from="${1:-d3cc058}"
+from="${1:-cd91eba}"
 [[ ! -d $from ]] || from="$(realpath "$from")"
 cd "$(dirname "${BASH_SOURCE[0]}")/../../.."
 
