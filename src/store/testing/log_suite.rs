@@ -1,9 +1,13 @@
 //! openraft's own suite over the log and the state machine, and over a disk that is slow and out of order.
 
+use std::io;
 use std::path::Path;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use futures::Stream;
+use openraft::alias::SnapshotOf;
+use openraft::storage::{EntryResponder, RaftStateMachine};
 use openraft::testing::log::{StoreBuilder, Suite};
 use tempfile::TempDir;
 
@@ -11,13 +15,14 @@ use super::disk::Disorder;
 use crate::StorageOptions;
 use crate::disk::{Disk, RealDisk, SimulatedDisk};
 use crate::durability::watermarks::Progress;
-use crate::state::{StateMachine, store};
-use crate::types::TypeConfig;
+use crate::snapshot::SnapshotData;
+use crate::state::{SnapshotBuilder, StateMachine, store};
+use crate::types::{LogId, SnapshotMeta, StoredMembership, TypeConfig};
 use crate::wal::{DiskLog, LOG_DIR};
 
 type StorageError = openraft::StorageError<TypeConfig>;
 
-fn open(disk: &Arc<dyn Disk>, dir: &Path) -> (DiskLog, StateMachine) {
+fn open(disk: &Arc<dyn Disk>, dir: &Path) -> (DiskLog, Durable) {
     let progress = Arc::new(Progress::default());
     let log = DiskLog::open_on(disk.clone(), &dir.join(LOG_DIR), progress.clone()).unwrap();
     let options = StorageOptions {
@@ -30,12 +35,51 @@ fn open(disk: &Arc<dyn Disk>, dir: &Path) -> (DiskLog, StateMachine) {
     // each side is told that the other is far ahead.
     progress.set_flushed(Some(u64::MAX - 1));
     progress.set_durable(Some(u64::MAX - 1));
-    (log, state)
+    (log, Durable(state, progress))
+}
+
+/// A state that writes a checkpoint after each batch. The log of a node is purged only up to a checkpoint, but the suite purges
+/// whatever it has applied.
+struct Durable(StateMachine, Arc<Progress>);
+
+impl RaftStateMachine<TypeConfig> for Durable {
+    type SnapshotData = SnapshotData;
+    type SnapshotBuilder = SnapshotBuilder;
+
+    async fn apply<S>(&mut self, entries: S) -> io::Result<()>
+    where
+        S: Stream<Item = io::Result<EntryResponder<TypeConfig>>> + Unpin + Send,
+    {
+        self.0.apply(entries).await?;
+        assert!(self.0.reader().save()?);
+        self.1.set_durable(Some(u64::MAX - 1));
+        Ok(())
+    }
+
+    async fn applied_state(&mut self) -> io::Result<(Option<LogId>, StoredMembership)> {
+        self.0.applied_state().await
+    }
+
+    async fn try_create_snapshot_builder(&mut self, force: bool) -> Option<SnapshotBuilder> {
+        self.0.try_create_snapshot_builder(force).await
+    }
+
+    async fn get_snapshot_builder(&mut self) -> SnapshotBuilder {
+        self.0.get_snapshot_builder().await
+    }
+
+    async fn install_snapshot(&mut self, meta: &SnapshotMeta, snapshot: SnapshotData) -> io::Result<()> {
+        self.0.install_snapshot(meta, snapshot).await
+    }
+
+    async fn get_current_snapshot(&mut self) -> io::Result<Option<SnapshotOf<TypeConfig, SnapshotData>>> {
+        self.0.get_current_snapshot().await
+    }
 }
 
 struct OnDisk;
 
-impl StoreBuilder<TypeConfig, DiskLog, StateMachine, TempDir> for OnDisk {
+impl StoreBuilder<TypeConfig, DiskLog, Durable, TempDir> for OnDisk {
     async fn build(&self) -> Result<(TempDir, DiskLog, StateMachine), StorageError> {
         let dir = TempDir::new().unwrap();
         let disk: Arc<dyn Disk> = Arc::new(RealDisk);
@@ -50,7 +94,7 @@ struct SlowDisk {
     disks: Arc<Mutex<Vec<SimulatedDisk>>>,
 }
 
-impl StoreBuilder<TypeConfig, DiskLog, StateMachine> for SlowDisk {
+impl StoreBuilder<TypeConfig, DiskLog, Durable> for SlowDisk {
     async fn build(&self) -> Result<((), DiskLog, StateMachine), StorageError> {
         let dir = Path::new("/node");
         let mut disks = self.disks.lock().unwrap();

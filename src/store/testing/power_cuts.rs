@@ -208,6 +208,11 @@ impl Life {
         if found.applied > found.log_len {
             self.model.purge_asked = self.model.purge_asked.max(found.applied);
         }
+        // It also replaces a snapshot that lacks purged entries by the checkpoint, which removes the snapshot's file.
+        let purged = if found.applied > found.log_len { found.applied } else { found.purged };
+        if found.snapshot < Some(purged) {
+            self.model.snapshot = 0;
+        }
         let recovered =
             StorageHelper::new(&mut store.log, &mut store.state).with_id(NodeId(1)).get_initial_state().await;
         recovered.map_err(|error| format!("openraft's recovery failed: {error}"))?;

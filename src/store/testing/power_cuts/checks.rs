@@ -61,7 +61,10 @@ pub(super) async fn find(store: &mut Store) -> Result<Found, Broken> {
         purged: count(log.last_purged_log_id),
         committed: count(committed),
         applied: count(applied),
-        snapshot: snapshot.map(|snapshot| count(snapshot.meta.last_log_id)),
+        // A checkpoint that stands for a snapshot is named again at each start.
+        snapshot: snapshot
+            .filter(|it| it.snapshot.has_file())
+            .map(|snapshot| count(snapshot.meta.last_log_id)),
     })
 }
 
