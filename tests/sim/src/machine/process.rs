@@ -128,7 +128,8 @@ impl Machine {
         let (log_reader, resumes) = (log.reader(), std::mem::take(&mut lock(&self.state).resumes));
         let (peers, machine) = (SimulatedNetwork::new(self.address, network.clone()), self.clone());
         let log = ObservedLog::new(log, id, world.clone(), Box::new(move || machine.note_elected()));
-        let Started { raft, freshness, voters } = start::start(&self.raft_settings(id), peers, log, state).await?;
+        let Started { raft, freshness, voters } =
+            start::start(&self.raft_settings(id), peers, log, state).await?;
         if resumes {
             // openraft has demoted the stored vote. A request with that vote makes the node lead on without an election.
             let vote = reached.vote.expect("the image is that of a leader");

@@ -16,8 +16,8 @@ use openraft::network::{
     Backoff, NetBackoff, NetSnapshot, NetStreamAppend, NetTransferLeader, NetVote, RPCOption,
 };
 use openraft::raft::{
-    AppendEntriesRequest, SnapshotResponse, TransferLeaderRequest,
-    TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse, VoteRequest,
+    VoteResponse,
 };
 use openraft::{OptionalSend, RaftNetworkFactory};
 use serde::Serialize;
@@ -108,14 +108,17 @@ impl PeerClient {
             let freshness = self.network.station(self.own)?.handlers()?.freshness;
             Some((freshness.view_for(&request, answered_at)?, arrived_at))
         });
-        let (result, arrived_at) =
-            self.call(Rpc::Heartbeat, &(request, view), timeout, serve_beat).await?;
+        let (result, arrived_at) = self.call(Rpc::Heartbeat, &(request, view), timeout, serve_beat).await?;
         self.last_beat = result.is_ok().then(|| (arrived_at, Instant::now()));
         Ok(result.map_err(Into::into))
     }
 
     /// One beat after the other, until one fails or is refused.
-    fn beats<S>(&mut self, input: S, timeout: Duration) -> impl Stream<Item = Result<AppendResult, RpcError>> + Send
+    fn beats<S>(
+        &mut self,
+        input: S,
+        timeout: Duration,
+    ) -> impl Stream<Item = Result<AppendResult, RpcError>> + Send
     where
         S: Stream<Item = AppendRequest> + Send + Unpin + 'static,
     {

@@ -195,7 +195,8 @@ async fn serve_appends(
     });
     let mut results = inbound::appends(handlers.raft, handlers.freshness, handlers.disk, requests);
     while let Some(Ok(result)) = results.next().await {
-        answers.send(encode::<AppendReply>(&result.map_err(Into::into)));
+        let reply: AppendReply = result.map_err(Into::into);
+        answers.send(encode(&reply));
     }
     answers.finish();
 }
