@@ -3,6 +3,7 @@
 //! # Invariants
 //! - The first round ends when all have answered, or after [`ASK_TIMEOUT`].
 //! - Nothing is sent while this node has a leader, all members are connected, and no proof or recovery is new.
+//! - A busy node asks less often only while neither it nor a node that asks it is starting (ADR 0064, rule 3).
 //! - A testimony counts only from a member, or from a machine that the settings name.
 
 use std::collections::BTreeMap;
@@ -19,7 +20,7 @@ use aspen_raft::service::membership::applicant::WAITS_TO_JOIN;
 use futures::future::join_all;
 use iroh::endpoint::{Connection, VarInt};
 use iroh::{Endpoint, SecretKey};
-use tokio::time::{sleep, sleep_until, timeout, timeout_at};
+use tokio::time::{sleep, sleep_until, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::statement::{STATEMENT_MAX_BYTES, Statement};
@@ -40,9 +41,6 @@ const ROUND_INTERVAL: Duration = Duration::from_secs(1);
 /// The same on a node that its cluster does not admit, which needs that limit for its applications.
 const OUTSIDE_ROUND_INTERVAL: Duration = Duration::from_secs(4);
 
-/// Longest time from one round to the next on a busy node that has not caught up. An answer counts for only five seconds.
-const CATCHING_UP_ROUND_INTERVAL_MAX: Duration = Duration::from_secs(4);
-
 /// Pause before a member that could not be dialed is dialed again in the first round. The network may just be coming up.
 /// Later rounds dial once, because each dial costs a handshake if another node has taken the member's address.
 const REDIAL_PAUSE: Duration = Duration::from_millis(400);
@@ -57,12 +55,12 @@ impl SplitWatch {
             let (began, round, members) = (Instant::now(), self.lock().round(), self.members());
             let asks_all = sent.replace(round.clone()).as_ref() != Some(&round) || !replica.has_leader();
             let is_due = |key: &PublicKey| asks_all || guard.is_untold(key) || !self.is_connected(key);
-            let due: Vec<NodeId> = members.iter().filter(|(key, _)| is_due(key)).map(|(_, id)| *id).collect();
+            let due =
+                members.iter().filter(|(key, _)| is_due(key)).map(|(_, node_id)| self.ask_member(*node_id));
             let listed_count = if guard.asks_listed() { (self.parts.listed)(&members).len() } else { 0 };
-            // A round without handshakes needs no such pause, which would wake an idle node.
-            let idle = (due.len() + listed_count > 0)
+            // These rounds could keep a slow node from electing a leader.
+            let idle = (!replica.has_leader())
                 .then(|| AbortOnDropHandle::new(tokio::spawn(idle_pause(ROUND_INTERVAL))));
-            let due = due.into_iter().map(|node_id| self.ask_member(node_id));
             let listed = (0..listed_count).map(|number| self.ask_listed(&members, number));
             timeout(ASK_TIMEOUT, Box::pin(async { tokio::join!(join_all(due), join_all(listed)) }))
                 .await
@@ -71,10 +69,11 @@ impl SplitWatch {
             self.step(Event::Asked(&round));
             let pause = async {
                 sleep_until((began + interval).into()).await;
-                let Some(idle) = idle else { return };
-                match guard.asks_listed() {
-                    true => drop(timeout_at((began + CATCHING_UP_ROUND_INTERVAL_MAX).into(), idle).await),
-                    false => drop(idle.await),
+                // Answers expire, and a node that has just started must decide by current ones whom to support.
+                let Some(idle) = idle.filter(|_| guard.stage() == Stage::Member) else { return };
+                tokio::select! {
+                    _ = idle => {}
+                    () = self.asked_by_starting_node.notified() => {}
                 }
             };
             tokio::select! {
@@ -222,6 +221,10 @@ impl SplitWatch {
             || self.members().contains_key(&author);
         match statement.introduction() {
             Some(other) if is_trusted => {
+                let is_starting = |stage: Stage| stage != Stage::Member && !stage.is_excluded();
+                if other.testimony.as_ref().is_some_and(|testimony| is_starting(testimony.stage)) {
+                    self.asked_by_starting_node.notify_one();
+                }
                 Some(dialer.guard().meet(dialer.caller(author, began), other).await.1)
             }
             _ => {

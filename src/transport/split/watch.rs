@@ -16,6 +16,7 @@ use aspen_raft::consensus::staleness::Freshness;
 use aspen_raft::consensus::timings::RaftTimings;
 use aspen_raft::service::replica::Replica;
 use futures::future::BoxFuture;
+use tokio::sync::Notify;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
@@ -62,6 +63,8 @@ pub struct SplitParts {
 pub struct SplitWatch {
     pub(super) parts: SplitParts,
     watch: Mutex<Watch>,
+    /// Ends the long pause of a busy node. The starting node needs to know whether this one can still win an election.
+    pub(super) asked_by_starting_node: Notify,
 }
 
 impl SplitWatch {
@@ -81,7 +84,7 @@ impl SplitWatch {
         let cluster_id = parts.dialer.endpoint.metadata.cluster_id();
         let election_ms = parts.timings.election_timeout_max_ms * ELECTION_TIMEOUTS_MAX_COUNT;
         let watch = Mutex::new(Watch::new(record, cluster_id, Instant::now(), ASK_TIMEOUT, election_ms));
-        let watch = Arc::new(Self { parts, watch });
+        let watch = Arc::new(Self { parts, watch, asked_by_starting_node: Notify::new() });
         watch.step(Event::Asked(&Default::default()));
         watch.parts.dialer.guard().publish(&*watch.parts.replica, &watch.parts.dir);
         watch
