@@ -29,8 +29,7 @@ pub(super) async fn unresponsive(timeout: Duration, connections: impl Fn() -> Ve
         tokio::time::sleep(interval).await;
         let connections = connections();
         let now = received(&connections);
-        // A connection that is new since has received something on its own.
-        let is_heard = now.iter().any(|(id, count)| *count > before.get(id).copied().unwrap_or(0));
+        let is_heard = has_grown(&before, &now);
         (before, quiet_checks) = (now, if is_heard { 0 } else { quiet_checks + 1 });
         if quiet_checks >= CHECKS_COUNT && interval * quiet_checks >= least_timeout(&connections) {
             return;
@@ -39,6 +38,20 @@ pub(super) async fn unresponsive(timeout: Duration, connections: impl Fn() -> Ve
             connections.iter().for_each(ping);
         }
     }
+}
+
+/// Returns if nothing arrives over the chosen path within `timeout` from now, and otherwise never.
+pub(super) async fn dead_from_the_start(timeout: Duration, connections: impl Fn() -> Vec<Connection>) {
+    let before = received(&connections());
+    unresponsive(timeout, &connections).await;
+    if has_grown(&before, &received(&connections())) {
+        std::future::pending::<()>().await;
+    }
+}
+
+/// A connection that is new since `before` has received something on its own.
+fn has_grown(before: &HashMap<usize, u64>, now: &HashMap<usize, u64>) -> bool {
+    now.iter().any(|(id, count)| *count > before.get(id).copied().unwrap_or(0))
 }
 
 /// Whether a node may have left the chosen path, although packets still count as received over it.

@@ -21,7 +21,7 @@ use iroh::endpoint::{ConnectOptions, Connection, ConnectionError, VarInt};
 use tokio::sync::OwnedMutexGuard;
 
 use super::call::{CallError, Callee, call};
-use super::chosen_path::{may_be_stale, unresponsive};
+use super::chosen_path::{dead_from_the_start, may_be_stale, unresponsive};
 use super::errors::LinkError;
 use super::hello::Hellos;
 use super::links::{ConnectionClass, Links, PeerConnection, REMOVED, close, lock};
@@ -386,7 +386,7 @@ impl Dialer {
                 }
                 () = self.found_elsewhere(&peer), if places < DIAL_PLACES_MAX_COUNT => {}
                 // Long enough for a keep-alive.
-                () = unresponsive(self.endpoint.timeouts.keep_alive * 3 / 2, connections), if has_chosen_path => {
+                () = dead_from_the_start(self.endpoint.timeouts.keep_alive * 3 / 2, connections), if has_chosen_path => {
                     path_given_up = true;
                     self.links.close_all_of(key, b"the selected path is unresponsive");
                     // iroh has to see them closed before it tries other addresses.

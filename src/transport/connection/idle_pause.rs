@@ -8,7 +8,7 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use tokio::time::{sleep, timeout};
 
-/// The time that one turn of the runtime counts at most. A handshake that takes longer delays the pause.
+/// The pause is a series of sleeps of this length. A busy runtime wakes each one late.
 const STEP: Duration = Duration::from_millis(20);
 
 /// Longest pause. A node that is always busy must still find out that it was removed or replaced.

@@ -34,7 +34,8 @@ pub fn move_off_relay(dialer: Dialer) -> BoxFuture<'static, ()> {
                     connections.iter().any(|connection| connection.path.is_some() && !connection.is_relayed);
                 if is_relayed && is_direct {
                     tracing::debug!(peer = %node_id, "a connection to node {node_id} was left on the relay");
-                    // If this dial is not answered, it closes the connections. The next check repeats one that fails otherwise.
+                    // If this dial is not answered and the node may have moved, it closes the connections.
+                    // The next check repeats one that fails otherwise.
                     dialer.dial_within_bound(node_id, ConnectionClass::Control).await.ok();
                 }
             }

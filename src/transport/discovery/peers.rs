@@ -91,7 +91,7 @@ impl Peers for KnownPeers {
     }
 
     async fn greet(&self, node_id: NodeId) -> bool {
-        // Within the connect timeout.
+        // A dial has its own timeout.
         let is_met = self.dialer.connection(node_id, ConnectionClass::Control).await.is_ok();
         if is_met {
             self.dialer.links.note_let_in(node_id);
