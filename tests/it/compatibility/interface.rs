@@ -14,7 +14,7 @@
 //! nixos-option services.aspen.enable            checked by nixos/checks/releases.nix
 //! ```
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
 use std::fs;
 use std::os::unix::ffi::OsStringExt;
@@ -51,13 +51,17 @@ const SUPERSEDED: [&str; 4] = [
 /// The lines of one kind that `exists` does not find. It gets a line without its kind.
 fn missing(kind: &str, mut exists: impl FnMut(&str) -> bool) -> Vec<String> {
     let mut missing = Vec::new();
+    // The releases share most lines, and some checks are slow.
+    let mut checked = BTreeMap::new();
     for (release, list) in of_each_release("interface.txt") {
         let lines = list.lines().filter(|line| !SUPERSEDED.contains(line));
         let items: Vec<_> = lines.filter_map(|line| line.strip_prefix(kind)?.strip_prefix(' ')).collect();
         assert!(!items.is_empty(), "{release} lists no {kind}");
-        missing.extend(
-            items.into_iter().filter(|item| !exists(item)).map(|item| format!("{release}: {kind} {item}")),
-        );
+        for item in items {
+            if !*checked.entry(item.to_owned()).or_insert_with(|| exists(item)) {
+                missing.push(format!("{release}: {kind} {item}"));
+            }
+        }
     }
     missing
 }
