@@ -22,27 +22,27 @@ use crate::wal::{DiskLog, LOG_DIR};
 
 type StorageError = openraft::StorageError<TypeConfig>;
 
-fn open(disk: &Arc<dyn Disk>, dir: &Path) -> (DiskLog, Durable) {
-    let progress = Arc::new(Progress::default());
-    let log = DiskLog::open_on(disk.clone(), &dir.join(LOG_DIR), progress.clone()).unwrap();
+fn open(disk: &Arc<dyn Disk>, dir: &Path) -> (DiskLog, WithFiles) {
+    let (seen_by_log, seen_by_state) = (Arc::new(Progress::default()), Arc::new(Progress::default()));
+    let log = DiskLog::open_on(disk.clone(), &dir.join(LOG_DIR), seen_by_log.clone()).unwrap();
     let options = StorageOptions {
         cache_bytes: 1 << 20,
         checkpoint_interval: Duration::from_secs(600),
         ..StorageOptions::default()
     };
-    let state = store::open_on(disk.clone(), dir, options, progress.clone()).unwrap();
+    let state = store::open_on(disk.clone(), dir, options, seen_by_state.clone()).unwrap();
     // The suite applies what it never appends and purges what it never applies, which no node does:
     // each side is told that the other is far ahead.
-    progress.set_flushed(Some(u64::MAX - 1));
-    progress.set_durable(Some(u64::MAX - 1));
-    (log, Durable(state, progress))
+    seen_by_state.set_flushed(Some(u64::MAX - 1));
+    seen_by_log.set_durable(Some(u64::MAX - 1));
+    (log, WithFiles(state))
 }
 
-/// A state that writes a checkpoint after each batch. The log of a node is purged only up to a checkpoint, but the suite purges
-/// whatever it has applied.
-struct Durable(StateMachine, Arc<Progress>);
+/// A state whose forced snapshots are files. A node gets its last checkpoint instead, but the suite forces snapshots of entries
+/// that are in no checkpoint, and installs them elsewhere.
+struct WithFiles(StateMachine);
 
-impl RaftStateMachine<TypeConfig> for Durable {
+impl RaftStateMachine<TypeConfig> for WithFiles {
     type SnapshotData = SnapshotData;
     type SnapshotBuilder = SnapshotBuilder;
 
@@ -50,10 +50,7 @@ impl RaftStateMachine<TypeConfig> for Durable {
     where
         S: Stream<Item = io::Result<EntryResponder<TypeConfig>>> + Unpin + Send,
     {
-        self.0.apply(entries).await?;
-        assert!(self.0.reader().save()?);
-        self.1.set_durable(Some(u64::MAX - 1));
-        Ok(())
+        self.0.apply(entries).await
     }
 
     async fn applied_state(&mut self) -> io::Result<(Option<LogId>, StoredMembership)> {
@@ -61,7 +58,11 @@ impl RaftStateMachine<TypeConfig> for Durable {
     }
 
     async fn try_create_snapshot_builder(&mut self, force: bool) -> Option<SnapshotBuilder> {
-        self.0.try_create_snapshot_builder(force).await
+        if force {
+            Some(self.0.get_snapshot_builder().await)
+        } else {
+            self.0.try_create_snapshot_builder(false).await
+        }
     }
 
     async fn get_snapshot_builder(&mut self) -> SnapshotBuilder {
@@ -79,8 +80,8 @@ impl RaftStateMachine<TypeConfig> for Durable {
 
 struct OnDisk;
 
-impl StoreBuilder<TypeConfig, DiskLog, Durable, TempDir> for OnDisk {
-    async fn build(&self) -> Result<(TempDir, DiskLog, StateMachine), StorageError> {
+impl StoreBuilder<TypeConfig, DiskLog, WithFiles, TempDir> for OnDisk {
+    async fn build(&self) -> Result<(TempDir, DiskLog, WithFiles), StorageError> {
         let dir = TempDir::new().unwrap();
         let disk: Arc<dyn Disk> = Arc::new(RealDisk);
         let (log, state) = open(&disk, dir.path());
@@ -94,8 +95,8 @@ struct SlowDisk {
     disks: Arc<Mutex<Vec<SimulatedDisk>>>,
 }
 
-impl StoreBuilder<TypeConfig, DiskLog, Durable> for SlowDisk {
-    async fn build(&self) -> Result<((), DiskLog, StateMachine), StorageError> {
+impl StoreBuilder<TypeConfig, DiskLog, WithFiles> for SlowDisk {
+    async fn build(&self) -> Result<((), DiskLog, WithFiles), StorageError> {
         let dir = Path::new("/node");
         let mut disks = self.disks.lock().unwrap();
         let disk = SimulatedDisk::new(dir, disks.len() as u64);
