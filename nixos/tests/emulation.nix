@@ -12,10 +12,17 @@ in
   requiredFeatures.kvm = false;
   globalTimeout = 3 * 60 * 60;
 
-  defaults = {
-    systemd.settings.Manager = timeouts;
-    boot.initrd.systemd.settings.Manager = timeouts;
-  };
+  defaults =
+    { options, ... }:
+    {
+      systemd.settings.Manager = timeouts;
+      boot.initrd.systemd.settings.Manager = timeouts;
+      # An emulated guest with a third of a core takes seconds to answer a heartbeat. With the default timeouts, such guests
+      # elect a leader but replace it again and again.
+      services = lib.optionalAttrs (options.services ? aspen) {
+        aspen.settings.network_profile = lib.mkDefault "wan";
+      };
+    };
 
   # This runs between common.py and the scenario.
   _module.args.prelude = ''
