@@ -3,8 +3,6 @@
 //! # Invariants
 //! - A peer that cannot be reached is an error, never a granted pre-vote.
 //! - A stream of appends whose answers and data stop moving is given up, and its connection closed.
-//! - A peer is dialed for appends only once there is a request for it, which Raft holds back for the
-//!   time of its backoff.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -228,7 +226,7 @@ impl NetBackoff<TypeConfig> for PeerClient {
 impl NetStreamAppend<TypeConfig> for PeerClient {
     fn stream_append<'s, S>(
         &'s mut self,
-        mut input: S,
+        input: S,
         option: RPCOption,
     ) -> futures::future::BoxFuture<'s, Result<BoxStream<'s, Result<AppendResult, RpcError>>, RpcError>>
     where
@@ -240,10 +238,6 @@ impl NetStreamAppend<TypeConfig> for PeerClient {
                 let timeout = option.hard_ttl().max(self.dialer.endpoint.timeouts.rpc);
                 return Ok(self.beats(input, timeout).boxed());
             }
-            // Raft waits out its backoff inside the stream of requests. A peer that refuses at once would
-            // be dialed without a pause if no request were asked for first.
-            let Some(first) = input.next().await else { return Ok(futures::stream::empty().boxed()) };
-            let input = futures::stream::iter([first]).chain(input);
             let append = Traffic::Rpc(Rpc::Append);
             let replacements = &self.dialer.links.replacements;
             let opened_at = replacements.load(Ordering::Acquire);

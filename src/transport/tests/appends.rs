@@ -1,13 +1,11 @@
 //! A stream of appends, against a real follower and against ones that misbehave.
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Instant;
 
 use aspen_model::{NodeId, NodeInfo};
 use aspen_store::types::{Entry, LogId, TypeConfig, Vote};
 use futures::stream::BoxStream;
-use futures::{FutureExt, Stream, StreamExt};
+use futures::{Stream, StreamExt};
 use iroh::endpoint::ConnectionError;
 use openraft::RaftNetworkFactory;
 use openraft::entry::RaftEntry;
@@ -84,28 +82,6 @@ async fn a_refusal_is_the_last_answer_of_a_stream() {
 
     let mut answers = open(&mut client, futures::stream::iter([append(1)])).await;
     assert_eq!(next(&mut answers).await.unwrap().unwrap(), Ok(Some(log_id(1))), "the next stream works");
-}
-
-/// Raft's pause after a failure is the time that its next request takes to come.
-#[tokio::test]
-async fn a_peer_is_dialed_only_once_there_is_a_request_for_it() {
-    let leader = TestNode::start(1).await;
-    let mut client = client_of(&leader).await;
-    let no_request_yet = futures::stream::pending::<Request>();
-    let opened = client.stream_append(no_request_yet, RPCOption::new(STALL));
-    assert!(opened.now_or_never().is_none(), "it waits, though nothing is known of node 2");
-
-    let asked = Arc::new(AtomicBool::new(false));
-    let request = futures::stream::once({
-        let asked = asked.clone();
-        async move {
-            asked.store(true, Ordering::SeqCst);
-            append(0)
-        }
-    });
-    let opened = client.stream_append(request.boxed(), RPCOption::new(STALL)).await;
-    assert!(matches!(opened.err(), Some(RPCError::Unreachable(_))));
-    assert!(asked.load(Ordering::SeqCst));
 }
 
 #[tokio::test]
