@@ -32,6 +32,7 @@ in_memory!(
     a_leader_does_not_compete_with_the_slow_target_of_its_transfer,
     a_vote_that_takes_longer_than_the_election_timeout_counts,
     an_election_triggered_on_the_leader_is_ignored,
+    the_first_append_of_a_new_leader_continues_the_log_of_its_lagging_voter,
 );
 
 async fn three(storage: Storage) -> AspenRouter {
@@ -295,4 +296,20 @@ async fn a_leader_does_not_compete_with_the_slow_target_of_its_transfer(storage:
     votes.iter().chain(&appends).for_each(|held| held.open());
     let elected = router.until(1, "it leads", |metrics| metrics.state == ServerState::Leader).await;
     assert_eq!(elected.current_term, term + 1);
+}
+
+/// Each probe that missed the end of the voter's log would add a round trip to the failover.
+async fn the_first_append_of_a_new_leader_continues_the_log_of_its_lagging_voter(storage: Storage) {
+    let router = three(storage).await;
+    let shared = router.write(1, 50).await;
+    router.await_applied(&[2, 3], shared).await;
+    router.cut(1, 3);
+    let last = router.write(1, 40).await;
+    router.await_applied(&[2], last).await;
+    router.isolate(1);
+    router.elect(2).await;
+    router.await_applied(&[3], last).await;
+    let mut from_new_leader = router.delivered_to(3).into_iter().filter(|it| it.rpc.from == NodeId(2));
+    let first = from_new_leader.find_map(|it| it.rpc.entries().first().copied());
+    assert_eq!(first.unwrap().index, shared + 1);
 }

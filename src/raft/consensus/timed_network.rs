@@ -1,6 +1,6 @@
 //! What Aspen adds to each network that Raft uses.
 //!
-//! It times the answers for [`QuorumClock`], has the news of commits travel with entries, answers the probes that a vote has
+//! It times the answers for [`QuorumClock`], has the news of commits travel with entries, answers a probe that a vote has
 //! made needless, waits for slow votes, checks the followers' replies, and writes a snapshot when a member needs one.
 
 use std::collections::VecDeque;
@@ -159,9 +159,8 @@ impl<C: NetStreamAppend<TypeConfig>> NetStreamAppend<TypeConfig> for TimedClient
         };
         async move {
             let Some(first) = input.next().await else { return Ok(futures::stream::empty().boxed()) };
-            if let Some(matching) = self.log.matching(&first) {
-                self.check.note_matched(Some(matching));
-                return Ok(futures::stream::iter([Ok(Ok(Some(matching)))]).boxed());
+            if let Some(conflict) = self.log.known_conflict(&first) {
+                return Ok(futures::stream::iter([Ok(Err(conflict))]).boxed());
             }
             if self.news.is_none() {
                 // A heartbeat names the last entry that the follower has acknowledged.

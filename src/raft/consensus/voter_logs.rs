@@ -1,23 +1,21 @@
-//! Tells a new leader at once how far the logs of its voters match its own.
+//! Tells a new leader at once where the logs of its voters end.
 //!
-//! If a voter lacks some of the leader's last entries, openraft finds the end of its log by a binary search. Each step takes a
-//! round trip, and nothing is committed meanwhile. A vote names the voter's last entry, so the steps below that entry are
-//! answered here.
+//! A leader's first append to a voter is a probe, which assumes that the voter has all of the leader's entries. If it lacks some,
+//! openraft expects a conflict with a hint, and otherwise begins a binary search. Aspen's reply to an append has no room for that
+//! hint. But a vote names the voter's last entry, so the probe is answered here, which also saves its round trip.
 //!
 //! # Invariants
-//! - Only entries of earlier terms are answered here, and Raft never commits by those.
-//! - A voter has flushed its entries, because its vote reached the disk after them.
-//! - A vote counts only for a replication that began before the leader's first commit. After that, another node may have
-//!   taken the voter's ID.
+//! - Only conflicts are answered here. The voter itself acknowledges every entry that counts for a commit.
+//! - Only the first append of a leader to a voter is answered, because the voter's log changes after it.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use aspen_model::NodeId;
 use aspen_store::types::{LogId, TypeConfig, Vote};
-use openraft::raft::{AppendEntriesRequest, VoteRequest, VoteResponse};
+use openraft::raft::{AppendEntriesRequest, AppendError, ConflictHint, VoteRequest, VoteResponse};
 
-/// For each node that has voted for this one: the vote, and the last entry that both have.
+/// For each node that has voted for this one: the vote, and the last entry of the voter's log.
 #[derive(Debug, Default)]
 pub(super) struct VoterLogs(Mutex<BTreeMap<NodeId, (Vote, LogId)>>);
 
@@ -31,33 +29,36 @@ impl VoterLogs {
 pub(super) struct VoterLog {
     all: Arc<VoterLogs>,
     voter: NodeId,
-    began_before_first_commit: Option<bool>,
+    has_appended: bool,
 }
 
 impl VoterLog {
     pub(super) fn new(all: Arc<VoterLogs>, voter: NodeId) -> Self {
-        Self { all, voter, began_before_first_commit: None }
+        Self { all, voter, has_appended: false }
     }
 
     pub(super) fn note_vote(&self, request: &VoteRequest<TypeConfig>, response: &VoteResponse<TypeConfig>) {
-        let Some((own, last)) = request.last_log_id.zip(response.last_log_id) else { return };
-        // Of two logs that end with entries of the same leader, the shorter one is a prefix of the longer one.
-        let is_prefix = last.committed_leader_id() == own.committed_leader_id() && last <= own;
-        if response.vote_granted && response.vote == request.vote && is_prefix {
+        let is_granted = response.vote_granted && response.vote == request.vote;
+        if let Some(last) = response.last_log_id.filter(|_| is_granted) {
             self.all.lock().insert(self.voter, (request.vote, last));
         }
     }
 
-    /// The last of the request's entries that the voter is known to have, if there is any.
-    pub(super) fn matching(&mut self, request: &AppendEntriesRequest<TypeConfig>) -> Option<LogId> {
+    /// The conflict that the voter would answer to the first request of a stream, if its vote proves one.
+    pub(super) fn known_conflict(
+        &mut self,
+        request: &AppendEntriesRequest<TypeConfig>,
+    ) -> Option<AppendError<TypeConfig>> {
         let leader = request.vote.leader_id();
+        // After its first commit, a leader may change the membership, and then gets new clients for voters that it has appended to.
         let has_committed = request.leader_commit.is_some_and(|last| last.committed_leader_id() == leader);
-        if !*self.began_before_first_commit.get_or_insert(!has_committed) {
+        let is_heartbeat = request.entries.is_empty();
+        if std::mem::replace(&mut self.has_appended, true) || has_committed || is_heartbeat {
             return None;
         }
         let (vote, last) = *self.all.lock().get(&self.voter)?;
-        let sent = request.entries.last()?.log_id;
-        (vote.leader_id() == leader && request.prev_log_id < Some(last)).then(|| sent.min(last))
+        let log_id = request.prev_log_id.filter(|prev| vote.leader_id() == leader && *prev > last)?;
+        Some(AppendError::Conflict { log_id, hint: Some(ConflictHint::new(vec![last])) })
     }
 }
 
@@ -83,36 +84,40 @@ mod tests {
         log
     }
 
-    fn probe(term: u64, prev: u64, last: u64) -> AppendEntriesRequest<TypeConfig> {
+    fn probe(term: u64) -> AppendEntriesRequest<TypeConfig> {
         AppendEntriesRequest {
             vote: Vote::new_committed(term, NodeId(1)),
-            prev_log_id: Some(id(2, prev)),
+            prev_log_id: Some(id(2, 100)),
             leader_commit: Some(id(2, 80)),
-            entries: (prev + 1..=last).map(|index| Entry::new_blank(id(2, index))).collect(),
+            entries: vec![Entry::new_blank(id(term, 101))],
         }
     }
 
     #[test]
-    fn probes_are_answered_up_to_the_last_entry_of_the_voter() {
-        let mut log = voted(id(2, 90), true);
-        let answers = [(50, 60), (80, 100), (90, 100), (50, 50)]
-            .map(|(prev, last)| log.matching(&probe(3, prev, last)));
-        assert_eq!(answers, [Some(id(2, 60)), Some(id(2, 90)), None, None]);
+    fn only_the_first_probe_of_a_lagging_voter_is_answered_with_its_last_entry() {
+        for last in [id(2, 90), id(1, 120)] {
+            let mut log = voted(last, true);
+            let hint = Some(ConflictHint::new(vec![last]));
+            assert_eq!(
+                log.known_conflict(&probe(3)),
+                Some(AppendError::Conflict { log_id: id(2, 100), hint })
+            );
+            assert_eq!(log.known_conflict(&probe(3)), None);
+        }
     }
 
     #[test]
-    fn a_refusal_a_diverging_log_and_another_term_answer_nothing() {
-        assert_eq!(voted(id(2, 90), false).matching(&probe(3, 50, 60)), None);
-        assert_eq!(voted(id(1, 90), true).matching(&probe(3, 50, 60)), None);
-        assert_eq!(voted(id(2, 90), true).matching(&probe(4, 50, 60)), None);
+    fn a_refusal_a_complete_log_and_another_term_prove_no_conflict() {
+        assert_eq!(voted(id(2, 90), false).known_conflict(&probe(3)), None);
+        assert_eq!(voted(id(2, 100), true).known_conflict(&probe(3)), None);
+        assert_eq!(voted(id(2, 90), true).known_conflict(&probe(4)), None);
     }
 
     #[test]
-    fn a_replication_that_begins_after_the_first_commit_asks_its_target() {
-        let late = AppendEntriesRequest { leader_commit: Some(id(3, 101)), ..probe(3, 50, 60) };
-        assert_eq!(voted(id(2, 90), true).matching(&late), None);
-        let mut early = voted(id(2, 90), true);
-        early.matching(&probe(3, 40, 50));
-        assert_eq!(early.matching(&late), Some(id(2, 60)));
+    fn a_heartbeat_and_a_replication_that_begins_after_the_first_commit_ask_their_target() {
+        let late = AppendEntriesRequest { leader_commit: Some(id(3, 101)), ..probe(3) };
+        let heartbeat = AppendEntriesRequest { entries: Vec::new(), ..probe(3) };
+        assert_eq!(voted(id(2, 90), true).known_conflict(&late), None);
+        assert_eq!(voted(id(2, 90), true).known_conflict(&heartbeat), None);
     }
 }
