@@ -85,7 +85,11 @@ impl Guard {
         let (node_id, lease) = (own.introduction.node_id, self.parts.timings.election_timeout_max_ms);
         let is_alone = own.membership.voter_ids().eq([node_id]);
         let is_overdue = is_alone || waited >= Duration::from_millis(lease);
-        let follows = |state: &openraft::RaftState<_>| state.server_state == openraft::ServerState::Follower;
+        let follows = move |state: &openraft::RaftState<aspen_store::types::TypeConfig>| {
+            // openraft elects a sole voter at once if its last vote was for itself. A second campaign would abort that election.
+            let elects_itself = is_alone && state.vote_ref().leader_id().node_id == node_id;
+            state.server_state == openraft::ServerState::Follower && !elects_itself
+        };
         if is_overdue && !own.has_leader && self.parts.raft.with_raft_state(follows).await.unwrap_or(false) {
             // openraft skips a pre-vote within the lease of the leader that this node followed before its start.
             let with_pre_vote = !is_alone;
