@@ -62,12 +62,22 @@ pub fn campaign(replica: Arc<Replica>) -> BoxFuture<'static, ()> {
     Box::pin(async move {
         let Replica { raft, timings, freshness, .. } = &*replica;
         let interval = Duration::from_millis(timings.heartbeat_interval_ms);
+        let started_at = tokio::time::Instant::now();
         loop {
-            let timeout =
-                election_timeout(timings, freshness.longest_gap(interval * HEARTBEATS_OBSERVED_MIN_COUNT));
-            let pause = match freshness.last_heard() {
-                Some(unheard) if unheard < timeout => timeout - unheard,
-                Some(unheard) if unheard < own_timer(timings) => {
+            let (unheard, timeout) = match freshness.last_heard() {
+                Some(unheard) => (
+                    unheard,
+                    election_timeout(
+                        timings,
+                        freshness.longest_gap(interval * HEARTBEATS_OBSERVED_MIN_COUNT),
+                    ),
+                ),
+                // openraft renews the lease of the last leader when it starts, although that leader may be dead.
+                None => (started_at.elapsed(), Duration::from_millis(timings.election_timeout_max_ms)),
+            };
+            let pause = match unheard {
+                _ if unheard < timeout => timeout - unheard,
+                _ if unheard < own_timer(timings) => {
                     // A vote that is not committed belongs to an election in progress, which another one would abort.
                     // Raft's metrics would not show one whose vote is still being written.
                     let follows = raft.with_raft_state(|state| {
