@@ -56,7 +56,7 @@ impl VoterLog {
         if std::mem::replace(&mut self.has_appended, true) || has_committed || is_heartbeat {
             return None;
         }
-        let (vote, last) = *self.all.lock().get(&self.voter)?;
+        let (vote, last) = self.all.lock().remove(&self.voter)?;
         let log_id = request.prev_log_id.filter(|prev| vote.leader_id() == leader && *prev > last)?;
         Some(AppendError::Conflict { log_id, hint: Some(ConflictHint::new(vec![last])) })
     }
