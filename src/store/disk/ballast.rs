@@ -8,7 +8,7 @@
 //! - The file is made again once there is `SPARE_ROOM_FREE_FACTOR` times as much room as it takes.
 
 use std::fs::{self, File};
-use std::io::{self, Read};
+use std::io::{self, Read, Write};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
@@ -33,12 +33,18 @@ pub const SPARE_ROOM_FILE: &str = "spare-room";
 /// Makes the file, if it is missing and there is plenty of room. It must never be the reason for a full disk.
 pub(super) fn keep(dir: &Path, free_bytes: u64) -> io::Result<()> {
     let path = dir.join(SPARE_ROOM_FILE);
-    if path.try_exists()? || free_bytes < SPARE_ROOM_BYTES * SPARE_ROOM_FREE_FACTOR {
+    if free_bytes < SPARE_ROOM_BYTES * SPARE_ROOM_FREE_FACTOR
+        || path.try_exists()? && !lacks_space(&path).unwrap_or(false)
+    {
         return Ok(());
     }
-    // Zeros that are written take room on most file systems, where a length that is only set does not.
-    let made = File::create_new(&path).and_then(|mut file| {
-        io::copy(&mut io::repeat(0).take(SPARE_ROOM_BYTES), &mut file)?;
+    // Random bytes take space even on a file system that compresses or deduplicates, such as ZFS.
+    let made = File::create(&path).and_then(|mut file| {
+        let mut block = [0_u8; 16 * 1024];
+        for _ in 0..SPARE_ROOM_BYTES / block.len() as u64 {
+            rand::TryRng::try_fill_bytes(&mut rand::rngs::SysRng, &mut block).map_err(io::Error::other)?;
+            file.write_all(&block)?;
+        }
         file.sync_all()
     });
     if made.is_err() {
@@ -46,6 +52,16 @@ pub(super) fn keep(dir: &Path, free_bytes: u64) -> io::Result<()> {
     }
     fill_holes(&dir.join(METADATA_FILE));
     made
+}
+
+/// Whether a crash has left the file short, or it has the zeros that release 0.1.4 wrote, which may take no space.
+fn lacks_space(path: &Path) -> io::Result<bool> {
+    let (mut file, mut start) = (File::open(path)?, [0; 16]);
+    if file.metadata()?.len() < SPARE_ROOM_BYTES {
+        return Ok(true);
+    }
+    file.read_exact(&mut start)?;
+    Ok(start == [0; 16])
 }
 
 /// Gives the file up. Returns whether there was one.
@@ -164,6 +180,23 @@ mod tests {
         assert!(!path.exists());
         keep(dir.path(), plenty).unwrap();
         assert!(fs::metadata(&path).unwrap().blocks() * 512 >= SPARE_ROOM_BYTES);
+    }
+
+    #[test]
+    fn a_short_reserve_or_one_of_zeros_is_replaced_once_by_one_that_does_not_compress() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join(SPARE_ROOM_FILE);
+        for length in [0, SPARE_ROOM_BYTES] {
+            File::create(&path).unwrap().set_len(length).unwrap();
+            keep(dir.path(), u64::MAX).unwrap();
+            let reserve = fs::read(&path).unwrap();
+            let mut compressed = vec![0; 2 * reserve.len()];
+            assert!(
+                lz4_flex::block::compress_into(&reserve, &mut compressed).unwrap() as u64 >= SPARE_ROOM_BYTES
+            );
+            keep(dir.path(), u64::MAX).unwrap();
+            assert!(fs::read(&path).unwrap() == reserve);
+        }
     }
 
     #[test]
