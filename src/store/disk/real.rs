@@ -41,20 +41,20 @@ impl Disk for RealDisk {
     }
 
     fn create(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
-        Ok(Arc::new(OpenFile(Some(create_new(path)?))))
+        Ok(Arc::new(OpenFile::new(create_new(path)?)))
     }
 
     fn create_private(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
         let file = File::options().read(true).write(true).create_new(true).mode(0o600).open(path)?;
-        Ok(Arc::new(OpenFile(Some(file))))
+        Ok(Arc::new(OpenFile::new(file)))
     }
 
     fn open(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
-        Ok(Arc::new(OpenFile(Some(File::open(path)?))))
+        Ok(Arc::new(OpenFile::new(File::open(path)?)))
     }
 
     fn open_to_write(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
-        Ok(Arc::new(OpenFile(Some(open_to_write(path)?))))
+        Ok(Arc::new(OpenFile::new(open_to_write(path)?)))
     }
 
     fn lock_dir(&self, dir: &Path) -> io::Result<DirLock> {
@@ -173,19 +173,28 @@ fn forget_cached(file: &File, offset: u64, length: u64) {
 /// An open file, present until it is dropped. To close a file whose name is gone gives its room back, which takes as
 /// long as the disk, and a task may be the last to hold it.
 #[derive(Debug)]
-struct OpenFile(Option<File>);
+struct OpenFile {
+    file: Option<File>,
+    /// Whether the file had a link when it was opened. Some file systems always report none, which then proves no removal.
+    counts_links: bool,
+}
 
 impl OpenFile {
+    fn new(file: File) -> Self {
+        Self { counts_links: file.metadata().is_ok_and(|metadata| metadata.nlink() > 0), file: Some(file) }
+    }
+
     fn file(&self) -> &File {
-        self.0.as_ref().expect("it is open until it is dropped")
+        self.file.as_ref().expect("it is open until it is dropped")
     }
 }
 
 impl Drop for OpenFile {
     fn drop(&mut self) {
-        if let Some(file) = self.0.take() {
+        if let Some(file) = self.file.take() {
+            let counts_links = self.counts_links;
             // After an error, closing the file frees the rest.
-            runtime::hand_off(move || drop(free_in_steps(&file)));
+            runtime::hand_off(move || drop(counts_links.then(|| free_in_steps(&file))));
         }
     }
 }
@@ -262,6 +271,14 @@ mod tests {
         assert_eq!(file.len().unwrap(), length);
         drop(file);
         assert_eq!(observer.metadata().unwrap().len(), FREE_AT_ONCE_MAX_BYTES);
+    }
+
+    #[test]
+    fn a_file_that_never_reported_a_link_is_not_shortened() {
+        let (observer, length) = (tempfile::tempfile().unwrap(), FREE_AT_ONCE_MAX_BYTES + FREE_STEP_BYTES);
+        observer.set_len(length).unwrap();
+        drop(OpenFile::new(observer.try_clone().unwrap()));
+        assert_eq!(observer.metadata().unwrap().len(), length);
     }
 
     #[test]
