@@ -13,7 +13,7 @@ use openraft::storage::{ApplyResponder, EntryResponder};
 use prost::Message;
 use tokio::sync::Notify;
 
-use super::apply::Applier;
+use super::apply::{Applier, Before};
 use super::legacy;
 use crate::apply::lease_clock::LeaseChange;
 use crate::awaited_writes::{AwaitedWrites, Responder};
@@ -21,6 +21,7 @@ use crate::mvcc::error::StateError;
 use crate::mvcc::head::{self, AuthMark, Head};
 use crate::mvcc::lineage::{self, Fingerprint, Lineage};
 use crate::mvcc::logged::LoggedRequest;
+use crate::mvcc::sessions::Answer;
 use crate::mvcc::tables::{TableWriter, Tables};
 use crate::mvcc::{admissions, encoding};
 use crate::runtime;
@@ -193,7 +194,7 @@ pub(crate) struct AppliedBatch {
     pub(crate) leases: Vec<LeaseChange>,
 }
 
-/// Applies entries until their replies are many, or the next one needs a disk for which the caller must not wait.
+/// Applies entries until their replies or changes are many, or the next one needs a disk for which the caller must not wait.
 pub(crate) fn apply(tables: &mut TableWriter, entries: &[BatchEntry]) -> Result<AppliedBatch, StateError> {
     tables.batch(|tables| apply_entries(tables, entries))
 }
@@ -203,6 +204,7 @@ fn apply_entries(tables: &mut TableWriter, entries: &[BatchEntry]) -> Result<App
     let mut lineage = load_lineage(tables, applied)?;
     let mut results = Vec::with_capacity(entries.len());
     let mut replies_bytes = 0;
+    let unsaved_max_bytes = tables.unsaved_bytes().saturating_add(tables.spill_threshold_bytes());
     let mut applier = Applier::begin(tables)?;
     for entry in entries {
         assert!(
@@ -213,7 +215,9 @@ fn apply_entries(tables: &mut TableWriter, entries: &[BatchEntry]) -> Result<App
         let before = applier.before();
         let result = match &entry.payload {
             BatchPayload::Blank => applier.begin_term().map(|()| Applied::Nothing),
-            BatchPayload::Request(logged) => applier.apply_logged(logged).map(Applied::Request),
+            BatchPayload::Request(logged) => {
+                apply_request(&mut applier, &before, logged).map(Applied::Request)
+            }
             BatchPayload::Legacy(command) => legacy::apply(&mut applier, command).map(Applied::Request),
             BatchPayload::Membership(stored) => applier.membership(stored).map(|()| Applied::Nothing),
         };
@@ -235,7 +239,7 @@ fn apply_entries(tables: &mut TableWriter, entries: &[BatchEntry]) -> Result<App
             }
         }
         applied = Some(entry.log_id);
-        if replies_bytes >= REPLIES_MAX_BYTES {
+        if replies_bytes >= REPLIES_MAX_BYTES || applier.tables.unsaved_bytes() > unsaved_max_bytes {
             break;
         }
     }
@@ -247,6 +251,25 @@ fn apply_entries(tables: &mut TableWriter, entries: &[BatchEntry]) -> Result<App
     }
     Lineage::store(lineage, tables);
     Ok(AppliedBatch { results, marks: Marks::new(&head, applied), leases })
+}
+
+/// A committed request cannot be refused, so it is applied in memory if it cannot spill. That also leaves all disk space to its checkpoint.
+fn apply_request(
+    applier: &mut Applier<'_>,
+    before: &Before,
+    logged: &LoggedRequest,
+) -> Result<Answer, StateError> {
+    match applier.apply_logged(logged) {
+        Err(error @ StateError::NotSpilled(_)) => {
+            tracing::warn!(
+                "{error}. It is applied in memory instead; if that gets the node killed, free disk space or give the node more memory"
+            );
+            applier.take_back(before);
+            applier.tables.keep_request_in_memory();
+            applier.apply_logged(logged)
+        }
+        applied => applied,
+    }
 }
 
 /// The lineage at the last applied entry. It is begun here if release 0.1.3 has applied the rise to version 5, and stopped.

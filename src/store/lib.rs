@@ -54,6 +54,8 @@ pub struct StorageOptions {
     pub cache_bytes: u64,
     /// Memory taken by changes that are not on disk at which applying waits until they are written.
     pub unsaved_max_bytes: usize,
+    /// Memory taken by the changes of one write at which further ones go to a temporary file.
+    pub spill_threshold_bytes: usize,
     /// Longest time for which a change of the state stays in memory alone.
     pub checkpoint_interval: Duration,
 }
@@ -63,6 +65,7 @@ impl Default for StorageOptions {
         Self {
             cache_bytes: MemorySizes::LARGEST.cache_bytes as u64,
             unsaved_max_bytes: MemorySizes::LARGEST.unsaved_bytes,
+            spill_threshold_bytes: MemorySizes::LARGEST.spill_threshold_bytes,
             checkpoint_interval: Duration::from_millis(CHECKPOINT_INTERVAL_MS),
         }
     }

@@ -34,10 +34,17 @@ const WHOLE_WRITES_MAX_BYTES: usize = 256 * 1024 * 1024;
 const WHOLE_LINES_MAX_BYTES: usize = 64 * 1024 * 1024;
 const WORKSPACE_BYTES: usize = 64 * 1024 * 1024;
 
+/// A large write takes three times as much: for its first changes, for its latest ones, and for the cache of its file.
+const SPILL_THRESHOLD_BYTES: usize = UNSAVED_MAX_BYTES / 6;
+
+/// Memory from which the deletion of a million keys needs no file, and so delays other writes less.
+const VAST_BYTES: u64 = 4 * AMPLE_BYTES;
+const VAST_SPILL_THRESHOLD_BYTES: usize = 1024 * 1024 * 1024;
+
 /// 256 bytes for each of two million watches.
 const WATCH_KEYS_MAX_BYTES: usize = 512 * 1024 * 1024;
 
-/// Two frames. h2 can stall a connection's first streams if their window shrinks to a third of HTTP/2's default.
+/// Two frames, so that a client can send one while the node reads the other.
 const STREAM_WINDOW_MIN_BYTES: usize = 32 * 1024;
 
 /// Memory below which a node checks one password at a time, and its allocator saves memory instead of time.
@@ -56,6 +63,8 @@ pub struct MemorySizes {
     pub cache_bytes: usize,
     /// Changes since the last checkpoint. Applying waits at this size.
     pub unsaved_bytes: usize,
+    /// The changes of one write. Further ones go to a temporary file.
+    pub spill_threshold_bytes: usize,
     /// The newest log entries, for which replication and apply need no disk read.
     pub log_tail_bytes: usize,
     /// Entries that wait for the disk. Further appends wait: a stalled disk must slow Raft down, not fill the memory.
@@ -97,7 +106,7 @@ pub struct MemorySizes {
 
 impl MemorySizes {
     /// The sizes with ample memory.
-    pub const LARGEST: Self = Self::within(AMPLE_BYTES);
+    pub const LARGEST: Self = Self::within(VAST_BYTES);
 
     /// The sizes for a node that may use so much memory.
     pub const fn within(limit_bytes: u64) -> Self {
@@ -105,6 +114,11 @@ impl MemorySizes {
         Self {
             cache_bytes: scaled(STATE_CACHE_BYTES, limit_bytes),
             unsaved_bytes: scaled(UNSAVED_MAX_BYTES, limit_bytes),
+            spill_threshold_bytes: if limit_bytes < VAST_BYTES {
+                scaled(SPILL_THRESHOLD_BYTES, limit_bytes)
+            } else {
+                VAST_SPILL_THRESHOLD_BYTES
+            },
             log_tail_bytes: scaled(LOG_TAIL_MAX_BYTES, limit_bytes),
             log_queue_bytes: scaled(LOG_QUEUE_MAX_BYTES, limit_bytes),
             connections_count: if limit_bytes < SCARCE_BYTES {

@@ -2,7 +2,11 @@
 
 use std::path::Path;
 
-use aspen_model::{PutRequest, PutResponse, limits};
+use aspen_model::{
+    KeyRange, LeaseGrantRequest, LeaseGrantResponse, PutRequest, PutResponse, RangeRequest, RangeResponse,
+    TxnRequest, TxnResponse, limits,
+};
+use serde_json::json;
 
 use crate::support::grpc::Grpc;
 use crate::support::http::connect;
@@ -69,4 +73,35 @@ fn smallest_node_limits_its_connections() {
     let node = limited(dir.path(), Some(480));
     let _open: Vec<_> = (0..500).map(|_| connect(node.http())).collect();
     wait_until("the limit is logged", || node.log().contains("480 connections from one address"));
+}
+
+/// In memory, the changes of each of these writes would take about 80 MB.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_large_delete_and_a_large_revocation_take_little_memory() {
+    let delete = ("/v3/kv/deleterange", json!({"key": "AA==", "range_end": "AA=="}));
+    for (route, body) in [delete, ("/v3/lease/revoke", json!({"ID": 1}))] {
+        let dir = tempfile::tempdir().unwrap();
+        let mut node = limited(dir.path(), Some(480));
+        let client = Grpc::connect(node.http()).await;
+        client
+            .call::<LeaseGrantResponse>("Lease/LeaseGrant", &LeaseGrantRequest { id: 1, ttl: 600 })
+            .await
+            .unwrap();
+        for batch in 0..100 {
+            let put = |number| {
+                PutRequest { lease: 1, ..PutRequest::new(format!("{batch:03}{number:.<1900}"), "") }.into()
+            };
+            let txn = TxnRequest { success: (100..200).map(put).collect(), ..TxnRequest::default() };
+            client.call::<TxnResponse>("KV/Txn", &txn).await.unwrap();
+        }
+        let before_mib = node.peak_mib();
+        node.post(route, &body).ok();
+        let growth_mib = node.peak_mib() - before_mib;
+        assert!(growth_mib < 40, "{route} took {growth_mib} MiB");
+
+        node.kill();
+        node.start_serving();
+        let (client, all) = (Grpc::connect(node.http()).await, RangeRequest::from(KeyRange::all()));
+        assert_eq!(client.call::<RangeResponse>("KV/Range", &all).await.unwrap().count, 0);
+    }
 }

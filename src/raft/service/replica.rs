@@ -390,6 +390,11 @@ impl Replica {
         self.read_in_time(deadline(), self.reader.keys_of_lease(id, max_count)).await?.map_err(unreadable)
     }
 
+    /// What the keys that a revocation of the lease would delete count for on disk.
+    pub(crate) async fn lease_key_bytes(&self, id: i64) -> Result<usize, KvError> {
+        self.read_in_time(deadline(), self.reader.lease_key_bytes(id)).await?.map_err(unreadable)
+    }
+
     /// The audit record of an operation that begins now. It has the cluster's time, by which the audit log is ordered.
     pub fn audit_record(&self, user: &str, action: &str, detail: &str) -> AuditRecord {
         AuditRecord {

@@ -10,10 +10,9 @@ use aspen_model::request::Op;
 use aspen_model::request_op::Request as OneOf;
 use aspen_model::response_op::Response;
 use aspen_model::{
-    DeleteRangeRequest, DeleteRangeResponse, KeyRange, KvError, PutRequest, PutResponse, RangeRequest,
-    RangeResponse, Request, ResponseHeader, ResponseOp, Revision, TxnRequest, TxnResponse, next_key, reply,
+    DeleteRangeRequest, DeleteRangeResponse, KvError, PutRequest, PutResponse, RangeRequest, RangeResponse,
+    Request, ResponseHeader, ResponseOp, Revision, TxnRequest, TxnResponse, reply,
 };
-use bytes::Bytes;
 
 use super::budget::Budget;
 use super::{Applier, Failure, comparison, whole_range};
@@ -23,14 +22,12 @@ use crate::mvcc::error::{DecodeRequestError, StateError};
 use crate::mvcc::listing::{Allowance, Listing, Source};
 use crate::mvcc::read;
 use crate::mvcc::table::Table;
+use crate::mvcc::tables::Tables;
 use crate::mvcc::value::seal_change;
 
 /// What the reads of a write may take before their keys are deferred. Thousands of such replies are in flight at a time.
 const INLINE: Allowance =
     if cfg!(test) { Allowance { bytes: 200, rows: 8 } } else { Allowance { bytes: 16 * 1024, rows: 1_024 } };
-
-/// Keys that a delete collects at a time.
-const DELETE_BATCH_KEYS: usize = 4_096;
 
 /// A write in progress, and what it may still do.
 pub(crate) struct Run {
@@ -159,6 +156,7 @@ impl Applier<'_> {
             // A value that is kept is written once more, so it counts as one that is returned.
             run.budget.give(read::cost(&previous))?;
             if put.ignore_value {
+                self.tables.spill_if_full()?;
                 value = row.verify(key, &before)?.form;
             }
             if returns {
@@ -216,40 +214,24 @@ impl Applier<'_> {
             (response.header, response.prev_kvs) = (header, kvs);
         }
         // All keys are counted before the first one is deleted, so that a refusal is quick.
-        let mut keys = Vec::new();
-        read::visit_live(self.tables, &delete.range(), |key, live| {
+        let range = delete.range();
+        read::visit_live(self.tables, &range, |key, _| {
             run.budget.delete(key.len())?;
             response.deleted += 1;
-            if keys.len() < DELETE_BATCH_KEYS {
-                keys.push((Bytes::copy_from_slice(key), live));
-            }
             Ok::<_, Failure>(true)
         })?;
-        while !keys.is_empty() {
-            for (key, before) in &keys {
-                if delete.prev_kv && !may_defer {
-                    let before = read::key_value(key, *before, read::value(self.tables, key, before)?);
-                    run.budget.give(read::cost(&before))?;
-                    response.prev_kvs.push(before);
-                }
-                self.delete_key(key, *before, run);
+        // Each deletion changes only rows that the scan has passed.
+        read::visit_live(&Tables::from(&*self.tables), &range, |key, before| {
+            if delete.prev_kv && !may_defer {
+                let before = read::key_value(key, before, read::value(self.tables, key, &before)?);
+                run.budget.give(read::cost(&before))?;
+                response.prev_kvs.push(before);
             }
-            keys = match keys.get(DELETE_BATCH_KEYS - 1) {
-                Some((last, _)) => self.first_keys(&KeyRange { key: next_key(last), ..delete.range() })?,
-                None => Vec::new(),
-            };
-        }
-        Ok(response)
-    }
-
-    /// The next batch of keys for a delete.
-    fn first_keys(&self, range: &KeyRange) -> Result<Vec<(Bytes, Live)>, StateError> {
-        let mut keys = Vec::new();
-        read::visit_live(self.tables, range, |key, live| {
-            keys.push((Bytes::copy_from_slice(key), live));
-            Ok::<_, StateError>(keys.len() < DELETE_BATCH_KEYS)
+            self.tables.spill_if_full()?;
+            self.delete_key(key, before, run);
+            Ok::<_, Failure>(true)
         })?;
-        Ok(keys)
+        Ok(response)
     }
 
     pub(crate) fn delete_key(&mut self, key: &[u8], before: Live, run: &mut Run) {

@@ -10,13 +10,15 @@
 
 use aspen_model::limits::LEASES_MAX_COUNT;
 use aspen_model::{ClusterVersion, KvError, LeaseGrantRequest, LeaseGrantResponse, LeaseRevocation, Request};
+use bytes::Bytes;
 
 use super::keys::Run;
 use super::lease_clock::LeaseChange;
 use super::{Applier, Failure};
 use crate::mvcc::error::StateError;
-use crate::mvcc::leases::{Lease, keys_of_lease, lease, lease_key};
+use crate::mvcc::leases::{Lease, lease, lease_key, visit_keys_of_lease};
 use crate::mvcc::table::Table;
+use crate::mvcc::tables::Tables;
 use crate::mvcc::{admissions, encoding, read};
 
 /// Shortest time to live, as etcd has it. A leader that fails is replaced within it.
@@ -57,17 +59,22 @@ impl Applier<'_> {
         let lease = self.lease(id.cast_unsigned())?.ok_or(KvError::LeaseNotFound)?;
         let mut run = Run::new(self.head.revisions.current, request);
         let (max_count, max_bytes) = (run.budget.deleted_keys.max, run.budget.deleted_bytes.max);
-        let (keys, more) = keys_of_lease(self.tables, id.cast_unsigned(), max_count, max_bytes)?;
-        #[cfg(madsim)]
-        let keys = crate::testing::planted::lost_by(crate::testing::planted::Bug::LeaseLeavesKeys, keys);
-        for key in keys {
-            let live = read::live(self.tables, &key)?.ok_or_else(|| StateError::Malformed {
+        // Each deletion changes only rows that the scan has passed.
+        let tables = Tables::from(&*self.tables);
+        let more = visit_keys_of_lease(&tables, id.cast_unsigned(), max_count, max_bytes, |key| {
+            #[cfg(madsim)]
+            if crate::testing::planted::has(crate::testing::planted::Bug::LeaseLeavesKeys) {
+                return Ok(());
+            }
+            let live = read::live(&tables, key)?.ok_or_else(|| StateError::Malformed {
                 table: Table::LeaseKeys,
-                key: key.clone(),
+                key: Bytes::copy_from_slice(key),
                 reason: "the key does not exist".to_owned(),
             })?;
-            self.delete_key(&key, live, &mut run);
-        }
+            self.tables.spill_if_full()?;
+            self.delete_key(key, live, &mut run);
+            Ok(())
+        })?;
         if run.has_changes() {
             self.head.revisions.current = run.next.revision;
         }

@@ -72,6 +72,9 @@ pub enum StateError {
     /// The rows may have to be read from the disk, for which the caller must not wait.
     #[error("the rows are not in memory")]
     NotInMemory,
+    /// The disk does not take the changes of a large write, so the write must be applied again in memory.
+    #[error("a large write cannot use a temporary file: {0}")]
+    NotSpilled(std::io::Error),
     /// The cluster logs requests that this program does not know.
     #[error(
         "the cluster is at version {version}, but this build supports only versions up to {supports}. No data was lost: install the version that the other members run, and the node continues where it stopped"
@@ -106,7 +109,9 @@ impl StateError {
     /// tells of something else.
     pub(crate) fn damage_in(&self, file: &Path) -> Option<Corruption> {
         let (place, problem) = match self {
-            Self::Request(_) | Self::ClusterVersion { .. } | Self::NotInMemory => return None,
+            Self::Request(_) | Self::ClusterVersion { .. } | Self::NotInMemory | Self::NotSpilled(_) => {
+                return None;
+            }
             Self::Database(error) if matches!(**error, redb::Error::DatabaseClosed) => return None,
             Self::Database(error) => return Some(Corruption::of_database(file, Place::File, error)),
             Self::Checksum { table, key } => (Place::row(table, key), "checksum mismatch".to_owned()),

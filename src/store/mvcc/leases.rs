@@ -54,17 +54,35 @@ pub(crate) fn keys_of_lease(
     max_count: usize,
     max_bytes: usize,
 ) -> Result<(Vec<Bytes>, bool), StateError> {
-    let (from, mut keys, mut bytes) = (lease_key(id), Vec::new(), 0);
-    for row in tables.rows(Table::LeaseKeys, (Bound::Included(&from[..]), Bound::Unbounded))? {
+    let mut keys = Vec::new();
+    let more = visit_keys_of_lease(tables, id, max_count, max_bytes, |key| {
+        keys.push(Bytes::copy_from_slice(key));
+        Ok(())
+    })?;
+    Ok((keys, more))
+}
+
+/// Visits the first keys of a lease, and returns whether there are more.
+pub(crate) fn visit_keys_of_lease(
+    tables: &Tables,
+    id: u64,
+    max_count: usize,
+    max_bytes: usize,
+    mut visit: impl FnMut(&[u8]) -> Result<(), StateError>,
+) -> Result<bool, StateError> {
+    let (from, mut bytes) = (lease_key(id), 0);
+    for (count, row) in
+        tables.rows(Table::LeaseKeys, (Bound::Included(&from[..]), Bound::Unbounded))?.enumerate()
+    {
         let (row, _) = row?;
         let Some(key) = row.strip_prefix(&from[..]) else { break };
         bytes += key.len();
-        if keys.len() == max_count || bytes > max_bytes {
-            return Ok((keys, true));
+        if count == max_count || bytes > max_bytes {
+            return Ok(true);
         }
-        keys.push(Bytes::copy_from_slice(key));
+        visit(key)?;
     }
-    Ok((keys, false))
+    Ok(false)
 }
 
 /// One key of a lease for each part into which the starts and ends of some ranges divide all keys.

@@ -2,7 +2,7 @@
 //!
 //! What requests change is kept in memory at first, in layers above the tables on disk. From time to time all changes up
 //! to one request are written to disk, in one transaction. A reader has a view: the tables as they were after one
-//! request, whatever is written meanwhile.
+//! request, whatever is written meanwhile. A request that changes too much for memory puts the rest into a file ([`spill`]).
 //!
 //! # Invariants
 //! - No reader holds a lock while it waits for the disk, and no lock is held for longer than it takes to copy
@@ -23,17 +23,22 @@ use super::table::Table;
 mod change_blocks;
 mod layer;
 mod on_disk;
+mod scan;
 mod schema;
+mod spill;
 mod split_rows;
 mod writer;
 
 pub(crate) use change_blocks::{encode_changes, write_change_block};
 pub(crate) use on_disk::{DiskTables, append_rows, write_changes};
 pub(crate) use schema::{create_all, has_discarded, raise_format, sweep};
+pub(crate) use spill::SpillArea;
 pub(crate) use writer::{Savepoint, TableWriter};
 
-use layer::{Layer, Scan};
+use layer::Layer;
 use on_disk::{DiskRows, DiskSlice};
+use scan::Scan;
+use spill::{Spilled, unreadable};
 
 impl From<StateError> for io::Error {
     fn from(error: StateError) -> Self {
@@ -86,11 +91,35 @@ pub(crate) struct Tables {
 #[derive(Clone)]
 pub(crate) struct Stacked {
     layer: Arc<Layer>,
+    /// Earlier changes of the layer's first write, which have left the memory.
+    spilled: Option<Spilled>,
     below: Below,
     /// Whether the tables on disk hold all of it. Then it only saves reads.
     is_saved: bool,
     /// Whether one batch has filled it far beyond the usual size.
     is_oversized: bool,
+}
+
+impl Stacked {
+    /// The memory that its changes take.
+    fn memory_bytes(&self) -> usize {
+        self.layer.bytes() + self.spilled.as_ref().map_or(0, |spilled| spilled.file.cache_bytes)
+    }
+
+    /// Visits the spilled changes of a table in the order of their keys. A removed row is `None`.
+    fn visit_spilled<E: From<StateError>>(
+        &self,
+        table: Table,
+        mut visit: impl FnMut(&[u8], Option<&[u8]>) -> Result<(), E>,
+    ) -> Result<(), E> {
+        let Some(spilled) = &self.spilled else { return Ok(()) };
+        spilled.tables.rows(table, (Bound::Unbounded, Bound::Unbounded)).map_err(unreadable)?.try_for_each(
+            |row| {
+                let (key, row) = row.map_err(unreadable)?;
+                visit(&key, Some(&*row).filter(|row| !row.is_empty()))
+            },
+        )
+    }
 }
 
 /// Where each table goes on below a layer: in itself, in one that it has replaced, or nowhere.
@@ -137,6 +166,11 @@ impl Tables {
         !matches!(self.disk, OnDisk::OutOfReach)
     }
 
+    /// The tables of spilled changes, unless the caller must not wait for the disk.
+    fn reach<'s>(&self, spilled: &'s Spilled) -> Result<&'s DiskTables, StateError> {
+        if self.has_disk() { Ok(&spilled.tables) } else { Err(StateError::NotInMemory) }
+    }
+
     /// The value of a key.
     pub(crate) fn get(&self, table: Table, key: &[u8]) -> Result<Option<Slice>, StateError> {
         self.get_in(&mut BytesMut::new(), table, key)
@@ -150,9 +184,14 @@ impl Tables {
         key: &[u8],
     ) -> Result<Option<Slice>, StateError> {
         let mut table = table;
-        for Stacked { layer, below, .. } in &*self.layers {
+        for Stacked { layer, spilled, below, .. } in &*self.layers {
             if let Some(found) = layer.get(table, key, self.at) {
                 return Ok(found.map(Slice::Memory));
+            }
+            if let Some(spilled) = spilled
+                && let Some(row) = self.reach(spilled)?.get_in(buffer, table, key).map_err(unreadable)?
+            {
+                return Ok((!row.is_empty()).then_some(Slice::Disk(row)));
             }
             let Some(next) = below[table.index()] else { return Ok(None) };
             table = next;
@@ -168,9 +207,12 @@ impl Tables {
     pub(crate) fn rows(&self, table: Table, bounds: RowBounds<'_>) -> Result<Rows, StateError> {
         let mut layers = Vec::with_capacity(self.layers.len());
         let mut table = Some(table);
-        for Stacked { layer, below, .. } in &*self.layers {
+        for Stacked { layer, spilled, below, .. } in &*self.layers {
             let Some(here) = table else { break };
-            layers.push(Scan::new(layer.clone(), here, bounds, self.at));
+            layers.push(Scan::new(layer, here, bounds, self.at));
+            if let Some(spilled) = spilled {
+                layers.push(Scan::of_spilled(self.reach(spilled)?.rows(here, bounds).map_err(unreadable)?));
+            }
             table = below[here.index()];
         }
         let disk = match (&self.disk, table) {
@@ -212,7 +254,10 @@ impl Iterator for Rows {
                 let failed = self.disk.as_mut().and_then(Iterator::next)?;
                 return Some(failed.map(|(key, value)| (Slice::Disk(key), Slice::Disk(value))));
             }
-            let least = self.layers.iter_mut().filter_map(Scan::next_key).min().cloned();
+            if let Err(error) = self.layers.iter_mut().try_for_each(Scan::refill) {
+                return Some(Err(error));
+            }
+            let least = self.layers.iter().filter_map(Scan::next_key).min().cloned();
             let of_disk = match (disk, &least) {
                 (Some(Ok((key, _))), Some(least)) => (**key).cmp(&**least),
                 (Some(_), None) => Ordering::Less,
@@ -262,8 +307,9 @@ pub(crate) struct Unsaved {
 }
 
 impl Unsaved {
-    /// Memory that it takes.
+    /// The size of the changes, including spilled ones.
     pub(crate) fn bytes(&self) -> usize {
-        self.layers.iter().map(|stacked| stacked.layer.bytes()).sum()
+        let spilled = self.layers.iter().filter_map(|stacked| Some(stacked.spilled.as_ref()?.bytes));
+        self.layers.iter().map(|stacked| stacked.layer.bytes()).chain(spilled).sum()
     }
 }

@@ -23,6 +23,7 @@ use super::partial::{self, PARTIAL, Receiving, SnapshotId, Turn, Turns};
 use crate::StorageError;
 use crate::disk::{Appender, Disk, DiskFile};
 use crate::format::blocks::BlockError;
+use crate::mvcc::tables::SpillArea;
 use crate::types::SnapshotMeta;
 
 pub(crate) const FINISHED: &str = "snapshot";
@@ -143,10 +144,25 @@ impl SnapshotDir {
         self.path.join(file_name(meta))
     }
 
+    /// An unused path for a file that the next start removes.
+    fn temporary_path(&self) -> PathBuf {
+        // Sorted by age, whatever the number.
+        self.path.join(format!("{:020}.{TEMPORARY}", unique_number()))
+    }
+
+    /// This directory as the place for the changes of large writes.
+    pub(crate) fn spill_area(self: &Arc<Self>, threshold_bytes: usize) -> SpillArea {
+        let dir = self.clone();
+        SpillArea {
+            threshold_bytes,
+            disk: self.disk.clone(),
+            new_path: Box::new(move || dir.temporary_path()),
+        }
+    }
+
     /// An empty file for a snapshot. It is removed when it is dropped before it was kept.
     pub(crate) fn create_temporary(&self) -> io::Result<TemporaryFile> {
-        // Sorted by age, whatever the number.
-        let path = self.path.join(format!("{:020}.{TEMPORARY}", unique_number()));
+        let path = self.temporary_path();
         let file = self.disk.create(&path)?;
         Ok(TemporaryFile { disk: self.disk.clone(), file, path, outlives_drop: false, turn: None })
     }

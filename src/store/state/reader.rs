@@ -278,6 +278,29 @@ impl StateReader {
         bytes.await
     }
 
+    /// [`Self::key_bytes`] for the keys of a lease.
+    ///
+    /// # Errors
+    /// If the state cannot be read.
+    pub async fn lease_key_bytes(&self, id: i64) -> Result<usize, StateError> {
+        let (max_count, max_bytes) = (limits::DELETE_CEILING_KEYS, apply::DELETE_CEILING_BYTES);
+        let bytes = self.state.look_in_task(Turn::Last, move |tables, _| {
+            let mut bytes = 0;
+            crate::mvcc::leases::visit_keys_of_lease(
+                tables,
+                id.cast_unsigned(),
+                max_count,
+                max_bytes,
+                |key| {
+                    bytes += key.len() + limits::KV_OVERHEAD_BYTES;
+                    Ok(())
+                },
+            )?;
+            Ok(bytes)
+        });
+        bytes.await
+    }
+
     /// A few keys of a lease, such that each other key is in exactly the same of `ranges` as one of them. The caller limits
     /// the time.
     ///

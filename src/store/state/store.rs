@@ -241,7 +241,7 @@ impl Store {
         disk.create_dir_all(dir).map_err(StorageError::io("create the data directory", dir))?;
         remove_leftover(&*disk, &dir.join(NEW_STATE_FILE))?;
         remove_leftover(&*disk, &dir.join(SHRUNK_STATE_FILE))?;
-        let snapshots = SnapshotDir::open(disk.clone(), dir.join(SNAPSHOT_DIR))?;
+        let snapshots = Arc::new(SnapshotDir::open(disk.clone(), dir.join(SNAPSHOT_DIR))?);
         let path = dir.join(STATE_FILE);
         if !disk.exists(&path).map_err(StorageError::io("look for the database", &path))? {
             create_empty(&disk, dir, options)?;
@@ -264,14 +264,14 @@ impl Store {
         published.set(marks);
         progress.set_durable(marks.applied_index);
         handle.file.time_as(SyncedFile::State, progress.clone());
-        let writer = TableWriter::on(tables);
+        let writer = TableWriter::on(tables).spilling_to(snapshots.spill_area(options.spill_threshold_bytes));
         Ok(Self {
             disk,
             path,
             options,
             progress,
             alarm,
-            snapshots: Arc::new(snapshots),
+            snapshots,
             marks: published,
             clock: ClusterClock::default(),
             leases,

@@ -31,6 +31,7 @@ mod departures;
 mod large;
 mod leases;
 mod room;
+mod spills;
 mod times;
 mod watches;
 

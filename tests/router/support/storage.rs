@@ -26,6 +26,7 @@ const OPTIONS: StorageOptions = StorageOptions {
     cache_bytes: 1024 * 1024,
     checkpoint_interval: Duration::from_secs(600),
     unsaved_max_bytes: MemorySizes::LARGEST.unsaved_bytes,
+    spill_threshold_bytes: MemorySizes::LARGEST.spill_threshold_bytes,
 };
 
 /// Pause between two attempts to open what a stopped node's last tasks still hold.

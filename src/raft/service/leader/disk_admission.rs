@@ -168,9 +168,8 @@ impl DiskAdmission {
             }
             Op::LeaseGrant(_) => return Ok((Growth::Adds, 0)),
             Op::LeaseRevoke(revoke) => {
-                let (keys, _) = self.replica.keys_of_lease(revoke.id, limits::DELETE_CEILING_KEYS).await?;
-                let bytes = keys.iter().map(|key| key.len() + limits::KV_OVERHEAD_BYTES);
-                return Ok((Growth::Frees, bytes.sum::<usize>() as u64));
+                let bytes = self.replica.lease_key_bytes(revoke.id).await?;
+                return Ok((Growth::Frees, bytes as u64));
             }
             Op::Restore(step) => {
                 let adds = matches!(

@@ -28,22 +28,24 @@ pub(crate) fn encode_changes(changes: &Unsaved, out: &mut impl Write) -> io::Res
         write_block(out, &postcard::to_allocvec(&block).expect("a block has only numbers and bytes"))
             .map(drop)
     };
-    for Stacked { layer, below, .. } in &changes.layers {
+    for stacked @ Stacked { layer, below, .. } in &changes.layers {
         if *below != SAME_BELOW {
             write(Block::Moves(below.map(|table| table.map(Table::id))))?;
         }
         for table in Table::ALL {
             let (mut rows, mut block_bytes) = (Vec::new(), 0);
-            layer.newest(table, |key, row| {
-                let row_bytes = key.len() + row.map_or(0, Bytes::len);
+            let mut add = |key: &[u8], row: Option<&[u8]>| {
+                let row_bytes = key.len() + row.map_or(0, <[u8]>::len);
                 if block_bytes + row_bytes > SNAPSHOT_CHUNK_MAX_BYTES && !rows.is_empty() {
                     write(Block::Rows(table.id(), std::mem::take(&mut rows)))?;
                     block_bytes = 0;
                 }
                 block_bytes += row_bytes;
-                rows.push((key.clone(), row.cloned()));
+                rows.push((Bytes::copy_from_slice(key), row.map(Bytes::copy_from_slice)));
                 io::Result::Ok(())
-            })?;
+            };
+            stacked.visit_spilled(table, &mut add)?;
+            layer.newest(table, add)?;
             if !rows.is_empty() {
                 write(Block::Rows(table.id(), rows))?;
             }

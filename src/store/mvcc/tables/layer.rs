@@ -1,19 +1,13 @@
 //! Changes of rows in memory. One thread writes them, while others read what was there after an earlier write.
 
 use std::collections::BTreeMap;
-use std::collections::VecDeque;
-use std::ops::Bound;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::sync::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use bytes::Bytes;
 use smallvec::SmallVec;
 
-use super::RowBounds;
 use crate::mvcc::table::Table;
-
-/// Rows that a scan copies at a time. The writer waits for some microseconds at the most.
-pub(super) const SCAN_ROWS: usize = 64;
 
 /// Memory that a change takes beside the bytes of its key and its value.
 const CHANGE_OVERHEAD_BYTES: usize = 128;
@@ -84,17 +78,17 @@ impl Layer {
     pub(super) fn newest<E>(
         &self,
         table: Table,
-        mut visit: impl FnMut(&Bytes, Option<&Bytes>) -> Result<(), E>,
+        mut visit: impl FnMut(&[u8], Option<&[u8]>) -> Result<(), E>,
     ) -> Result<(), E> {
         let tables = self.read();
         let mut changes = tables[table.index()].iter();
         changes.try_for_each(|(key, versions)| match versions.last() {
-            Some((_, newest)) => visit(key, newest.as_ref()),
+            Some((_, newest)) => visit(key, newest.as_deref()),
             None => Ok(()),
         })
     }
 
-    fn read(&self) -> RwLockReadGuard<'_, [Changes; Table::COUNT]> {
+    pub(super) fn read(&self) -> RwLockReadGuard<'_, [Changes; Table::COUNT]> {
         self.tables.read().expect("no code panics while it holds this lock")
     }
 
@@ -103,53 +97,7 @@ impl Layer {
     }
 }
 
-fn as_of(versions: &Versions, at: u64) -> Option<&Option<Bytes>> {
+pub(super) fn as_of(versions: &Versions, at: u64) -> Option<&Option<Bytes>> {
     let seen = versions.partition_point(|(write, _)| *write <= at);
     seen.checked_sub(1).map(|newest| &versions[newest].1)
-}
-
-/// The changes of a range of rows, in the order of their keys, as of one write.
-pub(super) struct Scan {
-    layer: Arc<Layer>,
-    table: Table,
-    at: u64,
-    copied: VecDeque<(Bytes, Option<Bytes>)>,
-    /// The key from which the next rows are copied, and the end; none where all were.
-    rest: Option<(Bytes, Bound<Bytes>)>,
-}
-
-impl Scan {
-    pub(super) fn new(layer: Arc<Layer>, table: Table, bounds: RowBounds<'_>, at: u64) -> Self {
-        let mut scan = Self { layer, table, at, copied: VecDeque::new(), rest: None };
-        scan.copy_rows(bounds);
-        scan
-    }
-
-    /// The key of the next row.
-    pub(super) fn next_key(&mut self) -> Option<&Bytes> {
-        while self.copied.is_empty()
-            && let Some((from, to)) = self.rest.take()
-        {
-            self.copy_rows((Bound::Included(&from), to.as_ref().map(|key| &key[..])));
-        }
-        self.copied.front().map(|(key, _)| key)
-    }
-
-    /// What the row of this key became, if it is the next one.
-    pub(super) fn take(&mut self, key: &Bytes) -> Option<Option<Bytes>> {
-        self.copied.pop_front_if(|(next, _)| next == key).map(|(_, value)| value)
-    }
-
-    fn copy_rows(&mut self, bounds: RowBounds<'_>) {
-        let tables = self.layer.read();
-        for (number, (key, versions)) in tables[self.table.index()].range::<[u8], _>(bounds).enumerate() {
-            if number == SCAN_ROWS {
-                self.rest = Some((key.clone(), bounds.1.map(Bytes::copy_from_slice)));
-                return;
-            }
-            if let Some(value) = as_of(versions, self.at) {
-                self.copied.push_back((key.clone(), value.clone()));
-            }
-        }
-    }
 }

@@ -9,7 +9,6 @@ use redb::{
     ReadableTableMetadata, WriteTransaction,
 };
 
-use super::layer::Layer;
 use super::schema::{self, Raw, named};
 use super::split_rows::{self, bodies_of};
 use super::{RowBounds, Unsaved};
@@ -133,6 +132,9 @@ impl DiskTables {
     }
 }
 
+/// Takes a key with its new row, or with `None` if the row is removed.
+type VisitChange<'v> = &'v mut dyn FnMut(&[u8], Option<&[u8]>) -> Result<(), StateError>;
+
 /// One table in a write transaction.
 pub(super) struct OpenTable<'t> {
     table: Table,
@@ -150,19 +152,20 @@ impl<'t> OpenTable<'t> {
         Ok(Self { table, rows: open(table.name())?, bodies })
     }
 
-    fn write(&mut self, layer: &Layer) -> Result<(), StateError> {
+    /// Writes the changes that `changes` visits in the order of their keys. It is called twice.
+    pub(super) fn write(
+        &mut self,
+        changes: impl Fn(VisitChange<'_>) -> Result<(), StateError>,
+    ) -> Result<(), StateError> {
         let last = self.rows.last().map_err(StateError::database)?.map(|(key, _)| key.value().to_vec());
         let is_behind = |key: &[u8]| last.as_deref().is_none_or(|last| key > last);
-        let table = self.table;
-        layer.newest(table, |key, row| match is_behind(key) {
+        changes(&mut |key, row| match is_behind(key) {
             true => Ok(()),
-            false => self.set(key, row.map(|row| &**row)).map_err(StateError::database),
+            false => self.set(key, row).map_err(StateError::database),
         })?;
         // To add many rows at the end costs less than to look for the place of each.
         self.append(|append| {
-            layer.newest(table, |key, row| {
-                row.filter(|_| is_behind(key)).map_or(Ok(()), |row| append(key, row))
-            })
+            changes(&mut |key, row| row.filter(|_| is_behind(key)).map_or(Ok(()), |row| append(key, row)))
         })
     }
 
@@ -211,7 +214,11 @@ pub(crate) fn write_changes(transaction: &WriteTransaction, changes: &Unsaved) -
     for stacked in &changes.layers {
         schema::move_tables(transaction, &stacked.below)?;
         for table in Table::ALL {
-            OpenTable::open(transaction, table)?.write(&stacked.layer)?;
+            let mut open = OpenTable::open(transaction, table)?;
+            if stacked.spilled.is_some() {
+                open.write(|visit| stacked.visit_spilled(table, visit))?;
+            }
+            open.write(|visit| stacked.layer.newest(table, visit))?;
         }
     }
     Ok(())

@@ -7,7 +7,7 @@ use bytes::{Bytes, BytesMut};
 use serde::Serialize;
 
 use super::layer::Layer;
-use super::{DiskTables, OnDisk, SAME_BELOW, Stacked, Tables, Unsaved};
+use super::{DiskTables, OnDisk, SAME_BELOW, SpillArea, Stacked, Tables, Unsaved};
 use crate::mvcc::encoding;
 use crate::mvcc::error::StateError;
 use crate::mvcc::table::Table;
@@ -29,6 +29,20 @@ pub(crate) struct TableWriter {
     block: BytesMut,
     /// The buffer in which short rows are encoded.
     row: Vec<u8>,
+    /// Without one, all changes stay in memory.
+    spill_area: Option<SpillArea>,
+    placement: Placement,
+    /// Whether the current request must not spill.
+    stays_in_memory: bool,
+}
+
+/// Where the changes since the last savepoint go.
+#[derive(Clone, Copy)]
+enum Placement {
+    /// They share the newest layer with earlier changes, which take this much memory.
+    Shared { earlier_bytes: usize },
+    /// The newest layer holds only them, and is spilled whenever it is full.
+    OwnLayer,
 }
 
 /// A place to which writes can be taken back.
@@ -36,6 +50,7 @@ pub(crate) struct TableWriter {
 pub(crate) struct Savepoint {
     at: u64,
     written: usize,
+    layers_count: usize,
 }
 
 impl Default for TableWriter {
@@ -67,7 +82,56 @@ impl TableWriter {
             is_partial: false,
             block: BytesMut::new(),
             row: Vec::new(),
+            spill_area: None,
+            stays_in_memory: false,
+            placement: Placement::Shared { earlier_bytes: 0 },
         }
+    }
+
+    /// Lets large writes spill their changes.
+    pub(crate) fn spilling_to(self, area: SpillArea) -> Self {
+        Self { spill_area: Some(area), ..self }
+    }
+
+    /// The memory that the changes of one write, or of one batch of small writes, may take.
+    pub(crate) fn spill_threshold_bytes(&self) -> usize {
+        self.spill_area.as_ref().map_or(usize::MAX, |area| area.threshold_bytes)
+    }
+
+    /// Keeps the changes since the last savepoint within twice the threshold. A write must call this between its rows if they
+    /// can be much larger than its request.
+    ///
+    /// The first rows stay where they are, and the others get a layer of their own. So taking the write back only drops that layer,
+    /// and never has to change its file.
+    /// After an error, the caller must take the request back.
+    pub(crate) fn spill_if_full(&mut self) -> Result<(), StateError> {
+        let Some(area) = self.spill_area.as_ref().filter(|_| !self.stays_in_memory) else { return Ok(()) };
+        let Stacked { layer, spilled, .. } = &self.tables.layers[0];
+        match self.placement {
+            Placement::Shared { earlier_bytes } if layer.bytes() > earlier_bytes + area.threshold_bytes => {
+                if !self.has_disk() {
+                    return Err(StateError::NotInMemory);
+                }
+                self.push(empty_layer());
+                self.placement = Placement::OwnLayer;
+            }
+            Placement::OwnLayer if layer.bytes() > area.threshold_bytes => {
+                let spilled = area.spill(layer, spilled.as_ref()).map_err(StateError::NotSpilled)?;
+                Arc::make_mut(&mut self.tables.layers)[0] =
+                    Stacked { spilled: Some(spilled), ..empty_layer() };
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+
+    /// Spills nothing until the next request begins.
+    pub(crate) fn keep_request_in_memory(&mut self) {
+        self.stays_in_memory = true;
+    }
+
+    fn share_newest_layer(&mut self) {
+        self.placement = Placement::Shared { earlier_bytes: self.tables.layers[0].layer.bytes() };
     }
 
     /// Applies a batch. If that fails or panics half way, the tables stay partial for good, and must neither be shown nor
@@ -100,12 +164,18 @@ impl TableWriter {
     /// Begins a request, which can be taken back as a whole.
     pub(crate) fn begin(&mut self) -> Savepoint {
         self.written.clear();
+        self.stays_in_memory = false;
         self.savepoint()
     }
 
     /// A place within a request.
     pub(crate) fn savepoint(&mut self) -> Savepoint {
-        let savepoint = Savepoint { at: self.tables.at, written: self.written.len() };
+        let savepoint = Savepoint {
+            at: self.tables.at,
+            written: self.written.len(),
+            layers_count: self.tables.layers.len(),
+        };
+        self.share_newest_layer();
         // What follows must not replace what was written before.
         self.tables.at += 1;
         savepoint
@@ -113,6 +183,11 @@ impl TableWriter {
 
     /// Takes back all that was written since a savepoint of this request.
     pub(crate) fn take_back(&mut self, savepoint: Savepoint) {
+        let own_layers_count = self.tables.layers.len() - savepoint.layers_count;
+        if own_layers_count > 0 {
+            self.tables.layers = self.tables.layers[own_layers_count..].into();
+        }
+        self.share_newest_layer();
         let newest = &self.tables.layers[0].layer;
         if self.written.len() == WRITTEN_MAX_COUNT {
             self.written.truncate(savepoint.written);
@@ -145,7 +220,7 @@ impl TableWriter {
         let at = self.tables.at;
         let key = cut(&mut self.block, key);
         self.tables.layers[0].layer.set(table, key.clone(), value, at);
-        if self.written.len() < WRITTEN_MAX_COUNT {
+        if self.written.len() < WRITTEN_MAX_COUNT && matches!(self.placement, Placement::Shared { .. }) {
             self.written.push((table, key, at));
         }
     }
@@ -171,13 +246,13 @@ impl TableWriter {
     /// Memory that the changes take which are not on disk.
     pub(crate) fn unsaved_bytes(&self) -> usize {
         let unsaved = self.tables.layers.iter().filter(|stacked| !stacked.is_saved);
-        unsaved.map(|stacked| stacked.layer.bytes()).sum()
+        unsaved.map(Stacked::memory_bytes).sum()
     }
 
     /// The same without the oldest oversized layer. Writing that to disk takes seconds, and other writes go on meanwhile.
     pub(crate) fn backlog_bytes(&self) -> usize {
         let oversized = self.tables.layers.iter().rev().find(|stacked| stacked.is_oversized);
-        self.unsaved_bytes() - oversized.map_or(0, |stacked| stacked.layer.bytes())
+        self.unsaved_bytes() - oversized.map_or(0, Stacked::memory_bytes)
     }
 
     /// Ends the newest layer, which one batch has made larger than all unsaved changes should be.
@@ -193,7 +268,9 @@ impl TableWriter {
     pub(crate) fn set_apart(&mut self) -> Option<Unsaved> {
         let layers: Vec<Stacked> =
             self.tables.layers.iter().filter(|stacked| !stacked.is_saved).rev().cloned().collect();
-        if layers.iter().all(|stacked| stacked.layer.is_empty() && stacked.below == SAME_BELOW) {
+        if layers.iter().all(|stacked| {
+            stacked.layer.is_empty() && stacked.spilled.is_none() && stacked.below == SAME_BELOW
+        }) {
             return None;
         }
         self.written.clear();
@@ -208,7 +285,7 @@ impl TableWriter {
         let mut layers = Vec::new();
         for stacked in &*self.tables.layers {
             if Arc::ptr_eq(&stacked.layer, &newest.layer) {
-                layers.push(Stacked { below: SAME_BELOW, is_saved: true, ..newest.clone() });
+                layers.push(Stacked { below: SAME_BELOW, spilled: None, is_saved: true, ..newest.clone() });
                 break;
             }
             layers.push(stacked.clone());
@@ -233,7 +310,13 @@ fn cut(block: &mut BytesMut, bytes: &[u8]) -> Bytes {
 }
 
 fn empty_layer() -> Stacked {
-    Stacked { layer: Arc::new(Layer::default()), below: SAME_BELOW, is_saved: false, is_oversized: false }
+    Stacked {
+        layer: Arc::new(Layer::default()),
+        spilled: None,
+        below: SAME_BELOW,
+        is_saved: false,
+        is_oversized: false,
+    }
 }
 
 impl From<&TableWriter> for Tables {

@@ -78,7 +78,8 @@ impl Store {
         let mut installing = self.installing();
         let handle = self.build_new(&mut installing, &data.reader(), |new| new.finish(meta, data.len()))?;
         *installing = None;
-        let new = TableWriter::on(handle.tables()?);
+        let new = TableWriter::on(handle.tables()?)
+            .spilling_to(self.snapshots.spill_area(self.options.spill_threshold_bytes));
         let (marks, admissions) = (Marks::load(&new)?, admissions::copy(&new)?);
 
         let (mut saving, mut writer) = (self.saving(), self.writer());

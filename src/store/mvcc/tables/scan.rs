@@ -1,0 +1,91 @@
+//! Reads a range of the changes that no checkpoint has written yet, from memory or from the file of a large write.
+
+use std::collections::VecDeque;
+use std::ops::Bound;
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use super::RowBounds;
+use super::layer::{Layer, as_of};
+use super::on_disk::DiskRows;
+use super::spill::unreadable;
+use crate::mvcc::error::StateError;
+use crate::mvcc::table::Table;
+
+/// Rows that a scan copies at a time. The writer waits for some microseconds at the most.
+const SCAN_ROWS: usize = 64;
+
+/// The changes of a range of rows, in the order of their keys, as of one write.
+pub(super) struct Scan {
+    copied: VecDeque<(Bytes, Option<Bytes>)>,
+    /// The rows that are not copied yet, if there are any.
+    rest: Option<Rest>,
+}
+
+enum Rest {
+    InLayer { layer: Arc<Layer>, table: Table, at: u64, from: Bytes, to: Bound<Bytes> },
+    Spilled(Box<DiskRows>),
+}
+
+impl Scan {
+    pub(super) fn new(layer: &Arc<Layer>, table: Table, bounds: RowBounds<'_>, at: u64) -> Self {
+        let mut scan = Self { copied: VecDeque::new(), rest: None };
+        scan.copy_rows(layer, table, bounds, at);
+        scan
+    }
+
+    /// A scan of the changes that a large write has spilled.
+    pub(super) fn of_spilled(rows: DiskRows) -> Self {
+        Self { copied: VecDeque::new(), rest: Some(Rest::Spilled(Box::new(rows))) }
+    }
+
+    /// Copies the next rows if all earlier ones are taken. It must precede [`Self::next_key`].
+    pub(super) fn refill(&mut self) -> Result<(), StateError> {
+        while self.copied.is_empty()
+            && let Some(rest) = self.rest.take()
+        {
+            match rest {
+                Rest::InLayer { layer, table, at, from, to } => {
+                    self.copy_rows(
+                        &layer,
+                        table,
+                        (Bound::Included(&from), to.as_ref().map(|key| &key[..])),
+                        at,
+                    );
+                }
+                Rest::Spilled(mut rows) => {
+                    let Some((key, row)) = rows.next().transpose().map_err(unreadable)? else { break };
+                    let row = (!row.is_empty()).then(|| Bytes::copy_from_slice(&row));
+                    self.copied.push_back((Bytes::copy_from_slice(&key), row));
+                    self.rest = Some(Rest::Spilled(rows));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// The key of the next row.
+    pub(super) fn next_key(&self) -> Option<&Bytes> {
+        self.copied.front().map(|(key, _)| key)
+    }
+
+    /// What the row of this key became, if it is the next one.
+    pub(super) fn take(&mut self, key: &Bytes) -> Option<Option<Bytes>> {
+        self.copied.pop_front_if(|(next, _)| next == key).map(|(_, value)| value)
+    }
+
+    fn copy_rows(&mut self, layer: &Arc<Layer>, table: Table, bounds: RowBounds<'_>, at: u64) {
+        let tables = layer.read();
+        for (number, (key, versions)) in tables[table.index()].range::<[u8], _>(bounds).enumerate() {
+            if number == SCAN_ROWS {
+                let (from, to) = (key.clone(), bounds.1.map(Bytes::copy_from_slice));
+                self.rest = Some(Rest::InLayer { layer: layer.clone(), table, at, from, to });
+                return;
+            }
+            if let Some(value) = as_of(versions, at) {
+                self.copied.push_back((key.clone(), value.clone()));
+            }
+        }
+    }
+}

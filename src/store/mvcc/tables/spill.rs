@@ -1,0 +1,126 @@
+//! Temporary databases for the changes of a write that do not fit into memory, such as the deletion of a million keys.
+//!
+//! Those changes cannot go to `state.redb` while the write is applied: its transaction may still be refused, and its log entry may
+//! not be durable yet. So they wait in a file of their own, and the next checkpoint copies them. That file has the tables of the
+//! state. An empty row in it stands for a removed one, because every real row has at least a checksum.
+//!
+//! # Invariants
+//! - No other process reads the file. After a crash it is deleted, and the write is applied again from the log.
+//! - The file takes at most half of the free disk space, because the checkpoint needs as much again.
+
+use std::io;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use redb::{Database, Durability};
+
+use super::layer::Layer;
+use super::on_disk::{DiskTables, OpenTable};
+use super::schema::raise_format;
+use crate::corruption::CorruptionAlarm;
+use crate::disk::{self, Disk};
+use crate::mvcc::error::StateError;
+use crate::mvcc::table::Table;
+use crate::{db, runtime};
+
+/// The largest page cache of one file. Rows are mostly appended and then read in order, so more would not help.
+const CACHE_MAX_BYTES: usize = 16 * 1024 * 1024;
+
+/// Changes after which the file is synced. The system would otherwise write all of it in one burst, which delays the log.
+const SYNC_INTERVAL_BYTES: usize = 16 * 1024 * 1024;
+
+/// When and where large writes spill their changes.
+pub(crate) struct SpillArea {
+    /// The memory that the changes of one write may take.
+    pub(crate) threshold_bytes: usize,
+    pub(crate) disk: Arc<dyn Disk>,
+    /// Returns an unused path, whose file the next start would delete.
+    pub(crate) new_path: Box<dyn Fn() -> PathBuf + Send + Sync>,
+}
+
+/// The changes that one write has spilled so far. The file is deleted with the last clone.
+#[derive(Clone)]
+pub(super) struct Spilled {
+    pub(super) tables: Arc<DiskTables>,
+    pub(super) file: Arc<SpillFile>,
+    /// The memory that these changes took.
+    pub(super) bytes: usize,
+}
+
+/// An open temporary database.
+pub(super) struct SpillFile {
+    /// It is absent only while the file is dropped.
+    database: Option<Database>,
+    disk: Arc<dyn Disk>,
+    path: PathBuf,
+    pub(super) cache_bytes: usize,
+}
+
+impl SpillArea {
+    /// Adds a layer to the file with the `earlier` changes of its write, or else to a new file.
+    pub(super) fn spill(&self, layer: &Layer, earlier: Option<&Spilled>) -> io::Result<Spilled> {
+        let file = earlier.map_or_else(|| self.create(), |earlier| Ok(earlier.file.clone()))?;
+        let (taken_bytes, free_bytes) =
+            (self.disk.allocated_bytes(&file.path)?, self.disk.free_bytes(disk::parent(&file.path))?);
+        // A row's page may be twice as large as the row.
+        let growth_bytes = 2 * layer.bytes() as u64;
+        if taken_bytes + growth_bytes > free_bytes.saturating_sub(growth_bytes) {
+            return Err(io::ErrorKind::StorageFull.into());
+        }
+        Ok(file.add(layer, earlier.map_or(0, |earlier| earlier.bytes))?)
+    }
+
+    fn create(&self) -> io::Result<Arc<SpillFile>> {
+        let (path, cache_bytes) = ((self.new_path)(), self.threshold_bytes.min(CACHE_MAX_BYTES));
+        // A corrupt page also fails the read that meets it, and that stops the node.
+        let (database, _) =
+            db::create_checked(&self.disk, &path, &path, cache_bytes, &CorruptionAlarm::default())
+                .inspect_err(|_| self.disk.discard(&path))
+                .map_err(io::Error::other)?;
+        Ok(Arc::new(SpillFile { database: Some(database), disk: self.disk.clone(), path, cache_bytes }))
+    }
+}
+
+impl SpillFile {
+    /// Adds the changes of a layer to the `earlier_bytes` of changes that the file has.
+    fn add(self: Arc<Self>, layer: &Layer, earlier_bytes: usize) -> Result<Spilled, StateError> {
+        let database = self.database.as_ref().expect("the database is open until the file is dropped");
+        let bytes = earlier_bytes + layer.bytes();
+        let mut transaction = database.begin_write().map_err(StateError::database)?;
+        if bytes / SYNC_INTERVAL_BYTES == earlier_bytes / SYNC_INTERVAL_BYTES {
+            transaction.set_durability(Durability::None).map_err(StateError::database)?;
+        }
+        raise_format(&transaction)?;
+        for table in Table::ALL {
+            OpenTable::open(&transaction, table)?.write(|visit| {
+                layer.newest(table, |key, row| {
+                    assert!(row.is_none_or(|row| !row.is_empty()), "every row has a checksum");
+                    visit(key, Some(row.unwrap_or_default()))
+                })
+            })?;
+        }
+        transaction.commit().map_err(StateError::database)?;
+        Ok(Spilled { tables: DiskTables::open(database, self.clone())?, file: self, bytes })
+    }
+}
+
+/// Turns an error of a read from the file into a failure of the disk. The state itself is intact, so it must not count as corrupt.
+pub(super) fn unreadable(error: StateError) -> StateError {
+    let message =
+        format!("cannot read the temporary file of a large write, which a restart writes again ({error})");
+    StateError::database(redb::Error::Io(io::Error::other(message)))
+}
+
+impl Drop for SpillFile {
+    fn drop(&mut self) {
+        // Closing waits for the disk, and a task may be the last reader.
+        let (database, disk, path) = (self.database.take(), self.disk.clone(), self.path.clone());
+        runtime::hand_off(move || {
+            drop(database);
+            match disk.open_to_write(&path) {
+                Ok(file) => disk.discard_open(&path, file),
+                Err(_) => disk.discard(&path),
+            }
+        });
+    }
+}
