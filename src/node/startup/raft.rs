@@ -19,11 +19,12 @@ use aspen_store::metadata::rollback::Reached;
 use aspen_store::snapshot::SnapshotInbox;
 use aspen_store::state::disk_health::DiskHealth;
 use aspen_store::state::{StateMachine, StateReader, store};
+use aspen_store::types::Vote;
 use aspen_store::wal::{self, DiskLog, LOG_DIR};
 use aspen_store::{StorageError, StorageOptions};
 use aspen_transport::raft::start::start_raft;
 use aspen_transport::{Dialer, OpenedStorage};
-use openraft::storage::{RaftLogReader, RaftStateMachine};
+use openraft::storage::{RaftLogReader, RaftLogStorage, RaftStateMachine};
 
 use super::resources::Resources;
 use crate::config::Config;
@@ -73,7 +74,7 @@ pub(crate) async fn start(resources: &Resources) -> Result<StartedRaft, NodeErro
         spill_threshold_bytes: memory.spill_threshold_bytes,
         checkpoint_interval: Duration::from_millis(config.storage_options.checkpoint_interval_ms),
     };
-    let log = DiskLog::open_on(medium.disk(), &path, progress.clone())?.within(*memory);
+    let mut log = DiskLog::open_on(medium.disk(), &path, progress.clone())?.within(*memory);
     let state = store::open_on(medium.disk(), data_dir.path(), options, progress.clone())
         .map_err(|source| NodeError::state(data_dir.path(), source))?;
     if let Some(Gap { applied, purged }) = Gap::between(&log, &state) {
@@ -92,6 +93,8 @@ pub(crate) async fn start(resources: &Resources) -> Result<StartedRaft, NodeErro
         return Err(NodeError::ForeignState { dir: data_dir.path().to_owned() });
     }
     let found = Reached::found_in(&log, &mut state).await.map_err(unreadable)?;
+    let unwritten = |source| NodeError::Storage(StorageError::io("store a vote in", &path)(source));
+    raise_outdated_vote(&mut log, found).await.map_err(unwritten)?;
     let (reader, inbox) = (state.reader(), state.inbox());
     let disk = DiskHealth::new(space, progress, reader.clone());
     let disk = Arc::new(if matches!(medium, Medium::Memory(_)) { disk.in_memory() } else { disk });
@@ -104,6 +107,18 @@ pub(crate) async fn start(resources: &Resources) -> Result<StartedRaft, NodeErro
             RaftStartError::Config(_) => source.into(),
         })?;
     Ok(StartedRaft { raft, freshness, voters, reader, inbox, disk, scrubber, dialer, timings })
+}
+
+/// Raises the stored vote to the leader of the node's last entry. It can be lower if the log is an older copy than the state.
+/// The node would then campaign for a term that it has led before, and openraft panics if it wins.
+///
+/// The new vote is not committed, so other members can still tell that the log has forgotten the committed one.
+async fn raise_outdated_vote(log: &mut DiskLog, found: Reached) -> io::Result<()> {
+    let least = found.log.map(|last| Vote::new(last.leader_id.term, last.leader_id.node_id));
+    match least {
+        Some(vote) if least > found.vote => log.save_vote(&vote).await,
+        _ => Ok(()),
+    }
 }
 
 async fn is_foreign(metadata: &Metadata, log: &DiskLog, state: &mut StateMachine) -> io::Result<bool> {
