@@ -99,6 +99,9 @@ async fn top_counts_watches_in_bounded_lists_and_shows_only_what_the_caller_may_
     let top = |token, prefix| post(node.http(), token, "/top", &json!({"prefix": prefix, "duration_ms": 1}));
     let mut own = begin(node.http(), "", "GET", "/watch?prefix=app/", &json!({}));
     read_until(&mut own, "200 OK");
+    // The node closes a watch whose events are not read for ten seconds.
+    let mut events = own.try_clone().unwrap();
+    std::thread::spawn(move || std::io::copy(&mut events, &mut std::io::sink()));
     let load = async || node.put("app/key", &"x".repeat(20_000));
     top_until(node, "app/", load, |top| {
         top["total"]["sent_bytes"].as_u64() > top["total"]["requests"].as_u64().map(|count| count * 1_000)
@@ -127,6 +130,7 @@ async fn top_counts_watches_in_bounded_lists_and_shows_only_what_the_caller_may_
     assert_eq!(json!([seen["total"]["watches"], seen["clients"], seen["connections"]]), json!([1, [], []]));
     assert_eq!([top(&token, "").status, top(&token, "app").status], [403, 403]);
 
+    own.shutdown(std::net::Shutdown::Both).unwrap();
     drop((own, gateway));
     wait_until("the watches have ended", || top("", "").ok()["total"]["watches"] == 0);
 }
