@@ -7,6 +7,7 @@ use aspen_model::NodeId;
 use aspen_raft::consensus::observe::Metrics;
 use openraft::ServerState;
 
+use super::content::with_lease;
 use super::{AspenRouter, PATIENCE, ids, index, info};
 
 impl AspenRouter {
@@ -20,18 +21,16 @@ impl AspenRouter {
     /// Adds a node without a vote and waits until it has caught up. Returns the index of the change.
     pub async fn add_learner(&self, leader: u64, id: u64) -> u64 {
         // openraft's own wait ends at a lag that it would take for none.
-        let added = self.raft(leader).add_learner(NodeId(id), info(id), false);
-        let added = tokio::time::timeout(PATIENCE, added).await.expect("the change ends");
-        let last = added.expect("the leader adds it").log_id.index;
+        let raft = self.raft(leader);
+        let last = with_lease(raft, || raft.add_learner(NodeId(id), info(id), false)).await.log_id.index;
         self.await_applied(&[id], last).await;
         last
     }
 
     /// Changes the voters, and waits until the change is through. Returns the index of its last entry.
     pub async fn change_voters(&self, leader: u64, voters: &[u64]) -> u64 {
-        let changed = self.raft(leader).change_membership(ids(voters), true);
-        let changed = tokio::time::timeout(PATIENCE, changed).await.expect("the change ends");
-        changed.expect("the leader changes the voters").log_id.index
+        let raft = self.raft(leader);
+        with_lease(raft, || raft.change_membership(ids(voters), true)).await.log_id.index
     }
 
     /// Starts nodes and makes a cluster of them, led by the first voter. Returns the last log index,

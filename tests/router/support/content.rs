@@ -110,13 +110,19 @@ impl AspenRouter {
 /// Writes, and waits out a lease that has lapsed because the machine is busy: such a write was refused
 /// before it was in the log.
 pub async fn commit(raft: &RaftHandle, proposal: Proposal) -> LogId {
+    let written = with_lease(raft, || raft.client_write(proposal.clone())).await;
+    assert!(matches!(written.data, Applied::Request(Ok(_))), "{:?}", written.data);
+    written.log_id
+}
+
+/// Repeats a write or a membership change while the leader lacks its lease, as it does after a slow disk has blocked the test's thread.
+pub(super) async fn with_lease<T, F>(raft: &RaftHandle, write: impl Fn() -> F) -> T
+where
+    F: Future<Output = Result<T, RaftError<TypeConfig, ClientWriteError<TypeConfig>>>>,
+{
     loop {
-        let written = tokio::time::timeout(PATIENCE, raft.client_write(proposal.clone())).await;
-        match written.expect("a write ends") {
-            Ok(written) => {
-                assert!(matches!(written.data, Applied::Request(Ok(_))), "{:?}", written.data);
-                return written.log_id;
-            }
+        match tokio::time::timeout(PATIENCE, write()).await.expect("a write ends") {
+            Ok(written) => return written,
             Err(RaftError::APIError(ClientWriteError::ForwardToLeader(to)))
                 if to.reason == ForwardReason::LeaseExpired =>
             {
