@@ -7,7 +7,7 @@
 mod disk;
 pub mod graphs;
 pub mod links;
-mod membership;
+pub(crate) mod membership;
 mod processes;
 
 use std::sync::Arc;

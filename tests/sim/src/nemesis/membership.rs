@@ -138,7 +138,7 @@ pub(super) async fn replace(cluster: &Cluster) {
     }
 }
 
-pub(super) async fn hand_over(cluster: &Cluster) {
+pub(crate) async fn hand_over(cluster: &Cluster) {
     let Some(leader) = cluster.leader() else { return };
     let others: Vec<NodeId> = cluster.voters().into_iter().filter(|id| *id != leader).collect();
     let running = cluster.machine(leader).and_then(|machine| machine.running());

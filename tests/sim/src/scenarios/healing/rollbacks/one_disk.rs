@@ -14,6 +14,7 @@ use super::{Schedule, roll_back, shuffled, start_writers, wipe_diverged};
 use crate::chance;
 use crate::invariants::Invariants;
 use crate::machine::Past;
+use crate::nemesis::membership::hand_over;
 use crate::world::lock;
 
 /// Time after which a node that only defers to a longer log has campaigned.
@@ -60,13 +61,17 @@ pub(super) async fn forget_writes(fleet: &Fleet, ledger: &Ledger, schedule: Sche
 /// The leader resumes from a snapshot with memory, while the others run.
 pub(super) async fn resume_leader(fleet: &Fleet, ledger: &Ledger) {
     sleep(TELLING).await;
-    // The first leader was elected before the cluster had a version that tells histories apart.
+    // The first leader was elected before the cluster had a version that tells histories apart. It must not restart:
+    // its next hello would learn how far B has got, and that would bar B before any follower compares hashes.
     let first = fleet.leader().await;
-    first.crash();
-    let b = fleet.leader().await;
-    first.machine.start();
-    let image = b.machine.take_image_of_election();
+    let mut b = first.clone();
+    while b.key == first.key {
+        hand_over(&fleet.cluster).await;
+        sleep(POLL_INTERVAL * 2).await;
+        b = fleet.leader().await;
+    }
     ledger.write(&b, chance::between(1, 20)).await;
+    let image = b.machine.take_image_of_election();
     fleet.converge().await;
     roll_back(&b, &image, Past::RolledBack);
     start_writers(&fleet.declared, ledger);
