@@ -15,6 +15,9 @@ use crate::{ApiState, Shared};
 /// Time between two polls. A silent stream outlives a revocation by at most this.
 const CONDITIONS_INTERVAL_MS: u64 = 1_000;
 
+/// Polls that must find no leader before a stream that requires one ends. An election takes less.
+pub(crate) const LEADERLESS_MAX_COUNT: u64 = 3;
+
 /// The result of a poll.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Conditions {
@@ -22,6 +25,8 @@ pub(crate) struct Conditions {
     auth_revision: u64,
     /// Polls in a row that found no leader.
     pub(crate) leaderless_count: u64,
+    /// Polls in a row that found no leader, or a disk that takes no entries.
+    stuck_count: u64,
     pub(crate) is_ready: bool,
 }
 
@@ -32,6 +37,15 @@ pub(crate) struct Subscription(watch::Receiver<Conditions>);
 impl Subscription {
     pub(crate) fn latest(&self) -> Conditions {
         *self.0.borrow()
+    }
+
+    /// Waits until this node has been unable to get new changes for [`LEADERLESS_MAX_COUNT`] polls after this call.
+    pub(crate) async fn stuck(mut self) {
+        let mut earlier_count = self.latest().stuck_count;
+        while self.latest().stuck_count < earlier_count + LEADERLESS_MAX_COUNT {
+            self.changed().await;
+            earlier_count = earlier_count.min(self.latest().stuck_count);
+        }
     }
 
     /// Waits for a change or a reload of the settings. The first call may return without one. It is cancel safe.
@@ -67,10 +81,12 @@ impl Conditions {
     fn next(self, api: &ApiState) -> Self {
         let replica = api.service.as_ref().map(|service| &service.replica);
         let has_leader = replica.is_none_or(|replica| replica.has_leader());
+        let state = api.cluster.status().state;
         Self {
             auth_revision: replica.map_or(0, |replica| replica.reader().auth_mark().revision),
             leaderless_count: if has_leader { 0 } else { self.leaderless_count + 1 },
-            is_ready: api.is_ready(api.cluster.status().state),
+            stuck_count: if has_leader && state == NodeState::Serving { 0 } else { self.stuck_count + 1 },
+            is_ready: api.is_ready(state),
         }
     }
 }

@@ -28,15 +28,12 @@ use self::response::Fragmented;
 use super::framing::Messages;
 use super::outgoing::Outgoing;
 use super::{Caller, Etcd};
-use crate::conditions::Subscription;
+use crate::conditions::{LEADERLESS_MAX_COUNT, Subscription};
 use crate::refusal::Refusal;
 use crate::traffic::OpenWatch;
 
 /// Pause between two checks for idle watches, on a stream that wants progress notifications.
 const CHECK_INTERVAL_MS: u64 = 1_000;
-
-/// Polls that must find no leader before a stream that requires one ends. An election takes less.
-const LEADERLESS_MAX_COUNT: u64 = 3;
 
 /// Looks in which a watch told nothing, after which a client that asked for it learns how far the watch has come.
 const IDLE_MAX_COUNT: u32 = 5;

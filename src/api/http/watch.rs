@@ -49,6 +49,8 @@ struct EventStream {
     sent: Revision,
     /// Ends when the sender's token is revoked.
     revoked: BoxFuture<'static, ()>,
+    /// Ends when this node has been without a leader or a working disk for a few seconds, and so may be missing changes.
+    stuck: BoxFuture<'static, ()>,
     has_ended: bool,
     _place: OwnedSemaphorePermit,
     _open: OpenWatch,
@@ -70,6 +72,9 @@ pub(crate) async fn watch(
         None => first_revision(form.from)?,
     };
     let (reader, leader_reads) = (shared.service()?.replica.reader(), &shared.service()?.leader_reads);
+    if sender.needs_leader {
+        leader_reads.refresh().await?;
+    }
     // A watch without a start must not report what this node has already returned from the leader.
     let shown = leader_reads.shown_ahead();
     let from = from.or(shown.map(Revision::next));
@@ -94,6 +99,7 @@ pub(crate) async fn watch(
     let (stopping, revoked) = (shared.api.stopping.clone(), shared.revocation(&sender).boxed());
     let (encoding, ready) = (form.encoding, VecDeque::new());
     let events = EventStream {
+        stuck: shared.conditions().stuck().boxed(),
         shared,
         caller,
         range,
@@ -136,7 +142,7 @@ fn first_revision(from: Option<u64>) -> Result<Option<Revision>, KvError> {
 }
 
 impl EventStream {
-    /// The next event; none behind an error.
+    /// The next event; none after an error, or once this node is stuck.
     async fn next(&mut self) -> Option<Message> {
         if self.has_ended {
             return None;
@@ -166,6 +172,11 @@ impl EventStream {
                 biased;
                 () = &mut self.revoked => return Err(AuthError::NotAdmitted.into()),
                 news = tokio::time::timeout(idle, self.changes.next()) => news,
+                // The stream ends without an error, because clients reopen an ended stream but give up after an error.
+                () = &mut self.stuck => {
+                    self.has_ended = true;
+                    return Ok(short(sse::progress(self.sent)));
+                }
             };
             let Ok(news) = news else {
                 self.changes.ask_progress();
