@@ -55,7 +55,7 @@ impl KvClient {
     /// See [`ClientError`]. The route is etcd's, so a refusal is a [`ClientError::NotUnderstood`] with its HTTP status.
     pub async fn auth_revision(&self) -> Result<u64, ClientError> {
         let (body, deadline) = (Bytes::from_static(b"{}"), Deadline::after(self.inner.timeout));
-        let call = Call::new(Method::POST, "/v3/auth/status", body, Repeat::Freely, deadline);
+        let call = Call::new(Method::POST, "/v3/auth/status", body, Repeat::Concurrently, deadline);
         Ok(self.inner.http.call::<AuthStatus>(&call).await?.revision)
     }
 

@@ -89,7 +89,7 @@ impl KvClient {
     async fn open_backup(&self, path: &str) -> Result<BackupBody, ClientError> {
         let deadline = Deadline::after(self.inner.timeout);
         let call = Call::new(Method::GET, path.to_owned(), Bytes::new(), Repeat::Freely, deadline);
-        let call = Call { error_trailer: Some(BackupBody::ERROR_TRAILER), ..call };
+        let call = Call { error_trailer: Some(BackupBody::ERROR_TRAILER), probes_first: true, ..call };
         let (address, body) = self.inner.http.open(&call).await?;
         Ok(BackupBody { address, body })
     }
@@ -111,8 +111,7 @@ impl KvClient {
     /// See [`ClientError`].
     pub async fn backup_catalog(&self, known: Option<u32>) -> Result<CatalogForm, ClientError> {
         let query = known.map(|known| format!("?known={known}")).unwrap_or_default();
-        let (path, deadline) = (format!("/backup/catalog{query}"), Deadline::after(self.inner.timeout));
-        self.inner.http.call(&Call::new(Method::GET, path, Bytes::new(), Repeat::Freely, deadline)).await
+        self.look(format!("/backup/catalog{query}")).await
     }
 
     /// Reports that a backup chain is restorable up to `behind` ago, for the status and the metrics.

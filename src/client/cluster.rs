@@ -79,7 +79,7 @@ impl KvClient {
     /// # Errors
     /// See [`ClientError`].
     pub async fn peers(&self) -> Result<PeersForm, ClientError> {
-        self.glance("/peers", None).await
+        self.look("/peers").await
     }
 
     /// Makes the answering node know of others.
@@ -101,7 +101,7 @@ impl KvClient {
         // A second attempt would be refused, because the node no longer knows the peer.
         let call =
             Call::new(Method::DELETE, format!("/peers/{node_id}"), Bytes::new(), Repeat::Never, deadline);
-        self.inner.http.call(&Call { effect: Effect::Change, ..call }).await
+        self.inner.http.call(&Call { effect: Effect::Change, probes_first: false, ..call }).await
     }
 
     /// Makes a new cluster of the answering node: give the client one address, or another node may be the one.
@@ -114,7 +114,8 @@ impl KvClient {
         let attempt_timeout = Duration::from_millis(SLOW_ATTEMPT_TIMEOUT_MS);
         // The cluster gets its id only now.
         let of_any_cluster = true;
-        let call = Call { attempt_timeout, effect: Effect::Change, of_any_cluster, ..call };
+        let call =
+            Call { attempt_timeout, effect: Effect::Change, of_any_cluster, probes_first: false, ..call };
         self.inner.http.call(&call).await
     }
 
@@ -207,15 +208,28 @@ impl KvClient {
         self.change_membership(MembershipChange { voters: Some(voters), ..MembershipChange::default() }).await
     }
 
+    /// Makes a call with the usual timeouts.
+    pub(super) async fn request<R: DeserializeOwned>(
+        &self,
+        method: Method,
+        path: impl Into<Cow<'static, str>>,
+        body: Bytes,
+        repeat: Repeat,
+    ) -> Result<R, ClientError> {
+        self.inner
+            .http
+            .call(&Call::new(method, path, body, repeat, Deadline::after(self.inner.timeout)))
+            .await
+    }
+
     pub(super) async fn look<R: DeserializeOwned>(
         &self,
         path: impl Into<Cow<'static, str>>,
     ) -> Result<R, ClientError> {
-        let deadline = Deadline::after(self.inner.timeout);
-        self.inner.http.call(&Call::new(Method::GET, path, Bytes::new(), Repeat::Freely, deadline)).await
+        self.request(Method::GET, path, Bytes::new(), Repeat::Concurrently).await
     }
 
-    /// Asks for what a node knows itself, or learns of the others within a second.
+    /// Asks for what a node knows itself, or learns of the others within a second. A node that serves is preferred.
     async fn glance<R: DeserializeOwned>(
         &self,
         path: &'static str,
@@ -224,7 +238,7 @@ impl KvClient {
         let deadline = Deadline::after(self.inner.timeout);
         let call = Call::new(Method::GET, path, Bytes::new(), Repeat::Freely, deadline);
         let attempt_timeout = Duration::from_millis(GLANCE_ATTEMPT_TIMEOUT_MS);
-        self.inner.http.call(&Call { also_answer, attempt_timeout, ..call }).await
+        self.inner.http.call(&Call { also_answer, attempt_timeout, probes_first: true, ..call }).await
     }
 
     pub(super) async fn change<R: DeserializeOwned>(

@@ -4,11 +4,9 @@ use std::time::Duration;
 
 use aspen_model::Revision;
 use aspen_model::json::{HistoryForm, HistoryReplyForm, RevisionAtForm, RevisionTimesForm};
-use bytes::Bytes;
 use hyper::Method;
-use serde::de::DeserializeOwned;
 
-use super::request::{Call, Deadline, Repeat};
+use super::request::Repeat;
 use super::{ClientError, KvClient, to_json};
 
 impl KvClient {
@@ -17,7 +15,7 @@ impl KvClient {
     /// # Errors
     /// See [`ClientError`]. It needs cluster version 4, and a history that reaches back so far.
     pub async fn revision_at(&self, time_ms: u64) -> Result<RevisionAtForm, ClientError> {
-        self.read_past(Method::GET, &format!("/revision?at_ms={time_ms}"), Bytes::new()).await
+        self.look(format!("/revision?at_ms={time_ms}")).await
     }
 
     /// The same for some time ago, by the cluster's clock.
@@ -41,7 +39,7 @@ impl KvClient {
         from: Revision,
         to: Revision,
     ) -> Result<RevisionTimesForm, ClientError> {
-        self.read_past(Method::GET, &format!("/revision-times?from={from}&to={to}"), Bytes::new()).await
+        self.look(format!("/revision-times?from={from}&to={to}")).await
     }
 
     /// One page of the changes of a key or a prefix, the oldest first.
@@ -49,17 +47,6 @@ impl KvClient {
     /// # Errors
     /// See [`ClientError`].
     pub async fn history(&self, form: &HistoryForm) -> Result<HistoryReplyForm, ClientError> {
-        self.read_past(Method::POST, "/history", to_json(form)).await
-    }
-
-    async fn read_past<R: DeserializeOwned>(
-        &self,
-        method: Method,
-        path: &str,
-        body: Bytes,
-    ) -> Result<R, ClientError> {
-        let call =
-            Call::new(method, path.to_owned(), body, Repeat::Freely, Deadline::after(self.inner.timeout));
-        self.inner.http.call(&call).await
+        self.request(Method::POST, "/history", to_json(form), Repeat::Concurrently).await
     }
 }

@@ -10,10 +10,9 @@ use aspen_model::json::{GrantForm, LeaseForm, LeaseLeftForm, LeasesForm, WriteRe
 use aspen_model::{Compare, KeyRange, KeyValue, PutRequest, Revision, TxnRequest, next_key};
 use bytes::Bytes;
 use hyper::Method;
-use serde::de::DeserializeOwned;
 use tokio::time::Instant;
 
-use super::request::{Call, Deadline, Repeat};
+use super::request::Repeat;
 use super::{ClientError, KvClient, to_json};
 
 /// Renewals of a lease within its time to live.
@@ -21,6 +20,9 @@ const RENEWALS_PER_TTL: u32 = 3;
 
 /// Pause before a failed renewal, or a failed look at the held key, is tried again.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
+
+/// Time after which a watched key is read again. A member that lags would not show its deletion.
+const REREAD_INTERVAL: Duration = Duration::from_secs(10);
 
 /// A lease that this client keeps, with the key that it holds by it.
 pub struct Held {
@@ -41,7 +43,7 @@ impl KvClient {
     /// See [`ClientError`]; so for all calls.
     pub async fn grant_lease(&self, ttl_s: u64, lease: Option<u64>) -> Result<LeaseForm, ClientError> {
         let body = to_json(&GrantForm { ttl_s, lease });
-        self.of_leases(Method::POST, "/leases".to_owned(), body).await
+        self.request(Method::POST, "/leases", body, Repeat::Freely).await
     }
 
     /// Starts the time of a lease anew.
@@ -49,7 +51,7 @@ impl KvClient {
     /// # Errors
     /// See [`ClientError`].
     pub async fn renew_lease(&self, lease: u64) -> Result<LeaseForm, ClientError> {
-        self.of_leases(Method::POST, format!("/leases/{lease}/renew"), Bytes::new()).await
+        self.request(Method::POST, format!("/leases/{lease}/renew"), Bytes::new(), Repeat::Concurrently).await
     }
 
     /// The time that a lease has left, and its keys in base64.
@@ -57,7 +59,7 @@ impl KvClient {
     /// # Errors
     /// See [`ClientError`].
     pub async fn lease(&self, lease: u64) -> Result<LeaseLeftForm, ClientError> {
-        self.of_leases(Method::GET, format!("/leases/{lease}?encoding=base64"), Bytes::new()).await
+        self.look(format!("/leases/{lease}?encoding=base64")).await
     }
 
     /// The ids of all leases.
@@ -65,7 +67,7 @@ impl KvClient {
     /// # Errors
     /// See [`ClientError`].
     pub async fn leases(&self) -> Result<Vec<u64>, ClientError> {
-        let LeasesForm { leases } = self.of_leases(Method::GET, "/leases".to_owned(), Bytes::new()).await?;
+        let LeasesForm { leases } = self.look("/leases").await?;
         Ok(leases)
     }
 
@@ -74,17 +76,7 @@ impl KvClient {
     /// # Errors
     /// See [`ClientError`].
     pub async fn revoke_lease(&self, lease: u64) -> Result<WriteReplyForm, ClientError> {
-        self.of_leases(Method::DELETE, format!("/leases/{lease}"), Bytes::new()).await
-    }
-
-    async fn of_leases<R: DeserializeOwned>(
-        &self,
-        method: Method,
-        path: String,
-        body: Bytes,
-    ) -> Result<R, ClientError> {
-        let deadline = Deadline::after(self.inner.timeout);
-        self.inner.http.call(&Call::new(method, path, body, Repeat::Freely, deadline)).await
+        self.request(Method::DELETE, format!("/leases/{lease}"), Bytes::new(), Repeat::Freely).await
     }
 
     /// Waits until this client holds a name, with a lease of its own. `value` is what others read there.
@@ -137,7 +129,7 @@ impl KvClient {
     /// # Errors
     /// See [`ClientError`].
     pub async fn holder(&self, name: &[u8]) -> Result<Option<KeyValue>, ClientError> {
-        Ok(self.find_in_queue(name, |created| Some(-created)).await?.0)
+        self.find_in_queue(name, |created| Some(-created)).await
     }
 
     /// Takes a place in the queue of a name. The caller must await its turn.
@@ -154,19 +146,35 @@ impl KvClient {
 
     async fn renew_until_turn(&self, name: &[u8], held: &mut Held) -> Result<(), ClientError> {
         let (key, created) = (held.key.clone(), held.created);
+        let turn = async {
+            loop {
+                match self.await_turn(name, key.clone(), created).await {
+                    // Only the renewals decide whether an outage has lasted too long.
+                    Err(error)
+                        if error.is_unavailable() && !matches!(error, ClientError::OutOfQueue { .. }) => {}
+                    turn => return turn,
+                }
+                tokio::time::sleep(RETRY_PAUSE).await;
+            }
+        };
         tokio::select! {
             // A lease that may have ended counts more than a turn that has come.
             biased;
-            lost = held.renew(Duration::ZERO) => Err(lost),
-            turn = self.await_turn(name, key, created) => turn,
+            lost = held.renew(Duration::ZERO) => return Err(lost),
+            turn = Box::pin(turn) => turn?,
         }
+        // After an outage, the caller would otherwise begin its work with a lease that is about to end.
+        if Instant::now() >= held.renewal_due_at() {
+            held.renew_once(Duration::ZERO).await?;
+        }
+        Ok(())
     }
 
     /// Waits until no key of a queue is older than the client's own one.
     async fn await_turn(&self, name: &[u8], own: Bytes, created: Revision) -> Result<(), ClientError> {
         let newest_before = |other: i64| (other < i64::from(created)).then_some(other);
-        while let (Some(before), seen) = self.find_in_queue(name, newest_before).await? {
-            self.await_deletion(before.key, seen).await?;
+        while let Some(before) = self.find_in_queue(name, newest_before).await? {
+            self.await_end_of(&before.key, before.create_revision.into()).await?;
         }
         // No older key can come back, so the turn has come if the client's own key is still there.
         match self.get(own.clone()).await? {
@@ -182,27 +190,30 @@ impl KvClient {
             if read.range.kvs.first().is_none_or(|kv| kv.create_revision != i64::from(created)) {
                 return Ok(());
             }
-            self.await_deletion(key.clone(), read.revision).await?;
+            let mut watch = self.watch(&KeyRange::key(key.clone()), Some(read.revision.next()))?;
+            match tokio::time::timeout(REREAD_INTERVAL, watch.next()).await {
+                Ok(Err(error)) if error.code() != "compacted" => return Err(error),
+                _ => {}
+            }
         }
     }
 
-    /// The key of a queue whose revision of creation has the highest rank, and the revision at which the search began.
+    /// The key of a queue whose revision of creation has the highest rank.
     async fn find_in_queue(
         &self,
         name: &[u8],
         rank: impl Fn(i64) -> Option<i64>,
-    ) -> Result<(Option<KeyValue>, Revision), ClientError> {
+    ) -> Result<Option<KeyValue>, ClientError> {
         let mut range = KeyRange::prefix([name, b"/"].concat());
-        let (mut best, mut seen) = (None::<KeyValue>, None);
+        let mut best = None::<KeyValue>;
         loop {
             let page = self.range(range.clone()).await?;
-            seen = seen.or(Some(page.revision));
             let next = page.range.kvs.last().map(|kv| next_key(&kv.key));
             let ranked = page.range.kvs.into_iter().filter(|kv| rank(kv.create_revision).is_some());
             best = best.into_iter().chain(ranked).max_by_key(|kv| rank(kv.create_revision));
             match next {
                 Some(next) if page.range.more => range.key = next,
-                _ => return Ok((best, seen.unwrap_or_default())),
+                _ => return Ok(best),
             }
         }
     }
@@ -243,33 +254,47 @@ impl Held {
         }
     }
 
-    async fn renew(&mut self, left: Duration) -> ClientError {
+    fn renewal_due_at(&self) -> Instant {
         let ttl = Duration::from_secs(self.lease.ttl_s);
-        let mut renew_at = self.ends_at - ttl + ttl / RENEWALS_PER_TTL;
+        self.ends_at - ttl + ttl / RENEWALS_PER_TTL
+    }
+
+    async fn renew(&mut self, left: Duration) -> ClientError {
         loop {
-            tokio::time::sleep_until(renew_at).await;
+            tokio::time::sleep_until(self.renewal_due_at()).await;
+            if let Err(error) = self.renew_once(left).await {
+                return error;
+            }
+        }
+    }
+
+    /// Tries to renew the lease until only `left` of its time remains.
+    async fn renew_once(&mut self, left: Duration) -> Result<(), ClientError> {
+        let (ttl, until) = (Duration::from_secs(self.lease.ttl_s), self.ends_at - left);
+        loop {
             let asked_at = Instant::now();
-            let until = self.ends_at - left;
             match tokio::time::timeout_at(until, self.client.renew_lease(self.lease.lease)).await {
                 Ok(Ok(_)) => {
                     self.ends_at = asked_at + ttl;
-                    renew_at = asked_at + ttl / RENEWALS_PER_TTL;
+                    return Ok(());
                 }
                 Err(_) => {
                     let waited_ms = u64::try_from(ttl.saturating_sub(left).as_millis()).unwrap_or(u64::MAX);
-                    return ClientError::Unreachable {
+                    return Err(ClientError::Unreachable {
                         tried: self.client.inner.http.addresses(),
                         waited_ms,
                         reason: "the lease was not renewed in time".to_owned(),
                         outcome_unknown: None,
-                    };
+                    });
                 }
                 Ok(Err(error)) if error.code() == "lease_not_found" => {
                     self.ends_at = asked_at;
-                    return error;
+                    return Err(error);
                 }
-                Ok(Err(error)) if !error.is_unavailable() || Instant::now() >= until => return error,
-                Ok(Err(_)) => renew_at = Instant::now() + RETRY_PAUSE,
+                Ok(Err(error)) if !error.is_unavailable() || Instant::now() + RETRY_PAUSE >= until => {
+                    return Err(error);
+                }
+                Ok(Err(_)) => tokio::time::sleep(RETRY_PAUSE).await,
             }
         }
     }

@@ -1,8 +1,8 @@
 //! The client library: a cluster's key-value store over HTTP.
 //!
 //! A [`KvClient`] knows the addresses of some members. It asks the one that answered last, goes on to
-//! the others when that one fails, and follows a node that names the leader. Reads are repeated
-//! freely. Every write carries a session and a sequence, so the cluster applies it once however often
+//! the others when that one fails, and follows a node that names the leader. A read or a renewal also goes
+//! to the next member after a second without an answer. Every write carries a session and a sequence, so the cluster applies it once however often
 //! it is sent; where the client cannot learn what became of a write, the error says so
 //! ([`ClientError::is_outcome_unknown`]) and never pretends that nothing happened.
 //!
@@ -291,7 +291,7 @@ impl KvClient {
     }
 
     async fn send_read(&self, form: &ReadForm, deadline: Deadline) -> Result<ReadReply, ClientError> {
-        let call = Call::new(Method::POST, "/read", to_json(form), Repeat::Freely, deadline);
+        let call = Call::new(Method::POST, "/read", to_json(form), Repeat::Concurrently, deadline);
         let Decoded(reply): Decoded<ReadReply> = self.inner.http.call(&call).await?;
         self.saw(reply.revision);
         Ok(reply)
@@ -464,10 +464,11 @@ impl KvClient {
 
     async fn send_write(&self, request: &Request, deadline: Deadline) -> Result<Reply, ClientError> {
         let form = WriteForm::from_request(request, ENCODING)?;
-        let repeat = if request.session.is_some() { Repeat::WithSession } else { Repeat::Freely };
+        let repeat = if request.session.is_some() { Repeat::WithSession } else { Repeat::Concurrently };
         let mut call = Call::new(Method::POST, "/write", to_json(&form), repeat, deadline);
         if form.compact.is_some() {
             call.attempt_timeout = Duration::from_millis(SLOW_ATTEMPT_TIMEOUT_MS);
+            call.probes_first = true;
         }
         let Decoded(reply): Decoded<Reply> = self.inner.http.call(&call).await?;
         self.saw(reply.revision.into());

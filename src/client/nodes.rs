@@ -96,6 +96,6 @@ impl KvClient {
         let deadline = Deadline::after(self.inner.slow_timeout);
         let call = Call::new(Method::POST, path, body, Repeat::Freely, deadline);
         let attempt_timeout = Duration::from_millis(SLOW_ATTEMPT_TIMEOUT_MS);
-        self.inner.http.call(&Call { attempt_timeout, ..call }).await
+        self.inner.http.call(&Call { attempt_timeout, probes_first: true, ..call }).await
     }
 }

@@ -6,7 +6,8 @@
 use aspen_model::json::{ErrorBody, ErrorForm, OTHER_CLUSTER};
 use bytes::Bytes;
 use hyper::StatusCode;
-use serde::de::DeserializeOwned;
+use hyper::body::Incoming;
+use serde::de::{DeserializeOwned, IgnoredAny};
 
 use super::address::hinted;
 use super::{Address, ClientError};
@@ -23,6 +24,8 @@ pub(super) enum Attempt {
     Answered { status: StatusCode, body: Bytes },
     /// A node of another cluster did.
     Astray { stray: Stray, status: StatusCode, body: Bytes },
+    /// A node has begun to send the stream that was asked for.
+    Opened(Incoming),
     /// No node got to see it.
     NotSent { reason: String },
     /// It went out, and nothing whole came back.
@@ -30,6 +33,11 @@ pub(super) enum Attempt {
 }
 
 impl Attempt {
+    /// The HTTP status of a complete answer that did not come from another cluster.
+    pub(super) fn status(&self) -> Option<StatusCode> {
+        if let Self::Answered { status, .. } = self { Some(*status) } else { None }
+    }
+
     /// Whether a node of the cluster, or what stands in its place, got to see it.
     pub(super) fn was_heard(&self) -> bool {
         !matches!(self, Self::NotSent { .. } | Self::Astray { .. })
@@ -71,10 +79,15 @@ pub(super) struct Again {
 }
 
 impl Again {
+    /// For a refusal that another member may not share.
+    pub(super) fn after(error: ClientError) -> Self {
+        Self { reason: error.to_string(), error: Some(error), leader: None, unsure: false }
+    }
+
     /// The hope for the next attempt at the same node.
     pub(super) fn hope(&self) -> Hope {
         match &self.error {
-            Some(error) if LASTING.contains(&error.code()) => Hope::None,
+            Some(error) if LASTING.contains(&error.code()) || !error.is_unavailable() => Hope::None,
             Some(error) if [NO_QUORUM, "read_timed_out"].contains(&error.code()) => Hope::Little,
             None if is_denial(&self.reason) => Hope::None,
             // No node got to see it.
@@ -101,6 +114,7 @@ pub(super) fn judge<R: DeserializeOwned>(
         Attempt::NoAnswer { reason } => return again(reason, true),
         Attempt::Astray { stray, status, body } => return astray(address, stray, status, &body),
         Attempt::Answered { status, body } => (status, body),
+        Attempt::Opened(_) => unreachable!("only a call for a stream opens one"),
     };
     let refusal = serde_json::from_slice::<ErrorForm>(&body);
     if status.is_success() || (also_answer == Some(status) && refusal.is_err()) {
@@ -125,6 +139,22 @@ pub(super) fn judge<R: DeserializeOwned>(
     }
 }
 
+/// Judges an attempt to open a stream.
+pub(super) fn judge_stream(
+    _: Option<StatusCode>,
+    address: &Address,
+    attempt: Attempt,
+) -> Verdict<(Address, Incoming)> {
+    if let Attempt::Opened(body) = attempt {
+        return Verdict::Done((address.clone(), body));
+    }
+    match judge::<IgnoredAny>(None, address, attempt) {
+        Verdict::Done(_) => unreachable!("a success opens the stream"),
+        Verdict::Fail { error, unsure } => Verdict::Fail { error, unsure },
+        Verdict::Again(again) => Verdict::Again(again),
+    }
+}
+
 /// An answer of another cluster says nothing of the own one, but whether the request was carried out there: a
 /// first one may have gone out before the client knew which cluster to ask for.
 fn astray<R>(address: &Address, stray: Stray, status: StatusCode, body: &[u8]) -> Verdict<R> {
@@ -142,7 +172,7 @@ fn astray<R>(address: &Address, stray: Stray, status: StatusCode, body: &[u8]) -
         elsewhere: None,
         outcome_unknown: None,
     };
-    Verdict::Again(Again { reason: error.to_string(), error: Some(error), leader: None, unsure })
+    Verdict::Again(Again { unsure, ..Again::after(error) })
 }
 
 fn judge_refusal<R>(address: &Address, error: ErrorBody) -> Verdict<R> {

@@ -1,6 +1,7 @@
 //! The client against servers that answer as they are told.
 
 mod clusters;
+mod failover;
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
@@ -51,6 +52,15 @@ impl FakeNode {
 
     /// A node of a cluster, which refuses requests for another one as nodes do.
     async fn start_in(own: Option<ClusterId>, acts: impl IntoIterator<Item = Act>) -> Self {
+        Self::start_with(own, Some(StatusCode::OK), acts).await
+    }
+
+    /// `readiness` is the status of `/readyz`. Without one, the node does not answer there.
+    async fn start_with(
+        own: Option<ClusterId>,
+        readiness: Option<StatusCode>,
+        acts: impl IntoIterator<Item = Act>,
+    ) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         let requests: Arc<Mutex<Vec<Json>>> = Arc::default();
@@ -94,6 +104,11 @@ impl FakeNode {
                 Act::Hang => std::future::pending().await,
             }
         });
+        let probe = async move || match readiness {
+            Some(status) => status,
+            None => std::future::pending().await,
+        };
+        let router = router.route("/readyz", axum::routing::get(probe));
         tokio::spawn(async move { axum::serve(listener, router).await });
         Self { address, requests, meant_for }
     }

@@ -217,6 +217,7 @@ impl KvClient {
     async fn change_auth(&self, method: &str, subject: Subject, request: Value) -> Result<(), ClientError> {
         let call = Call {
             repeat: Repeat::Never,
+            probes_first: true,
             effect: Effect::Change,
             attempt_timeout: Duration::from_millis(SLOW_ATTEMPT_TIMEOUT_MS),
             ..self.auth_call(method, subject, &request)
@@ -228,7 +229,7 @@ impl KvClient {
         let (path, deadline) = (format!("/v3/auth/{method}"), Deadline::after(self.inner.timeout));
         Call {
             gateway: Some(subject),
-            ..Call::new(Method::POST, path, to_json(request), Repeat::Freely, deadline)
+            ..Call::new(Method::POST, path, to_json(request), Repeat::Concurrently, deadline)
         }
     }
 }

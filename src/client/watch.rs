@@ -7,17 +7,18 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use aspen_model::json::{ChangesForm, Encoding, ErrorForm, WatchForm};
-use aspen_model::{Event, EventType, KeyRange, KvError, Revision};
+use aspen_model::{Event, KeyRange, KvError, Revision};
 use bytes::{Bytes, BytesMut};
 use http_body_util::BodyExt;
 use hyper::Method;
 use hyper::body::Incoming;
+use tokio::time::Instant;
 
 use super::request::{Call, Deadline, Repeat};
 use super::{Address, ClientError, KvClient};
 
 /// Time without a word after which another member is asked. A member says something each 5 s.
-const SILENCE_MAX_MS: u64 = 15_000;
+const SILENCE_MAX_MS: u64 = 10_000;
 
 /// Beginnings of the lines of an event.
 const ID: &[u8] = b"id:";
@@ -41,6 +42,8 @@ pub struct Watch {
     seen: Option<Revision>,
     has_begun: bool,
     body: Option<(Address, Incoming)>,
+    /// When that member last sent something. The silence must also count for a caller that often drops [`Self::next`].
+    heard_at: Instant,
     input: BytesMut,
     ready: VecDeque<Told>,
 }
@@ -75,21 +78,7 @@ impl KvClient {
         let form = WatchForm { key, prefix, encoding, ..WatchForm::default() };
         let seen = from.map(|from| Revision(from.0.saturating_sub(1)));
         let (client, input, ready) = (self.clone(), BytesMut::new(), VecDeque::new());
-        Ok(Watch { client, form, seen, has_begun: false, body: None, input, ready })
-    }
-
-    /// Waits until a key, which was there at a revision, is deleted.
-    pub(super) async fn await_deletion(&self, key: Bytes, seen: Revision) -> Result<(), ClientError> {
-        let mut watch = self.watch(&KeyRange::key(key), Some(seen.next()))?;
-        loop {
-            match watch.next().await {
-                Ok(changes) if changes.events.iter().all(|event| event.r#type() != EventType::Delete) => {}
-                Ok(_) => return Ok(()),
-                // The caller looks again whether the key is there.
-                Err(error) if error.code() == "compacted" => return Ok(()),
-                Err(error) => return Err(error),
-            }
-        }
+        Ok(Watch { client, form, seen, has_begun: false, body: None, heard_at: Instant::now(), input, ready })
     }
 }
 
@@ -107,8 +96,8 @@ impl Watch {
     /// The next changes. It waits for them as long as it takes, and can be dropped at any time.
     ///
     /// # Errors
-    /// Where changes are compacted that it has not told, and where no member answers within the client's timeout. After
-    /// an outage, another call goes on without a gap.
+    /// Where changes are compacted that it has not told, and where no member with a leader answers within the client's timeout.
+    /// After an outage, another call goes on without a gap.
     pub async fn next(&mut self) -> Result<Changes, ClientError> {
         loop {
             match self.ready.pop_front() {
@@ -145,11 +134,14 @@ impl Watch {
             }
             if self.body.is_none() {
                 self.body = Some(self.open().await?);
-                self.has_begun = true;
+                (self.has_begun, self.heard_at) = (true, Instant::now());
                 self.input.clear();
             }
-            let (_, body) = self.body.as_mut().expect("it was just opened");
-            let frame = tokio::time::timeout(Duration::from_millis(SILENCE_MAX_MS), body.frame()).await;
+            let (address, body) = self.body.as_mut().expect("it was just opened");
+            let frame =
+                tokio::time::timeout_at(self.heard_at + Duration::from_millis(SILENCE_MAX_MS), body.frame())
+                    .await;
+            self.heard_at = Instant::now();
             match frame {
                 Ok(Some(Ok(frame))) => {
                     // An event can have thousands of frames, so the earlier ones are not searched again.
@@ -160,8 +152,11 @@ impl Watch {
                         self.ready.extend(parse(&event));
                     }
                 }
-                // Another member goes on.
-                Ok(None | Some(Err(_))) | Err(_) => self.body = None,
+                // The member is silent, stops, or has lost its leader. Another member goes on.
+                Ok(None | Some(Err(_))) | Err(_) => {
+                    self.client.inner.http.avoid(address);
+                    self.body = None;
+                }
             }
         }
     }
@@ -180,8 +175,10 @@ impl Watch {
             path += &format!("&from={}", seen.next());
         }
         let deadline = Deadline::after(self.client.inner.timeout);
-        let call = Call::new(Method::GET, path, Bytes::new(), Repeat::Freely, deadline);
-        self.client.inner.http.open(&call).await
+        let call = Call::new(Method::GET, path, Bytes::new(), Repeat::Concurrently, deadline);
+        // A client's only member may send the history that it has, even without a leader.
+        let needs_leader = self.has_begun || self.client.inner.http.has_several_addresses();
+        self.client.inner.http.open(&Call { needs_leader, ..call }).await
     }
 }
 

@@ -7,20 +7,22 @@ use serde::de::DeserializeOwned;
 use super::{Call, Deadline, Http, Repeat};
 use crate::gateway::Subject;
 use crate::login::{Issued, Login, Session, may_have_expired};
+use crate::retry::{judge, judge_stream};
 use crate::token::HttpToken;
 use crate::{Address, ClientError};
 
 impl Http {
     /// Sends the request until it is answered, refused, or out of time.
     pub(crate) async fn call<R: DeserializeOwned>(&self, call: &Call) -> Result<R, ClientError> {
-        let Some(login) = &self.login else { return self.send(call).await };
-        Box::pin(self.as_user(login, call, |call| async move { self.send(&call).await })).await
+        let Some(login) = &self.login else { return self.send(call, judge).await };
+        Box::pin(self.as_user(login, call, |call| async move { self.send(&call, judge).await })).await
     }
 
     /// Sends the request until a node begins to answer it, with a body that may be of any length.
     pub(crate) async fn open(&self, call: &Call) -> Result<(Address, Incoming), ClientError> {
-        let Some(login) = &self.login else { return self.send_for_stream(call).await };
-        Box::pin(self.as_user(login, call, |call| async move { self.send_for_stream(&call).await })).await
+        let call = &Call { is_stream: true, ..call.clone() };
+        let Some(login) = &self.login else { return self.send(call, judge_stream).await };
+        Box::pin(self.as_user(login, call, |call| async move { self.send(&call, judge_stream).await })).await
     }
 
     /// Whether a new login may resolve an error.
@@ -75,8 +77,8 @@ impl Http {
         // Logins queue at a node, and a new attempt starts at the back. So each address gets its share of the time in one piece.
         let addresses = u32::try_from(self.addresses().len().max(1)).unwrap_or(u32::MAX);
         let attempt_timeout = call.attempt_timeout.max((deadline.at - deadline.began) / addresses);
-        match self.send::<Issued>(&Call { attempt_timeout, gateway: Some(Subject::default()), ..call }).await
-        {
+        let call = Call { attempt_timeout, probes_first: true, gateway: Some(Subject::default()), ..call };
+        match self.send::<Issued>(&call, judge).await {
             Ok(issued) => Ok(Some(issued.token)),
             Err(error) if error.code() == "auth_not_enabled" => Ok(None),
             Err(error) => Err(error),

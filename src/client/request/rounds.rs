@@ -1,0 +1,270 @@
+//! Sends a request to one member after the other until it is answered: failover, the leader's hint, and pauses.
+//!
+//! A request that may have reached a node is sent again only if it says that this is safe, and from
+//! then on a failure is reported as an unknown outcome rather than as nothing done.
+//!
+//! # Invariants
+//! - A call ends at its deadline, or earlier where another attempt is unlikely to help ([`Patience`]).
+//! - Each round asks each address, and each leader that was named in it. Between rounds the call pauses, longer each time.
+//! - Only a [`Repeat::Concurrently`] request has several attempts in flight, and never two at one address.
+
+use std::collections::VecDeque;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use aspen_model::KvError;
+use aspen_model::json::ErrorBody;
+use backon::{BackoffBuilder, ExponentialBuilder};
+use bytes::Bytes;
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
+use hyper::{Method, StatusCode};
+use tokio::time::Instant;
+
+use super::{Call, Deadline, Http, Patience, Repeat};
+use crate::codes::REMOVED;
+use crate::retry::{Again, Attempt, Hope, Verdict, judge_stream};
+use crate::{Address, ClientError, Effect};
+
+/// Pause after the first round over all addresses. It doubles with each round, up to the longest.
+const BACKOFF_MIN_MS: u64 = 20;
+
+/// Longest pause between two rounds.
+const BACKOFF_MAX_MS: u64 = 1_000;
+
+/// Time without an answer after which a read or a renewal also goes to the next member.
+const NEXT_MEMBER_AFTER_MS: u64 = 1_000;
+
+/// Time to look for a member that is ready. It is enough to pass two silent members.
+const PROBE_TIMEOUT_MS: u64 = 3 * NEXT_MEMBER_AFTER_MS;
+
+/// Turns an attempt into the caller's result: [`crate::retry::judge`] or [`judge_stream`].
+type Judge<R> = fn(Option<StatusCode>, &Address, Attempt) -> Verdict<R>;
+
+/// The progress of a call: the addresses it tried, and their last errors.
+#[derive(Default)]
+struct Progress {
+    tried: Vec<Address>,
+    /// Whether an attempt got as far as a node, or what stands in its place.
+    was_heard: bool,
+    /// The hope that the latest round leaves for the next one.
+    hope: Hope,
+    unsure: bool,
+    was_token_refused: bool,
+    last_refusal: Option<ClientError>,
+    /// The last refusal by another cluster's node, which says nothing of the own cluster.
+    last_stray: Option<ClientError>,
+    last_reason: String,
+    /// The failure at the last address where nothing answered.
+    last_silence: Option<String>,
+}
+
+impl Progress {
+    fn saw(&mut self, address: &Address) {
+        if !self.tried.contains(address) {
+            self.tried.push(address.clone());
+        }
+    }
+
+    /// Keeps what an attempt taught, and gives the leader that it named.
+    fn note(&mut self, address: &Address, again: Again) -> Option<Address> {
+        self.hope = self.hope.max(again.hope());
+        self.unsure |= again.unsure;
+        self.last_reason = again.reason;
+        // A node's own words say more than a later silence.
+        match again.error {
+            Some(error @ ClientError::OtherCluster { .. }) => self.last_stray = Some(error),
+            // A removed or wiped member knows nothing of the cluster any more.
+            Some(error)
+                if (error.code() == REMOVED || !error.is_unavailable()) && self.last_refusal.is_some() => {}
+            Some(error) => self.last_refusal = Some(error),
+            None => self.last_silence = Some(format!("{address}: {}", self.last_reason)),
+        }
+        again.leader
+    }
+
+    /// The pause before the next round, at most as long as `pause`. None if there is to be no further round.
+    fn pause(&self, call: &Call, patience: &Patience, pause: Duration) -> Option<Duration> {
+        let patience = match self.hope {
+            Hope::None => Duration::ZERO,
+            Hope::Little if self.was_heard => patience.without_quorum,
+            Hope::Little => patience.absent,
+            Hope::Fair => Duration::MAX,
+        };
+        let left = patience.checked_sub(call.deadline.waited()).filter(|left| !left.is_zero())?;
+        // The last round is made when the patience ends.
+        let pause = pause.min(left);
+        (Instant::now() + pause < call.deadline.at).then_some(pause)
+    }
+
+    fn outcome_unknown(&self, call: &Call) -> Option<Effect> {
+        (self.unsure && matches!(call.repeat, Repeat::WithSession | Repeat::Never)).then_some(call.effect)
+    }
+
+    fn error(&mut self, call: &Call) -> ClientError {
+        // A silent member might have served a client that a wiped one does not know.
+        let refusal =
+            self.last_refusal.take().filter(|it| it.is_unavailable() || self.last_silence.is_none());
+        let told = refusal.or_else(|| Some(self.last_stray.take()?.beside(&self.last_silence)));
+        let waited_ms = call.deadline.waited_ms();
+        let mut error = told.unwrap_or_else(|| ClientError::Unreachable {
+            tried: self.tried.clone(),
+            waited_ms,
+            reason: self.last_reason.clone(),
+            outcome_unknown: None,
+        });
+        let in_all = KvError::OutcomeUnknown { waited_ms };
+        if let ClientError::Refused { error, .. } = &mut error
+            && error.code == in_all.code()
+        {
+            // The node knows only how long it took over the last attempt.
+            **error = ErrorBody::from(&in_all);
+        }
+        error.with_outcome(self.outcome_unknown(call))
+    }
+}
+
+impl Http {
+    pub(super) async fn send<R>(&self, call: &Call, judge: Judge<R>) -> Result<R, ClientError> {
+        if call.probes_first && self.has_several_addresses() {
+            // The member that passes the probe becomes the preferred one. If none does, the call itself finds out why.
+            Box::pin(self.round(&probe_for(call), judge_stream, &mut Progress::default())).await;
+        }
+        let mut progress = Progress::default();
+        let mut pauses = pauses();
+        loop {
+            if let Some(outcome) = self.round(call, judge, &mut progress).await {
+                return outcome.map_err(|error| error.with_outcome(progress.outcome_unknown(call)));
+            }
+            let pause = pauses.next().expect("the pauses have no end");
+            let Some(pause) = progress.pause(call, &self.patience, pause) else {
+                return Err(progress.error(call));
+            };
+            tokio::time::sleep(pause).await;
+        }
+    }
+
+    pub(crate) fn has_several_addresses(&self) -> bool {
+        self.addresses().len() > 1
+    }
+
+    /// Has the next request begin at another member, if there is one.
+    pub(crate) fn avoid(&self, address: &Address) {
+        self.targets.avoid(address);
+    }
+
+    /// Asks each address. None: it is worth another round.
+    async fn round<R>(
+        &self,
+        call: &Call,
+        judge: Judge<R>,
+        progress: &mut Progress,
+    ) -> Option<Result<R, ClientError>> {
+        let (has_received, mut is_next_due) = (AtomicBool::new(false), true);
+        let mut queue = VecDeque::from(self.targets.in_order());
+        let (mut asked, mut worth_retrying, mut in_flight) =
+            (Vec::new(), Vec::new(), FuturesUnordered::new());
+        progress.hope = Hope::None;
+        loop {
+            // An attempt without time would replace the true cause in the error.
+            if let Some(address) = queue.pop_front_if(|_| is_next_due && !call.deadline.has_passed()) {
+                asked.push(address.clone());
+                progress.saw(&address);
+                in_flight.push(self.ask(call, judge, address, &has_received));
+            }
+            let (address, was_heard, verdict) = tokio::select! {
+                biased;
+                ended = in_flight.next() => ended?,
+                () = tokio::time::sleep(Duration::from_millis(NEXT_MEMBER_AFTER_MS)), if call.repeat == Repeat::Concurrently => {
+                    // A silent member keeps this round open, and must not delay the retries at the others.
+                    queue.extend(std::mem::take(&mut worth_retrying));
+                    // A second copy of an answer that is arriving would only compete for the link.
+                    is_next_due = !has_received.swap(false, Ordering::Relaxed);
+                    continue;
+                }
+            };
+            progress.was_heard |= was_heard;
+            is_next_due = true;
+            let again = match verdict {
+                Verdict::Done(reply) => {
+                    self.targets.prefer(&address);
+                    self.cluster.remember().await;
+                    return Some(Ok(reply));
+                }
+                // A wiped member may be ready in a new cluster of its own, so a token is refused only the second time.
+                Verdict::Fail { error, .. }
+                    if self.login.is_none()
+                        && matches!(error.code(), "not_admitted" | "unauthorized")
+                        && !std::mem::replace(&mut progress.was_token_refused, true) =>
+                {
+                    Again::after(error)
+                }
+                Verdict::Fail { error, unsure } => {
+                    progress.unsure |= unsure;
+                    return Some(Err(error));
+                }
+                Verdict::Again(again) => again,
+            };
+            tracing::debug!(%address, path = %call.path, reason = again.reason, "the request was not served");
+            self.targets.avoid(&address);
+            if again.is_stray() && again.unsure && matches!(call.repeat, Repeat::WithSession | Repeat::Never)
+            {
+                tracing::warn!(%address, path = %call.path, "the request may have taken effect: {}", again.reason);
+            }
+            let give_up = again.unsure && call.repeat == Repeat::Never;
+            worth_retrying.extend((again.hope() == Hope::Fair).then(|| address.clone()));
+            if let Some(leader) = progress.note(&address, again).filter(|leader| !asked.contains(leader)) {
+                queue.retain(|queued| *queued != leader);
+                queue.push_front(leader);
+            }
+            if give_up {
+                return Some(Err(progress.error(call)));
+            }
+        }
+    }
+
+    /// Makes one attempt. Returns its address, whether a node got to see it, and the verdict.
+    async fn ask<R>(
+        &self,
+        call: &Call,
+        judge: Judge<R>,
+        address: Address,
+        has_received: &AtomicBool,
+    ) -> (Address, bool, Verdict<R>) {
+        let mut attempt = self.attempt(call, &address, || has_received.store(true, Ordering::Relaxed)).await;
+        has_received.store(false, Ordering::Relaxed);
+        // A member that was wiped or rolled back may not know the client, so only a ready member's refusal is final.
+        let may_be_outdated =
+            matches!(attempt.status(), Some(StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN))
+                && self.has_several_addresses()
+                && Box::pin(self.attempt(&probe_for(call), &address, || {})).await.status()
+                    == Some(StatusCode::SERVICE_UNAVAILABLE);
+        if let Some(subject) = &call.gateway {
+            subject.translate(&mut attempt);
+        }
+        let was_heard = attempt.was_heard();
+        let verdict = match judge(call.also_answer, &address, attempt) {
+            Verdict::Fail { error, .. } if may_be_outdated => Verdict::Again(Again::after(error)),
+            verdict => verdict,
+        };
+        (address, was_heard, verdict)
+    }
+}
+
+/// A request that only a ready member answers with success. It leaves the call at least half of its remaining time.
+fn probe_for(call: &Call) -> Call {
+    let timeout = Duration::from_millis(PROBE_TIMEOUT_MS).min((call.deadline.at - Instant::now()) / 2);
+    let probe =
+        Call::new(Method::GET, "/readyz", Bytes::new(), Repeat::Concurrently, Deadline::after(timeout));
+    Call { is_stream: true, ..probe }
+}
+
+/// The pauses between rounds.
+fn pauses() -> impl Iterator<Item = Duration> {
+    ExponentialBuilder::new()
+        .with_min_delay(Duration::from_millis(BACKOFF_MIN_MS))
+        .with_max_delay(Duration::from_millis(BACKOFF_MAX_MS))
+        .with_jitter()
+        .without_max_times()
+        .build()
+}

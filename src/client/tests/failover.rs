@@ -1,0 +1,58 @@
+//! The client leaves a member that is silent or not ready.
+
+use super::*;
+
+fn at_revision(revision: u64) -> Json {
+    json!({"revision": revision, "kvs": [], "more": false})
+}
+
+fn unknown_client() -> Act {
+    Act::Answer(401, json!({"error": ErrorBody::new("unauthorized", "the token is unknown", "use another")}))
+}
+
+#[tokio::test]
+async fn read_also_asks_the_next_member_and_still_takes_the_first_answer() {
+    let told = Arc::new(Notify::new());
+    let slow = FakeNode::start([Act::AnswerLater(told.clone(), 200, at_revision(7))]).await;
+    let silent = FakeNode::start([Act::Hang]).await;
+    let answer_late = async {
+        while silent.requests().is_empty() {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+        told.notify_one();
+    };
+    let client = client(&[slow.address, silent.address]);
+    let (read, ()) = tokio::join!(client.range(KeyRange::all()), answer_late);
+    assert_eq!((read.unwrap().revision, slow.requests().len()), (Revision(7), 1));
+}
+
+#[tokio::test]
+async fn silent_member_does_not_hold_up_the_retries_of_a_renewal() {
+    let silent = FakeNode::start([Act::Hang]).await;
+    let other = FakeNode::start([Act::HangUp, granted(10)]).await;
+    client(&[silent.address, other.address]).renew_lease(7).await.unwrap();
+    assert_eq!((silent.requests().len(), other.requests().len()), (1, 2));
+}
+
+#[tokio::test]
+async fn change_that_cannot_be_repeated_goes_only_to_a_ready_member() {
+    for readiness in [None, Some(StatusCode::SERVICE_UNAVAILABLE)] {
+        let bad = FakeNode::start_with(None, readiness, [Act::HangUp]).await;
+        let ready = FakeNode::start([Act::Answer(200, json!({"leader": 2}))]).await;
+        assert_eq!(client(&[bad.address, ready.address]).transfer_leader(None).await.unwrap(), NodeId(2));
+        assert_eq!(bad.requests().len(), 0);
+    }
+}
+
+#[tokio::test]
+async fn token_is_refused_only_after_two_refusals_by_ready_members() {
+    let wiped = FakeNode::start_with(None, Some(StatusCode::SERVICE_UNAVAILABLE), [unknown_client()]).await;
+    let (one, other) = (FakeNode::start([unknown_client()]).await, FakeNode::start([unknown_client()]).await);
+    let serving = FakeNode::start([written(3)]).await;
+    assert_eq!(put(&client(&[wiped.address, one.address, serving.address])).await.unwrap().revision, 3);
+    for addresses in
+        [&[one.address, other.address, serving.address][..], &[one.address, dead().await], &[one.address]]
+    {
+        assert_eq!(put(&client(addresses)).await.unwrap_err().code(), "unauthorized");
+    }
+}
