@@ -357,19 +357,28 @@ const WATCH_HELP: &str = "\
 The command runs once for each change, in order, with the environment variables ASPEN_EVENT (put or delete),
 ASPEN_KEY, ASPEN_VALUE and ASPEN_REVISION. A variable is unset if it would contain a zero byte or exceed 127 KiB.
 A command that fails is reported, and is not repeated.
-If a node fails, the watch resumes where it stopped. Without --timeout, it keeps retrying through an outage.
+
+With --sync, the command runs for the current state instead: ASPEN_EVENT is start, and later sync. ASPEN_KEY and
+ASPEN_VALUE are set only if one key is watched and exists. A command that fails is repeated every 5 s.
+
+If a node fails or loses its leader, the watch resumes where it stopped. Without --timeout, it keeps retrying through
+an outage. A signal that ends the watch also goes to a running command and its descendants, which are killed after 10 s.
 
 Examples:
   aspen watch --prefix config/
   aspen watch --prefix config/ --from 1200 --json
   aspen watch certificate -- systemctl reload nginx
-  aspen watch --prefix config/ --initial --per-revision -- ./render-config";
+  aspen watch --prefix config/ --sync -- ./render-config";
 
 const LOCK_HELP: &str = "\
 The lock is released when the command exits, and expires after --ttl if this machine fails. It is the same lock
 that etcd clients take under this name. If its lease cannot be renewed, the command and its descendants get
-SIGTERM before the lease can expire, and SIGKILL when it can. If aspen itself is killed, only the
-command gets SIGTERM. --timeout limits each request, and --wait the wait for the lock.
+SIGTERM and then SIGKILL, both before the lease can expire. --timeout limits each request, and --wait the wait for
+the lock. Once aspen has reached the cluster, it waits through any outage, and queues again if it has lost its place.
+
+Signals such as SIGHUP, SIGINT and SIGTERM go to the command and its descendants, and the lock is then held until all
+of them have ended. SIGUSR1 and SIGUSR2 go only to the command. Without a signal, a daemon that the command has
+started keeps running. If aspen itself gets SIGKILL, only the command gets SIGTERM.
 
 The command gets ASPEN_LOCK_KEY and ASPEN_LOCK_REVISION. The lock is held while that key has this create_revision,
 which a transaction can compare. Each later holder has a higher revision, so it also serves as a fencing token.

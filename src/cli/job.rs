@@ -1,26 +1,26 @@
-//! A command under a lock, together with the processes that it starts.
+//! A command that `aspen lock` or `aspen watch` runs, together with the processes that it starts.
 //!
 //! They are found in `/proc`, by their parents or by a variable that they inherit. A process group
 //! of their own would take the terminal away from them.
 
-use std::ffi::{OsStr, OsString};
-use std::os::unix::ffi::OsStrExt;
+use std::os::unix::process::ExitStatusExt;
 use std::process::ExitStatus;
 use std::time::Duration;
 use std::{fs, io};
 
-use aspen_client::Held;
-use rustix::process::{Pid, Signal, kill_process, set_parent_process_death_signal};
+use rustix::process::{Pid, Signal, getpgid, kill_process, set_parent_process_death_signal};
 use tokio::process::{Child, Command};
 use tokio::time::Instant;
 
+use crate::error::CliError;
 use crate::password::SHELL_VARIABLE;
+use crate::signals::Caught;
+
+/// Longest time that processes get to end by themselves, before they get a stronger signal.
+pub(super) const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Pause between two looks at processes that were told to end.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
-
-/// The variable that marks the processes of a job, also after their parents have ended.
-const MARK: &str = "UNDER_ASPEN_LOCK";
 
 /// Rounds of SIGKILL. A process can start another one between being found and being killed.
 const KILLS_MAX_COUNT: usize = 10;
@@ -29,77 +29,113 @@ pub(super) struct Job {
     child: Child,
     /// The variable with its value, as `/proc` shows it.
     mark: String,
-    /// The processes that were sent a signal. They stay known when their parents end.
-    signalled: Vec<Process>,
+    /// The processes that the job had at its last signal. They stay known when their parents end.
+    found: Vec<Process>,
+    has_got_sigterm: bool,
+    command_ended_at: Option<Instant>,
 }
 
 impl Job {
-    /// Starts a command, which gets SIGTERM if this process dies.
-    pub(super) fn start(program: &OsStr, arguments: &[OsString], held: &Held) -> io::Result<Self> {
-        let mut command = Command::new(program);
-        command.env("ASPEN_LOCK_KEY", OsStr::from_bytes(&held.key));
-        command.env("ASPEN_LOCK_REVISION", held.created.to_string()).env_remove(SHELL_VARIABLE);
+    /// Starts a command, which gets SIGTERM if this process dies. The variable `mark` identifies the job's processes, also
+    /// after their parents have ended.
+    pub(super) fn start(mut command: Command, mark: &str) -> Result<Self, CliError> {
         // SAFETY: The closure makes one system call. It neither allocates nor takes a lock.
         #[expect(unsafe_code, reason = "only the child itself can ask for this signal")]
         unsafe {
             command.pre_exec(|| Ok(set_parent_process_death_signal(Some(Signal::TERM))?));
         }
         let job = format!("{}-{}", std::process::id(), aspen_model::clock::now_ms());
-        let child = command.args(arguments).env(MARK, &job).kill_on_drop(true).spawn()?;
-        Ok(Self { child, mark: format!("{MARK}={job}"), signalled: Vec::new() })
+        let child = command.env_remove(SHELL_VARIABLE).env(mark, &job).kill_on_drop(true).spawn();
+        Ok(Self {
+            child: child.map_err(|source| CliError::Program {
+                program: command.as_std().get_program().into(),
+                source,
+            })?,
+            mark: format!("{mark}={job}"),
+            found: Vec::new(),
+            has_got_sigterm: false,
+            command_ended_at: None,
+        })
     }
 
-    /// Waits for the command and for all signalled processes. It can be dropped at any time.
+    /// Waits for the command, and for the processes that it had when a signal came. Any others are daemons that it has started on
+    /// purpose. It can be dropped at any time.
     pub(super) async fn wait(&mut self) -> io::Result<ExitStatus> {
         let status = self.child.wait().await?;
-        while self.signalled.iter().any(Process::is_running) {
+        if status.signal().is_some() && self.command_ended_at.is_none() {
+            self.find_processes(|_| {});
+        }
+        let ended_at = *self.command_ended_at.get_or_insert_with(Instant::now);
+        while self.found.iter().any(Process::is_running) {
+            // For example, the background steps of a shell script ignore SIGINT.
+            if !self.has_got_sigterm && ended_at.elapsed() >= STOP_TIMEOUT {
+                self.signal(Signal::TERM);
+            }
             tokio::time::sleep(POLL_INTERVAL).await;
         }
         Ok(status)
     }
 
-    /// Sends a signal to the command and to its descendants.
-    pub(super) fn signal(&mut self, signal: Signal) {
+    /// Passes on a signal that this process has caught, unless the job has got it too.
+    pub(super) fn forward(&mut self, Caught { signal, is_from_keyboard }: Caught) {
         let command = self.child.id().map(u32::cast_signed);
-        let known = std::mem::take(&mut self.signalled);
+        if is_from_keyboard && getpgid(command.and_then(Pid::from_raw)) == getpgid(None) {
+            self.find_processes(|_| {});
+        } else if [Signal::USR1, Signal::USR2].contains(&signal) {
+            // Only the command knows what these mean. They would kill most of its descendants.
+            command.into_iter().for_each(|id| kill(id, signal));
+        } else {
+            self.signal(signal);
+        }
+    }
+
+    /// Sends a signal to the command and to its descendants.
+    fn signal(&mut self, signal: Signal) {
+        self.has_got_sigterm |= signal == Signal::TERM;
+        self.find_processes(|id| kill(id, signal));
+    }
+
+    /// Searches for the job's processes, and calls `visit` with each one's ID as soon as it is found.
+    fn find_processes(&mut self, visit: impl Fn(i32)) {
+        let command = self.child.id().map(u32::cast_signed);
+        let known = std::mem::take(&mut self.found);
         let mut others: Vec<_> = Process::all().collect();
         // `/proc` may hide the command.
         if let Some(id) = command.filter(|id| others.iter().all(|process| process.id != *id)) {
             others.push(Process { id, parent: 0, start_time: 0 });
         }
-        self.signal_trees(&mut others, signal, |process| Some(process.id) == command);
-        self.signal_trees(&mut others, signal, |process| known.iter().any(|known| known.is(process)));
+        self.take_trees(&mut others, &visit, |process| Some(process.id) == command);
+        self.take_trees(&mut others, &visit, |process| known.iter().any(|known| known.is(process)));
         // These come last, because reading the environment of a process that is stuck can block.
         let own_start = Process::read(std::process::id().cast_signed()).map_or(0, |own| own.start_time);
         let mark = self.mark.clone();
-        self.signal_trees(&mut others, signal, |process| {
-            process.start_time >= own_start && process.has(&mark)
-        });
+        self.take_trees(&mut others, &visit, |process| process.start_time >= own_start && process.has(&mark));
     }
 
-    /// Takes the chosen processes and their descendants out of `others`, and sends them a signal.
-    fn signal_trees(
+    /// Takes the chosen processes and their descendants out of `others`, and visits them.
+    fn take_trees(
         &mut self,
         others: &mut Vec<Process>,
-        signal: Signal,
+        visit: impl Fn(i32),
         is_chosen: impl Fn(&Process) -> bool,
     ) {
         let mut pending: Vec<_> = others.extract_if(.., |process| is_chosen(process)).collect();
         while let Some(process) = pending.pop() {
-            // It may have ended meanwhile.
-            kill_process(Pid::from_raw(process.id).expect("no process has id 0"), signal).ok();
+            visit(process.id);
             pending.extend(others.extract_if(.., |child| child.parent == process.id));
-            self.signalled.push(process);
+            self.found.push(process);
         }
     }
 
     /// Tells all processes to end, and kills those that still run at the given time.
     pub(super) async fn end_by(&mut self, at: Instant) -> io::Result<()> {
-        self.signal(Signal::TERM);
+        if !self.has_got_sigterm {
+            self.signal(Signal::TERM);
+        }
         tokio::time::timeout_at(at, self.wait()).await.ok();
         for _ in 0..KILLS_MAX_COUNT {
             self.signal(Signal::KILL);
-            if self.signalled.is_empty() {
+            if self.found.is_empty() {
                 break;
             }
         }
@@ -108,6 +144,11 @@ impl Job {
         }
         Ok(())
     }
+}
+
+fn kill(id: i32, signal: Signal) {
+    // The process may have ended meanwhile.
+    kill_process(Pid::from_raw(id).expect("no process has id 0"), signal).ok();
 }
 
 struct Process {

@@ -20,6 +20,7 @@ mod etcdctl;
 mod hints;
 mod history;
 mod import;
+mod job;
 mod kv;
 mod lease;
 mod local_node;
@@ -36,6 +37,7 @@ mod peers;
 mod read;
 mod restore;
 mod shell;
+mod signals;
 mod stored;
 #[cfg(test)]
 mod tests;
@@ -211,7 +213,7 @@ async fn dispatch(
         Command::History(args) => history::run(client, terminal, json, args).await,
         Command::Txn(args) => kv::txn(client, terminal, json, args).await,
         Command::Compact { revision } => kv::compact(client, terminal, json, revision).await,
-        Command::Watch(args) => watch::watch(client, terminal, json, outage, args).await,
+        Command::Watch(args) => Box::pin(watch::watch(client, terminal, json, outage, args)).await,
         Command::Lock(args) => Box::pin(lock::lock(client, terminal, json, args)).await,
         Command::Elect(args) => lock::elect(client, terminal, json, args).await,
         Command::Lease(command) => lease::lease(client, terminal, json, outage, command).await,

@@ -1,28 +1,27 @@
 //! Locks and elections: one client at a time holds a name.
 
-mod child;
-
-use std::os::unix::process::ExitStatusExt;
-use std::process::ExitStatus;
+use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt;
 use std::time::Duration;
 
-use aspen_client::{Held, KvClient};
+use aspen_client::{ClientError, Held, KvClient};
 use aspen_model::KeyValue;
 use bytes::Bytes;
 use futures::FutureExt;
-use rustix::process::Signal;
-use tokio::signal::unix::{SignalKind, signal};
-use tokio::sync::Notify;
-use tokio::time::timeout;
+use tokio::process::Command;
+use tokio::time::{Instant, timeout};
+use tokio_util::sync::CancellationToken;
 
-use self::child::Job;
 use super::args::{ElectArgs, LockArgs};
 use super::error::{CliError, Exit};
+use super::job::{Job, STOP_TIMEOUT};
 use super::kv::bytes;
+use super::outage::Outage;
 use super::output::{Terminal, cell, readable};
+use super::signals::Signals;
 
-/// Longest time that a command gets to end by itself, before its lease can end.
-const STOP_TIMEOUT: Duration = Duration::from_secs(5);
+/// Time before the possible end of the lease at which a job is killed. Finding its processes takes a moment.
+const KILL_MARGIN: Duration = Duration::from_millis(100);
 
 /// Part of the lease's time to live that the command gets at most. The rest is for renewals: an election takes time.
 const STOP_PART_OF_TTL: u32 = 4;
@@ -38,21 +37,14 @@ pub(super) async fn lock(
     args: LockArgs,
 ) -> Result<Exit, CliError> {
     let name = bytes(args.name.clone());
-    let is_attended = terminal.is_interactive && !json;
-    if is_attended
-        && args.wait != Some(Duration::ZERO)
-        && let Some(holder) = client.holder(&name).await?
-    {
-        terminal.note(&format!("waiting for the lock, which is held by {}", describe(&holder)));
-    }
-    let (mut stop, mut interrupt) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
+    let mut signals = Signals::catch()?;
     let claim = Claim {
         name: name.clone(),
         value: bytes(args.holder.unwrap_or_default()),
         ttl_s: args.ttl,
         wait: args.wait,
     };
-    let mut held = match claim.acquire(client, terminal, either(&mut stop, &mut interrupt)).await? {
+    let mut held = match claim.acquire(client, terminal, json, &mut signals).await? {
         Ok(held) => held,
         Err(signalled) => {
             terminal.note("the command was not run");
@@ -60,30 +52,33 @@ pub(super) async fn lock(
         }
     };
     let (program, arguments) = args.command.split_first().expect("the command line asks for a command");
-    let mut job = match Job::start(program, arguments, &held) {
+    let mut command = Command::new(program);
+    command.args(arguments).env("ASPEN_LOCK_KEY", OsStr::from_bytes(&held.key));
+    command.env("ASPEN_LOCK_REVISION", held.created.to_string());
+    let mut job = match Job::start(command, "UNDER_ASPEN_LOCK") {
         Ok(job) => job,
-        Err(source) => {
+        Err(error) => {
             held.release().await.ok();
-            return Err(CliError::Program { program: program.into(), source });
+            return Err(error);
         }
     };
     let stop_timeout = STOP_TIMEOUT.min(Duration::from_secs(args.ttl) / STOP_PART_OF_TTL);
     let status = loop {
         tokio::select! {
+            // The job must know of a Ctrl-C before it counts as ended.
+            biased;
+            caught = signals.next() => job.forward(caught),
             status = job.wait() => break status?,
             source = held.lost_but_for(stop_timeout) => {
-                job.end_by(held.ends_at()).await?;
+                job.end_by(held.ends_at() - KILL_MARGIN).await?;
                 terminal.note("the command was stopped");
                 return Err(CliError::Lost { name: readable(&name), source: source.into() });
             }
-            // The terminal has told the command too.
-            _ = interrupt.recv() => {}
-            _ = stop.recv() => job.signal(Signal::TERM),
         }
     };
     let reason = tokio::select! {
         released = held.release() => released.err().map(|error| error.to_string()),
-        () = interrupted(&mut interrupt) => Some("the cluster is not responding".to_owned()),
+        () = interrupted(&mut signals) => Some("the cluster is not responding".to_owned()),
     };
     if let Some(reason) = reason {
         terminal.note(&format!("could not release the lock, which expires within {} s: {reason}", args.ttl));
@@ -105,40 +100,66 @@ impl Claim {
         self,
         client: &KvClient,
         terminal: &mut Terminal<'_>,
-        signalled: impl Future<Output = Signal>,
+        json: bool,
+        signals: &mut Signals,
     ) -> Result<Result<Held, Exit>, CliError> {
-        let Self { name, value, ttl_s, wait } = self;
-        let leave = Notify::new();
-        let give_up = timeout(wait.unwrap_or(Duration::MAX), leave.notified()).map(drop);
-        let mut queued = Box::pin(client.hold_unless(name.clone(), value, ttl_s, give_up));
-        let signal = tokio::select! {
-            held = &mut queued => {
-                return held?.map(Ok).map_err(|holder| CliError::LockHeld { name: readable(&name), holder: describe(&holder) });
-            }
-            signal = signalled => signal,
+        let leave = CancellationToken::new();
+        let mut queued = Box::pin(self.queue(client, terminal, json, &leave));
+        let caught = tokio::select! {
+            held = &mut queued => return held.map(Ok),
+            caught = signals.next() => caught,
         };
-        leave.notify_one();
-        let left = async {
-            match queued.await? {
-                Ok(held) => held.release().await,
-                Err(_holder) => Ok(()),
+        leave.cancel();
+        let has_left = async {
+            match queued.await {
+                Ok(held) => held.release().await.is_ok(),
+                Err(error) => matches!(error, CliError::LockHeld { .. }),
             }
         };
-        if !matches!(timeout(RELEASE_TIMEOUT, Box::pin(left)).await, Ok(Ok(()))) {
+        if timeout(RELEASE_TIMEOUT, Box::pin(has_left)).await != Ok(true) {
+            let ttl_s = self.ttl_s;
             terminal
                 .note(&format!("could not leave the queue, so this place in it expires within {ttl_s} s"));
         }
-        Ok(Err(ExitStatus::from_raw(signal.as_raw()).into()))
+        Ok(Err(caught.exit()))
     }
-}
 
-async fn either(
-    stop: &mut tokio::signal::unix::Signal,
-    interrupt: &mut tokio::signal::unix::Signal,
-) -> Signal {
-    tokio::select! {
-        _ = stop.recv() => Signal::TERM,
-        _ = interrupt.recv() => Signal::INT,
+    /// Queues for the name, and again whenever an outage has cost the place, until `wait` has passed or `leave` is cancelled.
+    async fn queue(
+        &self,
+        client: &KvClient,
+        terminal: &mut Terminal<'_>,
+        json: bool,
+        leave: &CancellationToken,
+    ) -> Result<Held, CliError> {
+        let (Self { name, value, ttl_s, wait }, began) = (self, Instant::now());
+        let time_left = || wait.map_or(Duration::MAX, |wait| wait.saturating_sub(began.elapsed()));
+        let holder = match client.holder(name).await {
+            // A node has answered, so the address is right.
+            Err(error @ ClientError::Refused { .. }) if error.is_unavailable() => None,
+            holder => holder?,
+        };
+        // Cron would send a mail for each note, so without a terminal there is one only if the wait may never end.
+        if let Some(holder) = holder
+            && (terminal.is_interactive || holder.lease == 0)
+            && !json
+            && !time_left().is_zero()
+        {
+            terminal.note(&format!("waiting for the lock, which is held by {}", describe(&holder)));
+        }
+        let mut outage = Outage::new(None);
+        loop {
+            let give_up = timeout(time_left(), leave.cancelled()).map(drop);
+            match client.hold_unless(name.clone(), value.clone(), *ttl_s, give_up).await {
+                Ok(Ok(held)) => return Ok(held),
+                Ok(Err(holder)) => {
+                    return Err(CliError::LockHeld { name: readable(name), holder: describe(&holder) });
+                }
+                Err(error) if time_left().is_zero() || leave.is_cancelled() => return Err(error.into()),
+                Err(error) if error.code() == "lease_not_found" => {}
+                Err(error) => outage.pause(terminal, error).await?,
+            }
+        }
     }
 }
 
@@ -153,9 +174,9 @@ fn describe(holder: &KeyValue) -> String {
     }
 }
 
-/// Returns when a release is to be given up because of Ctrl-C.
-async fn interrupted(interrupt: &mut tokio::signal::unix::Signal) {
-    interrupt.recv().await;
+/// Returns when a release is to be given up because of a signal.
+async fn interrupted(signals: &mut Signals) {
+    signals.next().await;
     tokio::time::sleep(RELEASE_TIMEOUT).await;
 }
 
@@ -167,9 +188,9 @@ pub(super) async fn elect(
     args: ElectArgs,
 ) -> Result<Exit, CliError> {
     let name = bytes(args.name);
-    let (mut stop, mut interrupt) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
+    let mut signals = Signals::catch()?;
     let claim = Claim { name: name.clone(), value: bytes(args.value), ttl_s: args.ttl, wait: None };
-    let mut held = match claim.acquire(client, terminal, either(&mut stop, &mut interrupt)).await? {
+    let mut held = match claim.acquire(client, terminal, json, &mut signals).await? {
         Ok(held) => held,
         Err(signalled) => return Ok(signalled),
     };
@@ -181,11 +202,11 @@ pub(super) async fn elect(
     terminal.flush()?;
     tokio::select! {
         source = held.lost() => return Err(CliError::Lost { name: readable(&name), source: source.into() }),
-        _ = either(&mut stop, &mut interrupt) => {}
+        _ = signals.next() => {}
     }
     tokio::select! {
         released = held.release() => released?,
-        () = interrupted(&mut interrupt) => {
+        () = interrupted(&mut signals) => {
             terminal.note(&format!("could not resign; the leadership expires within {} s", args.ttl));
             return Ok(Exit::Unavailable);
         }

@@ -27,7 +27,9 @@ impl Outage {
         terminal: &mut Terminal<'_>,
         error: ClientError,
     ) -> Result<(), ClientError> {
-        if self.has_timeout || !error.is_unavailable() || matches!(error, ClientError::OtherCluster { .. }) {
+        // While another address is silent, the client's own cluster may return there.
+        let is_replaced = matches!(error, ClientError::OtherCluster { elsewhere: None, .. });
+        if self.has_timeout || !error.is_unavailable() || is_replaced {
             return Err(error);
         }
         if !std::mem::replace(&mut self.is_reported, true) {

@@ -1,24 +1,36 @@
 //! Changes of keys as they come.
 
-use std::ffi::{OsStr, OsString};
+use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
+use std::time::Duration;
 
-use aspen_client::{Changes, KvClient};
+use aspen_client::{Changes, ClientError, KvClient};
 use aspen_model::json::{ChangeForm, ChangesForm, Encoding, FormError, KeyValueForm};
 use aspen_model::{EventType, KeyRange, KeyValue, RangeRequest, Revision};
 use serde::Serialize;
 use tokio::process::Command;
+use tokio::time::{Instant, timeout};
 
 use super::args::WatchArgs;
 use super::colour::{BAD, GOOD};
 use super::error::{CliError, Exit};
+use super::job::{Job, STOP_TIMEOUT};
 use super::kv::bytes;
 use super::outage::Outage;
 use super::output::{Encoded, Leased, Terminal, cell, readable};
-use super::password::SHELL_VARIABLE;
+use super::signals::Signals;
 
 /// Longest value in the environment of a command. Linux allows 128 KiB for a variable with its name.
 const VARIABLE_MAX_BYTES: usize = 127 * 1024;
+
+/// Time without a change that ends a burst, for `--sync`.
+const BURST_QUIET: Duration = Duration::from_millis(200);
+
+/// Longest burst. Keys that change all the time must not keep the command from running.
+const BURST_MAX: Duration = Duration::from_secs(2);
+
+/// Time after which `--sync` repeats a command that has failed, if no key changes before.
+const FAILED_RETRY: Duration = Duration::from_secs(5);
 
 /// A [`ChangesForm`] with hexadecimal lease IDs.
 #[derive(Serialize)]
@@ -52,50 +64,160 @@ pub(super) async fn watch(
     client: &KvClient,
     terminal: &mut Terminal<'_>,
     json: bool,
-    mut outage: Outage,
+    outage: Outage,
     args: WatchArgs,
 ) -> Result<Exit, CliError> {
-    let range = match args.key.map(bytes) {
+    let range = match args.key.clone().map(bytes) {
         Some(prefix) if args.prefix => KeyRange::prefix(prefix),
         Some(key) => KeyRange::key(key),
         None => KeyRange::all(),
     };
-    let mut from = args.from.map(Revision);
-    if args.initial {
-        // The watch continues from this read, so it reports what changes while the command runs.
-        let read =
-            client.read(RangeRequest { limit: i64::from(!range.is_key()), ..range.clone().into() }).await?;
-        from = Some(read.revision.next());
-        let kv = read.range.kvs.first().filter(|_| range.is_key());
-        let exit = run(terminal, &args.command, "start", kv, read.revision).await?;
-        if args.exit_on_failure && exit != Exit::Done {
-            return Ok(exit);
-        }
+    let mut watcher = Watcher { client, terminal, outage, args: &args, range, job: None };
+    if args.command.is_empty() {
+        return watcher.follow(json).await;
     }
-    let mut watch = client.watch(&range, from)?;
-    loop {
-        let changes = match watch.next().await {
-            Err(error) if args.initial || watch.has_begun() => {
-                outage.pause(terminal, error).await?;
-                continue;
-            }
-            changes => changes?,
-        };
-        outage.end();
-        if args.command.is_empty() {
-            print(terminal, json, &changes)?;
-            // The reader of the output waits for each change.
-            terminal.flush()?;
-            continue;
-        }
-        let skipped = if args.per_revision { changes.events.len().saturating_sub(1) } else { 0 };
-        for event in &changes.events[skipped..] {
-            let kind = if event.r#type() == EventType::Put { "put" } else { "delete" };
-            let exit = run(terminal, &args.command, kind, event.kv.as_ref(), changes.revision).await?;
+    let mut signals = Signals::catch()?;
+    let caught = tokio::select! {
+        biased;
+        caught = signals.next() => caught,
+        exit = async { if args.sync { watcher.sync().await } else { watcher.follow(json).await } } => return exit,
+    };
+    if let Some(job) = &mut watcher.job {
+        job.forward(caught);
+        timeout(STOP_TIMEOUT, job.wait()).await.ok();
+        job.end_by(Instant::now() + STOP_TIMEOUT).await?;
+    }
+    // Shells and systemd must see that the signal has ended this process. An exit code would count as a failure.
+    // The first process of a container cannot kill itself.
+    if std::process::id() != 1 {
+        signal_hook::low_level::emulate_default_handler(caught.signal.as_raw())?;
+    }
+    Ok(caught.exit())
+}
+
+/// The state of `aspen watch`.
+struct Watcher<'a, 't> {
+    client: &'a KvClient,
+    terminal: &'a mut Terminal<'t>,
+    outage: Outage,
+    args: &'a WatchArgs,
+    range: KeyRange,
+    /// The command, while it runs.
+    job: Option<Job>,
+}
+
+impl Watcher<'_, '_> {
+    /// Prints each change, or runs the command for it.
+    async fn follow(&mut self, json: bool) -> Result<Exit, CliError> {
+        let args = self.args;
+        let mut from = args.from.map(Revision);
+        if args.initial {
+            // The watch continues from this read, so it reports what changes while the command runs.
+            let (kv, revision) = self.read().await?;
+            from = Some(revision.next());
+            let exit = self.run("start", kv.as_ref(), revision).await?;
             if args.exit_on_failure && exit != Exit::Done {
                 return Ok(exit);
             }
         }
+        let mut watch = self.client.watch(&self.range, from)?;
+        loop {
+            let changes = match watch.next().await {
+                // An address at which no node has ever answered is probably wrong.
+                Err(error)
+                    if args.initial || watch.has_begun() || matches!(error, ClientError::Refused { .. }) =>
+                {
+                    self.outage.pause(self.terminal, error).await?;
+                    continue;
+                }
+                changes => changes?,
+            };
+            self.outage.end();
+            if args.command.is_empty() {
+                print(self.terminal, json, &changes)?;
+                // The reader of the output waits for each change.
+                self.terminal.flush()?;
+                continue;
+            }
+            let skipped = if args.per_revision { changes.events.len().saturating_sub(1) } else { 0 };
+            for event in &changes.events[skipped..] {
+                let kind = if event.r#type() == EventType::Put { "put" } else { "delete" };
+                let exit = self.run(kind, event.kv.as_ref(), changes.revision).await?;
+                if args.exit_on_failure && exit != Exit::Done {
+                    return Ok(exit);
+                }
+            }
+        }
+    }
+
+    /// Runs the command for the current state, and again whenever that state is out of date.
+    async fn sync(&mut self) -> Result<Exit, CliError> {
+        let mut kind = "start";
+        loop {
+            let (kv, revision) = loop {
+                match self.read().await {
+                    Ok(state) => break state,
+                    Err(error) => self.outage.pause(self.terminal, error).await?,
+                }
+            };
+            self.outage.end();
+            match self.run(kind, kv.as_ref(), revision).await? {
+                Exit::Done => self.await_burst_after(revision).await?,
+                exit if self.args.exit_on_failure => return Ok(exit),
+                _ => timeout(FAILED_RETRY, self.await_burst_after(revision)).await.unwrap_or(Ok(()))?,
+            }
+            kind = "sync";
+        }
+    }
+
+    /// Waits until keys have changed and are quiet again, or until a compaction or a restore hides whether they have changed.
+    async fn await_burst_after(&mut self, revision: Revision) -> Result<(), ClientError> {
+        let mut watch = self.client.watch(&self.range, Some(revision.next()))?;
+        while let Err(error) = watch.next().await {
+            if error.code() == "compacted" {
+                return Ok(());
+            }
+            self.outage.pause(self.terminal, error).await?;
+        }
+        let began = Instant::now();
+        while began.elapsed() < BURST_MAX && matches!(timeout(BURST_QUIET, watch.next()).await, Ok(Ok(_))) {}
+        Ok(())
+    }
+
+    /// Reads the cluster's revision, and the key if only one is watched.
+    async fn read(&self) -> Result<(Option<KeyValue>, Revision), ClientError> {
+        let is_key = self.range.is_key();
+        let read =
+            self.client.read(RangeRequest { limit: i64::from(!is_key), ..self.range.clone().into() }).await?;
+        Ok((read.range.kvs.into_iter().next().filter(|_| is_key), read.revision))
+    }
+
+    /// Runs the command for a change, waits for its end, and reports a failure.
+    async fn run(&mut self, kind: &str, kv: Option<&KeyValue>, revision: Revision) -> Result<Exit, CliError> {
+        let (program, arguments) = self.args.command.split_first().expect("the caller has a command");
+        let mut command = Command::new(program);
+        command.env_remove("ASPEN_KEY").env_remove("ASPEN_VALUE");
+        command.args(arguments).env("ASPEN_EVENT", kind).env("ASPEN_REVISION", revision.to_string());
+        for (name, bytes) in
+            kv.into_iter().flat_map(|kv| [("ASPEN_KEY", &kv.key), ("ASPEN_VALUE", &kv.value)])
+        {
+            if bytes.len() <= VARIABLE_MAX_BYTES && !bytes.contains(&0) {
+                command.env(name, OsStr::from_bytes(bytes));
+            } else {
+                self.terminal.note(&format!(
+                    "{name} is not set for revision {revision}: it is too long or contains a zero byte"
+                ));
+            }
+        }
+        let status = self.job.insert(Job::start(command, "UNDER_ASPEN_WATCH")?).wait().await?;
+        self.job = None;
+        if !status.success() {
+            self.terminal.note(&format!(
+                "the command {} failed for revision {revision} ({status})",
+                program.display()
+            ));
+        }
+        Ok(status.into())
     }
 }
 
@@ -113,34 +235,4 @@ fn print(terminal: &mut Terminal<'_>, json: bool, changes: &Changes) -> Result<(
         terminal.highlighted(&format!("{revision}  "), kind, &rest)?;
     }
     Ok(())
-}
-
-/// Runs a command for a change, waits for its end, and reports a failure.
-async fn run(
-    terminal: &mut Terminal<'_>,
-    words: &[OsString],
-    kind: &str,
-    kv: Option<&KeyValue>,
-    revision: Revision,
-) -> Result<Exit, CliError> {
-    let (program, arguments) = words.split_first().expect("the caller has a command");
-    let mut command = Command::new(program);
-    command.env_remove("ASPEN_KEY").env_remove("ASPEN_VALUE").env_remove(SHELL_VARIABLE);
-    command.args(arguments).env("ASPEN_EVENT", kind).env("ASPEN_REVISION", revision.to_string());
-    for (name, bytes) in kv.into_iter().flat_map(|kv| [("ASPEN_KEY", &kv.key), ("ASPEN_VALUE", &kv.value)]) {
-        if bytes.len() <= VARIABLE_MAX_BYTES && !bytes.contains(&0) {
-            command.env(name, OsStr::from_bytes(bytes));
-        } else {
-            terminal.note(&format!(
-                "{name} is not set for revision {revision}: it is too long or contains a zero byte"
-            ));
-        }
-    }
-    let status =
-        command.status().await.map_err(|source| CliError::Program { program: program.into(), source })?;
-    if !status.success() {
-        terminal
-            .note(&format!("the command {} failed for revision {revision} ({status})", program.display()));
-    }
-    Ok(status.into())
 }

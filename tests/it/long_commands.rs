@@ -1,6 +1,7 @@
 //! Commands that run for long: `aspen lock`, `aspen watch` and `aspen lease keep-alive`.
 
 use std::fs::{self, File};
+use std::os::unix::process::ExitStatusExt;
 use std::path::PathBuf;
 use std::process::{Child, Stdio};
 
@@ -119,4 +120,88 @@ fn a_watch_runs_its_command_without_a_value_that_no_variable_can_hold() {
     for line in ["2 unset", "3 unset", "4 short", "ASPEN_VALUE is not set"] {
         watch.await_text(line);
     }
+}
+
+#[test]
+fn a_lock_is_held_until_each_process_of_an_interrupted_job_has_ended() {
+    let (_dir, node) = serving_node();
+    // The step ignores SIGINT, because it runs in the background.
+    for signal in [Signal::HUP, Signal::INT] {
+        let mut lock = Running::start(&node, &["lock", "job", "--", "sh", "-c", "sleep 300 & echo $!; wait"]);
+        lock.await_text("\n");
+        lock.signal(signal);
+        let is_step_gone = format!("! grep -qs ') [^Z]' /proc/{}/stat", lock.said().trim());
+        let mut next = Running::start(&node, &["--json", "lock", "job", "--", "sh", "-c", &is_step_gone]);
+        assert!(next.process.wait().unwrap().success(), "{signal:?}: {}", next.said());
+        assert_eq!(lock.process.wait().unwrap().code(), Some(128 + signal.as_raw()));
+    }
+}
+
+#[test]
+fn a_job_under_nohup_ignores_a_hangup() {
+    let (dir, node) = serving_node();
+    let mut nohup = std::process::Command::new("nohup");
+    nohup.arg(env!("CARGO_BIN_EXE_aspen")).env("XDG_STATE_HOME", dir.path());
+    nohup.args([
+        "--addr",
+        &node.http().to_string(),
+        "lock",
+        "job",
+        "--",
+        "sh",
+        "-c",
+        "kill -HUP $PPID $$; echo alive",
+    ]);
+    let output = nohup.output().unwrap();
+    assert!(output.status.success() && output.stdout == b"alive\n", "{output:?}");
+}
+
+#[test]
+fn a_standby_names_a_plain_key_and_queues_again_after_an_outage() {
+    let (_dir, mut node) = serving_node();
+    node.put("job/plain", "");
+    let standby = Running::start(&node, &["lock", "job", "--ttl", "4", "--", "echo", "working"]);
+    standby.await_text("job/plain, which has no lease");
+    node.kill();
+    standby.await_text("still trying");
+    node.start_serving();
+    node.aspen("del job/plain");
+    standby.await_text("working");
+}
+
+#[test]
+fn a_watch_ends_the_children_of_its_command_and_dies_of_its_signal() {
+    let (_dir, node) = serving_node();
+    let script = r#"sh -c 'trap "" TERM; echo $$; exec sleep 300' & wait"#;
+    let mut watch = Running::start(&node, &["watch", "key", "--sync", "--", "sh", "-c", script]);
+    watch.await_text("\n");
+    watch.signal(Signal::TERM);
+    assert_eq!(watch.process.wait().unwrap().signal(), Some(Signal::TERM.as_raw()));
+    let stat = format!("/proc/{}/stat", watch.said().trim());
+    wait_until("the child ends", || !fs::read_to_string(&stat).is_ok_and(|stat| !stat.contains(") Z ")));
+}
+
+#[test]
+fn sync_runs_once_for_a_burst_and_again_after_a_restore_or_a_failure() {
+    let (dir, node) = serving_node();
+    let [backup, gate, fault] =
+        ["backup", "gate", "fault"].map(|name| dir.path().join(name).display().to_string());
+    node.put("key", "good");
+    node.aspen(&format!("backup {backup}"));
+    let script = format!(
+        "rm {fault} 2>/dev/null && exit 1; echo $ASPEN_EVENT $ASPEN_VALUE; until [ -e {gate} ]; do sleep 0.05; done"
+    );
+    let watch = Running::start(&node, &["watch", "key", "--sync", "--", "sh", "-c", &script]);
+    watch.await_text("start good");
+    for number in 1..=40 {
+        node.put("key", &number.to_string());
+    }
+    fs::write(gate, "").unwrap();
+    watch.await_text("sync 40");
+    node.aspen(&format!("restore {backup} --replace"));
+    watch.await_text("sync good\n");
+    assert_eq!(watch.said(), "start good\nsync 40\nsync good\n");
+    fs::write(fault, "").unwrap();
+    node.put("key", "last");
+    watch.await_text("(exit status: 1)\nsync last");
 }

@@ -163,6 +163,9 @@ pub struct WatchArgs {
     /// Start at this revision (inclusive)
     #[arg(long, value_name = "REVISION", value_parser = clap::value_parser!(u64).range(1..))]
     pub from: Option<u64>,
+    /// Keep something up to date: run the command at the start, once after each burst of changes, and after a restore
+    #[arg(long, requires = "command", conflicts_with = "from")]
+    pub sync: bool,
     /// Also run the command at the start, with ASPEN_EVENT=start and, for one key that exists, its value
     #[arg(long, requires = "command", conflicts_with = "from")]
     pub initial: bool,
