@@ -160,6 +160,7 @@ declare -A ABOUT_SUITE=(
   [etcd-clients]='test suites of four etcd clients'
   [hosts]='a scenario on hosts with systemd'
   [kubernetes]='a control plane on three nodes that are killed, and API servers with 70 MiB of objects'
+  [locks]='locks and watches of the command aspen, while members fail one at a time'
   [monitoring]='alerts and dashboard, with a Prometheus that scrapes three nodes'
   [nat]='etcdctl and Kubernetes through two NATs while the leader dies'
   [openapi]='generated requests against the OpenAPI description'
