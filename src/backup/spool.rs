@@ -29,11 +29,12 @@ impl Spool {
         self.insert([&rank.to_be_bytes(), &row.key[..]].concat(), row.encode_to_vec())
     }
 
-    /// Orders rows by key and then by revision instead.
-    pub(crate) fn push_change(&mut self, row: &KeyValue) -> Result<(), Error> {
+    /// Orders rows by key, then by revision, and then by `number` instead.
+    pub(crate) fn push_change(&mut self, row: &KeyValue, number: u64) -> Result<(), Error> {
         // With its zeros escaped and two at its end, a key is before all that it is a prefix of.
         let escaped = Vec::from_iter(row.key.split(|byte| *byte == 0)).join(&[0, 1][..]);
-        self.insert([&escaped[..], &[0, 0], &row.mod_revision.to_be_bytes()].concat(), row.encode_to_vec())
+        let order = [&escaped[..], &[0, 0], &row.mod_revision.to_be_bytes(), &number.to_be_bytes()].concat();
+        self.insert(order, row.encode_to_vec())
     }
 
     fn insert(&mut self, order: Vec<u8>, row: Vec<u8>) -> Result<(), Error> {

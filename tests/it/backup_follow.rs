@@ -1,6 +1,7 @@
 //! `aspen backup --follow` beside real nodes, through failures of the cluster and of the command.
 
 mod faults;
+mod model;
 mod stores;
 
 use std::fs::{self, File};

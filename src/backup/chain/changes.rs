@@ -2,9 +2,8 @@
 //!
 //! # Invariants
 //! - Each change comes once, and revisions that no chain has are reported.
-//! - Memory holds one chunk of a file, and the wanted keys of one revision.
+//! - Memory holds one chunk of a file.
 
-use std::collections::HashSet;
 use std::ops::ControlFlow;
 use std::path::Path;
 
@@ -56,7 +55,7 @@ pub fn changes(path: &Path, access: &Access, query: Query<'_>, visit: Visit<'_>)
     chains.retain(|chain| chain.extent().revision >= query.after && chain.id.base.revision <= through);
     ensure_one_history(&directory, &chains)?;
     let mut listing =
-        Listing { query, visit, reached: query.after, begun: (query.after, HashSet::new()), fault: None };
+        Listing { query, visit, reached: query.after, last_listed: (query.after, 0), fault: None };
     while listing.reached < through && !chains.is_empty() {
         // The last chain that has begun needs the fewest files. They are ordered by their first revisions.
         let index = chains.iter().rposition(|chain| chain.id.base.revision <= listing.reached).unwrap_or(0);
@@ -92,8 +91,8 @@ struct Listing<'q, 'v> {
     visit: Visit<'v>,
     /// All up to this revision is listed.
     reached: Revision,
-    /// The last listed revision with its keys. Another file repeats them if their file proves corrupt.
-    begun: (Revision, HashSet<Vec<u8>>),
+    /// The revision and the number of the last listed change. If its file proves corrupt, another file repeats the changes.
+    last_listed: (Revision, u64),
     fault: Option<(Fault, Option<aspen_store::backup::Position>)>,
 }
 
@@ -123,15 +122,13 @@ impl Listing<'_, '_> {
 
     fn add(&mut self, change: Change<'_>) -> Result<(), Error> {
         if change.revision <= self.reached
-            || change.revision < self.begun.0
+            || (change.revision, change.number) <= self.last_listed
             || !(self.query.is_wanted)(change.key)
         {
             return Ok(());
         }
-        if change.revision > self.begun.0 {
-            self.begun = (change.revision, HashSet::new());
-        }
-        if self.begun.1.insert(change.key.to_vec()) { self.emit(Entry::Change(change)) } else { Ok(()) }
+        self.last_listed = (change.revision, change.number);
+        self.emit(Entry::Change(change))
     }
 
     fn emit(&mut self, entry: Entry<'_>) -> Result<(), Error> {

@@ -29,6 +29,8 @@ use crate::progress::byte_bar;
 #[derive(Clone, Copy)]
 pub struct Change<'c> {
     pub revision: Revision,
+    /// Its place among the changes of its revision, from 1. A transaction may change one key several times.
+    pub number: u64,
     /// It is not known in a hole.
     pub time_ms: Option<u64>,
     pub key: &'c [u8],
@@ -128,10 +130,14 @@ impl Replay {
         apply: Apply<'_>,
     ) -> Result<(), Error> {
         let (mut current, mut at, mut digests) = (file.from, self.at, Digests::new());
+        let mut number = 0;
         while let Some(row) = reader.next_row().map_err(|error| change_error(path, error))? {
             let (key, put) = match row {
                 ChangeRow::End(to) if to != file.to => return Err(misnamed(path)),
                 ChangeRow::Revision(position) | ChangeRow::End(position) => {
+                    if position.revision != current.revision {
+                        number = 0;
+                    }
                     current = position;
                     if self.stop.includes(position) {
                         at = at.join(position);
@@ -145,6 +151,7 @@ impl Replay {
                 ChangeRow::Put(row) => (row.key, Some(row)),
                 ChangeRow::Delete(key) => (key, None),
             };
+            number += 1;
             if current.revision <= self.reached.revision || current.revision > next {
                 let sum = digests.entry(current.revision).or_default();
                 *sum = sum.wrapping_add(digest(key, put));
@@ -152,7 +159,7 @@ impl Replay {
             if current.revision > self.at.revision && current.revision <= self.stop.revision {
                 self.begun = self.begun.max(current.revision);
                 let time_ms = (file.mark.kind() == Kind::Timed).then_some(current.time_ms);
-                apply(Change { revision: current.revision, time_ms, key, put })?;
+                apply(Change { revision: current.revision, number, time_ms, key, put })?;
             }
         }
         if let Some(revision) = self.disagreement(file, &digests).filter(|revision| *revision <= at.revision)

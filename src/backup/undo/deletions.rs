@@ -9,12 +9,16 @@ use crate::spool::Spool;
 
 /// The changes in the window.
 #[derive(Default)]
-pub struct Deletions(Spool);
+pub struct Deletions {
+    changes: Spool,
+    count: u64,
+}
 
 impl Deletions {
     pub fn add(&mut self, event: Event) -> Result<(), Error> {
+        self.count += 1;
         match event {
-            Event::Change { row, .. } => self.0.push_change(&row),
+            Event::Change { row, .. } => self.changes.push_change(&row, self.count),
             Event::Start(_) => Ok(()),
         }
     }
@@ -23,18 +27,33 @@ impl Deletions {
     ///
     /// A key that existed at the window's start has the value of that time. A later one can be a step of the deletion, such
     /// as Kubernetes' `deletionTimestamp`.
+    ///
+    /// Only the outcome of a transaction counts. A key that it deletes and puts again was never missing, and a key that it
+    /// creates and deletes again never existed.
     pub async fn into_rows(self, mut start: Rows<'_>) -> Result<Rows<'static>, Error> {
-        let (mut changes, mut deleted) = (self.0.finish()?, Spool::default());
-        let (mut at_start, mut last_put) = (None, None);
-        while let Some(change) = changes.pop()? {
-            let (is_same, mod_revision) = (|row: &KeyValue| row.key == change.key, change.mod_revision);
-            if change.version != 0 {
-                last_put = Some(change);
-            } else if start.selection.contains(&change.key) {
-                at_start = start.seek(&change.key).await?.or(at_start.filter(is_same));
-                let row = at_start.clone().or(last_put.take().filter(is_same));
-                let row = row.ok_or(Error::RevisionsMissing { through: mod_revision.into(), fault: None })?;
-                deleted.push(0, &KeyValue { mod_revision, ..row })?;
+        let (mut changes, mut deleted) = (self.changes.finish()?, Spool::default());
+        let mut next = changes.pop()?;
+        while let Some(key) = next.as_ref().map(|change| change.key.clone()) {
+            let is_selected = start.selection.contains(&key);
+            let at_start = if is_selected { start.seek(&key).await? } else { None };
+            let mut current = at_start.clone();
+            while let Some(mut last) = next.take_if(|change| change.key == key) {
+                let (mod_revision, begins_with_delete) = (last.mod_revision, last.version == 0);
+                next = changes.pop()?;
+                while let Some(later) = next.take_if(|it| it.key == key && it.mod_revision == mod_revision) {
+                    (last, next) = (later, changes.pop()?);
+                }
+                match current.take() {
+                    _ if !is_selected => {}
+                    _ if last.version != 0 => current = Some(last),
+                    Some(row) => {
+                        deleted.push(0, &KeyValue { mod_revision, ..at_start.clone().unwrap_or(row) })?;
+                    }
+                    None if begins_with_delete => {
+                        return Err(Error::RevisionsMissing { through: mod_revision.into(), fault: None });
+                    }
+                    None => {}
+                }
             }
         }
         Rows::of_spool(deleted, start.revision())
