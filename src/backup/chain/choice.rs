@@ -39,6 +39,11 @@ pub fn open(
     if !is_chain(path) {
         let source = Source::new(path, access)?;
         if target == Target::End {
+            if path.file_name().is_some_and(|name| super::name::is_name(&name.to_string_lossy())) {
+                notes(
+                    "warning: this file is only the start of a chain. To include the later changes, pass the chain's directory instead",
+                );
+            }
             return Ok(source);
         }
         // A mistyped directory is reported as missing.
