@@ -427,7 +427,7 @@ const EXPORT_HELP: &str = r#"Keys with a lease are left out. A prefix, key or va
 
 Examples:
   aspen export --prefix config/ > config.json
-  aspen import --file config.json --replace --dry-run"#;
+  aspen import --file config.json --overwrite --dry-run"#;
 
 const IMPORT_HELP: &str = "\
 For etcd, the cluster at --addr must be empty. It receives all keys in one step, then every later change. A new cluster
@@ -435,7 +435,7 @@ continues the source's revisions, so applications can resume their watches. User
 To switch over, stop the applications, interrupt this command, and then start them against this cluster.
 
 Examples:
-  aspen import --file config.json --replace
+  aspen import --file config.json --overwrite
   aspen import http://old:2379
   aspen import http://old:2379 --source-user root --source-password-file root.password
   aspen import https://old:2379 --source-ca-cert ca.crt --source-cert client.crt --source-cert-key client.key";

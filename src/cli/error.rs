@@ -151,7 +151,7 @@ pub(super) enum CliError {
     ReversedWindow { start: u64, end: u64 },
     #[error("{} did not fit into one write, starting with {key}; all other changes were made", key_count(*count))]
     TooLargeToRestore { count: u64, key: String },
-    #[error("the restore stopped after {done} of {planned} changes: {source}")]
+    #[error("the {} stopped after {done} of {planned} changes: {source}", if revision.is_some() { "restore" } else { "import" })]
     PartlyRestored { done: u64, planned: usize, revision: Option<u64>, previous: u64, source: Box<CliError> },
     #[error("it was interrupted, and one more write may take effect")]
     WritesInterrupted,
@@ -377,9 +377,10 @@ impl CliError {
             Self::SameCluster { .. } => {
                 ("same_cluster", "pass the destination with --addr, and the source as the argument of import")
             }
-            Self::ReplaceOfEmptyPrefix => {
-                ("empty_prefix", "name a prefix, or omit --replace to bring back only the missing keys")
-            }
+            Self::ReplaceOfEmptyPrefix => (
+                "empty_prefix",
+                "name a prefix, or omit --replace to bring back only the missing keys. An import also has --overwrite, which deletes no key",
+            ),
             Self::NothingToRestore { .. } | Self::NothingDeleted { .. } => (
                 "no_such_key",
                 "check the prefix, or choose a time, revision or backup from before the deletion",
@@ -391,7 +392,7 @@ impl CliError {
                 let mut cause = source.body();
                 cause.details.insert("source_revision".to_owned(), (*revision).into());
                 cause.details.insert("previous_revision".to_owned(), (*previous).into());
-                let mut action = format!("{}. To finish the restore, repeat the command", cause.action);
+                let mut action = format!("{}. To finish it, repeat the command", cause.action);
                 action
                     .extend(revision.map(|revision| format!(", with --rev {revision} in place of any --at")));
                 return ErrorBody { message: self.to_string(), action, ..cause };

@@ -85,6 +85,8 @@ pub struct Tally {
     pub writes: u64,
     pub counts: BTreeMap<Action, u64>,
     pub granted_leases: u64,
+    /// The keys that an import keeps because they have a lease. `counts` has them as `keep_changed` or as `conflict`.
+    pub leased_keys: u64,
 }
 
 impl Tally {
@@ -124,6 +126,7 @@ impl Plan {
             writes: 0,
             counts: Action::ALL.map(|action| (action, 0)).into(),
             granted_leases: 0,
+            leased_keys: 0,
         };
         let (mut unmatched, mut neighbours, mut granted) =
             (selection.selectors.clone(), None, BTreeSet::new());
@@ -136,6 +139,7 @@ impl Plan {
                 unmatched.retain(|selector| !selector.contains(&key));
             }
             let (old, now) = (old.unwrap_or_default(), now.unwrap_or_default());
+            tally.leased_keys += u64::from(rules.basis == Basis::Export && now.lease != 0);
             if action.writes()
                 && rules.basis != Basis::FullRestore
                 && leases.has_ended(client, old.lease).await?

@@ -59,6 +59,8 @@ pub struct Rules {
     pub basis: Basis,
     /// Whether existing keys may be overwritten and deleted.
     pub replaces: bool,
+    /// Whether they may be overwritten even without `replaces`.
+    pub overwrites: bool,
     /// The time to live with which ended leases are granted again.
     pub lease_ttl_s: Option<u64>,
     pub is_dry_run: bool,
@@ -76,7 +78,7 @@ impl Rules {
             (None, None) => return None,
             (Some(_), None) => Action::Create,
             (Some(old), Some(now)) if old.value == now.value && old.lease == now.lease => Action::Unchanged,
-            (Some(_), Some(_)) if self.replaces => Action::Overwrite,
+            (Some(_), Some(_)) if self.replaces || self.overwrites => Action::Overwrite,
             (Some(_), Some(_)) => Action::KeepChanged,
             (None, Some(_)) if self.basis == Basis::Deletions => return None,
             (None, Some(now)) if self.basis == Basis::Export && now.lease != 0 => return None,
@@ -130,12 +132,18 @@ mod tests {
         let mut random = StdRng::seed_from_u64(1);
         let content = |row: &Option<KeyValue>| row.as_ref().map(|row| (row.value.clone(), row.lease));
         for basis in [Basis::History, Basis::Backup, Basis::Deletions, Basis::Export].repeat(1_000) {
-            let rules = Rules { basis, replaces: random.random(), lease_ttl_s: None, is_dry_run: false };
+            let rules = Rules {
+                basis,
+                replaces: random.random(),
+                overwrites: random.random(),
+                lease_ttl_s: None,
+                is_dry_run: false,
+            };
             let (old, now) = (row(&mut random), row(&mut random));
             let is_protected = now.as_ref().is_some_and(|now| {
                 let is_unknown = (basis == Basis::Deletions && old.is_none())
                     || (basis == Basis::Export && now.lease != 0);
-                !rules.replaces || now.mod_revision > 5 || is_unknown
+                !(rules.replaces || (rules.overwrites && old.is_some())) || now.mod_revision > 5 || is_unknown
             });
             let after = match rules.decide(old.as_ref(), now.as_ref(), Revision(5)) {
                 Some(Action::Create | Action::Overwrite) => content(&old),

@@ -26,7 +26,7 @@ pub enum UpgradeCommand {
 
 /// Arguments of `aspen import`.
 #[derive(Debug, Args)]
-#[command(group = clap::ArgGroup::new("of_file").args(["file", "replace", "dry_run"]).multiple(true).conflicts_with_all([
+#[command(group = clap::ArgGroup::new("of_file").args(["file", "overwrite", "replace", "dry_run"]).multiple(true).conflicts_with_all([
     "old", "once", "source_user", "source_password_file", "source_ca_cert", "source_cert", "source_cert_key",
 ]))]
 pub struct ImportArgs {
@@ -36,7 +36,10 @@ pub struct ImportArgs {
     /// Import this file of `aspen export` instead, or - for standard input
     #[arg(long, value_name = "FILE", value_parser = super::home_path())]
     pub file: Option<PathBuf>,
-    /// With --file, also overwrite and delete keys of its prefix; without this flag, only missing keys are added
+    /// With --file, also write the keys whose values differ, and delete none; by default, only missing keys are added
+    #[arg(long, conflicts_with = "replace")]
+    pub overwrite: bool,
+    /// Like --overwrite, and also delete the keys of the file's prefix that the file lacks
     #[arg(long)]
     pub replace: bool,
     /// With --file, list the keys that differ, without changing them

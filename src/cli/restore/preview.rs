@@ -37,7 +37,13 @@ pub(super) async fn run(
     }
     let users = Plan::new(client, &header, catalog.as_ref(), args).await?;
     let current = Rows::of_cluster(client, KeyRange::all().into(), At::EachPage.into()).await?;
-    let rules = Rules { basis: Basis::FullRestore, replaces: true, lease_ttl_s: None, is_dry_run: true };
+    let rules = Rules {
+        basis: Basis::FullRestore,
+        replaces: true,
+        overwrites: false,
+        lease_ttl_s: None,
+        is_dry_run: true,
+    };
     let mut plan =
         undo::Plan::new(client, Rows::of_backup(source, KeyRange::all().into())?, current, rules).await?;
     let printed = report::preview(terminal, json, &mut plan).and_then(|()| terminal.flush());

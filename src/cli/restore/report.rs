@@ -22,6 +22,17 @@ fn texts(action: Action) -> (&'static str, &'static str) {
     }
 }
 
+/// An action's line in the summary of an import. A file has no revision, so nothing has changed "since".
+fn import_text(action: Action) -> &'static str {
+    match action {
+        Action::Create => "added",
+        Action::Overwrite => "changed",
+        Action::KeepChanged => "kept with a different value; add --overwrite to write the file's",
+        Action::KeepNew => "kept, although not in the file; use --replace to delete",
+        _ => texts(action).1,
+    }
+}
+
 /// Lists the keys that differ. Values are not printed, because they can be secrets.
 pub(super) fn preview(terminal: &mut Terminal<'_>, json: bool, plan: &mut Plan) -> Result<(), CliError> {
     if json {
@@ -93,8 +104,16 @@ pub(super) fn failure(plan: &Plan, cause: CliError) -> CliError {
 }
 
 fn print_counts(terminal: &mut Terminal<'_>, tally: &Tally) -> Result<(), CliError> {
-    let mut counts = tally.counts.iter().filter(|(_, count)| **count > 0);
-    counts.try_for_each(|(action, count)| terminal.line(&format!("  {count} {}", texts(*action).1)))?;
+    let of_leased =
+        if tally.counts[&Action::KeepChanged] > 0 { Action::KeepChanged } else { Action::Conflict };
+    let lines = tally.counts.iter().map(|(&action, count)| {
+        let text = if tally.source_revision.is_some() { texts(action).1 } else { import_text(action) };
+        (count - if action == of_leased { tally.leased_keys } else { 0 }, text)
+    });
+    let leased = (tally.leased_keys, "kept, because an import changes no key that has a lease");
+    for (count, text) in lines.chain([leased]).filter(|(count, _)| *count > 0) {
+        terminal.line(&format!("  {count} {text}"))?;
+    }
     match tally.granted_leases {
         0 => Ok(()),
         count => terminal

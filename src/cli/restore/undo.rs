@@ -32,8 +32,13 @@ pub(super) async fn run(
         Some(_) => Basis::Backup,
         None => Basis::History,
     };
-    let rules =
-        Rules { basis, replaces: args.replace, lease_ttl_s: args.grant_leases, is_dry_run: args.dry_run };
+    let rules = Rules {
+        basis,
+        replaces: args.replace,
+        overwrites: false,
+        lease_ttl_s: args.grant_leases,
+        is_dry_run: args.dry_run,
+    };
     let selection = select(args.selectors(), rules)?;
     // This read comes first, because later writes are kept, and a chain or a snapshot can take minutes to open.
     let current = Rows::of_cluster(client, selection.clone(), At::EachPage.into()).await?;
@@ -64,8 +69,13 @@ pub(crate) async fn import(
     path: &Path,
     args: &ImportArgs,
 ) -> Result<Exit, CliError> {
-    let rules =
-        Rules { basis: Basis::Export, replaces: args.replace, lease_ttl_s: None, is_dry_run: args.dry_run };
+    let rules = Rules {
+        basis: Basis::Export,
+        replaces: args.replace,
+        overwrites: args.overwrite,
+        lease_ttl_s: None,
+        is_dry_run: args.dry_run,
+    };
     let (prefix, rows) = export::read(client, &kv::read_input(path, terminal, EXPORT_MAX_BYTES)?).await?;
     let current =
         Rows::of_cluster(client, select(vec![Selector::Prefix(prefix)], rules)?, At::EachPage.into()).await?;
@@ -170,9 +180,7 @@ async fn carry_out(
     if rules.is_dry_run {
         report::preview(terminal, json, &mut plan)?;
         if !json && !plan.fits_one_write() {
-            terminal.line(
-                "the changes exceed the default limits of one write, so the restore may not be atomic",
-            )?;
+            terminal.line("the changes exceed the default limits of one write, so they may not be atomic")?;
         }
         return Ok(Exit::Done);
     }
@@ -189,8 +197,8 @@ async fn carry_out(
     let (printed, counts) = (report::print(terminal, json, &plan.tally), &plan.tally.counts);
     match too_large {
         Some(key) => Err(CliError::TooLargeToRestore { count: counts[&Action::TooLarge], key: cell(&key) }),
-        // Without --replace, a key that exists is to be kept anyway.
-        None if rules.replaces && counts[&Action::Conflict] > 0 => Ok(Exit::NotFound),
+        // Without these flags, a key that exists is to be kept anyway.
+        None if (rules.replaces || rules.overwrites) && counts[&Action::Conflict] > 0 => Ok(Exit::NotFound),
         None => printed.map(|()| Exit::Done),
     }
 }

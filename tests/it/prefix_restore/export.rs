@@ -24,7 +24,7 @@ async fn export_reads_the_same_however_it_was_saved() {
         fs::write(store.0.dir().join("app.json"), file).unwrap();
         store.put("app/a=wrong app/extra=wrong other=kept");
         store.expect("import --file app.json --replace --dry-run", 0, &["delete        app/extra"]);
-        store.expect("import --file app.json --replace", 0, &["1 overwritten", "1 deleted"]);
+        store.expect("import --file app.json --replace", 0, &["1 changed", "1 deleted"]);
         store.expect("export --prefix app/", 0, &[EXPORT, "left out 1 key with a lease"]);
     }
 }
@@ -50,4 +50,24 @@ async fn bad_export_names_its_line_and_changes_nothing() {
     }
     store.expect(&format!("import {} --dry-run", store.node().http()), 2, &["cannot be used with"]);
     assert!(store.content().is_empty());
+}
+
+#[tokio::test]
+async fn overwrite_writes_what_differs_and_says_why_it_keeps_the_rest() {
+    let store = Store::start(&[]).await;
+    store.put("app/a=old app/extra=old");
+    store.put_leased("app/leased", 1);
+    let keys =
+        ["a", "b", "leased"].map(|name| serde_json::json!({"key": format!("app/{name}"), "value": "new"}));
+    fs::write(
+        store.0.dir().join("app.json"),
+        serde_json::json!({"prefix": "app/", "keys": keys}).to_string(),
+    )
+    .unwrap();
+    let (leased, extra) =
+        ("1 kept, because an import changes no key that has a lease", "1 kept, although not in the file");
+    store.expect("import --file app.json", 0, &["1 added", "1 kept with a different value", leased, extra]);
+    let said = store.expect("import --file app.json --overwrite", 1, &["1 changed", leased, extra]);
+    assert!(!said.contains("meanwhile"), "{said}");
+    assert_eq!(store.content(), ["app/a=new", "app/b=new", "app/extra=old", "app/leased=leased"]);
 }
