@@ -33,7 +33,8 @@ build_next_version() {
 # install_test_programs: installs the programs without which some tests skip themselves. It needs root and debian.sh.
 install_test_programs() {
   # ip makes hosts, etcdctl runs the commands of hints, etcd exchanges data with Aspen, and libfaketime moves clocks.
-  install_missing ip:iproute2 etcdctl:etcd-client etcd:etcd-server \
+  # jq, zsh and fish run suggested commands too.
+  install_missing ip:iproute2 etcdctl:etcd-client etcd:etcd-server jq:jq zsh:zsh fish:fish \
     "/usr/lib/$(uname -m)-linux-gnu/faketime/libfaketimeMT.so.1:libfaketime"
 }
 

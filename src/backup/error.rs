@@ -110,7 +110,7 @@ impl Error {
             }
             Self::PrefixBusy => ("busy_prefix", "stop the applications that write to the prefix"),
             Self::NoCatalog { .. } => ("bad_input", "restore or copy the file as it is"),
-            Self::BadExport(_) => ("bad_json", "correct the file; `aspen export --help` shows the format"),
+            Self::BadExport(error) => ("bad_json", error.action()),
             Self::ExportTooLarge { .. } => ("input_too_large", "export longer prefixes, or take a backup"),
             Self::Stopped => ("interrupted", "repeat the command"),
         };

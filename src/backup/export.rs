@@ -115,8 +115,9 @@ struct Parsed {
 fn parse(file: &[u8]) -> Result<Parsed, Error> {
     // A line break inside a JSON string is escaped, so no value changes.
     let json = text::decode(file).map_err(ExportError::Encoding)?.replace("\r\n", "\n").replace('\r', "\n");
-    let form: FileForm<'_> = serde_json::from_str(&json)
-        .map_err(|error| ExportError::Syntax(text::explain_json(json.as_bytes(), error)))?;
+    let form: FileForm<'_> = serde_json::from_str(&json).map_err(|error| {
+        other_dump(&json).unwrap_or_else(|| ExportError::Syntax(text::explain_json(json.as_bytes(), error)))
+    })?;
     let line_of =
         |raw: &RawValue| json[..raw.get().as_ptr().addr() - json.as_ptr().addr()].split('\n').count();
     let bytes_of = |raw| decode(raw).map_err(|mistake| ExportError::Entry { line: line_of(raw), mistake });
@@ -143,6 +144,19 @@ fn parse(file: &[u8]) -> Result<Parsed, Error> {
     }
     let largest = largest.map(|(raw, row)| (line_of(raw), row));
     Ok(Parsed { prefix, rows: Rows::of_spool(rows, Revision(0))?, largest })
+}
+
+/// Recognizes the dumps of other programs. They name no prefix, so `--replace` could only guess which keys to delete.
+fn other_dump(json: &str) -> Option<ExportError> {
+    type Fields = HashMap<String, serde::de::IgnoredAny>;
+    if serde_json::from_str::<Fields>(json).is_ok_and(|fields| fields.contains_key("header")) {
+        return Some(ExportError::OfEtcdctl);
+    }
+    let entries: Vec<&RawValue> = serde_json::from_str(json).ok()?;
+    serde_json::from_str::<Fields>(entries.first()?.get())
+        .ok()?
+        .contains_key("flags")
+        .then_some(ExportError::OfConsul)
 }
 
 fn decode(raw: &RawValue) -> Result<Bytes, Mistake> {

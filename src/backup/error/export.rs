@@ -10,6 +10,24 @@ pub enum ExportError {
     Syntax(serde_json::Error),
     #[error("{mistake} at line {line}")]
     Entry { line: usize, mistake: Mistake },
+    #[error("this is the output of etcdctl")]
+    OfEtcdctl,
+    #[error("this is an export of Consul")]
+    OfConsul,
+}
+
+impl ExportError {
+    pub(super) fn action(&self) -> &'static str {
+        match self {
+            Self::OfEtcdctl => {
+                r#"import what this command prints, which leaves out keys with a lease: `jq '{prefix: "", keys: [.kvs[]? | select(.lease == null) | {key: {base64: .key}, value: {base64: (.value // "")}}]}' FILE`"#
+            }
+            Self::OfConsul => {
+                r#"import what this command prints: `jq '{prefix: "", keys: [.[] | {key, value: {base64: (.value // "")}}]}' FILE`"#
+            }
+            _ => "correct the file; `aspen export --help` shows the format",
+        }
+    }
 }
 
 /// None quotes a value, which may be a secret.

@@ -250,3 +250,20 @@ fn other_mistakes_get_no_command() {
         assert!(!String::from_utf8_lossy(&output.stderr).contains("Try:"), "{output:?}");
     }
 }
+
+#[test]
+fn dumps_of_other_programs_are_converted_by_the_suggested_command() {
+    let user = User::of_serving_node();
+    if !user.shell("jq --version").status.success() {
+        return skipped("dumps_of_other_programs_are_converted_by_the_suggested_command", "needs jq");
+    }
+    for dump in [
+        r#"{"header":{"revision":4},"kvs":[{"key":"YQ==","value":"MQ=="},{"key":"Yg=="},{"key":"Yw==","lease":7}]}"#,
+        r#"[{"key":"d","flags":0,"value":"Mg=="},{"key":"e","flags":0,"value":""}]"#,
+    ] {
+        fs::write(user.dir.path().join("FILE"), dump).unwrap();
+        let convert = suggested(&user.types("import --file FILE").stderr, " FILE");
+        user.runs(&format!("{convert} | aspen import --file -"), 0, "2 added");
+    }
+    user.runs("aspen --json range | jq -c from_entries", 0, r#"{"a":"1","b":"","d":"2","e":""}"#);
+}
