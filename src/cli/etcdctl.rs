@@ -15,6 +15,7 @@ mod translate;
 use std::ffi::OsString;
 
 use aspen_client::printable;
+use aspen_store::suggest::PLACEHOLDER;
 use clap::error::ErrorKind;
 
 use self::call::Call;
@@ -53,7 +54,13 @@ pub(super) fn hint(arguments: &[OsString]) -> Option<String> {
     if command.as_ref().is_some_and(|command| command.starts_with("ETCDCTL_USER=")) {
         lines.push("If the file holds a client's token, replace root with the client's name.".to_owned());
     }
-    lines.extend(command.map(|command| format!("Try:\n  {command}")));
+    lines.extend(command.map(|command| match command.contains(PLACEHOLDER) {
+        // Pasted as it is, the command could delete or overwrite other keys.
+        true => {
+            format!("Put your own text in place of {PLACEHOLDER}, and remove the #.\nTry:\n  # {command}")
+        }
+        false => format!("Try:\n  {command}"),
+    }));
     Some(lines.join("\n"))
 }
 

@@ -7,6 +7,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::{fmt, iter};
 
 use aspen_client::printable::needs_escape;
+use aspen_store::suggest;
 use clap::Parser;
 use clap::error::ErrorKind;
 
@@ -149,14 +150,11 @@ fn is_for_same_cluster(command: &str, following: Option<&&str>) -> bool {
     parsed.err().is_none_or(|error| error.kind() == ErrorKind::ValueValidation)
 }
 
-/// A word as a shell takes it. Control characters and invalid UTF-8 are escaped, so that a terminal can show them.
+/// A word as a shell takes it, or a placeholder if a terminal cannot show it unchanged.
 pub(super) fn quoted(word: impl AsRef<OsStr>) -> String {
-    let word = word.as_ref();
-    let printable = word.to_str().filter(|text| !text.contains(needs_escape));
-    match printable.and_then(|text| shlex::try_quote(text).ok()) {
-        Some(text) => text.into_owned(),
-        None => format!("$'{}'", word.as_bytes().escape_ascii()),
-    }
+    suggest::quoted(
+        word.as_ref().to_str().filter(|text| !text.contains(needs_escape)).unwrap_or(suggest::PLACEHOLDER),
+    )
 }
 
 #[cfg(test)]
@@ -167,7 +165,7 @@ mod tests {
     fn commands_that_ask_the_same_cluster_get_the_flags_that_reached_it() {
         let words = ["aspen", "--addr", "10.0.0.1:1,10.0.0.2:2", "--token-file", "/my files/token"];
         let reach = Reach::of(&Globals::try_parse_from(words).unwrap());
-        let flags = "--addr 'http://10.0.0.1:1,http://10.0.0.2:2' --token-file '/my files/token'";
+        let flags = "--addr http://10.0.0.1:1,http://10.0.0.2:2 --token-file '/my files/token'";
         for (advice, completed) in [
             ("see `aspen status`, or not", format!("see `aspen {flags} status`, or not")),
             ("`aspen init`", "`aspen --token-file '/my files/token' --addr NODE_ADDRESS init`".to_owned()),

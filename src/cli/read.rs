@@ -6,12 +6,13 @@ use std::path::PathBuf;
 
 use aspen_backup::chain::is_chain;
 use aspen_backup::rows::{At, Reading, Rows};
-use aspen_client::KvClient;
+use aspen_client::{KvClient, printable};
 use aspen_model::{KeyRange, KeyValue, Revision, key_count};
+use aspen_store::suggest::PLACEHOLDER;
 
 use crate::args::{ExportArgs, GetArgs, RangeArgs, StateArgs};
 use crate::error::{CliError, Exit};
-use crate::hints::{Reach, Words};
+use crate::hints::{Reach, Words, quoted};
 use crate::kv::bytes;
 use crate::output::{Terminal, cell, encoded_kv, readable};
 use crate::past;
@@ -70,7 +71,8 @@ pub(super) async fn export(
     let range = KeyRange::prefix(prefix.clone());
     let (rows, _) = open(client, terminal, json, &args.state, range, Reading::default()).await?;
     let export = aspen_backup::export::write(&prefix, rows).await?;
-    terminal.bare(export.json.as_bytes())?;
+    let text = if terminal.is_interactive { printable::json(&export.json) } else { export.json };
+    terminal.bare(text.as_bytes())?;
     if export.leased_keys > 0 {
         let keys = key_count(export.leased_keys);
         terminal
@@ -117,6 +119,9 @@ pub(super) async fn range(
                 "there are more keys; list the next ones with `{}`",
                 reach.aspen(&page)
             ));
+            if quoted(OsStr::from_bytes(&next.key)) == PLACEHOLDER {
+                terminal.note("the next key has characters that cannot be pasted safely; type it yourself, or raise --limit");
+            }
         }
         None => {}
     }

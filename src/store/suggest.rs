@@ -15,14 +15,19 @@ pub fn quoted_absolute(path: &Path) -> String {
     quoted(absolute.as_deref().unwrap_or(path))
 }
 
-/// A path or other text as one word of a POSIX shell.
+/// Stands for text that no quoting carries into every shell, such as a key with control characters.
+pub const PLACEHOLDER: &str = "UNPRINTABLE_TEXT";
+
+/// A path or other text as one word of sh, bash, zsh and fish, or else the [`PLACEHOLDER`].
 pub fn quoted(word: impl AsRef<OsStr>) -> String {
-    let text = word.as_ref().to_string_lossy();
+    let text = word.as_ref().to_str().filter(|text| !text.contains(char::is_control)).unwrap_or(PLACEHOLDER);
     let is_plain = |character: char| character.is_ascii_alphanumeric() || "/._-+:,@".contains(character);
     if !text.is_empty() && text.chars().all(is_plain) {
-        return text.into_owned();
+        return text.to_owned();
     }
-    format!("'{}'", text.replace('\'', r"'\''"))
+    // These stand outside the quotes. fish reads a backslash as an escape even inside, and messages enclose commands in backquotes.
+    let escaped = |it: char| if r"'\`".contains(it) { format!(r"'\{it}'") } else { it.to_string() };
+    format!("'{}'", text.chars().map(escaped).collect::<String>())
 }
 
 #[cfg(test)]

@@ -74,7 +74,7 @@ pub enum SecretFileError {
          `chmod 600 {}`, and replace the secret if other users had access to this machine. If its file system \
          has fixed modes, keep the file on another one",
         path.display(),
-        shell_word(path)
+        aspen_store::suggest::quoted(path)
     )]
     Exposed {
         /// The file.
@@ -108,15 +108,6 @@ pub enum SecretFileError {
         /// The file.
         path: PathBuf,
     },
-}
-
-/// A path as one word of a shell command, quoted if necessary.
-fn shell_word(path: &Path) -> String {
-    let text = path.to_string_lossy();
-    if text.chars().all(|c| c.is_ascii_alphanumeric() || "/._-".contains(c)) {
-        return text.into_owned();
-    }
-    format!("'{}'", text.replace('\'', r"'\''"))
 }
 
 /// Reads a secret, without comments and empty lines. Files under `credentials_dir` are held to the rule for credentials.

@@ -129,9 +129,9 @@ fn shell_greets_keeps_its_flags_and_survives_errors() {
 #[test]
 fn shell_gives_hints_for_etcdctl_syntax_and_runs_them() {
     let machine = Machine::start();
-    machine.says(&["put", "it's\x1b/a", "found"]);
+    machine.says(&["put", "it's`\\/a", "found"]);
     let mut screen = machine.shell();
-    let hint = screen.answers(r"get --prefix it\'s\x1b/", "Try:");
+    let hint = screen.answers(r"get --prefix it\'s\`\\/", "Try:");
     let command = hint.split("Try:").nth(1).unwrap().trim_start().lines().next().unwrap();
     assert!(command.starts_with(&format!("aspen --addr http://{} range", machine.node.http())), "{command}");
     screen.answers(command, "found");
@@ -350,4 +350,15 @@ fn the_banner_logs_in_and_the_shell_asks_once_for_a_password_that_it_keeps_to_it
     screen.leave_with(CTRL_D);
     let history = fs::read_to_string(machine.home.path().join(".local/state/aspen/history")).unwrap();
     assert!(history.contains("user add ann") && !history.contains("sesame"), "{history}");
+}
+
+#[test]
+fn export_is_json_on_a_terminal_too() {
+    let machine = Machine::start();
+    machine.node.put("a", "one\u{2028}two");
+    let shown = Screen::of(machine.aspen(&["export", "--prefix", "a"])).0.exp_eof().unwrap();
+    assert_eq!(
+        serde_json::from_str::<serde_json::Value>(&shown).unwrap()["keys"][0]["value"],
+        "one\u{2028}two"
+    );
 }

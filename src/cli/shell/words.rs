@@ -1,7 +1,7 @@
 //! Splits typed text into words, and writes keys so that they can be typed.
 //!
 //! Quotes and backslashes work as in a POSIX shell. Outside quotes, `\n`, `\r`, `\t` and `\xNN` also stand for bytes.
-//! They do so in `$'…'` too, which is how suggested commands write such bytes.
+//! They do so in `$'…'` too, as in bash.
 //! Pipes, redirections and variables are refused, because a pasted `put k "$X"` must not store the name of a variable.
 //! `shlex` has neither these escapes nor the position of an unfinished word.
 

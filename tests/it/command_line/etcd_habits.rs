@@ -4,6 +4,9 @@ use std::fs;
 use std::path::Path;
 use std::process::{Command, Output};
 
+use rand::SeedableRng;
+use rand::rngs::StdRng;
+use rand::seq::IndexedRandom;
 use tempfile::TempDir;
 
 use super::{USAGE, assert_parts};
@@ -107,7 +110,6 @@ fn hints_for_keys_work_when_pasted() {
         ("get --from-key y --keys-only --limit 1", "z\n"),
         ("get --print-value-only z", "value"),
         (r#"get --prefix "it's \$HOME" --keys-only"#, "it's $HOME/a\n"),
-        (r"get --prefix $'\xff\n' --keys-only", "\\xff\\n/a\n"),
         ("get --prefix --keys-only -- -dash", "-dash/a\n"),
         ("ls app/", "app/a\napp/b\n"),
         ("range app/ --keys-only", "app/a\napp/b\n"),
@@ -181,7 +183,7 @@ fn commands_in_errors_and_notes_work_when_pasted() {
     let second = suggested(&user.types("range --prefix k --limit 1 --keys-only").stderr, " --rev 4");
     assert_eq!(user.pastes(&second), "k it's\n");
     let third = suggested(&user.shell(&second).stderr, " --rev 4");
-    assert_eq!(user.pastes(&third), "k\\xff\n");
+    assert_parts(&third, &["--from UNPRINTABLE_TEXT "]);
 
     assert_parts(&user.pastes(&suggested(&user.types("client list").stderr, " NAME")), &["aspenclient"]);
     assert_parts(
@@ -266,4 +268,39 @@ fn dumps_of_other_programs_are_converted_by_the_suggested_command() {
         user.runs(&format!("{convert} | aspen import --file -"), 0, "2 added");
     }
     user.runs("aspen --json range | jq -c from_entries", 0, r#"{"a":"1","b":"","d":"2","e":""}"#);
+}
+
+#[test]
+fn random_keys_in_a_hint_stay_text_in_every_shell() {
+    let (mut random, dir) = (StdRng::seed_from_u64(1), TempDir::new().unwrap());
+    let mut pieces =
+        Vec::from_iter((' '..='~').filter(|it| !it.is_alphanumeric() && *it != '-').map(String::from));
+    pieces.extend(
+        ["'", "'", "\\", "\\", "a", "é", "$(touch x)", ";touch x #", "{a,b}", "\t", "\n", "\u{202e}"]
+            .map(String::from),
+    );
+    let (mut script, mut expected) = (String::new(), String::new());
+    for length in (1..=6).cycle().take(300) {
+        let key: String = (0..length).map(|_| pieces.choose(&mut random).unwrap().as_str()).collect();
+        let mut aspen = Command::new(env!("CARGO_BIN_EXE_aspen"));
+        let hint = hint_in(&aspen.args(["rm", &key]).env_clear().envs(coverage_file()).output().unwrap());
+        if key.contains(['\t', '\n', '\u{202e}']) {
+            assert_eq!(hint, "# aspen del UNPRINTABLE_TEXT");
+            continue;
+        }
+        script += &format!("printf '%s\\n' {hint}\n");
+        expected += &format!("aspen\ndel\n{key}\n");
+    }
+    for shell in ["sh", "bash", "zsh", "fish"] {
+        match Command::new(shell)
+            .args(["-c", &script])
+            .current_dir(dir.path())
+            .env("HOME", dir.path())
+            .output()
+        {
+            Ok(output) => assert_eq!(String::from_utf8_lossy(&output.stdout), expected, "{shell}"),
+            Err(_) => skipped("random_keys_in_a_hint_stay_text_in_every_shell", &format!("needs {shell}")),
+        }
+        assert!(!dir.path().join("x").exists(), "{shell} has run a key");
+    }
 }
