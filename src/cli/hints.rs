@@ -82,12 +82,13 @@ pub(super) struct Reach(Vec<(&'static str, OsString)>);
 impl Reach {
     pub(super) fn of(globals: &Globals) -> Self {
         let addresses: Vec<_> = globals.addr.iter().map(ToString::to_string).collect();
+        // What follows a colon may be a password.
+        let user = globals.user.as_deref().map(|user| if user.contains(':') { "NAME" } else { user });
         let flags = [
             ("--addr", (!addresses.is_empty()).then(|| OsString::from(addresses.join(",")))),
             ("--cluster-id", globals.cluster_id.map(|id| id.to_string().into())),
             ("--token-file", globals.token_file.clone().map(Into::into)),
-            // What follows a colon is a password.
-            ("--user", globals.user.as_ref().and_then(|user| user.split(':').next()).map(Into::into)),
+            ("--user", user.map(Into::into)),
             ("--password-file", globals.password_file.clone().map(Into::into)),
             ("--ca-cert", globals.ca_cert.clone().map(Into::into)),
             ("--cert", globals.cert.clone().map(Into::into)),

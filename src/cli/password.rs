@@ -26,13 +26,17 @@ const TYPED_LINE_BYTES: usize = 4096;
 pub(super) fn of_user(globals: &Globals) -> Result<Option<(String, String)>, CliError> {
     let inherited = || variable("ASPEN_USER").filter(|_| globals.token_file.is_none());
     let user = match globals.user.clone().or_else(inherited) {
-        Some(user) if user.contains(':') => return Err(PasswordError::InArgument.into()),
+        Some(user) if user.contains(':') && !is_supplied(globals) => {
+            return Err(PasswordError::InArgument.into());
+        }
         Some(user) => user,
         None if globals.password_file.is_some() => return Err(PasswordError::NoUser.into()),
         None => return Ok(None),
     };
     let inherited = || variable("ASPEN_PASSWORD_FILE").map(|path| home::expand(PathBuf::from(path)));
-    let password = if let Some(path) = globals.password_file.clone().or_else(inherited) {
+    // The shell has drained a pipe already.
+    let is_readable = |path: &PathBuf| path.is_file() || variable(SHELL_VARIABLE).is_none();
+    let password = if let Some(path) = globals.password_file.clone().or_else(inherited).filter(is_readable) {
         read_file(&path)?
     } else if let Some(password) = variable(SHELL_VARIABLE).or_else(|| variable("ASPEN_PASSWORD")) {
         password
@@ -43,9 +47,15 @@ pub(super) fn of_user(globals: &Globals) -> Result<Option<(String, String)>, Cli
     Ok(Some((user, password)))
 }
 
+/// Whether a file or a variable has the password. Otherwise a colon in a user's name is taken for etcdctl's `NAME:PASSWORD`.
+fn is_supplied(globals: &Globals) -> bool {
+    let variables = ["ASPEN_PASSWORD_FILE", SHELL_VARIABLE, "ASPEN_PASSWORD"];
+    globals.password_file.is_some() || variables.into_iter().any(|name| variable(name).is_some())
+}
+
 /// The password that a user is to get.
 pub(super) fn new(terminal: &mut Terminal<'_>, account: &AccountArgs) -> Result<Password, CliError> {
-    if account.name.contains(':') || !account.misplaced.is_empty() {
+    if (account.name.contains(':') && account.new_password_file.is_none()) || !account.misplaced.is_empty() {
         return Err(PasswordError::InArgument.into());
     }
     let password = match &account.new_password_file {
@@ -65,6 +75,9 @@ pub(super) fn new(terminal: &mut Terminal<'_>, account: &AccountArgs) -> Result<
     if text::is_quoted(&password) {
         terminal.note("warning: the password is in quotes, which are part of it");
     }
+    if password.trim() != password {
+        terminal.note("warning: the password begins or ends with white space. A password file is read without that, so log in at the prompt or with ASPEN_PASSWORD");
+    }
     Ok(Password::new(&password).map_err(PasswordError::from)?)
 }
 
@@ -72,10 +85,10 @@ fn variable(name: &str) -> Option<String> {
     env::var(name).ok().filter(|value| !value.is_empty())
 }
 
-/// Reads a file as a node reads a user's `password_file`.
+/// Reads a file or a pipe as a node reads a user's `password_file`.
 fn read_file(path: &Path) -> Result<String, CliError> {
     let credentials = env::var_os("CREDENTIALS_DIRECTORY").map(PathBuf::from);
-    let secret = secret_file::read(path, credentials.as_deref())?;
+    let secret = secret_file::read_once(path, credentials.as_deref())?;
     if secret.expose().contains('\n') {
         return Err(PasswordError::Invalid(declared::PasswordError::NotOneLine).into());
     }

@@ -12,7 +12,7 @@
 use std::fmt;
 use std::fs::{self, File};
 use std::io::{self, Read};
-use std::os::unix::fs::MetadataExt;
+use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
 use aspen_client::text::{self, EncodingError};
@@ -115,8 +115,24 @@ pub enum SecretFileError {
 /// # Errors
 /// [`SecretFileError`]: one for each thing that may be wrong with the file.
 pub fn read(path: &Path, credentials_dir: Option<&Path>) -> Result<Secret, SecretFileError> {
-    let (saved, path) = (read_text(path, credentials_dir)?, path.to_owned());
-    Secret::new(&text::secret_lines(&saved).join("\n")).ok_or_else(|| match text::lines(&saved).next() {
+    secret_in(&read_text(path, credentials_dir)?, path.to_owned())
+}
+
+/// Like [`read`], but also takes a pipe, such as `<(pass show aspen)`. A node cannot, because it reads its files repeatedly.
+///
+/// # Errors
+/// Those of [`read`].
+pub fn read_once(path: &Path, credentials_dir: Option<&Path>) -> Result<Secret, SecretFileError> {
+    let is_pipe = fs::metadata(path).is_ok_and(|metadata| metadata.file_type().is_fifo());
+    if is_pipe {
+        secret_in(&open_and_read(path, credentials_dir)?, path.to_owned())
+    } else {
+        read(path, credentials_dir)
+    }
+}
+
+fn secret_in(saved: &str, path: PathBuf) -> Result<Secret, SecretFileError> {
+    Secret::new(&text::secret_lines(saved).join("\n")).ok_or_else(|| match text::lines(saved).next() {
         Some(_) => SecretFileError::OnlyComments { path },
         None => SecretFileError::Empty { path },
     })
@@ -162,6 +178,11 @@ fn read_text(path: &Path, credentials_dir: Option<&Path>) -> Result<String, Secr
     if !fs::metadata(path).map_err(failed)?.is_file() {
         return Err(SecretFileError::NotAFile { path: path.to_owned() });
     }
+    open_and_read(path, credentials_dir)
+}
+
+fn open_and_read(path: &Path, credentials_dir: Option<&Path>) -> Result<String, SecretFileError> {
+    let failed = |source| SecretFileError::Read { path: path.to_owned(), source };
     let file = File::open(path).map_err(failed)?;
     check_mode(path, &file.metadata().map_err(failed)?, credentials_dir)?;
     let mut bytes = Vec::new();

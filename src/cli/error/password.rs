@@ -28,7 +28,7 @@ impl PasswordError {
     pub(crate) fn action(&self) -> &'static str {
         match self {
             Self::InArgument => {
-                "pass only the name, and type the password when asked. Scripts log in with --password-file or ASPEN_PASSWORD, and set a password with --new-password-file"
+                "pass only the name, and type the password when asked. Scripts log in with --password-file or ASPEN_PASSWORD, and set a password with --new-password-file. With these, a name may contain a colon"
             }
             Self::NoUser => "add --user NAME to log in, or use --new-password-file to set a password",
             Self::Missing { .. } => "pass --password-file FILE, or set ASPEN_PASSWORD",

@@ -216,7 +216,7 @@ pub(super) fn split_flag(word: &OsStr) -> (&str, Option<&OsStr>) {
     (name, parts.next().map(OsStr::from_bytes))
 }
 
-/// The name of `NAME:PASSWORD`. Given the name alone, `etcdctl` prompts for the password.
+/// A user's name, or a placeholder if it has a colon. The rest may be a password, and the start alone may name another user.
 pub(super) fn without_password(user: &OsStr) -> OsString {
-    OsStr::from_bytes(user.as_bytes().split(|byte| *byte == b':').next().unwrap_or_default()).to_owned()
+    if user.as_bytes().contains(&b':') { "NAME".into() } else { user.to_owned() }
 }

@@ -80,7 +80,7 @@ impl<'t> Old<'t> {
         progress: Progress<'t>,
     ) -> Result<Self, CliError> {
         let old = args.old.as_ref().expect("a URL is required without --file");
-        let password = args.source_password_file.as_deref().map(|path| secret_file::read(path, None));
+        let password = args.source_password_file.as_deref().map(|path| secret_file::read_once(path, None));
         let identity =
             args.source_cert.clone().map(|cert| (cert.clone(), args.source_cert_key.clone().unwrap_or(cert)));
         let shared = globals.tls_files();

@@ -304,3 +304,14 @@ fn random_keys_in_a_hint_stay_text_in_every_shell() {
         assert!(!dir.path().join("x").exists(), "{shell} has run a key");
     }
 }
+
+#[test]
+fn user_with_a_colon_logs_in_by_a_pipe() {
+    let user = User::of_serving_node();
+    user.runs("echo 'pw ' | aspen user add root --new-password-file -", 0, "ends with white space");
+    user.runs("aspen user add system:app", 2, "a name may contain a colon");
+    user.runs("aspen user add system:app --new-password-file <(echo ' pw')", 0, "added user system:app");
+    user.runs("aspen user grant-role root root; aspen auth enable", 0, "");
+    user.runs("ASPEN_PASSWORD='pw ' aspen --user root put a 1", 0, "set at revision");
+    user.runs("aspen --user system:app --password-file <(echo pw) user get system:app", 0, "no roles");
+}
