@@ -54,9 +54,7 @@ fn visible(command: &Command) -> impl Iterator<Item = &Command> {
 /// A page for the program and one for each of its commands.
 fn pages(command: &Command, dir: &Path) -> anyhow::Result<()> {
     make(dir)?;
-    let mut program = command.clone().disable_help_subcommand(true).mut_args(|argument| {
-        if argument.is_global_set() { argument.help_heading("Global options") } else { argument }
-    });
+    let mut program = command.clone().disable_help_subcommand(true);
     program.build();
     let footer = format!("{} {}", program.get_name(), program.get_version().unwrap_or_default());
     let mut left = vec![&program];

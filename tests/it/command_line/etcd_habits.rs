@@ -315,3 +315,11 @@ fn user_with_a_colon_logs_in_by_a_pipe() {
     user.runs("ASPEN_PASSWORD='pw ' aspen --user root put a 1", 0, "set at revision");
     user.runs("aspen --user system:app --password-file <(echo pw) user get system:app", 0, "no roles");
 }
+
+#[test]
+fn help_lists_the_commands_own_options_first() {
+    let help = Command::new(env!("CARGO_BIN_EXE_aspen")).args(["export", "--help"]).output().unwrap().stdout;
+    let help = String::from_utf8(help).unwrap();
+    let (own, global) = help.split_once("Global options:").unwrap();
+    assert!(own.contains("--stale") && !own.contains("--addr") && global.contains("--addr"), "{help}");
+}
