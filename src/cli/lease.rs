@@ -3,12 +3,13 @@
 use std::time::Duration;
 
 use aspen_client::{ClientError, KvClient};
+use aspen_model::json::Encoding;
 use data_encoding::BASE64;
 
 use super::args::LeaseCommand;
 use super::error::{CliError, Exit};
 use super::outage::Outage;
-use super::output::{Leased, Terminal, readable};
+use super::output::{Encoded, Leased, Terminal, readable};
 
 pub(super) async fn lease(
     client: &KvClient,
@@ -30,7 +31,7 @@ pub(super) async fn lease(
         LeaseCommand::Show { id } => {
             let lease = client.lease(id).await.map_err(|error| explain_id(error, id))?;
             if json {
-                terminal.json(&Leased::new(&lease, id))?;
+                terminal.json(&Leased::new(Encoded { form: &lease, encoding: Encoding::Base64 }, id))?;
             } else {
                 terminal.line(&format!("lease {id:x} has {} s of {} s left", lease.left_s, lease.ttl_s))?;
                 for key in &lease.keys {

@@ -129,8 +129,8 @@ impl Terminal<'_> {
 #[derive(Debug, Serialize)]
 pub(super) struct Encoded<T> {
     #[serde(flatten)]
-    form: T,
-    encoding: Encoding,
+    pub(super) form: T,
+    pub(super) encoding: Encoding,
 }
 
 impl<T> Encoded<T> {

@@ -532,6 +532,14 @@ fn bad_value(figment: &Figment, error: &figment::Error) -> ConfigError {
         reason: match lookalike {
             _ if key.kind == key::Kind::Tables => users::reason(&path, &error.kind),
             Some(found) => format!("it has {found}"),
+            None if key.kind == key::Kind::List && value.as_str().is_some() => {
+                r#"in a file, a list needs brackets, as in ["first", "second"]"#.to_owned()
+            }
+            None if matches!(key.kind, key::Kind::Number(_))
+                && value.as_str().is_some_and(|text| text.parse::<u64>().is_ok()) =>
+            {
+                "a number without a unit must not be in quotes".to_owned()
+            }
             None if key.time_unit().is_some() && value.as_str().is_some() => {
                 "it has no known unit, or is more precise than this setting".to_owned()
             }

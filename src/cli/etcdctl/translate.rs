@@ -78,7 +78,20 @@ fn keys(call: &Call) -> Translation {
             "`aspen del` deletes one key, or with --prefix all keys that begin with it.",
             Words::of(&["del"]).switch("--prefix", has_prefix).operands(operands),
         ),
-        ("watch", [_, _]) => etcdctl(&only_etcdctl("watches on a range of keys")),
+        // A prefix has no end, and no range has a third key. A path is more likely a program than the end of a range.
+        ("watch", [key, program @ ..])
+            if call.program.is_empty()
+                && program.first().is_some_and(|name| {
+                    has_prefix || program.len() > 1 || name.as_encoded_bytes().starts_with(b"./")
+                }) =>
+        {
+            let watch =
+                Words::of(&["watch"]).switch("--prefix", has_prefix).flag("--from", nonzero(call, "--rev"));
+            aspen("Put -- between the key and the command.", watch.then(&[key]).then(&["--"]).then(program))
+        }
+        ("watch", [_, _]) => etcdctl(
+            &(only_etcdctl("watches on a range of keys") + " To run a command instead, put -- before it."),
+        ),
         ("watch", [] | [_]) => {
             let watch = Words::of(&["watch"]).switch("--prefix", has_prefix && !operands.is_empty());
             let watch = watch.flag("--from", nonzero(call, "--rev")).then(operands);

@@ -228,7 +228,7 @@ pub const KEYS: &[Key] = &[
         .reloadable(),
     Key::new("initial_cluster", Kind::List, Default::EmptyList)
         .allows("1 to 15 host names or IP addresses, each with an optional UDP port, such as \
-            berlin,paris,rome:4601")
+            berlin or rome:4601")
         .description("The hosts of all nodes, this one included. The default port is that of `iroh_addr`. \
             New nodes with the same list and the same cluster secret form one cluster, and the membership \
             follows later changes of the list.")

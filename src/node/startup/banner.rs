@@ -54,6 +54,12 @@ impl fmt::Display for Banner {
                 (..) => writeln!(f, "  iroh (UDP)  {}", addresses.join(", "))?,
             }
         }
+        // Browsers and certificates do not accept a wildcard address.
+        let url = match (http_addr.ip().is_unspecified(), has_tls) {
+            (false, _) => url,
+            (true, false) => format!("http://127.0.0.1:{}", http_addr.port()),
+            (true, true) => format!("https://NAME_IN_CERTIFICATE:{}", http_addr.port()),
+        };
         writeln!(f, "  console     {url}/")?;
         if let Some(name) = &self.name {
             writeln!(f, "  name        {name}")?;
@@ -86,7 +92,7 @@ impl Banner {
 
     /// Writes the commands to try next.
     fn suggest(&self, f: &mut fmt::Formatter<'_>, url: &str) -> fmt::Result {
-        let addr = if self.has_tls { url.to_owned() } else { self.http_addr.to_string() };
+        let addr = url.trim_start_matches("http://");
         let token = self.token_file.as_deref().map(|file| format!(" --token-file {}", quoted_absolute(file)));
         let token = token.unwrap_or_default();
         let aspen = format!("aspen --addr {}{token}", quoted(addr));

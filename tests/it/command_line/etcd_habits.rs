@@ -196,6 +196,7 @@ fn commands_in_errors_and_notes_work_when_pasted() {
 fn flags_are_translated_in_both_directions() {
     let etcdctl = "etcdctl --endpoints http://127.0.0.1:4600";
     for (typed, hint) in [
+        ("watch --prefix a/ ./render", "aspen watch --prefix a/ -- ./render".to_owned()),
         ("--endpoints a:1", "aspen --addr http://a:1 status".to_owned()),
         (
             "--endpoints a:1 --cacert ca --cert c --key k --dial-timeout 2s --command-timeout 500ms get x",

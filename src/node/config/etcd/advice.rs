@@ -115,6 +115,9 @@ pub fn refusals(arguments: impl IntoIterator<Item = OsString>) -> Vec<String> {
         let argument = argument.into_string().ok()?;
         // Go programs accept one dash too.
         let flag = argument.strip_prefix('-')?.trim_start_matches('-').split('=').next()?;
+        if !argument.starts_with("--") && is_accepted(flag) {
+            return Some(format!("the flag -{flag} needs two dashes: --{flag}"));
+        }
         advice(flag).map(|advice| format!("etcd's flag --{flag} is not supported: {advice}"))
     };
     arguments.into_iter().filter_map(refusal).collect()
@@ -151,11 +154,12 @@ mod tests {
             "--data-dir=x",
             "-initial-cluster-token=hidden",
             "--peer",
+            "-name=hidden",
             "--peer-key-file",
         ];
         let refusals = refusals(arguments.map(OsString::from));
         let flags: Vec<_> = refusals.iter().map(|refusal| refusal.split(' ').nth(2).unwrap()).collect();
-        assert_eq!(flags, ["--wal-dir", "--initial-cluster-token", "--peer-key-file"]);
+        assert_eq!(flags, ["--wal-dir", "--initial-cluster-token", "-name", "--peer-key-file"]);
         assert!(!refusals.concat().contains("hidden"));
     }
 }

@@ -17,13 +17,17 @@ fn a_misplaced_setting_is_refused_with_its_right_place() {
 
 #[test]
 fn a_duration_is_never_rounded_or_guessed() {
-    for line in
-        ["rollback_window_s = '1500ms'", "rollback_window_s = '1M'", "raft.election_timeout_max_ms = '9'"]
-    {
+    for line in ["rollback_window_s = '1500ms'", "rollback_window_s = '1M'"] {
         Given::file(line).refused(&["no known unit, or is more precise", "ms, s, m, h or d"]);
     }
     Given::file("healing_backoff_s = '1h'").refused(&["outside the range"]);
     Given::file("threads = '2s'").refused(&["wrong type"]);
+}
+
+#[test]
+fn a_number_or_a_list_in_quotes_is_shown_how_to_write_it() {
+    Given::file("raft.election_timeout_max_ms = '9'").refused(&["must not be in quotes"]);
+    Given::file("initial_cluster = 'berlin,paris'").refused(&["a list needs brackets"]);
 }
 
 #[test]
