@@ -1,10 +1,12 @@
 //! Tickets: that of a node, and those with which new nodes join.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::{fs, io};
 
 use aspen_client::KvClient;
 use aspen_model::duration::human;
 use aspen_model::{OutstandingTicket, TicketId};
+use rustix::fs::Mode;
 
 use super::args::TicketCommand;
 use super::error::{CliError, Exit};
@@ -42,6 +44,10 @@ async fn new(
     uses: u32,
 ) -> Result<(), CliError> {
     let made = client.new_ticket(ttl_s, uses).await?;
+    // After `aspen ticket new > FILE`, a node accepts the file only if it is private. A log that has other lines stays as it is.
+    if fs::metadata("/dev/stdout").is_ok_and(|file| file.is_file() && file.len() == 0) {
+        rustix::fs::fchmod(io::stdout(), Mode::RUSR | Mode::WUSR).ok();
+    }
     if json { terminal.json(&made) } else { terminal.line(&made.ticket) }
 }
 

@@ -324,3 +324,10 @@ fn help_lists_the_commands_own_options_first() {
     let (own, global) = help.split_once("Global options:").unwrap();
     assert!(own.contains("--stale") && !own.contains("--addr") && global.contains("--addr"), "{help}");
 }
+
+#[test]
+fn new_file_with_a_join_ticket_is_private() {
+    let script =
+        "umask 022; aspen ticket new >ticket; echo >log; aspen ticket new >>log; stat -c %a ticket log";
+    User::of_serving_node().runs(script, 0, "600\n644");
+}
