@@ -22,6 +22,8 @@ pub(crate) enum ApiError {
     #[error(transparent)]
     Cluster(#[from] ClusterError),
     #[error(transparent)]
+    Denied(crate::refusal::Denied),
+    #[error(transparent)]
     Agent(#[from] AgentError),
     #[error(transparent)]
     Peer(#[from] PeerError),
@@ -96,6 +98,7 @@ impl ApiError {
         match self {
             Self::Kv(error) | Self::Cluster(ClusterError::Kv(error)) => kv_status(error),
             Self::Cluster(error) => cluster_status(error),
+            Self::Denied(_) => StatusCode::FORBIDDEN,
             Self::Agent(error) => agent_status(error),
             Self::Peer(PeerError::BadTicket { .. }) => StatusCode::BAD_REQUEST,
             Self::Peer(PeerError::NotRemovable { .. }) => StatusCode::CONFLICT,
@@ -136,6 +139,12 @@ impl ApiError {
         let (code, action) = match self {
             Self::Kv(error) => return error.into(),
             Self::Cluster(error) => return error.into(),
+            Self::Denied(denied) => {
+                return ErrorBody {
+                    message: denied.to_string(),
+                    ..(&KvError::from(AuthError::Denied)).into()
+                };
+            }
             Self::Form(error) => (error.code(), error.action()),
             Self::Peer(error) => (error.code(), error.action()),
             Self::Agent(error) => (error.code(), error.action()),
@@ -387,6 +396,7 @@ impl From<Refusal> for ApiError {
         match refusal {
             Refusal::Kv(error) => Self::Kv(error),
             Refusal::Cluster(error) => Self::Cluster(error),
+            Refusal::Denied(denied) => Self::Denied(denied),
             Refusal::Status(status) => Self::Kv(KvError::BadRequest { reason: status.message().to_owned() }),
         }
     }
@@ -411,6 +421,9 @@ impl From<ApiError> for Refusal {
     fn from(error: ApiError) -> Self {
         if let ApiError::Kv(error) | ApiError::Cluster(ClusterError::Kv(error)) = error {
             return Self::Kv(error);
+        }
+        if let ApiError::Denied(denied) = error {
+            return Self::Denied(denied);
         }
         let code = crate::refusal::grpc_code(error.status());
         let body = error.body();

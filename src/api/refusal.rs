@@ -26,9 +26,19 @@ pub(crate) enum Refusal {
     Kv(#[from] KvError),
     #[error(transparent)]
     Cluster(#[from] ClusterError),
+    #[error(transparent)]
+    Denied(#[from] Denied),
     /// What only clients of etcd are told.
     #[error("{}", .0.message())]
     Status(Status),
+}
+
+/// An [`AuthError::Denied`] that names the user, and what the user has tried.
+#[derive(Debug, thiserror::Error)]
+#[error("permission denied: none of the user's roles allows '{user}' to {attempt}")]
+pub(crate) struct Denied {
+    pub(crate) user: String,
+    pub(crate) attempt: String,
 }
 
 impl Refusal {
@@ -69,6 +79,7 @@ impl From<Refusal> for Status {
                 Self::not_found("etcdserver: member not found")
             }
             Refusal::Cluster(other) => Self::failed_precondition(format!("{other}: {}", other.action())),
+            Refusal::Denied(denied) => with_reason(of(&AuthError::Denied.into()), denied.to_string()),
             Refusal::Status(status) => status,
         }
     }
@@ -91,8 +102,10 @@ pub(crate) fn of(error: &KvError) -> Status {
     let Some((code, text)) = known(error) else {
         return Status::new(code_of(error), format!("{error}: {}", error.action()));
     };
-    let mut status = Status::new(code, format!("etcdserver: {text}"));
-    let mut reason = error.to_string();
+    with_reason(Status::new(code, format!("etcdserver: {text}")), error.to_string())
+}
+
+fn with_reason(mut status: Status, mut reason: String) -> Status {
     reason.truncate(reason.floor_char_boundary(REASON_MAX_BYTES));
     if let Ok(reason) = MetadataValue::<Ascii>::try_from(reason) {
         status.metadata_mut().insert(REASON, reason);

@@ -8,6 +8,7 @@
 use std::collections::BTreeSet;
 
 use aspen_model::json::RightsForm;
+use aspen_model::messages::authpb::User;
 use aspen_model::reply::Outcome;
 use aspen_model::request::Op;
 use aspen_model::request_op::Request as OneOf;
@@ -20,7 +21,10 @@ use futures::future::try_join_all;
 
 use super::authenticate::{Caller, Who};
 use crate::Shared;
-use crate::refusal::Refusal;
+use crate::refusal::{Denied, Refusal};
+
+/// Bytes of a key that a denial quotes.
+const QUOTED_KEY_MAX_BYTES: usize = 200;
 
 /// Attempts to check a lease while the caller's rights keep changing.
 const LEASE_CHECKS_MAX_COUNT: usize = 3;
@@ -48,7 +52,9 @@ impl Caller {
     /// Refuses users without the role root. The rights of clients are not checked.
     fn ensure_root_if_user(&self) -> Result<(), Refusal> {
         match &self.who {
-            Who::User(user) if !AuthView::is_root(user) => Err(AuthError::Denied.into()),
+            Who::User(user) if !AuthView::is_root(user) => {
+                Err(denied_user(user, "do this, which needs the role root".to_owned()))
+            }
             _ => self.ensure_user(),
         }
     }
@@ -62,6 +68,10 @@ impl Caller {
 
 fn denied(client: &Client) -> Refusal {
     AuthError::ClientDenied { name: client.name.clone(), rights: RightsForm::from(client).to_string() }.into()
+}
+
+fn denied_user(user: &User, attempt: String) -> Refusal {
+    Denied { user: String::from_utf8_lossy(&user.name).into_owned(), attempt }.into()
 }
 
 impl Shared {
@@ -135,7 +145,28 @@ impl Shared {
         self.ensure_clients(caller, access, |granted| covers(granted, range))?;
         let Who::User(user) = &caller.who else { return Ok(()) };
         let allowed = self.service()?.replica.reader().auth().allows(user, range, access);
-        if allowed? { Ok(()) } else { Err(AuthError::Denied.into()) }
+        if allowed? {
+            return Ok(());
+        }
+        let verb = if matches!(access, Access::Read) { "read" } else { "write" };
+        let noun = if range.is_key() { "the key" } else { "the range of keys that starts at" };
+        let key = String::from_utf8_lossy(&range.key[..range.key.len().min(QUOTED_KEY_MAX_BYTES)]);
+        Err(denied_user(user, format!("{verb} {noun} '{}'", key.escape_debug())))
+    }
+
+    /// Checks keys of a lease. The caller has not named them, so a denial must not reveal them.
+    pub(crate) fn ensure_may_for_lease(
+        &self,
+        caller: &Caller,
+        range: &KeyRange,
+        access: Access,
+    ) -> Result<(), Refusal> {
+        self.ensure_may(caller, range, access).map_err(|refusal| match refusal {
+            Refusal::Denied(denied) => {
+                Denied { attempt: "use all keys of a lease".to_owned(), ..denied }.into()
+            }
+            other => other,
+        })
     }
 
     /// Refuses the stored reply of a session if it has a key that the caller may not read. A session has no owner, so the
@@ -204,7 +235,7 @@ impl Shared {
     }
 
     async fn ensure_lease(&self, caller: &Caller, lease: i64, access: Access) -> Result<(), Refusal> {
-        let ensure = |range| self.ensure_may(caller, &range, access);
+        let ensure = |range| self.ensure_may_for_lease(caller, &range, access);
         if ensure(KeyRange::all()).is_ok() {
             return Ok(());
         }

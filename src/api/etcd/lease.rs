@@ -9,6 +9,7 @@ use aspen_model::messages::etcdserverpb::{
 };
 use aspen_model::reply::Outcome;
 use aspen_model::{KeyRange, KvError, LeaseRevocation, Reply, ReplyShare};
+use aspen_store::mvcc::auth::Access;
 use futures::{StreamExt, TryStreamExt};
 use tokio::sync::Semaphore;
 
@@ -139,7 +140,7 @@ pub(super) async fn time_to_live(
         return Ok((unknown, ReplyShare::default()));
     };
     for key in &lease.keys {
-        etcd.ensure_may_read(&caller, &KeyRange::key(key.clone()))?;
+        etcd.ensure_may_for_lease(&caller, &KeyRange::key(key.clone()), Access::Read)?;
     }
     etcd.ensure_current(&caller)?;
     let seconds = |time: std::time::Duration| i64::try_from(time.as_secs()).unwrap_or(i64::MAX);

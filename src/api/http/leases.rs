@@ -5,6 +5,7 @@ use std::sync::Arc;
 use aspen_model::json::{Encoding, GrantForm, LeaseForm, LeaseLeftForm, LeasesForm, WriteReplyForm};
 use aspen_model::messages::etcdserverpb::{LeaseGrantRequest, LeaseRevokeRequest};
 use aspen_model::{KeyRange, KvError, signed};
+use aspen_store::mvcc::auth::Access;
 use axum::Extension;
 use axum::Json;
 use axum::extract::State;
@@ -61,7 +62,7 @@ pub(crate) async fn show(
     // This node may have lagged behind a change of rights when the request came.
     let caller = shared.caller(&sender)?;
     for key in &lease.keys {
-        shared.ensure_may_read(&caller, &KeyRange::key(key.clone()))?;
+        shared.ensure_may_for_lease(&caller, &KeyRange::key(key.clone()), Access::Read)?;
     }
     let keys = lease.keys.iter().map(|key| encoding.encode(key, &"keys"));
     Ok(Json(LeaseLeftForm {

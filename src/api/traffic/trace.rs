@@ -275,7 +275,7 @@ impl Drop for Renewal<'_> {
 
 fn is_denial(refusal: &Refusal) -> bool {
     use AuthError::{BadPassword, BadToken, ClientDenied, Denied, NoUser, NotAdmitted};
-    let Refusal::Kv(KvError::Auth(error)) = refusal else { return false };
+    let Refusal::Kv(KvError::Auth(error)) = refusal else { return matches!(refusal, Refusal::Denied(_)) };
     matches!(error, NoUser | BadToken | BadPassword | NotAdmitted | Denied | ClientDenied { .. })
 }
 

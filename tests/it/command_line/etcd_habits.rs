@@ -331,3 +331,23 @@ fn new_file_with_a_join_ticket_is_private() {
         "umask 022; aspen ticket new >ticket; echo >log; aspen ticket new >>log; stat -c %a ticket log";
     User::of_serving_node().runs(script, 0, "600\n644");
 }
+
+#[test]
+fn denial_names_the_user_and_only_a_key_that_the_user_has_named() {
+    let user = User::of_serving_node();
+    let accounts = "for name in root ann; do echo pw | aspen user add $name --new-password-file -; done";
+    user.runs(&format!("{accounts}; aspen user grant-role root root; aspen auth enable"), 0, "");
+    user.runs("aspen lease grant 600 >lease; aspen put hidden 1 --lease $(cat lease)", 0, "");
+    for (command, attempt) in [
+        ("put a 1", "write the key 'a'"),
+        ("range --prefix b/", "read the range of keys that starts at 'b/'"),
+        ("lease show $(cat lease)", "use all keys of a lease\n"),
+        ("lease revoke $(cat lease)", "use all keys of a lease\n"),
+    ] {
+        user.runs(
+            &format!("ASPEN_PASSWORD=pw aspen --user ann {command}"),
+            4,
+            &format!("'ann' to {attempt}"),
+        );
+    }
+}
