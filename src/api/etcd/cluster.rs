@@ -28,12 +28,27 @@ impl Etcd {
             let urls = self.api.service.as_ref().map(|it| self.api.client_urls.of(it, member.node_id));
             urls.filter(|urls| !urls.is_empty())
         };
+        // A member's `http_addr` may be on loopback while the client has come from the network, by `extra_http_addrs`.
+        let local = connection.caller.local_addr();
+        let is_loopback = |addr: std::net::SocketAddr| addr.ip().to_canonical().is_loopback();
+        let is_out_of_reach = |member: &aspen_model::Member| {
+            member.http_addr.is_some_and(is_loopback) && !local.is_none_or(is_loopback)
+        };
         // Programs that discover members must be told an address that works from where they are.
         let client_urls = |member: &aspen_model::Member| match &connection.channel {
             Channel::Tunnel { listen, .. } => vec![url(*listen)],
             _ => advertised(member).unwrap_or_else(|| {
-                let scheme = if connection.node_has_tls { "https" } else { "http" };
-                let addr = client_addr(member, own, connection.caller.local_ip());
+                let has_tls = if is_out_of_reach(member) {
+                    matches!(connection.channel, Channel::Tls(_))
+                } else {
+                    connection.node_has_tls
+                };
+                let scheme = if has_tls { "https" } else { "http" };
+                let addr = if is_out_of_reach(member) {
+                    local
+                } else {
+                    client_addr(member, own, local.map(|local| local.ip()))
+                };
                 addr.iter().map(|addr| format!("{scheme}://{addr}")).collect()
             }),
         };
@@ -41,7 +56,10 @@ impl Etcd {
         let has_own_url = |member: &aspen_model::Member| match &connection.channel {
             _ if member.node_id == status.node_id => true,
             Channel::Tunnel { .. } => false,
-            _ => advertised(member).is_some() || !shares_loopback(member, &status.members),
+            _ => {
+                advertised(member).is_some()
+                    || !(is_out_of_reach(member) || shares_loopback(member, &status.members))
+            }
         };
         // Go's client skips learners, and would be left without an endpoint. So one voter keeps its URL: the leader,
         // without which no health check of this node succeeds either.

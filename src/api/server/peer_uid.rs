@@ -72,8 +72,8 @@ impl SocketOwner {
     }
 
     /// The address of this machine that the client has connected to.
-    pub(crate) fn local_ip(&self) -> Option<IpAddr> {
-        self.ends.map(|ends| ends.own.0)
+    pub(crate) fn local_addr(&self) -> Option<std::net::SocketAddr> {
+        self.ends.map(|ends| ends.own.into())
     }
 
     /// The id of the user.
