@@ -83,6 +83,12 @@ fn main() -> ExitCode {
         }
         return say(&if flags.print_config { loaded.render() } else { loaded.summary() });
     }
+    // A missing or empty file may still be written, for example by an ACME client, so the node is then started again.
+    let tls_files = [&loaded.config.tls_cert, &loaded.config.tls_key, &loaded.config.client_ca];
+    let has_tls_files = tls_files
+        .into_iter()
+        .flatten()
+        .all(|path| std::fs::File::open(path).and_then(|file| file.metadata()).is_ok_and(|it| it.len() > 0));
     let exit = match run(flags, loaded) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
@@ -94,6 +100,7 @@ fn main() -> ExitCode {
                 // The next start would make an empty directory, and perhaps an empty cluster.
                 NodeError::DataDir(DataDirError::Gone { .. }) => true,
                 NodeError::Medium(error) => error.is_refusal(),
+                NodeError::Tls(_) => has_tls_files,
                 _ => false,
             };
             let code = if error.downcast_ref().is_some_and(is_final) { REFUSED } else { FAILED };

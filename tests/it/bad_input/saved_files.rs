@@ -250,3 +250,16 @@ fn check_config_names_the_setting_and_the_path_of_each_unusable_file() {
         }
     }
 }
+
+#[test]
+fn invalid_tls_file_ends_the_restarts_of_a_node_and_an_empty_one_does_not() {
+    for (content, code) in [("no certificate", 2), ("", 1)] {
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join("pair.pem").display().to_string();
+        std::fs::write(&file, content).unwrap();
+        let mut node =
+            crate::support::node::Node::new(1, dir.path(), &["--tls-cert", &file, "--tls-key", &file]);
+        node.spawn();
+        assert_eq!(node.wait_for_end().code(), Some(code), "{}", node.log());
+    }
+}
