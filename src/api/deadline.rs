@@ -1,4 +1,4 @@
-//! The timeout of a request, which starts again after each wait in a queue.
+//! The timeout of a request, which starts again after each wait in a queue, and while its body arrives.
 //!
 //! A burst may take minutes on a narrow link. Each queue ends its own waits if it stalls, with an error that names it.
 
@@ -55,6 +55,10 @@ impl Deadline {
         wait.await
     }
 
+    pub(crate) fn restart(&self) {
+        *self.lock() = Queued::Until(Instant::now());
+    }
+
     fn lock(&self) -> MutexGuard<'_, Queued> {
         self.0.lock().expect("no code panics while it holds this lock")
     }
@@ -62,6 +66,6 @@ impl Deadline {
 
 impl Drop for Suspension<'_> {
     fn drop(&mut self) {
-        *self.0.lock() = Queued::Until(Instant::now());
+        self.0.restart();
     }
 }

@@ -6,7 +6,7 @@
 //! # Invariants
 //! - The permits together stay within the capacity, except that a larger one may be the only one.
 //! - A full queue refuses the request that it would serve last, so one connection cannot lock others out.
-//! - A wait times out only while no permit is released. Later arrivals cannot overtake a request for ever.
+//! - A wait times out only while no permit is released or reports progress. Later arrivals cannot overtake a request for ever.
 
 #[cfg(test)]
 mod tests;
@@ -51,13 +51,17 @@ pub(crate) struct Usage {
 struct State {
     usage: Usage,
     waiting: BTreeMap<Position, Waiter>,
-    waiting_max_count: usize,
+    /// A waiter weighs its amount, but at least 1 and at most this.
+    waiter_max_weight: usize,
+    /// The weight of all waiters, and its limit.
+    weight: usize,
+    max_weight: usize,
     backlogs: HashMap<Flow, Backlog>,
     /// The finish time of the request that was served last.
     virtual_time: u64,
     arrival_count: u64,
-    /// When a permit was last released while requests waited.
-    released_at: Option<Instant>,
+    /// When a permit was last released, or has reported progress, while requests waited.
+    moved_at: Option<Instant>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -69,6 +73,7 @@ struct Position {
 struct Waiter {
     flow: Flow,
     amount: usize,
+    since: Instant,
     grant: oneshot::Sender<Permit>,
 }
 
@@ -84,8 +89,13 @@ struct Queued<'a>(&'a FairQueue, Position);
 
 impl FairQueue {
     pub(crate) fn new(capacity: usize, waiting_max_count: usize) -> Self {
+        Self::weighted(capacity, 1, waiting_max_count)
+    }
+
+    /// A queue whose waiters are limited by their amounts, of which each counts up to `waiter_max_weight`.
+    pub(crate) fn weighted(capacity: usize, waiter_max_weight: usize, max_weight: usize) -> Self {
         let usage = Usage { capacity, ..Usage::default() };
-        Self(Arc::new(Mutex::new(State { usage, waiting_max_count, ..State::default() })))
+        Self(Arc::new(Mutex::new(State { usage, waiter_max_weight, max_weight, ..State::default() })))
     }
 
     /// Takes a permit if that needs no wait.
@@ -104,18 +114,37 @@ impl FairQueue {
 
     async fn wait(&self, flow: Flow, amount: usize, timeout: Duration) -> Option<Permit> {
         let (grant, mut granted) = oneshot::channel();
-        let _queued = Queued(self, self.change(|state| state.enqueue(Waiter { flow, amount, grant })));
         let mut since = Instant::now();
+        let _queued = Queued(self, self.change(|state| state.enqueue(Waiter { flow, amount, since, grant })));
         loop {
             match timeout_at(since + timeout, &mut granted).await {
                 Ok(permit) => return permit.ok(),
-                Err(_) => since = self.lock().released_at.filter(|at| *at > since)?,
+                Err(_) => since = self.lock().moved_at.filter(|at| *at > since)?,
             }
         }
     }
 
     pub(crate) fn usage(&self) -> Usage {
         self.lock().usage
+    }
+
+    pub(crate) fn has_waiter_of(&self, is_meant: impl Fn(Flow) -> bool) -> bool {
+        self.lock().backlogs.keys().copied().any(is_meant)
+    }
+
+    /// Restarts the timeouts of the waiters, because the holder of a permit is getting closer to its end.
+    pub(crate) fn note_progress(&self) {
+        self.lock().moved_at = Some(Instant::now());
+    }
+
+    /// Refuses the requests that ask for more than `amount` and have waited since before some time. Returns whether there were any.
+    pub(crate) fn refuse_waiters(&self, amount: usize, before: Instant) -> bool {
+        self.change(|state| {
+            let chosen = state.waiting.iter().filter(|(_, it)| it.amount > amount && it.since < before);
+            let positions = Vec::from_iter(chosen.map(|(position, _)| *position));
+            positions.iter().for_each(|position| state.cancel(*position));
+            !positions.is_empty()
+        })
     }
 
     /// Permits beyond a smaller capacity stay valid.
@@ -160,8 +189,9 @@ impl State {
         backlog.finish_time = backlog.finish_time.max(self.virtual_time) + waiter.amount as u64;
         self.arrival_count += 1;
         let position = Position { finish_time: backlog.finish_time, arrival: self.arrival_count };
+        self.weight += waiter.amount.clamp(1, self.waiter_max_weight);
         self.waiting.insert(position, waiter);
-        if self.waiting.len() > self.waiting_max_count
+        while self.weight > self.max_weight
             && let Some((&last, _)) = self.waiting.last_key_value()
         {
             self.cancel(last);
@@ -189,6 +219,7 @@ impl State {
 
     fn remove(&mut self, position: Position) -> Option<Waiter> {
         let waiter = self.waiting.remove(&position)?;
+        self.weight -= waiter.amount.clamp(1, self.waiter_max_weight);
         let backlog = self.backlogs.get_mut(&waiter.flow).expect("a waiting request is in a backlog");
         backlog.count -= 1;
         if backlog.count == 0 {
@@ -199,6 +230,10 @@ impl State {
 }
 
 impl Permit {
+    pub(crate) fn queue(&self) -> &FairQueue {
+        &self.queue
+    }
+
     /// Releases all but this amount.
     pub(crate) fn keep(&mut self, amount: usize) {
         if amount < self.amount {
@@ -214,7 +249,7 @@ impl Drop for Permit {
             state.usage.amount -= self.amount;
             state.usage.permit_count -= 1;
             if !state.waiting.is_empty() {
-                state.released_at = Some(Instant::now());
+                state.moved_at = Some(Instant::now());
             }
         });
     }

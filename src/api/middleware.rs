@@ -8,6 +8,7 @@ mod cross_site;
 pub(crate) mod large_waiters;
 pub(crate) mod reply_budget;
 mod request_id;
+pub(crate) mod stalls;
 pub(crate) mod stream_limit;
 
 use std::any::Any;
@@ -213,6 +214,22 @@ async fn answer<F: Future<Output = Response>>(
         Some(Err(panic)) => Err(panicked(&*panic)),
         None => Err(timed_out(bound)),
     }
+}
+
+/// Gives a connection beyond the limit a reserved place, if an operator sends a request that applications do not send.
+async fn take_operator_place(shared: &Shared, route: Option<&str>, sender: &Credentials) -> bool {
+    let is_of_applications = |route: &str| {
+        (is_of_etcd(route) && route != "/v3/auth/authenticate")
+            || FAST_PATHS.contains(&route)
+            || route == "/watch"
+    };
+    if route.is_none_or(is_of_applications) || shared.caller_among(Audience::Operators, sender).await.is_err()
+    {
+        return false;
+    }
+    let place = shared.operator_places.clone().try_acquire_owned();
+    let own = &sender.connection.operator_place;
+    own.get().is_some() || place.is_ok_and(|place| own.set(place).is_ok())
 }
 
 fn timed_out(bound: Duration) -> ApiError {

@@ -6,7 +6,7 @@
 //! * a request's head: `HTTP_HEADER_MAX_BYTES`,
 //! * its arrival, and idling until a request was authorized: [`limits::HTTP_HEADER_TIMEOUT_MS`],
 //! * idling after that: no limit, as long as the client answers TCP's keep-alive probes,
-//! * a request's body and the work on it: [`limits::HTTP_REQUEST_TIMEOUT_MS`],
+//! * each step of a request's body, and then the work on it: [`limits::HTTP_REQUEST_TIMEOUT_MS`],
 //! * with HTTP/2, which clients of etcd keep open and silent: an answer to each ping (see [`http2`]), and a
 //!   request that was let in within [`limits::HTTP_HEADER_TIMEOUT_MS`] unless the client's address is known; a login
 //!   that has begun by then is answered first,
@@ -15,13 +15,13 @@
 //!
 //! Bytes that are no HTTP are answered with a bare 400 and the end of the connection.
 
-mod arrivals;
 mod authority;
 mod calls;
 pub(crate) mod connection;
 mod frames;
 mod http2;
 mod idle;
+mod inflow;
 pub(crate) mod known_sources;
 pub(crate) mod listeners;
 pub(crate) mod peer_uid;
@@ -29,7 +29,6 @@ pub(crate) mod peer_uid;
 mod tests;
 pub(crate) mod tls;
 mod untaken;
-pub(crate) mod uploads;
 mod write_coalescing;
 
 use std::io::{self, Cursor};
@@ -353,8 +352,8 @@ async fn serve_http((mut read, write): Halves, known: Arc<Connection>, server: &
         return finish(connection, shutdown).await;
     }
     let throttled_until = (is_for_probe || known.is_unauthenticated()).then(|| known.authenticated.clone());
-    let stream = tokio::io::join(http2::Reader::new(read, known.uploads.clone(), throttled_until), write);
-    let stream = TokioIo::new(Gathered::new(stream, known.uploads.clone()));
+    let stream = tokio::io::join(http2::Reader::new(read, known.inflow.clone(), throttled_until), write);
+    let stream = TokioIo::new(Gathered::new(stream));
     let (calls, running_calls) = Calls::new();
     let connection = http2::builder(calls, &server.api.shared.api.memory).serve_connection(stream, service);
     let replies_are_taken = async {

@@ -41,6 +41,12 @@ const SPILL_THRESHOLD_BYTES: usize = UNSAVED_MAX_BYTES / 6;
 const VAST_BYTES: u64 = 4 * AMPLE_BYTES;
 const VAST_SPILL_THRESHOLD_BYTES: usize = 1024 * 1024 * 1024;
 
+/// With this window, a put of a megabyte takes fewer than three round trips.
+const VAST_STREAM_WINDOW_BYTES: usize = 512 * 1024;
+
+/// It stays below the 2 GiB that HTTP/2 lets one connection leave unread.
+const WAITING_BODIES_MAX_BYTES: usize = 1792 * 1024 * 1024;
+
 /// 256 bytes for each of two million watches.
 const WATCH_KEYS_MAX_BYTES: usize = 512 * 1024 * 1024;
 
@@ -108,9 +114,19 @@ impl MemorySizes {
     /// The sizes with ample memory.
     pub const LARGEST: Self = Self::within(VAST_BYTES);
 
+    /// What clients may have sent of all large bodies that wait for memory.
+    pub const fn waiting_bodies_bytes(&self) -> usize {
+        let bytes = self.large_waiting_count * self.stream_window_bytes;
+        if bytes < WAITING_BODIES_MAX_BYTES { bytes } else { WAITING_BODIES_MAX_BYTES }
+    }
+
     /// The sizes for a node that may use so much memory.
     pub const fn within(limit_bytes: u64) -> Self {
-        let window_bytes = scaled(STREAM_WINDOW_MAX_BYTES, limit_bytes);
+        let window_bytes = if limit_bytes < VAST_BYTES {
+            scaled(STREAM_WINDOW_MAX_BYTES, limit_bytes)
+        } else {
+            VAST_STREAM_WINDOW_BYTES
+        };
         Self {
             cache_bytes: scaled(STATE_CACHE_BYTES, limit_bytes),
             unsaved_bytes: scaled(UNSAVED_MAX_BYTES, limit_bytes),

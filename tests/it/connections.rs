@@ -29,7 +29,7 @@ use crate::support::http::connect;
 use crate::support::node::Node;
 use crate::support::tunnel::Tunnel;
 use crate::support::{PATIENCE, skipped, wait_until};
-use frames::{Client, DATA, END_STREAM, RST_STREAM, WINDOW_UPDATE, framed};
+use frames::{Client, DATA, END_STREAM, RST_STREAM, framed};
 
 /// What gRPC clients send as `:authority`.
 const AUTHORITIES: [&str; 10] = [
@@ -215,28 +215,26 @@ async fn renewals_of_ten_thousand_leases_in_one_burst_are_all_answered() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn put_of_a_megabyte_takes_two_flights() {
-    let (_dir, node) = serving();
+async fn paused_uploads_give_their_memory_to_a_put_on_the_same_connection() {
+    let dir = tempfile::tempdir().unwrap();
+    // This cache leaves the least to the pools, which three of these puts then fill.
+    let cache_bytes = (1_u64 << 40).to_string();
+    let mut node = Node::new(1, dir.path(), &[]).with_env("ASPEN_STORAGE_OPTIONS__CACHE_BYTES", &cache_bytes);
+    node.start_serving();
     let mut client = Client::connect(node.http()).await;
-    let value: String = (100_000..270_000).map(|number| number.to_string()).collect();
-    let put = framed(&aspen_model::PutRequest::new("a", value.clone()).encode_to_vec());
+    for _ in 0..3 {
+        let stream = client.open_grpc("localhost", "KV/Put").await;
+        client.send(DATA, 0, stream, &framed(&vec![0; 1_095_000])[..1_000]).await;
+    }
+    let value = "v".repeat(client.stream_window_bytes as usize - 100);
     let stream = client.open_grpc("localhost", "KV/Put").await;
-    let mut window = client.stream_window_bytes as usize;
-    for flight in [&put[..window], &put[window..]] {
-        while window < flight.len() {
-            let frame = client.receive().await;
-            if (frame.kind, frame.stream) == (WINDOW_UPDATE, stream) {
-                window += u32::from_be_bytes(frame.payload.try_into().unwrap()) as usize;
-            }
-        }
-        window -= flight.len();
-        for data in flight.chunks(16 * 1024) {
-            client.send(DATA, 0, stream, data).await;
-        }
+    for data in framed(&aspen_model::PutRequest::new("a", value.clone()).encode_to_vec()).chunks(16 * 1024) {
+        client.send(DATA, 0, stream, data).await;
     }
     client.send(DATA, END_STREAM, stream, &[]).await;
-    assert!(!client.body_of(stream).await.is_empty());
-    assert!(node.value("a") == Some(value));
+    client.flush().await;
+    // Without the memory, the put would be refused before the paused ones time out.
+    crate::support::wait_until("the put is stored", || node.value("a").as_ref() == Some(&value));
 }
 
 #[tokio::test(flavor = "multi_thread")]

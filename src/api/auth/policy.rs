@@ -12,7 +12,7 @@ pub(crate) struct Policy(pub(super) Audience, pub(super) Class);
 
 /// Who may call a route. Handlers check what depends on the request, such as its keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Audience {
+pub(crate) enum Audience {
     /// Anyone, because the request itself has the credentials.
     Login,
     /// Every sender that the node admits. On a node without a token, that includes senders who have not logged in.

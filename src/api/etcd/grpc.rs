@@ -96,7 +96,7 @@ pub(super) async fn streaming(
     sender: &Credentials,
     request: Request,
 ) -> Response {
-    let requests = messages_in::messages(etcd.clone(), sender.flow(), request.into_body());
+    let requests = messages_in::messages(etcd.clone(), sender.clone(), request.into_body());
     let requests = requests.map(move |message| admission::of_stream(&method, message?)).boxed();
     match begin(etcd, sender, requests, call).await {
         Ok(responses) => grpc_response(responses),

@@ -10,25 +10,25 @@ use futures::{FutureExt, StreamExt, stream};
 use http_body_util::BodyExt;
 use tonic::Status;
 
-use super::Etcd;
 use super::framing::{Messages, PREFIX_BYTES, SHORT_MAX_BYTES, unframe, unframe_cheaply};
-use crate::fair_queue::Flow;
+use super::{Credentials, Etcd};
 use crate::middleware::body::BodyBudget;
 use crate::middleware::class::Class;
 use crate::middleware::reply_budget;
+use crate::middleware::stalls::STEP_BYTES;
 use crate::refusal::Refusal;
 
 struct Reader {
     etcd: Etcd,
-    flow: Flow,
+    sender: Credentials,
     body: Body,
     /// What has arrived after the last message.
     rest: Bytes,
 }
 
-pub(super) fn messages(etcd: Etcd, flow: Flow, body: Body) -> Messages<Bytes> {
+pub(super) fn messages(etcd: Etcd, sender: Credentials, body: Body) -> Messages<Bytes> {
     let messages =
-        stream::try_unfold(Reader { etcd, flow, body, rest: Bytes::new() }, |mut reader| async move {
+        stream::try_unfold(Reader { etcd, sender, body, rest: Bytes::new() }, |mut reader| async move {
             Ok(reader.next().await?.map(|message| (message, reader)))
         });
     messages.boxed()
@@ -62,8 +62,15 @@ impl Reader {
     async fn next_long(&mut self, bytes: usize, max_bytes: usize) -> Result<Bytes, Refusal> {
         // A compressed message may grow to any length that is allowed.
         let needed = if self.rest[0] == 0 { bytes } else { max_bytes };
-        let mut held = BodyBudget::reserve(&self.etcd, self.flow, Class::Other, needed).await?;
-        self.fill_in_time(bytes).await?;
+        let mut held = BodyBudget::reserve(&self.etcd, self.sender.flow(), Class::Other, needed).await?;
+        let (etcd, sender) = (self.etcd.clone(), self.sender.clone());
+        while self.rest.len() < bytes {
+            tokio::select! {
+                biased;
+                filled = self.fill_in_time(bytes.min(self.rest.len() + STEP_BYTES)) => filled?,
+                error = held.stall(&etcd, &sender) => return Err(error.into()),
+            }
+        }
         let framed = self.rest.slice(..bytes);
         // A slice would keep all of the message.
         self.rest = Bytes::copy_from_slice(&self.rest[bytes..]);

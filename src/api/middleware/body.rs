@@ -5,8 +5,8 @@
 //!   its memory until its connection has its turn, and gives it back when its request ends.
 //! - A body takes all of its memory at once, as soon as its length is known. Bodies that each held a part could wait for
 //!   each other for ever.
-//! - A body arrives within [`Bounds::request_timeout`](crate::Bounds) once it has its memory, however long its request may
-//!   wait then.
+//! - A body that has its memory may stall for [`Bounds::request_timeout`](crate::Bounds), but only for seconds while other
+//!   requests wait for that memory ([`stalls`]).
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -25,12 +25,12 @@ use http_body_util::BodyExt;
 use serde::de::DeserializeOwned;
 
 use super::class::{Class, ClassQueues};
+use super::stalls;
 use crate::auth::authenticate::Credentials;
 use crate::elements::{count_in_json, ensure_within_ceiling};
 use crate::error::ApiError;
 use crate::fair_queue::{FairQueue, Flow, Permit};
 use crate::refusal::shortened;
-use crate::server::uploads::{StreamId, Upload};
 use crate::{Shared, element_turns, middleware};
 
 /// Bytes of a refused body that are read and discarded, so that the client sees the refusal and not a broken
@@ -54,7 +54,7 @@ impl BodyMemory {
         Self {
             // Other requests have no values, and hold their memory only for a moment.
             small: ClassQueues::new(max_bytes - max_bytes / 4, max_bytes / 4, memory),
-            large: FairQueue::new(max_bytes, memory.large_waiting_count),
+            large: FairQueue::weighted(max_bytes, memory.stream_window_bytes, memory.waiting_bodies_bytes()),
         }
     }
 }
@@ -185,6 +185,12 @@ impl BodyBudget {
         Ok(Self { bytes: permit, elements: None, is_large: bytes > SMALL_MAX_BYTES })
     }
 
+    /// Returns when the body has waited too long for its next step, while other requests need its memory.
+    pub(crate) async fn stall(&self, shared: &Shared, sender: &Credentials) -> ApiError {
+        stalls::must_give_way(sender, self.bytes.queue(), shared.api.memory.stream_window_bytes).await;
+        ApiError::BodiesFull { max_bytes: self.bytes.queue().usage().capacity }
+    }
+
     /// Gives back all but so many bytes.
     pub(crate) fn keep(&mut self, bytes: usize) {
         self.bytes.keep(bytes);
@@ -211,7 +217,7 @@ async fn read(
     sender: &Credentials,
     class: Class,
 ) -> Result<RawBody, ApiError> {
-    let mut bytes = Bytes::new();
+    let (mut bytes, start) = (Bytes::new(), sender.connection.inflow.bytes());
     let needed = loop {
         match length(&bytes) {
             Some(length) => break length,
@@ -223,22 +229,26 @@ async fn read(
     if needed > max_bytes {
         return Err(ApiError::BodyTooLarge { max_bytes });
     }
-    let _turn = match needed > SMALL_MAX_BYTES {
-        true => Some(sender.deadline().suspend_for(Box::pin(sender.connection.arrivals.turn(needed))).await),
-        false => None,
-    };
     let held = sender
         .deadline()
         .suspend_for(pin!(BodyBudget::reserve(shared, sender.flow(), class, needed)))
         .await?;
-    let exceeds_window = needed > shared.api.memory.stream_window_bytes && !request.body().is_end_stream();
-    let length = if exceeds_window && let Some(stream) = StreamId::of(request) {
-        let upload = sender.connection.uploads.open(stream, needed.saturating_sub(bytes.len()));
-        Box::pin(read_upload(request.body_mut(), &mut bytes, needed, upload)).await?
-    } else {
-        read_rest(request.body_mut(), &mut bytes, needed).await?
-    };
-    match length {
+    loop {
+        let step_end = needed.min(bytes.len() + stalls::STEP_BYTES - 1);
+        tokio::select! {
+            biased;
+            read = read_beyond(request.body_mut(), &mut bytes, step_end) => read?,
+            // Boxed, so that only a body that has not arrived yet pays for it.
+            error = async { Box::pin(held.stall(shared, sender)).await } => return Err(error),
+        }
+        if bytes.len() <= step_end || bytes.len() > needed {
+            break;
+        }
+        sender.deadline().restart();
+        held.bytes.queue().note_progress();
+    }
+    sender.connection.inflow.note_complete(start);
+    match bytes.len() {
         length if length > max_bytes => Err(ApiError::BodyTooLarge { max_bytes }),
         length if length > needed => {
             Err(ApiError::BrokenBody { reason: "it is longer than its declared length".to_owned() })
@@ -247,26 +257,10 @@ async fn read(
     }
 }
 
-/// Reads a body to its end and returns its length, or stops at a length above `max_bytes`.
-async fn read_rest(body: &mut Body, bytes: &mut Bytes, max_bytes: usize) -> Result<usize, ApiError> {
-    while bytes.len() <= max_bytes && read_more(body, bytes).await? {}
-    Ok(bytes.len())
-}
-
-/// The same for a body that continues in an upload.
-async fn read_upload(
-    body: &mut Body,
-    bytes: &mut Bytes,
-    max_bytes: usize,
-    upload: Upload<'_>,
-) -> Result<usize, ApiError> {
-    tokio::select! {
-        read = read_rest(body, bytes, max_bytes) => read.map(drop)?,
-        () = upload.exceeded() => {}
-    }
-    let Some(rest) = upload.finish() else { return Ok(max_bytes + 1) };
-    *bytes = [&bytes[..], &rest].concat().into();
-    Ok(bytes.len())
+/// Reads until the body ends, or more than `length` bytes of it have arrived.
+async fn read_beyond(body: &mut Body, bytes: &mut Bytes, length: usize) -> Result<(), ApiError> {
+    while bytes.len() <= length && read_more(body, bytes).await? {}
+    Ok(())
 }
 
 /// Appends the next frame of a body. Returns false at its end.

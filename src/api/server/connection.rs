@@ -16,18 +16,17 @@
 
 use std::collections::VecDeque;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
 use aspen_model::PublicKey;
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 
-use super::arrivals::Arrivals;
+use super::inflow::Inflow;
 use super::known_sources::{KnownSources, Origin};
 use super::peer_uid::SocketOwner;
 use super::tls::ClientCertificate;
 use super::untaken::Untaken;
-use super::uploads::Uploads;
 use aspen_access::connection_limit::{ConnectionLimit, Place, Source};
 use aspen_access::open_files::HTTP_PROBES_MAX_COUNT;
 
@@ -98,8 +97,7 @@ pub(crate) struct Connection {
     pub(crate) login: Arc<Semaphore>,
     pub(crate) health_calls: Arc<Semaphore>,
     pub(crate) untaken: Untaken,
-    pub(crate) uploads: Uploads,
-    pub(crate) arrivals: Arrivals,
+    pub(crate) inflow: Arc<Inflow>,
 }
 
 /// Connections from one address. Nearly all can come from there, as behind a proxy, and other clients still get in.
@@ -188,8 +186,7 @@ impl Connection {
             login: Arc::new(Semaphore::new(1)),
             health_calls: Arc::new(Semaphore::new(OWN_HEALTH_CALLS_MAX_COUNT)),
             untaken: Untaken::default(),
-            uploads: Uploads::default(),
-            arrivals: Arrivals::default(),
+            inflow: Arc::default(),
         }
     }
 

@@ -2,7 +2,7 @@
 //!
 //! Header blocks are collected, passed through the [`AuthorityFilter`], and framed again without padding and priority,
 //! which h2 ignores. Empty DATA frames that do not end their stream are dropped: they mean nothing, and h2 closes a
-//! connection after 100 of them. The DATA of [`Uploads`] is diverted. All other frames pass unchanged, and h2 validates them.
+//! connection after 100 of them. All other frames pass unchanged, and h2 validates them.
 //!
 //! # Invariants
 //! * The output does not depend on how the input is split.
@@ -11,7 +11,6 @@
 
 use super::HTTP2_PREFACE;
 use super::authority::AuthorityFilter;
-use super::uploads::{StreamId, Uploads};
 use crate::HTTP_HEADER_MAX_BYTES;
 
 /// Largest payload of a frame. It is the default of HTTP/2.
@@ -66,7 +65,7 @@ enum Next {
     Passed { left: usize },
     /// The rest of a head.
     Head { bytes: [u8; HEAD_BYTES], filled: usize },
-    /// The rest of the payload of a HEADERS, CONTINUATION or diverted DATA frame.
+    /// The rest of the payload of a HEADERS or CONTINUATION frame.
     Fragment { head: Head, left: usize },
     /// Input after an error.
     Discarded,
@@ -85,11 +84,10 @@ pub(super) struct FrameFilter {
     block: Vec<u8>,
     filtered: Vec<u8>,
     authorities: AuthorityFilter,
-    uploads: Uploads,
 }
 
 impl FrameFilter {
-    pub(super) fn new(uploads: Uploads) -> Self {
+    pub(super) fn new() -> Self {
         Self {
             next: Next::Passed { left: HTTP2_PREFACE.len() },
             opening: None,
@@ -97,7 +95,6 @@ impl FrameFilter {
             block: Vec::new(),
             filtered: Vec::new(),
             authorities: AuthorityFilter::default(),
-            uploads,
         }
     }
 
@@ -153,9 +150,6 @@ impl FrameFilter {
             (Some(opening), CONTINUATION) if opening.stream == head.stream => {}
             (Some(_), _) => return None,
             (None, DATA) if head.length == 0 && head.flags == 0 => return Some(NEXT_FRAME),
-            (None, DATA) if head.length <= FRAME_MAX_BYTES as usize && self.uploads.is_open(head.stream) => {
-                self.framed_bytes = 0;
-            }
             (None, _) => {
                 head.put(output);
                 return Some(Next::Passed { left: head.length });
@@ -166,31 +160,20 @@ impl FrameFilter {
     }
 
     fn end_fragment(&mut self, head: Head, output: &mut Vec<u8>) -> Option<()> {
-        if head.kind != CONTINUATION {
+        if head.kind == HEADERS {
             let is_padded = head.flags & PADDED != 0;
             let padding = if is_padded { usize::from(*self.block.first()?) } else { 0 };
-            let has_priority = head.kind == HEADERS && head.flags & PRIORITY != 0;
+            let has_priority = head.flags & PRIORITY != 0;
             let start = usize::from(is_padded) + if has_priority { PRIORITY_BYTES } else { 0 };
             let end = self.block.len().checked_sub(padding).filter(|end| *end >= start)?;
             self.block.truncate(end);
             self.block.drain(..start);
-        }
-        if head.kind == DATA {
-            self.uploads.receive(head.stream, &self.block, head.length);
-            self.block.clear();
-            if head.flags & END_STREAM != 0 {
-                Head { length: 0, flags: END_STREAM, ..head }.put(output);
-            }
-            return Some(());
         }
         if head.flags & END_HEADERS == 0 {
             return Some(());
         }
         let opening = self.opening.take().expect("a fragment belongs to a block");
         self.authorities.filter(&self.block, &mut self.filtered)?;
-        if opening.flags & END_STREAM == 0 {
-            StreamId::put(opening.stream, &mut self.filtered);
-        }
         put_block(opening, &self.filtered, output);
         for buffer in [&mut self.block, &mut self.filtered] {
             buffer.clear();

@@ -12,6 +12,7 @@
 use std::io;
 use std::mem::MaybeUninit;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
@@ -25,7 +26,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::authority::TABLE_MAX_BYTES;
 use super::frames::{FRAME_MAX_BYTES, FrameFilter, KEPT_BUFFER_BYTES};
-use super::uploads::Uploads;
+use super::inflow::Inflow;
 use crate::{HTTP_HEADER_MAX_BYTES, STREAMS_MAX_COUNT, WAITS_MAX_COUNT};
 
 /// Silence after which the node pings a client.
@@ -45,9 +46,11 @@ const LOCAL_RESETS_MAX_COUNT: usize = 1_000_000;
 /// The largest window of a stream. A request that waits for memory holds this much outside of the node's budget.
 const STREAM_WINDOW_BYTES: usize = MemorySizes::LARGEST.stream_window_bytes;
 
-/// Unread bytes of all streams of a connection. The large requests that may wait for memory take half of it.
-/// Memory is taken only for bytes that have arrived.
-const CONNECTION_WINDOW_BYTES: usize = 2 * MemorySizes::LARGEST.large_waiting_count * STREAM_WINDOW_BYTES;
+/// Unread bytes of all streams of a connection. It is the most that HTTP/2 allows. Memory is taken only for bytes that have arrived.
+const CONNECTION_WINDOW_BYTES: usize = i32::MAX as usize;
+
+// The bodies that wait for memory must leave some of the window to those that have got theirs.
+const _: () = assert!(MemorySizes::LARGEST.waiting_bodies_bytes() < CONNECTION_WINDOW_BYTES / 10 * 9);
 
 /// h2 counts each small DATA frame that is unread as this many bytes, and ends the connection at half of its window.
 const SMALL_FRAME_COST_BYTES: usize = 256;
@@ -83,7 +86,7 @@ pub(super) fn builder<E>(executor: E, memory: &MemorySizes) -> Builder<E> {
         .max_pending_accept_reset_streams(STREAMS_OF_CONNECTION_MAX_COUNT as usize)
         .max_local_error_reset_streams(LOCAL_RESETS_MAX_COUNT)
         .initial_stream_window_size(u32::try_from(memory.stream_window_bytes).expect("it is some kilobytes"))
-        .initial_connection_window_size(u32::try_from(CONNECTION_WINDOW_BYTES).expect("it is a gigabyte"))
+        .initial_connection_window_size(u32::try_from(CONNECTION_WINDOW_BYTES).expect("it fits 31 bits"))
         .max_frame_size(FRAME_MAX_BYTES)
         .header_table_size(TABLE_MAX_BYTES)
         .max_header_list_size(u32::try_from(HTTP_HEADER_MAX_BYTES).expect("it is some kilobytes"));
@@ -93,6 +96,7 @@ pub(super) fn builder<E>(executor: E, memory: &MemorySizes) -> Builder<E> {
 /// Reads the bytes of a client through a [`FrameFilter`].
 pub(super) struct Reader<R> {
     inner: R,
+    inflow: Arc<Inflow>,
     frames: FrameFilter,
     /// Filtered bytes, of which h2 has read the first `delivered`.
     output: Vec<u8>,
@@ -109,23 +113,24 @@ struct Throttle {
 
 impl<R: AsyncRead + Unpin> Reader<R> {
     /// If `throttled_until` is given, the rate is limited until that token is cancelled.
-    pub(super) fn new(inner: R, uploads: Uploads, throttled_until: Option<CancellationToken>) -> Self {
+    pub(super) fn new(inner: R, inflow: Arc<Inflow>, throttled_until: Option<CancellationToken>) -> Self {
         let throttle =
             throttled_until.map(|authenticated| Throttle { authenticated, read_bytes: 0, pause: None });
-        Self { inner, frames: FrameFilter::new(uploads), output: Vec::new(), delivered: 0, throttle }
+        Self { inner, inflow, frames: FrameFilter::new(), output: Vec::new(), delivered: 0, throttle }
     }
 
     fn poll_input(&mut self, context: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         ready!(self.poll_throttle(context));
         let start = buffer.filled().len();
         ready!(Pin::new(&mut self.inner).poll_read(context, buffer))?;
+        self.inflow.add(buffer.filled().len() - start);
         if let Some(throttle) = &mut self.throttle {
             throttle.read_bytes += buffer.filled().len() - start;
         }
         Poll::Ready(Ok(()))
     }
 
-    /// Reads until there is output, or the input ends. h2's buffer may have only a few bytes left for all of an upload.
+    /// Reads until there is output, or the input ends. h2's buffer may have only a few bytes left for a whole header block.
     fn poll_output(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         let mut space = [MaybeUninit::uninit(); FRAME_MAX_BYTES as usize];
         while self.output.is_empty() {

@@ -27,7 +27,6 @@ use super::frames::{
     PRIORITY,
 };
 use super::http2::{self, Reader, UNAUTHENTICATED_BURST_BYTES, UNAUTHENTICATED_PAUSE_MS};
-use super::uploads::{StreamId, Uploads};
 
 const RST_STREAM: u8 = 0x3;
 const SETTINGS: u8 = 0x4;
@@ -48,7 +47,7 @@ fn connection_start() -> Vec<u8> {
 }
 
 fn filtered(input: &[u8], chunk_bytes: usize) -> Vec<u8> {
-    let (mut filter, mut output) = (FrameFilter::new(Uploads::default()), Vec::new());
+    let (mut filter, mut output) = (FrameFilter::new(), Vec::new());
     for chunk in input.chunks(chunk_bytes) {
         if filter.try_skip(chunk.len()) {
             output.extend_from_slice(chunk);
@@ -189,9 +188,7 @@ fn sorted<'a>(fields: impl Iterator<Item = (&'a str, &'a [u8])>) -> Vec<(String,
 async fn seen(request: Request<Incoming>) -> Seen {
     let fields =
         |map: &hyper::HeaderMap| sorted(map.iter().map(|(name, value)| (name.as_str(), value.as_bytes())));
-    assert!(StreamId::of(&request).is_some());
-    let (mut head, body) = request.into_parts();
-    head.headers.remove("age");
+    let (head, body) = request.into_parts();
     let body = body.collect().await.unwrap();
     let trailers = body.trailers().map(fields).unwrap_or_default();
     assert_eq!(body.to_bytes(), "body");
@@ -213,7 +210,7 @@ async fn serve(calls: &[Call], read_bytes: usize) -> Vec<Seen> {
             Ok::<_, Infallible>(Response::new(Empty::<Bytes>::new()))
         }
     });
-    let stream = tokio::io::join(Reader::new(server, Uploads::default(), None), tokio::io::sink());
+    let stream = tokio::io::join(Reader::new(server, Default::default(), None), tokio::io::sink());
     tokio::spawn(
         http2::builder(TokioExecutor::new(), &MemorySizes::LARGEST)
             .serve_connection(TokioIo::new(stream), service),
@@ -297,8 +294,8 @@ proptest! {
         }
         let input = [connection_start(), frames].concat();
         let output = filtered(&input, input.len());
-        // Only stream IDs and the heads of frames are ever added.
-        prop_assert!(output.len() <= input.len() + 11 * (2 * calls.len() + 8) + 9 * (1 + input.len() / 16_384));
+        // Only the heads of frames are ever added.
+        prop_assert!(output.len() <= input.len() + 9 * (1 + input.len() / 16_384));
         prop_assert_eq!(filtered(&input, chunk_bytes), output);
     }
 }
@@ -389,7 +386,7 @@ async fn malformed_or_endless_header_block_ends_the_connection_with_goaway() {
         client.write_all(&[connection_start(), frames].concat()).await.unwrap();
         let (read, write) = tokio::io::split(server);
         let service = service_fn(|_| async { Ok::<_, Infallible>(Response::new(Empty::<Bytes>::new())) });
-        let stream = TokioIo::new(tokio::io::join(Reader::new(read, Uploads::default(), None), write));
+        let stream = TokioIo::new(tokio::io::join(Reader::new(read, Default::default(), None), write));
         assert!(
             http2::builder(TokioExecutor::new(), &MemorySizes::LARGEST)
                 .serve_connection(stream, service)
@@ -407,7 +404,7 @@ async fn malformed_or_endless_header_block_ends_the_connection_with_goaway() {
 async fn connection_is_read_slowly_until_it_authenticates() {
     let (pause, authenticated) = (Duration::from_millis(UNAUTHENTICATED_PAUSE_MS), CancellationToken::new());
     let input = [connection_start(), frame(DATA, 0, 1, &[0; 1_000]).repeat(1_000)].concat();
-    let mut reader = Reader::new(&input[..], Uploads::default(), Some(authenticated.clone()));
+    let mut reader = Reader::new(&input[..], Default::default(), Some(authenticated.clone()));
     let (start, mut burst) = (Instant::now(), vec![0; UNAUTHENTICATED_BURST_BYTES]);
     for _ in 0..4 {
         reader.read_exact(&mut burst).await.unwrap();
@@ -435,7 +432,7 @@ async fn requests_whose_bodies_stay_unread_do_not_hold_up_other_streams() {
         Response::builder().header("length", length).body(Empty::<Bytes>::new())
     });
     let (read, write) = tokio::io::split(server);
-    let stream = TokioIo::new(tokio::io::join(Reader::new(read, Uploads::default(), None), write));
+    let stream = TokioIo::new(tokio::io::join(Reader::new(read, Default::default(), None), write));
     tokio::spawn(
         http2::builder(TokioExecutor::new(), &MemorySizes::LARGEST).serve_connection(stream, service),
     );
@@ -451,28 +448,4 @@ async fn requests_whose_bodies_stay_unread_do_not_hold_up_other_streams() {
     assert!(tokio::time::timeout(stall, &mut waiting).await.is_err());
     let served = tokio::time::timeout(stall, send("/put")).await.expect("the connection has window left");
     assert_eq!(served.unwrap().headers()["length"], "1500000");
-}
-
-#[test]
-fn upload_gets_the_data_of_its_stream_and_the_client_gets_its_windows_back() {
-    let update = |stream, bytes: u32| frame(0x8, 0, stream, &bytes.to_be_bytes());
-    let request = Request::builder().version(hyper::Version::HTTP_2).header("age", "1").header("age", "3");
-    let stream = StreamId::of(&request.body(()).unwrap()).unwrap();
-    let uploads = Uploads::default();
-    let (mut filter, mut output) = (FrameFilter::new(uploads.clone()), Vec::new());
-    let upload = uploads.open(stream, 2 << 20);
-    assert_eq!(uploads.take_updates(std::task::Waker::noop()), update(3, 2 << 20));
-
-    let (full, other) = (frame(DATA, 0, 3, &[7; 16_384]), frame(DATA, 0, 1, b"other"));
-    let last = frame(DATA, PADDED | END_STREAM, 3, &[2, 7, 0, 0]);
-    for chunk in [connection_start(), full.repeat(64), other.clone(), last].concat().chunks(1_000) {
-        filter.filter(chunk, &mut output);
-    }
-    assert_eq!(output, [connection_start(), other, frame(DATA, END_STREAM, 3, b"")].concat());
-    assert_eq!(uploads.take_updates(std::task::Waker::noop()), [update(0, 1 << 20), update(3, 3)].concat());
-    assert!(upload.finish() == Some(vec![7; (1 << 20) + 1]));
-
-    let exceeded = uploads.open(stream, 16_383);
-    filter.filter(&full, &mut output);
-    assert_eq!(exceeded.finish(), None);
 }

@@ -12,8 +12,6 @@ use std::task::{Context, Poll, ready};
 use bytes::{Buf, BytesMut};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-use super::uploads::Uploads;
-
 /// The payload of a full frame, unless the client takes larger ones.
 const FRAME_BYTES: usize = 16 * 1024;
 
@@ -26,7 +24,6 @@ const JOINED_MAX_BYTES: usize = 128 * 1024;
 /// polled. Full frames are joined over several polls, and others only until the next one.
 pub(crate) struct Gathered<T> {
     stream: T,
-    uploads: Uploads,
     /// Whether it has done so since the last flush.
     has_yielded: bool,
     joined: BytesMut,
@@ -41,10 +38,9 @@ pub(crate) struct Gathered<T> {
 }
 
 impl<T> Gathered<T> {
-    pub(crate) fn new(stream: T, uploads: Uploads) -> Self {
+    pub(crate) fn new(stream: T) -> Self {
         Self {
             stream,
-            uploads,
             has_yielded: false,
             joined: BytesMut::new(),
             last_joined_bytes: 0,
@@ -123,11 +119,6 @@ impl<T: AsyncWrite + Unpin> AsyncWrite for Gathered<T> {
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        // h2 flushes only between frames. The limit is for a client that sends without reading.
-        if self.joined.len() < 2 * JOINED_MAX_BYTES {
-            let updates = self.uploads.take_updates(context.waker());
-            self.joined.extend_from_slice(&updates);
-        }
         if std::mem::take(&mut self.expects_frame) && !self.is_due {
             self.has_yielded |= self.ends_short;
             context.waker().wake_by_ref();
@@ -160,7 +151,7 @@ mod tests {
         for _ in 0..10 {
             tokio::spawn(async { READY.fetch_add(1, Ordering::Relaxed) });
         }
-        let mut stream = Gathered::new(Vec::new(), Uploads::default());
+        let mut stream = Gathered::new(Vec::new());
         for response in ["first", ", second"] {
             stream.write_all(response.as_bytes()).await.unwrap();
             stream.flush().await.unwrap();
@@ -174,7 +165,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_short_frame_waits_for_one_poll_even_if_more_follow() {
-        let mut stream = Gathered::new(tokio::io::join(tokio::io::repeat(0), Vec::new()), Uploads::default());
+        let mut stream = Gathered::new(tokio::io::join(tokio::io::repeat(0), Vec::new()));
         for written in [0, 10, 10, 20] {
             stream.read_u8().await.unwrap();
             stream.write_all(b"event").await.unwrap();
@@ -185,7 +176,7 @@ mod tests {
 
     #[tokio::test]
     async fn full_frames_leave_together_and_in_order() {
-        let (mut stream, mut expected) = (Gathered::new(Vec::new(), Uploads::default()), Vec::new());
+        let (mut stream, mut expected) = (Gathered::new(Vec::new()), Vec::new());
         for (number, bytes) in
             (0..).zip([FRAME_BYTES; 9].into_iter().chain([5, JOINED_MAX_BYTES * 2, FRAME_BYTES]))
         {

@@ -183,8 +183,8 @@ async fn long_replies_are_written_on_a_thread_that_answers_nobody_else() {
     assert_ne!(crate::middleware::reply_budget::write_out(1_000_000, thread).await.unwrap(), thread());
 }
 
-/// A put without a length in its head, whose frames take turns on a link of 10 Mbit/s.
-fn put_over(link: &Arc<tokio::sync::Mutex<()>>, bytes: usize) -> Request<Body> {
+/// A put without a length in its head, whose frames take turns on a link of 1 Mbit/s.
+fn put_over(link: &Arc<tokio::sync::Mutex<Arc<Connection>>>, bytes: usize) -> Request<Body> {
     let link = link.clone();
     plain_put(bytes).map(|body| {
         let frames = body.into_data_stream().flat_map(|all| {
@@ -192,8 +192,9 @@ fn put_over(link: &Arc<tokio::sync::Mutex<()>>, bytes: usize) -> Request<Body> {
             stream::iter(all.chunks(16 * 1024).map(|frame| all.slice_ref(frame)).collect::<Vec<_>>())
         });
         Body::from_stream(frames.zip(stream::repeat(link)).then(|(frame, link)| async move {
-            let _link = link.lock().await;
-            tokio::time::sleep(Duration::from_nanos(800 * frame.len() as u64)).await;
+            let connection = link.lock().await;
+            tokio::time::sleep(Duration::from_nanos(8_000 * frame.len() as u64)).await;
+            connection.inflow.add(frame.len());
             Ok::<_, std::io::Error>(frame)
         }))
     })
@@ -207,9 +208,23 @@ async fn count_served(router: &Router, requests: impl Iterator<Item = Request<Bo
 
 #[tokio::test(start_paused = true)]
 async fn burst_over_a_narrow_link_of_the_client_is_served_in_full() {
-    let connection = Connection::new(SocketOwner { user: Arc::default(), ends: None }, None, false);
-    let (router, link) = (over(Api::new(state(FakeStore::default())), Arc::new(connection)), Arc::default());
-    assert_eq!(count_served(&router, (0..70).map(|_| put_over(&link, 1_000_000))).await, 70);
+    for (count, bytes) in [(100, 1_000_000), (250, 100_000)] {
+        let connection = connection_of(0);
+        let link = Arc::new(tokio::sync::Mutex::new(connection.clone()));
+        let router = over(Api::new(state(FakeStore::default())), connection);
+        assert_eq!(count_served(&router, (0..count).map(|_| put_over(&link, bytes))).await, count);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn burst_over_a_narrow_link_gives_way_to_another_connection() {
+    let (api, slow) = (Api::new(state(FakeStore::default())), connection_of(0));
+    let (link, router) = (Arc::new(tokio::sync::Mutex::new(slow.clone())), over(api.clone(), slow));
+    tokio::spawn(async move { count_served(&router, (0..70).map(|_| put_over(&link, 1_000_000))).await });
+    tokio::time::sleep(Duration::from_secs(20)).await;
+    let began = tokio::time::Instant::now();
+    assert_eq!(count_served(&over(api, connection_of(0)), std::iter::once(plain_put(1_000_000))).await, 1);
+    assert!(began.elapsed() <= Duration::from_secs(3));
 }
 
 #[tokio::test(start_paused = true)]
@@ -217,7 +232,30 @@ async fn smallest_node_queues_thousands_of_small_writes_and_fewer_large_ones() {
     let memory = aspen_store::memory::MemorySizes::within(0);
     let bounds = Bounds { requests_max_count: memory.requests_count, ..Bounds::default() };
     let router = router_within(ApiState { memory, ..state(FakeStore::default()) }, bounds);
-    let puts = |bytes| (0..2_000).map(move |_| put_over(&Arc::default(), bytes));
+    let puts = |bytes| (0..2_000).map(move |_| put_over(&Arc::new(connection_of(0).into()), bytes));
     assert_eq!(count_served(&router, puts(100)).await, 2_000);
     assert_eq!(count_served(&router, puts(20_000)).await, memory.requests_count + memory.large_waiting_count);
+}
+
+#[tokio::test(start_paused = true)]
+async fn burst_that_a_proxy_forwards_in_order_never_deadlocks() {
+    let bounds = Bounds { bodies_max_bytes: 1_300_000, ..Bounds::default() };
+    let router = router_within(state(FakeStore::hanging()), bounds);
+    let put = axum::body::to_bytes(plain_put(600_000).into_body(), usize::MAX).await.unwrap();
+    let (senders, receivers): (Vec<_>, Vec<_>) = (0..10).map(|_| tokio::sync::mpsc::channel(2)).unzip();
+    tokio::spawn(async move {
+        for frame in put.chunks(16_384) {
+            for sender in &senders {
+                sender.send(Ok::<_, std::io::Error>(put.slice_ref(frame))).await.ok();
+            }
+        }
+    });
+    let requests = receivers.into_iter().map(|mut frames| {
+        let mut request = plain_put(0)
+            .map(|_| Body::from_stream(stream::poll_fn(move |context| frames.poll_recv(context))));
+        *request.version_mut() = axum::http::Version::HTTP_2;
+        request
+    });
+    let began = tokio::time::Instant::now();
+    assert_eq!((count_served(&router, requests).await, began.elapsed().as_secs()), (2, 3));
 }

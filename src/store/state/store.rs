@@ -143,7 +143,7 @@ pub(crate) struct OpenStore {
 pub(crate) struct Store {
     disk: Arc<dyn Disk>,
     path: PathBuf,
-    options: StorageOptions,
+    pub(super) options: StorageOptions,
     progress: Arc<Progress>,
     alarm: CorruptionAlarm,
     snapshots: Arc<SnapshotDir>,

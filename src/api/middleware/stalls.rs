@@ -1,0 +1,54 @@
+//! Makes a body that has stopped arriving give its memory to the requests that wait for it.
+//!
+//! A body arrives in steps of [`STEP_BYTES`], and is stalled after three seconds without one. But HTTP/2 clients send their bodies in
+//! turn, so on a narrow link a body may wait much longer. While its connection is busy and no later body has overtaken it, it
+//! therefore gives way only to other connections.
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use crate::auth::authenticate::Credentials;
+use crate::fair_queue::FairQueue;
+
+/// A little less than a full frame of HTTP/2. A body that arrives at 6 kB/s keeps its memory.
+pub(crate) const STEP_BYTES: usize = 16_000;
+
+const CHECK_INTERVAL_MS: u64 = 250;
+
+/// Checks without a step after which a body is stalled. Checks are counted, so that a pause of this node counts only once.
+const STALLED_CHECKS_COUNT: u32 = 12;
+
+/// Checks for which a body may wait for its turn: two minutes, which is a frame each of 900 bodies at 1 Mbit/s.
+const TURN_CHECKS_MAX_COUNT: u32 = 480;
+
+/// Returns when a body that waits for its next step must give up its memory in `pool`.
+pub(super) async fn must_give_way(sender: &Credentials, pool: &FairQueue, stream_window_bytes: usize) {
+    let (inflow, interval) = (&sender.connection.inflow, Duration::from_millis(CHECK_INTERVAL_MS));
+    let (began, start) = (Instant::now(), inflow.bytes());
+    let (mut checks_count, mut excused_count, mut seen_bytes) = (0, 0, start);
+    loop {
+        tokio::time::sleep(interval).await;
+        checks_count += 1;
+        let is_overtaken = inflow.has_completed_body_after(start);
+        if inflow.bytes() >= seen_bytes + STEP_BYTES as u64
+            && !is_overtaken
+            && checks_count < TURN_CHECKS_MAX_COUNT
+        {
+            (excused_count, seen_bytes) = (checks_count, inflow.bytes());
+            sender.deadline().restart();
+            pool.note_progress();
+        }
+        if checks_count >= STALLED_CHECKS_COUNT && pool.has_waiter_of(|flow| flow != sender.flow()) {
+            return;
+        }
+        if checks_count - excused_count >= STALLED_CHECKS_COUNT && pool.has_waiter_of(|_| true) {
+            // HAProxy forwards its client's frames in order, so a body that waits for memory blocks those that have theirs.
+            // The waiters that can have caused this stall go first. Otherwise no body of a burst might ever finish.
+            if !pool.refuse_waiters(stream_window_bytes, began + interval) {
+                return;
+            }
+            excused_count = checks_count;
+        }
+    }
+}

@@ -1,0 +1,31 @@
+//! Counts what a connection receives, so that a body which waits for its turn can be told from one that has stalled.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+
+/// What has arrived on one HTTP/2 connection. The number of its bytes also serves as its clock.
+#[derive(Debug, Default)]
+pub(crate) struct Inflow {
+    bytes: AtomicU64,
+    /// The latest start of a body that has arrived completely.
+    last_complete_start: AtomicU64,
+}
+
+impl Inflow {
+    pub(crate) fn add(&self, bytes: usize) {
+        self.bytes.fetch_add(bytes as u64, Ordering::Relaxed);
+    }
+
+    pub(crate) fn bytes(&self) -> u64 {
+        self.bytes.load(Ordering::Relaxed)
+    }
+
+    /// Notes the end of a body that began when the connection had received `start` bytes.
+    pub(crate) fn note_complete(&self, start: u64) {
+        self.last_complete_start.fetch_max(start, Ordering::Relaxed);
+    }
+
+    /// Whether a body that began after `start` has arrived completely.
+    pub(crate) fn has_completed_body_after(&self, start: u64) -> bool {
+        self.last_complete_start.load(Ordering::Relaxed) > start
+    }
+}
