@@ -56,6 +56,8 @@ pub struct StorageOptions {
     pub unsaved_max_bytes: usize,
     /// Memory taken by the changes of one write at which further ones go to a temporary file.
     pub spill_threshold_bytes: usize,
+    /// Memory of the events that wait for all watchers.
+    pub watch_events_bytes: usize,
     /// Longest time for which a change of the state stays in memory alone.
     pub checkpoint_interval: Duration,
 }
@@ -66,6 +68,7 @@ impl Default for StorageOptions {
             cache_bytes: MemorySizes::LARGEST.cache_bytes as u64,
             unsaved_max_bytes: MemorySizes::LARGEST.unsaved_bytes,
             spill_threshold_bytes: MemorySizes::LARGEST.spill_threshold_bytes,
+            watch_events_bytes: MemorySizes::LARGEST.watch_events_bytes,
             checkpoint_interval: Duration::from_millis(CHECKPOINT_INTERVAL_MS),
         }
     }

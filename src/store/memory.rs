@@ -32,6 +32,7 @@ const LARGE_REPLIES_MAX_BYTES: usize = 128 * 1024 * 1024;
 const KEPT_CHUNKS_MAX_BYTES: usize = 128 * 1024 * 1024;
 const WHOLE_WRITES_MAX_BYTES: usize = 256 * 1024 * 1024;
 const WHOLE_LINES_MAX_BYTES: usize = 64 * 1024 * 1024;
+const WATCH_EVENTS_MAX_BYTES: usize = 64 * 1024 * 1024;
 const WORKSPACE_BYTES: usize = 64 * 1024 * 1024;
 
 /// A large write takes three times as much: for its first changes, for its latest ones, and for the cache of its file.
@@ -106,6 +107,8 @@ pub struct MemorySizes {
     pub workspace_bytes: usize,
     /// The keys of all watches of etcd's API.
     pub watch_keys_bytes: usize,
+    /// The events that wait for all watchers, as if they shared no values. Further ones are read from the history later.
+    pub watch_events_bytes: usize,
     /// Whether a few megabytes matter more than a second core.
     pub is_scarce: bool,
 }
@@ -156,6 +159,11 @@ impl MemorySizes {
             whole_lines_bytes: scaled(WHOLE_LINES_MAX_BYTES, limit_bytes),
             workspace_bytes: scaled(WORKSPACE_BYTES, limit_bytes),
             watch_keys_bytes: scaled(WATCH_KEYS_MAX_BYTES, limit_bytes),
+            watch_events_bytes: if limit_bytes < VAST_BYTES {
+                scaled(WATCH_EVENTS_MAX_BYTES, limit_bytes)
+            } else {
+                16 * WATCH_EVENTS_MAX_BYTES
+            },
             is_scarce: limit_bytes < SCARCE_BYTES,
         }
     }

@@ -72,6 +72,7 @@ pub(crate) async fn start(resources: &Resources) -> Result<StartedRaft, NodeErro
         cache_bytes: memory.cache_bytes as u64,
         unsaved_max_bytes: memory.unsaved_bytes,
         spill_threshold_bytes: memory.spill_threshold_bytes,
+        watch_events_bytes: memory.watch_events_bytes,
         checkpoint_interval: Duration::from_millis(config.storage_options.checkpoint_interval_ms),
     };
     let mut log = DiskLog::open_on(medium.disk(), &path, progress.clone())?.within(*memory);

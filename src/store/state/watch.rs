@@ -27,7 +27,7 @@ use aspen_model::{Event, EventType, KeyRange, Revision};
 use tokio::sync::{Notify, Semaphore};
 
 use self::history::{Candidate, Changed, History, Interest, Next};
-use self::inbox::{Delivery, Inbox};
+use self::inbox::{Delivery, Inbox, Inboxes};
 use self::index::Index;
 use self::large::Spans;
 pub use self::large::{ChunkError, Chunks, LargeRevision};
@@ -92,7 +92,7 @@ pub(crate) struct WatchedState {
 
 impl WatchedState {
     pub(crate) fn new(state: Arc<OpenStore>) -> Self {
-        Self { state, watches: Watches::default() }
+        Self { watches: Watches::new(state.options.watch_events_bytes), state }
     }
 
     pub(crate) fn watches(&self) -> &Watches {
@@ -120,10 +120,11 @@ pub(crate) struct Watches {
     /// Each open watch holds a clone. The registry cannot count them: it lacks the watches that read the history.
     open: Arc<()>,
     shared: SharedBytes,
+    inboxes: Arc<Inboxes>,
 }
 
-impl Default for Watches {
-    fn default() -> Self {
+impl Watches {
+    fn new(events_max_bytes: usize) -> Self {
         Self {
             registry: Mutex::default(),
             is_telling: AtomicBool::default(),
@@ -131,6 +132,7 @@ impl Default for Watches {
             readers: Arc::new(Semaphore::new(HISTORY_READERS_MAX_COUNT)),
             open: Arc::default(),
             shared: SharedBytes::default(),
+            inboxes: Arc::new(Inboxes::new(events_max_bytes)),
         }
     }
 }

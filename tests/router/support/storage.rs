@@ -27,6 +27,7 @@ const OPTIONS: StorageOptions = StorageOptions {
     checkpoint_interval: Duration::from_secs(600),
     unsaved_max_bytes: MemorySizes::LARGEST.unsaved_bytes,
     spill_threshold_bytes: MemorySizes::LARGEST.spill_threshold_bytes,
+    watch_events_bytes: MemorySizes::LARGEST.watch_events_bytes,
 };
 
 /// Pause between two attempts to open what a stopped node's last tasks still hold.

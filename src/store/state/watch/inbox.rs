@@ -1,10 +1,12 @@
 //! The deliveries that wait for the client of one stream.
 //!
 //! # Invariants
-//! An inbox holds at most `INBOX_MAX_BYTES` of events and one delivery more. Keys and values are shared with other inboxes.
+//! - All inboxes together stay within the limit of [`Inboxes`], apart from the last delivery of each.
+//! - An inbox holds at most `INBOX_MAX_BYTES` of events and one delivery more. Keys and values are shared with other inboxes.
 
 use std::collections::{BTreeSet, VecDeque};
-use std::sync::{Mutex, MutexGuard};
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use aspen_model::{Event, Revision};
 use tokio::sync::Notify;
@@ -42,15 +44,34 @@ impl Delivery {
     }
 }
 
-#[derive(Default)]
+/// The memory of all inboxes of a node. Each inbox holds a reference, which counts them.
+pub(super) struct Inboxes {
+    bytes: AtomicUsize,
+    max_bytes: usize,
+}
+
+impl Inboxes {
+    pub(super) fn new(max_bytes: usize) -> Self {
+        Self { bytes: AtomicUsize::new(0), max_bytes }
+    }
+
+    /// Whether an inbox of this size may grow. Half of the memory is divided evenly, so that paused clients leave some to others.
+    fn have_room(self: &Arc<Self>, inbox_bytes: usize) -> bool {
+        let (bytes, half) = (self.bytes.load(Ordering::Relaxed), self.max_bytes / 2);
+        bytes < half
+            || inbox_bytes == 0
+            || (bytes < self.max_bytes && inbox_bytes < half / Arc::strong_count(self))
+    }
+}
+
 pub(super) struct Inbox {
     queue: Mutex<Queue>,
     /// Wakes the stream.
     pub(super) filled: Notify,
 }
 
-#[derive(Default)]
 pub(super) struct Queue {
+    all: Arc<Inboxes>,
     /// Deliveries with the ids of their watches.
     waiting: VecDeque<(i64, Delivery)>,
     bytes: usize,
@@ -59,6 +80,13 @@ pub(super) struct Queue {
 }
 
 impl Inbox {
+    pub(super) fn new(all: Arc<Inboxes>) -> Self {
+        Self {
+            queue: Mutex::new(Queue { all, waiting: VecDeque::new(), bytes: 0, watch_count: 0 }),
+            filled: Notify::new(),
+        }
+    }
+
     pub(super) fn queue(&self) -> MutexGuard<'_, Queue> {
         self.queue.lock().expect("no code panics while it holds this lock")
     }
@@ -76,27 +104,61 @@ impl Queue {
 
     /// Adds a delivery, or sends its watch to the history if there is no room. Returns whether there was room.
     pub(super) fn put(&mut self, id: i64, delivery: Delivery) -> bool {
-        let has_room =
-            self.waiting.len() < INBOX_MAX_COUNT + self.watch_count && self.bytes < INBOX_MAX_BYTES;
+        let has_room = self.waiting.len() < INBOX_MAX_COUNT + self.watch_count
+            && self.bytes < INBOX_MAX_BYTES
+            && self.all.have_room(self.bytes);
         let delivery = if has_room { delivery } else { Delivery::Behind { from: delivery.revision() } };
-        self.bytes += delivery.bytes();
+        let bytes = delivery.bytes();
+        self.bytes += bytes;
+        self.all.bytes.fetch_add(bytes, Ordering::Relaxed);
         self.waiting.push_back((id, delivery));
         has_room
     }
 
     pub(super) fn take(&mut self) -> Option<(i64, Delivery)> {
         let (id, delivery) = self.waiting.pop_front()?;
-        self.bytes -= delivery.bytes();
+        self.release(delivery.bytes());
         Some((id, delivery))
     }
 
     /// Drops what waits for watches that have ended. Their ids may be used again for other ranges.
     pub(super) fn forget(&mut self, has_ended: impl Fn(i64) -> bool) {
-        self.waiting.retain(|(id, delivery)| {
-            if has_ended(*id) {
-                self.bytes -= delivery.bytes();
-            }
-            !has_ended(*id)
-        });
+        let ended = self.waiting.iter().filter(|(id, _)| has_ended(*id));
+        self.release(ended.map(|(_, delivery)| delivery.bytes()).sum());
+        self.waiting.retain(|(id, _)| !has_ended(*id));
+    }
+
+    fn release(&mut self, bytes: usize) {
+        self.bytes -= bytes;
+        self.all.bytes.fetch_sub(bytes, Ordering::Relaxed);
+    }
+}
+
+impl Drop for Queue {
+    fn drop(&mut self) {
+        self.release(self.bytes);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn paused_streams_stay_within_the_total_and_leave_room_for_each_other() {
+        let all = Arc::new(Inboxes::new(1_000 * size_of::<Event>()));
+        let inboxes = [(); 20].map(|()| Inbox::new(all.clone()));
+        let delivery = || Delivery::Changes { events: vec![Event::default()], revision: Revision(1) };
+        let counts = inboxes
+            .each_ref()
+            .map(|inbox| (0..1_000).take_while(|_| inbox.queue().put(0, delivery())).count());
+        assert!(
+            counts.iter().sum::<usize>() <= 1_000 && counts.iter().all(|count| *count >= 20),
+            "{counts:?}"
+        );
+        inboxes[0].queue().take();
+        inboxes[1].queue().forget(|_| true);
+        drop(inboxes);
+        assert_eq!(all.bytes.load(Ordering::Relaxed), 0);
     }
 }

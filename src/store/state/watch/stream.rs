@@ -64,7 +64,8 @@ enum Read {
 impl WatchStream {
     pub(crate) fn new(state: Arc<WatchedState>) -> Self {
         let (known, behind) = Default::default();
-        Self { state, inbox: Arc::default(), known, behind, reading: None, progress_of: None }
+        let inbox = Arc::new(Inbox::new(state.watches().inboxes.clone()));
+        Self { state, inbox, known, behind, reading: None, progress_of: None }
     }
 
     /// Begins a watch at a revision, or with the next change. Returns the newest revision.
