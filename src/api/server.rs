@@ -9,7 +9,7 @@
 //! * each step of a request's body, and then the work on it: [`limits::HTTP_REQUEST_TIMEOUT_MS`],
 //! * with HTTP/2, which clients of etcd keep open and silent: an answer to each ping (see [`http2`]), and a
 //!   request that was let in within [`limits::HTTP_HEADER_TIMEOUT_MS`] unless the client's address is known; a login
-//!   that has begun by then is answered first,
+//!   that has begun by then is answered first, and a health watch may go on,
 //! * taking a reply: some of it each `HTTP_WRITE_TIMEOUT_MS`; with HTTP/2, some of each reply that holds memory,
 //! * stopping: [`limits::STOP_TIMEOUT_MS`] for what is in work, then the connection is cut.
 //!
@@ -378,6 +378,10 @@ async fn serve_http((mut read, write): Halves, known: Arc<Connection>, server: &
 /// Returns if an HTTP/2 connection has not authenticated in time. One that has answers to send is ended by `ending` instead.
 async fn expiry(known: &Connection, ending: &CancellationToken) {
     tokio::time::sleep(header_timeout(known)).await;
+    // A balancer's health watch needs no token. Its connection still counts as unauthenticated.
+    while !known.is_for_probe && known.has_health_call() && !known.try_keep() {
+        tokio::time::sleep(header_timeout(known)).await;
+    }
     let is_logging_in = known.login.available_permits() == 0;
     // The semaphore is fair, so a later login does not prolong this wait.
     drop(known.login.acquire().await);

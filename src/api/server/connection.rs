@@ -203,6 +203,10 @@ impl Connection {
         self.unauthenticated.lock().unwrap_or_else(PoisonError::into_inner).is_some()
     }
 
+    pub(crate) fn has_health_call(&self) -> bool {
+        self.health_calls.available_permits() < OWN_HEALTH_CALLS_MAX_COUNT
+    }
+
     /// Returns whether the connection may idle. An unauthenticated one must get a place among the spare ones for that.
     pub(crate) fn try_keep(&self) -> bool {
         let mut unauthenticated = self.unauthenticated.lock().unwrap_or_else(PoisonError::into_inner);
