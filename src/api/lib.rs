@@ -109,6 +109,9 @@ const LOGINS_MAX_COUNT: usize = 2_048;
 /// The same for calls of gRPC's health service, of which a proxy may send many on one connection.
 const HEALTH_CALLS_MAX_COUNT: usize = 2_048;
 
+/// Connections beyond the limit that operators may have, for `aspen status`, `doctor` or `backup`.
+const OPERATOR_PLACES_COUNT: usize = 16;
+
 /// Streams that are open at a time: for each connection, one for its watches and one that renews its leases.
 pub const STREAMS_MAX_COUNT: usize = 2 * HTTP_CONNECTIONS_MAX_COUNT;
 
@@ -188,6 +191,7 @@ struct Shared {
     /// Taken by requests that wait for as long as others want, as for a lock.
     waits: Semaphore,
     logins: Arc<Semaphore>,
+    operator_places: Arc<Semaphore>,
     login_queue: LoginQueue,
     health_calls: Arc<Semaphore>,
     conditions: OnceLock<conditions::Subscription>,
@@ -261,6 +265,7 @@ impl Api {
             requests: ClassQueues::new(bounds.requests_max_count, bounds.requests_max_count, &memory),
             waits: Semaphore::new(WAITS_MAX_COUNT),
             logins: Arc::new(Semaphore::new(LOGINS_MAX_COUNT)),
+            operator_places: Arc::new(Semaphore::new(OPERATOR_PLACES_COUNT)),
             login_queue: LoginQueue::new(&memory),
             health_calls: Arc::new(Semaphore::new(HEALTH_CALLS_MAX_COUNT)),
             conditions: OnceLock::new(),

@@ -33,7 +33,7 @@ use self::request_id::RequestId;
 use super::Shared;
 use super::error::{ApiError, OwnFault};
 use crate::auth::authenticate::{Credentials, Who};
-use crate::auth::policy::Policy;
+use crate::auth::policy::{Audience, Policy};
 use crate::fair_queue::Permit;
 use crate::server::connection::Channel;
 use aspen_access::looks_like_client_token;
@@ -177,7 +177,11 @@ async fn answer<F: Future<Output = Response>>(
     let is_counted = !is_open(route) && route.is_some_and(|route| !UNCOUNTED_PATHS.contains(&route));
     // Where there is a token, the request has shown it by now.
     let has_shown_token = shared.api.access.needs_token();
-    if is_counted && !has_shown_token && sender.connection.is_for_probe {
+    if is_counted
+        && sender.connection.is_for_probe
+        && !take_operator_place(shared, route, sender).boxed().await
+        && !has_shown_token
+    {
         return Err(ApiError::ConnectionsFull { max_count: shared.connections_max_count() });
     }
     let class = route.map_or(Class::Other, Class::of);
@@ -228,8 +232,7 @@ async fn take_operator_place(shared: &Shared, route: Option<&str>, sender: &Cred
         return false;
     }
     let place = shared.operator_places.clone().try_acquire_owned();
-    let own = &sender.connection.operator_place;
-    own.get().is_some() || place.is_ok_and(|place| own.set(place).is_ok())
+    place.is_ok_and(|place| sender.connection.operator_place.set(place).is_ok())
 }
 
 fn timed_out(bound: Duration) -> ApiError {

@@ -240,7 +240,12 @@ async fn serve_in(place: ConnectionPlace, origin: Option<Origin>, stream: Accept
         ConnectionPlace::ForProbe(given_up) => {
             let mut known = Connection::new(caller, None, true);
             known.origin = origin;
-            given_up.run_until_cancelled(serve_socket(stream, known, &server)).await;
+            let operator_place = known.operator_place.clone();
+            let mut served = pin!(serve_socket(stream, known, &server));
+            if given_up.run_until_cancelled(served.as_mut()).await.is_none() && operator_place.get().is_some()
+            {
+                served.await;
+            }
         }
     }
 }

@@ -41,7 +41,7 @@ fn open_silent(addr: SocketAddr, count: usize) -> Vec<TcpStream> {
 }
 
 #[test]
-fn probes_are_answered_while_silent_connections_take_all_places() {
+fn probes_and_operators_are_answered_while_silent_connections_take_all_places() {
     open_files::raise_limit();
     let dir = tempfile::tempdir().unwrap();
     let mut node =
@@ -52,14 +52,16 @@ fn probes_are_answered_while_silent_connections_take_all_places() {
         // They are closed in time, and those of an earlier round count no more.
         silent.clear();
         silent = open_silent(node.http(), FLOOD_COUNT);
-        let answer = node.get("/cluster");
+        let answer = node.get("/leases");
         answer.status == 503 && answer.json()["error"]["code"] == "overloaded"
     });
-    for path in ["/livez", "/readyz", "/metrics"] {
+    for path in ["/livez", "/readyz", "/metrics", "/doctor"] {
         assert_eq!(node.get(path).status, 200, "{path}");
     }
+    node.aspen("--timeout 3 status");
+    node.aspen(&format!("--timeout 3 backup {}", dir.path().join("backup").display()));
     drop(silent);
-    wait_until("there are places again", || node.get("/cluster").status == 200);
+    wait_until("there are places again", || node.get("/leases").status == 200);
 }
 
 #[test]

@@ -86,7 +86,11 @@ impl Shared {
     }
 
     /// Identifies a sender by the permissions that this node has now, and refuses one outside the audience.
-    async fn caller_among(&self, audience: Audience, sender: &Credentials) -> Result<Caller, ApiError> {
+    pub(crate) async fn caller_among(
+        &self,
+        audience: Audience,
+        sender: &Credentials,
+    ) -> Result<Caller, ApiError> {
         let caller = self.caller(sender)?;
         if audience != Audience::Login {
             self.ensure_admitted(&caller)?;

@@ -12,14 +12,15 @@
 //!   Beyond those, the limits above apply.
 //! * Where no place is left, a connection is served one request, or two seconds of HTTP/2, so that a probe gets its
 //!   answer and another client the cause. Of those, the newest `HTTP_PROBES_MAX_COUNT` are kept: a probe sends its
-//!   request at once.
+//!   request at once. A few that carry an operator's request, such as a backup, are kept until it is answered.
 
 use std::collections::VecDeque;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::sync::atomic::AtomicUsize;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
 use aspen_model::PublicKey;
-use tokio::sync::Semaphore;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio_util::sync::CancellationToken;
 
 use super::inflow::Inflow;
@@ -93,6 +94,8 @@ pub(crate) struct Connection {
     pub(crate) authenticated: CancellationToken,
     /// Whether it is to be answered only if it is a probe.
     pub(crate) is_for_probe: bool,
+    /// Set if it has no ordinary place, but one of those that are reserved for operators.
+    pub(crate) operator_place: Arc<OnceLock<OwnedSemaphorePermit>>,
     /// The slot of one login. The connection stays open while it is taken.
     pub(crate) login: Arc<Semaphore>,
     pub(crate) health_calls: Arc<Semaphore>,
@@ -183,6 +186,7 @@ impl Connection {
             unauthenticated: Mutex::new(unauthenticated),
             authenticated: CancellationToken::new(),
             is_for_probe,
+            operator_place: Arc::default(),
             login: Arc::new(Semaphore::new(1)),
             health_calls: Arc::new(Semaphore::new(OWN_HEALTH_CALLS_MAX_COUNT)),
             untaken: Untaken::default(),
