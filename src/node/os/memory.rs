@@ -7,13 +7,15 @@ use rustix::process::{Resource, getrlimit};
 
 /// The memory that other programs leave. A unit with `ProcSubset=pid` cannot see it.
 pub(crate) fn available_bytes() -> Option<u64> {
-    available_in(&read("/proc/meminfo"))
+    bytes_in(&read("/proc/meminfo"), "MemAvailable:")
 }
 
 /// The lowest of the machine's memory, the limits of the control groups, and the resource limits.
 pub(crate) fn limit_bytes() -> u64 {
     let limits = [
         physical_bytes(),
+        // The limit of an LXC container, as in Proxmox, shows only here.
+        bytes_in(&read("/proc/meminfo"), "MemTotal:"),
         cgroup_limit(Path::new("/sys/fs/cgroup"), &read("/proc/self/cgroup")),
         getrlimit(Resource::Data).current,
         getrlimit(Resource::As).current,
@@ -27,7 +29,7 @@ fn read(path: &str) -> String {
 
 fn physical_bytes() -> Option<u64> {
     // SAFETY: sysconf takes a number by value and touches no memory of ours.
-    #[expect(unsafe_code, reason = "the hardened unit hides /proc/meminfo")]
+    #[expect(unsafe_code, reason = "a hardened unit may hide /proc/meminfo")]
     let pages = unsafe { libc::sysconf(libc::_SC_PHYS_PAGES) };
     // SAFETY: as above.
     #[expect(unsafe_code, reason = "the number of pages is of no use without their size")]
@@ -35,8 +37,8 @@ fn physical_bytes() -> Option<u64> {
     u64::try_from(pages).ok()?.checked_mul(u64::try_from(page_bytes).ok()?)
 }
 
-fn available_in(meminfo: &str) -> Option<u64> {
-    let kib = meminfo.lines().find_map(|line| line.strip_prefix("MemAvailable:"))?;
+fn bytes_in(meminfo: &str, label: &str) -> Option<u64> {
+    let kib = meminfo.lines().find_map(|line| line.strip_prefix(label))?;
     kib.trim().strip_suffix(" kB")?.parse::<u64>().ok()?.checked_mul(1024)
 }
 
@@ -96,6 +98,6 @@ mod tests {
 
     #[test]
     fn available_memory_is_read_in_bytes() {
-        assert_eq!(available_in("MemFree: 1 kB\nMemAvailable:    2 kB\n"), Some(2048));
+        assert_eq!(bytes_in("MemFree: 1 kB\nMemAvailable:    2 kB\n", "MemAvailable:"), Some(2048));
     }
 }
