@@ -60,7 +60,8 @@ pub fn changes(path: &Path, access: &Access, query: Query<'_>, visit: Visit<'_>)
         // The last chain that has begun needs the fewest files. They are ordered by their first revisions.
         let index = chains.iter().rposition(|chain| chain.id.base.revision <= listing.reached).unwrap_or(0);
         match listing.read(&mut directory, chains.remove(index)) {
-            Err(Error::Chain(ChainError::Broken { fault, last })) => {
+            // The changes of a fork have been listed by now, so no other chain can make up for it.
+            Err(Error::Chain(ChainError::Broken { fault, last })) if !matches!(fault, Fault::Fork { .. }) => {
                 listing.reached = listing.reached.max(last.unwrap_or_default().revision);
                 listing.fault = Some((fault, last));
             }
