@@ -116,8 +116,7 @@ impl Actor for RaftActor {
 }
 
 async fn report_failure(raft: RaftHandle, actor: ActorRef<RaftMessage>) {
-    // They change with terms, leaders and members, and end with the core, which first says why. All metrics
-    // change with every entry, and whoever waits for those is woken several times a write.
+    // These metrics change less often than the others, and end with the core, which first says why.
     let mut alive = raft.server_metrics();
     while alive.changed().await.is_ok() {}
     let reason = match &raft.metrics().borrow_watched().running_state {

@@ -19,6 +19,7 @@ on_each_storage!(
     a_leader_hands_over_to_the_node_it_names,
 );
 in_memory!(
+    appends_do_not_wake_a_request_that_waits_for_its_leader,
     heartbeats_hold_votes_back_and_their_end_releases_them,
     a_follower_that_is_cut_off_keeps_its_term,
     without_pre_vote_the_same_follower_raises_its_term,
@@ -312,4 +313,25 @@ async fn the_first_append_of_a_new_leader_continues_the_log_of_its_lagging_voter
     let mut from_new_leader = router.delivered_to(3).into_iter().filter(|it| it.rpc.from == NodeId(2));
     let first = from_new_leader.find_map(|it| it.rpc.entries().first().copied());
     assert_eq!(first.unwrap().index, shared + 1);
+}
+
+async fn appends_do_not_wake_a_request_that_waits_for_its_leader(storage: Storage) {
+    let router = three(storage).await;
+    let (freshness, raft) = (router.freshness(2), router.raft(2).clone());
+    let request = tokio::spawn(async move {
+        let (mut deposed, mut polls_count) = (Box::pin(freshness.deposed(&raft, NodeId(1))), 0);
+        let counted = std::future::poll_fn(|context| {
+            polls_count += 1;
+            deposed.as_mut().poll(context)
+        });
+        counted.await;
+        polls_count
+    });
+    for _ in 0..50 {
+        router.await_applied(&[2, 3], router.write(1, 1).await).await;
+        tokio::time::sleep(std::time::Duration::from_millis(1)).await;
+    }
+    assert!(!request.is_finished());
+    router.transfer(1, 3).await;
+    assert!(request.await.unwrap() < 10);
 }

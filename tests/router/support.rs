@@ -204,6 +204,11 @@ impl AspenRouter {
         &self.node(id).raft
     }
 
+    /// What a running node knows of its leader.
+    pub fn freshness(&self, id: u64) -> Arc<aspen_raft::consensus::staleness::Freshness> {
+        self.fabric.door_of(NodeId(id)).expect("the node runs").freshness
+    }
+
     /// Reads a node's state.
     pub fn reader(&self, id: u64) -> &StateReader {
         &self.node(id).reader

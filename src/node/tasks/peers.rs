@@ -20,7 +20,7 @@ const ENDPOINT_FILE_RETRY_MS: u64 = 1_000;
 
 /// Admits members, and cuts former members off.
 pub(super) async fn follow_membership(raft: RaftHandle, dialer: Dialer) -> Result<(), anyhow::Error> {
-    // Not all metrics: those change with every entry.
+    // The other metrics change several times for every entry.
     let mut metrics = raft.server_metrics();
     let mut last = None;
     // The entry of a membership that the state may not have yet.

@@ -4,13 +4,13 @@
 //! this node learns of that comes as pairs of a log index and a moment: once the index is applied, the state is as
 //! fresh as the moment. All moments are on this node's own clock.
 
-use std::pin::pin;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use aspen_model::{LeaderView, MemberProgress, NodeId};
 use aspen_store::types::{TypeConfig, Vote};
 use futures::{Stream, StreamExt};
+use openraft::ServerState;
 use openraft::async_runtime::WatchReceiver;
 use openraft::raft::AppendEntriesRequest;
 use tokio::sync::Notify;
@@ -38,8 +38,8 @@ pub struct Freshness {
     /// How far its followers may have committed.
     pub announced: Announced,
     heard: Mutex<Heard>,
-    /// Notified when a leader speaks that has not spoken before.
-    new_leader: Notify,
+    /// Notified when a leader speaks that has not spoken before, and when Raft's vote, role, leader or members change.
+    pub(crate) roles_changed: Notify,
 }
 
 #[derive(Debug, Default)]
@@ -172,7 +172,7 @@ impl Freshness {
         if speaks > heard.leader {
             heard.leader = speaks;
             drop(heard);
-            self.new_leader.notify_waiters();
+            self.roles_changed.notify_waiters();
         }
     }
 
@@ -185,25 +185,33 @@ impl Freshness {
     /// Ends once `leader` leads no more, as far as this node knows. It wakes up for elections and changes of
     /// the membership, and not for every entry, as whoever waits for Raft's metrics does.
     pub async fn deposed(&self, raft: &RaftHandle, leader: NodeId) {
-        let mut raft_says = raft.server_metrics();
+        let raft_says = raft.server_metrics();
         loop {
-            let mut new_leader = pin!(self.new_leader.notified());
-            new_leader.as_mut().enable();
-            let (current, term) = {
+            let changed = self.roles_changed.notified();
+            let (state, current, term) = {
                 let metrics = raft_says.borrow_watched();
-                (metrics.current_leader, metrics.vote.leader_id().term)
+                (metrics.state, metrics.current_leader, metrics.vote.leader_id().term)
             };
-            if current != Some(leader) && self.leader_after(term) != Some(leader) {
+            if state == ServerState::Shutdown
+                || (current != Some(leader) && self.leader_after(term) != Some(leader))
+            {
                 return;
             }
-            tokio::select! {
-                biased;
-                changed = raft_says.changed() => {
-                    if changed.is_err() {
-                        return;
-                    }
+            changed.await;
+        }
+    }
+
+    /// Notifies `roles_changed` until Raft ends. openraft's server metrics also have the time of the leader's last message, so
+    /// they would wake each forwarded request for every append.
+    pub(super) fn follow_roles(self: Arc<Self>, raft: &RaftHandle) -> impl Future<Output = ()> + use<> {
+        let (mut metrics, mut last) = (raft.server_metrics(), None);
+        async move {
+            while metrics.changed().await.is_ok() {
+                let mut now = metrics.borrow_watched().clone();
+                now.last_leader_contact = None;
+                if last.replace(now) != last {
+                    self.roles_changed.notify_waiters();
                 }
-                () = new_leader => {}
             }
         }
     }

@@ -142,6 +142,7 @@ where
         Err(RaftError::Fatal(fatal)) => return Err(fatal.into()),
     };
     network.observe(&raft);
+    tokio::spawn(freshness.clone().follow_roles(&raft));
     // Until its task has run, Raft's metrics are those of a node without a log: whoever read them would
     // take this one for a new one, or for one that has nothing to recover.
     raft.with_raft_state(|_| ()).await?;

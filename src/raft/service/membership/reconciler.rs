@@ -20,7 +20,6 @@ use aspen_membership::reconciler::view::{Contact, View};
 use aspen_model::{ClusterError, Finding, NodeId, Severity, limits};
 use aspen_store::types::LogId;
 use futures::future::BoxFuture;
-use openraft::async_runtime::WatchReceiver;
 use tokio::time::{Instant, sleep};
 
 use self::applicants::Applicants;
@@ -93,8 +92,7 @@ impl Reconciler {
     pub fn round(&mut self) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             let Services { replica, reconfiguration, .. } = self.services.clone();
-            let mut changes = replica.raft.server_metrics();
-            drop(changes.borrow_and_update());
+            let roles_changed = replica.freshness.roles_changed.notified();
             if !replica.is_leader() || self.tenure.term != replica.term() {
                 self.tenure = Tenure { term: replica.term(), ..Tenure::default() };
                 replica.observe_starts();
@@ -109,7 +107,7 @@ impl Reconciler {
             }
             tokio::select! {
                 biased;
-                Ok(()) = changes.changed() => {
+                () = roles_changed => {
                     replica.raft.wait(Some(ROUND_INTERVAL)).metrics(is_settled, "the membership is applied").await.ok();
                 }
                 () = reconfiguration.applications.arrived.notified() => {}
