@@ -3,6 +3,7 @@
 mod fleet;
 mod frames;
 mod health;
+mod remote;
 
 use std::convert::Infallible;
 use std::fs::{self, Permissions};
