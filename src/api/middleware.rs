@@ -232,7 +232,8 @@ async fn take_operator_place(shared: &Shared, route: Option<&str>, sender: &Cred
         return false;
     }
     let place = shared.operator_places.clone().try_acquire_owned();
-    place.is_ok_and(|place| sender.connection.operator_place.set(place).is_ok())
+    let own = &sender.connection.operator_place;
+    own.get().is_some() || place.is_ok_and(|place| own.set(place).is_ok())
 }
 
 fn timed_out(bound: Duration) -> ApiError {
