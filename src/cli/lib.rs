@@ -117,6 +117,9 @@ async fn client_for(
     if command.logs_in() {
         globals.login = password::of_user(globals)?.map(|(user, password)| Login::new(user, password));
     }
+    if let Command::Put(args) = command {
+        password::refuse_shared_pipe(globals, args)?;
+    }
     let token = token_of(globals)?;
     if !globals.json && token.as_ref().is_some_and(HttpToken::is_quoted) {
         terminal.note("the token in the token file is in quotes, which are sent as part of it");

@@ -3,6 +3,7 @@
 use std::env;
 use std::fs::File;
 use std::io::{self, IsTerminal, Read, Write};
+use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
 use aspen_access::declared::{self, Password};
@@ -10,7 +11,7 @@ use aspen_client::{home, printable, text};
 use aspen_transport::secret_file;
 use nix::sys::termios::{LocalFlags, SetArg, SpecialCharacterIndices, tcgetattr, tcsetattr};
 
-use crate::args::{AccountArgs, Globals};
+use crate::args::{AccountArgs, Globals, PutArgs};
 use crate::error::CliError;
 use crate::error::password::PasswordError;
 use crate::kv::read_input;
@@ -33,10 +34,9 @@ pub(super) fn of_user(globals: &Globals) -> Result<Option<(String, String)>, Cli
         None if globals.password_file.is_some() => return Err(PasswordError::NoUser.into()),
         None => return Ok(None),
     };
-    let inherited = || variable("ASPEN_PASSWORD_FILE").map(|path| home::expand(PathBuf::from(path)));
     // The shell has drained a pipe already.
     let is_readable = |path: &PathBuf| path.is_file() || variable(SHELL_VARIABLE).is_none();
-    let password = if let Some(path) = globals.password_file.clone().or_else(inherited).filter(is_readable) {
+    let password = if let Some(path) = file_of(globals).filter(is_readable) {
         read_file(&path)?
     } else if let Some(password) = variable(SHELL_VARIABLE).or_else(|| variable("ASPEN_PASSWORD")) {
         password
@@ -45,6 +45,25 @@ pub(super) fn of_user(globals: &Globals) -> Result<Option<(String, String)>, Cli
         ask(&tty, &format!("Password of {user}: "))?
     };
     Ok(Some((user, password)))
+}
+
+fn file_of(globals: &Globals) -> Option<PathBuf> {
+    globals.password_file.clone().or_else(|| Some(home::expand(variable("ASPEN_PASSWORD_FILE")?.into())))
+}
+
+/// Refuses a put whose value comes from the pipe that the password has drained. It would store an empty value.
+pub(super) fn refuse_shared_pipe(globals: &Globals, put: &PutArgs) -> Result<(), PasswordError> {
+    let pipe_at = |path: &Path| {
+        let file = std::fs::metadata(if path == "-" { Path::new("/dev/stdin") } else { path }).ok()?;
+        file.file_type().is_fifo().then(|| (file.dev(), file.ino()))
+    };
+    let source = put.file.as_deref().or(put.value.as_ref().filter(|value| *value == "-").map(Path::new));
+    match source.and_then(pipe_at).zip(file_of(globals).as_deref().and_then(pipe_at)) {
+        Some((value, password)) if value == password && globals.login.is_some() => {
+            Err(PasswordError::SharedPipe)
+        }
+        _ => Ok(()),
+    }
 }
 
 /// Whether a file or a variable has the password. Otherwise a colon in a user's name is taken for etcdctl's `NAME:PASSWORD`.

@@ -10,6 +10,8 @@ pub(crate) enum PasswordError {
     InArgument,
     #[error("--password-file is the password of --user, but no user was given")]
     NoUser,
+    #[error("the password and the value cannot come from the same pipe; nothing was changed")]
+    SharedPipe,
     #[error("the password of user '{user}' is needed, and there is no terminal to ask for it")]
     Missing { user: String },
     #[error("a new password is needed, and there is no terminal to ask for it")]
@@ -31,7 +33,7 @@ impl PasswordError {
                 "pass only the name, and type the password when asked. Scripts log in with --password-file or ASPEN_PASSWORD, and set a password with --new-password-file. With these, a name may contain a colon"
             }
             Self::NoUser => "add --user NAME to log in, or use --new-password-file to set a password",
-            Self::Missing { .. } => "pass --password-file FILE, or set ASPEN_PASSWORD",
+            Self::Missing { .. } | Self::SharedPipe => "pass --password-file FILE, or set ASPEN_PASSWORD",
             Self::NewMissing => "pass --new-password-file FILE, with - for standard input",
             Self::Unreadable(_) | Self::Empty | Self::Mismatch | Self::Invalid(_) => {
                 "repeat the command with a password of one line"

@@ -315,6 +315,13 @@ fn user_with_a_colon_logs_in_by_a_pipe() {
     user.runs("aspen user grant-role root root; aspen auth enable", 0, "");
     user.runs("ASPEN_PASSWORD='pw ' aspen --user root put a 1", 0, "set at revision");
     user.runs("aspen --user system:app --password-file <(echo pw) user get system:app", 0, "no roles");
+    for value in ["-", "--file /dev/stdin"] {
+        user.runs(
+            &format!("echo pw | aspen --user system:app --password-file /dev/stdin put a {value}"),
+            2,
+            "same pipe",
+        );
+    }
 }
 
 #[test]
