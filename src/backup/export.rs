@@ -148,12 +148,20 @@ fn parse(file: &[u8]) -> Result<Parsed, Error> {
 
 /// Recognizes the dumps of other programs. They name no prefix, so `--replace` could only guess which keys to delete.
 fn other_dump(json: &str) -> Option<ExportError> {
-    type Fields = HashMap<String, serde::de::IgnoredAny>;
-    if serde_json::from_str::<Fields>(json).is_ok_and(|fields| fields.contains_key("header")) {
-        return Some(ExportError::OfEtcdctl);
+    type Fields<'t> = HashMap<&'t str, &'t RawValue>;
+    if let Ok(fields) = serde_json::from_str::<Fields<'_>>(json)
+        && fields.contains_key("header")
+    {
+        // etcdctl leaves an empty value out, so a dump of only the keys would empty all values. Base64 has no quotes.
+        let has_values = fields.get("kvs").is_some_and(|kvs| kvs.get().contains(r#""value""#));
+        return Some(if has_values && !fields.contains_key("more") {
+            ExportError::OfEtcdctl
+        } else {
+            ExportError::PartOfEtcdctl
+        });
     }
     let entries: Vec<&RawValue> = serde_json::from_str(json).ok()?;
-    serde_json::from_str::<Fields>(entries.first()?.get())
+    serde_json::from_str::<Fields<'_>>(entries.first()?.get())
         .ok()?
         .contains_key("flags")
         .then_some(ExportError::OfConsul)

@@ -12,6 +12,8 @@ pub enum ExportError {
     Entry { line: usize, mistake: Mistake },
     #[error("this is the output of etcdctl")]
     OfEtcdctl,
+    #[error("this output of etcdctl has no values, or lacks some keys")]
+    PartOfEtcdctl,
     #[error("this is an export of Consul")]
     OfConsul,
 }
@@ -22,6 +24,7 @@ impl ExportError {
             Self::OfEtcdctl => {
                 r#"import what this command prints, which leaves out keys with a lease: `jq '{prefix: "", keys: [.kvs[]? | select(.lease == null) | {key: {base64: .key}, value: {base64: (.value // "")}}]}' FILE`"#
             }
+            Self::PartOfEtcdctl => "run etcdctl again, without --keys-only and --limit",
             Self::OfConsul => {
                 r#"import what this command prints: `jq '{prefix: "", keys: [.[] | {key, value: {base64: (.value // "")}}]}' FILE`"#
             }

@@ -268,6 +268,13 @@ fn dumps_of_other_programs_are_converted_by_the_suggested_command() {
         let convert = suggested(&user.types("import --file FILE").stderr, " FILE");
         user.runs(&format!("{convert} | aspen import --file -"), 0, "2 added");
     }
+    for rest in [r#""kvs":[{"key":"YQ=="}]"#, r#""kvs":[{"key":"YQ==","value":"MQ=="}],"more":true"#] {
+        user.runs(
+            &format!(r#"echo '{{"header":{{}},{rest}}}' | aspen import --file -"#),
+            2,
+            "without --keys-only",
+        );
+    }
     user.runs("aspen --json range | jq -c from_entries", 0, r#"{"a":"1","b":"","d":"2","e":""}"#);
 }
 
