@@ -64,6 +64,9 @@ impl KvClient {
     /// # Errors
     /// See [`ClientError`].
     pub async fn audit(&self, limit: usize) -> Result<AuditForm, ClientError> {
-        self.look(format!("/audit?limit={limit}")).await
+        let (path, deadline) = (format!("/audit?limit={limit}"), Deadline::after(self.inner.timeout));
+        // A member without a quorum answers too, with the records that it has.
+        let call = Call::new(Method::GET, path, Bytes::new(), Repeat::Freely, deadline);
+        self.inner.http.call(&Call { probes_first: true, ..call }).await
     }
 }

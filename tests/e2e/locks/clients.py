@@ -77,6 +77,7 @@ class Clients:
             self.assert_watches_complete()
             note(f"a write, a read and all watches were done after {time.monotonic() - began:.1f} s")
             self.host.run(f"aspen --addr {self.addresses(member)} status")
+            assert "jobs" in self.host.run(f"aspen --addr {self.addresses(member)} audit --limit 10000")
             self.await_renewals(other, holder)
             self.finish(holder)
             wait_for("the standby to take the free lock", lambda: "standby" in jobs.read_text(), SERVED_TIMEOUT_S)
