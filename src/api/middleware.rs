@@ -18,7 +18,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use aspen_client::cluster_header::ClusterHeader;
-use aspen_model::{AuthError, KvError};
+use aspen_model::{AuthError, KvError, NodeState};
 use aspen_store::runtime::lazy_timeout;
 use axum::Extension;
 use axum::extract::{MatchedPath, Request, State};
@@ -274,6 +274,13 @@ async fn admit(
             return Err(ApiError::Unauthorized {
                 problem: "this node requires a token, but the request has none",
             });
+        }
+        // A wiped member cannot know whether its cluster has admitted this client.
+        (Who::Nobody(_), Some(token))
+            if looks_like_client_token(token)
+                && shared.api.cluster.status().state == NodeState::WaitingForInit =>
+        {
+            return Err(KvError::NotInitialized.into());
         }
         // Clients of etcd log in again when they get this error.
         (Who::Nobody(AuthError::BadToken), _) if needs_token && route.is_some_and(is_of_etcd) => {

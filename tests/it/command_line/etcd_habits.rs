@@ -365,3 +365,10 @@ fn denial_names_the_user_and_only_a_key_that_the_user_has_named() {
         );
     }
 }
+
+#[test]
+fn node_without_a_cluster_does_not_call_a_clients_token_revoked() {
+    let token = User::of_serving_node().runs("aspen client add app --token", 0, "aspen");
+    let script = format!("echo {} >app; aspen --token-file app --json get a", token.trim());
+    User::new(&["--bootstrap", "manual"]).runs(&script, 3, "not_initialized");
+}
