@@ -363,7 +363,8 @@ With --sync, the command runs for the current state instead: ASPEN_EVENT is star
 ASPEN_VALUE are set only if one key is watched and exists. A command that fails is repeated every 5 s.
 
 If a node fails or loses its leader, the watch resumes where it stopped. Without --timeout, it keeps retrying through
-an outage. A signal that ends the watch also goes to a running command and its descendants, which are killed after 10 s.
+an outage. A signal that ends the watch also goes to a running command and its descendants. They get SIGTERM 5 s
+later, and SIGKILL after 10 s. Without --sync, a restore ends the watch with the error `compacted`.
 
 Examples:
   aspen watch --prefix config/
@@ -378,7 +379,8 @@ SIGTERM and then SIGKILL, both before the lease can expire. --timeout limits eac
 the lock. Once aspen has reached the cluster, it waits through any outage, and queues again if it has lost its place.
 
 Signals such as SIGHUP, SIGINT and SIGTERM go to the command and its descendants, and the lock is then held until all
-of them have ended. SIGUSR1 and SIGUSR2 go only to the command. Without a signal, a daemon that the command has
+of them have ended. Those that outlive the command by 5 s get SIGTERM.
+SIGUSR1 and SIGUSR2 go only to the command. Without a signal, a daemon that the command has
 started keeps running. If aspen itself gets SIGKILL, only the command gets SIGTERM.
 
 The command gets ASPEN_LOCK_KEY and ASPEN_LOCK_REVISION. The lock is held while that key has this create_revision,

@@ -8,7 +8,7 @@ use std::process::ExitStatus;
 use std::time::Duration;
 use std::{fs, io};
 
-use rustix::process::{Pid, Signal, getpgid, kill_process, set_parent_process_death_signal};
+use rustix::process::{Pid, Signal, kill_process, set_parent_process_death_signal};
 use tokio::process::{Child, Command};
 use tokio::time::Instant;
 
@@ -79,8 +79,14 @@ impl Job {
     /// Passes on a signal that this process has caught, unless the job has got it too.
     pub(super) fn forward(&mut self, Caught { signal, is_from_keyboard }: Caught) {
         let command = self.child.id().map(u32::cast_signed);
-        if is_from_keyboard && getpgid(command.and_then(Pid::from_raw)) == getpgid(None) {
-            self.find_processes(|_| {});
+        if is_from_keyboard {
+            // The terminal reaches only this process group. For example, `timeout` leaves that group.
+            let group_of = |id| Process::read(id).map(|process| process.group);
+            self.find_processes(|id| {
+                if group_of(id) != group_of(std::process::id().cast_signed()) {
+                    kill(id, signal);
+                }
+            });
         } else if [Signal::USR1, Signal::USR2].contains(&signal) {
             // Only the command knows what these mean. They would kill most of its descendants.
             command.into_iter().for_each(|id| kill(id, signal));
@@ -102,7 +108,7 @@ impl Job {
         let mut others: Vec<_> = Process::all().collect();
         // `/proc` may hide the command.
         if let Some(id) = command.filter(|id| others.iter().all(|process| process.id != *id)) {
-            others.push(Process { id, parent: 0, start_time: 0 });
+            others.push(Process { id, parent: 0, group: 0, start_time: 0 });
         }
         self.take_trees(&mut others, &visit, |process| Some(process.id) == command);
         self.take_trees(&mut others, &visit, |process| known.iter().any(|known| known.is(process)));
@@ -154,6 +160,7 @@ fn kill(id: i32, signal: Signal) {
 struct Process {
     id: i32,
     parent: i32,
+    group: i32,
     /// It tells this process from a later one with the same id.
     start_time: u64,
 }
@@ -164,13 +171,14 @@ impl Process {
         entries.filter_map(|entry| Self::read(entry.file_name().to_str()?.parse().ok()?))
     }
 
-    /// Reads fields 3, 4 and 22 of `proc_pid_stat(5)`. A zombie counts as ended.
+    /// Reads fields 3 to 5 and 22 of `proc_pid_stat(5)`. A zombie counts as ended.
     fn read(id: i32) -> Option<Self> {
         let stat = fs::read(format!("/proc/{id}/stat")).ok()?;
         let after_name = stat.rsplit(|byte| *byte == b')').next()?;
         let mut fields = str::from_utf8(after_name).ok()?.split_whitespace();
         fields.next().filter(|state| *state != "Z")?;
-        Some(Self { id, parent: fields.next()?.parse().ok()?, start_time: fields.nth(17)?.parse().ok()? })
+        let (parent, group) = (fields.next()?.parse().ok()?, fields.next()?.parse().ok()?);
+        Some(Self { id, parent, group, start_time: fields.nth(16)?.parse().ok()? })
     }
 
     fn is_running(&self) -> bool {

@@ -362,3 +362,12 @@ fn export_is_json_on_a_terminal_too() {
         "one\u{2028}two"
     );
 }
+
+#[test]
+fn ctrl_c_reaches_a_step_of_a_job_in_another_process_group() {
+    let machine = Machine::start();
+    let script = "timeout 600 sh -c 'echo began; exec sleep 600'; true";
+    let mut screen = Screen::of(machine.aspen(&["lock", "job", "--", "bash", "-c", script]));
+    screen.shows("began");
+    screen.press(CTRL_C).0.exp_eof().unwrap();
+}
