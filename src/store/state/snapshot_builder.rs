@@ -112,11 +112,17 @@ async fn on_saved_log<T: Send + 'static>(
     state: &Arc<OpenStore>,
     work: impl FnOnce(&OpenStore) -> io::Result<T> + Send + 'static,
 ) -> io::Result<T> {
-    // In the simulation a thread cannot wait.
+    // In the simulation a thread cannot wait. The work follows at once, before another task can apply an entry that is not on disk.
     #[cfg(madsim)]
-    state.log_catches_up().await;
-    let state = state.clone();
-    runtime::blocking(move || work(&state)).await?
+    {
+        state.log_catches_up().await;
+        work(state)
+    }
+    #[cfg(not(madsim))]
+    {
+        let state = state.clone();
+        runtime::blocking(move || work(&state)).await?
+    }
 }
 
 /// Whether a snapshot fits onto the disk.
