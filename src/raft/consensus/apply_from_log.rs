@@ -2,12 +2,12 @@
 //!
 //! openraft 0.10.2 loads a whole committed range into memory before it applies any of it, and up to 1,024 further entries
 //! meanwhile. After a restart, or while a member catches up, that can be gigabytes. So openraft gets such entries without their
-//! requests ([`Placeholders`]), and [`ApplyFromLog`] reads each of them again just before it is applied. A short range of small
+//! requests (`Placeholders`), and [`ApplyFromLog`] reads each of them again just before it is applied. A short range of small
 //! requests, which is the usual case, is read only once.
 //!
 //! # Invariants
 //! - A placeholder has the log ID of its entry, and a membership is never replaced, because openraft's replies name both.
-//! - No placeholder reaches the state. A Raft that has a [`Placeholders`] reader must have an [`ApplyFromLog`] too.
+//! - No placeholder reaches the state. A Raft that has a `Placeholders` reader must have an [`ApplyFromLog`] too.
 //! - An entry cannot change between the two reads: it is committed, and the log is never purged past the state.
 
 use std::fmt::Debug;
