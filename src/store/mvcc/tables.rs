@@ -2,7 +2,7 @@
 //!
 //! What requests change is kept in memory at first, in layers above the tables on disk. From time to time all changes up
 //! to one request are written to disk, in one transaction. A reader has a view: the tables as they were after one
-//! request, whatever is written meanwhile. A request that changes too much for memory puts the rest into a file ([`spill`]).
+//! request, whatever is written meanwhile. A request that changes too much for memory puts the rest into a file (`spill`).
 //!
 //! # Invariants
 //! - No reader holds a lock while it waits for the disk, and no lock is held for longer than it takes to copy
