@@ -29,7 +29,7 @@ pub enum RaftMessage {
     Failed(String),
 }
 
-/// It stays within the process: no other node can send it.
+/// These messages stay within the process: no other node can send them.
 impl ractor::Message for RaftMessage {}
 
 /// Owns a Raft node.
@@ -52,7 +52,8 @@ impl RaftActor {
 pub struct RaftActorState {
     raft: RaftHandle,
     sequencer: Sequencer,
-    /// The watch on Raft, and the reconciler's round. They are aborted when the actor stops.
+    /// The task that waits for Raft to fail, and the task of the reconciler's current round. They are aborted
+    /// when the actor stops.
     tasks: JoinSet<()>,
 }
 
@@ -79,7 +80,8 @@ impl Actor for RaftActor {
     ) -> Result<(), ActorProcessingErr> {
         match message {
             RaftMessage::Change(operation, reply) => {
-                // The leader repeats the others while they fail, and logs their success.
+                // Automatic operations are not logged here: the leader retries them, and logs only their
+                // success.
                 if operation.is_requested() {
                     tracing::info!("the Raft actor takes a membership change: {operation}");
                 }
@@ -116,7 +118,8 @@ impl Actor for RaftActor {
 }
 
 async fn report_failure(raft: RaftHandle, actor: ActorRef<RaftMessage>) {
-    // These metrics change less often than the others, and end with the core, which first says why.
+    // The server metrics change less often than the full metrics. Their channel closes when Raft's core task
+    // ends, and by then the full metrics hold the reason.
     let mut alive = raft.server_metrics();
     while alive.changed().await.is_ok() {}
     let reason = match &raft.metrics().borrow_watched().running_state {

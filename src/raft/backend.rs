@@ -1,4 +1,4 @@
-//! The two interfaces that a control backend implements and that the HTTP API consumes.
+//! The traits that a backend implements and that the client API calls.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -27,17 +27,18 @@ pub trait ClusterController: Send + Sync + 'static {
     /// Issues a ticket with which up to `uses` nodes may join. Returns when it expires, in milliseconds since 1970.
     async fn issue_ticket(&self, hash: SecretHash, ttl_ms: u64, uses: u32) -> Result<u64, ClusterError>;
 
-    /// The tickets that nodes can still come in with.
+    /// Lists the tickets with which nodes can still join.
     async fn tickets(&self) -> Result<Vec<OutstandingTicket>, ClusterError>;
 
     /// Revokes a ticket. Nodes that joined with it stay members.
     async fn revoke_ticket(&self, id: TicketId) -> Result<(), ClusterError>;
 
-    /// Has a new node take a member's place, in one step: it is added, catches up, gets the vote that the
-    /// other one had, and that one is removed.
+    /// Replaces a member in one call. The new node is added, catches up, and becomes a voter if the old
+    /// member is one. The old member is then removed.
     async fn replace(&self, old: NodeId, new: Peer) -> Result<MembershipChanged, ClusterError>;
 
-    /// Hands the leadership over, to a certain voter or to the best, and says who leads then.
+    /// Transfers the leadership to the voter `to`, or to the best successor if none is given. Returns the new
+    /// leader.
     async fn transfer_leader(&self, to: Option<NodeId>) -> Result<NodeId, ClusterError>;
 
     /// Ends the rollback window, and raises the cluster version as far as all members allow.
@@ -59,32 +60,35 @@ pub trait ClusterController: Send + Sync + 'static {
         Vec::new()
     }
 
-    /// The cluster that this node belongs to, once it does, on a backend that gives clusters an id. As long as
-    /// the process lives it is never another one.
+    /// The ID of this node's cluster, or `None` if the node has no cluster yet or the backend has no such
+    /// IDs. Once set, the ID does not change while the process runs.
     fn cluster_id(&self) -> Option<ClusterId>;
 }
 
-/// Single nodes, from any of them, through an agent on each. Agents have no part in reads and writes.
+/// Inspects and operates individual members from any member, through an agent on each node. Agents have no
+/// part in reads and writes.
 #[async_trait]
 pub trait NodeAgents: Send + Sync + 'static {
-    /// All members, each by a report that is asked for now; within a second, whatever has become of them.
+    /// Asks every member for a new report. Returns within a second, even if some members do not answer.
     async fn overview(&self) -> Vec<NodeView>;
 
-    /// Which failures the cluster survives, from reports younger than `max_age` and within the same time. It needs no leader.
+    /// Determines which failures the cluster survives, from reports younger than `max_age`, within a second.
+    /// It needs no leader.
     ///
     /// # Errors
     /// [`AgentError::UnsupportedByBackend`].
     async fn diagnose(&self, max_age: Duration) -> Result<Diagnosis, AgentError>;
 
-    /// Exchanges the last report of a backup chain with all members that answer, within the same time.
+    /// Exchanges the last report of a backup chain with all members that answer, within a second.
     async fn share_chain_progress(&self) {}
 
-    /// Has all members count the load of their clients at the same time. A member that fails to has no counts.
+    /// Makes all members measure their clients' load simultaneously. The result is `None` for a member that
+    /// fails.
     async fn measure_load(&self, _form: &TopForm) -> Vec<(NodeId, Option<TopReplyForm>)> {
         Vec::new()
     }
 
-    /// Has the agent of a member do something, within a time that fits what it is.
+    /// Sends a request to a member's agent. The timeout depends on the kind of request.
     ///
     /// # Errors
     /// [`AgentError`]: the node is no member, cannot be reached, or refuses.
@@ -106,17 +110,19 @@ pub trait KeyValueStore: Send + Sync + 'static {
     /// Reads a range.
     ///
     /// # Errors
-    /// [`KvError`], where a bound is broken, the revision is out of reach, or no quorum confirms the leader.
+    /// [`KvError`] if the request exceeds a limit, the revision is compacted or in the future, or no quorum
+    /// confirms the leader.
     async fn read(&self, request: RangeRequest) -> Result<ReadReply, KvError>;
 
-    /// Begins a backup of a state that has every write that was acknowledged before the call. The stream
-    /// ends early where one of its pieces is not taken within
-    /// [`aspen_model::limits::BACKUP_PIECE_TIMEOUT_MS`]. `format` is from 1 to [`aspen_store::backup::VERSION`].
+    /// Begins a backup of a state that has every write that was acknowledged before the call. The stream ends
+    /// early if the caller does not read the next chunk within
+    /// [`aspen_model::limits::BACKUP_PIECE_TIMEOUT_MS`]. `format` is from 1 to
+    /// [`aspen_store::backup::VERSION`].
     ///
     /// # Errors
-    /// [`KvError`], where no quorum confirms the leader, or as many backups are under way as may be.
+    /// [`KvError`] if no quorum confirms the leader, or too many backups are in progress.
     async fn backup(&self, origin: BackupOrigin, format: u32) -> Result<BackupStream, KvError>;
 }
 
-/// The bytes of a backup as they come. One that cannot be made to its end ends with an error.
+/// The bytes of a backup, in chunks. The stream ends with an error if the backup cannot be completed.
 pub type BackupStream = BoxStream<'static, io::Result<Bytes>>;

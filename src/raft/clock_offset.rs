@@ -4,12 +4,13 @@
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ClockOffset {
     pub ahead_ms: i64,
-    /// The most by which that can be wrong.
+    /// The largest possible error of `ahead_ms`, which is half of the round trip.
     pub error_ms: u64,
 }
 
 impl ClockOffset {
-    /// From a member's reading of its clock during a call that this node began at `sent_ms`.
+    /// Estimates the offset from one call, which this node began at `sent_ms` and during which the member's
+    /// clock showed `read_ms`.
     pub fn measure(sent_ms: u64, took_ms: u64, read_ms: u64) -> Self {
         let signed = |ms: u64| i64::try_from(ms).unwrap_or(i64::MAX);
         Self { ahead_ms: signed(read_ms) - signed(sent_ms + took_ms / 2), error_ms: took_ms.div_ceil(2) }

@@ -1,4 +1,4 @@
-//! What a member asks of the leader on behalf of its clients, and the two sides of asking.
+//! The requests that a member forwards to the leader, their replies, and the traits that send and serve them.
 //!
 //! The service sends the requests of reads, writes and leases through [`Forwarder`], and control calls through
 //! [`ControlPlane`]. It serves both as a [`ForwardHandler`].
@@ -20,54 +20,55 @@ use crate::leader_read::{LeaderRead, LeaderReadReply};
 /// do not wait behind larger ones on their way to the leader.
 pub const SMALL_WRITE_MAX_BYTES: usize = 16 * 1024;
 
-/// A request that only the leader can serve, or the one that it sends to its followers.
+/// A request that only the leader can serve, or `LeaderFlushed`, which the leader sends to its followers.
 ///
 /// The order of the variants must stay stable. So must the names in control calls and their replies, which travel as JSON.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum ForwardRequest {
     /// Commit and apply an encoded request.
     Propose(Proposal),
-    /// Confirm leadership with a quorum and name the index that a linearizable read must wait for. The node that asks says
-    /// what it has voted since the read began, and so is one of the quorum.
+    /// Confirm leadership with a quorum and name the index that a linearizable read must wait for. A follower
+    /// may add its ID and its vote, as checked after the read began, and then counts towards that quorum.
     ReadIndex(Option<(NodeId, Vote)>),
-    /// Start the time of leases anew.
+    /// Restart the time to live of these leases.
     RenewLeases(Vec<i64>),
-    /// Say what is left of a lease.
+    /// Return the remaining time of a lease.
     LeaseTime(i64),
     /// Add a node without a vote.
     AddLearner(Peer),
     /// Change voters and members.
     ChangeMembership(MembershipChange),
-    /// Note how a member's disk is, by its own word.
+    /// Record a member's report about its own disk.
     ReportDisk {
         /// The member.
         node_id: NodeId,
         /// Its disk.
         status: DiskStatus,
     },
-    /// Take tickets with this secret.
+    /// Issue a join ticket.
     IssueTicket {
-        /// Its hash.
+        /// The hash of the ticket's secret.
         hash: SecretHash,
-        /// For how long.
+        /// How long the ticket is valid.
         ttl_ms: u64,
-        /// How many nodes may come in with it.
+        /// How many nodes may join with the ticket.
         uses: u32,
     },
-    /// Let a node in that has a ticket.
+    /// Admit a node that has a ticket.
     Join(JoinCall),
-    /// Hand the leadership over, to a certain voter or to the best.
+    /// Transfer the leadership to this voter, or to the best successor if none is given.
     TransferLeader(Option<NodeId>),
     /// Revoke a ticket. Nodes that joined with it stay members.
     RevokeTicket {
         /// The ticket.
         id: TicketId,
     },
-    /// Say what only a leader knows.
+    /// Return the leader's view: when a majority last confirmed it, and each member's progress.
     LeaderView,
     /// Like `RenewLeases`, from a follower that counts towards the majority as in `ReadIndex`. It needs cluster version 2.
     RenewLeasesWithVote(Vec<i64>, (NodeId, Vote)),
-    /// Read for a member that lags. Release 7a7473f drops the stream that carries it, so it needs its own.
+    /// Read for a member that lags. Release 7a7473f drops the stream that carries this request, so each such
+    /// request needs a stream of its own.
     Read(LeaderRead),
     /// Say how long leases have been idle. It needs cluster version 3.
     IdleLeases,
@@ -83,7 +84,8 @@ pub enum ForwardRequest {
     },
     /// Decide on a machine's application.
     Apply(Box<ApplyCall>),
-    /// Like `ChangeMembership`, from the leader's own reconciler. It bars no key.
+    /// Like `ChangeMembership`, from the leader's own reconciler. Unlike an operator's removal, it does not
+    /// bar the removed keys from joining again.
     Reconcile(MembershipChange),
     /// End the rollback window. The leader must support cluster version 4.
     FinalizeUpgrade,
@@ -103,7 +105,8 @@ impl ForwardRequest {
             | Self::Join(_)
             | Self::TransferLeader(_)
             | Self::RevokeTicket { .. } => true,
-            // The leader admits writes by the disk reports, and stale reads depend on its view.
+            // These are no control calls. That includes disk reports and views, because writes and stale
+            // reads depend on them.
             Self::Propose(_)
             | Self::ReadIndex(_)
             | Self::RenewLeases(_)
@@ -121,41 +124,41 @@ impl ForwardRequest {
 /// The leader's answer; its variant follows that of the request.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum ForwardReply {
-    /// The request was applied (or refused by the state machine, which is in the error).
+    /// The request was applied. A refusal by the state machine is returned as an error instead.
     Proposed {
-        /// Where it is in the log.
+        /// The request's log index.
         index: u64,
-        /// What it has done.
+        /// The state machine's reply.
         reply: Reply,
     },
     /// The log index to wait for.
     ReadIndex(u64),
     /// The time to live of each lease in seconds; 0 where it does not exist.
     LeasesRenewed(Vec<u64>),
-    /// What is left of the lease; none if it does not exist.
+    /// The remaining time of the lease, or `None` if it does not exist.
     LeaseTime(Option<LeaseTime>),
     /// The membership after the change.
     Membership(MembershipChanged),
-    /// The report was noted.
+    /// The disk report or the flush announcement was received.
     Noted,
-    /// Tickets with the secret are taken.
+    /// The ticket was issued.
     TicketIssued {
-        /// Until then, in milliseconds of the Unix epoch.
+        /// When the ticket expires, in milliseconds since 1970.
         expires_at_ms: u64,
     },
-    /// The node was let in.
+    /// The node was admitted.
     Joined {
-        /// Its id.
+        /// The ID that the node was assigned.
         node_id: NodeId,
     },
-    /// The leadership was handed over.
+    /// The leadership was transferred.
     Leads {
-        /// Who leads.
+        /// The new leader.
         node_id: NodeId,
     },
-    /// The ticket is taken no more.
+    /// The ticket was revoked.
     TicketRevoked,
-    /// What only a leader knows.
+    /// When a majority last confirmed the leader, and each member's progress.
     LeaderView(LeaderView),
     /// What the leader has read.
     Read(Box<LeaderReadReply>),
@@ -168,7 +171,7 @@ pub enum ForwardReply {
 }
 
 impl ForwardReply {
-    /// Whether this is the reply to such a request, and not to another one.
+    /// Whether this reply is of the kind that `request` expects.
     pub fn answers(&self, request: &ForwardRequest) -> bool {
         match request {
             ForwardRequest::Propose(_) => matches!(self, Self::Proposed { .. }),
@@ -202,7 +205,7 @@ impl ForwardReply {
 /// The request got no answer from the other node.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ForwardError {
-    /// It certainly was not delivered: it is safe to send elsewhere.
+    /// The request was certainly not delivered, so it is safe to send again.
     #[error("node {node_id} could not be reached: {reason}")]
     Unreachable {
         /// The other node.
@@ -210,7 +213,7 @@ pub enum ForwardError {
         /// What failed.
         reason: String,
     },
-    /// It may have been delivered and may still take effect.
+    /// The request may have been delivered and may still take effect.
     #[error("node {node_id} gave no answer: {reason}")]
     NoAnswer {
         /// The other node.
@@ -226,7 +229,7 @@ pub trait Forwarder: Send + Sync + 'static {
     /// Asks `leader`. Ends within `timeout_ms`.
     ///
     /// # Errors
-    /// [`ForwardError`] outside, if there is no answer; that of the leader inside.
+    /// The outer [`ForwardError`] means that no reply arrived. The inner error is the leader's refusal.
     async fn forward(
         &self,
         leader: NodeId,
@@ -249,10 +252,10 @@ pub trait ControlPlane: Send + Sync + 'static {
         timeout_ms: u64,
     ) -> Result<Result<ForwardReply, ClusterError>, ForwardError>;
 
-    /// Has this node's control actor make a cluster of this node alone.
+    /// Asks this node's control actor to bootstrap a cluster of this node alone.
     ///
     /// # Errors
-    /// The refusal, or that the outcome is unknown.
+    /// If the actor refuses, or the outcome is unknown.
     async fn init(&self) -> Result<ClusterStatus, ClusterError>;
 }
 
@@ -262,12 +265,13 @@ pub trait ForwardHandler: Send + Sync + 'static {
     /// Serves one request here and now: it is never forwarded a second time.
     ///
     /// # Errors
-    /// [`ClusterError`]; [`KvError::NotLeader`](aspen_model::KvError::NotLeader) in it, if this node does not lead.
+    /// [`ClusterError`], which wraps [`KvError::NotLeader`](aspen_model::KvError::NotLeader) if this node
+    /// does not lead.
     async fn handle(&self, request: ForwardRequest) -> Result<ForwardReply, ClusterError>;
 
-    /// Has the leader, wherever it is, let a node in that has a ticket.
+    /// Asks the leader, on this node or another, to admit a node that has a ticket.
     ///
     /// # Errors
-    /// [`ClusterError::JoinRefused`], and those of asking the leader.
+    /// [`ClusterError::JoinRefused`], or an error if no leader answers.
     async fn join(&self, call: JoinCall) -> Result<NodeId, ClusterError>;
 }

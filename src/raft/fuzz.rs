@@ -1,5 +1,4 @@
-//! What must hold of requests and their JSON, whatever is in them: a target of `fuzz/`, and the store that
-//! others run their requests on.
+//! The fuzz target for JSON bodies, and the functions with which other fuzz targets run requests on a store.
 
 use std::fmt::Debug;
 
@@ -19,8 +18,8 @@ use aspen_model::{
 pub use aspen_store::fuzz::Seeds;
 use aspen_store::fuzz::Store;
 
-/// Does what the service does with a write, on a state of its own. It answers or refuses, and leaves the
-/// state whole.
+/// Validates a write and applies it to a new seeded store, as the service would. Panics if the write corrupts
+/// the state.
 pub fn write(request: Request) -> Result<Reply, KvError> {
     request.validate()?;
     let mut store = Store::seeded();
@@ -29,16 +28,16 @@ pub fn write(request: Request) -> Result<Reply, KvError> {
     Ok(reply)
 }
 
-/// Does what the service does with a read.
+/// Validates a read and runs it on a new seeded store, as the service would.
 pub fn read(request: &RangeRequest) -> Result<(Revision, RangeResponse), KvError> {
     request.validate()?;
     Store::seeded().read(request)
 }
 
-/// The body of a request or, to a client, of an answer; the first byte says of which.
+/// Parses the input as the JSON body of a request or a reply. The first byte selects the body's type.
 ///
-/// It is taken or refused. What is taken prints as JSON with the same meaning; what a request means survives
-/// the way through base64, and is answered.
+/// Returns whether the body is valid. A valid body must survive a round trip through JSON. A valid read or
+/// write must also survive a round trip through base64, and run without a panic.
 pub fn http_body(input: &[u8]) -> bool {
     let Some((&kind, json)) = input.split_first() else { return false };
     match kind {

@@ -1,7 +1,8 @@
-//! The messages with which a lagging member reads through the leader. They are sent, so they only grow at their end.
+//! The messages with which a lagging member reads through the leader. They are part of the peer protocol, so
+//! they may only grow at their end.
 //!
-//! The leader does the first step of a query. If keys are missing then, it keeps a cursor from which the member takes them
-//! in further steps.
+//! The leader reads the first chunk of a query's result. If more keys remain, it keeps a cursor, from which
+//! the member fetches them in further steps.
 
 use aspen_model::request_op::Request as OneOf;
 use aspen_model::response_op::Response;
@@ -13,7 +14,8 @@ use aspen_store::state::AuthCopy;
 use aspen_store::state::query::Query;
 use serde::{Deserialize, Serialize};
 
-/// Most data in one of these messages. The largest key fits, and a message between nodes may have 16 MiB.
+/// The most bytes of data in one of these messages. The largest key fits, and a message between nodes may
+/// have 16 MiB.
 pub(crate) const MESSAGE_MAX_BYTES: usize = limits::ENTRY_MAX_BYTES + 2 * 1024 * 1024;
 
 /// What a member asks.
@@ -24,7 +26,7 @@ pub enum LeaderRead {
         /// The revision of the users and roles that the member has.
         auth_revision: u64,
     },
-    /// The same, with the first step of a query.
+    /// Like `Head`, and also run the first step of a query.
     Begin { auth_revision: u64, query: Box<SentQuery> },
     /// Return the next keys, up to `max_bytes`.
     Next { at: Position, max_bytes: u64 },
@@ -39,16 +41,16 @@ pub enum LeaderRead {
 pub enum LeaderReadReply {
     Head(Head),
     Begun(Head, Begun),
-    /// To `Next` and `Measure`.
+    /// The reply to `Next` and `Measure`.
     Step(Step),
     Closed,
 }
 
-/// The state that the leader has read.
+/// The revision and the permissions of the state that the leader has read.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Head {
     pub revision: Revision,
-    /// Present if the member's users and roles are older.
+    /// The leader's users and roles, if the member's are older.
     pub auth: Option<AuthCopy>,
 }
 
@@ -56,9 +58,9 @@ pub struct Head {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Begun {
     pub response: ResponseOp,
-    /// If keys are missing: the cursor, and its listings, each with the index of its operation.
+    /// If keys remain to be fetched: the cursor, and the index and the progress of each unfinished operation.
     pub missing: Option<(CursorId, Vec<(u32, ListingProgress)>)>,
-    /// The leader's memory for the response.
+    /// Keeps the response's memory reserved on the leader.
     #[serde(skip)]
     pub share: ReplyShare,
 }
@@ -66,10 +68,10 @@ pub struct Begun {
 /// The result of a further step.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Step {
-    /// Only its `kvs` are set.
+    /// The keys of this step. Only the field `kvs` is set.
     pub keys: RangeResponse,
     pub progress: ListingProgress,
-    /// The leader's memory for the keys.
+    /// Keeps the keys' memory reserved on the leader.
     #[serde(skip)]
     pub share: ReplyShare,
 }
@@ -81,7 +83,8 @@ pub struct CursorId {
     pub number: u64,
 }
 
-/// A place in the keys of one operation. It names the steps so far, so that a lost answer never leaves a gap.
+/// A position in the keys of one operation. It includes the number of steps so far, so that the leader
+/// detects a lost reply instead of skipping keys.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub struct Position {
     pub cursor: CursorId,
@@ -99,7 +102,7 @@ pub enum SentQuery {
 }
 
 impl SentQuery {
-    /// There is none for a query that does not fit into a message.
+    /// Converts a query for sending. Returns `None` if it does not fit into a message.
     pub(crate) fn of(query: Query) -> Option<Self> {
         let op = |request| RequestOp { request: Some(request) };
         match query {
@@ -113,7 +116,7 @@ impl SentQuery {
         }
     }
 
-    /// The comparisons and operations that it has.
+    /// The number of comparisons and operations in the query.
     pub(crate) fn operations(&self) -> usize {
         match self {
             Self::Read(RequestOp { request: Some(OneOf::RequestTxn(txn)) })
@@ -125,7 +128,7 @@ impl SentQuery {
     /// The query, if a state at the revision `current` can run it.
     ///
     /// # Errors
-    /// What is wrong with it.
+    /// The reason why the query is invalid.
     pub fn checked(self, current: Revision) -> Result<Query, String> {
         let invalid = |error: KvError| error.to_string();
         match self {
@@ -146,7 +149,8 @@ impl SentQuery {
     }
 }
 
-/// The changes that a write has made, if this can be its response and it was applied up to the revision `current`.
+/// Counts the changes that a write has made. Returns `None` if `response` does not match `request`, or if
+/// either names a revision after `current`.
 fn changes_of(request: &OneOf, response: &Response, current: i64) -> Option<u32> {
     let (header, changes) = match (request, response) {
         (OneOf::RequestTxn(txn), Response::ResponseTxn(ran)) => {

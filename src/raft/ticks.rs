@@ -8,7 +8,8 @@ use std::time::Duration;
 
 use tokio::time::{Instant, Interval, MissedTickBehavior, Sleep};
 
-/// Unset under a simulated or paused clock, where the timers are ordinary ones.
+/// The moment to which all timers are aligned. It is unset under a simulated or paused clock, so timers are
+/// not aligned there.
 static ORIGIN: OnceLock<Instant> = OnceLock::new();
 
 /// Aligns the timers that this process creates from now on.
