@@ -1,13 +1,14 @@
 //! The services of a member on top of Raft. [`Services::start`] builds each from those below it.
 //!
-//! Every member takes every request. What needs the leader is forwarded to it, and sent again while
-//! that is certain to be harmless. It must never send a write twice that could take effect twice, and
-//! never answer a linearizable read from a state that a quorum may have left behind.
+//! Every member takes every request. A request that needs the leader is forwarded to it, and sent again while
+//! that is certain to be harmless. The services must never send a write twice that could take effect twice,
+//! and never answer a linearizable read from a state that may lack committed writes.
 //!
 //! # Invariants
-//! - A request ends within [`limits::REQUEST_TIMEOUT_MS`], one on the membership within
+//! - A request ends within [`limits::REQUEST_TIMEOUT_MS`], a membership change within
 //!   [`limits::MEMBERSHIP_TIMEOUT_MS`], and one that may delete many keys within
-//!   [`limits::LARGE_DELETE_TIMEOUT_MS`]. A wait for memory, and the steps of a long reply, have their own limits.
+//!   [`limits::LARGE_DELETE_TIMEOUT_MS`]. A wait for memory, and the steps of a long reply, have their own
+//!   limits.
 //! - A write without a session is delivered at most once.
 //! - A forwarded request is never forwarded again.
 
@@ -98,17 +99,18 @@ pub struct ServiceParts {
     pub reader: StateReader,
     /// Its timings, which say when a leader has lost its quorum.
     pub timings: RaftTimings,
-    /// The way to other members.
+    /// Sends requests to other members.
     pub forwarder: Arc<dyn Forwarder>,
     /// What the network knows about other nodes.
     pub peers: Arc<dyn Peers>,
-    /// The way to control actors. Without one, as in the simulation, control calls are served directly or forwarded.
+    /// Sends control calls to the members' control actors. Without one, as in the simulation, control calls
+    /// are served directly or forwarded.
     pub control: Option<Arc<dyn ControlPlane>>,
     /// How old the applied state may be.
     pub freshness: Arc<Freshness>,
-    /// The voters, whom a leader asks for each round of reads.
+    /// Confirms this node's leadership for each round of reads.
     pub voters: Voters,
-    /// How this node's disk is.
+    /// The health of this node's disk.
     pub disk: Arc<DiskHealth>,
     /// The limits of the requests that this node accepts from clients.
     pub limits: limits::RequestLimits,
@@ -121,7 +123,7 @@ pub struct ServiceParts {
 /// The services of one member, from the lowest to the highest. Clones share them.
 #[derive(Clone)]
 pub struct Services {
-    /// What this member knows by itself.
+    /// This member's Raft node, state and disk.
     pub replica: Arc<Replica>,
     /// Transfers the leadership.
     pub transfer: LeaderTransfer,
@@ -240,12 +242,13 @@ impl Services {
     }
 }
 
-/// When a read or a write that begins now must have ended.
+/// The deadline of a read or a write that begins now.
 fn deadline() -> Instant {
     Instant::now() + Duration::from_millis(limits::REQUEST_TIMEOUT_MS)
 }
 
-/// The same for a write, which gets longer if applying it may take seconds.
+/// The deadline of a write that begins now. It is later for a write that may delete many keys, which can take
+/// seconds.
 fn deadline_of(request: &Request) -> Instant {
     let bound_ms =
         if request.may_delete_many() { limits::LARGE_DELETE_TIMEOUT_MS } else { limits::REQUEST_TIMEOUT_MS };
@@ -264,8 +267,8 @@ fn stopping(reason: &str) -> KvError {
     KvError::Stopping { reason: reason.to_owned() }
 }
 
-/// Reads and writes meet only errors of reads and writes; another node that runs a newer version may
-/// still answer with something else.
+/// Converts the leader's error for a read or a write. Only a `KvError` is expected, but a leader with a newer
+/// build may return another kind, which becomes `NoQuorum`.
 fn kv_error(error: ClusterError) -> KvError {
     match error {
         ClusterError::Kv(error) => error,
@@ -273,7 +276,7 @@ fn kv_error(error: ClusterError) -> KvError {
     }
 }
 
-/// A time in whole milliseconds, rounded up: what is called as old is never older.
+/// Converts a duration to milliseconds. It rounds up, so that a reported age is never too low.
 fn millis(time: Duration) -> u64 {
     u64::try_from(time.as_nanos().div_ceil(1_000_000)).unwrap_or(u64::MAX)
 }

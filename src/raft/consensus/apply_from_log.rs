@@ -26,13 +26,14 @@ use openraft::alias::SnapshotOf;
 use openraft::storage::{EntryResponder, RaftLogReader, RaftStateMachine};
 use openraft::{EntryPayload, OptionalSend};
 
-/// The average size up to which the requests of a read stay in memory. The entries that openraft reads ahead then take 2 MiB.
+/// The largest average request size at which a batch of entries keeps its requests instead of getting
+/// placeholders. The entries that openraft reads ahead then take 2 MiB.
 const KEPT_AVERAGE_MAX_BYTES: usize = 2 * 1024;
 
 /// A log reader that leaves large requests out of the entries that openraft is about to apply.
 pub(super) struct Placeholders<R>(pub(super) R);
 
-/// Reads as many entries from the start of a committed range as one limited read takes.
+/// Reads the first entries of a committed range, up to the log's size limit for one read.
 async fn read_committed(log: &mut dyn LimitedRead, range: Range<u64>) -> io::Result<Vec<Entry>> {
     let entries = log.read(range.start, range.end).await?;
     match entries.first() {
@@ -41,7 +42,7 @@ async fn read_committed(log: &mut dyn LimitedRead, range: Range<u64>) -> io::Res
     }
 }
 
-/// The length of the entry's request, if it has one. That of a placeholder is empty.
+/// The length of the entry's request, if it has one. A placeholder's request is empty.
 fn request_bytes(entry: &Entry) -> Option<usize> {
     match &entry.payload {
         EntryPayload::Normal(Proposal(request)) => Some(request.len()),
@@ -62,7 +63,7 @@ impl<R: RaftLogReader<TypeConfig>> RaftLogReader<TypeConfig> for Placeholders<R>
             }
             let mut entries = read_committed(log, next..end).await?;
             let bytes: usize = entries.iter().filter_map(request_bytes).sum();
-            // A read is kept whole or not at all, because its requests may share one buffer.
+            // A batch keeps all of its requests or none, because they may share one buffer.
             if next > start || bytes > entries.len() * KEPT_AVERAGE_MAX_BYTES {
                 for entry in entries.iter_mut().filter(|entry| request_bytes(entry).is_some()) {
                     entry.payload = EntryPayload::Normal(Proposal(Bytes::new()));

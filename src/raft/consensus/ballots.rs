@@ -64,7 +64,8 @@ impl Ballots {
         }
     }
 
-    /// The causes, if the campaign has lasted for `after` and they are due for a warning.
+    /// Returns the voters' answers for a warning, if the campaign has lasted for `after`, the answers have
+    /// changed since the last warning, and that warning is old enough.
     pub(super) fn lasting_failure(
         &mut self,
         after: Duration,

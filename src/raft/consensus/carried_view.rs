@@ -1,7 +1,8 @@
 //! The leader's view as heartbeats carry it, so that an idle follower need not poll for it.
 //!
-//! A follower cannot know for how long a heartbeat was delayed. So the view's ages count back from the leader's receipt of
-//! the previous answer on that stream, and the follower counts them from before it gave that answer.
+//! A follower cannot know for how long a heartbeat was delayed. So the leader gives all ages in the view
+//! relative to the moment at which it received the previous reply on that stream. The follower counts them
+//! back from a moment before it sent that reply.
 //!
 //! # Invariants
 //! No delay of a heartbeat or an answer makes a state look younger. The first heartbeat of a stream carries no view.
@@ -16,7 +17,7 @@ use aspen_store::types::Vote;
 pub(crate) struct OwnView {
     pub vote: Vote,
     pub taken_at: Instant,
-    /// When a majority last followed it.
+    /// When a majority last confirmed the leader.
     pub confirmed_at: Instant,
     /// The last index that any member may have applied at that confirmation.
     pub visible_index: u64,
@@ -24,7 +25,8 @@ pub(crate) struct OwnView {
 }
 
 impl OwnView {
-    /// The view with ages that count back from `origin`. What happened after it has the age zero.
+    /// Converts the times in this view to ages at the moment `origin`. An event after `origin` gets the age
+    /// zero.
     pub fn dated(&self, origin: Instant) -> LeaderView {
         let redate = |ago_ms| {
             let age = (origin + Duration::from_millis(ago_ms)).saturating_duration_since(self.taken_at);

@@ -1,7 +1,8 @@
-//! Finds the members that are catching up on the leader, for which it keeps its log.
+//! Finds the members that are catching up with the leader, so that the leader keeps its log for them.
 //!
-//! A member is catching up from the moment at which it answers and lacks entries that the leader's snapshot covers, until it
-//! is less than one check behind. It stays so through an outage, because its transfer continues afterwards.
+//! A member is catching up from the moment at which it answers and lacks entries that the leader's snapshot
+//! covers, until it has all entries that the leader had applied at the previous check. It keeps that status
+//! during an outage, because its transfer continues afterwards.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -11,11 +12,12 @@ use aspen_model::NodeId;
 use super::membership::matched_index;
 use super::observe::{self, Metrics};
 
-/// Age of a member's last answer up to which it begins to count. It is shorter than the pause between two checks, so the
-/// member was running when the snapshot was made.
+/// A member begins to count as catching up only if it has answered within this time. The time is shorter than
+/// the pause between two checks, so the member was running when the snapshot was made.
 const ANSWERED_WITHIN_MS: u64 = 900;
 
-/// Time without an answer after which a member stops counting. A reboot or a redialed line takes less.
+/// Time without an answer after which a member no longer counts as catching up. A reboot or a reconnect takes
+/// less.
 const OUTAGE_MAX_MS: u64 = 300_000;
 
 /// The members that were catching up at the last check.

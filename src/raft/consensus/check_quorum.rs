@@ -1,12 +1,13 @@
 //! Stops the heartbeats of a leader that no majority of the voters answers.
 //!
-//! A node that still hears such a leader never stands for election, although it may reach a majority itself. openraft's
-//! own setting for this, `quorum_loss_probe_interval`, counts one election timeout from the moment at which the last
-//! answered request was sent. A single slow write on the disks of a majority would cost a leader its place.
+//! A node that still hears such a leader never stands for election, although it may reach a majority itself.
+//! openraft's own setting for this, `quorum_loss_probe_interval`, counts one election timeout from the moment
+//! at which the last answered request was sent. A single slow write on the disks of a majority would then
+//! depose the leader.
 //!
 //! # Invariants
-//! A leader that is answered within [`patience`] never falls silent. One that is silent tries again after
-//! [`SILENCE_ELECTION_TIMEOUTS`], for as long.
+//! A leader that a majority answers within [`quorum_timeout`] never stops its heartbeats. After that timeout,
+//! it alternately pauses and sends them, each for [`SILENCE_ELECTION_TIMEOUTS`].
 
 use std::time::Duration;
 
@@ -19,11 +20,12 @@ use super::staleness::Freshness;
 use super::timings::{RaftTimings, SYNC_TOLERATED};
 use crate::RaftHandle;
 
-/// How long a leader is silent, in election timeouts. The nodes that heard it need up to two to stand for election, and
-/// one for each further attempt.
+/// How long a leader pauses its heartbeats, in election timeouts. Its followers need up to two timeouts to
+/// campaign, and one more for each further attempt.
 const SILENCE_ELECTION_TIMEOUTS: u32 = 5;
 
-/// Syncs before a follower answers a new leader promptly: one in progress, the leader's vote, a truncation and an append.
+/// The syncs that a follower may have to finish before it answers a new leader promptly: one in progress, the
+/// leader's vote, a truncation and an append.
 const SYNCS_BEFORE_FIRST_ANSWER_COUNT: u32 = 4;
 
 /// Decides whether one node sends heartbeats.
@@ -31,7 +33,7 @@ const SYNCS_BEFORE_FIRST_ANSWER_COUNT: u32 = 4;
 pub struct CheckQuorum {
     /// The term in which the node leads, and since when.
     elected: Option<(u64, InstantOf<TypeConfig>)>,
-    /// The last term in which a majority has answered it promptly.
+    /// The last term in which a majority has confirmed this leader within its lease.
     established: Option<u64>,
 }
 
@@ -65,23 +67,23 @@ impl CheckQuorum {
             }
             answered.map_or(since, |answered| answered.min(since))
         });
-        unanswered.is_none_or(|unanswered| speaks(unanswered, timings))
+        unanswered.is_none_or(|unanswered| sends_heartbeats(unanswered, timings))
     }
 }
 
-/// How long a leader goes on without an answer of a majority.
-fn patience(timings: &RaftTimings) -> Duration {
+/// How long a leader keeps sending heartbeats without an answer from a majority.
+fn quorum_timeout(timings: &RaftTimings) -> Duration {
     Duration::from_millis(timings.election_timeout_max_ms + 2 * timings.heartbeat_interval_ms)
 }
 
-/// Whether a leader sends heartbeats after so long without an answer of a majority.
-fn speaks(unanswered: Duration, timings: &RaftTimings) -> bool {
+/// Whether a leader sends heartbeats when no majority has answered it for the time `unanswered`.
+fn sends_heartbeats(unanswered: Duration, timings: &RaftTimings) -> bool {
     #[cfg(madsim)]
     if aspen_store::testing::planted::has(aspen_store::testing::planted::Bug::LeadsWithoutQuorum) {
         return true;
     }
     let silence = Duration::from_millis(timings.election_timeout_max_ms) * SILENCE_ELECTION_TIMEOUTS;
-    let Some(late) = unanswered.checked_sub(patience(timings)) else { return true };
+    let Some(late) = unanswered.checked_sub(quorum_timeout(timings)) else { return true };
     (late.as_millis() / silence.as_millis()) % 2 == 1
 }
 
@@ -97,7 +99,7 @@ mod tests {
             election_timeout_max_ms: 800,
             version_raised_after_ms: Some(0),
         };
-        let after = |ms| speaks(Duration::from_millis(ms), &timings);
+        let after = |ms| sends_heartbeats(Duration::from_millis(ms), &timings);
         assert!(after(0) && after(1_100), "one slow write is no lost majority");
         assert!(!after(1_200) && !after(5_199));
         assert!(after(5_200) && after(9_199));

@@ -1,7 +1,8 @@
-//! The news of commits that a leader has for its followers.
+//! Lets the leader's commit notifications travel with its next log entries, which saves messages.
 //!
-//! openraft sends each follower a request of its own for each commit. Such a request, which has no entries, is held back for
-//! a moment. If one with entries follows, it is dropped: the later one tells of the same commit or a newer one.
+//! For each commit, openraft sends each follower an append request without entries. That notification is held
+//! back briefly. It is dropped if a request with entries follows, because that request carries the same
+//! commit index or a newer one.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -12,10 +13,11 @@ use futures::{Stream, StreamExt};
 use openraft::raft::AppendEntriesRequest;
 use tokio::sync::Notify;
 
-/// How long a request without entries is held back. A read that waits for the commit on another node ends that.
+/// How long a commit notification is held back. It is sent sooner if a reader on a follower waits for the
+/// commit.
 pub(crate) const HELD: Duration = Duration::from_millis(1);
 
-/// Ends the wait of the requests that are held back.
+/// Releases the commit notifications that are held back.
 #[derive(Debug, Default)]
 pub(crate) struct CommitNotify {
     release: Notify,
@@ -23,7 +25,7 @@ pub(crate) struct CommitNotify {
 }
 
 impl CommitNotify {
-    /// Sends at once what is held back.
+    /// Sends the held notifications at once.
     pub(crate) fn send(&self) {
         self.release.notify_waiters();
     }
@@ -33,7 +35,7 @@ impl CommitNotify {
         self.has_readers.store(true, Ordering::Relaxed);
     }
 
-    /// Sends what is held back if a reader is expected.
+    /// Sends the held notifications if `expect_reader` was called since the last call.
     pub(crate) fn send_to_readers(&self) {
         if self.has_readers.swap(false, Ordering::Relaxed) {
             self.send();
@@ -41,15 +43,16 @@ impl CommitNotify {
     }
 }
 
-/// The requests of a stream, without those that only tell of a commit and are followed by entries.
+/// Filters a stream of append requests: a commit notification is held back, and dropped if another request
+/// follows in time.
 pub(crate) fn with_entries<S>(
     input: S,
-    news: std::sync::Arc<CommitNotify>,
+    notifier: std::sync::Arc<CommitNotify>,
 ) -> BoxStream<'static, AppendEntriesRequest<TypeConfig>>
 where
     S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + Unpin + 'static,
 {
-    futures::stream::unfold((input.fuse(), news), |(mut input, news)| async move {
+    futures::stream::unfold((input.fuse(), notifier), |(mut input, notifier)| async move {
         let mut request = input.next().await?;
         while request.entries.is_empty() {
             tokio::select! {
@@ -58,11 +61,11 @@ where
                     Some(next) => request = next,
                     None => break,
                 },
-                () = news.release.notified() => break,
+                () = notifier.release.notified() => break,
                 () = tokio::time::sleep(HELD) => break,
             }
         }
-        Some((request, (input, news)))
+        Some((request, (input, notifier)))
     })
     .boxed()
 }
@@ -101,8 +104,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn news_of_a_commit_travels_with_entries_that_follow_and_alone_if_none_do() {
         let (sender, input) = requests();
-        let news = Arc::<CommitNotify>::default();
-        let mut output = with_entries(input, news.clone());
+        let notifier = Arc::<CommitNotify>::default();
+        let mut output = with_entries(input, notifier.clone());
         for sent in
             [request(1, Some(2)), request(2, None), request(3, None), request(3, Some(4)), request(4, None)]
         {
@@ -123,7 +126,7 @@ mod tests {
         let (began, next) = (Instant::now(), output.next());
         let hurried = async {
             tokio::task::yield_now().await;
-            news.send();
+            notifier.send();
         };
         let (next, ()) = futures::join!(next, hurried);
         assert_eq!((committed(&next.unwrap()), began.elapsed()), (5, Duration::ZERO));

@@ -1,12 +1,12 @@
-//! Who should lead instead of a node whose disk is not well, and whose disks a write can count on.
+//! Tracks which members have unhealthy disks, and chooses a successor for a leader that should step down.
 //!
-//! Every member whose disk is not well says so to the leader, again and again. A leader hands over only
-//! to a cluster that can do without it: moving the leadership costs an election, and moving it to no
-//! avail costs it every time.
+//! A member with an unhealthy disk reports that to the leader periodically. A leader with an unhealthy disk
+//! transfers the leadership only if the healthy voters are a majority without it. Otherwise each transfer
+//! would cost an election and gain nothing.
 //!
 //! # Invariants
-//! A report counts for `DISK_REPORT_VALID_MS`; a node that says nothing is well, or is not heard
-//! from at all.
+//! A report is valid for `DISK_REPORT_VALID_MS`. A member without a valid report is either healthy or
+//! unreachable.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
@@ -26,20 +26,20 @@ const DISK_REPORT_VALID_MS: u64 = 4_000;
 
 const _: () = assert!(DISK_REPORT_INTERVAL_MS * 3 < DISK_REPORT_VALID_MS);
 
-/// Disks that are not well, by their own word.
+/// The members that have reported an unhealthy disk, each with the reported status.
 pub type Unwell = BTreeMap<NodeId, DiskStatus>;
 
-/// What other members said about their disks.
+/// The last disk report of each other member, and when it arrived.
 #[derive(Debug, Default)]
 pub struct DiskReports(Mutex<BTreeMap<NodeId, (DiskStatus, Instant)>>);
 
 impl DiskReports {
-    /// Notes a member's word.
+    /// Stores a member's report.
     pub fn note(&self, node_id: NodeId, status: DiskStatus, now: Instant) {
         self.lock().insert(node_id, (status, now));
     }
 
-    /// The disks that are not well, as far as that was heard lately.
+    /// The members whose disks are unhealthy, according to the reports that are still valid.
     pub fn unwell(&self, now: Instant) -> Unwell {
         let valid = Duration::from_millis(DISK_REPORT_VALID_MS);
         let mut reports = self.lock();
@@ -56,8 +56,8 @@ impl DiskReports {
     }
 }
 
-/// The voter to hand over to: of those whose disks are well and that answer, the one whose log is
-/// longest. None unless they are a majority without this node.
+/// Chooses the next leader: the voter with the longest log among those that are responsive and have healthy
+/// disks. Returns `None` unless those voters are a majority without this node.
 pub fn successor(metrics: &Metrics, unwell: &Unwell, answered_within: Duration) -> Option<NodeId> {
     let fit = |node_id: NodeId| {
         node_id != metrics.id
@@ -71,8 +71,8 @@ pub fn successor(metrics: &Metrics, unwell: &Unwell, answered_within: Duration) 
     voters.max_by_key(|voter| matched_index(metrics, *voter))
 }
 
-/// The voter to hand over to when nodes are removed, this one among them: of those that stay and answer,
-/// the one whose log is longest.
+/// Chooses the next leader regardless of disks: the responsive voter with the longest log, other than this
+/// node and the nodes in `leaving`.
 pub fn successor_without(
     metrics: &Metrics,
     leaving: &BTreeSet<NodeId>,

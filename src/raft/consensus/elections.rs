@@ -1,8 +1,8 @@
 //! Gives an election the time that its syncs take, and ends a leadership transfer that has failed.
 //!
-//! An election takes three syncs in a row before the first heartbeat, and openraft's timers would start the next one
-//! meanwhile. So a node that has saved a vote neither requests nor grants a pre-vote for a multiple of the time that
-//! the save took. On a fast disk that ends long before any timer fires.
+//! An election takes three syncs in a row before the first heartbeat, and openraft's timers would start the
+//! next one meanwhile. So a node that has saved a vote neither requests nor grants a pre-vote for a multiple
+//! of the time that the save took. On a fast disk that pause ends long before any timer fires.
 //!
 //! # Invariants
 //! Only openraft counts votes. Nothing here can elect a node.
@@ -21,10 +21,11 @@ use super::ballots::Ballots;
 use super::timings::{RaftTimings, SYNC_TOLERATED};
 use crate::RaftHandle;
 
-/// Syncs that may follow this node's: two on another voter whose disk is busy, and then the winner's.
+/// Syncs that may follow the sync of this node's vote: two on another voter whose disk is busy, and then the
+/// winner's.
 const SYNCS_AFTER_VOTE_COUNT: u32 = 3;
 
-/// The ID of no member. A vote for it yields to every candidate of its term.
+/// An ID that no member has. A vote for this ID ranks below the vote for any real candidate of the same term.
 const NO_CANDIDATE: NodeId = NodeId(0);
 
 /// This node's part in the current election or transfer.
@@ -82,7 +83,8 @@ impl Elections {
         note(&mut self.lock().ballots);
     }
 
-    /// Logs why this node is not elected, if it has tried for a while. `last_heard` is the time since a leader spoke.
+    /// Logs why this node is not elected, if it has tried for a while. `last_heard` is the time since the
+    /// last message from a leader.
     pub(crate) fn log_failures(&self, timings: &RaftTimings, last_heard: Option<Duration>) {
         if self.is_in_progress() || self.lock().is_saving {
             return;

@@ -1,7 +1,7 @@
 //! With three voters, a follower finds out by itself that an entry is committed, a round trip before the leader can say so.
 //!
-//! The leader announces how far it has flushed its log. What a follower has flushed too is on a majority's disks. The
-//! follower then raises its commit index as if the leader had told it to. See ADR 0051.
+//! The leader announces how far it has flushed its log. An entry that a follower has flushed too is then on a
+//! majority's disks. The follower then raises its commit index as if the leader had told it to. See ADR 0051.
 //!
 //! # Invariants
 //! - A follower commits only an entry of the leader's term, which both have flushed under that leader's vote.
@@ -24,7 +24,7 @@ use tokio::sync::mpsc;
 use super::observe::Metrics;
 use crate::RaftHandle;
 
-/// The number of voters of which the leader and any follower are a majority.
+/// With this many voters, the leader and any one follower are a majority.
 const VOTER_COUNT: usize = 3;
 
 /// The backlog above which nothing is announced, because reads would wait for all of it.
@@ -34,7 +34,7 @@ const BACKLOG_MAX_BYTES: usize = 512 * 1024;
 #[derive(Debug, Default)]
 pub struct Announced {
     last: Mutex<Option<LogId>>,
-    /// The writes that this leader has proposed and not applied yet.
+    /// The total size of the writes that this leader has proposed and not applied yet.
     backlog_bytes: AtomicUsize,
 }
 
@@ -58,8 +58,8 @@ impl Announced {
         InBacklog(self, bytes)
     }
 
-    /// Whether the leader's whole log is likely to be committed within a round trip: it is short, and one of these voters
-    /// has everything that is committed.
+    /// Whether the leader's whole log is likely to be committed within a round trip: the backlog is small,
+    /// and one of `voters` has all committed entries.
     pub(crate) fn commits_soon(&self, metrics: &Metrics, voters: &[NodeId]) -> bool {
         let matched = |voter| *metrics.replication.as_ref()?.get(voter)?;
         self.backlog_bytes.load(Ordering::Relaxed) <= BACKLOG_MAX_BYTES
@@ -80,13 +80,13 @@ impl Announced {
     }
 }
 
-/// Whether the followers of such a membership can commit.
+/// Whether followers can commit by themselves under this membership: it has three voters, and is not joint.
 pub(crate) fn is_possible(membership: &StoredMembership) -> bool {
     matches!(&membership.membership().get_joint_config()[..], [voters] if voters.len() == VOTER_COUNT)
 }
 
-/// The entry that a flush of this node lets it announce, and the voters to tell. `state` must be newer than the flush,
-/// so that its membership is not older than the entry.
+/// Returns the entry that this leader may announce after a flush, and the voters to notify. `state` must be
+/// newer than the flush, so that its membership is not older than the entry.
 pub(crate) fn announcement(
     state: &RaftState<TypeConfig>,
     flush: &FlushPoint<TypeConfig>,
@@ -110,7 +110,7 @@ pub(crate) fn announcement(
     (is_settled && is_possible(membership) && leader_votes).then_some((flushed, others))
 }
 
-/// The last flushed entry, if it is of the leader under whose vote it was flushed.
+/// The last flushed entry, if it was proposed by the leader under whose vote it was flushed.
 fn own_entry(flush: &FlushPoint<TypeConfig>) -> Option<LogId> {
     flush.last_log_id.filter(|last| flush.vote == vote_of(*last))
 }
@@ -129,7 +129,8 @@ fn flushed_on_both(announced: LogId, flush: &FlushPoint<TypeConfig>) -> Option<L
     Some(own.min(announced))
 }
 
-/// Commits what the leader announces, as far as this node has flushed it. It ends with the channel or with Raft.
+/// Commits what the leader announces, as far as this node has flushed it. Returns when the channel closes or
+/// Raft stops.
 pub(crate) async fn follow(raft: RaftHandle, mut announcements: mpsc::Receiver<LogId>) {
     let (mut flushes, mut announced, mut committed) = (raft.watch_log_progress(), None, None);
     loop {

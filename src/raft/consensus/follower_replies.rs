@@ -16,10 +16,11 @@ use openraft::raft::{AppendEntriesRequest, AppendError, AppendResult};
 
 use super::observe::Metrics;
 
-/// The least time between two errors in the log about one follower.
+/// The least time between two logged errors about the same follower.
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
 
-/// No cluster reaches this term, and one near the end of the range would overflow.
+/// Replies with this term or a higher one are rejected. No cluster gets that far, and a term near `u64::MAX`
+/// would overflow.
 const TERM_MAX: u64 = u64::MAX / 2;
 
 /// A request that awaits its reply.
@@ -57,7 +58,7 @@ pub(super) enum BadReply {
     OwnVote,
 }
 
-/// What the clients of all followers share.
+/// The state that the reply checks of all network clients share.
 #[derive(Default)]
 pub(super) struct Followers {
     known: Mutex<BTreeMap<NodeId, Follower>>,
@@ -78,12 +79,13 @@ impl Followers {
     }
 }
 
-/// The check of one client's replies.
+/// Checks the replies that one network client receives from its follower.
 pub(super) struct ReplyCheck {
     followers: Arc<Followers>,
     node_id: NodeId,
     acknowledged: Option<LogId>,
-    /// Snapshots from before this client, which may have gone to another node with this ID.
+    /// The number of snapshots that were sent before this client was created. They are ignored, because they
+    /// may have gone to an earlier node with the same ID.
     earlier_snapshots_count: u64,
 }
 
@@ -93,7 +95,7 @@ impl ReplyCheck {
         Self { followers, node_id, acknowledged: None, earlier_snapshots_count }
     }
 
-    /// Notes that openraft takes the follower's log to match up to here.
+    /// Records that openraft considers the follower's log to match up to `matched`.
     pub(super) fn note_matched(&mut self, matched: Option<LogId>) {
         self.acknowledged = self.acknowledged.max(matched);
     }
@@ -147,7 +149,7 @@ impl ReplyCheck {
         if reply == BadReply::OwnVote {
             return Unreachable::new(&reply);
         }
-        // No simulated fault excuses such a reply.
+        // No simulated fault can cause such a reply, so in the simulation it proves a bug.
         if cfg!(madsim) {
             panic!("node {node_id} {reply}");
         }
@@ -164,7 +166,8 @@ impl ReplyCheck {
     }
 }
 
-/// A later vote for the sender itself would make it lead that term without an election.
+/// Checks a reply that reports a higher vote. A higher vote for this node itself is rejected, because it
+/// would make this node lead that term without an election.
 fn higher_vote(sent: &Vote, higher: Vote) -> Result<(), BadReply> {
     let (own, other) = (sent.leader_id(), higher.leader_id());
     if higher <= *sent || other.term >= TERM_MAX {

@@ -1,4 +1,5 @@
-//! Whether this node may campaign, by its part in the cluster and by its disk. Raft's own switch follows both.
+//! Decides whether this node may campaign, from its membership stage and its disk's health, and turns
+//! openraft's elections on or off to match.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard};
@@ -7,7 +8,7 @@ use aspen_membership::history::testimony::Stage;
 
 use crate::RaftHandle;
 
-/// What a node's disk and its removal mean for elections.
+/// Whether a node is suited to lead. A node that was removed, or whose disk hangs, is unfit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Fitness {
     Fit,
@@ -16,11 +17,12 @@ pub(crate) enum Fitness {
     Unfit,
 }
 
-/// See the module. Without a [`Guard`](crate::guard::Guard), the node is a member.
+/// Lets this node campaign only while it is a member and fit to lead. Without a
+/// [`Guard`](crate::guard::Guard), the node is a member.
 #[derive(Debug)]
 pub(crate) struct Gate {
     state: Mutex<(Stage, Fitness)>,
-    /// Each request reads this.
+    /// A copy of `Stage::is_excluded`, so that each request can read it without the lock.
     is_excluded: AtomicBool,
 }
 
@@ -39,8 +41,8 @@ impl Gate {
         self.is_excluded.load(Ordering::Acquire)
     }
 
-    /// Whether neither its disk nor its removal keeps the node out of elections. A last resort counts, because it may hold
-    /// the only copy of a write, and starting voters must then wait for it.
+    /// Whether the node can be elected, even if only as a last resort. Such a node may hold the only copy of
+    /// a write, so voters that are starting must wait for it.
     pub(crate) fn is_fit(&self) -> bool {
         self.lock().1 != Fitness::Unfit
     }

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-/// A gap counts for one to two windows.
+/// A gap is remembered for the rest of its window, and for the next window.
 const WINDOW: Duration = Duration::from_secs(30);
 
 /// The longest gaps of the current window and of the one before.

@@ -1,7 +1,8 @@
-//! Passes the requests of leaders and candidates to Raft, so that a slow disk costs no leader its place.
+//! Passes the requests of leaders and candidates to Raft, so that a slow disk on this node does not depose
+//! the leader.
 //!
-//! While openraft installs a snapshot, its replies to heartbeats wait for the end of that. The follower would look dead, so
-//! those heartbeats are answered here.
+//! While openraft installs a snapshot, its replies to heartbeats wait until the installation ends. The
+//! follower would look dead, so those heartbeats are answered here.
 //!
 //! # Invariants
 //! - Such an answer acknowledges only entries that are flushed under the leader's vote, and Raft still had that vote
@@ -22,7 +23,8 @@ use openraft::raft::{AppendEntriesRequest, AppendResult, VoteRequest, VoteRespon
 use super::staleness::Freshness;
 use crate::RaftHandle;
 
-/// Time for Raft's own answer to a heartbeat, which costs less.
+/// How long openraft gets to answer a heartbeat before this module tries to. openraft's own answer is
+/// cheaper.
 const OWN_ANSWER_WAIT: Duration = Duration::from_millis(20);
 
 type Request = AppendEntriesRequest<TypeConfig>;

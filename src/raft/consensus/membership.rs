@@ -1,11 +1,12 @@
 //! Operations on the membership, on the leader itself.
 //!
 //! # Invariants
-//! - A new voter is one whose log has all that the leader had a few seconds ago: a mistyped address never
-//!   counts towards a quorum.
+//! - A node becomes a voter only if its log has all entries that the leader had a few seconds ago. So a
+//!   mistyped address never counts towards a quorum.
 //! - A change of the voters passes through a joint membership, so it needs a majority of the old voters and one of the new.
 //! - Only a committed membership is reported as the result of a change.
-//! - The last voter is never removed, nor so many that too few are left that answer, unless forced.
+//! - The last voter is never removed. A change that would leave no responsive majority is refused, unless it
+//!   is forced.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -39,7 +40,7 @@ const _: () = assert!(
 type WriteError = RaftError<TypeConfig, ClientWriteError<TypeConfig>>;
 type Written = Result<ClientWriteResponse<TypeConfig>, WriteError>;
 
-/// Makes a cluster of this node and others, all of them voters. Nobody else may do so.
+/// Bootstraps a cluster whose voters are this node and `others`. Only one of these nodes may call this.
 ///
 /// # Errors
 /// [`ClusterError::AlreadyInitialized`].
@@ -60,7 +61,8 @@ pub async fn init(raft: &RaftHandle, own: Peer, others: Vec<Peer>) -> Result<(),
 /// Adds a node without a vote and waits until it has caught up. Adding a member again is a no-op.
 ///
 /// # Errors
-/// [`ClusterError::NodeIdTaken`] for an id that another key has, and those of losing the leadership.
+/// [`ClusterError::NodeIdTaken`] if the ID belongs to another key. It also fails if the node does not catch
+/// up, or the leadership is lost.
 pub async fn add_learner(raft: &RaftHandle, peer: Peer) -> Result<MembershipChanged, ClusterError> {
     let metrics = observe::metrics(raft);
     if let Some(known) = metrics.membership_config.get_node(&peer.node_id) {
@@ -70,8 +72,8 @@ pub async fn add_learner(raft: &RaftHandle, peer: Peer) -> Result<MembershipChan
         return once_committed(raft, &metrics).await;
     }
     let node_id = peer.node_id;
-    let changed = within_bound(raft.add_learner(node_id, peer.info, false)).await?;
-    // Once it has the entry that added it, it knows of its cluster.
+    let changed = await_change(raft.add_learner(node_id, peer.info, false)).await?;
+    // The learner knows its cluster once it has the entry that added it.
     tokio::select! {
         biased;
         caught_up = await_log_at(raft, node_id, changed.log_index, CATCH_UP_TIMEOUT_MS) => caught_up.map(|()| changed),
@@ -79,7 +81,8 @@ pub async fn add_learner(raft: &RaftHandle, peer: Peer) -> Result<MembershipChan
     }
 }
 
-/// Waits until a node has been silent for as long as a request may take. It must not hold up the change that replaces it.
+/// Returns an error once a node has been unresponsive for at least the request timeout. A dead learner must
+/// not block the change that replaces it.
 async fn gone(raft: &RaftHandle, node_id: NodeId) -> ClusterError {
     let silent_for = Duration::from_millis(limits::REQUEST_TIMEOUT_MS).max(answered_within(raft) * 2);
     tokio::time::sleep(silent_for).await;
@@ -94,7 +97,8 @@ async fn gone(raft: &RaftHandle, node_id: NodeId) -> ClusterError {
 ///
 /// # Errors
 /// [`ClusterError::NoVoters`], [`ClusterError::UnknownNode`], [`ClusterError::CatchingUp`] or
-/// [`ClusterError::Unreachable`] for a new voter that is not caught up, and those of losing the leadership.
+/// [`ClusterError::Unreachable`] for a new voter that is not caught up. It also fails if the leadership is
+/// lost.
 pub async fn change(raft: &RaftHandle, change: MembershipChange) -> Result<MembershipChanged, ClusterError> {
     finish_joint(raft).await?;
     let checked = observe::metrics(raft);
@@ -106,19 +110,21 @@ pub async fn change(raft: &RaftHandle, change: MembershipChange) -> Result<Membe
     let before = *metrics.membership_config.log_id();
     let changed = write_in_steps(raft, current(&metrics), voters, change.remove).await;
     let now = observe::look(raft, |metrics| *metrics.membership_config.log_id());
-    changed.map_err(|error| if now == before { error } else { undecided(error) })
+    changed.map_err(|error| if now == before { error } else { partly_written(error) })
 }
 
-/// Leaves a joint membership for its new voters, if there is one. The other voters become learners.
+/// Completes a joint membership, if there is one. Old voters that are not among the new voters become
+/// learners.
 ///
 /// # Errors
-/// Those of losing the leadership, or [`ClusterError::ChangeInProgress`] until the joint membership is committed.
+/// [`ClusterError::ChangeInProgress`] until the joint membership is committed. It also fails if the
+/// leadership is lost.
 pub async fn finish_joint(raft: &RaftHandle) -> Result<MembershipChanged, ClusterError> {
     let metrics = observe::metrics(raft);
     if metrics.membership_config.get_joint_config().len() <= 1 {
         return Ok(current(&metrics));
     }
-    within_bound(raft.change_membership(ChangeMembers::AddVoterIds(BTreeSet::new()), true)).await
+    await_change(raft.change_membership(ChangeMembers::AddVoterIds(BTreeSet::new()), true)).await
 }
 
 /// The voters, or the new ones of a joint membership.
@@ -129,7 +135,7 @@ pub(crate) fn newest_voters(metrics: &Metrics) -> BTreeSet<NodeId> {
 /// Refuses a change that would fail, or leave too few voters that answer. Returns the new voters if they change.
 ///
 /// # Errors
-/// Those of [`change`].
+/// The same errors as [`change`].
 pub async fn ensure_possible(
     raft: &RaftHandle,
     change: &MembershipChange,
@@ -161,7 +167,8 @@ pub async fn ensure_possible(
     Ok(Some(voters))
 }
 
-/// Answers a change that is made already. An earlier attempt may have written it, and a new leader may still discard that.
+/// Returns the membership in `seen` once it is committed, for a request that has nothing left to change. An
+/// earlier attempt may have logged that membership, and until the commit a new leader may discard it.
 async fn once_committed(raft: &RaftHandle, seen: &Metrics) -> Result<MembershipChanged, ClusterError> {
     let written = seen.membership_config.log_id();
     let is_current = |metrics: &Metrics| metrics.membership_config.log_id() == written;
@@ -173,7 +180,8 @@ async fn once_committed(raft: &RaftHandle, seen: &Metrics) -> Result<MembershipC
     }
 }
 
-/// First the votes, in two entries, then the members.
+/// Changes the voters in two log entries, the joint and the final membership, and then removes the members in
+/// a third.
 async fn write_in_steps(
     raft: &RaftHandle,
     mut changed: MembershipChanged,
@@ -182,19 +190,20 @@ async fn write_in_steps(
 ) -> Result<MembershipChanged, ClusterError> {
     if let Some(voters) = voters {
         enter_joint(raft, &voters).await?;
-        changed = within_bound(raft.change_membership(voters, true)).await?;
+        changed = await_change(raft.change_membership(voters, true)).await?;
     }
     if !remove.is_empty() {
         let remove = ChangeMembers::RemoveNodes(remove);
-        changed = within_bound(raft.change_membership(remove, true)).await?;
+        changed = await_change(raft.change_membership(remove, true)).await?;
     }
     Ok(changed)
 }
 
 /// Commits the joint membership of the current voters and the new ones.
 ///
-/// openraft would skip it if every old majority meets every new one. A leader could then commit a change without a majority of the
-/// old voters, for example remove the other one of two voters by itself.
+/// openraft would skip the joint membership if every old majority overlaps every new one. A leader could then
+/// commit a change without a majority of the old voters, for example remove the other one of two voters by
+/// itself.
 async fn enter_joint(
     raft: &RaftHandle,
     voters: &BTreeSet<NodeId>,
@@ -207,7 +216,7 @@ async fn enter_joint(
         .map_err(|error| no_leader(&error.to_string()))?;
     let unchanged =
         Precondition::LastMembershipLogId { last_membership_log_id: *metrics.membership_config.log_id() };
-    within_bound(raft.append_membership(joint, EntryPayload::Blank, [unchanged])).await
+    await_change(raft.append_membership(joint, EntryPayload::Blank, [unchanged])).await
 }
 
 /// Waits until this node, if it leads, has committed an entry of its own term. openraft refuses a change before that.
@@ -223,33 +232,33 @@ pub(super) async fn await_established(raft: &RaftHandle) {
     wait.metrics(is_established, "the leader has committed an entry").await.ok();
 }
 
-/// What to say where a step failed behind one that was written: not that nothing was changed.
-fn undecided(error: ClusterError) -> ClusterError {
+/// The error for a step that failed after an earlier step was logged. It reports an unknown outcome, because
+/// the step's own error would claim that nothing has changed.
+fn partly_written(error: ClusterError) -> ClusterError {
     tracing::warn!("a membership change was only partly written: {error}");
     KvError::OutcomeUnknown { waited_ms: 0 }.into()
 }
 
-/// The members that are not where the membership says, of those that have said where they are.
+/// Returns the members in `peers` whose reported addresses differ from their addresses in the membership.
 pub fn moved(metrics: &Metrics, peers: Vec<Peer>) -> Vec<Peer> {
     let has_moved = |peer: &Peer| {
         let known = metrics.membership_config.get_node(&peer.node_id);
         // Another key under this id is another node.
         known.is_some_and(|known| {
-            known.public_key == peer.info.public_key && !is_same_place(known, &peer.info)
+            known.public_key == peer.info.public_key && !has_same_addresses(known, &peer.info)
         })
     };
     peers.into_iter().filter(has_moved).collect()
 }
 
-/// Whether two lists of addresses lead to the same places, in whatever order.
-fn is_same_place(known: &NodeInfo, said: &NodeInfo) -> bool {
+/// Whether two records of a node have the same addresses, in any order.
+fn has_same_addresses(known: &NodeInfo, reported: &NodeInfo) -> bool {
     let addresses = |info: &NodeInfo| info.addresses.iter().copied().collect::<BTreeSet<_>>();
-    (known.http_addr, &known.relay_url) == (said.http_addr, &said.relay_url)
-        && addresses(known) == addresses(said)
+    (known.http_addr, &known.relay_url) == (reported.http_addr, &reported.relay_url)
+        && addresses(known) == addresses(reported)
 }
 
-/// Writes into the membership where members are. Whose vote counts stays as it is, and so do the keys that
-/// they are known by.
+/// Writes the members' changed addresses to the membership. The voters and the members' keys do not change.
 ///
 /// # Errors
 /// Errors after losing leadership or while another membership change is in progress.
@@ -260,16 +269,16 @@ pub async fn note_addresses(raft: &RaftHandle, peers: Vec<Peer>) -> Result<Membe
         return Ok(current(&metrics));
     }
     let nodes = moved.into_iter().map(|peer| (peer.node_id, peer.info)).collect();
-    within_bound(raft.change_membership(ChangeMembers::SetNodes(nodes), true)).await
+    await_change(raft.change_membership(ChangeMembers::SetNodes(nodes), true)).await
 }
 
-/// A voter that has been silent for longer may be gone.
+/// The time within which a voter must have answered to count as responsive.
 fn answered_within(raft: &RaftHandle) -> Duration {
     Duration::from_millis(raft.config().election_timeout_max)
 }
 
-/// Whether enough of these voters answer for them to take writes. A leader that was just elected has not
-/// heard of all of them yet, so it listens for a while.
+/// Fails unless a majority of `voters` is responsive. It waits for up to one election timeout, because a new
+/// leader has not heard from all voters yet.
 async fn ensure_quorum(raft: &RaftHandle, voters: &BTreeSet<NodeId>) -> Result<(), ClusterError> {
     let lately = answered_within(raft);
     let silent = |metrics: &Metrics| -> BTreeSet<NodeId> {
@@ -284,7 +293,7 @@ async fn ensure_quorum(raft: &RaftHandle, voters: &BTreeSet<NodeId>) -> Result<(
     Err(ClusterError::QuorumAtStake { voters: voters.clone(), silent, needed })
 }
 
-/// The membership in the metrics, in the form of an answer.
+/// Converts the membership in the metrics to the reply to a membership change.
 pub fn current(metrics: &Metrics) -> MembershipChanged {
     let membership = metrics.membership_config.membership();
     MembershipChanged {
@@ -294,9 +303,9 @@ pub fn current(metrics: &Metrics) -> MembershipChanged {
     }
 }
 
-/// Waits until a node is known to have the log up to `index`, and has answered what it was sent since this
-/// began: that it answered a moment ago says nothing about a node that has just gone. If that takes long, the node must also
-/// get what was written meanwhile.
+/// Waits until a node has the log up to `index`, and has answered a request that was sent after this call
+/// began. An earlier answer would not prove that the node still runs. If catching up takes long, the node
+/// must also get the entries that were written meanwhile.
 async fn await_log_at(
     raft: &RaftHandle,
     node_id: NodeId,
@@ -335,7 +344,7 @@ pub fn matched_index(metrics: &Metrics, node_id: NodeId) -> Option<u64> {
     matched.as_ref().map(|log_id| log_id.index())
 }
 
-async fn within_bound(written: impl Future<Output = Written>) -> Result<MembershipChanged, ClusterError> {
+async fn await_change(written: impl Future<Output = Written>) -> Result<MembershipChanged, ClusterError> {
     let bound = Duration::from_millis(limits::MEMBERSHIP_TIMEOUT_MS);
     let Ok(written) = tokio::time::timeout(bound, written).await else {
         return Err(KvError::OutcomeUnknown { waited_ms: limits::MEMBERSHIP_TIMEOUT_MS }.into());
@@ -366,7 +375,7 @@ fn translate(error: WriteError) -> ClusterError {
         ClientWriteError::ChangeMembershipError(ChangeMembershipError::InProgress(_)) => {
             ClusterError::ChangeInProgress
         }
-        // Over in a moment, as after the leadership was handed over: it is worth another attempt.
+        // A new leader commits its first entry within a moment, so the caller gets an error that it retries.
         ClientWriteError::ChangeMembershipError(error @ ChangeMembershipError::UncommittedLeaderLog(_)) => {
             no_leader(&error.to_string()).into()
         }

@@ -1,4 +1,5 @@
-//! What a node's Raft metrics say: who leads, whether a quorum follows, how far it has got.
+//! Reads openraft's metrics: which node leads, whether the leader has a quorum, and how far each member has
+//! replicated.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -22,20 +23,21 @@ pub enum Route {
     Local,
     /// Another node leads, as far as this one knows.
     Remote(NodeId),
-    /// Nobody leads right now, for this reason.
+    /// No node is known to lead, for this reason.
     NoLeader(String),
     /// The node belongs to no cluster.
     NotInitialized,
-    /// Raft has stopped for good.
+    /// Raft has stopped permanently.
     Stopped(String),
 }
 
-/// The newest metrics, to keep.
+/// Returns a copy of the current metrics.
 pub fn metrics(raft: &RaftHandle) -> Metrics {
     look(raft, Metrics::clone)
 }
 
-/// Looks at the newest metrics, without a copy. Raft waits while it looks.
+/// Calls `at` with the current metrics, without copying them. Raft cannot update the metrics meanwhile, so
+/// `at` must be quick.
 pub fn look<T>(raft: &RaftHandle, at: impl FnOnce(&Metrics) -> T) -> T {
     at(&raft.metrics().borrow_watched())
 }
@@ -50,7 +52,7 @@ pub fn route(metrics: &Metrics, timings: &RaftTimings) -> Route {
     }
     match metrics.current_leader {
         Some(leader) if leader != metrics.id => Route::Remote(leader),
-        // A leader that has restarted still finds its own vote, and leads no more.
+        // A restarted leader still has its stored vote for itself, but no longer leads.
         Some(_) if metrics.state != ServerState::Leader => Route::NoLeader(format!(
             "node {} was the leader in term {} before its restart, and knows of no leader since",
             metrics.id, metrics.current_term
@@ -72,7 +74,7 @@ pub fn route(metrics: &Metrics, timings: &RaftTimings) -> Route {
     }
 }
 
-/// Whether a member has answered this node, which leads, lately. A leader answers itself.
+/// Whether a member has answered this leader within the given time. It is always true for this node itself.
 pub fn answers(metrics: &Metrics, node_id: NodeId, within: Duration) -> bool {
     unheard_for(metrics, node_id).is_some_and(|unheard| unheard <= within)
 }
@@ -121,7 +123,7 @@ pub fn describe_joint(sets: &[BTreeSet<NodeId>]) -> Option<String> {
     ))
 }
 
-/// The node's part in the cluster.
+/// The node's role in the cluster.
 pub fn role(metrics: &Metrics) -> Role {
     match metrics.state {
         ServerState::Leader => Role::Leader,
@@ -131,7 +133,7 @@ pub fn role(metrics: &Metrics) -> Role {
     }
 }
 
-/// Time since a quorum last answered this leader, if that is longer than it may be.
+/// Time since a quorum last answered this leader, if that time exceeds `quorum_lost_after_ms`.
 fn quorum_lost_for(metrics: &Metrics, timings: &RaftTimings) -> Option<Duration> {
     if voters(metrics).all(|voter| voter == metrics.id) {
         return None;
@@ -166,7 +168,7 @@ pub async fn log_leaders(raft: RaftHandle, name_of: impl Fn(NodeId) -> Option<St
     }
 }
 
-/// Numbers with commas between them, for sentences.
+/// Formats node IDs as a comma-separated list, for messages.
 pub fn join(ids: impl Iterator<Item = NodeId>) -> String {
     ids.map(|id| id.to_string()).collect::<Vec<_>>().join(", ")
 }

@@ -3,8 +3,8 @@
 //! On a node they pass the Raft actor, which owns the [`Sequencer`]. The simulation calls the sequencer directly.
 //!
 //! # Invariants
-//! - One operation runs at a time; a second one is refused at once. The node also records changed addresses and
-//!   finishes a joint membership by itself. An operation waits for that instead of being refused.
+//! - One operation runs at a time; a second one is refused at once. The exception is a requested operation
+//!   that meets an automatic one (`NoteAddresses` or `FinishJoint`): it waits for its turn.
 //! - An operation that has begun goes on when its caller gives up.
 
 use std::fmt;
@@ -38,7 +38,7 @@ pub enum Operation {
     Change(MembershipChange),
     /// Records the addresses of members.
     NoteAddresses(Vec<Peer>),
-    /// Leaves a joint membership for its new voters.
+    /// Completes a joint membership, so that only its new voters remain voters.
     FinishJoint,
 }
 
@@ -49,7 +49,8 @@ pub type OperationResult = Result<MembershipChanged, ClusterError>;
 pub type OperationReply = oneshot::Sender<OperationResult>;
 
 impl Operation {
-    /// Whether a caller asked for it. The leader repeats the others until they succeed.
+    /// Whether a caller requested this operation. The leader starts the other kinds by itself, and retries
+    /// them until they succeed.
     pub(crate) fn is_requested(&self) -> bool {
         !matches!(self, Self::NoteAddresses(_) | Self::FinishJoint)
     }
@@ -88,7 +89,7 @@ pub struct Sequencer {
     raft: RaftHandle,
     /// Held by the requested operation that is in progress.
     requested: Arc<Mutex<()>>,
-    /// Held by whatever changes the membership.
+    /// Held by the operation that is running, whether requested or automatic.
     change: Arc<Mutex<()>>,
 }
 
@@ -110,7 +111,7 @@ impl Sequencer {
         tokio::spawn(async move {
             let turn = if is_requested { Some(change.lock().await) } else { None };
             let result = operation.apply(&raft).await;
-            // Before the reply, so that the caller's next operation is not refused.
+            // The locks are released before the reply, so that the caller's next operation is not refused.
             drop((turn, permit));
             reply.send(result).ok();
         });
@@ -122,7 +123,7 @@ impl Sequencer {
 pub struct Operations(Arc<dyn Fn(Operation, OperationReply) + Send + Sync>);
 
 impl Operations {
-    /// Submits to a sequencer of its own, without an actor.
+    /// Creates a sequencer, and submits operations to it directly, without an actor.
     pub fn on(raft: RaftHandle) -> Self {
         let sequencer = Sequencer::new(raft);
         Self::through(move |operation, reply| sequencer.begin(operation, reply))

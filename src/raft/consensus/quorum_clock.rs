@@ -4,7 +4,8 @@
 //! (`read_quorum.rs`), and it counts the probes that this node has answered in a voter's place (`voter_logs.rs`).
 //!
 //! # Invariants
-//! The time is never later than the truth: it is taken before a request leaves this node.
+//! The recorded time is never later than the real confirmation, because it is taken before a request leaves
+//! this node.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Mutex, MutexGuard};
@@ -26,12 +27,12 @@ pub struct QuorumClock {
 pub(super) struct Accepted {
     pub(super) vote: Vote,
     pub(super) sent_at: Instant,
-    /// From then until the answer.
+    /// The time from `sent_at` until the reply arrived.
     pub(super) took: Duration,
 }
 
-/// A node that has accepted nothing for so long may be gone.
-const SILENT: Duration = Duration::from_secs(1);
+/// A node that has accepted no request for this long counts as unresponsive.
+const UNRESPONSIVE_AFTER: Duration = Duration::from_secs(1);
 
 impl QuorumClock {
     /// The latest time at which a majority of the voters is known to have followed this node; absent if it does not
@@ -59,11 +60,12 @@ impl QuorumClock {
         majorities.min().flatten()
     }
 
-    /// The nodes in the order in which an answer is likely, and how long the first one took to answer last.
-    pub(crate) fn soonest_first(&self, mut nodes: Vec<NodeId>) -> (VecDeque<NodeId>, Duration) {
+    /// Sorts nodes by their last round trip, with unresponsive nodes last. Also returns the first node's
+    /// round trip, or zero if no node is responsive.
+    pub(crate) fn fastest_first(&self, mut nodes: Vec<NodeId>) -> (VecDeque<NodeId>, Duration) {
         let accepted = self.lock();
         let expected = |node: &NodeId| match accepted.get(node) {
-            Some(last) if last.sent_at.elapsed() < SILENT => last.took,
+            Some(last) if last.sent_at.elapsed() < UNRESPONSIVE_AFTER => last.took,
             _ => Duration::MAX,
         };
         nodes.sort_by_cached_key(expected);
@@ -73,7 +75,7 @@ impl QuorumClock {
 
     /// Whether a node has lately accepted a request.
     pub(crate) fn is_responsive(&self, node: NodeId) -> bool {
-        self.has_answered_within(node, SILENT)
+        self.has_answered_within(node, UNRESPONSIVE_AFTER)
     }
 
     /// Whether a node has accepted a request that was sent within this time.
@@ -83,8 +85,8 @@ impl QuorumClock {
 
     pub(super) fn note(&self, by: NodeId, accepted: Accepted) {
         let mut all = self.lock();
-        let is_news = |last: &Accepted| last.vote < accepted.vote || last.sent_at < accepted.sent_at;
-        if all.get(&by).is_none_or(is_news) {
+        let is_newer = |last: &Accepted| last.vote < accepted.vote || last.sent_at < accepted.sent_at;
+        if all.get(&by).is_none_or(is_newer) {
             all.insert(by, accepted);
         }
     }

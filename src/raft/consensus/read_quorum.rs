@@ -5,8 +5,8 @@
 //!
 //! # Invariants
 //! - A voter counts only if it has followed this node, in this term, after the read began.
-//! - A question is a heartbeat, and a heartbeat keeps a voter from standing for election. So a leader asks only while
-//!   its lease from a majority is valid.
+//! - A voter is asked with a heartbeat, and a heartbeat keeps a voter from standing for election. So a leader
+//!   asks only while its lease from a majority is valid.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
@@ -25,22 +25,23 @@ use tokio::time::Instant;
 
 use super::quorum_clock::QuorumClock;
 
-/// How late an answer may be before the other voters are asked as well, beyond twice the time of the last one.
-const LATE: Duration = Duration::from_millis(5);
+/// The remaining voters are asked too if no majority has answered within twice the fastest voter's last round
+/// trip plus this margin.
+const ASK_ALL_MARGIN: Duration = Duration::from_millis(5);
 
-/// The other voters are asked no later than after this time.
-const LATE_MAX: Duration = Duration::from_millis(100);
+/// The longest wait before the remaining voters are asked too.
+const ASK_ALL_AFTER_MAX: Duration = Duration::from_millis(100);
 
 /// Longest wait for one voter's answer. The read's own limit usually ends the round earlier.
-const PATIENCE: Duration = Duration::from_secs(5);
+const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Time after which a client is not used again. The other side ends a stream without requests after twice this time.
-const KEPT: Duration = Duration::from_millis(limits::STREAM_IDLE_MS);
+/// Idle time after which a network client is dropped. The peer closes an idle stream after twice this time.
+const CLIENT_IDLE_TIMEOUT: Duration = Duration::from_millis(limits::STREAM_IDLE_MS);
 
 /// Asks a node whether it follows a vote.
 type Ask = dyn Fn(NodeId, NodeInfo, Vote) -> BoxFuture<'static, bool> + Send + Sync;
 
-/// The voters as this node reaches them. Clones share the connections.
+/// Asks the voters to confirm this node's leadership. Clones share the connections.
 #[derive(Clone)]
 pub struct Voters {
     ask: Arc<Ask>,
@@ -48,7 +49,7 @@ pub struct Voters {
 }
 
 impl Voters {
-    /// The network must tell the clock of its answers.
+    /// Asks the voters over `network`, which must report their replies to `clock`.
     pub(crate) fn over<N>(network: N, clock: Arc<QuorumClock>) -> Self
     where
         N: RaftNetworkFactory<TypeConfig> + Clone,
@@ -70,19 +71,20 @@ impl Voters {
             return true;
         }
         let others = membership.voter_ids().filter(|voter| !followers.contains(voter)).collect();
-        let (mut others, expected) = self.clock.soonest_first(others);
-        let mut late = std::pin::pin!(tokio::time::sleep((expected * 2 + LATE).min(LATE_MAX)));
+        let (mut others, expected) = self.clock.fastest_first(others);
+        let mut late =
+            std::pin::pin!(tokio::time::sleep((expected * 2 + ASK_ALL_MARGIN).min(ASK_ALL_AFTER_MAX)));
         let mut is_late = false;
-        // Those who follow, and those who are asked and have not answered yet.
-        let mut hoped_for = followers.clone();
+        // The voters that have confirmed, and those whose answer is still awaited.
+        let mut confirmed_or_asked = followers.clone();
         let mut answers = FuturesUnordered::new();
         loop {
-            while is_late || !is_quorum(membership, |voter| hoped_for.contains(&voter)) {
+            while is_late || !is_quorum(membership, |voter| confirmed_or_asked.contains(&voter)) {
                 let Some(voter) = others.pop_front() else { break };
                 let node = membership.get_node(&voter).cloned().unwrap_or_default();
                 let answer = (self.ask)(voter, node, vote);
                 answers.push(async move { (voter, answer.await) });
-                hoped_for.insert(voter);
+                confirmed_or_asked.insert(voter);
             }
             tokio::select! {
                 biased;
@@ -94,7 +96,7 @@ impl Voters {
                         }
                     }
                     Some((voter, false)) => {
-                        hoped_for.remove(&voter);
+                        confirmed_or_asked.remove(&voter);
                     }
                     None => return false,
                 },
@@ -104,7 +106,7 @@ impl Voters {
     }
 }
 
-/// Clients of other nodes, kept from one question to the next.
+/// A pool of network clients for other nodes, which are reused between confirmations.
 #[derive(Clone)]
 struct Clients<N: RaftNetworkFactory<TypeConfig>> {
     network: N,
@@ -113,7 +115,7 @@ struct Clients<N: RaftNetworkFactory<TypeConfig>> {
 
 type Client<N> = <N as RaftNetworkFactory<TypeConfig>>::Network;
 
-/// Clients that wait for a question, with the time of their last answer.
+/// The unused clients of each node, each with the time of its last reply.
 type Idle<N> = BTreeMap<NodeId, Vec<(Client<N>, Instant)>>;
 
 impl<N: RaftNetworkFactory<TypeConfig>> Clients<N> {
@@ -122,7 +124,7 @@ impl<N: RaftNetworkFactory<TypeConfig>> Clients<N> {
             let mut idle = self.idle.lock().expect(UNPOISONED);
             // The clients of all nodes expire here, because a removed voter is never asked again.
             idle.retain(|_, kept| {
-                kept.retain(|(_, used_at)| used_at.elapsed() < KEPT);
+                kept.retain(|(_, used_at)| used_at.elapsed() < CLIENT_IDLE_TIMEOUT);
                 !kept.is_empty()
             });
             idle.get_mut(&voter).and_then(Vec::pop)
@@ -145,11 +147,13 @@ const UNPOISONED: &str = "no code panics while it holds this lock";
 async fn follows(client: &mut impl NetStreamAppend<TypeConfig>, vote: Vote) -> bool {
     let question = AppendEntriesRequest { vote, prev_log_id: None, leader_commit: None, entries: Vec::new() };
     let answer = async {
-        let mut answers =
-            client.stream_append(futures::stream::iter([question]), RPCOption::new(PATIENCE)).await.ok()?;
+        let mut answers = client
+            .stream_append(futures::stream::iter([question]), RPCOption::new(CONFIRMATION_TIMEOUT))
+            .await
+            .ok()?;
         answers.next().await?.ok()
     };
-    let answer = tokio::time::timeout(PATIENCE, answer).await;
+    let answer = tokio::time::timeout(CONFIRMATION_TIMEOUT, answer).await;
     matches!(answer, Ok(Some(Ok(_) | Err(AppendError::Conflict { .. }))))
 }
 
@@ -210,9 +214,12 @@ mod tests {
 
         let (silent, _) = voters(&[3], &[]);
         assert!(follow(&silent, &[&[1, 2, 3]], &[1]).await);
-        assert!((LATE..LATE_MAX).contains(&began.elapsed()), "{:?}", began.elapsed());
+        assert!((ASK_ALL_MARGIN..ASK_ALL_AFTER_MAX).contains(&began.elapsed()), "{:?}", began.elapsed());
         let minority = follow(&silent, &[&[1, 2, 3, 4, 5]], &[1]);
-        assert!(tokio::time::timeout(PATIENCE, minority).await.is_err(), "two of five are no majority");
+        assert!(
+            tokio::time::timeout(CONFIRMATION_TIMEOUT, minority).await.is_err(),
+            "two of five are no majority"
+        );
     }
 
     #[tokio::test(start_paused = true)]

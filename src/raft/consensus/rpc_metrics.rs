@@ -1,10 +1,10 @@
-//! What nodes ask of each other, as it is counted.
+//! The counters of Raft's messages and of connection attempts between nodes.
 //!
-//! The transport counts by it, and the simulated network names what it counts by it: a figure in the
-//! report of a simulation is the figure that a node exports for the same event.
+//! The real transport and the simulated network both use these names, so a simulation's report shows the same
+//! series that a node exports.
 //!
 //! # Invariants
-//! The series are [`Traffic::all_series`], for ever: no label holds a node, a key or an address.
+//! The set of series is fixed ([`Traffic::all_series`]): no label holds a node ID, a key or an address.
 
 use metrics::Counter;
 
@@ -14,29 +14,29 @@ pub const RPCS_TOTAL: &str = "aspen_transport_rpcs_total";
 /// Connections dialed, by result. Must stay stable.
 pub const DIALS_TOTAL: &str = "aspen_transport_dials_total";
 
-/// A message of Raft's that is answered.
+/// A kind of Raft request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Rpc {
     /// Entries for a follower's log.
     Append,
-    /// A leader's sign of life.
+    /// A leader's heartbeat.
     Heartbeat,
     /// A candidate asks whether it would get a vote.
     PreVote,
     /// A candidate asks for a vote.
     Vote,
-    /// A leader hands over.
+    /// A leader transfers the leadership.
     TransferLeader,
     /// A snapshot for a follower.
     Snapshot,
 }
 
 impl Rpc {
-    /// All of them.
+    /// All kinds of request.
     pub const ALL: [Self; 6] =
         [Self::Append, Self::Heartbeat, Self::PreVote, Self::Vote, Self::TransferLeader, Self::Snapshot];
 
-    /// The label. Must stay stable.
+    /// The value of the label `kind`. Must stay stable.
     pub fn name(self) -> &'static str {
         match self {
             Self::Append => "append",
@@ -49,35 +49,35 @@ impl Rpc {
     }
 }
 
-/// Something that is counted when it has succeeded or failed.
+/// A network operation, which is counted as a success or a failure.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Traffic {
-    /// A connection was dialed, and its other end said hello.
+    /// An attempt to connect, which succeeds when the peer's hello arrives.
     Dial,
-    /// A message was sent to a peer, which answers.
+    /// A request to a peer, which succeeds when the peer answers.
     Rpc(Rpc),
 }
 
 impl Traffic {
-    /// Counts it.
+    /// Counts one success or failure.
     pub fn count(self, is_ok: bool) {
         self.counter(is_ok).increment(1);
     }
 
-    /// Begins something that is counted when it ends. Raft drops what takes it too long: that has failed.
+    /// Begins an attempt that is counted when it ends. If Raft drops the attempt after a timeout, it counts
+    /// as failed.
     pub fn begin(self) -> Attempt {
         Attempt { traffic: self, is_ok: false }
     }
 
-    /// Names all series to the registry, so that each is there before its first event: the first failure
-    /// shows as an increase then.
+    /// Registers all series with the value zero, so that even the first failure shows as an increase.
     pub fn register_all() {
         for (traffic, is_ok) in Self::all() {
             traffic.counter(is_ok).increment(0);
         }
     }
 
-    /// The series that it is counted in, as a node exports it.
+    /// The name and the labels of the series that counts this result, as a node exports them.
     pub fn series(self, is_ok: bool) -> String {
         let result = result(is_ok);
         match self {
@@ -86,7 +86,7 @@ impl Traffic {
         }
     }
 
-    /// All series that there are.
+    /// The names and labels of all series.
     pub fn all_series() -> impl Iterator<Item = String> {
         Self::all().map(|(traffic, is_ok)| traffic.series(is_ok))
     }
@@ -105,7 +105,7 @@ impl Traffic {
     }
 }
 
-/// Something under way, which is counted once, when this is dropped.
+/// A network operation in progress, which is counted when this value is dropped.
 #[derive(Debug)]
 pub struct Attempt {
     traffic: Traffic,
@@ -113,7 +113,7 @@ pub struct Attempt {
 }
 
 impl Attempt {
-    /// It has ended. Without this word it has failed.
+    /// Ends the attempt with a result. An attempt that is dropped without this call counts as failed.
     pub fn end(mut self, is_ok: bool) {
         self.is_ok = is_ok;
     }
@@ -125,7 +125,7 @@ impl Drop for Attempt {
     }
 }
 
-/// Must stay stable.
+/// The value of the label `result`. Must stay stable.
 fn result(is_ok: bool) -> &'static str {
     if is_ok { "ok" } else { "failed" }
 }

@@ -1,18 +1,19 @@
-//! Decides when a snapshot is made and how far the log is purged. openraft knows only a fixed number of entries.
+//! Decides when a snapshot is made and how far the log is purged. openraft alone could only count entries.
 //!
-//! A snapshot is made after `raft.snapshot_every_entries` or `raft.snapshot_every_bytes`. A larger state waits for more
-//! entries, because a member that needs purged entries must get all of the state. One is also made after the state's file has
-//! shrunk, so that the old snapshot and the log give their space back too.
+//! A snapshot is made after `raft.snapshot_every_entries` or `raft.snapshot_every_bytes`. A larger state
+//! waits for more entries, because a member that needs purged entries must get all of the state. A snapshot
+//! is also made after the state's file has shrunk, so that the old snapshot and the log give their space back
+//! too.
 //!
-//! With three or more voters, such a snapshot is only a checkpoint. With fewer it is a copy of the state, for `repair`, and so
-//! it waits until the log has outgrown the last one.
+//! With three or more voters, such a snapshot is only a checkpoint. With fewer it is a copy of the state, for
+//! `repair`, and so it waits until the log is about as large as the previous copy.
 //!
 //! A leader defers snapshots while a member catches up. The snapshot in transfer then stays the current one, and the log after
 //! it is still there when it has arrived.
 //!
 //! # Invariants
-//! Looks every `SNAPSHOT_CHECK_INTERVAL_MS`. What was applied before the node started is not
-//! counted, so the log may be longer by as much once after a start.
+//! The log is checked every `SNAPSHOT_CHECK_INTERVAL_MS`. Bytes that were applied before the node started are
+//! not counted, so the log may exceed its limit by that amount until the first snapshot after a start.
 
 use std::time::Duration;
 
@@ -35,17 +36,20 @@ pub const SNAPSHOT_EVERY_BYTES: u64 = 128 * 1024 * 1024;
 /// snapshot.
 const LOG_KEPT_BEHIND_SNAPSHOT_BYTES: u64 = 64 * 1024 * 1024;
 
-/// Size of the state's file for which the configured number of entries holds. Twice the size waits for twice as many.
+/// The configured number of entries between snapshots is multiplied by the size of the state's file in this
+/// unit.
 const STATE_STEP_BYTES: u64 = 32 * 1024 * 1024;
 
-/// Limit of that factor. A start reads all of the log.
+/// The largest multiplier of the configured number of entries. It is limited because a node reads its whole
+/// log at startup.
 const ENTRIES_FACTOR_MAX: u64 = 10;
 
-/// Further log that is kept for a member that catches up, as a multiple of the state's file. It is enough if writes take up to
-/// two thirds of the member's link.
+/// The additional log that is kept for a member that catches up, as a multiple of the size of the state's
+/// file. It is enough if writes take up to two thirds of the member's link.
 const CATCH_UP_LOG_FACTOR: u64 = 2;
 
-/// Entries after which a snapshot is deferred no longer. The log's index of them is in memory.
+/// The number of new entries at which a deferred snapshot is made anyway, because the log's index takes
+/// memory for each entry.
 const DEFERRED_MAX_ENTRIES: u64 = 5_000_000;
 
 /// Pause between two checks of how many bytes were applied since the last snapshot.
@@ -77,7 +81,7 @@ pub fn keep_bounded(
             let (is_copy, copy_bytes) =
                 (keeps_snapshot_for_repair(&metrics.membership_config), reader.snapshot_bytes());
             bounds.lacks_copy = is_copy && copy_bytes.is_none() && snapshot.is_some();
-            bounds.outgrown_bytes = outgrown_bytes(copy_bytes.filter(|_| is_copy), reader.spare_disk_bytes());
+            bounds.log_min_bytes = log_min_bytes(copy_bytes.filter(|_| is_copy), reader.spare_disk_bytes());
             bounds.every_entries = entries_between_snapshots(every_entries, state_bytes);
             bounds.deferred_by_bytes = behind.and_then(|_| match is_copy {
                 true => catch_up_bytes(state_bytes, reader.spare_disk_bytes()),
@@ -107,7 +111,8 @@ pub async fn snapshot_up_to(raft: &RaftHandle, index: Option<u64>) -> Result<Opt
     let last_of = |metrics: &Metrics| metrics.snapshot.as_ref().map(|last| last.index());
     let mut covered = observe::look(raft, last_of);
     loop {
-        // openraft ignores this while it builds an older snapshot, so it is repeated after that one.
+        // openraft ignores this trigger while it builds an older snapshot, so the loop triggers again when
+        // that snapshot is done.
         raft.trigger().snapshot().await?;
         let has_moved = |metrics: &Metrics| last_of(metrics) != covered || covered >= index;
         let metrics = raft.wait(None).metrics(has_moved, "a snapshot is made").await;
@@ -122,52 +127,54 @@ fn entries_between_snapshots(configured: u64, state_bytes: u64) -> u64 {
     configured * (state_bytes / STATE_STEP_BYTES).clamp(1, ENTRIES_FACTOR_MAX)
 }
 
-/// The log that must follow a copy of the state before the next copy is worth its cost. A small state is copied anyway, and so
-/// is one whose next copy, which may be twice as large, would otherwise have no room.
-fn outgrown_bytes(copy_bytes: Option<u64>, spare_disk_bytes: u64) -> u64 {
+/// The bytes that must be logged after a copy of the state before another copy is worth its cost. It is zero
+/// for a small state, and if waiting could leave no disk space for the next copy, which may be twice as
+/// large.
+fn log_min_bytes(copy_bytes: Option<u64>, spare_disk_bytes: u64) -> u64 {
     copy_bytes.filter(|bytes| spare_disk_bytes / 3 >= *bytes).unwrap_or(0).saturating_sub(STATE_STEP_BYTES)
 }
 
-/// The further log that may be kept for a member. There is none unless the deferred copy will have room.
+/// The additional bytes of log to keep for a member that catches up, or `None` if the disk may then lack
+/// space for the deferred copy of the state.
 fn catch_up_bytes(state_bytes: u64, spare_disk_bytes: u64) -> Option<u64> {
     (spare_disk_bytes >= 2 * state_bytes.max(STATE_STEP_BYTES)).then_some(CATCH_UP_LOG_FACTOR * state_bytes)
 }
 
-/// How far the state has got.
+/// The bytes of requests that this process has applied, and the last applied index.
 #[derive(Clone, Copy, Debug, Default)]
 struct Applied {
     bytes: u64,
     index: Option<u64>,
 }
 
-/// What the log needs.
+/// The action that keeps the log within its limits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Need {
     Snapshot,
     Purge { upto: u64 },
 }
 
-/// What was seen at the last looks.
+/// The limits of the log, and the progress that earlier checks have seen.
 struct LogBounds {
     every_entries: u64,
     every_bytes: u64,
-    /// Present while snapshots are deferred for a member.
+    /// While a member catches up: the bytes by which the log may exceed `every_bytes`.
     deferred_by_bytes: Option<u64>,
-    /// The log that must follow the last snapshot in any case.
-    outgrown_bytes: u64,
+    /// The bytes that must be logged after the last snapshot before `every_entries` and `every_bytes` apply.
+    log_min_bytes: u64,
     /// Whether `repair` has no snapshot to begin with, because the cluster had more voters before.
     lacks_copy: bool,
-    /// Where the state was at the first look.
+    /// The applied position at the first check.
     began: Option<Applied>,
     snapshot: Option<u64>,
     /// The applied index at which a snapshot was last asked for.
     asked_at: Option<u64>,
     /// The applied index at which the state's file last shrank.
     shrunk_at: Option<u64>,
-    /// Where the state was when the last snapshot was seen or asked for.
+    /// The applied position when a snapshot was last requested or found complete.
     since: Applied,
-    /// The same for the snapshot before.
-    since_before: Option<Applied>,
+    /// The applied position when a snapshot was last found complete.
+    at_last_snapshot: Option<Applied>,
 }
 
 impl LogBounds {
@@ -178,26 +185,26 @@ impl LogBounds {
             shrunk_at: None,
             every_bytes,
             deferred_by_bytes: None,
-            outgrown_bytes: 0,
+            log_min_bytes: 0,
             lacks_copy: false,
             began: None,
             snapshot: None,
             since: Applied::default(),
-            since_before: None,
+            at_last_snapshot: None,
         }
     }
 
     fn look(&mut self, snapshot: Option<u64>, now: Applied) -> Option<Need> {
-        let is_first_look = self.began.is_none();
+        let is_first_check = self.began.is_none();
         let began = *self.began.get_or_insert(Applied { index: now.index.or(Some(0)), ..now });
         if snapshot != self.snapshot {
-            // openraft has ignored requests while it built this one.
+            // openraft ignored triggers while it built this snapshot, so no request is pending any more.
             (self.snapshot, self.asked_at) = (snapshot, None);
             // openraft does not purge up to the checkpoint that a node starts with.
-            let at_start = is_first_look.then_some(LOG_KEPT_BEHIND_SNAPSHOT_ENTRIES);
-            let kept = kept_entries(self.since_before.unwrap_or(began), now).or(at_start);
+            let at_start = is_first_check.then_some(LOG_KEPT_BEHIND_SNAPSHOT_ENTRIES);
+            let kept = kept_entries(self.at_last_snapshot.unwrap_or(began), now).or(at_start);
             self.since = now;
-            self.since_before = Some(now);
+            self.at_last_snapshot = Some(now);
             let upto = snapshot.and_then(|last| last.checked_sub(kept?));
             return upto.map(|upto| Need::Purge { upto });
         }
@@ -209,9 +216,9 @@ impl LogBounds {
             None => {
                 // The bytes from before the node started are not counted, so they are estimated.
                 let estimate = entries.saturating_mul(entry_bytes(began, now).unwrap_or(0));
-                let is_outgrown =
-                    bytes.max(estimate) >= self.outgrown_bytes || entries >= DEFERRED_MAX_ENTRIES;
-                is_outgrown && (entries >= self.every_entries || bytes >= self.every_bytes)
+                let is_log_long_enough =
+                    bytes.max(estimate) >= self.log_min_bytes || entries >= DEFERRED_MAX_ENTRIES;
+                is_log_long_enough && (entries >= self.every_entries || bytes >= self.every_bytes)
             }
             Some(more) => {
                 entries >= self.every_entries.max(DEFERRED_MAX_ENTRIES)
@@ -219,7 +226,8 @@ impl LogBounds {
             }
         };
         if is_due {
-            // Asked for once: one that fails is asked for again after as much.
+            // The snapshot is requested only once. If it fails, the next request comes when the log has grown
+            // by the same amount again.
             (self.since, self.asked_at) = (now, now.index);
             return Some(Need::Snapshot);
         }
@@ -227,14 +235,14 @@ impl LogBounds {
     }
 }
 
-/// The entries behind a snapshot that fit into their bytes, if that is less than openraft keeps. Their
-/// size is that of the entries applied lately.
+/// How many entries fit into `LOG_KEPT_BEHIND_SNAPSHOT_BYTES`, at the average size of recent entries. Returns
+/// `None` unless that is fewer than openraft keeps by itself.
 fn kept_entries(from: Applied, to: Applied) -> Option<u64> {
     let kept = LOG_KEPT_BEHIND_SNAPSHOT_BYTES.checked_div(entry_bytes(from, to)?)?;
     (kept < LOG_KEPT_BEHIND_SNAPSHOT_ENTRIES).then_some(kept)
 }
 
-/// The average size of the entries that were applied between two looks.
+/// The average size of the entries that were applied between two checks.
 fn entry_bytes(from: Applied, to: Applied) -> Option<u64> {
     (to.bytes - from.bytes).checked_div(to.index?.checked_sub(from.index?)?)
 }
@@ -292,9 +300,9 @@ mod tests {
     #[test]
     fn a_large_state_is_copied_once_the_log_has_outgrown_it_also_across_a_start() {
         let outgrown = [(20, u64::MAX), (1_032, u64::MAX), (1_032, 3_000 * MIB)]
-            .map(|(mib, spare)| outgrown_bytes(Some(mib * MIB), spare));
+            .map(|(mib, spare)| log_min_bytes(Some(mib * MIB), spare));
         assert_eq!(outgrown, [0, 1_000 * MIB, 0]);
-        let mut bounds = LogBounds { outgrown_bytes: 1_000 * MIB, ..LogBounds::new(128 * MIB) };
+        let mut bounds = LogBounds { log_min_bytes: 1_000 * MIB, ..LogBounds::new(128 * MIB) };
         // 600 entries of a mebibyte are from before the start.
         assert_eq!(bounds.look(Some(10), at(610, 0)), None);
         assert_eq!(bounds.look(Some(10), at(1_009, 399 * MIB)), None);

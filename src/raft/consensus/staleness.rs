@@ -1,8 +1,8 @@
 //! How old this node's applied state may be, for reads that do not ask the leader.
 //!
-//! A leader's log holds every write that any client saw before a majority of the voters last followed it. What
-//! this node learns of that comes as pairs of a log index and a moment: once the index is applied, the state is as
-//! fresh as the moment. All moments are on this node's own clock.
+//! A leader's log holds every write that any client saw before a majority of the voters last followed it.
+//! This node learns of each such confirmation as a log index and a moment. Once it has applied the index, its
+//! state has every write that was acknowledged before the moment. All moments are on this node's own clock.
 
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
@@ -29,16 +29,16 @@ use crate::RaftHandle;
 pub struct Freshness {
     /// When a majority last followed this node.
     pub quorum: Arc<QuorumClock>,
-    /// What this node has to tell its followers while it leads.
-    pub(crate) commit_news: Arc<CommitNotify>,
-    /// Its part in the current election or transfer.
+    /// Releases the commit notifications that this node holds back while it leads.
+    pub(crate) commit_notifier: Arc<CommitNotify>,
+    /// This node's part in the current election or transfer.
     pub(crate) elections: Arc<Elections>,
-    /// Whether it may campaign.
+    /// Whether this node may campaign.
     pub(crate) gate: Gate,
-    /// How far its followers may have committed.
+    /// How far this leader's followers may have committed by themselves.
     pub announced: Announced,
     heard: Mutex<Heard>,
-    /// Notified when a leader speaks that has not spoken before, and when Raft's vote, role, leader or members change.
+    /// Notified at the first message from a new leader, and when Raft's vote, role, leader or members change.
     pub(crate) roles_changed: Notify,
 }
 
@@ -46,13 +46,14 @@ pub struct Freshness {
 struct Heard {
     /// The applied state holds every write that was acknowledged before this moment.
     fresh_at: Option<Instant>,
-    /// The oldest moment that is not reached yet, with the index that has to be applied for it.
+    /// The oldest confirmation whose log index is not applied yet: that index, and the moment of the
+    /// confirmation.
     pending: Option<(u64, Instant)>,
     /// At this moment a majority still followed the leader.
     confirmed_at: Option<Instant>,
-    /// When the leader last spoke.
+    /// When the last message from a leader arrived.
     heard_at: Option<Instant>,
-    /// The last leader that spoke, with its term.
+    /// The term and the ID of the newest leader from which a message has arrived.
     leader: Option<(u64, NodeId)>,
     gaps: HeartbeatGaps,
     /// The members in the leader's newest view, and the moment from which their ages count.
@@ -64,7 +65,7 @@ struct Heard {
 }
 
 impl Freshness {
-    /// Listens to a stream of appends on its way to Raft.
+    /// Records the arrival of each append request, and passes the requests on unchanged.
     pub(super) fn listen<S>(
         self: Arc<Self>,
         raft: &RaftHandle,
@@ -80,7 +81,7 @@ impl Freshness {
         })
     }
 
-    /// Notes a request of a leader to this node, which has given `vote`.
+    /// Records the arrival of a leader's request. `vote` is this node's current vote.
     pub fn note(&self, request: &AppendEntriesRequest<TypeConfig>, vote: &Vote) {
         // A deposed leader may not know yet that it is deposed.
         if request.vote < *vote {
@@ -98,8 +99,8 @@ impl Freshness {
         }
     }
 
-    /// A state that is applied up to `index` holds every write that was acknowledged before `moment`, when a majority
-    /// followed the leader.
+    /// Records that a majority confirmed the leader at `moment`. A state that is applied up to `index` holds
+    /// every write that was acknowledged before then.
     pub fn confirmed(&self, index: u64, moment: Instant, applied_index: Option<u64>) {
         let mut heard = self.lock();
         heard.settle(applied_index);
@@ -111,7 +112,7 @@ impl Freshness {
         }
     }
 
-    /// Takes a leader's view, whose ages count from `origin` or a later moment.
+    /// Stores a leader's view, whose ages count from `origin` or a later moment.
     pub(crate) fn note_view(&self, origin: Instant, view: LeaderView, applied_index: Option<u64>) {
         if let Some(moment) = origin.checked_sub(view.confirmed_ago) {
             self.confirmed(view.applied_index, moment, applied_index);
@@ -122,7 +123,7 @@ impl Freshness {
         }
     }
 
-    /// A member in the leader's newest view, and the age of that view.
+    /// A member's progress in the leader's newest view, and the age of that view.
     pub(crate) fn progress_of(&self, node_id: NodeId) -> Option<(MemberProgress, Duration)> {
         let heard = self.lock();
         let (origin, members) = heard.members.as_ref()?;
@@ -133,18 +134,20 @@ impl Freshness {
         self.lock().offered = Some(view);
     }
 
-    /// The view to send with a heartbeat. The answer to the previous one of its stream arrived at `answered_at`.
+    /// The view to send with a heartbeat. The answer to the previous heartbeat on the same stream arrived at
+    /// `answered_at`.
     pub fn view_for(
         &self,
         heartbeat: &AppendEntriesRequest<TypeConfig>,
         answered_at: Instant,
     ) -> Option<LeaderView> {
-        // The many heartbeats that confirm reads name no commit, and stay small.
+        // Heartbeats that confirm reads have no commit index. They are frequent, so they carry no view.
         heartbeat.leader_commit?;
         Some(self.lock().offered.as_ref().filter(|view| view.vote == heartbeat.vote)?.dated(answered_at))
     }
 
-    /// Takes the view of a heartbeat under `vote`. The previous one of its stream arrived at `previous_at`.
+    /// Stores the view that a heartbeat of the leader with `vote` has carried. The previous heartbeat on the
+    /// same stream arrived at `previous_at`.
     pub fn note_carried(
         &self,
         vote: &Vote,
@@ -165,31 +168,31 @@ impl Freshness {
         self.lock().carried_at.map(|at| at.elapsed())
     }
 
-    /// A leader of this term speaks.
+    /// Records that a message from the leader of `term` has arrived.
     pub fn heard_leader(&self, term: u64, leader: NodeId) {
-        let speaks = Some((term, leader));
+        let sender = Some((term, leader));
         let mut heard = self.lock();
-        if speaks > heard.leader {
-            heard.leader = speaks;
+        if sender > heard.leader {
+            heard.leader = sender;
             drop(heard);
             self.roles_changed.notify_waiters();
         }
     }
 
-    /// The leader that spoke last, if it is of a later term. Raft itself learns of it only once it has
-    /// noted the term on disk, which may hang.
+    /// The newest leader that has sent a message, if its term is later than `term`. Raft shows that leader
+    /// only after it has saved the new term, which a hanging disk prevents.
     pub fn leader_after(&self, term: u64) -> Option<NodeId> {
         self.lock().leader.filter(|(heard, _)| *heard > term).map(|(_, leader)| leader)
     }
 
-    /// Ends once `leader` leads no more, as far as this node knows. It wakes up for elections and changes of
-    /// the membership, and not for every entry, as whoever waits for Raft's metrics does.
+    /// Waits until this node learns that `leader` no longer leads. Unlike a wait on Raft's metrics, it wakes
+    /// only for elections and membership changes, and not for every entry.
     pub async fn deposed(&self, raft: &RaftHandle, leader: NodeId) {
-        let raft_says = raft.server_metrics();
+        let server_metrics = raft.server_metrics();
         loop {
             let changed = self.roles_changed.notified();
             let (state, current, term) = {
-                let metrics = raft_says.borrow_watched();
+                let metrics = server_metrics.borrow_watched();
                 (metrics.state, metrics.current_leader, metrics.vote.leader_id().term)
             };
             if state == ServerState::Shutdown
@@ -216,7 +219,8 @@ impl Freshness {
         }
     }
 
-    /// The applied state holds every write that was acknowledged before this moment; absent if nothing is known yet.
+    /// Returns a moment such that the applied state holds every write that was acknowledged before it, or
+    /// `None` if no such moment is known yet.
     pub fn fresh_at(&self, applied_index: Option<u64>) -> Option<Instant> {
         let mut heard = self.lock();
         heard.settle(applied_index);
@@ -233,22 +237,23 @@ impl Freshness {
         newest - heard.fresh_at.unwrap_or(unreached)
     }
 
-    /// Time since a majority is known to have followed the leader; absent if that was never heard of.
+    /// The time since a majority last confirmed the leader, or `None` if this node knows of no confirmation.
     pub fn last_confirmed(&self) -> Option<Duration> {
         self.lock().confirmed_at.map(|at| at.elapsed())
     }
 
-    /// When the leader last spoke; absent if it never did.
+    /// When the last message from a leader arrived, if any has.
     pub(crate) fn heard_at(&self) -> Option<Instant> {
         self.lock().heard_at
     }
 
-    /// Time since the leader last spoke; absent if it never did.
+    /// The time since the last message from a leader, if any has arrived.
     pub fn last_heard(&self) -> Option<Duration> {
         self.lock().heard_at.map(|at| at.elapsed())
     }
 
-    /// The longest recent gap between two messages of a leader; absent until they have been observed for so long.
+    /// The longest recent gap between two messages of a leader, or `None` until messages have been observed
+    /// for `observed_for`.
     pub fn longest_gap(&self, observed_for: Duration) -> Option<Duration> {
         let heard = self.lock();
         (heard.gaps.observed() >= observed_for).then(|| heard.gaps.longest())

@@ -4,8 +4,8 @@
 //! - A restarted leader waits like any other voter. With `enable_leader_restore`, it would campaign at once, and skip the pre-vote
 //!   and the guard's check that its data directory was not rolled back.
 //! - Pre-vote is on, so that a node which was cut off cannot unseat a leader when it comes back.
-//! - A leader that no majority answers falls silent (`check_quorum.rs`), so that the nodes which still hear it elect another
-//!   one.
+//! - A leader that no majority answers stops its heartbeats (`check_quorum.rs`), so that the nodes which
+//!   still hear it elect another one.
 
 use std::sync::Arc;
 
@@ -32,24 +32,24 @@ pub const SNAPSHOT_EVERY_ENTRIES: u64 = 20_000;
 /// Log entries kept although a snapshot covers them. A follower that was briefly away needs no snapshot.
 pub const LOG_KEPT_BEHIND_SNAPSHOT_ENTRIES: u64 = 5_000;
 
-/// Lag within which openraft takes a new learner for caught up.
+/// The number of entries that a new learner may lack while openraft considers it caught up.
 pub const REPLICATION_LAG_MAX_ENTRIES: u64 = 40_000;
 
-/// Entries of one append-entries message.
+/// The most entries in one append request.
 pub const APPEND_BATCH_MAX_ENTRIES: u64 = 1_024;
 
 /// The default heartbeat interval, for round trips of up to 300 ms.
 pub const HEARTBEAT_LAN_INTERVAL_MS: u64 = 200;
 
-/// The default election timeout, from and to. A pause of 600 ms is tolerated, and on one network a dead leader is
-/// replaced within a second.
+/// The minimum and the maximum of the default election timeout. A pause of 600 ms is tolerated, and on one
+/// network a dead leader is replaced within a second.
 pub const ELECTION_LAN_TIMEOUT_MS: (u64, u64) = (500, 800);
 
 /// Heartbeat interval for links with longer round trips, or with pauses of seconds.
 pub const HEARTBEAT_WAN_INTERVAL_MS: u64 = 500;
 
-/// Election timeout over relays and between sites, from and to. A connection that moves to another path is
-/// silent for about two seconds, which must not cost a leader its leadership.
+/// The minimum and the maximum of the election timeout over relays and between sites. A connection that moves
+/// to another path is silent for about two seconds, which must not cost a leader its leadership.
 pub const ELECTION_WAN_TIMEOUT_MS: (u64, u64) = (2_500, 5_000);
 
 const _: () = assert!(LOG_KEPT_BEHIND_SNAPSHOT_ENTRIES < SNAPSHOT_EVERY_ENTRIES);
@@ -58,15 +58,15 @@ const _: () = assert!(ELECTION_LAN_TIMEOUT_MS.0 < ELECTION_LAN_TIMEOUT_MS.1);
 const _: () = assert!(HEARTBEAT_WAN_INTERVAL_MS * 2 <= ELECTION_WAN_TIMEOUT_MS.0);
 const _: () = assert!(ELECTION_WAN_TIMEOUT_MS.0 < ELECTION_WAN_TIMEOUT_MS.1);
 
-/// What a node needs to know to take part.
+/// The settings of a Raft node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RaftSettings {
-    /// Its id.
+    /// This node's ID.
     pub node_id: NodeId,
     /// The protocol's timings.
     pub timings: RaftTimings,
-    /// Time for a follower to answer a heartbeat. openraft has one setting for this and for the interval of its own
-    /// heartbeats, so the services send them in its place.
+    /// Time for a follower to answer a heartbeat. openraft has one setting for this and for the interval of
+    /// its own heartbeats, so Aspen turns those off and triggers heartbeats itself.
     pub heartbeat_timeout_ms: u64,
     /// Applied entries after which a snapshot is made.
     pub snapshot_every_entries: u64,
@@ -74,12 +74,12 @@ pub struct RaftSettings {
     pub log_kept_entries: u64,
     /// Lag within which a new learner counts as caught up.
     pub replication_lag_max_entries: u64,
-    /// Whether it begins no election until a [`Guard`](crate::guard::Guard) allows that.
+    /// Whether the node begins no election until a [`Guard`](crate::guard::Guard) allows that.
     pub is_guarded: bool,
 }
 
 impl RaftSettings {
-    /// Settings with the bounds that suit real nodes.
+    /// Creates settings with the limits that production nodes use.
     pub fn new(node_id: NodeId, timings: RaftTimings, snapshot_every_entries: u64) -> Self {
         Self {
             node_id,
@@ -104,21 +104,21 @@ pub enum RaftStartError {
     Storage(#[from] openraft::errors::Fatal<TypeConfig>),
 }
 
-/// A node that takes part.
+/// The handles of a Raft node that has started.
 pub struct Started {
-    /// Its Raft.
+    /// The handle of openraft.
     pub raft: RaftHandle,
-    /// How fresh its state is.
+    /// Tracks how old the node's applied state may be.
     pub freshness: Arc<Freshness>,
-    /// The voters, for its reads.
+    /// Confirms the node's leadership for linearizable reads.
     pub voters: Voters,
 }
 
-/// Starts Raft on a log, a state machine and a network. It takes part as soon as this returns, and its
-/// metrics tell what is stored.
+/// Starts Raft on a log, a state machine and a network. When this returns, Raft is running, and its metrics
+/// show the stored vote, log and state.
 ///
 /// # Errors
-/// [`RaftStartError`] if the settings or what is stored are not valid.
+/// [`RaftStartError`] if the settings or the stored data are not valid.
 pub async fn start<L, N>(
     settings: &RaftSettings,
     network: N,
@@ -143,8 +143,8 @@ where
     };
     network.observe(&raft);
     tokio::spawn(freshness.clone().follow_roles(&raft));
-    // Until its task has run, Raft's metrics are those of a node without a log: whoever read them would
-    // take this one for a new one, or for one that has nothing to recover.
+    // Wait until Raft's task has run once. Before that, its metrics show an empty log, so a caller would
+    // conclude that this node is new or has nothing to recover.
     raft.with_raft_state(|_| ()).await?;
     Ok(Started { raft, freshness, voters })
 }

@@ -1,7 +1,8 @@
 //! What Aspen adds to each network that Raft uses.
 //!
-//! It times the answers for [`QuorumClock`], has the news of commits travel with entries, answers a probe that a vote has
-//! made needless, waits for slow votes, checks the followers' replies, and writes a snapshot when a member needs one.
+//! It times the answers for [`QuorumClock`], sends commit notifications together with entries, answers a
+//! probe locally if a vote has shown where the voter's log ends, waits for slow votes, checks the followers'
+//! replies, and writes a snapshot when a member needs one.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -41,15 +42,15 @@ const SNAPSHOT_FOR_ANSWER_WITHIN: Duration = Duration::from_secs(10);
 /// Pause after a snapshot could not be written. An attempt may read all of the state.
 const SNAPSHOT_RETRY_PAUSE: Duration = Duration::from_secs(5);
 
-/// Time for a voter to finish the sync in progress, and then that of its vote.
+/// Time for a voter to finish the sync in progress, and then to sync its vote.
 const VOTE_SYNC_TIMEOUT: Duration = Duration::from_millis(2 * SYNC_STALLED_MS);
 
-/// A network with these additions.
+/// Wraps a Raft network, so that each of its clients is a [`TimedClient`].
 #[derive(Clone)]
 pub(crate) struct TimedNetwork<N> {
     network: N,
     clock: Arc<QuorumClock>,
-    news: Arc<CommitNotify>,
+    notifier: Arc<CommitNotify>,
     elections: Arc<Elections>,
     followers: Arc<Followers>,
     voter_logs: Arc<VoterLogs>,
@@ -58,12 +59,12 @@ pub(crate) struct TimedNetwork<N> {
 
 impl<N> TimedNetwork<N> {
     pub(crate) fn new(network: N, freshness: &Freshness, reader: StateReader) -> Self {
-        let (clock, news, elections) =
-            (freshness.quorum.clone(), freshness.commit_news.clone(), freshness.elections.clone());
+        let (clock, notifier, elections) =
+            (freshness.quorum.clone(), freshness.commit_notifier.clone(), freshness.elections.clone());
         Self {
             network,
             clock,
-            news,
+            notifier,
             elections,
             followers: Arc::default(),
             voter_logs: Arc::default(),
@@ -82,7 +83,7 @@ impl<N> TimedNetwork<N> {
             client,
             target,
             clock: self.clock.clone(),
-            news: None,
+            notifier: None,
             elections: self.elections.clone(),
             check: ReplyCheck::new(self.followers.clone(), target),
             log,
@@ -100,7 +101,7 @@ where
 
     async fn new_client(&mut self, target: NodeId, node: &NodeInfo) -> Self::Network {
         let client = self.network.new_client(target, node).await;
-        TimedClient { news: Some(self.news.clone()), ..self.timed(client, target) }
+        TimedClient { notifier: Some(self.notifier.clone()), ..self.timed(client, target) }
     }
 
     async fn new_heartbeat_client(&mut self, target: NodeId, node: &NodeInfo) -> Self::Network {
@@ -114,13 +115,13 @@ where
     }
 }
 
-/// A client of one other node on such a network.
+/// The network client for one peer, with the additions that this module's documentation lists.
 pub(crate) struct TimedClient<C> {
     client: C,
     target: NodeId,
     clock: Arc<QuorumClock>,
-    /// Absent for heartbeats, which are not to wait.
-    news: Option<Arc<CommitNotify>>,
+    /// Set only for a client that replicates the log, because heartbeats must not be held back.
+    notifier: Option<Arc<CommitNotify>>,
     elections: Arc<Elections>,
     check: ReplyCheck,
     log: VoterLog,
@@ -153,8 +154,8 @@ impl<C: NetStreamAppend<TypeConfig>> NetStreamAppend<TypeConfig> for TimedClient
     {
         let unanswered = Arc::new(Unanswered::default());
         let sent = unanswered.clone();
-        let mut input = match &self.news {
-            Some(news) => with_entries(input, news.clone()),
+        let mut input = match &self.notifier {
+            Some(notifier) => with_entries(input, notifier.clone()),
             None => input.boxed(),
         };
         async move {
@@ -162,7 +163,7 @@ impl<C: NetStreamAppend<TypeConfig>> NetStreamAppend<TypeConfig> for TimedClient
             if let Some(conflict) = self.log.known_conflict(&first) {
                 return Ok(futures::stream::iter([Ok(Err(conflict))]).boxed());
             }
-            if self.news.is_none() {
+            if self.notifier.is_none() {
                 // A heartbeat names the last entry that the follower has acknowledged.
                 self.check.note_matched(first.prev_log_id);
             }
@@ -268,7 +269,8 @@ impl<C: NetSnapshot<TypeConfig, SnapshotData = SnapshotData>> NetSnapshot<TypeCo
                 () = self.reader.snapshot_begun() => {}
             }
         }
-        // A file that was begun now has a later last entry than this snapshot. Raft learns it by asking again.
+        // The snapshot file that is being written may end at a later entry than the snapshot that Raft passed
+        // in. This error makes Raft retry with the current snapshot.
         Err(StreamingError::Unreachable(Unreachable::from_string("the snapshot was not written yet")))
     }
 }

@@ -8,18 +8,20 @@ pub(crate) const SYNC_TOLERATED: Duration = Duration::from_secs(2);
 /// Timings of the protocol, in milliseconds. They must fit the links between the nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RaftTimings {
-    /// Between two heartbeats of a leader.
+    /// The time between two heartbeats of a leader.
     pub heartbeat_interval_ms: u64,
     /// The least time between two elections.
     pub election_timeout_min_ms: u64,
     /// The leader's lease: no voter elects another one within this time after it has heard the leader.
     pub election_timeout_max_ms: u64,
-    /// Between the last start of a member and a higher cluster version. It replaces the rollback window.
+    /// If set, the cluster version rises this long after the last start of any member, instead of at the end
+    /// of the rollback window.
     pub version_raised_after_ms: Option<u64>,
 }
 
 impl RaftTimings {
-    /// Time for a follower to answer a heartbeat. openraft wants it below the least election timeout.
+    /// Time for a follower to answer a heartbeat. openraft requires it to be below the minimum election
+    /// timeout.
     pub fn heartbeat_timeout_ms(&self) -> u64 {
         (self.election_timeout_min_ms * 3 / 4).max(self.heartbeat_interval_ms)
     }
@@ -30,20 +32,21 @@ impl RaftTimings {
     }
 }
 
-/// How long the transport waits, fit for the kind of link.
+/// The transport's timeouts, which depend on the kind of link.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LinkTimeouts {
-    /// A connection without a sign of life for this long is dead.
+    /// A connection on which nothing arrives for this long is closed.
     pub idle: Duration,
-    /// Time between two signs of life.
+    /// The time between two keep-alives.
     pub keep_alive: Duration,
-    /// A path (one pair of addresses) without a sign of life for this long is given up.
+    /// A path (one pair of addresses) on which nothing arrives for this long is abandoned.
     pub path_idle: Duration,
-    /// Setting a connection up, hello included.
+    /// The timeout for setting up a connection, including the hello.
     pub connect: Duration,
-    /// The answer to a short request, such as a heartbeat.
+    /// The timeout for the reply to a short request, such as a heartbeat.
     pub rpc: Duration,
-    /// The next answer on a stream of appends or the next piece of a snapshot; it includes an fsync.
+    /// The timeout for the next reply on a stream of appends, or the next chunk of a snapshot. It allows for
+    /// an fsync.
     pub stall: Duration,
 }
 

@@ -1,8 +1,9 @@
 //! Tells a new leader at once where the logs of its voters end.
 //!
-//! A leader's first append to a voter is a probe, which assumes that the voter has all of the leader's entries. If it lacks some,
-//! openraft expects a conflict with a hint, and otherwise begins a binary search. Aspen's reply to an append has no room for that
-//! hint. But a vote names the voter's last entry, so the probe is answered here, which also saves its round trip.
+//! A leader's first append to a voter is a probe, which assumes that the voter has all of the leader's
+//! entries. If it lacks some, openraft expects a conflict with a hint, and otherwise begins a binary search.
+//! Aspen's reply to an append has no field for that hint. But a vote names the voter's last entry, so the
+//! probe is answered here, which also saves its round trip.
 //!
 //! # Invariants
 //! - Only conflicts are answered here. The voter itself acknowledges every entry that counts for a commit.

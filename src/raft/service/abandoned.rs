@@ -1,4 +1,5 @@
-//! Lets a write whose caller has gone await the answer to what it has sent, but send nothing more.
+//! Keeps a write from being sent or retried after its caller has gone. An attempt that was already sent still
+//! gets its reply.
 //!
 //! The client may have written a newer value through another member since, which a late attempt would overwrite.
 
@@ -6,7 +7,8 @@ tokio::task_local! {
     static ABANDONED: ();
 }
 
-/// Runs the rest of a request, which fails instead of beginning an attempt to reach a leader.
+/// Runs an abandoned request to its end. The request fails if it would need a new attempt to reach the
+/// leader.
 pub async fn finish_abandoned(rest: impl Future) {
     ABANDONED.scope((), rest).await;
 }

@@ -1,8 +1,8 @@
 //! Writes and reads the audit log.
 //!
-//! An operation is recorded before it begins and again with its outcome, so that it shows even if this node dies or leaves
-//! the cluster meanwhile. An operation is never refused for want of its record: operators must be able to act on a cluster
-//! in trouble. The node's own log has every record.
+//! An operation is recorded before it begins and again with its outcome, so that it shows even if this node
+//! dies or leaves the cluster meanwhile. An operation is never refused because its record cannot be written:
+//! operators must be able to act on a cluster in trouble. The node's own log has every record.
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
@@ -23,18 +23,18 @@ use super::{deadline, unreadable};
 /// Time that an operation waits for one of its records.
 const RECORD_WAIT_MS: u64 = 1_000;
 
-/// Time for which an outcome is written in the background. An election takes less.
+/// How long a background task keeps trying to record an outcome. An election takes less.
 const RECORD_TIMEOUT_MS: u64 = 30_000;
 
-/// Outcomes that are written in the background at a time.
+/// The most outcomes that background tasks record at a time.
 const PENDING_MAX_COUNT: usize = 256;
 
 /// How far a backup's time may be ahead of the cluster's time. A later time comes from a wrong clock, and would hide that
 /// backups have stopped.
 const BACKUP_AHEAD_MAX_MS: u64 = 60 * 60 * 1_000;
 
-/// Time in which one user's reads of the catalog get one record. A chain reads it every few seconds, which would displace
-/// all other records.
+/// A user's reads of the catalog are recorded at most once in this interval. The writer of a backup chain
+/// reads the catalog every few seconds, which would otherwise displace all other records.
 const CATALOG_RECORD_INTERVAL_S: u64 = 6 * 60 * 60;
 
 /// The cluster's audit log. Clones share it.

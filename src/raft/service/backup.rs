@@ -1,8 +1,9 @@
-//! Backups: begun at a linearizable point, written by the state, handed over within bounds.
+//! Streams backups of this node's state. A backup has every write that was acknowledged before it was
+//! requested.
 //!
 //! # Invariants
-//! A node makes `BACKUPS_MAX_COUNT` at a time. It refuses or ends one that its disk has no room for, and ends one
-//! whose receiver takes longer than [`limits::BACKUP_PIECE_TIMEOUT_MS`] for a piece.
+//! A node makes `BACKUPS_MAX_COUNT` backups at a time. It refuses or ends one that its disk has no space for,
+//! and ends one whose receiver takes longer than [`limits::BACKUP_PIECE_TIMEOUT_MS`] to read a chunk.
 
 use std::io;
 use std::sync::Arc;
@@ -29,8 +30,9 @@ use crate::backend::BackupStream;
 /// Backups that one node makes at a time. Each reads all of the state, and takes as much disk space.
 const BACKUPS_MAX_COUNT: usize = 1;
 
-/// A snapshot for etcd has original values, so it can be longer than the state's file. With this many times the file's size free,
-/// a copy begins without being measured. If it is longer still, it ends before it fills the disk.
+/// A backup begins without being measured if the free disk space is this many times the size of the state's
+/// file. The factor allows for etcd snapshots, whose values are not compressed. A backup that is even larger
+/// fails before it fills the disk.
 const UNMEASURED_SPACE_FACTOR: u64 = 8;
 
 /// Makes backups of this node's state.
@@ -90,7 +92,8 @@ impl Backups {
         let permit = Arc::new(permit.map_err(|_| KvError::BackupsFull { in_work: BACKUPS_MAX_COUNT })?);
         let until = deadline();
         self.state.await_linearizable(until).await?;
-        // A client waits no longer for the reply. The backup then begins unmeasured, and ends before it fills the disk.
+        // The space check is abandoned at the deadline, because the client would not wait longer. The backup
+        // then begins unmeasured, and ends before it fills the disk.
         let checked = tokio::time::timeout(left(until), self.ensure_room_for_backup(measure, permit.clone()));
         checked.await.unwrap_or(Ok(()))?;
         self.has_failed.store(false, Ordering::Relaxed);
@@ -98,10 +101,10 @@ impl Backups {
         let bound = Duration::from_millis(limits::BACKUP_PIECE_TIMEOUT_MS);
         let has_failed = self.has_failed.clone();
         let pieces = pieces.inspect_err(move |_| has_failed.store(true, Ordering::Relaxed));
-        Ok(hand_over(pieces, permit, bound))
+        Ok(stream_with_timeout(pieces, permit, bound))
     }
 
-    /// Refuses a backup that would use up what the log needs to go on.
+    /// Refuses a backup that would use the disk space that is reserved for the log.
     async fn ensure_room_for_backup(
         &self,
         measure: impl FnOnce(&StateReader) -> io::Result<u64> + Send + 'static,
@@ -111,13 +114,15 @@ impl Backups {
         let space = self.replica.disk.space().clone();
         let has_failed = self.has_failed.load(Ordering::Relaxed);
         let checked = runtime::blocking(move || {
-            // This may outlive its request, and retries must not start more scans beside it.
+            // The scan holds the permit, because it may outlive its request, and retries must not start more
+            // scans meanwhile.
             let _permit = permit;
             let file_bytes = reader.file_bytes()?;
             if !has_failed && space.fits_now(file_bytes.saturating_mul(UNMEASURED_SPACE_FACTOR)).is_ok() {
                 return Ok(Ok(()));
             }
-            // The file may be mostly empty, after deletes. To read it all takes a while.
+            // After deletes, the backup may be much smaller than the file. Measuring it reads the whole
+            // state, so for a large file the file's size is used instead.
             let bytes = match file_bytes <= SNAPSHOT_MEASURE_MAX_BYTES {
                 true => measure(&reader)?,
                 false => file_bytes,
@@ -137,20 +142,21 @@ fn failed(error: io::Error) -> KvError {
     KvError::Storage { reason: error.to_string() }
 }
 
-/// Gives pieces on to whoever takes them, each within a bound, and `permit` back at the end.
-fn hand_over(
+/// Passes a backup's chunks on from a task, which fails if the receiver reads no chunk for `bound`. The task
+/// releases `permit` when it ends.
+fn stream_with_timeout(
     pieces: impl Stream<Item = io::Result<Bytes>> + Send + 'static,
     permit: Arc<OwnedSemaphorePermit>,
     bound: Duration,
 ) -> BackupStream {
     let (sender, receiver) = mpsc::channel(1);
-    let giving = tokio::spawn(async move {
+    let sending = tokio::spawn(async move {
         let _permit = permit;
         let mut pieces = std::pin::pin!(pieces);
         while let Some(piece) = pieces.next().await {
             match tokio::time::timeout(bound, sender.send(piece)).await {
                 Ok(Ok(())) => {}
-                // Nobody takes it any more.
+                // The receiver has dropped the stream.
                 Ok(Err(_)) => return Ok(()),
                 Err(_) => {
                     let reason = format!(
@@ -164,9 +170,10 @@ fn hand_over(
         }
         Ok(())
     });
-    // An end without an error would be taken for that of the backup.
+    // If the task fails, the stream must end with an error, or the receiver would consider the backup
+    // complete.
     let outcome = async move {
-        match giving.await {
+        match sending.await {
             Ok(Ok(())) => None,
             Ok(Err(error)) => Some(Err(error)),
             Err(error) => Some(Err(io::Error::other(error))),
@@ -196,7 +203,7 @@ mod tests {
     async fn receiver_that_takes_too_long_gets_an_error_and_not_an_end() {
         let permits = Arc::new(Semaphore::new(1));
         let bound = Duration::from_secs(1);
-        let mut stream = hand_over(endless(), permit_of(&permits).await, bound);
+        let mut stream = stream_with_timeout(endless(), permit_of(&permits).await, bound);
         for _ in 0..5 {
             assert_eq!(stream.try_next().await.unwrap().unwrap(), "piece");
         }
@@ -215,9 +222,9 @@ mod tests {
     async fn all_pieces_come_and_the_permit_is_given_back_also_where_the_receiver_goes_away() {
         let permits = Arc::new(Semaphore::new(1));
         let bound = Duration::from_secs(10);
-        let stream = hand_over(endless().take(3), permit_of(&permits).await, bound);
+        let stream = stream_with_timeout(endless().take(3), permit_of(&permits).await, bound);
         assert_eq!(stream.try_collect::<Vec<_>>().await.unwrap().len(), 3);
-        drop(hand_over(endless(), permit_of(&permits).await, bound));
+        drop(stream_with_timeout(endless(), permit_of(&permits).await, bound));
         drop(permit_of(&permits).await);
     }
 
@@ -225,7 +232,7 @@ mod tests {
     async fn failure_of_the_writer_is_passed_on() {
         let permits = Arc::new(Semaphore::new(1));
         let pieces = stream::iter([Ok(Bytes::new()), Err(io::Error::other("the disk is gone"))]);
-        let stream = hand_over(pieces, permit_of(&permits).await, Duration::from_secs(10));
+        let stream = stream_with_timeout(pieces, permit_of(&permits).await, Duration::from_secs(10));
         let error = stream.try_collect::<Vec<_>>().await.unwrap_err();
         assert_eq!(error.to_string(), "the disk is gone");
     }

@@ -7,10 +7,10 @@ use std::sync::{Mutex, MutexGuard};
 
 use serde::{Deserialize, Serialize};
 
-/// One report, ordered by its arrival. It is sent, and must stay stable.
+/// One report, ordered by its arrival. It is sent between members, so its format must stay stable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct ChainReport {
-    /// When it arrived, but later than every report that its receiver knew, whatever the clocks say.
+    /// When the report arrived. The time is raised above that of the previous report if the clock is behind.
     arrived_ms: u64,
     /// The time up to which the chain is restorable, in milliseconds since 1970.
     pub restorable_ms: u64,
@@ -21,7 +21,7 @@ pub struct ChainReport {
 pub struct ChainProgress(Mutex<Option<ChainReport>>);
 
 impl ChainProgress {
-    /// Returns that report.
+    /// Returns the latest report, if there is one.
     pub fn last(&self) -> Option<ChainReport> {
         *self.lock()
     }

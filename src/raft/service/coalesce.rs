@@ -11,19 +11,22 @@ use futures::stream::FuturesUnordered;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 
-/// Rounds that begin during one round trip under load. A request waits for half of their spacing on average.
+/// How many rounds begin during one round trip under load. On average, a request waits for half of the time
+/// between two rounds.
 const ROUNDS_PER_ROUND_TRIP: u32 = 10;
 
-/// The least spacing of overlapping rounds. Rounds on one network end sooner, and so keep their large batches.
+/// The least time between the starts of overlapping rounds. On a local network a round ends sooner, so rounds
+/// do not overlap and batches stay large.
 const SPACING_MIN: Duration = Duration::from_millis(2);
 
-/// The largest spacing, which holds after a round that waited for an election.
+/// The longest time between the starts of overlapping rounds. It matters after a slow round, such as one that
+/// waited for an election.
 const SPACING_MAX: Duration = Duration::from_millis(25);
 
-/// Rounds in flight. Only rounds that find no leader pile up to this number.
+/// The most rounds in flight. Only rounds that find no leader pile up to this number.
 const IN_FLIGHT_MAX_COUNT: usize = 32;
 
-/// Someone who waits for the next round.
+/// A request that waits for the next round, and the channel for its answer.
 type Waiter<Q, A> = (Q, oneshot::Sender<Result<A, KvError>>);
 
 /// Shares rounds among requests.
@@ -42,7 +45,7 @@ impl<Q: Send + 'static, A: Send + 'static> Rounds<Q, A> {
         Self(sender)
     }
 
-    /// The answer of the next round.
+    /// Adds a request to the next round, and waits for its answer.
     pub(super) async fn ask(&self, request: Q) -> Result<A, KvError> {
         let ended = || KvError::Stopping { reason: "the node is stopping".to_owned() };
         let (sender, receiver) = oneshot::channel();

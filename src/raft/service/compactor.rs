@@ -1,4 +1,5 @@
-//! Keeps the history bounded: the leader compacts old revisions, and has compacted history deleted, whoever compacted it.
+//! Limits the history of revisions. The leader compacts old revisions, and purges (deletes) compacted
+//! history, including what clients have compacted.
 
 mod retention;
 
@@ -30,8 +31,9 @@ const CHECK_INTERVAL_MS: u64 = 1_000;
 /// rows a second between distant sites. Writes wait some tens of milliseconds for so many steps.
 const PURGE_IN_FLIGHT_COUNT: usize = 8;
 
-/// Steps that make a long backlog. It leaves room for a second node that purges: a step after the last one starts over
-/// with the changes of the compacted revision.
+/// A backlog counts as long if it needs this many purge steps. The margin allows for a second node that
+/// purges at the same time, because a surplus step would start over with the changes of the compacted
+/// revision.
 const PURGE_BACKLOG_STEPS: usize = 2 * PURGE_IN_FLIGHT_COUNT;
 
 /// Compacts whenever the history is more than a tenth over `keep_revisions`, whatever its age and size. Runs until it
@@ -99,7 +101,7 @@ fn reserve_of_short_disk(state: &ReplicatedState) -> Option<u64> {
 struct Checks<'s> {
     state: &'s ReplicatedState,
     ticks: tokio::time::Interval,
-    /// Up to where this leader has had the history deleted.
+    /// The compacted revision up to which this leader has purged the history.
     purged: Option<Revision>,
 }
 
@@ -139,7 +141,7 @@ impl<'s> Checks<'s> {
     }
 }
 
-/// Has compacted history deleted, step by step.
+/// Proposes purge steps until all compacted history is deleted.
 pub(super) async fn purge_history(state: &ReplicatedState) -> Result<(), KvError> {
     loop {
         for _ in 0..PURGE_BACKLOG_STEPS {
@@ -157,13 +159,14 @@ pub(super) async fn purge_history(state: &ReplicatedState) -> Result<(), KvError
     }
 }
 
-/// Returns whether more is left.
+/// Proposes one purge step, and returns whether more compacted history remains.
 async fn purge_step(state: &ReplicatedState) -> Result<bool, KvError> {
     let reply = state.run(Request::new(HistoryPurge {}), deadline()).await?;
     Ok(matches!(reply.outcome, Some(Outcome::HistoryPurge(HistoryPurgeReply { more: true }))))
 }
 
-/// Waits until compacted history is deleted, or for `COMPACT_WAIT_MS`: the leader goes on with it then.
+/// Purges compacted history for at most `COMPACT_WAIT_MS`. The leader deletes any remainder in the
+/// background.
 pub(super) async fn await_purge(state: &ReplicatedState) {
     let bound = Duration::from_millis(COMPACT_WAIT_MS);
     if !matches!(tokio::time::timeout(bound, purge_history(state)).await, Ok(Ok(()))) {

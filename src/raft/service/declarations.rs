@@ -9,12 +9,12 @@ use aspen_model::Declaration;
 pub struct Declarations(Mutex<Declaration>);
 
 impl Declarations {
-    /// This node's own.
+    /// Returns this node's declaration.
     pub fn own(&self) -> Declaration {
         self.lock().clone()
     }
 
-    /// Changes this node's own.
+    /// Changes this node's declaration.
     pub fn change(&self, change: impl FnOnce(&mut Declaration)) {
         change(&mut self.lock());
     }

@@ -1,8 +1,8 @@
 //! Writes at a distant follower, which take one round trip to the leader instead of two.
 //!
-//! The follower gives the write a nonce. While the leader holds such a write, it announces its flushes, so that the
-//! follower commits and applies the write by itself (`consensus/follower_commit.rs`). The leader's reply still comes, and
-//! counts if it comes first.
+//! The follower gives the write a nonce. While the leader has such a write in flight, it announces its
+//! flushes, so that the follower commits and applies the write by itself (`consensus/follower_commit.rs`).
+//! The leader's reply still comes, and is used if it comes first.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -24,25 +24,28 @@ use crate::forward::{ForwardRequest, Forwarder};
 /// Counts the writes that a follower has answered from its own state.
 pub(super) const ANSWERED_TOTAL: &str = "aspen_raft_follower_answered_writes_total";
 
-/// The round trip from which a follower is distant. On one network, announcements would cost more than they save.
+/// A follower counts as distant if its round trip to the leader takes at least this long. On one network,
+/// announcements would cost more than they save.
 const DISTANT_FROM: Duration = Duration::from_millis(5);
 
-/// Round trips of which the shortest counts. The others may have waited behind writes.
+/// The number of recent round trips that are kept. Only the shortest is used, because the others may have
+/// waited behind writes.
 const ROUND_TRIPS_KEPT_COUNT: usize = 16;
 
 /// Announcements that wait at a follower. Further ones are dropped, which only delays a commit.
 const ANNOUNCEMENTS_MAX_COUNT: usize = 256;
 
-/// Time for an announcement to leave. After it, the leader's own commit would arrive as soon.
+/// The timeout for sending an announcement. A later one would arrive no sooner than the leader's commit
+/// notification.
 const ANNOUNCEMENT_TIMEOUT_MS: u64 = 200;
 
-/// Both sides of such writes.
+/// The follower's and the leader's side of writes at a distant follower.
 pub(super) struct DistantWrites {
     replica: Arc<Replica>,
     /// The last round trips to the leader.
     round_trips: Mutex<VecDeque<Duration>>,
     announcements: mpsc::Sender<LogId>,
-    /// Writes with a nonce that this node holds as the leader.
+    /// The number of writes with a nonce that this leader has in flight.
     held: Arc<AtomicUsize>,
     wake_announcer: mpsc::Sender<()>,
 }
@@ -74,8 +77,9 @@ impl DistantWrites {
         round_trips.truncate(ROUND_TRIPS_KEPT_COUNT);
     }
 
-    /// Registers a write if this node is a distant follower that can commit. Writes that change what the leader decides
-    /// by, such as rights or the end of a lease, are answered only by the leader.
+    /// Registers a write if this node is a distant follower that can commit. Writes that change the basis of
+    /// the leader's decisions, such as permission changes and lease revocations, are answered only by the
+    /// leader.
     pub(super) fn register(&self, request: &Request) -> Option<AwaitedWrite<'_>> {
         let Replica { raft, reader, .. } = &*self.replica;
         let is_eligible =
@@ -97,7 +101,7 @@ impl DistantWrites {
         Announcing(&self.held)
     }
 
-    /// Takes the leader's announcement.
+    /// Passes the leader's announcement to the task that commits on this follower.
     pub(super) fn leader_flushed(&self, entry: LogId) {
         self.announcements.try_send(entry).ok();
     }
@@ -107,8 +111,8 @@ impl DistantWrites {
     }
 }
 
-/// Tells both other voters of each flush while writes are held. The one that did not forward them needs it for its reads,
-/// which wait for all that was announced.
+/// Announces each flush to both other voters while distant writes are in flight. The voter that did not
+/// forward the writes needs the announcements too, because its reads wait for every announced entry.
 async fn announce(
     raft: RaftHandle,
     freshness: Arc<Freshness>,

@@ -36,10 +36,11 @@ pub struct ForwardedRequests {
 }
 
 impl ForwardedRequests {
-    /// Has the leader, wherever it is, decide on an application.
+    /// Asks the leader, on this node or another, to decide on a machine's application for a node ID.
     ///
     /// # Errors
-    /// Those of asking the leader, and [`ClusterError::JoinRefused`] if the machine's own secret is used up.
+    /// An error if no leader answers, or [`ClusterError::JoinRefused`] if the machine's own secret is used
+    /// up.
     pub fn apply(&self, call: ApplyCall) -> BoxFuture<'_, Result<Decision, ClusterError>> {
         Box::pin(async move {
             let (request, repeatable) = (ForwardRequest::Apply(Box::new(call)), true);
@@ -66,8 +67,9 @@ impl ForwardedRequests {
         Box::pin(self.offload.run(async move { Self::check_request(&state, &proposal, until).await })).await?
     }
 
-    /// Checks a write that another member has encoded, which may run another version. A log entry that cannot be
-    /// applied would stop every member, again after each start. Returns the write's deadline, and whether it has a nonce.
+    /// Checks a write that was encoded by another member, whose build may differ. A log entry that cannot be
+    /// applied would stop every member, again after each start. Returns the write's deadline, and whether it
+    /// has a nonce.
     async fn check_request(
         state: &ReplicatedState,
         proposal: &Proposal,
@@ -80,7 +82,7 @@ impl ForwardedRequests {
         }
         let logged = decode_request(proposal).map_err(|error| refusal(error.to_string()))?;
         let (request, trailer) = (&logged.request, logged.trailer);
-        // No member could decode an entry that has the field twice.
+        // The leader appends these fields itself, and no member could decode an entry that has them twice.
         if trailer.proposed_at_ms != 0 || trailer.salt != 0 {
             return Err(refusal("it has a time, which only the leader may set".to_owned()));
         }
@@ -142,7 +144,7 @@ impl ForwardHandler for ForwardedRequests {
                 if let ForwardRequest::Propose(proposal) = &request {
                     (until, is_distant) = self.check_proposal(proposal, until).await?;
                     // The follower answers its client once it has applied the write itself.
-                    self.replica.freshness.commit_news.expect_reader();
+                    self.replica.freshness.commit_notifier.expect_reader();
                 }
                 let _announcing = is_distant.then(|| distant_writes.announce());
                 let is_for_a_read = matches!(request, ForwardRequest::ReadIndex(_));
@@ -160,7 +162,7 @@ impl ForwardHandler for ForwardedRequests {
                     self.audit.note(&format!("ticket {}", TicketId::of(&hash)), "member join", &detail);
                 }
                 if is_for_a_read {
-                    self.replica.freshness.commit_news.send();
+                    self.replica.freshness.commit_notifier.send();
                 }
                 served.into_result(bound_ms)
             }
@@ -177,9 +179,9 @@ impl ForwardHandler for ForwardedRequests {
     }
 
     async fn join(&self, call: JoinCall) -> Result<NodeId, ClusterError> {
-        // To come in again with the same ticket changes nothing.
+        // Joining again with the same ticket changes nothing.
         let repeatable = true;
-        // An id is one write; to be made a member includes catching up.
+        // Assigning an ID takes one write, but adding a member also waits for it to catch up.
         let bound_ms = match call.info {
             None => limits::REQUEST_TIMEOUT_MS,
             Some(_) => limits::MEMBERSHIP_TIMEOUT_MS,

@@ -1,4 +1,5 @@
-//! What a member knows of its own lag: whether it is worth waiting for, and which revision its clients have seen.
+//! Tracks whether this member lags too far for reads to wait for its state, and the highest revision that its
+//! clients have seen.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -17,8 +18,8 @@ const APPLY_WAIT_MS: u64 = if cfg!(madsim) { 3 } else { 250 };
 /// clients have seen.
 const ELECTION_WAIT_MS: u64 = 1_000;
 
-/// Longest silence of the leader that a stale read waits out, whatever the election timeout is. The rest of the request's
-/// time is for the read itself.
+/// The longest time without a message from a leader for which a stale read keeps waiting, whatever the
+/// election timeout is. The rest of the request's time is for the read itself.
 const SILENCE_MAX_MS: u64 = limits::REQUEST_TIMEOUT_MS - 1_000;
 
 /// How far this node is behind what it has learned from the leader.
@@ -26,7 +27,8 @@ pub(super) struct Lag {
     replica: Arc<Replica>,
     /// The highest log index that was not applied in time, or 0.
     overdue_index: AtomicU64,
-    /// The term in which it was overdue. The next leader's log may never get that far.
+    /// The term in which `overdue_index` was set, and outside which it is ignored. The next leader's log may
+    /// never get that far.
     overdue_term: AtomicU64,
     /// The highest revision that a client got before this node had applied it.
     shown: AtomicU64,

@@ -38,8 +38,8 @@ pub(super) struct Leader {
 
 impl Leader {
     pub(super) fn start(replica: Arc<Replica>, voters: Voters) -> Self {
-        let news = replica.freshness.commit_news.clone();
-        let proposals = Proposals::start(replica.raft.clone(), replica.reader.clone(), news);
+        let notifier = replica.freshness.commit_notifier.clone();
+        let proposals = Proposals::start(replica.raft.clone(), replica.reader.clone(), notifier);
         let disk_admission = DiskAdmission { replica: replica.clone() };
         Self {
             replica,
@@ -51,9 +51,9 @@ impl Leader {
         }
     }
 
-    /// Has a request applied. The answer is its log index and the reply.
+    /// Proposes a write and waits until it is applied. Returns its log index and its reply.
     pub(super) async fn propose(&self, proposal: Proposal) -> Attempt<(u64, Reply)> {
-        // Held until the write is applied, or nobody waits for it any more.
+        // The disk space stays reserved until the write is applied, or the caller stops waiting.
         let _room = match self.disk_admission.reserve_room(&proposal).await {
             Ok(room) => room,
             Err(refused) => return refused,
@@ -78,20 +78,22 @@ impl Leader {
         }
     }
 
-    /// The same for a request that may take long to apply. Without a majority it ends as soon as any other.
+    /// Like [`Self::propose`], for a write with a long timeout. After the usual request timeout, it gives up
+    /// if the quorum is lost.
     pub(super) async fn propose_long(&self, proposal: Proposal) -> Attempt<(u64, Reply)> {
-        let deserted = async {
+        let quorum_lost = async {
             let usual = tokio::time::sleep(Duration::from_millis(limits::REQUEST_TIMEOUT_MS));
-            tokio::join!(usual, self.deserted());
+            tokio::join!(usual, self.quorum_lost());
         };
         tokio::select! {
             biased;
             proposed = self.propose(proposal) => proposed,
-            () = deserted => Attempt::Unknown("the leader has lost its quorum".to_owned()),
+            () = quorum_lost => Attempt::Unknown("the leader has lost its quorum".to_owned()),
         }
     }
 
-    /// Proposes a write, with the current second unless the log has that already.
+    /// Proposes a write. It adds the current time, unless an applied entry already carries the current
+    /// second.
     async fn write_with_time(
         &self,
         mut proposal: Proposal,
@@ -141,9 +143,9 @@ impl Leader {
         }
     }
 
-    /// Returns once this node has led no majority for twice `quorum_lost_after_ms`: `route` needs that long to notice, and
-    /// the majority gets as long again to come back.
-    pub(super) async fn deserted(&self) {
+    /// Returns once this node has been without a quorum for twice `quorum_lost_after_ms`: `route` needs the
+    /// first half to notice, and the majority gets the second half to come back.
+    pub(super) async fn quorum_lost(&self) {
         let patience = Duration::from_millis(self.replica.timings.quorum_lost_after_ms());
         let mut since = None;
         loop {

@@ -1,7 +1,7 @@
 //! Reads through the leader, on a member that lags too far behind to answer them in time.
 //!
-//! The member keeps waiting for its own state while it asks, and the first result counts. So a leader that does not know
-//! these requests costs nothing.
+//! The member keeps waiting for its own state while it asks, and the first result counts. So a read is not
+//! delayed if the leader's build does not support these requests.
 //!
 //! # Invariants
 //! - An answer is returned only once this node has adopted the users and roles of the state that was read. The API checks
@@ -23,13 +23,14 @@ use crate::consensus::observe::Route;
 use crate::forward::{ForwardReply, ForwardRequest};
 use crate::leader_read::{Begun, CursorId, Head, LeaderRead, LeaderReadReply, SentQuery, Step};
 
-/// First steps in flight. Each has its own stream, of which a connection has 1,024.
+/// The most `Head` and `Begin` requests in flight. Each has its own stream, of which a connection has 1,024.
 const BEGINS_MAX_COUNT: usize = 512;
 
-/// Further steps in flight. Their chunks share the link with the entries that this node lacks.
+/// The most `Next` and `Measure` requests in flight. Their chunks share the link with the entries that this
+/// node lacks.
 const STEPS_MAX_COUNT: usize = 8;
 
-/// Time for a further step. The leader may wait for memory, and one key can have 10 MiB.
+/// The timeout of a `Next` or `Measure` request. The leader may wait for memory, and one key can have 10 MiB.
 const STEP_TIMEOUT_MS: u64 = 30_000;
 
 /// Pause before the leader is asked again.
@@ -38,7 +39,7 @@ const RETRY_INTERVAL_MS: u64 = 200;
 /// Age of this node's state above which it asks the leader for users and roles, and the pause between two such checks.
 const AUTH_REFRESH_MS: u64 = 2_000;
 
-/// Cursors that wait to be closed. The leader forgets further ones by itself.
+/// The most cursors that are queued for closing. Cursors that do not fit into the queue expire on the leader.
 const CLOSING_MAX_COUNT: usize = 1_024;
 
 /// The member's side of reads through the leader.
@@ -52,15 +53,15 @@ pub struct LeaderReads {
 /// The leader's answer to a query, or its refusal.
 pub(super) type Asked<T> = Result<T, KvError>;
 
-/// The first step of a query, as the leader has done it.
+/// The leader's result for the first step of a query.
 pub(super) struct Found {
     pub(super) revision: Revision,
     pub(super) begun: Begun,
-    /// Present if keys are missing.
+    /// Present if more keys remain to be fetched.
     pub(super) cursor: Option<Arc<Cursor>>,
 }
 
-/// The missing keys of an answer, which a leader holds until this is dropped.
+/// A handle for the remaining keys of a result. Dropping it closes the cursor on the leader.
 pub(super) struct Cursor {
     reads: Arc<LeaderReads>,
     leader: NodeId,
@@ -98,7 +99,8 @@ impl LeaderReads {
         self.state.lag.shown_ahead()
     }
 
-    /// Repeats an attempt until it has a result. There is none at the deadline, or if there is no other node to ask.
+    /// Repeats an attempt until it has a result. Returns `None` at the deadline, or if there is no other node
+    /// to ask.
     pub(super) async fn keep_asking<T, F>(&self, until: Instant, attempt: impl Fn() -> F) -> Option<T>
     where
         F: Future<Output = Option<T>>,
@@ -118,7 +120,8 @@ impl LeaderReads {
 
     /// Asks the leader once for the first step of a query.
     pub(super) async fn begin(self: &Arc<Self>, query: SentQuery, until: Instant) -> Option<Asked<Found>> {
-        // In a task, so that the leader's cursor is closed even if the caller no longer waits for it.
+        // The request runs in a separate task, so that the leader's cursor is closed even if the caller no
+        // longer waits for it.
         let reads = self.clone();
         let found = tokio::spawn(async move { reads.open(query, until).await }).await.ok()??;
         if let Ok(found) = &found {
@@ -198,7 +201,8 @@ impl LeaderReads {
     }
 }
 
-/// Waits until this node's state is ready, for which there is no result, or until the leader has answered.
+/// Waits until this node's state is ready or the leader has answered. Returns the leader's answer, or `None`
+/// if the caller should read locally.
 pub(super) async fn first_of<T>(
     here: impl Future<Output = Result<(), KvError>>,
     at_leader: impl Future<Output = Option<Asked<T>>>,
@@ -208,7 +212,7 @@ pub(super) async fn first_of<T>(
         biased;
         ready = &mut here => match ready {
             Ok(()) => Ok(None),
-            // This node's disk may hang.
+            // The leader may still answer, for example if only this node's disk hangs.
             Err(error) => at_leader.await.unwrap_or(Err(error)).map(Some),
         },
         answer = &mut at_leader => match answer {
@@ -219,10 +223,10 @@ pub(super) async fn first_of<T>(
 }
 
 impl Cursor {
-    /// Has the node that holds the cursor do a step, whether it still leads or not.
+    /// Requests the next step from the node that holds the cursor, even if that node no longer leads.
     pub(super) async fn step(&self, request: LeaderRead) -> Result<Step, KvError> {
         let (reads, began) = (&self.reads, Instant::now());
-        // The steps before this one each end within their own time limit.
+        // This wait needs no timeout, because each step that holds a permit has one.
         let _turn = reads.steps.acquire().await.expect("the semaphore is never closed");
         match reads.ask(self.leader, request, STEP_TIMEOUT_MS).await {
             Some(Ok(LeaderReadReply::Step(step))) => Ok(step),

@@ -1,11 +1,10 @@
-//! Handing the leadership over: because somebody asks for it, because the leader is removed, or because it
-//! stops.
+//! Transfers the leadership: on request, before the leader is removed, or before it stops.
 //!
 //! # Invariants
-//! The leadership is handed to a voter that answers, and to nobody if there is none. A word gets through to it
-//! within `HANDOVER_GREETING_TIMEOUT_MS`, unless that holds for none. Whoever waits for it
-//! waits no longer than [`RaftTimings::quorum_lost_after_ms`](crate::consensus::timings::RaftTimings), or than
-//! `ELECTION_WAIT` if that is longer and the node is not stopping.
+//! The leadership is transferred only to a responsive voter. If this node chooses the voter, it prefers one
+//! that it can connect to within `HANDOVER_GREETING_TIMEOUT_MS`. The caller waits no longer than
+//! [`RaftTimings::quorum_lost_after_ms`](crate::consensus::timings::RaftTimings), or than `ELECTION_WAIT` if
+//! that is longer and the node is not stopping.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -32,8 +31,8 @@ pub struct LeaderTransfer {
 }
 
 impl LeaderTransfer {
-    /// Hands the leadership, which this node has, over to a voter, or to the best one there is, and says who
-    /// leads then.
+    /// Transfers this node's leadership to the voter `to`, or to the best successor if none is given. Returns
+    /// the new leader.
     ///
     /// # Errors
     /// [`ClusterError::UnknownNode`] or [`ClusterError::NotHandedOver`].
@@ -51,18 +50,22 @@ impl LeaderTransfer {
                         let reason = "no other voter has answered it recently".to_owned();
                         ClusterError::NotHandedOver { node_id: own, reason }
                     })?;
-                    self.within_reach(best, self.unwell()).await
+                    self.reachable_successor(best, self.unwell()).await
                 }
             };
-            self.hand_over_to(to, ELECTION_WAIT).await
+            self.transfer_to(to, ELECTION_WAIT).await
         })
     }
 
-    /// Hands over before this node loses its vote, if others can do without it. Returns whether it did.
+    /// Transfers the leadership if `change` takes this node's vote away and another voter can lead. Returns
+    /// whether the leadership was transferred.
     ///
     /// # Errors
-    /// Why the change cannot be made. This node leads on then.
-    pub(crate) async fn leave_the_lead(&self, change: &MembershipChange) -> Result<bool, ClusterError> {
+    /// If the change is not possible. This node then remains the leader.
+    pub(crate) async fn transfer_before_demotion(
+        &self,
+        change: &MembershipChange,
+    ) -> Result<bool, ClusterError> {
         let own = self.replica.node_id();
         if change.voters_after(&BTreeSet::from([own])).contains(&own) {
             return Ok(false);
@@ -74,25 +77,26 @@ impl LeaderTransfer {
             self.answered_within(),
         );
         let Some(to) = successor else { return Ok(false) };
-        let to = self.within_reach(to, change.remove.clone()).await;
+        let to = self.reachable_successor(to, change.remove.clone()).await;
         tracing::info!("node {own} transfers the leadership to node {to} before it is removed as a voter");
-        let handed_over = self.hand_over_to(to, ELECTION_WAIT).await;
+        let handed_over = self.transfer_to(to, ELECTION_WAIT).await;
         if let Err(error) = &handed_over {
             tracing::warn!("the leadership transfer failed: {error}");
         }
         Ok(handed_over.is_ok())
     }
 
-    /// Hands over because this node stops, if it leads and somebody else can. It ends within its bound.
+    /// Transfers the leadership before this node stops, if it leads and another voter is responsive. Every
+    /// wait has a timeout.
     pub fn leave(&self) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             if observe::look(&self.replica.raft, |metrics| metrics.current_leader != Some(metrics.id)) {
                 return;
             }
             let Some(best) = self.await_successor().await else { return };
-            let to = self.within_reach(best, self.unwell()).await;
+            let to = self.reachable_successor(best, self.unwell()).await;
             let started = Instant::now();
-            match self.hand_over_to(to, Duration::ZERO).await {
+            match self.transfer_to(to, Duration::ZERO).await {
                 Ok(leader) => tracing::info!(
                     "transferred the leadership to node {leader} in {} ms, because this node is stopping",
                     started.elapsed().as_millis()
@@ -104,7 +108,8 @@ impl LeaderTransfer {
         })
     }
 
-    /// One whose disk is well, in a cluster that can do without this node; or else the best that answers.
+    /// Chooses a voter with a healthy disk if such voters are a majority without this node, and otherwise the
+    /// responsive voter with the longest log.
     fn best_successor(&self) -> Option<NodeId> {
         let answering = || {
             let metrics = observe::metrics(&self.replica.raft);
@@ -113,8 +118,8 @@ impl LeaderTransfer {
         self.replica.successor(&self.replica.disk_reports.unwell(Instant::now())).or_else(answering)
     }
 
-    /// The same. A leader that was just elected, or a member that has just come back, may not have been heard
-    /// from yet.
+    /// Like [`Self::best_successor`], but first waits briefly for another voter to answer. Just after an
+    /// election or a member's restart, no voter may have answered yet.
     async fn await_successor(&self) -> Option<NodeId> {
         let raft = &self.replica.raft;
         let has_others =
@@ -125,7 +130,7 @@ impl LeaderTransfer {
         let lately = self.answered_within();
         let answers =
             |metrics: &Metrics| disk_reports::successor_without(metrics, &BTreeSet::new(), lately).is_some();
-        // Whether it came or not: the best there is then.
+        // A timeout is no error here: `best_successor` then finds no voter.
         raft.wait(Some(lately)).metrics(answers, "another voter answers").await.ok();
         self.best_successor()
     }
@@ -137,7 +142,7 @@ impl LeaderTransfer {
     /// Returns `best` if it answers a greeting in time, otherwise the next best voter outside `unfit` that does, or `best`
     /// if none does. An offer of the leadership cannot be withdrawn, and a voter that has just come back may receive log
     /// entries before it can be told to lead.
-    pub(crate) async fn within_reach(&self, best: NodeId, unfit: BTreeSet<NodeId>) -> NodeId {
+    pub(crate) async fn reachable_successor(&self, best: NodeId, unfit: BTreeSet<NodeId>) -> NodeId {
         let bound = Duration::from_millis(HANDOVER_GREETING_TIMEOUT_MS);
         let (mut passed_over, mut next) = (unfit, Some(best));
         while let Some(to) = next {
@@ -171,7 +176,7 @@ impl LeaderTransfer {
         Ok(())
     }
 
-    async fn hand_over_to(&self, to: NodeId, election: Duration) -> Result<NodeId, ClusterError> {
+    async fn transfer_to(&self, to: NodeId, election: Duration) -> Result<NodeId, ClusterError> {
         let raft = &self.replica.raft;
         let own = self.replica.node_id();
         let term = self.replica.term();

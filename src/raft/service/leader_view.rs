@@ -1,4 +1,5 @@
-//! What only a leader knows, for all nodes: how old their states may be, and how far the members have got.
+//! Shares the leader's view with all members. It tells them how old their states may be, and how far each
+//! member has replicated the log.
 //!
 //! A follower that polls its leader counts the age of its state from the moment before it asked, so that a delayed answer
 //! makes the state look older, and never younger. Heartbeats carry the same view (`consensus/carried_view.rs`).
@@ -47,7 +48,7 @@ impl LeaderViews {
         self.stale_read_count.load(Ordering::Relaxed)
     }
 
-    /// What this node knows as the leader.
+    /// Returns this leader's view, for a follower that polls.
     pub(super) async fn leader_view(&self) -> Result<LeaderView, KvError> {
         let unconfirmed = || KvError::NoQuorum {
             waited_ms: 0,
@@ -59,13 +60,15 @@ impl LeaderViews {
         Ok(LeaderView { applied_index, confirmed_ago: confirmed_at.elapsed(), members })
     }
 
-    /// The moment from before which this node's state holds every acknowledged write; absent if it does not know.
+    /// Returns a moment such that this node's state holds every write that was acknowledged before it, or
+    /// `None` if no such moment is known.
     pub(super) fn fresh_at(&self) -> Option<Instant> {
         let replica = &self.replica;
         replica.freshness.fresh_at(replica.reader.applied_index())
     }
 
-    /// How far a member has got, by the newest word of a leader.
+    /// A member's replication progress, from this node's metrics if it leads, and otherwise from the leader's
+    /// last view.
     pub(super) fn progress_of(&self, metrics: &Metrics, node_id: NodeId) -> MemberProgress {
         if metrics.state == ServerState::Leader {
             return progress(metrics, node_id);
@@ -99,7 +102,8 @@ impl LeaderViews {
     }
 }
 
-/// Renews a leader's view, for itself and for its next heartbeats. It does not wait for Raft, so it delays none.
+/// Renews a leader's view, for itself and for its next heartbeats. It does not wait for Raft, so it delays no
+/// heartbeat.
 pub(super) async fn renew(replica: &Replica) {
     let Some((vote, confirmed_at)) = confirmation(replica) else { return };
     let (taken_at, members) = (Instant::now(), observe::look(&replica.raft, members));
@@ -117,7 +121,7 @@ pub(super) async fn renew(replica: &Replica) {
 /// If this node leads: its vote, and the last moment at which a majority followed it.
 fn confirmation(replica: &Replica) -> Option<(Vote, Instant)> {
     let (confirmed_at, vote) = observe::look(&replica.raft, |metrics| {
-        // What earlier leaders have committed is applied once an entry of this leader is.
+        // Once an entry of this leader is applied, so are all entries that earlier leaders committed.
         let is_caught_up =
             metrics.last_applied.is_some_and(|applied| applied.leader_id == *metrics.vote.leader_id());
         if metrics.state != ServerState::Leader || !is_caught_up {
@@ -143,7 +147,7 @@ fn members(metrics: &Metrics) -> Vec<MemberProgress> {
     metrics.membership_config.nodes().map(|(node_id, _)| progress(metrics, *node_id)).collect()
 }
 
-/// How far a member has got, as this node knows while it leads.
+/// A member's replication progress according to this leader's metrics.
 fn progress(metrics: &Metrics, node_id: NodeId) -> MemberProgress {
     // A leader does not hear from itself.
     let heard = metrics.heartbeat.as_ref().filter(|_| node_id != metrics.id);

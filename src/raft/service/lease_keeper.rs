@@ -1,8 +1,8 @@
 //! Leases: the leader counts their time, renews them, and revokes those that have expired.
 //!
-//! A renewal counts from a moment at which a majority still followed the leader. Who is elected later restarts the time
-//! of every lease that may have been renewed (`store/apply/lease_clock.rs`), so no leader revokes a lease before the time
-//! that another one granted is over.
+//! A renewal counts from a moment at which a majority still followed the leader. A later leader restarts the
+//! time of every lease that may have been renewed (`store/apply/lease_clock.rs`), so no leader revokes a
+//! lease before the time that another one granted is over.
 //!
 //! # Invariants
 //! - A lease is revoked only in the term in which it was found expired: another leader may have renewed it since.
@@ -32,10 +32,11 @@ use super::retry::Attempt;
 use crate::consensus::observe;
 use crate::forward::ForwardReply;
 
-/// Pause between two looks for leases that have expired. They end so much late at the most, and as long as a write takes.
+/// Pause between two checks for expired leases. A lease is revoked late by at most this pause plus the time
+/// of a write.
 const EXPIRY_CHECK_INTERVAL_MS: u64 = 200;
 
-/// Leases that are revoked at a time.
+/// The most leases that are revoked in one batch.
 const REVOCATIONS_MAX_COUNT: usize = 256;
 
 /// Counts the time of leases while this node leads.
@@ -64,7 +65,7 @@ impl LeaseKeeper {
             let mut ticks = crate::ticks::every(Duration::from_millis(EXPIRY_CHECK_INTERVAL_MS));
             loop {
                 ticks.tick().await;
-                let Some(last_applied) = self.leads_leases() else { continue };
+                let Some(last_applied) = self.last_applied_as_leader() else { continue };
                 let expired = self.replica.reader.leases().expired();
                 #[cfg(madsim)]
                 let expired = aspen_store::testing::planted::lost_by(
@@ -78,9 +79,9 @@ impl LeaseKeeper {
         })
     }
 
-    /// The last applied entry, if this node leads and has applied all that earlier leaders committed. It restarts the time
-    /// of leases when that is first so.
-    fn leads_leases(&self) -> Option<LogId> {
+    /// The last applied entry, if this node leads and has applied all that earlier leaders committed. The
+    /// first such call in a term restarts the leases' timers.
+    fn last_applied_as_leader(&self) -> Option<LogId> {
         let (applied, term) = observe::look(&self.replica.raft, |metrics| {
             let applied = metrics.last_applied?;
             let leads =
@@ -102,7 +103,8 @@ impl LeaseKeeper {
     ) -> Attempt<ForwardReply> {
         let (renewed_at, clock) = (Instant::now(), self.replica.reader.leases());
         let renew = |id: &i64| clock.renew(*id, renewed_at).map_or(0, |ttl| ttl.as_secs());
-        // No lease expires while its renewal waits, perhaps for another lease of the same round.
+        // Renew at once, so that no lease expires during the waits below, which another lease of the batch
+        // may cause.
         ids.iter().for_each(|id| _ = renew(id));
         let last_applied = match self.confirm_for(ids, asker).await {
             Ok(last_applied) => last_applied,
@@ -117,7 +119,7 @@ impl LeaseKeeper {
                 return Attempt::NotDelivered(reason);
             }
         }
-        // After the last wait, in which a lease may have ended.
+        // The reply is computed after the last wait, because a lease may have been revoked meanwhile.
         Attempt::Done(Ok(ForwardReply::LeasesRenewed(ids.iter().map(renew).collect())))
     }
 
@@ -128,15 +130,15 @@ impl LeaseKeeper {
         }
     }
 
-    /// Waits until a majority has confirmed this leader, and its clock can answer for these leases. Returns the last
-    /// applied entry.
+    /// Waits until a majority has confirmed this leader, and it has applied any acknowledged grant of these
+    /// leases. Returns the last applied entry.
     async fn confirm_for(
         &self,
         ids: &[i64],
         asker: Option<(NodeId, Vote)>,
     ) -> Result<LogId, Attempt<ForwardReply>> {
         let not_ready = || Attempt::NotDelivered("the leader was elected just now".to_owned());
-        let before = self.leads_leases().ok_or_else(not_ready)?;
+        let before = self.last_applied_as_leader().ok_or_else(not_ready)?;
         let confirmed = match asker {
             // The follower has batched its clients' requests already.
             Some(_) => confirm(&self.leader, asker).await,
@@ -154,11 +156,11 @@ impl LeaseKeeper {
             applied
                 .map_err(|_| Attempt::NotDelivered("the leader has not applied its log yet".to_owned()))?;
         }
-        self.leads_leases().filter(|now| now.leader_id == before.leader_id).ok_or_else(not_ready)
+        self.last_applied_as_leader().filter(|now| now.leader_id == before.leader_id).ok_or_else(not_ready)
     }
 
-    /// Revokes expired leases, if the leader of an entry still leads. The next check finds a lease again if its
-    /// revocation fails or leaves keys.
+    /// Revokes expired leases, if this node still leads in the term of the entry `of_leader`. The next check
+    /// finds a lease again if its revocation fails or leaves keys.
     async fn revoke(&self, ids: &[i64], of_leader: LogId) {
         let admitted =
             join_all(ids.iter().map(|&id| self.admit(Request::new(LeaseRevokeRequest { id })))).await;
@@ -189,8 +191,8 @@ impl LeaseKeeper {
         Ok((proposal, room.map_err(|refused| format!("{refused:?}"))?))
     }
 
-    /// Hands a proposal to Raft, which logs it ahead of all later ones if the leader of an entry still leads. The
-    /// returned future waits until it is applied.
+    /// Hands a proposal to Raft, which logs it ahead of all later ones if this node still leads in the term
+    /// of the entry `of_leader`. The returned future waits until it is applied.
     async fn propose_in_term(
         &self,
         (proposal, room): (Proposal, ReservedRoom),

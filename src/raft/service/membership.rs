@@ -1,4 +1,5 @@
-//! Forming the cluster and changing its members: the first control backend's other half.
+//! Bootstraps the cluster and changes its members: the Raft backend's implementation of
+//! [`ClusterController`].
 
 pub mod answers;
 pub mod applicant;
@@ -37,7 +38,7 @@ use crate::consensus::observe::{self, Metrics};
 use crate::consensus::operations::{Operation, Unfinished};
 use crate::forward::{ForwardReply, ForwardRequest};
 
-/// What this node says about itself to others, with its addresses of the moment.
+/// Returns this node's ID, key and current addresses.
 pub type OwnPeer = Arc<dyn Fn() -> Peer + Send + Sync>;
 
 /// Forms the cluster and changes its members, over Raft.
@@ -50,21 +51,22 @@ pub struct RaftCluster {
 }
 
 impl RaftCluster {
-    /// Joins the parts.
+    /// Creates the controller of a node that may bootstrap a cluster by itself.
     pub fn new(state: Arc<ReplicatedState>, metadata: Metadata, own: OwnPeer) -> Self {
         Self { replica: state.replica.clone(), state, metadata, own, founding: None }
     }
 
-    /// The same on a node that makes no cluster by itself: it founds one with others, or was let into one.
+    /// Marks this node as one that bootstraps together with others or joins a cluster. It then refuses
+    /// `init`, and its status shows `progress`.
     #[must_use]
     pub fn founding(self, progress: BootstrapStatus) -> Self {
         Self { founding: Some(progress), ..self }
     }
 
-    /// Founds a cluster of this node and of others, all of them voters, who have agreed to it.
+    /// Bootstraps a cluster whose voters are this node and `others`, which must have agreed to it.
     ///
     /// # Errors
-    /// Where the node belongs to a cluster already, or the id could not be written down.
+    /// If the node belongs to a cluster already, or the cluster ID could not be stored.
     pub fn found(&self, cluster_id: ClusterId, others: Vec<Peer>) -> BoxFuture<'_, Result<(), ClusterError>> {
         Box::pin(async move {
             let own = (self.own)();
@@ -88,7 +90,7 @@ impl RaftCluster {
                 .run(Operation::Init { own, others }, bound)
                 .await;
             made.map_err(|Unfinished| KvError::OutcomeUnknown { waited_ms: limits::REQUEST_TIMEOUT_MS })??;
-            // Raft's metrics tell a moment later.
+            // Raft's metrics show the new membership only a moment later.
             let initialized = self.replica.raft.wait(Some(bound));
             let initialized =
                 initialized.metrics(observe::is_initialized, "the node belongs to a cluster").await;
@@ -110,17 +112,17 @@ impl RaftCluster {
             }
             let cluster_id = self.metadata.cluster_id();
             if let Some(cluster_id) = cluster_id {
-                self.ensure_own(cluster_id)?;
+                self.ensure_cluster_id_is_unshared(cluster_id)?;
             }
             self.found(cluster_id.unwrap_or_else(ClusterId::random), Vec::new()).await?;
-            // It leads once its first entry is committed; an answer before that would invite a failure. If that takes
-            // too long there is a cluster all the same, whose status says what it waits for: a refusal would be taken
-            // for a word that there is none.
+            // Wait until the first entry is committed, so that the caller's next request succeeds. After a
+            // timeout the cluster still exists, and an error would suggest otherwise. So the caller gets the
+            // status, which says what the node waits for.
             if let Err(error) = self.state.await_linearizable(deadline()).await {
                 tracing::warn!("the cluster is initialized, but does not serve requests yet: {error}");
                 return Ok(self.status());
             }
-            // Before anybody votes with it: the first directory of the first member.
+            // Record the first member's data directory before any other voter joins.
             let admissions = &self.state.router.reconfiguration.admissions;
             admissions.note_members().await;
             version::raise(admissions).await;
@@ -128,9 +130,10 @@ impl RaftCluster {
         })
     }
 
-    /// Refuses to found a cluster whose id this node has from another member: both would pass for the same one. An id
-    /// that nobody else knows is left over from a founding that was broken off.
-    fn ensure_own(&self, cluster_id: ClusterId) -> Result<(), ClusterError> {
+    /// Refuses to bootstrap with a stored cluster ID that may have come from another member, because two
+    /// clusters would then share it. If this node knows no peers, the ID is left over from its own
+    /// interrupted bootstrap.
+    fn ensure_cluster_id_is_unshared(&self, cluster_id: ClusterId) -> Result<(), ClusterError> {
         let replica = &self.replica;
         let has_others = !self.metadata.peers().is_empty() || replica.peers.addresses().len() > 1;
         if !has_others || observe::is_initialized(&observe::metrics(&replica.raft)) {
@@ -147,7 +150,7 @@ impl RaftCluster {
         let until = Instant::now() + Duration::from_millis(limits::MEMBERSHIP_TIMEOUT_MS);
         // The change itself would take much longer to notice that the quorum is missing.
         self.state.confirmed_index(deadline()).await?;
-        // Both operations say what shall be, so doing one again changes nothing.
+        // These requests describe the desired membership, so repeating one changes nothing.
         let repeatable = true;
         match self.state.router.lead_or_forward(request, repeatable, millis(left(until))).await? {
             ForwardReply::Membership(changed) => Ok(changed),
@@ -155,13 +158,14 @@ impl RaftCluster {
         }
     }
 
-    /// The membership in which a change of unknown outcome is made, if that can be told within the bound.
+    /// Checks whether a change with an unknown outcome has taken effect. Returns the resulting membership if
+    /// that is confirmed within `bound`.
     async fn made(&self, change: &MembershipChange, bound: Duration) -> Option<MembershipChanged> {
         let raft = &self.replica.raft;
         let known = || observe::look(raft, membership::current);
         if self.replica.is_removed() && !self.replica.is_replaced() {
-            // The leader cuts a node off as soon as it is no member, before there is an answer. Whether any other
-            // part of the change was made cannot be known here.
+            // The leader disconnects a removed node at once, so the reply to its own removal may not reach
+            // it. Whether any other part of the change was made cannot be known here.
             let own = BTreeSet::from([self.replica.node_id()]);
             let is_all = change.voters.is_none() && change.remove == own;
             return is_all.then(|| known().without(&own));
@@ -191,7 +195,7 @@ impl ClusterController for RaftCluster {
 
     async fn issue_ticket(&self, hash: SecretHash, ttl_ms: u64, uses: u32) -> Result<u64, ClusterError> {
         let request = ForwardRequest::IssueTicket { hash, ttl_ms, uses };
-        // To issue the same again changes nothing.
+        // Issuing the same ticket again changes nothing.
         let repeatable = true;
         match self.state.router.lead_or_forward(request, repeatable, limits::REQUEST_TIMEOUT_MS).await? {
             ForwardReply::TicketIssued { expires_at_ms } => Ok(expires_at_ms),
@@ -200,7 +204,8 @@ impl ClusterController for RaftCluster {
     }
 
     async fn tickets(&self) -> Result<Vec<OutstandingTicket>, ClusterError> {
-        // One that was just revoked, on whichever member, is not shown.
+        // The read is linearizable, so that a ticket that was just revoked through another member is not
+        // listed.
         self.state.await_linearizable(deadline()).await?;
         let tickets = self.replica.reader.outstanding_tickets(self.replica.reader.clock().now_ms());
         tickets.map_err(|error| KvError::Storage { reason: error.to_string() }.into())
@@ -211,7 +216,7 @@ impl ClusterController for RaftCluster {
             return Err(ClusterError::UnknownTicket { id });
         }
         let request = ForwardRequest::RevokeTicket { id };
-        // To revoke it again changes nothing.
+        // Revoking a ticket again changes nothing.
         let repeatable = true;
         match self.state.router.lead_or_forward(request, repeatable, limits::REQUEST_TIMEOUT_MS).await? {
             ForwardReply::TicketRevoked => Ok(()),
@@ -221,7 +226,7 @@ impl ClusterController for RaftCluster {
 
     async fn replace(&self, old: NodeId, new: Peer) -> Result<MembershipChanged, ClusterError> {
         let new_id = new.node_id;
-        // The new node gets a vote if the old one has it.
+        // The membership must be current, because the new node becomes a voter only if the old member is one.
         self.state.await_linearizable(deadline()).await?;
         let look = |metrics: &Metrics| {
             let membership = &metrics.membership_config;
@@ -241,7 +246,7 @@ impl ClusterController for RaftCluster {
             MembershipChange { promote, remove: BTreeSet::from([old]), ..MembershipChange::default() };
         let changed = self.change_membership(change.clone()).await;
         if let Err(ClusterError::ChangeInProgress | ClusterError::UnknownNode { .. }) = changed {
-            // The leader's reconciler may have been first.
+            // The leader's reconciler may have begun or completed the replacement already.
             let bound = Duration::from_millis(limits::REQUEST_TIMEOUT_MS);
             let is_gone = |metrics: &Metrics| metrics.membership_config.get_node(&old).is_none();
             self.replica.raft.wait(Some(bound)).metrics(is_gone, "the old member is removed").await.ok();
@@ -273,7 +278,8 @@ impl ClusterController for RaftCluster {
         match asked {
             Ok(ForwardReply::Leads { node_id }) => Ok(node_id),
             Ok(other) => panic!("a transfer of the leadership was answered with {other:?}"),
-            // The old leader is deposed before its answer is here; what was asked for has happened then.
+            // A successful transfer may depose the old leader before its reply arrives, so check whether the
+            // leader has changed.
             Err(ClusterError::Kv(KvError::OutcomeUnknown { .. })) => {
                 let taken = |metrics: &Metrics| metrics.current_leader.is_some_and(|now| Some(now) != before);
                 let bound = Duration::from_millis(self.replica.timings.quorum_lost_after_ms());

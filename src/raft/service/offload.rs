@@ -1,4 +1,4 @@
-//! Runs futures that compute for long on threads that run no tasks.
+//! Runs CPU-heavy futures on blocking threads, so that they do not delay the runtime's tasks.
 //!
 //! Decoding, checking and answering a transaction with many operations takes hundreds of milliseconds, in several stretches
 //! between its waits. A node may have one thread for all tasks, which also sends its heartbeats.

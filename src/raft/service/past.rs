@@ -24,7 +24,7 @@ const SPAN_BYTES: usize = 80;
 /// How far a client's clock may be ahead when it asks for the present. A later time is a mistake, such as a wrong zone.
 const CLIENT_AHEAD_MAX_MS: u64 = 5_000;
 
-/// Serves the history of this node's clients.
+/// Serves clients' queries about past revisions.
 #[derive(Clone)]
 pub struct Past {
     pub(super) state: Arc<ReplicatedState>,
@@ -36,7 +36,7 @@ impl Past {
     /// briefly for the other voters' clocks, because its own may be wrong.
     ///
     /// # Errors
-    /// Those of a read, on such a node.
+    /// On a node that has just started, the errors of a linearizable read.
     pub async fn now_ms(&self) -> Result<u64, KvError> {
         let (replica, began) = (&self.state.replica, Instant::now());
         if replica.reports.is_time_known() {
@@ -47,10 +47,10 @@ impl Past {
         Ok(replica.reader.clock().now_ms().saturating_sub(millis(began.elapsed())))
     }
 
-    /// The revision that was the newest at the start of a time's second.
+    /// The revision that was current at `at_ms`, rounded down to a whole second.
     ///
     /// # Errors
-    /// [`KvError::ClusterVersion`] below version 4, and those of a read.
+    /// [`KvError::ClusterVersion`] below version 4, and the errors of a linearizable read.
     pub async fn revision_at(&self, at_ms: u64) -> Result<Result<RevisionAtForm, NoRevision>, KvError> {
         let (replica, now_ms, time_ms) = (&self.state.replica, self.now_ms().await?, whole_second_ms(at_ms));
         self.state.catch_up().await?;
@@ -65,10 +65,10 @@ impl Past {
         Ok(found.map(|Revision(revision)| RevisionAtForm { revision, time_ms }))
     }
 
-    /// The first times of a range of revisions, with the memory that they hold.
+    /// Returns the first page of timestamps for a range of revisions, and the reservation of its memory.
     ///
     /// # Errors
-    /// Those of a read.
+    /// The errors of a linearizable read.
     pub async fn times(
         &self,
         from: Revision,
@@ -84,10 +84,10 @@ impl Past {
         Ok((RevisionTimesForm { spans, more, revision, now_ms }, share))
     }
 
-    /// One page of changes, with the memory that it holds.
+    /// Returns one page of changes, and the reservation of its memory.
     ///
     /// # Errors
-    /// [`KvError::Compacted`], and those of a read.
+    /// [`KvError::Compacted`], and the errors of a linearizable read.
     pub async fn history(&self, query: HistoryQuery) -> Result<(HistoryPage, ReplyShare), KvError> {
         self.state.catch_up().await?;
         let reserved = self.replies.large.reserve(HistoryPage::MAX_BYTES).await?;
@@ -100,7 +100,7 @@ impl Past {
     /// all earlier writes, but are not those of one revision.
     ///
     /// # Errors
-    /// Those of a read.
+    /// The errors of a linearizable read.
     pub async fn sizes(&self, prefix: &KeyName, until: Instant) -> Result<DuReplyForm, KvError> {
         self.state.catch_up().await?;
         let mut scan = SizeScan::new(prefix);

@@ -1,7 +1,7 @@
 //! Decides in which heartbeat intervals a follower polls its leader.
 //!
-//! Heartbeats carry the same view, but a poll's is up to one interval younger, and measures the round trip. That matters only
-//! to writes and stale reads.
+//! Heartbeats carry the leader's view too, but a poll returns a view that is up to one interval newer, and
+//! measures the round trip. That matters only to writes and stale reads.
 //!
 //! # Invariants
 //! A poll is skipped only if the last heartbeat was on time and carried a view.
@@ -13,16 +13,16 @@ use aspen_model::NodeId;
 /// Heartbeat intervals without a change after which a follower is idle.
 const IDLE_AFTER_INTERVALS: u32 = 25;
 
-/// What does not change on an idle follower.
+/// The values that stay the same while a follower is idle.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) struct Position {
     pub leader: NodeId,
     pub applied_index: Option<u64>,
-    /// Stale reads report their age, which each poll lowers.
+    /// Stale reads count as activity, because they report the state's age, which polling keeps low.
     pub stale_read_count: u64,
 }
 
-/// For how many intervals a follower has been at its position.
+/// Counts the heartbeat intervals in which a follower's [`Position`] has not changed.
 #[derive(Default)]
 pub(super) struct PollPace {
     position: Option<Position>,

@@ -42,7 +42,7 @@ impl Reconfiguration {
             replica,
             changes: changes.clone(),
             unlogged: Default::default(),
-            rise_turn: Default::default(),
+            version_lock: Default::default(),
         };
         Self { admissions, changes, applications: Applications::default(), transfer }
     }
@@ -50,7 +50,7 @@ impl Reconfiguration {
     /// Writes the members' new addresses to the membership while this node leads. Runs until it is dropped.
     pub fn record_addresses(&self) -> BoxFuture<'_, ()> {
         Box::pin(async move {
-            addresses::keep_noted(&self.changes).await;
+            addresses::keep_up_to_date(&self.changes).await;
         })
     }
 
@@ -69,7 +69,8 @@ impl Reconfiguration {
             ForwardRequest::Join(call) => {
                 let redeemed = admissions.redeem(&call).await;
                 let joined = match (redeemed, call.info) {
-                    // The node runs by now, so it can be added.
+                    // A call with addresses comes from a node that is running, so the node can be added as a
+                    // learner.
                     (Attempt::Done(Ok(node_id)), Some(info)) => {
                         let peer = Peer { node_id, info };
                         admissions.replica.peers.make_way_for(&peer);
@@ -97,14 +98,15 @@ impl Reconfiguration {
         }
     }
 
-    /// What precedes an operator's change, and none of the reconciler's.
+    /// Checks that the new voters have caught up, and bars the keys of the members to remove. Only an
+    /// operator's changes need this, not the reconciler's.
     async fn prepare(&self, change: &MembershipChange) -> Result<(), ClusterError> {
         promotion::ensure_caught_up(&self.admissions, change).await?;
         self.admissions.bar(&change.remove).await
     }
 
     async fn change(&self, change: MembershipChange, bound: Duration) -> Attempt<ForwardReply> {
-        match self.transfer.leave_the_lead(&change).await {
+        match self.transfer.transfer_before_demotion(&change).await {
             Err(refusal) => Attempt::of_refusal(refusal),
             Ok(true) => Attempt::NotDelivered(
                 "the leader is transferring the leadership before it is removed as a voter".to_owned(),

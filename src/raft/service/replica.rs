@@ -56,7 +56,7 @@ pub struct Replica {
     pub(super) removed: AtomicBool,
     /// Set once a leader has answered that this node's ID was removed.
     pub(super) is_told_removed: AtomicBool,
-    /// Set while it has the finding [`CLUSTER_REPLACED`].
+    /// Set while this node has the finding [`CLUSTER_REPLACED`].
     pub(super) replaced: AtomicBool,
     /// The last recorded start of each member, and when this node first saw it.
     pub(super) starts: Mutex<BTreeMap<NodeId, (u64, tokio::time::Instant)>>,
@@ -92,7 +92,8 @@ impl Replica {
             let wait = raft.wait(None);
             let caught_up = wait.metrics(
                 |metrics| {
-                    // A log that is longer than the leader's is cut back: its old end may never be applied.
+                    // Entries that the leader lacks are truncated, so the last index at startup may never be
+                    // applied.
                     let target = last_at_start.min(metrics.last_log_index);
                     metrics.cluster_committed.as_ref().map(|log_id| log_id.index()) >= target
                         && metrics.last_applied.as_ref().map(|log_id| log_id.index()) >= target
@@ -110,7 +111,7 @@ impl Replica {
     }
 
     pub(crate) fn route(&self) -> Route {
-        // Raft may still take a sole voter for the leader.
+        // An excluded node that is the only voter may still be the leader in Raft's metrics.
         if self.freshness.gate.is_excluded() {
             return Route::NoLeader("this node takes no part in its cluster".to_owned());
         }
@@ -133,7 +134,7 @@ impl Replica {
         &self.disk
     }
 
-    /// How much older its state is than its newest answer from the leader.
+    /// How much older this node's state is than the leader's last known confirmation by a majority.
     pub fn lag(&self) -> std::time::Duration {
         self.freshness.lag(self.reader.applied_index())
     }
@@ -164,7 +165,8 @@ impl Replica {
         }
     }
 
-    /// Whether a request that began at this applied index and has timed out was only slow, and did not lack a quorum.
+    /// Whether the cluster had a quorum during a request that has timed out. `applied_index` is this node's
+    /// applied index when the request began.
     pub(crate) fn has_quorum_since(&self, applied_index: Option<u64>) -> bool {
         if self.is_leader() {
             let confirmed_at =
@@ -177,7 +179,8 @@ impl Replica {
         self.reader.applied_index() > applied_index && self.freshness.last_heard().is_some_and(is_recent)
     }
 
-    /// Corrects the error of a read that began at this applied index, if it reports the lack of a quorum that exists.
+    /// Turns a read's `NoQuorum` into `ReadTimedOut` if the cluster did have a quorum. `applied_index` is
+    /// this node's applied index when the read began.
     pub(crate) fn read_error(&self, error: KvError, applied_index: Option<u64>) -> KvError {
         match error {
             KvError::NoQuorum { waited_ms, .. } if self.has_quorum_since(applied_index) => {
@@ -187,10 +190,11 @@ impl Replica {
         }
     }
 
-    /// This node with its current vote, if it follows another node. With it, the node counts towards the majority that
-    /// confirms the leader for the requests that began before this call.
+    /// This node's ID and current vote, if it follows another node. With them, the node counts towards the
+    /// majority that confirms the leader for the requests that began before this call.
     pub(crate) async fn vote_as_follower(&self) -> Result<Option<(NodeId, Vote)>, KvError> {
-        // The vote of a node that has not asked the others yet may be one that it has since replaced, and forgotten.
+        // Until the guard has checked with the other members, this node's disk may be rolled back, and its
+        // stored vote outdated.
         if !matches!(self.route(), Route::Remote(_)) || self.freshness.gate.stage().waits() {
             return Ok(None);
         }
@@ -245,8 +249,8 @@ impl Replica {
         KvError::NoQuorum { waited_ms, reason }
     }
 
-    /// Gives a request the rules of cluster version 2, if they matter to it and the cluster has that version or the request
-    /// needs it anyway.
+    /// Sets `follows_version_2` on a request whose effect depends on it, if the cluster has version 2 or the
+    /// request needs that version anyway.
     pub(crate) fn choose_rules(&self, request: &mut Request) -> Result<(), KvError> {
         let do_matter =
             !matches!(request.op(), Op::LeaseGrant(_) | Op::Auth(_) | Op::Admission(_) | Op::Noop(_));
@@ -268,7 +272,8 @@ impl Replica {
         self.replaced.load(Ordering::Acquire)
     }
 
-    /// Stops serving for this reason, or serves again. Returns the finding if it is new.
+    /// Stops serving if `finding` says that a recovery has replaced the cluster, and serves again if it is
+    /// `None`. Returns the finding if it is new.
     pub fn set_replaced(&self, finding: Option<Finding>) -> Vec<Finding> {
         let is_replaced = finding.is_some();
         let new = self.findings.set(CLUSTER_REPLACED, finding.into_iter().collect());
@@ -276,7 +281,8 @@ impl Replica {
         new
     }
 
-    /// Refuses what a removed node cannot serve, now or later. Its state is of the past, so stale reads are too.
+    /// Fails if this node was removed or excluded, or its cluster was replaced. Its state no longer advances
+    /// then, so even stale reads are refused.
     pub(crate) fn ensure_member(&self) -> Result<(), KvError> {
         if self.is_replaced() {
             let reason =
@@ -315,11 +321,11 @@ impl Replica {
     }
 
     /// Whether this node's disk lets it lead.
-    pub(crate) fn is_well(&self) -> bool {
+    pub(crate) fn is_disk_healthy(&self) -> bool {
         self.disk.status(std::time::Instant::now()).state.may_lead()
     }
 
-    /// The node that this one, which leads, should hand over to if its disk is not well.
+    /// The voter to which this leader should transfer the leadership if its own disk is unhealthy.
     pub(crate) fn successor(&self, unwell: &Unwell) -> Option<NodeId> {
         let answered_within = Duration::from_millis(self.timings.election_timeout_max_ms);
         disk_reports::successor(&observe::metrics(&self.raft), unwell, answered_within)
@@ -330,7 +336,7 @@ impl Replica {
         KvError::DiskFull { node_id: self.node_id(), free_bytes, kept_bytes, needed_bytes }
     }
 
-    /// The members, each with what it has said of itself; none where it has not said anything yet.
+    /// Lists the members, each with its admission record from the state, if it has one yet.
     pub(crate) fn recorded_members(&self) -> Result<Vec<(NodeId, Option<Admitted>)>, StateError> {
         let known = self.reader.admitted()?;
         Ok(observe::look(&self.raft, |metrics| {
@@ -343,8 +349,8 @@ impl Replica {
         }))
     }
 
-    /// Notes the recorded starts, and returns the time since the last one. Followers do that too, so that a change of
-    /// leader does not restart `raft.version_raised_after_ms`.
+    /// Returns the time since this node last saw a member's start count change in the state. Followers do
+    /// that too, so that a change of leader does not restart `raft.version_raised_after_ms`.
     pub(crate) fn observe_starts(&self) -> Duration {
         let mut seen = self.starts.lock().expect("no code panics while it holds this lock");
         let now = tokio::time::Instant::now();
@@ -390,7 +396,7 @@ impl Replica {
         self.read_in_time(deadline(), self.reader.keys_of_lease(id, max_count)).await?.map_err(unreadable)
     }
 
-    /// What the keys that a revocation of the lease would delete count for on disk.
+    /// The estimated size on disk of the keys that revoking the lease would delete.
     pub(crate) async fn lease_key_bytes(&self, id: i64) -> Result<usize, KvError> {
         self.read_in_time(deadline(), self.reader.lease_key_bytes(id)).await?.map_err(unreadable)
     }

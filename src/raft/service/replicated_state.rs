@@ -20,7 +20,7 @@ use super::router::Router;
 use super::{deadline, kv_error, left, millis, upgrade};
 use crate::forward::{ForwardReply, ForwardRequest};
 
-/// How long the answer to a write waits for this node, once the leader has applied the write.
+/// How long the answer to a write waits for this node to apply it, once the leader has applied the write.
 const OWN_APPLY_TIMEOUT_MS: u64 = 1_000;
 
 /// Bytes of values that a task compresses itself, in less than a millisecond.
@@ -53,18 +53,20 @@ impl ReplicatedState {
     /// Waits until this node has applied all that was committed when the call began.
     ///
     /// # Errors
-    /// [`KvError`], where no leader confirms it.
+    /// [`KvError`] if no leader confirms the commit index, or this node does not apply it in time.
     pub async fn catch_up(&self) -> Result<(), KvError> {
         self.await_linearizable(deadline()).await
     }
 
-    /// Sends a validated request to the leader, here or on another node, and returns the reply once this node has applied
-    /// it, unless it lags, so that its own reads and watches show what its clients have written.
+    /// Sends a validated request to the leader, on this node or another, and returns the reply. Unless this
+    /// node lags, it first applies the write too, so that its own reads and watches show what its clients
+    /// have written.
     pub(crate) async fn run(&self, mut request: Request, until: Instant) -> Result<Reply, KvError> {
         Ok(self.run_at_index(&mut request, until).await?.1)
     }
 
-    /// The same with the request's log index. The request is left as it was logged, but with its original values.
+    /// Like [`Self::run`], and also returns the log index. Afterwards `request` has the fields with which it
+    /// was logged, but its values are not compressed.
     pub(crate) async fn run_at_index(
         &self,
         request: &mut Request,
@@ -88,7 +90,7 @@ impl ReplicatedState {
         match answer {
             Ok(ForwardReply::Proposed { index, reply }) => {
                 let bound = left(until).min(Duration::from_millis(OWN_APPLY_TIMEOUT_MS));
-                // The write stands also where this node lags behind.
+                // The write has succeeded even if this node does not apply it in time.
                 if self.lag.applies_within(index, bound).await {
                     self.note_caught_up();
                 } else {
@@ -124,7 +126,8 @@ impl ReplicatedState {
         let replica = &self.replica;
         loop {
             let (term, index) = (replica.term(), self.confirmed_index(until).await?);
-            // An entry that the leader has only announced may be lost with it.
+            // The index may be that of an announced entry, which can be lost with its leader. So a new term
+            // needs a new read index.
             let applied = async {
                 let pause = Duration::from_millis(replica.timings.heartbeat_interval_ms);
                 while tokio::time::timeout(pause, replica.reader.applied(index)).await.is_err() {
@@ -142,7 +145,8 @@ impl ReplicatedState {
         Ok(())
     }
 
-    /// The same, but it gives up soon if this node lags. Returns whether this node has caught up.
+    /// Like [`Self::await_linearizable`], but gives up soon if this node lags. Returns whether this node has
+    /// caught up.
     pub(super) async fn await_unless_lagging(&self, until: Instant) -> Result<bool, KvError> {
         if skips_confirmation() {
             return Ok(true);
@@ -157,7 +161,8 @@ impl ReplicatedState {
 
     fn note_caught_up(&self) {
         self.lag.note_caught_up();
-        // All that this node had applied before its last stop was committed.
+        // This node has caught up with the commit index, so it also has every entry that it had applied
+        // before its last stop.
         if !self.replica.is_recovered() {
             self.replica.recovered.store(true, Ordering::Release);
         }
@@ -174,8 +179,8 @@ impl ReplicatedState {
         confirmed.map_err(|error| self.replica.read_error(error, applied))
     }
 
-    /// Refuses a request that a member may not know. Once the cluster has a version, it never loses it: what passes here
-    /// may be logged by any later leader.
+    /// Refuses a request that needs a higher version than the cluster has. The cluster version never falls,
+    /// so any later leader may log a request that passes this check.
     pub(crate) async fn ensure_version(&self, needed: ClusterVersion, until: Instant) -> Result<(), KvError> {
         if self.replica.ensure_version(needed).is_ok() {
             return Ok(());
@@ -187,7 +192,7 @@ impl ReplicatedState {
     }
 }
 
-/// Whether a linearizable read is answered like a stale one. It must not be.
+/// Whether the simulation has injected the bug that answers a linearizable read like a stale one.
 fn skips_confirmation() -> bool {
     #[cfg(madsim)]
     if aspen_store::testing::planted::has(aspen_store::testing::planted::Bug::StaleReadAsLinearizable) {
@@ -196,14 +201,14 @@ fn skips_confirmation() -> bool {
     false
 }
 
-/// One round of read index for all reads that wait for it.
+/// Gets one read index from the leader for a batch of reads.
 async fn confirm_read_index(router: Arc<Router>, reads: Vec<()>) -> Result<Vec<u64>, KvError> {
     let asker = router.replica.vote_as_follower().await?;
     let request = ForwardRequest::ReadIndex(asker);
     match router.lead_or_forward(request, true, limits::REQUEST_TIMEOUT_MS).await {
         Ok(ForwardReply::ReadIndex(index)) => Ok(vec![index; reads.len()]),
         Ok(other) => panic!("a read index was answered with {other:?}"),
-        // It changes nothing, so nothing is uncertain but the leadership.
+        // A read changes nothing, so an unknown outcome means only that the leadership was not confirmed.
         Err(ClusterError::Kv(KvError::OutcomeUnknown { waited_ms })) => {
             let reason = "the leader could not confirm with a majority that it still leads".to_owned();
             Err(KvError::NoQuorum { waited_ms, reason })

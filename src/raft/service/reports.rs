@@ -17,13 +17,16 @@ use tokio::time::{Instant, timeout};
 
 use crate::clock_offset::ClockOffset;
 
-/// Age at which a row is renewed although no reader asks for it. The cluster's time follows a changed clock within it.
+/// Age at which a row is renewed although no reader asks for it. The cluster's time follows a changed clock
+/// within this time.
 const IDLE_MAX_AGE: Duration = Duration::from_secs(10);
 
-/// Time for which the row of a removed member is kept, unless its machine returns. One that heals does so sooner.
+/// Time for which the row of a removed member is kept, unless its machine returns. A machine that heals
+/// returns within this time.
 const DEPARTED_KEPT: Duration = Duration::from_secs(60 * 60);
 
-/// Longest wait of a reader. Calls end much sooner, so it passes only if the poller is not running.
+/// Longest wait of a reader. Calls end much sooner, so this timeout expires only if the poller is not
+/// running.
 pub const POLLER_TIMEOUT_MS: u64 = 2_000;
 
 /// Time after which a node that serves no longer expects a voter's first report. A member redials within a second.
@@ -46,15 +49,16 @@ pub struct Reports {
 /// What is kept of a member's last report while it does not answer, and after it has left.
 #[derive(Clone, Default)]
 pub struct Reported {
-    /// Whether it is a member, and has answered the last call.
+    /// Whether the node is a member, and has answered the last call.
     pub answers: bool,
     /// Its declared name, which may be empty.
     pub name: String,
-    /// Its terms for a rise of the cluster version.
+    /// The member's conditions for raising the cluster version.
     pub rollback: Option<RollbackTerms>,
     /// The client URLs that it advertises.
     pub client_urls: Vec<String>,
-    /// When the report arrived, and its time in milliseconds since 1970. The reports of early releases have none.
+    /// When the report arrived, and the member's clock in the report, in milliseconds since 1970. The reports
+    /// of early releases have none.
     pub clock: Option<(Instant, u64)>,
 }
 
@@ -77,7 +81,7 @@ struct Row {
     ended: u64,
     answer: Option<Answer>,
     last: Option<Reported>,
-    /// When it was first seen to be no longer a member.
+    /// When the node was first seen to be no longer a member.
     left_at: Option<Instant>,
 }
 
@@ -90,7 +94,8 @@ impl Row {
         self.answer.as_ref().is_some_and(|(view, _)| view.report.is_none())
     }
 
-    /// Returns the number of a call that is recent enough, which is the next one if the last is not.
+    /// Returns the number of the call that a reader must wait for. If the last call is older than `max_age`,
+    /// it schedules a new one.
     fn demand(&mut self, max_age: Duration) -> u64 {
         let is_outdated = self.is_older_than(max_age);
         self.is_due |= is_outdated;
@@ -123,12 +128,12 @@ impl Reports {
         }
     }
 
-    /// All members, each by a call that began less than `max_age` ago.
+    /// Returns a view of each member, from a call that began less than `max_age` ago.
     pub async fn views(&self, max_age: Duration) -> Vec<NodeView> {
         self.answers(max_age).await.into_iter().map(|(view, _)| view).collect()
     }
 
-    /// The same with the offsets of their clocks.
+    /// Like [`Self::views`], with the offset of each member's clock.
     pub async fn answers(&self, max_age: Duration) -> Vec<Answer> {
         let calls = self.demand(|row| Some(row.demand(max_age)));
         self.await_ends(&calls).await;
@@ -163,14 +168,15 @@ impl Reports {
         timeout(Duration::from_millis(CLOCKS_WAIT_MS), is_known.wait_for(|is_known| *is_known)).await.ok();
     }
 
-    /// The terms of the nodes that have lately been removed.
+    /// The rollback terms of the nodes that have lately been removed.
     pub(super) fn departed(&self, is_member: impl Fn(NodeId) -> bool) -> Vec<RollbackTerms> {
         let rows = self.rows.borrow();
         let departed = rows.iter().filter(|(node_id, _)| !is_member(**node_id));
         departed.filter_map(|(_, row)| row.last.as_ref()?.rollback.clone()).collect()
     }
 
-    /// Makes the calls due that need no reader: to members that are new, have not answered, or have an old row.
+    /// Schedules the calls that are made even if no reader asks: to members that are new, have not answered,
+    /// or have an old row.
     pub fn schedule(&self) {
         self.demand(|row| {
             let is_retry_due = row.has_failed() && row.ended >= row.begun;
@@ -202,7 +208,8 @@ impl Reports {
             let Some(reported) = reported else { return };
             let member_name = row.left_at.is_none().then(|| reported.name.clone());
             row.last = Some(reported);
-            // A machine that has returned under a new ID declares its terms itself.
+            // A machine that has returned under a new ID declares its rollback terms again, so the report of
+            // its old ID is dropped.
             for departed in rows.values_mut().filter(|row| row.left_at.is_some()) {
                 departed.last.take_if(|last| Some(&last.name) == member_name.as_ref());
             }

@@ -17,16 +17,17 @@ const OTHER_CHANGE_RETRY_INTERVAL_MS: u64 = 400;
 /// How an attempt ended.
 #[derive(Debug)]
 pub(crate) enum Attempt<T> {
-    /// With an answer.
+    /// The request got a final answer, which may be an error.
     Done(Result<T, ClusterError>),
-    /// Certainly without effect.
+    /// The request has certainly had no effect, so it is safe to send again.
     NotDelivered(String),
-    /// Without an answer, so that it may have taken effect or may still do so.
+    /// The request got no answer. It may have taken effect, or may still do so.
     Unknown(String),
 }
 
 impl<T> Attempt<T> {
-    /// Sorts a refusal by another node, or by Raft, by what it says about the request's fate.
+    /// Classifies an error from another node or from Raft: the outcome is unknown, the request can be
+    /// retried, or the error is final.
     pub(super) fn of_refusal(error: ClusterError) -> Self {
         match error {
             ClusterError::Kv(KvError::OutcomeUnknown { .. }) => Self::Unknown(error.to_string()),
@@ -53,7 +54,7 @@ impl<T> Attempt<T> {
     }
 }
 
-/// The attempts of one request, within its bound. A request that reaches no leader ends after
+/// Tracks the attempts of one request until its timeout. A request that reaches no leader ends after
 /// [`limits::REQUEST_TIMEOUT_MS`], however much time a leader would have for it.
 pub(super) struct Retry {
     bound_ms: u64,
@@ -75,7 +76,8 @@ impl Retry {
         u64::try_from(left.as_millis()).expect("the bound is some seconds").max(1)
     }
 
-    /// Takes an attempt's end: the answer, or none after a pause if there is to be another attempt.
+    /// Handles the outcome of an attempt. Returns the answer, or pauses and returns `None` if the caller
+    /// should try again.
     pub(super) async fn settle<T>(
         &mut self,
         attempt: Attempt<T>,
@@ -122,10 +124,12 @@ impl Retry {
         left_ms > OTHER_CHANGE_TIMEOUT_MS && self.bound_ms.saturating_sub(left_ms) < OTHER_CHANGE_TIMEOUT_MS
     }
 
-    /// What a refusal says about the request as a whole.
+    /// Returns the error for the whole request: the refusal itself, or an unknown outcome if an earlier
+    /// attempt may have taken effect despite it.
     pub(super) fn refusal(&self, error: ClusterError) -> ClusterError {
-        // These refusals describe the cluster as it is now. An earlier attempt may have been applied before the session was
-        // forgotten, the disk filled up, rights were changed, the node was removed or an older leader was elected.
+        // These refusals describe the cluster as it is now. An earlier attempt may have been applied before
+        // the session was forgotten, the disk filled up, permissions were changed, the node was removed or an
+        // older leader was elected.
         let says_nothing_of_earlier_ones = matches!(
             error,
             ClusterError::UnknownNode { .. }

@@ -17,7 +17,7 @@ use super::retry::{Attempt, Retry};
 use crate::consensus::observe::Route;
 use crate::forward::{ControlPlane, ForwardError, ForwardReply, ForwardRequest, Forwarder};
 
-/// The way to the leader.
+/// Sends requests to the leader, or serves them if this node leads.
 pub(super) struct Router {
     pub(super) replica: Arc<Replica>,
     pub(super) leader: Arc<Leader>,
@@ -30,7 +30,8 @@ pub(super) struct Router {
 }
 
 impl Router {
-    /// Has the leader serve a request, wherever it is, and tries again while that is harmless.
+    /// Sends a request to the leader, on this node or another, and retries while that is harmless.
+    /// `repeatable` means that the request may be sent again after an unknown outcome.
     pub(super) async fn lead_or_forward(
         &self,
         request: ForwardRequest,
@@ -59,7 +60,8 @@ impl Router {
         }
     }
 
-    /// Serves a request on this node, which leads. A control call passes its control actor like those of other members.
+    /// Serves a request on this node, which leads. A control call still goes through this node's control
+    /// actor, like the calls from other members.
     pub(super) async fn lead(&self, request: &ForwardRequest, bound_ms: u64) -> Attempt<ForwardReply> {
         let Some(control) = self.control_for(request) else {
             return self.serve_here(request.clone(), bound_ms).await;
@@ -81,17 +83,18 @@ impl Router {
         bound_ms: u64,
     ) -> Attempt<ForwardReply> {
         let Replica { freshness, raft, timings, .. } = &*self.replica;
-        // A leader that died leaves its connection silent for seconds: a new one is heard of sooner.
+        // The connection to a dead leader takes seconds to time out, so the wait also ends when the leader
+        // changes.
         let deposed = async {
             freshness.deposed(raft, leader).await;
-            // If any leader was heard just now, the old one may have handed over, and then it still answers. A request
-            // that cannot be sent again would fail without that answer.
+            // If any leader was heard just now, the old one may have transferred the leadership, and then it
+            // still answers. A request that cannot be sent again would fail without that answer.
             let timeout = Duration::from_millis(timings.election_timeout_min_ms);
             if !repeatable && freshness.last_heard().is_some_and(|silent| silent < timeout) {
                 tokio::time::sleep(timeout).await;
             }
         };
-        // A request with a long time limit must not wait for all of it for a leader that has gone silent.
+        // A write with a long timeout gives up after the usual timeout if the leader is unresponsive.
         let silent = async {
             tokio::time::sleep(Duration::from_millis(limits::REQUEST_TIMEOUT_MS)).await;
             while self.replica.has_leader() || !matches!(request, ForwardRequest::Propose(_)) {
@@ -188,7 +191,7 @@ pub(super) async fn follow_leader(router: Weak<Router>) {
     }
 }
 
-/// What the leader's answer, or the lack of one, says about a request.
+/// Converts the leader's reply, or the lack of one, to the outcome of an attempt.
 fn attempt_of(
     leader: NodeId,
     request: &ForwardRequest,

@@ -21,7 +21,8 @@ use crate::leader_read::{
     Begun, CursorId, Head, LeaderRead, LeaderReadReply, MESSAGE_MAX_BYTES, Position, SentQuery, Step,
 };
 
-/// Long replies of all members together. A member asks again if there are more.
+/// The most open cursors, for all members together. A read above the limit is refused, and its member
+/// retries.
 const CURSORS_MAX_COUNT: usize = 1_024;
 
 /// Time after which an unused cursor is dropped. Its member may be gone, and it may hold the memory of a sort.
@@ -30,7 +31,8 @@ const CURSOR_IDLE_MS: u64 = 60_000;
 /// Pause between two checks for unused cursors.
 const CURSOR_CHECK_INTERVAL_MS: u64 = 10_000;
 
-/// Most bytes of users and roles that are sent along with a response. A member waits for its log if there are more.
+/// Most bytes of users and roles that are sent along with a response. If they are larger, the read is
+/// refused, and the member waits for its own state.
 const AUTH_MAX_BYTES: usize = 3 * 1024 * 1024;
 
 /// The leader's side of reads through the leader.
@@ -47,10 +49,11 @@ struct Cursor {
     _share: ReplyShare,
 }
 
-/// The missing keys of one operation. A member may read them again from their start.
+/// The remaining keys of one operation. A member may read them again from their start.
 struct Operation {
     start: Keys,
-    /// The keys that are left after so many steps. It is absent during a step.
+    /// The number of steps so far, and the keys that remain after them. It is `None` before the first step,
+    /// and during a step.
     rest: Option<(u64, Keys)>,
 }
 
@@ -98,14 +101,15 @@ impl ServedReads {
         self.state.await_linearizable(deadline()).await?;
         let query =
             query.checked(self.state.replica.reader.revision()).map_err(|reason| self.refusal(reason))?;
-        // The query is decoded already, so it waits no longer than its member does.
+        // The decoded query already takes memory, so it waits for its reservation no longer than the member
+        // waits for the reply.
         let reserved = self.kv.reply_memory().reserve_operations(query.operations());
         let reserved = tokio::time::timeout(left(deadline()), reserved).await;
         let reserved = reserved
             .map_err(|_| self.refusal("it has too many large transactions in flight".to_owned()))??;
         let Answer { revision, response, share, missing, .. } = self.kv.answer_txn(query).await?;
         let share = ReplyShare::new((share, reserved));
-        // After the read, so that the permissions are at least as new as the keys.
+        // The permissions are read last, so that they are at least as new as the keys.
         let head = self.head(revision, auth_revision)?;
         let number = |index: usize| u32::try_from(index).expect("a transaction has fewer operations");
         let listings: Vec<_> =
@@ -144,7 +148,8 @@ impl ServedReads {
         Ok(id)
     }
 
-    /// The keys from a position on. `get` takes or clones those of a position after the start.
+    /// Returns the keys that remain at a position. After the first step, `get` takes or clones them from the
+    /// cursor.
     fn keys_at(
         &self,
         at: Position,

@@ -5,7 +5,8 @@
 //! end of the lease if its link has been steady. On a link with long gaps it waits longer, up to openraft's own timer.
 //!
 //! # Invariants
-//! An election from here begins with a pre-vote, so it succeeds only if a majority has not heard the leader for a lease.
+//! An election that this module starts begins with a pre-vote, so it succeeds only if a majority has not
+//! heard the leader for a lease.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -19,13 +20,14 @@ use crate::consensus::check_quorum::CheckQuorum;
 use crate::consensus::observe;
 use crate::consensus::timings::RaftTimings;
 
-/// A leader counts as unresponsive after this many of its longest recent gaps.
+/// A leader counts as unresponsive after this multiple of the longest recent gap between its messages.
 const GAPS_UNTIL_ELECTION: u32 = 3;
 
 /// Heartbeat intervals for which a node must have observed its link before it trusts the gaps.
 const HEARTBEATS_OBSERVED_MIN_COUNT: u32 = 50;
 
-/// Pre-votes in one heartbeat interval. Another voter refuses until its own lease of the leader has ended.
+/// How often a pre-vote is tried in one heartbeat interval. Another voter refuses until its own lease of the
+/// leader has ended.
 const PRE_VOTES_PER_HEARTBEAT: u32 = 4;
 
 /// Sends heartbeats while this node leads a majority, and notices failed transfers and elections, until the replica is dropped.
@@ -77,9 +79,10 @@ pub fn campaign(replica: Arc<Replica>) -> BoxFuture<'static, ()> {
             };
             let pause = match unheard {
                 _ if unheard < timeout => timeout - unheard,
-                _ if unheard < own_timer(timings) => {
-                    // A vote that is not committed belongs to an election in progress, which another one would abort.
-                    // Raft's metrics would not show one whose vote is still being written.
+                _ if unheard < openraft_timeout(timings) => {
+                    // A vote that is not committed belongs to an election in progress, which another one
+                    // would abort. Raft's metrics would not show an election whose vote is still being
+                    // written.
                     let follows = raft.with_raft_state(|state| {
                         state.server_state == ServerState::Follower && state.vote_ref().is_committed()
                     });
@@ -102,13 +105,13 @@ pub fn campaign(replica: Arc<Replica>) -> BoxFuture<'static, ()> {
 
 /// Time without a message from the leader after which this node campaigns.
 fn election_timeout(timings: &RaftTimings, longest_gap: Option<Duration>) -> Duration {
-    let Some(longest_gap) = longest_gap else { return own_timer(timings) };
+    let Some(longest_gap) = longest_gap else { return openraft_timeout(timings) };
     let lease = Duration::from_millis(timings.election_timeout_max_ms);
-    (longest_gap * GAPS_UNTIL_ELECTION).clamp(lease, own_timer(timings))
+    (longest_gap * GAPS_UNTIL_ELECTION).clamp(lease, openraft_timeout(timings))
 }
 
 /// The least time after which openraft campaigns by itself.
-fn own_timer(timings: &RaftTimings) -> Duration {
+fn openraft_timeout(timings: &RaftTimings) -> Duration {
     Duration::from_millis(timings.election_timeout_max_ms + timings.election_timeout_min_ms)
 }
 

@@ -1,7 +1,8 @@
 //! Decides whether the cluster version may rise, and explains why not (ADR 0031).
 //!
-//! What each member supports is in the replicated state. Its pin and its timer are in its reports, because the state may
-//! hold nothing that the previous release cannot read.
+//! The version that each member supports is in the replicated state. The member's pin (`cluster_version_max`)
+//! and its timer of the rollback window are in its reports, because the state may hold nothing that the
+//! previous release cannot read.
 //!
 //! # Invariants
 //! The version never rises past a pin, nor before this node has a report from each member's last recorded start.
@@ -31,11 +32,12 @@ const FEATURES: [(ClusterVersion, &str); 6] = [
 /// Time for which a request waits for the version of a new cluster, whose leader must first ask for pins.
 const FIRST_VERSION_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// All that decides about the cluster version, as this node knows it.
+/// The facts that decide whether the cluster version may rise, as this node knows them.
 pub(super) struct Upgrade {
     pub version: ClusterVersion,
     members: Vec<Member>,
-    /// A machine that heals is no member for a moment. Its settings still count, except against `finalize`.
+    /// The rollback terms of recently removed members, because a healing machine is briefly no member. Only
+    /// `finalize` ignores them.
     departed: Vec<RollbackTerms>,
     /// The machines that the state shows to be healing, by their last IDs. This process may never have seen their pins.
     healing: Vec<String>,
@@ -47,17 +49,18 @@ pub(super) struct Upgrade {
 struct Member {
     node_id: NodeId,
     name: Option<String>,
-    /// The first version, until the member is recorded.
+    /// The highest cluster version that the member's build supports, or the first version until that is
+    /// recorded.
     supports: ClusterVersion,
-    /// Its last recorded start.
+    /// The member's start count, as last recorded in the state.
     starts: Option<u64>,
-    /// What it has reported since that start.
+    /// The rollback terms that the member has reported since that start.
     terms: Option<RollbackTerms>,
     answers: bool,
 }
 
 impl Member {
-    /// The highest version that it allows, as far as this node knows.
+    /// The highest version that the member allows, as far as this node knows.
     fn allows(&self) -> ClusterVersion {
         self.terms
             .as_ref()
@@ -65,8 +68,8 @@ impl Member {
             .map_or(self.supports, |pin| pin.min(self.supports))
     }
 
-    /// Why it keeps the cluster from a version.
-    fn hold(&self, version: ClusterVersion) -> Option<String> {
+    /// The reason why this member keeps the cluster below `version`, if it does.
+    fn blocking_reason(&self, version: ClusterVersion) -> Option<String> {
         let node = format!("node {}", self.node_id.named(self.name.as_deref()));
         if self.starts.is_none() {
             Some(format!("{node} has not reported its build yet"))
@@ -87,7 +90,8 @@ impl Upgrade {
         let members = recorded.into_iter().map(|(node_id, known)| {
             let supports = known.map_or(ClusterVersion::FIRST, |known| known.supports);
             let starts = known.map(|known| known.starts);
-            // Older builds declare no terms, and neither do services without a node, as in the simulation.
+            // Older builds declare no rollback terms, and neither do services without a node, as in the
+            // simulation.
             let is_older = known.is_some() && supports < ClusterVersion::FOURTH;
             let (terms, answers) = if own.is_some() && node_id == own_id {
                 (own.clone(), true)
@@ -131,10 +135,11 @@ impl Upgrade {
     }
 
     pub fn refusal(&self) -> ClusterError {
-        ClusterError::UpgradeHeld { version: self.version, reason: self.holds().join("; ") }
+        ClusterError::UpgradeHeld { version: self.version, reason: self.blocking_reasons().join("; ") }
     }
 
-    /// What the status says, unless the cluster has the newest version of its members.
+    /// Describes the pending upgrade for the status. Returns `None` if no member supports a higher version
+    /// than the cluster has.
     pub fn pending(&self, now_ms: u64) -> Option<PendingUpgrade> {
         let version = Some(self.newest()).filter(|newest| *newest > self.version)?;
         let left_ms =
@@ -149,12 +154,13 @@ impl Upgrade {
             version,
             rollback_until_ms: (is_counting && (left_ms > 0 || self.due().is_some()))
                 .then(|| now_ms.saturating_add(left_ms)),
-            held_by: self.holds().into_iter().chain(healing).collect(),
+            held_by: self.blocking_reasons().into_iter().chain(healing).collect(),
             waiting: waiting.map(|(_, feature)| (*feature).to_owned()).collect(),
         })
     }
 
-    /// Whether the cluster has no version yet, and no member that has ever run another build.
+    /// Whether the cluster is still at the first version, has never lost a member, and has no member that has
+    /// ever run another build.
     pub fn is_new(&self) -> bool {
         let has_run_one_build = |member: &Member| match &member.terms {
             Some(terms) if terms.starts > 0 => terms.starts == 1 || terms.timer.old_starts.is_empty(),
@@ -203,9 +209,9 @@ impl Upgrade {
         self.members.iter().map(|member| member.supports).max().unwrap_or_default()
     }
 
-    fn holds(&self) -> Vec<String> {
+    fn blocking_reasons(&self) -> Vec<String> {
         let version = self.newest().max(ClusterVersion::NEWEST);
-        self.members.iter().filter_map(|member| member.hold(version)).collect()
+        self.members.iter().filter_map(|member| member.blocking_reason(version)).collect()
     }
 
     fn terms(&self) -> impl Iterator<Item = &RollbackTerms> {

@@ -1,4 +1,4 @@
-//! Decides which history the automatic compaction takes by default.
+//! Decides which history the automatic compaction discards by default.
 //!
 //! Revisions carry no time. A revision's age counts from when this process first saw it applied, on the monotonic
 //! clock. That is never before it was written, so after a restart or on a node that lagged history only looks younger
@@ -6,7 +6,8 @@
 //!
 //! # Invariants
 //! - Unless a disk is short of space, a revision stays readable for `min_age` after it was the newest one.
-//! - Older history exceeds `HISTORY_DEFAULT_REVISIONS` in all, or `OLD_MAX_BYTES`, by at most a tenth.
+//! - History older than `min_age` is compacted once all history exceeds `HISTORY_DEFAULT_REVISIONS` by a
+//!   tenth, or the old part exceeds `OLD_MAX_BYTES` by a tenth.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -18,13 +19,14 @@ use tokio::time::Instant;
 
 use super::CHECK_INTERVAL_MS;
 
-/// Revisions whose times are remembered. A longer `min_age` spreads them further apart than one for each check.
+/// The most revisions whose times are remembered. With a long `min_age`, not every check adds a sample.
 const SAMPLES_MAX_COUNT: u32 = 4_096;
 
-/// Bytes of overwritten and deleted values in older history. Every snapshot copies them.
+/// The most bytes of overwritten and deleted values in history that is older than `min_age`. Every snapshot
+/// copies them.
 const OLD_MAX_BYTES: u64 = 256 * 1024 * 1024;
 
-/// Part of its reserve, as a divisor, that a disk which is short of space spends on history.
+/// While a disk is short of space, the history is limited to that disk's reserve divided by this number.
 const SHORT_DISK_RESERVE_DIVISOR: u64 = 4;
 
 /// Bytes of history that are accounted for as one chunk, so that there are a few hundred chunks at most.
@@ -42,7 +44,7 @@ pub(super) fn over_count(Extent { newest, compacted }: Extent, keep: u64) -> Opt
     (newest.0.saturating_sub(compacted.0) > keep + keep / 10).then(|| Revision(newest.0 - keep))
 }
 
-/// The limit in bytes, given the reserve of a disk that is short of space.
+/// The limit of the history in bytes, given the reserve of a disk that is short of space.
 pub(super) fn max_bytes(short_disk_reserve: Option<u64>) -> u64 {
     short_disk_reserve
         .map_or(OLD_MAX_BYTES, |reserve| OLD_MAX_BYTES.min(reserve / SHORT_DISK_RESERVE_DIVISOR))
@@ -79,7 +81,7 @@ impl Retention {
         }
     }
 
-    /// Whether a compaction at this revision may take history of the last `min_age`.
+    /// Whether a compaction at this revision may discard history of the last `min_age`.
     pub(super) fn is_recent(&self, revision: Revision) -> bool {
         revision > self.old
     }
@@ -93,10 +95,11 @@ impl Retention {
     ) -> Result<Option<Revision>, E> {
         let limit = if short_disk_reserve.is_some() { extent.newest } else { self.old };
         let by_count = over_count(extent, HISTORY_DEFAULT_REVISIONS).unwrap_or_default().min(limit);
-        // What goes anyway is not measured.
+        // Revisions that the limit on their number discards anyway are not measured.
         let start = HistoryCursor::after(by_count.max(extent.compacted));
         let end = HistoryCursor::after(limit);
-        // What was measured while a disk was short of space includes recent history.
+        // Earlier measurements are dropped if they end outside this range. For example, those taken while a
+        // disk was short of space include recent history.
         let sizes = self.sizes.take().filter(|sizes| (start..=end).contains(&sizes.measured));
         let sizes = self.sizes.insert(sizes.unwrap_or_else(|| Sizes::starting_at(start)));
         sizes.forget_up_to(start.revision());

@@ -23,7 +23,7 @@ use crate::service::replica::Replica;
 use crate::service::replicated_state::ReplicatedState;
 use crate::service::{compactor, stopping, unreadable};
 
-/// Attempts at the purge. A step over large values can take longer than a request may, and is applied all the same.
+/// The most attempts at the purge. A step that deletes large values can time out and still be applied.
 const PURGE_ATTEMPTS_MAX_COUNT: usize = 20;
 
 /// Pause between two checks whether another copy of the state has ended.
@@ -32,7 +32,8 @@ const BUSY_RETRY_MS: u64 = 1_000;
 /// Time for a snapshot of an empty state. Raft defers a snapshot that finds no disk space without saying so.
 const SNAPSHOT_MIN_TIMEOUT_MS: u64 = 60_000;
 
-/// Bytes of the state for each further millisecond: 1 MB a second, which is slower than any working disk.
+/// The snapshot's timeout grows by a millisecond for this many bytes of state. That is 1 MB a second, which
+/// is slower than any working disk.
 const SNAPSHOT_BYTES_PER_MS: u64 = 1_000;
 
 /// Time for Raft to purge the log. It defers that while it sends those entries to a follower.
@@ -44,7 +45,7 @@ pub enum DefragmentError {
     /// The node stops, or its disk hangs.
     #[error(transparent)]
     Node(#[from] KvError),
-    /// Deleting history takes a quorum.
+    /// The compacted history could not be deleted, which needs a quorum.
     #[error("nothing was defragmented, because the compacted history could not be deleted first: {0}")]
     Purge(KvError),
     /// No smaller file was made.
@@ -118,7 +119,8 @@ impl Defragmenter {
         loop {
             let reader = self.replica.reader().clone();
             match runtime::blocking(move || reader.shrink()).await? {
-                // The other copy may have begun before the purge.
+                // Another copy of the state is in progress. It may have begun before the purge, so this call
+                // still needs its own.
                 Err(ShrinkError::Busy) => tokio::time::sleep(Duration::from_millis(BUSY_RETRY_MS)).await,
                 ended => return ended.map(drop),
             }

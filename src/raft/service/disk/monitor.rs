@@ -1,12 +1,12 @@
-//! Watches this node's disk, and keeps the leadership away from it while it is not well.
+//! Monitors this node's disk, and keeps the node from leading while the disk is unhealthy.
 //!
-//! A leader hands over, if the others can do without it; a follower tells the leader. Neither campaigns
-//! while somebody else can lead, yet each does once nobody has for a while: a full cluster still has to
-//! take deletes.
+//! With an unhealthy disk, a leader transfers the leadership if the healthy voters are a majority, and a
+//! follower reports to the leader. Such a node campaigns only after the cluster has had no leader for a
+//! while, because a cluster whose disks are all full must still accept deletes.
 //!
 //! # Invariants
-//! - One line in the log when the disk's state changes, however long it stays.
-//! - A node that is well sends nothing and asks nothing of others.
+//! - Each change of the disk's state is logged once.
+//! - A node with a healthy disk sends no reports.
 
 use std::time::{Duration, Instant};
 
@@ -23,17 +23,19 @@ use crate::consensus::observe::Route;
 use crate::forward::ForwardRequest;
 use crate::service::Services;
 
-/// Time without a slow sync after which the log calls a disk healthy again. A slow disk looks well between any two syncs.
+/// Time without a slow sync after which the log calls a disk healthy again. A slow disk looks healthy between
+/// any two syncs.
 const SLOW_REMEMBERED: Duration = Duration::from_secs(30);
 
-/// Looks at the disk again and again. Runs until it is dropped.
+/// Checks the disk periodically. Runs until it is dropped.
 pub fn watch(services: Services) -> BoxFuture<'static, ()> {
     Box::pin(async move {
         let mut watch = Watch::new(Instant::now());
         let heartbeats = Heartbeats(services.replica.disk.syncs());
         let mut ticks = crate::ticks::every(Duration::from_millis(DISK_WATCH_INTERVAL_MS));
         loop {
-            // A leader that hears late of a full disk has sent it more by then.
+            // A change of the disk's fullness is handled at once, because the leader keeps sending entries
+            // until it gets the report.
             tokio::select! {
                 biased;
                 () = services.replica.disk.space().turned() => {}
@@ -47,7 +49,8 @@ pub fn watch(services: Services) -> BoxFuture<'static, ()> {
     })
 }
 
-/// Ends the heartbeats with the watch, so that a disk that hangs while the node stops is still noticed.
+/// Tells `Syncs` that the monitor's heartbeats have ended when it is dropped, so that a disk that hangs while
+/// the node stops is still noticed.
 struct Heartbeats<'a>(&'a Syncs);
 
 impl Drop for Heartbeats<'_> {
@@ -90,7 +93,7 @@ impl Watch {
         let status = disk.status(now);
         publish(&status, services.replica.reader().last_file_bytes());
         if let Some(before) = self.note(status.state, now) {
-            say(services.replica.node_id(), disk.medium(), before, &status);
+            log_state_change(services.replica.node_id(), disk.medium(), before, &status);
             self.reported = None;
         }
         services
@@ -106,7 +109,7 @@ impl Watch {
         }
     }
 
-    /// Returns the previous state if the disk has left it.
+    /// Records the disk's state. Returns the previous state if it has changed.
     fn note(&mut self, state: DiskState, now: Instant) -> Option<DiskState> {
         if (self.last, state) == (DiskState::Slow, DiskState::Well) && now - self.last_seen < SLOW_REMEMBERED
         {
@@ -120,11 +123,11 @@ impl Watch {
     fn fitness(&self, services: &Services, status: &DiskStatus, now: Instant) -> Fitness {
         let replica = &services.replica;
         let leaderless = replica.freshness.last_heard().unwrap_or(now - self.started);
-        let others_could = Duration::from_millis(replica.timings.quorum_lost_after_ms()) * 2;
+        let last_resort_after = Duration::from_millis(replica.timings.quorum_lost_after_ms()) * 2;
         let is_healthy = status.state.may_lead();
         if replica.is_removed() || (!is_healthy && replica.disk.hanging(now).is_some()) {
             Fitness::Unfit
-        } else if is_healthy || leaderless >= others_could {
+        } else if is_healthy || leaderless >= last_resort_after {
             Fitness::Fit
         } else {
             Fitness::LastResort
@@ -138,7 +141,7 @@ impl Watch {
         }
         let unwell = services.replica.disk_reports.unwell(now);
         let Some(best) = services.replica.successor(&unwell) else { return };
-        let successor = services.transfer.within_reach(best, unwell.into_keys().collect()).await;
+        let successor = services.transfer.reachable_successor(best, unwell.into_keys().collect()).await;
         self.handed_over = Some(now);
         let own = services.replica.node_id();
         tracing::warn!(
@@ -151,7 +154,7 @@ impl Watch {
         let bound = Duration::from_millis(DISK_WATCH_INTERVAL_MS);
         match tokio::time::timeout(bound, trigger.transfer_leader(successor)).await {
             Ok(Ok(())) => {}
-            // Its actor says why.
+            // Raft has stopped, and its actor reports why.
             Ok(Err(fatal)) => tracing::debug!("the leadership transfer failed: {fatal}"),
             Err(_) => {
                 tracing::warn!("Raft did not accept the leadership transfer within {} ms", bound.as_millis());
@@ -159,7 +162,8 @@ impl Watch {
         }
     }
 
-    /// Tells the leader, beside the watch: it may be slow to answer.
+    /// Reports the disk's status to the leader in a separate task, so that a slow leader does not delay the
+    /// monitor.
     fn report(&mut self, services: &Services, leader: NodeId, status: DiskStatus, now: Instant) {
         let interval = Duration::from_millis(DISK_REPORT_INTERVAL_MS);
         if self.reported.is_some_and(|at| now - at < interval) {
@@ -196,7 +200,7 @@ fn publish(status: &DiskStatus, state_bytes: u64) {
     }
 }
 
-fn say(own: NodeId, medium: &str, before: DiskState, status: &DiskStatus) {
+fn log_state_change(own: NodeId, medium: &str, before: DiskState, status: &DiskStatus) {
     let (free, reserve) =
         (ByteSize(status.free_bytes.unwrap_or(0)), ByteSize(status.reserve_bytes.unwrap_or(0)));
     let sync_ms = status.sync_ms;

@@ -1,12 +1,12 @@
-//! Makes room on this node's disk while that has too little for data.
+//! Frees space automatically while this node's disk is too full for new data.
 //!
-//! What was deleted and compacted leaves free pages in the state's file, and entries that a snapshot covers stay in the
-//! log for a while. Both are given back here, so that writes are taken again without anybody's help.
+//! Deleted and compacted keys leave free pages in the state's file, and entries that a snapshot covers stay
+//! in the log for a while. This module frees both, so that writes resume without an operator.
 //!
 //! # Invariants
-//! - Nothing is done while the disk has room for data.
-//! - One attempt is made when room gets short, up to two for each compaction since, and one when a restore ends. An attempt
-//!   is followed by a pause of `ROOM_PAUSE_FACTOR` times as long.
+//! - Nothing is done while the disk has space for data.
+//! - One attempt is made when the disk becomes full, up to two for each later compaction, and one when a
+//!   restore ends. The pause after an attempt is `ROOM_PAUSE_FACTOR` times as long as the attempt.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -28,7 +28,7 @@ const ROOM_SNAPSHOT_WAIT_MS: u64 = 10_000;
 /// all of the state, and other requests need the disk.
 const ROOM_PAUSE_FACTOR: u32 = 4;
 
-/// Makes room whenever it is short. Runs until it is dropped.
+/// Frees space whenever the disk is full. Runs until it is dropped.
 pub fn make(replica: Arc<Replica>) -> BoxFuture<'static, ()> {
     Box::pin(async move {
         let mut ticks = crate::ticks::every(Duration::from_millis(DISK_WATCH_INTERVAL_MS));
@@ -55,7 +55,8 @@ pub fn make(replica: Arc<Replica>) -> BoxFuture<'static, ()> {
     })
 }
 
-/// Gives back what takes no room first.
+/// Purges the log, defragments the state, and makes a snapshot so that more log can be purged. The first
+/// purge needs no free space, and frees some for the other steps.
 async fn give_back(replica: &Replica) {
     purge_log(replica).await;
     let reader = replica.reader.clone();
@@ -64,12 +65,12 @@ async fn give_back(replica: &Replica) {
         Ok(Err(error)) => tracing::warn!("state.redb could not be defragmented to free disk space: {error}"),
         Err(error) => tracing::error!("the defragmentation of state.redb was aborted: {error}"),
     }
-    // The next one would replace the snapshot that a member is receiving.
+    // A new snapshot would replace the snapshot that a member is receiving.
     if replica.reader.snapshot_bytes().is_some() && observe::look(&replica.raft, catching_up::awaits_snapshot)
     {
         return;
     }
-    // One that has no room would be put off, and waited for in vain.
+    // A snapshot that does not fit on the disk would be deferred, so waiting for it is pointless.
     if let Err(reason) = replica.reader.ensure_room_for_snapshot().await {
         tracing::debug!("no snapshot is made to shorten the log: {reason}");
         return;

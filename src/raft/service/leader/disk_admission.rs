@@ -1,7 +1,8 @@
 //! Whether a write may be proposed, as far as disks are concerned.
 //!
-//! The leader decides, before the write is in any log: what is in the log must be applied, whatever room
-//! there is. It must never refuse a read, and never let a write wait for a disk that will not take it.
+//! The leader decides before the write is in any log, because a committed entry must be applied however full
+//! the disk is. This check must never refuse a read, and never let a write wait for a disk that cannot store
+//! it.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -27,7 +28,7 @@ use crate::service::replica::Replica;
 use crate::service::retry::Attempt;
 use crate::service::unreadable;
 
-/// Keys, by what they count for, above which a delete that finds no disk space is refused as too large.
+/// A delete that lacks disk space is refused as too large if its keys, with their overhead, exceed this size.
 const SMALL_DELETE_MAX_BYTES: usize = limits::DELETE_MAX_KEYS * limits::KV_OVERHEAD_BYTES;
 
 async fn decode(proposal: &Proposal) -> Result<Request, KvError> {
@@ -46,7 +47,8 @@ pub(crate) struct DiskAdmission {
 }
 
 impl DiskAdmission {
-    /// Reserves disk room for a proposal, or returns how the attempt ends without it.
+    /// Reserves disk space for a proposal. The error is the outcome that the caller must return for this
+    /// attempt.
     pub(crate) async fn reserve_room(
         &self,
         proposal: &Proposal,
@@ -85,15 +87,15 @@ impl DiskAdmission {
         }
     }
 
-    /// A change of the membership goes on for as long as deletes do.
+    /// Checks the disk for a membership change, which is accepted as long as deletes are.
     pub(crate) async fn reserve_room_for_membership<T>(&self) -> Result<ReservedRoom, Attempt<T>> {
         self.refuse_if_hanging(Instant::now())?;
         let reserved = self.replica.disk.reserve(Growth::Frees, 0).await;
         reserved.map_err(|no_room| self.refused(self.replica.disk_full(no_room)))
     }
 
-    /// A disk that hangs keeps nothing: what is proposed now might be committed by the others, but
-    /// nobody could be told.
+    /// Refuses a proposal while this node's disk hangs. The other voters might commit it, but this node could
+    /// not reply to the client.
     fn refuse_if_hanging<T>(&self, now: Instant) -> Result<(), Attempt<T>> {
         match self.replica.disk.hanging(now) {
             None => Ok(()),
@@ -105,7 +107,8 @@ impl DiskAdmission {
         }
     }
 
-    /// Refuses what a majority has no room for: it would wait in the log, neither kept nor refused.
+    /// Refuses a write unless a majority of the voters has disk space for it. It would otherwise wait in the
+    /// log, neither committed nor refused.
     fn refuse_without_quorum<T>(
         &self,
         unwell: &Unwell,
@@ -134,7 +137,8 @@ impl DiskAdmission {
         Err(self.refused(KvError::DiskFull { node_id: *node_id, free_bytes, kept_bytes, needed_bytes }))
     }
 
-    /// While another node can take the leadership over, the write waits for it; otherwise it fails.
+    /// The outcome of a write for which this leader lacks disk space. The write is retried if a healthy voter
+    /// is about to take over, and fails otherwise.
     fn refusal<T>(&self, no_room: NoRoom, growth: Growth, unwell: &Unwell) -> Attempt<T> {
         let error = self.replica.disk_full(no_room);
         // A busy follower may answer late, and still take over within the time that a write waits.
@@ -144,14 +148,14 @@ impl DiskAdmission {
                 disk_reports::successor(metrics, unwell, answered_within).is_some()
             })
         };
-        if growth == Growth::Adds && !self.replica.is_well() && has_successor() {
+        if growth == Growth::Adds && !self.replica.is_disk_healthy() && has_successor() {
             return Attempt::NotDelivered(format!("{error}; it is transferring the leadership"));
         }
         self.refused(error)
     }
 
-    /// Fails a write for want of room, unless this node has lost the leadership since it took the write: another
-    /// leader may have room.
+    /// Fails a write for lack of disk space, unless this node has lost the leadership since it took the
+    /// write: another leader may have space.
     fn refused<T>(&self, error: KvError) -> Attempt<T> {
         match self.replica.route() {
             Route::Local => Attempt::Done(Err(error.into())),
@@ -159,8 +163,8 @@ impl DiskAdmission {
         }
     }
 
-    /// What a request does to the disk, and how many bytes it may write beside its own: the keys that it deletes, and values
-    /// that it keeps.
+    /// Returns whether a request adds or frees data, and how many bytes it may write beyond its own size: for
+    /// the keys that it deletes, and the values that it copies.
     async fn growth(&self, request: &Request) -> Result<(Growth, u64), KvError> {
         let (adds, lists) = match request.op() {
             Op::Compaction(_) | Op::HistoryPurge(_) | Op::Admission(_) | Op::Auth(_) | Op::Noop(_) => {
@@ -184,7 +188,7 @@ impl DiskAdmission {
         };
         let copies =
             if let Op::Txn(txn) = request.op() { copies(&txn.success).max(copies(&txn.failure)) } else { 0 };
-        // One of the lists runs.
+        // Only one branch of a transaction runs, so the larger one counts.
         let mut most = 0;
         for ranges in lists.into_iter().filter(|ranges| !ranges.is_empty()) {
             most = most.max(self.replica.reader.key_bytes(ranges).await.map_err(unreadable)?);
@@ -192,7 +196,7 @@ impl DiskAdmission {
         Ok((if adds { Growth::Adds } else { Growth::Frees }, most as u64 + self.copied_bytes(copies)))
     }
 
-    /// The bytes that so many copies of values are expected to take at most.
+    /// The most bytes that this number of copied values is expected to take.
     fn copied_bytes(&self, copies: usize) -> u64 {
         copies.saturating_mul(self.replica.limits.request_max_bytes).min(COPY_CEILING_BYTES) as u64
     }

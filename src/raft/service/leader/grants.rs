@@ -30,7 +30,8 @@ impl Grants {
     }
 }
 
-/// Two fields of a `Request`. Decoding only these takes no longer for a large write than for a small one.
+/// The two fields of a `Request` that can create a lease. Decoding only these takes no longer for a large
+/// write than for a small one.
 #[derive(Message)]
 struct CreatingOps {
     #[prost(bytes = "bytes", optional, tag = "8")]

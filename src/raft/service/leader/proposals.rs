@@ -1,7 +1,8 @@
 //! Hands the leader's writes to Raft in batches.
 //!
-//! A batch costs each member a message, a sync and a dozen wake-ups, whatever its size. Writes that arrive while a batch is
-//! under way therefore go together in the next one. A write that finds the leader idle does not wait.
+//! A batch costs each member a message, a sync and a dozen wake-ups, whatever its size. Writes that arrive
+//! while a batch is in flight therefore go together in the next one. A write that finds the leader idle does
+//! not wait.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,10 +18,10 @@ use tokio::time::Instant;
 use crate::RaftHandle;
 use crate::consensus::commit_notify::{self, CommitNotify};
 
-/// Writes in one batch, and in the queue for the next one.
+/// The most writes in one batch, and in the queue for the next one.
 const BATCH_MAX_COUNT: usize = 1_024;
 
-/// Longest wait for the previous batch. Over slow links or disks, several batches are under way at a time.
+/// Longest wait for the previous batch. Over slow links or disks, several batches are in flight at a time.
 const PREVIOUS_BATCH_WAIT_MS: u64 = 4;
 
 type Queued = (Proposal, WriteResponderOf<TypeConfig>);
@@ -30,9 +31,9 @@ pub(super) struct Proposals(mpsc::Sender<Queued>);
 
 impl Proposals {
     /// Starts the task that empties the queue. The task ends when this is dropped.
-    pub(super) fn start(raft: RaftHandle, reader: StateReader, news: Arc<CommitNotify>) -> Self {
+    pub(super) fn start(raft: RaftHandle, reader: StateReader, notifier: Arc<CommitNotify>) -> Self {
         let (sender, queue) = mpsc::channel(BATCH_MAX_COUNT);
-        tokio::spawn(run(queue, raft, reader, news));
+        tokio::spawn(run(queue, raft, reader, notifier));
         Self(sender)
     }
 
@@ -54,7 +55,7 @@ impl Proposals {
         let (responder, completed) = ProgressResponder::complete_only();
         self.0.send((proposal, responder)).await.ok()?;
         let Some(grant) = grant else { return completed.await.ok() };
-        // In a task, because the entry stays in the log if the caller stops waiting.
+        // A separate task holds the guard, because the entry stays in the log if the caller stops waiting.
         let answer = tokio::spawn(async move {
             let _grant = grant;
             completed.await.ok()
@@ -67,15 +68,16 @@ async fn run(
     mut queue: mpsc::Receiver<Queued>,
     raft: RaftHandle,
     reader: StateReader,
-    news: Arc<CommitNotify>,
+    notifier: Arc<CommitNotify>,
 ) {
     let (mut batch, mut idle_since) = (Vec::new(), Instant::now());
     while queue.recv_many(&mut batch, BATCH_MAX_COUNT).await > 0 {
         // After a pause, the next write is unlikely to come in time to carry this commit to the followers' watches.
         if idle_since.elapsed() > commit_notify::HELD {
-            news.expect_reader();
+            notifier.expect_reader();
         }
-        // This is the batch's last index unless other entries are under way. A lower one only ends the wait early.
+        // This is the batch's last index unless other entries are in flight. A lower one only ends the wait
+        // early.
         let last_index = reader.applied_index().unwrap_or(0) + batch.len() as u64;
         for (proposal, responder) in batch.drain(..) {
             if raft.write(proposal).responder(responder).await.is_err() {
@@ -86,7 +88,7 @@ async fn run(
             .await
             .ok();
         if queue.is_empty() {
-            news.send_to_readers();
+            notifier.send_to_readers();
         }
         idle_since = Instant::now();
     }

@@ -17,7 +17,8 @@ use prost::Message;
 /// Longest proposal that is copied to add the time. A longer one may also have no space left within an entry's limit.
 const COPIED_MAX_BYTES: usize = 64 * 1024;
 
-/// The last second that this node has seen applied as the leader.
+/// The last timestamp that this node has proposed and seen applied: a whole second, in milliseconds since
+/// 1970.
 #[derive(Default)]
 pub(crate) struct Timestamps(AtomicU64);
 
@@ -38,7 +39,8 @@ impl Timestamps {
     }
 }
 
-/// Adds a time to a proposal that has none. For a long one, it returns an entry that must precede it instead.
+/// Adds a timestamp to a proposal that has none. A long proposal stays unchanged, and the result is a no-op
+/// with the timestamp, which the caller must propose first.
 pub(super) fn stamp(proposal: &mut Proposal, time: Trailer) -> Option<Proposal> {
     let time = time.encode_to_vec();
     // Protobuf merges concatenated messages.

@@ -1,7 +1,7 @@
 //! What a running node answers to the other initial members, and to machines that apply.
 //!
 //! # Invariants
-//! An application reaches the leader only if this member knows its key or its ticket.
+//! An application reaches the leader only if this member knows the applicant's key or ticket.
 
 use aspen_membership::application::{Answer, ApplyCall, Decision};
 use aspen_membership::bootstrap::founding::{FoundingRefusal, FoundingView, ensure_agrees};
@@ -33,7 +33,7 @@ pub async fn founding_view(
 /// Agrees durably to a bootstrap that the node `caller` proposes.
 ///
 /// # Errors
-/// Why it does not.
+/// The reason why this node refuses, or could not store its agreement.
 pub async fn agree(
     own: &FoundingView,
     metadata: Metadata,
@@ -49,11 +49,11 @@ pub async fn agree(
 /// What the transport knows about a machine that calls.
 #[derive(Clone, Copy, Debug)]
 pub struct Machine {
-    /// The key that it has proved.
+    /// The public key with which the machine has authenticated.
     pub key: PublicKey,
     /// Whether this node has ever known that key as a member's.
     pub was_member: bool,
-    /// Whether this node's settings declare it.
+    /// Whether this node's settings declare that key.
     pub is_listed: bool,
 }
 
@@ -73,7 +73,8 @@ pub fn cluster(services: &Services, metadata: &Metadata, caller: Machine) -> Ans
     Answer::Cluster { cluster_id, has_leader: replica.has_leader(), knows_caller }
 }
 
-/// Answers an application to the cluster `given`. The transport adds the members to an admission.
+/// Answers an application to the cluster `given`. If the machine is admitted, the transport adds the list of
+/// members to the answer.
 pub fn application<'a>(
     services: &'a Services,
     metadata: &'a Metadata,

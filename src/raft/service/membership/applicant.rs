@@ -1,4 +1,4 @@
-//! When a running node applies for a new ID, and what it makes of the answer.
+//! Decides when a running node applies for a new ID, and reports the leader's decision to the operator.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -18,7 +18,8 @@ pub const WAITS_TO_JOIN: &str = "waits_to_join";
 /// Time without a leader after which a node asks whether it is still a member. An election takes less.
 const NO_LEADER_AFTER: Duration = Duration::from_secs(3);
 
-/// The application of a running node, if it has a cause. `fresh` is a random incarnation for a new data directory.
+/// Builds a running node's application for a new ID, or returns `None` if the node has no reason to apply.
+/// `fresh` is a random incarnation for a new data directory.
 pub async fn application(
     replica: &Replica,
     metadata: &Metadata,
@@ -27,7 +28,8 @@ pub async fn application(
 ) -> Option<Application> {
     let is_refused = replica.peers.refusal().is_some();
     let unheard = replica.freshness.last_heard().unwrap_or(replica.started_at.elapsed());
-    // After a quick restart, a member that was paused may still read messages of the last process.
+    // A node that peers mistake for a copy waits instead of applying. After a quick restart, a peer that was
+    // paused may still be reading messages of this node's previous process.
     let only_waits = replica.peers.guard().is_some_and(|guard| guard.is_taken_for_copy());
     if replica.is_replaced() || only_waits || !is_refused && replica.has_leader() {
         return None;
@@ -59,7 +61,7 @@ pub async fn application(
 
 /// Shows the last decision in this node's status, report and log.
 pub fn note(replica: &Replica, decision: &Decision) {
-    // An empty node runs under an ID from its settings, and was never that member.
+    // A node without a log has its ID only from its settings, so it is not the member that was removed.
     let has_log = observe::look(&replica.raft, observe::is_initialized);
     let is_removed = matches!(decision, Decision::Barred(_) | Decision::NotDeclared(Some(_)));
     replica.is_told_removed.store(has_log && is_removed, Ordering::Release);

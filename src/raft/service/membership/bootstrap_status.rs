@@ -1,28 +1,28 @@
-//! What a node that founds a cluster with others waits for, as its status tells it.
+//! The status message that says what a node waits for during a bootstrap.
 
 use std::sync::{Arc, Mutex, MutexGuard};
 
-/// A sentence that changes while a cluster is founded. Clones share it.
+/// A status message that changes as the bootstrap proceeds. Clones share it.
 #[derive(Clone, Debug)]
 pub struct BootstrapStatus(Arc<Mutex<String>>);
 
 impl BootstrapStatus {
-    /// Begins with a sentence.
+    /// Creates the status with its first message.
     pub fn new(sentence: impl Into<String>) -> Self {
         Self(Arc::new(Mutex::new(sentence.into())))
     }
 
-    /// What is waited for.
+    /// Returns the current message.
     pub fn sentence(&self) -> String {
         self.lock().clone()
     }
 
-    /// Says something else; returns whether it is news.
+    /// Replaces the message, and returns whether it has changed.
     pub fn say(&self, sentence: &str) -> bool {
         let mut now = self.lock();
-        let is_news = *now != sentence;
+        let has_changed = *now != sentence;
         sentence.clone_into(&mut now);
-        is_news
+        has_changed
     }
 
     fn lock(&self) -> MutexGuard<'_, String> {

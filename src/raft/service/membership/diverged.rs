@@ -1,6 +1,7 @@
 //! The file that says that a data directory holds committed writes which its cluster lacks.
 //!
-//! A leader can tell that only until it purges those entries of its log.
+//! The fact is stored because a leader can detect the divergence only until it purges the conflicting entries
+//! from its log.
 
 use std::io;
 use std::path::Path;
@@ -8,16 +9,18 @@ use std::path::Path;
 use aspen_model::ClusterId;
 use aspen_store::disk::{self, Disk};
 
-/// It holds the cluster's ID, so it does not outlast a recovery. The name must stay stable.
+/// The marker file holds the cluster's ID, so it no longer applies after a recovery has created a new
+/// cluster. The name must stay stable.
 const FILE: &str = "diverged";
 
 /// Stores the marker durably. It blocks.
 ///
 /// # Errors
-/// Those of the disk, with the path.
+/// If a disk operation fails. The error names the path.
 pub fn write(disk: &dyn Disk, dir: &Path, cluster_id: ClusterId) -> io::Result<()> {
     let path = dir.join(FILE);
-    // A marker that is there may be from a release that did not sync it, or from a process that was killed.
+    // An existing marker is synced again, because an older release or a killed process may have left it
+    // unsynced.
     let written = match read(disk, dir) == Some(cluster_id) {
         true => disk.open(&path).and_then(|file| file.sync()).and_then(|()| disk.sync_dir(dir)),
         false => disk::replace_file(disk, &path, cluster_id.to_string().as_bytes()),
@@ -33,7 +36,7 @@ pub fn read(disk: &dyn Disk, dir: &Path) -> Option<ClusterId> {
 /// Removes the marker durably, if there is one. It blocks.
 ///
 /// # Errors
-/// Those of the disk.
+/// If a disk operation fails.
 pub fn remove(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
     disk::remove_if_there(disk, &dir.join(FILE))?;
     disk.sync_dir(dir)

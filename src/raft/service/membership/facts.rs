@@ -11,7 +11,7 @@ use crate::RaftHandle;
 use crate::consensus::observe;
 use crate::service::replica::Replica;
 
-/// What the metadata holds, without its secret.
+/// Describes the data directory from its metadata, leaving out the secret.
 pub fn directory(metadata: &Metadata) -> Directory {
     let roster = metadata.roster();
     Directory {
@@ -29,7 +29,8 @@ pub fn directory(metadata: &Metadata) -> Directory {
     }
 }
 
-/// Observes a running node. The caller adds who is connected. `fresh` is a random incarnation for a new data directory.
+/// Observes a running node. The caller fills in the field `connected`. `fresh` is a random incarnation for a
+/// new data directory.
 pub fn observation<'a>(
     replica: &'a Replica,
     metadata: &'a Metadata,
@@ -70,13 +71,14 @@ pub fn observation<'a>(
     })
 }
 
-/// Raft's metrics may not show the log right after a start. A node whose Raft has stopped must not pass for a new one.
+/// Whether this node has a Raft log. Raft is asked directly, because its metrics may not show the log right
+/// after a start. A node whose Raft has stopped must not pass for a new one.
 pub(super) async fn has_log(raft: &RaftHandle) -> bool {
     observe::look(raft, observe::is_initialized) || raft.is_initialized().await.unwrap_or(true)
 }
 
 impl Replica {
-    /// Sets the state with which this node's status ends.
+    /// Sets the join state that is appended to this node's status message.
     pub fn show_entry_state(&self, state: State) {
         *self.entry.lock().expect("no code panics while it holds this lock") = state;
     }

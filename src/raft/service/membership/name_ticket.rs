@@ -1,6 +1,7 @@
-//! Answers callers by name. A member issues a ticket to a node that has proved the secret.
+//! Serves nodes that join by host name. A member issues a ticket to a node that has proved that it knows the
+//! cluster secret.
 //!
-//! The reconciler replaces the member that had its name.
+//! If another member had that name before, the reconciler replaces it with the new node.
 
 use std::sync::Arc;
 
@@ -24,7 +25,7 @@ const TICKET_TTL_MS: u64 = 5 * 60 * 1_000;
 /// The user that the audit log names.
 const AUDIT_USER: &str = "cluster secret";
 
-/// What a running node answers to callers by name.
+/// Issues tickets to nodes that join by host name, and records the key of each name.
 #[derive(Clone)]
 pub struct NameTickets {
     /// Issues the tickets.
@@ -36,20 +37,21 @@ pub struct NameTickets {
 }
 
 impl NameTickets {
-    /// This node's standing.
+    /// Returns this node's bootstrap status, for a caller that has found it by name.
     ///
     /// # Errors
-    /// Why it has none.
+    /// The reason why this node refuses to answer, for example that a recovery has replaced its cluster.
     pub async fn standing(&self, settings: &Settings) -> Result<Standing, NameRefusal> {
         self.ensure_serving()?;
         let has_log = facts::has_log(&self.services.replica.raft).await;
         names::standing(settings, facts::directory(&self.metadata), has_log)
     }
 
-    /// Issues a ticket with this `hash` to the owner of `key`. `holders` are the keys that it has found under its name.
+    /// Issues a ticket with this `hash` to the owner of `key`. `holders` are the keys that members have
+    /// recorded under its name, as far as the caller has found them.
     ///
     /// # Errors
-    /// Why it gets none.
+    /// The reason why the caller gets no ticket.
     pub fn issue<'a>(
         &'a self,
         settings: &'a Settings,
@@ -66,7 +68,8 @@ impl NameTickets {
             // This read is linearizable, so the membership and the removed keys below are current.
             self.cluster.tickets().await?;
             let is_barred = self.is_barred(key).map_err(failed)?;
-            // The members' own records follow a replacement only with their next poll.
+            // The replicated state is checked too, because the local roster shows a replacement only after
+            // its next poll.
             let is_recorded = |key: &PublicKey| {
                 let machine = self.services.replica.reader().machine(key).ok().flatten();
                 machine.is_some_and(|machine| machine.entry.as_ref() == Some(&name))
@@ -81,7 +84,7 @@ impl NameTickets {
         })
     }
 
-    /// Stores what follows from the keys that some names lead to.
+    /// Updates the stored key of each name from `leads`, the keys that were found under some of the names.
     ///
     /// # Errors
     /// The metadata cannot be written.

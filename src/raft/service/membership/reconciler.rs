@@ -1,8 +1,8 @@
 //! Brings the membership in line with what members declare and operators have requested, while this node leads (ADR 0056).
 //!
-//! Each round reads a `View`, and takes at most one step. `next_step` and `verdict` decide from that view alone, so a new
-//! leader continues where the last one stopped. The Raft actor runs the rounds, and each change in turn with those that
-//! operators request.
+//! Each round reads a `View`, and takes at most one step. `next_step` and `verdict` decide from that view
+//! alone, so a new leader continues where the last one stopped. The Raft actor runs the rounds, and runs the
+//! reconciler's changes and the operators' changes one at a time.
 //!
 //! # Invariants
 //! - A view has all entries that earlier leaders committed, and a committed membership.
@@ -35,10 +35,11 @@ mod observation;
 /// Pause between two rounds.
 const ROUND_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Time for a requested change to complete itself. It is a little less than a round, which may begin early.
+/// How long the reconciler leaves an unfinished change to the request that began it. It is a little less than
+/// a round, which may begin early.
 const COMPLETION_DELAY: Duration = Duration::from_millis(450);
 
-/// Pause between two polls of the members while no step is due, and each answers as before.
+/// Pause between two polls of the members while no step is due, and no member's responsiveness has changed.
 const IDLE_POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Pause after a step has failed, in which requested changes get their turn.
@@ -74,7 +75,8 @@ struct Tenure {
     term: u64,
     contacts: Contacts,
     applicants: Applicants,
-    /// The membership and the contacts for which no step was due, and until when they need no poll.
+    /// Set if the last round found no step: the membership and the contacts that it saw, and the time until
+    /// which polls are skipped while both stay the same.
     idle: Option<(Option<LogId>, BTreeMap<NodeId, Contact>, Instant)>,
     /// The step that is due, and since when.
     due: Option<(Step, Instant)>,
@@ -149,7 +151,8 @@ impl Reconciler {
         let until = Instant::now() + IDLE_POLL_INTERVAL;
         self.tenure.idle =
             self.tenure.due.is_none().then(|| (*metrics.membership_config.log_id(), contacts, until));
-        // A requested change passes through the same states, and completes itself within a moment.
+        // A requested change that is still running looks like an interrupted one, so it gets a moment to
+        // finish by itself.
         let is_overdue =
             |(step, since): &(Step, Instant)| !step.is_completion() || since.elapsed() >= COMPLETION_DELAY;
         let Some((step, _)) = self.tenure.due.clone().filter(is_overdue) else { return Ok(()) };
@@ -193,8 +196,9 @@ impl Reconciler {
                 }
             });
         }
-        let news = self.services.replica.findings.set(SOURCE, findings);
-        for Finding { message, action, .. } in news.iter().filter(|it| it.severity != Severity::Note) {
+        let new_findings = self.services.replica.findings.set(SOURCE, findings);
+        for Finding { message, action, .. } in new_findings.iter().filter(|it| it.severity != Severity::Note)
+        {
             tracing::warn!("{message}; {action}");
         }
     }

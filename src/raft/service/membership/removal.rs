@@ -1,11 +1,11 @@
-//! Noticing that this node was removed: the members do not let it in any more.
+//! Detects that this node was removed, from the fact that the other voters reject its connections.
 //!
-//! A node that is removed is sent nothing from then on, so its own log never tells it. What it must not do
-//! is to stand for election again and again, or to leave its operator to guess.
+//! A removed node receives no more entries, so its own log may never show the removal. The node must stop
+//! campaigning, and tell its operator why.
 //!
 //! # Invariants
-//! - Those that turned the node away are asked once more before it takes itself for removed.
-//! - One line in the log when it begins and one when it ends, however often the node is turned away.
+//! - The members that rejected this node are asked once more before it considers itself removed.
+//! - The start and the end of the rejection are each logged once, however many connections are rejected.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -26,21 +26,22 @@ const REMOVAL_CHECK_INTERVAL_MS: u64 = 500;
 /// know of its membership earlier than they do.
 const REMOVAL_ASK_AGAIN_AFTER_MS: u64 = 2_000;
 
-/// Looks again and again whether others still let this node in. Runs until it is dropped.
+/// Checks periodically whether the other voters still admit this node. Runs until it is dropped.
 pub fn watch(replica: Arc<Replica>) -> BoxFuture<'static, ()> {
     Box::pin(async move {
         let mut ticks = crate::ticks::every(Duration::from_millis(REMOVAL_CHECK_INTERVAL_MS));
         let mut is_first = true;
         loop {
             ticks.tick().await;
-            call_where_silent(&replica).await;
+            greet_voters_if_leaderless(&replica).await;
             let before = replica.removed.load(Ordering::Acquire);
             let by = match shut_out_by(&replica) {
                 Some(by) if !before => ask_again(&replica, by).await,
                 by => by,
             };
             let guard = replica.peers.guard();
-            // The relay of a node that was removed refuses it, so after a restart no member can tell it again.
+            // The guard's stored record counts too. Relays refuse a removed node, so after a restart it may
+            // reach no member that could reject it again.
             let is_removed = by.is_some() || guard.as_ref().is_some_and(|guard| guard.was_removed());
             replica.removed.store(is_removed, Ordering::Release);
             if let Some(guard) = guard.filter(|_| is_removed != before || is_first) {
@@ -64,9 +65,9 @@ fn join(nodes: &BTreeSet<NodeId>) -> String {
     format!("nodes {}", observe::join(nodes.iter().copied()))
 }
 
-/// Calls the other voters where no leader is heard. One that has lost its vote before it was removed stands
-/// for no election, and would never call those that could turn it away.
-async fn call_where_silent(replica: &Replica) {
+/// Connects to the voters if this node is a learner and hears no leader. A learner never campaigns, so it
+/// would otherwise make no connection that the voters could reject.
+async fn greet_voters_if_leaderless(replica: &Replica) {
     let silent_after = Duration::from_millis(replica.timings.quorum_lost_after_ms());
     let voters: Vec<NodeId> = observe::look(&replica.raft, |metrics| {
         let others = metrics.membership_config.voter_ids().filter(|voter| *voter != metrics.id);
@@ -77,8 +78,8 @@ async fn call_where_silent(replica: &Replica) {
     }
 }
 
-/// Whether those that turned this node away still do, a while later: they may not have heard yet that it
-/// joined.
+/// Asks the rejecting members again after a pause, because they may not have known yet that this node had
+/// joined. Returns them if a majority still rejects it.
 async fn ask_again(replica: &Replica, by: BTreeSet<NodeId>) -> Option<BTreeSet<NodeId>> {
     tokio::time::sleep(Duration::from_millis(REMOVAL_ASK_AGAIN_AFTER_MS)).await;
     let peers = &replica.peers;
@@ -86,7 +87,7 @@ async fn ask_again(replica: &Replica, by: BTreeSet<NodeId>) -> Option<BTreeSet<N
     shut_out_by(replica)
 }
 
-/// The members that do not let this node in, if they are a majority of the other voters.
+/// The members that reject this node, if they are a majority of the other voters.
 fn shut_out_by(replica: &Replica) -> Option<BTreeSet<NodeId>> {
     let by = replica.peers.shut_out_by();
     if by.is_empty() {

@@ -1,4 +1,4 @@
-//! The cluster as this node sees it, in figures and in a sentence.
+//! Builds the cluster's status as this node sees it, including the message that explains the node's state.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -97,7 +97,8 @@ pub(super) fn status(
     if state == NodeState::Serving && awaits_vote(replica) {
         detail.push_str("; it is not ready until it has been promoted to voter");
     }
-    // It takes no entries, so it would answer with what is older than the read.
+    // A follower with an exhausted disk accepts no entries, so its state cannot become recent enough for a
+    // linearizable read.
     if disk.state == DiskState::Exhausted
         && state == NodeState::Serving
         && observe::role(&metrics) != Role::Leader
@@ -145,11 +146,12 @@ pub(super) fn awaits_vote(replica: &Replica) -> bool {
     if voters.contains(&own) {
         return false;
     }
-    // A learner knows what it is to become once it has applied the entry that added it.
+    // A learner knows whether it is to become a voter once it has applied the entry that added it.
     let is_recorded =
         || replica.reader.admitted().is_ok_and(|all| all.iter().any(|(id, it)| *id == own && it.is_member));
     let knows = committed.get_node(&own).is_some() && (applied >= *committed.log_id() || is_recorded());
-    // The membership is read last, because the intent ends when a joint membership is applied.
+    // The membership is read last, because the record of a pending promotion is cleared when a joint
+    // membership is applied.
     !knows
         || replica.reader.admitted().is_ok_and(|all| all.iter().any(|(id, it)| *id == own && it.wants_vote))
         || replica
@@ -205,7 +207,8 @@ fn state(replica: &Replica, metrics: &Metrics) -> (NodeState, String) {
         }
         Route::Remote(leader) => {
             let (state, detail) = following(replica, metrics, leader);
-            // Without a leader, the node does not wait for its own replay. A leader speaks soon after the start.
+            // A node without a leader reports that instead of its replay. Just after the start, the leader's
+            // first message may still be on its way.
             let may_have_leader =
                 state == NodeState::Serving || replica.started_at.elapsed() < silent_after(replica);
             if may_have_leader && !replica.is_recovered() { recovering() } else { (state, detail) }
@@ -232,13 +235,14 @@ pub(crate) fn not_recovered(replica: &Replica) -> KvError {
     }
 }
 
-/// Time without a leader's word after which there is none.
+/// Time without a message from the leader after which the status reports no leader.
 fn silent_after(replica: &Replica) -> Duration {
     Duration::from_millis(replica.timings.quorum_lost_after_ms())
 }
 
-/// A follower names its last leader until there is a new one, and hears also a leader that has lost its majority. So what
-/// counts is when the leader was last heard, and last confirmed by a majority.
+/// The state and the status message of a follower. Raft names the last leader until there is a new one, and a
+/// leader without a majority may still send heartbeats. So what counts is when the leader was last heard, and
+/// last confirmed by a majority.
 fn following(replica: &Replica, metrics: &Metrics, leader: NodeId) -> (NodeState, String) {
     let silent_after = silent_after(replica);
     let freshness = &replica.freshness;

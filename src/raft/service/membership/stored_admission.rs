@@ -1,7 +1,8 @@
 //! The file that records a machine's new node ID until the data directory has it.
 //!
 //! # Invariants
-//! Every step can be repeated after a crash. The file is renamed once the old files are set aside, so that no new file follows them.
+//! Every step can be repeated after a crash. The file is renamed once the old files are set aside, so that a
+//! repeated run does not set the new files aside too.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -26,13 +27,14 @@ const MOVED_FILE: &str = "admission.moved";
 pub const SET_ASIDE_DIR: &str = "set-aside";
 const COPY_PREFIX: &str = "before-node-";
 
-/// Copies that are kept. Without a limit, a machine that keeps failing would fill its disk.
+/// How many sets of earlier files are kept. Without a limit, a machine that keeps failing would fill its
+/// disk.
 const COPIES_KEPT_COUNT: usize = 2;
 
 /// Why an admission was not stored, or not carried out.
 #[derive(Debug, thiserror::Error)]
 pub enum AdmissionError {
-    /// A file or a directory.
+    /// An operation on a file or a directory failed.
     #[error("cannot use {}: {source}", path.display())]
     Io {
         /// Its path.
@@ -40,10 +42,10 @@ pub enum AdmissionError {
         /// The disk's error.
         source: io::Error,
     },
-    /// The new metadata.
+    /// The new metadata could not be written.
     #[error(transparent)]
     Metadata(#[from] MetadataError),
-    /// The new log.
+    /// The new log could not be created.
     #[error(transparent)]
     Log(#[from] OpenLogError),
 }
@@ -55,7 +57,7 @@ fn at(path: &Path) -> impl Fn(io::Error) -> AdmissionError {
 /// Stores an admission durably. `S` is the secret of its ticket. It blocks.
 ///
 /// # Errors
-/// Those of the disk.
+/// If a disk operation fails.
 pub fn store<S: Serialize>(
     disk: &dyn Disk,
     dir: &Path,
@@ -79,11 +81,11 @@ pub fn is_stored(disk: &dyn Disk, dir: &Path) -> bool {
 
 /// Gives the locked data directory the ID of a stored admission, if there is one. It blocks.
 ///
-/// `own_cluster` reads the cluster from the old metadata, which may be corrupt or another key's. `text` encodes the ticket for
-/// the new metadata.
+/// `own_cluster` reads the cluster from the old metadata, which may be corrupt or belong to another key.
+/// `text` encodes the ticket for the new metadata.
 ///
 /// # Errors
-/// Those of the disk. The next call continues.
+/// If a disk operation fails. The next call continues from that step.
 pub fn carry_out<S: DeserializeOwned>(
     disk: &Arc<dyn Disk>,
     dir: &Path,
@@ -106,7 +108,8 @@ pub fn carry_out<S: DeserializeOwned>(
         return Ok(());
     };
     let metadata = Metadata::open_unnamed_on(&**disk, dir, key)?;
-    // First, an empty log: once the directory belongs to a cluster, one that is missing was lost.
+    // The empty log is created first, because a missing log counts as data loss once the directory belongs to
+    // a cluster.
     if !wal::is_there(&**disk, &dir.join(LOG_DIR)).map_err(at(dir))? {
         drop(DiskLog::open_on(disk.clone(), &dir.join(LOG_DIR), Arc::default())?);
     }
@@ -160,12 +163,12 @@ fn set_aside(disk: &dyn Disk, dir: &Path, node_id: NodeId) -> io::Result<()> {
     Ok(())
 }
 
-/// Whether a file is one that a repair has kept.
+/// Whether a file name is that of a corrupt state which a repair has kept.
 fn is_corrupt_state(name: &str) -> bool {
     name.strip_prefix(&format!("{STATE_FILE}.damaged-")).is_some_and(|number| number.parse::<u32>().is_ok())
 }
 
-/// The corrupt states that repairs have kept in a data directory. It blocks.
+/// Counts the corrupt state files that repairs have kept in a data directory. It blocks.
 pub fn corrupt_states_count(disk: &dyn Disk, dir: &Path) -> usize {
     names_in(disk, dir).unwrap_or_default().iter().filter(|name| is_corrupt_state(name)).count()
 }

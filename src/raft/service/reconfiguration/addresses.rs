@@ -1,11 +1,13 @@
-//! Keeping the membership up to date on where its nodes are, on the leader.
+//! Keeps the addresses in the membership up to date while this node leads.
 //!
-//! Nodes tell each other directly where they are. The membership is what a node reads that was not there to
-//! be told: one that comes in, one that lost its peers, a client that looks for the leader, an operator.
+//! Running nodes exchange their addresses directly. The membership serves readers that have missed that
+//! exchange: a joining node, a node that has lost its list of peers, a client that looks for the leader, or
+//! an operator.
 //!
 //! # Invariants
-//! - Only what a node has said of itself, known by its key, is written down; its key never changes by it.
-//! - There are `ADDRESSES_NOTE_INTERVAL_MS` between two entries in the log.
+//! - Only addresses that an authenticated node has reported for itself are recorded. An update never changes
+//!   a member's key.
+//! - Two updates are at least `ADDRESSES_NOTE_INTERVAL_MS` apart.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -24,8 +26,8 @@ const ADDRESSES_CHECK_INTERVAL_MS: u64 = 1_000;
 /// not fill the log.
 const ADDRESSES_NOTE_INTERVAL_MS: u64 = 10_000;
 
-/// Writes down where members are while this node leads. Runs until it is dropped.
-pub(super) async fn keep_noted(changes: &Changes) {
+/// Records the members' changed addresses while this node leads. Runs until it is dropped.
+pub(super) async fn keep_up_to_date(changes: &Changes) {
     let mut ticks = crate::ticks::every(Duration::from_millis(ADDRESSES_CHECK_INTERVAL_MS));
     loop {
         ticks.tick().await;
@@ -35,11 +37,11 @@ pub(super) async fn keep_noted(changes: &Changes) {
     }
 }
 
-/// True if something was written down.
+/// Writes changed addresses to the membership, and returns whether it wrote any.
 async fn note_addresses(changes: &Changes) -> bool {
     let replica = &changes.replica;
-    let said = replica.peers.addresses();
-    let moved = observe::look(&replica.raft, |metrics| membership::moved(metrics, said));
+    let reported = replica.peers.addresses();
+    let moved = observe::look(&replica.raft, |metrics| membership::moved(metrics, reported));
     if moved.is_empty() {
         return false;
     }

@@ -8,7 +8,7 @@ use tokio::sync::{Notify, oneshot};
 
 use crate::service::retry::Attempt;
 
-/// An application, and the way to its caller.
+/// An application, and the channel for the decision on it.
 pub(crate) type Pending = (ApplyCall, oneshot::Sender<Result<Decision, ClusterError>>);
 
 #[derive(Default)]
@@ -36,7 +36,7 @@ impl Applications {
         std::mem::take(&mut self.open())
     }
 
-    /// Those whose callers still wait.
+    /// Locks the queue, and drops the applications whose callers no longer wait.
     fn open(&self) -> MutexGuard<'_, Vec<Pending>> {
         let mut pending = self.pending.lock().expect("no code panics while it holds this lock");
         pending.retain(|(_, reply)| !reply.is_closed());

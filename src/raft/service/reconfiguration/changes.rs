@@ -23,7 +23,7 @@ pub(crate) struct Changes {
 }
 
 impl Changes {
-    /// Runs an operation on the membership, if the disk has room for it.
+    /// Runs an operation on the membership, if the disk has space for it.
     pub(crate) async fn run(&self, operation: Operation, bound: Duration) -> Attempt<ForwardReply> {
         let _room = match self.leader.disk_admission.reserve_room_for_membership().await {
             Ok(room) => room,
@@ -31,7 +31,7 @@ impl Changes {
         };
         let ended = tokio::select! {
             ended = self.operations.run(operation, bound) => ended,
-            () = self.leader.deserted() => {
+            () = self.leader.quorum_lost() => {
                 return Attempt::Unknown("the leader has lost its quorum".to_owned());
             }
         };
@@ -42,9 +42,10 @@ impl Changes {
         }
     }
 
-    /// Adds a node without a vote, once it has answered as itself. One that nobody knew and that is not added is
-    /// let in no more: its ticket may be revoked, and no membership that could tell of its removal has it.
-    pub(crate) async fn meet_and_add(
+    /// Checks that a node answers with the expected identity, and then runs `add`. A previously unknown node
+    /// is forgotten again if it was not added. Otherwise it would stay admitted even after its ticket was
+    /// revoked, because no removal from the membership would ever name it.
+    pub(crate) async fn introduce_and_add(
         &self,
         peer: &Peer,
         add: impl Future<Output = Attempt<ForwardReply>>,
@@ -64,7 +65,8 @@ impl Changes {
         added
     }
 
-    /// Whether a node is a member with its key: one that was added may still fail to catch up in time.
+    /// Whether the membership has this node with this key. That can be so after an error, if the node was
+    /// added but did not catch up in time.
     fn has_member(&self, Peer { node_id, info }: &Peer) -> bool {
         observe::look(&self.replica.raft, |metrics| {
             let known = metrics.membership_config.get_node(node_id);

@@ -1,8 +1,8 @@
 //! Records that a member is to leave before its removal or replacement begins, so that any leader can complete it.
 //!
 //! # Invariants
-//! - A record has no effect until its member has lost the vote, or its successor is a member. A request that brings
-//!   either about for another purpose deletes the record first.
+//! - A record has no effect until its member has lost the vote, or its successor is a member. A request that
+//!   demotes that member or adds that successor for another reason deletes the record first.
 //! - A request that is refused leaves the records as they were.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -40,7 +40,7 @@ pub(super) async fn add(
         }
     };
     let added = run_recorded(admissions, edit, Operation::AddLearner(new.clone()), bound);
-    admissions.changes.meet_and_add(&new, Box::pin(added)).await
+    admissions.changes.introduce_and_add(&new, Box::pin(added)).await
 }
 
 /// Changes voters and members.
@@ -55,7 +55,8 @@ pub(super) async fn change(
     run_recorded(admissions, edit, Operation::Change(change.clone()), bound).await
 }
 
-/// Makes the records say what is left to do if a change of these voters is interrupted.
+/// Updates the departure records, so that any leader can complete `change` if it is interrupted. `voters` are
+/// the current voters.
 fn prepare(departures: &mut Departures, voters: &BTreeSet<NodeId>, change: &MembershipChange) {
     let after = change.voters_after(voters);
     let is_promoted = |new: &NodeId| after.contains(new) && !voters.contains(new);
@@ -95,7 +96,8 @@ async fn run_recorded(
     attempt
 }
 
-/// Logs what `edit` changes in the departures, if the cluster's version has them. Returns the earlier ones.
+/// Applies `edit` to the departure records, logs the differences, and returns the previous records. It does
+/// nothing below cluster version 4.
 async fn record(
     admissions: &Admissions,
     edit: impl FnOnce(&mut Departures),
@@ -118,7 +120,7 @@ async fn record(
         tokio::select! {
             biased;
             logged = admissions.admit(entry) => logged.into_result(0)?,
-            () = admissions.changes.leader.deserted() => return Err(no_quorum("the leader has lost its quorum")),
+            () = admissions.changes.leader.quorum_lost() => return Err(no_quorum("the leader has lost its quorum")),
         };
     }
     Ok(before)

@@ -1,7 +1,7 @@
 //! Admission of nodes, on the leader: join tickets, and what members report about themselves.
 //!
 //! # Invariants
-//! A secret that the state does not know costs no entry in the log.
+//! A join with an unknown ticket is refused without writing a log entry.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -29,14 +29,14 @@ pub(super) const JUST_ELECTED: &str =
 pub(crate) struct Admissions {
     pub(crate) replica: Arc<Replica>,
     pub(crate) changes: Arc<Changes>,
-    /// The machines, while the cluster's version has no rows for them.
+    /// The records of machines below cluster version 4, whose state cannot store them.
     pub(super) unlogged: Mutex<BTreeMap<PublicKey, Machine>>,
     /// Held from a decision to raise the cluster version until its entry is applied.
-    pub(super) rise_turn: tokio::sync::Mutex<()>,
+    pub(super) version_lock: tokio::sync::Mutex<()>,
 }
 
 impl Admissions {
-    /// Has tickets with this secret taken.
+    /// Issues a ticket whose secret has this hash.
     pub(crate) async fn issue_ticket(
         &self,
         hash: SecretHash,
@@ -54,7 +54,7 @@ impl Admissions {
         self.admit(Admission::revoke(id)).await.map(|_| ForwardReply::TicketRevoked)
     }
 
-    /// Gives a node that comes with a ticket its id.
+    /// Redeems a joining node's ticket, and returns the ID that the node is assigned.
     pub(crate) async fn redeem(&self, call: &JoinCall) -> Attempt<NodeId> {
         let JoinCall { hash, joiner, .. } = call;
         match self.replica.reader.knows_ticket(hash) {
@@ -75,20 +75,21 @@ impl Admissions {
         })
     }
 
-    /// Notes the data directories of members that have said hello, and what their programs support, as far as that is
-    /// not known yet.
+    /// Logs the incarnation, the start count and the supported cluster version from each member's hello,
+    /// unless the state has them already.
     pub(crate) async fn note_members(&self) {
         let Ok(known) = self.replica.reader.admitted() else { return };
-        let is_news = |node_id: NodeId, key: &PublicKey, process: &Process| {
+        let is_unrecorded = |node_id: NodeId, key: &PublicKey, process: &Process| {
             let known = known.iter().find(|(id, known)| (*id, &known.public_key) == (node_id, key));
-            // Every start is recorded, also of the same program: what a member said before it is then known to be old.
+            // Every start is recorded, even with an unchanged build, so that reports from before that start
+            // can be recognized as outdated.
             known.is_none_or(|(_, known)| {
                 known.incarnation == process.incarnation && known.starts < process.starts
             })
         };
         let record = |(node_id, info): (&NodeId, &NodeInfo)| {
             let process = self.replica.peers.process_of(&info.public_key)?;
-            is_news(*node_id, &info.public_key, &process).then(|| MemberRecord {
+            is_unrecorded(*node_id, &info.public_key, &process).then(|| MemberRecord {
                 node_id: node_id.0,
                 public_key: Bytes::copy_from_slice(&info.public_key.0),
                 incarnation: process.incarnation,
@@ -108,7 +109,8 @@ impl Admissions {
         }
     }
 
-    /// Has the cluster decide who may join. The answer is the id of the node that joins, if one does.
+    /// Proposes an admission request, and waits until it is applied. The returned ID has a meaning only if
+    /// the request admits a node.
     pub(crate) async fn admit(&self, admission: Admission) -> Attempt<NodeId> {
         let request =
             Request { accepted_at_ms: self.replica.reader.clock().now_ms(), ..Request::new(admission) };

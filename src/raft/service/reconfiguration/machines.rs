@@ -1,7 +1,8 @@
 //! The leader's records of machines.
 //!
-//! From cluster version 4 on they are in the state. Below it the leader keeps them in memory, and the state has only
-//! their releases, without which a removal bars the key.
+//! From cluster version 4 on they are in the state. Below it the leader keeps them in memory, and the state
+//! has only their releases. A release lets a removed machine join again with its key, which is otherwise
+//! barred.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::MutexGuard;
@@ -44,7 +45,8 @@ impl Admissions {
             if earlier.len() >= RELEASES_MAX_COUNT {
                 self.log(earlier[0].revoke()).await?;
             }
-            // It must override the earlier ones of its ID, even if another leader's clock was ahead.
+            // The new release must be later than all earlier releases of this node ID, even if a previous
+            // leader's clock was ahead.
             let last = earlier.iter().rfind(|it| it.node_id == machine.node_id);
             let at_ms = reader.clock().now_ms().max(last.map_or(0, |last| last.at_ms.saturating_add(1)));
             self.log(Release::new(key, machine, at_ms).record()).await?;
@@ -52,7 +54,8 @@ impl Admissions {
         self.record_machines(machines).await
     }
 
-    /// Makes the removal of these members an operator's, even if the reconciler has begun it.
+    /// Revokes these members' releases, so that an operator's removal bars their keys even if the reconciler
+    /// had begun to remove them.
     pub(super) async fn bar(&self, members: &BTreeSet<NodeId>) -> Result<(), ClusterError> {
         let membership = observe::look(&self.replica.raft, |metrics| metrics.membership_config.clone());
         let releases = self.replica.reader.releases().map_err(unreadable)?;

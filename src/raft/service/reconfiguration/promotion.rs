@@ -1,6 +1,7 @@
 //! Checks by their reports that the learners which an operator promotes have applied the data, and have disk space.
 //!
-//! The change itself checks their logs, so a learner that does not report needs only that.
+//! The membership change itself checks the learners' logs. That is the only check for a learner that sends no
+//! report.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -17,7 +18,8 @@ use crate::service::replica::Replica;
 /// Pause between two polls of a learner that is behind. One that keeps up needs a single pause at most.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// What a member has said about itself in a poll, or else in its last disk report.
+/// A member's condition according to its polled report. If that report has no disk status, the member's last
+/// disk report is used.
 pub(crate) fn condition(replica: &Replica, reports: &BTreeMap<NodeId, Report>, id: NodeId) -> Condition {
     let polled = reports.get(&id).map(|report| report.condition).unwrap_or_default();
     let disk = polled.disk.or_else(|| replica.disk_reports.unwell(std::time::Instant::now()).remove(&id));
@@ -37,18 +39,18 @@ pub(super) async fn ensure_caught_up(
     for &node_id in change.voters_after(&voters).difference(&voters).filter(|_| !change.force) {
         loop {
             let reports = poll_members(replica).await;
-            let said = condition(replica, &reports, node_id);
-            if said.lacks_space(&replica.disk.status(std::time::Instant::now())) {
-                let free_bytes = said.disk.and_then(|disk| disk.free_bytes).unwrap_or(0);
-                let kept_bytes = said.disk.and_then(|disk| disk.reserve_bytes).unwrap_or(0);
+            let reported = condition(replica, &reports, node_id);
+            if reported.lacks_space(&replica.disk.status(std::time::Instant::now())) {
+                let free_bytes = reported.disk.and_then(|disk| disk.free_bytes).unwrap_or(0);
+                let kept_bytes = reported.disk.and_then(|disk| disk.reserve_bytes).unwrap_or(0);
                 let needed_bytes = replica.reader.last_file_bytes();
                 return Err(KvError::DiskFull { node_id, free_bytes, kept_bytes, needed_bytes }.into());
             }
-            if !said.is_behind(needed) {
+            if !reported.is_behind(needed) {
                 break;
             }
             if Instant::now() >= until {
-                let matched = said.applied_index.unwrap_or(0);
+                let matched = reported.applied_index.unwrap_or(0);
                 return Err(ClusterError::CatchingUp { node_id, matched, needed, waited_ms });
             }
             sleep(POLL_INTERVAL).await;

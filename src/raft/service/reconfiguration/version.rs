@@ -1,7 +1,8 @@
 //! Raises the cluster version on the leader, when it is due or an operator finalizes the upgrade.
 //!
 //! # Invariants
-//! A rise that ends a rollback window is decided on a poll made for it, and its log entry carries its audit record.
+//! Before it ends a rollback window, the leader polls all members again. The log entry that raises the
+//! version also carries the audit record.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -21,7 +22,8 @@ use crate::service::audit_line;
 use crate::service::replica::Replica;
 use crate::service::upgrade::Upgrade;
 
-/// Time for which `finalize` waits for answers. A member that has just started has its session within a second.
+/// Time for which `finalize` waits for answers. A member that has just started connects its control actor
+/// within a second.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
 const ANSWER_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -34,8 +36,8 @@ pub(crate) async fn raise(admissions: &Admissions) {
 
 async fn raise_if_due(admissions: &Admissions) -> Result<(), ClusterError> {
     let replica = &admissions.replica;
-    let _turn = admissions.rise_turn.lock().await;
-    // A new leader may not have applied the rise of the last one yet.
+    let _turn = admissions.version_lock.lock().await;
+    // A new leader may not have applied the entry yet with which its predecessor raised the version.
     let is_current = admissions.has_applied_an_own_entry();
     let upgrade = Upgrade::of(replica)?;
     let Some(to) = upgrade.due() else { return Ok(()) };
@@ -55,7 +57,7 @@ async fn raise_if_due(admissions: &Admissions) -> Result<(), ClusterError> {
 pub(super) async fn finalize(admissions: &Admissions) -> Result<FinalizedForm, ClusterError> {
     let until = Instant::now() + ANSWER_TIMEOUT;
     loop {
-        let turn = admissions.rise_turn.lock().await;
+        let turn = admissions.version_lock.lock().await;
         if !admissions.has_applied_an_own_entry() {
             return Err(KvError::NoQuorum { waited_ms: 0, reason: JUST_ELECTED.to_owned() }.into());
         }
@@ -77,7 +79,8 @@ pub(super) async fn finalize(admissions: &Admissions) -> Result<FinalizedForm, C
     }
 }
 
-/// Renews all reports. Services without a node declare no terms, and have no poller.
+/// Asks all members for new reports. Returns none if the services run without a poller, as in the simulation,
+/// where they also declare no rollback terms.
 pub(super) async fn poll_members(replica: &Replica) -> BTreeMap<NodeId, Report> {
     if replica.declarations.own().rollback.is_none() {
         return BTreeMap::new();
@@ -86,7 +89,7 @@ pub(super) async fn poll_members(replica: &Replica) -> BTreeMap<NodeId, Report> 
     views.filter_map(|view| Some((view.node_id, Report::from(view.report.as_ref()?)))).collect()
 }
 
-/// Refuses in place of a leader whose build does not know the call.
+/// Refuses to finalize if the leader runs an older build, which may not understand the request.
 pub(crate) fn ensure_leader_can_finalize(replica: &Replica) -> Result<(), ClusterError> {
     let upgrade = Upgrade::of(replica)?;
     match replica.route() {

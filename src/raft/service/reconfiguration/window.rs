@@ -16,18 +16,20 @@ use super::version;
 use crate::service::upgrade::Upgrade;
 use crate::service::{Services, deadline};
 
-/// The pause between two polls grows between these, because a new cluster waits for the first answers.
+/// The pause between two polls grows from this minimum to the maximum below, because a new cluster waits for
+/// the first answers.
 const POLL_MIN_INTERVAL: Duration = Duration::from_millis(25);
 const POLL_MAX_INTERVAL: Duration = Duration::from_secs(5);
 
-/// The pause between two saves grows between these, so that a node that keeps restarting loses little of its time.
+/// The pause between two saves grows from this minimum to the maximum below, so that a node that keeps
+/// restarting loses little of the counted time.
 const SAVE_MIN_INTERVAL: Duration = Duration::from_millis(250);
 const SAVE_MAX_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The most that one tick adds. The monotonic clock of a virtual machine can jump when it is resumed.
 const TICK_MAX_MS: u64 = 10_000;
 
-/// Runs until the cluster has the newest version of this build.
+/// Advances and saves the timer until the cluster has the newest version of this build.
 pub fn keep_time(services: Services, metadata: Metadata) -> BoxFuture<'static, ()> {
     Box::pin(async move {
         let replica = &services.replica;
@@ -70,14 +72,15 @@ pub fn keep_time(services: Services, metadata: Metadata) -> BoxFuture<'static, (
     })
 }
 
-/// Advances the timer, merges those of the other members into it, and declares it.
+/// Advances the timer, merges the other members' timers into it, and publishes it in this node's reports.
 async fn tick(services: &Services, counted_at: &mut Option<Instant>) -> Result<WindowTimer, KvError> {
     let Services { replica, state, .. } = services;
     let before = counted_at.take();
     replica.reports.views(POLL_MIN_INTERVAL).await;
     let mut upgrade = Upgrade::of(replica)?;
     if !upgrade.outdated().is_empty() {
-        // A member that replays the log must not take the builds of the past for a rollback.
+        // Catch up first: a member that replays its log must not mistake old records of builds for a
+        // rollback.
         state.await_linearizable(deadline()).await?;
         upgrade = Upgrade::of(replica)?;
     }

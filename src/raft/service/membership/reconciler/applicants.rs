@@ -17,7 +17,8 @@ use super::count_step;
 use crate::service::reconfiguration::applications::Pending;
 use crate::service::{Services, unreadable};
 
-/// Time for which a waiting machine is reported after it has last applied. It applies several times within it.
+/// Time for which a waiting machine is reported after it has last applied. A machine that still waits applies
+/// several times in this period.
 const REPORTED_FOR: Duration = Duration::from_secs(15);
 
 /// Lifetime of the ticket that is issued for a machine's own secret. It outlasts a change of the leader.
@@ -34,7 +35,8 @@ pub(super) struct Applicants {
 }
 
 impl Applicants {
-    /// Answers those that can be answered. The others stay for the next round, and need the step that is returned.
+    /// Answers the applications that can be decided now. The others are queued for the next round, and the
+    /// result is the step that the first of them needs.
     pub async fn decide(
         &mut self,
         services: &Services,
