@@ -1,9 +1,9 @@
 //! The log on disk: entries, votes, committed and purged ids, as records in segment files (`wal/format.rs`).
 //!
-//! Calls change the view (`log_view`) at once and queue the write. One thread owns the files and puts all queued changes on
-//! disk with one write and one sync. Vote, append, truncate and purge share the queue, because reordering them loses data.
-//! The log must never report a write before it is on disk, and never write again after a write failed: what the disk holds
-//! is unknown from then on.
+//! A call changes the view (`wal/view.rs`) at once and queues the write. One thread owns the files and puts
+//! all queued changes on disk with one write and one sync. Votes, appends, truncations and purges share the
+//! queue, because reordering them loses data. The log must never report a write before it is on disk. It must
+//! never write again after a write failed, because the disk's content is then unknown.
 //!
 //! # Invariants
 //! - An append returns at once unless [`MemorySizes::log_queue_bytes`] are queued.
@@ -70,8 +70,9 @@ use crate::types::{Entry, LogId, TypeConfig, Vote};
 /// The log's directory in a data directory. Must stay stable.
 pub const LOG_DIR: &str = "raft-log";
 
-/// Entries in one write. Writing this much takes about as long as a sync, so larger writes would gain little. Small in
-/// tests, so that appends are split and the power fails between the pieces.
+/// Bytes of entries in one write. Writing this much takes about as long as a sync, so larger writes would
+/// gain little. The limit is small in tests, so that appends are split and the power fails between their
+/// parts.
 const BATCH_MAX_BYTES: usize = if cfg!(test) { 16 * 1024 } else { 2 * 1024 * 1024 };
 
 const _: () = assert!(BATCH_MAX_BYTES < MemorySizes::within(0).log_queue_bytes);
@@ -97,7 +98,7 @@ struct Shared {
 #[derive(Debug)]
 struct State {
     view: LogView,
-    /// As of the last write that is on disk.
+    /// The catalog as of the last synced write.
     catalog: Catalog,
     /// None once the log is dropped. Changes are sent under this lock, so that they are queued in the order in which they
     /// changed the view.
@@ -114,15 +115,15 @@ impl DiskLog {
     /// thread that may block.
     ///
     /// # Errors
-    /// A file cannot be opened, is foreign or damaged, or something is missing.
+    /// A file cannot be opened, is foreign or corrupt, or something is missing.
     pub fn open(path: &Path, progress: Arc<Progress>) -> Result<Self, OpenLogError> {
         Self::open_on(Arc::new(RealDisk), path, progress)
     }
 
-    /// The same on any disk.
+    /// Like [`Self::open`], but on the given disk.
     ///
     /// # Errors
-    /// The same.
+    /// See [`Self::open`].
     pub fn open_on(disk: Arc<dyn Disk>, path: &Path, progress: Arc<Progress>) -> Result<Self, OpenLogError> {
         let (files, catalog) = Files::open(&disk, path)?;
         let files = files.watched_by(Arc::clone(&progress));
@@ -171,7 +172,7 @@ impl DiskLog {
         self.shared.lock().view.purged().map(|purged| purged.index)
     }
 
-    /// The last entry of the log, or the last purged one where there is none.
+    /// The ID of the last entry, or of the last purged entry if the log is empty.
     pub fn last_log_id(&self) -> Option<LogId> {
         self.shared.lock().view.last()
     }
@@ -241,7 +242,7 @@ impl State {
         self.failure.as_ref().map_or(Ok(()), |failure| Err(LogError::Failed(Arc::clone(failure))))
     }
 
-    /// Queues a change for the writer. The view shows it already.
+    /// Queues a change for the writer. The caller has already applied the change to the view.
     fn send(&mut self, change: LogChange) {
         let position = match &change {
             // The view may already show later pieces of the same append, which are not part of this write.

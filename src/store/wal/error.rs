@@ -9,24 +9,24 @@ use crate::disk;
 /// Why a log could not be opened.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenLogError {
-    /// The operating system refused.
+    /// A file operation failed.
     #[error("cannot open the log {}: {source}. Check that the directory is writable for this user, and has free space", path.display())]
     Io {
-        /// Its directory.
+        /// The log's directory.
         path: PathBuf,
-        /// What the operating system said.
+        /// The operating system's error.
         source: io::Error,
     },
     /// Another process holds the lock.
     #[error("{} is in use by another process. Stop that process, or give this node another data directory", path.display())]
     InUse {
-        /// Its directory.
+        /// The log's directory.
         path: PathBuf,
     },
-    /// What is on disk is not what was written, or cannot be read.
+    /// The log is corrupt or unreadable, or a newer Aspen wrote it.
     #[error("{}{}", .0, what_to_do(.0))]
     Disk(Corruption),
-    /// The operating system gave no thread.
+    /// The writer thread could not be started.
     #[error("cannot start the thread that writes the log: {0}. Check the limits on processes and memory")]
     Thread(io::Error),
 }

@@ -1,12 +1,12 @@
-//! The files of the log as its writer sees them: the segment that it writes to, and the files that wait to become one.
+//! The files that the log's writer owns: the current segment, and the files that will become segments.
 //!
-//! A file is filled with zeros when it is made, and used again once everything in it was purged. So the length and the
-//! blocks of a file do not change when a write is synced. While writes are large, the zeros would cost more than that
-//! saves, so a new file's space is only allocated.
+//! A new file is filled with zeros, and is reused once all of its entries are purged. So a sync never has to
+//! update the file's length or allocate its blocks. While writes are large, writing the zeros costs more than
+//! it saves, so a new file's space is only allocated.
 //!
 //! # Invariants
-//! - A write that does not fit goes to the next segment. Before it, that segment's header is synced, then a `Close`
-//!   record in the current one.
+//! - A write that does not fit goes to the next segment. First that segment's header is synced, and then a
+//!   `Close` record in the current segment.
 //! - The next segment is made while no change waits, [`FILL_STEP_BYTES`] at a time, or between two writes if changes
 //!   come without a pause. If a write waits for it, the rest is filled with one sync.
 //! - Segments are small while the log is short, and on a small disk.
@@ -36,7 +36,7 @@ const IS_TEST: bool = cfg!(any(test, madsim));
 const SEGMENT_MIN_BYTES: u64 = if IS_TEST { 32 << 10 } else { 1 << 20 };
 const SEGMENT_MAX_BYTES: u64 = if IS_TEST { 64 << 10 } else { 16 << 20 };
 
-/// A segment takes at most this fraction of the free space, as a divisor.
+/// A segment takes at most the free disk space divided by this number.
 const SEGMENT_ROOM_DIVISOR: u64 = 32;
 
 /// A segment is made before it is needed only if this many times its length are free.
@@ -45,10 +45,11 @@ const SEGMENT_ROOM_FACTOR: u64 = 8;
 /// Bytes that are filled with zeros and synced at once. A change that comes meanwhile has to wait.
 const FILL_STEP_BYTES: u64 = if IS_TEST { 16 << 10 } else { 256 << 10 };
 
-/// Mean length of the writes from which a new file is allocated instead of filled.
+/// If writes are at least this long on average, a new file is allocated instead of filled with zeros.
 const LARGE_WRITE_BYTES: u64 = FILL_STEP_BYTES / 2;
 
-/// Writes over which that mean is taken. One value of the largest size among small ones does not reach it.
+/// Writes that the moving average spans. One value of the largest size among small ones does not raise the
+/// average to `LARGE_WRITE_BYTES`.
 const MEAN_WRITES_COUNT: u64 = 16;
 
 /// Purged segments that are kept to be used again. With the default settings the log grows by fewer between two purges. A
@@ -60,11 +61,12 @@ const SEGMENT: &str = "segment";
 /// Extension of a file that is still being filled.
 const UNFINISHED: &str = "new";
 
-/// The segment that is written to, and the files that wait.
+/// The current segment, and the files that will become segments.
 pub(super) struct Files {
     disk: Arc<dyn Disk>,
     dir: PathBuf,
-    /// Drawn at each start, so that the remains of an earlier process's write are never taken for a part of a new one.
+    /// A random number that is generated at each start, so that the remains of an earlier process's write are
+    /// never mistaken for a part of a new write.
     process: u64,
     buffer: WriteBuffer,
     current: Arc<Segment>,
@@ -79,9 +81,11 @@ pub(super) struct Files {
     spares: Vec<Unfinished>,
     /// The file that will be the next segment.
     unfinished: Option<Unfinished>,
-    /// There was no space for the next segment. The writer tries again later.
+    /// Whether the next segment was deferred for lack of disk space or file descriptors. The writer tries
+    /// again later.
     is_put_off: bool,
-    /// Limit for the next file. It is low after a file found no space, whatever space the system reports as free.
+    /// The maximum length of the next file. It is lowered after a file did not fit, however much space the
+    /// system reports as free.
     longest_bytes: u64,
     /// The highest number in a file's name.
     last_name: u64,
@@ -90,7 +94,8 @@ pub(super) struct Files {
     _lock: DirLock,
 }
 
-/// Hears of each sync on the way to a new segment, so that their sum is not taken for one stalled sync.
+/// Reports each sync to the sync monitor while a segment is prepared, so that several syncs are not mistaken
+/// for one stalled sync.
 #[derive(Default)]
 struct Watcher(Option<Arc<Progress>>);
 
@@ -102,7 +107,7 @@ impl Watcher {
     }
 }
 
-/// The mark behind the last write, which says that this write is on disk.
+/// The state of the commit marker, which follows the last write and proves that the write is on disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Mark {
     Missing,
@@ -118,7 +123,8 @@ struct Unfinished {
     filled: u64,
 }
 
-/// The files of the log in a directory, sorted: segments, and files that were still being filled.
+/// Lists the log's files in a directory, sorted. Returns the segments, and the files that were still being
+/// filled.
 pub(super) fn list(disk: &dyn Disk, dir: &Path) -> io::Result<(Vec<PathBuf>, Vec<PathBuf>)> {
     let mut files = disk.list(dir)?;
     files.retain(|path| path.extension().is_some_and(|ending| ending == SEGMENT || ending == UNFINISHED));
@@ -196,9 +202,9 @@ impl Files {
         Self { watcher: Watcher(Some(progress)), ..self }
     }
 
-    /// Writes the last write again, as it was read and checked, and marks it. The last process may have died before its
-    /// sync, or because the sync failed. After a failed sync, the system may show bytes that it never wrote to the disk,
-    /// until it drops them from its memory.
+    /// Rewrites the last write from its verified bytes, and adds a commit marker. The previous process may
+    /// have died before its sync, or because the sync failed. After a failed sync, the page cache may hold
+    /// bytes that never reach the disk.
     fn settle(&mut self, catalog: &Catalog, last: &LastWrite) -> io::Result<()> {
         in_place(&*self.disk, &self.dir, || last.segment.file.write_all_at(last.begins, &last.bytes))?;
         last.segment.file.sync_data()?;
@@ -222,13 +228,14 @@ impl Files {
             if self.buffer.is_empty() {
                 return Ok(());
             }
-            // A `Close` record always fits behind it.
+            // One sector always stays free for the `Close` record.
             if end + SECTOR_BYTES <= self.current.length {
                 let earlier_bytes = self.mean_write_bytes * (MEAN_WRITES_COUNT - 1);
                 self.mean_write_bytes = (earlier_bytes + end - self.at) / MEAN_WRITES_COUNT;
                 return self.put(end, durability);
             }
-            // With the header, the `Start` record and the `Close` record of a new segment.
+            // A new segment also needs a sector each for its header, its `Start` record and its `Close`
+            // record.
             let needed = end - self.at + 3 * SECTOR_BYTES;
             while self.next.is_none() {
                 self.prepare(needed, Need::Now)?;
@@ -241,7 +248,7 @@ impl Files {
             self.watcher.note_progress();
             self.current = self.next.take().expect("it was made above");
             self.at = SECTOR_BYTES;
-            // There may be space for the next one by now.
+            // The disk may have space for another segment by now.
             self.is_put_off = false;
             self.begun.push(Arc::clone(&self.current));
         }
@@ -271,8 +278,8 @@ impl Files {
         Ok(())
     }
 
-    /// Writes a mark behind the last write: it is on disk, and the log is committed up to an id. The next write replaces
-    /// the mark.
+    /// Writes a commit marker after the last write. The marker records that the write is on disk, and that
+    /// the log is committed up to `committed`. The next write replaces the marker.
     pub(super) fn mark(&mut self, committed: Option<LogId>, durability: Durability) -> io::Result<()> {
         self.buffer.begin(self.current.seed, self.at, self.process, committed);
         self.buffer.finish();
@@ -281,12 +288,12 @@ impl Files {
         Ok(())
     }
 
-    /// Whether the last write has no mark yet.
+    /// Whether the last write has no commit marker yet.
     pub(super) fn is_unmarked(&self) -> bool {
         self.mark == Mark::Missing
     }
 
-    /// Whether a power cut may remove the mark.
+    /// Whether a power cut may remove the commit marker.
     pub(super) fn is_mark_unsynced(&self) -> bool {
         self.mark != Mark::Synced
     }
@@ -306,7 +313,8 @@ impl Files {
         self.next.is_none() && !self.is_put_off
     }
 
-    /// Whether the current segment may be full before the next one is ready, unless that is filled between writes.
+    /// Whether the next segment must be filled between writes, because the current segment may otherwise be
+    /// full before the next one is ready.
     pub(super) fn is_late(&self) -> bool {
         let left = self.unfinished.as_ref().map_or(self.current.length, |new| new.length - new.filled);
         self.wants_next() && 2 * left > self.current.length - self.at
@@ -317,9 +325,9 @@ impl Files {
         self.is_put_off = false;
     }
 
-    /// Makes a step towards the next segment. A new file holds `least_bytes`; a spare one may be shorter. A file for
-    /// which there is no space is removed. If the segment is needed now, a spare file, a short one and the spare room are
-    /// tried before the error is returned.
+    /// Does one step of preparing the next segment. A new file holds at least `least_bytes`, while a spare
+    /// file may be shorter. A file that does not fit onto the disk is removed. If the segment is needed now,
+    /// a spare file, a short file and the emergency reserve are tried before the error is returned.
     pub(super) fn prepare(&mut self, least_bytes: u64, need: Need) -> io::Result<()> {
         let full = match self.step(least_bytes, need) {
             Err(error) if disk::is_full(&error) => error,
@@ -329,7 +337,8 @@ impl Files {
             }
             stepped => return stepped,
         };
-        // Its header may already have the number of the next segment. After a power cut, no other file may have it too.
+        // The failed file's header may already have the next segment's number. Its removal is synced, so that
+        // no two files have that number after a power cut.
         if let Some(failed) = self.unfinished.take() {
             disk::remove_if_there(&*self.disk, &failed.path)?;
             self.disk.sync_dir(&self.dir)?;
@@ -434,14 +443,15 @@ impl Unfinished {
         Ok(Self { path, file, length: least_bytes.next_multiple_of(PAGE_BYTES), filled: 0 })
     }
 
-    /// The file of a segment that is to become another one.
+    /// Reuses the file of a segment, which needs no filling.
     fn filled(segment: &Segment) -> Self {
         let Segment { path, file, length, .. } = segment;
         Self { path: path.clone(), file: Arc::clone(file), length: *length, filled: *length }
     }
 
-    /// Marks the file as unused, so that the next start does not read it: nobody would notice damage in it before, and
-    /// it must not stop the node. A sync is not worth its time: without this header, the file is read in vain.
+    /// Marks the file as unused, so that the next start does not read its records. The scrub skips spare
+    /// files, and corruption in them must not stop the node. The header is not synced: if it is lost, the
+    /// next start only reads the file needlessly.
     fn retired(self) -> io::Result<Self> {
         self.file.write_all_at(0, &self.header(Header::UNUSED).encode())?;
         Ok(self)
@@ -451,7 +461,7 @@ impl Unfinished {
         Header { number, salt: rand::random(), length: self.length }
     }
 
-    /// Fills a part with zeros.
+    /// Fills the next part of the file with zeros.
     fn fill(&mut self, need: Need) -> io::Result<()> {
         static ZEROS: LazyLock<Vec<u8>> = LazyLock::new(|| vec![0; as_len(FILL_STEP_BYTES)]);
         let step = FILL_STEP_BYTES.min(self.length - self.filled);
@@ -474,7 +484,7 @@ impl Unfinished {
         Ok(())
     }
 
-    /// Makes the file a segment, durably. It gets the name of one only when it is complete.
+    /// Turns the file into a segment, durably. The file gets a segment's extension only when it is complete.
     fn finish(
         &mut self,
         disk: &dyn Disk,

@@ -1,4 +1,4 @@
-//! The log of a stopped node, continued by a membership of that node alone.
+//! Appends a membership to a stopped node's log that makes this node the only member.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::iter;
@@ -24,9 +24,9 @@ pub(crate) struct Ends<'s> {
     pub(crate) applied: Option<LogId>,
 }
 
-/// Appends an entry that makes `node_id` the only member, behind all others, in a term above all that the
-/// log and the vote have seen; behind it `requests`; and the vote for that term: all or none. Returns the id
-/// of the first of them.
+/// Atomically appends an entry that makes `node_id` the only member, followed by `requests`, and stores a
+/// vote for their term. That term is above all terms in the log and the previous vote. Returns the ID of the
+/// membership entry.
 pub(crate) fn append_sole_member(
     path: &Path,
     ends: Ends<'_>,
@@ -52,7 +52,8 @@ pub(crate) fn append_sole_member(
     let (mut files, catalog) = Files::open(&disk, path)?;
     let written = files.write(&catalog.start, catalog.committed, Durability::Synced, &mut |write| {
         write.put(RecordKind::Vote, &vote);
-        // A state that came as a snapshot is ahead of the log, which then begins behind it.
+        // A state that was installed from a snapshot may be ahead of the log. The log then begins after the
+        // last applied entry.
         if let Some(applied) = applied.filter(|applied| Some(*applied) > log.last) {
             write.put(RecordKind::Purge, &applied);
         }

@@ -1,14 +1,15 @@
-//! The bytes of a segment: a header, then writes, one behind the other.
+//! The format of a segment: a header, followed by writes.
 //!
-//! Each write begins at a sector of 512 bytes, so that a torn write damages none before it. It is a head and
-//! records. This is a write at offset 512 that holds one vote, in term 5, for node 2. Numbers are little endian:
+//! Each write begins at a sector of 512 bytes, so that a torn write corrupts no earlier write. A write
+//! consists of a head and records. This example is at offset 512, and holds one vote, in term 5, for node 2.
+//! Numbers are little endian:
 //!
 //! ```text
 //! 00000200  0d 00 00 00              the head's content has 13 bytes
 //! 00000204  6f 75 77 c1              CRC32C of the head
 //! 00000208  01                       kind: head of a write
-//! 00000209  11 22 33 44 55 66 77 88  the process that wrote it, drawn at its start
-//! 00000211  0c 00 00 00              the records behind the head have 12 bytes
+//! 00000209  11 22 33 44 55 66 77 88  the process that wrote it, as a random number
+//! 00000211  0c 00 00 00              the records after the head have 12 bytes
 //! 00000215  00                       no entry is known to be committed
 //! 00000216  03 00 00 00              the record's content has 3 bytes
 //! 0000021a  ee 12 8f c0              CRC32C of the record
@@ -17,11 +18,11 @@
 //! 00000222  00 00 00 …               zeros up to the end of the page
 //! ```
 //!
-//! A checksum covers more than the bytes behind it: also their offset, the write that they belong to, and a number
-//! that is drawn when the segment begins. So nothing that stands in a reused file, and nothing that a client writes
-//! into a value, is ever taken for a record.
+//! A checksum covers the record's bytes, their offset, the write that they belong to, and the segment's
+//! random salt. So neither old bytes in a reused file nor a client's value are ever mistaken for a record.
 //!
-//! A head without records is a mark: all before it is on disk, and the next write replaces it.
+//! A head without records is a commit marker, or mark. It proves that all earlier writes are on disk. The
+//! next write replaces it.
 //!
 //! # Invariants
 //! Kinds and layouts must stay stable. New kinds get new numbers.
@@ -33,16 +34,17 @@ use serde::{Deserialize, Serialize};
 use crate::format::record::{self, SealProblem};
 use crate::types::{Entry, LogId, Vote};
 
-/// What a disk writes whole or not at all.
+/// The unit that a disk writes atomically.
 pub(super) const SECTOR_BYTES: u64 = 512;
 
-/// What the system reads from the disk before a part of it is changed.
+/// The unit of the page cache. To change a part of an uncached page, the system first reads the page.
 const PAGE_BYTES: u64 = 4096;
 
-/// Length, checksum and kind.
+/// The length of a record's frame, which holds its length, checksum and kind.
 const FRAME_BYTES: usize = 9;
 
-/// What a head says besides the committed id: the process, and the length of the records.
+/// The length of the fields of a head that precede the committed ID: the process and the length of the
+/// records.
 const HEAD_FIXED_BYTES: usize = 12;
 
 const MAGIC: [u8; 8] = *b"aspenlog";
@@ -69,7 +71,8 @@ pub(super) enum RecordKind {
     Close = 7,
 }
 
-/// What a segment must know of those before it, which may be gone.
+/// The state of the log at the start of a segment. Each segment stores it, because earlier segments may be
+/// purged.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Start {
     pub(super) vote: Option<Vote>,
@@ -89,11 +92,11 @@ pub(crate) enum Record {
     Close,
 }
 
-/// Where a record is in its segment, and what its checksum begins with.
+/// The position of a record in its segment, and the seed of its checksum.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Location {
     pub(super) offset: u32,
-    /// Of the record with its frame.
+    /// The record's length, including its frame.
     pub(super) bytes: u32,
     seed: u32,
 }
@@ -109,9 +112,9 @@ impl Location {
 pub(super) struct Header {
     /// Segments are counted from 1. A file that waits to be used again has [`Self::UNUSED`].
     pub(super) number: u64,
-    /// Drawn when the segment begins.
+    /// A random number that is generated when the segment begins.
     pub(super) salt: u64,
-    /// Of the file.
+    /// The file's length in bytes.
     pub(super) length: u64,
 }
 
@@ -147,14 +150,14 @@ impl Header {
         Ok(header)
     }
 
-    /// What every checksum in the segment begins with.
+    /// The seed of every checksum in the segment.
     pub(super) fn seed(&self) -> u32 {
         let salt = crc32c::crc32c(&self.salt.to_le_bytes());
         crc32c::crc32c_append(salt, &self.number.to_le_bytes())
     }
 }
 
-/// Why a file is no segment.
+/// Why a file is not a valid segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum HeaderProblem {
     #[error("it does not start with a log segment header, so it may not be an Aspen file")]
@@ -167,14 +170,14 @@ pub(super) enum HeaderProblem {
     Newer(u32),
 }
 
-/// A write on its way to the disk. One buffer serves all.
+/// The buffer in which a write is encoded. It is reused for all writes.
 #[derive(Debug, Default)]
 pub(super) struct WriteBuffer {
     bytes: Vec<u8>,
-    /// Where it will begin in the segment.
+    /// The write's offset in the segment.
     at: u64,
     segment_seed: u32,
-    /// What the checksums of its records begin with.
+    /// The seed of the records' checksums.
     seed: u32,
     head_bytes: usize,
 }
@@ -203,7 +206,7 @@ impl WriteBuffer {
         Location { offset, bytes: as_u32((self.bytes.len() - from) as u64), seed: self.seed }
     }
 
-    /// Whether it has no record, so that it would be a mark.
+    /// Whether the write has no record, and so would be a commit marker.
     pub(super) fn is_empty(&self) -> bool {
         self.bytes.len() == self.head_bytes
     }
@@ -217,8 +220,8 @@ impl WriteBuffer {
         (self.at + self.bytes.len() as u64).next_multiple_of(SECTOR_BYTES)
     }
 
-    /// All of it, with zeros up to the end of the page: the system would read a page that is changed in part, if it
-    /// has forgotten it.
+    /// The write's bytes, padded with zeros to the end of the page. Otherwise the system would first read
+    /// that page from the disk, unless it is cached.
     pub(super) fn padded(&mut self, segment_bytes: u64) -> &[u8] {
         let end = (self.at + self.bytes.len() as u64).next_multiple_of(PAGE_BYTES).min(segment_bytes);
         self.bytes.resize(as_len(end - self.at), 0);
@@ -241,11 +244,11 @@ impl WriteBuffer {
     }
 }
 
-/// The head of a write that was found.
+/// The decoded head of a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Head {
     pub(super) committed: Option<LogId>,
-    /// Of the head with its frame, and of the records behind it.
+    /// The length of the head with its frame, and the length of the records after it.
     pub(super) bytes: (u32, u32),
     seed: u32,
 }
@@ -267,7 +270,7 @@ impl Head {
         })
     }
 
-    /// Where the next write begins behind one at an offset.
+    /// The offset of the next write, if this write begins at `offset`.
     pub(super) fn end(&self, offset: u64) -> u64 {
         (offset + u64::from(self.bytes.0) + u64::from(self.bytes.1)).next_multiple_of(SECTOR_BYTES)
     }
@@ -291,7 +294,7 @@ pub(super) fn entry_at(location: Location, bytes: &[u8]) -> Result<Entry, Record
     }
 }
 
-/// Why bytes are no record.
+/// Why bytes are not a valid record.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum RecordProblem {
     #[error("the record is incomplete or fails its checksum")]
@@ -347,7 +350,7 @@ pub(super) fn as_len(bytes: u64) -> usize {
     usize::try_from(bytes).expect("a part of a segment fits into memory")
 }
 
-/// Has a segment say that a newer Aspen wrote it.
+/// Changes a segment's header so that it names a newer format.
 #[cfg(test)]
 pub(crate) fn claim_newer(segment: &mut [u8]) {
     segment[8] += 1;
@@ -355,8 +358,8 @@ pub(crate) fn claim_newer(segment: &mut [u8]) {
     segment[HEADER_BYTES - 4..HEADER_BYTES].copy_from_slice(&checksum.to_le_bytes());
 }
 
-/// For a fuzzer: a write at the start of a segment, and what it says, as far as it is whole. Its checksums are set right
-/// first if `mend` says so.
+/// Decodes a fuzzer's bytes as the first write of a segment, and returns its records if it is intact. With
+/// `mend`, the checksums are corrected first.
 #[cfg(any(test, feature = "fuzzing"))]
 pub(crate) fn write_for_fuzzing(mut bytes: Vec<u8>, mend: bool) -> Option<Vec<Record>> {
     let seed = Header { number: 1, salt: 0, length: 1 << 20 }.seed();
@@ -386,7 +389,7 @@ pub(crate) fn write_for_fuzzing(mut bytes: Vec<u8>, mend: bool) -> Option<Vec<Re
     Some(records)
 }
 
-/// For a fuzzer: a write that [`write_for_fuzzing`] takes.
+/// Encodes a valid input for [`write_for_fuzzing`].
 #[cfg(any(test, feature = "fuzzing"))]
 pub(crate) fn write_of(entry: &Entry, vote: &Vote, purged: LogId) -> Vec<u8> {
     let mut buffer = WriteBuffer::default();

@@ -51,7 +51,7 @@ impl LogImport {
         Ok(())
     }
 
-    /// Records how far the log is committed. All of it is durable when this returns.
+    /// Records how far the log is committed. The whole log is durable when this returns.
     pub(crate) fn finish(mut self, committed: Option<LogId>) -> io::Result<()> {
         self.files.mark(committed, Durability::Synced)
     }

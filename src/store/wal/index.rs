@@ -12,12 +12,12 @@ use crate::types::{Entry, LogId};
 /// Maps each entry to its segment and offset.
 #[derive(Debug, Default)]
 pub(super) struct Catalog {
-    /// What the next segment begins with.
+    /// The log's current vote and bounds, which become the `Start` record of the next segment.
     pub(super) start: Start,
     pub(super) committed: Option<LogId>,
-    /// Up to `start.next`, without a gap.
+    /// The locations of consecutive entries, which end before `start.next`.
     entries: VecDeque<Stored>,
-    /// With numbers that follow each other.
+    /// The segments, whose numbers are consecutive.
     segments: VecDeque<Arc<Segment>>,
     /// Where the log ends in the last segment.
     pub(super) end: u64,
@@ -111,7 +111,8 @@ impl Catalog {
         Arc::clone(self.segments.back().expect("a log has a segment"))
     }
 
-    /// The first segment from a number on, and the end of the writes in it that are on disk. None after the last segment.
+    /// The first segment whose number is at least `number`, and the offset at which its synced writes end.
+    /// For a closed segment the offset is `u64::MAX`.
     pub(super) fn segment_from(&self, number: u64) -> Option<(Arc<Segment>, u64)> {
         let segment = self.segments.iter().find(|segment| segment.number >= number)?;
         let is_last = self.segments.back().is_some_and(|last| last.number == segment.number);
@@ -124,7 +125,7 @@ impl Catalog {
     }
 }
 
-/// Reads entries from disk, each checked.
+/// Reads entries from disk, and verifies their checksums.
 pub(super) fn read(runs: &[Run]) -> Result<Vec<Entry>, Corruption> {
     let mut entries = Vec::with_capacity(runs.iter().map(|(_, locations)| locations.len()).sum());
     runs.iter().try_for_each(|(segment, locations)| segment.entries(locations, &mut entries))?;

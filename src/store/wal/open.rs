@@ -1,6 +1,6 @@
-//! Why a log could not be opened, and what its callers see of one that was.
+//! Finds a log's files, and builds the view of a log that was just opened.
 //!
-//! Nothing is repaired: a node that guesses about its log can lose what others count on.
+//! Nothing is repaired: a node that guesses about its log can lose entries that it has acknowledged.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -13,10 +13,10 @@ use crate::corruption::Corruption;
 use crate::disk::Disk;
 use crate::types::LogId;
 
-/// Whether there is a log in a directory. It may be damaged.
+/// Whether there is a log in a directory. It may be corrupt.
 ///
 /// # Errors
-/// Where the directory cannot be read.
+/// If the directory cannot be read.
 pub fn is_there(disk: &dyn Disk, path: &Path) -> io::Result<bool> {
     Ok(disk.exists(path)? && !files::list(disk, path)?.0.is_empty())
 }
@@ -26,7 +26,7 @@ pub(crate) fn unfinished(disk: &dyn Disk, path: &Path) -> Vec<PathBuf> {
     files::list(disk, path).map(|(_, unfinished)| unfinished).unwrap_or_default()
 }
 
-/// What the callers of a log see that was just opened.
+/// Builds the view of a log that was just opened.
 pub(super) fn view_of(catalog: &Catalog) -> Result<LogView, OpenLogError> {
     let mut view = LogView::on_disk(catalog.start.purged, last_id(catalog).map_err(OpenLogError::Disk)?);
     view.vote = catalog.start.vote;
@@ -34,7 +34,7 @@ pub(super) fn view_of(catalog: &Catalog) -> Result<LogView, OpenLogError> {
     Ok(view)
 }
 
-/// The id of the last entry, or of the last purged one where there is none.
+/// The ID of the last entry, or of the last purged entry if the log is empty.
 pub(super) fn last_id(catalog: &Catalog) -> Result<Option<LogId>, Corruption> {
     let next = catalog.start.next;
     if catalog.first() == next {

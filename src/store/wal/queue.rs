@@ -27,8 +27,8 @@ type Receiver = mpsc::Receiver<Queued>;
 #[cfg(madsim)]
 type Receiver = mpsc::UnboundedReceiver<Queued>;
 
-/// Time without writes after which the newest committed id is written. After a crash before that, the node learns it from
-/// the leader. Longer in tests, which count the syncs.
+/// Time without writes after which the newest committed ID is written. After an earlier crash, the node
+/// learns that ID from the leader. The interval is longer in tests, which count the syncs.
 pub(super) const CHORES_INTERVAL: Duration = Duration::from_secs(if cfg!(test) { 10 } else { 1 });
 
 /// The log was dropped, so no change will come.
@@ -37,9 +37,9 @@ pub(super) struct LogDropped;
 /// How long the writer may wait for a change.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Patience {
-    /// Not at all: there are chores.
+    /// The writer must not wait, because it has to write a commit marker or prepare a segment.
     None,
-    /// For [`CHORES_INTERVAL`].
+    /// The writer waits for up to [`CHORES_INTERVAL`].
     UntilChores,
 }
 
@@ -87,7 +87,8 @@ impl Changes {
 
 #[cfg(not(madsim))]
 impl Changes {
-    /// Waits for changes and takes those that fit into one write. Returns none if the patience ends first.
+    /// Waits for changes and takes those that fit into one write. Returns an empty batch if the wait times
+    /// out.
     pub(super) fn next_batch(&mut self, patience: Patience) -> Result<Vec<Queued>, LogDropped> {
         use mpsc::{RecvTimeoutError, TryRecvError};
 
@@ -111,7 +112,8 @@ impl Changes {
 
 #[cfg(madsim)]
 impl Changes {
-    /// Waits for changes and takes those that fit into one write. Returns none if the patience ends first.
+    /// Waits for changes and takes those that fit into one write. Returns an empty batch if the wait times
+    /// out.
     pub(super) async fn next_batch(&mut self, patience: Patience) -> Result<Vec<Queued>, LogDropped> {
         if let Some(carried) = self.carried.take() {
             return Ok(self.batch_after(carried));

@@ -1,4 +1,4 @@
-//! Reads of the log: of the newest entries from memory, of the others from disk.
+//! Reads the log: the newest entries from memory, and older entries from disk.
 //!
 //! # Invariants
 //! A read for replication or for apply takes at most [`limits::APPEND_BATCH_MAX_BYTES`], but at least one entry. Each record
@@ -25,9 +25,9 @@ use crate::types::{Entry, LogId, TypeConfig, Vote};
 pub(crate) enum Slot {
     /// An entry with this ID. The last purged entry counts too.
     Entry(LogId),
-    /// The index is purged, and so is this later entry.
+    /// The index is purged. This is the ID of the last purged entry, which comes after it.
     Before(LogId),
-    /// The log ends before it.
+    /// The log ends before the index.
     Beyond,
 }
 
@@ -54,7 +54,7 @@ impl DiskLogReader {
         Reached { log: state.view.last().max(state.view.saved_committed), vote: state.view.vote }
     }
 
-    /// The last entry that is known to be committed, whether that is on disk or not.
+    /// The last entry that is known to be committed, even if its ID is not yet stored as committed.
     pub(crate) fn committed(&self) -> Option<LogId> {
         self.shared.lock().view.committed
     }
@@ -92,7 +92,7 @@ impl DiskLogReader {
             let range = state.view.clamp(&range);
             let seam = state.view.tail_first().clamp(range.start, range.end);
             let on_disk = state.catalog.locations(&(range.start..seam), max_bytes);
-            // A limited read may end at the seam. The next read continues in memory.
+            // A limited read may end where the in-memory tail begins. The next read continues there.
             let with_tail = on_disk.is_empty() || max_bytes == usize::MAX;
             let tail =
                 if with_tail { state.view.read_tail(&(seam..range.end), max_bytes) } else { Vec::new() };
@@ -131,7 +131,8 @@ impl RaftLogReader<TypeConfig> for DiskLogReader {
     /// continue its log.
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<Entry>, io::Error> {
         let entries = self.read(start..end, limits::APPEND_BATCH_MAX_BYTES).await?;
-        // Looked at after the read, because of purges during it. No entry is left if one removed the whole range.
+        // The start is checked after the read, because a purge may run meanwhile. If it removed the whole
+        // range, no entry was read.
         let first = match entries.first() {
             Some(entry) => entry.log_id.index,
             None => self.shared.lock().view.indexes().start,

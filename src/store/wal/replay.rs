@@ -1,8 +1,9 @@
-//! Reading a log from its first record to its last, and telling a torn end from damage.
+//! Reads a log from its first record to its last, and distinguishes a torn last write from corruption.
 //!
-//! A write begins only after the one before it was synced. So if a write is not whole, and another one begins anywhere
-//! behind it, acknowledged records are damaged. If none does, the power failed during the write: it was never
-//! acknowledged, and is ignored. The mark behind the last write (`format`) makes damage in that write known, too.
+//! A write begins only after the previous write was synced. So if a write is not intact and another write
+//! follows it, acknowledged records are corrupt. If no write follows, the power failed during the write,
+//! which was never acknowledged and is ignored. The commit marker (`format`) counts as a following write, so
+//! corruption of the last write is detected too.
 //!
 //! Each segment but the last ends with a `Close` record, which is on disk before the next segment is written to. So a
 //! missing segment is noticed.
@@ -21,28 +22,29 @@ use crate::limits::VERIFY_FINDINGS_MAX_COUNT;
 pub(super) struct Replayed {
     pub(super) catalog: Catalog,
     pub(super) last: LastWrite,
-    /// The segment in which the log will go on, made beforehand.
+    /// The next segment, if it was already prepared.
     pub(super) next: Option<Arc<Segment>>,
     /// Files of purged segments.
     pub(super) left_over: Vec<Arc<Segment>>,
-    /// Files that are no segment, and that the log does not need.
+    /// Files that are not valid segments, and that the log does not need.
     pub(super) unfit: Vec<Corruption>,
     pub(super) unmarked_end: Option<UnmarkedEnd>,
 }
 
-/// The log ends without a mark. A write that was cut short looks the same as an end that was wiped together with its mark.
+/// The log ends without a commit marker. A torn write cannot be distinguished from a last write that was
+/// overwritten together with its marker.
 #[derive(Debug, thiserror::Error)]
 #[error(
     "the log ends abruptly after entry {0}. After a crash or power failure during a write this is expected, and no acknowledged write is lost. Otherwise the end of the log was overwritten, and this node may have lost its last writes: check the disk"
 )]
 pub(crate) struct UnmarkedEnd(u64);
 
-/// The last whole write that is no mark.
+/// The last intact write that is not a commit marker.
 pub(super) struct LastWrite {
     pub(super) segment: Arc<Segment>,
     pub(super) begins: u64,
     pub(super) bytes: Vec<u8>,
-    /// Whether the log goes on in the next segment, which is empty yet.
+    /// Whether the write closes its segment. The next segment is then still empty.
     pub(super) closes: bool,
 }
 
@@ -55,7 +57,7 @@ struct Replay<'d> {
     unfit: Vec<Corruption>,
 }
 
-/// Reads what is in the files of a directory, each a segment or the reason why it is none.
+/// Replays the log in `dir`. Each item of `files` is an open segment, or the error from opening it.
 pub(super) fn replay(
     dir: &Path,
     files: Vec<Result<Segment, Corruption>>,
@@ -75,7 +77,8 @@ pub(super) fn replay(
             Err(newer_or_unreadable) => return Err(vec![newer_or_unreadable]),
         }
     }
-    // Segments below a gap were purged. If they were not, their entries are missed below.
+    // Segments before a gap in the numbers count as purged. If they were not, `Replay::check` reports the
+    // missing entries.
     let mut run: Vec<Arc<Segment>> = Vec::new();
     while let Some((number, _)) = segments.last_key_value()
         && run.last().is_none_or(|above| above.number == number + 1)
@@ -102,7 +105,7 @@ pub(super) fn replay(
 }
 
 impl Replay<'_> {
-    /// Reads the segments, and returns the one behind the end of the log.
+    /// Reads the segments, and returns the prepared segment that follows the end of the log, if there is one.
     fn read(&mut self, run: Vec<Arc<Segment>>) -> Result<Option<Arc<Segment>>, Corruption> {
         let mut run = run.into_iter().peekable();
         while let Some(segment) = run.next() {
@@ -195,7 +198,8 @@ impl Replay<'_> {
         }
     }
 
-    /// Checks that the log is complete: a missing segment at its start or end leaves no damage in the others.
+    /// Checks that the log is complete: a missing segment at its start or end leaves no corruption in the
+    /// others.
     fn check(&mut self) {
         if !self.damage.is_empty() {
             return;
@@ -215,7 +219,8 @@ impl Replay<'_> {
         }
     }
 
-    /// Reports a missing part of the log. If there are files that are no segments, they are the cause.
+    /// Reports a missing part of the log. If some files are not valid segments, they are reported as the
+    /// cause instead.
     fn miss(&mut self, problem: &str) {
         if self.unfit.is_empty() {
             self.damage.push(Corruption::new(self.dir, Place::File, problem));

@@ -1,4 +1,4 @@
-//! The log as the scrub sees it: write after write, as the disk has them now.
+//! Scrubs the log: reads each write from the disk again, and verifies it.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -14,7 +14,7 @@ pub(crate) struct LogScrub {
     shared: Arc<Shared>,
 }
 
-/// A write in the log.
+/// The position of a write in the log.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ScrubPosition {
     segment: u64,
@@ -24,7 +24,7 @@ pub(crate) struct ScrubPosition {
 /// What one step has checked.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct ScrubbedWrites {
-    /// The write to go on with; none at the end.
+    /// The position of the next write to verify, or `None` at the end of the log.
     pub(crate) next: Option<ScrubPosition>,
     pub(crate) entries: u64,
     pub(crate) bytes: u64,
@@ -47,7 +47,7 @@ impl LogScrub {
         &self.shared.alarm
     }
 
-    /// Checks writes from a position on: each must be whole.
+    /// Verifies one step of writes, starting at `from`. Corruption raises the alarm.
     pub(crate) fn writes(&self, from: ScrubPosition) -> Result<ScrubbedWrites, Corruption> {
         self.check(from).inspect_err(|damage| self.shared.alarm.raise(damage.clone()))
     }

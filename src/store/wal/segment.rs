@@ -1,6 +1,6 @@
 //! One segment: a file of a fixed length with a part of the log.
 //!
-//! One way of reading serves the start, the scrub and the checks of a stopped node: write after write, each checked.
+//! The replay at startup, the scrub and the offline checks all read and verify a segment write by write.
 //! Single entries are read by their location.
 
 use std::fmt;
@@ -15,7 +15,7 @@ use crate::corruption::{Corruption, Kind, Place};
 use crate::disk::DiskFile;
 use crate::types::Entry;
 
-/// Bytes read of a write before its length is known. Most are shorter.
+/// Bytes that are read before a write's length is known. Most writes are shorter.
 const READ_FIRST_BYTES: u64 = 4096;
 
 /// Bytes read at once, unless one write or record is longer.
@@ -24,7 +24,7 @@ const READ_MAX_BYTES: u64 = 1024 * 1024;
 /// An open segment.
 pub(super) struct Segment {
     pub(super) number: u64,
-    /// Of the file.
+    /// The file's length in bytes.
     pub(super) length: u64,
     pub(super) seed: u32,
     pub(super) path: PathBuf,
@@ -37,17 +37,17 @@ impl fmt::Debug for Segment {
     }
 }
 
-/// A write that is whole.
+/// An intact write.
 pub(super) struct Write {
     /// The head and the records.
     pub(super) bytes: Vec<u8>,
     pub(super) head: Head,
     pub(super) records: Vec<(Location, Record)>,
-    /// Where the next one begins.
+    /// The offset of the next write.
     pub(super) end: u64,
 }
 
-/// No whole write begins where one was looked for.
+/// Why no intact write was found at an offset.
 #[derive(Debug)]
 pub(super) struct NoWrite {
     offset: u64,
@@ -68,7 +68,7 @@ impl Segment {
         Ok(Self { number: header.number, length, seed: header.seed(), path: path.to_owned(), file })
     }
 
-    /// Has a file begin as a new segment. It is one once the file is synced.
+    /// Writes a new segment's header into a file. The caller must sync the file.
     pub(super) fn begin(path: PathBuf, file: Arc<dyn DiskFile>, header: Header) -> io::Result<Self> {
         file.write_all_at(0, &header.encode())?;
         Ok(Self { number: header.number, length: header.length, seed: header.seed(), path, file })
@@ -105,7 +105,8 @@ impl Segment {
         Ok(Ok(Write { bytes, head, records, end: head.end(at) }))
     }
 
-    /// Whether a write begins anywhere behind `at`. If so, all up to `at` was on disk before it was written.
+    /// The offset of the first write that begins after `at`. If there is one, the write at `at` had been
+    /// synced.
     pub(super) fn goes_on_behind(&self, at: u64) -> Result<Option<u64>, Corruption> {
         let mut from = at + SECTOR_BYTES;
         while from < self.length {
@@ -121,7 +122,7 @@ impl Segment {
         Ok(None)
     }
 
-    /// Reads entries, which stand one behind the other.
+    /// Reads the entries at `locations`, which are in ascending order, and appends them to `entries`.
     pub(super) fn entries(&self, locations: &[Location], entries: &mut Vec<Entry>) -> Result<(), Corruption> {
         let mut rest = locations;
         while let Some(first) = rest.first() {
@@ -141,7 +142,7 @@ impl Segment {
         Ok(())
     }
 
-    /// Damage at an offset, for which no torn write can be the reason.
+    /// The error for an invalid record that a torn write cannot explain.
     pub(super) fn damage(&self, offset: u64, problem: &RecordProblem) -> Corruption {
         let kind = if matches!(problem, RecordProblem::Newer(_)) { Kind::Newer } else { Kind::Damaged };
         Corruption { kind, ..Corruption::new(&self.path, Place::Offset(offset), problem) }
@@ -160,12 +161,12 @@ impl Segment {
 }
 
 impl NoWrite {
-    /// No whole write is at an offset at which one was.
+    /// The error for an offset at which no valid head was found.
     pub(super) fn at(offset: u64) -> Self {
         Self { offset, problem: RecordProblem::Checksum }
     }
 
-    /// Whether a power cut can have left it. A record whose checksum is right was written so.
+    /// Whether a power cut can have caused the problem. A record with a valid checksum was not torn.
     pub(super) fn may_be_torn(&self) -> bool {
         self.problem == RecordProblem::Checksum
     }

@@ -1,11 +1,12 @@
-//! What the writer runs on: a thread of its own, or a task in the simulation, which has one thread and virtual time.
+//! Runs the log's writer on its own thread. In the simulation, which has one thread and virtual time, the
+//! writer is a task.
 
 use std::io;
 
 use super::queue::Changes;
 use super::writer::Writer;
 
-/// A writer at work.
+/// The handle of a running writer.
 #[derive(Debug)]
 pub(super) struct Running {
     #[cfg(not(madsim))]

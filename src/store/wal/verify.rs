@@ -1,4 +1,4 @@
-//! The log of a stopped node, looked at as a whole: every record, and what they say about each other.
+//! Verifies the log of a stopped node: each record, and that the records are consistent.
 
 use std::ops::Range;
 use std::path::{Path, PathBuf};
@@ -29,7 +29,7 @@ pub(crate) struct LogFacts {
     pub(crate) vote: Option<Vote>,
     pub(crate) committed: Option<LogId>,
     pub(crate) purged: Option<LogId>,
-    /// The last entry, or the last purged one where there is none.
+    /// The ID of the last entry, or of the last purged entry if the log is empty.
     pub(crate) last: Option<LogId>,
     pub(crate) entries: u64,
 }
@@ -73,7 +73,8 @@ impl LogSurvey {
         Ok(self.entries(index..index + 1)?.first().map(|entry| entry.log_id))
     }
 
-    /// Looks whether the records fit together. That they are whole is known.
+    /// Checks that the entries, the committed ID and the vote are consistent. The replay has already verified
+    /// the checksums.
     fn look(&self) -> Result<Vec<Corruption>, Corruption> {
         let LogFacts { vote, committed, purged, last, .. } = self.facts;
         let mut problems = Vec::new();

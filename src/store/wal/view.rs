@@ -20,31 +20,31 @@ use crate::types::{Entry, LogId, Vote};
 /// Why a call to the log failed.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum LogError {
-    /// An append that would leave a hole, or overwrite.
+    /// An append would leave a gap, or overwrite an entry.
     #[error("cannot append entry {index}: the log's next index is {next}, and the log must have no gaps")]
     Gap {
-        /// Of the entry.
+        /// The index of the refused entry.
         index: u64,
-        /// Where the log ends.
+        /// The index that the entry should have had.
         next: u64,
     },
-    /// A truncation of what was committed.
+    /// A truncation would remove a committed entry.
     #[error("cannot truncate the log at {next}: entry {committed} is committed")]
     TruncatesCommitted {
-        /// First index that would go.
+        /// The first index that would be removed.
         next: u64,
         /// The last committed index.
         committed: u64,
     },
-    /// A purge of the whole log ahead of the state.
+    /// A purge would pass both the end of the log and the last checkpoint.
     #[error(
         "cannot purge the log up to {index}: it ends before {next}, and the last checkpoint covers {}",
         durable.map_or("nothing".to_owned(), |index| index.to_string())
     )]
     PurgesUnsavedState {
-        /// Last index that would go.
+        /// The last index that would be removed.
         index: u64,
-        /// Where the log ends.
+        /// The index after the log's last entry.
         next: u64,
         /// Last index in the durable state.
         durable: Option<u64>,
@@ -52,12 +52,12 @@ pub enum LogError {
     /// The requested entries have been purged.
     #[error("entry {index} was purged from the log, which starts at {first}")]
     Purged {
-        /// First index asked for.
+        /// The first requested index.
         index: u64,
-        /// First index there is.
+        /// The first index in the log.
         first: u64,
     },
-    /// An entry cannot be read, or trusted.
+    /// An entry is unreadable or corrupt.
     #[error(transparent)]
     Disk(#[from] Corruption),
     /// An earlier write failed. Since then it is unknown what is on disk, so nothing is written any more.
@@ -78,7 +78,7 @@ impl From<LogError> for io::Error {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Position {
     epoch: u64,
-    /// Index after the last.
+    /// The index after the last entry.
     pub(crate) next: u64,
 }
 
@@ -93,7 +93,7 @@ pub(crate) struct LogView {
     last: Option<LogId>,
     first: u64,
     next: u64,
-    /// Entries on disk, as the index after the last.
+    /// The index after the last entry that is on disk.
     flushed: u64,
     epoch: u64,
     tail: VecDeque<Entry>,
@@ -101,7 +101,8 @@ pub(crate) struct LogView {
 }
 
 impl LogView {
-    /// A log that is all on disk. `last` is the last entry's id, or that of the last purged one.
+    /// The view of a log that is entirely on disk. `last` is the ID of the last entry, or of the last purged
+    /// entry.
     pub(crate) fn on_disk(purged: Option<LogId>, last: Option<LogId>) -> Self {
         let next = count(last);
         Self { purged, last, first: count(purged), next, flushed: next, ..Self::default() }
@@ -111,7 +112,7 @@ impl LogView {
         self.purged
     }
 
-    /// Id of the last entry, or of the last purged one where there is none.
+    /// The ID of the last entry, or of the last purged entry if the log is empty.
     pub(crate) fn last(&self) -> Option<LogId> {
         self.last
     }
@@ -129,7 +130,7 @@ impl LogView {
         Position { epoch: self.epoch, next: self.next }
     }
 
-    /// Where the log ended when this was its last entry.
+    /// The position of the log when `index` was its last entry.
     pub(crate) fn position_at(&self, index: u64) -> Position {
         assert!(index < self.next, "the view holds the entry");
         Position { epoch: self.epoch, next: index + 1 }
@@ -175,7 +176,8 @@ impl LogView {
     /// Adds entries to the end.
     pub(crate) fn append(&mut self, entries: &[Entry]) -> Result<(), LogError> {
         let Some(start) = entries.first().map(|entry| entry.log_id.index) else { return Ok(()) };
-        // Only a log that never held anything may begin anywhere; one that was cut back has.
+        // Only a log that never held an entry may begin at any index. A truncated log has held entries, even
+        // if it is empty now.
         let untouched = self.first == self.next && self.purged.is_none() && self.epoch == 0;
         let mut next = if untouched { start } else { self.next };
         for entry in entries {
@@ -196,7 +198,7 @@ impl LogView {
         Ok(())
     }
 
-    /// Removes what comes after `last`. Says whether there was anything.
+    /// Removes the entries after `last`. Returns whether there were any.
     pub(crate) fn truncate_after(&mut self, last: Option<LogId>) -> Result<bool, LogError> {
         let next = count(last).max(self.first);
         if next >= self.next {
@@ -237,7 +239,7 @@ impl LogView {
         }
     }
 
-    /// Everything up to `position` is on disk.
+    /// Records that the log is on disk up to `position`, unless it was truncated since.
     pub(crate) fn set_flushed(&mut self, position: Position) {
         if position.epoch == self.epoch {
             assert!(position.next <= self.next, "the disk holds no more than the view");
@@ -245,13 +247,13 @@ impl LogView {
         }
     }
 
-    /// The committed id, if its entry is on disk once everything up to `position` is.
+    /// The committed ID, if its entry lies before `position` and the log was not truncated since.
     pub(crate) fn committed_within(&self, position: Position) -> Option<LogId> {
         let same_life = position.epoch == self.epoch;
         self.committed.filter(|committed| same_life && committed.index < position.next)
     }
 
-    /// Last index on disk. What a purge removed counts: the durable state holds it.
+    /// The last index on disk. Purged entries count too, because the checkpoint includes them.
     pub(crate) fn flushed(&self) -> Option<u64> {
         self.flushed.checked_sub(1)
     }
@@ -280,7 +282,7 @@ pub(crate) fn entry_bytes(entry: &Entry) -> usize {
     }
 }
 
-/// Any range of indexes as one with a start and an end.
+/// Converts any range of indexes to a half-open range.
 pub fn half_open(range: &impl RangeBounds<u64>) -> Range<u64> {
     let start = match range.start_bound() {
         Bound::Included(start) => *start,

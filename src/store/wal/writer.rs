@@ -64,7 +64,7 @@ impl Writer {
         Patience::UntilChores
     }
 
-    /// Whether a turn will sync.
+    /// Whether [`Self::turn`] will sync when it is called with `next`.
     #[cfg(madsim)]
     pub(super) fn will_sync(&self, next: &Result<Vec<Queued>, LogDropped>) -> bool {
         !self.files.is_unmarked() || next.as_ref().is_ok_and(|batch| !batch.is_empty())
@@ -156,7 +156,8 @@ impl Writer {
         self.shared.drained.notify_waiters();
     }
 
-    /// Does one thing that can wait for a pause.
+    /// Does one piece of idle work: writes the commit marker, prepares the next segment, or syncs the
+    /// committed ID.
     fn chore(&mut self) -> io::Result<()> {
         if self.files.is_unmarked() {
             return self.files.mark(self.newest_committed(), Durability::Unsynced);
@@ -168,7 +169,7 @@ impl Writer {
         self.save_committed()
     }
 
-    /// Writes a synced mark with the newest committed id, unless the one on disk has it.
+    /// Writes and syncs a commit marker with the newest committed ID, unless such a marker is already synced.
     fn save_committed(&mut self) -> io::Result<()> {
         let committed = self.newest_committed();
         if committed == self.committed && !self.files.is_mark_unsynced() {
@@ -190,7 +191,8 @@ impl Writer {
     fn fail(&self, batch: Vec<Queued>, changes: &mut Changes, failure: &io::Error) {
         let failure: Arc<str> = format!("{}: {failure}", self.shared.path.display()).into();
         error!(%failure, "a write to the log failed; the log accepts no more writes");
-        // Nothing is queued after the failure is set, so the queue is empty for good once it is drained below.
+        // Nothing is queued after the failure is set, so the queue is empty permanently once it is drained
+        // below.
         self.shared.lock().failure = Some(Arc::clone(&failure));
         self.shared.drained.notify_waiters();
         for queued in batch.into_iter().chain(changes.drain()) {
@@ -199,7 +201,7 @@ impl Writer {
     }
 }
 
-/// Whether a batch is synced before it is answered. It always is, unless a bug is planted.
+/// Whether a batch is synced before it is answered. It always is, unless a bug is injected.
 fn durability(#[cfg_attr(not(madsim), expect(unused_variables))] batch: &[Queued]) -> Durability {
     #[cfg(madsim)]
     {
