@@ -1,6 +1,7 @@
 //! The state machine that openraft drives.
 //!
-//! Entries are applied in batches of what is there. A client gets its answer when readers can see the batch, never before.
+//! The entries that are available are applied together, in batches. A client gets its answer only once
+//! readers can see the batch.
 //!
 //! # Invariants
 //! A batch ends with the entry that reaches `APPLY_BATCH_MAX_ENTRIES`, `APPLY_BATCH_MAX_BYTES` or
@@ -76,23 +77,23 @@ impl StateMachine {
         }
     }
 
-    /// The same state, of which no snapshot is made that has no room.
+    /// Sets the disk space that limits snapshots and other background work.
     #[must_use]
     pub fn within(self, space: Arc<Space>) -> Self {
         self.state.keep_within(space.clone());
         Self { space, ..self }
     }
 
-    /// The same state under a program that supports other cluster versions than this one.
+    /// Overrides the newest cluster version that this node supports.
     #[must_use]
     pub fn supporting(self, supports: ClusterVersion) -> Self {
         Self { supports, ..self }
     }
 
-    /// Refuses the state of a cluster whose requests this program may not know.
+    /// Refuses the state of a cluster whose requests this build may not know.
     ///
     /// # Errors
-    /// [`StateError::ClusterVersion`], and where the state cannot be read.
+    /// [`StateError::ClusterVersion`], or another error if the state cannot be read.
     pub fn ensure_supported(&self) -> Result<(), StateError> {
         let (version, supports) = (self.reader().cluster_version()?, self.supports);
         if version > supports { Err(StateError::ClusterVersion { version, supports }) } else { Ok(()) }
@@ -109,13 +110,13 @@ impl StateMachine {
         }
     }
 
-    /// The last log index in the current snapshot, or in the checkpoint that stands for it.
+    /// The last log index in the current snapshot, or in the checkpoint that replaces the snapshot.
     pub fn snapshot_index(&self) -> Option<u64> {
         let current = self.state.snapshots().current_or_checkpoint();
         current.and_then(|(meta, _)| meta.last_log_id).map(|last| last.index)
     }
 
-    /// Puts a checkpoint in the place of the snapshot, which needs no room for a copy.
+    /// A builder that writes a checkpoint instead of a snapshot file, and so copies nothing.
     #[cfg(test)]
     pub(crate) fn checkpoint_builder(&self) -> SnapshotBuilder {
         SnapshotBuilder::new(self.state.clone(), self.space.clone(), Form::Checkpoint)
@@ -183,10 +184,10 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         Ok(())
     }
 
-    /// None where there is no room: the log stays as long as it is, and Raft asks again later. A
-    /// snapshot that fails would end the node.
+    /// Returns `None` if a snapshot would not fit onto the disk, because a failed snapshot would stop the
+    /// node. The log is then not purged, and Raft asks again later.
     async fn try_create_snapshot_builder(&mut self, force: bool) -> Option<SnapshotBuilder> {
-        // Raft forces one while it starts, if no snapshot covers the purged entries. That must work on a full disk.
+        // Raft forces a snapshot at startup if none covers the purged entries. That must work on a full disk.
         let form = match force {
             true => Ok(Form::LastCheckpoint),
             false => snapshot_builder::form_for_purge(&self.state, &self.space).await,

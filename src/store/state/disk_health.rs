@@ -1,4 +1,4 @@
-//! How a node's disk is: its room, and its speed, in one place for all who must know.
+//! Reports the health of a node's disk, from its free space and the latency of its syncs.
 
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
@@ -17,11 +17,12 @@ use crate::runtime;
 /// Pause between two periodic reads of the free disk space. In between, writes are counted.
 pub const DISK_WATCH_INTERVAL_MS: u64 = 500;
 
-/// Time that entries from a leader wait for room on a nearly full disk. Then they are refused, and sent
-/// again. The leader gives up the connection later than that.
+/// Time that a leader's entries wait for space on a nearly full disk. Then they are refused, and the leader
+/// sends them again. The leader's timeout is longer.
 const DISK_APPEND_WAIT_MS: u64 = 2_000;
 
-/// Time for which a refusal of the leader's data counts. A leader that still has that data sends it again much sooner.
+/// Time for which a refusal of the leader's data is still reported. A leader that still has that data sends
+/// it again much sooner.
 const REFUSAL_VALID: Duration = Duration::from_secs(60);
 
 const _: () = assert!(DISK_WATCH_INTERVAL_MS + DISK_LOOK_WAIT_MS < HEARTBEAT_GAP_MAX_MS);
@@ -32,8 +33,8 @@ pub struct DiskHealth {
     space: Arc<Space>,
     progress: Arc<Progress>,
     state: StateReader,
-    /// Held by the thread that saves, also when nobody waits for it any more: the disk may hang. All others wait for
-    /// that, and then likely need no save of their own.
+    /// Held by the thread that writes a checkpoint, even after its caller has given up, because the disk may
+    /// hang. Other callers wait for the lock, and then usually need no checkpoint of their own.
     saving: Arc<tokio::sync::Mutex<()>>,
     /// The first of the refusals since this node last took the leader's data, and the time of the last one.
     refused: Mutex<Option<(NoRoom, Instant)>>,
@@ -41,12 +42,12 @@ pub struct DiskHealth {
 }
 
 impl DiskHealth {
-    /// Joins room, the syncs of the log and the state, and the state itself, which can be saved.
+    /// Monitors the free space and the syncs. `state` is used to write a checkpoint when space is short.
     pub fn new(space: Arc<Space>, progress: Arc<Progress>, state: StateReader) -> Self {
         Self { space, progress, state, saving: Arc::default(), refused: Mutex::default(), medium: "disk" }
     }
 
-    /// The same for a node that keeps its data in memory.
+    /// Makes messages say "in-memory storage" instead of "disk".
     #[must_use]
     pub fn in_memory(self) -> Self {
         Self { medium: "in-memory storage", ..self }
@@ -57,8 +58,8 @@ impl DiskHealth {
         self.medium
     }
 
-    /// Reserves room for a change; see [`Space::reserve`]. Where the room is short only because of what may wait in
-    /// memory, that is saved first.
+    /// Reserves disk space for a change; see [`Space::reserve`]. If space is short only because of the
+    /// estimate for changes in memory, a checkpoint is written first.
     ///
     /// # Errors
     /// [`NoRoom`].
@@ -77,14 +78,14 @@ impl DiskHealth {
         self.space.reserve(growth, needed_bytes)
     }
 
-    /// Puts on disk what was applied, so that only what is there counts. Where that fails, the next
-    /// batch that is applied does so too, and says why.
+    /// Writes a checkpoint and measures the free space, which replaces the estimate for changes in memory. A
+    /// failure is only logged here, because the store raises its own alarm.
     async fn save(&self, saving: OwnedMutexGuard<()>) {
         let (state, space) = (self.state.clone(), self.space.clone());
         let saved = runtime::blocking(move || {
             let _saving = saving;
-            // Twice: what finished while a save was under way is not counted as saved by it. The second
-            // one has little to do, if anything.
+            // Writes that finish during a checkpoint do not count as covered by it, so a second checkpoint
+            // follows. That one has little or nothing to write.
             let saved = state.save().and_then(|_| state.save());
             space.look();
             saved
@@ -98,17 +99,17 @@ impl DiskHealth {
         }
     }
 
-    /// Its room.
+    /// The accounting of the disk's free space.
     pub fn space(&self) -> &Arc<Space> {
         &self.space
     }
 
-    /// The times of its syncs.
+    /// The monitor of the disk's syncs.
     pub fn syncs(&self) -> &Syncs {
         self.progress.syncs()
     }
 
-    /// How it is, without a new look at its room.
+    /// The disk's status, from the last measurement of its free space.
     pub fn status(&self, now: Instant) -> DiskStatus {
         let found = self.space.found();
         let sync = self.progress.syncs().under_way(now).map_or(Duration::ZERO, |(_, time)| time);
@@ -130,18 +131,19 @@ impl DiskHealth {
         }
     }
 
-    /// For how long a write has been hanging, if one hangs: then nothing can be kept.
+    /// How long the current sync has taken, if it is stalled. Nothing can be made durable meanwhile.
     pub fn hanging(&self, now: Instant) -> Option<Duration> {
         let stalled = Duration::from_millis(SYNC_STALLED_MS);
         let (_, time) = self.progress.syncs().under_way(now)?;
         (time >= stalled).then_some(time)
     }
 
-    /// Waits until there is room for entries from a leader, for a bounded time. Returns whether there is.
+    /// Waits until there is disk space for entries from a leader, for a bounded time. Returns whether there
+    /// is.
     pub async fn room_for_entries(&self, bytes: u64) -> bool {
         let needed_bytes = bytes.saturating_mul(DISK_BYTES_PER_REQUEST_BYTE);
         self.space.refresh_for(Growth::Frees, needed_bytes).await;
-        // A save is within the bound, too: the disk may hang in it.
+        // The timeout includes the checkpoint, during which the disk may hang.
         let bound = Duration::from_millis(DISK_APPEND_WAIT_MS);
         let has_room = self.space.take_entries(needed_bytes)
             || tokio::time::timeout(bound, self.take_once_there_is_room(needed_bytes)).await.is_ok();
@@ -149,12 +151,12 @@ impl DiskHealth {
         has_room
     }
 
-    /// Checks that a snapshot from a leader, which takes `needed_bytes` at most, fits by the last look.
+    /// Measures the free space, and checks that a leader's snapshot of at most `needed_bytes` fits.
     ///
     /// # Errors
     /// [`NoRoom`].
     pub async fn room_for_snapshot(&self, needed_bytes: u64) -> Result<(), NoRoom> {
-        // The last look may have seen the database of a transfer that was cut.
+        // The last measurement may still include the database of an interrupted transfer.
         self.space.refresh().await;
         let fits = self.space.fits(needed_bytes);
         self.note_refusal(fits.err());

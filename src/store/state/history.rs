@@ -23,7 +23,7 @@ const MEASURE_MAX_COUNT: usize = 1_000;
 /// Bytes after which one measurement ends. It is also the precision of a limit on the history's size.
 const MEASURE_MAX_BYTES: u64 = 1024 * 1024;
 
-/// Bytes that purge steps may read if they are applied together. Writes wait for as long.
+/// Bytes that purge steps may read if they are applied together. Writes wait while these bytes are read.
 const PURGE_TOGETHER_MAX_BYTES: usize = 16 * 1024 * 1024;
 
 /// A position between two changes of the history.

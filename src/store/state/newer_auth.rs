@@ -1,6 +1,7 @@
 //! Users, roles and clients that a lagging node has from the leader, ahead of its own log.
 //!
-//! They are in memory only, and decide about requests until the node's own state is as new. Applying never reads them.
+//! This copy is only in memory, and authorizes requests until the node's own state has caught up. Applying
+//! entries never reads it.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -48,7 +49,8 @@ impl std::fmt::Debug for AuthCopy {
 /// The newest copy that this node was given.
 #[derive(Default)]
 pub(super) struct NewerAuth {
-    /// That of the copy, so that a node which does not lag takes no lock.
+    /// The auth revision of the copy. It is kept outside the lock, so that a node which does not lag takes no
+    /// lock.
     revision: AtomicU64,
     copy: Mutex<Option<(AuthMark, Tables)>>,
 }

@@ -23,10 +23,10 @@ use crate::mvcc::value::open_change;
 /// Changes of any keys that one page visits. That takes some tens of milliseconds.
 const VISITED_MAX_COUNT: usize = 50_000;
 
-/// Bytes of those changes, each of which is verified.
+/// Bytes of changes that one page visits. Each change's checksum is verified.
 const VISITED_MAX_BYTES: usize = 16 * 1024 * 1024;
 
-/// Changes in one page. The time of each takes a lookup.
+/// Changes that one page returns. Each needs a lookup of its timestamp.
 const LISTED_MAX_COUNT: u64 = 1_000;
 
 /// Bytes of keys and values after which a page ends.
@@ -41,12 +41,12 @@ pub struct HistoryPage {
     pub changes: Vec<(KeyValue, Option<u64>)>,
     /// The first change that was not visited.
     pub next: Option<HistoryPosition>,
-    /// The memory of the changes.
+    /// The bytes of memory that the changes take.
     pub bytes: usize,
 }
 
 impl HistoryPage {
-    /// The most memory that one takes.
+    /// The most memory that a page takes.
     pub const MAX_BYTES: usize = LISTED_MAX_BYTES + limits::ENTRY_MAX_BYTES + limits::KV_OVERHEAD_BYTES;
 }
 
@@ -54,7 +54,7 @@ impl StateReader {
     /// Reads one page of changes. The caller limits the time.
     ///
     /// # Errors
-    /// If the state cannot be read. The inner one is [`KvError::Compacted`].
+    /// If the state cannot be read. The inner error is [`KvError::Compacted`].
     pub async fn history(&self, query: HistoryQuery) -> Result<Result<HistoryPage, KvError>, StateError> {
         self.state.look_in_task(Turn::Last, move |tables, _| page(tables, &query)).await
     }

@@ -1,4 +1,5 @@
-//! The response to a read or a write of keys, as far as one short step gets, and the listings for the rest of it.
+//! Builds the response to a read or a write in one short step, and returns listings for the keys that did not
+//! fit.
 //!
 //! A small response is complete after that step. A large one never exists in memory as a whole: its keys are read in
 //! chunks while they are sent.
@@ -14,7 +15,7 @@ use crate::mvcc::encoding::Change;
 use crate::mvcc::error::StateError;
 use crate::mvcc::listing::{Allowance, Listing, STEP_MAX_ROWS, Source};
 
-/// Keys and values that the first step returns. Most replies are smaller.
+/// Bytes of keys and values that the first step returns. Most replies are smaller.
 pub const FIRST_STEP_MAX_BYTES: usize = 64 * 1024;
 
 /// What a node reads from its own state to answer a client.
@@ -41,12 +42,12 @@ pub struct Found {
 }
 
 impl Query {
-    /// Whether it names single keys only, which may be found without the disk.
+    /// Whether the query reads a single key, which may be found in memory.
     pub(crate) fn is_of_one_key(&self) -> bool {
         matches!(self, Self::Range(range) | Self::Page(range) if range.range_end.is_empty())
     }
 
-    /// Whether a response is of the kind that it has.
+    /// Whether `response` has the kind that this query produces.
     pub fn is_answered_by(&self, response: &Response) -> bool {
         match self {
             Self::Range(_) | Self::Page(_) => matches!(response, Response::ResponseRange(_)),
@@ -55,7 +56,8 @@ impl Query {
         }
     }
 
-    /// The comparisons and operations in both branches of its transaction, at any depth.
+    /// The number of comparisons and operations in both branches of a transaction, at any depth. Other
+    /// queries count as 1.
     pub fn operations(&self) -> usize {
         match self {
             Self::Txn(txn) | Self::Deferred(OneOf::RequestTxn(txn), _) => txn.operation_count(),
@@ -111,7 +113,7 @@ impl Query {
 struct FirstStep<'s> {
     source: &'s Source<'s>,
     allowance: Allowance,
-    /// The ranges, puts and deletes so far.
+    /// The number of ranges, puts and deletes that were handled so far.
     operations: usize,
     missing: Vec<(usize, Box<Listing>)>,
 }

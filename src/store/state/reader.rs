@@ -34,11 +34,11 @@ use crate::mvcc::release::{self, Release};
 use crate::mvcc::{admissions, audit, read};
 use crate::runtime;
 
-/// Space that a copy of the state's file must free to be made because the disk is full. A new file has about
-/// as much that is empty.
+/// On a full disk, the state is defragmented only if that frees at least this many bytes. Even a new file has
+/// about as much unused space.
 const ROOM_GAIN_MIN_BYTES: u64 = 1024 * 1024;
 
-/// Reads the state. A clone reads the same one. It keeps the store open.
+/// Reads the state. Clones share the store, and keep it open.
 #[derive(Clone)]
 pub struct StateReader {
     pub(super) state: Arc<OpenStore>,
@@ -58,14 +58,14 @@ impl StateReader {
     /// tasks use [`Self::find`].
     ///
     /// # Errors
-    /// [`KvError::Compacted`], [`KvError::FutureRevision`], and [`KvError::Storage`] where the state
-    /// cannot be read.
+    /// [`KvError::Compacted`], [`KvError::FutureRevision`], or [`KvError::Storage`] if the state cannot be
+    /// read.
     pub fn read(&self, request: &RangeRequest) -> Result<(Revision, RangeResponse), KvError> {
         self.state.read(request).map_err(|error| unreadable(&error))?
     }
 
-    /// Does the first step of a query on the newest applied state. If keys are missing, the view is for [`Self::step`]. It
-    /// waits for the disk without a limit, so the caller sets one.
+    /// Does the first step of a query on the newest applied state. If keys are missing, it also returns a
+    /// view from which [`Self::step`] reads them. The caller must set a timeout, because the disk may hang.
     ///
     /// # Errors
     /// Those of [`Self::read`].
@@ -96,7 +96,8 @@ impl StateReader {
         step.await.map_err(|error| unreadable(&error))
     }
 
-    /// [`Self::step`] that returns the keys as the repeated protobuf field with this number, which is below 16.
+    /// Like [`Self::step`], but encodes the keys as the repeated protobuf field number `field`, which must be
+    /// below 16.
     ///
     /// # Errors
     /// Those of [`Self::step`].
@@ -113,10 +114,10 @@ impl StateReader {
         step.await.map_err(|error| unreadable(&error))
     }
 
-    /// The nodes that were let into the cluster, as of the newest applied state.
+    /// The nodes that were admitted to the cluster, as of the newest applied state.
     ///
     /// # Errors
-    /// Where the state cannot be read.
+    /// If the state cannot be read.
     pub fn admitted(&self) -> Result<Vec<(NodeId, Admitted)>, StateError> {
         admissions::nodes(&self.state.admissions())
     }
@@ -133,22 +134,21 @@ impl StateReader {
     /// The cluster's version, as of the newest applied state.
     ///
     /// # Errors
-    /// Where the state cannot be read.
+    /// If the state cannot be read.
     pub fn cluster_version(&self) -> Result<ClusterVersion, StateError> {
         admissions::cluster_version(&self.state.admissions())
     }
 
-    /// The keys of those who were members and are none, as of the newest applied state; who was removed first
-    /// comes first.
+    /// The public keys of removed members, in the order of their removal, as of the newest applied state.
     ///
     /// # Errors
-    /// Where the state cannot be read.
+    /// If the state cannot be read.
     pub fn former_members(&self) -> Result<Vec<PublicKey>, StateError> {
         let former = admissions::former_members(&self.state.admissions())?;
         Ok(former.into_iter().map(|(key, _)| key).collect())
     }
 
-    /// The last node ID of each of them.
+    /// The last node ID of each removed member.
     ///
     /// # Errors
     /// If a row is corrupt.
@@ -186,16 +186,16 @@ impl StateReader {
     /// Whether the newest applied state has a ticket with this secret, expired or not.
     ///
     /// # Errors
-    /// Where the state cannot be read.
+    /// If the state cannot be read.
     pub fn knows_ticket(&self, hash: &SecretHash) -> Result<bool, StateError> {
         Ok(admissions::ticket(&self.state.admissions(), hash)?.is_some())
     }
 
-    /// The tickets that nodes can still come in with, as of the newest applied state and of a time in
-    /// milliseconds of the Unix epoch.
+    /// The join tickets in the newest applied state that can still be redeemed at `now_ms`, in milliseconds
+    /// since the Unix epoch.
     ///
     /// # Errors
-    /// Where the state cannot be read.
+    /// If the state cannot be read.
     pub fn outstanding_tickets(&self, now_ms: u64) -> Result<Vec<OutstandingTicket>, StateError> {
         admissions::outstanding(&self.state.admissions(), now_ms)
     }
@@ -203,7 +203,7 @@ impl StateReader {
     /// The hashes of the secrets that a further node can redeem.
     ///
     /// # Errors
-    /// Where the state cannot be read.
+    /// If the state cannot be read.
     pub fn open_secrets(&self, now_ms: u64) -> Result<Vec<SecretHash>, StateError> {
         admissions::open_secrets(&self.state.admissions(), now_ms)
     }
@@ -214,13 +214,15 @@ impl StateReader {
         AuthView::of(newer.map_or_else(|| self.state.admissions(), |(_, tables)| tables))
     }
 
-    /// Whether authentication is on, and how often users and roles were changed, as of the same state.
+    /// Whether authentication is on, and how often users and roles were changed, as of the state that
+    /// [`Self::auth`] reads.
     pub fn auth_mark(&self) -> AuthMark {
         let own = self.marks().auth();
         self.newer_auth.after(own).map_or(own, |(mark, _)| mark)
     }
 
-    /// The applied users, roles and clients for a node that has those of `revision`, if they have changed since.
+    /// A copy of the applied users, roles and clients, if they have changed since the auth revision
+    /// `revision`.
     ///
     /// # Errors
     /// If the state cannot be read.
@@ -251,7 +253,7 @@ impl StateReader {
     /// the time.
     ///
     /// # Errors
-    /// Where the state cannot be read.
+    /// If the state cannot be read.
     pub async fn keys_of_lease(&self, id: i64, max_count: usize) -> Result<(Vec<Bytes>, bool), StateError> {
         let keys = self.state.look_in_task(Turn::Last, move |tables, _| {
             crate::mvcc::leases::keys_of_lease(tables, id.cast_unsigned(), max_count, usize::MAX)
@@ -259,7 +261,8 @@ impl StateReader {
         keys.await
     }
 
-    /// What the keys of some ranges count for together, up to the most that one write deletes. The caller limits the time.
+    /// The total bytes of the keys in `ranges`, including an overhead for each key. Counting stops at the
+    /// most that one write may delete. The caller limits the time.
     ///
     /// # Errors
     /// If the state cannot be read.
@@ -301,11 +304,11 @@ impl StateReader {
         bytes.await
     }
 
-    /// A few keys of a lease, such that each other key is in exactly the same of `ranges` as one of them. The caller limits
-    /// the time.
+    /// A few keys that represent all keys of a lease: every other key lies in the same subset of `ranges` as
+    /// one of the returned keys. The caller limits the time.
     ///
     /// # Errors
-    /// Where the state cannot be read.
+    /// If the state cannot be read.
     pub async fn sample_lease(&self, id: i64, ranges: Vec<KeyRange>) -> Result<Vec<Bytes>, StateError> {
         self.state
             .look_in_task(Turn::First, move |tables, _| {
@@ -317,7 +320,7 @@ impl StateReader {
     /// The newest records of the audit log, the oldest of them first. It blocks.
     ///
     /// # Errors
-    /// Where the state cannot be read.
+    /// If the state cannot be read.
     pub fn audit(&self, count: usize) -> Result<Vec<AuditRecord>, StateError> {
         self.state.look(|tables| audit::newest(tables, count))
     }
@@ -352,7 +355,7 @@ impl StateReader {
         self.state.look_in_task(Turn::Last, move |tables, _| crate::backup::catalog_form(tables, known)).await
     }
 
-    /// A stream of watches, which has none yet.
+    /// Opens a watch stream without any watches.
     pub fn watch(&self) -> WatchStream {
         WatchStream::new(self.watched.clone())
     }
@@ -397,7 +400,7 @@ impl StateReader {
         self.state.applied_bytes()
     }
 
-    /// Length of the state's file as it was seconds ago, without a look at the disk.
+    /// The size of the state's file at its last measurement. This call does not access the disk.
     pub fn last_file_bytes(&self) -> u64 {
         self.state.last_file_bytes()
     }
@@ -405,28 +408,28 @@ impl StateReader {
     /// Length of the state's file. It blocks.
     ///
     /// # Errors
-    /// Where the operating system does not tell it.
+    /// If the operating system cannot report the size.
     pub fn file_bytes(&self) -> io::Result<u64> {
         self.state.file_bytes()
     }
 
-    /// Begins a backup of the newest applied state. It goes on by itself until all of it is written, or
-    /// nobody reads it any more. Its stream fails if the revision cannot be read.
+    /// Begins a backup of the newest applied state. The backup is written in the background until it is
+    /// complete or its reader is dropped. The stream fails if the revision cannot be read.
     ///
     /// # Errors
-    /// Where the state cannot be read, or the file for it cannot be made.
+    /// If the state cannot be read, or the temporary file cannot be created.
     pub async fn backup(&self, plan: BackupPlan) -> io::Result<BackupPieces> {
         let (state, space) = (self.state.clone(), self.space.clone());
         let (write, pieces) = runtime::blocking(move || state.begin_backup(space, plan)).await??;
-        // How it ends, its reader is told.
+        // The task is not awaited, because its result reaches the reader through the stream.
         tokio::spawn(runtime::blocking(write));
         Ok(pieces)
     }
 
-    /// How long a backup would be now. It blocks, and reads all of the state.
+    /// The length in bytes that a backup would have now. It blocks, and reads all of the state.
     ///
     /// # Errors
-    /// Where the state cannot be read.
+    /// If the state cannot be read.
     pub fn measure_backup(&self, plan: BackupPlan) -> io::Result<u64> {
         self.state.measure_backup(plan)
     }
@@ -450,7 +453,7 @@ impl StateReader {
         Ok(pieces)
     }
 
-    /// [`Self::measure_backup`] in that format.
+    /// Like [`Self::measure_backup`], but for the format of etcd's database.
     ///
     /// # Errors
     /// If the state cannot be read.
@@ -463,7 +466,8 @@ impl StateReader {
         self.space.spare_bytes()
     }
 
-    /// Writes the applied state to disk now, if the log is there as far as that. Returns whether it is. It blocks.
+    /// Writes a checkpoint, if the log is flushed up to the applied index. Returns whether the applied state
+    /// is now on disk. It blocks.
     ///
     /// # Errors
     /// Those of the storage engine.
@@ -471,24 +475,25 @@ impl StateReader {
         self.state.checkpoint()
     }
 
-    /// Copies the state into a new file, which has no free pages, and goes on with that. It blocks, while
-    /// others read and write.
+    /// Defragments the state: copies it into a new file without free pages, which replaces the old file. The
+    /// call blocks, but reads and writes continue.
     ///
     /// # Errors
-    /// [`ShrinkError`]; the state then goes on as it was.
+    /// [`ShrinkError`], which describes when the old file stays in use.
     pub fn shrink(&self) -> Result<Option<Shrunk>, ShrinkError> {
         self.state.shrink_within(&self.space, 0)
     }
 
-    /// The same, but only where that gives back as much room as it is worth while the disk is full.
+    /// Like [`Self::shrink`], but returns `None` without copying if too little space would be freed. It is
+    /// meant for a full disk.
     ///
     /// # Errors
-    /// The same.
+    /// See [`Self::shrink`].
     pub fn give_back(&self) -> Result<Option<Shrunk>, ShrinkError> {
         self.state.shrink_within(&self.space, ROOM_GAIN_MIN_BYTES)
     }
 
-    /// Reads all of the newest applied state and says what it comes to.
+    /// Computes a digest of the whole newest applied state.
     ///
     /// # Errors
     /// Those of the storage engine.

@@ -1,13 +1,13 @@
-//! Making snapshots: because Raft asks for one, because a member needs one, or because the one there is is damaged.
+//! Builds a snapshot when Raft asks for one, when a member needs one, or when the current one is corrupt.
 //!
 //! Raft asks for a snapshot only to purge the log. With three or more voters it gets a checkpoint instead, which copies nothing.
 //!
-//! Raft takes a snapshot that cannot be made, or is not there once the log was purged, for a failed disk, and
-//! ends. So one that finds no room waits for some, and a damaged one stays until another stands in its place.
+//! Raft stops with a storage error if a snapshot fails, or is missing after the log was purged. So a snapshot
+//! that does not fit waits for disk space, and a corrupt snapshot stays until a new one replaces it.
 //!
 //! # Invariants
-//! A snapshot is begun only with room for all of it beside the last reserve. The log is purged up to a checkpoint only while
-//! there is that room too, because a member may need the snapshot afterwards.
+//! A snapshot is begun only if all of it fits without using the disk's last reserve. The log is purged up to
+//! a checkpoint only under that condition too, because a member may need the snapshot afterwards.
 
 use std::io;
 use std::sync::Arc;
@@ -24,13 +24,13 @@ use crate::runtime;
 use crate::snapshot::{SNAPSHOT_MEASURE_MAX_BYTES, SnapshotData, SnapshotError};
 use crate::types::{SnapshotMeta, TypeConfig};
 
-/// Pause between two checks whether there is room again for a snapshot that did not fit onto the disk.
+/// Pause between two checks whether there is disk space again for a snapshot that did not fit onto the disk.
 pub(super) const SNAPSHOT_ROOM_CHECK_INTERVAL_MS: u64 = 5_000;
 
 /// Room for the changes that are only in memory: twice their size in the state's file, and once in the snapshot.
 const UNSAVED_ROOM_BYTES: u64 = 3 * UNSAVED_MAX_BYTES as u64;
 
-/// Makes a snapshot of the state as it is when it begins, while entries are applied.
+/// Builds a snapshot of the state as of the start of the build. Entries are applied meanwhile.
 pub struct SnapshotBuilder {
     state: Arc<OpenStore>,
     space: Arc<Space>,
@@ -55,7 +55,7 @@ impl SnapshotBuilder {
 impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
     type SnapshotData = SnapshotData;
 
-    /// Where the room is taken by somebody else on the way, it begins again once there is some.
+    /// If the disk fills up during the build, the build starts again once there is enough space.
     async fn build_snapshot(&mut self) -> io::Result<Snapshot> {
         if self.form != Form::File {
             let (meta, snapshot) = match self.form {
@@ -88,13 +88,13 @@ async fn build(state: &Arc<OpenStore>) -> io::Result<(SnapshotMeta, SnapshotData
     on_saved_log(state, |state| state.build_snapshot()).await
 }
 
-/// Writes a snapshot if a checkpoint stands in its place.
+/// Writes a snapshot file, unless there is a current one.
 pub(super) async fn write_if_missing(state: &Arc<OpenStore>, space: &Arc<Space>) -> io::Result<()> {
     let space = space.clone();
     on_saved_log(state, move |state| state.ensure_snapshot(|| fits_on_disk(state, &space))).await
 }
 
-/// The form that lets the log be purged now.
+/// Chooses whether a snapshot file or only a checkpoint is written before the log is purged.
 ///
 /// # Errors
 /// If a snapshot would not fit onto the disk.
@@ -107,7 +107,7 @@ pub(super) async fn form_for_purge(state: &Arc<OpenStore>, space: &Arc<Space>) -
     .await?
 }
 
-/// Does work that waits until the log is on disk as far as the state.
+/// Runs `work`, which may block until the log is flushed up to the applied index.
 async fn on_saved_log<T: Send + 'static>(
     state: &Arc<OpenStore>,
     work: impl FnOnce(&OpenStore) -> io::Result<T> + Send + 'static,
@@ -132,7 +132,8 @@ pub(super) async fn fits(state: &Arc<OpenStore>, space: &Arc<Space>) -> io::Resu
 }
 
 fn fits_on_disk(state: &OpenStore, space: &Space) -> io::Result<()> {
-    // Raft applies nothing while it waits for this answer, so a disk with ample room is not made to save first.
+    // Raft applies nothing while it waits for this answer, so the checkpoint is skipped if the disk has ample
+    // space.
     if space.fits_now(state.file_bytes()? + UNSAVED_ROOM_BYTES).is_ok() {
         return Ok(());
     }
@@ -141,13 +142,13 @@ fn fits_on_disk(state: &OpenStore, space: &Space) -> io::Result<()> {
     if space.fits_now(most).is_ok() {
         return Ok(());
     }
-    // The file may be mostly empty, after deletes. To read it all takes a while.
+    // The file may be mostly empty after deletes. Measuring the rows reads them all, so only a small file is
+    // measured.
     let bytes = if most <= SNAPSHOT_MEASURE_MAX_BYTES { state.measure_snapshot()? } else { most };
     space.fits_now(bytes).map_err(NoRoom::into_error)
 }
 
-/// Makes a damaged snapshot anew, unless another one is the current one by now. It blocks for as long as a
-/// snapshot takes.
+/// Rebuilds a corrupt snapshot, unless a newer one has replaced it. It blocks until the snapshot is written.
 pub(crate) fn make_anew(
     state: &OpenStore,
     space: &Space,

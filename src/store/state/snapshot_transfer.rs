@@ -17,7 +17,7 @@ impl StateReader {
     /// before this returns.
     ///
     /// # Errors
-    /// [`SnapshotError`]: it is damaged, or cannot be read.
+    /// [`SnapshotError`], if the snapshot is corrupt or cannot be read.
     pub async fn check_snapshot(&self, snapshot: &Snapshot) -> Result<(), SnapshotError> {
         let Err(problem) = snapshot.snapshot.verify(&snapshot.meta).await else { return Ok(()) };
         let (state, space, Snapshot { meta, snapshot }) =
@@ -40,23 +40,24 @@ impl StateReader {
         self.state.snapshots().receiving()
     }
 
-    /// The length of the current snapshot; absent if there is none, or if a checkpoint stands in its place.
+    /// The length of the current snapshot file. There is none before the first snapshot, or after a
+    /// checkpoint has replaced it.
     pub fn snapshot_bytes(&self) -> Option<u64> {
         self.state.snapshots().current().map(|(_, data)| data.len())
     }
 
-    /// Writes a snapshot if a checkpoint stands in its place.
+    /// Writes a snapshot file, unless there is a current one.
     ///
     /// # Errors
-    /// If it does not fit onto the disk, or cannot be written.
+    /// If the snapshot does not fit onto the disk, or cannot be written.
     pub async fn write_snapshot_if_missing(&self) -> io::Result<()> {
         snapshot_builder::write_if_missing(&self.state, &self.space).await
     }
 
-    /// Looks whether a snapshot fits onto the disk.
+    /// Checks that a snapshot fits onto the disk.
     ///
     /// # Errors
-    /// It does not, or the disk cannot be asked.
+    /// If the snapshot does not fit, or its size cannot be determined.
     pub async fn ensure_room_for_snapshot(&self) -> io::Result<()> {
         snapshot_builder::fits(&self.state, &self.space).await
     }
@@ -66,8 +67,8 @@ impl StateReader {
         self.state.snapshots().until_growing().await;
     }
 
-    /// The bytes of a snapshot from an offset on, with pauses for this node's log. They throttle the receiver too, which has no log
-    /// to yield to, but may share this node's disk.
+    /// Streams a snapshot from `offset` on, with pauses that let this node's log sync. The pauses also
+    /// throttle the receiver, which may share this node's disk.
     pub fn paced_pieces(&self, snapshot: SnapshotData, offset: u64) -> BoxStream<'static, io::Result<Bytes>> {
         let begin = (snapshot.pieces_from(offset).boxed(), self.state.pace());
         let paced = futures::stream::try_unfold(begin, |(mut pieces, mut pace)| async move {

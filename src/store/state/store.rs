@@ -1,13 +1,15 @@
-//! The state: tables in memory over those in `state.redb`, with its snapshots in `snapshots/`.
+//! Stores the state: layers of recent changes in memory, the last checkpoint in `state.redb`, and snapshots
+//! in `snapshots/`.
 //!
-//! Entries are applied in memory. From time to time what they have changed is written to disk; what is newer is applied
-//! again from the log after a crash. A snapshot from a peer is built up as a whole new database, which then replaces the
-//! old one by a rename.
+//! Entries are applied in memory, and periodic checkpoints write their changes to disk. After a crash, the
+//! entries since the last checkpoint are applied again from the log. A snapshot from a peer is built into a
+//! new database, which replaces the old one by a rename.
 //!
 //! # Invariants
 //! - The state on disk never passes the flushed log.
-//! - One thread applies at a time, and one writes to the disk. They meet only to exchange tables in memory.
-//! - A crash at any point leaves the old or the new state whole.
+//! - One thread at a time applies entries, and one writes to the disk. They share a lock only to exchange
+//!   tables in memory.
+//! - A crash at any point leaves the old or the new state intact.
 
 mod backup;
 mod behind;
@@ -70,7 +72,7 @@ use crate::{StorageError, StorageOptions};
 /// the disk hangs.
 pub(crate) const READ_THREADS_MAX_COUNT: usize = 16;
 
-/// Entries that a task applies in memory. It takes less than a millisecond.
+/// The most entries that are applied directly in an async task. Applying them takes less than a millisecond.
 const IN_TASK_MAX_ENTRIES: usize = 256;
 
 /// Pause between two checks whether the state's file is far larger than its content.
@@ -81,7 +83,7 @@ const SHRINK_CHECK_INTERVAL_MS: u64 = 10 * 60 * 1_000;
 /// and checked while the node runs.
 const STATE_CHECK_AT_OPEN_MAX_BYTES: u64 = 256 * 1024 * 1024;
 
-/// The file in a data directory. Must stay stable.
+/// The name of the state's file in a data directory. Must stay stable.
 pub const STATE_FILE: &str = "state.redb";
 pub(crate) const NEW_STATE_FILE: &str = "state.redb.new";
 pub const SNAPSHOT_DIR: &str = "snapshots";
@@ -90,7 +92,7 @@ pub const SNAPSHOT_DIR: &str = "snapshots";
 /// alone.
 ///
 /// # Errors
-/// Where the directory cannot be used, or holds a state that is damaged or not Aspen's.
+/// If the directory cannot be used, or holds a state that is corrupt or not Aspen's.
 pub fn open(
     dir: &Path,
     options: StorageOptions,
@@ -99,10 +101,10 @@ pub fn open(
     open_on(Arc::new(RealDisk), dir, options, progress)
 }
 
-/// The same on any disk.
+/// Like [`open`], but on the given disk.
 ///
 /// # Errors
-/// The same.
+/// See [`open`].
 pub fn open_on(
     disk: Arc<dyn Disk>,
     dir: &Path,
@@ -112,7 +114,7 @@ pub fn open_on(
     OpenStore::open(disk, dir, options, progress, STATE_CHECK_AT_OPEN_MAX_BYTES).map(StateMachine::new)
 }
 
-/// An empty state on a disk in memory, which ends with it.
+/// An empty state on a simulated disk, which is dropped with the state.
 #[cfg(any(test, feature = "simulated-disk"))]
 pub fn in_memory(progress: Arc<Progress>) -> StateMachine {
     let dir = Path::new("/node");
@@ -120,7 +122,7 @@ pub fn in_memory(progress: Arc<Progress>) -> StateMachine {
     open_on(disk.mount(), dir, StorageOptions::default(), progress).expect("the disk is empty and works")
 }
 
-/// Opens a state as if it were too large to be checked whole at the open.
+/// Opens a state as if it were too large to be verified completely at the open.
 #[cfg(test)]
 pub(crate) fn open_unchecked(
     dir: &Path,
@@ -132,7 +134,7 @@ pub(crate) fn open_unchecked(
 
 /// The store with the threads that work on it. Dropping it ends them and closes the store.
 pub(crate) struct OpenStore {
-    // Both end before the store is closed.
+    // The threads for checkpoints and defragmentation. Both stop before the store is closed.
     saver: Option<PeriodicWork>,
     shrinker: Option<PeriodicWork>,
     store: Arc<Store>,
@@ -154,7 +156,7 @@ pub(crate) struct Store {
     admissions: RwLock<Tables>,
     sizes: Arc<Sizes>,
     space: RwLock<Arc<Space>>,
-    /// Starts a save early when many changes are unsaved.
+    /// Starts a checkpoint early when many changes are only in memory.
     trigger: Arc<Trigger>,
     /// The open file. It is replaced when a snapshot is installed, and by a smaller copy.
     handle: RwLock<Arc<Handle>>,
@@ -162,9 +164,9 @@ pub(crate) struct Store {
     tables: RwLock<Tables>,
     views: Views,
     censuses: Censuses,
-    /// Held by whoever applies entries. The published marks and tables change only under it.
+    /// Held while entries are applied. The published marks and tables change only under this lock.
     writer: Mutex<TableWriter>,
-    /// Held by whoever writes to the file or replaces it; taken before `writer`.
+    /// Held while the file is written or replaced; taken before `writer`.
     saving: Mutex<Saving>,
     /// Held while a snapshot is written, and while a checkpoint takes its place; taken before `saving`.
     snapshotting: Mutex<()>,
@@ -178,7 +180,7 @@ pub(crate) struct Store {
 }
 
 impl OpenStore {
-    /// Opens the state. A file of up to `whole_check_max_bytes` is checked whole.
+    /// Opens the state. A file of up to `whole_check_max_bytes` is verified completely.
     fn open(
         disk: Arc<dyn Disk>,
         dir: &Path,
@@ -194,7 +196,7 @@ impl OpenStore {
             match store.save(Duration::from_millis(SAVE_LOG_WAIT_MS)) {
                 Ok(true) => {}
                 Ok(false) => warn!("checkpoint deferred: the log is not yet synced up to the applied index"),
-                // The alarm, which ends the node, is raised already.
+                // The alarm, which stops the node, is raised already.
                 Err(error) => error!(%error, "checkpoint failed"),
             }
             store.keep_spare_room();
@@ -223,7 +225,7 @@ impl Drop for OpenStore {
         self.store.closing.store(true, Ordering::Relaxed);
         drop(self.shrinker.take());
         drop(self.saver.take());
-        // The next start has less to apply again.
+        // A final checkpoint leaves fewer entries to replay at the next start.
         if let Err(error) = self.store.save(Duration::ZERO) {
             warn!(%error, "the final checkpoint failed; the next start replays the missing entries from the log");
         }
@@ -246,8 +248,8 @@ impl Store {
         if !disk.exists(&path).map_err(StorageError::io("look for the database", &path))? {
             create_empty(&disk, dir, options)?;
         }
-        // A rename whose sync failed is seen by the next process, and undone by the next power cut: what is
-        // found counts as being on disk from here on, and the log is purged by it.
+        // The previous process may have renamed the file without a successful sync, and a power cut would
+        // undo that. The file must be durable now, because the log will be purged up to its checkpoint.
         disk.sync_dir(dir).map_err(StorageError::io("sync the data directory", dir))?;
         let alarm = CorruptionAlarm::default();
         let handle = open_existing(&disk, &path, options, &alarm, whole_check_max_bytes)?;
@@ -302,7 +304,8 @@ impl Store {
         Pace::begin(self.progress.clone(), self.sizes.clone()).within(self.space().spare_bytes())
     }
 
-    /// The same for work that puts a copy of the state onto the disk.
+    /// A throttle for background work that writes a copy of the state, which leaves less disk space for
+    /// growth.
     fn pace_of_copy(&self) -> Pace {
         self.pace().within(self.space().spare_bytes().saturating_sub(self.last_file_bytes()))
     }
@@ -327,7 +330,7 @@ impl Store {
         })
     }
 
-    /// Reads the newest tables. It takes as long as the disk.
+    /// Runs `read` on the newest tables. It may block on the disk.
     pub(crate) fn look<T>(
         &self,
         read: impl FnOnce(&Tables) -> Result<T, StateError>,
@@ -354,10 +357,10 @@ impl Store {
         self.sizes.applied_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
     }
 
-    /// Applies entries, the first one at least, and returns their results. It waits for the disk.
+    /// Applies a prefix of `entries`, at least one entry, and returns the results. It may block on the disk.
     pub(crate) fn apply(&self, entries: &[BatchEntry]) -> Result<Vec<Applied>, StateError> {
         self.watched(|| {
-            // More would not fit into memory if the disk is too slow.
+            // Without this wait, changes would fill the memory while the disk is slow.
             self.make_room()?;
             let mut writer = self.writer();
             let unsaved_bytes = writer.unsaved_bytes();
@@ -393,7 +396,7 @@ impl Store {
         })
     }
 
-    /// Reads one page. It takes as long as the disk.
+    /// Reads one page. It may block on the disk.
     pub(crate) fn read(
         &self,
         request: &RangeRequest,
@@ -401,17 +404,18 @@ impl Store {
         self.look(|tables| crate::mvcc::listing::read(tables, request))
     }
 
-    /// Who may join the cluster, and who may not.
+    /// The in-memory copy of the admissions, users and roles.
     pub(crate) fn admissions(&self) -> Tables {
         self.admissions.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Writes the applied state to disk, if the log is there as far as that. Returns whether all of it is.
+    /// Writes a checkpoint, if the log is flushed up to the applied index. Returns whether the applied state
+    /// is now on disk.
     pub(crate) fn checkpoint(&self) -> Result<bool, StateError> {
         self.save(Duration::from_millis(SAVE_LOG_WAIT_MS))
     }
 
-    /// What the file took up at the last look, without another one.
+    /// The size of the state's file at its last measurement.
     pub(crate) fn last_file_bytes(&self) -> u64 {
         self.sizes.file_bytes.load(Ordering::Relaxed)
     }
@@ -431,7 +435,7 @@ impl Store {
         self.handle().has_discarded().unwrap()
     }
 
-    /// A read of everything that has begun; calling it ends it.
+    /// Takes the current tables, and returns a function that later reads all keys from them.
     #[cfg(test)]
     pub(crate) fn begin_read_for_test(&self) -> impl FnOnce() -> (Revision, RangeResponse) + use<> {
         let tables = self.tables();
@@ -439,19 +443,20 @@ impl Store {
         move || crate::mvcc::listing::read(&tables, &request).unwrap().unwrap()
     }
 
-    /// Leaves the disk as a crash would now.
+    /// Stops all checkpoints, so that the disk stays as a crash would leave it.
     #[cfg(test)]
     pub(crate) fn cut_power(&self) {
         self.saving().ends();
     }
 
-    /// Does work on the state, and raises the alarm where it meets damage, which may show as a panic of
-    /// the database, or a disk that fails.
+    /// Runs `work`, and raises the alarm if it finds corruption or a disk failure. A panic counts as
+    /// corruption of the database.
     fn watched<T>(&self, work: impl FnOnce() -> Result<T, StateError>) -> Result<T, StateError> {
         caught(work).map_err(|error| self.noticed(error))
     }
 
-    /// The same for work that uses other files as well, whose failures are none of the state.
+    /// Like [`Self::watched`], for work that also uses other files. Errors of those files do not raise the
+    /// alarm.
     fn watched_io<T>(&self, work: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
         caught(work).map_err(|error| match error.downcast::<StateError>() {
             Ok(error) => self.noticed(error).into(),
@@ -459,7 +464,8 @@ impl Store {
         })
     }
 
-    /// Raises the alarm for an error. Returns it with its cause.
+    /// Raises the alarm if `error` means corruption or a disk failure. Returns the error with its underlying
+    /// cause.
     fn noticed(&self, error: StateError) -> StateError {
         let error = error.with_cause(&self.handle().file);
         if let Some(damage) = error.damage_in(&self.path) {
@@ -477,12 +483,12 @@ impl Store {
         self.tables.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// The same for a task, which gets what is in memory.
+    /// The newest tables, for an async task: a read that needs the disk fails with `StateError::NotInMemory`.
     fn tables_in_memory(&self) -> Tables {
         self.tables.read().unwrap_or_else(PoisonError::into_inner).in_memory()
     }
 
-    /// A panic under this lock is damage, which ends the node.
+    /// Ignores poisoning, because a panic under this lock raises the alarm, which stops the node.
     fn writer(&self) -> MutexGuard<'_, TableWriter> {
         self.writer.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -494,7 +500,8 @@ impl Store {
     /// Shows readers what was applied.
     fn publish(&self, writer: &TableWriter, marks: Marks, admissions: Option<Tables>) {
         self.publish_tables(writer);
-        // Before the marks: who waits for an entry looks here next.
+        // The admissions are published before the marks, because a task that waits for an applied index reads
+        // them next.
         if let Some(admissions) = admissions {
             *self.admissions.write().unwrap_or_else(PoisonError::into_inner) = admissions;
         }
@@ -513,18 +520,19 @@ impl Store {
             let mut published = self.tables.write().unwrap_or_else(PoisonError::into_inner);
             std::mem::replace(&mut *published, tables)
         };
-        // It may be the last to hold a layer, or a file that was replaced.
+        // The old tables are dropped outside the lock, because that may free a layer or close a replaced
+        // file.
         drop(old);
     }
 
-    /// Goes on with another file, which has taken the old one's name.
+    /// Switches to a file that was renamed over the old state file.
     fn replace_handle(&self, handle: Arc<Handle>) {
         handle.file.time_as(SyncedFile::State, self.progress.clone());
         *self.handle.write().unwrap_or_else(PoisonError::into_inner) = handle;
     }
 
-    /// Makes durable that another file has taken the name of `old`. If that fails, `old` is never closed: closing shortens it,
-    /// and a power cut may bring its name back.
+    /// Syncs the rename that has replaced `old`. If the sync fails, `old` is never closed: closing truncates
+    /// the file, and a power cut may undo the rename.
     fn sync_replacement(&self, old: Arc<Handle>) -> io::Result<()> {
         self.disk.sync_dir(disk::parent(&self.path)).inspect_err(|_| std::mem::forget(old))
     }
@@ -537,7 +545,7 @@ impl Store {
     }
 }
 
-/// Does work on the state again and again. A panic of it, which may come of a damaged page, raises the alarm.
+/// Runs `work` periodically. A panic, which a corrupt page can cause, raises the alarm.
 fn start_periodic(
     store: &Arc<Store>,
     name: &str,
@@ -550,7 +558,8 @@ fn start_periodic(
     PeriodicWork::start(name, trigger, interval, move || work(&store), panicked)
 }
 
-/// Does work on a database. It asserts what no file that it wrote can violate: a panic is damage.
+/// Runs `work`, and converts a panic into a corruption error, because redb's assertions fail on corrupt
+/// files.
 fn caught<T, E: From<StateError>>(work: impl FnOnce() -> Result<T, E>) -> Result<T, E> {
     catch_unwind(AssertUnwindSafe(work)).unwrap_or_else(|panic| {
         Err(StateError::database(redb::Error::Corrupted(panic_message(&*panic))).into())

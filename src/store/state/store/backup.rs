@@ -17,8 +17,8 @@ use crate::mvcc::tables::Tables;
 use crate::snapshot::files::TemporaryFile;
 
 impl Store {
-    /// Takes a view of the newest state. The first result writes the backup of it, which takes as long as
-    /// the disk needs; the second reads it meanwhile.
+    /// Takes a view of the newest state. Returns a blocking function that writes the backup, and a stream
+    /// that reads the backup while it is written.
     pub(crate) fn begin_backup(
         self: &Arc<Self>,
         space: Arc<Space>,
@@ -34,7 +34,8 @@ impl Store {
         )
     }
 
-    /// Prepares to read ahead if that pays, and if the disk has space for its file beside the backup.
+    /// Prepares a read-ahead if it speeds up the backup, and if its temporary file fits onto the disk beside
+    /// the backup.
     fn read_ahead(&self, space: &Arc<Space>, pace: &SharedPace) -> io::Result<Option<ReadAhead>> {
         let (file_bytes, keys) =
             (self.file_bytes()?, self.watched_io(|| Ok(Head::load(&self.tables())?.keys))?);
@@ -48,7 +49,7 @@ impl Store {
         Ok(Some(ReadAhead::new(file, writer, move |bytes| space.fits_beside_writes(bytes), memory_bytes)))
     }
 
-    /// The same for a snapshot in etcd's format.
+    /// Like [`Self::begin_backup`], but for a snapshot in etcd's format.
     pub(crate) fn begin_export(
         self: &Arc<Self>,
         space: Arc<Space>,
@@ -89,7 +90,7 @@ impl Store {
         Ok((write, pieces))
     }
 
-    /// How long a backup would be now. It reads all of the state.
+    /// The length in bytes that a backup would have now. It reads all of the state.
     pub(crate) fn measure_backup(&self, plan: BackupPlan) -> io::Result<u64> {
         self.watched_io(|| {
             let mut out = Counted(0);
@@ -98,7 +99,7 @@ impl Store {
         })
     }
 
-    /// The same for a snapshot in etcd's format.
+    /// Like [`Self::measure_backup`], but for a snapshot in etcd's format.
     pub(crate) fn measure_export(&self, export: &Export) -> io::Result<u64> {
         self.watched_io(|| export.measure(&self.tables()))
     }

@@ -12,10 +12,10 @@ use crate::disk_space::NoRoom;
 use crate::mvcc::tables::{Unsaved, encode_changes};
 use crate::snapshot::files::TemporaryFile;
 
-/// What was written to disk since a copy was begun, the oldest first.
+/// The changes that were checkpointed since the defragmentation began, the oldest first.
 #[derive(Default)]
 pub(super) struct Behind {
-    /// The first change creates it.
+    /// The temporary file, which is created for the first change.
     file: Option<(TemporaryFile, Appender)>,
     bytes: u64,
     failure: Option<Arc<io::Error>>,
@@ -24,7 +24,7 @@ pub(super) struct Behind {
 /// The changes up to one checkpoint.
 pub(super) struct Backlog {
     pub(super) file: Option<Arc<dyn DiskFile>>,
-    /// The offset at which they end.
+    /// The offset in the file at which the changes end.
     pub(super) end: u64,
 }
 
@@ -46,11 +46,11 @@ impl Behind {
         };
         encode_changes(changes, writer)?;
         self.bytes = temporary.reader().len()?;
-        // The system would write the dirty pages in a burst, which delays the log.
+        // Without a sync, the system would write the dirty pages in a burst, which delays the log.
         temporary.reader().sync_data()
     }
 
-    /// All changes so far, unless one was dropped.
+    /// All changes so far. Fails if one of them could not be written to the file.
     pub(super) fn backlog(&self) -> Result<Backlog, Arc<io::Error>> {
         match &self.failure {
             Some(failure) => Err(failure.clone()),

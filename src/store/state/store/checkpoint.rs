@@ -1,7 +1,7 @@
-//! Writing to disk what was applied in memory.
+//! Writes checkpoints, which make the changes in memory durable.
 //!
-//! What is to be written is set apart first, so that entries are applied and read meanwhile. It is written in one
-//! transaction, once the log is on disk as far as that.
+//! The changes are frozen first, so that entries can be applied and read meanwhile. They are written in one
+//! transaction, once the log is flushed up to their last entry.
 
 use std::io;
 use std::sync::Arc;
@@ -20,45 +20,47 @@ use crate::mvcc::error::StateError;
 use crate::mvcc::head::Head;
 use crate::mvcc::tables::{DiskTables, Tables, Unsaved, raise_format, sweep, write_changes};
 
-/// Time that a save waits for the log to be on disk as far as the state. It is tried again later if the disk is slower.
+/// Time that a checkpoint waits for the log to be flushed up to the applied index. After that, the checkpoint
+/// is deferred.
 pub(super) const SAVE_LOG_WAIT_MS: u64 = 1_000;
 
-/// Time that a snapshot waits for the same. A disk that takes longer is broken.
+/// Time that a snapshot waits for the log to be flushed up to the applied index. A disk that takes longer is
+/// broken.
 const SNAPSHOT_LOG_WAIT_MS: u64 = 30_000;
 
-/// Rows of a table that a restore has replaced which are removed in one transaction.
+/// Rows that one transaction removes from the tables that a restore has replaced.
 const SWEEP_STEP_MAX_ROWS: usize = 4_000;
 
-/// What is on its way to the disk.
+/// The state of the checkpoint writer.
 #[derive(Default)]
 pub(super) struct Saving {
-    /// What was set apart, and the index of the last entry in it.
+    /// The frozen changes that wait to be written, and the index of their last entry.
     apart: Option<(Unsaved, Option<u64>)>,
-    /// What was written since a copy of the file was begun, if one is.
+    /// The changes that were checkpointed since the running defragmentation began, if there is one.
     pub(super) behind: Option<Behind>,
     has_ended: bool,
 }
 
 impl Saving {
-    /// Writes nothing more.
+    /// Stops all further checkpoints.
     pub(super) fn ends(&mut self) {
         self.has_ended = true;
     }
 }
 
 impl Store {
-    /// Writes what was applied before this call. Returns whether it is on disk; if not, the log is not there as far as
-    /// that, or nothing is written any more.
+    /// Checkpoints all entries that were applied before this call. Returns false if the log was not flushed
+    /// that far within `log_wait`, or if checkpoints have stopped.
     pub(super) fn save(&self, log_wait: Duration) -> Result<bool, StateError> {
         self.watched(|| self.save_in(&mut self.saving(), log_wait))
     }
 
-    /// Waits until what is not on disk leaves room for more.
+    /// Writes a checkpoint if the changes in memory have reached their limit, and blocks until it is done.
     pub(super) fn make_room(&self) -> Result<(), StateError> {
         let is_full = || self.writer().backlog_bytes() >= self.options.unsaved_max_bytes;
         while is_full() {
             let mut saving = self.saving();
-            // The save that held the lock may have made room.
+            // The checkpoint that held the lock may have freed enough memory.
             if !is_full() {
                 break;
             }
@@ -76,7 +78,7 @@ impl Store {
             if saving.has_ended {
                 return Ok(false);
             }
-            // From an earlier save, which did not wait for the log for long enough.
+            // An earlier checkpoint leaves its frozen changes here if its wait for the log times out.
             let is_leftover = saving.apart.is_some();
             if !is_leftover {
                 let mut writer = self.writer();
@@ -139,14 +141,14 @@ impl Store {
         Ok(())
     }
 
-    /// Reads what was written from the disk from now on.
+    /// Publishes tables that read the checkpointed changes from the new `tables` on disk.
     fn go_on_above(&self, written: &Unsaved, tables: Arc<DiskTables>) {
         let mut writer = self.writer();
         writer.saved(written, tables);
         self.publish_tables(&writer);
     }
 
-    /// Whether the log is on disk up to an entry.
+    /// Waits up to `wait` for the log to be flushed up to `index`. Returns whether it is.
     pub(super) fn log_reaches(&self, index: Option<u64>, wait: Duration) -> bool {
         let deadline = Instant::now() + blocking(wait);
         // A snapshot from a peer is durable without the log that led to it.
@@ -167,7 +169,7 @@ impl Store {
         }
     }
 
-    /// Writes what was applied, waiting for the log if need be, and returns the tables on disk.
+    /// Writes a checkpoint, waiting for the log if necessary, and returns the tables on disk.
     pub(super) fn saved_tables(&self) -> io::Result<Tables> {
         #[cfg(madsim)]
         if crate::testing::planted::has(crate::testing::planted::Bug::PurgePastCheckpoint) {
@@ -176,7 +178,7 @@ impl Store {
         self.save_to(|_| {})
     }
 
-    /// The same; `begin` is called before anything else is written.
+    /// Like [`Self::saved_tables`], but also calls `begin` before any later checkpoint can start.
     pub(super) fn save_to(&self, begin: impl FnOnce(&mut Saving)) -> io::Result<Tables> {
         let deadline = Instant::now() + blocking(Duration::from_millis(SNAPSHOT_LOG_WAIT_MS));
         loop {
@@ -203,7 +205,7 @@ impl Store {
         }
     }
 
-    /// Has the rows of tables removed that a restore has replaced, if there are any.
+    /// Wakes the checkpoint thread if tables that a restore has replaced are waiting to be removed.
     pub(super) fn sweep_if_due(&self) -> Result<(), StateError> {
         if self.handle().has_discarded()? {
             self.trigger.fire();
@@ -211,7 +213,7 @@ impl Store {
         Ok(())
     }
 
-    /// Removes the rows of tables that a restore has replaced. Others who write to the disk get their turn after each step.
+    /// Removes the rows of tables that a restore has replaced. Checkpoints can run between its steps.
     pub(super) fn sweep(&self) {
         let mut pace = self.pace();
         let mut saved_at = Instant::now();
@@ -233,15 +235,15 @@ impl Store {
                     pace.end_step();
                 }
                 Ok(false) => return,
-                // The alarm, which ends the node, is raised already.
+                // The alarm, which stops the node, is raised already.
                 Err(error) => return error!(%error, "cannot remove the data that a restore replaced"),
             }
         }
     }
 }
 
-/// How long a thread may wait in this build: in the simulation there is one, and time stands still
-/// while it waits.
+/// How long a thread may block. In the simulation that is zero, because time does not advance while its only
+/// thread blocks.
 fn blocking(wait: Duration) -> Duration {
     if cfg!(madsim) { Duration::ZERO } else { wait }
 }

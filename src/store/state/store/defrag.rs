@@ -1,14 +1,14 @@
-//! Giving disk space back: the state is copied into a new file, which takes the old one's place.
+//! Defragments the state: copies it into a new file, which replaces the old one.
 //!
-//! A database file never gets smaller by itself: what is deleted leaves free pages behind. The copy is made from the
-//! tables on disk as they are when it begins. What is written to disk meanwhile is kept in a temporary file, and written to the copy
-//! as well before it takes the file's place. Checkpoints wait for that only as far as they outrun the copy.
+//! A database file never gets smaller by itself, because deletes only leave free pages. The copy starts from
+//! one checkpoint. The changes of later checkpoints are kept in a temporary file, and are added to the copy
+//! before it replaces the old file. Checkpoints wait only if they write faster than the copy catches up.
 //!
-//! Damage must never be copied: each row's checksum is looked at, and the rows are counted.
+//! Corruption must never be copied, so each row's checksum is verified, and the rows are counted.
 //!
 //! # Invariants
-//! - A crash at any point leaves the old file or the new one, whole: the copy has another name until it
-//!   is on disk, and it never is ahead of the log.
+//! - A crash at any point leaves the old file or the new one intact: the copy has another name until it is on
+//!   disk, and it never is ahead of the log.
 //! - The copy catches up under any load. It is given up when the disk fills up, when the store closes, and when a snapshot from a
 //!   peer replaces the state.
 
@@ -50,35 +50,36 @@ const SHRINK_MIN_RATIO: u64 = 3;
 /// Disk space that must be left beside the copy.
 const SHRINK_FREE_MIN_BYTES: u64 = 256 * 1024 * 1024;
 
-/// The copy, until it takes the state's name. What a crash leaves of it is removed at the next start.
+/// The name of the copy until it replaces the state's file. A copy that a crash leaves is removed at the next
+/// start.
 pub(crate) const SHRUNK_STATE_FILE: &str = "state.redb.shrunk";
 
-/// What a copy achieved.
+/// The result of a defragmentation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Shrunk {
-    /// What the file took up before.
+    /// The file's size before the defragmentation.
     pub before_bytes: u64,
-    /// What it takes up now.
+    /// The file's size after the defragmentation.
     pub after_bytes: u64,
 }
 
-/// Why no copy took the file's place. But for [`Self::NotDurable`], and where the state itself is damaged or its
-/// disk fails, the state goes on as it was.
+/// Why a defragmentation failed. The node continues with the old file, unless the error is
+/// [`Self::NotDurable`], the state is corrupt, or its disk has failed.
 #[derive(Debug, thiserror::Error)]
 pub enum ShrinkError {
-    /// Another one is under way.
+    /// Another defragmentation is in progress.
     #[error("defragmentation is already in progress")]
     Busy,
-    /// There is no room for a second file.
+    /// There is no disk space for a second file.
     #[error(
         "defragmentation needs {}, but only {} is free: free some space",
         ByteSize(*needed_bytes),
         ByteSize(*free_bytes)
     )]
     NoRoom {
-        /// What the copy may take.
+        /// The free disk space that the copy requires.
         needed_bytes: u64,
-        /// What there is.
+        /// The disk space that is free.
         free_bytes: u64,
     },
     /// The state was replaced, or the store is being closed.
@@ -89,16 +90,16 @@ pub enum ShrinkError {
         "defragmentation cannot use its temporary file of recent writes: {0}. Check the disk and its free space, and try again"
     )]
     Backlog(Arc<io::Error>),
-    /// A database failed, or a row is damaged.
+    /// A database failed, or a row is corrupt.
     #[error(transparent)]
     State(#[from] StateError),
     /// The new file could not be made.
     #[error(transparent)]
     Open(#[from] StorageError),
-    /// The operating system refused.
+    /// A file operation failed.
     #[error("cannot replace state.redb with its defragmented copy: {0}")]
     Io(#[from] io::Error),
-    /// They were exchanged, and a power cut may undo that. The node must start again.
+    /// The copy has replaced the file, but a power cut may undo the rename. The node must restart.
     #[error(
         "state.redb was replaced with its defragmented copy, but the rename could not be synced: {0}. The node exits"
     )]
@@ -115,8 +116,8 @@ pub(super) struct LastCheck {
 }
 
 impl Store {
-    /// Copies the state into a smaller file, if there is room for it beside the last reserve, and if that gives so
-    /// many bytes back. It reads all of the state first, to know how much there is to copy.
+    /// Defragments the state, if that frees at least `gain_min_bytes`. Fails if the copy would use the disk's
+    /// last reserve. It first reads all of the state to estimate the copy's size.
     pub(crate) fn shrink_within(
         &self,
         space: &Space,
@@ -130,7 +131,7 @@ impl Store {
         self.shrink().map(Some)
     }
 
-    /// What the state's file takes up.
+    /// Measures the disk space that the state's file takes.
     pub(crate) fn file_bytes(&self) -> io::Result<u64> {
         let bytes = self.disk.allocated_bytes(&self.path)?;
         self.sizes.file_bytes.store(bytes, Ordering::Relaxed);
@@ -199,7 +200,8 @@ impl Store {
         let before_bytes = self.file_bytes()?;
         let copied = caught(|| self.copy_and_replace(&path)).map_err(|error| self.noticed_in_copy(error));
         let behind = self.saving().behind.take();
-        // Freeing its file takes a while, for which checkpoints must not wait.
+        // The backlog is dropped outside the lock, because deleting its file is slow and would delay
+        // checkpoints.
         drop(behind);
         if let Err(error) = copied {
             remove_leftover(&*self.disk, &path)?;
@@ -232,8 +234,8 @@ impl Store {
         copy.replace()
     }
 
-    /// Raises the alarm where the state is damaged or its disk fails. A copy that fails, for want of room say,
-    /// is given up, and the state goes on.
+    /// Raises the alarm if the state is corrupt or its disk fails. An I/O error of the copy alone, such as a
+    /// full disk, only ends the defragmentation.
     fn noticed_in_copy(&self, error: ShrinkError) -> ShrinkError {
         let error = match error {
             ShrinkError::State(error) => error,
@@ -250,7 +252,8 @@ impl Store {
     }
 }
 
-/// What a copy of so many bytes of rows takes at most: one of random rows takes about one and a half times as much.
+/// An upper estimate of the file size for `rows_bytes` of rows. Random rows take about one and a half times
+/// their size.
 fn copy_bytes(rows_bytes: u64) -> u64 {
     rows_bytes * 2
 }
@@ -266,12 +269,12 @@ fn is_due(file_bytes: u64, rows_bytes: u64) -> bool {
     file_bytes >= SHRINK_MIN_BYTES && file_bytes > rows_bytes * SHRINK_MIN_RATIO
 }
 
-/// A copy that is being made. The file of one that is given up is removed by whoever began it.
+/// A copy in progress. If it fails, `Store::shrink` removes its file.
 struct Copy<'s> {
     store: &'s Store,
     path: PathBuf,
     handle: Arc<Handle>,
-    /// The offset in the backlog up to which it has the changes.
+    /// The offset in the backlog up to which the copy has the changes.
     caught_up: u64,
 }
 
@@ -300,7 +303,8 @@ impl Copy<'_> {
         Ok(())
     }
 
-    /// What was written since the copy was begun, unless the copy is to be given up.
+    /// The changes that were checkpointed since the copy began. Fails if the state was replaced or is being
+    /// closed.
     fn backlog(&self, saving: &Saving) -> Result<Backlog, ShrinkError> {
         let behind = saving.behind.as_ref().filter(|_| !self.store.closing.load(Ordering::Relaxed));
         behind.ok_or(ShrinkError::Superseded)?.backlog().map_err(ShrinkError::Backlog)
@@ -337,7 +341,7 @@ impl Copy<'_> {
         Ok(())
     }
 
-    /// Writes the rest and takes the old file's place, while nobody else writes to the disk.
+    /// Writes the rest of the backlog and renames the copy over the state's file. Checkpoints wait meanwhile.
     fn replace(mut self) -> Result<(), ShrinkError> {
         let store = self.store;
         let mut saving = store.saving();
@@ -359,7 +363,8 @@ impl Copy<'_> {
             writer.move_to(tables);
             store.publish_tables(&writer);
         }
-        // A power cut would bring the old file back, and the log must not be purged by what only the new one has.
+        // If the sync fails, a power cut may bring the old file back. Checkpoints then stop, so that the log
+        // is not purged past the old file's checkpoint.
         let dir = disk::parent(&store.path);
         store.sync_replacement(old).map_err(|error| {
             saving.ends();

@@ -1,4 +1,4 @@
-//! An open database of the state: made empty, or opened as it is.
+//! Creates, opens and commits to the state's database.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -36,16 +36,17 @@ impl Handle {
         write: impl FnOnce(&WriteTransaction) -> Result<T, E>,
     ) -> Result<T, E> {
         let mut transaction = self.database.begin_write().map_err(StateError::database)?;
-        // In two phases: a flipped bit in a file that is committed in one can bring an older commit back,
-        // to which the log does not reach any more. And with what is needed to open the file at once.
+        // Quick repair commits in two phases. With one phase, a flipped bit could bring back an older commit,
+        // whose following log entries are already purged. It also stores the allocator's state, so that the
+        // file opens quickly after a crash.
         transaction.set_quick_repair(true);
         let written = write(&transaction)?;
         transaction.commit().map_err(StateError::database)?;
         Ok(written)
     }
 
-    /// The same with one sync, and at a cost that does not grow with the file. It is for a file that a crash discards, and
-    /// [`Self::commit`] must follow before the file gets the state's name.
+    /// Commits with a single sync, at a cost that does not grow with the file. Use it only for a file that a
+    /// crash discards, and call [`Self::commit`] before that file replaces the state's file.
     pub(super) fn commit_step<T, E: From<StateError>>(
         &self,
         write: impl FnOnce(&WriteTransaction) -> Result<T, E>,
@@ -56,7 +57,7 @@ impl Handle {
         Ok(written)
     }
 
-    /// Closes the file, which nobody else may have open.
+    /// Closes the file. This must be the last reference to the handle.
     pub(super) fn close(self: Arc<Self>) -> Result<(), StateError> {
         let Self { database, .. } = Arc::into_inner(self).expect("nobody else has it open");
         database.close().map_err(StateError::database)
@@ -67,8 +68,8 @@ pub(super) fn remove_leftover(disk: &dyn Disk, path: &Path) -> Result<(), Storag
     disk::remove_if_there(disk, path).map_err(StorageError::io("remove the leftover file", path))
 }
 
-/// Makes a database with empty tables. It gets its name when it is whole, so that an unfinished one is
-/// never taken for a damaged one.
+/// Creates the state's file with empty tables. The file is renamed into place once it is complete, so that an
+/// unfinished file is never mistaken for a corrupt one.
 pub(super) fn create_empty(
     disk: &Arc<dyn Disk>,
     dir: &Path,
@@ -81,14 +82,14 @@ pub(super) fn create_empty(
     disk.sync_dir(dir).map_err(StorageError::io("sync the data directory", dir))
 }
 
-/// Makes a database with empty tables at a path where nothing stands.
+/// Creates a database with empty tables. No file may exist at `path`.
 pub(super) fn create_database(
     disk: &Arc<dyn Disk>,
     path: &Path,
     options: StorageOptions,
     alarm: &CorruptionAlarm,
 ) -> Result<Arc<Handle>, StorageError> {
-    // It gets this name before anyone reads from it.
+    // Errors name the state's file, because this file is renamed to it before clients read from it.
     let final_path = path.with_file_name(STATE_FILE);
     let (database, file) = db::create_checked(disk, path, &final_path, options.cache(), alarm)?;
     let handle = Handle { database, file };
@@ -107,7 +108,7 @@ pub(super) fn open_existing(
     Ok(Arc::new(Handle { database, file }))
 }
 
-/// Why what a file holds cannot be used.
+/// Converts an error from reading the file's content into an error of opening the storage.
 pub(super) fn content(path: &Path, file: &ChecksummedFile, source: StateError) -> StorageError {
     match source.with_cause(file) {
         StateError::Database(error) if crate::corruption::is_io_failure(&error) => {

@@ -4,7 +4,8 @@
 //! prepared is built then.
 //!
 //! # Invariants
-//! There is one new database, and it is used only for the file that it was built from. Work for another file replaces it.
+//! At most one new database exists, and it belongs to one snapshot file. Work on another snapshot file
+//! replaces it.
 
 use std::io;
 use std::path::PathBuf;
@@ -35,7 +36,8 @@ impl Preparation {
         Self { store, bytes: incoming.reader() }
     }
 
-    /// Builds on with what has arrived. A step here may be larger than a step of the transfer, and so catches up after a cut.
+    /// Adds one step of the bytes that have arrived to the database. This step may be larger than a step of
+    /// the transfer, so the build catches up after a resumed transfer.
     ///
     /// # Errors
     /// If the snapshot is corrupt, or the disk fails or is full.
@@ -95,7 +97,8 @@ impl Store {
         Ok(())
     }
 
-    /// Works on the new database of a snapshot. It is begun if there is none, and removed after an error.
+    /// Runs `work` on the new database of a snapshot. The database is created if necessary, and removed after
+    /// an error.
     fn build_new<T>(
         &self,
         installing: &mut Option<NewDatabase>,

@@ -21,7 +21,7 @@ use crate::snapshot::format::SnapshotCheck;
 use crate::snapshot::{SnapshotBytes, SnapshotError, format};
 use crate::types::SnapshotMeta;
 
-/// A database with the start of a snapshot. It is useless after an error.
+/// A database that holds the rows of a snapshot that were read so far. It must not be used after an error.
 pub(super) struct NewDatabase {
     handle: Arc<Handle>,
     snapshot: SnapshotCheck<SnapshotBytes>,
@@ -81,7 +81,7 @@ impl NewDatabase {
     }
 }
 
-/// Adds the rows of the next chunk; there is none at the end.
+/// Adds the rows of the next chunk. Returns false at the end of the snapshot.
 fn append_chunk(
     transaction: &WriteTransaction,
     snapshot: &mut SnapshotCheck<SnapshotBytes>,

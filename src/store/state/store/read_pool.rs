@@ -1,12 +1,12 @@
-//! Reads for tasks. A task answers a read of one key itself where the key is in memory. All others may wait for the disk,
-//! so none is done on a thread of the runtime, which serves others.
+//! Runs reads for async tasks. A task reads a single key itself if the key is in memory. All other reads may
+//! block on the disk, so they never run on the runtime's worker threads.
 //!
 //! One thread answers all reads that wait, because waking a thread for each costs more than the read itself. A read
 //! that is not answered for `READ_HELP_AFTER_MS` starts another thread: the disk is slow then, or hangs.
 //!
 //! # Invariants
-//! At most `READ_THREADS_MAX_COUNT` threads read, however many reads hang. Nobody answers a read whose
-//! task has given up.
+//! At most `READ_THREADS_MAX_COUNT` threads read, however many reads hang. A read whose task was cancelled is
+//! skipped.
 
 use std::borrow::Borrow;
 use std::collections::VecDeque;
@@ -47,7 +47,7 @@ pub(crate) enum Turn {
 }
 
 struct Read {
-    /// The task holds the other end for as long as it waits.
+    /// The task holds the strong reference for as long as it waits.
     task: Weak<()>,
     answer: Box<dyn FnOnce(&OpenStore) + Send>,
 }
@@ -59,8 +59,8 @@ impl Read {
 }
 
 impl OpenStore {
-    /// Does the first step of a query. There is a view if keys are missing. It takes as long as the disk, so the caller sets
-    /// a limit.
+    /// Does the first step of a query, and also returns a view if keys are missing. The caller must set a
+    /// timeout, because the disk may hang.
     pub(crate) async fn find(
         self: &Arc<Self>,
         query: impl Borrow<Query> + Send + 'static,
@@ -126,11 +126,11 @@ impl OpenStore {
         answered.await.expect(ANSWERED)
     }
 
-    /// Starts another thread, unless there are so many or no read waits.
+    /// Starts another thread, unless `threads_max_count` are running or no read waits.
     fn start_reading(self: &Arc<Self>, threads_max_count: usize) {
         let mut queue = self.reads.lock();
         if queue.threads >= READ_THREADS_MAX_COUNT {
-            // All may hang, and then nobody else takes out the reads whose tasks have given up.
+            // All threads may hang, and then none of them removes the reads of cancelled tasks.
             queue.waiting.retain(Read::is_wanted);
         }
         if queue.threads >= threads_max_count || queue.waiting.is_empty() {
@@ -156,7 +156,7 @@ impl Store {
 }
 
 impl Reads {
-    /// The next read. The thread that gets none ends.
+    /// Takes the next read. If there is none, the calling thread must exit.
     fn next(&self) -> Option<Read> {
         let mut queue = self.lock();
         let next = queue.waiting.pop_front();

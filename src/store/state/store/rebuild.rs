@@ -1,7 +1,6 @@
-//! A state made anew beside the old one: from a snapshot, or from nothing, and from log entries.
+//! Builds a new state beside the old one, by applying log entries to a snapshot or to an empty state.
 //!
-//! It stands under the name of an unfinished database until its maker renames it, so a crash on the way
-//! leaves what was there before.
+//! The file has a temporary name until the caller renames it, so a crash leaves the old state untouched.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -51,7 +50,7 @@ impl Rebuild {
     pub(crate) fn empty(disk: &Arc<dyn Disk>, path: PathBuf, options: StorageOptions) -> io::Result<Self> {
         let handle = create_database(disk, &path, options, &CorruptionAlarm::default());
         let handle = handle.map_err(|error| match error {
-            // The caller needs its kind, to recognize a full disk.
+            // The caller needs the I/O error's kind to recognize a full disk.
             StorageError::Database(OpenDatabaseError::Io { source, .. }) => source,
             other => io::Error::other(other),
         })?;
@@ -59,7 +58,7 @@ impl Rebuild {
         Ok(Self { handle, path, tables, options })
     }
 
-    /// Sets a row that is sealed already.
+    /// Writes a row whose value already has its checksum.
     pub(crate) fn put(&mut self, table: Table, key: &[u8], value: Vec<u8>) -> Result<(), StateError> {
         self.tables.put(table, key, value);
         self.save_if_due()
@@ -86,7 +85,7 @@ impl Rebuild {
         Ok(())
     }
 
-    /// Makes the state durable and closes it. Returns where it stands.
+    /// Makes the state durable and closes it. Returns the file's path.
     pub(crate) fn finish(mut self) -> Result<PathBuf, StateError> {
         self.save()?;
         let Self { handle, path, tables, .. } = self;

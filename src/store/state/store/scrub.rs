@@ -1,7 +1,8 @@
-//! The state as the scrub sees it: the blocks of the file, and the rows of one table after the other.
+//! Scrubs the state: the blocks of its file, and the rows of each table.
 //!
 //! # Invariants
-//! A step goes over its rows twice: forth with all checks, and back with none but their number.
+//! A step that ends inside a table scans its rows twice: forwards to verify them, and backwards to count them
+//! again.
 
 use std::ops::Bound;
 use std::sync::Arc;
@@ -20,7 +21,7 @@ use crate::mvcc::table::Table;
 use crate::mvcc::tables::{DiskTables, RowBounds, Tables};
 use crate::types::LogId;
 
-/// What one step takes. Little in tests, so that steps end within a page.
+/// Bytes that one step reads. The limit is small in tests, so that steps end within a page.
 const STEP_MAX_BYTES: u64 = if cfg!(test) { 1024 } else { SCRUB_STEP_MAX_BYTES as u64 };
 
 /// How far a scrub has come in a table.
@@ -30,11 +31,11 @@ pub(crate) struct TableScrub {
     state: Seen,
 }
 
-/// The states that the steps in a table have seen.
+/// Which checkpoints the steps of one table's scrub have read.
 #[derive(Clone, Copy, Debug)]
 enum Seen {
     Nothing,
-    /// All of them this one, by what was applied.
+    /// All steps have read the checkpoint with this last applied entry.
     One(Option<LogId>),
     Several,
 }
@@ -42,19 +43,19 @@ enum Seen {
 /// Rows that one step has checked.
 #[derive(Debug, Default)]
 pub(crate) struct ScrubbedRows {
-    /// Where to go on; none at the end of the table.
+    /// The position of the next step, or `None` at the end of the table.
     pub(crate) next: Option<TableScrub>,
     pub(crate) records: u64,
     pub(crate) bytes: u64,
 }
 
 impl TableScrub {
-    /// At the beginning of a table.
+    /// Starts a scrub at the first row of `table`.
     pub(crate) const fn begin(table: Table) -> Self {
         Self { order: RowOrder::begin(table), state: Seen::Nothing }
     }
 
-    /// The table.
+    /// The table that is being scrubbed.
     pub(crate) const fn table(&self) -> Table {
         self.order.table()
     }
@@ -69,7 +70,7 @@ impl TableScrub {
 }
 
 impl Store {
-    /// The file that is the state now; a snapshot from a peer replaces it.
+    /// The state's current file. Installing a snapshot or defragmenting replaces it.
     pub(crate) fn file(&self) -> ChecksummedFile {
         self.handle().file.clone()
     }
@@ -115,17 +116,17 @@ fn check_rows(disk: &Arc<DiskTables>, mut scrub: TableScrub) -> Result<ScrubbedR
             return Ok(done);
         }
     }
-    // Rows of several states have no number that they must come to. What the scrub cannot count then, each snapshot
-    // counts.
+    // The row count can be checked only if all steps have read the same checkpoint. Each snapshot checks the
+    // count too.
     if let Seen::One(_) = scrub.state {
         scrub.order.ensure_all(tables)?;
     }
     Ok(done)
 }
 
-/// Checks that the rows of a step are as many from their end as from their beginning. A step that ends in a
-/// page that stands in the wrong place has seen nothing but rows that grow, and the next one, which begins
-/// with a look-up, would go on behind the right place and leave out what is between the two.
+/// Checks that a backward scan finds as many rows as the step's forward scan. A step that ends in a misplaced
+/// page has seen only ascending keys. The next step would seek to the last of them, and silently skip the
+/// rows in between.
 fn ensure_same_way_back(
     disk: &DiskTables,
     table: Table,

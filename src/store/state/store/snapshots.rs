@@ -12,7 +12,7 @@ use crate::snapshot::growing::GrowingFile;
 use crate::snapshot::{SnapshotData, format};
 use crate::types::{SnapshotMeta, StoredMembership};
 
-/// Voters with which a cluster survives the loss of a member's data.
+/// The fewest voters with which a cluster survives the loss of a member's data.
 const REDUNDANT_VOTERS_MIN_COUNT: usize = 3;
 
 /// Whether a member keeps a snapshot, and the log after it, from which `repair` can rebuild its state.
@@ -27,7 +27,8 @@ impl Store {
         let _one = self.snapshotting();
         self.watched_io(|| {
             let kept = self.snapshots.keep_checkpoint(head::snapshot_meta(&self.saved_tables()?)?);
-            // This may be a newer snapshot that is still being installed. Raft purges the log up to it, so wait for that.
+            // `kept` may be a newer snapshot that is still being installed. Raft will purge the log up to it,
+            // so wait until the installation releases the lock.
             drop(self.saving());
             Ok(kept)
         })
@@ -77,13 +78,14 @@ impl Store {
             let kept = self.snapshots.while_growing(meta, growing, || caught(write));
             published.end(kept.as_ref().map(|_| ()));
             let kept = kept?;
-            // This may be a newer snapshot that is still being installed. Raft purges the log up to it, so wait for that.
+            // `kept` may be a newer snapshot that is still being installed. Raft will purge the log up to it,
+            // so wait until the installation releases the lock.
             drop(self.saving());
             Ok(kept)
         })
     }
 
-    /// How long a snapshot would be now. It reads all of the state.
+    /// The length in bytes that a snapshot would have now. It reads all of the state.
     pub(crate) fn measure_snapshot(&self) -> io::Result<u64> {
         self.watched_io(|| {
             let mut out = Counted(0);
@@ -93,7 +95,7 @@ impl Store {
     }
 }
 
-/// Counts what is written, and keeps none of it.
+/// A writer that counts bytes and discards them.
 pub(super) struct Counted(pub(super) u64);
 
 impl Write for Counted {

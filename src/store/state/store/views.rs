@@ -16,7 +16,7 @@ use crate::runtime;
 pub struct View(Arc<Held>);
 
 struct Held {
-    /// Absent only while it is dropped.
+    /// `None` only while the view is being dropped.
     tables: Mutex<Option<Tables>>,
     oldest: Revision,
 }
@@ -33,7 +33,8 @@ impl View {
 
 impl Drop for Held {
     fn drop(&mut self) {
-        // They may be the last to hold a file that was replaced, and closing it waits for the disk.
+        // The tables may hold the last reference to a replaced file, and closing that file blocks on the
+        // disk.
         let tables = lock(&self.tables).take();
         runtime::hand_off(move || drop(tables));
     }
@@ -44,7 +45,7 @@ impl Views {
     pub(super) fn open(&self, tables: Tables, oldest: Revision) -> View {
         let held = Arc::new(Held { tables: Mutex::new(Some(tables)), oldest });
         let mut all = lock(&self.0);
-        // An idle store makes no checkpoint that would remove those that were dropped.
+        // Dropped views are removed before the list would have to grow.
         if all.len() == all.capacity() {
             all.retain(|held| held.strong_count() > 0);
         }

@@ -1,7 +1,8 @@
 //! Ends a backup or a snapshot before its temporary file takes the disk space that the log needs.
 //!
-//! A snapshot for etcd holds original values, so the size of the state does not limit its size. Before a copy uses the reserve, which makes
-//! writes fail, it is measured, and it continues only if all that was measured fits.
+//! A snapshot for etcd holds uncompressed values, so it can be larger than the state. Using the disk's
+//! reserve makes clients' writes fail. So a copy is measured before it uses the reserve, and continues only
+//! if its measured length fits.
 
 use std::io::{self, Write};
 use std::sync::Arc;
@@ -28,7 +29,7 @@ pub(crate) struct WithinSpace<W, M> {
     full: fn(NoRoom) -> io::Error,
 }
 
-/// The file of a snapshot. It is not measured, because all of it did fit when it began.
+/// Wraps a snapshot's file. The snapshot is not measured, because its size was checked before it began.
 pub(super) fn snapshot_within(file: impl Write, space: Arc<Space>) -> impl Write {
     let full = |no_room: NoRoom| {
         let [free, kept] = [no_room.free_bytes, no_room.kept_bytes].map(ByteSize);
