@@ -1,11 +1,12 @@
-//! Applying requests to the tables. Pure: what comes out depends on the tables, the request, and limits that change only
-//! with the cluster's version, so every replica ends with the same rows, however requests are batched.
+//! Applies requests to the tables, deterministically. The result depends only on the tables, the request, and
+//! limits that change with the cluster's version. So every replica ends with the same rows, however requests
+//! are batched.
 //!
-//! It must never look at a clock, at chance, or at anything else that replicas do not share. Members run different
-//! programs during an upgrade: a change of this code, or of a limit that it enforces, takes a new cluster version, and
-//! the old behaviour stays until the cluster has it.
+//! This code must never use a clock, randomness, or anything else that replicas do not share. Members run
+//! different builds during an upgrade. So a change of its behaviour or its limits needs a new cluster
+//! version, and the old behaviour stays until the cluster has that version.
 //!
-//! A write that turns out to ask for too much is refused, and what it has changed is taken back: it leaves no trace.
+//! A write that exceeds a limit is refused, and all of its changes are undone.
 //!
 //! # Invariants
 //! - The revision grows by one with a request that changes a key; each change of a key has its own number inside the
@@ -61,15 +62,15 @@ const COMPACT_STEP_MAX_BYTES: usize = 16 * 1024 * 1024;
 pub(crate) struct Applier<'t> {
     pub(crate) tables: &'t mut TableWriter,
     pub(crate) head: Head,
-    /// What has become of leases, for whoever counts their time.
+    /// The changes of leases, for the lease clock.
     leases: Vec<LeaseChange>,
-    /// Loaded when they are first asked for.
+    /// The cluster's members, which are loaded on first use.
     members: Option<members::Members>,
     /// From the trailer of the request that is being applied: not zero if its values are packed.
     original_bytes: u64,
 }
 
-/// Where an applier stood before a request.
+/// The state of an applier before a request, to which it can return.
 pub(crate) struct Before {
     savepoint: Savepoint,
     head: Head,
@@ -79,7 +80,7 @@ pub(crate) struct Before {
 /// Why a request was not applied.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Failure {
-    /// The client is told so, by every replica.
+    /// The request is refused. Every replica computes the same error for the client.
     #[error(transparent)]
     Refused(#[from] KvError),
     /// The store is broken.
@@ -88,13 +89,13 @@ pub(crate) enum Failure {
 }
 
 impl<'t> Applier<'t> {
-    /// Begins where the tables stand.
+    /// Starts from the current state of `tables`.
     pub(crate) fn begin(tables: &'t mut TableWriter) -> Result<Self, StateError> {
         let head = Head::load(tables)?;
         Ok(Self { tables, head, leases: Vec::new(), members: None, original_bytes: 0 })
     }
 
-    /// What [`Self::take_back`] needs to undo what follows.
+    /// Records the current state, so that [`Self::take_back`] can undo later changes.
     pub(crate) fn before(&mut self) -> Before {
         Before { savepoint: self.tables.begin(), head: self.head, leases: self.leases.len() }
     }
@@ -107,7 +108,7 @@ impl<'t> Applier<'t> {
         self.members = None;
     }
 
-    /// Applies a request of the log, as its trailer says.
+    /// Applies a logged request, with the timestamp and the packing of values that its trailer specifies.
     pub(crate) fn apply_logged(&mut self, logged: &LoggedRequest) -> Result<Answer, StateError> {
         let Trailer { proposed_at_ms, original_bytes, salt: _ } = logged.trailer;
         // The time holds for later requests too, even if this one is refused.
@@ -137,7 +138,7 @@ impl<'t> Applier<'t> {
         }
     }
 
-    /// Writes the facts back that requests changed. Without it the tables are not whole.
+    /// Writes the head back to the tables, which are inconsistent until then.
     pub(crate) fn finish(self) -> (Head, Vec<LeaseChange>) {
         self.head.store(self.tables);
         (self.head, self.leases)
@@ -161,7 +162,8 @@ impl<'t> Applier<'t> {
                 let max_bytes = if request.follows_version_2 { COMPACT_STEP_MAX_BYTES } else { usize::MAX };
                 self.purge(max_bytes).map(reply::Outcome::HistoryPurge).map_err(Failure::from)
             }
-            // Tables that are replaced cannot be put back once a later step finds that it needs the disk.
+            // Replacing tables cannot be undone, so a restore must not begin in a mode in which a later disk
+            // read would fail.
             Op::Restore(_) if !self.tables.has_disk() => return Err(StateError::NotInMemory),
             Op::Restore(step) => return self.restore(step, request),
             Op::LeaseGrant(grant) => self.grant_lease(grant).map(reply::Outcome::LeaseGrant),

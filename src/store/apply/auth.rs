@@ -116,7 +116,7 @@ impl Applier<'_> {
         Ok(AuthReply {})
     }
 
-    /// Refuses to take the last administrator away, by the name of the user or of the role.
+    /// Refuses to remove the user root or the role root while authentication is on.
     fn ensure_not_root(&self, name: &str) -> Result<(), Failure> {
         if self.head.auth.is_enabled && name == ROOT { Err(refused(AuthError::RootNeeded)) } else { Ok(()) }
     }

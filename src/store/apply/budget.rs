@@ -5,16 +5,19 @@
 
 use aspen_model::{KvError, Request, limits};
 
-/// Bytes of keys that one write deletes in cluster version 1. A row remembers each of them until it is compacted.
+/// Bytes of keys that one write may delete in cluster version 1. The history keeps each deleted key until a
+/// compaction.
 pub const DELETE_MAX_BYTES: usize = 16 * 1024 * 1024;
 
-/// The same from version 2 on: a million keys as long as those of Kubernetes.
+/// Bytes of keys that one write may delete from cluster version 2 on: a million keys as long as those of
+/// Kubernetes.
 pub const DELETE_CEILING_BYTES: usize = 256 * 1024 * 1024;
 
 /// Bytes of keys and values that one write compares and reads in cluster version 1.
 const SCAN_MAX_BYTES: usize = 128 * 1024 * 1024;
 
-/// The same from version 2 on: all that etcd holds with its default quota.
+/// Bytes that one write may compare and read from cluster version 2 on: all that etcd holds with its default
+/// quota.
 const SCAN_CEILING_BYTES: usize = 2 * 1024 * 1024 * 1024;
 
 /// Bytes of values that the puts with `ignore_value` of one write may copy, if the write defers keys: 128 of the
@@ -40,7 +43,7 @@ impl Limit {
         self.left
     }
 
-    /// Takes an amount, or else returns the limit.
+    /// Subtracts `amount`. If too little is left, the error is the limit.
     fn take(&mut self, amount: usize) -> Result<(), usize> {
         self.left = self.left.checked_sub(amount).ok_or(self.max)?;
         Ok(())
@@ -50,11 +53,11 @@ impl Limit {
 /// What a write may still do, in all its operations together.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Budget {
-    /// Keys and values that it returns or copies.
+    /// Bytes of keys and values that the write returns or copies.
     pub(crate) returned_bytes: Limit,
-    /// Keys and values that it compares or reads.
+    /// Bytes of keys and values that the write compares or reads.
     pub(crate) scanned_bytes: Limit,
-    /// Rows that it reads at older revisions.
+    /// Rows that the write may still read at older revisions.
     pub(crate) old_rows: usize,
     /// Whether a range that exceeds `returned_bytes` is cut. Otherwise the write is refused.
     pub(crate) cuts_ranges: bool,

@@ -33,7 +33,7 @@ impl Applier<'_> {
         Ok(())
     }
 
-    /// The same key may redeem a ticket again: it asks several members at once.
+    /// The same key may redeem a ticket again, because a client asks several members at once.
     pub(super) fn redeem_client_ticket(
         &mut self,
         redemption: &ClientRedemption,

@@ -1,4 +1,4 @@
-//! Forgetting history.
+//! Compacts the history, and purges its rows.
 //!
 //! A compaction takes effect at once: nobody can read older revisions any more. The rows that only they needed
 //! are deleted afterwards, a bounded number at a time.
@@ -14,12 +14,12 @@ use crate::mvcc::error::StateError;
 use crate::mvcc::table::Table;
 use crate::mvcc::{head, times, value};
 
-/// A change that is compacted, and what goes with it.
+/// A compacted change, and the rows that are purged because of it.
 struct ToPurge {
     change: Change,
-    /// The change whose value it replaced.
+    /// The earlier change whose value this change replaced.
     superseded: Option<Change>,
-    /// The key that it deleted.
+    /// The key, if this change deleted it.
     deleted: Option<Bytes>,
 }
 
@@ -37,8 +37,8 @@ impl Applier<'_> {
         Ok(())
     }
 
-    /// The same from cluster version 2 on. A purge that is half way through the compacted revision has kept its deletions
-    /// so far, so it begins that revision again.
+    /// Compacts in cluster version 2 and later. A purge that stopped inside the previously compacted revision
+    /// has kept that revision's deletions, so it is rewound to the start of that revision.
     pub(super) fn compact_and_rewind(&mut self, requested: Revision) -> Result<(), Failure> {
         let (compacted, purged) = (self.head.revisions.compacted, head::load_purged(self.tables)?);
         self.compact(requested)?;
@@ -49,10 +49,11 @@ impl Applier<'_> {
         Ok(())
     }
 
-    /// Deletes the changes that others have superseded up to the compacted revision, the oldest first. What a key was
-    /// at that revision stays.
+    /// Deletes superseded changes up to the compacted revision, the oldest first. Each key's value at that
+    /// revision stays.
     ///
-    /// Deletions at the compacted revision stay until the next compaction: a watch may begin there, and tells them.
+    /// Deletions at the compacted revision stay until the next compaction, because a watch that begins there
+    /// must report them.
     pub(super) fn purge(&mut self, max_bytes: usize) -> Result<HistoryPurgeReply, StateError> {
         let (changes, more) = self.next_to_purge(max_bytes)?;
         let compacted = self.head.revisions.compacted;
@@ -95,7 +96,7 @@ impl Applier<'_> {
                 change: Change::from_key(&key)?,
                 superseded: match changed.previous {
                     Previous::Put(superseded) => Some(superseded),
-                    // One that deleted the key is gone since its own turn.
+                    // An earlier deletion was removed when the purge reached it.
                     Previous::None | Previous::Deleted(_) => None,
                 },
                 deleted: changed.live.is_none().then(|| sealed.part(changed.key)),

@@ -25,7 +25,8 @@ pub(crate) fn choose_branches(
     Ok(choices)
 }
 
-/// Adds to `choices` whether `success` runs, for a transaction and then for each one in the list that runs.
+/// Appends to `choices` whether the `success` branch runs: first for `txn`, and then for each transaction
+/// nested in the chosen branch.
 pub(super) fn choose(
     tables: &Tables,
     txn: &TxnRequest,
@@ -69,8 +70,8 @@ fn holds(
     if is_any_there { Ok(holds) } else { holds_for(tables, compare, None, budget) }
 }
 
-/// Whether a comparison holds for a key. One that does not exist has 0 for every number, and no value: whatever is said
-/// of its value does not hold.
+/// Whether a comparison holds for a key. A missing key has 0 for every number, and every comparison of its
+/// value is false.
 fn holds_for(
     tables: &Tables,
     compare: &Compare,

@@ -25,7 +25,8 @@ use crate::mvcc::table::Table;
 use crate::mvcc::tables::Tables;
 use crate::mvcc::value::seal_change;
 
-/// What the reads of a write may take before their keys are deferred. Thousands of such replies are in flight at a time.
+/// The bytes and rows that a write may read into its reply before the keys are deferred. Thousands of such
+/// replies are in flight at a time.
 const INLINE: Allowance =
     if cfg!(test) { Allowance { bytes: 200, rows: 8 } } else { Allowance { bytes: 16 * 1024, rows: 1_024 } };
 
@@ -35,7 +36,7 @@ pub(crate) struct Run {
     choices: vec::IntoIter<bool>,
     pub(crate) next: Change,
     pub(super) budget: Budget,
-    /// Present if keys may be deferred.
+    /// What the write may still read into its reply. It is `None` if keys must not be deferred.
     inline: Option<Allowance>,
     stores_value_lengths: bool,
 }
@@ -117,7 +118,8 @@ impl Applier<'_> {
         }
     }
 
-    /// Reads what earlier operations of the write have left or, with a revision, what was there before it.
+    /// Reads a range, including the changes of the write's earlier operations. A range with a revision reads
+    /// that revision instead.
     fn range(&self, range: &RangeRequest, run: &mut Run) -> Result<RangeResponse, Failure> {
         let source = self.source(run);
         let Some(allowance) = &mut run.inline else {
@@ -173,7 +175,7 @@ impl Applier<'_> {
         Ok(response)
     }
 
-    /// Makes a key `live` by the next change of a write.
+    /// Stores a key's value and its metadata `live`, as the next change of a write.
     pub(super) fn set_key(
         &mut self,
         key: &[u8],
@@ -198,7 +200,7 @@ impl Applier<'_> {
         Ok(())
     }
 
-    /// Removes the tombstone of a key that is set again, and returns the change that it stands for.
+    /// Removes the tombstone of a key that is set again, and returns the change that had deleted the key.
     fn take_tombstone(&mut self, key: &[u8]) -> Result<Previous, StateError> {
         let Some(sealed) = self.tables.get(Table::Tombstones, key)? else { return Ok(Previous::None) };
         let (deleted, _) = encoding::unseal_open(Table::Tombstones, key, &sealed)?;

@@ -1,12 +1,12 @@
-//! The time that leases have left. Every member counts it, and the leader acts on its own count.
+//! Tracks the time that leases have left. Every member tracks it, but only the leader expires leases.
 //!
 //! Most renewals are not logged, so a new leader cannot know of them. But from cluster version 3 on, the first renewal of
 //! each lease in each term is. A lease that the log does not show as granted or renewed in a term is therefore idle, and
 //! the next election does not restart its time. So abandoned leases expire even while leaders keep changing.
 //!
 //! # Invariants
-//! - A lease never expires early: its time restarts at each moment at which a client may still have been told that it
-//!   has all of it.
+//! - A lease never expires early: its time restarts whenever a renewal may have been acknowledged to a
+//!   client.
 //! - A lease that is idle on any member is idle on a leader that has applied the same entries.
 
 use std::collections::BTreeMap;
@@ -24,7 +24,7 @@ use crate::mvcc::{encoding, head};
 #[cfg(madsim)]
 use crate::testing::planted::{self, Bug};
 
-/// What has become of a lease.
+/// An applied change that the lease clock must follow.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LeaseChange {
     Granted {
@@ -34,7 +34,7 @@ pub enum LeaseChange {
     Renewed {
         id: i64,
     },
-    /// It was revoked, and has keys left.
+    /// The lease was revoked, but some of its keys are not deleted yet.
     Ending {
         id: i64,
     },
@@ -55,20 +55,22 @@ pub struct LeaseClock {
     lacks_idle_times: AtomicBool,
 }
 
-/// Idle leases that one member tells another about, at a dozen bytes each. The others keep all of their time.
+/// The most idle leases that one member reports to another, at a dozen bytes each. Unreported leases keep
+/// their full time to live.
 const IDLE_LEASES_MAX_COUNT: usize = 50_000;
 
 #[derive(Clone, Copy, Debug)]
 struct Held {
     ttl: Duration,
     renewed_at: Instant,
-    /// It has not been renewed since `renewed_at`, and its next renewal will be logged.
+    /// Whether the lease has not been renewed since `renewed_at`, and its next renewal will be logged.
     is_idle: bool,
-    /// No entry after this log index has granted or renewed it.
+    /// No entry after this log index has granted or renewed the lease.
     logged_until: u64,
-    /// This node has found it expired, as the leader, and asks for its end. It means nothing once another node leads.
+    /// Whether this node, as the leader, found the lease expired and is revoking it. The flag means nothing
+    /// once another node leads.
     has_expired: bool,
-    /// It was revoked, and has keys left.
+    /// Whether the lease was revoked, but still has keys.
     is_ending: bool,
 }
 
@@ -83,14 +85,14 @@ impl Held {
     }
 }
 
-/// What is left of a lease.
+/// A lease's time to live, and its remaining time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LeaseTime {
     pub ttl: Duration,
     pub left: Duration,
 }
 
-/// What a member knows of idle leases, for one that has restarted or installed a snapshot.
+/// The idle leases that a member reports to another member, which has restarted or installed a snapshot.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct IdleLeases {
     /// The member had applied this log index.
@@ -133,7 +135,7 @@ impl LeaseClock {
         Ok(())
     }
 
-    /// Takes the place of all leases by those of a state.
+    /// Replaces all leases with those in `tables`.
     pub(crate) fn replace(&self, tables: &Tables) -> Result<(), StateError> {
         let (mut leases, index) = (BTreeMap::<i64, Held>::new(), applied_index(tables)?);
         #[cfg(madsim)]
@@ -148,8 +150,8 @@ impl LeaseClock {
         Ok(())
     }
 
-    /// Restarts the time of all leases that are not idle, on a node that was elected. Others may have renewed since what
-    /// it found expired when it led before.
+    /// Restarts the time of all leases that are not idle, after this node was elected. It also forgets the
+    /// expiries from its earlier terms, because another leader may have renewed those leases.
     pub fn begin_anew(&self) {
         self.restart_unless_idle();
         self.lock().values_mut().for_each(|held| held.has_expired = false);
@@ -164,7 +166,7 @@ impl LeaseClock {
         self.lock().values_mut().filter(|held| !held.is_idle).for_each(|held| held.renewed_at = now);
     }
 
-    /// Those of these leases whose renewal must be logged before it is acknowledged.
+    /// The leases among `ids` whose renewal must be logged before it is acknowledged.
     pub fn idle_among(&self, ids: &[i64]) -> Vec<i64> {
         #[cfg(madsim)]
         if planted::has(Bug::RenewalNotLogged) {
@@ -207,18 +209,18 @@ impl LeaseClock {
         self.lacks_idle_times.store(false, Ordering::Relaxed);
     }
 
-    /// Starts the time of a lease anew as of a moment that has passed. Returns its time to live; none if it does not exist
-    /// any more.
+    /// Restarts a lease's time from the past instant `at`. Returns its time to live, or `None` if it has
+    /// expired or does not exist.
     pub fn renew(&self, id: i64, at: Instant) -> Option<Duration> {
         let mut leases = self.lock();
         let held = leases.get_mut(&id).filter(|held| held.lives())?;
         held.renewed_at = held.renewed_at.max(at);
-        // Whatever another member says of it is older.
+        // This renewal is newer than any idle time that another member may report.
         held.logged_until = u64::MAX;
         Some(held.ttl)
     }
 
-    /// What is left of a lease; none if it does not exist any more.
+    /// The remaining time of a lease, or `None` if it has expired or does not exist.
     pub fn time_of(&self, id: i64) -> Option<LeaseTime> {
         let held = self.lock().get(&id).copied().filter(Held::lives)?;
         Some(LeaseTime { ttl: held.ttl, left: held.ttl.saturating_sub(held.renewed_at.elapsed()) })

@@ -1,12 +1,12 @@
 //! Leases: the keys that are attached to one are deleted when it ends.
 //!
-//! No clock has a part in it. The leader counts the time ([`super::lease_clock`]) and revokes a lease that has expired, as
-//! a client could.
+//! This code reads no clock. The leader tracks the time ([`super::lease_clock`]), and revokes an expired
+//! lease as a client would.
 //!
 //! # Invariants
 //! - Each live key with a lease has one row in [`Table::LeaseKeys`], and no other key has one.
-//! - A lease that ends takes its keys along at one revision, unless they are more than one request deletes. Then further
-//!   requests delete the rest, and no key is attached to the lease any more.
+//! - Revoking a lease deletes its keys at one revision, unless they exceed the limit of one request. Then
+//!   further requests delete the rest, and no new key can be attached to the lease.
 
 use aspen_model::limits::LEASES_MAX_COUNT;
 use aspen_model::{ClusterVersion, KvError, LeaseGrantRequest, LeaseGrantResponse, LeaseRevocation, Request};
@@ -21,7 +21,7 @@ use crate::mvcc::table::Table;
 use crate::mvcc::tables::Tables;
 use crate::mvcc::{admissions, encoding, read};
 
-/// Shortest time to live, as etcd has it. A leader that fails is replaced within it.
+/// The shortest time to live, which equals etcd's. A failed leader is replaced within this time.
 pub(super) const LEASE_TTL_MIN_S: i64 = 2;
 
 impl Applier<'_> {
@@ -41,7 +41,7 @@ impl Applier<'_> {
         Ok(LeaseGrantResponse { id, ttl, ..LeaseGrantResponse::default() })
     }
 
-    /// Changes no table: only the clocks of the members learn of it.
+    /// Passes renewals to the lease clock. No table changes.
     pub(super) fn renew_leases(&mut self, ids: &[i64]) {
         self.leases.extend(ids.iter().map(|&id| LeaseChange::Renewed { id }));
     }
@@ -89,7 +89,7 @@ impl Applier<'_> {
         Ok(LeaseRevocation { more })
     }
 
-    /// The id of a lease to which keys can be attached, or 0 for none.
+    /// Checks that keys can be attached to a lease, and returns its ID. The ID 0 means no lease.
     pub(super) fn living_lease(&self, id: i64) -> Result<u64, Failure> {
         let id = id.cast_unsigned();
         if id != 0 && self.lease(id)?.is_none_or(|lease| lease.is_ending) {

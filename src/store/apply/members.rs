@@ -1,5 +1,5 @@
-//! Deciding who may come in: tickets are issued and redeemed, members are known by their data directories, and all of
-//! them support the cluster's version.
+//! Decides which nodes may join. It issues and redeems tickets, records each member's data directory, and
+//! ensures that all members support the cluster's version.
 //!
 //! # Invariants
 //! - Redeeming takes one use and allots one id, both or neither. The same node that asks again with the same
@@ -30,15 +30,15 @@ use crate::types::StoredMembership;
 /// Join tickets that have not expired. Each is a row in the state of every member.
 pub(super) const JOIN_TICKETS_MAX_COUNT: usize = 1_024;
 
-/// Time for which expired tickets are remembered, so that they are refused as expired, and nodes that
-/// redeemed a ticket and never joined, so that they still can.
+/// How long expired tickets and unused admissions are kept. Meanwhile such a ticket is refused as expired,
+/// and a node that has redeemed its ticket can still join.
 pub(super) const JOIN_REMEMBERED_MS: u64 = 24 * 60 * 60 * 1_000;
 
 /// Keys of removed members that the cluster refuses; beyond that the member that was removed first is
 /// forgotten. A cluster that replaces a member every day reaches this number after three years.
 pub const FORMER_MEMBERS_MAX_COUNT: usize = 1_024;
 
-/// The members of the cluster as of the entry that is applied, whether the tables have it yet or not.
+/// The members of the cluster as of the entry that is being applied.
 pub(super) type Members = BTreeMap<NodeId, PublicKey>;
 
 fn members_of(membership: &StoredMembership) -> Members {
@@ -76,8 +76,8 @@ impl Applier<'_> {
         Ok(AdmissionReply::default())
     }
 
-    /// Follows a change of the membership: who leaves is forgotten, and comes back as another. Its key is kept,
-    /// so that nodes which come later, and never saw it as a member, know that it was removed.
+    /// Applies a change of the membership. A removed member loses its admission, and can return only under a
+    /// new ID. Its key is kept, so that nodes which join later also know that it was removed.
     pub(crate) fn membership(&mut self, membership: &StoredMembership) -> Result<(), StateError> {
         let now = members_of(membership);
         for (node_id, admitted) in admissions::nodes(self.tables)? {
@@ -197,7 +197,7 @@ impl Applier<'_> {
         let node_id = listed.filter(is_free).or(highest.0.checked_add(1).map(NodeId));
         let node_id = node_id.ok_or_else(|| refused(JoinRefusal::NoIdLeft))?;
         if let Some((earlier, _)) = known {
-            // It began to join with another directory, and never was a member.
+            // This key was admitted before, with another directory or ticket, but never became a member.
             self.tables.remove(Table::Admissions, &admissions::node_key(*earlier));
         }
         self.put_row(&admissions::ticket_key(&hash), &IssuedTicket { uses_left, ..ticket });
@@ -261,7 +261,8 @@ impl Applier<'_> {
         }))
     }
 
-    /// A member that came in since the leader decided to raise the version may not support it.
+    /// Raises the cluster's version if all members support it. A member that joined after the leader's
+    /// decision may not.
     fn raise_version(&mut self, version: ClusterVersion) -> Result<(), StateError> {
         let nodes = admissions::nodes(self.tables)?;
         let supports = |(node_id, public_key): (&NodeId, &PublicKey)| {
@@ -285,7 +286,7 @@ impl Applier<'_> {
         Ok(())
     }
 
-    /// Forgets tickets that expired a while ago, and nodes that took one and never came.
+    /// Removes long-expired tickets, and the admissions of nodes that redeemed a ticket but never joined.
     fn forget_expired(&mut self, now_ms: u64) -> Result<(), StateError> {
         let before_ms = now_ms.saturating_sub(JOIN_REMEMBERED_MS);
         for (key, ticket) in admissions::tickets(self.tables)? {

@@ -1,22 +1,22 @@
-//! Restoring a backup: its keys are staged beside the data, and take its place all at once.
+//! Restores a backup. Its keys are staged in separate tables, which then replace the data atomically.
 //!
 //! Guarantees for clients that used this store, or the backup's cluster, before the restore:
 //!
-//! - The restored keys come at one revision, `RESTORE_REVISION_GAP` above all that the store and
-//!   the backup have had, and are changed at it. Nothing that anyone has read carries it, so a comparison
-//!   with a revision of change that was read before fails, and a watch has never been there.
-//! - The history before that revision is gone, as after a compaction up to it: whoever reads or watches
-//!   from an older one is told so and reads anew.
-//! - The leases of the restored keys come back with all of their time, and all others end. A key whose holder died
-//!   must not stay for good.
-//! - Sessions of this store stay, so that a retry gets the reply that it had. One that is not known may be
-//!   the retry of a write to the backup's cluster, whose effect the backup may hold: below that revision it
-//!   is refused as forgotten.
+//! - All restored keys are modified at one revision, `RESTORE_REVISION_GAP` above the revisions of the store
+//!   and the backup. No client has seen that revision, so a comparison with a `mod_revision` that was read
+//!   earlier fails.
+//! - The history before that revision is gone, as after a compaction. A client that reads or watches from an
+//!   older revision gets that error, and reads again.
+//! - The leases of the restored keys return with their full time to live, and all other leases end. A key
+//!   whose holder has died must still expire.
+//! - This store's sessions stay, so that a retry gets its original reply. An unknown session may be retrying
+//!   a write that the backup already contains. So it is refused as expired if its `since` is below that
+//!   revision.
 //!
 //! From cluster version 3 on a restore may have a [`catalog`]. That brings leases without keys, users, roles and clients,
 //! and can ask for another store's revisions to be continued ([`import`]). Only then do the first two guarantees differ.
 //!
-//! Until the commit reads and writes go on as if there were no restore; what they write is replaced.
+//! Until the commit, reads and writes continue as if there were no restore. The commit discards those writes.
 //!
 //! # Invariants
 //! - No restore brings the revision, or a key's version, near the end of its 64 bits.
@@ -52,7 +52,7 @@ use crate::mvcc::table::Table;
 use crate::mvcc::value::seal_change;
 
 /// Highest revision that a restore begins at. Writes never reach it in the life of a cluster, so a backup
-/// beyond it is damaged or forged. The writes that follow have as many revisions again below
+/// beyond it is corrupt or forged. The writes that follow have as many revisions again below
 /// [`limits::BACKUP_REVISION_MAX`].
 pub(super) const RESTORE_REVISION_MAX: u64 = 1 << 61;
 
@@ -62,7 +62,7 @@ const _: () = assert!(RESTORE_REVISION_MAX < limits::BACKUP_REVISION_MAX);
 type Outcome = Result<Answer, StateError>;
 
 impl Applier<'_> {
-    /// Does one step.
+    /// Applies one step of a restore.
     pub(super) fn restore(&mut self, step: &RestoreStep, request: &Request) -> Outcome {
         let id = || step.restore_id().expect("a request is validated before it is logged");
         match step.step.as_ref().expect("a request is validated before it is logged") {
@@ -169,7 +169,8 @@ impl Applier<'_> {
         Ok(Ok(self.restore_reply(false)))
     }
 
-    /// Stages a key of a backup. Its rows are sealed for the tables whose rows they will be.
+    /// Stages a key of a backup. The rows' checksums are computed for the final tables, not for the staging
+    /// tables.
     pub(crate) fn stage(&mut self, row: &BackupRow<'_>, value: Value<'_>, change: Change) {
         let BackupRow { create_revision, version, lease, .. } = *row;
         let live = Live { create_revision, changed: change, version, lease };
@@ -181,7 +182,7 @@ impl Applier<'_> {
         );
     }
 
-    /// Stages the lease of a key, unless that is done. Returns whether it did.
+    /// Stages the attachment of a key to its lease, and the lease itself. Returns whether the lease was new.
     fn stage_lease_of(&mut self, row: &BackupRow<'_>) -> Result<bool, StateError> {
         if row.lease == 0 {
             return Ok(false);
@@ -196,7 +197,7 @@ impl Applier<'_> {
         self.stage_lease(row.lease, row.lease_ttl_s)
     }
 
-    /// Stages a lease, unless that is done. Returns whether it did.
+    /// Stages a lease, unless it is already staged. Returns whether it was new.
     fn stage_lease(&mut self, id: u64, ttl_s: u64) -> Result<bool, StateError> {
         let id = lease_key(id);
         if self.tables.get(Table::StagedLeases, &id)?.is_some() {
@@ -244,7 +245,7 @@ impl Applier<'_> {
         self.head.leases = restoring.staged_leases;
         let continues = catalog.as_ref().is_some_and(|catalog| import::may_continue(&restoring, catalog));
         let revision = if continues { restoring.backup_revision } else { restoring.revision };
-        // None of the restored changes has one before it.
+        // No restored change supersedes another, so there is nothing to purge.
         head::store_purged(self.tables, Change { revision, sub: u32::MAX });
         head::store_restoring(self.tables, None);
         self.begin_anew_at(revision, id);
@@ -296,12 +297,12 @@ impl Applier<'_> {
         Ok(Ok(self.restore_reply(!is_meant)))
     }
 
-    /// The restore of this id, if it is the one under way.
+    /// The restore in progress, if it has this ID.
     pub(crate) fn restoring(&self, id: RestoreId) -> Result<Option<Restoring>, StateError> {
         Ok(head::load_restoring(self.tables)?.filter(|restoring| restoring.id == id))
     }
 
-    /// Where the restore of this id was committed, if it is the last one that was.
+    /// The revision of the last committed restore, if that restore has this ID.
     fn restored_at(&self, id: RestoreId) -> Result<Option<Revision>, StateError> {
         let restored = head::load_restored(self.tables)?.filter(|restored| restored.id == id);
         Ok(restored.map(|restored| restored.revision))
@@ -340,7 +341,7 @@ fn bad(reason: String) -> KvError {
     KvError::BadRestore { reason }
 }
 
-/// What is staged, with one more chunk; the same sums as those of the backup's trailer.
+/// Adds one chunk to the staged totals, which are computed like those in the backup's trailer.
 pub(crate) fn with_chunk(staged: BackupTotals, keys: u64, chunk_checksum: u32) -> BackupTotals {
     let BackupTotals { keys: rows, chunks, checksum } = staged;
     let mut totals = Totals { rows: rows + keys, chunks, checksum };

@@ -9,13 +9,14 @@
 //! - When the session is forgotten, the floor `forgotten` rises above the remembered revision. Every
 //!   retry of every write of that session has `since` below the floor, now and for ever, and a session
 //!   that is not known is refused below the floor.
-//! - A client that reads the revision now must be able to begin. The floor can be above the store's
-//!   revision, by one: the session's last write changed nothing, and nothing else has changed since.
-//!   Then the revision moves up to the floor, as a revision without changes.
+//! - A client that reads the current revision must be able to begin a session. The floor can exceed the
+//!   store's revision by one, if nothing has changed since before the session's last write. The store's
+//!   revision then moves up to the floor, without any change of keys.
 //!
 //! # Invariants
-//! At most [`limits::SESSIONS_MAX_COUNT`] sessions; replies of at most
-//! [`limits::SESSION_REPLIES_MAX_BYTES`] and one more. Each session has one entry in the order of use.
+//! There are at most [`limits::SESSIONS_MAX_COUNT`] sessions. Their replies exceed
+//! [`limits::SESSION_REPLIES_MAX_BYTES`] by at most one reply. Each session has one row in
+//! `Table::SessionOrder`.
 
 use std::cmp::Ordering;
 use std::ops::Bound;
@@ -79,7 +80,7 @@ impl Applier<'_> {
         })
     }
 
-    /// Whether a session that is not known must be new.
+    /// Accepts an unknown session only if it cannot be one that was forgotten.
     pub(crate) fn admit_session(&self, session: &Session) -> Result<(), KvError> {
         let since = Revision::from(session.since);
         let (current, forgotten) = (self.head.revisions.current, self.head.sessions.forgotten);
@@ -109,8 +110,8 @@ impl Applier<'_> {
         let from_first = (Bound::Included(&first[..]), Bound::Unbounded);
         let oldest = self.tables.rows(Table::SessionOrder, from_first)?.next();
         let (stamp, id) = oldest.expect("sessions that are counted are in the order of use")?;
-        // The order has no checksum of its own. Each session knows its place in it, so that damage there
-        // cannot make this replica forget another session than the others do.
+        // The rows of `Table::SessionOrder` have no checksum. Each session stores its own stamp, so that
+        // corruption of the order cannot make this replica forget a different session than the others.
         let Some(sealed) = self.tables.get(Table::Sessions, &id)? else {
             return Err(out_of_order(&stamp));
         };

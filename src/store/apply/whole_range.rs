@@ -101,7 +101,7 @@ impl Whole<'_> {
     fn sort_in(&mut self, order: Order, kv: KeyValue, live: Live) -> Result<(), KvError> {
         self.unsorted_bytes += cost(&kv);
         self.unsorted.push((kv, live));
-        // Seldom, so that it takes no more time than to look at the keys.
+        // Pruning is rare, so that it costs no more than scanning the keys.
         let is_due = self.unsorted.len() / 2 >= self.keys_max_count;
         if is_due || self.unsorted_bytes / 2 > self.budget.returned_bytes.left() {
             self.prune(order);

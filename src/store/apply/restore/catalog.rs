@@ -55,7 +55,8 @@ impl Applier<'_> {
         }
         self.stage_auth(part);
         let mut staged = head::load_staged_catalog(self.tables)?.unwrap_or_default();
-        // Clients may know the keys of a store that has some, under revisions that the backup uses too.
+        // Only an empty store keeps the backup's revisions. Otherwise its clients may have read other values
+        // at the same revisions.
         if part.keeps_revisions && self.head.keys == 0 {
             staged.keeps_after.get_or_insert(self.head.revisions.current);
         }
@@ -70,7 +71,7 @@ impl Applier<'_> {
     fn stage_auth(&mut self, part: &BackupCatalog) {
         let users = part.users.iter().map(|user| {
             let mut user = user.clone();
-            // Changes of a user search its roles by halves.
+            // The roles must be sorted, because changes of a user find them by binary search.
             user.roles.sort_unstable();
             user.roles.dedup();
             (user_key(&String::from_utf8_lossy(&user.name)), user.encode_to_vec())
@@ -109,7 +110,7 @@ impl Applier<'_> {
         self.take_staged_auth().map(|_| true)
     }
 
-    /// Lets the catalog take effect, once the keys and leases have.
+    /// Applies the staged catalog, after the keys and leases were committed.
     pub(super) fn commit_catalog(
         &mut self,
         restoring: &Restoring,
@@ -117,7 +118,7 @@ impl Applier<'_> {
     ) -> Result<RestoreReport, StateError> {
         let own_root = auth::user(self.tables, ROOT)?;
         let mut report = self.add_staged_auth()?;
-        // A root of the backup without a password logs in by its certificate, as it did there.
+        // If the backup's root has no password, it logs in by certificate, as it did in the backup's cluster.
         let can_log_in = |root: &User| !root.password.is_empty() || own_root.as_ref() != Some(root);
         let has_root =
             auth::user(self.tables, ROOT)?.is_some_and(|root| AuthView::is_root(&root) && can_log_in(&root));
@@ -170,7 +171,8 @@ impl Applier<'_> {
     }
 }
 
-/// The store's user with the credentials of the staged one, if it has none and was not meant to have none.
+/// The store's user with the staged user's password. Returns `None` if the store's user has a password, or
+/// the option `no_password`.
 fn with_password(own: &[u8], staged: &[u8]) -> Option<Vec<u8>> {
     let (own, User { password, options, .. }) = (User::decode(own).ok()?, User::decode(staged).ok()?);
     let lacks_one = own.password.is_empty() && own.options.is_none_or(|options| !options.no_password);

@@ -25,8 +25,8 @@ use crate::mvcc::head::{self, Import, RestoredCatalog, Restoring, StagedCatalog}
 use crate::mvcc::read;
 use crate::mvcc::table::Table;
 
-/// The number of the first mirrored change inside its revision. No write of a client has so many changes, so a key's row
-/// shows which of the two set it. It must stay stable.
+/// The number of the first mirrored change inside its revision. No client's write has so many changes, so a
+/// key's row shows whether the mirror or a client set it. It must stay stable.
 const FIRST_MIRRORED_SUB: u32 = 1 << 31;
 
 /// Whether the store may go on from the backup's revision.
@@ -38,7 +38,8 @@ pub(super) fn may_continue(restoring: &Restoring, catalog: &StagedCatalog) -> bo
 }
 
 impl Applier<'_> {
-    /// Whether this store, which has no keys, is known not to have had a key at its revision in the backup, or later.
+    /// Whether a restored key may keep its `mod_revision`. This store, which is empty now, must provably not
+    /// have held the key at that revision or later.
     pub(super) fn may_keep_revision(&self, row: &BackupRow<'_>) -> Result<bool, StateError> {
         if row.mod_revision <= self.head.revisions.compacted {
             return Ok(false);
@@ -100,7 +101,8 @@ impl Applier<'_> {
                     Some(Live { changed, .. }) => {
                         changed.revision > import.committed_at && changed.sub < FIRST_MIRRORED_SUB
                     }
-                    // The source had the key before. One with a lease may have expired here.
+                    // The source has updated a key that is missing here. So a client deleted it here, unless
+                    // its lease expired.
                     None => is_put && kv.version > 1 && kv.lease == 0,
                 };
             if is_changed_here {
