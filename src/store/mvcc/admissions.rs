@@ -1,9 +1,8 @@
-//! Who may join the cluster, in [`Table::Admissions`]: a row for each ticket, one for each node that was
-//! let in, one for each key that was a member's and is none, one for each member that is to leave, one for each
-//! machine, and one for the cluster's version, which says what nodes must support.
+//! The rows of [`Table::Admissions`], which decide who may join the cluster. There is a row for each ticket,
+//! admitted node, former member, departing member and machine, and one for the cluster's version.
 //!
 //! # Invariants
-//! Everything here is on disk. Structures are never changed; a new form gets a new kind of row.
+//! These structures are stored, so they must never change. A new layout needs a new kind of row.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -39,7 +38,7 @@ impl IssuedTicket {
     }
 }
 
-/// A member that was removed. Its key stands in the row's.
+/// A member that was removed. The row's key holds its public key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct FormerMember {
     /// The id that it had last.
@@ -55,7 +54,7 @@ pub(crate) struct Departure {
     pub(crate) successor: Option<NodeId>,
 }
 
-/// A copy of all rows in memory, and of the users and roles. They are few.
+/// Copies the admissions, users and roles into memory. These tables are small.
 pub(crate) fn copy(tables: &Tables) -> Result<Tables, StateError> {
     let mut copy = TableWriter::default();
     for table in [Table::Admissions, Table::Auth] {
@@ -161,7 +160,7 @@ pub(crate) fn node(tables: &Tables, node_id: NodeId) -> Result<Option<Admitted>,
     Ok(Some(encoding::unseal_open(Table::Admissions, &key, &sealed)?.0))
 }
 
-/// All nodes that were let in.
+/// All admitted nodes.
 pub(crate) fn nodes(tables: &Tables) -> Result<Vec<(NodeId, Admitted)>, StateError> {
     let mut nodes = Vec::new();
     for row in tables.rows(Table::Admissions, (Bound::Included(&[NODE]), Bound::Excluded(&[NODE + 1])))? {
@@ -172,7 +171,7 @@ pub(crate) fn nodes(tables: &Tables) -> Result<Vec<(NodeId, Admitted)>, StateErr
     Ok(nodes)
 }
 
-/// All who were members and are none, by their keys; who was removed first comes first.
+/// The removed members with their public keys, in the order of their removal.
 pub(crate) fn former_members(tables: &Tables) -> Result<Vec<(PublicKey, FormerMember)>, StateError> {
     let mut former = Vec::new();
     for row in tables.rows(Table::Admissions, (Bound::Included(&[FORMER]), Bound::Excluded(&[FORMER + 1])))? {
@@ -218,7 +217,7 @@ fn malformed(key: &[u8], reason: &str) -> StateError {
     StateError::Malformed { table: Table::Admissions, key, reason: reason.to_owned() }
 }
 
-/// Checks that a row holds what its key says.
+/// Checks that a row decodes as the type that its key indicates.
 pub(crate) fn check(key: &[u8], sealed: &[u8]) -> Result<(), StateError> {
     match key.first() {
         Some(&TICKET) if key.len() == 1 + size_of::<SecretHash>() => {

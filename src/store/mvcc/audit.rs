@@ -18,12 +18,12 @@ use super::tables::{RowBounds, TableWriter, Tables};
 /// Records that are kept. They usually take a megabyte, and at most fifteen.
 pub(crate) const RECORDS_MAX_COUNT: u64 = 10_000;
 
-// The keys must stay stable. That of a record is the prefix, the time and the id.
+// These keys must stay stable. A record's key consists of the prefix, its time and its ID.
 const COUNT: &[u8] = b"audit";
 const PREFIX: &[u8] = b"audit/";
 const RECORDS: RowBounds<'static> = (Bound::Included(PREFIX), Bound::Excluded(b"audit0"));
 
-/// Adds a record, or the outcome of one that is there.
+/// Adds a record, or completes an existing record that has no outcome yet.
 pub(crate) fn add(tables: &mut TableWriter, record: &AuditRecord) -> Result<(), StateError> {
     let key = [PREFIX, &record.at_ms.to_be_bytes(), &record.id.to_be_bytes()].concat();
     match tables.get(Table::Meta, &key)? {

@@ -1,7 +1,7 @@
 //! Users, roles and clients, in `Table::Auth`: a row for each of them, and one for the key with which tokens are authenticated.
 //!
 //! # Invariants
-//! Everything here is on disk. A user and a role are etcd's messages, which only grow.
+//! These rows are stored. Users and roles are etcd's protobuf messages, which only ever gain fields.
 
 use std::ops::Bound;
 
@@ -21,7 +21,7 @@ const USER: u8 = b'u';
 const ROLE: u8 = b'r';
 const CLIENT: u8 = b'c';
 
-/// The key of the row with the key for tokens.
+/// The key of the row that holds the secret for authenticating tokens.
 pub(crate) const TOKEN_KEY: &[u8] = b"k";
 
 /// What a request does with keys.
@@ -40,18 +40,18 @@ impl AuthView {
         Self(tables)
     }
 
-    /// A user; none if there is no such one.
+    /// The user with this name, if there is one.
     ///
     /// # Errors
-    /// Where the state is damaged.
+    /// If the state is corrupt.
     pub fn user(&self, name: &str) -> Result<Option<User>, StateError> {
         user(&self.0, name)
     }
 
-    /// A role; none if there is no such one.
+    /// The role with this name, if there is one.
     ///
     /// # Errors
-    /// Where the state is damaged.
+    /// If the state is corrupt.
     pub fn role(&self, name: &str) -> Result<Option<Role>, StateError> {
         role(&self.0, name)
     }
@@ -59,7 +59,7 @@ impl AuthView {
     /// The names of all users, sorted.
     ///
     /// # Errors
-    /// Where the state is damaged.
+    /// If the state is corrupt.
     pub fn users(&self) -> Result<Vec<String>, StateError> {
         names(&self.0, USER)
     }
@@ -67,15 +67,15 @@ impl AuthView {
     /// The names of all roles, sorted.
     ///
     /// # Errors
-    /// Where the state is damaged.
+    /// If the state is corrupt.
     pub fn roles(&self) -> Result<Vec<String>, StateError> {
         names(&self.0, ROLE)
     }
 
-    /// What tokens are authenticated with; none before authentication was enabled.
+    /// The secret that authenticates tokens. There is none until authentication is first enabled.
     ///
     /// # Errors
-    /// Where the state is damaged.
+    /// If the state is corrupt.
     pub fn token_key(&self) -> Result<Option<Bytes>, StateError> {
         let sealed = self.0.get(Table::Auth, TOKEN_KEY)?;
         let open =
@@ -83,23 +83,23 @@ impl AuthView {
         sealed.map(|sealed| open(&sealed)).transpose()
     }
 
-    /// Whether a user has a role.
+    /// Whether a user has the role root.
     pub fn is_root(user: &User) -> bool {
         user.roles.iter().any(|role| role == ROOT)
     }
 
-    /// Whether a user may do this with all keys of a range. Grants that adjoin each other count together.
+    /// Whether a user has `access` to all keys of a range. Adjacent grants count together.
     ///
     /// # Errors
-    /// Where the state is damaged.
+    /// If the state is corrupt.
     pub fn allows(&self, user: &User, range: &KeyRange, access: Access) -> Result<bool, StateError> {
         Ok(covers(&self.granted(&user.roles, access)?, range))
     }
 
-    /// The ranges in which a client may do this.
+    /// The ranges to which a client has `access`.
     ///
     /// # Errors
-    /// Where the state is damaged.
+    /// If the state is corrupt.
     pub fn granted_to(&self, client: &Client, access: Access) -> Result<Vec<KeyRange>, StateError> {
         if client.read_only && access == Access::Write {
             return Ok(Vec::new());
@@ -112,15 +112,15 @@ impl AuthView {
     /// All clients, sorted by name.
     ///
     /// # Errors
-    /// Where the state is damaged.
+    /// If the state is corrupt.
     pub fn clients(&self) -> Result<Vec<Client>, StateError> {
         all_clients(&self.0)
     }
 
-    /// The ranges in which these roles may do this.
+    /// The ranges to which these roles grant `access`.
     ///
     /// # Errors
-    /// Where the state is damaged.
+    /// If the state is corrupt.
     pub fn granted(&self, roles: &[String], access: Access) -> Result<Vec<KeyRange>, StateError> {
         let mut granted = Vec::new();
         for name in roles {
@@ -142,16 +142,16 @@ fn ranges_for(permissions: &[Permission], access: Access) -> impl Iterator<Item 
     permissions.iter().filter(is_for).map(Permission::range)
 }
 
-/// Whether all keys of a range are in one of others. An empty range is a single key here: nobody learns by it which keys
-/// there are.
+/// Whether the `granted` ranges together cover all keys of `range`. An empty range counts as its first key
+/// alone, because it reveals no other keys.
 pub fn covers(granted: &[KeyRange], range: &KeyRange) -> bool {
-    // This includes the empty key, which is then refused for what it is.
+    // This also covers the empty key, so that it is refused as invalid and not as forbidden.
     if granted.contains(&KeyRange::all()) {
         return true;
     }
     let (mut from, end) = span(range);
     loop {
-        // The furthest end of those that begin at or before what is not covered yet.
+        // Among the grants that contain the first uncovered key, find the one that ends last.
         let reach =
             granted.iter().map(span).filter(|(start, end)| *start <= from && is_above(end.as_ref(), &from));
         let Some((_, reached)) =
@@ -167,7 +167,7 @@ pub fn covers(granted: &[KeyRange], range: &KeyRange) -> bool {
     }
 }
 
-/// A range from its first key up to, and without, its end; to the last key if there is none.
+/// A range as its first key and its exclusive end. The end is `None` if the range is unbounded.
 pub(crate) fn span(range: &KeyRange) -> (Bytes, Option<Bytes>) {
     let end = match range.bounds().1 {
         Bound::Included(_) => Some(aspen_model::next_key(&range.key)),
@@ -202,7 +202,7 @@ pub(crate) fn role_key(name: &str) -> Vec<u8> {
     [&[ROLE], name.as_bytes()].concat()
 }
 
-/// The kind and the name in the key of a row; none for the key for tokens.
+/// The kind and the name in a row's key. Returns `None` for the row of the tokens' secret.
 pub(crate) fn name_in(key: &[u8]) -> Option<(AuthNoun, String)> {
     let (kind, name) = key.split_first()?;
     let what = match *kind {

@@ -1,15 +1,15 @@
-//! What must hold for each row of the state, whoever looks: the scrub and the check of a stopped store.
+//! Verifies the rows of the state, for the scrub and for the offline check.
 //!
-//! A row is whole if its checksum fits, its content decodes, a look-up by its key finds it, and the
-//! rows that it points to are there. The look-up matters: a damaged inner page of a table leaves every
-//! row readable in order, and hides some from those who ask for them by name.
+//! A row is intact if its checksum matches, its content decodes, a lookup by its key finds it, and the rows
+//! that it refers to exist. The lookup matters because a corrupt inner page can hide rows from lookups while
+//! a scan still finds them.
 //!
-//! A damaged inner page can also lead a scan to a page that belongs elsewhere. Each row there is whole, and
-//! those that it hides are never looked at. So rows must grow, and be as many as their table says.
+//! A corrupt inner page can also lead a scan to a page that belongs elsewhere. The rows there are intact, but
+//! the right rows are skipped. So keys must ascend, and the number of rows must match the table's count.
 //!
 //! # Invariants
-//! The change behind each live key has its row, and so has the one behind each tombstone that is not compacted, and every
-//! change that these lead back to up to the compacted revision. A lease and its keys know each other.
+//! The last change of each live key and of each uncompacted tombstone has a row. So do their predecessors,
+//! back to the compacted revision. A lease and its keys refer to each other.
 
 use aspen_model::Revision;
 use bytes::Bytes;
@@ -24,7 +24,7 @@ use super::tables::Tables;
 use super::value::open_change;
 use super::{admissions, auth, read};
 
-/// A scan of a table, which must see its rows in order, and all of them.
+/// Checks that a scan of a table sees all of its rows, in order.
 #[derive(Clone, Debug)]
 pub(crate) struct RowOrder {
     table: Table,
@@ -64,8 +64,8 @@ impl RowOrder {
         Ok(())
     }
 
-    /// Checks at the end that the table has no other rows. The tables must be those that all of the scan
-    /// saw.
+    /// Checks that the scan has seen as many rows as the table counts. The whole scan must have read these
+    /// `tables`.
     pub(crate) fn ensure_all(&self, tables: &Tables) -> Result<(), StateError> {
         let (table, found) = (self.table, self.rows);
         match tables.count_on_disk(table)? {
@@ -75,7 +75,7 @@ impl RowOrder {
     }
 }
 
-/// Checks one row as it stands in a scan of its table.
+/// Verifies one row that a scan of its table has returned.
 pub(crate) fn check_row(
     tables: &Tables,
     head: &Head,
@@ -196,7 +196,7 @@ fn check_changed(tables: &Tables, head: &Head, key: &[u8], value: &[u8]) -> Resu
         }
     }
     match changed.previous {
-        // What it leads back to may be gone.
+        // The predecessor of a compacted change may be purged.
         _ if at.revision <= compacted => Ok(()),
         Previous::None => Ok(()),
         Previous::Put(before) => ensure_change(tables, changed.key, before, true),

@@ -1,12 +1,11 @@
 //! How requests and stored values are encoded.
 //!
-//! A request is in the log as its message is encoded. A stored value is sealed: a checksum in front, over its
-//! table, its key and its content, so that a value which is damaged or stands in the wrong place is an
-//! error and never an answer. A sealed value is a postcard header and, behind it, raw bytes: values of
-//! a megabyte are neither encoded byte by byte nor copied to be read.
+//! The log holds a request as its protobuf message. A stored value is *sealed*: it begins with a checksum
+//! over its table, its key and its content, so that a corrupt or misplaced value causes an error. The content
+//! is a postcard header followed by raw bytes, so large values need neither encoding nor copying.
 //!
 //! # Invariants
-//! Everything here is on disk. Structures are never changed; a new form gets a new version.
+//! These structures are stored, so they must never change. A new layout needs a new version.
 
 use std::sync::LazyLock;
 
@@ -49,12 +48,12 @@ pub fn encode_with(request: &Request, trailer: Trailer) -> Result<Proposal, KvEr
 /// Decodes a request from the log, or one that is to go there.
 ///
 /// # Errors
-/// Where this version cannot know for sure what the request says. A field that it left out would be applied by newer
-/// members, and the replicas would differ.
+/// If the request is malformed, or has fields or values that this build does not know. Newer members would
+/// apply a field that this build ignored, and the replicas would differ.
 pub fn decode_request(proposal: &Proposal) -> Result<LoggedRequest, DecodeRequestError> {
     let bytes = proposal.0.len();
     let malformed = |error: prost::DecodeError| DecodeRequestError { bytes, reason: error.to_string() };
-    // Each message skips the fields of the other.
+    // The request and the trailer are decoded from the same bytes, and each skips the other's fields.
     let Tight(request) = Tight::<Request>::decode(proposal.0.clone()).map_err(malformed)?;
     let trailer = Trailer::decode(&proposal.0[..]).map_err(malformed)?;
     if request.encoded_len() + trailer.encoded_len() != bytes || !request.is_known() {
@@ -105,10 +104,10 @@ impl Change {
 /// Length from which a value's length is also stored in its key's row. A shorter value shares its page with others.
 pub(crate) const LARGE_VALUE_MIN_BYTES: usize = if cfg!(test) { 16 } else { 2_048 };
 
-/// A live key's row. Its value stands in the row of the change.
+/// The row of a live key. The value is stored in the row of the key's last change.
 ///
-/// From cluster version 2 on, a put of a large value adds the value's length behind this header, as a postcard `u64`. It
-/// lets a reply be measured without reading its values. Any row may lack it.
+/// From cluster version 2 on, a put of a large value adds the value's length after this header, as a postcard
+/// `u64`. It lets a reply be measured without reading its values. Any row may lack it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Live {
     pub(crate) create_revision: Revision,
@@ -122,7 +121,7 @@ pub(crate) struct Live {
 #[serde(from = "StoredChanged<'k>", into = "StoredChanged<'k>")]
 pub(crate) struct Changed<'k> {
     pub(crate) key: &'k [u8],
-    /// What the key became; none if it was deleted.
+    /// The key's metadata after the change, or `None` if the change deleted the key.
     pub(crate) live: Option<Live>,
     pub(crate) is_compressed: bool,
     pub(crate) previous: Previous,
@@ -136,8 +135,8 @@ struct StoredChanged<'k> {
     previous: Previous,
 }
 
-/// The order must stay stable. Builds without compression read it as an `Option`, so they refuse a compressed value
-/// instead of serving its bytes.
+/// What a change did to its key. The order of the variants must stay stable. Builds without compression read
+/// this as an `Option`, so they refuse a compressed value instead of serving its bytes.
 #[derive(Serialize, Deserialize)]
 enum Effect {
     Deleted,
@@ -171,14 +170,14 @@ pub(crate) fn as_bytes<S: Serializer>(bytes: &[u8], serializer: S) -> Result<S::
     serializer.serialize_bytes(bytes)
 }
 
-/// The change of a key before another one.
+/// The previous change of the same key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Previous {
-    /// There was none, or it deleted the key and is compacted.
+    /// There was no previous change, or it was a deletion that is compacted.
     None,
-    /// It set the key.
+    /// The previous change set the key.
     Put(Change),
-    /// It deleted the key.
+    /// The previous change deleted the key.
     Deleted(Change),
 }
 
@@ -230,7 +229,7 @@ pub(crate) fn unseal<'a>(table: Table, key: &[u8], sealed: &'a [u8]) -> Result<&
     }
 }
 
-/// Checks a row as far as it carries a checksum: all but the order of sessions, which holds ids alone.
+/// Verifies a row's checksum. Only the rows of the session order have none.
 pub(crate) fn check_row(table: Table, key: &[u8], value: &[u8]) -> Result<(), StateError> {
     match table {
         Table::SessionOrder => Ok(()),

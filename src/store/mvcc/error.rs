@@ -19,29 +19,29 @@ pub enum StateError {
     /// A stored value is not what was written.
     #[error("the value of {key:?} in table '{table}' fails its checksum: the stored state is corrupt")]
     Checksum {
-        /// Where it stands.
+        /// The value's table.
         table: Table,
         /// Its key.
         key: Bytes,
     },
-    /// A stored value has its checksum but no known form.
+    /// A stored value is undecodable, or inconsistent with other rows.
     #[error("the value of {key:?} in table '{table}' cannot be decoded: {reason}")]
     Malformed {
-        /// Where it stands.
+        /// The value's table.
         table: Table,
         /// Its key.
         key: Bytes,
-        /// What the decoder said.
+        /// What is wrong with the value.
         reason: String,
     },
-    /// A table holds other rows than it says.
+    /// The number of rows in a table differs from its recorded count.
     #[error("table '{table}' has {found} rows, expected {expected}: the stored state is corrupt")]
     Rows {
         /// The table.
         table: Table,
-        /// Its own count.
+        /// The recorded count.
         expected: u64,
-        /// The rows there are.
+        /// The number of rows that were found.
         found: u64,
     },
     /// A change that is not compacted is missing, or belongs to another key.
@@ -66,23 +66,24 @@ pub enum StateError {
     NewerFormat {
         /// The file's format.
         found: u32,
-        /// The newest that this program knows.
+        /// The newest format that this build reads.
         known: u32,
     },
     /// The rows may have to be read from the disk, for which the caller must not wait.
     #[error("the rows are not in memory")]
     NotInMemory,
-    /// The disk does not take the changes of a large write, so the write must be applied again in memory.
+    /// A large write's changes cannot be written to a temporary file, so the write must be applied again in
+    /// memory.
     #[error("a large write cannot use a temporary file: {0}")]
     NotSpilled(std::io::Error),
-    /// The cluster logs requests that this program does not know.
+    /// The cluster logs requests that this build does not know.
     #[error(
         "the cluster is at version {version}, but this build supports only versions up to {supports}. No data was lost: install the version that the other members run, and the node continues where it stopped"
     )]
     ClusterVersion {
-        /// The cluster's.
+        /// The cluster's version.
         version: ClusterVersion,
-        /// The newest that this program supports.
+        /// The newest version that this build supports.
         supports: ClusterVersion,
     },
 }
@@ -92,12 +93,12 @@ impl StateError {
         Self::Database(Box::new(error.into()))
     }
 
-    /// Whether the disk failed, and nothing says that what is on it is wrong.
+    /// Whether the error is a failed I/O operation, which does not imply corruption.
     pub(crate) fn is_io_failure(&self) -> bool {
         matches!(self, Self::Database(error) if is_io_failure(error))
     }
 
-    /// This error, or the earlier one in the state's file that it only points back to.
+    /// Replaces redb's `PreviousIo` by the original error of `file`. Other errors are returned unchanged.
     pub(crate) fn with_cause(self, file: &ChecksummedFile) -> Self {
         match self {
             Self::Database(error) => Self::Database(Box::new(file.cause_of(*error))),
@@ -105,8 +106,8 @@ impl StateError {
         }
     }
 
-    /// The damage of a state in `file`, or the failure of its disk, that this error tells of; none where it
-    /// tells of something else.
+    /// Describes this error as a problem of the state in `file`. Returns `None` if neither the file nor its
+    /// disk is at fault.
     pub(crate) fn damage_in(&self, file: &Path) -> Option<Corruption> {
         let (place, problem) = match self {
             Self::Request(_) | Self::ClusterVersion { .. } | Self::NotInMemory | Self::NotSpilled(_) => {
@@ -130,14 +131,14 @@ impl StateError {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("cannot decode a request of {bytes} bytes ({reason}): it is corrupt, or a newer node wrote it")]
 pub struct DecodeRequestError {
-    /// Their number.
+    /// The request's length.
     pub bytes: usize,
     /// What the decoder said.
     pub reason: String,
 }
 
 impl DecodeRequestError {
-    /// For a request of an original length that has a malformed packed value.
+    /// The error for a malformed packed value, in a request of `original_bytes` before compression.
     pub(crate) fn of_value(original_bytes: u64, error: &ExpandError) -> Self {
         Self { bytes: usize::try_from(original_bytes).unwrap_or(usize::MAX), reason: error.to_string() }
     }

@@ -1,8 +1,7 @@
-//! The single facts of the state, in [`Table::Meta`]: revisions, session counters, log
-//! position, restores.
+//! The single rows in [`Table::Meta`]: revisions, session counters, the log position and restores.
 //!
-//! They are read once before a batch of requests and written once behind it, so that how entries are
-//! batched leaves no trace in the tables.
+//! The head is read once before a batch of requests and written once after it. How entries are batched leaves
+//! no trace in the tables.
 
 use aspen_model::{BackupTotals, KvError, NodeId, RestoreId, RestoreReport, Revision};
 use bytes::Bytes;
@@ -16,7 +15,7 @@ use super::table::Table;
 use super::tables::{TableWriter, Tables};
 use crate::types::{LogId, SnapshotMeta, StoredMembership};
 
-// Names in the table of facts. They are on disk: they must stay stable.
+// The keys of rows in [`Table::Meta`]. They must stay stable.
 pub(crate) const HEAD: &[u8] = b"head";
 const APPLIED: &[u8] = b"applied";
 pub(crate) const PURGED: &[u8] = b"purged";
@@ -27,7 +26,7 @@ const RESTORED_CATALOG: &[u8] = b"restored_catalog";
 pub(crate) const MEMBERSHIP: &[u8] = b"membership";
 const HIGHEST_ID: &[u8] = b"highest_node_id";
 
-/// How far the data goes, and back.
+/// The range of revisions that can be read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Revisions {
     /// The newest revision.
@@ -48,28 +47,29 @@ impl Revisions {
 }
 
 impl Default for Revisions {
-    /// Those of an empty store, as etcd has them.
+    /// The revisions of an empty store, which equal etcd's.
     fn default() -> Self {
         Self { current: Revision(1), compacted: Revision(0) }
     }
 }
 
-/// What the session table holds in all.
+/// The totals of the session table.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct SessionTotals {
     /// Sessions remembered.
     pub(crate) count: u64,
     /// Bytes of their encoded replies.
     pub(crate) reply_bytes: u64,
-    /// A session that is not known is new if its `since` is at least this.
+    /// An unknown session is accepted as new only if its `since` is at least this revision.
     pub(crate) forgotten: Revision,
     /// The stamp of the next use of a session.
     pub(crate) next_stamp: u64,
-    /// No session has an older stamp. The search for the oldest one begins here, and not among those that were removed.
+    /// A lower bound of all sessions' stamps. The search for the oldest session begins here, and so skips
+    /// removed rows.
     pub(crate) first_stamp: u64,
 }
 
-/// The facts that requests change.
+/// The revisions and counters that requests change.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Head {
     pub(crate) revisions: Revisions,
@@ -100,29 +100,29 @@ impl Head {
     }
 }
 
-/// The restore that is under way. Its keys are in [`Table::StagedKeys`].
+/// The restore that is in progress. Its keys are in [`Table::StagedKeys`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Restoring {
     pub(crate) id: RestoreId,
     /// The revision that the backup holds.
     pub(crate) backup_revision: Revision,
-    /// The revision at which its keys will be there.
+    /// The revision at which the restored keys will appear.
     pub(crate) revision: Revision,
-    /// Whether keys that are there may be replaced.
+    /// Whether existing keys may be replaced.
     pub(crate) replace: bool,
-    /// What is staged.
+    /// The totals of the staged chunks.
     pub(crate) staged: BackupTotals,
-    /// The leases of the keys that are staged.
+    /// The number of staged leases.
     pub(crate) staged_leases: u64,
     /// The last key that is staged; empty if there is none.
     pub(crate) last_key: Bytes,
 }
 
-/// The restore that ended last, so that its commit is known when it is sent again.
+/// The last committed restore, which is kept to recognize a retry of its commit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Restored {
     pub(crate) id: RestoreId,
-    /// The revision at which its keys came.
+    /// The revision at which the restored keys appeared.
     pub(crate) revision: Revision,
 }
 
@@ -143,7 +143,7 @@ pub(crate) struct RestoredCatalog {
     pub(crate) id: RestoreId,
     /// The reply to its commit.
     pub(crate) report: RestoreReport,
-    /// Present if it was to keep revisions.
+    /// Present if the restore was to keep the source's revisions.
     pub(crate) import: Option<Import>,
 }
 
@@ -183,12 +183,12 @@ pub(crate) fn is_imported_at(tables: &Tables, revision: Revision) -> Result<bool
     Ok(import.is_some_and(|import| import.committed_at == revision))
 }
 
-/// The restore that is under way, if one is.
+/// The restore that is in progress, if one is.
 pub(crate) fn load_restoring(tables: &Tables) -> Result<Option<Restoring>, StateError> {
     load(tables, RESTORING)
 }
 
-/// Sets the restore that is under way.
+/// Sets the restore that is in progress.
 pub(crate) fn store_restoring(tables: &mut TableWriter, restoring: Option<&Restoring>) {
     match restoring {
         Some(_) => store(tables, RESTORING, &restoring),
@@ -216,12 +216,12 @@ pub(crate) fn store_applied(tables: &mut TableWriter, applied: LogId) {
     store(tables, APPLIED, &Some(applied));
 }
 
-/// The last change whose predecessor was deleted after a compaction.
+/// The purge position: the predecessors of all changes up to this one are deleted.
 pub(crate) fn load_purged(tables: &Tables) -> Result<Option<Change>, StateError> {
     load(tables, PURGED)
 }
 
-/// Sets that change.
+/// Sets the purge position.
 pub(crate) fn store_purged(tables: &mut TableWriter, purged: Change) {
     store(tables, PURGED, &Some(purged));
 }
@@ -246,7 +246,7 @@ pub(crate) fn store_highest_id(tables: &mut TableWriter, node_id: NodeId) {
     store(tables, HIGHEST_ID, &node_id);
 }
 
-/// What a snapshot of this state is a snapshot of.
+/// The metadata for a snapshot of this state: its last log ID and its membership.
 pub(crate) fn snapshot_meta(tables: &Tables) -> Result<SnapshotMeta, StateError> {
     Ok(SnapshotMeta { last_log_id: load_applied(tables)?, last_membership: load_membership(tables)? })
 }

@@ -18,16 +18,16 @@ use super::{auth, encoding};
 pub(crate) struct Lease {
     /// Its time to live.
     pub(crate) ttl_s: u64,
-    /// It was revoked, and further requests delete the rest of its keys.
+    /// Whether the lease was revoked, and further requests are deleting the rest of its keys.
     pub(crate) is_ending: bool,
 }
 
-/// A lease's key in [`Table::Leases`], with which those of its keys in [`Table::LeaseKeys`] begin.
+/// A lease's key in [`Table::Leases`]. It is also the prefix of the lease's rows in [`Table::LeaseKeys`].
 pub(crate) fn lease_key(id: u64) -> [u8; 8] {
     id.to_be_bytes()
 }
 
-/// The id in such a key.
+/// Decodes the lease ID from a key of [`Table::Leases`].
 pub(crate) fn lease_id(key: &[u8]) -> Result<i64, StateError> {
     let malformed = || StateError::Malformed {
         table: Table::Leases,
@@ -85,7 +85,7 @@ pub(crate) fn visit_keys_of_lease(
     Ok(false)
 }
 
-/// One key of a lease for each part into which the starts and ends of some ranges divide all keys.
+/// Splits the key space at the starts and ends of `ranges`, and returns the lease's first key in each part.
 pub(crate) fn sample_lease(tables: &Tables, id: u64, ranges: &[KeyRange]) -> Result<Vec<Bytes>, StateError> {
     let spans = ranges.iter().map(auth::span);
     let borders: BTreeSet<Bytes> = spans.flat_map(|(start, end)| end.into_iter().chain([start])).collect();

@@ -1,4 +1,5 @@
-//! What tells two histories apart whose entries have the same log IDs, in the table `meta` (ADR 0064).
+//! The lineage, which distinguishes two histories whose entries have the same log IDs. It is stored in the
+//! table `meta` (ADR 0064).
 //!
 //! A leader that was rolled back can write other entries under IDs that it has used before. So the state keeps a running hash
 //! of all entries. It is a sum, so the hash at any index follows from the entries between that index and the state. For
@@ -84,7 +85,8 @@ pub(crate) struct Lineage {
 }
 
 impl Lineage {
-    /// The lineage that begins with this entry. It needs only the ID, which is all that an earlier release leaves of it.
+    /// The lineage that begins with this entry. It uses only the ID, because the state has nothing else if an
+    /// earlier release applied the entry.
     pub(crate) fn begin(log_id: LogId) -> Self {
         let hash = hash_of(log_id, 0);
         Self { hash, anchor: Anchor { log_id, hash }, has_request: false }
@@ -104,7 +106,8 @@ impl Lineage {
         head::load(tables, LINEAGE)
     }
 
-    /// Stores it. The removal of none keeps in memory that there is none, so that the next batch needs no disk.
+    /// Stores the lineage. `None` is stored as a removal, which caches the absence in memory, so that the
+    /// next batch need not read the disk.
     pub(crate) fn store(lineage: Option<Self>, tables: &mut TableWriter) {
         match lineage {
             Some(_) => tables.put_header(Table::Meta, LINEAGE, &lineage),

@@ -55,7 +55,7 @@ impl<'t> Source<'t> {
 /// What a step may still do. The listings of one request share it.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Allowance {
-    /// Keys and values to return, by [`read::cost`].
+    /// The bytes of keys and values that may still be returned, as [`read::cost`] counts them.
     pub(crate) bytes: usize,
     pub(crate) rows: usize,
 }
@@ -156,7 +156,7 @@ impl Listing {
         }
     }
 
-    /// What [`Self::mirror`] needs.
+    /// The listing's progress, from which [`Self::mirror`] builds a mirror on another node.
     pub fn progress(&self) -> ListingProgress {
         ListingProgress {
             is_done: self.is_done(),
@@ -196,7 +196,7 @@ impl Listing {
         matches!(&self.phase, Phase::Sorted(sort) if sort.needs_memory())
     }
 
-    /// Lets a sort hold up to so many bytes until the listing is dropped.
+    /// Lets a sort use up to `bytes` of memory until the listing is dropped.
     pub fn grant_sort_memory(&mut self, bytes: usize) {
         if let Phase::Sorted(sort) = &mut self.phase {
             sort.grant_memory(bytes);
@@ -233,7 +233,8 @@ impl Listing {
         self.step_into(source, allowance, &mut Output::Keys(kvs))
     }
 
-    /// [`Self::step`] that returns the keys as the repeated protobuf field with this number, which is below 16.
+    /// Like [`Self::step`], but encodes the keys as the repeated protobuf field number `field`, which must be
+    /// below 16.
     pub(crate) fn step_encoded(
         &mut self,
         source: &Source<'_>,
@@ -271,7 +272,7 @@ impl Listing {
         }
     }
 
-    /// Returns the next phase, and whether this step can continue with it.
+    /// Lists keys in the table's order. Returns the next phase, and whether this step can continue with it.
     fn list(
         &mut self,
         mut scan: Scan,
@@ -303,7 +304,7 @@ impl Listing {
         })
     }
 
-    /// The same for another order.
+    /// Like [`Self::list`], for a request with another sort order.
     fn list_sorted(
         &mut self,
         mut sort: Box<Sort>,

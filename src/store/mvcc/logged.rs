@@ -1,7 +1,7 @@
 //! A request with the fields that only the log has.
 //!
-//! Programs that use the client library construct [`Request`], so a new field there would break them. These fields are encoded
-//! behind the request instead, under numbers that it reserves.
+//! Programs that use the client library construct [`Request`], so a new field there would break them. These
+//! fields are encoded after the request instead, under numbers that it reserves.
 
 use aspen_model::{ClusterVersion, Request};
 use prost::Message;
@@ -17,8 +17,9 @@ pub struct Trailer {
     /// writes begins with a tag that says whether it is compressed. Only the member that accepts the request sets it.
     #[prost(uint64, tag = "33")]
     pub original_bytes: u64,
-    /// A random number that the leader adds to each time from cluster version 5 on. It makes the first request of a leader
-    /// differ from that of a rolled-back leader with the same term (`lineage.rs`).
+    /// A random number that the leader sets together with `proposed_at_ms`, from cluster version 5 on. It
+    /// makes the first request of a leader differ from that of a rolled-back leader with the same term
+    /// (`lineage.rs`).
     #[prost(fixed64, tag = "34")]
     pub salt: u64,
 }
@@ -26,7 +27,7 @@ pub struct Trailer {
 /// A decoded entry of the log.
 #[derive(Clone, Debug, PartialEq)]
 pub struct LoggedRequest {
-    /// Its values are packed if the trailer has `original_bytes`.
+    /// The request. Its values are packed if the trailer has `original_bytes`.
     pub request: Request,
     /// Empty before cluster version 4.
     pub trailer: Trailer,

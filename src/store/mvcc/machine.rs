@@ -8,17 +8,21 @@ use serde::{Deserialize, Serialize};
 /// has such a row.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Machine {
-    /// The ID that it had when this was recorded.
+    /// The machine's node ID when this row was recorded.
     pub node_id: NodeId,
     /// Its name; empty if that is unknown.
     pub name: String,
-    /// The host or the key by which lists have declared it. Without one, no list removes it.
+    /// The host or key under which a list of members has declared the machine. Without an entry, no list
+    /// removes the machine.
     pub entry: Option<String>,
-    /// Whether the leader removes `node_id` by itself. Otherwise a removal bars the key.
+    /// Whether the leader removes `node_id` automatically. After any other removal, the machine's key is
+    /// refused.
     pub is_released: bool,
-    /// Present if the machine has asked for that, to return under a new ID. True if it is to vote then.
+    /// Present if the machine has asked for its removal, in order to return under a new ID. True if it
+    /// returns as a voter.
     pub returns_to_vote: Option<bool>,
-    /// When it last replaced itself, the oldest time first, in milliseconds since 1970 by the leader's clock.
+    /// The times of the machine's recent healings, the oldest first, in milliseconds since 1970 by the
+    /// leader's clock.
     pub healed_at_ms: Vec<u64>,
 }
 

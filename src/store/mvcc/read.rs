@@ -12,8 +12,8 @@ use super::table::Table;
 use super::tables::{Slice, Tables};
 use super::value::{StoredValue, open_change, original_row_bytes};
 
-/// Bytes by which a task expands a value itself. A longer one goes to a thread that may block, like one on disk, because a
-/// short transaction can compare it thousands of times.
+/// The most bytes that decompression may add to a value in an async task. A larger value is expanded on a
+/// blocking thread, because a short transaction can compare it thousands of times.
 const GROWTH_IN_TASK_MAX_BYTES: usize = 16 * 1024;
 
 /// The row of a key; none if it does not exist.
@@ -93,7 +93,7 @@ impl ValueRow {
     }
 }
 
-/// What a change made of a key, and the one before it.
+/// Reads a change of a key. Returns the key's metadata after the change, and the previous change.
 pub(crate) fn change(
     tables: &Tables,
     key: &[u8],
@@ -110,7 +110,7 @@ pub(crate) fn broken(key: &[u8], change: Change) -> StateError {
     StateError::BrokenHistory { key: Bytes::copy_from_slice(key), revision: revision.0, sub }
 }
 
-/// Shows the live keys of a range, in their order, until `visit` says that no more are wanted.
+/// Visits the live keys of a range in order, until `visit` returns false.
 pub(crate) fn visit_live<E: From<StateError>>(
     tables: &Tables,
     range: &KeyRange,
@@ -132,12 +132,12 @@ pub(crate) fn visit_live<E: From<StateError>>(
     Ok(())
 }
 
-/// What a key counts for in a reply.
+/// The bytes that a key and its value count against the limits of a reply.
 pub(crate) fn cost(kv: &KeyValue) -> usize {
     kv.key.len() + kv.value.len() + limits::KV_OVERHEAD_BYTES
 }
 
-/// A key as clients are told of it.
+/// Builds the `KeyValue` that clients receive.
 pub(crate) fn key_value(key: &[u8], live: Live, value: Bytes) -> KeyValue {
     KeyValue {
         key: Bytes::copy_from_slice(key),

@@ -1,7 +1,8 @@
-//! The record that the leader itself has removed a member, for cluster versions without rows for machines.
+//! A *release* records that the leader has removed a member automatically. It is for cluster versions without
+//! rows for machines.
 //!
-//! It is the row of a join ticket with no uses, which all releases apply alike, and which none lists or redeems. In place of a
-//! secret's hash it has these bytes, to which no known secret hashes:
+//! A release is stored as a join ticket with no uses, which all versions of Aspen apply alike, and which none
+//! lists or redeems. In place of a secret's hash it has these bytes, to which no known secret hashes:
 //!
 //! ```text
 //! 00 00 00 00 00 00 00 03   the node ID. These bytes are the ticket's ID, so one revocation ends all its records
@@ -49,7 +50,7 @@ impl Release {
         Self { node_id: machine.node_id, returns_to_vote: machine.returns_to_vote, at_ms, key_prefix }
     }
 
-    /// Whether it has released an ID of this key.
+    /// Whether this release belongs to the machine with this key.
     pub fn is_of(&self, key: &PublicKey) -> bool {
         key.0.starts_with(&self.key_prefix)
     }

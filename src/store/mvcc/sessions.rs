@@ -10,11 +10,11 @@ use serde::Serialize;
 pub(crate) struct SessionRow {
     /// The last sequence applied.
     pub(crate) sequence: u64,
-    /// Its place in the order of use.
+    /// The session's key in the table that orders sessions by their last use.
     pub(crate) stamp: u64,
     /// The store's revision before the last write.
     pub(crate) revision_before: Revision,
 }
 
-/// What a write was answered; it stands behind the header.
+/// The answer to a write, which is stored after the session's header.
 pub(crate) type Answer = Result<Reply, KvError>;

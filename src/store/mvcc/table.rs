@@ -10,8 +10,9 @@ pub enum Table {
     Keys = 0,
     /// Deleted keys: key -> the change that deleted it. Rows live until that change is compacted.
     Tombstones = 1,
-    /// Changes of keys: revision and number -> the key, what it became, with its value, and its change before. Rows live
-    /// until a later change of the key is compacted, or the change itself if it deleted the key.
+    /// Changes of keys: revision and number -> the key, its new metadata and value, and its previous change.
+    /// A row lives until a later change of the key is compacted. A deletion's row lives until the deletion
+    /// itself is compacted.
     Changes = 2,
     /// Sessions: id -> last sequence and its reply. Rows live until they are evicted.
     Sessions = 3,
@@ -19,27 +20,28 @@ pub enum Table {
     SessionOrder = 4,
     /// Leases: id -> time to live. Rows live until the lease has ended and all of its keys are deleted.
     Leases = 5,
-    /// Single facts: name -> fact. Rows live as long as the state. The audit log and the times of revisions are kept here too.
+    /// Single values, such as the head: name -> value. Rows live as long as the state. The audit log and the
+    /// times of revisions are kept here too.
     Meta = 6,
-    /// The keys of a restore that is under way, as they will stand in [`Self::Keys`].
+    /// The rows of a restore in progress that will replace [`Self::Keys`].
     StagedKeys = 7,
-    /// Its changes, as they will stand in [`Self::Changes`].
+    /// The rows of a restore in progress that will replace [`Self::Changes`].
     StagedChanges = 8,
     /// Who may join the cluster: tickets until they are forgotten, nodes until they are removed, and then
     /// their keys until they are members again.
     Admissions = 9,
     /// Keys by lease: id and key -> nothing. One row for each live key that is attached to a lease.
     LeaseKeys = 10,
-    /// The leases of a restore that is under way, as they will stand in [`Self::Leases`].
+    /// The rows of a restore in progress that will replace [`Self::Leases`].
     StagedLeases = 11,
-    /// Its keys by lease, as they will stand in [`Self::LeaseKeys`].
+    /// The rows of a restore in progress that will replace [`Self::LeaseKeys`].
     StagedLeaseKeys = 12,
     /// Users, roles, clients, and the key for tokens.
     Auth = 13,
 }
 
 impl Table {
-    /// How many there are.
+    /// The number of tables.
     pub(crate) const COUNT: usize = Self::ALL.len();
 
     /// All tables, each at the index of its number, which is also the order in a snapshot.
@@ -60,7 +62,8 @@ impl Table {
         Self::Auth,
     ];
 
-    /// The table whose rows this one's will be. The checksums of rows name it.
+    /// The table that the checksums of this table's rows cover. For a staging table, that is the table which
+    /// it will replace.
     pub(crate) const fn sealed_for(self) -> Self {
         match self {
             Self::StagedKeys => Self::Keys,

@@ -7,7 +7,7 @@
 //! # Invariants
 //! - No reader holds a lock while it waits for the disk, and no lock is held for longer than it takes to copy
 //!   a few dozen rows.
-//! - Each transaction on disk holds all that the requests before it have changed, and nothing of those behind it.
+//! - Each checkpoint holds all changes up to one request, and none of later requests.
 
 use std::cmp::Ordering;
 use std::io;
@@ -56,7 +56,8 @@ pub(crate) enum Slice {
 }
 
 impl Slice {
-    /// A part of these bytes. It is copied only where it would keep a page of the database, or a much longer row.
+    /// Converts a subslice of these bytes to `Bytes`. It is copied only if sharing would pin a database page
+    /// or a much longer row.
     pub(crate) fn part(&self, part: &[u8]) -> Bytes {
         match self {
             Self::Memory(bytes) => bytes.slice_ref(part),
@@ -77,26 +78,26 @@ impl Deref for Slice {
     }
 }
 
-/// The tables as they were after one request. A clone sees the same.
+/// A view of the tables as they were after one request. Clones are the same view.
 #[derive(Clone)]
 pub(crate) struct Tables {
     /// The number of the last write that is seen. Writes are counted from the opening of the store.
     at: u64,
-    /// The newest first.
+    /// The layers in memory, the newest first.
     layers: Arc<[Stacked]>,
     disk: OnDisk,
 }
 
-/// A layer, and what is to be seen of those below it.
+/// A layer, and how its tables map to those below it.
 #[derive(Clone)]
 pub(crate) struct Stacked {
     layer: Arc<Layer>,
-    /// Earlier changes of the layer's first write, which have left the memory.
+    /// The changes of the layer's first write that were moved to a temporary file.
     spilled: Option<Spilled>,
     below: Below,
-    /// Whether the tables on disk hold all of it. Then it only saves reads.
+    /// Whether a checkpoint has written the layer, which is then only a read cache.
     is_saved: bool,
-    /// Whether one batch has filled it far beyond the usual size.
+    /// Whether one batch has filled the layer far beyond the usual size.
     is_oversized: bool,
 }
 
@@ -122,7 +123,8 @@ impl Stacked {
     }
 }
 
-/// Where each table goes on below a layer: in itself, in one that it has replaced, or nowhere.
+/// For each table, the table in which a read continues below a layer. That is the same table, unless a
+/// restore has replaced it by a staging table or emptied it (`None`).
 type Below = [Option<Table>; Table::COUNT];
 
 const SAME_BELOW: Below = {
@@ -146,12 +148,12 @@ enum OnDisk {
 }
 
 impl Tables {
-    /// The tables on disk as they are.
+    /// A view of the tables on disk, without any layers.
     pub(crate) fn on(disk: Arc<DiskTables>) -> Self {
         Self { at: 0, layers: Arc::new([]), disk: OnDisk::There(disk) }
     }
 
-    /// The same view for a reader that must not wait for the disk. Where it would have to, it gets
+    /// A copy of this view for a reader that must not block. A read that needs the disk fails with
     /// [`StateError::NotInMemory`].
     pub(crate) fn in_memory(&self) -> Self {
         let disk = match &self.disk {
@@ -176,7 +178,7 @@ impl Tables {
         self.get_in(&mut BytesMut::new(), table, key)
     }
 
-    /// [`Self::get`] for one row after another. A row that is stored in two parts is joined in `buffer`.
+    /// Like [`Self::get`], with a reusable `buffer` for joining a row that is stored in two parts.
     pub(crate) fn get_in(
         &self,
         buffer: &mut BytesMut,
@@ -228,7 +230,7 @@ impl Tables {
         self.rows(table, (Bound::Unbounded, Bound::Unbounded))
     }
 
-    /// How many rows a table has by its own count; none where some of them are in memory.
+    /// The database's count of a table's rows, or `None` if this view has layers in memory.
     pub(crate) fn count_on_disk(&self, table: Table) -> Result<Option<u64>, StateError> {
         match &self.disk {
             OnDisk::There(disk) if self.layers.is_empty() => disk.count(table).map(Some),
@@ -239,7 +241,7 @@ impl Tables {
 
 /// Rows in the order of their keys.
 pub(crate) struct Rows {
-    /// The newest first.
+    /// The scans of the layers, the newest first.
     layers: Vec<Scan>,
     disk: Option<Peekable<DiskRows>>,
 }
@@ -299,10 +301,10 @@ pub(crate) fn dump(tables: &Tables) -> Vec<Row> {
     rows.collect()
 }
 
-/// Changes that are not on disk yet, and that no further ones are added to.
+/// Frozen changes that wait for a checkpoint.
 #[derive(Clone)]
 pub(crate) struct Unsaved {
-    /// The oldest first.
+    /// The frozen layers, the oldest first.
     pub(crate) layers: Vec<Stacked>,
 }
 

@@ -4,7 +4,7 @@
 //! times the memory of a flat one. Here a list has at most twice the capacity that it needs.
 //!
 //! # Invariants
-//! It accepts the same bytes as the generated decoder of prost 0.14, and gives an equal message.
+//! This decoder accepts the same bytes as the generated decoder of prost 0.14, and gives an equal message.
 
 use aspen_model::request::Op;
 use aspen_model::request_op::Request as OneOf;
@@ -13,7 +13,7 @@ use bytes::{Buf, BufMut};
 use prost::encoding::{DecodeContext, WireType, message};
 use prost::{DecodeError, Message, Name};
 
-/// A message that is decoded in this way.
+/// A message that is decoded with little spare capacity in its lists.
 #[derive(Debug, Default)]
 pub struct Tight<M>(pub M);
 

@@ -31,7 +31,7 @@ use super::tables::{TableWriter, Tables};
 /// How far a recorded time may be ahead of the clock before one of them counts as wrong. Leaders differ by a second or two.
 const AHEAD_MAX_MS: u64 = 60_000;
 
-// The keys must stay stable. That of a span is the prefix and its last revision.
+// These keys must stay stable. A span's key consists of the prefix and the span's last revision.
 const NEWEST: &[u8] = b"times";
 const PREFIX: &[u8] = b"times/";
 const END: &[u8] = b"times0";
@@ -48,12 +48,13 @@ struct Newest {
     clock_ms: u64,
     /// The first revision with a time.
     timed_from: Revision,
-    /// The revisions before that one were made in this second at the latest.
+    /// The revisions before `timed_from` were made in this second at the latest.
     timed_since_ms: u64,
     repeated: Option<Repeated>,
 }
 
-/// The period that the clock has gone back over. A time in it has no certain revision, even after the clock has caught up.
+/// A period that occurs twice, because the clock was set back. A time in it has no certain revision, even
+/// after the clock has caught up.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 struct Repeated {
     from_ms: u64,
@@ -67,8 +68,8 @@ impl Newest {
         head::load(tables, NEWEST)
     }
 
-    /// Whether it is far ahead of the clock, and the history needs none of the times before it. Otherwise a clock that was
-    /// years ahead once would stop the times for years.
+    /// Whether this span is far ahead of the clock, and the history needs no earlier times. The times then
+    /// start again, because a clock that was once years ahead would otherwise freeze them for years.
     fn is_obsolete(&self, Revisions { current, compacted }: Revisions, clock_ms: u64) -> bool {
         let is_unused = self.timed_from > current || self.first.min(current) <= compacted;
         is_unused && is_far_ahead(self.time_ms, clock_ms)
@@ -111,7 +112,8 @@ pub(crate) fn advance(
         // No revision has the wrong time yet.
         newest.time_ms = clock_ms.max(newest.previous_ms);
     }
-    // A clock from before the first time, as without a battery, casts no doubt on the recorded ones.
+    // A clock that is earlier than all recorded times, as on a machine without a battery, does not make them
+    // ambiguous.
     if is_far_ahead(newest.time_ms, clock_ms) && clock_ms >= newest.timed_since_ms {
         let earlier = newest.repeated.filter(|earlier| earlier.until > revisions.compacted);
         let from_ms = earlier.map_or(clock_ms, |earlier| earlier.from_ms.min(clock_ms));

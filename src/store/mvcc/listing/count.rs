@@ -45,7 +45,7 @@ pub(crate) struct Censuses(Mutex<VecDeque<Census>>);
 
 #[derive(Clone, Debug)]
 struct Census {
-    /// It counts the keys that existed before this revision.
+    /// The census counts the keys that existed just before this revision.
     before: Revision,
     spans: Arc<Mutex<Spans>>,
 }
@@ -150,8 +150,8 @@ impl Spans {
         }
     }
 
-    /// Makes these the spans of another revision. Returns false, and leaves them unusable, if that takes more than
-    /// `rows_left`.
+    /// Updates the spans from revision `from` to revision `to`. Returns false, and leaves them unusable, if
+    /// that takes more than `rows_left`.
     fn move_between(
         &mut self,
         source: &Source<'_>,
@@ -172,7 +172,7 @@ impl Spans {
                 self.0.range_mut::<[u8], _>((Unbounded, Included(changed.key))).next_back()
                 && changed.key < span.end
             {
-                // Changes are undone in their own order, so a sum on the way may be negative.
+                // Changes are undone in ascending order too, so an intermediate count may be negative.
                 span.keys = span.keys.wrapping_add_signed(if from < to { added } else { -added });
             }
         }

@@ -23,7 +23,7 @@ const LEASE: u32 = 6;
 /// Four numbers and three lengths, each with its tag.
 const FRAMING_MAX_BYTES: usize = 4 * (1 + 10) + 3 * (1 + 5);
 
-// So the keys of a step fit into a buffer of the step's allowance.
+// This ensures that the encoded keys of a step fit into a buffer of the step's allowance.
 const _: () = assert!(FRAMING_MAX_BYTES <= limits::KV_OVERHEAD_BYTES);
 
 /// The keys of one step, as a repeated field.

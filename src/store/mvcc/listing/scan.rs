@@ -1,11 +1,11 @@
 //! Goes through the keys of a range as they were at one point of the history, and can pause anywhere.
 //!
-//! A key's row names its last change, and a deleted key's tombstone does the same. Each change names the one before it.
-//! The scan follows that chain until a change is old enough.
+//! A key's row, or its tombstone, names its last change. Each change names the previous one. The scan follows
+//! that chain until a change is old enough.
 //!
 //! # Invariants
-//! Every key is in exactly one of the tables of keys and tombstones, or in none. A paused scan can continue on any later
-//! state whose compacted revision is below its point.
+//! No key is both live and a tombstone. A paused scan can continue on any later state whose compacted
+//! revision is below the scan's point in the history.
 
 use std::cmp::Ordering;
 use std::iter::Peekable;
@@ -19,7 +19,7 @@ use crate::mvcc::read;
 use crate::mvcc::table::Table;
 use crate::mvcc::tables::{Rows, Slice, Tables};
 
-/// The keys that are left of a range.
+/// A scan over the remaining keys of a range.
 #[derive(Clone, Debug)]
 pub(crate) struct Scan {
     rest: KeyRange,
@@ -38,7 +38,7 @@ pub(crate) enum Pause {
     OutOfRows,
 }
 
-/// A key, what it is if it is live (with its value's length, if its row has that), and its last change.
+/// A key, its metadata and stored value length if it is live, and its last change.
 type Entry = (Slice, Option<(Live, Option<usize>)>, Previous);
 
 impl Scan {
@@ -59,8 +59,8 @@ impl Scan {
         (self.rest.key, self.followed) = (key, None);
     }
 
-    /// Shows keys in their order until `visit` returns false. Each key and each change takes one of `rows_left`. `next` is
-    /// the first change that the tables do not hold.
+    /// Visits keys in order until `visit` returns false. Each key and each change uses one of `rows_left`.
+    /// `next` is the first change that the tables do not hold.
     pub(crate) fn run(
         &mut self,
         tables: &Tables,
@@ -71,7 +71,7 @@ impl Scan {
         self.run_with_lengths(tables, next, rows_left, |key, live, _| visit(key, live))
     }
 
-    /// [`Self::run`] that also shows the length of each value, if the key's row has it.
+    /// Like [`Self::run`], but also passes each value's length, if the key's row has it.
     pub(crate) fn run_with_lengths(
         &mut self,
         tables: &Tables,
@@ -108,7 +108,8 @@ impl Scan {
         Ok(Pause::Ended)
     }
 
-    /// Goes back from change to change. Returns whether `reached` is old enough, or else the rows have run out.
+    /// Moves `reached` back through a key's changes until it precedes the scan's point. Returns false if
+    /// `rows_left` runs out first.
     fn follow(
         &self,
         tables: &Tables,

@@ -16,18 +16,18 @@ use crate::mvcc::table::Table;
 use crate::mvcc::tables::Tables;
 use crate::mvcc::value::open_change;
 
-/// Rows of each list. A longer prefix shows more detail.
+/// The most rows in each list of the reply. A longer prefix shows more detail.
 const ROWS_MAX_COUNT: usize = 200;
 
 /// Bytes after which a step ends. It takes a few milliseconds.
 const STEP_MAX_BYTES: usize = 1024 * 1024;
 
-/// What the lookup of a row counts for in a step.
+/// The bytes that a step is charged for each lookup of a row.
 const LOOKUP_BYTES: usize = 1024;
 
 /// A measurement in progress.
 pub struct SizeScan {
-    /// The keys that are not begun, until the scan is done.
+    /// The keys that are not visited yet, or `None` once the scan is done.
     rest: Option<KeyRange>,
     /// The key in whose history the last step has ended.
     paused: Option<Versions>,

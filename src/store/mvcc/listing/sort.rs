@@ -14,10 +14,11 @@ use crate::mvcc::encoding::Live;
 use crate::mvcc::error::StateError;
 use crate::mvcc::read;
 
-/// Memory for the selected keys that a sort has without asking. Twice as much is in use before they are pruned.
+/// The memory for selected keys that a sort may use without a grant. It uses twice as much before it prunes
+/// them.
 const SMALL_BYTES: usize = if cfg!(test) { 3 * ENTRY_BYTES } else { 32 * 1024 };
 
-/// The most that a sort uses of what it is granted.
+/// The most memory for selected keys, however much is granted.
 const LARGE_BYTES: usize = if cfg!(test) { 5 * ENTRY_BYTES } else { 32 * 1024 * 1024 };
 
 /// Memory that a selected key takes beside its bytes.
@@ -42,7 +43,7 @@ impl Order {
         request.is_sorted().then(|| Self { target: request.sort_target(), descends })
     }
 
-    /// Keys of the same target are in the order of the table.
+    /// Compares by the sort target, and breaks ties by key.
     pub(crate) fn compare(self, left: &KeyValue, right: &KeyValue) -> Ordering {
         let ordering = match self.target {
             SortTarget::Key => left.key.cmp(&right.key),
@@ -63,7 +64,7 @@ pub(super) struct Sort {
     whole: Scan,
     /// The pass in progress; none while its result is being taken.
     pass: Option<Scan>,
-    /// During a pass, the candidates in any order. After it, the selected keys, the first one last.
+    /// During a pass, the candidates in any order. After the pass, the selected keys in reverse order.
     entries: Vec<Entry>,
     entries_bytes: usize,
     /// The last key that an earlier pass selected.
@@ -72,7 +73,7 @@ pub(super) struct Sort {
     cutoff: Option<KeyValue>,
     max_bytes: usize,
     needs_memory: bool,
-    /// The keys in the range, once a pass is complete.
+    /// The number of keys in the range, once a pass is complete.
     pub(super) count: u64,
 }
 

@@ -12,7 +12,8 @@ use crate::mvcc::table::Table;
 /// Memory that a change takes beside the bytes of its key and its value.
 const CHANGE_OVERHEAD_BYTES: usize = 128;
 
-/// What a row became by each write that changed it, in their order: a value, or none where it was removed.
+/// The versions of a row, the oldest first. Each has its write's number and the value, which is `None` for a
+/// removal.
 pub(super) type Versions = SmallVec<[(u64, Option<Bytes>); 1]>;
 
 type Changes = BTreeMap<Bytes, Versions>;
@@ -25,12 +26,13 @@ pub(super) struct Layer {
 }
 
 impl Layer {
-    /// What it says of a row as of a write; none if it says nothing.
+    /// The row as of write `at`. Returns `None` if this layer has no such version, and `Some(None)` if the
+    /// row was removed.
     pub(super) fn get(&self, table: Table, key: &[u8], at: u64) -> Option<Option<Bytes>> {
         as_of(self.read()[table.index()].get(key)?, at).cloned()
     }
 
-    /// Notes what a row becomes by a write, which is the newest one.
+    /// Records a row's value as of write `at`, which must be the newest write.
     pub(super) fn set(&self, table: Table, key: Bytes, value: Option<Bytes>, at: u64) {
         let value_bytes = value.as_ref().map_or(0, Bytes::len);
         self.bytes.fetch_add(key.len() + value_bytes + CHANGE_OVERHEAD_BYTES, Ordering::Relaxed);
@@ -55,7 +57,7 @@ impl Layer {
         }
     }
 
-    /// Takes back all writes after one. It goes through the whole layer, and releases the lock between two tables only.
+    /// Undoes all writes after `at`. It scans the whole layer, and releases the lock only between tables.
     pub(super) fn take_back_after(&self, at: u64) {
         for table in Table::ALL {
             self.write()[table.index()].retain(|_, versions| {
@@ -74,7 +76,7 @@ impl Layer {
         self.read().iter().all(BTreeMap::is_empty)
     }
 
-    /// Shows what the rows of a table became in the end, in the order of their keys.
+    /// Visits the newest version of each changed row of a table, in the order of the keys.
     pub(super) fn newest<E>(
         &self,
         table: Table,

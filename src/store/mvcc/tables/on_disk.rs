@@ -18,7 +18,8 @@ use crate::mvcc::table::Table;
 
 /// The bytes of a key or a row on disk.
 pub(crate) enum DiskSlice {
-    /// In a page of the database. It keeps its read transaction open, so it must not be held for long.
+    /// Bytes in a page of the database. They keep the read transaction open, so they must not be held for
+    /// long.
     Page(OwnedAccessGuard<Raw>),
     /// Joined from two parts.
     Joined(Bytes),
@@ -35,7 +36,7 @@ impl Deref for DiskSlice {
     }
 }
 
-/// The bodies of one table's rows, if it can have any.
+/// A table, and the table that holds the bodies of its split rows (`split_rows.rs`), if it has one.
 #[derive(Clone)]
 struct Bodies(Table, Option<Arc<ReadOnlyTable<Raw, Raw>>>);
 
@@ -87,13 +88,14 @@ impl DoubleEndedIterator for DiskRows {
 
 /// The tables as of one transaction, all of them open.
 pub(crate) struct DiskTables {
-    // Before the database: a transaction ends before its database closes.
+    // Declared before the database, so that the transaction ends before the database closes.
     tables: Vec<(ReadOnlyTable<Raw, Raw>, Bodies)>,
     _database: Arc<dyn Send + Sync>,
 }
 
 impl DiskTables {
-    /// The newest ones of a database, which `keeps_open` holds.
+    /// Opens the tables of the newest commit. `keeps_open` owns the database, and lives as long as the
+    /// tables.
     pub(crate) fn open(
         database: &Database,
         keeps_open: Arc<dyn Send + Sync>,
@@ -126,7 +128,7 @@ impl DiskTables {
         Ok(DiskRows(rows.range_owned(bounds).map_err(StateError::database)?, bodies.clone()))
     }
 
-    /// How many rows a table says that it has.
+    /// The database's count of a table's rows.
     pub(crate) fn count(&self, table: Table) -> Result<u64, StateError> {
         self.tables[table.index()].0.len().map_err(StateError::database)
     }
@@ -152,7 +154,7 @@ impl<'t> OpenTable<'t> {
         Ok(Self { table, rows: open(table.name())?, bodies })
     }
 
-    /// Writes the changes that `changes` visits in the order of their keys. It is called twice.
+    /// Writes the changes that `changes` visits in the order of their keys. `changes` is called twice.
     pub(super) fn write(
         &mut self,
         changes: impl Fn(VisitChange<'_>) -> Result<(), StateError>,
@@ -163,7 +165,7 @@ impl<'t> OpenTable<'t> {
             true => Ok(()),
             false => self.set(key, row).map_err(StateError::database),
         })?;
-        // To add many rows at the end costs less than to look for the place of each.
+        // Appending rows through a cursor is cheaper than inserting each one.
         self.append(|append| {
             changes(&mut |key, row| row.filter(|_| is_behind(key)).map_or(Ok(()), |row| append(key, row)))
         })
@@ -184,7 +186,7 @@ impl<'t> OpenTable<'t> {
         }
     }
 
-    /// Adds the rows that `rows` gives, in their order, behind all others.
+    /// Appends the rows that `rows` supplies. Their keys must ascend, and follow all existing keys.
     fn append<T>(
         &mut self,
         rows: impl FnOnce(&mut dyn FnMut(&[u8], &[u8]) -> Result<(), StateError>) -> Result<T, StateError>,
@@ -209,7 +211,7 @@ impl<'t> OpenTable<'t> {
     }
 }
 
-/// Writes changes that were set apart, in the order of their layers.
+/// Writes frozen changes, the oldest layer first.
 pub(crate) fn write_changes(transaction: &WriteTransaction, changes: &Unsaved) -> Result<(), StateError> {
     for stacked in &changes.layers {
         schema::move_tables(transaction, &stacked.below)?;
@@ -224,8 +226,8 @@ pub(crate) fn write_changes(transaction: &WriteTransaction, changes: &Unsaved) -
     Ok(())
 }
 
-/// Adds rows behind all others of a table, in their order, until there are `max_bytes` or no more.
-/// Returns how many there were, and whether there may be more.
+/// Appends sorted rows to a table, until they run out or reach `max_bytes`. Returns their number, and whether
+/// there may be more.
 pub(crate) fn append_rows<S: Deref<Target = [u8]>>(
     transaction: &WriteTransaction,
     table: Table,
@@ -248,7 +250,7 @@ pub(crate) fn append_rows<S: Deref<Target = [u8]>>(
     })
 }
 
-/// Keys that do not grow mean that a page stands in the wrong place.
+/// Converts the error of an append. A key that is out of order means that a page of the source is misplaced.
 fn not_appended(table: Table, key: &[u8], error: CursorError) -> StateError {
     match error {
         CursorError::Storage(error) => StateError::database(error),

@@ -70,7 +70,7 @@ impl Scan {
         self.copied.front().map(|(key, _)| key)
     }
 
-    /// What the row of this key became, if it is the next one.
+    /// Takes the next change if it has this key. `Some(None)` means that the row was removed.
     pub(super) fn take(&mut self, key: &Bytes) -> Option<Option<Bytes>> {
         self.copied.pop_front_if(|(next, _)| next == key).map(|(_, value)| value)
     }

@@ -29,7 +29,7 @@ pub(super) const fn named(name: &str) -> TableDefinition<'_, Raw, Raw> {
     TableDefinition::new(name)
 }
 
-/// Whether a database has the tables of bodies.
+/// Whether a database's format has split rows.
 pub(super) fn reads_split_rows(transaction: &ReadTransaction) -> Result<bool, StateError> {
     match transaction.open_table(FORMAT_TABLE) {
         Err(TableError::TableDoesNotExist(_)) => Ok(false),
@@ -37,7 +37,7 @@ pub(super) fn reads_split_rows(transaction: &ReadTransaction) -> Result<bool, St
     }
 }
 
-/// The same for a writer.
+/// Whether a database's format has split rows, as a write transaction sees it.
 pub(super) fn writes_split_rows(transaction: &WriteTransaction) -> Result<bool, StateError> {
     has_split_rows(&transaction.open_table(FORMAT_TABLE).map_err(StateError::database)?)
 }
@@ -77,7 +77,7 @@ fn names_of(table: Table, splits_rows: bool) -> impl Iterator<Item = &'static st
     [table.name()].into_iter().chain(bodies_of(table).filter(|_| splits_rows))
 }
 
-/// Puts tables in the place of others, whose rows are removed later.
+/// Renames tables as `below` specifies. The rows of replaced tables are removed later.
 pub(super) fn move_tables(transaction: &WriteTransaction, below: &Below) -> Result<(), StateError> {
     if *below == SAME_BELOW {
         return Ok(());
@@ -96,7 +96,7 @@ pub(super) fn move_tables(transaction: &WriteTransaction, below: &Below) -> Resu
     create_missing(transaction, splits_rows)
 }
 
-/// Gives a table a name under which nobody looks for it. To remove it takes a look at each of its pages.
+/// Renames a table to mark it as discarded. Deleting it at once would read each of its pages.
 fn put_away(transaction: &WriteTransaction, table: &str) -> Result<(), StateError> {
     let names = transaction.list_tables().map_err(StateError::database)?;
     let taken: Vec<String> = names.map(|handle| handle.name().to_owned()).collect();

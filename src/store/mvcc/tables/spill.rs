@@ -72,7 +72,7 @@ impl SpillArea {
 
     fn create(&self) -> io::Result<Arc<SpillFile>> {
         let (path, cache_bytes) = ((self.new_path)(), self.threshold_bytes.min(CACHE_MAX_BYTES));
-        // A corrupt page also fails the read that meets it, and that stops the node.
+        // The file needs no alarm, because a corrupt page also fails its read, which stops the node.
         let (database, _) =
             db::create_checked(&self.disk, &path, &path, cache_bytes, &CorruptionAlarm::default())
                 .inspect_err(|_| self.disk.discard(&path))

@@ -12,7 +12,8 @@ use bytes::{Bytes, BytesMut};
 use crate::mvcc::encoding::Change;
 use crate::mvcc::table::Table;
 
-/// The start of a row that has a body. No sealed row begins like it, because it is no postcard length. Must stay stable.
+/// The start of a row that has a body. No sealed row begins with these bytes, because they are not a valid
+/// postcard length. Must stay stable.
 const MARKER: [u8; 16] = [0xff; 16];
 
 /// The smallest page.
@@ -44,7 +45,8 @@ pub(super) fn rest_of(stored: &[u8]) -> Option<&[u8]> {
     stored.strip_prefix(&MARKER)
 }
 
-/// The whole row. It takes the memory of the last row that was joined in `buffer`, if that row was dropped.
+/// Joins the two parts of a row. It reuses the memory of the previous row in `buffer`, if that row was
+/// dropped.
 pub(super) fn join(buffer: &mut BytesMut, body: &[u8], rest: &[u8]) -> Bytes {
     buffer.reserve(body.len() + rest.len());
     buffer.extend_from_slice(body);

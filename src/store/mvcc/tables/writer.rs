@@ -15,21 +15,22 @@ use crate::mvcc::table::Table;
 /// Size of the blocks that keys and short rows are cut from. A block is freed with the last of them.
 const BLOCK_BYTES: usize = 16 * 1024;
 
-/// Rows of one request that are listed for taking them back. With more, the whole layer is searched instead.
+/// The most rows of one request that are listed for undoing it. With more, the whole layer is searched
+/// instead.
 const WRITTEN_MAX_COUNT: usize = if cfg!(test) { 6 } else { 16 * 1024 };
 
-/// The one who writes to the tables. Who takes a view of them sees what was written before, and nothing that follows.
+/// The only writer of the tables. A view that is taken from it sees all earlier writes, and no later ones.
 pub(crate) struct TableWriter {
     tables: Tables,
     /// The rows that were written since the last [`Self::begin`], each with the number of its write.
     written: Vec<(Table, Bytes, u64)>,
-    /// Whether a batch is under way or has failed: the tables hold a part of it.
+    /// Whether the tables hold a part of a batch, because it is in progress or has failed.
     is_partial: bool,
     /// The rest of the newest block. Values of clients are not kept here: a reply would keep the whole block alive.
     block: BytesMut,
     /// The buffer in which short rows are encoded.
     row: Vec<u8>,
-    /// Without one, all changes stay in memory.
+    /// Where large writes spill their changes. If it is `None`, all changes stay in memory.
     spill_area: Option<SpillArea>,
     placement: Placement,
     /// Whether the current request must not spill.
@@ -39,13 +40,13 @@ pub(crate) struct TableWriter {
 /// Where the changes since the last savepoint go.
 #[derive(Clone, Copy)]
 enum Placement {
-    /// They share the newest layer with earlier changes, which take this much memory.
+    /// The changes share the newest layer with earlier changes, which take `earlier_bytes` of memory.
     Shared { earlier_bytes: usize },
-    /// The newest layer holds only them, and is spilled whenever it is full.
+    /// The changes have the newest layer to themselves, and it is spilled whenever it is full.
     OwnLayer,
 }
 
-/// A place to which writes can be taken back.
+/// A point to which the tables can be rolled back.
 #[derive(Clone, Copy)]
 pub(crate) struct Savepoint {
     at: u64,
@@ -69,7 +70,7 @@ impl Deref for TableWriter {
 }
 
 impl TableWriter {
-    /// Writes above tables on disk.
+    /// A writer whose changes are layered over the tables on disk.
     pub(crate) fn on(disk: Arc<DiskTables>) -> Self {
         Self::over(OnDisk::There(disk))
     }
@@ -134,8 +135,8 @@ impl TableWriter {
         self.placement = Placement::Shared { earlier_bytes: self.tables.layers[0].layer.bytes() };
     }
 
-    /// Applies a batch. If that fails or panics half way, the tables stay partial for good, and must neither be shown nor
-    /// written to disk. A batch that needs the disk has changed nothing.
+    /// Applies a batch. If that fails or panics, the tables stay partial permanently, and must be neither
+    /// published nor checkpointed. The exception is `NotInMemory`, after which nothing has changed.
     pub(crate) fn batch<T>(
         &mut self,
         apply: impl FnOnce(&mut Self) -> Result<T, StateError>,
@@ -168,7 +169,7 @@ impl TableWriter {
         self.savepoint()
     }
 
-    /// A place within a request.
+    /// Sets a savepoint within a request.
     pub(crate) fn savepoint(&mut self) -> Savepoint {
         let savepoint = Savepoint {
             at: self.tables.at,
@@ -176,7 +177,7 @@ impl TableWriter {
             layers_count: self.tables.layers.len(),
         };
         self.share_newest_layer();
-        // What follows must not replace what was written before.
+        // Later changes get a new write number, so that they do not overwrite earlier versions.
         self.tables.at += 1;
         savepoint
     }
@@ -225,8 +226,8 @@ impl TableWriter {
         }
     }
 
-    /// Replaces tables by others, whose rows leave their own place, or by nothing. It takes the same time whatever is in
-    /// them, and cannot be taken back.
+    /// Replaces the first table of each pair by the second, which becomes empty. With `None`, the first table
+    /// is emptied. This takes constant time, and cannot be undone.
     pub(crate) fn replace(&mut self, replaced: &[(Table, Option<Table>)]) {
         let mut below = SAME_BELOW;
         for (table, by) in replaced {
@@ -243,19 +244,21 @@ impl TableWriter {
         self.tables.layers = std::iter::once(newest).chain(self.tables.layers.iter().cloned()).collect();
     }
 
-    /// Memory that the changes take which are not on disk.
+    /// The memory of the changes that no checkpoint has written yet.
     pub(crate) fn unsaved_bytes(&self) -> usize {
         let unsaved = self.tables.layers.iter().filter(|stacked| !stacked.is_saved);
         unsaved.map(Stacked::memory_bytes).sum()
     }
 
-    /// The same without the oldest oversized layer. Writing that to disk takes seconds, and other writes go on meanwhile.
+    /// Like [`Self::unsaved_bytes`], but without the oldest oversized layer. Its checkpoint takes seconds,
+    /// and other writes must continue meanwhile.
     pub(crate) fn backlog_bytes(&self) -> usize {
         let oversized = self.tables.layers.iter().rev().find(|stacked| stacked.is_oversized);
         self.unsaved_bytes() - oversized.map_or(0, Stacked::memory_bytes)
     }
 
-    /// Ends the newest layer, which one batch has made larger than all unsaved changes should be.
+    /// Marks the newest layer as oversized, and starts a new one. It is called after one batch alone has
+    /// changed enough for a checkpoint.
     pub(crate) fn end_oversized_layer(&mut self) {
         let mut layers = self.tables.layers.to_vec();
         layers[0].is_oversized = true;
@@ -264,7 +267,8 @@ impl TableWriter {
         self.push(empty_layer());
     }
 
-    /// Sets apart what is not on disk; none if all is. What follows is written above it.
+    /// Freezes the changes that are not on disk, and starts a new layer for later writes. Returns `None` if
+    /// there are no such changes.
     pub(crate) fn set_apart(&mut self) -> Option<Unsaved> {
         let layers: Vec<Stacked> =
             self.tables.layers.iter().filter(|stacked| !stacked.is_saved).rev().cloned().collect();
@@ -278,8 +282,8 @@ impl TableWriter {
         Some(Unsaved { layers })
     }
 
-    /// Goes on above tables on disk that hold what was set apart. The newest of that stays in memory, where it saves
-    /// reads.
+    /// Switches to `disk`, to which a checkpoint has written the frozen changes `saved`. Their newest layer
+    /// stays in memory as a read cache.
     pub(crate) fn saved(&mut self, saved: &Unsaved, disk: Arc<DiskTables>) {
         let newest = saved.layers.last().expect("it has at least one layer");
         let mut layers = Vec::new();
@@ -294,7 +298,7 @@ impl TableWriter {
         self.tables.disk = OnDisk::There(disk);
     }
 
-    /// Goes on above a copy of the tables on disk.
+    /// Switches to a defragmented copy of the tables on disk.
     pub(crate) fn move_to(&mut self, copy: Arc<DiskTables>) {
         self.tables.disk = OnDisk::There(copy);
     }
