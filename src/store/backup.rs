@@ -1,9 +1,8 @@
 //! Backups: the keys, leases, users, roles and clients of one revision, in a file that outlives the cluster.
 //!
-//! A snapshot is what one member needs to go on, and changes with the state's tables; a backup is what
-//! people keep, so it holds what they put in and nothing else: no history, no sessions, no membership. A
-//! backup is written to a temporary file and sent from there, so that a slow receiver holds no old view of
-//! the state open, and it is read piece by piece, never as a whole.
+//! A snapshot holds all that a member needs, and its format follows the state's tables. A backup holds only
+//! the users' data: no history, sessions or membership. It is written to a temporary file and sent from
+//! there, so that a slow receiver holds no old view of the state open. It is always read in chunks.
 
 mod catalog;
 pub(crate) mod changes;

@@ -21,7 +21,8 @@ use crate::mvcc::{auth, encoding};
 /// enough for 100,000 users.
 pub(super) const CATALOG_MAX_BYTES: usize = 32 * 1024 * 1024;
 
-/// The catalog of a state. A lease that is ending comes with its remaining keys, not with the catalog.
+/// The catalog of a state. It omits leases that are being revoked, which only the rows of their remaining
+/// keys carry.
 pub(crate) fn of(tables: &Tables) -> Result<BackupCatalog, StateError> {
     let mut leases = Vec::new();
     for row in tables.all_rows(Table::Leases)? {
@@ -63,7 +64,7 @@ pub(super) fn write(out: &mut impl Write, catalog: &BackupCatalog) -> io::Result
     out.write_all(&encoded)
 }
 
-/// The bytes that a catalog takes in its file, from at least the first four of them.
+/// The catalog's length in the file. `first` must hold at least the catalog's first four bytes.
 pub(super) fn length(first: &[u8]) -> Result<usize, BlockError> {
     match u32::from_le_bytes(*first.first_chunk().ok_or(BlockError::Truncated)?) as usize {
         length if length <= CATALOG_MAX_BYTES => Ok(BLOCK_HEAD_BYTES + length),

@@ -30,7 +30,7 @@ use super::catalog::CATALOG_MAX_BYTES;
 use super::row::{BackupRow, RowLimits};
 use crate::format::blocks::{self, BlockError, ChunkWriter, Magic, Part, Totals};
 
-// These must stay stable.
+// The magic, the version and the kinds of rows must stay stable.
 pub(crate) const MAGIC: Magic = *b"ASPENCHG";
 const VERSION: u32 = 1;
 const REVISION: u8 = 1;

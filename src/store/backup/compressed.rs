@@ -12,8 +12,8 @@
 //! Numbers and lengths are postcard's varints. No value affects the length of another.
 //!
 //! # Invariants
-//! A chunk expands by itself, to at most [`EXPANDED_MAX_BYTES`] unless it is a single row. It thus fits into a step of a
-//! restore. Lengths are checked before memory is allocated for them.
+//! Each chunk can be expanded without the others, to at most [`EXPANDED_MAX_BYTES`] unless it is a single
+//! row. It thus fits into a step of a restore. Lengths are checked before memory is allocated for them.
 
 use std::io::{self, Write};
 
@@ -30,7 +30,7 @@ pub(crate) const EXPANDED_MAX_BYTES: usize = 256 * 1024;
 
 const _: () = assert!(EXPANDED_MAX_BYTES <= SNAPSHOT_CHUNK_MAX_BYTES);
 
-/// It must stay stable.
+/// A row as the file stores it. Its layout must stay stable.
 #[derive(Serialize, Deserialize)]
 struct StoredRow<'c> {
     shared_bytes: u64,
@@ -51,9 +51,9 @@ pub(super) struct CompressedChunks<W> {
     chunks: ChunkWriter<W>,
     /// Whether keys and plain values are compressed. A value that is stored compressed is copied either way.
     compresses: bool,
-    /// Of the open chunk.
+    /// The last key that was written to the current chunk.
     last_key: Vec<u8>,
-    /// Of the open chunk.
+    /// The length of the current chunk's rows when they are expanded.
     expanded_bytes: usize,
 }
 

@@ -8,8 +8,8 @@
 //! Format 2 is format 3 without the catalog, and format 1 is in [`legacy_backup`]. The decoder returns plain rows for all.
 //!
 //! # Invariants
-//! Keys grow strictly, so none is there twice. Of a file that is decoded no more than the catalog, one block, its plain rows
-//! and one piece of input are in memory.
+//! Keys are strictly ascending, so none appears twice. The decoder holds at most the catalog, one block, that
+//! block's plain rows and one piece of input in memory.
 
 use aspen_model::{BackupCatalog, BackupOrigin, BackupTotals, Revision, ensure_reached};
 use bytes::{Bytes, BytesMut};
@@ -22,7 +22,7 @@ use crate::format::blocks::{
 };
 use crate::format::legacy_backup;
 
-// On people's disks: it must stay stable.
+// The first bytes of every backup. They must stay stable.
 pub(super) const MAGIC: Magic = *b"ASPENBAK";
 
 /// The newest format, which is compressed. A change of the layout needs a new number.
@@ -31,18 +31,18 @@ pub const VERSION: u32 = 4;
 /// The last format with plain rows, and the first with a catalog. Releases 0.1.2 and 0.1.3 read it.
 pub const PLAIN_VERSION: u32 = 3;
 
-/// What a backup says about itself. It must stay stable.
+/// The header of a backup. Its layout must stay stable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BackupHeader {
-    /// Where and when it was made.
+    /// Where and when the backup was made.
     pub origin: BackupOrigin,
-    /// The revision that it holds.
+    /// The revision that the backup holds.
     pub revision: Revision,
-    /// The keys in it.
+    /// The number of keys in the backup.
     pub keys: u64,
 }
 
-/// Why bytes are no backup that can be used.
+/// Why bytes are not a usable backup.
 #[derive(Debug, thiserror::Error)]
 #[error("{}", describe(.0))]
 pub struct BackupError(BlockError);
@@ -65,57 +65,58 @@ impl From<BlockError> for BackupError {
 /// A part of a backup whose checksum holds. Rows, checksums and totals are those of format 3.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Decoded {
-    /// What it is a backup of.
+    /// The backup's header.
     Header(BackupHeader),
-    /// Some of its keys.
+    /// A chunk of the backup's keys.
     Chunk {
-        /// Counted from 0.
+        /// The chunk's number, counted from 0.
         number: u64,
         /// CRC32C of the rows.
         checksum: u32,
-        /// How many there are.
+        /// The number of keys in the chunk.
         keys: u64,
         /// The rows.
         rows: Bytes,
     },
-    /// All of it was there.
+    /// The trailer, which confirms that the backup is complete.
     End(BackupTotals),
 }
 
 /// The layout of all rows of a file.
 #[derive(Clone, Copy, Debug)]
 enum Layout {
-    /// That of 9a7cb37.
+    /// The layout of release 9a7cb37.
     Old,
     Plain,
     Compressed,
 }
 
-/// Takes a backup in, piece by piece as it comes, and checks all of it.
+/// Decodes and verifies a backup as its bytes arrive.
 #[derive(Debug, Default)]
 pub struct BackupDecoder {
     input: BytesMut,
     header: Option<BackupHeader>,
     catalog: Option<BackupCatalog>,
-    /// In format 1 it is unknown until the first chunk.
+    /// The layout of the rows. In format 1 it is unknown until the first chunk.
     layout: Option<Layout>,
-    /// Of the chunks in the file.
+    /// The totals of the chunks as the file stores them.
     totals: Totals,
-    /// Of the chunks as they were returned.
+    /// The totals of the chunks after their conversion to plain rows.
     returned: Totals,
     last_key: Vec<u8>,
-    /// Of all parts so far.
+    /// The bytes that were decoded so far.
     length: usize,
     has_ended: bool,
 }
 
-/// `etcdctl snapshot save` takes files of whole pages, with a checksum behind the last one.
+/// `etcdctl snapshot save` takes files of whole pages, with a checksum after the last one.
 const ETCD_PAGE_BYTES: usize = 512;
 
-/// The length of that checksum, which is of SHA-256. Nothing needs it here, as each part has one of its own.
+/// The length of the SHA-256 checksum that `etcdctl` expects. The decoder ignores it, because each part has
+/// its own checksum.
 const ETCD_CHECKSUM_BYTES: usize = 32;
 
-/// How many zeros `etcdctl` wants behind a backup of this length, before the checksum.
+/// How many zeros `etcdctl` wants after a backup of this length, before the checksum.
 pub fn etcd_padding(length: usize) -> usize {
     length.next_multiple_of(ETCD_PAGE_BYTES) - length
 }
@@ -126,7 +127,7 @@ impl BackupDecoder {
         self.input.extend_from_slice(bytes);
     }
 
-    /// The next part; none where more bytes are needed.
+    /// Decodes the next part. Returns `None` if more bytes are needed.
     ///
     /// # Errors
     /// [`BackupError`], if the bytes so far are not those of a backup.
@@ -157,10 +158,10 @@ impl BackupDecoder {
         self.catalog.as_ref()
     }
 
-    /// Says that no bytes follow.
+    /// Checks that the backup is complete, after its last bytes were fed.
     ///
     /// # Errors
-    /// [`BackupError`], unless all of it was there; and where more than that was.
+    /// [`BackupError`], if the backup is truncated or unexpected data follows it.
     pub fn finish(&self) -> Result<(), BackupError> {
         if self.header.is_none() && !MAGIC.starts_with(&self.input[..self.input.len().min(MAGIC.len())]) {
             return Err(BlockError::Foreign.into());
@@ -175,12 +176,12 @@ impl BackupDecoder {
         }
     }
 
-    /// Length of what `etcdctl` adds to the parts.
+    /// The length of the padding and the checksum that follow a backup which `etcdctl` saved.
     fn etcd_end(&self) -> usize {
         etcd_padding(self.length) + ETCD_CHECKSUM_BYTES
     }
 
-    /// Length of the next part, once it is there as a whole.
+    /// The length of the next part, if all of its bytes have arrived.
     fn next_length(&self) -> Result<Option<usize>, BackupError> {
         let (part, before) = match self.header {
             Some(_) => (Part::Chunk(self.totals.chunks), 0),
@@ -243,7 +244,7 @@ impl BackupDecoder {
     }
 }
 
-/// The format that the start of a file names, if this program reads it.
+/// The format that the start of a file names, if this build reads it.
 fn read_version(mut start: &[u8]) -> Result<u32, BlockError> {
     match blocks::read_start(&mut start, MAGIC, VERSION) {
         Ok(()) => Ok(VERSION),

@@ -42,7 +42,7 @@ async fn next_part(
     }
 }
 
-/// A receiver has the same time for each piece, so a large value is sent in several.
+/// Splits a large part into several chunks, because the receiver's timeout applies to each chunk.
 fn split(mut part: Bytes) -> impl Iterator<Item = Bytes> {
     iter::from_fn(move || (!part.is_empty()).then(|| part.split_to(part.len().min(EXPANDED_MAX_BYTES))))
 }

@@ -1,7 +1,7 @@
 //! A backup of the keys of an earlier revision.
 //!
-//! Leases, users and roles have no history, so it has the present ones. A lease that has ended since is stored with its
-//! keys, with a time to live of [`UNRECORDED_LEASE_TTL_S`].
+//! Leases, users and roles have no history, so the backup has the current ones. A lease that has ended since
+//! is stored with its keys, with a time to live of [`UNRECORDED_LEASE_TTL_S`].
 
 use std::collections::BTreeSet;
 use std::io::{self, Write};
@@ -18,7 +18,8 @@ use crate::mvcc::leases;
 use crate::mvcc::listing::Scan;
 use crate::mvcc::tables::Tables;
 
-/// The time to live of a lease of which only the keys are known. Its holder, if it still runs, renews it sooner.
+/// The time to live for a lease whose real one is no longer known. A holder that still runs renews the lease
+/// within this time.
 pub const UNRECORDED_LEASE_TTL_S: u64 = 60;
 
 /// Writes the backup. It reads the keys twice, because the header has their number.
@@ -46,7 +47,8 @@ pub(super) fn write_at(
     writer.finish()
 }
 
-/// Drops leases without keys if the present ones and those of the earlier keys together exceed the limit.
+/// Drops current leases that the backup's keys do not use, so that at most `max_count` leases remain. `kept`
+/// holds the leases that the keys use.
 fn limit_leases(present: &mut Vec<BackupLease>, mut kept: BTreeSet<i64>, max_count: u64) {
     present.retain(|lease| {
         if (kept.len() as u64) < max_count {

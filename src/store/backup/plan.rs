@@ -15,7 +15,7 @@ use crate::mvcc::{leases, read};
 /// A backup that a member is to write, in format 4.
 #[derive(Clone, Copy, Debug)]
 pub struct BackupPlan {
-    /// Where and when it is made.
+    /// Where and when the backup is made.
     pub origin: BackupOrigin,
     /// An earlier revision, instead of the newest one.
     pub revision: Option<Revision>,

@@ -5,10 +5,11 @@
 //! revisions, so a key's revision says which run has its row next.
 //!
 //! # Invariants
-//! - It is only a cache. A row that it lacks, or that fails its checksum, is read from the state, so the backup has the same
-//!   bytes with any timing, and a corrupt temporary file never counts against the state.
+//! - The read-ahead is only a cache. A row that it lacks, or that fails its checksum, is read from the state.
+//!   So the backup has the same bytes with any timing, and a corrupt temporary file never counts as a corrupt
+//!   state.
 //! - Sorting pauses regularly while some keys are read from the state, so the receiver does not time out.
-//! - It gives up its file before the disk gets too full for writes.
+//! - The temporary file is deleted before the disk gets too full for writes.
 
 mod runs;
 #[cfg(test)]
@@ -36,7 +37,8 @@ use crate::snapshot::files::TemporaryFile;
 /// Time for which sorting holds up the backup. It also delays noticing that the receiver has gone.
 const SORT_SLICE: Duration = Duration::from_secs(1);
 
-/// Bytes that are read from the state between two slices. They complete a chunk of any format.
+/// Bytes that are read directly from the state between two slices of sorting. They are enough to complete a
+/// chunk of any format.
 const BETWEEN_SLICES_BYTES: usize = 2 * SNAPSHOT_CHUNK_MAX_BYTES;
 
 /// Rows that are listed between two readings of the clock.
@@ -48,10 +50,12 @@ const SPACE_CHECK_INTERVAL_BYTES: usize = 8 * 1024 * 1024;
 /// Space that must be free beyond what writes need. It is more than is written between two checks.
 const SPACE_MARGIN_BYTES: u64 = 64 * 1024 * 1024;
 
-/// With a smaller buffer for each run, reading the runs would be as random as reading the state.
+/// The smallest read buffer for each run. With less, reading the runs would be as random as reading the
+/// state.
 const RUN_BUFFER_MIN_BYTES: u64 = 8 * 1024;
 
-/// With more of the state's file for each key, values are long or far apart, and sorting saves no reads.
+/// The most bytes of the state's file for each key at which sorting helps. Beyond that, values are long or
+/// far apart, and sorting saves no reads.
 const FILE_BYTES_PER_KEY_MAX: u64 = 32 * 1024;
 
 /// The share of the memory in which a run is sorted. The rest lists the keys of a batch, and later buffers its runs.
@@ -68,23 +72,23 @@ pub(crate) fn memory_bytes_for(file_bytes: u64, keys: u64, cache_bytes: usize) -
     is_worthwhile.then_some(memory_bytes)
 }
 
-/// The rows of the keys of one backup.
+/// Reads the values of one backup ahead of its writer.
 pub(crate) struct ReadAhead {
     runs: Runs,
-    /// Whether so many more bytes leave space for writes.
+    /// Checks that the given number of further bytes leaves disk space for writes.
     fits: Box<dyn Fn(u64) -> bool + Send>,
     memory_bytes: usize,
     slice: Duration,
-    /// The keys after those that are listed. It is absent once the batch is complete.
+    /// The scan of the keys that are not listed yet. It is `None` once the batch is complete.
     scan: Option<Scan>,
     listed_count: u32,
     /// The listed keys whose rows are in no run yet.
     wanted: Vec<Wanted>,
     /// The position in the batch of the key that the backup needs next.
     next_rank: u32,
-    /// What is to be read from the state before sorting continues.
+    /// The bytes that are still to be read directly from the state before sorting continues.
     unsorted_left_bytes: usize,
-    /// What the backup has written since the free space was checked.
+    /// The bytes that the backup has written since the free space was checked.
     unchecked_bytes: usize,
 }
 
@@ -207,7 +211,7 @@ impl ReadAhead {
             self.runs.end_run();
         }
         if self.wanted.is_empty() {
-            // Reading the runs takes this memory.
+            // The list's memory is freed for the buffers of the runs.
             self.wanted = Vec::new();
         }
         Ok(())

@@ -12,7 +12,7 @@ const RESTORE_STEP_OVERHEAD_BYTES: usize = 1024;
 
 const _: () = assert!(SNAPSHOT_CHUNK_MAX_BYTES + RESTORE_STEP_OVERHEAD_BYTES <= limits::REQUEST_MAX_BYTES);
 
-/// Bytes of the numbers in a row: two lengths, and five of the key and its lease.
+/// Bytes of the numbers in a row: two lengths, two revisions, the version, the lease and its time to live.
 pub(super) const ROW_NUMBERS_BYTES: usize = 2 * size_of::<u32>() + 5 * size_of::<u64>();
 
 const _: () = assert!(
@@ -58,7 +58,7 @@ pub struct BackupRow<'c> {
     pub create_revision: Revision,
     pub mod_revision: Revision,
     pub version: u64,
-    /// 0 for none.
+    /// The ID of the key's lease, or 0 if it has none.
     pub lease: u64,
     /// The time to live with which the lease was granted; 0 without a lease.
     pub lease_ttl_s: u64,
@@ -94,7 +94,7 @@ impl<'c> BackupRow<'c> {
         Ok(Self { key, create_revision, mod_revision, version, lease, lease_ttl_s, value })
     }
 
-    /// Checks what must hold for a key of a store at `revision`, behind the key `last`.
+    /// Checks that a store at `revision` can hold this row, and that its key comes after `last`.
     pub(super) fn check(&self, last: &[u8], revision: Revision, most: RowLimits) -> Result<(), String> {
         let key = self.key.escape_ascii();
         if self.key.is_empty() || self.key.len() > most.key_max_bytes {
@@ -111,7 +111,7 @@ impl<'c> BackupRow<'c> {
         if (self.lease == 0) != (self.lease_ttl_s == 0) || self.lease_ttl_s > longest {
             return Err(format!("the lease {:x} of {key} lasts for {} s", self.lease, self.lease_ttl_s));
         }
-        // Each further write adds one to it.
+        // The version needs an upper limit, because each later write increments it.
         let version = 1..=limits::BACKUP_REVISION_MAX;
         if !version.contains(&self.version) || created.0 == 0 || created > changed || changed > revision {
             return Err(format!(
@@ -134,8 +134,7 @@ pub fn rows_of(mut rows: &[u8]) -> impl Iterator<Item = BackupRow<'_>> {
     std::iter::from_fn(move || BackupRow::take(&mut rows).ok())
 }
 
-/// The rows of a chunk, which come behind the key `last` in a backup of `revision`. It takes all or says
-/// what is wrong with them.
+/// Decodes and checks all rows of a chunk that follows the key `last` in a backup of `revision`.
 pub(crate) fn take_rows<'c>(
     mut rows: &'c [u8],
     last: &[u8],

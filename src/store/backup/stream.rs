@@ -8,22 +8,22 @@ use futures::{Stream, TryStreamExt};
 use crate::snapshot::files::TemporaryFile;
 use crate::snapshot::growing::{GrowingFile, Published};
 
-/// The reader's side: the bytes in order, as they come.
+/// The reading side of a backup that may still be growing.
 #[derive(Debug)]
 pub struct BackupPieces {
     file: GrowingFile,
     temporary: TemporaryFile,
 }
 
-/// Both sides of a backup that `writer` writes to `temporary`.
+/// Returns the writing and the reading side of a backup that `writer` writes to `temporary`.
 pub(crate) fn growing<W: Write>(temporary: TemporaryFile, writer: W) -> (Published<W>, BackupPieces) {
     let (published, file) = GrowingFile::begin(temporary.reader(), writer);
     (published, BackupPieces { file, temporary })
 }
 
 impl BackupPieces {
-    /// The bytes in order, each piece read when it is asked for. It ends with an error where the backup
-    /// could not be written to its end.
+    /// The bytes in order, each piece read when it is asked for. It ends with an error if the backup could
+    /// not be written to its end.
     pub fn stream(self) -> impl Stream<Item = io::Result<Bytes>> + Send + 'static {
         let Self { file, temporary } = self;
         file.pieces_from(0).inspect_err(move |error| {
@@ -33,7 +33,7 @@ impl BackupPieces {
     }
 }
 
-/// A client may see only that the backup broke off.
+/// Logs the cause, because the client may see only a broken stream.
 fn log_failure(error: &io::Error) {
     tracing::warn!("a backup failed: {error}");
 }

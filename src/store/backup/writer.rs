@@ -34,7 +34,7 @@ fn begin<W: Write>(
     ChunkWriter::after_start(out, &encoded)
 }
 
-/// The rows so far.
+/// Checks and counts the rows that are written.
 struct Rows {
     revision: Revision,
     last_key: Vec<u8>,
@@ -111,7 +111,8 @@ impl<W: Write> StateWriter<W> {
         self.chunks.push(&row, value.form)
     }
 
-    /// Only an error of the state ends the backup.
+    /// Takes a key's row from the read-ahead. An error of the state ends the backup, while any other error
+    /// only stops the read-ahead.
     fn read_ahead(
         &mut self,
         tables: &Tables,
@@ -161,7 +162,7 @@ impl<W: Write> BackupWriter<W> {
         Self::begin_as(out, PLAIN_VERSION, header, catalog)
     }
 
-    /// The same for any format with plain rows. Format 1 gets the layout of 7a7473f.
+    /// Like [`Self::begin`], for any format with plain rows. Format 1 gets the layout of release 7a7473f.
     pub(super) fn begin_as(
         out: W,
         format: u32,
@@ -213,7 +214,7 @@ pub struct ChunkSteps {
 }
 
 impl ChunkSteps {
-    /// For a restore that has begun with this revision.
+    /// Starts the chunks of the restore `id`, whose backup holds `revision`.
     pub fn new(id: RestoreId, revision: Revision) -> Self {
         Self { id, rows: Rows::at(revision), chunk: Vec::new(), totals: Totals::default() }
     }

@@ -1,4 +1,5 @@
-//! Sorted runs of rows in a temporary file. A row follows its rank and its length, and only this process reads it.
+//! Sorted runs of rows in a temporary file, which only this process reads. Each row is preceded by its rank,
+//! which is its key's position in the batch, and by its length.
 
 use std::cmp::Reverse;
 use std::io::{self, BufRead, BufReader, Read, Write};
@@ -12,7 +13,7 @@ use crate::mvcc::encoding::Change;
 use crate::snapshot::files::TemporaryFile;
 use crate::snapshot::growing::evict_behind;
 
-/// A longer row is left out, because reading it from the state is sequential already.
+/// The longest row in a run. Reading a longer row from the state is already sequential.
 pub(super) const ROW_MAX_BYTES: usize = 64 * 1024;
 
 /// Bytes of one read or write. More are no faster.
@@ -26,7 +27,7 @@ pub(super) struct Runs {
     written_bytes: u64,
     /// The first change of the run that still takes rows.
     open_from: Option<Change>,
-    /// The rows of that run, or of the one that is being written.
+    /// The rows of the open run, or of the run that is being written.
     rows: Vec<u8>,
     /// The rank and the place of each row that is not written yet.
     index: Vec<(u32, Range<usize>)>,
@@ -76,12 +77,12 @@ impl Runs {
         self.index.push((rank, start..self.rows.len()));
     }
 
-    /// The memory of the rows since the last run.
+    /// The memory that the open run takes.
     pub(super) fn open_bytes(&self) -> usize {
         self.rows.len() + size_of_val(self.index.as_slice())
     }
 
-    /// Sorts those rows by rank, for [`Self::write_step`].
+    /// Closes the open run, and sorts its rows by rank for [`Self::write_step`].
     pub(super) fn end_run(&mut self) {
         let Some(first) = self.open_from.take() else { return };
         self.index.sort_unstable_by_key(|(rank, _)| Reverse(*rank));
