@@ -1,4 +1,4 @@
-//! Complete states as files: made here, sent to a peer, received from one.
+//! Snapshots, which are files that hold a complete state. They are built locally or received from a peer.
 //!
 //! A snapshot is read from the file while it is sent, which may begin before it is complete. A received one
 //! is a temporary file until every byte of it was verified and the state machine has taken it. If its transfer is cut,
@@ -33,22 +33,22 @@ use growing::GrowingFile;
 pub use growing::SNAPSHOT_PIECE_BYTES;
 pub use partial::Receiving;
 
-/// Bytes of a state that are read only to learn whether a snapshot of them fits onto the disk. Applying waits
-/// for that, a second or two.
+/// The largest state that is read only to learn whether its snapshot fits onto the disk. Applying waits
+/// meanwhile, for a second or two.
 pub const SNAPSHOT_MEASURE_MAX_BYTES: u64 = 1024 * 1024 * 1024;
 
 /// Bytes that a receiver sends to the disk at a time. The log of another member may be on the same disk.
 const RECEIVE_STEP_BYTES: u64 = 2 * 1024 * 1024;
 
-/// A snapshot: a file, open as long as this lives even if the file's name goes away. A clone shares it. A
-/// checkpoint that stands for a snapshot has no file, and reading it fails.
+/// An open snapshot file, which stays readable after it is unlinked. Clones share the file. If a checkpoint
+/// replaces the snapshot, there is no file, and reads fail.
 #[derive(Clone, Debug)]
 pub struct SnapshotData(Option<Arc<SnapshotFile>>);
 
 #[derive(Debug)]
 struct SnapshotFile {
     content: GrowingFile,
-    /// Removes the file's name, if it is not kept.
+    /// Deletes the file when it is dropped, unless the file has become the current snapshot.
     temporary: Option<TemporaryFile>,
 }
 
@@ -69,20 +69,20 @@ impl SnapshotData {
         Self(None)
     }
 
-    /// Whether it has a file, which may still grow.
+    /// Whether the snapshot has a file, which may still grow.
     pub fn has_file(&self) -> bool {
         self.0.is_some()
     }
 
-    /// Whether it has a file that is written to its end.
+    /// Whether the snapshot has a file that is completely written.
     pub fn is_complete(&self) -> bool {
         self.content().is_ok_and(GrowingFile::is_complete)
     }
 
-    /// Waits for that. The caller limits the time.
+    /// Waits until the file is completely written. The caller limits the time.
     ///
     /// # Errors
-    /// If it has no file, or writing it has failed.
+    /// If the snapshot has no file, or writing the file has failed.
     pub async fn completed(&self) -> io::Result<()> {
         self.content()?.clone().bytes_after(u64::MAX).await.map(drop)
     }
@@ -110,16 +110,17 @@ impl SnapshotData {
         self.pieces_from(0)
     }
 
-    /// The same from an offset.
+    /// Like [`Self::pieces`], but starts at `offset`.
     pub(crate) fn pieces_from(self, offset: u64) -> impl Stream<Item = io::Result<Bytes>> + Send + 'static {
         let pieces = self.content().cloned().map(|content| content.pieces_from(offset));
         std::future::ready(pieces).try_flatten_stream()
     }
 
-    /// Reads it to its end, off the async threads, and looks at every checksum and at the state that it is of.
+    /// Reads the whole snapshot on a blocking thread. It verifies every chunk's checksum, and that the
+    /// metadata equals `announced`.
     ///
     /// # Errors
-    /// [`SnapshotError`]: it is damaged, is of another state than was announced, or cannot be read.
+    /// [`SnapshotError`], if the snapshot is corrupt, unreadable, or not the announced one.
     pub async fn verify(&self, announced: &SnapshotMeta) -> Result<(), SnapshotError> {
         let (reader, announced) = (BufReader::new(self.reader()), announced.clone());
         let verified = runtime::blocking(move || {
@@ -129,7 +130,7 @@ impl SnapshotData {
         verified.await.map_err(BlockError::Io)?
     }
 
-    /// The checksum of all of its chunks, as its trailer has it.
+    /// The checksum of all chunks, read from the snapshot's trailer.
     ///
     /// # Errors
     /// If the trailer is corrupt or cannot be read.
@@ -146,12 +147,12 @@ impl SnapshotData {
         format::checksum_in(&trailer)
     }
 
-    /// Reads it from the start, leaving other readers alone.
+    /// An independent reader at the start of the snapshot.
     pub(crate) fn reader(&self) -> SnapshotBytes {
         SnapshotBytes { file: self.file(), offset: 0 }
     }
 
-    /// Has the system read the file from the disk rather than from its memory.
+    /// Evicts the file from the page cache, so that the next read comes from the disk.
     pub(crate) fn forget_cached(&self) {
         if let Some(file) = self.file() {
             file.forget_cached(0, self.len());
@@ -184,7 +185,7 @@ impl SnapshotBytes {
         self.file.as_ref().zip(other.file.as_ref()).is_some_and(|(one, other)| Arc::ptr_eq(one, other))
     }
 
-    /// The bytes that were read.
+    /// The offset of the next read.
     pub(crate) fn offset(&self) -> u64 {
         self.offset
     }
@@ -217,10 +218,10 @@ impl SnapshotInbox {
         Self(dir)
     }
 
-    /// Begins to receive one.
+    /// Begins to receive a snapshot into a new temporary file.
     ///
     /// # Errors
-    /// Where no file can be made for it.
+    /// If the file cannot be created.
     pub async fn begin(&self) -> io::Result<IncomingSnapshot> {
         let dir = self.0.clone();
         let file = runtime::blocking(move || dir.create_temporary()).await??;
@@ -232,7 +233,7 @@ impl SnapshotInbox {
     /// caller limits the time. A snapshot that still grows has no `checksum`, and `len` is an upper limit.
     ///
     /// # Errors
-    /// If no file can be made for it.
+    /// If the file cannot be created or opened.
     pub async fn resume(&self, meta: SnapshotMeta, len: u64, checksum: Option<u32>) -> io::Result<Resumed> {
         let (dir, turn) = (self.0.clone(), self.0.turn().await);
         runtime::blocking(move || {
@@ -254,12 +255,12 @@ impl SnapshotInbox {
     }
 }
 
-/// What a node has of a snapshot that it is offered.
+/// How much of an offered snapshot this node already has.
 #[derive(Debug)]
 pub enum Resumed {
-    /// Its start, which may be empty.
+    /// The node has a prefix of the snapshot, which may be empty.
     Partial(IncomingSnapshot),
-    /// All of it: it is the node's current snapshot.
+    /// The offered snapshot is already the node's current one.
     Complete(SnapshotData),
 }
 
@@ -268,12 +269,12 @@ pub enum Resumed {
 pub struct IncomingSnapshot {
     file: TemporaryFile,
     len: u64,
-    /// Its length at the end of the last step.
+    /// The received length at the end of the last step.
     step_began_at: u64,
 }
 
 impl IncomingSnapshot {
-    /// The bytes that it has, and so the offset of the next piece.
+    /// The number of bytes received, which is the offset of the next chunk.
     pub fn received_bytes(&self) -> u64 {
         self.len
     }
@@ -287,7 +288,7 @@ impl IncomingSnapshot {
         SnapshotBytes { file: Some(self.file.reader()), offset: 0 }
     }
 
-    /// Has what was received removed when this is dropped, so that no transfer continues it.
+    /// Makes dropping this value delete the partial file, so that no later transfer resumes it.
     pub fn discard(&mut self) {
         self.file.outlives_drop = false;
     }
@@ -295,7 +296,7 @@ impl IncomingSnapshot {
     /// Appends a piece.
     ///
     /// # Errors
-    /// Where it cannot be written. What was received is then of no use.
+    /// If the write fails. The partial file is then discarded.
     pub async fn write(&mut self, piece: Bytes) -> io::Result<()> {
         let (file, offset) = (self.file.file.clone(), self.len);
         self.len += piece.len() as u64;
@@ -306,7 +307,8 @@ impl IncomingSnapshot {
         let (disk, path) = (self.file.disk.clone(), self.file.path.clone());
         let write = move || {
             file.write_all_at(offset, &piece)?;
-            // The kernel reports a lost write only once, and the caller may be gone by then.
+            // A failure deletes the file at once, because the kernel reports a lost write only once, and the
+            // caller may have been cancelled.
             if ends_step { file.write_behind().inspect_err(|_| drop(disk.remove(&path))) } else { Ok(()) }
         };
         let written = runtime::blocking(write).await?;
@@ -315,10 +317,11 @@ impl IncomingSnapshot {
         written
     }
 
-    /// Makes what was received durable. It does not verify it.
+    /// Makes the received file durable, without verifying it.
     ///
     /// # Errors
-    /// If it cannot be made durable, or the file has further bytes, which are of another snapshot. It is removed then.
+    /// If the sync fails, or an earlier transfer has left further bytes in the file. The file is then
+    /// deleted.
     pub async fn finish(self) -> io::Result<SnapshotData> {
         let Self { file, len, .. } = self;
         let data = runtime::blocking(move || file.finish()).await??;

@@ -1,9 +1,8 @@
-//! The directory of snapshots: at most one that counts, and temporary files while some are made.
+//! The directory of snapshots, which holds at most one current snapshot, and temporary files.
 //!
-//! A snapshot is written under a temporary name, made durable, and renamed. It must never be seen
-//! under its own name before it is whole. Older ones are deleted when a newer one stands; whoever
-//! still sends one of them holds it open. At most one partial file is kept, until another transfer begins or a snapshot
-//! covers it.
+//! A snapshot is written under a temporary name, made durable, and renamed. It must never have its final name
+//! before it is complete. Older snapshots are then unlinked, but a sender keeps its file open. At most one
+//! partial file is kept, until another transfer begins or a snapshot covers it.
 //!
 //! A checkpoint of the state can take the place of the snapshot. Raft purges the log up to it all the same, and a file is
 //! written once a member needs one. That file takes the checkpoint's place from its first byte on, so that it is sent as it grows.
@@ -34,13 +33,13 @@ pub(crate) const TEMPORARY: &str = "tmp";
 pub(crate) struct SnapshotDir {
     disk: Arc<dyn Disk>,
     path: PathBuf,
-    /// Held only for a look: tasks ask for the current snapshot while another one is on its way to the disk.
+    /// The current snapshot. The lock is never held during I/O, because async tasks take it.
     current: Mutex<Option<(SnapshotMeta, SnapshotData)>>,
     /// The last checkpoint that has taken the place of a snapshot. A current snapshot is never older than it.
     checkpoint: Mutex<Option<SnapshotMeta>>,
-    /// The snapshot that is being written. It is of a durable checkpoint too.
+    /// The snapshot that is being written. It is a copy of a durable checkpoint.
     growing: watch::Sender<Option<(SnapshotMeta, SnapshotData)>>,
-    /// Held by whoever makes a snapshot the current one.
+    /// Held while the current snapshot is replaced.
     keeping: Mutex<()>,
     transfers: Turns,
 }
@@ -63,7 +62,7 @@ impl SnapshotDir {
                 _ => {}
             }
         }
-        // Names sort as the log positions in them.
+        // Sorting the names sorts the snapshots by their log position.
         finished.sort_unstable();
         let mut current = None;
         while let Some(file) = finished.pop() {
@@ -72,7 +71,7 @@ impl SnapshotDir {
                     current = Some(snapshot);
                     break;
                 }
-                // The log and the state do not need it, and the next one replaces it.
+                // The log and the state do not need this snapshot, and the next one replaces it.
                 Err(error) => warn!(file = %file.display(), %error, "ignoring a corrupt snapshot"),
             }
         }
@@ -92,7 +91,8 @@ impl SnapshotDir {
         self.lock().clone()
     }
 
-    /// The newest snapshot, or what is in its place: a checkpoint, or the snapshot that is being written to replace that.
+    /// The current snapshot. Without one, it returns the snapshot that is being written or else the last
+    /// checkpoint, if a checkpoint has replaced the snapshot.
     pub(crate) fn current_or_checkpoint(&self) -> Option<(SnapshotMeta, SnapshotData)> {
         let growing = self.growing.borrow().clone();
         self.current().or_else(|| {
@@ -102,7 +102,7 @@ impl SnapshotDir {
         })
     }
 
-    /// Shows a snapshot to its senders while `write` writes and keeps it. `write` must not panic.
+    /// Makes a growing snapshot available to senders while `write` completes it. `write` must not panic.
     pub(crate) fn while_growing<T>(
         &self,
         meta: SnapshotMeta,
@@ -120,8 +120,8 @@ impl SnapshotDir {
         self.growing.subscribe().wait_for(Option::is_some).await.expect("this directory holds the sender");
     }
 
-    /// Puts a durable checkpoint in the place of the current snapshot and removes that, unless it is as new. Returns what is
-    /// current then.
+    /// Replaces the current snapshot by a durable checkpoint, unless the snapshot is at least as new. Returns
+    /// whichever is current afterwards.
     pub(crate) fn keep_checkpoint(&self, meta: SnapshotMeta) -> (SnapshotMeta, SnapshotData) {
         let _keeping = self.keeping.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(kept) = self.current().filter(|(kept, _)| kept.last_log_id >= meta.last_log_id) {
@@ -139,14 +139,14 @@ impl SnapshotDir {
         self.lock().as_ref().is_some_and(|(_, current)| current.is_same_as(data))
     }
 
-    /// Where the file of a snapshot stands.
+    /// The path of a snapshot's file.
     pub(crate) fn path_of(&self, meta: &SnapshotMeta) -> PathBuf {
         self.path.join(file_name(meta))
     }
 
     /// An unused path for a file that the next start removes.
     fn temporary_path(&self) -> PathBuf {
-        // Sorted by age, whatever the number.
+        // The padding makes the names sort by age.
         self.path.join(format!("{:020}.{TEMPORARY}", unique_number()))
     }
 
@@ -195,7 +195,7 @@ impl SnapshotDir {
     }
 
     /// Makes a snapshot the current one, unless there is a newer one, and returns the current one. The
-    /// snapshot must be whole and durable.
+    /// snapshot must be complete and durable.
     pub(crate) fn keep(
         &self,
         meta: SnapshotMeta,
@@ -208,13 +208,14 @@ impl SnapshotDir {
             return Ok(kept);
         }
         let path = self.path.join(file_name(&meta));
-        // The file is not opened again: it is shortened when its descriptor is closed, so all senders must share that.
+        // The descriptor is reused. Closing one truncates a removed file, so all senders must share the same
+        // descriptor.
         let file = match data.0.as_ref().and_then(|data| data.temporary.as_ref()) {
             Some(temporary) if temporary.path.parent() == Some(&*self.path) => {
                 self.disk.rename(&temporary.path, &path)?;
                 temporary.reader()
             }
-            // It is another store's.
+            // The snapshot is not a temporary file in this directory, so it is copied.
             _ => {
                 let copy = self.create_temporary()?;
                 io::copy(&mut data.reader(), &mut copy.writer())?;
@@ -231,7 +232,8 @@ impl SnapshotDir {
         Ok((meta, kept))
     }
 
-    /// Closing shortens a removed file, so a power cut must not bring its name back.
+    /// Syncs the removal of a snapshot before closing it. Closing truncates the file, so a power cut must not
+    /// undo the removal.
     fn close_removed(&self, snapshot: Option<(SnapshotMeta, SnapshotData)>) {
         if snapshot.is_some()
             && let Err(error) = self.disk.sync_dir(&self.path)
@@ -266,21 +268,21 @@ impl SnapshotDir {
     }
 }
 
-/// A file under a temporary name, which is discarded with it. That does nothing once the file was renamed: no name
-/// is given twice.
+/// A file that is deleted when this value is dropped. A renamed file is safe, because its temporary name is
+/// never reused.
 #[derive(Debug)]
 pub(crate) struct TemporaryFile {
     pub(super) disk: Arc<dyn Disk>,
     pub(super) file: Arc<dyn DiskFile>,
     pub(super) path: PathBuf,
-    /// Whether it stays for a later transfer to continue.
+    /// Whether the file is kept when this value is dropped, so that a later transfer can resume it.
     pub(super) outlives_drop: bool,
     /// Present if it is a partial file.
     turn: Option<Turn>,
 }
 
 impl TemporaryFile {
-    /// Writes it from its start.
+    /// A writer at the start of the file.
     pub(crate) fn writer(&self) -> Appender {
         Appender::new(self.file.clone())
     }
@@ -326,7 +328,7 @@ fn file_name(meta: &SnapshotMeta) -> String {
     format!("{:020}.{FINISHED}", partial::entries_of(meta))
 }
 
-/// Opens a snapshot and checks both its ends; the middle is checked by whoever uses it.
+/// Opens a snapshot, and verifies its header and trailer. The chunks are verified when they are used.
 pub(crate) fn open_finished(
     disk: &dyn Disk,
     path: &Path,

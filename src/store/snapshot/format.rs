@@ -1,10 +1,10 @@
-//! The form of a snapshot: all rows of all tables, in order, in [blocks].
+//! The format of a snapshot: all rows of all tables, in order, in [blocks].
 //!
 //! The header is the snapshot's metadata in postcard. A row is its table (u8), key length (u32), key,
 //! value length (u32) and value.
 //!
 //! # Invariants
-//! Rows grow strictly by table and key, so a row cannot be there twice.
+//! Rows are strictly ascending by table and key, so no row appears twice.
 
 use std::io::{self, Read, Write};
 
@@ -21,20 +21,20 @@ use crate::mvcc::{admissions, encoding, head};
 use crate::testing::planted::{Bug, has};
 use crate::types::SnapshotMeta;
 
-// On disk and on the wire: they must stay stable.
+// The magic and the version are stored and sent, so they must stay stable.
 const MAGIC: Magic = *b"ASPENSNP";
 const VERSION: u32 = 2;
 /// The same layout under the number that release 7a7473f reads. It is written while the cluster has version 1, and so may
 /// have members of that release. Release 9a7cb37 used the number for other tables; a migration removes its snapshots.
 const FIRST_VERSION: u32 = 1;
 
-/// Why bytes are no snapshot that can be used.
+/// Why bytes are not a usable snapshot.
 #[derive(Debug, thiserror::Error)]
 pub enum SnapshotError {
-    /// They are no blocks of a snapshot, or not all of them.
+    /// The snapshot's blocks are invalid, incomplete or unreadable.
     #[error("{}", .0.of("snapshot"))]
     Blocks(BlockError),
-    /// The content is that of another state.
+    /// The snapshot's metadata differs from what its sender announced.
     #[error("the snapshot ends at {found}, but its sender announced {announced}")]
     OtherState {
         /// The state found.
@@ -63,8 +63,8 @@ impl From<SnapshotError> for io::Error {
     }
 }
 
-/// Writes all rows of a state. Each one's checksum is looked at, and none is missing: damage must not spread to
-/// the nodes that get the snapshot.
+/// Writes all rows of a state. It verifies their checksums, order and count, so that corruption does not
+/// spread to the nodes that receive the snapshot.
 pub(crate) fn write(tables: &Tables, out: &mut impl Write) -> io::Result<SnapshotMeta> {
     let meta = head::snapshot_meta(tables)?;
     #[cfg(madsim)]
@@ -106,7 +106,7 @@ pub(crate) fn is_for_first_version(mut input: impl Read) -> Result<bool, Snapsho
     }
 }
 
-/// Reads a snapshot to its end, every checksum of it, and shows each row to `visit`.
+/// Reads and verifies a whole snapshot, and calls `visit` for each row.
 pub(crate) fn read(
     input: impl Read,
     mut visit: impl FnMut(Table, &[u8], &[u8]) -> Result<(), StateError>,
@@ -116,7 +116,8 @@ pub(crate) fn read(
     Ok(check.meta)
 }
 
-/// A snapshot that is read and checked chunk by chunk. It is whole only if all of it was read.
+/// Reads and verifies a snapshot chunk by chunk. The snapshot is known to be intact only once its trailer was
+/// read.
 pub(crate) struct SnapshotCheck<R> {
     input: R,
     meta: SnapshotMeta,
@@ -125,13 +126,13 @@ pub(crate) struct SnapshotCheck<R> {
 }
 
 impl<R: Read> SnapshotCheck<R> {
-    /// Reads the start.
+    /// Reads the snapshot's header.
     pub(crate) fn begin(mut input: R) -> Result<Self, SnapshotError> {
         let meta = read_meta(&mut input)?;
         Ok(Self { input, meta, totals: Totals::default(), last: None })
     }
 
-    /// What it is a snapshot of.
+    /// The snapshot's metadata.
     pub(crate) fn meta(&self) -> &SnapshotMeta {
         &self.meta
     }
@@ -145,8 +146,8 @@ impl<R: Read> SnapshotCheck<R> {
         self.totals.rows
     }
 
-    /// Reads a chunk, shows its rows, and returns its length; at the end it reads the trailer and
-    /// returns none.
+    /// Reads a chunk, calls `visit` for each row, and returns the chunk's length. At the end it verifies the
+    /// trailer and returns `None`.
     pub(crate) fn next_chunk(
         &mut self,
         mut visit: impl FnMut(Table, &[u8], &[u8]) -> Result<(), StateError>,
@@ -172,7 +173,7 @@ impl<R: Read> SnapshotCheck<R> {
     }
 }
 
-/// Reads the start of a snapshot alone.
+/// Reads only the header of a snapshot, and returns its metadata.
 pub(crate) fn read_meta(input: &mut impl Read) -> Result<SnapshotMeta, SnapshotError> {
     match blocks::read_start(input, MAGIC, VERSION) {
         Ok(()) | Err(BlockError::Version { found: FIRST_VERSION, .. }) => {}
@@ -196,7 +197,7 @@ pub(crate) fn checksum_in(last: &[u8; TRAILER_BYTES]) -> Result<u32, SnapshotErr
     Ok(blocks::check_trailer(last)?.checksum)
 }
 
-/// The length of the start of a snapshot, up to the end of the last chunk before one that is missing or corrupt.
+/// The length of a snapshot's intact prefix, which ends before the first missing or corrupt chunk.
 pub(crate) fn intact_bytes(input: impl Read) -> u64 {
     let Ok(mut check) = SnapshotCheck::begin(input.take(u64::MAX)) else { return 0 };
     let mut intact = 0;

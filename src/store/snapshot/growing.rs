@@ -17,24 +17,25 @@ use crate::runtime;
 /// Bytes of a snapshot or backup that are read and sent at a time.
 pub const SNAPSHOT_PIECE_BYTES: usize = 256 * 1024;
 
-/// Bytes that leave the page cache at a time, and their distance from the reader. Only pages that are on disk can leave it.
+/// Bytes that are evicted from the page cache at a time. Eviction also stays this far behind the reader,
+/// because dirty pages cannot be evicted.
 const EVICT_BYTES: u64 = 2 * STEP_MAX_BYTES as u64;
 
 /// How much is written, and whether that is all.
 #[derive(Clone, Debug, Default)]
 struct Written {
     bytes: u64,
-    /// Set at the end.
+    /// The writer's result, once it has finished.
     ended: Option<Result<(), Arc<str>>>,
 }
 
-/// The writer's side.
+/// The writing side of a growing file, which reports its progress to the readers.
 pub(crate) struct Published<W> {
     file: W,
     sender: watch::Sender<Written>,
 }
 
-/// A reader's side.
+/// The reading side of a file that may still grow.
 #[derive(Clone, Debug)]
 pub(crate) struct GrowingFile {
     pub(super) file: Arc<dyn DiskFile>,
@@ -52,7 +53,7 @@ impl<W> Published<W> {
 impl<W: Write> Write for Published<W> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         if self.sender.is_closed() {
-            // No interruption, which would be tried again.
+            // The kind must not be `Interrupted`, which `write_all` would retry.
             return Err(io::Error::new(io::ErrorKind::BrokenPipe, "the receiver has disconnected"));
         }
         let count = self.file.write(bytes)?;
@@ -66,7 +67,7 @@ impl<W: Write> Write for Published<W> {
 }
 
 impl GrowingFile {
-    /// Both sides of an empty `file` that `writer` writes to.
+    /// Returns the writing and the reading side of an empty `file` that `writer` writes to.
     pub(crate) fn begin<W: Write>(file: Arc<dyn DiskFile>, writer: W) -> (Published<W>, Self) {
         let (sender, written) = watch::channel(Written::default());
         (Published { file: writer, sender }, Self { file, written })
@@ -87,7 +88,7 @@ impl GrowingFile {
         self.written.borrow().ended == Some(Ok(()))
     }
 
-    /// Waits until it has bytes after an offset or is complete, and returns their number.
+    /// Waits until the file has bytes after `offset` or is complete. Returns the number of those bytes.
     pub(super) async fn bytes_after(&mut self, offset: u64) -> io::Result<u64> {
         loop {
             let Written { bytes, ended } = self.written.borrow_and_update().clone();

@@ -65,7 +65,7 @@ impl SnapshotId {
     }
 }
 
-/// The entries that a snapshot covers. Unlike a last index, the empty state has this number too.
+/// The number of entries that a snapshot covers. Unlike a last index, it is also defined for the empty state.
 pub(super) fn entries_of(meta: &SnapshotMeta) -> u64 {
     meta.last_log_id.map_or(0, |last| last.index.saturating_add(1))
 }
