@@ -63,7 +63,7 @@ impl Header {
     }
 }
 
-/// What a database says about itself.
+/// The content of a meta page.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Meta {
     page_bytes: u32,
@@ -77,7 +77,7 @@ pub(super) struct Meta {
 }
 
 impl Meta {
-    /// The header of its page, its fields and their checksum.
+    /// The length of a meta page's header, fields and checksum.
     pub(super) const BYTES: usize = HEADER_BYTES + 64;
 
     /// The length of the database.

@@ -29,7 +29,7 @@ pub(super) const AUTH: &[u8] = b"auth";
 pub(super) const AUTH_ENABLED: &[u8] = b"authEnabled";
 pub(super) const AUTH_REVISION: &[u8] = b"authRevision";
 
-// On people's disks: these three must stay stable.
+// Users keep these files, so this bucket's name and its two keys must stay stable.
 pub(super) const ASPEN: &[u8] = b"aspen";
 /// A `BackupCatalog` with the clients, and with the user root and the state of authentication as Aspen had them.
 pub(super) const ASPEN_ACCESS: &[u8] = b"access";
@@ -45,7 +45,8 @@ pub(super) struct Lease {
     pub(super) ttl_s: i64,
 }
 
-/// The key of a change: its revision (u64, big-endian), `_`, its number in the revision (the same), and `t` for a deletion.
+/// The key of a change: its revision, `_`, its number in the revision, and `t` for a deletion. Both numbers
+/// are big-endian u64.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct ChangeKey {
     pub(super) revision: Revision,

@@ -5,7 +5,7 @@ use std::io;
 /// Why a snapshot cannot be converted into a backup.
 #[derive(Debug, thiserror::Error)]
 pub enum ReadError {
-    /// The operating system refused.
+    /// A file operation failed.
     #[error("cannot read the etcd snapshot: {0}")]
     Io(#[from] io::Error),
     /// The file is shorter than its database.
@@ -30,10 +30,10 @@ pub enum ReadError {
         /// What is wrong.
         reason: String,
     },
-    /// It is intact, but has something that Aspen cannot hold.
+    /// The snapshot is intact, but has something that Aspen cannot hold.
     #[error("the etcd snapshot does not fit into Aspen: {reason}")]
     Unfit {
-        /// What it is.
+        /// What Aspen cannot hold.
         reason: String,
     },
     /// The index or the backup could not be written.

@@ -1,4 +1,4 @@
-//! What must hold of any bytes that are taken for a snapshot of etcd.
+//! Converts, exports and repairs etcd snapshots for the fuzz target.
 
 use std::io::Cursor;
 

@@ -34,13 +34,14 @@ pub const START_BYTES: usize = HEADER_BYTES + MAGIC.len();
 /// The length of the SHA-256 at the end.
 pub(super) const CHECKSUM_BYTES: usize = 32;
 
-/// etcd's tools take a file to have a checksum if the rest of it is a multiple of this.
+/// etcd's tools assume that a file ends with a checksum if its length without the checksum is a multiple of
+/// this.
 const SECTOR_BYTES: u64 = 512;
 
 /// Bytes that are hashed at a time.
 const READ_BYTES: u64 = 256 * 1024;
 
-/// The rows of one bucket of leases, users or roles, which are held in memory. A backup holds no more.
+/// The most bytes in one bucket of leases, users or roles, which is held in memory. A backup holds no more.
 const BUCKET_MAX_BYTES: u64 = 32 * 1024 * 1024;
 
 /// What a conversion found.
@@ -48,7 +49,7 @@ const BUCKET_MAX_BYTES: u64 = 32 * 1024 * 1024;
 pub struct Converted {
     /// The length of the snapshot.
     pub bytes: u64,
-    /// What was changed or left out on the way, as sentences for the operator.
+    /// Warnings for the operator about what the conversion changed or left out.
     pub warnings: Vec<String>,
 }
 
@@ -127,7 +128,7 @@ fn verify(
     if hash.finalize()[..] == stored { Ok(()) } else { Err(ReadError::Checksum) }
 }
 
-/// The percentage of all three passes, within one of them.
+/// The overall percentage, given the progress within one of the three passes.
 fn percent(pass: u64, done: u64, total: u64) -> u64 {
     (100 * pass + done.saturating_mul(100) / total.max(1)) / 3
 }
@@ -139,7 +140,7 @@ struct Conversion<'p, R> {
 }
 
 impl<R: Read + Seek> Conversion<'_, R> {
-    /// All but the keys, and the origin of a file that Aspen wrote.
+    /// Reads the leases, users, roles and clients, and the backup's origin if Aspen wrote the file.
     fn catalog(&mut self) -> Result<(BackupCatalog, Option<BackupOrigin>), ReadError> {
         let mut catalog = BackupCatalog {
             keeps_revisions: true,
@@ -164,12 +165,13 @@ impl<R: Read + Seek> Conversion<'_, R> {
         catalog.users.retain(|user| user.name != ROOT);
         catalog.users.extend(root);
         catalog.users.sort_unstable_by(|left, right| left.name.cmp(&right.name));
-        // It is a backup of a cluster that has gone on, so its revisions must not be used again.
+        // Aspen wrote this file, and its cluster may have continued since. So the revisions that follow must
+        // not be used again.
         Ok((BackupCatalog { keeps_revisions: false, clients, auth_enabled, ..catalog }, Some(origin)))
     }
 
-    /// Drops the permissions that grant nothing in etcd: Aspen would refuse an empty range, and would take an empty key for
-    /// the least one.
+    /// Drops the permissions that grant nothing in etcd. Aspen would refuse an empty range, and would read an
+    /// empty key as the smallest key.
     fn tidy_permissions(&mut self, role: &mut Role) {
         let permissions = &mut role.key_permission;
         let before = permissions.len();

@@ -25,10 +25,10 @@ const PAGE_BYTES: u32 = 4096;
 /// What a snapshot for etcd needs beside the state.
 #[derive(Clone)]
 pub struct Export {
-    /// Where and when it is made.
+    /// Where and when the snapshot is made.
     pub origin: BackupOrigin,
-    /// A bcrypt hash, if the node is closed by other means than users. etcd has no such means. So while authentication is
-    /// off, the snapshot turns it on for etcd, and gives root this password.
+    /// A bcrypt hash, if the node restricts access by other means than users, which etcd cannot do. If
+    /// authentication is off, the snapshot then turns it on for etcd, and gives root this password.
     pub root_password: Option<Bytes>,
 }
 
@@ -137,7 +137,8 @@ fn write_leases(tables: &Tables, tree: &mut Tree<'_, impl Write>) -> io::Result<
     tables.all_rows(Table::Leases)?.try_for_each(|row| {
         let (key, sealed) = row?;
         let (leases::Lease { ttl_s, is_ending }, _) = encoding::unseal_open(Table::Leases, &key, &sealed)?;
-        // A revoked lease still has keys, which would never expire without it.
+        // A revoked lease that still has keys is exported too, because those keys would otherwise never
+        // expire.
         let ttl_s = if is_ending { 1 } else { ttl_s.cast_signed() };
         tree.put(&key, &Lease { id: leases::lease_id(&key)?, ttl_s }.encode_to_vec())
     })
@@ -168,7 +169,7 @@ fn write_auth(catalog: BackupCatalog, changes: u64, database: &mut Database<impl
     roles.sort_unstable_by(|left, right| left.name.cmp(&right.name));
     database.bucket(buckets::ROLES, |tree| {
         roles.into_iter().try_for_each(|Role { name, mut key_permission }| {
-            // In etcd, an empty key does not stand for the least one.
+            // In etcd, an empty key does not mean the smallest key.
             key_permission.iter_mut().for_each(|permission| permission.key = permission.range().key);
             tree.put(&name.clone(), &Role { name, key_permission }.encode_to_vec())
         })

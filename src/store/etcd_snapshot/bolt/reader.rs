@@ -17,17 +17,17 @@ use super::{
 };
 use crate::etcd_snapshot::error::ReadError;
 
-/// bbolt takes the page size of its operating system.
+/// The page sizes that are accepted. bbolt uses the page size of its operating system.
 const PAGE_BYTES: RangeInclusive<u32> = 512..=1024 * 1024;
 
-/// Levels of a tree. One with two children in each branch and as many levels would not fit on a disk.
+/// The most levels of a tree. Even a binary tree of this depth would not fit on a disk.
 const DEPTH_MAX_COUNT: usize = 48;
 
-/// bbolt's own limit.
+/// The longest key, which is bbolt's own limit.
 const ROW_KEY_MAX_BYTES: u32 = 32 * 1024;
 
-/// Longest value that is read. It is above Aspen's limit, so that the error for a larger key can name the key, and so
-/// that such a key does no harm once it is deleted.
+/// The longest value that is read. It is above Aspen's limit, so that the error for an oversized value can
+/// name its key, and so that such a value does no harm once it is deleted.
 const ROW_VALUE_MAX_BYTES: usize = 4 * limits::REQUEST_CEILING_BYTES;
 
 /// Some bytes of the file.
@@ -205,7 +205,7 @@ impl<R: Read + Seek> Database<R> {
     }
 
     fn read_at(&mut self, offset: u64, length: usize) -> Result<Bytes, ReadError> {
-        // Unlike an absolute seek, it keeps the buffer.
+        // A relative seek keeps the read buffer, unlike an absolute one.
         self.file.seek_relative(offset.wrapping_sub(self.position).cast_signed())?;
         let mut bytes = vec![0; length];
         self.file.read_exact(&mut bytes)?;

@@ -13,7 +13,8 @@ use super::{
     BRANCH, BUCKET, BUCKET_BYTES, ELEMENT_BYTES, FREELIST, HEADER_BYTES, Header, LEAF, META_PAGES_COUNT, Meta,
 };
 
-/// Pages of a leaf, unless its only row needs more. With one, a row of just over half a page would waste the rest.
+/// The pages of a leaf, unless its only row needs more. With a single page, a row of just over half a page
+/// would waste the rest.
 const LEAF_PAGES_COUNT: usize = 4;
 
 /// Bytes of a branch for each child, with a key of etcd's largest bucket.
@@ -190,7 +191,7 @@ impl<'d, W: Write> Tree<'d, W> {
         }
         let (orphans, fanout) = (&mut self.orphans[level], self.database.page_bytes as usize / CHILD_BYTES);
         orphans.push(child);
-        // Two stay behind, in case they are the last of their level.
+        // Two children are held back, so that the last branch of the level has at least two.
         if orphans.len() < fanout + 2 {
             return Ok(());
         }
