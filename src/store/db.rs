@@ -1,8 +1,8 @@
-//! Opening a database file: whole or not at all.
+//! Opens and creates database files, and refuses incomplete ones.
 //!
-//! A new file is made under another name and renamed once it is complete, so a file that stands
-//! under its own name was complete once. Whatever is missing from it later is damage: it must never
-//! be filled in silently, because an empty log is a node that forgot its votes.
+//! A new file is created under a temporary name and renamed once it is complete. So anything that is missing
+//! from it later is corruption. It must never be filled in silently, because the node would forget what it
+//! has acknowledged.
 
 pub(crate) mod checksummed_file;
 mod header;
@@ -27,12 +27,12 @@ use crate::corruption::{
 /// Why a database file could not be opened.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenDatabaseError {
-    /// The operating system refused.
+    /// A file operation failed.
     #[error("cannot open {}: {source}. Check that the directory exists, is writable for this user, and has free space", path.display())]
     Io {
         /// The file.
         path: PathBuf,
-        /// What the operating system said.
+        /// The operating system's error.
         source: io::Error,
     },
     /// Another process holds the lock.
@@ -41,7 +41,7 @@ pub enum OpenDatabaseError {
         /// The file.
         path: PathBuf,
     },
-    /// The file holds something else, or not all that was written.
+    /// The file is corrupt, truncated, or not an Aspen database.
     #[error(
         "{} cannot be read: {problem}. It is corrupt, or not an Aspen file. {}",
         path.display(), what_to_do(disk::parent(path))
@@ -58,16 +58,16 @@ pub enum OpenDatabaseError {
 }
 
 impl OpenDatabaseError {
-    /// A file of no bytes, which once was a database.
+    /// The error for a database file that is empty.
     pub(super) fn empty(path: &Path) -> Self {
         Self::Damaged { path: path.to_owned(), problem: "the file is empty".to_owned() }
     }
 }
 
-/// Opens the database at `path`; where there is none, makes it and fills it with `init`.
+/// Opens the database at `path`. If there is none, it is created and filled by `init`.
 ///
 /// # Errors
-/// The file cannot be opened, is locked, foreign or damaged, or cannot be made.
+/// The file cannot be opened, is locked, foreign or corrupt, or cannot be made.
 pub fn open_or_create(
     disk: &dyn Disk,
     path: &Path,
@@ -79,8 +79,8 @@ pub fn open_or_create(
     guarded(path, || Ok(builder(path, cache_bytes).create_with_backend(file)?))
 }
 
-/// Opens the database that stands at `path`. Its blocks are checked whenever they are read, and all of
-/// it now if it is no longer than `whole_check_max_bytes`.
+/// Opens the existing database at `path`. Its blocks are verified on every read. A file of up to
+/// `whole_check_max_bytes` is also verified completely now.
 pub(super) fn open_checked(
     disk: &Arc<dyn Disk>,
     path: &Path,
@@ -101,8 +101,8 @@ pub(super) fn open_checked(
     on_checked(file, path, cache_bytes, check)
 }
 
-/// Makes an empty database at `path`, where nothing may stand. Its blocks are checked whenever they are
-/// read, as those of a file at `final_path`, where it will be by then.
+/// Creates an empty database at `path`, which must not exist. Its blocks are verified on every read. Reports
+/// of corruption name `final_path`, to which the caller renames the file.
 pub(super) fn create_checked(
     disk: &Arc<dyn Disk>,
     path: &Path,
@@ -156,8 +156,8 @@ fn create_if_missing(
     Ok(())
 }
 
-/// Runs `access` and tells its failure in terms of the file. The database library asserts what no
-/// file that it wrote can violate, so a damaged file can make it panic: that is an error here.
+/// Runs `access`, and converts its error into one that names the file. A panic counts as corruption, because
+/// redb's assertions fail on corrupt files.
 pub(super) fn guarded<T>(
     path: &Path,
     access: impl FnOnce() -> Result<T, redb::Error>,
@@ -196,7 +196,7 @@ fn create(
     disk.sync_dir(disk::parent(path)).map_err(io)
 }
 
-/// Where a database stands until it is complete.
+/// The temporary path of a database until it is complete.
 pub(super) fn unfinished(path: &Path) -> PathBuf {
     path.with_extension("redb.new")
 }
@@ -204,8 +204,8 @@ pub(super) fn unfinished(path: &Path) -> PathBuf {
 fn builder(path: &Path, cache_bytes: usize) -> Builder {
     let mut builder = Builder::new();
     let path = path.to_owned();
-    // Otherwise the checksums of a cleanly closed file are not looked at, and one that was damaged
-    // since can panic anywhere, even while it is closed.
+    // Without this, redb does not verify a cleanly closed file. If the file was corrupted since, redb could
+    // panic at any point, even while closing it.
     builder.set_check_integrity_on_open(true);
     builder.set_cache_size(cache_bytes).set_repair_callback(move |session| {
         debug!(path = %path.display(), progress = session.progress(), "checking the database");
@@ -213,7 +213,7 @@ fn builder(path: &Path, cache_bytes: usize) -> Builder {
     builder
 }
 
-/// An error of the database library in terms of the file.
+/// Converts an error of redb into one that names the file.
 pub(super) fn explain(path: &Path, error: redb::Error) -> OpenDatabaseError {
     if let redb::Error::Io(source) = &error
         && let Some(found) = source.get_ref().and_then(|inner| inner.downcast_ref::<Corruption>())
@@ -239,7 +239,7 @@ impl Corruption {
         io::Error::new(kind, self)
     }
 
-    /// What the refusal to open a database tells of.
+    /// Classifies an error from opening a database.
     pub(super) fn of_opening(file: &Path, place: Place, error: OpenDatabaseError) -> Self {
         match error {
             OpenDatabaseError::Damaged { problem, .. } => Self::new(file, place, problem),

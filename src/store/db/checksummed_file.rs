@@ -1,12 +1,11 @@
-//! A database file whose blocks must stay what they were.
+//! A database file that verifies its blocks on every read.
 //!
-//! The database library looks at its page checksums when a file is opened, and not when a page is read
-//! later. So the checksum of each block is kept in memory from the moment it was first read or last
-//! written: a later read that gives other bytes is an error that names the offset, and never an answer.
-//! The scrub reads the blocks again for no other purpose.
+//! redb verifies its page checksums when a file is opened, but not on later reads. So this module keeps each
+//! block's checksum in memory, from the block's first read or last write. A later read that returns other
+//! bytes fails with an error that names the offset. The scrub rereads the blocks to make the same comparison.
 //!
-//! After one failure the database library says only that there was one; which one is kept here. The time that the
-//! disk takes is measured here too, where nothing but the disk is waited for.
+//! After an I/O error, redb reports only that an earlier call has failed, so this module keeps the original
+//! error. It also times writes and syncs, because at this level they wait only for the disk.
 //!
 //! # Invariants
 //! - Four bytes of memory for each block of [`BLOCK_BYTES`], 1 MiB for each GiB of file.
@@ -43,26 +42,26 @@ pub(crate) struct ChecksummedFile(Arc<Checked>);
 #[derive(Debug)]
 struct Checked {
     inner: Box<dyn StorageBackend>,
-    /// Where the file is, for telling the system not to answer from memory.
+    /// The file's disk, which is used to bypass the page cache and to start write-back.
     disk: Option<Arc<dyn Disk>>,
     path: PathBuf,
     alarm: CorruptionAlarm,
     sums: RwLock<Vec<AtomicU32>>,
-    /// The first call of the database that failed.
+    /// The first error that was returned to the database.
     failure: OnceLock<(io::ErrorKind, String)>,
-    /// Where writes and syncs are timed, once they are.
+    /// The monitor that times writes and syncs. It is set when the file becomes the state's file.
     timed: OnceLock<(Arc<Progress>, SyncedFile)>,
     unsynced: Mutex<Unsynced>,
     /// Present if the file was not verified when it was opened.
     pages: OnceLock<PageChecksums>,
 }
 
-/// What one step of a scrub looked at.
+/// The result of one step of a scrub.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct ScrubbedBlocks {
-    /// The block to go on with; none at the end of the file.
+    /// The next block to scrub, or `None` at the end of the file.
     pub(crate) next: Option<u64>,
-    /// Blocks compared with what they were.
+    /// The number of blocks that were compared with their checksums.
     pub(crate) compared: u64,
     /// Bytes read.
     pub(crate) bytes: u64,
@@ -99,7 +98,8 @@ impl ChecksummedFile {
         Ok(PageChecksums::of_header(&header, file_bytes).is_some_and(|pages| self.0.pages.set(pages).is_ok()))
     }
 
-    /// Times writes and syncs from here on. One file at a time may be timed as the same one.
+    /// Starts reporting the times of writes and syncs as those of `file`. Only one open file at a time may
+    /// report under that name.
     pub(crate) fn time_as(&self, file: SyncedFile, progress: Arc<Progress>) {
         self.0.timed.set((progress, file)).expect("a file is put to use once");
     }
@@ -109,7 +109,7 @@ impl ChecksummedFile {
         self.0.failure.get().is_some()
     }
 
-    /// The failure that an error of the database only points back to, if that is what it does.
+    /// Replaces redb's `PreviousIo` by the original error. Other errors are returned unchanged.
     pub(crate) fn cause_of(&self, error: redb::Error) -> redb::Error {
         match (error, self.0.failure.get()) {
             (redb::Error::PreviousIo, Some((kind, text))) => {
@@ -119,10 +119,10 @@ impl ChecksummedFile {
         }
     }
 
-    /// Reads blocks from `from` on as the disk has them now, and compares those that are known.
+    /// Rereads blocks from the disk, starting at block `from`, and verifies those whose checksums are known.
     ///
     /// # Errors
-    /// A block is not what it was, or cannot be read. The alarm is raised.
+    /// If a block is corrupt or unreadable. The alarm is raised too.
     pub(crate) fn scrub(&self, from: u64, max_bytes: usize) -> Result<ScrubbedBlocks, Corruption> {
         let file = &self.0;
         let offset = from * BLOCK_BYTES as u64;
@@ -148,7 +148,7 @@ impl ChecksummedFile {
         file.forget_cached(offset, length);
         let mut bytes = vec![0; length];
         if let Err(error) = file.inner.read(offset, &mut bytes).map_err(io::Error::from) {
-            // The file may have become shorter since; that is for the database to judge.
+            // The database may have truncated the file meanwhile, which is not an error.
             return match error.kind() {
                 io::ErrorKind::UnexpectedEof if !file.reaches(offset + length as u64) => Ok(done),
                 _ => Err(unreadable(error)),
@@ -166,8 +166,8 @@ impl Checked {
         self.sums.read().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The checksums of the blocks of a range that begins and ends with a block, as far as the range is
-    /// one.
+    /// The stored checksums of the complete blocks in a range. The result is empty unless `offset` is aligned
+    /// to a block.
     fn known(&self, offset: u64, length: usize) -> Vec<u32> {
         let Some(first) = block_of(offset) else { return Vec::new() };
         let sums = self.sums();
@@ -176,7 +176,7 @@ impl Checked {
             .collect()
     }
 
-    /// Sets blocks, making room for them.
+    /// Stores the checksums of consecutive blocks, and grows the table if necessary.
     fn set(&self, offset: u64, new: impl ExactSizeIterator<Item = u32>) {
         // A block of which only a part is written is unknown from then on.
         let first =
@@ -217,8 +217,8 @@ impl Checked {
         Err(self.raise(Corruption { kind, ..Corruption::new(&self.path, Place::Offset(offset), problem) }))
     }
 
-    /// Remembers blocks that were read and had not been known. Only the database's own reads may be
-    /// learnt from: it reads no page while it writes it, as the scrub may.
+    /// Stores the checksums of blocks that were read for the first time. Only the database's own reads may
+    /// call this, because the scrub may read a page while it is being written.
     fn learn(&self, offset: u64, bytes: &[u8], before: &[u32]) {
         let Some(first) = block_of(offset).filter(|_| before.contains(&UNKNOWN)) else { return };
         self.make_room(first + before.len());
@@ -230,8 +230,8 @@ impl Checked {
         }
     }
 
-    /// Holds what was read against what was known before the read. A block whose checksum has changed
-    /// meanwhile was being written, and says nothing.
+    /// Verifies blocks against `before`, their checksums from before the read. A block whose checksum has
+    /// changed meanwhile was being written, and is skipped.
     fn compare(&self, offset: u64, bytes: &[u8], before: &[u32]) -> Result<(), Corruption> {
         let Some(first) = block_of(offset) else { return Ok(()) };
         let sums = self.sums();
@@ -279,7 +279,7 @@ impl Checked {
 
     fn sync(&self) -> Result<(), BackendError> {
         let unsynced = std::mem::take(&mut *self.unsynced());
-        // Until it is in use, the file has another name.
+        // Write-back opens the file by its path, which is right only once the file is in use and timed.
         if let Some((disk, (progress, file))) = self.disk.as_ref().zip(self.timed.get()) {
             for step in unsynced.steps() {
                 progress.syncs().watch(*file, || disk.write_back(&self.path, step));
@@ -299,8 +299,7 @@ impl Checked {
         self.inner.len().is_ok_and(|length| length >= end)
     }
 
-    /// Has the system read a range from the disk rather than from its memory. What it holds there and
-    /// has not written yet, it keeps.
+    /// Evicts a range from the page cache, so that the next read comes from the disk. Dirty pages stay.
     fn forget_cached(&self, offset: u64, length: usize) {
         if let Some(disk) = &self.disk {
             disk.forget_cached(&self.path, offset, length as u64);
@@ -308,14 +307,14 @@ impl Checked {
     }
 }
 
-/// The number of the block that begins at an offset; none if none does.
+/// The number of the block that begins at `offset`, or `None` if the offset is not aligned.
 fn block_of(offset: u64) -> Option<usize> {
     let block = usize::try_from(offset / BLOCK_BYTES as u64).ok()?;
     offset.is_multiple_of(BLOCK_BYTES as u64).then_some(block)
 }
 
 fn sum(block: &[u8]) -> u32 {
-    // One value in four billion stands for two, so that 0 is free.
+    // A checksum of 0 becomes 1, because 0 means unknown.
     crc32c::crc32c(block).max(UNKNOWN + 1)
 }
 

@@ -5,8 +5,8 @@
 //! file format 3 as that takes (`docs/design.md` in redb).
 //!
 //! # Invariants
-//! - Pointers are taken only from an intact commit of that format, and from pages that have passed.
-//! - It takes five bytes of memory for each block of the file.
+//! - Pointers are taken only from an intact commit of that format, and from verified pages.
+//! - The checksums take five bytes of memory for each block of the file.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
@@ -14,7 +14,7 @@ use twox_hash::XxHash3_128;
 
 use super::header::{COMMIT_OFFSETS, FORMAT_VERSION, intact_commit};
 
-/// The size of the smallest page, and of the header's.
+/// The size of the smallest page, and of the page that holds the file's header.
 const BLOCK_BYTES: u64 = 4096;
 
 const LEAF: u8 = 1;
@@ -40,10 +40,10 @@ enum Tree {
     },
 }
 
-/// A page, and what it must be.
+/// A page's number, with its expected checksum and the kind of its tree.
 struct Pointer {
     page: u64,
-    /// The low bits of its XXH3.
+    /// The low 32 bits of the page's XXH3.
     checksum: u32,
     tree: Tree,
 }
@@ -70,7 +70,7 @@ struct Expected {
 pub(super) enum Verdict {
     Intact,
     Corrupt,
-    /// No known kind of pointer leads to it, or it has the right checksum and cannot be parsed.
+    /// No known kind of pointer leads to the page, or the page has the right checksum but cannot be parsed.
     Unknown,
 }
 
@@ -103,7 +103,7 @@ impl PageChecksums {
         Some(pages)
     }
 
-    /// Verifies a page that was read, and notes the checksums that it has for others.
+    /// Verifies a page that was read, and records the checksums of its children.
     pub(super) fn verify(&self, offset: u64, page: &[u8]) -> Verdict {
         let Some((checksum, tree)) = self.expected_at(offset) else {
             // A page past the end of the file was lost by a truncation.

@@ -1,8 +1,8 @@
-//! A database file that is read and never changed: what the library writes stays in memory.
+//! Opens a database without changing its file. All of redb's writes stay in memory.
 //!
-//! The library recovers a file that was not closed cleanly by writing to it, so it cannot open every
-//! file for reading alone. Here it writes to a copy of the blocks it touches. The offset read last is
-//! remembered: where the library says that something is wrong and not where, that is where.
+//! redb must write to recover a file that was not closed cleanly. Here it writes to copies of the blocks
+//! instead. The offset of the last read is remembered, to locate corruption that redb reports without a
+//! position.
 //!
 //! # Invariants
 //! Memory holds the blocks written: the header, and what recovery notes about free pages, which is less
@@ -34,11 +34,12 @@ struct Layers {
     above: Mutex<Above>,
 }
 
-/// What the library has changed.
+/// The changes that redb has made in memory.
 #[derive(Debug)]
 struct Above {
     length: u64,
-    /// Up to here the file shows through: what was cut off once is zeros if it comes back.
+    /// Bytes before this offset are read from the file. Later bytes were truncated, and read as zeros if the
+    /// file grows again.
     visible: u64,
     blocks: BTreeMap<u64, Box<[u8]>>,
 }
@@ -46,13 +47,13 @@ struct Above {
 /// Opens the database in a file without changing the file, and checks all of its pages.
 ///
 /// # Errors
-/// What is wrong with it, and where.
+/// If the file is corrupt or unreadable. The error has the location.
 pub(crate) fn open(path: &Path) -> Result<Database, Corruption> {
-    // Without a cache the last read is the one that met the damage.
+    // Without a cache, the last read is the one that found the corruption.
     open_on(&RealDisk, path, 0)
 }
 
-/// The same on any disk, with a page cache.
+/// Opens and verifies a database on the given disk, with a page cache, and without changing its file.
 pub(crate) fn open_on(disk: &dyn Disk, path: &Path, cache_bytes: usize) -> Result<Database, Corruption> {
     let unreadable = |error: io::Error| Corruption::of_io(path, Place::File, &error);
     let file = disk.open(path).map_err(unreadable)?;
@@ -80,7 +81,7 @@ impl Layers {
         self.above.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Bytes of the file, and zeros behind what shows through of it.
+    /// Reads bytes from the file itself, and zeros from the offset `above.visible` on.
     fn read_below(&self, above: &Above, offset: u64, out: &mut [u8]) -> io::Result<()> {
         let there = above.visible.saturating_sub(offset).min(out.len() as u64);
         let there = usize::try_from(there).expect("it is at most the length of a slice");
@@ -95,7 +96,7 @@ fn blocks(offset: u64, length: usize) -> std::ops::Range<u64> {
     offset / BLOCK_BYTES..(offset + length as u64).div_ceil(BLOCK_BYTES)
 }
 
-/// Where a block and a range overlap, in the block and in the range.
+/// The overlap of a block and a range, as offsets within the block and as offsets within the range.
 fn overlap(block: u64, offset: u64, length: usize) -> (std::ops::Range<usize>, std::ops::Range<usize>) {
     let start = (block * BLOCK_BYTES).max(offset);
     let end = ((block + 1) * BLOCK_BYTES).min(offset + length as u64);
@@ -171,7 +172,7 @@ impl StorageBackend for Overlay {
         Ok(())
     }
 
-    // The data directory's lock keeps others away.
+    // No lock is needed, because the caller holds the data directory's lock.
 
     fn try_lock_range(&self, _: std::ops::Bound<u64>, _: std::ops::Bound<u64>) -> Result<bool, BackendError> {
         Ok(true)

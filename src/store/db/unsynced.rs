@@ -1,4 +1,5 @@
-//! The parts of a file that were written since its last sync, to be sent to the disk in order and in steps.
+//! Tracks the parts of a file that were written since its last sync, so that they can be written back in
+//! order and in steps.
 //!
 //! A sync of the log waits behind all that is on its way to the disk, and a checkpoint has tens of megabytes. redb writes its
 //! pages in no order, so a sync after every few of them would scatter them over the disk.
@@ -6,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-/// Bytes that are on their way to the disk at a time.
+/// Bytes that one step writes back to the disk.
 const STEP_BYTES: u64 = 2 * 1024 * 1024;
 
 /// The bytes that were written in each stretch of [`STEP_BYTES`].
@@ -22,7 +23,8 @@ impl Unsynced {
         }
     }
 
-    /// Ranges that each have a step of written bytes. They leave less than a step for the sync.
+    /// Splits the file into ranges that each hold at least one step of written bytes. The rest, less than one
+    /// step, is left to the sync.
     pub(super) fn steps(self) -> Vec<Range<u64>> {
         let (mut steps, mut from, mut bytes) = (Vec::new(), 0, 0);
         for (stretch, written) in self.0 {
