@@ -1,9 +1,10 @@
-//! The file system as storage uses it: the only way by which log, state, metadata and snapshots reach a disk.
+//! The interface to the file system, through which the log, the state, the metadata and snapshots reach a
+//! disk.
 //!
-//! There are three disks: the [real one](real), [`MemoryDisk`] for a node in memory, and one for tests (`simulated`) whose
-//! power can be cut at any operation. Code above this seam must never assume more than file systems promise: what was written
-//! is on disk once the file was synced, and a name (a new file, a rename, a removal) once its directory
-//! was.
+//! There are three disks: the [real one](real), [`MemoryDisk`] for a node in memory, and `SimulatedDisk` for
+//! tests, whose power can be cut at any operation. Callers must never assume more than file systems promise.
+//! A write is durable once its file was synced. A creation, rename or removal is durable once its directory
+//! was synced.
 
 use std::fmt;
 use std::io;
@@ -30,32 +31,32 @@ pub trait Disk: fmt::Debug + Send + Sync {
     /// Whether a file or a directory has this name.
     ///
     /// # Errors
-    /// Where that cannot be told.
+    /// If the path cannot be checked.
     fn exists(&self, path: &Path) -> io::Result<bool>;
 
     /// How long the next sync takes, in the time of the simulation.
     #[cfg(madsim)]
     fn sync_time(&self) -> std::time::Duration;
 
-    /// Makes a directory, and those above it, where they are missing.
+    /// Creates a directory and any missing parents.
     ///
     /// # Errors
-    /// Where it cannot be made, or a file has the name.
+    /// If the directory cannot be created, or a file has its name.
     fn create_dir_all(&self, path: &Path) -> io::Result<()>;
 
     /// The files in a directory, sorted.
     ///
     /// # Errors
-    /// Where it cannot be read.
+    /// If the directory cannot be read.
     fn list(&self, dir: &Path) -> io::Result<Vec<PathBuf>>;
 
     /// Makes a file that must not be there yet.
     ///
     /// # Errors
-    /// Where it is there, or cannot be made.
+    /// If the file exists, or cannot be created.
     fn create(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>>;
 
-    /// The same for a file that only its owner may read.
+    /// Like [`Self::create`], but only the owner may read the file.
     ///
     /// # Errors
     /// Those of [`Self::create`].
@@ -66,7 +67,7 @@ pub trait Disk: fmt::Debug + Send + Sync {
     /// Opens a file for reading.
     ///
     /// # Errors
-    /// Where it is not there, or cannot be opened.
+    /// If the file does not exist, or cannot be opened.
     fn open(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>>;
 
     /// Opens a file for reading and writing.
@@ -78,35 +79,36 @@ pub trait Disk: fmt::Debug + Send + Sync {
     /// Locks a directory for this process.
     ///
     /// # Errors
-    /// [`io::ErrorKind::WouldBlock`] where somebody has locked it.
+    /// [`io::ErrorKind::WouldBlock`] if the directory is already locked.
     fn lock_dir(&self, dir: &Path) -> io::Result<DirLock>;
 
-    /// [`DiskFile::forget_cached`] of the file that has this name.
+    /// Like [`DiskFile::forget_cached`], for the file at `path`.
     fn forget_cached(&self, path: &Path, offset: u64, length: u64);
 
-    /// Sends a range of a file to the disk and waits for that, where the system can. It makes nothing durable, and the
-    /// file's next sync reports what has failed.
+    /// Writes a range of a file back to the disk and waits for that, if the system supports it. It makes
+    /// nothing durable. The file's next sync reports any failure.
     fn write_back(&self, _path: &Path, _range: std::ops::Range<u64>) {}
 
-    /// What a file takes up, which is less than its length where it has holes.
+    /// The disk space that a file takes, which is less than its length if it has holes.
     ///
     /// # Errors
-    /// Where it is not there, or that cannot be told.
+    /// If the file does not exist, or its size cannot be read.
     fn allocated_bytes(&self, path: &Path) -> io::Result<u64>;
 
-    /// What this process may still write to the file system on which a file is. One that reports no size has no limit.
+    /// The bytes that this process may still write to the file system of `path`. A file system that reports
+    /// no size has no limit.
     ///
     /// # Errors
-    /// Where that cannot be told.
+    /// If the file system cannot be queried.
     fn free_bytes(&self, path: &Path) -> io::Result<u64>;
 
-    /// Keeps some room in a data directory that only its log and its databases can take.
+    /// Allocates a data directory's emergency reserve, which only its log and its databases may use.
     ///
     /// # Errors
-    /// Where it cannot be taken now.
+    /// If the reserve cannot be allocated now.
     fn keep_spare_room(&self, dir: &Path) -> io::Result<()>;
 
-    /// Gives that room up, because there is no other. Returns whether there was any.
+    /// Frees the emergency reserve, because the disk is full. Returns whether there was one.
     fn take_spare_room(&self, dir: &Path) -> bool;
 
     /// Makes an empty file for a database, which must not be there yet.
@@ -121,16 +123,16 @@ pub trait Disk: fmt::Debug + Send + Sync {
     /// Those of [`Self::open`].
     fn open_database(&self, path: &Path) -> io::Result<Box<dyn StorageBackend>>;
 
-    /// Gives a file or a directory another name, instead of the file that has it now.
+    /// Renames a file or a directory, and replaces any file at `to`.
     ///
     /// # Errors
-    /// Where the file is not there, or cannot be renamed.
+    /// If the file is not there, or cannot be renamed.
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
 
-    /// Takes a file's name away. Who has it open keeps it.
+    /// Unlinks a file. Open handles can still use it.
     ///
     /// # Errors
-    /// Where there is no such file, or it cannot be removed.
+    /// If there is no such file, or it cannot be removed.
     fn remove(&self, path: &Path) -> io::Result<()>;
 
     /// Removes a directory with all that it holds.
@@ -142,7 +144,8 @@ pub trait Disk: fmt::Debug + Send + Sync {
     /// Removes a file if it is there. A task does not wait for it; a thread outside the runtime does.
     fn discard(&self, path: &Path);
 
-    /// The same for a file that the caller has open. It is closed after its name is gone, so that its space can be freed in steps.
+    /// Like [`Self::discard`], for a file that the caller has open. The file is closed after it is unlinked,
+    /// so that its space can be freed in steps.
     fn discard_open(&self, path: &Path, _file: Arc<dyn DiskFile>) {
         self.discard(path);
     }
@@ -150,11 +153,11 @@ pub trait Disk: fmt::Debug + Send + Sync {
     /// Makes the names in a directory durable.
     ///
     /// # Errors
-    /// Where they may not be durable now.
+    /// If the sync fails. The names may then not be durable.
     fn sync_dir(&self, dir: &Path) -> io::Result<()>;
 }
 
-/// A locked directory, until this is dropped.
+/// The lock on a directory, which is released when it is dropped.
 pub type DirLock = Box<dyn fmt::Debug + Send + Sync>;
 
 /// An open file. It stays readable when its name goes away.
@@ -162,7 +165,7 @@ pub trait DiskFile: fmt::Debug + Send + Sync {
     /// Its length in bytes.
     ///
     /// # Errors
-    /// Where that cannot be told.
+    /// If the length cannot be read.
     fn len(&self) -> io::Result<u64>;
 
     /// Whether it holds nothing.
@@ -173,16 +176,16 @@ pub trait DiskFile: fmt::Debug + Send + Sync {
         Ok(self.len()? == 0)
     }
 
-    /// Reads some bytes at an offset; none at the end.
+    /// Reads some bytes at an offset. Returns their number, which is 0 at the end of the file.
     ///
     /// # Errors
-    /// Where they cannot be read.
+    /// If the read fails.
     fn read_at(&self, offset: u64, bytes: &mut [u8]) -> io::Result<usize>;
 
     /// Writes bytes at an offset, all of them.
     ///
     /// # Errors
-    /// Where they cannot be written; some may have been.
+    /// If the write fails. Some of the bytes may have been written.
     fn write_all_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()>;
 
     /// Extends the file by a range that takes space and reads as zeros. A real disk does not write them.
@@ -196,11 +199,11 @@ pub trait DiskFile: fmt::Debug + Send + Sync {
     /// Makes what was written durable, though not the file's name.
     ///
     /// # Errors
-    /// Where it may not be durable. A later sync that works does not make it so.
+    /// If the sync fails. The data may then be lost, even if a later sync succeeds.
     fn sync(&self) -> io::Result<()>;
 
-    /// The same for a file that has not changed its length since the last [`Self::sync`]: the time of the change may be
-    /// lost, which saves a write.
+    /// Like [`Self::sync`], for a file whose length has not changed since the last one. It skips the
+    /// modification time, which saves a write.
     ///
     /// # Errors
     /// Those of [`Self::sync`].
@@ -208,7 +211,8 @@ pub trait DiskFile: fmt::Debug + Send + Sync {
         self.sync()
     }
 
-    /// Waits for the bytes of the previous call, and sends newer ones to the disk. It makes nothing durable.
+    /// Waits for the write-back that the previous call started, and starts it for newer bytes. It makes
+    /// nothing durable.
     ///
     /// # Errors
     /// Those of [`Self::sync`], which does not report them again.
@@ -216,14 +220,14 @@ pub trait DiskFile: fmt::Debug + Send + Sync {
         self.sync()
     }
 
-    /// Has the system read a range from the disk the next time, and not from its memory. What it has not
-    /// written yet, it keeps. It may do nothing.
+    /// Asks the system to evict a range from the page cache, so that the next read comes from the disk. Dirty
+    /// pages stay, and the system may ignore the request.
     fn forget_cached(&self, offset: u64, length: u64);
 
     /// Reads bytes at an offset, all of them.
     ///
     /// # Errors
-    /// [`io::ErrorKind::UnexpectedEof`] where the file ends before, and those of [`Self::read_at`].
+    /// [`io::ErrorKind::UnexpectedEof`] if the file is too short, and the errors of [`Self::read_at`].
     fn read_exact_at(&self, mut offset: u64, mut bytes: &mut [u8]) -> io::Result<()> {
         while !bytes.is_empty() {
             match self.read_at(offset, bytes) {
@@ -290,7 +294,7 @@ pub(crate) fn with_room(
 /// Removes a file, if it is there.
 ///
 /// # Errors
-/// Those of [`Disk::remove`], but for a missing file.
+/// The errors of [`Disk::remove`], except that a missing file is not an error.
 pub fn remove_if_there(disk: &dyn Disk, path: &Path) -> io::Result<()> {
     match disk.remove(path) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
@@ -328,19 +332,19 @@ pub fn read_if_there(disk: &dyn Disk, path: &Path) -> io::Result<Option<Vec<u8>>
     Ok(Some(bytes))
 }
 
-/// The directory that a name stands in.
+/// The directory that contains `path`, which is `.` for a bare file name.
 pub fn parent(path: &Path) -> &Path {
     path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."))
 }
 
-/// The file in a data directory. Must stay stable.
+/// The name of the metadata's file in a data directory. Must stay stable.
 pub const METADATA_FILE: &str = "metadata.redb";
 
-/// What a file system says about itself.
+/// The size and the free space of a file system.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Room {
-    /// Its size.
+    /// The file system's size.
     pub total_bytes: u64,
-    /// What this process may still take.
+    /// The space that this process may still use.
     pub free_bytes: u64,
 }

@@ -1,11 +1,13 @@
-//! Spare room: a file in the data directory that is removed when log or state cannot be written for want of room.
+//! The emergency reserve: a file in the data directory that is deleted when the disk is too full for the log
+//! or the state.
 //!
-//! Votes, checkpoints and what a start needs are written even where nothing else is taken any more, and one failed write
-//! ends the node. A disk that others have filled to the last byte has no room for that.
+//! A node writes votes, checkpoints and its startup records even while it refuses all requests, and one
+//! failed write stops it. The reserve provides space for those writes if other programs have filled the disk
+//! completely.
 //!
 //! # Invariants
-//! - Only the log and a state in use may take the spare room. A copy that is being made is given up instead.
-//! - The file is made again once there is `SPARE_ROOM_FREE_FACTOR` times as much room as it takes.
+//! - Only the log and a database in use may take the reserve. A copy in progress fails instead.
+//! - The file is created again once `SPARE_ROOM_FREE_FACTOR` times its size is free.
 
 use std::fs::{self, File};
 use std::io::{self, Read, Write};
@@ -30,7 +32,8 @@ const SPARE_ROOM_FREE_FACTOR: u64 = 8;
 /// The file's name in a data directory. Must stay stable.
 pub const SPARE_ROOM_FILE: &str = "spare-room";
 
-/// Makes the file, if it is missing and there is plenty of room. It must never be the reason for a full disk.
+/// Makes the file, if it is missing and there is plenty of disk space. It must never be the reason for a full
+/// disk.
 pub(super) fn keep(dir: &Path, free_bytes: u64) -> io::Result<()> {
     let path = dir.join(SPARE_ROOM_FILE);
     if free_bytes < SPARE_ROOM_BYTES * SPARE_ROOM_FREE_FACTOR
@@ -64,7 +67,7 @@ fn lacks_space(path: &Path) -> io::Result<bool> {
     Ok(start == [0; 16])
 }
 
-/// Gives the file up. Returns whether there was one.
+/// Deletes the reserve's file. Returns whether there was one.
 pub(super) fn take(dir: &Path) -> bool {
     let is_taken = fs::remove_file(dir.join(SPARE_ROOM_FILE)).is_ok();
     if is_taken {
@@ -77,8 +80,8 @@ pub(super) fn take(dir: &Path) -> bool {
     is_taken
 }
 
-/// Has a file take all the room that its length promises, where the file system can do that. Each start writes to the
-/// metadata, also after the spare room was used up.
+/// Allocates the holes of a sparse file, if the file system supports it. The metadata needs that, because
+/// each start writes to it, even after the reserve is used up.
 #[cfg_attr(not(target_os = "linux"), expect(unused_variables))]
 fn fill_holes(path: &Path) {
     #[cfg(target_os = "linux")]
@@ -89,11 +92,12 @@ fn fill_holes(path: &Path) {
     }
 }
 
-/// The file of a database, which takes the spare room where it finds no other.
+/// A database file that uses the emergency reserve if a write finds the disk full.
 #[derive(Debug)]
 pub(super) struct SparedFile {
     file: FileBackend,
-    /// A second descriptor, to free the file with. There is none if the file system does not count a file's names.
+    /// A second descriptor, through which the file is freed in steps. It is `None` if the file system reports
+    /// no link counts.
     to_free: Option<File>,
     inode: u64,
     /// The name that the file has while it is in use.
@@ -113,7 +117,7 @@ impl SparedFile {
         Ok(disk::with_room(|| Ok(write()?), || self.take_spare_room())?)
     }
 
-    /// Returns whether there was any.
+    /// Frees the emergency reserve, if this database is in use. Returns whether any space was freed.
     fn take_spare_room(&self) -> bool {
         let is_in_use = fs::metadata(&self.path).is_ok_and(|found| found.ino() == self.inode);
         is_in_use && take(disk::parent(&self.path))
@@ -131,7 +135,7 @@ impl Drop for SparedFile {
     }
 }
 
-/// `state.redb` for `state.redb.new`: a database is made under a longer name than it has later.
+/// The final path of a database that may still have a temporary one: `state.redb` for `state.redb.new`.
 fn path_in_use(path: &Path) -> PathBuf {
     match path.extension() {
         Some(extension) if extension != "redb" => path.with_extension(""),

@@ -27,7 +27,8 @@ pub(super) fn free_in_steps(file: &File) -> io::Result<()> {
     Ok(())
 }
 
-/// Frees a large database in steps, if another file has replaced it in `dir` and the disk can wait for the space.
+/// Frees a large database that another file has replaced in `dir`. It is freed in steps, unless the disk is
+/// short of space.
 pub(super) fn free_replaced(file: &File, dir: &Path) -> io::Result<()> {
     let metadata = file.metadata()?;
     if metadata.nlink() > 0 || metadata.len() <= FREE_AT_ONCE_MAX_BYTES {
@@ -35,7 +36,7 @@ pub(super) fn free_replaced(file: &File, dir: &Path) -> io::Result<()> {
     }
     let (file, dir) = (file.try_clone()?, dir.to_owned());
     let free = move || {
-        // A power cut must not bring the name of a shortened file back.
+        // The rename is synced first, so that a power cut cannot bring back a truncated file.
         File::open(dir)?.sync_all()?;
         let disk = rustix::fs::fstatvfs(&file)?;
         if disk.f_bavail.saturating_mul(disk.f_frsize) < metadata.len() {
@@ -44,6 +45,6 @@ pub(super) fn free_replaced(file: &File, dir: &Path) -> io::Result<()> {
             free_in_steps(&file)
         }
     };
-    // The last user may hold the state's locks, on a thread without a runtime.
+    // This needs its own thread, because the caller may hold the state's locks and have no runtime.
     std::thread::Builder::new().name("state-free".to_owned()).spawn(free).map(drop)
 }

@@ -1,6 +1,6 @@
-//! The locks of a database file that stands in front of another.
+//! Forwards the lock methods of a database file to the file that it wraps.
 
-/// The locks of a [`redb::StorageBackend`] are those of the file that it stands in front of.
+/// Implements the lock methods of a [`redb::StorageBackend`] by forwarding them to an inner backend.
 macro_rules! locks_of {
     (self.$($file:tt).+) => {
         fn try_lock_range(

@@ -39,7 +39,7 @@ struct Names {
 
 #[derive(Default)]
 struct Pool {
-    /// What the free space is counted from.
+    /// The current capacity, from which the free space is computed.
     capacity_bytes: u64,
     /// The highest capacity so far. Writes that were admitted before the capacity fell must still succeed.
     ceiling_bytes: u64,
@@ -151,7 +151,7 @@ impl Disk for MemoryDisk {
         Ok(self.room().free_bytes)
     }
 
-    /// Spare room is for a disk that other programs fill.
+    /// No emergency reserve is needed, because no other program can fill this disk.
     fn keep_spare_room(&self, _dir: &Path) -> io::Result<()> {
         Ok(())
     }
@@ -201,7 +201,8 @@ struct MemoryFile(Arc<RwLock<Content>>);
 
 struct Content {
     length: u64,
-    /// By their number in the file. A missing block reads as zeros, and all bytes after `length` are zero.
+    /// The blocks by their number in the file. A missing block reads as zeros, and all bytes after `length`
+    /// are zero.
     blocks: BTreeMap<u64, Block>,
     pool: Arc<Mutex<Pool>>,
 }

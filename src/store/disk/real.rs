@@ -14,7 +14,7 @@ use super::freeing::free_in_steps;
 use super::{DirLock, Disk, DiskFile};
 use crate::{disk, runtime};
 
-/// The real thing.
+/// The operating system's file system.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct RealDisk;
 
@@ -71,7 +71,8 @@ impl Disk for RealDisk {
 
     #[cfg(target_os = "linux")]
     fn write_back(&self, path: &Path, range: std::ops::Range<u64>) {
-        // Linux reports a failed write once to each descriptor, so this one takes nothing from the writer's.
+        // Linux reports a failed write once to each descriptor, so the writer's descriptor still gets an
+        // error that is ignored here.
         if let Ok(file) = File::open(path) {
             sync_file_range(&file, range, libc::SYNC_FILE_RANGE_WRITE | libc::SYNC_FILE_RANGE_WAIT_AFTER)
                 .ok();
@@ -79,7 +80,7 @@ impl Disk for RealDisk {
     }
 
     fn allocated_bytes(&self, path: &Path) -> io::Result<u64> {
-        /// The unit in which the kernel counts, whatever the file system's own is.
+        /// The unit of `st_blocks`, whatever the file system's block size is.
         const BLOCK_BYTES: u64 = 512;
         Ok(fs::metadata(path)?.blocks() * BLOCK_BYTES)
     }
@@ -163,19 +164,20 @@ fn sync_file_range(file: &File, range: std::ops::Range<u64>, flags: libc::c_uint
 
 #[cfg_attr(not(target_os = "linux"), expect(unused_variables))]
 fn forget_cached(file: &File, offset: u64, length: u64) {
-    // Advice that is not taken costs a scrub its sight of the disk, and nothing else.
+    // A failure is harmless: the next read only comes from the page cache instead of the disk.
     #[cfg(target_os = "linux")]
     if let Some(length) = std::num::NonZeroU64::new(length) {
         rustix::fs::fadvise(file, offset, Some(length), rustix::fs::Advice::DontNeed).ok();
     }
 }
 
-/// An open file, present until it is dropped. To close a file whose name is gone gives its room back, which takes as
-/// long as the disk, and a task may be the last to hold it.
+/// An open file that is closed on a blocking thread. Closing an unlinked file frees its space, which waits
+/// for the disk, and an async task may drop the last reference.
 #[derive(Debug)]
 struct OpenFile {
     file: Option<File>,
-    /// Whether the file had a link when it was opened. Some file systems always report none, which then proves no removal.
+    /// Whether the file had a link when it was opened. Some file systems always report zero links, so there a
+    /// count of zero does not mean that the file was removed.
     counts_links: bool,
 }
 
