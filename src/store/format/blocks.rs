@@ -19,12 +19,12 @@ use std::io::{self, Read, Write};
 
 use aspen_model::limits;
 
-/// Bytes of one chunk of a snapshot file, each of which has a checksum. Collecting a chunk takes less than
-/// the system's time slice, and a write waits no longer than that for a processor.
+/// Bytes of one checksummed chunk of a snapshot file. Building a chunk takes less than the scheduler's time
+/// slice, so it delays a write by no more than that.
 pub(crate) const SNAPSHOT_CHUNK_MAX_BYTES: usize = 256 * 1024;
 
-/// Longest chunk that is read from a snapshot file. A chunk can hold a single row that is larger than a chunk
-/// should be. A longer one is damaged, and not worth an allocation.
+/// The longest chunk that is read. A single large row can exceed the usual size of a chunk. A length above
+/// this limit is corrupt, so no memory is allocated for it.
 pub(crate) const SNAPSHOT_CHUNK_READ_MAX_BYTES: usize = limits::ENTRY_MAX_BYTES + 2 * 1024 * 1024;
 
 /// Bytes that an operation takes in a session's reply beside its keys.
@@ -35,7 +35,7 @@ const _: () = assert!(
         < SNAPSHOT_CHUNK_READ_MAX_BYTES
 );
 
-/// What such a file begins with.
+/// The first bytes of a file, which identify its kind.
 pub(crate) type Magic = [u8; 8];
 
 const TRAILER_CONTENT_BYTES: usize = 20;
@@ -54,11 +54,11 @@ pub(crate) const BLOCK_HEAD_BYTES: usize = 2 * size_of::<u32>();
 pub enum Part {
     /// The leases, users, roles and clients of a backup.
     Catalog,
-    /// The block in front.
+    /// The block before the chunks.
     Header,
     /// A chunk, counted from 0.
     Chunk(u64),
-    /// The totals behind.
+    /// The totals after the chunks.
     Trailer,
 }
 
@@ -73,30 +73,30 @@ impl std::fmt::Display for Part {
     }
 }
 
-/// Why a file cannot be read on.
+/// Why a file of blocks cannot be read.
 #[derive(Debug)]
 pub enum BlockError {
-    /// It begins with something else.
+    /// The file does not begin with the expected magic.
     Foreign,
-    /// Another version of Aspen made it.
+    /// The file has a format that this build does not read.
     Version {
         /// The version of the file's format.
         found: u32,
-        /// The one that is known here.
+        /// The version that this build reads.
         known: u32,
     },
-    /// It ends too early.
+    /// The file ends too early.
     Truncated,
     /// A checksum does not match.
     Checksum(Part),
     /// The checksums match, but the content makes no sense.
     Malformed(Part, String),
-    /// The operating system refused.
+    /// A file operation failed.
     Io(io::Error),
 }
 
 impl BlockError {
-    /// The error in a sentence about a file that is a `kind`.
+    /// The error message for a file of the given `kind`, such as "backup".
     pub(crate) fn of(&self, kind: &str) -> String {
         match self {
             Self::Foreign => format!("this is not an Aspen {kind}"),
@@ -142,7 +142,7 @@ impl Totals {
     }
 }
 
-/// Writes such a file row by row.
+/// Writes a file of blocks, row by row.
 pub(crate) struct ChunkWriter<W> {
     out: W,
     chunk: Vec<u8>,
@@ -168,7 +168,7 @@ impl<W: Write> ChunkWriter<W> {
         &mut self.out
     }
 
-    /// Adds a row of so many bytes, which `encode` appends.
+    /// Adds a row of `row_bytes`, which `encode` appends.
     pub(crate) fn push(&mut self, row_bytes: usize, encode: impl FnOnce(&mut Vec<u8>)) -> io::Result<()> {
         if self.chunk.len() + row_bytes > SNAPSHOT_CHUNK_MAX_BYTES {
             self.end_chunk()?;
@@ -236,7 +236,7 @@ pub(crate) fn take_bytes<'c>(rest: &mut &'c [u8]) -> Result<&'c [u8], String> {
     Ok(bytes)
 }
 
-/// Reads the start, which must be this one.
+/// Reads the start of a file, and checks its magic and version.
 pub(crate) fn read_start(input: &mut impl Read, magic: Magic, version: u32) -> Result<(), BlockError> {
     let mut found = Magic::default();
     read_exact(input, &mut found)?;
@@ -249,7 +249,8 @@ pub(crate) fn read_start(input: &mut impl Read, magic: Magic, version: u32) -> R
     }
 }
 
-/// A block with its checksum, which holds; none where the length is 0: the trailer is next.
+/// Reads and verifies a block, and returns it with its checksum. Returns `None` for a length of 0, which
+/// begins the trailer.
 pub(crate) fn read_block(input: &mut impl Read, part: Part) -> Result<Option<(u32, Vec<u8>)>, BlockError> {
     let length = read_u32(input)? as usize;
     if length == 0 {
@@ -284,7 +285,7 @@ pub(crate) fn read_trailer(input: &mut impl Read, totals: Totals) -> Result<(), 
     }
 }
 
-/// Checks that bytes are a trailer, and gives what it says.
+/// Verifies a trailer, and returns its totals.
 pub(crate) fn check_trailer(trailer: &[u8; TRAILER_BYTES]) -> Result<Totals, BlockError> {
     let field =
         |from: usize| -> [u8; 4] { trailer[from..from + 4].try_into().expect("the range has four bytes") };

@@ -15,7 +15,7 @@
 
 use crate::format::blocks;
 
-/// The number in the backups of both releases.
+/// The format number that both releases wrote.
 pub(crate) const VERSION: u32 = 1;
 
 /// Bytes of the two revisions and the version, which are the same in both layouts.

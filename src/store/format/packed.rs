@@ -10,7 +10,7 @@
 //! # Invariants
 //! - The format is on disk and on the wire, and must stay stable. The compressor's output may change with its version, so
 //!   applying a request never compresses.
-//! - A value is compressed only if it has been expanded to the same bytes again.
+//! - A compressed value is used only after a check that it expands to the original bytes.
 
 use aspen_model::limits;
 
@@ -23,16 +23,16 @@ const HEADER_BYTES: usize = 1 + size_of::<u32>();
 /// Shortest value that is compressed. Shorter ones shrink by few bytes.
 pub(crate) const COMPRESSED_MIN_BYTES: usize = 512;
 
-/// A value must shrink by this part of its length to be worth expanding at each read.
+/// A value must shrink by at least its length divided by this number to be worth expanding at each read.
 const SAVING_MIN_DIVISOR: usize = 8;
 
-/// One byte of an LZ4 block never stands for more.
+/// One byte of an LZ4 block never expands to more than this many bytes.
 const EXPANSION_MAX_FACTOR: usize = 255;
 
 /// Length from which samples are compressed first, so that an incompressible value costs little time and no copy.
 const SAMPLED_MIN_BYTES: usize = 64 * 1024;
 
-/// Samples of such a value. They are spread evenly, and one that shrinks is enough.
+/// The number of samples of a long value. They are spread evenly, and one that shrinks is enough.
 const SAMPLES_COUNT: usize = 4;
 
 /// Length of a sample: enough for text to repeat itself.

@@ -1,8 +1,9 @@
-//! Sealed records: how one value stands on disk.
+//! Encodes single values as checksummed records. To *seal* is to encode with a checksum, and to *unseal* is
+//! to verify and decode.
 //!
-//! A record is a version byte, a CRC32C (little endian) over the version and the payload, and the
-//! payload in postcard. It must never give back bytes that fail their checksum: the database's own
-//! checksums are looked at only when it repairs itself, so they do not protect a read.
+//! A record is a version byte, a CRC32C (little endian) over the version and the payload, and the payload in
+//! postcard. Bytes that fail their checksum must never be returned. The database's own checksums do not
+//! ensure that, because it does not verify them on each read.
 //!
 //! # Invariants
 //! The header must stay stable: a change of the payload takes a new version byte, and the old one stays
@@ -13,10 +14,10 @@ use std::fmt;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-/// Must stay stable.
+/// The version of the record format. Must stay stable.
 const VERSION: u8 = 1;
 
-/// Version and checksum.
+/// The length of the version and the checksum.
 const HEADER_BYTES: usize = 5;
 
 /// A record that cannot be trusted.
@@ -32,29 +33,29 @@ pub struct SealError {
 /// What is wrong with a record.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SealProblem {
-    /// Not even the header is there.
+    /// The record is shorter than a header.
     #[error("it has only {0} bytes, which is shorter than a record header")]
     TooShort(usize),
-    /// Whole, and of a version that came later.
+    /// The record is intact, but has a newer format.
     #[error(
         "it was written by a newer Aspen in record format {0}, but this build reads format {VERSION}. Start the node with the version that wrote it, or a newer one"
     )]
     Newer(u8),
-    /// No record at all.
+    /// The version byte is invalid.
     #[error("its format version is {0}, expected {VERSION}")]
     Version(u8),
     /// The bytes are not those that were written.
     #[error("checksum mismatch: computed {actual:#010x}, stored {expected:#010x}")]
     Checksum {
-        /// The checksum beside the payload.
+        /// The stored checksum.
         expected: u32,
-        /// That of the payload as it was read.
+        /// The checksum of the bytes that were read.
         actual: u32,
     },
-    /// The checksum is right, and the payload is something else.
+    /// The checksum is right, but the payload does not decode as the expected type.
     #[error("its payload cannot be decoded: {0}")]
     Payload(String),
-    /// The record is whole, and belongs elsewhere.
+    /// The record is intact, but belongs elsewhere.
     #[error("it holds {0}")]
     Misplaced(String),
 }
@@ -101,7 +102,7 @@ fn open<T: DeserializeOwned>(record: &[u8]) -> Result<T, SealProblem> {
     let expected = u32::from_le_bytes(expected);
     let actual = checksum(version, payload);
     if version != VERSION {
-        // A flipped bit makes a version, too, but not its checksum.
+        // A flipped bit can also raise the version, but then the checksum does not match.
         let is_newer = version > VERSION && actual == expected;
         return Err(if is_newer { SealProblem::Newer(version) } else { SealProblem::Version(version) });
     }
@@ -111,7 +112,7 @@ fn open<T: DeserializeOwned>(record: &[u8]) -> Result<T, SealProblem> {
     decode(payload)
 }
 
-/// Decodes a payload whose checksum was looked at. It must be a `T` and nothing else.
+/// Decodes a verified payload. It must be a `T` without trailing bytes.
 pub(crate) fn decode<T: DeserializeOwned>(payload: &[u8]) -> Result<T, SealProblem> {
     match postcard::take_from_bytes(payload) {
         Ok((value, [])) => Ok(value),
