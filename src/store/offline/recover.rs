@@ -1,15 +1,14 @@
-//! A cluster of one, made of a survivor where a majority is lost for good.
+//! Turns a surviving member into a cluster of one, after a majority is lost permanently.
 //!
-//! The survivor keeps all that it holds, its last entries included, of which it cannot know whether they
-//! were committed: an entry that was not is a write that nobody was told of, or that somebody waited for in
-//! vain; one that was is a promise. It becomes the only member by an entry of its own, in a term above all
-//! that it has seen, moves the revision on beyond what the lost ones may have told their clients, and gets another cluster id, so that no member of the lost cluster talks to it again:
-//! whoever comes back would hold another history under the same name. The caller holds the directory's lock.
+//! The survivor keeps its whole log, including entries that it does not know to be committed, because they
+//! may have been acknowledged. It appends an entry in a new term that makes it the only member. It raises the
+//! revision above any that the lost members may have reported to clients. It also gets a new cluster ID, so
+//! that a returning member, whose history differs, cannot talk to it. The caller holds the directory's lock.
 //!
 //! # Invariants
-//! The order makes a crash harmless. The cluster id changes first, together with a mark by which the node
-//! does not start: there is no moment at which it could be the only member of the *old* cluster. A recovery
-//! that was cut short is completed by the next one, under the id that it had drawn.
+//! A crash is harmless. The cluster ID changes first, together with a marker that keeps the node from
+//! starting, so the node is never the only member of the *old* cluster. The next recovery completes an
+//! interrupted one, under the same new ID.
 
 use std::path::Path;
 
@@ -29,13 +28,13 @@ use crate::wal::verify::{LogFacts, LogSurvey};
 use crate::wal::{LOG_DIR, OpenLogError};
 use crate::{disk, suggest};
 
-/// Why a recovery did not come to its end.
+/// Why a recovery failed.
 #[derive(Debug, thiserror::Error)]
 pub enum RecoverError {
-    /// The directory could not be looked at.
+    /// The directory could not be verified.
     #[error(transparent)]
     Verify(#[from] VerifyError),
-    /// Something in the directory is damaged, or cannot be read.
+    /// Something in the directory is corrupt, or cannot be read.
     #[error("{}. Recovery needs an intact data directory: {}", .0, way_out(.0))]
     Damaged(Corruption),
     /// The node belongs to no cluster.
@@ -46,7 +45,7 @@ pub enum RecoverError {
     /// The metadata could not be changed.
     #[error("{0}. Fix the cause, then run this command again: it resumes where it stopped")]
     Metadata(#[from] MetadataError),
-    /// The log could not be continued.
+    /// The new entries could not be appended to the log.
     #[error("{0}. Fix the cause, then run this command again: it resumes where it stopped")]
     Log(#[from] OpenLogError),
 }
@@ -76,9 +75,9 @@ impl RecoverError {
 pub struct LastMember {
     /// Its id.
     pub node_id: NodeId,
-    /// How it was known.
+    /// The member's key and addresses.
     pub info: NodeInfo,
-    /// Whether it had a vote.
+    /// Whether the member was a voter.
     pub is_voter: bool,
 }
 
@@ -90,30 +89,30 @@ pub struct RecoveryPlan {
     pub node_id: NodeId,
     /// The cluster that lost its quorum, as far as the directory still knows.
     pub from: Option<ClusterId>,
-    /// The members by the last entry that says who they are, which need not be committed.
+    /// The members in the last membership entry, which need not be committed.
     pub members: Vec<LastMember>,
     /// The last entry in the log.
     pub last: Option<LogId>,
     /// The last entry that the survivor knows to be committed.
     pub committed: Option<LogId>,
-    /// The revision of what it holds, with all of its log applied.
+    /// The survivor's revision, with its whole log applied.
     pub revision: Revision,
-    /// The keys in it.
+    /// The number of keys at that revision.
     pub keys: u64,
     /// Whether an earlier recovery was cut short.
     pub is_unfinished: bool,
     /// Whether the lost cluster had begun to remove the survivor.
     is_departing: bool,
-    /// Whether it may no longer serve in that cluster.
+    /// Whether the survivor is excluded from serving in the lost cluster.
     pub is_excluded: bool,
     applied: Option<LogId>,
     to: Option<ClusterId>,
     public_key: PublicKey,
-    /// Not the log itself: it must not be open while it is changed.
+    /// A summary of the log. The log itself must be closed before the recovery changes it.
     log: LogFacts,
 }
 
-/// What was made.
+/// The result of a recovery.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Recovered {
     /// The new cluster.
@@ -122,10 +121,10 @@ pub struct Recovered {
     pub log_id: LogId,
 }
 
-/// Looks at the survivor. It changes nothing.
+/// Verifies the survivor's directory, and plans the recovery. It changes nothing.
 ///
 /// # Errors
-/// Where nothing can be made of it.
+/// If the directory is corrupt or unreadable, or belongs to no cluster.
 pub fn plan(dir: &Path) -> Result<RecoveryPlan, RecoverError> {
     let Survey { report, log, state: facts, public_key, recovery, .. } = verify::survey(dir)?;
     if let Some(damage) = report.damage.first() {
@@ -143,7 +142,7 @@ pub fn plan(dir: &Path) -> Result<RecoveryPlan, RecoverError> {
     let replayed = state::after_replay(&dir.join(STATE_FILE), facts.applied, &log);
     let state::Replayed { revision, keys, departures } = replayed.map_err(RecoverError::Damaged)?;
     let from = recovery.map_or(report.cluster_id, |recovery| recovery.from);
-    // A snapshot that has just come is ahead of the log, and of what the log says to be committed.
+    // After a snapshot was just installed, the state is ahead of the log and of its committed ID.
     let last = log.facts.last.max(facts.applied);
     let committed = log.facts.committed.max(facts.applied);
     let proofs = Metadata::read_only(dir)?.map(|stored| stored.proofs()).unwrap_or_default();
@@ -168,10 +167,10 @@ pub fn plan(dir: &Path) -> Result<RecoveryPlan, RecoverError> {
     })
 }
 
-/// The last membership in the log, or that of the state where the log has none.
+/// The last membership in the log, or that of the state if the log has none.
 fn last_membership(log: &LogSurvey, of_state: StoredMembership) -> Result<StoredMembership, Corruption> {
     let mut found = of_state;
-    // What the log says before that, the state says as well.
+    // The state already reflects all earlier memberships.
     let first = (*found.log_id()).max(log.facts.purged);
     let mut next = first.map_or(0, |id| id.index + 1);
     while log.facts.last.is_some_and(|last| next <= last.index) {
@@ -185,11 +184,11 @@ fn last_membership(log: &LogSurvey, of_state: StoredMembership) -> Result<Stored
     Ok(found)
 }
 
-/// The request behind the membership. What the others acknowledged and the survivor lacks has revisions, and
-/// clients that have seen them.
+/// The request that follows the new membership, and raises the revision. Clients may have seen the revisions
+/// of acknowledged writes that the survivor lacks.
 fn move_on(node_id: NodeId) -> Proposal {
     let step = RestoreStep::raise_revision(RestoreId::random());
-    // `aspen restore` takes a detail that ends in "alone" for that of an older release.
+    // The detail must not end in "alone", by which `aspen restore` recognizes an older release's record.
     let detail = format!("forced a new cluster of node {node_id} alone, with a related ID");
     let record = AuditRecord::begin(node_id, "owner of the data directory", "recover", &detail).done();
     encode_request(&Request { audit: Some(Box::new(record)), ..Request::new(step) })
@@ -209,7 +208,7 @@ fn members(membership: &StoredMembership) -> Vec<LastMember> {
 }
 
 impl RecoveryPlan {
-    /// Whether the node serves as the only member as it is, also by an earlier recovery.
+    /// Whether the node already serves as the only member, and so needs no recovery.
     pub fn is_alone(&self) -> bool {
         let is_other = |member: &LastMember| member.node_id != self.node_id || !member.is_voter;
         !self.is_unfinished && !self.is_excluded && !self.members.iter().any(is_other)
@@ -224,7 +223,7 @@ impl RecoveryPlan {
     /// Makes the new cluster.
     ///
     /// # Errors
-    /// [`RecoverError`]; what was begun is completed by the next call.
+    /// [`RecoverError`]. The next call completes an interrupted recovery.
     pub fn carry_out(&self) -> Result<Recovered, RecoverError> {
         let dir = &self.report.data_dir;
         let cluster_id = self.to.or(self.from.map(ClusterId::successor)).unwrap_or_else(ClusterId::random);

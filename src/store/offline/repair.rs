@@ -1,13 +1,13 @@
-//! Making a damaged or lost state anew from what is whole: the latest snapshot and the log behind it.
+//! Rebuilds a corrupt or missing state from the latest intact snapshot and the log after it.
 //!
-//! A state is the log applied, so it can be made again; a log or a vote cannot. Where those are damaged
-//! the node must not vote with what is left: an entry that it acknowledged, or a vote that it gave, may
-//! be gone. It must never touch a file when in doubt, and never delete one: what was damaged is kept
-//! under another name. The caller holds the data directory's lock.
+//! A state can be rebuilt by applying the log, but a log or a vote cannot. If those are corrupt, the node
+//! must not vote, because it may have lost an acknowledged entry or a vote. A repair changes no file when in
+//! doubt, and never deletes one: corrupt files are kept under another name. The caller holds the data
+//! directory's lock.
 //!
 //! # Invariants
-//! - Entries are applied up to the committed one and no further: what is behind it may be taken back.
-//! - The new state is checked as a whole before it gets its name.
+//! - Entries are applied only up to the committed one, because later entries may still be truncated.
+//! - The new state is verified completely before it replaces the old one.
 
 use std::fs;
 use std::io;
@@ -31,21 +31,21 @@ use crate::types::{LogId, SnapshotMeta};
 use crate::wal::LOG_DIR;
 use crate::wal::verify::LogSurvey;
 
-/// Damaged files that are kept beside a repaired one.
+/// The most corrupt copies that are kept beside a repaired file.
 const REPAIR_KEPT_MAX_COUNT: u32 = 1_000;
 
-/// Why a repair failed. Nothing is deleted by one.
+/// Why a repair failed. A repair never deletes data.
 #[derive(Debug, thiserror::Error)]
 pub enum RepairError {
-    /// The directory could not be looked at.
+    /// The directory could not be verified.
     #[error(transparent)]
     Verify(#[from] VerifyError),
-    /// The operating system refused.
+    /// A file operation failed.
     #[error("cannot {action} {}: {source}. Nothing was deleted: fix the cause, then run this command again", path.display())]
     Io {
-        /// What was tried.
+        /// The operation that failed.
         action: &'static str,
-        /// On which file.
+        /// The file.
         path: PathBuf,
         /// Why it failed.
         source: io::Error,
@@ -53,10 +53,10 @@ pub enum RepairError {
     /// The log cannot be applied.
     #[error("the log cannot be applied to the new state: {0}. Nothing was replaced")]
     Apply(#[from] StateError),
-    /// The log was whole, and now is not.
+    /// The log has become corrupt since it was verified, or the new state fails its verification.
     #[error("{0}. Nothing was replaced")]
     Corruption(Corruption),
-    /// Too many damaged files lie about.
+    /// Too many corrupt copies are already kept.
     #[error("there are already {} corrupt copies next to {}. Move some of them elsewhere", REPAIR_KEPT_MAX_COUNT, path.display())]
     TooManyKept {
         /// The file that was to be moved out of the way.
@@ -66,9 +66,9 @@ pub enum RepairError {
 
 /// What can be done about a data directory.
 pub struct Plan {
-    /// What was found in it.
+    /// The result of verifying the directory.
     pub report: Report,
-    /// What to do about it.
+    /// The repair that the directory needs.
     pub action: Action,
     /// The last entry that the intact files show to be committed. It has a lineage only if the state is intact.
     pub committed: Option<Position>,
@@ -78,43 +78,43 @@ pub struct Plan {
     base: Option<SnapshotFacts>,
 }
 
-/// What to do.
+/// The repair that a data directory needs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Action {
-    /// Nothing: all is well.
+    /// The directory is intact.
     Nothing,
-    /// Move damaged snapshots out of the way; the node makes another one.
+    /// Move corrupt snapshots out of the way; the node makes another one.
     SetSnapshotsAside {
-        /// The damaged ones.
+        /// The corrupt snapshots.
         files: Vec<PathBuf>,
     },
-    /// Make the state anew.
+    /// Rebuild the state.
     RebuildState {
-        /// The snapshot to begin with; absent, the log goes back to the beginning.
+        /// The snapshot to start from, or `None` to apply the log from its first entry.
         snapshot: Option<PathBuf>,
         /// First log index to apply.
         from: u64,
-        /// Behind the last log index to apply.
+        /// The index after the last entry to apply.
         to: u64,
-        /// Damaged snapshots, which are moved out of the way.
+        /// Corrupt snapshots, which are moved out of the way.
         damaged_snapshots: Vec<PathBuf>,
     },
-    /// Nothing yet: a file that cannot be made anew cannot be read, and may be whole.
+    /// No repair is possible yet: the log or the metadata is unreadable, but may be intact.
     Wait {
-        /// Which, and why not.
+        /// Which file cannot be read, and why.
         reason: String,
     },
-    /// Nothing here: the node must join anew.
+    /// No local repair is possible: the node must join the cluster again.
     Rejoin {
-        /// Why.
+        /// Why no repair is possible.
         reason: String,
     },
 }
 
-/// What was done.
+/// The result of a repair.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Repaired {
-    /// Where the damaged files are now.
+    /// Where the corrupt files are now.
     pub kept: Vec<PathBuf>,
     /// Log entries applied.
     pub applied_entries: u64,
@@ -122,10 +122,10 @@ pub struct Repaired {
     pub applied_index: Option<u64>,
 }
 
-/// Looks at a data directory and says what can be done. It changes nothing.
+/// Verifies a data directory, and plans its repair. It changes nothing.
 ///
 /// # Errors
-/// [`VerifyError`], where the directory cannot be looked at.
+/// [`VerifyError`], if the directory cannot be verified.
 pub fn plan(dir: &Path) -> Result<Plan, VerifyError> {
     let survey = verify::survey(dir)?;
     let (action, base) = decide(&survey);
@@ -153,7 +153,7 @@ fn position(state: &StateFacts, log: Option<&LogSurvey>, log_id: LogId) -> Optio
     (last == log_id).then_some(Position { log_id, lineage: Some((lineage.hash, lineage.anchor)) })
 }
 
-/// Whether what a file held cannot be had from it.
+/// Whether a file is corrupt or unreadable.
 fn is_lost(check: &Check) -> bool {
     matches!(check.outcome, Outcome::Damaged | Outcome::Unreadable)
 }
@@ -239,10 +239,10 @@ impl Plan {
             && self.log.as_ref().is_some_and(|log| log.unmarked_end.is_none())
     }
 
-    /// Does it. `progress` is told how many of how many entries are applied.
+    /// Carries out the repair. `progress` receives the number of applied entries, and their total.
     ///
     /// # Errors
-    /// [`RepairError`]; nothing is deleted then either.
+    /// [`RepairError`]. A failed repair deletes no data either.
     pub fn carry_out(&self, progress: impl FnMut(u64, u64)) -> Result<Repaired, RepairError> {
         let mut repaired = Repaired::default();
         match &self.action {
@@ -306,7 +306,7 @@ fn open_base(base: &SnapshotFacts) -> Result<(SnapshotMeta, SnapshotData), Repai
     })
 }
 
-/// Renames a damaged file, never over another one. Returns its new name.
+/// Renames a corrupt file, never over another one. Returns its new name.
 fn set_aside(path: &Path) -> Result<PathBuf, RepairError> {
     let name = path.file_name().expect("a file has a name").to_string_lossy();
     let mut names = (1..=REPAIR_KEPT_MAX_COUNT).map(|n| path.with_file_name(format!("{name}.damaged-{n}")));

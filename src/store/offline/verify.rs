@@ -1,8 +1,7 @@
-//! Checking a stopped node's data directory as a whole, without changing a byte of it.
+//! Verifies the whole data directory of a stopped node, without changing it.
 //!
-//! Every record of every file is read and checked, then what the files say about each other: the state
-//! must be one that the log leads to, and the log must continue it. The caller holds the directory's
-//! lock: of a running node's files nothing can be said.
+//! Every record of every file is verified. Then the files are compared: the state must match the log, and the
+//! log must continue it. The caller holds the directory's lock, because a running node's files keep changing.
 
 use std::fs;
 use std::io;
@@ -34,10 +33,10 @@ use state::StateFacts;
 /// Why a directory was not checked.
 #[derive(Debug, thiserror::Error)]
 pub enum VerifyError {
-    /// A newer Aspen wrote it.
+    /// A newer Aspen wrote the directory.
     #[error(transparent)]
     NewerFormat(MetadataError),
-    /// A newer Aspen wrote a part of it.
+    /// A newer Aspen wrote a file or a record in the directory.
     #[error("{0}. The check stopped there, and nothing was changed")]
     NewerRecord(Corruption),
     /// There is nothing to check.
@@ -45,17 +44,17 @@ pub enum VerifyError {
         "not an Aspen data directory: it has none of metadata.redb, raft-log and state.redb. Set --data-dir to the data directory of a node"
     )]
     NoStore,
-    /// The operating system refused.
+    /// A file operation failed.
     #[error("cannot read {}: {source}", path.display())]
     Io {
-        /// What was to be read.
+        /// The path that could not be read.
         path: PathBuf,
-        /// Why not.
+        /// The operating system's error.
         source: io::Error,
     },
 }
 
-/// What a snapshot's file holds.
+/// The value of [`Check::holds`] for a snapshot's file.
 pub(crate) const SNAPSHOT: &str = "snapshot";
 
 /// What was found in a data directory.
@@ -63,23 +62,23 @@ pub(crate) const SNAPSHOT: &str = "snapshot";
 pub struct Report {
     /// The directory.
     pub data_dir: PathBuf,
-    /// Whose it is, where that can be read.
+    /// The ID of the directory's node, if it can be read.
     pub node_id: Option<NodeId>,
-    /// The cluster, where the node belongs to one.
+    /// The cluster, if the node belongs to one.
     pub cluster_id: Option<ClusterId>,
-    /// The last log index in the state, where that can be read.
+    /// The last log index in the state, if that can be read.
     pub applied_index: Option<u64>,
     /// The last log index known to be committed.
     pub committed_index: Option<u64>,
-    /// The newest revision, where the state can be read.
+    /// The newest revision, if the state can be read.
     pub revision: Option<Revision>,
     /// Live keys.
     pub keys: Option<u64>,
     /// What was checked, file by file.
     pub checks: Vec<Check>,
-    /// What is damaged, or cannot be read. Empty if all is well.
+    /// The findings of corrupt or unreadable data. It is empty if the directory is intact.
     pub damage: Vec<Corruption>,
-    /// What is no damage, and worth knowing.
+    /// Remarks for the operator that do not indicate corruption.
     pub notes: Vec<String>,
 }
 
@@ -88,29 +87,29 @@ pub struct Report {
 pub struct Check {
     /// Its path in the data directory.
     pub file: PathBuf,
-    /// What it holds.
+    /// A description of the file's content.
     pub holds: &'static str,
     /// Records read.
     pub records: u64,
     /// Its length.
     pub bytes: u64,
-    /// How it is.
+    /// The result of the check.
     pub outcome: Outcome,
 }
 
-/// How a file is.
+/// The result of checking a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Outcome {
-    /// All of it is as it was written.
+    /// The file is intact.
     Whole,
-    /// Some of it is not.
+    /// The file is corrupt.
     Damaged,
-    /// The operating system does not give it, so that nothing is known of it.
+    /// The file cannot be read, so its condition is unknown.
     Unreadable,
-    /// It is not there, and must be.
+    /// A required file does not exist.
     Missing,
-    /// It is not there, and need not be.
+    /// The file does not exist, and is not required.
     Absent,
 }
 
@@ -119,7 +118,7 @@ pub(crate) struct Survey {
     pub(crate) report: Report,
     pub(crate) log: Option<LogSurvey>,
     pub(crate) state: Option<StateFacts>,
-    /// Whole ones, the newest last.
+    /// The intact snapshots, the newest last.
     pub(crate) snapshots: Vec<SnapshotFacts>,
     pub(crate) metadata_is_whole: bool,
     pub(crate) public_key: Option<PublicKey>,
@@ -131,12 +130,12 @@ pub(crate) struct Survey {
 /// Checks the data directory of a node that does not run.
 ///
 /// # Errors
-/// [`VerifyError`], where nothing was checked. Damage is no error but part of the report.
+/// [`VerifyError`], if the check could not be done. Corruption is not an error, but a part of the report.
 pub fn verify(dir: &Path) -> Result<Report, VerifyError> {
     Ok(survey(dir)?.report)
 }
 
-/// Looks at everything.
+/// Verifies all files, and returns the report together with what a repair or a recovery needs.
 pub(crate) fn survey(dir: &Path) -> Result<Survey, VerifyError> {
     let mut survey = Survey::new(dir)?;
     survey.metadata(dir)?;
@@ -256,7 +255,7 @@ impl Survey {
         const HOLDS: &str = "log and votes";
         let path = dir.join(LOG_DIR);
         if wal::is_there(&RealDisk, &path).is_ok_and(|is_there| !is_there) {
-            // A state, too, says that there was a log.
+            // If a state exists, there must have been a log too.
             let is_needed = self.is_member() || dir.join(STATE_FILE).exists();
             self.add_missing(&path, HOLDS, is_needed);
             self.log_is_whole = !is_needed;
@@ -312,7 +311,7 @@ impl Survey {
         for path in found.unfinished.into_iter().chain(states).chain(segments) {
             self.report.notes.push(format!("{} is incomplete; the next start removes it", path.display()));
         }
-        // It is made once, and removed only when it is made again.
+        // A start removes this file only if it has to create the metadata.
         let metadata = Some(db::unfinished(&dir.join(METADATA_FILE))).filter(|path| path.exists());
         if let Some(path) = metadata {
             self.report.notes.push(format!("{} is incomplete and unused", path.display()));
@@ -327,7 +326,7 @@ impl Survey {
         self.known.as_ref().is_some_and(|known| known.is_foreign(&state.membership, logged.first(), snapshot))
     }
 
-    /// The state must be one that the log leads to, and the log must continue it.
+    /// Checks that the state matches the log, and that the log continues it.
     fn state_against_log(&mut self, dir: &Path) {
         let (Some(state), Some(log)) = (&self.state, &self.log) else { return };
         let (applied, facts) = (state.applied, &log.facts);
@@ -368,7 +367,8 @@ impl Survey {
         }
     }
 
-    /// The state has writes that the log has lost, so a repair must not make it anew from the log.
+    /// Reports a log that ends before the state. The log has lost writes, so a repair must not rebuild the
+    /// state from it.
     fn log_behind_state(&mut self, dir: &Path, last: Option<LogId>, applied: Option<LogId>) {
         let is_wiped = self.log.as_ref().is_some_and(|log| log.unmarked_end.is_some());
         let ends = format!("at {}, but the state is at {}", show(last), show(applied));
@@ -385,7 +385,7 @@ impl Survey {
         self.log_is_whole = false;
     }
 
-    /// Records damage in a file that is whole in itself.
+    /// Marks a file as corrupt that is intact by itself, but contradicts another file.
     fn mark_damaged(&mut self, dir: &Path, name: &str, place: Place, problem: String) {
         self.report.damage.push(Corruption::new(&dir.join(name), place, problem));
         for check in self.report.checks.iter_mut().filter(|check| check.file == Path::new(name)) {

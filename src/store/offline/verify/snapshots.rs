@@ -1,4 +1,4 @@
-//! The snapshots of a stopped node, looked at as a whole: every chunk, and every row in it.
+//! Verifies the snapshots of a stopped node: every chunk, and every row in it.
 
 use std::fs::{self, File};
 use std::io::BufReader;
@@ -24,9 +24,9 @@ pub(crate) struct SnapshotFacts {
 /// What the directory of snapshots holds.
 #[derive(Debug, Default)]
 pub(crate) struct Snapshots {
-    /// By name, which is by age.
+    /// The complete snapshots, sorted by name and so the oldest first.
     pub(crate) finished: Vec<PathBuf>,
-    /// What a crash left.
+    /// The temporary files that a crash left.
     pub(crate) unfinished: Vec<PathBuf>,
 }
 

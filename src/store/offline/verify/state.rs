@@ -1,4 +1,4 @@
-//! The state of a stopped node, looked at as a whole: every row, and the totals.
+//! Verifies the state of a stopped node: every row, and the totals.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -38,7 +38,7 @@ pub(crate) fn survey(path: &Path) -> Result<StateFacts, Vec<Corruption>> {
     survey_on(&RealDisk, path, 0)
 }
 
-/// The same on any disk, with a page cache.
+/// Like [`survey`], but on the given disk and with a page cache.
 pub(crate) fn survey_on(
     disk: &dyn Disk,
     path: &Path,
