@@ -1,4 +1,4 @@
-//! Checks that log and state are whole and belong together: at a start, and while the node runs.
+//! Checks that log and state are intact and belong together: at a start, and while the node runs.
 
 pub mod foreign_state;
 pub mod log_gap;

@@ -22,10 +22,10 @@ impl KnownKeys {
         Self { node_id: metadata.node_id(), keys }
     }
 
-    /// Whether all members of a state are strangers, and one of them has this node's id.
+    /// Whether no member in a state has a known key, although one of them has this node's ID.
     ///
-    /// A new node applies memberships from long before its time. So members are not foreign if the node's own snapshot has
-    /// them, or `logged`, the entry of its log at their index.
+    /// A new node applies memberships from long before it joined. So a membership is not foreign if it is in
+    /// the node's own snapshot, or in `logged`, the entry at its index in the node's log.
     pub fn is_foreign(
         &self,
         members: &StoredMembership,

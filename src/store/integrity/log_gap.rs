@@ -5,7 +5,7 @@
 use crate::state::StateMachine;
 use crate::wal::DiskLog;
 
-/// A log that begins behind the end of the state.
+/// A gap between the end of the state and the start of the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Gap {
     /// The last entry in the state or in a snapshot; none if both are empty.

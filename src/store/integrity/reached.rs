@@ -1,4 +1,4 @@
-//! Finds how far a stopped node had got, so that a data directory that was rolled back is recognised.
+//! Finds the durable position of a stopped node, so that a rolled-back data directory is recognized.
 
 use std::io;
 
@@ -9,11 +9,11 @@ use crate::state::StateMachine;
 use crate::wal::DiskLog;
 
 impl Reached {
-    /// How far a node had got when it stopped. Where it stopped right after a snapshot was installed, the state is ahead
-    /// of the log.
+    /// The durable position at which a node stopped. If it stopped right after installing a snapshot, the
+    /// state is ahead of the log.
     ///
     /// # Errors
-    /// Where the state cannot be read.
+    /// If the state cannot be read.
     pub async fn found_in(log: &DiskLog, state: &mut StateMachine) -> io::Result<Self> {
         let (applied, _) = state.applied_state().await?;
         let snapshot = state.get_current_snapshot().await?.and_then(|snapshot| snapshot.meta.last_log_id);

@@ -1,18 +1,16 @@
-//! The scrub: goes through everything on disk while the node runs, slowly, and looks for damage.
+//! The scrub, which slowly verifies everything on disk while the node runs.
 //!
-//! A pass reads every record of the log, then the blocks of the state's file, which it compares with what this
-//! process read or wrote there, then the state's rows, then every chunk of the current snapshot. Blocks and
-//! rows together say that the *disk* is right, although the database library answers from its page cache: the
-//! rows show that what the library holds is whole, the blocks that the disk holds the same. Before it reads a
-//! file the scrub asks the system to forget it, so that it sees the disk and not the system's memory.
+//! A pass verifies the log's records, the blocks of the state's file, the state's rows, and the chunks of the
+//! current snapshot. Both blocks and rows are needed, because redb answers from its own cache: the rows show
+//! that redb's data is intact, and the blocks that the disk holds the same bytes. The scrub evicts what it
+//! reads from the system's page cache first, so that it reads the disk.
 //!
-//! It does not see what the disk's own cache hides, nor pages that are in no use. Damage of log or
-//! state raises the alarm, and the node stops. A damaged snapshot alone is removed and made anew: the
-//! state holds all of it.
+//! The scrub cannot see past the disk's own cache, and skips unused pages. Corruption of the log or the state
+//! raises the alarm, and the node stops. A corrupt snapshot is only rebuilt from the state.
 //!
 //! # Invariants
-//! A step reads at most `SCRUB_STEP_MAX_BYTES` and one record, and its read transaction lives
-//! for `SCRUB_STEP_MAX_MS`, one record, and the way back over the keys.
+//! A step reads at most `SCRUB_STEP_MAX_BYTES` plus one record. Its read transaction lasts at most
+//! `SCRUB_STEP_MAX_MS`, plus the time for one record and for the backward scan.
 
 use std::io::BufReader;
 use std::sync::Arc;
@@ -32,7 +30,7 @@ use crate::state::{self, StateMachine};
 use crate::types::SnapshotMeta;
 use crate::wal::{DiskLog, LogScrub, ScrubPosition};
 
-/// Looks for damage in a log and a state on disk. Clones look at the same ones.
+/// Checks a log and a state on disk for corruption. Clones share both.
 #[derive(Clone)]
 pub struct Scrubber {
     log: LogScrub,
@@ -40,7 +38,7 @@ pub struct Scrubber {
     space: Arc<Space>,
 }
 
-/// One way through everything, step by step.
+/// One pass of the scrub over all files, which advances in steps.
 pub struct Pass {
     stage: Stage,
     started: Instant,
@@ -48,16 +46,16 @@ pub struct Pass {
     pace: Pace,
 }
 
-/// What a pass has looked at.
+/// The amounts that a pass has verified.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Tally {
     /// Log entries, rows of the state, chunks of a snapshot.
     pub records: u64,
-    /// Blocks of files that were compared with what they were.
+    /// Blocks of the state's file that were compared with their checksums.
     pub blocks: u64,
     /// Bytes read, or looked at in memory.
     pub bytes: u64,
-    /// Damaged snapshots, which were made anew.
+    /// Corrupt snapshots that were found, each of which starts a rebuild.
     pub snapshots_damaged: u64,
 }
 
@@ -76,12 +74,12 @@ struct CurrentSnapshot {
 }
 
 impl Scrubber {
-    /// A scrub of both.
+    /// A scrubber for this log and this state.
     pub fn new(log: &DiskLog, state: &StateMachine) -> Self {
         Self { log: log.scrub(), state: state.on_disk(), space: state.space() }
     }
 
-    /// Waits for damage that anyone has met: a read, a write, or a pass.
+    /// Waits until a read, a write or a pass finds corruption or a disk failure.
     pub async fn damage(&self) -> Corruption {
         tokio::select! {
             damage = self.log.alarm().raised() => damage,
@@ -89,7 +87,7 @@ impl Scrubber {
         }
     }
 
-    /// Begins at the beginning.
+    /// Starts a new pass.
     pub fn begin(&self) -> Pass {
         Pass {
             stage: Stage::Log { from: ScrubPosition::START },
@@ -99,10 +97,11 @@ impl Scrubber {
         }
     }
 
-    /// Goes on. Returns the bytes that this step has read, none at the end. It blocks on the disk, and yields to the log.
+    /// Does the next step of a pass. Returns the bytes that it has read, or `None` at the end. It blocks on
+    /// the disk, and pauses for the log's syncs.
     ///
     /// # Errors
-    /// The first damage; whoever waits for [`Self::damage`] is told as well.
+    /// The first corruption that is found. [`Self::damage`] returns it too.
     pub fn step(&self, pass: &mut Pass) -> Result<Option<u64>, Corruption> {
         let before = pass.tally;
         pass.pace.begin_step();
@@ -173,7 +172,7 @@ impl Scrubber {
 }
 
 impl Pass {
-    /// What it has looked at so far.
+    /// The amounts that the pass has verified so far.
     pub fn tally(&self) -> Tally {
         self.tally
     }
