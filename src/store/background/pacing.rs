@@ -7,7 +7,8 @@
 //! # Invariants
 //! - There is no pause while the log is idle.
 //! - A pause is at most a fixed multiple of a step or `STEP_TARGET`, so the work ends under any load.
-//! - There is no pause once the state has grown by its allowance, so pauses add no more than that to its growth.
+//! - There is no pause once the state has grown by its allowance, which is the most growth that pauses may
+//!   cause.
 
 use std::time::Duration;
 
@@ -23,10 +24,11 @@ const STEP_TARGET: Duration = Duration::from_millis(10);
 /// Time without a sync after which the log counts as idle.
 const IDLE_AFTER: Duration = Duration::from_millis(250);
 
-/// The log may lose one in so many seconds to the work.
+/// The work may delay the log by the elapsed time divided by this number.
 const LOG_DELAY_DIVISOR: u32 = 4;
 
-/// The shortest pause is a step divided by this. It leaves CPU time to requests, whose wait for a core the log does not show.
+/// The shortest pause is a step's duration divided by this number. It leaves CPU time to requests, because
+/// the log's sync times do not reveal waits for a core.
 const PAUSE_MIN_DIVISOR: u32 = 4;
 
 /// The longest pause as a multiple of a step. The log may be slow for reasons that no pause removes.
@@ -52,11 +54,11 @@ const SPARE_DIVISOR: u64 = 4;
 pub(super) struct Step {
     /// The time of the step alone.
     pub(super) took: Duration,
-    /// The same with the pause before it.
+    /// The time of the step and of the pause before it.
     pub(super) elapsed: Duration,
-    /// The syncs of the log that have ended.
+    /// The number of the log's syncs that have completed.
     pub(super) log_syncs: u32,
-    /// Their total time.
+    /// The total duration of those syncs.
     pub(super) log_sync_time: Duration,
     pub(super) is_log_syncing: bool,
     /// The growth of the state since the work began.
@@ -78,7 +80,7 @@ pub(super) struct Pacing {
 }
 
 impl Pacing {
-    /// For work on a state of this size, on a node whose log has taken `usual_sync` for a sync.
+    /// Starts the pacing for a state of `state_bytes`, on a node whose log usually syncs in `usual_sync`.
     pub(super) fn new(state_bytes: u64, usual_sync: Duration) -> Self {
         Self {
             step_bytes: STEP_MIN_BYTES,
@@ -90,12 +92,13 @@ impl Pacing {
         }
     }
 
-    /// The same on a disk with so much space for growth.
+    /// Limits the allowance to a share of the spare disk space.
     pub(super) fn within(self, spare_bytes: u64) -> Self {
         Self { allowance_bytes: self.allowance_bytes.min(spare_bytes / SPARE_DIVISOR), ..self }
     }
 
-    /// The same for work that holds no view, and that nobody waits for.
+    /// Takes longer pauses and ignores the state's growth. It is for work that holds no view, and that no
+    /// caller waits for.
     pub(super) fn unhurried(self) -> Self {
         Self { allowance_bytes: u64::MAX, is_unhurried: true, ..self }
     }

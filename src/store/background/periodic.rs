@@ -1,5 +1,5 @@
-//! Work that is done at an interval, and when it is asked for: by a thread, or by a task in the simulation, which has one
-//! thread and time of its own.
+//! Runs work at an interval and on request. It uses a thread, or a task in the simulation, which has one
+//! thread and virtual time.
 
 #[cfg(madsim)]
 pub(crate) use simulated::{PeriodicWork, Trigger};
@@ -16,14 +16,14 @@ mod threaded {
 
     use crate::corruption::panic_message;
 
-    /// A thread that does its work again and again. It ends, and is waited for, when this is dropped.
+    /// A thread that runs its work periodically. Dropping it stops and joins the thread.
     #[derive(Debug)]
     pub(crate) struct PeriodicWork {
         trigger: Arc<Trigger>,
         thread: Option<JoinHandle<()>>,
     }
 
-    /// Wakes the thread before its time.
+    /// Wakes the thread before its interval has passed.
     #[derive(Debug, Default)]
     pub(crate) struct Trigger {
         asked: Mutex<Asked>,
@@ -64,7 +64,7 @@ mod threaded {
     }
 
     impl PeriodicWork {
-        /// Begins. Work that panics is the last one, and its message goes to `panicked`.
+        /// Starts the thread. If the work panics, the thread passes the message to `panicked` and exits.
         pub(crate) fn start(
             name: &str,
             trigger: Arc<Trigger>,

@@ -13,8 +13,8 @@ use super::pacing::{Pacing, Step};
 use crate::durability::fsync_monitor::{LogSyncs, SyncedFile};
 use crate::durability::watermarks::Progress;
 
-/// What grows while background work takes its time: the state's file, whose pages an open view keeps from being reused, and the
-/// log, which is not purged meanwhile.
+/// The sizes that grow during background work. The state's file grows because an open view prevents the reuse
+/// of pages, and the log grows because it is not purged.
 #[derive(Debug, Default)]
 pub(crate) struct Sizes {
     /// What the state's file took up at the last check.
@@ -36,10 +36,10 @@ pub(crate) struct Pace {
     first_sizes: (u64, u64),
     pacing: Pacing,
     last_step_ended: Instant,
-    /// The log's totals at that time.
+    /// The totals of the log's syncs at the end of the last step.
     log: LogSyncs,
     step_began: Instant,
-    /// What this step has done so far.
+    /// The bytes that this step has processed so far.
     counted_bytes: usize,
 }
 
@@ -59,12 +59,13 @@ impl Pace {
         }
     }
 
-    /// The same on a disk with so much space for growth.
+    /// Limits the growth that pauses may cause to a share of the spare disk space.
     pub(crate) fn within(self, spare_bytes: u64) -> Self {
         Self { pacing: self.pacing.within(spare_bytes), ..self }
     }
 
-    /// The same for work that holds no view, and that nobody waits for.
+    /// Takes longer pauses and ignores the state's growth. It is for work that holds no view, and that no
+    /// caller waits for.
     pub(crate) fn unhurried(self) -> Self {
         Self { pacing: self.pacing.unhurried(), ..self }
     }
@@ -95,7 +96,7 @@ impl Pace {
         self.begin_step();
     }
 
-    /// The same for a task.
+    /// Like [`Self::end_step`], but sleeps asynchronously.
     pub(crate) async fn end_step_in_task(&mut self) {
         let pause = self.next_pause();
         if !pause.is_zero() {
