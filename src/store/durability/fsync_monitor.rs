@@ -1,28 +1,29 @@
-//! How long the disk takes to make a write durable, seen also while it has not finished.
+//! Measures how long the disk takes to make a write durable, including syncs that have not finished.
 //!
-//! Whoever syncs a file runs it through [`Syncs::time`], and whoever writes to one through [`Syncs::watch`]: a
-//! file that grows is synced on the way. A disk that hangs never returns from a sync, so its start is noted where
-//! a watcher can see it. The node's own work does not belong in there: the disk would be blamed for it.
+//! Syncs run through [`Syncs::time`]. Writes run through [`Syncs::watch`], because a write that grows a file
+//! may sync too. A hanging sync never returns, so its start time is published. Callers must not include their
+//! own work, which would count as the disk's latency.
 //!
-//! Time in which the process did not run (SIGSTOP, a frozen virtual machine) is not the disk's either. It shows as a gap
-//! between two calls of [`Syncs::heartbeat`], and is left out of all durations here.
+//! Time in which the process did not run (SIGSTOP, a frozen virtual machine) does not count either. It shows
+//! as a gap between two calls of [`Syncs::heartbeat`], and is left out of all durations here.
 //!
 //! # Invariants
-//! One write to a file is under way at a time, and its syncs are within it: each file has one writer.
+//! Each file has one writer. So at most one write to it is in progress, and any sync meanwhile is a part of
+//! that write.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
-/// Time after which a sync counts as slow. No sound disk takes as long.
+/// Time after which a sync counts as slow. No healthy disk takes as long.
 pub const SYNC_SLOW_MS: u64 = 1_000;
 
-/// Time of one sync after which a leader hands the leadership over. It is shorter than the time that a client
+/// Time of one sync after which a leader transfers its leadership. It is shorter than the time that a client
 /// waits for its write, and far longer than an election or a moment in which the disk is busy.
 pub const SYNC_STALLED_MS: u64 = 3_000;
 
-/// Time for which a disk counts as stalled after a sync that took that long. A disk that fails rarely does so
-/// once.
+/// Time for which a disk still counts as stalled after a stalled sync has ended. A failing disk rarely stalls
+/// only once.
 const DISK_COOL_DOWN_MS: u64 = 30_000;
 
 /// Time after a heartbeat for which the process counts as running. A pause adds at most this much to a sync.
@@ -45,7 +46,7 @@ pub enum SyncedFile {
 impl SyncedFile {
     const ALL: [Self; 2] = [Self::Log, Self::State];
 
-    /// Its name in figures and logs. Must stay stable.
+    /// The file's name in metrics and logs. Must stay stable.
     pub fn name(self) -> &'static str {
         match self {
             Self::Log => "log",
@@ -58,9 +59,9 @@ impl SyncedFile {
 #[derive(Debug)]
 pub struct Syncs {
     clock: Mutex<RunningClock>,
-    /// Since when one is under way, by file; 0 if none is.
+    /// For each file, when its current write or sync began, or 0 if it is idle.
     since_us: [AtomicU64; 2],
-    /// When the last one ended that took as long as a stalled one; 0 if there was none.
+    /// When the last stalled sync ended, or 0 if there was none.
     stalled_us: AtomicU64,
     /// The moving average of the log's syncs; 0 if there was none.
     log_average_us: AtomicU64,
@@ -108,7 +109,7 @@ impl RunningClock {
 
 impl Default for Syncs {
     fn default() -> Self {
-        // The series are there before the first event, which would be no increase otherwise.
+        // The counters start at zero, so that the first slow sync shows as an increase.
         SyncedFile::ALL.into_iter().for_each(|file| count_slow(file, 0));
         let clock =
             RunningClock { last_heartbeat: Instant::now(), running: Duration::ZERO, gap_max: Duration::MAX };
@@ -134,7 +135,7 @@ impl Syncs {
         self.clock().restart(now, Duration::MAX);
     }
 
-    /// Runs a write, of which it is not known whether it syncs.
+    /// Runs a write that may sync, and reports it as in progress meanwhile.
     pub fn watch<T>(&self, file: SyncedFile, write: impl FnOnce() -> T) -> T {
         let _under_way = UnderWay::begin(self, file);
         write()
@@ -181,14 +182,14 @@ impl Syncs {
         self.log.lock().expect("no code panics while it holds this lock")
     }
 
-    /// The sync that has been under way for longest, and for how long.
+    /// The sync that has been in progress for longest, and for how long.
     pub fn under_way(&self, now: Instant) -> Option<(SyncedFile, Duration)> {
         let files = SyncedFile::ALL.into_iter();
         let times = files.filter_map(|file| Some((file, self.under_way_to(file, now)?)));
         times.max_by_key(|(_, time)| *time)
     }
 
-    /// For how long a write to this file has been under way, if one is.
+    /// For how long a write to this file has been in progress, if one is.
     pub fn under_way_to(&self, file: SyncedFile, now: Instant) -> Option<Duration> {
         self.elapsed(&self.since_us[file as usize], now)
     }
@@ -204,7 +205,7 @@ impl Syncs {
         self.hangs(now) || self.elapsed(&self.stalled_us, now).is_some_and(|since| since < cool_down)
     }
 
-    /// Time since what was noted there.
+    /// The running time since the timestamp in `noted`, or `None` if that is 0.
     fn elapsed(&self, noted: &AtomicU64, now: Instant) -> Option<Duration> {
         let noted = noted.load(Ordering::Acquire).checked_sub(1)?;
         Some(self.running(now).saturating_sub(Duration::from_micros(noted)))
@@ -218,7 +219,7 @@ impl Syncs {
         self.clock.lock().expect("no code panics while it holds this lock")
     }
 
-    /// A moment as a number, never 0.
+    /// Encodes an instant as microseconds of running time plus one, so that 0 can mean none.
     fn number(&self, now: Instant) -> u64 {
         u64::try_from(self.running(now).as_micros()).expect("microseconds of any uptime fit 64 bits") + 1
     }
@@ -249,11 +250,11 @@ fn stalled() -> Duration {
     Duration::from_millis(SYNC_STALLED_MS)
 }
 
-/// A write or sync under way. It ends also by a panic, which the database library may do on a damaged file.
+/// A guard for a write or sync in progress. It also ends the measurement if redb panics on a corrupt file.
 struct UnderWay<'a> {
     syncs: &'a Syncs,
     file: SyncedFile,
-    /// A sync within a write is a part of it.
+    /// Whether this guard started the measurement. It is false for a sync that is nested in a write.
     is_whole: bool,
 }
 

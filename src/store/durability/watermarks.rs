@@ -8,10 +8,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::fsync_monitor::Syncs;
 
-/// Pause between two checks how far the log is on disk. It is a little shorter than an fsync.
+/// Pause between two checks of the flushed index. It is a little shorter than an fsync.
 pub(crate) const FLUSH_POLL_INTERVAL_MS: u64 = 1;
 
-/// Positions as counts of entries (index + 1), so that 0 is none.
+/// The watermarks of the log and the state. Each is stored as its index plus one, so that 0 means none.
 #[derive(Debug, Default)]
 pub struct Progress {
     flushed: AtomicU64,
@@ -21,7 +21,7 @@ pub struct Progress {
 }
 
 impl Progress {
-    /// Log entries up to and including `index` are on disk; none if absent. Truncation lowers it.
+    /// Records that the log is on disk up to and including `index`. A truncation lowers the index.
     pub fn set_flushed(&self, index: Option<u64>) {
         self.flushed.store(count(index), Ordering::Release);
     }
@@ -31,22 +31,22 @@ impl Progress {
         self.flushed.load(Ordering::Acquire).checked_sub(1)
     }
 
-    /// The state on disk includes everything up to and including `index`.
+    /// Records that the state on disk includes all entries up to and including `index`.
     pub fn set_durable(&self, index: Option<u64>) {
         self.durable.store(count(index), Ordering::Release);
     }
 
-    /// All of the state that was applied is on disk, so that none of it waits in memory for room.
+    /// Counts a completed checkpoint, for the accounting of disk space.
     pub fn count_save(&self) {
         self.saves.fetch_add(1, Ordering::AcqRel);
     }
 
-    /// How often that was so.
+    /// The number of completed checkpoints.
     pub fn saves(&self) -> u64 {
         self.saves.load(Ordering::Acquire)
     }
 
-    /// How long each side takes to get there.
+    /// The monitor of the syncs of the log and the state.
     pub fn syncs(&self) -> &Syncs {
         &self.syncs
     }
