@@ -32,9 +32,9 @@ pub(crate) const MIGRATED_VERSION: ClusterVersion = ClusterVersion::SECOND;
 const READ_MAX_BYTES: usize = 1024 * 1024;
 const DELETE_MAX_KEYS: usize = 10_000;
 const DELETE_MAX_BYTES: usize = 64 * 1024 * 1024;
-/// Keys of one range.
+/// The most keys that one range returned.
 const RANGE_MAX_KEYS: u64 = 10_000;
-/// What a key that was read counted for beside its bytes.
+/// The overhead that each returned key added to the bytes of a read.
 const KV_OVERHEAD_BYTES: usize = 64;
 
 /// What a transaction may still do.
@@ -145,7 +145,7 @@ fn keys_to_delete(
 ) -> Result<(Vec<(Bytes, Live)>, bool), StateError> {
     let (mut keys, mut more) = (Vec::new(), false);
     read::visit_live(tables, range, |key, live| {
-        // A key counted with its whole row: checksum, header and value.
+        // That release counted a key's whole row: its checksum, header and value too.
         let header_bytes = postcard::experimental::serialized_size(&live).expect("a header encodes");
         let bytes = key.len() + size_of::<u32>() + header_bytes + read::value(tables, key, &live)?.len();
         more = budget.delete_keys == 0 || bytes > budget.delete_bytes;

@@ -209,7 +209,8 @@ impl From<OpResult> for Response {
     }
 }
 
-/// The way back. It loses the `more` of a delete, which takes one byte whatever its value.
+/// Converts a reply back to the old type. It loses the `more` of a delete, which does not change the encoded
+/// length.
 impl From<&Reply> for WriteReply {
     fn from(reply: &Reply) -> Self {
         let pair = |kv: &KeyValue| Pair {

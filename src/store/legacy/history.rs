@@ -22,7 +22,7 @@ use crate::mvcc::tables::Tables;
 /// Undo records that one command dropped.
 const STEP_MAX_RECORDS: usize = 1_000;
 
-/// Does one step. The reply says whether the compaction is complete.
+/// Does one step of a compaction. The reply says whether the compaction is complete.
 pub(crate) fn compact(applier: &mut Applier<'_>, requested: Revision) -> Result<WriteReply, Failure> {
     let current = applier.head.revisions.current;
     if requested > current {

@@ -20,7 +20,7 @@ const KEY_MAX_BYTES: usize = 4 * 1024;
 const VALUE_MAX_BYTES: usize = 1024 * 1024 - 8 * 1024;
 const VERSION_MAX: u64 = 1 << 62;
 
-/// Does one step.
+/// Applies one step of a restore.
 pub(crate) fn step(applier: &mut Applier<'_>, op: &RestoreOp) -> Result<WriteReply, Failure> {
     let answer = match op {
         RestoreOp::Begin { id, revision, replace } => applier.begin_restore(*id, *revision, *replace),

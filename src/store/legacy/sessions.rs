@@ -1,7 +1,8 @@
 //! Sessions by the rules of release 9a7cb37.
 //!
-//! The rules are today's, but the limit on stored replies counted them in the old encoding. That sum decided which
-//! sessions were forgotten, and so which later writes were refused. It is kept as a fact of its own.
+//! The rules are today's, but the limit on stored replies counted them in the old encoding. That sum decided
+//! which sessions were forgotten, and so which later writes were refused. It is kept in its own row of the
+//! table `meta`.
 
 use std::ops::Bound;
 
@@ -15,7 +16,8 @@ use crate::mvcc::table::Table;
 use crate::mvcc::tables::Tables;
 use crate::mvcc::{encoding, head};
 
-/// The fact that holds the length of all stored replies in the old encoding. It is absent until a session is stored.
+/// The key of the row with the length of all stored replies in the old encoding. The row is absent until a
+/// session is stored.
 pub(crate) const REPLY_BYTES: &[u8] = b"legacy_reply_bytes";
 
 const SESSIONS_MAX_COUNT: u64 = 10_000;
@@ -49,7 +51,7 @@ pub(crate) fn run_once(
     let answer = run(applier)?;
     applier.put_in(&session.id, session.sequence, revision_before, &answer);
     applier.tables.put_header(Table::Meta, REPLY_BYTES, &(bytes + old_length(&answer)));
-    // A conversion sets it to the stamp of the oldest session too.
+    // The migration also sets `first_stamp` to the oldest session's stamp, and both must give the same rows.
     applier.head.sessions.first_stamp = oldest(applier)?.0;
     Ok(answer)
 }
@@ -60,7 +62,7 @@ pub(crate) fn old_length(answer: &Answer) -> u64 {
     postcard::experimental::serialized_size(&old).expect("a reply encodes") as u64
 }
 
-/// The same for the answer that a session holds.
+/// The length of a session's stored answer in the old encoding.
 fn stored_length(tables: &Tables, id: &[u8]) -> Result<u64, StateError> {
     let sealed = tables.get(Table::Sessions, id)?.ok_or_else(|| out_of_order(id))?;
     let ((_, answer), _): ((SessionRow, Answer), _) = encoding::unseal_open(Table::Sessions, id, &sealed)?;
