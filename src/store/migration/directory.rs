@@ -40,7 +40,7 @@ const OLD_FORMAT: u32 = 1;
 /// Page cache of the new state while it is written and verified.
 const CACHE_BYTES: usize = 64 * 1024 * 1024;
 
-/// How far a directory is on its way from the old format.
+/// The stage of a directory's migration.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Stage {
     /// The metadata has the old format. The state shows which release wrote it.
@@ -49,8 +49,9 @@ pub(super) enum Stage {
     Committed,
 }
 
-/// Migrates a data directory if release 9a7cb37 wrote it, and returns whether it did. The caller holds the directory's
-/// lock. `report` gets a sentence about the progress every few seconds, and can stop the migration.
+/// Migrates a data directory if release 9a7cb37 wrote it, and returns whether it did. The caller holds the
+/// directory's lock. `report` gets a message about the progress every few seconds, and can stop the
+/// migration.
 ///
 /// # Errors
 /// [`MigrationError`]. No error loses data.
@@ -91,7 +92,7 @@ pub(super) fn stage_of(disk: &dyn Disk, dir: &Path) -> Result<Option<(Stage, Met
     let path = dir.join(METADATA_FILE);
     let metadata = match Metadata::inspect(&path, read_only::open_on(disk, &path, 0)?) {
         Ok(metadata) => metadata,
-        // Whoever opens the directory next reports it.
+        // The regular opening of the directory reports this error.
         Err(metadata::MetadataError::NewerFormat { .. }) => return Ok(None),
         Err(error) => return Err(error.damage_in(&path)),
     };
@@ -169,7 +170,8 @@ fn remove_new(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
     remove_files(disk, &dir.join(LOG_DIR))
 }
 
-/// Commits the migration. The new state is renamed last, so its name shows that steps are left.
+/// Commits the migration. The new state is renamed last, so its temporary name shows that the migration is
+/// unfinished.
 fn switch(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
     // A format that an earlier attempt has written may not be durable, so it is written again.
     metadata::raise_format(disk, dir).map_err(io::Error::other)?;

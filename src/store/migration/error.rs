@@ -44,7 +44,7 @@ pub enum MigrationError {
          directory is writable and has free space, then try again: the migration continues"
     )]
     Switch(io::Error),
-    /// The caller ended it.
+    /// The caller stopped the migration.
     #[error("the migration of the data of release 0.1.0 was stopped. The old data is unchanged")]
     Stopped,
 }
@@ -61,7 +61,7 @@ impl From<io::Error> for MigrationError {
     }
 }
 
-/// An error of the new state. Those of the old one are [`Corruption`].
+/// Converts an error of the new state. Errors of the old state are [`Corruption`].
 impl From<StateError> for MigrationError {
     fn from(error: StateError) -> Self {
         match error {

@@ -18,7 +18,7 @@ use crate::format::record;
 use crate::legacy::command::Command;
 use crate::types::{Entry, LogId, Vote};
 
-/// The file in a data directory.
+/// The name of the old log's file in a data directory.
 pub(super) const OLD_LOG_FILE: &str = "raft.redb";
 
 const ENTRIES: TableDefinition<u64, &[u8]> = TableDefinition::new("log");
@@ -33,7 +33,7 @@ const BATCH_BYTES: usize = 2 * 1024 * 1024;
 /// An old log that is open. Its file never changes.
 pub(super) struct OldLog {
     path: PathBuf,
-    // Before the database: a transaction ends before its database closes.
+    // Declared before the database, so that the transaction ends before the database closes.
     entries: ReadOnlyTable<u64, &'static [u8]>,
     _database: Database,
     pub(super) vote: Option<Vote>,

@@ -8,7 +8,8 @@
 //! | `staging` | as `data` | `staged_keys` and `staged_changes` |
 //! | `sessions`, `admissions`, `meta` | | the same rows in today's encoding |
 //!
-//! So each change is found through what followed it, and its own undo record names its predecessor.
+//! So a change's value comes from `data` or from the undo record of the key's next change. The change's own
+//! undo record names its predecessor.
 //!
 //! # Invariants
 //! Every row is verified, and passed on at once: memory does not grow with the state.
@@ -40,7 +41,7 @@ use crate::mvcc::table::Table;
 use crate::state::store::STATE_FILE;
 use crate::types::LogId;
 
-/// Each key takes one look-up in the history.
+/// The old state's page cache, which serves one lookup in the history for each key.
 const CACHE_BYTES: usize = 32 * 1024 * 1024;
 
 /// An old table: its name, and the number that the checksums of its rows begin with.
@@ -102,7 +103,7 @@ struct OldAdmitted {
 /// An old state that is open. Its file never changes.
 pub(super) struct OldState {
     path: PathBuf,
-    // Before the database: a transaction ends before its database closes.
+    // Declared before the database, so that the transaction ends before the database closes.
     transaction: ReadTransaction,
     _database: Database,
 }
@@ -362,7 +363,8 @@ impl Conversion<'_, '_, '_> {
         copied.map(drop)
     }
 
-    /// Shows each row of a table with its key, header and remaining bytes. Returns their number.
+    /// Calls `visit` with the key, header and remaining bytes of each row of a table. Returns the number of
+    /// rows.
     fn each<H: DeserializeOwned>(
         &mut self,
         table: OldTable,
@@ -400,7 +402,7 @@ impl Conversion<'_, '_, '_> {
     }
 }
 
-/// The release had no leases, so a number in that field names none.
+/// Clears the lease field, which had no meaning in that release.
 fn without_lease(live: Live) -> Live {
     Live { lease: 0, ..live }
 }
