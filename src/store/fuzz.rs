@@ -1,7 +1,7 @@
-//! What must hold of the bytes that files and peers bring, whatever they are: the targets of `fuzz/` for the
-//! storage, and a store in memory that targets of other layers run their requests on.
+//! The store's fuzz targets, which check its decoders on arbitrary bytes, and an in-memory store for the
+//! targets of other crates.
 //!
-//! Behind a checksum no fuzzer comes by itself. So each input is also taken with its checksums set right.
+//! A fuzzer cannot guess checksums, so each input is also tried with its checksums corrected.
 
 mod backups;
 pub mod changes;
@@ -26,18 +26,17 @@ pub use self::snapshots::{inbox, snapshot_file, snapshot_seeds};
 pub use self::store::Store;
 use crate::types::{LogId, TypeConfig};
 
-/// Inputs that must be taken, each with its name.
+/// Valid inputs that a target must accept, each with its name.
 pub type Seeds = Vec<(&'static str, Vec<u8>)>;
 
-/// Decodes what stands in a message or a record, whole. What is decoded must be the same again after another
-/// way through the encoding.
+/// Decodes a postcard value, and checks that it survives a round trip through the encoding.
 pub fn decoded<T: Serialize + DeserializeOwned>(input: &[u8]) -> Option<T> {
     let value: T = postcard::from_bytes(input).ok()?;
     comes_back(&value);
     Some(value)
 }
 
-/// What was decoded is encoded to bytes that mean the same.
+/// Asserts that encoding, decoding and encoding a value again gives the same bytes.
 pub fn comes_back<T: Serialize + DeserializeOwned>(value: &T) {
     let bytes = postcard::to_stdvec(value).expect("what was decoded can be encoded");
     let again: T = postcard::from_bytes(&bytes).expect("what was encoded can be decoded");

@@ -13,8 +13,8 @@ use crate::mvcc::tables::TableWriter;
 
 /// A backup file, as the command line reads it and as a cluster restores it.
 ///
-/// It says the same in whatever pieces it comes. What is taken whole can be restored, and holds the same keys
-/// when it is backed up again.
+/// The result must not depend on how the input is split. An accepted backup must be restorable, and the
+/// restored store must give a valid backup again.
 pub fn backup_file(input: &[u8]) -> bool {
     let is_taken = take_backup(input);
     take_backup(&mend(input, *b"ASPENBAK", |rows| {
@@ -29,7 +29,8 @@ pub fn backup_file(input: &[u8]) -> bool {
     is_taken
 }
 
-/// Takes the bytes for a catalog, behind its checksum. One that is valid can be restored, and backed up again.
+/// Decodes the input as a catalog, ignoring its checksum. A valid catalog must survive a restore and another
+/// backup.
 fn restore_catalog(input: &[u8]) {
     let encoded = input.get(START_BYTES + blocks::BLOCK_HEAD_BYTES..).unwrap_or_default();
     let Ok(catalog) = <aspen_model::BackupCatalog as prost::Message>::decode(encoded) else { return };
@@ -68,7 +69,7 @@ pub(super) fn take_backup(input: &[u8]) -> bool {
     }
 }
 
-/// The parts of a backup that comes in pieces of so many bytes, and what was wrong behind them.
+/// Decodes a backup in pieces of `piece_bytes`. Returns its parts, and the error that followed them, if any.
 fn decode_backup(input: &[u8], piece_bytes: usize) -> (Vec<Decoded>, Option<String>) {
     let mut decoder = BackupDecoder::default();
     let mut parts = Vec::new();

@@ -2,8 +2,8 @@
 
 use crate::format::blocks::{self, Magic, START_BYTES, TRAILER_BYTES, Totals};
 
-/// A file of blocks with every length, checksum and total set right, as far as there are bytes. `mend_rows`
-/// counts the rows of a chunk, and may set right what they hold.
+/// Corrects every length, checksum and total in a file of blocks. `mend_rows` counts the rows of a chunk, and
+/// may correct them too.
 pub(super) fn mend(input: &[u8], magic: Magic, mend_rows: impl Fn(&mut Vec<u8>) -> u64) -> Vec<u8> {
     let mut file = [&magic[..], &1_u32.to_le_bytes()].concat();
     let mut rest = input.get(START_BYTES..).unwrap_or_default();

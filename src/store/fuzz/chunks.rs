@@ -1,4 +1,4 @@
-//! The fuzz target for the chunks of a compressed backup, behind their checksums.
+//! The fuzz target for the chunks of a compressed backup, without their checksums.
 
 use aspen_model::{BackupOrigin, NodeId, Revision};
 

@@ -24,9 +24,9 @@ use crate::mvcc::table::Table;
 use crate::types::{Entry, LogId, Proposal, SnapshotMeta, StoredMembership, Vote};
 use crate::wal;
 
-/// A record of the log, the metadata or the state, each as its first byte says.
+/// Decodes a record of the log, the metadata or the state. The input's first byte selects the type.
 ///
-/// It is taken or refused, also where its checksum is right, and means the same when it is written again.
+/// Decoding must not panic, even with a correct checksum, and an accepted record must survive a round trip.
 pub fn records(input: &[u8]) -> bool {
     let Some((&kind, record)) = input.split_first() else { return false };
     match kind {
@@ -60,12 +60,12 @@ pub fn records(input: &[u8]) -> bool {
     }
 }
 
-/// A request as the log holds it. What decodes is what was encoded.
+/// Decodes a logged request, and checks that it survives a round trip.
 pub fn request(proposal: &Proposal) -> bool {
     let Ok(logged) = decode_request(proposal) else { return false };
     match encoding::encode_with(&logged.request, logged.trailer) {
         Ok(again) => assert_eq!(decode_request(&again).expect("it was encoded"), logged),
-        // One that is too long never came into a log.
+        // An oversized request never reaches a log.
         Err(KvError::RequestTooLarge { .. }) => return true,
         Err(error) => panic!("a request that was decoded cannot be encoded: {error}"),
     }
@@ -117,7 +117,7 @@ fn in_state<H: Serialize + DeserializeOwned>(table: Table, record: &[u8]) -> boo
     encoding::unseal_open::<H>(table, KEY, record).is_ok()
 }
 
-/// The same for a header that borrows from its record.
+/// Like `in_state`, for a change's header, which borrows from its record.
 fn changed(record: &[u8]) -> bool {
     const TABLE: Table = Table::Changes;
     let key = Change { revision: Revision(5), sub: 1 }.to_key();

@@ -19,7 +19,7 @@ use crate::mvcc::tables::TableWriter;
 use crate::snapshot::files::SnapshotDir;
 use crate::snapshot::{SnapshotInbox, format};
 
-/// Where snapshots arrive that are to be read and forgotten.
+/// An inbox for snapshots on a simulated disk.
 pub fn inbox() -> SnapshotInbox {
     let dir = Path::new("/snapshots");
     let opened = SnapshotDir::open(SimulatedDisk::new(dir, 0).mount(), dir.to_owned());
@@ -28,7 +28,7 @@ pub fn inbox() -> SnapshotInbox {
 
 /// A snapshot file, and one that a peer has sent.
 ///
-/// It is taken or refused. What is taken is written again as the same, and installed as what its header says.
+/// Decoding must not panic. An accepted snapshot must have the same rows after it is written and read again.
 pub fn snapshot_file(input: &[u8]) -> bool {
     let is_taken = take_snapshot(input);
     take_snapshot(&mend(input, *b"ASPENSNP", mend_state_rows));
@@ -41,7 +41,7 @@ fn take_snapshot(input: &[u8]) -> bool {
         return false;
     };
     comes_back(&meta);
-    // Rows that make no sense are found, and harm nobody who looks.
+    // Checking inconsistent rows may fail, but must not panic.
     check_rows(&tables).ok();
     let mut written = Vec::new();
     if format::write(&tables, &mut written).is_ok() {

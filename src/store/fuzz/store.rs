@@ -23,14 +23,14 @@ use crate::types::Applied;
 
 pub(super) const UNBOUNDED: (Bound<&[u8]>, Bound<&[u8]>) = (Bound::Unbounded, Bound::Unbounded);
 
-/// A state that is whatever requests make of it.
+/// A state in memory to which requests can be applied.
 pub struct Store {
     pub(crate) tables: TableWriter,
     pub(super) index: u64,
 }
 
 impl Store {
-    /// One with some keys, a deleted one, a session and some history.
+    /// A store with some keys, a deleted key, a session and some history.
     pub fn seeded() -> Self {
         let mut store = Self { tables: TableWriter::default(), index: 0 };
         for (name, value) in [("a", "1"), ("app/a", "2"), ("app/b", "3"), ("a", "4"), ("\u{ff}", "")] {
