@@ -15,19 +15,20 @@ use crate::types::{Applied, TypeConfig};
 /// A write's log index and its reply.
 type Written = (u64, Reply);
 
-/// The waiting writes by their nonces. Each belongs to a client's request, so their limit holds here too.
+/// The waiting writes by their nonces. Each belongs to a client's request, so the limit on requests also
+/// bounds this map.
 #[derive(Debug, Default)]
 pub struct AwaitedWrites(Mutex<HashMap<u64, oneshot::Sender<Written>>>);
 
 impl AwaitedWrites {
-    /// Draws a nonce, and waits for the request that has it until the result is dropped.
+    /// Registers a write under a random nonce. Dropping the result unregisters it.
     pub fn register(&self) -> AwaitedWrite<'_> {
         let (nonce, (sender, written)) = (rand::random_range(1..=u64::MAX), oneshot::channel());
         self.lock().insert(nonce, sender);
         AwaitedWrite { all: self, nonce, written }
     }
 
-    /// Who waits for the request at a log index, if anyone does.
+    /// Takes the responder for the request with this nonce at log index `index`, if a task waits for it.
     pub(crate) fn responder(&self, nonce: u64, index: u64) -> Option<Responder> {
         if nonce == 0 {
             return None;
@@ -67,11 +68,11 @@ impl Drop for AwaitedWrite<'_> {
     }
 }
 
-/// Takes the result of an entry.
+/// Delivers the result of an applied entry to the task that waits for it.
 pub(crate) enum Responder {
     /// This node has proposed the entry as the leader.
     Raft(ApplyResponder<TypeConfig>),
-    /// This node has forwarded it.
+    /// This node has forwarded the write to the leader.
     Follower { index: u64, sender: oneshot::Sender<Written> },
 }
 

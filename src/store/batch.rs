@@ -27,7 +27,7 @@ use crate::mvcc::{admissions, encoding};
 use crate::runtime;
 use crate::types::{Applied, Entry, LogId, StoredMembership, TypeConfig};
 
-/// Entries that are applied together.
+/// The most entries that are applied together.
 pub(crate) const APPLY_BATCH_MAX_ENTRIES: usize = 4_096;
 
 /// Bytes of requests that are applied together, before compression.
@@ -39,7 +39,7 @@ const APPLY_BATCH_MAX_OPERATIONS: usize = 16_384;
 /// Operations of transactions that a task applies itself, in a few milliseconds.
 pub(crate) const IN_TASK_MAX_OPERATIONS: usize = 2_048;
 
-/// Bytes of replies after which those who wait for them are answered, before further entries are applied.
+/// Bytes of replies after which a batch pauses to send them, before it applies further entries.
 const REPLIES_MAX_BYTES: usize = 8 * 1024 * 1024;
 
 /// A log entry with its request decoded.
@@ -47,19 +47,19 @@ pub(crate) struct BatchEntry {
     pub(crate) log_id: LogId,
     pub(crate) payload: BatchPayload,
     fingerprint: Fingerprint,
-    /// Whether somebody waits for the reply.
+    /// Whether a task waits for the reply.
     is_awaited: bool,
 }
 
 impl BatchEntry {
-    /// One for whose reply somebody waits.
+    /// An entry for whose reply a task waits.
     #[cfg(any(test, feature = "fuzzing"))]
     pub(crate) fn awaited(log_id: LogId, payload: BatchPayload) -> Self {
         let fingerprint = Fingerprint::of(&Entry { log_id, payload: EntryPayload::Blank });
         Self { log_id, payload, fingerprint, is_awaited: true }
     }
 
-    /// Whether it may change who is let into the cluster, and what users may do there.
+    /// Whether the entry may change the admissions, users or roles.
     pub(crate) fn may_admit(&self) -> bool {
         match &self.payload {
             BatchPayload::Blank => false,
@@ -87,7 +87,7 @@ pub(crate) enum BatchPayload {
 }
 
 impl BatchPayload {
-    /// Zero unless it is a request with compressed values.
+    /// The request's length before compression, or zero if nothing is compressed.
     fn original_bytes(&self) -> usize {
         let Self::Request(logged) = self else { return 0 };
         u32::try_from(logged.trailer.original_bytes).unwrap_or(u32::MAX) as usize
@@ -114,18 +114,18 @@ impl BatchPayload {
 #[derive(Default)]
 pub(crate) struct Batch {
     pub(crate) entries: Vec<BatchEntry>,
-    /// Who waits for each entry, if anyone.
+    /// The responder of each entry, if a task waits for its reply.
     pub(crate) responders: VecDeque<Option<Responder>>,
     /// Length of the encoded requests.
     pub(crate) bytes: usize,
-    /// Their length before compression.
+    /// The length of the requests before compression.
     original_bytes: usize,
     /// Comparisons and operations of the transactions.
     pub(crate) operations: usize,
 }
 
 impl Batch {
-    /// Waits for an entry and takes those with it that are there. None at the end of the stream.
+    /// Waits for one entry, and adds those that are ready after it. Returns `None` at the end of the stream.
     pub(crate) async fn next<S>(entries: &mut S) -> io::Result<Option<Self>>
     where
         S: Stream<Item = io::Result<EntryResponder<TypeConfig>>> + Unpin,
@@ -144,7 +144,8 @@ impl Batch {
             batch.bytes += bytes;
             batch.original_bytes += bytes.max(decoded.0.original_bytes());
             batch.push(decoded, responder);
-            // What comes behind a new version may be unknown to this program, which then stops with the raise applied.
+            // A raise of the cluster's version ends the batch. This build may not know the later entries, and
+            // must then stop with the raise applied.
             if batch.is_full() || batch.entries.last().is_some_and(BatchEntry::raises_version) {
                 break;
             }
@@ -154,7 +155,7 @@ impl Batch {
         Ok(if batch.entries.is_empty() { None } else { Some(batch) })
     }
 
-    /// Has the replies to the writes that this node has forwarded passed to those who wait for them.
+    /// Attaches responders to the writes that this node has forwarded and still waits for.
     pub(crate) fn respond_to(&mut self, awaited: &AwaitedWrites) {
         for (entry, responder) in self.entries.iter_mut().zip(&mut self.responders) {
             if let (BatchPayload::Request(logged), None) = (&entry.payload, &responder) {
@@ -186,7 +187,7 @@ impl Batch {
     }
 }
 
-/// What applying a batch has come to.
+/// The result of applying a batch.
 pub(crate) struct AppliedBatch {
     /// One for each entry that was applied, in their order.
     pub(crate) results: Vec<Applied>,
@@ -194,7 +195,8 @@ pub(crate) struct AppliedBatch {
     pub(crate) leases: Vec<LeaseChange>,
 }
 
-/// Applies entries until their replies or changes are many, or the next one needs a disk for which the caller must not wait.
+/// Applies a prefix of `entries`. It stops once the replies or changes reach their limits, or when an entry
+/// needs the disk and the caller must not block.
 pub(crate) fn apply(tables: &mut TableWriter, entries: &[BatchEntry]) -> Result<AppliedBatch, StateError> {
     tables.batch(|tables| apply_entries(tables, entries))
 }
@@ -230,7 +232,7 @@ fn apply_entries(tables: &mut TableWriter, entries: &[BatchEntry]) -> Result<App
                 applier.take_back(&before);
                 break;
             }
-            // A follower would keep them for nobody.
+            // A reply that no task waits for is dropped at once.
             Ok(_) if !entry.is_awaited => results.push(Applied::Nothing),
             result => {
                 let result = result?;
@@ -243,7 +245,7 @@ fn apply_entries(tables: &mut TableWriter, entries: &[BatchEntry]) -> Result<App
             break;
         }
     }
-    // The head is a write of its own. One that replaced rows of the last request could not be told from it.
+    // The head gets its own write number, which keeps its rows apart from those of the last request.
     applier.before();
     let (head, leases) = applier.finish();
     if let Some(applied) = applied {
@@ -272,7 +274,8 @@ fn apply_request(
     }
 }
 
-/// The lineage at the last applied entry. It is begun here if release 0.1.3 has applied the rise to version 5, and stopped.
+/// The lineage at the last applied entry. If release 0.1.3 applied the raise to version 5 and then stopped,
+/// there is none yet, and it begins here.
 fn load_lineage(tables: &mut TableWriter, applied: Option<LogId>) -> Result<Option<Lineage>, StateError> {
     let stored = Lineage::load(tables)?;
     let (None, Some(applied)) = (stored, applied) else { return Ok(stored) };
@@ -282,7 +285,8 @@ fn load_lineage(tables: &mut TableWriter, applied: Option<LogId>) -> Result<Opti
             lineage::add_anchor(tables, lineage.anchor)?;
             Ok(Some(lineage))
         }
-        // The lack of a lineage is in memory only once an earlier batch has read the version.
+        // `NotInMemory` is harmless here: the absence of a lineage is cached only after an earlier batch has
+        // checked the version.
         Ok(_) | Err(StateError::NotInMemory) => Ok(None),
         Err(error) => Err(error),
     }
@@ -335,7 +339,7 @@ fn reply_bytes(result: &Applied) -> usize {
     }
 }
 
-/// How far the state goes.
+/// A summary of the state: its revisions, its applied index and its counts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Marks {
     pub(crate) revision: Revision,
@@ -363,19 +367,19 @@ impl Marks {
     }
 }
 
-/// The marks of the newest state, for anyone to look at. They are set after readers can see that state, each
-/// for itself: a reader may see a newer revision with an older index, never the other way round.
+/// The marks of the newest state, readable without a lock. They are set one by one, after readers can see
+/// that state. A reader may see a newer revision with an older index, but never the reverse.
 #[derive(Debug, Default)]
 pub(crate) struct PublishedMarks {
     revision: AtomicU64,
     compacted: AtomicU64,
-    /// The index plus one; 0 for none.
+    /// The applied index plus one, or 0 if nothing is applied.
     applied: AtomicU64,
-    /// The revision of users and roles, twice, plus one while authentication is on.
+    /// The auth revision times two, plus one while authentication is on.
     auth: AtomicU64,
     keys: AtomicU64,
     leases: AtomicU64,
-    /// Told whenever they are set.
+    /// Notified whenever the marks are set.
     news: Notify,
 }
 

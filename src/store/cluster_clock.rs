@@ -1,7 +1,8 @@
 //! The time of day on which the members agree, by which tokens and tickets expire.
 //!
-//! It is this machine's time, moved into a range that the other members' clocks give. The range advances with the monotonic
-//! clock, so setting this machine's clock does not move it. Applying a request must never read it.
+//! The cluster's time is this machine's time, clamped to a range that is derived from the other members'
+//! clocks. The range advances with the monotonic clock, so setting this machine's clock does not move it.
+//! Applying a request must never read this time.
 
 use std::ops::RangeInclusive;
 use std::sync::{Mutex, PoisonError};
@@ -23,7 +24,7 @@ impl ClusterClock {
         own_ms.max(range_ms.start().saturating_add(passed_ms)).min(range_ms.end().saturating_add(passed_ms))
     }
 
-    /// Sets the range in which the time is now.
+    /// Sets the range to which the current time is clamped.
     pub fn confine(&self, range_ms: RangeInclusive<u64>) {
         *self.range_ms.lock().unwrap_or_else(PoisonError::into_inner) = Some((Instant::now(), range_ms));
     }

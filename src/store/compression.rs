@@ -43,7 +43,7 @@ impl Values {
         Some(Self { fields, are_rows: has_rows(request) })
     }
 
-    /// Their length together.
+    /// The total length of the values.
     pub fn bytes(&self) -> usize {
         self.fields.iter().map(Bytes::len).sum()
     }
@@ -159,7 +159,8 @@ fn pack(values: &[impl AsRef<[u8]>]) -> Option<Vec<Bytes>> {
     Some(earlier.chain([first]).chain(later).map(Bytes::from).collect())
 }
 
-/// A chunk that is malformed or in an old layout is logged as it is, and applying it decides.
+/// Packs the values in a restore's chunk. A chunk that is malformed or has an old layout is logged unchanged,
+/// and is checked when it is applied.
 fn pack_rows(rows: &[u8]) -> Option<Bytes> {
     if is_old_chunk(rows) || rows_of(rows).map(|row| row.bytes()).sum::<usize>() != rows.len() {
         return None;

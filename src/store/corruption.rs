@@ -1,11 +1,11 @@
-//! Damage on disk: what is wrong, in which file, and where; and the alarm that ends the node for it.
+//! Describes corruption on disk, and provides the alarm that stops the node when any is found.
 //!
-//! A disk that is full or fails is told apart from one that lies: it ends the node as well, but what is on it
-//! may be as it was written. So is what a newer Aspen wrote, which is whole. Neither is damage, or counted as such.
+//! A full or failing disk also stops the node, and so does data that a newer Aspen wrote. Neither counts as
+//! corruption, because the stored bytes may be intact.
 //!
-//! Whoever meets damage while the node runs raises the alarm of its store, and answers with an error.
-//! The node waits for the alarm and stops with the first damage as its last word: what a faulty disk
-//! gives next is anyone's guess, and the other members have whole copies.
+//! Code that finds corruption while the node runs raises its store's alarm, and returns an error. The node
+//! then exits and reports the first corruption. A faulty disk cannot be trusted any further, and the other
+//! members have intact copies.
 
 use std::fmt;
 use std::io;
@@ -20,9 +20,8 @@ use tracing::error;
 use crate::format::record::SealProblem;
 use crate::suggest;
 
-/// What to do about a log, a state or metadata that a node cannot start with: the end of each such error.
-/// A member that is put back to an older state has forgotten votes and entries that others count on, and
-/// nothing notices it.
+/// The advice that ends each error about a log, state or metadata that a node cannot start with. It warns
+/// against restoring a copy, because a rolled-back member forgets votes and entries that it has acknowledged.
 const WHAT_TO_DO: &str = "Run `aspen-node repair --data-dir DIR`: it repairs what it can, or prints how to replace the node. Restore a copy of the data directory instead only if this is the cluster's only node: a member of a larger cluster would forget writes and votes that it has acknowledged";
 
 /// The remedy for a data directory that a node cannot start with.
@@ -30,29 +29,29 @@ pub fn what_to_do(dir: &Path) -> String {
     WHAT_TO_DO.replacen("DIR", &suggest::quoted_absolute(dir), 1)
 }
 
-/// Something on disk is not what was written, or the disk does not give or take it, or it is of a newer Aspen.
+/// A problem with stored data: it is corrupt, cannot be read or written, or was written by a newer Aspen.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, thiserror::Error)]
 #[error("{}{place} {kind}: {problem}", file.display())]
 pub struct Corruption {
     /// The file.
     pub file: PathBuf,
-    /// Where in it.
+    /// The location in the file.
     pub place: Place,
     /// What is wrong there.
     pub problem: String,
-    /// Which of the three it is.
+    /// Whether the problem is corruption, an I/O failure or a newer format.
     pub kind: Kind,
 }
 
-/// What is the matter with something on disk.
+/// The kind of a problem with stored data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Kind {
-    /// It is not what was written.
+    /// The data differs from what was written.
     Damaged,
-    /// The operating system does not read or write it.
+    /// The operating system cannot read or write the data.
     Failed,
-    /// A newer Aspen wrote it.
+    /// A newer Aspen wrote the data.
     Newer,
 }
 
@@ -66,7 +65,7 @@ impl fmt::Display for Kind {
     }
 }
 
-/// Where in a file damage is.
+/// The location of a problem in a file.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Place {
@@ -97,7 +96,7 @@ impl fmt::Display for Place {
 }
 
 impl Corruption {
-    /// Damage of a file at a place.
+    /// Corruption at a location in a file.
     pub fn new(file: &Path, place: Place, problem: impl fmt::Display) -> Self {
         Self { file: file.to_owned(), place, problem: problem.to_string(), kind: Kind::Damaged }
     }
@@ -107,7 +106,7 @@ impl Corruption {
         Self { kind: Kind::Failed, ..Self::new(file, place, problem) }
     }
 
-    /// What an error of the operating system tells of. A file that ends too early was cut.
+    /// Classifies an I/O error. Invalid data and a truncated file count as corruption.
     pub(super) fn of_io(file: &Path, place: Place, error: &io::Error) -> Self {
         match is_io_failure_kind(error.kind()) {
             true => Self::failure(file, place, error),
@@ -115,7 +114,7 @@ impl Corruption {
         }
     }
 
-    /// What an error of the database in a file tells of, met at a place.
+    /// Classifies a database error as an I/O failure or as corruption.
     pub(super) fn of_database(file: &Path, place: Place, error: &redb::Error) -> Self {
         match is_io_failure(error) {
             true => Self::failure(file, place, error),
@@ -123,13 +122,13 @@ impl Corruption {
         }
     }
 
-    /// What is the matter with a sealed record.
+    /// Classifies the problem of a record as corruption or as a newer format.
     pub(super) fn of_record(file: &Path, place: Place, problem: &SealProblem) -> Self {
         let kind = if problem.is_damage() { Kind::Damaged } else { Kind::Newer };
         Self { kind, ..Self::new(file, place, problem) }
     }
 
-    /// Whether something is not what was written. Otherwise the disk fails, or is full, or this program is too old.
+    /// Whether the data is corrupt. Otherwise the disk fails or is full, or this build is too old.
     pub fn is_damage(&self) -> bool {
         self.kind == Kind::Damaged
     }
@@ -142,8 +141,8 @@ impl Place {
     }
 }
 
-/// Looks at a database. It asserts what no file that it wrote can violate, so a page that was damaged
-/// before it was first read can make it panic: that is damage, and no reason to fall over.
+/// Runs a read of a database, and reports a panic as corruption of `file`. redb's assertions can fail on a
+/// page that was corrupted before its first read.
 pub(super) fn looking_at<T>(
     file: &Path,
     look: impl FnOnce() -> Result<T, Corruption>,
@@ -152,7 +151,7 @@ pub(super) fn looking_at<T>(
         .unwrap_or_else(|panic| Err(Corruption::new(file, Place::File, panic_message(&*panic))))
 }
 
-/// Rings once, for all who hold a clone.
+/// Signals the first corruption or disk failure of a store. Clones share the alarm.
 #[derive(Clone, Debug, Default)]
 pub struct CorruptionAlarm(Arc<Alarm>);
 
@@ -163,23 +162,23 @@ struct Alarm {
 }
 
 impl CorruptionAlarm {
-    /// Tells of damage, or of a disk that fails. What is found after the first is said only in the log.
+    /// Reports corruption or a disk failure. Reports after the first are only logged and counted.
     pub fn raise(&self, damage: Corruption) {
         if damage.is_damage() {
             metrics::counter!("aspen_storage_damage_total").increment(1);
         }
         error!("{damage}");
-        // A second one changes nothing: the first ends the node already.
+        // Only the first report is kept, because it already stops the node.
         self.0.first.set(damage).ok();
         self.0.raised.notify_waiters();
     }
 
-    /// The first damage, if there was any.
+    /// The first problem that was reported, if any.
     pub fn get(&self) -> Option<&Corruption> {
         self.0.first.get()
     }
 
-    /// Waits for damage.
+    /// Waits until the alarm is raised, and returns the first problem.
     pub async fn raised(&self) -> Corruption {
         loop {
             let raised = self.0.raised.notified();
@@ -191,14 +190,14 @@ impl CorruptionAlarm {
     }
 }
 
-/// What a panic said.
+/// The message of a panic.
 pub fn panic_message(panic: &(dyn std::any::Any + Send)) -> String {
     let text = panic.downcast_ref::<&str>().map(|text| (*text).to_owned());
     text.or_else(|| panic.downcast_ref::<String>().cloned())
         .unwrap_or_else(|| "a panic without a message".to_owned())
 }
 
-/// Whether the disk did not do what it was asked to, and nothing says that what is on it is wrong.
+/// Whether the error is a failed I/O operation, which does not imply corruption.
 pub(super) fn is_io_failure(error: &redb::Error) -> bool {
     match error {
         redb::Error::Io(source) => is_io_failure_kind(source.kind()),
@@ -207,7 +206,8 @@ pub(super) fn is_io_failure(error: &redb::Error) -> bool {
     }
 }
 
-/// A block that is not what it was, and a file that ends before it should, are errors of these two kinds.
+/// Whether an error of this kind is an I/O failure. `InvalidData` means a corrupt block instead, and
+/// `UnexpectedEof` a truncated file.
 pub(super) fn is_io_failure_kind(kind: io::ErrorKind) -> bool {
     !matches!(kind, io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof)
 }

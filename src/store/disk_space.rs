@@ -1,16 +1,17 @@
-//! Room on the data directory's file system, and who may still take some of it.
+//! Accounts for the free space of the data directory's file system, and decides which writes may use it.
 //!
-//! A database that meets a full disk cannot go on: what it holds is unknown from then on. So room is
-//! kept in reserve, and writes are refused before it is needed. It must never refuse what makes room
-//! before what takes room, and never have to be told that there is room again.
+//! A database cannot continue after a write fails on a full disk. So some space is kept in reserve, and
+//! writes are refused before the disk is full. Changes that free space must never be refused sooner than
+//! changes that add data. Refusals end by themselves once there is space again.
 //!
 //! # Invariants
-//! - What was admitted is counted against what is free, by the most that it can take, until the state
-//!   was saved after it: the database keeps changes in memory, where the file system does not see them.
-//!   Nothing that is admitted passes the last reserve.
-//! - Writes that add data keep off the reserve; deletes and compaction keep off the last part of it.
+//! - An admitted change counts against the free space, at its largest possible size, until a checkpoint has
+//!   written it. Until then the file system does not see it. No admitted change uses the last reserve.
+//! - Writes that add data are refused once only the reserve is free. Deletes and compactions may use the
+//!   reserve, except for its last part.
 //! - Once refused, writes that add data stay refused until there is clearly more than the reserve.
-//! - A network file system may never answer. So no task asks it, and the state is not locked while a thread does.
+//! - A network file system may never answer. So no async task queries the free space, and `State` is not
+//!   locked during a query.
 
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -25,8 +26,8 @@ use crate::disk::Room;
 use crate::durability::watermarks::Progress;
 use crate::runtime;
 
-/// Part of the disk, as a divisor, that is kept free by default. It is room for deletes, which write
-/// before they free anything, for compaction, and for requests that were accepted before the disk was found to be full.
+/// The default reserve is the disk's size divided by this number. It is for deletes, which write before they
+/// free anything, for compactions, and for requests that were accepted before the disk was found to be full.
 const DISK_RESERVE_DIVISOR: u64 = 8;
 
 /// Smallest reserve by default, unless it is more than a quarter of the disk. The largest write grows the
@@ -37,13 +38,12 @@ pub const DISK_RESERVE_DEFAULT_MIN_BYTES: u64 = 16 * 1024 * 1024;
 /// space from the data.
 pub const DISK_RESERVE_DEFAULT_MAX_BYTES: u64 = 1024 * 1024 * 1024;
 
-/// Part of the reserve, as a divisor, that only votes, checkpoints and a restart may use. Deletes and entries
-/// from a leader are refused before they would use it.
+/// The last reserve is the reserve divided by this number. Only votes, checkpoints and a restart may use it.
+/// Deletes and entries from a leader are refused before they would.
 pub const DISK_LAST_RESERVE_DIVISOR: u64 = 4;
 
-/// Part of the reserve, as a divisor, that must be free beyond the reserve before writes are accepted again.
-/// Without a distance between the two marks, a nearly full disk would change between full and well all the
-/// time.
+/// Writes are accepted again once the free space exceeds the reserve by the reserve divided by this number.
+/// Without this margin, a nearly full disk would keep alternating between full and healthy.
 const DISK_RECOVERED_DIVISOR: u64 = 4;
 
 /// Disk space that one byte of a request takes at most before anything is compacted: in the log and in the
@@ -69,26 +69,26 @@ pub(crate) const DISK_LOOK_WAIT_MS: u64 = 200;
 
 const _: () = assert!(DISK_RESERVE_DEFAULT_MIN_BYTES < DISK_RESERVE_DEFAULT_MAX_BYTES);
 
-/// Asks the file system. It may block.
+/// Queries the size and the free space of the file system. It may block.
 pub type Probe = Box<dyn Fn() -> io::Result<Room> + Send + Sync>;
 
-/// What a change does to the disk in the end.
+/// The long-term effect of a change on the disk's usage.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Growth {
-    /// It adds data.
+    /// The change adds data.
     Adds,
-    /// It makes room, or is of no size, although it takes a little at first.
+    /// The change frees space or adds no data, although writing it takes a little space at first.
     Frees,
 }
 
-/// There is too little room for a change.
+/// There is too little disk space for a change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct NoRoom {
-    /// What is free.
+    /// The free space, minus what admitted changes may still take.
     pub free_bytes: u64,
-    /// What must stay free.
+    /// The space that must stay free.
     pub kept_bytes: u64,
-    /// What the change may take.
+    /// The most space that the change may take.
     pub needed_bytes: u64,
 }
 
@@ -104,54 +104,57 @@ impl NoRoom {
 /// How full the disk is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Fullness {
-    /// There is room for data.
+    /// There is disk space for data.
     Roomy,
-    /// The reserve is touched.
+    /// The free space has fallen below the reserve, so writes that add data are refused.
     Reserve,
     /// Only the last part of the reserve is left.
     LastReserve,
 }
 
-/// What a look found.
+/// The result of a measurement of the free space.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Found {
-    /// How full it is.
+    /// How full the disk is.
     pub fullness: Fullness,
-    /// What is free.
+    /// The free space that the file system reported.
     pub free_bytes: u64,
-    /// What is kept free of data.
+    /// The size of the reserve.
     pub reserve_bytes: u64,
 }
 
-/// The room of one data directory. Without a file system below it there is always enough.
+/// Accounts for the disk space of one data directory. If no file system is monitored, every change fits.
 pub struct Space(Option<Watched>);
 
 struct Watched {
     probe: Probe,
-    /// As configured; absent: in proportion to the disk.
+    /// The configured reserve. If it is `None`, the reserve is proportional to the disk's size.
     reserve_bytes: Option<u64>,
-    /// Says when the state was saved.
+    /// Counts the state's checkpoints.
     progress: Arc<Progress>,
     state: Mutex<State>,
-    /// Whether the last look failed, which is logged once. It is locked during a look, so that no result replaces a newer one.
+    /// Whether the last measurement failed, which is logged once. It is locked during a measurement, so that
+    /// no result replaces a newer one.
     blind: Mutex<bool>,
-    /// Held by the thread that looks for a task, so that a disk that hangs holds up no second one.
+    /// Held by the thread that measures for an async task, so that a hanging disk blocks only one such
+    /// thread.
     refreshing: Arc<tokio::sync::Mutex<()>>,
-    /// Told when the refusal begins or ends.
+    /// Notified when the refusal of writes begins or ends.
     turned: Notify,
 }
 
 #[derive(Debug)]
 struct State {
     room: Room,
-    /// What is admitted and not finished takes so much at the most.
+    /// The most space that the admitted changes in flight may take.
     in_work: u64,
-    /// The same of what is finished and may not be saved: since the last save that was noticed, and
-    /// before. The save may have begun before some of the latter was finished.
+    /// The most space that finished changes may take which no checkpoint is known to cover. The first element
+    /// counts those since the last observed checkpoint. The second counts earlier ones, which may have
+    /// finished after that checkpoint began.
     unsaved: [u64; 2],
-    /// Saves noticed.
+    /// The number of checkpoints at the last measurement.
     saves: u64,
-    /// What was let in since the last look, by the most that it can take.
+    /// The space that changes have asked for since the last measurement.
     since_look: u64,
     /// Whether writes that add data are refused.
     refusing: bool,
@@ -160,15 +163,16 @@ struct State {
 }
 
 impl Space {
-    /// Room without end, for a state in memory.
+    /// Unlimited space, in which every change fits.
     pub fn endless() -> Self {
         Self(None)
     }
 
-    /// Watches a file system. One that reports no size, as ramfs and some of FUSE do, always has room. It blocks.
+    /// Monitors a file system. If it reports no size, as ramfs and some FUSE file systems do, its space
+    /// counts as unlimited. The call blocks.
     ///
     /// # Errors
-    /// Where it cannot be asked.
+    /// If the file system cannot be queried.
     pub fn watch(probe: Probe, reserve_bytes: Option<u64>, progress: Arc<Progress>) -> io::Result<Self> {
         let room = probe()?;
         if room.total_bytes == 0 {
@@ -199,13 +203,14 @@ impl Space {
         Ok(Self(Some(watched)))
     }
 
-    /// Reads the free space. Nothing where there is no file system. It blocks.
+    /// Measures the free space. Returns `None` if the space is unlimited. It blocks.
     pub fn look(&self) -> Option<Found> {
         self.0.as_ref()?.look();
         self.found()
     }
 
-    /// Has another thread read the free space, and waits for it for a limited time. To be done every so often.
+    /// Measures the free space on another thread, and waits for the result for a limited time. Call it
+    /// periodically.
     pub async fn refresh(self: &Arc<Self>) {
         let Some(watched) = &self.0 else { return };
         let look = async {
@@ -226,8 +231,8 @@ impl Space {
         }
     }
 
-    /// Whether the log may take entries from a leader, which will take `needed_bytes` at the most. They
-    /// are counted if it may.
+    /// Admits a leader's entries that take at most `needed_bytes`, and counts them. Returns false if they do
+    /// not fit.
     pub fn take_entries(&self, needed_bytes: u64) -> bool {
         let Some(watched) = &self.0 else { return true };
         let mut state = watched.lock();
@@ -238,7 +243,8 @@ impl Space {
         true
     }
 
-    /// Whether a refusal may be due to what is counted and not saved yet, so that it is worth a save.
+    /// Whether a checkpoint might end a refusal, by replacing the estimates for finished changes with their
+    /// real size.
     pub fn would_a_save_help(&self, growth: Growth) -> bool {
         self.0.as_ref().is_some_and(|watched| {
             let state = watched.lock();
@@ -247,7 +253,7 @@ impl Space {
         })
     }
 
-    /// Waits until a look finds that the refusal has begun or ended.
+    /// Waits until the refusal of writes begins or ends.
     pub async fn turned(&self) {
         match &self.0 {
             Some(watched) => watched.turned.notified().await,
@@ -255,13 +261,13 @@ impl Space {
         }
     }
 
-    /// What is known without another look.
+    /// The result of the last measurement.
     pub fn found(&self) -> Option<Found> {
         let watched = self.0.as_ref()?;
         Some(watched.found(&watched.lock()))
     }
 
-    /// What is free beyond the reserve, by the last look.
+    /// The free space beyond the reserve, as of the last measurement.
     pub(crate) fn spare_bytes(&self) -> u64 {
         self.found().map_or(u64::MAX, |found| found.free_bytes.saturating_sub(found.reserve_bytes))
     }
@@ -271,7 +277,7 @@ impl Space {
         self.0.as_ref().is_none_or(|watched| watched.fits_any_request(&watched.lock()))
     }
 
-    /// Reserves room for a change, which takes `needed_bytes` at the most, until the answer is dropped.
+    /// Reserves `needed_bytes` for a change, until the returned guard is dropped.
     ///
     /// # Errors
     /// [`NoRoom`].
@@ -284,13 +290,13 @@ impl Space {
         Ok(ReservedRoom { space: Arc::clone(self), bytes: needed_bytes })
     }
 
-    /// Whether something of this size fits beside the last reserve, by the last look.
+    /// Checks that `needed_bytes` fit without using the last reserve, as of the last measurement.
     pub(crate) fn fits(&self, needed_bytes: u64) -> Result<(), NoRoom> {
         let Some(watched) = &self.0 else { return Ok(()) };
         watched.fits(&watched.lock(), Growth::Frees, needed_bytes)
     }
 
-    /// Whether something of this size fits beside the last reserve, by a new look. It blocks.
+    /// Measures the free space, and checks that `needed_bytes` fit without using the last reserve. It blocks.
     ///
     /// # Errors
     /// [`NoRoom`], with what is free and what is kept.
@@ -299,7 +305,8 @@ impl Space {
         self.fits(needed_bytes)
     }
 
-    /// Whether something of this size fits and leaves room for writes that add data, by a new look. It blocks.
+    /// Measures the free space, and returns whether `needed_bytes` leave enough for writes that add data. It
+    /// blocks.
     pub(crate) fn fits_beside_writes(&self, needed_bytes: u64) -> bool {
         let Some(watched) = &self.0 else { return true };
         watched.look();
@@ -307,14 +314,14 @@ impl Space {
         state.free() >= watched.recovered_mark(&state).saturating_add(needed_bytes)
     }
 
-    /// [`Self::fits_now`] for a write to a temporary file, which it also announces.
+    /// Calls [`Self::note_temporary_use`] and then [`Self::fits_now`], before a write to a temporary file.
     pub(crate) fn admit_temporary(&self, needed_bytes: u64) -> Result<(), NoRoom> {
         self.note_temporary_use();
         self.fits_now(needed_bytes)
     }
 
-    /// Announces a write to a temporary file. Writes that are accepted now must be accepted again when that file is gone, even
-    /// if less is free than a recovery usually takes.
+    /// Records that a temporary file takes space. If that causes writes to be refused, they are accepted
+    /// again as soon as the reserve is free, without the usual margin.
     pub(crate) fn note_temporary_use(&self) {
         let Some(watched) = &self.0 else { return };
         let mut state = watched.lock();
@@ -333,22 +340,22 @@ impl Watched {
         self.state.lock().expect("no code panics while it holds this lock")
     }
 
-    /// Counts a change that asks for room, and returns whether the free space must be read first.
+    /// Counts a change that asks for disk space, and returns whether the free space must be read first.
     fn needs_look(&self, growth: Growth, needed_bytes: u64) -> bool {
         let mut state = self.lock();
         state.since_look = state.since_look.saturating_add(needed_bytes);
         if state.since_look >= DISK_LOOK_EVERY_BYTES && !self.fits_any_request(&state) {
-            // The changes that follow need not wait for the same look.
+            // Later changes need not wait for this measurement too.
             state.since_look = 0;
             return true;
         }
-        // Some of what was counted may be saved by now.
+        // Measure before refusing, because a checkpoint may have covered some of the counted changes.
         self.fits(&state, growth, needed_bytes).is_err()
     }
 
     fn look(&self) {
         let mut blind = self.blind.lock().expect("no code panics while it holds this lock");
-        // Before the disk is asked, so that what is not counted any more is seen there.
+        // These are read before the probe, so that its result includes every change that stops being counted.
         let (saves, before) = (self.progress.saves(), self.lock().unsaved[0]);
         let asked = (self.probe)();
         let mut state = self.lock();
@@ -364,7 +371,7 @@ impl Watched {
                 };
                 state.saves = saves;
             }
-            // What is admitted is counted on, so this errs on the safe side.
+            // Admitted changes stay counted while probes fail, which errs on the safe side.
             Err(_) if was_blind => {}
             Err(error) => tracing::warn!("cannot determine the free space of the data directory: {error}"),
         }
@@ -415,7 +422,7 @@ impl Watched {
         reserve.saturating_add(reserve / DISK_RECOVERED_DIVISOR)
     }
 
-    /// What writes that add data keep off, and what everything does.
+    /// The sizes of the reserve and of the last reserve.
     fn marks(&self, state: &State) -> (u64, u64) {
         let reserve = self.reserve_bytes.unwrap_or_else(|| default_reserve(state.room.total_bytes));
         (reserve, reserve / DISK_LAST_RESERVE_DIVISOR)

@@ -1,8 +1,9 @@
 //! Says whether an entry of another node is part of this node's history, by the log and the state's lineage (ADR 0064).
 //!
 //! # Invariants
-//! - An answer rests on one version of the log. If entries are truncated or purged while it reads them, it fails.
-//! - It never says [`Relation::Twin`] without two hashes that differ.
+//! - An answer is based on one version of the log. A call fails if entries are truncated or purged while it
+//!   reads them.
+//! - [`Relation::Twin`] is returned only if two hashes differ.
 
 #[cfg(test)]
 mod tests;
@@ -33,7 +34,7 @@ const TAIL_LEADERS_MAX_COUNT: usize = 16;
 pub struct Position {
     /// The entry.
     pub log_id: LogId,
-    /// The running hash up to it, and the last anchor. There are none below cluster version 5.
+    /// The running hash up to the entry, and the last anchor. There are none below cluster version 5.
     pub lineage: Option<(u64, Anchor)>,
 }
 
@@ -46,11 +47,12 @@ impl From<LogId> for Position {
 /// Whether a history has an entry. It is sent, and must stay stable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Relation {
-    /// It has it. For a purged entry, that is all that the anchors and the order of log IDs can tell.
+    /// The history has the entry. For a purged entry, this means only that neither the anchors nor the order
+    /// of log IDs contradict it.
     Contains,
-    /// It ends before it, or has another ID at its index.
+    /// The history ends before the entry, or has another ID at its index.
     Lacks,
-    /// It has the same ID, but other entries lead to it.
+    /// The history has an entry with the same ID, but its running hash differs.
     Twin,
 }
 
@@ -76,12 +78,13 @@ impl Applied {
 pub struct History {
     log: DiskLogReader,
     state: StateReader,
-    /// Held while the log is read backwards, which may take seconds.
+    /// The running hashes that were computed, by index. The lock is held while the log is read, which may
+    /// take seconds.
     remembered: Arc<Mutex<BTreeMap<u64, u64>>>,
 }
 
 impl History {
-    /// Joins the two.
+    /// Combines a node's log and state.
     pub fn new(log: DiskLogReader, state: StateReader) -> Self {
         Self { log, state, remembered: Arc::default() }
     }
@@ -175,7 +178,8 @@ impl History {
             return Ok(Some((lineage.hash, lineage.anchor)));
         }
         let Some(anchor) = applied.anchor_at(index) else { return Ok(None) };
-        // In a task, so that a caller that gives up leaves the result to the next one.
+        // The hash is computed in its own task, so that it is cached for the next call even if this caller
+        // gives up.
         let (history, newest) = (self.clone(), (last.index, lineage.hash));
         let hash = tokio::spawn(async move { history.applied_hash(index, newest).await });
         Ok(Some((hash.await.map_err(|error| io::Error::other(error.to_string()))??, anchor)))

@@ -1,7 +1,7 @@
 //! Log, state machine, snapshots and metadata, on disk.
 //!
-//! It must never report an entry as flushed before it is on disk, never apply what the log does not
-//! hold durably to a durable checkpoint, and never serve bytes that fail their checksum.
+//! The store must never report an entry as flushed before it is on disk, never checkpoint an entry that the
+//! log does not hold durably, and never serve bytes that fail their checksum.
 
 use std::io;
 use std::path::PathBuf;
@@ -43,8 +43,8 @@ pub mod testing;
 pub mod types;
 pub mod wal;
 
-/// Longest time for which a change stays in memory alone, by default. After a crash, later changes are applied again
-/// from the log.
+/// The default interval between checkpoints. After a crash, the changes since the last checkpoint are applied
+/// again from the log.
 pub const CHECKPOINT_INTERVAL_MS: u64 = 5_000;
 
 /// Options for opening the state.
@@ -52,13 +52,13 @@ pub const CHECKPOINT_INTERVAL_MS: u64 = 5_000;
 pub struct StorageOptions {
     /// Page cache of the state.
     pub cache_bytes: u64,
-    /// Memory taken by changes that are not on disk at which applying waits until they are written.
+    /// Once the changes that are only in memory reach this size, applying waits for a checkpoint.
     pub unsaved_max_bytes: usize,
-    /// Memory taken by the changes of one write at which further ones go to a temporary file.
+    /// Once the changes of one write take this much memory, its further changes go to a temporary file.
     pub spill_threshold_bytes: usize,
     /// Memory of the events that wait for all watchers.
     pub watch_events_bytes: usize,
-    /// Longest time for which a change of the state stays in memory alone.
+    /// The interval between checkpoints.
     pub checkpoint_interval: Duration,
 }
 
@@ -75,7 +75,8 @@ impl Default for StorageOptions {
 }
 
 impl StorageOptions {
-    /// Memory taken by changes above which a checkpoint begins early. Twice as much can be applied while it is written.
+    /// The size of the changes in memory at which a checkpoint begins early. Twice as much can be applied
+    /// while it is written.
     fn unsaved_wanted_bytes(&self) -> usize {
         self.unsaved_max_bytes / 3
     }
@@ -88,17 +89,17 @@ impl StorageOptions {
 /// Why a store could not be opened.
 #[derive(Debug, thiserror::Error)]
 pub enum StorageError {
-    /// The operating system refused.
+    /// A file operation failed.
     #[error("cannot {action} {}: {source}", path.display())]
     Io {
-        /// What was tried.
+        /// The operation that failed.
         action: &'static str,
-        /// On which file or directory.
+        /// The file or directory.
         path: PathBuf,
         /// Why it failed.
         source: io::Error,
     },
-    /// The database as such.
+    /// The database file cannot be opened.
     #[error(transparent)]
     Database(#[from] db::OpenDatabaseError),
     /// A newer Aspen wrote the state.
@@ -106,10 +107,10 @@ pub enum StorageError {
     Newer {
         /// The file.
         path: PathBuf,
-        /// Its format.
+        /// The error that names the file's format.
         source: mvcc::error::StateError,
     },
-    /// The file is a database, but what it holds is damaged or something else.
+    /// The file is a database, but its content is corrupt or not an Aspen state.
     #[error(
         "the database {} does not hold a valid Aspen state: {source}. {}",
         path.display(), corruption::what_to_do(disk::parent(path))
@@ -123,13 +124,13 @@ pub enum StorageError {
 }
 
 impl StorageError {
-    /// Whether what is on disk is at fault, and not the way to it.
+    /// Whether the stored data is corrupt, as opposed to inaccessible.
     pub fn is_damage(&self) -> bool {
         use self::db::OpenDatabaseError::Damaged;
         matches!(self, Self::Database(Damaged { .. }) | Self::Content { .. })
     }
 
-    /// For `map_err`: an I/O error with what was tried, and on what.
+    /// Returns a function for `map_err` that adds the operation and the path to an I/O error.
     pub fn io(action: &'static str, path: impl Into<PathBuf>) -> impl FnOnce(io::Error) -> Self {
         let path = path.into();
         move |source| Self::Io { action, path, source }

@@ -35,7 +35,7 @@ where
     F: FnOnce() -> T + Send + 'static,
     T: Send + 'static,
 {
-    // Raft's own runtime starts a thread for each call.
+    // Tokio's pool is used directly, because openraft's runtime starts a thread for each call.
     #[cfg(not(madsim))]
     {
         // The work and its result are boxed, because Tokio's task code is compiled again for each type that is spawned.
@@ -47,8 +47,8 @@ where
     return <Runtime as openraft::AsyncRuntime>::spawn_blocking(work).await;
 }
 
-/// Has such a thread do the work, and does not wait for it. Outside of a runtime it is done at once, and so it is
-/// in the simulation.
+/// Runs work on a blocking thread, without waiting for it. Outside a runtime and in the simulation, the work
+/// runs at once on the calling thread.
 pub fn hand_off(work: impl FnOnce() + Send + 'static) {
     #[cfg(not(madsim))]
     if let Ok(runtime) = tokio::runtime::Handle::try_current() {

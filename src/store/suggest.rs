@@ -25,7 +25,8 @@ pub fn quoted(word: impl AsRef<OsStr>) -> String {
     if !text.is_empty() && text.chars().all(is_plain) {
         return text.to_owned();
     }
-    // These stand outside the quotes. fish reads a backslash as an escape even inside, and messages enclose commands in backquotes.
+    // These characters are escaped outside the quotes. fish reads a backslash as an escape even inside, and
+    // messages enclose commands in backquotes.
     let escaped = |it: char| if r"'\`".contains(it) { format!(r"'\{it}'") } else { it.to_string() };
     format!("'{}'", text.chars().map(escaped).collect::<String>())
 }

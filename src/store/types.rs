@@ -33,10 +33,10 @@ impl fmt::Display for Proposal {
     }
 }
 
-/// What applying an entry gave.
+/// The result of applying an entry.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Applied {
-    /// The entry was blank or a membership: there is nothing to say.
+    /// There is no reply: the entry was blank or a membership, or no task waits for it.
     Nothing,
     /// The reply to the request, or why it was refused. Both are the same on every replica.
     Request(Result<Reply, KvError>),
