@@ -83,23 +83,23 @@ pub(super) struct Files {
     unfinished: Option<Unfinished>,
     /// Whether the next segment was deferred for lack of disk space or file descriptors. The writer tries
     /// again later.
-    is_put_off: bool,
+    is_next_deferred: bool,
     /// The maximum length of the next file. It is lowered after a file did not fit, however much space the
     /// system reports as free.
-    longest_bytes: u64,
+    next_max_bytes: u64,
     /// The highest number in a file's name.
-    last_name: u64,
+    last_file_number: u64,
     mark: Mark,
-    watcher: Watcher,
+    sync_reporter: SyncReporter,
     _lock: DirLock,
 }
 
 /// Reports each sync to the sync monitor while a segment is prepared, so that several syncs are not mistaken
 /// for one stalled sync.
 #[derive(Default)]
-struct Watcher(Option<Arc<Progress>>);
+struct SyncReporter(Option<Arc<Progress>>);
 
-impl Watcher {
+impl SyncReporter {
     fn note_progress(&self) {
         if let Some(progress) = &self.0 {
             progress.syncs().note_progress(SyncedFile::Log, Instant::now());
@@ -154,18 +154,18 @@ impl Files {
         disk.sync_dir(dir).and_then(|()| disk.sync_dir(disk::parent(dir))).map_err(failed)?;
 
         let (segments, _) = list(&**disk, dir).map_err(failed)?;
-        let last_name = segments.iter().map(|path| number_in(path)).max().unwrap_or(0);
+        let last_file_number = segments.iter().map(|path| number_in(path)).max().unwrap_or(0);
         let open = |path: &PathBuf| match disk.open_to_write(path) {
             Ok(file) => Segment::open(path, file),
             Err(error) => Err(Corruption::of_io(path, crate::corruption::Place::File, &error)),
         };
         let replayed = replay(dir, segments.iter().map(open).collect());
-        let Replayed { mut catalog, last, next, left_over, unfit, unmarked_end } =
+        let Replayed { mut catalog, last, next, left_over, invalid_files, unmarked_end } =
             replayed.map_err(|mut damage| OpenLogError::Disk(damage.swap_remove(0)))?;
         if let Some(end) = unmarked_end {
             warn!("{end}");
         }
-        for file in &unfit {
+        for file in &invalid_files {
             let aside = file.file.with_extension("damaged");
             warn!("{file}. The log is complete without this file, which is kept as {}", aside.display());
             disk.rename(&file.file, &aside).map_err(failed)?;
@@ -183,29 +183,29 @@ impl Files {
             begun: Vec::new(),
             spares: Vec::new(),
             unfinished: None,
-            is_put_off: false,
-            longest_bytes: SEGMENT_MAX_BYTES,
-            last_name,
+            is_next_deferred: false,
+            next_max_bytes: SEGMENT_MAX_BYTES,
+            last_file_number,
             mark: Mark::Missing,
-            watcher: Watcher::default(),
+            sync_reporter: SyncReporter::default(),
             _lock: lock,
         };
-        files.settle(&catalog, &last).map_err(failed)?;
+        files.rewrite_last_write(&catalog, &last).map_err(failed)?;
         files.unfinished = next.as_deref().map(Unfinished::filled);
         catalog.end = files.at;
-        files.give_up(left_over.into_iter().chain(catalog.release()).collect());
+        files.recycle(left_over.into_iter().chain(catalog.release()).collect());
         Ok((files, catalog))
     }
 
     /// Reports the steps of long writes to the monitor of syncs.
     pub(super) fn watched_by(self, progress: Arc<Progress>) -> Self {
-        Self { watcher: Watcher(Some(progress)), ..self }
+        Self { sync_reporter: SyncReporter(Some(progress)), ..self }
     }
 
     /// Rewrites the last write from its verified bytes, and adds a commit marker. The previous process may
     /// have died before its sync, or because the sync failed. After a failed sync, the page cache may hold
     /// bytes that never reach the disk.
-    fn settle(&mut self, catalog: &Catalog, last: &LastWrite) -> io::Result<()> {
+    fn rewrite_last_write(&mut self, catalog: &Catalog, last: &LastWrite) -> io::Result<()> {
         in_place(&*self.disk, &self.dir, || last.segment.file.write_all_at(last.begins, &last.bytes))?;
         last.segment.file.sync_data()?;
         if last.closes {
@@ -239,17 +239,17 @@ impl Files {
             let needed = end - self.at + 3 * SECTOR_BYTES;
             while self.next.is_none() {
                 self.prepare(needed, Need::Now)?;
-                self.watcher.note_progress();
+                self.sync_reporter.note_progress();
             }
             let end = self.encode(start, committed, &mut |buffer| {
                 buffer.put(RecordKind::Close, &());
             });
             self.put(end, Durability::Synced)?;
-            self.watcher.note_progress();
+            self.sync_reporter.note_progress();
             self.current = self.next.take().expect("it was made above");
             self.at = SECTOR_BYTES;
             // The disk may have space for another segment by now.
-            self.is_put_off = false;
+            self.is_next_deferred = false;
             self.begun.push(Arc::clone(&self.current));
         }
     }
@@ -310,19 +310,19 @@ impl Files {
 
     /// Whether the next segment still has to be made.
     pub(super) fn wants_next(&self) -> bool {
-        self.next.is_none() && !self.is_put_off
+        self.next.is_none() && !self.is_next_deferred
     }
 
     /// Whether the next segment must be filled between writes, because the current segment may otherwise be
     /// full before the next one is ready.
-    pub(super) fn is_late(&self) -> bool {
+    pub(super) fn is_next_late(&self) -> bool {
         let left = self.unfinished.as_ref().map_or(self.current.length, |new| new.length - new.filled);
         self.wants_next() && 2 * left > self.current.length - self.at
     }
 
     /// Allows another attempt after there was no space for the next segment.
     pub(super) fn try_again(&mut self) {
-        self.is_put_off = false;
+        self.is_next_deferred = false;
     }
 
     /// Does one step of preparing the next segment. A new file holds at least `least_bytes`, while a spare
@@ -332,7 +332,7 @@ impl Files {
         let full = match self.step(least_bytes, need) {
             Err(error) if disk::is_full(&error) => error,
             Err(error) if need == Need::Later && disk::lacks_file_descriptors(&error) => {
-                self.is_put_off = true;
+                self.is_next_deferred = true;
                 return Ok(());
             }
             stepped => return stepped,
@@ -344,11 +344,11 @@ impl Files {
             self.disk.sync_dir(&self.dir)?;
         }
         if need == Need::Later {
-            self.is_put_off = true;
+            self.is_next_deferred = true;
             return Ok(());
         }
-        let can_be_shorter = self.longest_bytes > SEGMENT_MIN_BYTES;
-        self.longest_bytes = SEGMENT_MIN_BYTES;
+        let can_be_shorter = self.next_max_bytes > SEGMENT_MIN_BYTES;
+        self.next_max_bytes = SEGMENT_MIN_BYTES;
         let has_other = !self.spares.is_empty() || can_be_shorter;
         if has_other || self.disk.take_spare_room(disk::parent(&self.dir)) { Ok(()) } else { Err(full) }
     }
@@ -364,25 +364,25 @@ impl Files {
                 };
             }
             let header = file.header(self.current.number + 1);
-            self.next = Some(Arc::new(file.finish(&*self.disk, &self.dir, header, &self.watcher)?));
+            self.next = Some(Arc::new(file.finish(&*self.disk, &self.dir, header, &self.sync_reporter)?));
             self.unfinished = None;
-            self.longest_bytes = SEGMENT_MAX_BYTES;
+            self.next_max_bytes = SEGMENT_MAX_BYTES;
             return Ok(());
         }
         let free = self.disk.free_bytes(&self.dir)?;
-        let most = (free / SEGMENT_ROOM_DIVISOR).clamp(SEGMENT_MIN_BYTES, self.longest_bytes);
+        let most = (free / SEGMENT_ROOM_DIVISOR).clamp(SEGMENT_MIN_BYTES, self.next_max_bytes);
         let length = (2 * self.current.length).min(most).max(least_bytes);
         if need == Need::Later && free < length * SEGMENT_ROOM_FACTOR {
             return Err(io::ErrorKind::StorageFull.into());
         }
-        self.last_name += 1;
-        let path = self.dir.join(format!("{}.{UNFINISHED}", self.last_name));
+        self.last_file_number += 1;
+        let path = self.dir.join(format!("{}.{UNFINISHED}", self.last_file_number));
         self.unfinished = Some(Unfinished::create(&*self.disk, path, length)?);
         Ok(())
     }
 
     /// Keeps the files of purged segments to use them again, or removes them.
-    pub(super) fn give_up(&mut self, segments: Vec<Arc<Segment>>) {
+    pub(super) fn recycle(&mut self, segments: Vec<Arc<Segment>>) {
         for segment in segments {
             let path = segment.path.clone();
             // A segment that is still being read must not change.
@@ -433,7 +433,7 @@ fn create(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
     buffer.put(RecordKind::Start, &Start::default());
     buffer.finish();
     file.file.write_all_at(SECTOR_BYTES, buffer.padded(file.length))?;
-    file.finish(disk, dir, header, &Watcher::default()).map(drop)
+    file.finish(disk, dir, header, &SyncReporter::default()).map(drop)
 }
 
 impl Unfinished {
@@ -490,13 +490,13 @@ impl Unfinished {
         disk: &dyn Disk,
         dir: &Path,
         header: Header,
-        watcher: &Watcher,
+        sync_reporter: &SyncReporter,
     ) -> io::Result<Segment> {
         let path = self.path.with_extension(SEGMENT);
         let segment = Segment::begin(path, Arc::clone(&self.file), header)?;
         segment.file.sync_data()?;
         if self.path != segment.path {
-            watcher.note_progress();
+            sync_reporter.note_progress();
             disk.rename(&self.path, &segment.path)?;
             self.path.clone_from(&segment.path);
             disk.sync_dir(dir)?;

@@ -36,7 +36,7 @@ pub(super) struct LogDropped;
 
 /// How long the writer may wait for a change.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Patience {
+pub(super) enum MaxWait {
     /// The writer must not wait, because it has to write a commit marker or prepare a segment.
     None,
     /// The writer waits for up to [`CHORES_INTERVAL`].
@@ -89,15 +89,15 @@ impl Changes {
 impl Changes {
     /// Waits for changes and takes those that fit into one write. Returns an empty batch if the wait times
     /// out.
-    pub(super) fn next_batch(&mut self, patience: Patience) -> Result<Vec<Queued>, LogDropped> {
+    pub(super) fn next_batch(&mut self, max_wait: MaxWait) -> Result<Vec<Queued>, LogDropped> {
         use mpsc::{RecvTimeoutError, TryRecvError};
 
         if let Some(carried) = self.carried.take() {
             return Ok(self.batch_after(carried));
         }
-        let first = match patience {
-            Patience::UntilChores => self.receiver.recv_timeout(CHORES_INTERVAL),
-            Patience::None => self.receiver.try_recv().map_err(|error| match error {
+        let first = match max_wait {
+            MaxWait::UntilChores => self.receiver.recv_timeout(CHORES_INTERVAL),
+            MaxWait::None => self.receiver.try_recv().map_err(|error| match error {
                 TryRecvError::Empty => RecvTimeoutError::Timeout,
                 TryRecvError::Disconnected => RecvTimeoutError::Disconnected,
             }),
@@ -114,11 +114,11 @@ impl Changes {
 impl Changes {
     /// Waits for changes and takes those that fit into one write. Returns an empty batch if the wait times
     /// out.
-    pub(super) async fn next_batch(&mut self, patience: Patience) -> Result<Vec<Queued>, LogDropped> {
+    pub(super) async fn next_batch(&mut self, max_wait: MaxWait) -> Result<Vec<Queued>, LogDropped> {
         if let Some(carried) = self.carried.take() {
             return Ok(self.batch_after(carried));
         }
-        let interval = if patience == Patience::None { Duration::ZERO } else { CHORES_INTERVAL };
+        let interval = if max_wait == MaxWait::None { Duration::ZERO } else { CHORES_INTERVAL };
         match tokio::time::timeout(interval, self.receiver.recv()).await {
             Ok(Some(first)) => Ok(self.batch_after(first)),
             Ok(None) => Err(LogDropped),

@@ -27,7 +27,7 @@ pub(super) struct Replayed {
     /// Files of purged segments.
     pub(super) left_over: Vec<Arc<Segment>>,
     /// Files that are not valid segments, and that the log does not need.
-    pub(super) unfit: Vec<Corruption>,
+    pub(super) invalid_files: Vec<Corruption>,
     pub(super) unmarked_end: Option<UnmarkedEnd>,
 }
 
@@ -54,7 +54,7 @@ struct Replay<'d> {
     last: Option<LastWrite>,
     damage: Vec<Corruption>,
     is_marked: bool,
-    unfit: Vec<Corruption>,
+    invalid_files: Vec<Corruption>,
 }
 
 /// Replays the log in `dir`. Each item of `files` is an open segment, or the error from opening it.
@@ -62,7 +62,7 @@ pub(super) fn replay(
     dir: &Path,
     files: Vec<Result<Segment, Corruption>>,
 ) -> Result<Replayed, Vec<Corruption>> {
-    let (mut segments, mut left_over, mut unfit) = (BTreeMap::new(), Vec::new(), Vec::new());
+    let (mut segments, mut left_over, mut invalid_files) = (BTreeMap::new(), Vec::new(), Vec::new());
     for file in files {
         match file {
             Ok(unused) if unused.number == Header::UNUSED => left_over.push(Arc::new(unused)),
@@ -73,7 +73,7 @@ pub(super) fn replay(
                     return Err(vec![Corruption::new(&twin.path, Place::File, problem)]);
                 }
             }
-            Err(damage) if damage.kind == Kind::Damaged => unfit.push(damage),
+            Err(damage) if damage.kind == Kind::Damaged => invalid_files.push(damage),
             Err(newer_or_unreadable) => return Err(vec![newer_or_unreadable]),
         }
     }
@@ -87,8 +87,14 @@ pub(super) fn replay(
     }
     run.reverse();
     left_over.extend(segments.into_values());
-    let mut replay =
-        Replay { dir, catalog: Catalog::default(), last: None, damage: Vec::new(), is_marked: false, unfit };
+    let mut replay = Replay {
+        dir,
+        catalog: Catalog::default(),
+        last: None,
+        damage: Vec::new(),
+        is_marked: false,
+        invalid_files,
+    };
     let next = replay.read(run).unwrap_or_else(|failure| {
         replay.damage.push(failure);
         None
@@ -98,7 +104,14 @@ pub(super) fn replay(
         (true, Some(last)) => {
             let end = replay.catalog.start.next.checked_sub(1);
             let unmarked_end = end.filter(|_| !replay.is_marked).map(UnmarkedEnd);
-            Ok(Replayed { catalog: replay.catalog, last, next, left_over, unfit: replay.unfit, unmarked_end })
+            Ok(Replayed {
+                catalog: replay.catalog,
+                last,
+                next,
+                left_over,
+                invalid_files: replay.invalid_files,
+                unmarked_end,
+            })
         }
         _ => Err(replay.damage),
     }
@@ -117,7 +130,7 @@ impl Replay<'_> {
                 return Ok(run.next());
             }
             if run.peek().is_none() {
-                self.miss(&format!("segment {} of the log is missing", segment.number + 1));
+                self.report_missing(&format!("segment {} of the log is missing", segment.number + 1));
             }
         }
         Ok(None)
@@ -146,7 +159,7 @@ impl Replay<'_> {
                 }
                 Err(torn) => Some(torn),
             };
-            let behind = segment.goes_on_behind(at)?;
+            let behind = segment.next_write_after(at)?;
             let is_used = |next: &Arc<Segment>| Ok(next.write_at(SECTOR_BYTES)?.is_ok());
             let goes_on = behind.is_some() || next.map_or(Ok(false), is_used)?;
             if !goes_on && torn.as_ref().is_none_or(NoWrite::may_be_torn) {
@@ -207,9 +220,9 @@ impl Replay<'_> {
         let Catalog { start, committed, .. } = &self.catalog;
         let (first, expected) = (self.catalog.first(), start.purged.map_or(0, |purged| purged.index + 1));
         if self.last.is_none() {
-            self.miss("the log's first segment is missing");
+            self.report_missing("the log's first segment is missing");
         } else if first != expected {
-            self.miss(&format!("the log starts at entry {first}, expected {expected}"));
+            self.report_missing(&format!("the log starts at entry {first}, expected {expected}"));
         } else if let Some(committed) = committed.filter(|committed| committed.index >= start.next) {
             let problem = format!(
                 "entry {} is committed, but the log ends before entry {}",
@@ -221,10 +234,10 @@ impl Replay<'_> {
 
     /// Reports a missing part of the log. If some files are not valid segments, they are reported as the
     /// cause instead.
-    fn miss(&mut self, problem: &str) {
-        if self.unfit.is_empty() {
+    fn report_missing(&mut self, problem: &str) {
+        if self.invalid_files.is_empty() {
             self.damage.push(Corruption::new(self.dir, Place::File, problem));
         }
-        self.damage.append(&mut self.unfit);
+        self.damage.append(&mut self.invalid_files);
     }
 }

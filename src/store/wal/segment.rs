@@ -107,7 +107,7 @@ impl Segment {
 
     /// The offset of the first write that begins after `at`. If there is one, the write at `at` had been
     /// synced.
-    pub(super) fn goes_on_behind(&self, at: u64) -> Result<Option<u64>, Corruption> {
+    pub(super) fn next_write_after(&self, at: u64) -> Result<Option<u64>, Corruption> {
         let mut from = at + SECTOR_BYTES;
         while from < self.length {
             let bytes = self.read(from, READ_MAX_BYTES.min(self.length - from))?;

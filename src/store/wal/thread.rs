@@ -19,7 +19,7 @@ impl Running {
     pub(super) fn start(mut writer: Writer, mut changes: Changes) -> io::Result<Self> {
         let thread = std::thread::Builder::new().name("aspen-log".to_owned()).spawn(move || {
             loop {
-                let next = changes.next_batch(writer.patience());
+                let next = changes.next_batch(writer.max_wait());
                 if writer.turn(next, &mut changes).is_break() {
                     return;
                 }
@@ -38,7 +38,7 @@ impl Running {
     ) -> io::Result<Self> {
         tokio::spawn(async move {
             loop {
-                let next = changes.next_batch(writer.patience()).await;
+                let next = changes.next_batch(writer.max_wait()).await;
                 if writer.will_sync(&next) {
                     tokio::time::sleep(disk.sync_time()).await;
                 }

@@ -53,7 +53,7 @@ impl LogSurvey {
             entries: catalog.start.next - catalog.first(),
         };
         let survey = Self { path: path.to_owned(), catalog, facts, unmarked_end };
-        let damage = survey.look().map_err(|damage| vec![damage])?;
+        let damage = survey.check_consistency().map_err(|damage| vec![damage])?;
         if damage.is_empty() { Ok(survey) } else { Err(damage) }
     }
 
@@ -75,7 +75,7 @@ impl LogSurvey {
 
     /// Checks that the entries, the committed ID and the vote are consistent. The replay has already verified
     /// the checksums.
-    fn look(&self) -> Result<Vec<Corruption>, Corruption> {
+    fn check_consistency(&self) -> Result<Vec<Corruption>, Corruption> {
         let LogFacts { vote, committed, purged, last, .. } = self.facts;
         let mut problems = Vec::new();
         let mut before = purged;

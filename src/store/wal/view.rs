@@ -249,8 +249,8 @@ impl LogView {
 
     /// The committed ID, if its entry lies before `position` and the log was not truncated since.
     pub(crate) fn committed_within(&self, position: Position) -> Option<LogId> {
-        let same_life = position.epoch == self.epoch;
-        self.committed.filter(|committed| same_life && committed.index < position.next)
+        let same_epoch = position.epoch == self.epoch;
+        self.committed.filter(|committed| same_epoch && committed.index < position.next)
     }
 
     /// The last index on disk. Purged entries count too, because the checkpoint includes them.

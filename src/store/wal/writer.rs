@@ -15,7 +15,7 @@ use super::files::{Durability, Files, Need};
 use super::format::Location;
 #[cfg(madsim)]
 use super::queue::LogChange;
-use super::queue::{Changes, LogDropped, Patience, Queued};
+use super::queue::{Changes, LogDropped, MaxWait, Queued};
 use super::segment::Segment;
 use super::view::{LogError, Position};
 use super::{Shared, State};
@@ -55,13 +55,13 @@ impl Writer {
     }
 
     /// How long the writer may wait for the next change.
-    pub(super) fn patience(&mut self) -> Patience {
+    pub(super) fn max_wait(&mut self) -> MaxWait {
         if self.files.is_unmarked() || self.files.wants_next() {
-            return Patience::None;
+            return MaxWait::None;
         }
         #[cfg(test)]
         self.shared.tell_settled(self.handled);
-        Patience::UntilChores
+        MaxWait::UntilChores
     }
 
     /// Whether [`Self::turn`] will sync when it is called with `next`.
@@ -99,8 +99,8 @@ impl Writer {
             queued.change.answer(Ok(()));
         }
         let unneeded = std::mem::take(&mut self.unneeded);
-        progress.syncs().watch(SyncedFile::Log, || self.files.give_up(unneeded));
-        if self.files.is_late()
+        progress.syncs().watch(SyncedFile::Log, || self.files.recycle(unneeded));
+        if self.files.is_next_late()
             && let Err(error) = watch(&mut || self.files.prepare(0, Need::Later))
         {
             self.fail(Vec::new(), changes, &error);
