@@ -125,8 +125,8 @@ impl<'t> Applier<'t> {
     /// says that the store is broken.
     pub(crate) fn apply(&mut self, request: &Request) -> Result<Answer, StateError> {
         let auth = self.head.auth;
-        let rights_apply = auth.is_enabled || request.is_of_client;
-        if rights_apply && request.auth_revision.is_some_and(|seen| seen != auth.revision) {
+        let checks_permissions = auth.is_enabled || request.is_of_client;
+        if checks_permissions && request.auth_revision.is_some_and(|seen| seen != auth.revision) {
             return Ok(Err(AuthError::Outdated.into()));
         }
         if let Some(record) = &request.audit {

@@ -380,7 +380,7 @@ pub(crate) struct PublishedMarks {
     keys: AtomicU64,
     leases: AtomicU64,
     /// Notified whenever the marks are set.
-    news: Notify,
+    changed: Notify,
 }
 
 impl PublishedMarks {
@@ -392,7 +392,7 @@ impl PublishedMarks {
         self.compacted.store(marks.compacted.0, Ordering::Release);
         self.revision.store(marks.revision.0, Ordering::Release);
         self.applied.store(marks.applied_index.map_or(0, |index| index + 1), Ordering::Release);
-        self.news.notify_waiters();
+        self.changed.notify_waiters();
     }
 
     pub(crate) fn auth(&self) -> AuthMark {
@@ -403,10 +403,10 @@ impl PublishedMarks {
     /// Waits until an index is applied.
     pub(crate) async fn applied(&self, index: u64) {
         while self.applied_index() < Some(index) {
-            let mut news = pin!(self.news.notified());
-            news.as_mut().enable();
+            let mut changed = pin!(self.changed.notified());
+            changed.as_mut().enable();
             if self.applied_index() < Some(index) {
-                news.await;
+                changed.await;
             }
         }
     }

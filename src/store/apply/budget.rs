@@ -92,7 +92,7 @@ impl Budget {
     }
 
     /// Counts a key with its value that is returned or copied.
-    pub(super) fn give(&mut self, bytes: usize) -> Result<(), KvError> {
+    pub(super) fn count_returned(&mut self, bytes: usize) -> Result<(), KvError> {
         self.returned_bytes.take(bytes).map_err(|max_bytes| KvError::ReturnsTooMuch { max_bytes })
     }
 

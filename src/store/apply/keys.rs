@@ -156,7 +156,7 @@ impl Applier<'_> {
             row = read::ValueRow::find(self.tables, key, &before)?;
             let previous = read::key_value(key, before, row.open(key, &before)?);
             // A value that is kept is written once more, so it counts as one that is returned.
-            run.budget.give(read::cost(&previous))?;
+            run.budget.count_returned(read::cost(&previous))?;
             if put.ignore_value {
                 self.tables.spill_if_full()?;
                 value = row.verify(key, &before)?.form;
@@ -167,7 +167,7 @@ impl Applier<'_> {
         }
         let lease = match before.filter(|_| put.ignore_lease) {
             Some(before) => before.lease,
-            None => self.living_lease(put.lease)?,
+            None => self.attachable_lease(put.lease)?,
         };
         let (create_revision, version) =
             before.map_or((change.revision, 1), |before| (before.create_revision, before.version + 1));
@@ -226,7 +226,7 @@ impl Applier<'_> {
         read::visit_live(&Tables::from(&*self.tables), &range, |key, before| {
             if delete.prev_kv && !may_defer {
                 let before = read::key_value(key, before, read::value(self.tables, key, &before)?);
-                run.budget.give(read::cost(&before))?;
+                run.budget.count_returned(read::cost(&before))?;
                 response.prev_kvs.push(before);
             }
             self.tables.spill_if_full()?;

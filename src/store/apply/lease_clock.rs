@@ -50,7 +50,7 @@ pub enum LeaseChange {
 /// The leases, with the moment at which each ends.
 #[derive(Debug, Default)]
 pub struct LeaseClock {
-    leases: Mutex<BTreeMap<i64, Held>>,
+    leases: Mutex<BTreeMap<i64, LeaseTimer>>,
     /// Set when leases are loaded from a state, which does not say how long they have been idle.
     lacks_idle_times: AtomicBool,
 }
@@ -60,7 +60,7 @@ pub struct LeaseClock {
 const IDLE_LEASES_MAX_COUNT: usize = 50_000;
 
 #[derive(Clone, Copy, Debug)]
-struct Held {
+struct LeaseTimer {
     ttl: Duration,
     renewed_at: Instant,
     /// Whether the lease has not been renewed since `renewed_at`, and its next renewal will be logged.
@@ -74,7 +74,7 @@ struct Held {
     is_ending: bool,
 }
 
-impl Held {
+impl LeaseTimer {
     fn new(ttl_s: u64, is_ending: bool, logged_until: u64) -> Self {
         let (ttl, renewed_at) = (Duration::from_secs(ttl_s), Instant::now());
         Self { ttl, renewed_at, is_idle: false, logged_until, has_expired: false, is_ending }
@@ -111,19 +111,20 @@ impl LeaseClock {
         for change in changes {
             match *change {
                 LeaseChange::Granted { id, ttl_s } => {
-                    self.lock().insert(id, Held::new(ttl_s, false, index));
+                    self.lock().insert(id, LeaseTimer::new(ttl_s, false, index));
                 }
                 LeaseChange::Renewed { id } => {
-                    if let Some(held) = self.lock().get_mut(&id) {
-                        (held.renewed_at, held.is_idle, held.logged_until) = (Instant::now(), false, index);
+                    if let Some(timer) = self.lock().get_mut(&id) {
+                        (timer.renewed_at, timer.is_idle, timer.logged_until) =
+                            (Instant::now(), false, index);
                     }
                 }
                 LeaseChange::TermBegan => {
                     self.restart_unless_idle();
-                    self.lock().values_mut().for_each(|held| held.is_idle = true);
+                    self.lock().values_mut().for_each(|timer| timer.is_idle = true);
                 }
                 LeaseChange::Ending { id } => {
-                    self.lock().entry(id).and_modify(|held| held.is_ending = true);
+                    self.lock().entry(id).and_modify(|timer| timer.is_ending = true);
                 }
                 LeaseChange::Ended { id } => {
                     self.lock().remove(&id);
@@ -137,13 +138,13 @@ impl LeaseClock {
 
     /// Replaces all leases with those in `tables`.
     pub(crate) fn replace(&self, tables: &Tables) -> Result<(), StateError> {
-        let (mut leases, index) = (BTreeMap::<i64, Held>::new(), applied_index(tables)?);
+        let (mut leases, index) = (BTreeMap::<i64, LeaseTimer>::new(), applied_index(tables)?);
         #[cfg(madsim)]
         leases.extend(self.lock().iter().filter(|_| planted::has(Bug::LeaseOutlivesSnapshot)));
         for row in tables.all_rows(Table::Leases)? {
             let (key, sealed) = row?;
             let (Lease { ttl_s, is_ending }, _) = encoding::unseal_open(Table::Leases, &key, &sealed)?;
-            leases.insert(lease_id(&key)?, Held::new(ttl_s, is_ending, index));
+            leases.insert(lease_id(&key)?, LeaseTimer::new(ttl_s, is_ending, index));
         }
         self.lacks_idle_times.store(!leases.is_empty(), Ordering::Relaxed);
         *self.lock() = leases;
@@ -154,7 +155,7 @@ impl LeaseClock {
     /// expiries from its earlier terms, because another leader may have renewed those leases.
     pub fn begin_anew(&self) {
         self.restart_unless_idle();
-        self.lock().values_mut().for_each(|held| held.has_expired = false);
+        self.lock().values_mut().for_each(|timer| timer.has_expired = false);
     }
 
     fn restart_unless_idle(&self) {
@@ -163,7 +164,7 @@ impl LeaseClock {
             return;
         }
         let now = Instant::now();
-        self.lock().values_mut().filter(|held| !held.is_idle).for_each(|held| held.renewed_at = now);
+        self.lock().values_mut().filter(|timer| !timer.is_idle).for_each(|timer| timer.renewed_at = now);
     }
 
     /// The leases among `ids` whose renewal must be logged before it is acknowledged.
@@ -175,7 +176,7 @@ impl LeaseClock {
         let leases = self.lock();
         ids.iter()
             .copied()
-            .filter(|id| leases.get(id).is_some_and(|held| held.is_idle && held.lives()))
+            .filter(|id| leases.get(id).is_some_and(|timer| timer.is_idle && timer.lives()))
             .collect()
     }
 
@@ -187,9 +188,10 @@ impl LeaseClock {
     /// The idle leases, on a member that has applied at least `applied_index`.
     pub fn idle(&self, applied_index: u64) -> IdleLeases {
         let (leases, now) = (self.lock(), Instant::now());
-        let idle = leases.iter().filter(|(_, held)| held.is_idle).take(IDLE_LEASES_MAX_COUNT);
-        let since = |held: &Held| u64::try_from(now.duration_since(held.renewed_at).as_millis()).unwrap_or(0);
-        IdleLeases { applied_index, idle_ms: idle.map(|(id, held)| (*id, since(held))).collect() }
+        let idle = leases.iter().filter(|(_, timer)| timer.is_idle).take(IDLE_LEASES_MAX_COUNT);
+        let since =
+            |timer: &LeaseTimer| u64::try_from(now.duration_since(timer.renewed_at).as_millis()).unwrap_or(0);
+        IdleLeases { applied_index, idle_ms: idle.map(|(id, timer)| (*id, since(timer))).collect() }
     }
 
     /// Takes over what another member knows, except for leases that the log may have renewed since.
@@ -200,10 +202,10 @@ impl LeaseClock {
         }
         let (mut leases, now) = (self.lock(), Instant::now());
         for (id, idle_ms) in &idle.idle_ms {
-            if let Some(held) = leases.get_mut(id).filter(|held| held.logged_until <= idle.applied_index)
+            if let Some(timer) = leases.get_mut(id).filter(|timer| timer.logged_until <= idle.applied_index)
                 && let Some(renewed_at) = now.checked_sub(Duration::from_millis(*idle_ms))
             {
-                (held.renewed_at, held.is_idle) = (renewed_at, true);
+                (timer.renewed_at, timer.is_idle) = (renewed_at, true);
             }
         }
         self.lacks_idle_times.store(false, Ordering::Relaxed);
@@ -213,17 +215,17 @@ impl LeaseClock {
     /// expired or does not exist.
     pub fn renew(&self, id: i64, at: Instant) -> Option<Duration> {
         let mut leases = self.lock();
-        let held = leases.get_mut(&id).filter(|held| held.lives())?;
-        held.renewed_at = held.renewed_at.max(at);
+        let timer = leases.get_mut(&id).filter(|timer| timer.lives())?;
+        timer.renewed_at = timer.renewed_at.max(at);
         // This renewal is newer than any idle time that another member may report.
-        held.logged_until = u64::MAX;
-        Some(held.ttl)
+        timer.logged_until = u64::MAX;
+        Some(timer.ttl)
     }
 
     /// The remaining time of a lease, or `None` if it has expired or does not exist.
     pub fn time_of(&self, id: i64) -> Option<LeaseTime> {
-        let held = self.lock().get(&id).copied().filter(Held::lives)?;
-        Some(LeaseTime { ttl: held.ttl, left: held.ttl.saturating_sub(held.renewed_at.elapsed()) })
+        let timer = self.lock().get(&id).copied().filter(LeaseTimer::lives)?;
+        Some(LeaseTime { ttl: timer.ttl, left: timer.ttl.saturating_sub(timer.renewed_at.elapsed()) })
     }
 
     /// The leases that are to be revoked. They are not renewed any more, so that no client is told that it has a lease which
@@ -231,33 +233,33 @@ impl LeaseClock {
     pub fn expired(&self) -> Vec<i64> {
         let now = Instant::now();
         let mut leases = self.lock();
-        let expired = leases.iter_mut().filter_map(|(id, held)| {
-            held.has_expired |= now.duration_since(held.renewed_at) >= held.ttl;
-            (!held.lives()).then_some(*id)
+        let expired = leases.iter_mut().filter_map(|(id, timer)| {
+            timer.has_expired |= now.duration_since(timer.renewed_at) >= timer.ttl;
+            (!timer.lives()).then_some(*id)
         });
         expired.collect()
     }
 
     /// Whether a lease that [`Self::expired`] returned is still to be revoked. A new lease with the same ID is not.
     pub fn awaits_revocation(&self, id: i64) -> bool {
-        self.lock().get(&id).is_some_and(|held| !held.lives())
+        self.lock().get(&id).is_some_and(|timer| !timer.lives())
     }
 
     /// Whether a lease was revoked, and has keys left.
     pub fn is_ending(&self, id: i64) -> bool {
-        self.lock().get(&id).is_some_and(|held| held.is_ending)
+        self.lock().get(&id).is_some_and(|timer| timer.is_ending)
     }
 
     /// The IDs of all leases that the log has not revoked, in the order in which they expire by this node's clock. etcd
     /// lists them so.
     pub fn ids(&self) -> Vec<i64> {
         let now = Instant::now();
-        let left = |held: &Held| held.ttl.saturating_sub(now.duration_since(held.renewed_at));
+        let left = |timer: &LeaseTimer| timer.ttl.saturating_sub(now.duration_since(timer.renewed_at));
         let mut ends: Vec<_> = self
             .lock()
             .iter()
-            .filter(|(_, held)| !held.is_ending)
-            .map(|(id, held)| (left(held), *id))
+            .filter(|(_, timer)| !timer.is_ending)
+            .map(|(id, timer)| (left(timer), *id))
             .collect();
         ends.sort_unstable();
         ends.into_iter().map(|(_, id)| id).collect()
@@ -269,7 +271,7 @@ impl LeaseClock {
         self.lock().keys().copied().collect()
     }
 
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<i64, Held>> {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<i64, LeaseTimer>> {
         self.leases.lock().expect("no code panics while it holds this lock")
     }
 }
@@ -286,7 +288,8 @@ mod tests {
     fn idle_times_of_another_member_count_unless_the_lease_may_have_been_renewed_since() {
         let clock = LeaseClock::default();
         clock.lock().extend(
-            [(1, 10), (2, 11), (3, 10)].map(|(id, logged_until)| (id, Held::new(60, false, logged_until))),
+            [(1, 10), (2, 11), (3, 10)]
+                .map(|(id, logged_until)| (id, LeaseTimer::new(60, false, logged_until))),
         );
         clock.renew(3, Instant::now()).unwrap();
         clock.learn(&IdleLeases { applied_index: 10, idle_ms: [1, 2, 3, 4].map(|id| (id, 61_000)).into() });

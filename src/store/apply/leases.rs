@@ -90,7 +90,7 @@ impl Applier<'_> {
     }
 
     /// Checks that keys can be attached to a lease, and returns its ID. The ID 0 means no lease.
-    pub(super) fn living_lease(&self, id: i64) -> Result<u64, Failure> {
+    pub(super) fn attachable_lease(&self, id: i64) -> Result<u64, Failure> {
         let id = id.cast_unsigned();
         if id != 0 && self.lease(id)?.is_none_or(|lease| lease.is_ending) {
             return Err(KvError::LeaseNotFound.into());

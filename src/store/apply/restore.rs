@@ -248,7 +248,7 @@ impl Applier<'_> {
         // No restored change supersedes another, so there is nothing to purge.
         head::store_purged(self.tables, Change { revision, sub: u32::MAX });
         head::store_restoring(self.tables, None);
-        self.begin_anew_at(revision, id);
+        self.restart_history_at(revision, id);
         let report = catalog.map(|catalog| self.commit_catalog(&restoring, &catalog)).transpose()?;
         Ok(Ok(self.report(report)))
     }
@@ -261,12 +261,12 @@ impl Applier<'_> {
             Ok(revision) => revision,
             Err(refused) => return Ok(Err(refused)),
         };
-        self.begin_anew_at(revision, id);
+        self.restart_history_at(revision, id);
         Ok(Ok(self.restore_reply(false)))
     }
 
     /// Makes a revision that no client has seen the newest one, and the oldest that can be read.
-    fn begin_anew_at(&mut self, revision: Revision, id: RestoreId) {
+    fn restart_history_at(&mut self, revision: Revision, id: RestoreId) {
         self.head.revisions.current = revision;
         self.head.revisions.compacted = revision;
         let forgotten = &mut self.head.sessions.forgotten;

@@ -50,7 +50,7 @@ impl Applier<'_> {
         let id = &*session.id;
         match self.look_up(session)? {
             Seen::Answered(reply) => return Ok(reply),
-            Seen::Before(row, reply_bytes) => self.take_out(id, row, reply_bytes)?,
+            Seen::Before(row, reply_bytes) => self.unlist_session(id, row, reply_bytes)?,
             Seen::Never => {
                 if let Err(refused) = self.admit_session(session) {
                     return Ok(Err(refused));
@@ -60,7 +60,7 @@ impl Applier<'_> {
         self.make_room()?;
         let revision_before = self.head.revisions.current;
         let reply = self.run(request)?;
-        self.put_in(id, session.sequence, revision_before, &reply);
+        self.store_session(id, session.sequence, revision_before, &reply);
         Ok(reply)
     }
 
@@ -121,7 +121,7 @@ impl Applier<'_> {
             return Err(out_of_order(&stamp));
         }
         self.tables.remove(Table::Sessions, &id);
-        self.take_out(&id, session, reply_bytes)?;
+        self.unlist_session(&id, session, reply_bytes)?;
         self.head.sessions.first_stamp = session.stamp + 1;
 
         let floor = session.revision_before.next();
@@ -131,7 +131,7 @@ impl Applier<'_> {
     }
 
     /// Takes a session out of the order and the totals. Its record is removed or replaced next.
-    pub(crate) fn take_out(
+    pub(crate) fn unlist_session(
         &mut self,
         id: &[u8],
         session: SessionRow,
@@ -149,7 +149,13 @@ impl Applier<'_> {
         Ok(())
     }
 
-    pub(crate) fn put_in(&mut self, id: &[u8], sequence: u64, revision_before: Revision, reply: &Answer) {
+    pub(crate) fn store_session(
+        &mut self,
+        id: &[u8],
+        sequence: u64,
+        revision_before: Revision,
+        reply: &Answer,
+    ) {
         let stamp = self.head.sessions.next_stamp;
         let session = SessionRow { sequence, stamp, revision_before };
         let reply = postcard::to_stdvec(reply).expect("a reply has only types that postcard can encode");

@@ -86,7 +86,7 @@ impl Whole<'_> {
             } else {
                 Bytes::new()
             };
-            return Ok(self.sort_in(order, key_value(key, live, value), live));
+            return Ok(self.add_candidate(order, key_value(key, live, value), live));
         }
         if self.response.kvs.len() == self.keys_max_count {
             self.response.more = true;
@@ -94,18 +94,18 @@ impl Whole<'_> {
         }
         let value = if self.request.keys_only { Bytes::new() } else { value(self.tables, key, &live)? };
         let kv = key_value(key, live, value);
-        Ok(self.budget.give(cost(&kv)).map(|()| self.response.kvs.push(kv)))
+        Ok(self.budget.count_returned(cost(&kv)).map(|()| self.response.kvs.push(kv)))
     }
 
     /// Keeps a key that may be among those of the response.
-    fn sort_in(&mut self, order: Order, kv: KeyValue, live: Live) -> Result<(), KvError> {
+    fn add_candidate(&mut self, order: Order, kv: KeyValue, live: Live) -> Result<(), KvError> {
         self.unsorted_bytes += cost(&kv);
         self.unsorted.push((kv, live));
         // Pruning is rare, so that it costs no more than scanning the keys.
         let is_due = self.unsorted.len() / 2 >= self.keys_max_count;
         if is_due || self.unsorted_bytes / 2 > self.budget.returned_bytes.left() {
             self.prune(order);
-            { *self.budget }.give(self.unsorted_bytes)?;
+            { *self.budget }.count_returned(self.unsorted_bytes)?;
         }
         Ok(())
     }
@@ -130,7 +130,7 @@ impl Whole<'_> {
                 if order.target != SortTarget::Value && !self.request.keys_only {
                     kv.value = value(self.tables, &kv.key, &live)?;
                 }
-                self.budget.give(cost(&kv))?;
+                self.budget.count_returned(cost(&kv))?;
                 self.response.kvs.push(kv);
             }
         }

@@ -35,7 +35,7 @@ pub(crate) fn run_once(
         Seen::Answered(answer) => return Ok(answer),
         Seen::Before(row, stored_bytes) => {
             bytes -= stored_length(applier.tables, &session.id)?;
-            applier.take_out(&session.id, row, stored_bytes)?;
+            applier.unlist_session(&session.id, row, stored_bytes)?;
         }
         Seen::Never => {
             if let Err(refused) = applier.admit_session(&session) {
@@ -49,7 +49,7 @@ pub(crate) fn run_once(
     }
     let revision_before = applier.head.revisions.current;
     let answer = run(applier)?;
-    applier.put_in(&session.id, session.sequence, revision_before, &answer);
+    applier.store_session(&session.id, session.sequence, revision_before, &answer);
     applier.tables.put_header(Table::Meta, REPLY_BYTES, &(bytes + old_length(&answer)));
     // The migration also sets `first_stamp` to the oldest session's stamp, and both must give the same rows.
     applier.head.sessions.first_stamp = oldest(applier)?.0;

@@ -74,7 +74,7 @@ impl Applier<'_> {
                 (Revision::from(kv(&events[0]).mod_revision), self.head.revisions.current);
             if import.kept_up_to.is_some_and(|kept| kept != current || source <= current) {
                 import.kept_up_to = None;
-                self.begin_anew_at(jump, id);
+                self.restart_history_at(jump, id);
             }
             let revision = source.max(self.head.revisions.current.next());
             import.kept_up_to = import.kept_up_to.map(|_| revision);
@@ -94,7 +94,7 @@ impl Applier<'_> {
             newest = newest.max(kv.mod_revision.into());
             let is_put = event.r#type() == EventType::Put;
             if is_put {
-                self.living_lease(kv.lease)?;
+                self.attachable_lease(kv.lease)?;
             }
             let is_changed_here = seen.insert(&kv.key)
                 && match read::live(self.tables, &kv.key)? {
