@@ -135,7 +135,7 @@ struct Watched {
     state: Mutex<State>,
     /// Whether the last measurement failed, which is logged once. It is locked during a measurement, so that
     /// no result replaces a newer one.
-    blind: Mutex<bool>,
+    probe_failed: Mutex<bool>,
     /// Held by the thread that measures for an async task, so that a hanging disk blocks only one such
     /// thread.
     refreshing: Arc<tokio::sync::Mutex<()>>,
@@ -147,7 +147,7 @@ struct Watched {
 struct State {
     room: Room,
     /// The most space that the admitted changes in flight may take.
-    in_work: u64,
+    in_flight_bytes: u64,
     /// The most space that finished changes may take which no checkpoint is known to cover. The first element
     /// counts those since the last observed checkpoint. The second counts earlier ones, which may have
     /// finished after that checkpoint began.
@@ -155,7 +155,7 @@ struct State {
     /// The number of checkpoints at the last measurement.
     saves: u64,
     /// The space that changes have asked for since the last measurement.
-    since_look: u64,
+    requested_since_probe: u64,
     /// Whether writes that add data are refused.
     refusing: bool,
     /// The next refusal of writes ends as soon as the reserve is free, because a temporary file causes it.
@@ -183,10 +183,10 @@ impl Space {
         }
         let state = State {
             room,
-            in_work: 0,
+            in_flight_bytes: 0,
             unsaved: [0; 2],
             saves: progress.saves(),
-            since_look: 0,
+            requested_since_probe: 0,
             refusing: false,
             is_use_temporary: false,
         };
@@ -195,7 +195,7 @@ impl Space {
             reserve_bytes,
             progress,
             state: Mutex::new(state),
-            blind: Mutex::new(false),
+            probe_failed: Mutex::new(false),
             refreshing: Arc::default(),
             turned: Notify::new(),
         };
@@ -226,7 +226,7 @@ impl Space {
 
     /// Refreshes the free space if the last result is not good enough to admit or refuse this change.
     pub(crate) async fn refresh_for(self: &Arc<Self>, growth: Growth, needed_bytes: u64) {
-        if self.0.as_ref().is_some_and(|watched| watched.needs_look(growth, needed_bytes)) {
+        if self.0.as_ref().is_some_and(|watched| watched.needs_probe(growth, needed_bytes)) {
             self.refresh().await;
         }
     }
@@ -285,7 +285,7 @@ impl Space {
         if let Some(watched) = &self.0 {
             let mut state = watched.lock();
             watched.fits(&state, growth, needed_bytes)?;
-            state.in_work = state.in_work.saturating_add(needed_bytes);
+            state.in_flight_bytes = state.in_flight_bytes.saturating_add(needed_bytes);
         }
         Ok(ReservedRoom { space: Arc::clone(self), bytes: needed_bytes })
     }
@@ -341,12 +341,12 @@ impl Watched {
     }
 
     /// Counts a change that asks for disk space, and returns whether the free space must be read first.
-    fn needs_look(&self, growth: Growth, needed_bytes: u64) -> bool {
+    fn needs_probe(&self, growth: Growth, needed_bytes: u64) -> bool {
         let mut state = self.lock();
-        state.since_look = state.since_look.saturating_add(needed_bytes);
-        if state.since_look >= DISK_LOOK_EVERY_BYTES && !self.fits_any_request(&state) {
+        state.requested_since_probe = state.requested_since_probe.saturating_add(needed_bytes);
+        if state.requested_since_probe >= DISK_LOOK_EVERY_BYTES && !self.fits_any_request(&state) {
             // Later changes need not wait for this measurement too.
-            state.since_look = 0;
+            state.requested_since_probe = 0;
             return true;
         }
         // Measure before refusing, because a checkpoint may have covered some of the counted changes.
@@ -354,12 +354,12 @@ impl Watched {
     }
 
     fn look(&self) {
-        let mut blind = self.blind.lock().expect("no code panics while it holds this lock");
+        let mut probe_failed = self.probe_failed.lock().expect("no code panics while it holds this lock");
         // These are read before the probe, so that its result includes every change that stops being counted.
         let (saves, before) = (self.progress.saves(), self.lock().unsaved[0]);
         let asked = (self.probe)();
         let mut state = self.lock();
-        let was_blind = std::mem::replace(&mut *blind, asked.is_err());
+        let had_failed = std::mem::replace(&mut *probe_failed, asked.is_err());
         match asked {
             Ok(room) => {
                 let meanwhile = state.unsaved[0] - before;
@@ -372,15 +372,15 @@ impl Watched {
                 state.saves = saves;
             }
             // Admitted changes stay counted while probes fail, which errs on the safe side.
-            Err(_) if was_blind => {}
+            Err(_) if had_failed => {}
             Err(error) => tracing::warn!("cannot determine the free space of the data directory: {error}"),
         }
-        state.since_look = 0;
+        state.requested_since_probe = 0;
         self.update_refusal(&mut state);
     }
 
     fn update_refusal(&self, state: &mut State) {
-        let (reserve, _) = self.marks(state);
+        let (reserve, _) = self.reserves(state);
         state.is_use_temporary &= state.room.free_bytes < self.recovered_mark(state);
         let recovered = if state.is_use_temporary { reserve } else { self.recovered_mark(state) };
         let refusing = state.room.free_bytes < if state.refusing { recovered } else { reserve };
@@ -396,7 +396,7 @@ impl Watched {
     }
 
     fn fits(&self, state: &State, growth: Growth, needed_bytes: u64) -> Result<(), NoRoom> {
-        let (reserve, last) = self.marks(state);
+        let (reserve, last) = self.reserves(state);
         let free = state.free();
         let beside_last = free >= last.saturating_add(needed_bytes);
         let (fits, kept_bytes) = match growth {
@@ -407,7 +407,7 @@ impl Watched {
     }
 
     fn found(&self, state: &State) -> Found {
-        let (reserve_bytes, last) = self.marks(state);
+        let (reserve_bytes, last) = self.reserves(state);
         let fullness = match state.room.free_bytes {
             free if free < last => Fullness::LastReserve,
             _ if state.refusing => Fullness::Reserve,
@@ -418,12 +418,12 @@ impl Watched {
 
     /// The free space from which refused writes are accepted again.
     fn recovered_mark(&self, state: &State) -> u64 {
-        let (reserve, _) = self.marks(state);
+        let (reserve, _) = self.reserves(state);
         reserve.saturating_add(reserve / DISK_RECOVERED_DIVISOR)
     }
 
     /// The sizes of the reserve and of the last reserve.
-    fn marks(&self, state: &State) -> (u64, u64) {
+    fn reserves(&self, state: &State) -> (u64, u64) {
         let reserve = self.reserve_bytes.unwrap_or_else(|| default_reserve(state.room.total_bytes));
         (reserve, reserve / DISK_LAST_RESERVE_DIVISOR)
     }
@@ -431,7 +431,7 @@ impl Watched {
 
 impl State {
     fn free(&self) -> u64 {
-        let counted = self.unsaved.iter().fold(self.in_work, |sum, bytes| sum.saturating_add(*bytes));
+        let counted = self.unsaved.iter().fold(self.in_flight_bytes, |sum, bytes| sum.saturating_add(*bytes));
         self.room.free_bytes.saturating_sub(counted)
     }
 }
@@ -454,7 +454,8 @@ impl Drop for ReservedRoom {
     fn drop(&mut self) {
         if let Some(watched) = &self.space.0 {
             let mut state = watched.lock();
-            state.in_work = state.in_work.checked_sub(self.bytes).expect("it was counted when it came in");
+            state.in_flight_bytes =
+                state.in_flight_bytes.checked_sub(self.bytes).expect("it was counted when it came in");
             state.unsaved[0] = state.unsaved[0].saturating_add(self.bytes);
         }
     }

@@ -258,7 +258,7 @@ impl Checked {
     }
 
     /// Keeps the first failure.
-    fn noted<T>(&self, done: Result<T, impl Into<io::Error>>) -> Result<T, BackendError> {
+    fn record_failure<T>(&self, done: Result<T, impl Into<io::Error>>) -> Result<T, BackendError> {
         done.map_err(|error| {
             let error: io::Error = error.into();
             self.failure.get_or_init(|| (error.kind(), error.to_string()));
@@ -271,7 +271,7 @@ impl Checked {
         &self,
         write: impl FnOnce(&dyn StorageBackend) -> Result<T, BackendError>,
     ) -> Result<T, BackendError> {
-        self.noted(match self.timed.get() {
+        self.record_failure(match self.timed.get() {
             Some((progress, file)) => progress.syncs().watch(*file, || write(&*self.inner)),
             None => write(&*self.inner),
         })
@@ -285,7 +285,7 @@ impl Checked {
                 progress.syncs().watch(*file, || disk.write_back(&self.path, step));
             }
         }
-        self.noted(match self.timed.get() {
+        self.record_failure(match self.timed.get() {
             Some((progress, file)) => progress.syncs().time(*file, || self.inner.sync_data()),
             None => self.inner.sync_data(),
         })
@@ -320,18 +320,18 @@ fn sum(block: &[u8]) -> u32 {
 
 impl StorageBackend for ChecksummedFile {
     fn len(&self) -> Result<u64, BackendError> {
-        self.0.noted(self.0.inner.len())
+        self.0.record_failure(self.0.inner.len())
     }
 
     fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
         let before = self.0.known(offset, out.len());
-        self.0.noted(self.0.inner.read(offset, out))?;
+        self.0.record_failure(self.0.inner.read(offset, out))?;
         let compared = self.0.verify_first_read(offset, out, &before).and_then(|()| {
             self.0.learn(offset, out, &before);
             self.0.compare(offset, out, &before)
         });
-        self.0.noted(compared.map_err(Corruption::into_read_error))?;
-        self.0.noted(header::check_read(&self.0.path, offset, out))
+        self.0.record_failure(compared.map_err(Corruption::into_read_error))?;
+        self.0.record_failure(header::check_read(&self.0.path, offset, out))
     }
 
     fn set_len(&self, len: u64) -> Result<(), BackendError> {

@@ -133,16 +133,16 @@ fn reserve_is_in_proportion_and_leaves_most_of_a_small_disk() {
 
 #[test]
 fn change_needs_a_look_only_on_a_nearly_full_disk_or_before_a_refusal() {
-    let needs_look = |space: &Space, bytes| space.0.as_ref().unwrap().needs_look(Growth::Adds, bytes);
+    let needs_probe = |space: &Space, bytes| space.0.as_ref().unwrap().needs_probe(Growth::Adds, bytes);
     let (small, free) = disk(40 * MIB);
     let half = DISK_LOOK_EVERY_BYTES / 2;
-    assert_eq!([half; 3].map(|bytes| needs_look(&small, bytes)), [false, true, false]);
+    assert_eq!([half; 3].map(|bytes| needs_probe(&small, bytes)), [false, true, false]);
     assert_eq!(set(&small, &free, 15 * MIB), Fullness::Reserve);
-    assert!(needs_look(&small, 1));
+    assert!(needs_probe(&small, 1));
 
     let probe = || Ok(Room { total_bytes: 1 << 40, free_bytes: 1 << 40 });
     let large = Space::watch(Box::new(probe), None, Arc::default()).unwrap();
-    assert!(!needs_look(&large, 2 * DISK_LOOK_EVERY_BYTES));
+    assert!(!needs_probe(&large, 2 * DISK_LOOK_EVERY_BYTES));
 }
 
 #[tokio::test]

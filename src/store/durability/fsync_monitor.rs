@@ -137,7 +137,7 @@ impl Syncs {
 
     /// Runs a write that may sync, and reports it as in progress meanwhile.
     pub fn watch<T>(&self, file: SyncedFile, write: impl FnOnce() -> T) -> T {
-        let _under_way = UnderWay::begin(self, file);
+        let _under_way = InProgress::begin(self, file);
         write()
     }
 
@@ -251,27 +251,27 @@ fn stalled() -> Duration {
 }
 
 /// A guard for a write or sync in progress. It also ends the measurement if redb panics on a corrupt file.
-struct UnderWay<'a> {
+struct InProgress<'a> {
     syncs: &'a Syncs,
     file: SyncedFile,
     /// Whether this guard started the measurement. It is false for a sync that is nested in a write.
-    is_whole: bool,
+    is_outermost: bool,
 }
 
-impl<'a> UnderWay<'a> {
+impl<'a> InProgress<'a> {
     fn begin(syncs: &'a Syncs, file: SyncedFile) -> Self {
         let since_us = &syncs.since_us[file as usize];
-        let is_whole = since_us.load(Ordering::Acquire) == 0;
-        if is_whole {
+        let is_outermost = since_us.load(Ordering::Acquire) == 0;
+        if is_outermost {
             since_us.store(syncs.number(Instant::now()), Ordering::Release);
         }
-        Self { syncs, file, is_whole }
+        Self { syncs, file, is_outermost }
     }
 }
 
-impl Drop for UnderWay<'_> {
+impl Drop for InProgress<'_> {
     fn drop(&mut self) {
-        if self.is_whole {
+        if self.is_outermost {
             let now = Instant::now();
             let took = self.syncs.under_way_to(self.file, now).unwrap_or_default();
             self.syncs.finish(self.file, took, now);
@@ -289,7 +289,7 @@ mod tests {
     fn sync_is_seen_while_it_hangs() {
         let syncs = Syncs::default();
         assert_eq!(syncs.under_way(Instant::now()), None);
-        let hanging = UnderWay::begin(&syncs, LOG);
+        let hanging = InProgress::begin(&syncs, LOG);
         let started = Instant::now();
         let later = |ms| started + Duration::from_millis(ms);
         let (file, time) = syncs.under_way(later(1_200)).unwrap();
@@ -318,7 +318,7 @@ mod tests {
     #[test]
     fn pause_of_the_process_is_not_counted_and_a_hang_after_it_is() {
         let syncs = Syncs::default();
-        let _sync = UnderWay::begin(&syncs, LOG);
+        let _sync = InProgress::begin(&syncs, LOG);
         let paused = Instant::now();
         syncs.heartbeat(paused);
         let before = syncs.under_way_to(LOG, paused).unwrap();
@@ -347,7 +347,7 @@ mod tests {
     #[test]
     fn several_slow_syncs_in_one_write_are_no_stall() {
         let syncs = Syncs::default();
-        let _write = UnderWay::begin(&syncs, LOG);
+        let _write = InProgress::begin(&syncs, LOG);
         let began = Instant::now();
         let after = |count| began + Duration::from_secs(2) * count;
         (1..=3).for_each(|count| syncs.note_progress(LOG, after(count)));
@@ -358,7 +358,7 @@ mod tests {
     #[test]
     fn the_average_leaves_out_the_syncs_that_began_a_segment() {
         let syncs = Syncs::default();
-        let _write = UnderWay::begin(&syncs, LOG);
+        let _write = InProgress::begin(&syncs, LOG);
         syncs.time(LOG, || {
             syncs.clock().running += Duration::from_secs(3_600);
             syncs.note_progress(LOG, Instant::now());
