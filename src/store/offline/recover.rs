@@ -35,7 +35,7 @@ pub enum RecoverError {
     #[error(transparent)]
     Verify(#[from] VerifyError),
     /// Something in the directory is corrupt, or cannot be read.
-    #[error("{}. Recovery needs an intact data directory: {}", .0, way_out(.0))]
+    #[error("{}. Recovery needs an intact data directory: {}", .0, advice(.0))]
     Damaged(Corruption),
     /// The node belongs to no cluster.
     #[error(
@@ -50,7 +50,7 @@ pub enum RecoverError {
     Log(#[from] OpenLogError),
 }
 
-fn way_out(damage: &Corruption) -> String {
+fn advice(damage: &Corruption) -> String {
     if !damage.is_damage() {
         return "check the disk and the file's permissions, then run this command again".to_owned();
     }
@@ -186,7 +186,7 @@ fn last_membership(log: &LogSurvey, of_state: StoredMembership) -> Result<Stored
 
 /// The request that follows the new membership, and raises the revision. Clients may have seen the revisions
 /// of acknowledged writes that the survivor lacks.
-fn move_on(node_id: NodeId) -> Proposal {
+fn raise_revision_request(node_id: NodeId) -> Proposal {
     let step = RestoreStep::raise_revision(RestoreId::random());
     // The detail must not end in "alone", by which `aspen restore` recognizes an older release's record.
     let detail = format!("forced a new cluster of node {node_id} alone, with a related ID");
@@ -233,7 +233,7 @@ impl RecoveryPlan {
         let info = own.map_or_else(NodeInfo::default, |member| member.info.clone());
         let info = NodeInfo { public_key: self.public_key, ..info };
         let ends = Ends { log: &self.log, applied: self.applied };
-        let mut requests = vec![move_on(self.node_id)];
+        let mut requests = vec![raise_revision_request(self.node_id)];
         // The membership deletes the departures of the others. A cluster that has a departure is at version 4 or later.
         if self.is_departing {
             let stay = Request::new(Admission::stay(self.node_id));

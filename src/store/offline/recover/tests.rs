@@ -97,7 +97,7 @@ fn recovery_that_was_cut_short_is_completed_under_the_id_that_it_had_drawn() {
                 ends,
                 NodeId(1),
                 NodeInfo::default(),
-                vec![move_on(NodeId(1))],
+                vec![raise_revision_request(NodeId(1))],
             )
             .unwrap();
         }
@@ -150,7 +150,7 @@ fn log_that_a_snapshot_has_overtaken_begins_behind_the_state() {
         ends,
         NodeId(1),
         NodeInfo::default(),
-        vec![move_on(NodeId(1))],
+        vec![raise_revision_request(NodeId(1))],
     )
     .unwrap();
     let content = store.content().unwrap();

@@ -46,7 +46,7 @@ pub(crate) fn survey_on(
 ) -> Result<StateFacts, Vec<Corruption>> {
     let tables = open(disk, path, cache_bytes).map_err(|damage| vec![damage])?;
     let mut damage = Vec::new();
-    match look(path, &Tables::on(tables), &mut damage) {
+    match check_tables(path, &Tables::on(tables), &mut damage) {
         Ok(facts) if damage.is_empty() => return Ok(facts),
         Ok(_) => {}
         Err(error) => damage.push(as_damage(path, &error)),
@@ -89,7 +89,11 @@ fn as_damage(path: &Path, error: &StateError) -> Corruption {
     error.damage_in(path).unwrap_or_else(|| Corruption::new(path, Place::File, error))
 }
 
-fn look(path: &Path, tables: &Tables, damage: &mut Vec<Corruption>) -> Result<StateFacts, StateError> {
+fn check_tables(
+    path: &Path,
+    tables: &Tables,
+    damage: &mut Vec<Corruption>,
+) -> Result<StateFacts, StateError> {
     let membership = head::load_membership(tables)?;
     let head = Head::load(tables)?;
     let mut facts = StateFacts {
