@@ -143,7 +143,7 @@ impl Place {
 
 /// Runs a read of a database, and reports a panic as corruption of `file`. redb's assertions can fail on a
 /// page that was corrupted before its first read.
-pub(super) fn looking_at<T>(
+pub(super) fn panic_as_corruption<T>(
     file: &Path,
     look: impl FnOnce() -> Result<T, Corruption>,
 ) -> Result<T, Corruption> {
@@ -265,7 +265,7 @@ mod tests {
 
     #[test]
     fn a_panic_of_the_database_is_damage() {
-        let seen: Result<(), _> = looking_at(Path::new("x.redb"), || panic!("no such page"));
+        let seen: Result<(), _> = panic_as_corruption(Path::new("x.redb"), || panic!("no such page"));
         assert_eq!(seen.unwrap_err().to_string(), "x.redb is corrupt: no such page");
     }
 

@@ -47,7 +47,7 @@ pub use self::past::HistoryPage;
 pub use self::reader::StateReader;
 use self::snapshot_builder::Form;
 pub use self::snapshot_builder::SnapshotBuilder;
-pub(super) use self::snapshot_builder::make_anew;
+pub(super) use self::snapshot_builder::rebuild_corrupt_snapshot;
 pub use self::staged_restore::StagedRestore;
 
 type Snapshot = SnapshotOf<TypeConfig, SnapshotData>;
@@ -195,7 +195,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         match form {
             Ok(form) => Some(SnapshotBuilder::new(self.state.clone(), self.space.clone(), form)),
             Err(reason) => {
-                snapshot_builder::put_off(&reason);
+                snapshot_builder::report_deferred(&reason);
                 None
             }
         }

@@ -143,7 +143,7 @@ impl Scrubber {
         data.forget_cached();
         match SnapshotCheck::begin(BufReader::new(data.reader())) {
             Ok(check) => Stage::Snapshot(Box::new(CurrentSnapshot { meta, data, check })),
-            Err(error) => self.make_anew(&meta, &data, &error, tally),
+            Err(error) => self.rebuild_corrupt_snapshot(&meta, &data, &error, tally),
         }
     }
 
@@ -154,11 +154,11 @@ impl Scrubber {
                 Stage::Snapshot(snapshot)
             }
             Ok(None) => Stage::Done,
-            Err(error) => self.make_anew(&snapshot.meta, &snapshot.data, &error, tally),
+            Err(error) => self.rebuild_corrupt_snapshot(&snapshot.meta, &snapshot.data, &error, tally),
         }
     }
 
-    fn make_anew(
+    fn rebuild_corrupt_snapshot(
         &self,
         meta: &SnapshotMeta,
         data: &SnapshotData,
@@ -166,7 +166,7 @@ impl Scrubber {
         tally: &mut Tally,
     ) -> Stage {
         tally.snapshots_damaged += 1;
-        state::make_anew(&self.state, &self.space, meta, data, problem);
+        state::rebuild_corrupt_snapshot(&self.state, &self.space, meta, data, problem);
         Stage::Done
     }
 }

@@ -20,7 +20,7 @@ use super::log::{OLD_LOG_FILE, OldLog, next_index};
 use super::progress::Progress;
 use super::state::OldState;
 use crate::StorageOptions;
-use crate::corruption::{Corruption, Place, looking_at};
+use crate::corruption::{Corruption, Place, panic_as_corruption};
 use crate::db::read_only;
 use crate::disk::METADATA_FILE;
 use crate::disk::{self, Disk};
@@ -66,8 +66,9 @@ pub fn migrate(
         progress.begin("checking the old files", 0)?;
         let Some(state) = OldState::open(&**disk, dir)? else { return Ok(false) };
         let log = OldLog::open(&**disk, dir)?;
-        let written =
-            looking_at(&dir.join(STATE_FILE), || Ok(write_new(disk, dir, &state, &log, &mut progress)));
+        let written = panic_as_corruption(&dir.join(STATE_FILE), || {
+            Ok(write_new(disk, dir, &state, &log, &mut progress))
+        });
         if let Err(error) = written.unwrap_or_else(|damage| Err(damage.into())) {
             if let Err(error) = remove_new(&**disk, dir) {
                 warn!(%error, "cannot remove the migration's incomplete files; they remain until the next attempt");

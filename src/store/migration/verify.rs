@@ -8,7 +8,7 @@ use super::error::{MigrationError, if_corrupt};
 use super::log::{OLD_LOG_FILE, OldLog};
 use super::progress::Progress;
 use super::state::OldState;
-use crate::corruption::{Corruption, looking_at};
+use crate::corruption::{Corruption, panic_as_corruption};
 use crate::disk::{METADATA_FILE, RealDisk};
 use crate::offline::verify::{Outcome, Report, state};
 use crate::state::store::STATE_FILE;
@@ -87,7 +87,7 @@ fn verify_migrated(dir: &Path, mut report: Report) -> Report {
 
 /// Runs a part of the migration that writes nothing.
 fn reading<T>(file: &Path, read: impl FnOnce() -> Result<T, MigrationError>) -> Result<T, Corruption> {
-    looking_at(file, || match read() {
+    panic_as_corruption(file, || match read() {
         Ok(found) => Ok(found),
         Err(MigrationError::Source(damage)) => Err(damage),
         Err(other) => unreachable!("nothing is written or stopped: {other}"),

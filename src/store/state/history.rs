@@ -53,7 +53,7 @@ impl StateReader {
         from: HistoryCursor,
         up_to: Revision,
     ) -> Result<(HistoryCursor, u64), StateError> {
-        self.state.look_in_task(Turn::Last, move |tables, _| measure(tables, from, up_to)).await
+        self.state.read_on_pool(Turn::Last, move |tables, _| measure(tables, from, up_to)).await
     }
 
     /// Runs one step of a measurement of keys and their history.
@@ -61,7 +61,7 @@ impl StateReader {
     /// # Errors
     /// If the state cannot be read.
     pub async fn measure_sizes(&self, scan: SizeScan) -> Result<SizeScan, StateError> {
-        self.state.look_in_task(Turn::Last, move |tables, _| scan.step(tables)).await
+        self.state.read_on_pool(Turn::Last, move |tables, _| scan.step(tables)).await
     }
 
     /// Whether this node has deleted all compacted history.
@@ -69,7 +69,7 @@ impl StateReader {
     /// # Errors
     /// If the state cannot be read.
     pub async fn is_purged(&self) -> Result<bool, StateError> {
-        self.state.look_in_task(Turn::Last, |tables, _| Ok(!has_small_unpurged(tables, 0)?)).await
+        self.state.read_on_pool(Turn::Last, |tables, _| Ok(!has_small_unpurged(tables, 0)?)).await
     }
 
     /// Whether more than `steps` purge steps are left, and their rows are small enough to be purged together.
@@ -78,7 +78,7 @@ impl StateReader {
     /// If the state cannot be read.
     pub async fn has_purge_backlog(&self, steps: usize) -> Result<bool, StateError> {
         let count = steps * COMPACT_STEP_MAX_RECORDS;
-        self.state.look_in_task(Turn::Last, move |tables, _| has_small_unpurged(tables, count)).await
+        self.state.read_on_pool(Turn::Last, move |tables, _| has_small_unpurged(tables, count)).await
     }
 }
 

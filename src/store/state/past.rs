@@ -56,7 +56,7 @@ impl StateReader {
     /// # Errors
     /// If the state cannot be read. The inner error is [`KvError::Compacted`].
     pub async fn history(&self, query: HistoryQuery) -> Result<Result<HistoryPage, KvError>, StateError> {
-        self.state.look_in_task(Turn::Last, move |tables, _| page(tables, &query)).await
+        self.state.read_on_pool(Turn::Last, move |tables, _| page(tables, &query)).await
     }
 
     /// The newest revision, and the first `max_count` spans of a range of revisions. The caller limits the time.
@@ -69,7 +69,7 @@ impl StateReader {
         to: Revision,
         max_count: usize,
     ) -> Result<(Revision, Vec<TimeSpan>), StateError> {
-        let spans = self.state.look_in_task(Turn::Last, move |tables, _| {
+        let spans = self.state.read_on_pool(Turn::Last, move |tables, _| {
             let times = Times::of(tables)?;
             Ok((times.revisions.current, times.spans(from, to, max_count)?))
         });
@@ -83,7 +83,7 @@ impl StateReader {
     pub async fn revision_at(&self, at_ms: u64) -> Result<Result<Revision, NoRevision>, StateError> {
         let now_ms = self.clock().now_ms();
         self.state
-            .look_in_task(Turn::Last, move |tables, _| Times::of(tables)?.revision_at(at_ms, now_ms))
+            .read_on_pool(Turn::Last, move |tables, _| Times::of(tables)?.revision_at(at_ms, now_ms))
             .await
     }
 }

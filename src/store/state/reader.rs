@@ -255,7 +255,7 @@ impl StateReader {
     /// # Errors
     /// If the state cannot be read.
     pub async fn keys_of_lease(&self, id: i64, max_count: usize) -> Result<(Vec<Bytes>, bool), StateError> {
-        let keys = self.state.look_in_task(Turn::Last, move |tables, _| {
+        let keys = self.state.read_on_pool(Turn::Last, move |tables, _| {
             crate::mvcc::leases::keys_of_lease(tables, id.cast_unsigned(), max_count, usize::MAX)
         });
         keys.await
@@ -267,7 +267,7 @@ impl StateReader {
     /// # Errors
     /// If the state cannot be read.
     pub async fn key_bytes(&self, ranges: Vec<KeyRange>) -> Result<usize, StateError> {
-        let bytes = self.state.look_in_task(Turn::Last, move |tables, is_wanted| {
+        let bytes = self.state.read_on_pool(Turn::Last, move |tables, is_wanted| {
             let (mut keys, mut bytes) = (0, 0);
             for range in &ranges {
                 read::visit_live(tables, range, |key, _| {
@@ -287,7 +287,7 @@ impl StateReader {
     /// If the state cannot be read.
     pub async fn lease_key_bytes(&self, id: i64) -> Result<usize, StateError> {
         let (max_count, max_bytes) = (limits::DELETE_CEILING_KEYS, apply::DELETE_CEILING_BYTES);
-        let bytes = self.state.look_in_task(Turn::Last, move |tables, _| {
+        let bytes = self.state.read_on_pool(Turn::Last, move |tables, _| {
             let mut bytes = 0;
             crate::mvcc::leases::visit_keys_of_lease(
                 tables,
@@ -311,7 +311,7 @@ impl StateReader {
     /// If the state cannot be read.
     pub async fn sample_lease(&self, id: i64, ranges: Vec<KeyRange>) -> Result<Vec<Bytes>, StateError> {
         self.state
-            .look_in_task(Turn::First, move |tables, _| {
+            .read_on_pool(Turn::First, move |tables, _| {
                 crate::mvcc::leases::sample_lease(tables, id.cast_unsigned(), &ranges)
             })
             .await
@@ -335,12 +335,12 @@ impl StateReader {
         times_ms: std::ops::RangeInclusive<u64>,
     ) -> Result<Option<u64>, StateError> {
         let read = move |tables: &_, _: &dyn Fn() -> bool| audit::last_time_ms(tables, action, times_ms);
-        self.state.look_in_task(Turn::Last, read).await
+        self.state.read_on_pool(Turn::Last, read).await
     }
 
     /// The last applied entry, with the lineage up to it.
     pub(crate) async fn lineage(&self) -> Result<lineage::Applied, StateError> {
-        let read = self.state.look_in_task(Turn::First, |tables, _| {
+        let read = self.state.read_on_pool(Turn::First, |tables, _| {
             let (lineage, anchors) = (Lineage::load(tables)?, lineage::anchors(tables)?);
             Ok(lineage::Applied { last: head::load_applied(tables)?, lineage, anchors })
         });
@@ -352,7 +352,7 @@ impl StateReader {
     /// # Errors
     /// If the state cannot be read.
     pub async fn catalog(&self, known: Option<u32>) -> Result<CatalogForm, StateError> {
-        self.state.look_in_task(Turn::Last, move |tables, _| crate::backup::catalog_form(tables, known)).await
+        self.state.read_on_pool(Turn::Last, move |tables, _| crate::backup::catalog_form(tables, known)).await
     }
 
     /// Opens a watch stream without any watches.

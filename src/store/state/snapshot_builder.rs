@@ -69,7 +69,7 @@ impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
         loop {
             match build(&self.state).await {
                 Ok((meta, snapshot)) => return Ok(Snapshot { meta, snapshot }),
-                Err(full) if full.kind() == io::ErrorKind::StorageFull => put_off(&full),
+                Err(full) if full.kind() == io::ErrorKind::StorageFull => report_deferred(&full),
                 Err(error) => return Err(error),
             }
             loop {
@@ -149,7 +149,7 @@ fn fits_on_disk(state: &OpenStore, space: &Space) -> io::Result<()> {
 }
 
 /// Rebuilds a corrupt snapshot, unless a newer one has replaced it. It blocks until the snapshot is written.
-pub(crate) fn make_anew(
+pub(crate) fn rebuild_corrupt_snapshot(
     state: &OpenStore,
     space: &Space,
     meta: &SnapshotMeta,
@@ -169,7 +169,7 @@ pub(crate) fn make_anew(
     }
 }
 
-pub(super) fn put_off(reason: &io::Error) {
+pub(super) fn report_deferred(reason: &io::Error) {
     metrics::counter!("aspen_storage_snapshots_put_off_total").increment(1);
     warn!("snapshot deferred: {reason}");
 }

@@ -23,7 +23,7 @@ impl StateReader {
         let (state, space, Snapshot { meta, snapshot }) =
             (self.state.clone(), self.space.clone(), snapshot.clone());
         runtime::blocking(move || {
-            snapshot_builder::make_anew(&state, &space, &meta, &snapshot, &problem);
+            snapshot_builder::rebuild_corrupt_snapshot(&state, &space, &meta, &snapshot, &problem);
             Err(problem)
         })
         .await

@@ -24,7 +24,7 @@ impl StateReader {
     /// # Errors
     /// If the state cannot be read.
     pub async fn staged_restore(&self) -> Result<Option<StagedRestore>, StateError> {
-        let found = self.state.look_in_task(Turn::Last, |tables, _| head::load_restoring(tables)).await?;
+        let found = self.state.read_on_pool(Turn::Last, |tables, _| head::load_restoring(tables)).await?;
         Ok(found.map(|found| StagedRestore {
             id: found.id,
             keys: found.staged.keys,

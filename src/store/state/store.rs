@@ -191,7 +191,8 @@ impl OpenStore {
         let store = Arc::new(Store::open(disk, dir, options, progress, whole_check_max_bytes)?);
         store.file_bytes().map_err(StorageError::io("get the size of", &store.path))?;
         store.keep_spare_room();
-        caught(|| store.sweep_if_due()).map_err(|error| content(&store.path, &store.handle().file, error))?;
+        catch_panic(|| store.sweep_if_due())
+            .map_err(|error| content(&store.path, &store.handle().file, error))?;
         let save = |store: &Store| {
             match store.save(Duration::from_millis(SAVE_LOG_WAIT_MS)) {
                 Ok(true) => {}
@@ -261,7 +262,7 @@ impl Store {
             Ok((handle.tables()?, Marks::load(&tables)?, admissions::copy(&tables)?, Arc::new(leases)))
         };
         let (tables, marks, admissions, leases) =
-            caught(read).map_err(|source| content(&path, &handle.file, source))?;
+            catch_panic(read).map_err(|source| content(&path, &handle.file, source))?;
         let published = PublishedMarks::default();
         published.set(marks);
         progress.set_durable(marks.applied_index);
@@ -324,7 +325,7 @@ impl Store {
     }
 
     pub(crate) fn position(&self) -> Result<(Option<LogId>, StoredMembership), StateError> {
-        self.watched(|| {
+        self.with_alarm(|| {
             let tables = self.tables();
             Ok((head::load_applied(&tables)?, head::load_membership(&tables)?))
         })
@@ -335,7 +336,7 @@ impl Store {
         &self,
         read: impl FnOnce(&Tables) -> Result<T, StateError>,
     ) -> Result<T, StateError> {
-        self.watched(|| read(&self.tables()))
+        self.with_alarm(|| read(&self.tables()))
     }
 
     /// A view of the newest state that keeps the history from `oldest` on readable, as far as it is readable now.
@@ -359,7 +360,7 @@ impl Store {
 
     /// Applies a prefix of `entries`, at least one entry, and returns the results. It may block on the disk.
     pub(crate) fn apply(&self, entries: &[BatchEntry]) -> Result<Vec<Applied>, StateError> {
-        self.watched(|| {
+        self.with_alarm(|| {
             // Without this wait, changes would fill the memory while the disk is slow.
             self.make_room()?;
             let mut writer = self.writer();
@@ -385,7 +386,7 @@ impl Store {
         if is_long || entries.iter().any(BatchEntry::may_admit) {
             return Ok(Vec::new());
         }
-        self.watched(|| match writer.without_disk(|writer| batch::apply(writer, entries)) {
+        self.with_alarm(|| match writer.without_disk(|writer| batch::apply(writer, entries)) {
             Err(StateError::NotInMemory) => Ok(Vec::new()),
             applied => {
                 let applied = applied?;
@@ -451,22 +452,22 @@ impl Store {
 
     /// Runs `work`, and raises the alarm if it finds corruption or a disk failure. A panic counts as
     /// corruption of the database.
-    fn watched<T>(&self, work: impl FnOnce() -> Result<T, StateError>) -> Result<T, StateError> {
-        caught(work).map_err(|error| self.noticed(error))
+    fn with_alarm<T>(&self, work: impl FnOnce() -> Result<T, StateError>) -> Result<T, StateError> {
+        catch_panic(work).map_err(|error| self.raise_alarm_for(error))
     }
 
-    /// Like [`Self::watched`], for work that also uses other files. Errors of those files do not raise the
+    /// Like [`Self::with_alarm`], for work that also uses other files. Errors of those files do not raise the
     /// alarm.
-    fn watched_io<T>(&self, work: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
-        caught(work).map_err(|error| match error.downcast::<StateError>() {
-            Ok(error) => self.noticed(error).into(),
+    fn with_alarm_io<T>(&self, work: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
+        catch_panic(work).map_err(|error| match error.downcast::<StateError>() {
+            Ok(error) => self.raise_alarm_for(error).into(),
             Err(error) => error,
         })
     }
 
     /// Raises the alarm if `error` means corruption or a disk failure. Returns the error with its underlying
     /// cause.
-    fn noticed(&self, error: StateError) -> StateError {
+    fn raise_alarm_for(&self, error: StateError) -> StateError {
         let error = error.with_cause(&self.handle().file);
         if let Some(damage) = error.damage_in(&self.path) {
             self.alarm.raise(damage);
@@ -560,7 +561,7 @@ fn start_periodic(
 
 /// Runs `work`, and converts a panic into a corruption error, because redb's assertions fail on corrupt
 /// files.
-fn caught<T, E: From<StateError>>(work: impl FnOnce() -> Result<T, E>) -> Result<T, E> {
+fn catch_panic<T, E: From<StateError>>(work: impl FnOnce() -> Result<T, E>) -> Result<T, E> {
     catch_unwind(AssertUnwindSafe(work)).unwrap_or_else(|panic| {
         Err(StateError::database(redb::Error::Corrupted(panic_message(&*panic))).into())
     })

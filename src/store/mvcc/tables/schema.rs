@@ -85,7 +85,7 @@ pub(super) fn move_tables(transaction: &WriteTransaction, below: &Below) -> Resu
     let splits_rows = writes_split_rows(transaction)?;
     let is_kept = |table: Table| below.contains(&Some(table));
     for table in Table::ALL.into_iter().filter(|table| !is_kept(*table)) {
-        names_of(table, splits_rows).try_for_each(|name| put_away(transaction, name))?;
+        names_of(table, splits_rows).try_for_each(|name| mark_discarded(transaction, name))?;
     }
     for table in Table::ALL {
         let Some(from) = below[table.index()].filter(|from| *from != table) else { continue };
@@ -97,7 +97,7 @@ pub(super) fn move_tables(transaction: &WriteTransaction, below: &Below) -> Resu
 }
 
 /// Renames a table to mark it as discarded. Deleting it at once would read each of its pages.
-fn put_away(transaction: &WriteTransaction, table: &str) -> Result<(), StateError> {
+fn mark_discarded(transaction: &WriteTransaction, table: &str) -> Result<(), StateError> {
     let names = transaction.list_tables().map_err(StateError::database)?;
     let taken: Vec<String> = names.map(|handle| handle.name().to_owned()).collect();
     let mut names = (0_u64..).map(|number| format!("{DISCARDED}{number}"));

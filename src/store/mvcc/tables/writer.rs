@@ -269,7 +269,7 @@ impl TableWriter {
 
     /// Freezes the changes that are not on disk, and starts a new layer for later writes. Returns `None` if
     /// there are no such changes.
-    pub(crate) fn set_apart(&mut self) -> Option<Unsaved> {
+    pub(crate) fn freeze(&mut self) -> Option<Unsaved> {
         let layers: Vec<Stacked> =
             self.tables.layers.iter().filter(|stacked| !stacked.is_saved).rev().cloned().collect();
         if layers.iter().all(|stacked| {

@@ -38,7 +38,7 @@ impl Store {
     /// the backup.
     fn read_ahead(&self, space: &Arc<Space>, pace: &SharedPace) -> io::Result<Option<ReadAhead>> {
         let (file_bytes, keys) =
-            (self.file_bytes()?, self.watched_io(|| Ok(Head::load(&self.tables())?.keys))?);
+            (self.file_bytes()?, self.with_alarm_io(|| Ok(Head::load(&self.tables())?.keys))?);
         let memory_bytes = read_ahead::memory_bytes_for(file_bytes, keys, self.options.cache());
         let Some(memory_bytes) = memory_bytes.filter(|_| space.fits_beside_writes(2 * file_bytes)) else {
             return Ok(None);
@@ -83,7 +83,7 @@ impl Store {
         let (published, pieces) = growing(temporary, WithinSpace::new(paced, space, measure));
         let write = move || {
             let mut out = BufWriter::new(published);
-            let written = store.watched_io(|| copy(&tables, &mut out).and_then(|()| out.flush()));
+            let written = store.with_alarm_io(|| copy(&tables, &mut out).and_then(|()| out.flush()));
             drop(tables);
             out.into_parts().0.end(written);
         };
@@ -92,7 +92,7 @@ impl Store {
 
     /// The length in bytes that a backup would have now. It reads all of the state.
     pub(crate) fn measure_backup(&self, plan: BackupPlan) -> io::Result<u64> {
-        self.watched_io(|| {
+        self.with_alarm_io(|| {
             let mut out = Counted(0);
             plan.write(&self.tables(), None, &mut out)?;
             Ok(out.0)
@@ -101,7 +101,7 @@ impl Store {
 
     /// Like [`Self::measure_backup`], but for a snapshot in etcd's format.
     pub(crate) fn measure_export(&self, export: &Export) -> io::Result<u64> {
-        self.watched_io(|| export.measure(&self.tables()))
+        self.with_alarm_io(|| export.measure(&self.tables()))
     }
 }
 

@@ -35,7 +35,7 @@ const SWEEP_STEP_MAX_ROWS: usize = 4_000;
 #[derive(Default)]
 pub(super) struct Saving {
     /// The frozen changes that wait to be written, and the index of their last entry.
-    apart: Option<(Unsaved, Option<u64>)>,
+    frozen: Option<(Unsaved, Option<u64>)>,
     /// The changes that were checkpointed since the running defragmentation began, if there is one.
     pub(super) behind: Option<Behind>,
     has_ended: bool,
@@ -52,7 +52,7 @@ impl Store {
     /// Checkpoints all entries that were applied before this call. Returns false if the log was not flushed
     /// that far within `log_wait`, or if checkpoints have stopped.
     pub(super) fn save(&self, log_wait: Duration) -> Result<bool, StateError> {
-        self.watched(|| self.save_in(&mut self.saving(), log_wait))
+        self.with_alarm(|| self.save_in(&mut self.saving(), log_wait))
     }
 
     /// Writes a checkpoint if the changes in memory have reached their limit, and blocks until it is done.
@@ -79,16 +79,16 @@ impl Store {
                 return Ok(false);
             }
             // An earlier checkpoint leaves its frozen changes here if its wait for the log times out.
-            let is_leftover = saving.apart.is_some();
+            let is_leftover = saving.frozen.is_some();
             if !is_leftover {
                 let mut writer = self.writer();
                 if writer.is_partial() {
                     saving.ends();
                     return Ok(false);
                 }
-                saving.apart = writer.set_apart().map(|changes| (changes, self.marks.applied_index()));
+                saving.frozen = writer.freeze().map(|changes| (changes, self.marks.applied_index()));
             }
-            let Some((changes, last)) = &saving.apart else { break };
+            let Some((changes, last)) = &saving.frozen else { break };
             if !self.log_reaches(*last, log_wait) {
                 return Ok(false);
             }
@@ -104,8 +104,8 @@ impl Store {
                 return Err(error);
             }
             self.progress.set_durable(*last);
-            self.go_on_above(changes, handle.tables()?);
-            let (changes, _) = saving.apart.take().expect("it was just written");
+            self.publish_checkpoint(changes, handle.tables()?);
+            let (changes, _) = saving.frozen.take().expect("it was just written");
             if let Some(behind) = &mut saving.behind {
                 behind.push(self, &changes);
             }
@@ -142,7 +142,7 @@ impl Store {
     }
 
     /// Publishes tables that read the checkpointed changes from the new `tables` on disk.
-    fn go_on_above(&self, written: &Unsaved, tables: Arc<DiskTables>) {
+    fn publish_checkpoint(&self, written: &Unsaved, tables: Arc<DiskTables>) {
         let mut writer = self.writer();
         writer.saved(written, tables);
         self.publish_tables(&writer);
@@ -225,7 +225,7 @@ impl Store {
                 saved_at = Instant::now();
             }
             let saving = self.saving();
-            let swept = self.watched(|| match saving.has_ended || !self.handle().has_discarded()? {
+            let swept = self.with_alarm(|| match saving.has_ended || !self.handle().has_discarded()? {
                 true => Ok(false),
                 false => self.handle().commit(|transaction| sweep(transaction, SWEEP_STEP_MAX_ROWS)),
             });

@@ -25,7 +25,7 @@ use super::behind::{Backlog, Behind};
 use super::checkpoint::Saving;
 use super::file::{Handle, create_database, remove_leftover};
 use super::snapshots::Counted;
-use super::{Store, caught};
+use super::{Store, catch_panic};
 use crate::background::throttle::{PacedWriter, STEP_MAX_BYTES};
 use crate::corruption::{Corruption, Place};
 use crate::disk_space::Space;
@@ -123,7 +123,7 @@ impl Store {
         space: &Space,
         gain_min_bytes: u64,
     ) -> Result<Option<Shrunk>, ShrinkError> {
-        let copy_bytes = copy_bytes(self.watched_io(|| self.measure_with_pauses(&self.tables()))?);
+        let copy_bytes = copy_bytes(self.with_alarm_io(|| self.measure_with_pauses(&self.tables()))?);
         if gain_min_bytes > 0 && self.file_bytes()? < copy_bytes + gain_min_bytes {
             return Ok(None);
         }
@@ -140,7 +140,7 @@ impl Store {
 
     /// Shrinks the file if it is far larger than the rows in it.
     pub(super) fn shrink_if_due(&self) {
-        let rows_bytes = match self.watched_io(|| self.rows_bytes_if_due()) {
+        let rows_bytes = match self.with_alarm_io(|| self.rows_bytes_if_due()) {
             Ok(Some(bytes)) => bytes,
             Ok(None) => return,
             Err(_) if self.closing.load(Ordering::Relaxed) => return,
@@ -198,7 +198,8 @@ impl Store {
         let path = self.path.with_file_name(SHRUNK_STATE_FILE);
         let started = Instant::now();
         let before_bytes = self.file_bytes()?;
-        let copied = caught(|| self.copy_and_replace(&path)).map_err(|error| self.noticed_in_copy(error));
+        let copied =
+            catch_panic(|| self.copy_and_replace(&path)).map_err(|error| self.raise_alarm_for_copy(error));
         let behind = self.saving().behind.take();
         // The backlog is dropped outside the lock, because deleting its file is slow and would delay
         // checkpoints.
@@ -236,7 +237,7 @@ impl Store {
 
     /// Raises the alarm if the state is corrupt or its disk fails. An I/O error of the copy alone, such as a
     /// full disk, only ends the defragmentation.
-    fn noticed_in_copy(&self, error: ShrinkError) -> ShrinkError {
+    fn raise_alarm_for_copy(&self, error: ShrinkError) -> ShrinkError {
         let error = match error {
             ShrinkError::State(error) => error,
             ShrinkError::Io(error) => match error.downcast::<StateError>() {
@@ -247,7 +248,7 @@ impl Store {
         };
         match error.is_io_failure() && !self.handle().file.has_failed() {
             true => ShrinkError::State(error),
-            false => ShrinkError::State(self.noticed(error)),
+            false => ShrinkError::State(self.raise_alarm_for(error)),
         }
     }
 }

@@ -67,14 +67,14 @@ impl OpenStore {
     ) -> Result<Result<(Found, Option<View>), KvError>, StateError> {
         if query.borrow().is_of_one_key() {
             let in_memory = self.store.tables_in_memory();
-            match self.store.watched(|| query.borrow().run(&self.store.source(&in_memory)?, &|| true)) {
+            match self.store.with_alarm(|| query.borrow().run(&self.store.source(&in_memory)?, &|| true)) {
                 Err(StateError::NotInMemory) => {}
                 Ok(Ok(found)) if !found.missing.is_empty() => {}
                 found => return Ok(found?.map(|found| (found, None))),
             }
         }
         let store = self.store.clone();
-        self.look_in_task(Turn::Last, move |tables, is_wanted| {
+        self.read_on_pool(Turn::Last, move |tables, is_wanted| {
             Ok(query.borrow().run(&store.source(tables)?, is_wanted)?.map(|found| {
                 let oldest = found.missing.iter().map(|(_, listing)| listing.oldest_revision()).min();
                 (found, oldest.map(|oldest| store.views.open(tables.clone(), oldest)))
@@ -92,7 +92,7 @@ impl OpenStore {
         step: impl FnOnce(&mut Listing, &Source<'_>, &mut Allowance) -> Result<T, StateError> + Send + 'static,
     ) -> Result<(Box<Listing>, T), StateError> {
         let store = self.store.clone();
-        self.look_in_task(Turn::Last, move |_, _| {
+        self.read_on_pool(Turn::Last, move |_, _| {
             let mut allowance = Allowance { bytes: max_bytes, rows: STEP_MAX_ROWS };
             let keys = step(&mut listing, &store.source(&view.tables())?, &mut allowance)?;
             Ok((listing, keys))
@@ -101,7 +101,7 @@ impl OpenStore {
     }
 
     /// [`Store::look`] for a task. `read` can ask whether the task still waits.
-    pub(crate) async fn look_in_task<T: Send + 'static>(
+    pub(crate) async fn read_on_pool<T: Send + 'static>(
         self: &Arc<Self>,
         turn: Turn,
         read: impl FnOnce(&Tables, &dyn Fn() -> bool) -> Result<T, StateError> + Send + 'static,

@@ -78,7 +78,7 @@ impl Rebuild {
     }
 
     fn save(&mut self) -> Result<(), StateError> {
-        if let Some(changes) = self.tables.set_apart() {
+        if let Some(changes) = self.tables.freeze() {
             self.handle.commit(|transaction| write_changes(transaction, &changes))?;
             self.tables.saved(&changes, self.handle.tables()?);
         }

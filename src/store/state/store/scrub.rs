@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 
 use super::Store;
-use crate::corruption::{Corruption, CorruptionAlarm, looking_at};
+use crate::corruption::{Corruption, CorruptionAlarm, panic_as_corruption};
 use crate::db::checksummed_file::ChecksummedFile;
 use crate::limits::{SCRUB_STEP_MAX_BYTES, SCRUB_STEP_MAX_MS};
 use crate::mvcc::check::{RowOrder, check_row};
@@ -82,7 +82,7 @@ impl Store {
     /// Checks the next rows of a table.
     pub(crate) fn scrub_rows(&self, scrub: TableScrub) -> Result<ScrubbedRows, Corruption> {
         let path = &self.path;
-        let checked = looking_at(path, || {
+        let checked = panic_as_corruption(path, || {
             let checked = self.handle().tables().and_then(|tables| check_rows(&tables, scrub));
             checked.or_else(|error| match error.damage_in(path) {
                 Some(damage) => Err(damage),
@@ -111,7 +111,7 @@ fn check_rows(disk: &Arc<DiskTables>, mut scrub: TableScrub) -> Result<ScrubbedR
         done.records += 1;
         done.bytes += (key.len() + value.len()) as u64;
         if done.bytes >= STEP_MAX_BYTES || Instant::now() >= until {
-            ensure_same_way_back(disk, table, (from, Bound::Included(&key)), done.records)?;
+            check_backward_scan(disk, table, (from, Bound::Included(&key)), done.records)?;
             done.next = Some(scrub);
             return Ok(done);
         }
@@ -127,7 +127,7 @@ fn check_rows(disk: &Arc<DiskTables>, mut scrub: TableScrub) -> Result<ScrubbedR
 /// Checks that a backward scan finds as many rows as the step's forward scan. A step that ends in a misplaced
 /// page has seen only ascending keys. The next step would seek to the last of them, and silently skip the
 /// rows in between.
-fn ensure_same_way_back(
+fn check_backward_scan(
     disk: &DiskTables,
     table: Table,
     rows: RowBounds<'_>,

@@ -4,7 +4,7 @@ use std::io::{self, BufWriter, Write};
 use std::sync::{MutexGuard, PoisonError};
 
 use super::within_space::snapshot_within;
-use super::{Store, caught};
+use super::{Store, catch_panic};
 use crate::background::throttle::PacedWriter;
 use crate::mvcc::head;
 use crate::mvcc::tables::Tables;
@@ -25,7 +25,7 @@ impl Store {
     pub(crate) fn checkpoint_as_snapshot(&self) -> io::Result<(SnapshotMeta, SnapshotData)> {
         // A snapshot that is being written would otherwise become the current one without the log after it.
         let _one = self.snapshotting();
-        self.watched_io(|| {
+        self.with_alarm_io(|| {
             let kept = self.snapshots.keep_checkpoint(head::snapshot_meta(&self.saved_tables()?)?);
             // `kept` may be a newer snapshot that is still being installed. Raft will purge the log up to it,
             // so wait until the installation releases the lock.
@@ -37,7 +37,7 @@ impl Store {
     /// Puts the checkpoint that is on disk in the place of the snapshot.
     pub(crate) fn last_checkpoint_as_snapshot(&self) -> io::Result<(SnapshotMeta, SnapshotData)> {
         let _one = self.snapshotting();
-        self.watched_io(|| {
+        self.with_alarm_io(|| {
             Ok(self.snapshots.keep_checkpoint(head::snapshot_meta(&Tables::on(self.handle().tables()?))?))
         })
     }
@@ -61,7 +61,7 @@ impl Store {
     }
 
     fn write_snapshot(&self) -> io::Result<(SnapshotMeta, SnapshotData)> {
-        self.watched_io(|| {
+        self.with_alarm_io(|| {
             let tables = self.saved_tables()?;
             let temporary = self.snapshots.create_temporary()?;
             let file = temporary.reader();
@@ -75,7 +75,7 @@ impl Store {
                 out.flush()?;
                 self.snapshots.keep(meta, &temporary.finish()?)
             };
-            let kept = self.snapshots.while_growing(meta, growing, || caught(write));
+            let kept = self.snapshots.while_growing(meta, growing, || catch_panic(write));
             published.end(kept.as_ref().map(|_| ()));
             let kept = kept?;
             // `kept` may be a newer snapshot that is still being installed. Raft will purge the log up to it,
@@ -87,7 +87,7 @@ impl Store {
 
     /// The length in bytes that a snapshot would have now. It reads all of the state.
     pub(crate) fn measure_snapshot(&self) -> io::Result<u64> {
-        self.watched_io(|| {
+        self.with_alarm_io(|| {
             let mut out = Counted(0);
             format::write(&self.tables(), &mut out)?;
             Ok(out.0)

@@ -231,7 +231,7 @@ fn a_defragmentation_gets_the_spilled_changes_of_a_checkpoint() {
     }
     assert_eq!(temporary_files_count(&pair.disk), 1);
     let mut backlog = Vec::new();
-    encode_changes(&tables.set_apart().unwrap(), &mut backlog).unwrap();
+    encode_changes(&tables.freeze().unwrap(), &mut backlog).unwrap();
 
     let copy = redb::Builder::new().create_with_backend(redb::backends::InMemoryBackend::new()).unwrap();
     let (transaction, mut unread) = (copy.begin_write().unwrap(), &backlog[..]);

@@ -35,7 +35,7 @@ impl Twins {
 
     /// Writes the changes, compares all rows, and returns the number of bodies.
     fn save(&mut self) -> Option<u64> {
-        let changes = self.on_disk.set_apart().unwrap();
+        let changes = self.on_disk.freeze().unwrap();
         commit(&self.database, |transaction| write_changes(transaction, &changes));
         let disk = DiskTables::open(&self.database, self.database.clone()).unwrap();
         self.on_disk.saved(&changes, disk.clone());

@@ -306,7 +306,7 @@ fn damaged() -> Store {
     assert!(store.state().checkpoint().unwrap());
     let mut writer = TableWriter::default();
     writer.put(Table::Keys, &name(3), &b"anything"[..]);
-    let changes = writer.set_apart().unwrap();
+    let changes = writer.freeze().unwrap();
     store.state().store.handle().commit(|transaction| write_changes(transaction, &changes)).unwrap();
     // What is in memory would hide it.
     drop(store.state.take());
@@ -354,7 +354,7 @@ fn damage_that_a_snapshot_or_a_backup_meets_raises_the_alarm() {
 fn a_table_that_has_not_the_rows_that_it_says_raises_the_alarm() {
     let store = damaged();
     let rows = StateError::Rows { table: Table::Keys, expected: 10, found: 9 };
-    let error = store.state().store.noticed_in_copy(rows.into());
+    let error = store.state().store.raise_alarm_for_copy(rows.into());
     assert!(error.to_string().contains("has 9 rows, expected 10"), "{error}");
     assert_eq!(alarmed(&store), Place::File);
 }
