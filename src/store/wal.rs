@@ -355,6 +355,9 @@ impl RaftLogStorage<TypeConfig> for DiskLog {
     /// Does not wait for the disk, because Raft does nothing else meanwhile.
     async fn purge(&mut self, to: LogId) -> Result<(), io::Error> {
         let Some(to) = self.purgeable(to).await? else { return Ok(()) };
+        // The simulation injects a purge past the checkpoint, which its own checks must find.
+        #[cfg(not(madsim))]
+        assert!(Some(to.index) <= self.shared.progress.durable(), "a purge never passes the checkpoint");
         let mut state = self.shared.lock();
         state.check()?;
         state.view.purge(to);

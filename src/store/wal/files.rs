@@ -269,6 +269,7 @@ impl Files {
     }
 
     fn put(&mut self, end: u64, durability: Durability) -> io::Result<()> {
+        assert!(self.at > 0 && self.at.is_multiple_of(SECTOR_BYTES), "a write begins at its own sector");
         let bytes = self.buffer.padded(self.current.length);
         in_place(&*self.disk, &self.dir, || self.current.file.write_all_at(self.at, bytes))?;
         if durability == Durability::Synced {

@@ -35,7 +35,8 @@ pub(super) type Run = (Arc<Segment>, Vec<Location>);
 impl Catalog {
     /// Adds the segment in which the log goes on.
     pub(super) fn begin(&mut self, segment: Arc<Segment>) {
-        debug_assert!(self.segments.back().is_none_or(|last| last.number + 1 == segment.number));
+        let follows = self.segments.back().is_none_or(|last| last.number + 1 == segment.number);
+        assert!(follows, "segments have consecutive numbers");
         self.segments.push_back(segment);
     }
 

@@ -263,6 +263,7 @@ impl LogView {
         while self.tail_bytes > max_bytes && self.tail_first() < self.flushed {
             self.drop_front();
         }
+        assert!(self.tail_first() <= self.flushed.max(self.first), "the tail holds every unflushed entry");
     }
 
     fn drop_front(&mut self) {

@@ -18,7 +18,7 @@ use super::queue::LogChange;
 use super::queue::{Changes, LogDropped, MaxWait, Queued};
 use super::segment::Segment;
 use super::view::{LogError, Position};
-use super::{Shared, State};
+use super::{BATCH_MAX_BYTES, Shared, State};
 use crate::durability::fsync_monitor::SyncedFile;
 use crate::types::LogId;
 
@@ -117,6 +117,10 @@ impl Writer {
     /// Writes a batch, and publishes it once it is on disk.
     fn write(&mut self, batch: &[Queued]) -> io::Result<()> {
         let committed = self.newest_committed();
+        let end = batch.last().expect("a batch is not empty").position;
+        assert!(committed.is_none_or(|id| id.index < end.next), "the log on disk holds its committed entry");
+        let bytes: usize = batch.iter().map(|queued| queued.bytes).sum();
+        assert!(batch.len() == 1 || bytes <= BATCH_MAX_BYTES, "only a single change exceeds a write's limit");
         let start = self.shared.lock().catalog.start;
         let (durability, mut locations) = (durability(batch), Vec::new());
         let progress = Arc::clone(&self.shared.progress);
@@ -127,7 +131,7 @@ impl Writer {
             })
         })?;
         count(batch);
-        self.position = batch.last().expect("a batch is not empty").position;
+        self.position = end;
         self.committed = committed;
         self.publish(batch, locations);
         Ok(())
@@ -144,6 +148,7 @@ impl Writer {
             queued.change.apply(catalog, &mut locations);
             *queued_bytes -= queued.bytes;
         }
+        assert_eq!(catalog.start.next, self.position.next, "changes reach the disk in the view's order");
         self.unneeded = catalog.release();
         view.vote = catalog.start.vote;
         view.saved_committed = self.committed;
