@@ -215,6 +215,7 @@ fn apply_entries(tables: &mut TableWriter, entries: &[BatchEntry]) -> Result<App
             entry.log_id
         );
         let before = applier.before();
+        let revision_before = applier.head.revisions.current;
         let result = match &entry.payload {
             BatchPayload::Blank => applier.begin_term().map(|()| Applied::Nothing),
             BatchPayload::Request(logged) => {
@@ -240,6 +241,7 @@ fn apply_entries(tables: &mut TableWriter, entries: &[BatchEntry]) -> Result<App
                 results.push(result);
             }
         }
+        assert!(applier.head.revisions.current >= revision_before, "the revision never falls");
         applied = Some(entry.log_id);
         if replies_bytes >= REPLIES_MAX_BYTES || applier.tables.unsaved_bytes() > unsaved_max_bytes {
             break;

@@ -61,6 +61,7 @@ impl Applier<'_> {
         let revision_before = self.head.revisions.current;
         let reply = self.run(request)?;
         self.store_session(id, session.sequence, revision_before, &reply);
+        assert!(self.head.sessions.count <= limits::SESSIONS_MAX_COUNT, "the sessions are bounded");
         Ok(reply)
     }
 

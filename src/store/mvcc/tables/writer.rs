@@ -270,6 +270,7 @@ impl TableWriter {
     /// Freezes the changes that are not on disk, and starts a new layer for later writes. Returns `None` if
     /// there are no such changes.
     pub(crate) fn freeze(&mut self) -> Option<Unsaved> {
+        assert!(!self.is_partial, "a checkpoint holds only complete batches");
         let layers: Vec<Stacked> =
             self.tables.layers.iter().filter(|stacked| !stacked.is_saved).rev().cloned().collect();
         if layers.iter().all(|stacked| {
@@ -294,6 +295,8 @@ impl TableWriter {
             }
             layers.push(stacked.clone());
         }
+        let is_own = layers.last().is_some_and(|oldest| Arc::ptr_eq(&oldest.layer, &newest.layer));
+        assert!(is_own, "a checkpoint holds the frozen changes of these tables");
         self.tables.layers = layers.into();
         self.tables.disk = OnDisk::There(disk);
     }
