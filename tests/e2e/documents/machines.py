@@ -4,7 +4,6 @@ No more than a user namespace is needed, which tests/e2e/documents/run.sh runs i
 """
 
 import subprocess
-from pathlib import Path
 
 # Addresses for documents, of which the first machine that a document names has the first.
 NETWORK = "192.0.2"
@@ -50,7 +49,7 @@ class Machine:
 
     def enter(self):
         """The words before a command that is to run on it."""
-        return ["nsenter", f"--target={self.holder.pid}", "--net", "--mount", f"--wd={Path.cwd()}", "--"]
+        return ["nsenter", f"--target={self.holder.pid}", "--net", "--mount", "--wd=.", "--"]
 
     def close(self):
         self.holder.stdin.close()

@@ -4,7 +4,7 @@ A `console` block holds commands behind `$ `, each followed by what it prints. A
 in a backslash. Words behind `console` say more:
 
   terminals   each command has a terminal of its own: it is started and left running, and what the document shows is
-              what it prints at first
+              what it prints at first; if the document shows nothing, the command only has to log something
   eventually  what a command prints comes about after a while: it is run until it does
   fails       each command exits with an error; in other blocks, each exits with 0
   on NAME     on a machine of this name, with an address of its own, `/var/lib` of its own and no variables
@@ -192,6 +192,9 @@ class Shell:
                 return True, printed
             if process.poll() is not None:
                 break
+            # A node that waits for the others on its list logs that, and prints nothing until they have started.
+            if not command.output and err.stat().st_size:
+                return True, printed
             time.sleep(POLL_S)
         return False, out.read_text(errors="replace") + err.read_text(errors="replace")
 
@@ -283,7 +286,7 @@ def main():
     arguments.add_argument("documents", type=Path, nargs="+")
     given = arguments.parse_args()
     environment = {name: value for name, value in os.environ.items() if not name.startswith("ASPEN_")}
-    # In front of it cargo, which would build.
+    # This directory comes first, because it has the replacements for cargo and scp.
     environment["PATH"] = f"{Path(__file__).resolve().parent}:{given.binaries.resolve()}:{environment['PATH']}"
     # All are run, so that one run tells all that is wrong.
     results = [check(path, environment, given.own_network) for path in given.documents]

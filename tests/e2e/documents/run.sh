@@ -23,7 +23,7 @@ if ((${#DOCUMENTS[@]} == 0)); then
 fi
 
 source scripts/lib/suite.sh
-install_missing python3:python3 curl:curl
+install_missing python3:python3 curl:curl etcdctl:etcd-client
 exit_if_setup_only "$@"
 
 source scripts/lib/tested-build.sh
