@@ -87,6 +87,8 @@ pub(crate) enum ApiError {
     TooMany { what: &'static str, max_count: usize },
     #[error("the node has reached its memory limit of {} for request bodies", ByteSize(*max_bytes as u64))]
     BodiesFull { max_bytes: usize },
+    #[error("the node has reached its memory limit of {} for open connections, requests and watches", ByteSize(*max_bytes as u64))]
+    OpenFull { max_bytes: usize },
     #[error("the request timed out after {waited_ms} ms; if it was a write, it may or may not take effect")]
     Timeout { waited_ms: u64 },
     #[error("internal error: the request handler panicked")]
@@ -124,7 +126,7 @@ impl ApiError {
             Self::UnknownPath { .. } => StatusCode::NOT_FOUND,
             Self::WrongMethod { .. } => StatusCode::METHOD_NOT_ALLOWED,
             Self::Unauthorized { .. } => StatusCode::UNAUTHORIZED,
-            Self::TooMany { .. } => StatusCode::SERVICE_UNAVAILABLE,
+            Self::TooMany { .. } | Self::OpenFull { .. } => StatusCode::SERVICE_UNAVAILABLE,
             Self::OtherCluster { .. } => StatusCode::MISDIRECTED_REQUEST,
             Self::FromPage { .. }
             | Self::ForeignHost { .. }
@@ -205,7 +207,9 @@ impl ApiError {
                 "not_operator",
                 "connect directly from the node's own machine, or set http_token_file on the node and send the token",
             ),
-            Self::TooMany { .. } => ("overloaded", "retry later, or use another member"),
+            Self::TooMany { .. } | Self::OpenFull { .. } => {
+                ("overloaded", "retry later, or use another member")
+            }
             Self::ConnectionsFull { .. } => ("overloaded", "close idle connections, then retry"),
             Self::BodiesFull { .. } => ("overloaded", "retry in a moment"),
             Self::Timeout { .. } => (
@@ -223,7 +227,9 @@ impl ApiError {
             Self::BadJson(error) => {
                 vec![("line", error.line().into()), ("column", error.column().into())]
             }
-            Self::BodyTooLarge { max_bytes } | Self::BodiesFull { max_bytes } => {
+            Self::BodyTooLarge { max_bytes }
+            | Self::BodiesFull { max_bytes }
+            | Self::OpenFull { max_bytes } => {
                 vec![("max_bytes", (*max_bytes).into())]
             }
             Self::ConnectionsFull { max_count } => vec![("max_count", (*max_count).into())],

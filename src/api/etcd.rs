@@ -3,9 +3,9 @@
 //! Each method is one function, from a message to a message. [`grpc`] and [`gateway`] serve it. Names, error codes and
 //! texts are those that clients of etcd know; what Aspen does otherwise is in `docs/etcd.md`.
 
-mod admission;
 mod anonymous;
 mod auth;
+mod calls;
 mod client_addr;
 mod cluster;
 mod election;
@@ -40,7 +40,6 @@ use aspen_model::{DeleteRangeResponse, KvError, PutResponse, RangeResponse, Revi
 use aspen_raft::service::Services;
 use tokio::time::Instant;
 
-pub(crate) use self::long_watch_response::WholeLines;
 pub(crate) use self::method::run;
 pub(crate) use self::routes::Methods;
 use super::Shared;
@@ -150,7 +149,7 @@ pub(crate) fn methods() -> Methods {
             &["lease/timetolive", "kv/lease/timetolive"],
             lease::time_to_live,
         )
-        .unary("etcdserverpb.Lease/LeaseLeases", &["lease/leases", "kv/lease/leases"], lease::leases)
+        .unary_held("etcdserverpb.Lease/LeaseLeases", &["lease/leases", "kv/lease/leases"], lease::leases)
         .unary_as(Kind::Waits, "v3lockpb.Lock/Lock", &["lock/lock"], lock::lock)
         .unary("v3lockpb.Lock/Unlock", &["lock/unlock"], lock::unlock)
         .unary_as(Kind::Waits, "v3electionpb.Election/Campaign", &["election/campaign"], election::campaign)

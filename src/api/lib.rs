@@ -6,11 +6,7 @@
 //! has which status. What the JSON means is defined in [`aspen_model::json`].
 //!
 //! # Invariants
-//! * At most [`limits::CLIENT_REQUESTS_MAX_COUNT`] writes and as many other requests are in flight; further ones take turns.
-//!   Probes and figures are exempt: they must answer when nothing else does. Requests that wait for other clients,
-//!   logins and open streams each have a limit of their own.
-//! * Bodies of requests together take at most [`limits::CLIENT_REQUESTS_MAX_BYTES`], by gRPC too. Short messages in
-//!   streams of gRPC and calls without credentials are exempt. A request also reserves memory for the elements of its lists before it decodes them.
+//! * All memory that a client can make the node hold is charged to an account (`admission.rs`).
 //! * A request that has its turn begins its reply within [`limits::HTTP_REQUEST_TIMEOUT_MS`], except locks and elections,
 //!   which wait for other clients, and defragmentation.
 //! * Connections are bounded in number and in each of their waits; see [`serve`].
@@ -18,17 +14,15 @@
 // The future of a write is not boxed, and is nested too deeply for the default.
 #![recursion_limit = "256"]
 
+mod admission;
 mod auth;
 pub mod client_url;
 mod client_urls;
 mod conditions;
 mod console;
 mod deadline;
-mod element_turns;
-mod elements;
 mod error;
 mod etcd;
-mod fair_queue;
 #[cfg(any(test, feature = "fuzzing"))]
 mod fakes;
 #[cfg(any(test, feature = "fuzzing"))]
@@ -44,7 +38,6 @@ mod server;
 #[cfg(test)]
 mod tests;
 pub mod traffic;
-mod write_window;
 
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
@@ -56,25 +49,25 @@ use axum::http::{Method, header};
 use axum::middleware::from_fn_with_state;
 use axum::response::{IntoResponse, Response};
 use axum::routing::{MethodFilter, delete, get, on, post};
+use futures::{FutureExt, future};
 use tokio::sync::{Mutex, Semaphore};
 use tokio_util::sync::CancellationToken;
 use tower::ServiceExt;
 
+use self::admission::input::InputAccount;
+use self::admission::open::{CONNECTION_BYTES, Charge, OpenAccount, Priority};
+use self::admission::sending::{self, Sending};
+use self::admission::write_window::WriteWindows;
 use self::auth::authenticate::Credentials;
 pub use self::auth::declared::ensure_declared_users;
 use self::auth::login_queue::LoginQueue;
-use self::element_turns::ElementTurns;
 pub use self::error::PeerError;
 pub use self::http::peers::PeerExchange;
 use self::metrics::requests::{RequestFigures, TunnelMetrics};
-use self::middleware::body::BodyMemory;
-use self::middleware::class::ClassQueues;
 use self::middleware::cluster_id::OwnCluster;
-use self::middleware::large_waiters::LargeWaiters;
 use self::server::connection::Connection;
 pub use self::server::tls::expiry::{CertificateRole, Expiry};
 pub use self::server::tls::{Tls, TlsPaths, TlsProblem};
-use self::write_window::WriteWindows;
 pub use client_urls::ClientUrls;
 use error::ApiError;
 use etcd::Etcd;
@@ -85,7 +78,6 @@ pub use server::{ClientPort, serve};
 use self::client_url::AllowedHost;
 use self::metrics::activity::Load;
 use aspen_access::AccessList;
-use aspen_access::open_files::HTTP_CONNECTIONS_MAX_COUNT;
 use aspen_client::token::HTTP_TOKEN_MAX_BYTES;
 use aspen_model::limits;
 use aspen_raft::backend::{ClusterController, KeyValueStore, NodeAgents};
@@ -93,15 +85,14 @@ use aspen_raft::service::Services;
 use aspen_raft::service::offload::Offload;
 use aspen_raft::service::reply_memory::ReplyMemory;
 use aspen_store::memory::MemorySizes;
+use aspen_store::memory::fair_queue::Flow;
+use aspen_store::runtime::boxed_in_place;
 
 /// Largest head of an HTTP request. The longest token takes a sixteenth of it, and the heads of all unauthenticated
 /// connections together take 32 MiB.
 pub const HTTP_HEADER_MAX_BYTES: usize = 16 * 1024;
 
 const _: () = assert!(HTTP_TOKEN_MAX_BYTES * 16 <= HTTP_HEADER_MAX_BYTES);
-
-/// Requests that wait for a lock or for an election: one for each connection.
-const WAITS_MAX_COUNT: usize = HTTP_CONNECTIONS_MAX_COUNT;
 
 /// Logins in progress beyond the one that each connection may have. Anyone may try, and their bodies take 32 MiB.
 const LOGINS_MAX_COUNT: usize = 2_048;
@@ -111,12 +102,6 @@ const HEALTH_CALLS_MAX_COUNT: usize = 2_048;
 
 /// Connections beyond the limit that operators may have, for `aspen status`, `doctor` or `backup`.
 const OPERATOR_PLACES_COUNT: usize = 16;
-
-/// Streams that are open at a time: for each connection, one for its watches and one that renews its leases.
-pub const STREAMS_MAX_COUNT: usize = 2 * HTTP_CONNECTIONS_MAX_COUNT;
-
-/// Renewals in progress that all streams share: the bursts of 64 streams.
-const SHARED_RENEWALS_MAX_COUNT: usize = 65_536;
 
 /// Renders a page of figures in the text format of Prometheus.
 pub type RenderMetrics = Arc<dyn Fn() -> String + Send + Sync>;
@@ -171,7 +156,7 @@ impl Bounds {
     fn of(memory: &MemorySizes) -> Self {
         Self {
             requests_max_count: memory.requests_count,
-            bodies_max_bytes: memory.bodies_bytes,
+            bodies_max_bytes: memory.input_bytes / 2,
             request_timeout: Duration::from_millis(limits::HTTP_REQUEST_TIMEOUT_MS),
         }
     }
@@ -187,20 +172,16 @@ impl Bounds {
 struct Shared {
     api: ApiState,
     bounds: Bounds,
-    requests: ClassQueues,
-    /// Taken by requests that wait for as long as others want, as for a lock.
-    waits: Semaphore,
+    open: OpenAccount,
+    input: InputAccount,
+    unsent: sending::Unsent,
     logins: Arc<Semaphore>,
     operator_places: Arc<Semaphore>,
     login_queue: LoginQueue,
     health_calls: Arc<Semaphore>,
     conditions: OnceLock<conditions::Subscription>,
-    streams: Arc<Semaphore>,
-    bodies: BodyMemory,
-    large_waiters: LargeWaiters,
-    element_turns: ElementTurns,
     writes: WriteWindows,
-    /// Has the memory for decoded operations.
+    /// The accounts for decoded operations and for replies.
     replies: Arc<ReplyMemory>,
     /// Decompresses, counts and parses long bodies.
     parsing: Offload,
@@ -217,18 +198,14 @@ struct Shared {
     check_reads: Semaphore,
     /// Whether the last of those reads failed: the linearizable one, and the serializable one.
     has_check_read_failed: [AtomicBool; 2],
-    /// The bytes of the keys of etcd's watches.
-    watch_keys: Arc<Semaphore>,
-    whole_lines: etcd::WholeLines,
-    /// Renewals in progress beyond those that each stream has for itself.
-    renewals: Arc<Semaphore>,
     /// Held by the one defragmentation that is in progress.
     defragmenting: Arc<Mutex<()>>,
 }
 
 impl Shared {
     fn connections_max_count(&self) -> usize {
-        aspen_access::open_files::connections_max_count().min(self.api.memory.connections_count)
+        aspen_access::open_files::connections_max_count()
+            .min(self.open.limit_bytes(Priority::Bulk) / CONNECTION_BYTES)
     }
 
     fn request_limits(&self) -> limits::RequestLimits {
@@ -262,17 +239,14 @@ impl Api {
             large_calls: Offload::default(),
             api: state,
             bounds,
-            requests: ClassQueues::new(bounds.requests_max_count, bounds.requests_max_count, &memory),
-            waits: Semaphore::new(WAITS_MAX_COUNT),
+            open: OpenAccount::new(memory.open_bytes),
+            input: InputAccount::new(bounds, memory.stream_window_bytes),
+            unsent: sending::Unsent::default(),
             logins: Arc::new(Semaphore::new(LOGINS_MAX_COUNT)),
             operator_places: Arc::new(Semaphore::new(OPERATOR_PLACES_COUNT)),
             login_queue: LoginQueue::new(&memory),
             health_calls: Arc::new(Semaphore::new(HEALTH_CALLS_MAX_COUNT)),
             conditions: OnceLock::new(),
-            streams: Arc::new(Semaphore::new(STREAMS_MAX_COUNT)),
-            bodies: BodyMemory::new(bounds.bodies_max_bytes, &memory),
-            large_waiters: LargeWaiters::new(&memory),
-            element_turns: ElementTurns::new(&memory),
             writes: WriteWindows::default(),
             methods: etcd::methods(),
             figures: RequestFigures::default(),
@@ -282,22 +256,42 @@ impl Api {
             caller_lookups: Mutex::default(),
             check_reads: Semaphore::new(http::checks::READS_MAX_COUNT),
             has_check_read_failed: Default::default(),
-            watch_keys: Arc::new(Semaphore::new(memory.watch_keys_bytes)),
-            whole_lines: etcd::WholeLines::new(memory.whole_lines_bytes),
-            renewals: Arc::new(Semaphore::new(SHARED_RENEWALS_MAX_COUNT)),
             defragmenting: Arc::default(),
         });
         Self { routes: routes(shared.clone()), shared }
     }
 
-    fn is_short_of_reply_memory(&self) -> bool {
-        self.shared.api.service.as_ref().is_some_and(|services| services.kv.is_short_of_reply_memory())
+    /// Charges a new connection, unless the node has no memory for it.
+    fn charge_connection(&self) -> Option<Charge> {
+        self.shared.open.try_charge(Priority::Connection, CONNECTION_BYTES)
     }
 
-    /// Answers a request. The methods of etcd are looked up in a table: the router allocates 17 times for each request.
-    async fn answer(self, connection: Arc<Connection>, mut request: Request) -> Response {
+    /// Answers a request. It is charged before its future is made, because one read from a socket can bring hundreds.
+    fn answer(
+        self,
+        connection: Arc<Connection>,
+        request: Request,
+    ) -> impl Future<Output = Response<Sending>> {
+        let call = match self.shared.open.charge_call(&connection, &request) {
+            Ok(call) => call,
+            Err(full) => {
+                self.shared.figures.count(None, full.status().as_u16(), Duration::ZERO);
+                let refusal = full.into_response_as(middleware::is_grpc(request.headers()));
+                return future::ready(refusal.map(|body| Sending::Short(body, None))).left_future();
+            }
+        };
+        let (flow, version, shared) = (Flow::of(&connection), request.version(), self.shared.clone());
+        // The future is boxed once, so that hyper and Tokio move a pointer and not kilobytes.
+        let mut routed = boxed_in_place(|| self.route(connection, request));
+        future::poll_fn(move |context| flow.enter(|| routed.poll_unpin(context)))
+            .map(move |response| sending::send(shared, flow, version, call, response))
+            .right_future()
+    }
+
+    /// Runs the handler of a request. The methods of etcd are looked up in a table: the router allocates 17 times for each request.
+    async fn route(self, connection: Arc<Connection>, mut request: Request) -> Response {
         let sender = Credentials::of(request.headers(), connection, &self.shared.api);
-        let response = match self.shared.methods.find(request.uri().path()) {
+        match self.shared.methods.find(request.uri().path()) {
             Some((path, route)) if request.method() == Method::POST => {
                 let serve = |request| route.serve(Etcd(self.shared.clone()), &sender, request);
                 let call = route.metrics.begin();
@@ -315,8 +309,7 @@ impl Api {
                 let Ok(response) = self.routes.oneshot(request).await;
                 response
             }
-        };
-        middleware::reply_budget::hold(response, &sender.connection)
+        }
     }
 }
 

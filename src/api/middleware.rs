@@ -1,15 +1,10 @@
 //! What stands around every handler: who may call it, the bounds, the figures, and answers where there is
 //! no handler.
 
-pub(crate) mod body;
-pub(crate) mod class;
 pub(crate) mod cluster_id;
 mod cross_site;
-pub(crate) mod large_waiters;
-pub(crate) mod reply_budget;
 mod request_id;
-pub(crate) mod stalls;
-pub(crate) mod stream_limit;
+pub(crate) mod stream_end;
 
 use std::any::Any;
 use std::panic::AssertUnwindSafe;
@@ -28,13 +23,12 @@ use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use futures::FutureExt;
 
-use self::class::Class;
 use self::request_id::RequestId;
 use super::Shared;
 use super::error::{ApiError, OwnFault};
+use crate::admission::{body, output};
 use crate::auth::authenticate::{Credentials, Who};
 use crate::auth::policy::{Audience, Policy};
-use crate::fair_queue::Permit;
 use crate::server::connection::Channel;
 use aspen_access::looks_like_client_token;
 
@@ -171,7 +165,7 @@ async fn answer<F: Future<Output = Response>>(
     route: Option<&str>,
     kind: Kind,
     sender: &Credentials,
-    mut request: Request,
+    request: Request,
     handler: impl FnOnce(Request) -> F,
 ) -> Result<Response, ApiError> {
     let is_counted = !is_open(route) && route.is_some_and(|route| !UNCOUNTED_PATHS.contains(&route));
@@ -184,18 +178,6 @@ async fn answer<F: Future<Output = Response>>(
     {
         return Err(ApiError::ConnectionsFull { max_count: shared.connections_max_count() });
     }
-    let class = route.map_or(Class::Other, Class::of);
-    let _turn = if is_counted && kind == Kind::Usual {
-        Some(await_turn(shared, class, sender, &mut request).await?)
-    } else {
-        None
-    };
-    let _permit = match kind {
-        _ if !is_counted => None,
-        Kind::Usual => None,
-        Kind::Waits => Some(shared.wait_permit()?),
-        Kind::LogsIn | Kind::Probes => None,
-    };
     if !is_open(route)
         && let Err(refused) = shared.own_cluster.check(&*shared.api.cluster, request.headers())
     {
@@ -204,6 +186,7 @@ async fn answer<F: Future<Output = Response>>(
     }
     // A request that takes too long, its body's arrival included, ends.
     let bound = shared.bounds.request_timeout;
+    let is_report = request.method() == Method::GET && !is_open(route);
     let run = pin!(AssertUnwindSafe(handler(request)).catch_unwind());
     let ended = if kind == Kind::Waits {
         tokio::select! {
@@ -214,6 +197,7 @@ async fn answer<F: Future<Output = Response>>(
         sender.deadline().limit(bound, run).await
     };
     match ended {
+        Some(Ok(response)) if is_report => output::charge_report(shared, sender, response),
         Some(Ok(response)) => Ok(response),
         Some(Err(panic)) => Err(panicked(&*panic)),
         None => Err(timed_out(bound)),
@@ -296,18 +280,6 @@ async fn admit(
     Ok(shared.ensure_admitted(&caller)?)
 }
 
-/// Authorizes a request once more after its body has arrived. Its sender could hold the last byte back until after a
-/// revocation.
-pub(crate) async fn authorize_again(shared: &Shared, head: &Parts) -> Result<(), ApiError> {
-    let route = head.extensions.get::<MatchedPath>().expect("a handler has a route");
-    let policy = Policy::of_route(&head.method, route.as_str());
-    if policy != Policy::ADMISSION {
-        let sender = head.extensions.get().expect("each request has its credentials");
-        shared.authorize(policy, sender).boxed().await?;
-    }
-    Ok(())
-}
-
 /// Lets this node catch up if a token may be that of a client which it does not know yet. Anyone can send such
 /// tokens, so the wait counts as a login.
 pub(crate) async fn learn_of_client(shared: &Shared, token: &[u8]) {
@@ -329,23 +301,7 @@ fn is_of_etcd(route: &str) -> bool {
     ETCD_PATHS.iter().any(|etcd| route.starts_with(etcd))
 }
 
-/// Waits until fewer requests are in flight than the node takes, and the sender's connection has its turn.
-async fn await_turn(
-    shared: &Shared,
-    class: Class,
-    sender: &Credentials,
-    request: &mut Request,
-) -> Result<Permit, KvError> {
-    let turn = tokio::select! {
-        biased;
-        turn = shared.requests.of(class).acquire(sender.flow(), 1, shared.bounds.wait()) => turn,
-        // Boxed, so that only a request that waits pays for it.
-        () = async { Box::pin(shared.large_waiters.refuse(request)).await }, if matches!(class, Class::Write) => None,
-    };
-    turn.ok_or(KvError::Overloaded { in_work: shared.bounds.requests_max_count })
-}
-
-fn is_grpc(headers: &HeaderMap) -> bool {
+pub(crate) fn is_grpc(headers: &HeaderMap) -> bool {
     headers.get(header::CONTENT_TYPE).is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc"))
 }
 

@@ -10,7 +10,7 @@
 //! * with HTTP/2, which clients of etcd keep open and silent: an answer to each ping (see [`http2`]), and a
 //!   request that was let in within [`limits::HTTP_HEADER_TIMEOUT_MS`] unless the client's address is known; a login
 //!   that has begun by then is answered first, and a health watch may go on,
-//! * taking a reply: some of it each `HTTP_WRITE_TIMEOUT_MS`; with HTTP/2, some of each reply that holds memory,
+//! * taking a reply: some of it each `HTTP_WRITE_TIMEOUT_MS`, and see `admission/sending.rs`,
 //! * stopping: [`limits::STOP_TIMEOUT_MS`] for what is in work, then the connection is cut.
 //!
 //! Bytes that are no HTTP are answered with a bare 400 and the end of the connection.
@@ -28,7 +28,6 @@ pub(crate) mod peer_uid;
 #[cfg(test)]
 mod tests;
 pub(crate) mod tls;
-mod untaken;
 mod write_coalescing;
 
 use std::io::{self, Cursor};
@@ -38,7 +37,6 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use aspen_model::limits;
-use aspen_store::runtime::boxed_in_place;
 use axum::body::Body;
 use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt};
@@ -92,6 +90,9 @@ const HTTP2_PREFACE: [u8; 24] = *b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
 /// Time in which the client must take some more of a reply.
 const HTTP_WRITE_TIMEOUT_MS: u64 = 10_000;
+
+/// What hyper buffers of an HTTP/1.1 connection in each direction. Its default of 400 KiB exceeds what a connection is charged.
+const HTTP1_BUFFER_MAX_BYTES: usize = 2 * HTTP_HEADER_MAX_BYTES;
 
 /// The sources of connections.
 pub struct ClientPort {
@@ -159,16 +160,23 @@ pub fn serve(
                     continue;
                 }
             };
-            if let Some(place) = places.admit(addr) {
+            let charge = server.api.charge_connection();
+            let place = if charge.is_some() { places.admit(addr) } else { Some(places.admit_for_probe()) };
+            if let Some(place) = place {
                 if let ConnectionPlace::ForProbe(_) = place
                     && let Some(count) = full.note(Instant::now())
                 {
                     tracing::warn!(
                         "connection limit reached ({}): {count} new connections were served only briefly, the last one from {addr}",
-                        places.limit_reached(addr)
+                        if charge.is_some() {
+                            places.limit_reached(addr)
+                        } else {
+                            "no memory for more".to_owned()
+                        }
                     );
                 }
-                connections.spawn(serve_in(place, places.origin(addr), stream, server.clone()));
+                let served = serve_in(place, places.origin(addr), stream, server.clone());
+                connections.spawn(served.map(move |()| drop(charge)));
             } else if let Some(count) = closed.note(Instant::now()) {
                 tracing::warn!(
                     "connection limit reached ({HTTP_UNAUTHENTICATED_OF_SOURCE_MAX_COUNT} unauthenticated connections from one address): {count} new connections were closed, the last one from {addr}"
@@ -204,7 +212,7 @@ async fn serve_tunneled(
     Tunneled { halves, key, listen }: Tunneled,
     server: Arc<Server>,
 ) {
-    let Some(_place) = place else { return };
+    let Some(_held) = place.zip(server.api.charge_connection()) else { return };
     let known = Connection::new(SocketOwner::default(), None, false).over(Channel::Tunnel { key, listen });
     serve_http(halves, Arc::new(known), &server).await;
 }
@@ -325,10 +333,8 @@ async fn serve_http((mut read, write): Halves, known: Arc<Connection>, server: &
     // Requests in work on the same connection get the time that they have when the node stops.
     let ending = shutdown.child_token();
     let unauthenticated = Arc::new((AtomicUsize::new(0), ending.clone()));
-    // The future is boxed once, so that hyper and Tokio move a pointer and not kilobytes.
     let service = service_fn(move |request: Request<Incoming>| {
-        let (api, known, request) = (api.clone(), of_connection.clone(), request.map(Body::new));
-        let answer = boxed_in_place(|| api.answer(known, request));
+        let answer = api.clone().answer(of_connection.clone(), request.map(Body::new));
         let counted = (!of_connection.authenticated.is_cancelled())
             .then(|| (of_connection.clone(), unauthenticated.clone()));
         let count = move |_: &_| {
@@ -342,8 +348,7 @@ async fn serve_http((mut read, write): Halves, known: Arc<Connection>, server: &
         answer.inspect(count).never_error()
     });
     let mut write = TimeoutWriter::new(write);
-    let write_timeout = Duration::from_millis(HTTP_WRITE_TIMEOUT_MS);
-    write.set_timeout(Some(write_timeout));
+    write.set_timeout(Some(Duration::from_millis(HTTP_WRITE_TIMEOUT_MS)));
     let write = Box::pin(write);
     if !is_http2 {
         let timer = HeadTimer::new(known.authenticated.clone());
@@ -352,6 +357,7 @@ async fn serve_http((mut read, write): Halves, known: Arc<Connection>, server: &
             .timer(timer)
             .header_read_timeout(header_timeout)
             .max_header_size(HTTP_HEADER_MAX_BYTES)
+            .max_buf_size(HTTP1_BUFFER_MAX_BYTES)
             .keep_alive(!is_for_probe)
             .serve_connection(TokioIo::new(stream), service);
         return finish(connection, shutdown).await;
@@ -361,19 +367,9 @@ async fn serve_http((mut read, write): Halves, known: Arc<Connection>, server: &
     let stream = TokioIo::new(Gathered::new(stream));
     let (calls, running_calls) = Calls::new();
     let connection = http2::builder(calls, &server.api.shared.api.memory).serve_connection(stream, service);
-    let replies_are_taken = async {
-        while known.untaken.next_turn(server.api.is_short_of_reply_memory()) {
-            tokio::time::sleep(write_timeout).await;
-            known.untaken.in_use().await;
-        }
-        tracing::debug!("closing an HTTP/2 connection whose client does not read a response");
-        ending.cancel();
-        std::future::pending::<()>().await;
-    };
     tokio::select! {
         // The timers come first, while Tokio's budget lasts. The connection comes last, and finds the calls' responses.
         biased;
-        () = replies_are_taken => {}
         () = expiry(&known, &ending) => tracing::debug!("closed an HTTP/2 connection that sent no authorized request"),
         () = running_calls => {}
         () = finish(connection, &ending) => {}

@@ -239,7 +239,7 @@ impl KeyValueStore for HiqliteStore {
         if !matches!(request.op(), Op::Txn(_)) {
             reply.outcome = alone(reply.outcome);
         }
-        let share = reserved.map(|reserved| reserved.keep(reply.encoded_len())).unwrap_or_default();
+        let share = reserved.map(|reserved| reserved.into_share(reply.encoded_len())).unwrap_or_default();
         Ok(WriteReply { reply, share })
     }
 

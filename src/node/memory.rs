@@ -45,13 +45,12 @@ pub(crate) fn sizes(config: &Config) -> MemorySizes {
     let left_bytes = limit.0.saturating_sub(reserved_bytes);
     let sizes = MemorySizes::within(left_bytes.saturating_sub(cache_beyond_default(left_bytes)));
     let cache = ByteSize(cache_bytes.unwrap_or(cache_max_bytes.min(sizes.cache_bytes as u64)));
-    let [unsaved, bodies, replies] =
-        [sizes.unsaved_bytes, 2 * sizes.bodies_bytes, sizes.small_replies_bytes + sizes.large_replies_bytes]
+    let [unsaved, bodies, replies, open] =
+        [sizes.unsaved_bytes, sizes.input_bytes, sizes.output_bytes, sizes.open_bytes]
             .map(|bytes| ByteSize(bytes as u64));
     tracing::info!(
-        "with {limit} of memory, the page cache gets {cache}, changes since the last checkpoint {unsaved}, request bodies {bodies}, and replies {replies}; {} writes can run at once, and {} more can wait",
-        sizes.requests_count,
-        sizes.queued_count
+        "with {limit} of memory, the page cache gets {cache}, changes since the last checkpoint {unsaved}, request bodies {bodies}, replies {replies}, and open connections, requests and watches {open}; {} writes can run at once",
+        sizes.requests_count
     );
     MemorySizes { cache_bytes: usize::try_from(cache.0).unwrap_or(usize::MAX), ..sizes }
 }

@@ -8,7 +8,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::time::Duration;
 
 use aspen_access::open_files;
-use aspen_api::{HTTP_HEADER_MAX_BYTES, STREAMS_MAX_COUNT};
+use aspen_api::HTTP_HEADER_MAX_BYTES;
 use aspen_model::limits;
 use aspen_store::memory::MemorySizes;
 use bytes::Bytes;
@@ -28,6 +28,16 @@ use crate::support::{eventually, wait_until};
 
 /// More connections than unauthenticated clients get, and than a node gets whose open files are limited to as many.
 const FLOOD_COUNT: usize = 4_096;
+
+/// The memory of a node whose accounts the tests fill.
+const LIMIT_BYTES: u64 = 1 << 30;
+
+/// Full pages that leave no room for another one. Large replies have a quarter of the account for output.
+const PAGES_COUNT: usize = MemorySizes::within(LIMIT_BYTES).output_bytes / 4 / limits::RANGE_MAX_BYTES;
+
+fn limited(dir: &std::path::Path) -> Node {
+    Node::new(1, dir, &[]).with_launcher(&["prlimit", &format!("--data={LIMIT_BYTES}:")])
+}
 
 /// Connections on which a request was begun that never goes on.
 fn open_silent(addr: SocketAddr, count: usize) -> Vec<TcpStream> {
@@ -109,19 +119,18 @@ fn connection_that_sends_half_of_a_first_line_is_closed_in_time() {
 #[tokio::test(flavor = "multi_thread")]
 async fn replies_that_nobody_takes_have_a_bound_in_memory() {
     let dir = tempfile::tempdir().unwrap();
-    let mut node = Node::new(1, dir.path(), &[]);
+    let mut node = limited(dir.path());
     node.start_serving();
     for key in ["a", "b", "c", "d"] {
         node.put(key, &"x".repeat(1_040_000));
     }
-    // Beside 32 pages of all four there is no room for another page.
     let page = json!({ "range": { "prefix": "" } }).to_string();
     let ask = format!(
         "POST /read HTTP/1.1\r\nhost: localhost\r\ncontent-type: application/json\r\ncontent-length: {}\r\n\r\n{page}",
         page.len()
     );
     let mut takers = Vec::new();
-    for _ in 0..2 * MemorySizes::LARGEST.large_replies_bytes / limits::RANGE_MAX_BYTES {
+    for _ in 0..2 * PAGES_COUNT {
         // The system would take a whole page for one with a buffer of the usual size.
         let taker = TcpSocket::new_v4().unwrap();
         taker.set_recv_buffer_size(4_096).unwrap();
@@ -187,14 +196,14 @@ fn grpc(method: &str, message: &[u8]) -> Request<Full<Bytes>> {
 #[tokio::test(flavor = "multi_thread")]
 async fn replies_left_untaken_on_a_living_connection_give_their_memory_back_in_time() {
     let dir = tempfile::tempdir().unwrap();
-    let mut node = Node::new(1, dir.path(), &[]);
+    let mut node = limited(dir.path());
     node.start_serving();
     for key in ["a", "b", "c", "d"] {
         node.put(key, &"x".repeat(1_040_000));
     }
     let page = json!({ "range": { "prefix": "" } }).to_string().into_bytes();
     let client = http2(node.http()).await;
-    let asked = (0..MemorySizes::LARGEST.large_replies_bytes / limits::RANGE_MAX_BYTES).map(|_| {
+    let asked = (0..PAGES_COUNT).map(|_| {
         let (mut client, ask) = (client.clone(), of_http2("/read", "application/json", page.clone()));
         async move { client.send_request(ask).await.unwrap() }
     });
@@ -206,7 +215,7 @@ async fn replies_left_untaken_on_a_living_connection_give_their_memory_back_in_t
 #[tokio::test(flavor = "multi_thread")]
 async fn streams_by_the_thousand_share_a_connection_and_have_a_bound_in_all() {
     let dir = tempfile::tempdir().unwrap();
-    let mut node = Node::new(1, dir.path(), &[]);
+    let mut node = limited(dir.path());
     node.start_serving();
     // Of the key "a".
     let watch = grpc("/etcdserverpb.Watch/Watch", b"\x0a\x03\x0a\x01a");
@@ -214,21 +223,32 @@ async fn streams_by_the_thousand_share_a_connection_and_have_a_bound_in_all() {
     let silent = || StreamBody::new(futures::stream::pending::<Result<Frame<Bytes>, Infallible>>());
     let renewal = || grpc("/etcdserverpb.Lease/LeaseKeepAlive", b"").map(|_| silent());
     let (mut client, mut renewals) = (http2(node.http()).await, http2(node.http()).await);
-    let mut streams = Vec::new();
-    while streams.len() < STREAMS_MAX_COUNT - 2_048 {
-        let begun = (0..1_024).map(|_| renewals.send_request(renewal()));
-        streams.extend(futures::future::try_join_all(begun).await.unwrap());
-    }
+    let before_mib = node.peak_mib();
     let begun = (0..2_048).map(|_| client.send_request(watch.clone()));
-    streams.extend(futures::future::try_join_all(begun).await.unwrap());
-    assert!(streams.iter().all(|stream| !stream.headers().contains_key("grpc-status")));
-    let refused = client.send_request(watch.clone()).await.unwrap();
+    let mut streams = futures::future::try_join_all(begun).await.unwrap();
+    let refused = loop {
+        let stream = renewals.send_request(renewal()).await.unwrap();
+        if stream.headers().contains_key("grpc-status") {
+            break stream;
+        }
+        streams.push(stream);
+    };
+    assert!(
+        streams.len() > 8_000 && streams.iter().all(|stream| !stream.headers().contains_key("grpc-status"))
+    );
     assert_eq!(refused.headers()["grpc-status"], "8", "{refused:?}");
-    assert!(refused.headers()["grpc-message"].to_str().unwrap().contains("open%20streams"), "{refused:?}");
+    assert!(refused.headers()["grpc-message"].to_str().unwrap().contains("memory%20limit"), "{refused:?}");
+    let (grown_mib, account_mib) =
+        (node.peak_mib() - before_mib, MemorySizes::within(LIMIT_BYTES).open_bytes >> 20);
+    assert!(
+        grown_mib < account_mib as u64,
+        "{} streams take {grown_mib} MiB, which is more than their charges",
+        streams.len()
+    );
     node.put("a", "other requests are served");
-    streams.pop();
+    streams.clear();
     eventually("there is room for another stream", async || {
-        let stream = client.clone().send_request(watch.clone()).await.unwrap();
+        let stream = renewals.clone().send_request(renewal()).await.unwrap();
         !stream.headers().contains_key("grpc-status")
     })
     .await;

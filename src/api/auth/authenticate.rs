@@ -9,12 +9,12 @@ use axum::http::HeaderMap;
 
 use super::user_token;
 use crate::deadline::Deadline;
-use crate::fair_queue::Flow;
 use crate::refusal::Refusal;
 use crate::server::connection::{Channel, Connection};
 use crate::traffic::trace::Trace;
 use crate::{ApiState, Shared};
 use aspen_access::looks_like_client_token;
+use aspen_store::memory::fair_queue::Flow;
 
 /// Headers that proxies add. The user at the other end of the connection is then the proxy's, not the sender.
 const PROXY_HEADERS: [&str; 4] = ["forwarded", "x-forwarded-for", "x-real-ip", "via"];

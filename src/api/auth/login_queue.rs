@@ -13,7 +13,7 @@ use tonic::Status;
 use super::authenticate::Credentials;
 use super::password::HASHINGS_MAX_COUNT;
 use crate::LOGINS_MAX_COUNT;
-use crate::fair_queue::{FairQueue, Flow, Permit};
+use aspen_store::memory::fair_queue::{FairQueue, Flow, Permit};
 
 /// Longest wait for a turn, which keeps an unauthenticated connection open. At 100 ms for a hash, it suffices for 6,000 logins.
 const LOGIN_WAIT_MS: u64 = 300_000;

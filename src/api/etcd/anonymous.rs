@@ -20,15 +20,19 @@ use tokio::sync::OwnedSemaphorePermit;
 use super::framing::unframe;
 use super::method::{Answered, Handler, Method};
 use super::outgoing::{Outgoing, grpc_response};
-use super::{Credentials, Etcd, admission, gateway};
+use super::{Credentials, Etcd, calls, gateway};
+use crate::admission::body::take_refused;
+use crate::admission::open::{Charge, Priority};
 use crate::error::ApiError;
 use crate::middleware::Kind;
-use crate::middleware::body::take_refused;
 use crate::refusal::{refused, refused_as_json};
 use crate::{HEALTH_CALLS_MAX_COUNT, LOGINS_MAX_COUNT};
 
 /// Longest request: a name and a password of a kilobyte, also if each character is escaped.
 const ANONYMOUS_MAX_BYTES: usize = 16 * 1024;
+
+/// Longest request of the health service, which has only the name of a service.
+const HEALTH_REQUEST_MAX_BYTES: usize = 4 * 1024;
 
 pub(super) async fn grpc(
     etcd: Etcd,
@@ -47,19 +51,19 @@ pub(super) async fn grpc(
             sender.connection.note_authenticated();
         }
         if let Handler::Streaming(call) = &method.handler {
-            let requests = stream::iter([admission::of_stream(method, message)]).boxed();
+            let requests = stream::iter([calls::of_stream(method, message)]).boxed();
             let responses = call(etcd.clone(), caller, requests).await?.inspect(move |_| {
                 let _held_until_the_end = &slot;
             });
             return Ok(responses.boxed());
         }
-        let Answered::Whole(answer, _) = admission::call(&etcd, method, &sender, message).await? else {
+        let Answered::Whole(answer, _) = calls::call(&etcd, method, &sender, message).await? else {
             panic!("a method without credentials returned keys");
         };
         Ok(stream::iter([Ok(Outgoing::Whole(Bytes::copy_from_slice(answer.message())))]).boxed())
     };
     match answered.await {
-        Ok(responses) => grpc_response(responses),
+        Ok(responses) => grpc_response(&etcd, responses),
         Err(refusal) => refused(refusal),
     }
 }
@@ -84,7 +88,7 @@ async fn receive(
     kind: Kind,
     sender: &Credentials,
     mut request: Request,
-) -> Result<(OwnedSemaphorePermit, Bytes), ApiError> {
+) -> Result<((OwnedSemaphorePermit, Charge), Bytes), ApiError> {
     let (own, shared, max_count, what) = if kind == Kind::LogsIn {
         (&sender.connection.login, &etcd.logins, LOGINS_MAX_COUNT, "logins in progress")
     } else {
@@ -95,9 +99,15 @@ async fn receive(
             "health checks in progress",
         )
     };
+    let max_bytes = if kind == Kind::LogsIn { ANONYMOUS_MAX_BYTES } else { HEALTH_REQUEST_MAX_BYTES };
     let slot = own.clone().try_acquire_owned().or_else(|_| shared.clone().try_acquire_owned());
     let slot = slot.map_err(|_| ApiError::TooMany { what, max_count })?;
-    match tokio::time::timeout(Duration::from_millis(HTTP_HEADER_TIMEOUT_MS), read(request.body_mut())).await
+    let slot = (slot, etcd.open.charge(&sender.connection, Priority::Spare, max_bytes)?);
+    match tokio::time::timeout(
+        Duration::from_millis(HTTP_HEADER_TIMEOUT_MS),
+        read(request.body_mut(), max_bytes),
+    )
+    .await
     {
         Ok(Ok(body)) => Ok((slot, body)),
         Ok(Err(error)) => {
@@ -110,13 +120,13 @@ async fn receive(
     }
 }
 
-async fn read(body: &mut Body) -> Result<Bytes, ApiError> {
+async fn read(body: &mut Body, max_bytes: usize) -> Result<Bytes, ApiError> {
     let mut bytes = Vec::new();
     while let Some(frame) = body.frame().await {
         let frame = frame.map_err(|error| ApiError::BrokenBody { reason: error.to_string() })?;
         let data = frame.into_data().unwrap_or_default();
-        if bytes.len() + data.len() > ANONYMOUS_MAX_BYTES {
-            return Err(ApiError::BodyTooLarge { max_bytes: ANONYMOUS_MAX_BYTES });
+        if bytes.len() + data.len() > max_bytes {
+            return Err(ApiError::BodyTooLarge { max_bytes });
         }
         bytes.extend_from_slice(&data);
     }

@@ -8,7 +8,7 @@ use aspen_store::mvcc::tight::Tight;
 use prost::{Message, Name};
 
 use super::json;
-use crate::elements::Shape;
+use crate::admission::elements::Shape;
 
 /// The requests that have a list: of messages, of enum values and of strings.
 const WITH_LISTS: [&str; 3] =

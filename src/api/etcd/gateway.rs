@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use aspen_model::{ReplyShare, TxnResponse, limits};
+use aspen_store::memory::fair_queue::FairQueue;
 use axum::Extension;
 use axum::body::Body;
 use axum::extract::Request;
@@ -16,12 +17,14 @@ use serde_json::json;
 use tonic::Status;
 
 use super::framing::Messages;
-use super::long_watch_response::WholeLines;
 use super::method::{Answered, Handler, Method, begin};
 use super::outgoing::Outgoing;
-use super::{Credentials, Etcd, admission, json, long_reply};
-use crate::middleware::body::{BodyBudget, RawBody, parse_json};
-use crate::middleware::reply_budget;
+use super::{Credentials, Etcd, calls, json, long_reply};
+use crate::admission::body::{RawBody, parse_json};
+use crate::admission::input::BodyBudget;
+use crate::admission::output;
+use crate::admission::sending::Streamed;
+use crate::middleware::Kind;
 use crate::refusal::{GatewayCode, Refusal, error_form, http_code, refused_as_json};
 
 /// Time that a stream waits for its first message before it sends its status. A stream that fails for want of a leader
@@ -52,10 +55,13 @@ pub(super) async fn answer(
     method: Arc<Method>,
     sender: &Credentials,
     bytes: Bytes,
-    held: Option<BodyBudget>,
+    mut held: Option<BodyBudget>,
 ) -> Result<Response, Refusal> {
-    let parsed = method.clone();
+    let (parsed, body_bytes) = (method.clone(), bytes.len());
     let mut messages = parse_json(&etcd, bytes, move |json| json::decode(&parsed.request, json)).await??;
+    let may_last = method.kind == Kind::Waits || matches!(method.handler, Handler::Streaming(_));
+    let lasting = held.as_mut().filter(|_| may_last).map(|held| held.leave_queue(&etcd, sender, body_bytes));
+    let held = (lasting.transpose()?, held);
     match &method.handler {
         Handler::Unary(_) => {
             let (Some(message), None) = (messages.next(), messages.next()) else {
@@ -64,7 +70,7 @@ pub(super) async fn answer(
                 )
                 .into());
             };
-            let (answer, share) = match admission::call(&etcd, &method, sender, message).await? {
+            let (answer, share) = match calls::call(&etcd, &method, sender, message).await? {
                 Answered::Whole(answer, share) => (answer, share),
                 Answered::Long(answer) | Answered::Chunked(answer) => {
                     let chunks = long_reply::as_json(*answer)
@@ -79,7 +85,7 @@ pub(super) async fn answer(
             let factor = if method.response.ends_with(TxnResponse::NAME) { TXN_JSON_FACTOR } else { 1 };
             let reply_bytes = answer.message().len() * factor;
             let write = move || json::to_text(&method.response, answer.message());
-            Ok(reply_budget::json(reply_budget::write_out(reply_bytes, write).await?, share))
+            Ok(output::json(output::write_out(reply_bytes, write).await?, share))
         }
         Handler::Streaming(call) => {
             // The body holds all requests. Their memory is given back after the last one.
@@ -87,9 +93,9 @@ pub(super) async fn answer(
                 stream::unfold((messages, method.clone(), held), |(mut messages, method, held)| async move {
                     // A body can have millions of messages that need no response.
                     tokio::task::coop::consume_budget().await;
-                    Some((admission::of_stream(&method, messages.next()?), (messages, method, held)))
+                    Some((calls::of_stream(&method, messages.next()?), (messages, method, held)))
                 });
-            let memory = etcd.whole_lines.clone();
+            let memory = etcd.replies.spare.clone();
             let begun = begin(etcd, sender, requests.boxed(), call).await;
             Ok(as_lines(begun.unwrap_or_else(|refusal| stream::iter([Err(refusal)]).boxed()), method, memory)
                 .await)
@@ -98,7 +104,7 @@ pub(super) async fn answer(
 }
 
 /// A line for each message. An error before the first one also decides the status.
-async fn as_lines(mut responses: Messages<Outgoing>, method: Arc<Method>, memory: WholeLines) -> Response {
+async fn as_lines(mut responses: Messages<Outgoing>, method: Arc<Method>, memory: FairQueue) -> Response {
     let first = tokio::time::timeout(Duration::from_millis(FIRST_MESSAGE_WAIT_MS), responses.next()).await;
     let code = GatewayCode::default();
     let head = (JSON, Extension(code.clone()));
@@ -125,7 +131,7 @@ async fn as_lines(mut responses: Messages<Outgoing>, method: Arc<Method>, memory
         };
         stream::iter([Ok(format!("{line}\n").into())]).boxed()
     });
-    (head, Body::from_stream(lines)).into_response()
+    (Extension(Streamed::Lines), head, Body::from_stream(lines)).into_response()
 }
 
 /// An error in a stream: the fields of etcd 3.5's, and the field `code` of later versions.

@@ -21,9 +21,10 @@ use super::framing::{framed_bytes, framed_max_bytes, unframe};
 use super::long_reply::{self, Chunks};
 use super::method::{Answered, Method, Streaming, begin};
 use super::outgoing::{grpc_response, trailers};
-use super::{Credentials, Etcd, admission, messages_in};
-use crate::middleware::body::RawBody;
-use crate::middleware::reply_budget;
+use super::{Credentials, Etcd, calls, messages_in};
+use crate::admission::body::RawBody;
+use crate::admission::output;
+use crate::middleware::Kind;
 use crate::refusal;
 use crate::refusal::refused;
 
@@ -42,13 +43,16 @@ pub(super) async fn unary(
             RawBody::take_framed(&mut request, &etcd, sender, max_bytes, length).await?;
         let message = unframe(&etcd, bytes, max_bytes).await?;
         held.keep(message.len());
-        admission::call(&etcd, method, sender, message).await
+        let _waiting = (method.kind == Kind::Waits)
+            .then(|| held.leave_queue(&etcd, sender, message.len()))
+            .transpose()?;
+        calls::call(&etcd, method, sender, message).await
     };
     let (body, share) = match answered.await {
         Ok(Answered::Whole(answer, share)) => {
             let answer = answer.into_bytes();
             sender.trace.note_response_bytes(answer.len());
-            let share = reply_budget::share_of(answer.len(), share);
+            let share = output::share_of(answer.len(), share);
             let frames = [Frame::data(Bytes::from(answer)), Frame::trailers(succeeded())];
             (Body::new(StreamBody::new(stream::iter(frames.map(Ok::<_, Infallible>)))), share)
         }
@@ -97,9 +101,9 @@ pub(super) async fn streaming(
     request: Request,
 ) -> Response {
     let requests = messages_in::messages(etcd.clone(), sender.clone(), request.into_body());
-    let requests = requests.map(move |message| admission::of_stream(&method, message?)).boxed();
-    match begin(etcd, sender, requests, call).await {
-        Ok(responses) => grpc_response(responses),
+    let requests = requests.map(move |message| calls::of_stream(&method, message?)).boxed();
+    match begin(etcd.clone(), sender, requests, call).await {
+        Ok(responses) => grpc_response(&etcd, responses),
         Err(refusal) => refused(refusal),
     }
 }

@@ -48,7 +48,7 @@ mod tests {
     use prost_reflect::{DeserializeOptions, DynamicMessage};
     use serde_json::json;
 
-    use crate::elements::describe;
+    use crate::admission::elements::describe;
     use crate::refusal::Refusal;
 
     fn decode<M: prost::Name + Default>(json: &[u8]) -> Result<Vec<M>, Refusal> {

@@ -11,8 +11,8 @@ use aspen_store::mvcc::tight::Tight;
 use tonic::Status;
 
 use super::{Caller, Etcd};
+use crate::admission::write_window::write_in_turn;
 use crate::refusal::Refusal;
-use crate::write_window::write_in_turn;
 
 impl Etcd {
     /// Runs a write that the caller may do, and whose reply is short.

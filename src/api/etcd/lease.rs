@@ -16,6 +16,7 @@ use tokio::sync::Semaphore;
 use super::framing::Messages;
 use super::kv::outcome;
 use super::{Caller, Credentials, Etcd};
+use crate::admission::open::Priority;
 use crate::refusal::Refusal;
 
 /// Highest id that the cluster chooses. Programs that read JSON take whole numbers for exact up to here.
@@ -25,8 +26,14 @@ const ID_MAX: i64 = (1 << 53) - 1;
 /// takes ten.
 const RENEWALS_MAX_COUNT: usize = 1_024;
 
-/// Those that a stream has for itself. It shares the rest with all other streams, which bounds their memory.
-const OWN_RENEWALS_MAX_COUNT: usize = 16;
+/// Renewals in progress that the charge of a stream covers. Further ones need spare memory.
+const OWN_RENEWALS_MAX_COUNT: usize = 4;
+
+/// What a renewal in progress takes.
+const RENEWAL_BYTES: usize = 2 * 1024;
+
+/// What a lease takes in the reply that lists all of them, as JSON.
+const LISTED_LEASE_BYTES: usize = 32;
 
 impl Etcd {
     /// Grants a lease. The cluster chooses its id where the client does not.
@@ -35,6 +42,11 @@ impl Etcd {
         caller: &Caller,
         request: LeaseGrantRequest,
     ) -> Result<LeaseGrantResponse, Refusal> {
+        // Each member keeps all leases in memory, and cannot refuse a grant once it is committed.
+        let max_count = self.api.memory.leases_count;
+        if self.service()?.replica.reader().leases().count() >= max_count {
+            return Err(KvError::TooManyLeases { max_count: max_count as u64 }.into());
+        }
         loop {
             let id = if request.id == 0 { rand::random_range(1..=ID_MAX) } else { request.id };
             match self.write(caller, LeaseGrantRequest { id, ..request }).await {
@@ -96,15 +108,12 @@ pub(super) async fn keep_alive(
     requests: Messages<LeaseKeepAliveRequest>,
 ) -> Result<Messages<LeaseKeepAliveResponse>, Refusal> {
     etcd.ensure_writer(&caller)?;
-    let (own, shared) = (Arc::new(Semaphore::new(OWN_RENEWALS_MAX_COUNT)), etcd.renewals.clone());
+    let (own, open) = (Arc::new(Semaphore::new(OWN_RENEWALS_MAX_COUNT)), etcd.open.clone());
     let requests = requests.and_then(move |request| {
-        let (own, shared) = (own.clone(), shared.clone());
+        let (own, charge) = (own.clone(), open.try_charge(Priority::Spare, RENEWAL_BYTES));
         async move {
-            let permit = match own.clone().try_acquire_owned().or_else(|_| shared.try_acquire_owned()) {
-                Ok(permit) => permit,
-                Err(_) => own.acquire_owned().await.expect("the semaphore is never closed"),
-            };
-            Ok((request, permit))
+            let permit = if charge.is_none() { own.acquire_owned().await.ok() } else { None };
+            Ok((request, (charge, permit)))
         }
     });
     let renewals = requests.map_ok(move |(LeaseKeepAliveRequest { id }, permit)| {
@@ -152,8 +161,10 @@ pub(super) async fn leases(
     etcd: Etcd,
     caller: Caller,
     _: LeaseLeasesRequest,
-) -> Result<LeaseLeasesResponse, Refusal> {
+) -> Result<(LeaseLeasesResponse, ReplyShare), Refusal> {
     let leases = etcd.list_leases(caller.credentials()).await?;
+    let bytes = leases.len() * LISTED_LEASE_BYTES;
+    let charge = etcd.open.charge(&caller.credentials().connection, Priority::Call, bytes)?;
     let leases = leases.into_iter().map(|id| LeaseStatus { id }).collect();
-    Ok(LeaseLeasesResponse { header: etcd.header_now()?, leases })
+    Ok((LeaseLeasesResponse { header: etcd.header_now()?, leases }, ReplyShare::new(charge)))
 }

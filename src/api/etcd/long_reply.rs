@@ -23,7 +23,7 @@ use prost::{Message, Name};
 
 use super::framing::Framed;
 use super::json;
-use crate::middleware::reply_budget::held;
+use crate::admission::output::held;
 
 /// Longest message that clients of gRPC take.
 const MESSAGE_MAX_BYTES: usize = i32::MAX as usize;

@@ -2,23 +2,23 @@
 //!
 //! # Invariants
 //! - A protobuf message has exactly the announced length, or its stream ends with an error.
-//! - Long lines of JSON that are held whole stay within [`WholeLines`].
+//! - Long lines of JSON that are held whole stay within the spare memory for replies.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use aspen_model::messages::etcdserverpb::WatchResponse;
 use aspen_model::{Event, KeyValue};
+use aspen_store::memory::fair_queue::{FairQueue, Flow};
 use aspen_store::state::watch::is_put;
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
 use prost::encoding::{WireType, encode_key, encode_varint, message};
 use prost::{Message, Name};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tonic::Status;
 
 use super::framing::Messages;
 use super::json;
+use crate::admission::output::held;
 use crate::refusal::Refusal;
 use crate::rope::{self, Events, Form, Layout, Rope};
 
@@ -29,27 +29,17 @@ const PREV_KV_FIELD: u32 = 3;
 const KEY_FIELD: u32 = 1;
 const VALUE_FIELD: u32 = 5;
 
-/// Length up to which a line is not counted against [`WholeLines`]. A connection buffers about as much.
-const UNCOUNTED_LINE_MAX_BYTES: u32 = 512 * 1024;
+/// Length up to which a line is not counted as spare memory. It takes the place of its events, which stay counted.
+const UNCOUNTED_LINE_MAX_BYTES: usize = 512 * 1024;
+
+/// Length up to which even the smallest node sends a line whole. The event of the largest value fits.
+const ONE_EVENT_LINE_MAX_BYTES: usize = 3 * 1024 * 1024;
 
 /// Time for which a line waits for that memory. It is then sent in several chunks, so slow clients stall no other.
 const WHOLE_LINE_WAIT_MS: u64 = 5_000;
 
 /// Bytes of an event in JSON beside its keys and values, at most.
 const EVENT_JSON_OVERHEAD_BYTES: usize = 400;
-
-/// The memory for lines of JSON that are sent as one HTTP chunk. Clones share it.
-#[derive(Clone)]
-pub(crate) struct WholeLines {
-    free: Arc<Semaphore>,
-    max_bytes: usize,
-}
-
-impl WholeLines {
-    pub(crate) fn new(max_bytes: usize) -> Self {
-        Self { free: Arc::new(Semaphore::new(max_bytes)), max_bytes }
-    }
-}
 
 /// The size of the events of a response.
 #[derive(Clone, Copy, Default)]
@@ -72,18 +62,6 @@ pub(crate) struct LongResponse {
     pub(crate) head: WatchResponse,
     pub(crate) size: Size,
     pub(crate) events: Events<Refusal>,
-}
-
-/// A line of JSON with the memory that it is counted against.
-struct WholeLine {
-    text: Vec<u8>,
-    _memory: Option<OwnedSemaphorePermit>,
-}
-
-impl AsRef<[u8]> for WholeLine {
-    fn as_ref(&self) -> &[u8] {
-        &self.text
-    }
 }
 
 impl LongResponse {
@@ -111,29 +89,24 @@ impl LongResponse {
     }
 
     /// The line of the JSON gateway, in one chunk if there is memory for that.
-    pub(crate) fn into_json_line(self, lines: WholeLines) -> Messages<Bytes> {
+    pub(crate) fn into_json_line(self, spare: FairQueue) -> Messages<Bytes> {
         let max_bytes = self.size.bytes / 3 * 4 + (self.size.count + 1) * EVENT_JSON_OVERHEAD_BYTES;
         let mut chunks = rope::encode(json_layout(&self.head), self.events);
         let line = async move {
             let wait = Duration::from_millis(WHOLE_LINE_WAIT_MS);
-            let memory = match u32::try_from(max_bytes) {
-                Ok(..=UNCOUNTED_LINE_MAX_BYTES) => None,
-                Ok(bytes) if max_bytes <= lines.max_bytes => {
-                    let Ok(memory) = tokio::time::timeout(wait, lines.free.acquire_many_owned(bytes)).await
-                    else {
-                        return Ok(chunks);
-                    };
-                    Some(memory.expect("nobody closes the semaphore"))
-                }
-                _ => return Ok(chunks),
+            let memory = match max_bytes {
+                ..=UNCOUNTED_LINE_MAX_BYTES => None,
+                _ if max_bytes > spare.usage().capacity.max(ONE_EVENT_LINE_MAX_BYTES) => return Ok(chunks),
+                _ => match spare.acquire(Flow::current(), max_bytes, wait).await {
+                    None => return Ok(chunks),
+                    permit => permit,
+                },
             };
             let mut text = Vec::with_capacity(max_bytes);
             while let Some(chunk) = chunks.try_next().await? {
                 text.extend_from_slice(&chunk);
             }
-            Ok::<_, Refusal>(
-                stream::iter([Ok(Bytes::from_owner(WholeLine { text, _memory: memory }))]).boxed(),
-            )
+            Ok::<_, Refusal>(stream::iter([Ok(held(text, memory))]).boxed())
         };
         stream::once(line).try_flatten().boxed()
     }
@@ -235,7 +208,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn json_is_one_chunk_while_there_is_memory_and_the_same_line_otherwise() {
-        let lines = WholeLines::new(64 << 20);
+        let lines = FairQueue::new(64 << 20, 1);
         let line =
             async || long(whole()).into_json_line(lines.clone()).try_collect::<Vec<_>>().await.unwrap();
         let one = line().await;
@@ -245,9 +218,9 @@ mod tests {
             serde_json::from_str(&format!(r#"{{"result":{expected}}}"#)).unwrap();
         assert!(serde_json::from_slice::<serde_json::Value>(&one[0]).unwrap() == expected);
 
-        let rest = u32::try_from(lines.free.available_permits()).unwrap();
+        let rest = (64 << 20) - lines.usage().amount;
         assert!(rest < 64 << 20, "the line is counted until it is dropped");
-        let _taken = lines.free.acquire_many(rest).await.unwrap();
+        let _taken = lines.try_acquire(rest).unwrap();
         let several = line().await;
         assert!(several.len() > 1 && several.concat() == one[0]);
     }

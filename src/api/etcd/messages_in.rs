@@ -3,7 +3,6 @@
 //! A part of a message can wait on each of thousands of streams. A long message, such as a watch of a long key, therefore
 //! takes its memory from that for bodies, and must arrive in time. It holds that memory until its handler has dropped it.
 
-use aspen_model::ReplyShare;
 use axum::body::Body;
 use bytes::{Bytes, BytesMut};
 use futures::{FutureExt, StreamExt, stream};
@@ -12,10 +11,9 @@ use tonic::Status;
 
 use super::framing::{Messages, PREFIX_BYTES, SHORT_MAX_BYTES, unframe, unframe_cheaply};
 use super::{Credentials, Etcd};
-use crate::middleware::body::BodyBudget;
-use crate::middleware::class::Class;
-use crate::middleware::reply_budget;
-use crate::middleware::stalls::STEP_BYTES;
+use crate::admission::open::Priority;
+use crate::admission::output;
+use crate::admission::stalls::{self, STEP_BYTES};
 use crate::refusal::Refusal;
 
 struct Reader {
@@ -47,6 +45,9 @@ impl Reader {
             return Err(super::framing::too_long(bytes, max_bytes).into());
         }
         if bytes <= SHORT_MAX_BYTES {
+            let _partial = (self.rest.len() < bytes)
+                .then(|| self.etcd.open.charge(&self.sender.connection, Priority::Bulk, bytes))
+                .transpose()?;
             if !self.fill(bytes).await? {
                 return Err(cut_off());
             }
@@ -62,13 +63,14 @@ impl Reader {
     async fn next_long(&mut self, bytes: usize, max_bytes: usize) -> Result<Bytes, Refusal> {
         // A compressed message may grow to any length that is allowed.
         let needed = if self.rest[0] == 0 { bytes } else { max_bytes };
-        let mut held = BodyBudget::reserve(&self.etcd, self.sender.flow(), Class::Other, needed).await?;
+        let mut held =
+            self.etcd.input.large.reserve(&self.etcd, &self.sender, needed, self.rest.len()).await?;
         let (etcd, sender) = (self.etcd.clone(), self.sender.clone());
         while self.rest.len() < bytes {
             tokio::select! {
                 biased;
                 filled = self.fill_in_time(bytes.min(self.rest.len() + STEP_BYTES)) => filled?,
-                error = held.stall(&etcd, &sender) => return Err(error.into()),
+                error = stalls::must_give_way(&etcd, &sender, true) => return Err(error.into()),
             }
         }
         let framed = self.rest.slice(..bytes);
@@ -76,7 +78,7 @@ impl Reader {
         self.rest = Bytes::copy_from_slice(&self.rest[bytes..]);
         let message = unframe(&self.etcd, framed, max_bytes).await?;
         held.keep(message.len());
-        Ok(reply_budget::held(message.into(), ReplyShare::new(held)))
+        Ok(output::held(message, held))
     }
 
     async fn fill_in_time(&mut self, bytes: usize) -> Result<(), Refusal> {

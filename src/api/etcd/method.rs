@@ -14,9 +14,10 @@ use futures::{FutureExt, StreamExt, TryStreamExt};
 use super::framing::{Framed, Messages};
 use super::outgoing::Outgoing;
 use super::{Caller, Credentials, Etcd, LEADER_POLL_INTERVAL_MS, LEADER_WAIT_MS};
-use crate::elements::Shape;
+use crate::admission::elements::Shape;
+use crate::admission::open::{Priority, STREAM_BYTES};
 use crate::middleware::Kind;
-use crate::middleware::stream_limit::until;
+use crate::middleware::stream_end::until;
 use crate::refusal::Refusal;
 
 /// Attempts at a request while users or roles keep changing.
@@ -109,14 +110,14 @@ pub(super) async fn run_unary(
     }
 }
 
-/// Begins a stream, which counts among the open streams until its last response is taken.
+/// Begins a stream, which is charged until its last response is taken.
 pub(super) async fn begin(
     etcd: Etcd,
     sender: &Credentials,
     requests: Messages<Bytes>,
     call: &Streaming,
 ) -> Result<Messages<Outgoing>, Refusal> {
-    let place = etcd.stream_place()?;
+    let place = etcd.open.charge(&sender.connection, Priority::Bulk, STREAM_BYTES)?;
     let caller = etcd.caller_with_leader(sender).await?;
     let end = etcd.end_of_stream(sender).map(move |error| {
         drop(place);

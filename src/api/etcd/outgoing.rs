@@ -5,6 +5,7 @@
 use std::convert::Infallible;
 use std::task::{Context, Poll, ready};
 
+use axum::Extension;
 use axum::body::Body;
 use axum::http::{HeaderMap, header};
 use axum::response::{IntoResponse, Response};
@@ -16,9 +17,12 @@ use tonic::Status;
 
 use super::framing::{Messages, plain_prefix};
 use super::long_watch_response::LongResponse;
+use crate::Shared;
+use crate::admission::sending::Streamed;
 
-/// Responses of a stream that are sent together when they are ready together.
-const BATCH_MAX_BYTES: usize = 32 * 1024;
+/// Responses of a stream that are ready together are sent together, up to this part of a stream's window, as a divisor. A
+/// stalled stream holds one such batch.
+const BATCH_DIVISOR: usize = 16;
 
 /// A response of a stream on its way to the client.
 pub(super) enum Outgoing {
@@ -28,11 +32,12 @@ pub(super) enum Outgoing {
 }
 
 /// A streaming gRPC response, with its status in the trailers.
-pub(super) fn grpc_response(responses: Messages<Outgoing>) -> Response {
+pub(super) fn grpc_response(shared: &Shared, responses: Messages<Outgoing>) -> Response {
+    let batch_max_bytes = shared.api.memory.stream_window_bytes / BATCH_DIVISOR;
     let mut frames = Frames::Open { responses, long: None };
-    let frames = stream::poll_fn(move |context| frames.poll_next(context));
+    let frames = stream::poll_fn(move |context| frames.poll_next(context, batch_max_bytes));
     let body = Body::new(StreamBody::new(frames.map(Ok::<_, Infallible>)));
-    ([(header::CONTENT_TYPE, "application/grpc")], body).into_response()
+    ([(header::CONTENT_TYPE, "application/grpc")], Extension(Streamed::Messages), body).into_response()
 }
 
 enum Frames {
@@ -43,10 +48,10 @@ enum Frames {
 }
 
 impl Frames {
-    fn poll_next(&mut self, context: &mut Context<'_>) -> Poll<Option<Frame<Bytes>>> {
+    fn poll_next(&mut self, context: &mut Context<'_>, batch_max_bytes: usize) -> Poll<Option<Frame<Bytes>>> {
         let mut batch = Vec::new();
         while let Self::Open { responses, long } = self
-            && batch.len() < BATCH_MAX_BYTES
+            && batch.len() < batch_max_bytes
         {
             if let Some(chunks) = long {
                 match ready!(chunks.poll_next_unpin(context)) {

@@ -21,7 +21,7 @@ use super::guard::guarded;
 use super::method::{Answered, Handler, Method};
 use super::outgoing::Outgoing;
 use super::{Caller, Credentials, Etcd, anonymous, gateway, grpc};
-use crate::elements::Shape;
+use crate::admission::elements::Shape;
 use crate::metrics::grpc::MethodMetrics;
 use crate::middleware::Kind;
 use crate::refusal::Refusal;

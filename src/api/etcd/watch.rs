@@ -20,7 +20,6 @@ use aspen_model::{Event, KeyRange, Revision};
 use aspen_store::state::watch::{ChunkError, LargeRevision, News, WatchStream, Watched};
 use bytes::Bytes;
 use futures::{StreamExt, stream};
-use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::{Instant, Interval, MissedTickBehavior};
 use tonic::Status;
 
@@ -28,6 +27,7 @@ use self::response::Fragmented;
 use super::framing::Messages;
 use super::outgoing::Outgoing;
 use super::{Caller, Etcd};
+use crate::admission::open::{Charge, Priority};
 use crate::conditions::{LEADERLESS_MAX_COUNT, Subscription};
 use crate::refusal::Refusal;
 use crate::traffic::OpenWatch;
@@ -38,11 +38,8 @@ const CHECK_INTERVAL_MS: u64 = 1_000;
 /// Looks in which a watch told nothing, after which a client that asked for it learns how far the watch has come.
 const IDLE_MAX_COUNT: u32 = 5;
 
-/// Watches of one stream. Clients put all their watches on one stream, and each takes about 600 bytes beside its keys.
-const STREAM_WATCHES_MAX_COUNT: usize = 1_000_000;
-
-/// Watches of one node. One stream cannot take all of them.
-const NODE_WATCHES_MAX_COUNT: u64 = 2_000_000;
+/// What a watch takes beside its keys: its entries in the stream, in the node's index and in an inbox.
+const WATCH_BYTES: usize = 896;
 
 /// Longest message of gRPC.
 const RESPONSE_MAX_BYTES: usize = i32::MAX as usize;
@@ -75,7 +72,7 @@ struct Session {
 struct Options {
     range: KeyRange,
     has_fragments: bool,
-    _key_memory: OwnedSemaphorePermit,
+    _charge: Charge,
     _open: OpenWatch,
 }
 
@@ -163,8 +160,8 @@ impl Session {
         let key = Bytes::copy_from_slice(if create.key.is_empty() { b"\0" } else { &create.key });
         let range = KeyRange { key, range_end: Bytes::copy_from_slice(&create.range_end) };
         self.check_rights()?;
-        let key_memory = match self.refusal(&create, &range)?.map_or_else(|| self.key_memory(&range), Err) {
-            Ok(key_memory) => key_memory,
+        let charge = match self.refusal(&create, &range).map_or_else(|| self.charge(&range), Err) {
+            Ok(charge) => charge,
             Err(cancel_reason) => {
                 let refused =
                     WatchResponse { watch_id: -1, created: true, canceled: true, ..Default::default() };
@@ -185,10 +182,8 @@ impl Session {
             with_previous: create.prev_kv,
         };
         let _open = self.caller.trace().open_watch(&range.key);
-        self.watches.insert(
-            watch_id,
-            Options { range, has_fragments: create.fragment, _key_memory: key_memory, _open },
-        );
+        self.watches
+            .insert(watch_id, Options { range, has_fragments: create.fragment, _charge: charge, _open });
         self.idle_counts.extend(create.progress_notify.then_some((watch_id, 0)));
         let newest = self.changes.add(watch_id, watched, from);
         // A client that reconnects before it has seen an event resumes from this revision.
@@ -198,17 +193,15 @@ impl Session {
         if from.is_some_and(|from| from < oldest) { self.end_compacted(watch_id, oldest) } else { Ok(()) }
     }
 
-    /// Takes the memory for the keys of a watch, or says why there is none.
-    fn key_memory(&self, range: &KeyRange) -> Result<OwnedSemaphorePermit, String> {
-        let bytes = u32::try_from(range.key.len() + range.range_end.len()).unwrap_or(u32::MAX);
-        self.etcd.watch_keys.clone().try_acquire_many_owned(bytes).map_err(|_| {
-            let max_mib = self.etcd.api.memory.watch_keys_bytes >> 20;
-            format!("this node has reached its limit of {max_mib} MiB of watched keys: use another member")
-        })
+    /// Charges a watch and its keys, or says why the node has no memory for it.
+    fn charge(&self, range: &KeyRange) -> Result<Charge, String> {
+        let bytes = WATCH_BYTES + range.key.len() + range.range_end.len();
+        let charge = self.etcd.open.charge(&self.caller.credentials().connection, Priority::Bulk, bytes);
+        charge.map_err(|error| format!("{error}: use another member"))
     }
 
     /// Why a watch is not created, if it is not.
-    fn refusal(&self, create: &WatchCreateRequest, range: &KeyRange) -> Result<Option<String>, Refusal> {
+    fn refusal(&self, create: &WatchCreateRequest, range: &KeyRange) -> Option<String> {
         let reason = if let Err(denied) = self.etcd.ensure_may_read(&self.caller, range) {
             self.caller.trace().count_denial(&denied);
             // Clients of Go read the error out of this text.
@@ -220,16 +213,10 @@ impl Session {
             "mvcc: watcher range is empty".to_owned()
         } else if create.watch_id != 0 && self.watches.contains_key(&create.watch_id) {
             "mvcc: duplicate watch ID provided on the WatchStream".to_owned()
-        } else if self.watches.len() >= STREAM_WATCHES_MAX_COUNT {
-            format!(
-                "this stream has reached its limit of {STREAM_WATCHES_MAX_COUNT} watches: open another stream"
-            )
-        } else if self.etcd.service()?.replica.reader().watch_count() >= NODE_WATCHES_MAX_COUNT {
-            format!("this node has reached its limit of {NODE_WATCHES_MAX_COUNT} watches: use another member")
         } else {
-            return Ok(None);
+            return None;
         };
-        Ok(Some(reason))
+        Some(reason)
     }
 
     /// An id that this stream has not assigned before. A client can still cancel a watch that the node has ended, and

@@ -14,6 +14,7 @@ use aspen_model::{
 };
 use aspen_raft::backend::BackupStream;
 use aspen_store::backup::{PLAIN_VERSION, VERSION, is_old_chunk};
+use aspen_store::memory::fair_queue::Flow;
 use axum::body::Body;
 use axum::extract::State;
 use axum::http::{HeaderMap, HeaderValue, header};
@@ -28,12 +29,12 @@ use prost::Name;
 
 use super::extract::Asked;
 use crate::Shared;
+use crate::admission::body::JsonBody;
+use crate::admission::elements::Shape;
 use crate::auth::audit::Audit;
 use crate::auth::authenticate::Credentials;
-use crate::elements::Shape;
 use crate::error::ApiError;
-use crate::middleware::body::JsonBody;
-use crate::middleware::stream_limit::until;
+use crate::middleware::stream_end::until;
 
 /// Time for which a status searches the audit log for the last backup. With a slow disk, it shows the previous result.
 const SEARCH_TIMEOUT_MS: u64 = 250;
@@ -204,7 +205,7 @@ async fn run_step(
     body: JsonBody<RestoreForm>,
 ) -> Result<Json<RestoreReplyForm>, ApiError> {
     let JsonBody { value: form, mut held } = body;
-    held.elements = shared.replies.reserve_operations(count_elements(&form)?).await?;
+    held.elements = shared.replies.reserve_operations(Flow::current(), count_elements(&form)?).await?;
     let mut step = form.into_step()?;
     if let Some(Step::Catalog(catalog)) = &mut step.step
         && catalog.part.as_ref().is_some_and(|part| part.auth_enabled)

@@ -12,9 +12,9 @@ use serde_json::{Value, json};
 
 use super::extract::Named;
 use crate::Shared;
+use crate::admission::body::JsonBody;
 use crate::auth::audit::{Audit, describe};
 use crate::error::ApiError;
-use crate::middleware::body::JsonBody;
 use aspen_access::draw_client_token;
 
 /// Life of a ticket by default: long enough to carry it to another machine.

@@ -19,10 +19,10 @@ use super::backup;
 use super::extract::Named;
 use super::peers::name;
 use crate::Shared;
+use crate::admission::body::JsonBody;
 use crate::auth::audit::Audit;
 use crate::auth::authenticate::Credentials;
 use crate::error::ApiError;
-use crate::middleware::body::JsonBody;
 
 /// Makes a new cluster of this node. The body, if any, is not looked at.
 pub(crate) async fn init(

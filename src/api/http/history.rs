@@ -13,10 +13,10 @@ use serde::Deserialize;
 use super::extract::Asked;
 use super::kv::page;
 use crate::Shared;
+use crate::admission::body::JsonBody;
+use crate::admission::output;
 use crate::auth::authenticate::Credentials;
 use crate::error::ApiError;
-use crate::middleware::body::JsonBody;
-use crate::middleware::reply_budget;
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -84,5 +84,5 @@ pub(crate) async fn changes(
         };
         Ok(page(&form, share))
     };
-    reply_budget::write_out(reply_bytes, answer).await?
+    output::write_out(reply_bytes, answer).await?
 }

@@ -14,13 +14,13 @@ use prost::Message;
 use serde::Serialize;
 
 use crate::Shared;
+use crate::admission::body::JsonBody;
+use crate::admission::output;
+use crate::admission::write_window::write_in_turn;
 use crate::auth::authenticate::{Caller, Credentials};
 use crate::error::ApiError;
 use crate::etcd::{Etcd, run};
-use crate::middleware::body::JsonBody;
-use crate::middleware::reply_budget;
 use crate::refusal::Refusal;
-use crate::write_window::write_in_turn;
 
 /// Runs one write.
 pub(crate) async fn write(
@@ -71,8 +71,7 @@ async fn run_write(
     };
     drop(held);
     let reply_bytes = reply.encoded_len();
-    reply_budget::write_out(reply_bytes, move || Ok(page(&WriteReplyForm::new(&reply, encoding)?, share)))
-        .await?
+    output::write_out(reply_bytes, move || Ok(page(&WriteReplyForm::new(&reply, encoding)?, share))).await?
 }
 
 /// The reply to a compaction that has nothing left to do. etcd's API refuses one; on this path it is safe to repeat.
@@ -106,7 +105,7 @@ pub(crate) async fn read(
     shared.ensure_may_still_read(&mut caller, &range)?;
     let reply_bytes = reply.range.encoded_len();
     let answer = move || Ok(page(&ReadReplyForm::new(&reply, encoding)?, reply.share));
-    reply_budget::write_out(reply_bytes, answer).await?
+    output::write_out(reply_bytes, answer).await?
 }
 
 /// Reads the state before the first write, which has no keys. A read of the newest state supplies the reply's revision
@@ -125,5 +124,5 @@ async fn read_at_zero(shared: &Shared, request: RangeRequest) -> Result<ReadRepl
 }
 
 pub(super) fn page<F: Serialize>(form: &F, share: ReplyShare) -> Response {
-    reply_budget::json(serde_json::to_vec(form).expect("a form is JSON"), share)
+    output::json(serde_json::to_vec(form).expect("a form is JSON"), share)
 }

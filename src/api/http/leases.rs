@@ -12,10 +12,10 @@ use axum::extract::State;
 
 use super::extract::{Asked, Named};
 use crate::Shared;
+use crate::admission::body::JsonBody;
 use crate::auth::authenticate::Credentials;
 use crate::error::ApiError;
 use crate::etcd::{Etcd, run};
-use crate::middleware::body::JsonBody;
 
 fn lease_id(Named(id): Named) -> Result<i64, ApiError> {
     let unknown = |_| ApiError::Kv(KvError::LeaseNotFound);

@@ -14,11 +14,11 @@ use serde_json::Value;
 
 use super::extract::Named;
 use crate::Shared;
+use crate::admission::body::JsonBody;
 use crate::auth::audit::Audit;
 use crate::auth::authenticate::Credentials;
 use crate::auth::policy::Policy;
 use crate::error::ApiError;
-use crate::middleware::body::JsonBody;
 
 /// The node in the path, which the sender may operate.
 ///

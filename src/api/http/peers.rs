@@ -11,11 +11,11 @@ use axum::{Extension, Json};
 
 use super::extract::Named;
 use crate::Shared;
+use crate::admission::body::JsonBody;
 use crate::auth::audit::Audit;
 use crate::auth::authenticate::Credentials;
 use crate::auth::policy::Policy;
 use crate::error::{ApiError, PeerError};
-use crate::middleware::body::JsonBody;
 
 /// What the API needs of the transport.
 #[async_trait]

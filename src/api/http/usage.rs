@@ -15,12 +15,12 @@ use tokio::time::Instant;
 
 use super::kv::page;
 use crate::Shared;
+use crate::admission::body::JsonBody;
 use crate::auth::authenticate::Credentials;
 use crate::auth::policy::Policy;
 use crate::error::ApiError;
-use crate::fair_queue::{FairQueue, Permit};
-use crate::middleware::body::JsonBody;
 use crate::traffic::ranking::Ranking;
+use aspen_store::memory::fair_queue::{FairQueue, Permit};
 
 /// Measurements at a time for callers with the role root, and as many for all others, who so cannot keep an operator waiting.
 const TURNS_MAX_COUNT: usize = 3;

@@ -18,10 +18,11 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use futures::{FutureExt, StreamExt, stream};
-use tokio::sync::OwnedSemaphorePermit;
 
 use super::extract::Asked;
 use crate::Shared;
+use crate::admission::open::{Charge, Priority, STREAM_BYTES};
+use crate::admission::sending::Streamed;
 use crate::auth::authenticate::{Caller, Credentials};
 use crate::error::ApiError;
 use crate::refusal::Refusal;
@@ -52,7 +53,7 @@ struct EventStream {
     /// Ends when this node has been without a leader or a working disk for a few seconds, and so may be missing changes.
     stuck: BoxFuture<'static, ()>,
     has_ended: bool,
-    _place: OwnedSemaphorePermit,
+    _charge: Charge,
     _open: OpenWatch,
 }
 
@@ -89,7 +90,7 @@ pub(crate) async fn watch(
             return Err(KvError::FutureRevision { requested, current }.into());
         }
     }
-    let _place = shared.stream_place()?;
+    let _charge = shared.open.charge(&sender.connection, Priority::Bulk, STREAM_BYTES)?;
     let _open = sender.trace.open_watch(&range.key);
     let mut changes = reader.watch();
     let watched = Watched { range: range.clone(), puts: true, deletions: true, with_previous: form.previous };
@@ -109,14 +110,14 @@ pub(crate) async fn watch(
         sent,
         revoked,
         has_ended: false,
-        _place,
+        _charge,
         _open,
     };
     let events = stream::unfold(events, |mut events| async move { Some((events.next().await?, events)) });
     // A client that has the last id goes on at another member.
     let body = short(sse::progress(sent)).chain(events.flatten()).take_until(stopping.cancelled_owned());
     let headers = [(header::CONTENT_TYPE, "text/event-stream"), (header::CACHE_CONTROL, "no-cache")];
-    Ok((headers, Body::from_stream(body)).into_response())
+    Ok((headers, Extension(Streamed::Messages), Body::from_stream(body)).into_response())
 }
 
 fn short(event: Bytes) -> Message {

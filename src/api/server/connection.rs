@@ -16,6 +16,7 @@
 
 use std::collections::VecDeque;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::sync::atomic::AtomicUsize;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
 use aspen_model::PublicKey;
@@ -26,7 +27,6 @@ use super::inflow::Inflow;
 use super::known_sources::{KnownSources, Origin};
 use super::peer_uid::SocketOwner;
 use super::tls::ClientCertificate;
-use super::untaken::Untaken;
 use aspen_access::connection_limit::{ConnectionLimit, Place, Source};
 use aspen_access::open_files::HTTP_PROBES_MAX_COUNT;
 
@@ -98,7 +98,8 @@ pub(crate) struct Connection {
     /// The slot of one login. The connection stays open while it is taken.
     pub(crate) login: Arc<Semaphore>,
     pub(crate) health_calls: Arc<Semaphore>,
-    pub(crate) untaken: Untaken,
+    /// What its calls hold of the memory that was charged with the connection itself.
+    pub(crate) used_allowance_bytes: Arc<AtomicUsize>,
     pub(crate) inflow: Arc<Inflow>,
 }
 
@@ -163,7 +164,7 @@ impl ConnectionPlaces {
         self.all.take(Source::Client(key))
     }
 
-    fn admit_for_probe(&mut self) -> ConnectionPlace {
+    pub(crate) fn admit_for_probe(&mut self) -> ConnectionPlace {
         if self.probes.len() == HTTP_PROBES_MAX_COUNT
             && let Some(oldest) = self.probes.pop_front()
         {
@@ -188,7 +189,7 @@ impl Connection {
             operator_place: Arc::default(),
             login: Arc::new(Semaphore::new(1)),
             health_calls: Arc::new(Semaphore::new(OWN_HEALTH_CALLS_MAX_COUNT)),
-            untaken: Untaken::default(),
+            used_allowance_bytes: Arc::default(),
             inflow: Arc::default(),
         }
     }

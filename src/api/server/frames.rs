@@ -84,6 +84,8 @@ pub(super) struct FrameFilter {
     block: Vec<u8>,
     filtered: Vec<u8>,
     authorities: AuthorityFilter,
+    /// The header blocks that were passed on since the reader last reset this count.
+    pub(super) blocks_count: usize,
 }
 
 impl FrameFilter {
@@ -95,6 +97,7 @@ impl FrameFilter {
             block: Vec::new(),
             filtered: Vec::new(),
             authorities: AuthorityFilter::default(),
+            blocks_count: 0,
         }
     }
 
@@ -175,6 +178,7 @@ impl FrameFilter {
         let opening = self.opening.take().expect("a fragment belongs to a block");
         self.authorities.filter(&self.block, &mut self.filtered)?;
         put_block(opening, &self.filtered, output);
+        self.blocks_count += 1;
         for buffer in [&mut self.block, &mut self.filtered] {
             buffer.clear();
             buffer.shrink_to(KEPT_BUFFER_BYTES);

@@ -27,7 +27,7 @@ use tokio_util::sync::CancellationToken;
 use super::authority::TABLE_MAX_BYTES;
 use super::frames::{FRAME_MAX_BYTES, FrameFilter, KEPT_BUFFER_BYTES};
 use super::inflow::Inflow;
-use crate::{HTTP_HEADER_MAX_BYTES, STREAMS_MAX_COUNT, WAITS_MAX_COUNT};
+use crate::HTTP_HEADER_MAX_BYTES;
 
 /// Silence after which the node pings a client.
 const PING_INTERVAL_MS: u64 = 30_000;
@@ -35,22 +35,23 @@ const PING_INTERVAL_MS: u64 = 30_000;
 /// Time for the answer to a ping. The client may be short of CPU, with megabytes of replies to read before the ping.
 const PING_TIMEOUT_MS: u64 = 60_000;
 
-/// Calls and streams of one connection. A client waits silently at this limit, so it lies above the node's own limits,
-/// whose refusals name their cause.
-const STREAMS_OF_CONNECTION_MAX_COUNT: u32 = 128 * 1024;
+/// Memory for open calls that allows one more stream on a connection. A client waits silently at that limit, so this is less
+/// than a call is charged, and the account refuses first, with an error that names its cause.
+const BYTES_PER_STREAM: usize = 4 * 1024;
+
+/// Requests that h2 gets before the connection's task yields. h2 would read thousands before any of them is charged.
+const REQUESTS_PER_TURN_COUNT: usize = 64;
 
 /// Streams that the node resets, in the life of a connection, because of frames that it cannot use. The body of a call
 /// that was refused early is such a frame, so ordinary clients cause some.
 const LOCAL_RESETS_MAX_COUNT: usize = 1_000_000;
 
-/// The largest window of a stream. A request that waits for memory holds this much outside of the node's budget.
+/// The largest window of a stream. A request that waits for memory is charged this much.
 const STREAM_WINDOW_BYTES: usize = MemorySizes::LARGEST.stream_window_bytes;
 
-/// Unread bytes of all streams of a connection. It is the most that HTTP/2 allows. Memory is taken only for bytes that have arrived.
+/// Unread bytes of all streams of a connection. It is the most that HTTP/2 allows. A small node allows only as much as its
+/// account for open calls has, which still leaves some of the window to the bodies that have their memory.
 const CONNECTION_WINDOW_BYTES: usize = i32::MAX as usize;
-
-// The bodies that wait for memory must leave some of the window to those that have got theirs.
-const _: () = assert!(MemorySizes::LARGEST.waiting_bodies_bytes() < CONNECTION_WINDOW_BYTES / 10 * 9);
 
 /// h2 counts each small DATA frame that is unread as this many bytes, and ends the connection at half of its window.
 const SMALL_FRAME_COST_BYTES: usize = 256;
@@ -66,8 +67,6 @@ pub(super) const UNAUTHENTICATED_BURST_BYTES: usize = 64 * 1024;
 /// less than a megabyte of bodies.
 pub(super) const UNAUTHENTICATED_PAUSE_MS: u64 = 100;
 
-const _: () =
-    assert!(STREAMS_OF_CONNECTION_MAX_COUNT as usize > STREAMS_MAX_COUNT + WAITS_MAX_COUNT + 10_000);
 // Flow control stops a burst of lease renewals long before h2 would end the connection, also on 32 streams at once.
 const _: () = assert!(
     32 * (STREAM_WINDOW_BYTES / MESSAGE_MIN_BYTES) * SMALL_FRAME_COST_BYTES < CONNECTION_WINDOW_BYTES / 2
@@ -75,18 +74,20 @@ const _: () = assert!(
 
 /// Returns the builder of a connection, which must read through a [`Reader`].
 pub(super) fn builder<E>(executor: E, memory: &MemorySizes) -> Builder<E> {
+    let window_bytes = CONNECTION_WINDOW_BYTES.min(memory.open_bytes);
+    let streams_max_count = window_bytes / BYTES_PER_STREAM;
     let mut builder = Builder::new(executor);
     builder
         .timer(TokioTimer::new())
         .auto_date_header(false)
         .keep_alive_interval(Duration::from_millis(PING_INTERVAL_MS))
         .keep_alive_timeout(Duration::from_millis(PING_TIMEOUT_MS))
-        .max_concurrent_streams(STREAMS_OF_CONNECTION_MAX_COUNT)
+        .max_concurrent_streams(u32::try_from(streams_max_count).expect("it is less than the window"))
         // All calls of a connection can time out together while the node is paused.
-        .max_pending_accept_reset_streams(STREAMS_OF_CONNECTION_MAX_COUNT as usize)
+        .max_pending_accept_reset_streams(streams_max_count)
         .max_local_error_reset_streams(LOCAL_RESETS_MAX_COUNT)
         .initial_stream_window_size(u32::try_from(memory.stream_window_bytes).expect("it is some kilobytes"))
-        .initial_connection_window_size(u32::try_from(CONNECTION_WINDOW_BYTES).expect("it fits 31 bits"))
+        .initial_connection_window_size(u32::try_from(window_bytes).expect("it fits 31 bits"))
         .max_frame_size(FRAME_MAX_BYTES)
         .header_table_size(TABLE_MAX_BYTES)
         .max_header_list_size(u32::try_from(HTTP_HEADER_MAX_BYTES).expect("it is some kilobytes"));
@@ -167,6 +168,11 @@ impl<R: AsyncRead + Unpin> AsyncRead for Reader<R> {
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         let this = self.get_mut();
+        if this.output.is_empty() && this.frames.blocks_count >= REQUESTS_PER_TURN_COUNT {
+            this.frames.blocks_count = 0;
+            context.waker().wake_by_ref();
+            return Poll::Pending;
+        }
         if this.output.is_empty() {
             let start = buffer.filled().len();
             ready!(this.poll_input(context, buffer))?;

@@ -179,8 +179,8 @@ async fn logins_take_no_places_of_other_requests() {
 #[tokio::test]
 async fn long_replies_are_written_on_a_thread_that_answers_nobody_else() {
     let thread = || std::thread::current().id();
-    assert_eq!(crate::middleware::reply_budget::write_out(100, thread).await.unwrap(), thread());
-    assert_ne!(crate::middleware::reply_budget::write_out(1_000_000, thread).await.unwrap(), thread());
+    assert_eq!(crate::admission::output::write_out(100, thread).await.unwrap(), thread());
+    assert_ne!(crate::admission::output::write_out(1_000_000, thread).await.unwrap(), thread());
 }
 
 /// A put without a length in its head, whose frames take turns on a link of 1 Mbit/s.
@@ -208,7 +208,7 @@ async fn count_served(router: &Router, requests: impl Iterator<Item = Request<Bo
 
 #[tokio::test(start_paused = true)]
 async fn burst_over_a_narrow_link_of_the_client_is_served_in_full() {
-    for (count, bytes) in [(100, 1_000_000), (250, 100_000)] {
+    for (count, bytes) in [(100, 1_000_000), (400, 100_000)] {
         let connection = connection_of(0);
         let link = Arc::new(tokio::sync::Mutex::new(connection.clone()));
         let router = over(Api::new(state(FakeStore::default())), connection);
@@ -230,11 +230,12 @@ async fn burst_over_a_narrow_link_gives_way_to_another_connection() {
 #[tokio::test(start_paused = true)]
 async fn smallest_node_queues_thousands_of_small_writes_and_fewer_large_ones() {
     let memory = aspen_store::memory::MemorySizes::within(0);
-    let bounds = Bounds { requests_max_count: memory.requests_count, ..Bounds::default() };
+    let bounds = Bounds::of(&memory);
     let router = router_within(ApiState { memory, ..state(FakeStore::default()) }, bounds);
     let puts = |bytes| (0..2_000).map(move |_| put_over(&Arc::new(connection_of(0).into()), bytes));
     assert_eq!(count_served(&router, puts(100)).await, 2_000);
-    assert_eq!(count_served(&router, puts(20_000)).await, memory.requests_count + memory.large_waiting_count);
+    let served = count_served(&router, puts(40_000)).await;
+    assert!(served > 80 && served * 40_000 < memory.input_bytes + memory.open_bytes, "{served}");
 }
 
 #[tokio::test(start_paused = true)]

@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use aspen_model::response_op::Response;
 use aspen_model::{KeyValue, KvError, ReplyShare, Revision, limits};
+use aspen_store::memory::fair_queue::Permit;
 use aspen_store::mvcc::listing::Listing;
 use aspen_store::runtime;
 use aspen_store::state::query::{self, Found};
@@ -19,7 +20,7 @@ use tokio::time::Instant;
 use super::deadline;
 use super::leader_reads::{self, Cursor};
 use super::replica::Replica;
-use super::reply_memory::{ReplyMemory, Reserved};
+use super::reply_memory::ReplyMemory;
 use super::{millis, unreadable};
 use crate::leader_read::{LeaderRead, Position};
 
@@ -81,7 +82,7 @@ pub struct Keys {
     origin: Origin,
     /// Absent during a step, and after one has failed.
     listing: Option<Box<Listing>>,
-    workspace: Option<Arc<Reserved>>,
+    workspace: Option<Arc<Permit>>,
 }
 
 /// Where keys are read.
@@ -123,7 +124,7 @@ impl Answer {
     /// Reads all missing keys into the response.
     ///
     /// # Errors
-    /// [`KvError::RangeTooLarge`] above 32 MiB, and those of [`Keys::next`].
+    /// [`KvError::RangeTooLarge`] above 32 MiB, or less on a small node, and those of [`Keys::next`].
     pub async fn into_whole(self) -> Result<Self, KvError> {
         let effect = self.effect;
         self.read_missing().await.map_err(|error| effect.blame(error))
@@ -132,10 +133,11 @@ impl Answer {
     async fn read_missing(mut self) -> Result<Self, KvError> {
         let Some((_, first)) = self.missing.first() else { return Ok(self) };
         let (steps, mut bytes) = (first.steps.clone(), 0);
+        let max_bytes = WHOLE_MAX_BYTES.min(steps.replies.whole_max_bytes);
         for (_, keys) in &self.missing {
-            bytes += keys.clone().memory_bytes(WHOLE_MAX_BYTES - bytes).await?;
-            if bytes > WHOLE_MAX_BYTES {
-                return Err(KvError::RangeTooLarge { max_bytes: WHOLE_MAX_BYTES });
+            bytes += keys.clone().memory_bytes(max_bytes - bytes).await?;
+            if bytes > max_bytes {
+                return Err(KvError::RangeTooLarge { max_bytes });
             }
         }
         let reserved = steps.replies.large.reserve(bytes).await?;
@@ -151,10 +153,11 @@ impl Answer {
         Ok(Self { share: ReplyShare::new((self.share, reserved)), ..self })
     }
 
-    /// Reads the missing keys of a page, as many as [`limits::RANGE_MAX_BYTES`] hold and at least one.
+    /// Reads the missing keys of a page, at least one. They take up to [`limits::RANGE_MAX_BYTES`], or less on a small node.
     pub(super) async fn into_page(mut self) -> Result<Self, KvError> {
         let Some((_, mut keys)) = self.missing.pop() else { return Ok(self) };
-        let (steps, mut max_bytes) = (keys.steps.clone(), limits::RANGE_MAX_BYTES);
+        let steps = keys.steps.clone();
+        let mut max_bytes = limits::RANGE_MAX_BYTES.min(steps.replies.whole_max_bytes);
         let mut reserved = steps.replies.large.reserve(max_bytes).await?;
         let mut kvs = Vec::new();
         while !keys.listing().is_done() {
@@ -169,7 +172,7 @@ impl Answer {
                 None => {}
             }
         }
-        self.share = reserved.keep(held_bytes(&kvs));
+        self.share = reserved.into_share(held_bytes(&kvs));
         query::complete(&mut self.response, kvs, keys.listing());
         Ok(self)
     }
@@ -197,7 +200,7 @@ impl Keys {
         self.reserve_workspace().await?;
         let reserved = self.steps.replies.large.reserve(self.chunk_bytes()).await?;
         let (bytes, mapped) = self.step(self.chunk_bytes(), |kvs| (held_bytes(&kvs), map(kvs))).await?;
-        Ok((mapped, reserved.keep(bytes)))
+        Ok((mapped, reserved.into_share(bytes)))
     }
 
     /// The next keys up to `max_bytes`, for a member that reads through this node.
@@ -208,7 +211,7 @@ impl Keys {
         self.reserve_workspace().await?;
         let reserved = self.steps.replies.large.reserve(max_bytes).await?;
         let kvs = self.step(max_bytes, |kvs| kvs).await?;
-        let share = reserved.keep(held_bytes(&kvs));
+        let share = reserved.into_share(held_bytes(&kvs));
         Ok((kvs, share))
     }
 
@@ -227,7 +230,7 @@ impl Keys {
     /// # Errors
     /// Those of a disk that fails or hangs.
     pub async fn next_to_keep(&mut self, field: u32) -> Result<Option<(Vec<u8>, ReplyShare)>, KvError> {
-        match self.steps.replies.kept_chunks.try_reserve(self.chunk_bytes()) {
+        match self.steps.replies.spare.try_acquire(self.chunk_bytes()) {
             Some(reserved) if !self.listing().needs_sort_memory() => {
                 self.encode_in(reserved, field).await.map(Some)
             }
@@ -278,7 +281,7 @@ impl Keys {
         Ok(())
     }
 
-    async fn encode_in(&mut self, reserved: Reserved, field: u32) -> Result<(Vec<u8>, ReplyShare), KvError> {
+    async fn encode_in(&mut self, reserved: Permit, field: u32) -> Result<(Vec<u8>, ReplyShare), KvError> {
         let max_bytes = self.chunk_bytes();
         let chunk = match &self.origin {
             Origin::Here(view) => {
@@ -287,7 +290,7 @@ impl Keys {
             }
             Origin::Leader(..) => self.step(max_bytes, move |kvs| encode(field, &kvs)).await?,
         };
-        let share = reserved.keep(chunk.capacity());
+        let share = reserved.into_share(chunk.capacity());
         Ok((chunk, share))
     }
 

@@ -105,11 +105,6 @@ impl KvService {
         &self.replies
     }
 
-    /// Whether a request is waiting for the memory that other replies hold.
-    pub fn is_short_of_reply_memory(&self) -> bool {
-        self.replies.is_short()
-    }
-
     /// Reads a range as etcd does: all that is asked for, with the exact number of keys.
     ///
     /// # Errors
@@ -214,7 +209,7 @@ impl KvService {
             None => replies.small.reserve(bytes).await.ok(),
             reserved => reserved,
         };
-        let share = reserved.map_or_else(ReplyShare::default, |reserved| reserved.keep(bytes));
+        let share = reserved.map_or_else(ReplyShare::default, |reserved| reserved.into_share(bytes));
         Ok((index, WriteReply { reply, share }))
     }
 
@@ -317,8 +312,8 @@ impl KvService {
             if bytes <= UNCOUNTED_MAX_BYTES {
                 return Ok(Answer::new(&self.steps, found, ReplyShare::default()));
             }
-            if let Some(reserved) = reserved.or_else(|| pool.try_reserve(bytes)) {
-                return Ok(Answer::new(&self.steps, found, reserved.keep(bytes)));
+            if let Some(reserved) = reserved.or_else(|| pool.0.try_acquire(bytes)) {
+                return Ok(Answer::new(&self.steps, found, reserved.into_share(bytes)));
             }
             drop(found);
             reserved = Some(pool.reserve(bytes.max(FIRST_STEP_MAX_BYTES)).await?);

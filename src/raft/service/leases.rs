@@ -6,6 +6,7 @@ use std::time::Duration;
 use aspen_model::ClusterVersion;
 use aspen_model::{KeyRange, KvError, ReplyShare, Revision, limits};
 use aspen_store::apply::lease_clock::LeaseTime;
+use aspen_store::state::query::FIRST_STEP_MAX_BYTES;
 use bytes::Bytes;
 
 use super::coalesce::Rounds;
@@ -16,9 +17,6 @@ use super::reply_memory::ReplyMemory;
 use super::router::Router;
 use super::{deadline, kv_error, left, unreadable};
 use crate::forward::{ForwardReply, ForwardRequest};
-
-/// Keys of a lease that are listed without waiting for memory.
-const FEW_KEYS_MAX_COUNT: usize = 1_024;
 
 /// Time for the leader to delete the keys that the first step of a revocation has left, about a million in each step.
 const REVOCATION_TIMEOUT_MS: u64 = 4 * limits::LARGE_DELETE_TIMEOUT_MS;
@@ -122,13 +120,17 @@ impl Leases {
             return Ok(Some(LeaseView { time, keys: Vec::new(), share: ReplyShare::default() }));
         }
         self.state.await_linearizable(until).await?;
-        let (keys, more) = self.replica.keys_of_lease(id, FEW_KEYS_MAX_COUNT).await?;
-        if !more {
-            return Ok(Some(LeaseView { time, keys, share: ReplyShare::default() }));
+        let ReplyMemory { small, workspaces, whole_max_bytes, .. } = &*self.replies;
+        for (pool, max_bytes) in [(small, FIRST_STEP_MAX_BYTES), (workspaces, *whole_max_bytes)] {
+            // The list of the keys can take as much memory as their bytes.
+            let reserved = pool.reserve(2 * max_bytes).await?;
+            if let (keys, false) = self.replica.keys_of_lease(id, max_bytes).await? {
+                let share =
+                    reserved.into_share(size_of_val(&*keys) + keys.iter().map(Bytes::len).sum::<usize>());
+                return Ok(Some(LeaseView { time, keys, share }));
+            }
         }
-        let bytes = self.replies.workspace_bytes;
-        let share = self.replies.workspaces.reserve(bytes).await?.keep(bytes);
-        Ok(Some(LeaseView { time, keys: self.replica.keys_of_lease(id, usize::MAX).await?.0, share }))
+        Err(KvError::RangeTooLarge { max_bytes: *whole_max_bytes })
     }
 
     /// The keys of a lease that decide whether rights to some ranges cover it, as far as this node has applied the log.

@@ -80,7 +80,7 @@ impl Past {
         let read = self.state.replica.reader.time_spans(from, to, SPANS_MAX_COUNT);
         let (Revision(revision), spans) = self.in_time(read).await?;
         let more = spans.last().is_some_and(|span| span.last < to.0.min(revision));
-        let share = reserved.keep(spans.len() * SPAN_BYTES);
+        let share = reserved.into_share(spans.len() * SPAN_BYTES);
         Ok((RevisionTimesForm { spans, more, revision, now_ms }, share))
     }
 
@@ -92,7 +92,7 @@ impl Past {
         self.state.catch_up().await?;
         let reserved = self.replies.large.reserve(HistoryPage::MAX_BYTES).await?;
         let page = self.in_time(self.state.replica.reader.history(query)).await??;
-        let share = reserved.keep(page.bytes);
+        let share = reserved.into_share(page.bytes);
         Ok((page, share))
     }
 

@@ -391,9 +391,9 @@ impl Replica {
     pub(crate) async fn keys_of_lease(
         &self,
         id: i64,
-        max_count: usize,
+        max_bytes: usize,
     ) -> Result<(Vec<Bytes>, bool), KvError> {
-        self.read_in_time(deadline(), self.reader.keys_of_lease(id, max_count)).await?.map_err(unreadable)
+        self.read_in_time(deadline(), self.reader.keys_of_lease(id, max_bytes)).await?.map_err(unreadable)
     }
 
     /// The estimated size on disk of the keys that revoking the lease would delete.

@@ -1,24 +1,22 @@
-//! Memory for replies, so that many large ones at once, or clients that are slow to take theirs, do not use up the node's.
+//! The accounts for decoded operations and for replies.
 //!
-//! A reply holds memory for the bytes that it has, until they are sent. If there is too little, requests wait in order.
-//! Small replies have a pool of their own, so they never wait behind large ones.
+//! They belong to the admission of the client port, but only the service knows what a reply takes, and other members read
+//! through it too. A reply holds memory for the bytes that it has, until they are sent.
 //!
 //! # Invariants
 //! A request that holds memory of one of these pools does not wait for more of the same pool.
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use aspen_model::{KvError, RangeResponse, ReplyShare, Request, limits};
 use aspen_store::memory::MemorySizes;
+use aspen_store::memory::fair_queue::{FairQueue, Flow, Permit};
 use aspen_store::state::query::FIRST_STEP_MAX_BYTES;
 use prost::Message;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 /// Memory that an operation of a transaction takes from its decoding until its reply is sent: its request, its listing and
 /// its response. An element of any other list in a request counts the same.
-const OPERATION_BYTES: usize = 1_024;
+pub const OPERATION_BYTES: usize = 1_024;
 
 /// Operations of a request that hold no memory that is counted. A write of Kubernetes has three.
 pub const UNCOUNTED_OPERATIONS_MAX_COUNT: usize = 8;
@@ -26,39 +24,39 @@ pub const UNCOUNTED_OPERATIONS_MAX_COUNT: usize = 8;
 /// Operations of a request that does not wait behind larger ones. A flat transaction within etcd's default limits has fewer.
 pub const FEW_OPERATIONS_MAX_COUNT: usize = 512;
 
-/// Time that a request waits for memory. A client that takes nothing of its reply loses its connection sooner.
+/// The most memory for one sort.
+const WORKSPACE_MAX_BYTES: usize = 64 * 1024 * 1024;
+
+/// Time that a request waits for a pool in which no memory is released. A client that reads nothing gives way sooner.
 const WAIT_MS: u64 = 28_000;
 
 const _: () = assert!(WAIT_MS + limits::REQUEST_TIMEOUT_MS < limits::HTTP_REQUEST_TIMEOUT_MS);
 
-/// The memory of one node.
-#[derive(Debug)]
+/// The pools into which one node divides the two accounts.
 pub struct ReplyMemory {
+    /// Replies that were complete after their first step. They never wait behind large ones.
     pub(crate) small: Pool,
+    /// Pages, and the chunks of long replies.
     pub(crate) large: Pool,
-    pub(crate) kept_chunks: Pool,
+    /// What a reply can do without: chunks that are kept so that they are read once, and whole lines of JSON.
+    pub spare: FairQueue,
+    /// Replies that hold all keys of a write, and whose size is not known before it is applied. They come from Aspen's own
+    /// API, or from a cluster of version 1.
     whole_writes: Pool,
+    /// Sorts of large ranges, and listings of leases with many keys.
     pub(crate) workspaces: Pool,
     pub(crate) workspace_bytes: usize,
+    /// The most keys and values in a reply that is held as a whole. Encoding it takes three times as much again.
+    pub(crate) whole_max_bytes: usize,
     few_operations: Pool,
     many_operations: Pool,
 }
 
-#[derive(Debug)]
-pub(crate) struct Pool {
-    free: Arc<Semaphore>,
-    max_bytes: usize,
-    waiting: AtomicUsize,
-    /// Requests that have got their memory after a wait.
-    served: AtomicUsize,
-}
-
-/// Memory that is held until this is dropped.
-#[derive(Debug)]
-pub struct Reserved(OwnedSemaphorePermit);
+/// A queue whose waiters are counted in the metrics. The account for open calls limits their number.
+pub(crate) struct Pool(pub(crate) FairQueue);
 
 /// Counts a request as waiting until it is dropped.
-struct Waiting<'p>(&'p AtomicUsize);
+struct Waiting;
 
 impl Default for ReplyMemory {
     fn default() -> Self {
@@ -68,15 +66,18 @@ impl Default for ReplyMemory {
 
 impl ReplyMemory {
     pub(crate) fn new(sizes: &MemorySizes) -> Self {
+        let queue = |bytes| FairQueue::new(bytes, usize::MAX);
+        let twelfth = sizes.output_bytes / 12;
         Self {
-            small: Pool::new(sizes.small_replies_bytes),
-            large: Pool::new(sizes.large_replies_bytes),
-            kept_chunks: Pool::new(sizes.kept_chunks_bytes),
-            whole_writes: Pool::new(sizes.whole_writes_bytes),
-            few_operations: Pool::new(sizes.few_operations_bytes),
-            many_operations: Pool::new(sizes.many_operations_bytes),
-            workspaces: Pool::new(2 * sizes.workspace_bytes),
-            workspace_bytes: sizes.workspace_bytes,
+            small: Pool(queue(twelfth)),
+            large: Pool(queue(3 * twelfth)),
+            spare: queue(2 * twelfth),
+            whole_writes: Pool(queue(4 * twelfth)),
+            workspaces: Pool(queue(2 * twelfth)),
+            workspace_bytes: WORKSPACE_MAX_BYTES.min(2 * twelfth),
+            whole_max_bytes: sizes.headroom_bytes / 4,
+            few_operations: Pool(queue(sizes.operations_bytes / 3)),
+            many_operations: Pool(queue(sizes.operations_bytes / 3 * 2)),
         }
     }
 
@@ -85,7 +86,7 @@ impl ReplyMemory {
     ///
     /// # Errors
     /// [`KvError::RepliesFull`] if memory stays short.
-    pub async fn reserve_for_write(&self, request: &Request) -> Result<Option<Reserved>, KvError> {
+    pub async fn reserve_for_write(&self, request: &Request) -> Result<Option<Permit>, KvError> {
         match request.reads() && !request.may_defer_keys {
             true => self.whole_writes.reserve(limits::TXN_READ_MAX_BYTES).await.map(Some),
             false => Ok(None),
@@ -96,19 +97,13 @@ impl ReplyMemory {
     ///
     /// # Errors
     /// [`KvError::RepliesFull`] if memory stays short.
-    pub async fn reserve_operations(&self, count: usize) -> Result<Option<Reserved>, KvError> {
+    pub async fn reserve_operations(&self, flow: Flow, count: usize) -> Result<Option<Permit>, KvError> {
         if count <= UNCOUNTED_OPERATIONS_MAX_COUNT {
             return Ok(None);
         }
         let pool =
             if count <= FEW_OPERATIONS_MAX_COUNT { &self.few_operations } else { &self.many_operations };
-        // Writes hold this memory while they wait for their turn, so a burst may take long.
-        let mut served = pool.served.load(Ordering::Relaxed);
-        let has_progressed = move || {
-            let before = std::mem::replace(&mut served, pool.served.load(Ordering::Relaxed));
-            served != before
-        };
-        pool.reserve_while(count.saturating_mul(OPERATION_BYTES), has_progressed).await.map(Some)
+        pool.reserve_for(flow, count.saturating_mul(OPERATION_BYTES)).await.map(Some)
     }
 
     /// Holds memory for a page that was read already.
@@ -118,92 +113,41 @@ impl ReplyMemory {
     pub async fn hold_page(&self, page: &RangeResponse) -> Result<ReplyShare, KvError> {
         let bytes = page.encoded_len();
         let pool = if bytes <= FIRST_STEP_MAX_BYTES { &self.small } else { &self.large };
-        Ok(pool.reserve(bytes).await?.keep(bytes))
+        Ok(pool.reserve(bytes).await?.into_share(bytes))
     }
 
-    /// Whether a request is waiting for memory.
-    pub(crate) fn is_short(&self) -> bool {
-        let pools = [
-            &self.small,
-            &self.large,
-            &self.whole_writes,
-            &self.workspaces,
-            &self.few_operations,
-            &self.many_operations,
-        ];
-        pools.iter().any(|pool| pool.waiting.load(Ordering::Relaxed) > 0)
+    /// The queues at which requests can wait for the memory that unsent replies hold.
+    pub fn queues(&self) -> [&FairQueue; 6] {
+        let Self { small, large, whole_writes, workspaces, few_operations, many_operations, .. } = self;
+        [small, large, whole_writes, workspaces, few_operations, many_operations].map(|pool| &pool.0)
+    }
+
+    /// Whether a request is waiting at one of those queues.
+    pub fn is_short(&self) -> bool {
+        self.queues().iter().any(|queue| queue.has_waiter_of(|_| true))
     }
 }
 
 impl Pool {
-    fn new(max_bytes: usize) -> Self {
-        Self {
-            free: Arc::new(Semaphore::new(max_bytes)),
-            max_bytes,
-            waiting: AtomicUsize::new(0),
-            served: AtomicUsize::new(0),
+    /// Reserves memory when the connection of the current call has its turn.
+    pub(crate) async fn reserve(&self, bytes: usize) -> Result<Permit, KvError> {
+        self.reserve_for(Flow::current(), bytes).await
+    }
+
+    async fn reserve_for(&self, flow: Flow, bytes: usize) -> Result<Permit, KvError> {
+        if let Some(permit) = self.0.try_acquire(bytes) {
+            return Ok(permit);
         }
-    }
-
-    /// Reserves memory if it is free and no other request waits for it.
-    pub(crate) fn try_reserve(&self, bytes: usize) -> Option<Reserved> {
-        self.free.clone().try_acquire_many_owned(self.permits(bytes)).ok().map(Reserved)
-    }
-
-    /// Reserves memory after the requests that came earlier.
-    pub(crate) async fn reserve(&self, bytes: usize) -> Result<Reserved, KvError> {
-        self.reserve_while(bytes, || false).await
-    }
-
-    /// The same, but after each timeout it asks whether to wait on.
-    async fn reserve_while(
-        &self,
-        bytes: usize,
-        mut waits_on: impl FnMut() -> bool,
-    ) -> Result<Reserved, KvError> {
-        if let Some(reserved) = self.try_reserve(bytes) {
-            return Ok(reserved);
-        }
-        let _waiting = Waiting::among(&self.waiting);
-        // Boxed, so that the requests that need not wait carry neither this nor a timer.
-        let mut acquiring = Box::pin(self.free.clone().acquire_many_owned(self.permits(bytes)));
-        loop {
-            match Box::pin(tokio::time::timeout(Duration::from_millis(WAIT_MS), &mut acquiring)).await {
-                Ok(acquired) => {
-                    self.served.fetch_add(1, Ordering::Relaxed);
-                    return Ok(Reserved(acquired.expect("the semaphore is never closed")));
-                }
-                Err(_) if waits_on() => {}
-                Err(_) => return Err(KvError::RepliesFull { max_bytes: self.max_bytes }),
-            }
-        }
-    }
-
-    fn permits(&self, bytes: usize) -> u32 {
-        u32::try_from(bytes.min(self.max_bytes)).expect("a pool's size fits 32 bits")
-    }
-}
-
-impl<'p> Waiting<'p> {
-    fn among(waiting: &'p AtomicUsize) -> Self {
-        waiting.fetch_add(1, Ordering::Relaxed);
         metrics::gauge!("aspen_replies_waiting").increment(1);
-        Self(waiting)
+        let _waiting = Waiting;
+        let permit = self.0.acquire(flow, bytes, Duration::from_millis(WAIT_MS)).await;
+        permit.ok_or_else(|| KvError::RepliesFull { max_bytes: self.0.usage().capacity })
     }
 }
 
-impl Drop for Waiting<'_> {
+impl Drop for Waiting {
     fn drop(&mut self) {
-        self.0.fetch_sub(1, Ordering::Relaxed);
         metrics::gauge!("aspen_replies_waiting").decrement(1);
-    }
-}
-
-impl Reserved {
-    /// Releases all but so many bytes. Those are held until the share is dropped.
-    pub fn keep(mut self, bytes: usize) -> ReplyShare {
-        drop(self.0.split(self.0.num_permits().saturating_sub(bytes)));
-        ReplyShare::new(self.0)
     }
 }
 
@@ -215,7 +159,7 @@ mod tests {
 
     use super::*;
 
-    const REPLIES_MAX_BYTES: usize = MemorySizes::LARGEST.large_replies_bytes;
+    const REPLIES_MAX_BYTES: usize = MemorySizes::LARGEST.output_bytes / 4;
 
     #[tokio::test(start_paused = true)]
     async fn large_replies_wait_in_order_and_small_ones_pass_them() {
@@ -223,9 +167,9 @@ mod tests {
         let all = memory.large.reserve(REPLIES_MAX_BYTES).await.unwrap();
         let (mut first, mut second) = (pin!(memory.large.reserve(1_000)), pin!(memory.large.reserve(1)));
         assert!(poll!(&mut first).is_pending() && poll!(&mut second).is_pending() && memory.is_short());
-        assert!(memory.small.try_reserve(1_000).is_some());
+        assert!(memory.small.0.try_acquire(1_000).is_some());
 
-        let share = all.keep(REPLIES_MAX_BYTES - 999);
+        let share = all.into_share(REPLIES_MAX_BYTES - 999);
         assert!(poll!(&mut second).is_pending(), "there is enough for it, but the first one came earlier");
         drop(share);
         assert!(first.await.is_ok() && second.await.is_ok() && !memory.is_short());
@@ -235,7 +179,7 @@ mod tests {
     async fn operations_wait_for_as_long_as_others_are_served() {
         let memory = &ReplyMemory::default();
         let hold_all = |time_ms| async move {
-            let reserved = memory.reserve_operations(usize::MAX).await;
+            let reserved = memory.reserve_operations(Flow(1), 1 << 20).await;
             tokio::time::sleep(Duration::from_millis(time_ms)).await;
             reserved.is_ok()
         };
@@ -244,10 +188,23 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
+    async fn a_transaction_overtakes_the_backlog_of_another_connection() {
+        let (memory, served) = (ReplyMemory::default(), std::cell::RefCell::new(Vec::new()));
+        let run = async |(flow, count)| {
+            let _held = memory.reserve_operations(Flow(flow), count).await.unwrap();
+            served.borrow_mut().push(flow);
+            tokio::time::sleep(Duration::from_secs(10)).await;
+        };
+        futures::future::join_all(std::iter::repeat_n((1, 128), 2_000).chain([(2, 9)]).map(run)).await;
+        let place = served.borrow().iter().position(|flow| *flow == 2).unwrap();
+        assert!(place < 300, "256 fill the pool, but {place} went first");
+    }
+
+    #[tokio::test(start_paused = true)]
     async fn wait_for_memory_ends_and_names_the_pool() {
         let memory = ReplyMemory::default();
         let _all = memory.large.reserve(REPLIES_MAX_BYTES).await.unwrap();
-        let refused = memory.large.reserve(1).await.unwrap_err();
+        let refused = memory.large.reserve(1).await.err().unwrap();
         assert_eq!(
             (refused, memory.is_short()),
             (KvError::RepliesFull { max_bytes: REPLIES_MAX_BYTES }, false)

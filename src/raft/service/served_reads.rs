@@ -11,6 +11,7 @@ use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::time::Duration;
 
 use aspen_model::{KvError, RangeResponse, ReplyShare, ResponseOp, Revision};
+use aspen_store::memory::fair_queue::Flow;
 use tokio::time::Instant;
 
 use super::answer::{Answer, Keys};
@@ -103,7 +104,7 @@ impl ServedReads {
             query.checked(self.state.replica.reader.revision()).map_err(|reason| self.refusal(reason))?;
         // The decoded query already takes memory, so it waits for its reservation no longer than the member
         // waits for the reply.
-        let reserved = self.kv.reply_memory().reserve_operations(query.operations());
+        let reserved = self.kv.reply_memory().reserve_operations(Flow::current(), query.operations());
         let reserved = tokio::time::timeout(left(deadline()), reserved).await;
         let reserved = reserved
             .map_err(|_| self.refusal("it has too many large transactions in flight".to_owned()))??;

@@ -250,6 +250,11 @@ impl LeaseClock {
         self.lock().get(&id).is_some_and(|timer| timer.is_ending)
     }
 
+    /// The number of leases.
+    pub fn count(&self) -> usize {
+        self.lock().len()
+    }
+
     /// The IDs of all leases that the log has not revoked, in the order in which they expire by this node's clock. etcd
     /// lists them so.
     pub fn ids(&self) -> Vec<i64> {

@@ -63,7 +63,7 @@ const RUN_MEMORY_DIVISOR: usize = 4;
 
 /// The memory in which to sort a state of this size, unless sorting would save nothing.
 pub(crate) fn memory_bytes_for(file_bytes: u64, keys: u64, cache_bytes: usize) -> Option<usize> {
-    let [least, most] = [MemorySizes::within(0), MemorySizes::LARGEST].map(|sizes| sizes.workspace_bytes);
+    let [least, most] = [MemorySizes::within(0), MemorySizes::LARGEST].map(|sizes| sizes.cache_bytes / 2);
     let memory_bytes = (cache_bytes / 2).clamp(least, most);
     let runs_count = file_bytes / (memory_bytes / RUN_MEMORY_DIVISOR) as u64;
     let is_worthwhile = file_bytes / 2 > cache_bytes as u64

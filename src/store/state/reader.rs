@@ -254,9 +254,14 @@ impl StateReader {
     ///
     /// # Errors
     /// If the state cannot be read.
-    pub async fn keys_of_lease(&self, id: i64, max_count: usize) -> Result<(Vec<Bytes>, bool), StateError> {
+    pub async fn keys_of_lease(&self, id: i64, max_bytes: usize) -> Result<(Vec<Bytes>, bool), StateError> {
         let keys = self.state.read_on_pool(Turn::Last, move |tables, _| {
-            crate::mvcc::leases::keys_of_lease(tables, id.cast_unsigned(), max_count, usize::MAX)
+            crate::mvcc::leases::keys_of_lease(
+                tables,
+                id.cast_unsigned(),
+                max_bytes / size_of::<Bytes>(),
+                max_bytes,
+            )
         });
         keys.await
     }
@@ -358,6 +363,11 @@ impl StateReader {
     /// Opens a watch stream without any watches.
     pub fn watch(&self) -> WatchStream {
         WatchStream::new(self.watched.clone())
+    }
+
+    /// Whether a watch waits for the memory that the unsent events of others hold.
+    pub fn is_short_of_event_memory(&self) -> bool {
+        self.watched.watches().history_memory.has_waiter_of(|_| true)
     }
 
     /// The number of open watches on this node.

@@ -26,7 +26,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use aspen_model::{Event, EventType, KeyRange, Revision};
 use tokio::sync::{Notify, Semaphore};
 
-use self::history::{Candidate, Changed, History, Interest, Next};
+use self::history::{Candidate, Changed, History, Interest, Next, PIECE_MAX_BYTES};
 use self::inbox::{Delivery, Inbox, Inboxes};
 use self::index::Index;
 use self::large::Spans;
@@ -35,6 +35,7 @@ use self::retained::Retained;
 use self::shared::SharedBytes;
 pub use self::stream::WatchStream;
 use super::store::OpenStore;
+use crate::memory::fair_queue::FairQueue;
 use crate::mvcc::error::StateError;
 use crate::mvcc::tables::Tables;
 use crate::runtime;
@@ -43,6 +44,9 @@ use crate::testing::planted::{self, Bug};
 
 /// Watches that read the history at a time. Each takes a processor meanwhile.
 const HISTORY_READERS_MAX_COUNT: usize = 2;
+
+/// Memory of events that a stream may hold without any account, so that small events never wait behind large ones.
+const UNCOUNTED_EVENTS_MAX_BYTES: usize = 4 * 1024;
 
 /// What a watch is to tell.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -121,6 +125,8 @@ pub(crate) struct Watches {
     open: Arc<()>,
     shared: SharedBytes,
     inboxes: Arc<Inboxes>,
+    /// The memory for events that were read from the history and are not sent yet. The inboxes have as much.
+    pub(crate) history_memory: FairQueue,
 }
 
 impl Watches {
@@ -132,7 +138,8 @@ impl Watches {
             readers: Arc::new(Semaphore::new(HISTORY_READERS_MAX_COUNT)),
             open: Arc::default(),
             shared: SharedBytes::default(),
-            inboxes: Arc::new(Inboxes::new(events_max_bytes)),
+            inboxes: Arc::new(Inboxes::new(events_max_bytes / 2)),
+            history_memory: FairQueue::new(events_max_bytes / 2, usize::MAX),
         }
     }
 }
@@ -183,10 +190,6 @@ pub(crate) fn tell(state: &Arc<WatchedState>) {
     });
 }
 
-/// Events of one revision for all watchers together, which are listed in memory. With more, the watchers read the revision
-/// from the history, each at its own pace.
-const DELIVERIES_MAX_COUNT: usize = 4 * 1024 * 1024;
-
 impl Watches {
     pub(crate) fn count(&self) -> u64 {
         Arc::strong_count(&self.open) as u64 - 1
@@ -208,19 +211,22 @@ impl Watches {
         let interest = |change: Candidate<'_>| {
             if self.registry().wants_previous(change) { Interest::EventAndPrevious } else { Interest::Event }
         };
-        let filled = match state.look(|tables| self.history(tables).next(from, newest, interest))? {
-            Next::Revisions { changes, up_to } => self.registry().deliver(&changes, up_to),
-            Next::Large => {
-                let watches =
-                    self.registry().watchers.values().map(|watcher| watcher.watched.clone()).collect();
-                let retained = Retained::new(state, from);
-                match Spans::find(state, from, &retained, watches)? {
-                    Some(spans) => self.registry().deliver_large(from, &spans, &retained),
-                    None => self.registry().leave_behind(),
+        let filled =
+            match state.look(|tables| self.history(tables).next(from, newest, PIECE_MAX_BYTES, interest))? {
+                Next::Revisions { changes, up_to } => {
+                    self.registry().deliver(&changes, up_to, self.inboxes.max_bytes)
                 }
-            }
-            Next::Compacted => self.registry().leave_behind(),
-        };
+                Next::Large => {
+                    let watches =
+                        self.registry().watchers.values().map(|watcher| watcher.watched.clone()).collect();
+                    let retained = Retained::new(state, from);
+                    match Spans::find(state, from, &retained, watches)? {
+                        Some(spans) => self.registry().deliver_large(from, &spans, &retained),
+                        None => self.registry().leave_behind(),
+                    }
+                }
+                Next::Compacted => self.registry().leave_behind(),
+            };
         #[cfg(madsim)]
         let filled = planted::lost_by(Bug::WatchNotWoken, filled);
         // A task wakes all streams before any of them runs, so that a connection sends their events together.
@@ -269,7 +275,9 @@ impl Registry {
     }
 
     /// Puts changes into the inboxes of their watchers. Returns the inboxes that were empty, whose streams must be woken.
-    fn deliver(&mut self, changes: &[Changed], up_to: Revision) -> Vec<Arc<Inbox>> {
+    ///
+    /// If the list of who wants which change of one revision exceeds `list_max_bytes`, all watchers read the history instead.
+    fn deliver(&mut self, changes: &[Changed], up_to: Revision, list_max_bytes: usize) -> Vec<Arc<Inbox>> {
         let mut filled = Vec::new();
         for of_revision in changes.chunk_by(|left, right| left.at.revision == right.at.revision) {
             let revision = of_revision[0].at.revision;
@@ -279,7 +287,7 @@ impl Registry {
             let mut wanted: Vec<(u64, &Changed)> = Vec::new();
             for change in of_revision {
                 wanted.extend(self.matching(change.candidate()).map(|(number, _)| (number, change)));
-                if wanted.len() > DELIVERIES_MAX_COUNT {
+                if size_of_val(&*wanted) > list_max_bytes {
                     self.seen = Revision(revision.0 - 1);
                     filled.extend(self.leave_behind());
                     return filled;

@@ -81,7 +81,7 @@ fn constants_evaluate_as_the_compiler_evaluates_them() {
         ("VALUE_MAX_BYTES", limits::VALUE_MAX_BYTES),
         ("ENTRY_MAX_BYTES", limits::ENTRY_MAX_BYTES),
         ("DELETE_CEILING_KEYS", limits::DELETE_CEILING_KEYS),
-        ("api/lib:STREAMS_MAX_COUNT", aspen_api::STREAMS_MAX_COUNT),
+        ("api/lib:HTTP_HEADER_MAX_BYTES", aspen_api::HTTP_HEADER_MAX_BYTES),
     ] {
         assert_eq!(evaluate(name, None), compiled as u64, "{name}");
     }

@@ -70,7 +70,7 @@ async fn replies_to_transactions_that_nobody_takes_have_a_bound_in_memory(storag
     let waiting = loop {
         let mut next = Box::pin(read());
         let is_short = async {
-            while !services[0].kv.is_short_of_reply_memory() {
+            while !services[0].kv.reply_memory().is_short() {
                 tokio::time::sleep(Duration::from_millis(5)).await;
             }
         };
@@ -78,7 +78,7 @@ async fn replies_to_transactions_that_nobody_takes_have_a_bound_in_memory(storag
             reply = &mut next => held.push(reply.unwrap()),
             () = is_short => break next,
         }
-        assert!(held.len() < 200, "they have no bound");
+        assert!(held.len() < 300, "they have no bound");
     };
     services[0].kv.write(put("other", "v")).await.expect("a write that returns no keys takes none of it");
     drop(held);

@@ -17,7 +17,7 @@ use serde::de::{
 };
 use tonic::Status;
 
-use crate::elements::{describe, ensure_within_ceiling};
+use crate::admission::elements::{describe, ensure_within_ceiling};
 use crate::refusal::{Refusal, shortened};
 
 const OPTIONS: DeserializeOptions = DeserializeOptions::new().deny_unknown_fields(false);

@@ -8,7 +8,7 @@ use prost_reflect::{DynamicMessage, Kind, MessageDescriptor, SerializeOptions};
 use serde::{Serialize, Serializer};
 use serde_json::Value;
 
-use crate::elements::{content_length, describe};
+use crate::admission::elements::{content_length, describe};
 
 /// Longest message that is converted as a whole.
 const WHOLE_MAX_BYTES: usize = 1_024;

@@ -18,7 +18,7 @@ use crate::mvcc::value::open_change;
 const PIECE_MAX_ROWS: usize = 10_000;
 
 /// Memory of a piece of whole revisions, apart from its last change.
-const PIECE_MAX_BYTES: usize = 1024 * 1024;
+pub(super) const PIECE_MAX_BYTES: usize = 1024 * 1024;
 
 /// Changes of one revision in a piece. Each live watch gets its own list of them, so the list must stay short.
 const REVISION_MAX_COUNT: usize = 512;
@@ -81,7 +81,7 @@ impl Changed {
         Event { r#type: kind.into(), kv: Some(kv), prev_kv }
     }
 
-    fn bytes(&self) -> usize {
+    pub(super) fn bytes(&self) -> usize {
         let previous_bytes = self.previous.as_ref().map_or(0, |kv| kv.value.len());
         size_of::<Event>() + self.key.len() + self.value.len() + previous_bytes
     }
@@ -108,6 +108,12 @@ pub(super) enum Next {
     Compacted,
 }
 
+impl Next {
+    pub(super) fn changes(&self) -> &[Changed] {
+        if let Self::Revisions { changes, .. } = self { changes } else { &[] }
+    }
+}
+
 /// The history in one view of the state.
 pub(super) struct History<'a> {
     pub(super) tables: &'a Tables,
@@ -120,13 +126,14 @@ impl History<'_> {
         &self,
         from: Revision,
         newest: Revision,
+        max_bytes: usize,
         interest: impl FnMut(Candidate<'_>) -> Interest,
     ) -> Result<Next, StateError> {
         if from > newest {
             // A watch that begins in the future waits.
             return Ok(Next::Revisions { changes: Vec::new(), up_to: Revision(from.0 - 1) });
         }
-        let piece = self.piece(Span::of_revisions(from, newest), PIECE_MAX_BYTES, interest)?;
+        let piece = self.piece(Span::of_revisions(from, newest), max_bytes, interest)?;
         let Some(Piece { mut changes, rest }) = piece else { return Ok(Next::Compacted) };
         Ok(match rest.map(|rest| rest.first.revision) {
             None => Next::Revisions { changes, up_to: newest },

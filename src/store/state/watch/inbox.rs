@@ -1,7 +1,8 @@
 //! The deliveries that wait for the client of one stream.
 //!
 //! # Invariants
-//! - All inboxes together stay within the limit of [`Inboxes`], apart from the last delivery of each.
+//! - All inboxes together stay within the limit of [`Inboxes`], apart from a few kilobytes each. A delivery
+//!   counts until its stream asks for the next one, and so while it is sent.
 //! - An inbox holds at most `INBOX_MAX_BYTES` of events and one delivery more. Keys and values are shared with other inboxes.
 
 use std::collections::{BTreeSet, VecDeque};
@@ -11,8 +12,8 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use aspen_model::{Event, Revision};
 use tokio::sync::Notify;
 
-use super::bytes_of;
 use super::large::LargeRevision;
+use super::{UNCOUNTED_EVENTS_MAX_BYTES, bytes_of};
 
 /// Deliveries that wait on one stream, beside one for each of its watches. The watch whose delivery finds no room reads the
 /// history once its client takes events again, so this limit loses nothing.
@@ -47,7 +48,7 @@ impl Delivery {
 /// The memory of all inboxes of a node. Each inbox holds a reference, which counts them.
 pub(super) struct Inboxes {
     bytes: AtomicUsize,
-    max_bytes: usize,
+    pub(super) max_bytes: usize,
 }
 
 impl Inboxes {
@@ -55,12 +56,13 @@ impl Inboxes {
         Self { bytes: AtomicUsize::new(0), max_bytes }
     }
 
-    /// Whether an inbox of this size may grow. Half of the memory is divided evenly, so that paused clients leave some to others.
-    fn have_room(self: &Arc<Self>, inbox_bytes: usize) -> bool {
-        let (bytes, half) = (self.bytes.load(Ordering::Relaxed), self.max_bytes / 2);
-        bytes < half
-            || inbox_bytes == 0
-            || (bytes < self.max_bytes && inbox_bytes < half / Arc::strong_count(self))
+    /// Whether an inbox may grow by so much. Half of the memory is divided evenly, so that paused clients leave some to others.
+    fn have_room(self: &Arc<Self>, inbox_bytes: usize, added_bytes: usize) -> bool {
+        let (bytes, half) = (self.bytes.load(Ordering::Relaxed) + added_bytes, self.max_bytes / 2);
+        let inbox_bytes = inbox_bytes + added_bytes;
+        bytes <= half
+            || inbox_bytes <= UNCOUNTED_EVENTS_MAX_BYTES
+            || (bytes <= self.max_bytes && inbox_bytes <= half / Arc::strong_count(self))
     }
 }
 
@@ -75,6 +77,8 @@ pub(super) struct Queue {
     /// Deliveries with the ids of their watches.
     waiting: VecDeque<(i64, Delivery)>,
     bytes: usize,
+    /// The part of `bytes` that belongs to the delivery which was taken last.
+    taken_bytes: usize,
     /// The number of watches on the stream. One revision can concern all of them.
     pub(super) watch_count: usize,
 }
@@ -82,7 +86,13 @@ pub(super) struct Queue {
 impl Inbox {
     pub(super) fn new(all: Arc<Inboxes>) -> Self {
         Self {
-            queue: Mutex::new(Queue { all, waiting: VecDeque::new(), bytes: 0, watch_count: 0 }),
+            queue: Mutex::new(Queue {
+                all,
+                waiting: VecDeque::new(),
+                bytes: 0,
+                taken_bytes: 0,
+                watch_count: 0,
+            }),
             filled: Notify::new(),
         }
     }
@@ -106,7 +116,7 @@ impl Queue {
     pub(super) fn put(&mut self, id: i64, delivery: Delivery) -> bool {
         let has_room = self.waiting.len() < INBOX_MAX_COUNT + self.watch_count
             && self.bytes < INBOX_MAX_BYTES
-            && self.all.have_room(self.bytes);
+            && self.all.have_room(self.bytes, delivery.bytes());
         let delivery = if has_room { delivery } else { Delivery::Behind { from: delivery.revision() } };
         let bytes = delivery.bytes();
         self.bytes += bytes;
@@ -116,9 +126,10 @@ impl Queue {
     }
 
     pub(super) fn take(&mut self) -> Option<(i64, Delivery)> {
-        let (id, delivery) = self.waiting.pop_front()?;
-        self.release(delivery.bytes());
-        Some((id, delivery))
+        self.release(self.taken_bytes);
+        let taken = self.waiting.pop_front();
+        self.taken_bytes = taken.as_ref().map_or(0, |(_, delivery)| delivery.bytes());
+        taken
     }
 
     /// Drops what waits for watches that have ended. Their ids may be used again for other ranges.

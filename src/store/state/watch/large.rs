@@ -9,7 +9,7 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use aspen_model::{Event, Revision};
+use aspen_model::{Event, ReplyShare, Revision};
 use bytes::Bytes;
 
 use super::history::{Candidate, History, Interest, Piece, Span};
@@ -17,6 +17,7 @@ use super::index::Index;
 use super::retained::Retained;
 use super::task::read_history;
 use super::{Watched, WatchedState, bytes_of};
+use crate::memory::fair_queue::Flow;
 use crate::mvcc::error::StateError;
 
 /// Memory of a chunk, apart from its last event. An HTTP stream buffers more than that.
@@ -61,14 +62,18 @@ pub struct Chunks {
     watched: Arc<Watched>,
     rest: Option<Span>,
     retained: Retained,
+    flow: Flow,
+    /// The memory of the chunk that was read last.
+    memory: ReplyShare,
 }
 
 impl Chunks {
     pub(super) fn new(
         state: Arc<WatchedState>,
+        flow: Flow,
         LargeRevision { watched, span, retained }: LargeRevision,
     ) -> Self {
-        Self { state, watched, rest: Some(span), retained }
+        Self { state, watched, rest: Some(span), retained, flow, memory: ReplyShare::default() }
     }
 
     /// The next events, at least one; `None` after the last.
@@ -78,15 +83,19 @@ impl Chunks {
     pub async fn next(&mut self) -> Result<Option<Vec<Event>>, ChunkError> {
         while let Some(span) = self.rest {
             let (watched, retained) = (self.watched.clone(), self.retained.clone());
-            let piece = read_history(&self.state, move |newest| {
+            let read = move |newest: &History<'_>| {
                 let tables = retained.tables();
                 let history = History { tables: tables.as_ref().unwrap_or(newest.tables), ..*newest };
                 history.piece(span, CHUNK_MAX_BYTES, |change| watched.interest(change))
+            };
+            self.memory = ReplyShare::default();
+            let piece = read_history(&self.state, self.flow, read, |piece| {
+                piece.as_ref().map_or(&[], |piece| &piece.changes)
             });
-            let Some(Piece { changes, rest }) = piece.await? else {
+            let (Some(Piece { changes, rest }), memory) = piece.await? else {
                 return Err(ChunkError::Compacted { oldest: self.state.marks().compacted() });
             };
-            self.rest = rest;
+            (self.rest, self.memory) = (rest, memory);
             if !changes.is_empty() {
                 return Ok(Some(changes.iter().map(|change| change.event(true)).collect()));
             }
@@ -95,7 +104,7 @@ impl Chunks {
     }
 
     /// All events if they are about as few as a chunk has, and otherwise `None`.
-    pub(super) async fn all_if_few(mut self) -> Result<Option<Vec<Event>>, ChunkError> {
+    pub(super) async fn all_if_few(mut self) -> Result<Option<(Vec<Event>, ReplyShare)>, ChunkError> {
         let mut events = Vec::new();
         while let Some(chunk) = self.next().await? {
             events.extend(chunk);
@@ -103,7 +112,7 @@ impl Chunks {
                 return Ok(None);
             }
         }
-        Ok(Some(events))
+        Ok(Some((events, self.memory)))
     }
 }
 

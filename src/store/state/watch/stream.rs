@@ -8,17 +8,21 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::pin::pin;
 use std::sync::Arc;
 
-use aspen_model::{Event, Revision};
+use aspen_model::{Event, ReplyShare, Revision};
 
-use super::history::{Next, Span};
+use super::history::{History, Next, PIECE_MAX_BYTES, Span};
 use super::inbox::{Delivery, Inbox};
 use super::large::{ChunkError, Chunks, LargeRevision};
 use super::retained::Retained;
 use super::task::{Task, read_history};
 use super::{News, Watched, WatchedState, Watcher};
+use crate::memory::fair_queue::Flow;
 use crate::mvcc::error::StateError;
 #[cfg(madsim)]
 use crate::testing::planted::{self, Bug};
+
+/// Pieces of the history that fit the memory for them. Pieces shrink with that memory, so that many watches can catch up at once.
+const PIECES_MIN_COUNT: usize = 64;
 
 /// The watches of one stream.
 pub struct WatchStream {
@@ -32,6 +36,9 @@ pub struct WatchStream {
     reading: Option<(i64, Task<Read>)>,
     /// The revision whose progress is asked for.
     progress_of: Option<Revision>,
+    flow: Flow,
+    /// The memory of the events that were reported last, if they came from the history.
+    memory: ReplyShare,
 }
 
 struct Known {
@@ -56,16 +63,16 @@ impl Known {
 
 /// The result of a read for one watch.
 enum Read {
-    Events { events: Vec<Event>, up_to: Revision },
+    Events { events: Vec<Event>, up_to: Revision, memory: ReplyShare },
     Large(LargeRevision),
     Compacted,
 }
 
 impl WatchStream {
     pub(crate) fn new(state: Arc<WatchedState>) -> Self {
-        let (known, behind) = Default::default();
+        let (known, behind, memory) = Default::default();
         let inbox = Arc::new(Inbox::new(state.watches().inboxes.clone()));
-        Self { state, inbox, known, behind, reading: None, progress_of: None }
+        Self { state, inbox, known, behind, reading: None, progress_of: None, flow: Flow::current(), memory }
     }
 
     /// Begins a watch at a revision, or with the next change. Returns the newest revision.
@@ -126,10 +133,11 @@ impl WatchStream {
 
     /// A reader of the events of [`News::Large`].
     pub fn chunks(&self, large: LargeRevision) -> Chunks {
-        Chunks::new(self.state.clone(), large)
+        Chunks::new(self.state.clone(), self.flow, large)
     }
 
-    /// What happens next. It waits for that as long as it takes, and can be dropped at any time.
+    /// What happens next. It waits for that as long as it takes, and can be dropped at any time. It releases the memory
+    /// of the previous news, so the caller sends that first.
     ///
     /// # Errors
     /// Where the state cannot be read.
@@ -140,6 +148,7 @@ impl WatchStream {
         }
         let (state, inbox) = (self.state.clone(), self.inbox.clone());
         loop {
+            self.memory = ReplyShare::default();
             if let Some((id, task)) = &mut self.reading {
                 let (id, read) = (*id, task.result().await);
                 self.reading = None;
@@ -156,7 +165,8 @@ impl WatchStream {
                 }
             } else if let Some(id) = self.behind.pop_front() {
                 let Known { watched, from, .. } = &self.known[&id];
-                self.reading = Some((id, Task::spawn(read_from(state.clone(), watched.clone(), *from))));
+                self.reading =
+                    Some((id, Task::spawn(read_from(state.clone(), self.flow, watched.clone(), *from))));
             } else if let Some(revision) = self.progress() {
                 self.progress_of = None;
                 return Ok(News::Progress { revision });
@@ -176,7 +186,7 @@ impl WatchStream {
                 return Some(News::Changes { id, events, up_to: revision });
             }
             Delivery::Large(large) => {
-                self.reading = Some((id, Task::spawn(read_if_few(self.state.clone(), large))));
+                self.reading = Some((id, Task::spawn(read_if_few(self.state.clone(), self.flow, large))));
             }
             Delivery::Behind { from } => {
                 (known.number, known.from) = (None, from);
@@ -188,7 +198,8 @@ impl WatchStream {
 
     fn finish(&mut self, id: i64, read: Read) -> Option<News> {
         let (news, up_to) = match read {
-            Read::Events { events, up_to } => {
+            Read::Events { events, up_to, memory } => {
+                self.memory = memory;
                 #[cfg(madsim)]
                 let events = planted::in_history(events);
                 ((!events.is_empty()).then_some(News::Changes { id, events, up_to }), up_to)
@@ -248,29 +259,32 @@ impl Drop for WatchStream {
 /// Reads the next events of a watch from the history.
 async fn read_from(
     state: Arc<WatchedState>,
+    flow: Flow,
     watched: Arc<Watched>,
     from: Revision,
 ) -> Result<Read, StateError> {
     // The marks are set after the tables, so the view has this revision.
     let (newest, wanted) = (state.marks().revision(), watched.clone());
-    let next =
-        read_history(&state, move |history| history.next(from, newest, |change| wanted.interest(change)));
-    Ok(match next.await? {
+    let max_bytes = PIECE_MAX_BYTES.min(state.watches().history_memory.usage().capacity / PIECES_MIN_COUNT);
+    let read =
+        move |history: &History<'_>| history.next(from, newest, max_bytes, |change| wanted.interest(change));
+    let (next, memory) = read_history(&state, flow, read, Next::changes).await?;
+    Ok(match next {
         Next::Revisions { changes, up_to } => {
-            Read::Events { events: changes.iter().map(|change| change.event(true)).collect(), up_to }
+            Read::Events { events: changes.iter().map(|change| change.event(true)).collect(), up_to, memory }
         }
         Next::Large => {
             let (span, retained) = (Span::of_revisions(from, from), Retained::new(&state, from));
-            read_if_few(state, LargeRevision { watched, span, retained }).await?
+            read_if_few(state, flow, LargeRevision { watched, span, retained }).await?
         }
         Next::Compacted => Read::Compacted,
     })
 }
 
 /// Reads a watch's part of a large revision if that part is small.
-async fn read_if_few(state: Arc<WatchedState>, large: LargeRevision) -> Result<Read, StateError> {
-    match Chunks::new(state, large.clone()).all_if_few().await {
-        Ok(Some(events)) => Ok(Read::Events { events, up_to: large.revision() }),
+async fn read_if_few(state: Arc<WatchedState>, flow: Flow, large: LargeRevision) -> Result<Read, StateError> {
+    match Chunks::new(state, flow, large.clone()).all_if_few().await {
+        Ok(Some((events, memory))) => Ok(Read::Events { events, up_to: large.revision(), memory }),
         Ok(None) => Ok(Read::Large(large)),
         Err(ChunkError::Compacted { .. }) => Ok(Read::Compacted),
         Err(ChunkError::State(error)) => Err(error),

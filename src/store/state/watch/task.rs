@@ -5,13 +5,19 @@
 
 use std::io;
 use std::sync::Arc;
+use std::time::Duration;
 
+use aspen_model::ReplyShare;
 use tokio::task::JoinHandle;
 
-use super::WatchedState;
-use super::history::History;
+use super::history::{Changed, History};
+use super::{UNCOUNTED_EVENTS_MAX_BYTES, WatchedState};
+use crate::memory::fair_queue::Flow;
 use crate::mvcc::error::StateError;
 use crate::runtime;
+
+/// Time after which a watch that gets no memory reads again, and so learns of a compaction.
+const MEMORY_WAIT_MS: u64 = 30_000;
 
 /// A task that ends when this is dropped.
 pub(super) struct Task<T>(JoinHandle<Result<T, StateError>>);
@@ -33,20 +39,38 @@ impl<T> Drop for Task<T> {
     }
 }
 
-/// Waits for a turn, and reads the history on a thread that may block.
+/// Reads the history on a thread that may block, and returns the result with the memory of the changes in it.
+///
+/// If that memory is taken, the result is dropped, and read again when it is this flow's turn.
 pub(super) async fn read_history<T: Send + 'static>(
     state: &Arc<WatchedState>,
-    read: impl FnOnce(&History<'_>) -> Result<T, StateError> + Send + 'static,
-) -> Result<T, StateError> {
+    flow: Flow,
+    read: impl Fn(&History<'_>) -> Result<T, StateError> + Clone + Send + 'static,
+    changes_in: fn(&T) -> &[Changed],
+) -> Result<(T, ReplyShare), StateError> {
     let state = state.clone();
     let mut task = Task::spawn(async move {
-        let turn =
-            state.watches().readers.clone().acquire_owned().await.expect("nobody closes the semaphore");
-        let read = runtime::blocking(move || {
-            let _turn = turn;
-            state.look(|tables| read(&state.watches().history(tables)))
-        });
-        read.await.map_err(ended)?
+        let (memory, mut reserved) = (&state.watches().history_memory, None);
+        loop {
+            let turn =
+                state.watches().readers.clone().acquire_owned().await.expect("nobody closes the semaphore");
+            let (state, read) = (state.clone(), read.clone());
+            let reading = runtime::blocking(move || {
+                (state.look(|tables| read(&state.watches().history(tables))), turn)
+            });
+            // The turn lasts until the result has its memory, which limits the results that have none.
+            let (result, turn) = reading.await.map_err(ended)?;
+            let result = result?;
+            let bytes = changes_in(&result).iter().map(Changed::bytes).sum();
+            if bytes <= UNCOUNTED_EVENTS_MAX_BYTES {
+                return Ok((result, ReplyShare::default()));
+            }
+            if let Some(permit) = reserved.or_else(|| memory.try_acquire(bytes)) {
+                return Ok((result, ReplyShare::new(permit)));
+            }
+            drop((result, turn));
+            reserved = memory.acquire(flow, bytes, Duration::from_millis(MEMORY_WAIT_MS)).await;
+        }
     });
     task.result().await
 }

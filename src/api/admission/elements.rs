@@ -1,7 +1,7 @@
 //! Counts the list elements of an encoded request, such as the operations of a transaction, without decoding it.
 //!
 //! An element has as few as two bytes on the wire, and hundreds once it is decoded. The count says how much memory a
-//! request must reserve before that.
+//! request must reserve before that, which is the second place at which it may wait.
 //!
 //! # Invariants
 //! Counting allocates nothing. Also for malformed input, a count is never lower than what the decoder builds.
@@ -10,8 +10,13 @@ use std::sync::LazyLock;
 
 use aspen_model::messages::DESCRIPTORS;
 use aspen_model::{KvError, limits};
+use aspen_raft::service::reply_memory::{OPERATION_BYTES, UNCOUNTED_OPERATIONS_MAX_COUNT};
+use aspen_store::memory::fair_queue::Permit;
 use prost::encoding::{WireType, decode_key, decode_varint};
 use prost_reflect::{DescriptorPool, MessageDescriptor};
+
+use crate::Shared;
+use crate::auth::authenticate::Credentials;
 
 #[cfg(test)]
 mod tests;
@@ -36,6 +41,25 @@ pub(crate) fn describe(name: &str) -> MessageDescriptor {
 pub(crate) fn ensure_within_ceiling(count: usize) -> Result<(), KvError> {
     let max_ops = limits::TXN_NESTED_OPS_CEILING_COUNT;
     if count > max_ops { Err(KvError::TooManyOps { ops: count, max_ops }) } else { Ok(()) }
+}
+
+/// Reserves memory for the elements of a request. A small node refuses more than its headroom holds.
+pub(crate) async fn reserve(
+    shared: &Shared,
+    sender: &Credentials,
+    count: usize,
+) -> Result<Option<Permit>, KvError> {
+    if count <= UNCOUNTED_OPERATIONS_MAX_COUNT {
+        return Ok(None);
+    }
+    ensure_within_ceiling(count)?;
+    // A flat transaction, with its three lists, is served whatever limit the operator has set.
+    let flat_max_count = 3 * shared.request_limits().txn_ops_max_count;
+    let max_ops = flat_max_count.max(shared.api.memory.headroom_bytes / OPERATION_BYTES);
+    if count > max_ops {
+        return Err(KvError::TooManyOps { ops: count, max_ops });
+    }
+    sender.deadline().suspend_for(Box::pin(shared.replies.reserve_operations(sender.flow(), count))).await
 }
 
 /// Where a protobuf message has lists: a row for its type, and one for each type that it can contain.

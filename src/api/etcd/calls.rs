@@ -1,4 +1,4 @@
-//! Admits a message by what it takes once it is decoded, for gRPC and for the JSON gateway.
+//! Passes a message to its method once it has the memory to be decoded, for gRPC and for the JSON gateway.
 //!
 //! # Invariants
 //! - A call reserves memory for its list elements before they are decoded, and holds it until its reply is sent.
@@ -12,8 +12,7 @@ use futures::FutureExt;
 
 use super::method::{Answered, Handler, Method, run_unary};
 use super::{Credentials, Etcd};
-use crate::element_turns;
-use crate::elements::{IN_TASK_MAX_FIELDS, ensure_within_ceiling};
+use crate::admission::elements::{self, IN_TASK_MAX_FIELDS};
 use crate::refusal::Refusal;
 
 /// Runs a method that has one request.
@@ -39,7 +38,6 @@ async fn call_large(
 ) -> Result<Answered, Refusal> {
     let (shared, counted, bytes) = (etcd.clone(), method.clone(), message.clone());
     let elements = shared.parsing.run(async move { counted.shape.count(&bytes) }).await?;
-    ensure_within_ceiling(elements)?;
     shared
         .large_calls
         .run(async move { call_counted(&etcd, &method, &sender, message, elements).await })
@@ -54,7 +52,7 @@ async fn call_counted(
     elements: usize,
 ) -> Result<Answered, Refusal> {
     let Handler::Unary(call) = &method.handler else { panic!("a stream was called with one request") };
-    let reserved = element_turns::reserve(etcd, sender, elements).await?;
+    let reserved = elements::reserve(etcd, sender, elements).await?;
     let mut answered = run_unary(etcd, sender, message, call).await?;
     if let Some(reserved) = reserved {
         let share = match &mut answered {

@@ -15,47 +15,59 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
+use aspen_model::ReplyShare;
 use tokio::sync::oneshot;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::Instant;
 
 /// Those who take turns: usually a connection, for as long as it has requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(crate) struct Flow(pub(crate) u64);
+pub struct Flow(pub u64);
+
+tokio::task_local! {
+    static CURRENT_FLOW: Flow;
+}
 
 impl Flow {
-    pub(crate) fn of<C>(connection: &Arc<C>) -> Self {
+    /// The flow of the call that is being polled. All work that no client's connection has entered shares one flow.
+    pub fn current() -> Self {
+        CURRENT_FLOW.try_with(|flow| *flow).unwrap_or(Self(0))
+    }
+
+    /// Makes this the current flow while `poll` runs, so that code below the API can queue by connection.
+    pub fn enter<T>(self, poll: impl FnOnce() -> T) -> T {
+        CURRENT_FLOW.sync_scope(self, poll)
+    }
+
+    /// The flow of a connection.
+    pub fn of<C>(connection: &Arc<C>) -> Self {
         Self(Arc::as_ptr(connection).addr() as u64)
     }
 }
 
 /// Clones share the queue.
 #[derive(Clone)]
-pub(crate) struct FairQueue(Arc<Mutex<State>>);
+pub struct FairQueue(Arc<Mutex<State>>);
 
 /// A part of the capacity, which is released when this is dropped.
-pub(crate) struct Permit {
+pub struct Permit {
     queue: FairQueue,
     amount: usize,
 }
 
 /// How much of a queue is in use.
 #[derive(Clone, Copy, Default)]
-pub(crate) struct Usage {
-    pub(crate) capacity: usize,
+pub struct Usage {
+    pub capacity: usize,
     /// The sum of all permits.
-    pub(crate) amount: usize,
-    pub(crate) permit_count: usize,
+    pub amount: usize,
+    pub permit_count: usize,
 }
 
 #[derive(Default)]
 struct State {
     usage: Usage,
     waiting: BTreeMap<Position, Waiter>,
-    /// A waiter weighs its amount, but at least 1 and at most this.
-    waiter_max_weight: usize,
-    /// The weight of all waiters, and its limit.
-    weight: usize,
-    max_weight: usize,
+    waiting_max_count: usize,
     backlogs: HashMap<Flow, Backlog>,
     /// The finish time of the request that was served last.
     virtual_time: u64,
@@ -88,24 +100,20 @@ struct Backlog {
 struct Queued<'a>(&'a FairQueue, Position);
 
 impl FairQueue {
-    pub(crate) fn new(capacity: usize, waiting_max_count: usize) -> Self {
-        Self::weighted(capacity, 1, waiting_max_count)
-    }
-
-    /// A queue whose waiters are limited by their amounts, of which each counts up to `waiter_max_weight`.
-    pub(crate) fn weighted(capacity: usize, waiter_max_weight: usize, max_weight: usize) -> Self {
+    /// A queue for permits of up to `capacity` together.
+    pub fn new(capacity: usize, waiting_max_count: usize) -> Self {
         let usage = Usage { capacity, ..Usage::default() };
-        Self(Arc::new(Mutex::new(State { usage, waiter_max_weight, max_weight, ..State::default() })))
+        Self(Arc::new(Mutex::new(State { usage, waiting_max_count, ..State::default() })))
     }
 
     /// Takes a permit if that needs no wait.
-    pub(crate) fn try_acquire(&self, amount: usize) -> Option<Permit> {
+    pub fn try_acquire(&self, amount: usize) -> Option<Permit> {
         let mut state = self.lock();
         (state.waiting.is_empty() && state.usage.take(amount)).then(|| Permit { queue: self.clone(), amount })
     }
 
     /// Waits for a permit. Returns none if the queue is full, or if no permit is released for `timeout`.
-    pub(crate) async fn acquire(&self, flow: Flow, amount: usize, timeout: Duration) -> Option<Permit> {
+    pub async fn acquire(&self, flow: Flow, amount: usize, timeout: Duration) -> Option<Permit> {
         if let Some(permit) = self.try_acquire(amount) {
             return Some(permit);
         }
@@ -117,30 +125,31 @@ impl FairQueue {
         let mut since = Instant::now();
         let _queued = Queued(self, self.change(|state| state.enqueue(Waiter { flow, amount, since, grant })));
         loop {
-            match timeout_at(since + timeout, &mut granted).await {
+            match tokio::time::timeout(timeout.saturating_sub(since.elapsed()), &mut granted).await {
                 Ok(permit) => return permit.ok(),
                 Err(_) => since = self.lock().moved_at.filter(|at| *at > since)?,
             }
         }
     }
 
-    pub(crate) fn usage(&self) -> Usage {
+    pub fn usage(&self) -> Usage {
         self.lock().usage
     }
 
-    pub(crate) fn has_waiter_of(&self, is_meant: impl Fn(Flow) -> bool) -> bool {
+    pub fn has_waiter_of(&self, is_meant: impl Fn(Flow) -> bool) -> bool {
         self.lock().backlogs.keys().copied().any(is_meant)
     }
 
     /// Restarts the timeouts of the waiters, because the holder of a permit is getting closer to its end.
-    pub(crate) fn note_progress(&self) {
+    pub fn note_progress(&self) {
         self.lock().moved_at = Some(Instant::now());
     }
 
-    /// Refuses the requests that ask for more than `amount` and have waited since before some time. Returns whether there were any.
-    pub(crate) fn refuse_waiters(&self, amount: usize, before: Instant) -> bool {
+    /// Refuses the requests that are chosen by their flow and amount, and have waited since before some time. Returns whether there were any.
+    pub fn refuse_waiters(&self, before: Instant, is_meant: impl Fn(Flow, usize) -> bool) -> bool {
         self.change(|state| {
-            let chosen = state.waiting.iter().filter(|(_, it)| it.amount > amount && it.since < before);
+            let chosen =
+                state.waiting.iter().filter(|(_, it)| is_meant(it.flow, it.amount) && it.since < before);
             let positions = Vec::from_iter(chosen.map(|(position, _)| *position));
             positions.iter().for_each(|position| state.cancel(*position));
             !positions.is_empty()
@@ -148,7 +157,7 @@ impl FairQueue {
     }
 
     /// Permits beyond a smaller capacity stay valid.
-    pub(crate) fn resize(&self, capacity: usize) {
+    pub fn resize(&self, capacity: usize) {
         self.change(|state| state.usage.capacity = capacity);
     }
 
@@ -189,9 +198,8 @@ impl State {
         backlog.finish_time = backlog.finish_time.max(self.virtual_time) + waiter.amount as u64;
         self.arrival_count += 1;
         let position = Position { finish_time: backlog.finish_time, arrival: self.arrival_count };
-        self.weight += waiter.amount.clamp(1, self.waiter_max_weight);
         self.waiting.insert(position, waiter);
-        while self.weight > self.max_weight
+        if self.waiting.len() > self.waiting_max_count
             && let Some((&last, _)) = self.waiting.last_key_value()
         {
             self.cancel(last);
@@ -219,7 +227,6 @@ impl State {
 
     fn remove(&mut self, position: Position) -> Option<Waiter> {
         let waiter = self.waiting.remove(&position)?;
-        self.weight -= waiter.amount.clamp(1, self.waiter_max_weight);
         let backlog = self.backlogs.get_mut(&waiter.flow).expect("a waiting request is in a backlog");
         backlog.count -= 1;
         if backlog.count == 0 {
@@ -230,12 +237,14 @@ impl State {
 }
 
 impl Permit {
-    pub(crate) fn queue(&self) -> &FairQueue {
-        &self.queue
+    /// Releases all but this amount, which is then held until the reply that gets the share is sent.
+    pub fn into_share(mut self, amount: usize) -> ReplyShare {
+        self.keep(amount);
+        ReplyShare::new(self)
     }
 
     /// Releases all but this amount.
-    pub(crate) fn keep(&mut self, amount: usize) {
+    pub fn keep(&mut self, amount: usize) {
         if amount < self.amount {
             self.queue.change(|state| state.usage.amount -= self.amount - amount);
             self.amount = amount;

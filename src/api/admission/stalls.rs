@@ -8,22 +8,26 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
+use crate::Shared;
 use crate::auth::authenticate::Credentials;
-use crate::fair_queue::FairQueue;
+use crate::error::ApiError;
 
 /// A little less than a full frame of HTTP/2. A body that arrives at 6 kB/s keeps its memory.
 pub(crate) const STEP_BYTES: usize = 16_000;
 
-const CHECK_INTERVAL_MS: u64 = 250;
+pub(super) const CHECK_INTERVAL_MS: u64 = 250;
 
 /// Checks without a step after which a body is stalled. Checks are counted, so that a pause of this node counts only once.
-const STALLED_CHECKS_COUNT: u32 = 12;
+pub(super) const STALLED_CHECKS_COUNT: u32 = 12;
 
 /// Checks for which a body may wait for its turn: two minutes, which is a frame each of 900 bodies at 1 Mbit/s.
 const TURN_CHECKS_MAX_COUNT: u32 = 480;
 
-/// Returns when a body that waits for its next step must give up its memory in `pool`.
-pub(super) async fn must_give_way(sender: &Credentials, pool: &FairQueue, stream_window_bytes: usize) {
+/// Runs while a body waits for its next step, and extends its deadline while it merely waits for its turn on the connection.
+///
+/// It returns only if the body `has_memory` in the queue for large bodies, and must give that up.
+pub(crate) async fn must_give_way(shared: &Shared, sender: &Credentials, has_memory: bool) -> ApiError {
+    let (pool, window_bytes) = (&shared.input.large.turns, shared.api.memory.stream_window_bytes);
     let (inflow, interval) = (&sender.connection.inflow, Duration::from_millis(CHECK_INTERVAL_MS));
     let (began, start) = (Instant::now(), inflow.bytes());
     let (mut checks_count, mut excused_count, mut seen_bytes) = (0, 0, start);
@@ -39,14 +43,17 @@ pub(super) async fn must_give_way(sender: &Credentials, pool: &FairQueue, stream
             sender.deadline().restart();
             pool.note_progress();
         }
+        if !has_memory {
+            continue;
+        }
         if checks_count >= STALLED_CHECKS_COUNT && pool.has_waiter_of(|flow| flow != sender.flow()) {
-            return;
+            return shared.input.large.refusal();
         }
         if checks_count - excused_count >= STALLED_CHECKS_COUNT && pool.has_waiter_of(|_| true) {
             // HAProxy forwards its client's frames in order, so a body that waits for memory blocks those that have theirs.
             // The waiters that can have caused this stall go first. Otherwise no body of a burst might ever finish.
-            if !pool.refuse_waiters(stream_window_bytes, began + interval) {
-                return;
+            if !pool.refuse_waiters(began + interval, |_, bytes| bytes > window_bytes) {
+                return shared.input.large.refusal();
             }
             excused_count = checks_count;
         }

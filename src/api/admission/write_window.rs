@@ -27,7 +27,7 @@ use tokio::time::Instant;
 use self::sizing::{Sample, Sizing, WRITE_WINDOW_MIN_BYTES};
 use crate::Shared;
 use crate::auth::authenticate::Credentials;
-use crate::fair_queue::{FairQueue, Permit};
+use aspen_store::memory::fair_queue::{FairQueue, Permit};
 
 /// Pause between two checks for a leader by a write that waits. Thousands may wait.
 const LEADER_CHECK_INTERVAL_MS: u64 = 500;
@@ -46,7 +46,8 @@ struct Window {
 
 impl Default for Window {
     fn default() -> Self {
-        let queue = FairQueue::new(WRITE_WINDOW_MIN_BYTES, limits::CLIENT_REQUESTS_MAX_COUNT);
+        // The input account limits the number of waiters.
+        let queue = FairQueue::new(WRITE_WINDOW_MIN_BYTES, usize::MAX);
         Self { queue, sizing: Mutex::new(Sizing::new(Instant::now())) }
     }
 }

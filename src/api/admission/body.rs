@@ -1,12 +1,7 @@
-//! Takes a request's body in, within bounds.
+//! Reads a request's body.
 //!
-//! # Invariants
-//! - Small bodies together stay within [`Bounds::bodies_max_bytes`](crate::Bounds), and so do large ones. A body waits for
-//!   its memory until its connection has its turn, and gives it back when its request ends.
-//! - A body takes all of its memory at once, as soon as its length is known. Bodies that each held a part could wait for
-//!   each other for ever.
-//! - A body that has its memory may stall for [`Bounds::request_timeout`](crate::Bounds), but only for seconds while other
-//!   requests wait for that memory ([`stalls`]).
+//! A small body arrives first, and then waits for its turn in the [input account](super::input), so its client cannot stall
+//! others. A large body waits for its memory as soon as its length is known, and then has to keep arriving ([`stalls`]).
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -15,62 +10,35 @@ use std::time::Duration;
 use aspen_client::text;
 use aspen_model::KvError;
 use aspen_model::limits::{self, RequestLimits};
-use aspen_raft::service::reply_memory::{FEW_OPERATIONS_MAX_COUNT, Reserved};
-use aspen_store::memory::MemorySizes;
+use aspen_raft::service::reply_memory::FEW_OPERATIONS_MAX_COUNT;
 use axum::body::{Body, Bytes, HttpBody};
-use axum::extract::{FromRequest, Request};
+use axum::extract::{FromRequest, MatchedPath, Request};
 use axum::http::{HeaderMap, Version, header};
 use bytes::BytesMut;
 use http_body_util::BodyExt;
 use serde::de::DeserializeOwned;
 
-use super::class::{Class, ClassQueues};
+use super::elements::{self, count_in_json};
+use super::input::{BodyBudget, SMALL_MAX_BYTES, UNCHARGED_MAX_BYTES};
+use super::open::Priority;
 use super::stalls;
+use crate::Shared;
 use crate::auth::authenticate::Credentials;
-use crate::elements::{count_in_json, ensure_within_ceiling};
+use crate::auth::policy::Policy;
 use crate::error::ApiError;
-use crate::fair_queue::{FairQueue, Flow, Permit};
 use crate::refusal::shortened;
-use crate::{Shared, element_turns, middleware};
 
 /// Bytes of a refused body that are read and discarded, so that the client sees the refusal and not a broken
 /// connection.
 const HTTP_DRAIN_MAX_BYTES: usize = 16 * 1024 * 1024;
 
-/// Longest body that counts as small. Small ones do not wait behind large ones.
-const SMALL_MAX_BYTES: usize = 64 * 1024;
-
 /// Objects and commas in JSON that a task parses itself, in about a millisecond.
 const PARSE_IN_TASK_MAX_COUNT: usize = 2_048;
-
-/// The memory for bodies.
-pub(crate) struct BodyMemory {
-    small: ClassQueues,
-    large: FairQueue,
-}
-
-impl BodyMemory {
-    pub(crate) fn new(max_bytes: usize, memory: &MemorySizes) -> Self {
-        Self {
-            // Other requests have no values, and hold their memory only for a moment.
-            small: ClassQueues::new(max_bytes - max_bytes / 4, max_bytes / 4, memory),
-            large: FairQueue::weighted(max_bytes, memory.stream_window_bytes, memory.waiting_bodies_bytes()),
-        }
-    }
-}
 
 /// A parsed body. It must live as long as what was made of it.
 pub(crate) struct JsonBody<T> {
     pub(crate) value: T,
     pub(crate) held: BodyBudget,
-}
-
-/// A share in the memory for bodies, and for the elements of a parsed body's lists.
-pub(crate) struct BodyBudget {
-    bytes: Permit,
-    pub(crate) elements: Option<Reserved>,
-    /// Whether the body is too much work for a task.
-    pub(crate) is_large: bool,
 }
 
 /// A body as it came.
@@ -94,11 +62,15 @@ impl<T: DeserializeOwned + Send + 'static> FromRequest<Arc<Shared>> for JsonBody
         sender.trace.note_request_bytes(bytes.len());
         let count = |json: &[u8]| count_in_json(text::to_utf8(json).as_deref().unwrap_or(json));
         let elements = parse_json(shared, bytes.clone(), count).await?;
-        ensure_within_ceiling(elements)?;
-        held.elements = element_turns::reserve(shared, &sender, elements).await?;
+        held.elements = elements::reserve(shared, &sender, elements).await?;
         held.is_large |= elements > FEW_OPERATIONS_MAX_COUNT;
         let value = parse_json(shared, bytes, |json| text::from_json(json).map_err(shortened)).await?;
-        middleware::authorize_again(shared, &request.into_parts().0).await?;
+        // The request is authorized once more, because its sender could hold the last byte back until after a revocation.
+        let route = request.extensions().get::<MatchedPath>().expect("a handler has a route");
+        let policy = Policy::of_route(request.method(), route.as_str());
+        if policy != Policy::ADMISSION {
+            Box::pin(shared.authorize(policy, &sender)).await?;
+        }
         Ok(Self { value: value?, held })
     }
 }
@@ -146,18 +118,16 @@ impl RawBody {
         length: impl Fn(&[u8]) -> Option<usize>,
     ) -> Result<Self, ApiError> {
         let bound = shared.bounds.request_timeout;
-        let class = Class::of(request.uri().path());
-        let arrived = sender
-            .deadline()
-            .limit(bound, pin!(read(request, max_bytes, length, shared, sender, class)))
-            .await;
+        let arrived =
+            sender.deadline().limit(bound, pin!(read(request, max_bytes, length, shared, sender))).await;
         let body = std::mem::take(request.body_mut());
         match arrived {
-            // A stream can end by itself. Draining would keep its slot, while others queue up with their unread data.
-            Some(Err(full @ ApiError::BodiesFull { .. })) if request.version() == Version::HTTP_2 => {
-                Err(full)
-            }
-            Some(Err(refused @ (ApiError::BodyTooLarge { .. } | ApiError::BodiesFull { .. }))) => {
+            Some(Err(broken @ ApiError::BrokenBody { .. })) => Err(broken),
+            // An HTTP/2 stream can end by itself. Draining it would keep its memory, while others queue up with their unread data.
+            Some(Err(refused))
+                if request.version() != Version::HTTP_2
+                    || matches!(refused, ApiError::BodyTooLarge { .. }) =>
+            {
                 Box::pin(drain(body)).await;
                 Err(refused)
             }
@@ -166,34 +136,6 @@ impl RawBody {
                 reason: format!("it did not arrive within {} ms", bound.as_millis()),
             }),
         }
-    }
-}
-
-impl BodyBudget {
-    /// Takes memory for a body, in turn with other connections' bodies of its size.
-    pub(crate) async fn reserve(
-        shared: &Shared,
-        flow: Flow,
-        class: Class,
-        bytes: usize,
-    ) -> Result<Self, ApiError> {
-        // Many more small bodies may wait than large ones, so their size shrinks with the node's memory.
-        let is_small = bytes <= SMALL_MAX_BYTES.min(shared.api.memory.stream_window_bytes / 2);
-        let pool = if is_small { shared.bodies.small.of(class) } else { &shared.bodies.large };
-        let permit = pool.acquire(flow, bytes, shared.bounds.wait()).await;
-        let permit = permit.ok_or_else(|| ApiError::BodiesFull { max_bytes: pool.usage().capacity })?;
-        Ok(Self { bytes: permit, elements: None, is_large: bytes > SMALL_MAX_BYTES })
-    }
-
-    /// Returns when the body has waited too long for its next step, while other requests need its memory.
-    pub(crate) async fn stall(&self, shared: &Shared, sender: &Credentials) -> ApiError {
-        stalls::must_give_way(sender, self.bytes.queue(), shared.api.memory.stream_window_bytes).await;
-        ApiError::BodiesFull { max_bytes: self.bytes.queue().usage().capacity }
-    }
-
-    /// Gives back all but so many bytes.
-    pub(crate) fn keep(&mut self, bytes: usize) {
-        self.bytes.keep(bytes);
     }
 }
 
@@ -215,37 +157,50 @@ async fn read(
     length: impl Fn(&[u8]) -> Option<usize>,
     shared: &Shared,
     sender: &Credentials,
-    class: Class,
 ) -> Result<RawBody, ApiError> {
     let (mut bytes, start) = (Bytes::new(), sender.connection.inflow.bytes());
     let needed = loop {
-        match length(&bytes) {
-            Some(length) => break length,
-            None if bytes.len() > SMALL_MAX_BYTES => break max_bytes,
-            None if !read_more(request.body_mut(), &mut bytes).await? => break bytes.len(),
-            None => {}
+        let (declared, read_bytes) = (length(&bytes), bytes.len());
+        if declared.map_or(read_bytes > SMALL_MAX_BYTES, |length| {
+            length.max(read_bytes) > shared.input.small_max_bytes
+        }) {
+            break declared.unwrap_or(max_bytes);
+        }
+        let pause = async {
+            let _buffered = shared.open.charge(
+                &sender.connection,
+                Priority::Bulk,
+                read_bytes.saturating_sub(UNCHARGED_MAX_BYTES),
+            )?;
+            // Boxed, so that only a body that has not arrived yet pays for it.
+            Err(Box::pin(stalls::must_give_way(shared, sender, false)).await)
+        };
+        let has_more = tokio::select! {
+            biased;
+            has_more = read_more(request.body_mut(), &mut bytes) => has_more?,
+            refused = pause => return refused,
+        };
+        if !has_more {
+            break declared.unwrap_or(read_bytes);
         }
     };
     if needed > max_bytes {
         return Err(ApiError::BodyTooLarge { max_bytes });
     }
-    let held = sender
-        .deadline()
-        .suspend_for(pin!(BodyBudget::reserve(shared, sender.flow(), class, needed)))
-        .await?;
-    loop {
+    let queue = shared.input.queue_for(request.uri().path(), needed);
+    let held = queue.reserve(shared, sender, needed, bytes.len()).await?;
+    while needed > shared.input.small_max_bytes && bytes.len() <= needed {
         let step_end = needed.min(bytes.len() + stalls::STEP_BYTES - 1);
         tokio::select! {
             biased;
             read = read_beyond(request.body_mut(), &mut bytes, step_end) => read?,
-            // Boxed, so that only a body that has not arrived yet pays for it.
-            error = async { Box::pin(held.stall(shared, sender)).await } => return Err(error),
+            error = async { Box::pin(stalls::must_give_way(shared, sender, true)).await } => return Err(error),
         }
-        if bytes.len() <= step_end || bytes.len() > needed {
+        if bytes.len() <= step_end {
             break;
         }
         sender.deadline().restart();
-        held.bytes.queue().note_progress();
+        queue.turns.note_progress();
     }
     sender.connection.inflow.note_complete(start);
     match bytes.len() {

@@ -1,0 +1,31 @@
+//! Decides when a request may take memory, so that no client can make a node exceed its limit.
+//!
+//! Each connection, call and watch is first charged to the account in [`open`], which refuses what does not fit. A request
+//! may then wait at four places, always in this order, so that no two requests wait for each other:
+//!
+//! 1. [`input`], for the memory of its body.
+//! 2. [`elements`], for the memory of its decoded operations.
+//! 3. [`write_window`], for its turn to be replicated.
+//! 4. [`output`], for the memory of its reply.
+//!
+//! At each place, connections take turns in a [`FairQueue`](aspen_store::memory::fair_queue::FairQueue), and small requests
+//! have a queue of their own. [`aspen_store::memory`] divides the node's memory among the accounts.
+//!
+//! # Invariants
+//! A client that stops sending ([`stalls`]) or reading ([`sending`]) keeps its memory only for seconds while others wait for it.
+
+pub(crate) mod body;
+pub(crate) mod elements;
+pub(crate) mod input;
+pub(crate) mod open;
+pub(crate) mod output;
+pub(crate) mod sending;
+pub(crate) mod stalls;
+pub(crate) mod write_window;
+
+/// Whether a path is that of a put, a delete or a transaction. Only the body shows whether a transaction merely reads.
+fn is_write(path: &str) -> bool {
+    let of_gateway = path.strip_prefix("/v3/").or_else(|| path.strip_prefix("/v3beta/"));
+    matches!(of_gateway.unwrap_or(path), "/write" | "kv/put" | "kv/deleterange" | "kv/txn")
+        || matches!(path.strip_prefix("/etcdserverpb.KV/"), Some("Put" | "DeleteRange" | "Txn"))
+}

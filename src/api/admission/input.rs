@@ -1,0 +1,134 @@
+//! The account for the bodies of requests in flight, and the first place at which a request may wait.
+//!
+//! A write keeps its body while it waits for the write window. So small writes, other small requests and large bodies
+//! each have a queue, and no number of writes can delay reads and lease renewals here.
+//!
+//! # Invariants
+//! - A body takes all of its memory at once. Bodies that each held a part could wait for each other for ever.
+//! - Each body counts as at least an equal share of its queue, which limits the number of requests in flight.
+
+use std::pin::pin;
+
+use aspen_store::memory::fair_queue::{FairQueue, Permit};
+
+use super::is_write;
+use super::open::{CALL_BYTES, Charge, Priority};
+use crate::auth::authenticate::Credentials;
+use crate::error::ApiError;
+use crate::{Bounds, Shared};
+
+/// Longest body that counts as small. Small ones do not wait behind large ones.
+pub(super) const SMALL_MAX_BYTES: usize = 64 * 1024;
+
+/// Small bodies that may wait in each of their queues.
+const SMALL_WAITING_MAX_COUNT: usize = 32_768;
+
+/// Large bodies that may wait. Their stream windows together stay below what HTTP/2 lets one connection leave unread.
+const LARGE_WAITING_MAX_COUNT: usize = 4_096;
+
+const _: () = assert!(
+    LARGE_WAITING_MAX_COUNT * aspen_store::memory::MemorySizes::LARGEST.stream_window_bytes < 1 << 31
+);
+
+/// Bytes of a body that the charge of its call covers.
+pub(super) const UNCHARGED_MAX_BYTES: usize = 1024;
+
+/// The three queues of the account.
+pub(crate) struct InputAccount {
+    small_writes: Queue,
+    other_small: Queue,
+    pub(crate) large: Queue,
+    /// A small body fits its stream's window, so it can arrive before its turn.
+    pub(super) small_max_bytes: usize,
+}
+
+/// One of those queues.
+pub(crate) struct Queue {
+    pub(super) turns: FairQueue,
+    /// The least that a body counts as.
+    share_bytes: usize,
+}
+
+/// The memory of a body, and of the elements that were decoded from it.
+pub(crate) struct BodyBudget {
+    bytes: Permit,
+    share_bytes: usize,
+    pub(crate) elements: Option<Permit>,
+    /// Whether the body is too much work for a task.
+    pub(crate) is_large: bool,
+}
+
+impl InputAccount {
+    pub(crate) fn new(bounds: Bounds, stream_window_bytes: usize) -> Self {
+        let queue = |bytes, waiting_max_count| Queue {
+            turns: FairQueue::new(bytes, waiting_max_count),
+            share_bytes: bytes / bounds.requests_max_count,
+        };
+        Self {
+            small_writes: queue(bounds.bodies_max_bytes / 4 * 3, SMALL_WAITING_MAX_COUNT),
+            // Other requests have no values, and hold their memory only for a moment.
+            other_small: queue(bounds.bodies_max_bytes / 4, SMALL_WAITING_MAX_COUNT),
+            large: queue(bounds.bodies_max_bytes, LARGE_WAITING_MAX_COUNT),
+            small_max_bytes: SMALL_MAX_BYTES.min(stream_window_bytes / 2),
+        }
+    }
+
+    pub(super) fn queue_for(&self, path: &str, bytes: usize) -> &Queue {
+        match is_write(path) {
+            _ if bytes > self.small_max_bytes => &self.large,
+            true => &self.small_writes,
+            false => &self.other_small,
+        }
+    }
+}
+
+impl Queue {
+    /// Waits for the memory of a body of `bytes`, of which `read_bytes` were read already.
+    pub(crate) async fn reserve(
+        &self,
+        shared: &Shared,
+        sender: &Credentials,
+        bytes: usize,
+        read_bytes: usize,
+    ) -> Result<BodyBudget, ApiError> {
+        let amount = bytes.max(self.share_bytes);
+        let mut permit = self.turns.try_acquire(amount);
+        if permit.is_none() {
+            // While the body waits, its client may fill the stream's window.
+            let buffered_bytes = bytes.min(read_bytes + shared.api.memory.stream_window_bytes);
+            let _buffered = shared.open.charge(
+                &sender.connection,
+                Priority::Bulk,
+                buffered_bytes.saturating_sub(UNCHARGED_MAX_BYTES),
+            )?;
+            let turn = pin!(self.turns.acquire(sender.flow(), amount, shared.bounds.wait()));
+            permit = sender.deadline().suspend_for(turn).await;
+        }
+        let (permit, is_large) = (permit.ok_or_else(|| self.refusal())?, bytes > SMALL_MAX_BYTES);
+        Ok(BodyBudget { bytes: permit, share_bytes: self.share_bytes, elements: None, is_large })
+    }
+
+    pub(super) fn refusal(&self) -> ApiError {
+        ApiError::BodiesFull { max_bytes: self.turns.usage().capacity }
+    }
+}
+
+impl BodyBudget {
+    /// Releases all but so many bytes.
+    pub(crate) fn keep(&mut self, bytes: usize) {
+        self.bytes.keep(bytes.max(self.share_bytes));
+    }
+
+    /// Moves a body of `bytes` to the account for open calls, because its call may last for hours, as a wait for a lock does.
+    pub(crate) fn leave_queue(
+        &mut self,
+        shared: &Shared,
+        sender: &Credentials,
+        bytes: usize,
+    ) -> Result<Charge, ApiError> {
+        // The handler's future takes about as much again as the call, and its decoded request as much as the body.
+        let charge = shared.open.charge(&sender.connection, Priority::Bulk, CALL_BYTES + 2 * bytes)?;
+        self.bytes.keep(0);
+        Ok(charge)
+    }
+}

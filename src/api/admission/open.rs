@@ -1,0 +1,162 @@
+//! The account for what clients keep open: connections, calls, watches, and the bytes that are buffered for them.
+//!
+//! Nothing waits for this account, because a waiting call takes memory too. As the account fills, it refuses one
+//! [`Priority`] after the other. Each connection also has an allowance of its own, so a client with a few small calls is
+//! served however full the account is.
+//!
+//! # Invariants
+//! The charges together stay within the account's capacity.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use axum::extract::Request;
+
+use crate::error::ApiError;
+use crate::server::connection::Connection;
+
+/// What a connection takes: its buffers, its task and its allowance.
+pub(crate) const CONNECTION_BYTES: usize = 64 * 1024;
+
+/// What a connection may hold after the account has refused it: three small calls, or a stream and a call.
+const ALLOWANCE_BYTES: usize = 28 * 1024;
+
+/// What a call takes beside its headers: its future, its HTTP/2 stream, and a short body or reply.
+pub(crate) const CALL_BYTES: usize = 7 * 1024;
+
+/// What a stream takes beyond that: its state, and a few short messages.
+pub(crate) const STREAM_BYTES: usize = 12 * 1024;
+
+/// Each of the three highest priorities has this part of the account to itself, as a divisor.
+const RESERVE_DIVISOR: usize = 16;
+
+/// The largest such reserve. It holds thousands of calls.
+const RESERVE_MAX_BYTES: usize = 16 * 1024 * 1024;
+
+/// How much of the account a charge may fill. The first variant is refused first.
+#[derive(Clone, Copy)]
+pub(crate) enum Priority {
+    /// Buffers that only make things faster, and the calls of unauthenticated connections.
+    Spare,
+    /// Writes, waiting bodies, streams and watches, of which clients can have very many.
+    Bulk,
+    /// All other calls, such as reads.
+    Call,
+    Connection,
+    /// A reply that exists already, such as the metrics.
+    Reply,
+}
+
+/// The account. Clones share it.
+#[derive(Clone)]
+pub(crate) struct OpenAccount {
+    used_bytes: Arc<AtomicUsize>,
+    capacity_bytes: usize,
+}
+
+/// Bytes of the account or of an allowance, which are released when this is dropped.
+pub(crate) struct Charge {
+    used_bytes: Arc<AtomicUsize>,
+    bytes: usize,
+}
+
+impl OpenAccount {
+    pub(crate) fn new(capacity_bytes: usize) -> Self {
+        Self { used_bytes: Arc::default(), capacity_bytes }
+    }
+
+    /// Charges the account, unless it is too full for this priority.
+    pub(crate) fn try_charge(&self, priority: Priority, bytes: usize) -> Option<Charge> {
+        Charge::within(&self.used_bytes, bytes, self.limit_bytes(priority))
+    }
+
+    /// Charges the account, or else the connection's allowance.
+    pub(crate) fn charge(
+        &self,
+        connection: &Connection,
+        priority: Priority,
+        bytes: usize,
+    ) -> Result<Charge, ApiError> {
+        self.try_charge(priority, bytes)
+            .or_else(|| Charge::within(&connection.used_allowance_bytes, bytes, ALLOWANCE_BYTES))
+            .ok_or_else(|| ApiError::OpenFull { max_bytes: self.capacity_bytes })
+    }
+
+    /// Charges a call whose head has arrived.
+    pub(crate) fn charge_call(&self, connection: &Connection, request: &Request) -> Result<Charge, ApiError> {
+        let priority = match super::is_write(request.uri().path()) {
+            _ if connection.is_unauthenticated() || connection.is_for_probe => Priority::Spare,
+            true => Priority::Bulk,
+            false => Priority::Call,
+        };
+        let fields = request.headers().iter().map(|(name, value)| name.as_str().len() + value.len());
+        let head_bytes = fields.sum::<usize>() + request.uri().query().map_or(0, str::len);
+        self.charge(connection, priority, CALL_BYTES + head_bytes)
+    }
+
+    /// Whether the account refuses further reads.
+    pub(super) fn is_short(&self) -> bool {
+        self.used_bytes.load(Ordering::Relaxed) + CALL_BYTES > self.limit_bytes(Priority::Call)
+    }
+
+    pub(crate) fn limit_bytes(&self, priority: Priority) -> usize {
+        let reserve_bytes = RESERVE_MAX_BYTES.min(self.capacity_bytes / RESERVE_DIVISOR);
+        match priority {
+            Priority::Spare => self.capacity_bytes / 2,
+            Priority::Bulk => self.capacity_bytes - 3 * reserve_bytes,
+            Priority::Call => self.capacity_bytes - 2 * reserve_bytes,
+            Priority::Connection => self.capacity_bytes - reserve_bytes,
+            Priority::Reply => self.capacity_bytes,
+        }
+    }
+}
+
+impl Charge {
+    fn within(used_bytes: &Arc<AtomicUsize>, bytes: usize, max_bytes: usize) -> Option<Self> {
+        let add = |used: usize| Some(used + bytes).filter(|sum| *sum <= max_bytes);
+        used_bytes.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add).ok()?;
+        Some(Self { used_bytes: used_bytes.clone(), bytes })
+    }
+}
+
+impl Drop for Charge {
+    fn drop(&mut self) {
+        self.used_bytes.fetch_sub(self.bytes, Ordering::Relaxed);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use aspen_store::memory::MemorySizes;
+
+    use super::*;
+
+    #[test]
+    fn a_flood_leaves_room_for_higher_priorities_and_for_the_allowance_of_each_connection() {
+        let account = OpenAccount::new(MemorySizes::within(0).open_bytes);
+        let [flooding, modest] = [(); 2].map(|()| Connection::new(Default::default(), None, false));
+        let fill = |connection, priority| {
+            Vec::from_iter(std::iter::from_fn(|| account.charge(connection, priority, CALL_BYTES).ok()))
+        };
+        let priorities =
+            [Priority::Spare, Priority::Bulk, Priority::Call, Priority::Connection, Priority::Reply];
+        let floods = priorities.map(|priority| fill(&flooding, priority));
+        assert!(floods.iter().all(|charges| charges.len() > 100));
+        assert_eq!(fill(&modest, Priority::Bulk).len(), ALLOWANCE_BYTES / CALL_BYTES);
+        drop(floods);
+        assert_eq!(account.used_bytes.load(Ordering::Relaxed), 0);
+    }
+
+    #[test]
+    fn four_gibibytes_hold_each_load_that_the_released_limits_allow() {
+        let memory = MemorySizes::within(4 << 30);
+        let limit_bytes = OpenAccount::new(memory.open_bytes).limit_bytes(Priority::Bulk);
+        for (load, bytes) in [
+            ("connections", 32_768 * CONNECTION_BYTES),
+            ("streams and locks", (65_536 + 32_768) * (CALL_BYTES + STREAM_BYTES)),
+            ("large puts", 4_096 * (CALL_BYTES + memory.stream_window_bytes + 16 * 1024)),
+        ] {
+            assert!(bytes <= limit_bytes, "{load} take {bytes} of {limit_bytes} bytes");
+        }
+    }
+}

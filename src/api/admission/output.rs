@@ -1,0 +1,70 @@
+//! Ties a reply to its memory, for which a request waits last.
+//!
+//! The service reserves that memory while it reads ([`ReplyMemory`](aspen_raft::service::reply_memory::ReplyMemory)). A handler puts the
+//! [`ReplyShare`] among the extensions of its response, and [`sending`](super::sending) holds it until the reply is sent.
+
+use aspen_model::{KvError, ReplyShare};
+use aspen_store::runtime;
+use axum::Extension;
+use axum::body::{Bytes, HttpBody};
+use axum::http::{HeaderName, header};
+use axum::response::{IntoResponse, Response};
+
+use super::open::Priority;
+use crate::Shared;
+use crate::auth::authenticate::Credentials;
+use crate::error::ApiError;
+
+/// Replies up to this length hold no memory that is counted: an HTTP/2 stream takes about as much by itself.
+const SHORT_REPLY_MAX_BYTES: usize = 4 * 1024;
+
+/// Keys and values of a reply above which its JSON is made on a thread that answers nobody else. For a whole page
+/// that takes milliseconds.
+const LONG_REPLY_BYTES: usize = 64 * 1024;
+
+/// The share to be put beside a reply; none for a short one.
+pub(crate) fn share_of(reply_bytes: usize, share: ReplyShare) -> Option<ReplyShare> {
+    (reply_bytes > SHORT_REPLY_MAX_BYTES).then_some(share)
+}
+
+/// A reply in JSON.
+pub(crate) fn json(json: Vec<u8>, share: ReplyShare) -> Response {
+    const TYPE: [(HeaderName, &str); 1] = [(header::CONTENT_TYPE, "application/json")];
+    (TYPE, share_of(json.len(), share).map(Extension), json).into_response()
+}
+
+/// Bytes that keep something, such as their share of an account, until the last of them is dropped.
+pub(crate) fn held(bytes: impl AsRef<[u8]> + Send + 'static, kept: impl Send + 'static) -> Bytes {
+    struct Held<B, K>(B, K);
+    impl<B: AsRef<[u8]>, K> AsRef<[u8]> for Held<B, K> {
+        fn as_ref(&self) -> &[u8] {
+            self.0.as_ref()
+        }
+    }
+    Bytes::from_owner(Held(bytes, kept))
+}
+
+/// Does the work of writing a reply as text, on a thread of its own if the reply has many bytes.
+pub(crate) async fn write_out<T: Send + 'static>(
+    reply_bytes: usize,
+    work: impl FnOnce() -> T + Send + 'static,
+) -> Result<T, KvError> {
+    if reply_bytes <= LONG_REPLY_BYTES {
+        return Ok(work());
+    }
+    runtime::blocking(work).await.map_err(|ended| KvError::Stopping { reason: ended.to_string() })
+}
+
+/// Charges a long report that has no share yet, such as the metrics. It can be refused, because it has changed nothing.
+pub(crate) fn charge_report(
+    shared: &Shared,
+    sender: &Credentials,
+    mut response: Response,
+) -> Result<Response, ApiError> {
+    let bytes = usize::try_from(response.body().size_hint().lower()).unwrap_or(usize::MAX);
+    if bytes > SHORT_REPLY_MAX_BYTES && response.extensions().get::<ReplyShare>().is_none() {
+        let charge = shared.open.charge(&sender.connection, Priority::Reply, bytes)?;
+        response.extensions_mut().insert(ReplyShare::new(charge));
+    }
+    Ok(response)
+}

@@ -1,0 +1,239 @@
+//! Hands replies to their connections in pieces, and takes the memory back from clients that stop reading.
+//!
+//! hyper does not poll a reply whose client reads nothing. So a task checks the replies that wait for their clients, and drops a
+//! stalled one if other requests wait for memory. Its client gets a reset when it reads again, and the other streams of its
+//! connection go on.
+//!
+//! # Invariants
+//! - A piece is a copy, so a dropped reply leaves only its unsent pieces.
+//! - Each unsent piece is charged, except for one short piece that the charge of its call covers.
+//! - A dropped reply ends with an error, and so never looks complete.
+
+#[cfg(test)]
+mod tests;
+
+use std::collections::HashSet;
+use std::pin::Pin;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use aspen_model::ReplyShare;
+use aspen_store::memory::fair_queue::Flow;
+use axum::body::{Body, Bytes, HttpBody};
+use axum::http::Version;
+use axum::response::Response;
+use futures::FutureExt;
+use hyper::body::{Frame, SizeHint};
+use tokio::sync::oneshot;
+use tokio::time::Instant;
+
+use super::open::{Charge, Priority};
+use super::output::held;
+use super::stalls::{CHECK_INTERVAL_MS, STALLED_CHECKS_COUNT, STEP_BYTES};
+use crate::Shared;
+
+/// Longest piece: one frame of HTTP/2.
+const PIECE_MAX_BYTES: usize = 16 * 1024;
+
+/// Longest piece while the node has no memory to spare.
+const UNCHARGED_PIECE_MAX_BYTES: usize = 2 * 1024;
+
+/// What a piece takes in h2's queue beside its bytes.
+const PIECE_OVERHEAD_BYTES: usize = 512;
+
+/// Checks after which a stalled reply is dropped although nobody waits for its memory: five minutes. A reply whose revision
+/// was compacted meanwhile keeps the state's file from reusing pages.
+const IDLE_CHECKS_MAX_COUNT: u32 = 1_200;
+
+/// The extension that marks the response of a stream. A stream may pause for as long as no watch waits for memory.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Streamed {
+    Messages,
+    /// Lines of etcd's gateway. With HTTP/1.1 they are not split, because some clients parse them chunk by chunk.
+    Lines,
+}
+
+/// The replies of a node that are checked next.
+pub(crate) type Unsent = Mutex<Vec<Weak<Mutex<Transfer>>>>;
+
+/// The body of any response of the client port.
+pub(crate) enum Sending {
+    /// A short reply. The charge of its call passes to its first bytes, which h2 may keep after the body has ended.
+    Short(Body, Option<Charge>),
+    InPieces(Arc<Mutex<Transfer>>),
+}
+
+/// A reply or a stream that is sent in pieces.
+///
+/// A piece must not refer to it: h2 drops pieces under its connection's lock, which the body of a stream takes too.
+pub(crate) struct Transfer {
+    shared: Arc<Shared>,
+    flow: Flow,
+    is_stream: bool,
+    splits_frames: bool,
+    /// Absent once the reply was dropped.
+    content: Option<Content>,
+    progress: Progress,
+    call: Arc<Charge>,
+}
+
+struct Content {
+    body: Body,
+    /// What is left of the last frame.
+    rest: Bytes,
+    _share: Option<ReplyShare>,
+}
+
+#[derive(Default)]
+struct Progress {
+    /// Whether the reply waits for its client, and not for this node.
+    awaits_client: bool,
+    /// The bytes that were handed over, and the checks that have passed, since the client last read a whole step.
+    handed_bytes: usize,
+    checks_count: u32,
+    /// Whether the reply is among the [`Unsent`].
+    is_listed: bool,
+    /// Closes when the piece that has no charge was sent.
+    uncharged: Option<oneshot::Receiver<()>>,
+}
+
+/// Makes a response hold the charge of its call, and the [`ReplyShare`] among its extensions, until it is sent.
+pub(crate) fn send(
+    shared: Arc<Shared>,
+    flow: Flow,
+    version: Version,
+    call: Charge,
+    mut response: Response,
+) -> Response<Sending> {
+    let share = response.extensions_mut().remove::<ReplyShare>();
+    let streamed = response.extensions_mut().remove::<Streamed>();
+    if share.is_none() && streamed.is_none() {
+        return response.map(|body| Sending::Short(body, Some(call)));
+    }
+    response.map(|body| {
+        Sending::InPieces(Arc::new(Mutex::new(Transfer {
+            shared,
+            flow,
+            is_stream: streamed.is_some(),
+            splits_frames: streamed != Some(Streamed::Lines) || version == Version::HTTP_2,
+            content: Some(Content { body, rest: Bytes::new(), _share: share }),
+            progress: Progress::default(),
+            call: Arc::new(call),
+        })))
+    })
+}
+
+type Polled = Poll<Option<Result<Frame<Bytes>, axum::Error>>>;
+
+impl HttpBody for Sending {
+    type Data = Bytes;
+    type Error = axum::Error;
+
+    fn poll_frame(self: Pin<&mut Self>, context: &mut Context<'_>) -> Polled {
+        match self.get_mut() {
+            Self::Short(body, call) => Pin::new(body)
+                .poll_frame(context)
+                .map_ok(|frame| frame.map_data(|data| held(data, call.take()))),
+            Self::InPieces(transfer) => poll_piece(transfer, context),
+        }
+    }
+
+    fn is_end_stream(&self) -> bool {
+        matches!(self, Self::Short(body, _) if body.is_end_stream())
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        let of_content =
+            |content: &Content| Some(content.body.size_hint().exact()? + content.rest.len() as u64);
+        let bytes = match self {
+            Self::Short(body, _) => return body.size_hint(),
+            Self::InPieces(transfer) => lock(transfer).content.as_ref().and_then(of_content),
+        };
+        bytes.map(SizeHint::with_exact).unwrap_or_default()
+    }
+}
+
+fn poll_piece(transfer: &Arc<Mutex<Transfer>>, context: &mut Context<'_>) -> Polled {
+    let Transfer { shared, flow, splits_frames, content, progress, call, .. } = &mut *lock(transfer);
+    let Some(Content { body, rest, .. }) = content else {
+        return Poll::Ready(Some(Err(axum::Error::new("the client has stopped reading"))));
+    };
+    while rest.is_empty() {
+        progress.awaits_client = false;
+        match ready!(flow.enter(|| Pin::new(&mut *body).poll_frame(context))) {
+            Some(Ok(frame)) if frame.is_data() && *splits_frames => {
+                *rest = frame.into_data().unwrap_or_default()
+            }
+            other => return Poll::Ready(other),
+        }
+    }
+    progress.awaits_client = true;
+    if !std::mem::replace(&mut progress.is_listed, true) {
+        check_soon(shared, transfer);
+    }
+    let bytes = rest.len().min(PIECE_MAX_BYTES);
+    let piece = if let Some(charge) = shared.open.try_charge(Priority::Spare, bytes + PIECE_OVERHEAD_BYTES) {
+        held(rest.split_to(bytes).to_vec(), charge)
+    } else {
+        if let Some(earlier) = &mut progress.uncharged {
+            ready!(earlier.poll_unpin(context)).ok();
+        }
+        let (unsent, sent) = oneshot::channel();
+        progress.uncharged = Some(sent);
+        held(rest.split_to(bytes.min(UNCHARGED_PIECE_MAX_BYTES)).to_vec(), (unsent, call.clone()))
+    };
+    progress.handed_bytes += piece.len();
+    Poll::Ready(Some(Ok(Frame::data(piece))))
+}
+
+/// Adds a transfer to the next check. The first one schedules that check, so idle streams need no timer.
+fn check_soon(shared: &Arc<Shared>, transfer: &Arc<Mutex<Transfer>>) {
+    let mut unsent = lock(&shared.unsent);
+    unsent.push(Arc::downgrade(transfer));
+    if unsent.len() == 1 {
+        let shared = shared.clone();
+        tokio::spawn(
+            tokio::time::sleep(Duration::from_millis(CHECK_INTERVAL_MS)).map(move |()| check(&shared)),
+        );
+    }
+}
+
+/// Drops the stalled replies whose memory is needed.
+fn check(shared: &Arc<Shared>) {
+    let (unsent, mut stalled_flows) = (std::mem::take(&mut *lock(&shared.unsent)), HashSet::new());
+    for transfer in unsent.iter().filter_map(Weak::upgrade) {
+        let Transfer { flow, is_stream, content, progress, .. } = &mut *lock(&transfer);
+        if !progress.awaits_client || progress.handed_bytes >= STEP_BYTES {
+            (progress.handed_bytes, progress.checks_count) = (0, 0);
+        }
+        progress.checks_count = progress.checks_count.saturating_add(1);
+        progress.is_listed = progress.awaits_client;
+        if must_give_way(shared, *is_stream, progress.checks_count) {
+            tracing::debug!("reset a response whose client has stopped reading");
+            *content = None;
+            stalled_flows.extend((!*is_stream).then_some(*flow));
+        } else if progress.is_listed {
+            check_soon(shared, &transfer);
+        }
+    }
+    // The backlog of a paused client would take the memory and stall, one poolful after the other.
+    if !stalled_flows.is_empty() {
+        let stalled_at = Instant::now() - Duration::from_millis(CHECK_INTERVAL_MS) * STALLED_CHECKS_COUNT;
+        for queue in shared.replies.queues() {
+            queue.refuse_waiters(stalled_at, |flow, _| stalled_flows.contains(&flow));
+        }
+    }
+}
+
+fn must_give_way(shared: &Shared, is_stream: bool, checks_count: u32) -> bool {
+    match &shared.api.service {
+        _ if checks_count <= STALLED_CHECKS_COUNT => false,
+        Some(service) if is_stream => service.replica.reader().is_short_of_event_memory(),
+        _ => shared.replies.is_short() || shared.open.is_short() || checks_count > IDLE_CHECKS_MAX_COUNT,
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

@@ -1,0 +1,66 @@
+//! What a reply holds while its client reads slowly, or not at all.
+
+use aspen_store::memory::MemorySizes;
+use http_body_util::BodyExt;
+
+use super::*;
+use crate::fakes::FakeStore;
+use crate::{Api, ApiState};
+
+const REPLY_BYTES: usize = 1_000_000;
+
+fn smallest() -> Arc<Shared> {
+    Api::new(ApiState { memory: MemorySizes::within(0), ..crate::tests::state(FakeStore::default()) }).shared
+}
+
+/// Waits for all of one pool, and returns a reply that holds it.
+async fn reply(shared: &Arc<Shared>, flow: u64) -> Option<Sending> {
+    let permit = shared.replies.reserve_operations(Flow(flow), 1 << 20).await.ok()?;
+    let response = crate::admission::output::json(vec![7; REPLY_BYTES], ReplyShare::new(permit));
+    let call = shared.open.try_charge(Priority::Call, 1).unwrap();
+    Some(send(shared.clone(), Flow(flow), Version::HTTP_2, call, response).into_body())
+}
+
+async fn piece(reply: &mut Sending) -> Result<Bytes, axum::Error> {
+    Ok(reply.frame().await.unwrap()?.into_data().unwrap())
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_paused_reply_stays_until_another_needs_its_memory_and_then_ends_with_an_error() {
+    let shared = smallest();
+    let mut paused = reply(&shared, 1).await.unwrap();
+    piece(&mut paused).await.unwrap();
+    tokio::time::sleep(Duration::from_secs(100)).await;
+    let (_unsent, began) = (piece(&mut paused).await.unwrap(), Instant::now());
+    let (_next, other, backlog) =
+        tokio::join!(reply(&shared, 2).map(|it| it.is_some()), reply(&shared, 3), reply(&shared, 1));
+    assert!(other.is_some() && backlog.is_none());
+    assert_eq!(began.elapsed().as_secs(), 3);
+    assert!(piece(&mut paused).await.is_err());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_slow_reader_keeps_its_reply_while_another_waits() {
+    let shared = smallest();
+    let mut slow = reply(&shared, 1).await.unwrap();
+    tokio::spawn(async move { reply(&shared, 2).await });
+    for _ in 0..10 {
+        piece(&mut slow).await.unwrap();
+        tokio::time::sleep(Duration::from_secs(2)).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn without_spare_memory_a_reply_is_sent_in_full_with_one_short_piece_at_a_time() {
+    let shared = smallest();
+    let _all = shared.open.try_charge(Priority::Spare, shared.open.limit_bytes(Priority::Spare)).unwrap();
+    let (mut reply, mut received) = (reply(&shared, 1).await.unwrap(), Vec::new());
+    while received.len() < REPLY_BYTES {
+        let unsent = piece(&mut reply).await.unwrap();
+        assert!(
+            unsent.len() <= UNCHARGED_PIECE_MAX_BYTES && reply.frame().now_or_never().flatten().is_none()
+        );
+        received.extend_from_slice(&unsent);
+    }
+    assert!(received == vec![7; REPLY_BYTES]);
+}
