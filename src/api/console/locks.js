@@ -1,5 +1,5 @@
 // Locks and elections. Both are queues of keys `NAME/LEASE`, of which the oldest holds the lock or leads.
-// The store does not tell them apart: a queue counts as an election if its keys have values.
+// A lock with a named holder has the same keys and values as an election, so the page shows both alike.
 
 import { mapLimited, remove } from "./api.js";
 import { escaped, preview, unescaped } from "./bytes.js";
@@ -55,7 +55,7 @@ export function locksPage({ signal }) {
     prefix = unescaped(text);
     refresh();
   });
-  return [heading("Locks and elections", "See who holds each lock, who leads each election, and who is waiting."), row(search), view];
+  return [heading("Locks and elections", "See who holds each name, and who is waiting. In an election, the holder is the leader."), row(search), view];
 }
 
 const blockingRow = ({ key, lease, value, create_revision }) => [
@@ -67,9 +67,8 @@ const blockingRow = ({ key, lease, value, create_revision }) => [
 ];
 
 function queueCard({ name, places }, refresh) {
-  const isElection = places.some(({ isParticipant, value }) => isParticipant && value);
   const participantRow = ({ lease, value, create_revision }, index) => [
-    index ? badge(`waiting #${index}`) : badge(isElection ? "leader" : "holder", "good"),
+    index ? badge(`waiting #${index}`) : badge("holder", "good"),
     leaseLink(lease),
     value ? code(preview(value)) : muted("–"),
     `rev. ${count(create_revision)}`,
@@ -78,7 +77,7 @@ function queueCard({ name, places }, refresh) {
   const rows = places.slice(0, SHOWN_PLACES_MAX_COUNT)
     .map((place, index) => (place.isParticipant ? participantRow(place, index) : blockingRow(place)));
   const section = card(
-    cardTitle(code(escaped(name)), badge(isElection ? "Election" : "Lock")),
+    cardTitle(code(escaped(name))),
     table(["Position", "Lease", "Value", "Queued at", ""], rows),
     places.length > rows.length && pager(`${count(places.length - rows.length)} more are waiting`),
   );

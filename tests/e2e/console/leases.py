@@ -31,8 +31,9 @@ def large_lease_ids_stay_exact(person, node, *_):
 
 
 def locks_and_elections_show_their_queues(person, node, *_):
+    command = ["sh", "-c", "echo held; exec cat"]
     with (
-        node.cli("lock", "lock", "--ttl", "600", "jobs/migrate", "--", "sh", "-c", "echo held; exec cat") as lock,
+        node.cli("lock", "lock", "--ttl", "600", "--holder", "rome", "jobs/migrate", "--", *command) as lock,
         node.cli("elect", "elect", "--ttl", "600", "scheduler", "berlin") as leader,
     ):
         lock.printed("(held)")
@@ -41,13 +42,15 @@ def locks_and_elections_show_their_queues(person, node, *_):
         node.call("/leases", {"ttl_s": 600, "lease": 1})
         node.put("scheduler/1", "paris", lease=1)
         person.open(node.url, "#locks")
-        person.see_match(f"jobs/migrate Lock .* holder .* scheduler Election .* leader {lease} berlin .* waiting #1 1 paris")
+        person.see_match(rf"jobs/migrate .* holder \w+ rome")
+        person.see_match(f"scheduler .* holder {lease} berlin .* waiting #1 1 paris")
+        assert person.text(".queue header") == "jobs/migrate scheduler", "the keys do not say which one is an election"
         person.photograph("locks")
         person.fill("Prefix", "sched")
         person.see_no("jobs/migrate")
         person.click(f"Evict {lease}")
         person.answer("Evict")
-        person.see("leader 1 paris")
+        person.see("holder 1 paris")
         node.put("schedule/note", "older")
         node.put("schedule/1", "", lease=1)
-        person.see_match("schedule Lock .* blocking key schedule/note .* waiting #1 1")
+        person.see_match("schedule .* blocking key schedule/note .* waiting #1 1")
