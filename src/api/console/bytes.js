@@ -11,8 +11,11 @@ const hex = (byte) => byte.charCodeAt(0).toString(16).padStart(2, "0");
 
 /** Returns null for bytes that are not UTF-8. */
 export function decode(bytes) {
+  // `Uint8Array.from` is too slow for large values.
+  const array = new Uint8Array(bytes.length);
+  for (let at = 0; at < bytes.length; at++) array[at] = bytes.charCodeAt(at);
   try {
-    return decoder.decode(Uint8Array.from(bytes, (byte) => byte.charCodeAt(0)));
+    return decoder.decode(array);
   } catch {
     return null;
   }

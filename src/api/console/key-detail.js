@@ -2,13 +2,14 @@
 //
 // Every write compares the revision that the person has seen, so it never replaces somebody else's change unnoticed.
 
-import { escaped, preview, toHex, toText } from "./bytes.js";
+import { escaped, preview } from "./bytes.js";
 import { ask, confirm, form } from "./dialogs.js";
 import { h, update } from "./dom.js";
 import { count, size } from "./format.js";
 import { keyHistory } from "./key-history.js";
 import { deleteIfUnchanged, follow, putIfUnchanged, readKey } from "./store.js";
 import { valueEditor } from "./value-editor.js";
+import { valuePages } from "./value-view.js";
 import { button, cardTitle, code, leaseLink, muted, notice, problem, row, toast } from "./widgets.js";
 
 /** Returns the `view`, and `confirmDiscard`, which asks before it runs an action that would lose an unsaved edit. */
@@ -91,9 +92,11 @@ function factList({ version, mod_revision, create_revision, value, lease }) {
     lease !== 0n && fact("Lease", leaseLink(lease)));
 }
 
+const firstPage = ({ total, draw }) => [total > 1 ? "Its value now begins with:" : "Its value is now:", draw(0)];
+
 const conflictNotice = (kv, takeTheirs, keepMine) =>
   notice("warn", `This key was ${kv ? "changed" : "deleted"} while you were editing.`,
-    kv && ["Its value is now:", h("pre", {}, toText(kv.value) ?? toHex(kv.value))],
+    kv && firstPage(valuePages(kv.value)),
     row(button("Discard my edit", takeTheirs), button("Keep my edit", keepMine)));
 
 function askToDelete(kv) {

@@ -3,6 +3,7 @@
 import { preview } from "./bytes.js";
 import { h, update } from "./dom.js";
 import { count, dateTime, size } from "./format.js";
+import { compareVersions } from "./key-compare.js";
 import { readDeleted, readKey, timeOf } from "./store.js";
 import { badge, button, cardTitle, code, muted, problem, rowButton } from "./widgets.js";
 
@@ -95,7 +96,8 @@ export function keyHistory(key, signal, { onLoad, onRestore }) {
         rowButton("Restore", `version ${version}`, () => onRestore({ mod_revision, value, lease })),
       rowButton("Load", `version ${version}`, () => onLoad(value)));
     const isCompacted = failure?.code === "compacted";
-    update(view, cardTitle("History"), h("ul", { class: "events" }, versions.map((kv) => entry(kv, times.get(kv)))),
+    const compare = versions.length > 1 && button("Compare versions", () => compareVersions(versions), { class: "quiet" });
+    update(view, cardTitle("History", compare), h("ul", { class: "events" }, versions.map((kv) => entry(kv, times.get(kv)))),
       failure && !isCompacted && problem(failure),
       versions.at(-1).version > 1 &&
         h("footer", {}, isCompacted ? muted("Older versions were compacted.") : button("Show older versions", showMore)));

@@ -1,20 +1,43 @@
-// Edits a value as text, or in hexadecimal if it is no text. Both keep every byte.
+// Shows a value, and edits it as text, or in hexadecimal if it is no text. Both keep every byte.
+// Formatted JSON is only ever shown: the text area always starts from the value's own bytes.
 
 import { fromHex, fromText, toHex, toText } from "./bytes.js";
 import { h, update } from "./dom.js";
-import { VERBATIM, checkbox, labelled, problem } from "./widgets.js";
+import { formatJson } from "./json.js";
+import { PAGE_BYTES, hexPages, pagedView, valuePages } from "./value-view.js";
+import { VERBATIM, checkbox, labelled, problem, row } from "./widgets.js";
+
+/** A text area with more than this would stop the page for many seconds. */
+const EDITED_MAX_BYTES = 2 * 1024 * 1024;
+const EDITED_LINES_MAX_COUNT = 50_000;
+
+const isEditable = (bytes) => bytes.length <= EDITED_MAX_BYTES && bytes.split("\n").length <= EDITED_LINES_MAX_COUNT;
 
 export function valueEditor() {
   const area = h("textarea", { rows: 2, ...VERBATIM, onkeydown, oninput: fit });
-  const mode = checkbox("Hexadecimal", { onchange });
-  const errors = h("div");
-  let isHex = false;
-  const get = () => (isHex ? fromHex(area.value) : fromText(area.value));
+  const [hex, edit] = [checkbox("Hexadecimal", { onchange }), checkbox("Edit", { onchange, checked: true })];
+  const [reader, errors] = [pagedView(), h("div")];
+  let [isHex, hasChosenEdit] = [false, false];
+  // The value in the reader. It is null while the text area has the value.
+  let shown = null;
+  const get = () => shown ?? (isHex ? fromHex(area.value) : fromText(area.value));
 
+  /** Short plain text opens in the text area. So does any short value once the person has chosen to edit. */
   function set(bytes) {
-    const text = mode.control.checked ? null : toText(bytes);
-    isHex = mode.control.checked = text === null;
-    area.value = text ?? toHex(bytes);
+    const isPlain = () => toText(bytes) !== null && formatJson(bytes) === bytes;
+    edit.control.checked = bytes.length <= PAGE_BYTES && (hasChosenEdit || area.matches(":focus") || isPlain());
+    draw(bytes);
+  }
+
+  function draw(bytes) {
+    const text = hex.control.checked ? null : toText(bytes);
+    const isEditing = edit.control.checked;
+    isHex = hex.control.checked = text === null;
+    shown = isEditing ? null : bytes;
+    area.hidden = !isEditing;
+    area.value = isEditing ? text ?? toHex(bytes) : "";
+    if (isEditing) update(reader.view);
+    else reader.show(isHex ? hexPages(bytes) : valuePages(bytes));
     update(errors);
     area.style.height = "";
     fit();
@@ -26,13 +49,16 @@ export function valueEditor() {
     if (hidden > 0) area.style.height = `${area.offsetHeight + hidden}px`;
   }
 
-  function onchange() {
-    const wasHex = isHex;
+  function onchange({ target }) {
+    const wantsText = !hex.control.checked;
     try {
-      set(get());
-      if (wasHex && isHex) throw new Error("This value is not plain text, so it can only be edited in hexadecimal.");
+      const bytes = get();
+      if (edit.control.checked && !isEditable(bytes)) throw new Error("This value is too long to edit here. Use the command line.");
+      draw(bytes);
+      if (target === edit.control) hasChosenEdit = target.checked;
+      if (wantsText && isHex) throw new Error("This value is not plain text, so it can only be edited in hexadecimal.");
     } catch (error) {
-      mode.control.checked = isHex;
+      [hex.control.checked, edit.control.checked] = [isHex, shown === null];
       update(errors, problem(error));
     }
   }
@@ -41,6 +67,6 @@ export function valueEditor() {
     if (key === "Enter" && (ctrlKey || metaKey)) area.form.requestSubmit();
   }
 
-  const holds = (bytes) => area.value === (isHex ? toHex(bytes) : toText(bytes));
-  return { view: h("div", { class: "editor stack" }, labelled("Value", area), mode, errors), get, set, holds };
+  const holds = (bytes) => (shown === null ? area.value === (isHex ? toHex(bytes) : toText(bytes)) : shown === bytes);
+  return { view: h("div", { class: "editor stack" }, labelled("Value", area), row(edit, hex), reader.view, errors), get, set, holds };
 }

@@ -65,7 +65,7 @@ def keys_change_live_and_have_a_history(person, node, other, _):
 def keys_have_folders_sizes_and_times(person, node, *_):
     settings = {"listen": "0.0.0.0:8080", "workers": 8, "upstreams": ["berlin", "paris", "rome"]}
     node.put("config/gateway.json", "{}")
-    node.put("config/gateway.json", json.dumps(settings, indent=2))
+    node.put("config/gateway.json", json.dumps(settings))
     node.put("config/region", "eu-central")
     person.open(node.url, "#keys")
     person.see_match("^config/ features/ services/$", ".keys")
@@ -74,6 +74,7 @@ def keys_have_folders_sizes_and_times(person, node, *_):
     person.click("config/gateway.json")
     person.see_match(r"v2 .* \d+:\d\d:\d\d.* v1 \{\} .* \d+:\d\d:\d\d.* 2 B", ".history")
     person.photograph("keys")
+    person.click("Edit")
     editor = person.field("Value")
     for typed in ["", "\n\nmine"]:
         editor.send_keys(typed)
@@ -151,7 +152,7 @@ def binary_and_hostile_keys_stay_data(person, node, *_):
     assert not person.driver.execute_script("return document.querySelector('main img, main script')")
     person.click(r"odd/größe\xe2\x80\xae\\x41")
     person.driver.refresh()
-    person.see_value("61 0d 0a")
+    person.see("000000 610d0a a..", ".hex")
 
     person.click("New key")
     person.fill("Key", r"odd/\xff\x00")
@@ -161,7 +162,7 @@ def binary_and_hostile_keys_stay_data(person, node, *_):
     person.see("not hexadecimal")
     person.fill("Value", "00 fe ff")
     person.answer("Create")
-    person.see_value("00 fe ff")
+    person.see("000000 00feff ...", ".hex")
     assert node.get(b"odd/\xff\x00") == b"\x00\xfe\xff"
     person.photograph("binary")
 

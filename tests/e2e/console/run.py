@@ -12,6 +12,7 @@ import cluster
 import keys
 import leases
 import usage
+import values
 from nodes import start_cluster
 from person import Person
 
@@ -37,6 +38,11 @@ SCENARIOS = [
     (access.tunnel_needs_no_token, None),
     (access.user_signs_in_once_authentication_is_on, "status of 40[013]"),
     (administration.audit_log_is_filtered, None),
+    (values.binary_value_has_text_beside_hexadecimal, None),
+    (values.json_is_formatted_but_stored_unchanged, None),
+    (values.any_two_versions_are_compared, None),
+    (values.difference_is_complete_and_shortest, None),
+    (values.large_values_are_shown_in_pages, None),
     (cluster.members_connections_and_activity_are_shown, "/activity .* status of 504"),
     (keys.hundred_thousand_keys_are_paged, None),
     (cluster.worst_trouble_comes_first, None),
