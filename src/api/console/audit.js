@@ -39,7 +39,8 @@ export function auditPage({ signal }) {
 
 function recordRow({ at_ms, user, action, detail, node_id, outcome }) {
   const [, reason] = outcome.match(/^error: (.*)/s) ?? [];
-  const result = reason ? [badge("error", "bad"), " ", muted(reason)] : badge(outcome, outcome === "done" ? "good" : "warn");
+  const result = reason ? badge("error", "bad") : badge(outcome, outcome === "done" ? "good" : "warn");
   const when = h("time", { class: "muted" }, dateTime(at_ms));
-  return [when, user, h("strong", { class: "nowrap" }, action), detail, node_id, result];
+  const details = [detail, reason && h("span", { class: "reason muted" }, reason)];
+  return [when, user, h("strong", { class: "nowrap" }, action), details, node_id, result];
 }

@@ -45,5 +45,15 @@ def audit_log_is_filtered(person, node, *_):
     person.see("node token backup", "table")
 
 
+def audit_log_has_room_for_errors(person, node, *_):
+    with node.cli("refused", "member", "promote", "99") as refused:
+        assert refused.process.wait(PATIENCE_S) != 0
+    person.open(node.url, "#audit")
+    person.see_match("99 .* error", "tbody tr:first-child")
+    person.photograph("audit-error")
+    width = person.driver.execute_script("return document.querySelector('td span.muted').offsetWidth")
+    assert width >= 250, f"the error is only {width} pixels wide"
+
+
 def _run(*command):
     subprocess.run(command, cwd=DOWNLOADS, check=True, stdout=subprocess.DEVNULL, timeout=PATIENCE_S)

@@ -38,6 +38,7 @@ SCENARIOS = [
     (access.tunnel_needs_no_token, None),
     (access.user_signs_in_once_authentication_is_on, "status of 40[013]"),
     (administration.audit_log_is_filtered, None),
+    (administration.audit_log_has_room_for_errors, None),
     (values.binary_value_has_text_beside_hexadecimal, None),
     (values.json_is_formatted_but_stored_unchanged, None),
     (values.any_two_versions_are_compared, None),
