@@ -42,7 +42,7 @@ def locks_and_elections_show_their_queues(person, node, *_):
         node.call("/leases", {"ttl_s": 600, "lease": 1})
         node.put("scheduler/1", "paris", lease=1)
         person.open(node.url, "#locks")
-        person.see_match(rf"jobs/migrate .* holder \w+ rome")
+        person.see_match(r"jobs/migrate .* holder \w+ rome")
         person.see_match(f"scheduler .* holder {lease} berlin .* waiting #1 1 paris")
         assert person.text(".queue header") == "jobs/migrate scheduler", "the keys do not say which one is an election"
         person.photograph("locks")

@@ -105,7 +105,7 @@ def difference_is_complete_and_shortest(person, node, *_):
     person.open(node.url)
     script = """return import("./console/diff.js").then(({ diff }) => JSON.stringify(
         arguments[0].map(([before, after]) =>
-            diff([...before], [...after]).map(({ sign, line, start, end }) => [sign, line, before.slice(start, end)]))))"""
+        diff([...before], [...after]).map(({ sign, line, start, end }) => [sign, line, before.slice(start, end)]))))"""
     for (before, after), steps in zip(pairs, json.loads(person.driver.execute_script(script, pairs)), strict=True):
         sides = ["".join((line if sign == side else "") + kept for sign, line, kept in steps) for side in "-+"]
         assert sides == [before, after] and len(steps) - 1 == distance(before, after), (before, after, steps)
