@@ -96,7 +96,7 @@ pub(crate) enum ApiError {
 }
 
 impl ApiError {
-    fn status(&self) -> StatusCode {
+    pub(crate) fn status(&self) -> StatusCode {
         match self {
             Self::Kv(error) | Self::Cluster(ClusterError::Kv(error)) => kv_status(error),
             Self::Cluster(error) => cluster_status(error),

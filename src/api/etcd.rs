@@ -35,9 +35,12 @@ use std::ops::Deref;
 use std::sync::Arc;
 use std::time::Duration;
 
-use aspen_model::messages::etcdserverpb::{ResponseHeader, WatchResponse};
+use aspen_model::messages::etcdserverpb::{
+    LeaseTimeToLiveResponse, RangeStreamResponse, ResponseHeader, WatchResponse,
+};
 use aspen_model::{DeleteRangeResponse, KvError, PutResponse, RangeResponse, Revision, TxnResponse};
 use aspen_raft::service::Services;
+use futures::TryFutureExt;
 use tokio::time::Instant;
 
 pub(crate) use self::method::run;
@@ -134,22 +137,30 @@ impl Etcd {
 /// All methods. [`crate::auth::policy`] says who may call each.
 pub(crate) fn methods() -> Methods {
     Methods::default()
-        .keys::<_, RangeResponse, _>("etcdserverpb.KV/Range", "kv/range", kv::range)
-        .chunked("etcdserverpb.KV/RangeStream", kv::range_stream)
-        .keys::<_, PutResponse, _>("etcdserverpb.KV/Put", "kv/put", kv::put)
-        .keys::<_, DeleteRangeResponse, _>("etcdserverpb.KV/DeleteRange", "kv/deleterange", kv::delete_range)
-        .keys::<_, TxnResponse, _>("etcdserverpb.KV/Txn", "kv/txn", kv::txn)
+        .keys::<_, RangeResponse, _, _>("etcdserverpb.KV/Range", &["kv/range"], kv::range)
+        // As with etcd, this method has no path in the gateway.
+        .keys::<_, RangeStreamResponse, _, _>("etcdserverpb.KV/RangeStream", &[], |etcd, caller, request| {
+            kv::range_stream(etcd, caller, request)
+                .map_ok(|answer| method::Answered::Chunked(Box::new(answer)))
+        })
+        .keys::<_, PutResponse, _, _>("etcdserverpb.KV/Put", &["kv/put"], kv::put)
+        .keys::<_, DeleteRangeResponse, _, _>(
+            "etcdserverpb.KV/DeleteRange",
+            &["kv/deleterange"],
+            kv::delete_range,
+        )
+        .keys::<_, TxnResponse, _, _>("etcdserverpb.KV/Txn", &["kv/txn"], kv::txn)
         .unary("etcdserverpb.KV/Compact", &["kv/compaction"], kv::compact)
         .encoded_stream::<_, WatchResponse, _>("etcdserverpb.Watch/Watch", "watch", watch::watch)
         .unary("etcdserverpb.Lease/LeaseGrant", &["lease/grant"], lease::grant)
         .unary("etcdserverpb.Lease/LeaseRevoke", &["lease/revoke", "kv/lease/revoke"], lease::revoke)
         .stream(Kind::Usual, "etcdserverpb.Lease/LeaseKeepAlive", &["lease/keepalive"], lease::keep_alive)
-        .unary_held(
+        .keys::<_, LeaseTimeToLiveResponse, _, _>(
             "etcdserverpb.Lease/LeaseTimeToLive",
             &["lease/timetolive", "kv/lease/timetolive"],
             lease::time_to_live,
         )
-        .unary_held("etcdserverpb.Lease/LeaseLeases", &["lease/leases", "kv/lease/leases"], lease::leases)
+        .unary("etcdserverpb.Lease/LeaseLeases", &["lease/leases", "kv/lease/leases"], lease::leases)
         .unary_as(Kind::Waits, "v3lockpb.Lock/Lock", &["lock/lock"], lock::lock)
         .unary("v3lockpb.Lock/Unlock", &["lock/unlock"], lock::unlock)
         .unary_as(Kind::Waits, "v3electionpb.Election/Campaign", &["election/campaign"], election::campaign)

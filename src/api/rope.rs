@@ -14,6 +14,9 @@ use futures::{StreamExt, stream};
 /// Length of a chunk, roughly. It is a multiple of 3, so that only the last chunk of a value in base64 has padding.
 const CHUNK_BYTES: usize = 3 * 16 * 1024;
 
+/// Encoded bytes that an encoder keeps while it waits for more events.
+const KEPT_TAIL_MAX_BYTES: usize = 4 * 1024;
+
 /// The events of one message, a few at a time.
 pub(crate) type Events<E> = BoxStream<'static, Result<Vec<Event>, E>>;
 
@@ -133,6 +136,11 @@ impl<E> Encoder<E> {
                 continue;
             }
             let Some(unread) = &mut self.unread else { return Ok(None) };
+            // Asking for more events releases the memory of the earlier ones, so little of them may be left.
+            self.read = Vec::new().into_iter();
+            if self.rope.tail.len() > KEPT_TAIL_MAX_BYTES {
+                return Ok(Some(std::mem::take(&mut self.rope.tail).into()));
+            }
             if let Some(events) = unread.next().await {
                 self.read = events?.into_iter();
                 continue;

@@ -364,9 +364,10 @@ async fn serve_http((mut read, write): Halves, known: Arc<Connection>, server: &
     }
     let throttled_until = (is_for_probe || known.is_unauthenticated()).then(|| known.authenticated.clone());
     let stream = tokio::io::join(http2::Reader::new(read, known.inflow.clone(), throttled_until), write);
-    let stream = TokioIo::new(Gathered::new(stream));
+    let memory = &server.api.shared.api.memory;
+    let stream = TokioIo::new(Gathered::new(stream, memory.stream_window_bytes));
     let (calls, running_calls) = Calls::new();
-    let connection = http2::builder(calls, &server.api.shared.api.memory).serve_connection(stream, service);
+    let connection = http2::builder(calls, memory).serve_connection(stream, service);
     tokio::select! {
         // The timers come first, while Tokio's budget lasts. The connection comes last, and finds the calls' responses.
         biased;

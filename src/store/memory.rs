@@ -8,6 +8,8 @@
 //! - No size changes what a committed request does, so members may have different ones.
 //! - A request or reply that is larger than its account is served alone, from [`MemorySizes::headroom_bytes`].
 
+#![expect(clippy::cast_possible_truncation, reason = "a node runs only on 64-bit machines")]
+
 pub mod fair_queue;
 
 use aspen_model::limits;

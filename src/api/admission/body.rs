@@ -219,7 +219,7 @@ async fn read_beyond(body: &mut Body, bytes: &mut Bytes, length: usize) -> Resul
 }
 
 /// Appends the next frame of a body. Returns false at its end.
-async fn read_more(body: &mut Body, bytes: &mut Bytes) -> Result<bool, ApiError> {
+pub(crate) async fn read_more(body: &mut Body, bytes: &mut Bytes) -> Result<bool, ApiError> {
     let Some(frame) = body.frame().await else { return Ok(false) };
     let frame = frame.map_err(|error| ApiError::BrokenBody { reason: error.to_string() })?;
     match frame.into_data() {

@@ -12,7 +12,7 @@ use std::pin::pin;
 use aspen_store::memory::fair_queue::{FairQueue, Permit};
 
 use super::is_write;
-use super::open::{CALL_BYTES, Charge, Priority};
+use super::open::{Charge, Priority};
 use crate::auth::authenticate::Credentials;
 use crate::error::ApiError;
 use crate::{Bounds, Shared};
@@ -126,8 +126,8 @@ impl BodyBudget {
         sender: &Credentials,
         bytes: usize,
     ) -> Result<Charge, ApiError> {
-        // The handler's future takes about as much again as the call, and its decoded request as much as the body.
-        let charge = shared.open.charge(&sender.connection, Priority::Bulk, CALL_BYTES + 2 * bytes)?;
+        // The decoded request can take as much again as the body.
+        let charge = shared.open.charge(&sender.connection, Priority::Stream, 2 * bytes)?;
         self.bytes.keep(0);
         Ok(charge)
     }

@@ -27,19 +27,24 @@ pub(crate) const CALL_BYTES: usize = 7 * 1024;
 /// What a stream takes beyond that: its state, and a few short messages.
 pub(crate) const STREAM_BYTES: usize = 12 * 1024;
 
-/// Each of the three highest priorities has this part of the account to itself, as a divisor.
-const RESERVE_DIVISOR: usize = 16;
+/// Each of the four highest priorities has this part of the account to itself, as a divisor.
+const RESERVE_DIVISOR: usize = 24;
 
 /// The largest such reserve. It holds thousands of calls.
 const RESERVE_MAX_BYTES: usize = 16 * 1024 * 1024;
 
+/// The part of the account for buffers that only make things faster, as a divisor.
+const SPARE_DIVISOR: usize = 20;
+
 /// How much of the account a charge may fill. The first variant is refused first.
 #[derive(Clone, Copy)]
 pub(crate) enum Priority {
-    /// Buffers that only make things faster, and the calls of unauthenticated connections.
-    Spare,
-    /// Writes, waiting bodies, streams and watches, of which clients can have very many.
+    /// The calls of connections on which no request was authorized yet.
+    Unauthenticated,
+    /// Writes and waiting bodies, which come in bursts and can be retried.
     Bulk,
+    /// Streams, watches, and calls that wait for a lock.
+    Stream,
     /// All other calls, such as reads.
     Call,
     Connection,
@@ -51,6 +56,7 @@ pub(crate) enum Priority {
 #[derive(Clone)]
 pub(crate) struct OpenAccount {
     used_bytes: Arc<AtomicUsize>,
+    used_spare_bytes: Arc<AtomicUsize>,
     capacity_bytes: usize,
 }
 
@@ -62,12 +68,17 @@ pub(crate) struct Charge {
 
 impl OpenAccount {
     pub(crate) fn new(capacity_bytes: usize) -> Self {
-        Self { used_bytes: Arc::default(), capacity_bytes }
+        Self { used_bytes: Arc::default(), used_spare_bytes: Arc::default(), capacity_bytes }
     }
 
     /// Charges the account, unless it is too full for this priority.
     pub(crate) fn try_charge(&self, priority: Priority, bytes: usize) -> Option<Charge> {
         Charge::within(&self.used_bytes, bytes, self.limit_bytes(priority))
+    }
+
+    /// Charges a buffer that its caller can do without. Such buffers never get a request refused.
+    pub(crate) fn try_spare(&self, bytes: usize) -> Option<Charge> {
+        Charge::within(&self.used_spare_bytes, bytes, self.capacity_bytes / SPARE_DIVISOR)
     }
 
     /// Charges the account, or else the connection's allowance.
@@ -85,12 +96,13 @@ impl OpenAccount {
     /// Charges a call whose head has arrived.
     pub(crate) fn charge_call(&self, connection: &Connection, request: &Request) -> Result<Charge, ApiError> {
         let priority = match super::is_write(request.uri().path()) {
-            _ if connection.is_unauthenticated() || connection.is_for_probe => Priority::Spare,
+            _ if connection.is_unauthenticated() || connection.is_for_probe => Priority::Unauthenticated,
             true => Priority::Bulk,
             false => Priority::Call,
         };
         let fields = request.headers().iter().map(|(name, value)| name.as_str().len() + value.len());
-        let head_bytes = fields.sum::<usize>() + request.uri().query().map_or(0, str::len);
+        let head_bytes =
+            fields.sum::<usize>() + request.uri().path_and_query().map_or(0, |target| target.as_str().len());
         self.charge(connection, priority, CALL_BYTES + head_bytes)
     }
 
@@ -101,12 +113,10 @@ impl OpenAccount {
 
     pub(crate) fn limit_bytes(&self, priority: Priority) -> usize {
         let reserve_bytes = RESERVE_MAX_BYTES.min(self.capacity_bytes / RESERVE_DIVISOR);
+        let all_bytes = self.capacity_bytes - self.capacity_bytes / SPARE_DIVISOR;
         match priority {
-            Priority::Spare => self.capacity_bytes / 2,
-            Priority::Bulk => self.capacity_bytes - 3 * reserve_bytes,
-            Priority::Call => self.capacity_bytes - 2 * reserve_bytes,
-            Priority::Connection => self.capacity_bytes - reserve_bytes,
-            Priority::Reply => self.capacity_bytes,
+            Priority::Unauthenticated => all_bytes / 3 * 2,
+            _ => all_bytes - reserve_bytes * (Priority::Reply as usize - priority as usize),
         }
     }
 }
@@ -138,8 +148,14 @@ mod tests {
         let fill = |connection, priority| {
             Vec::from_iter(std::iter::from_fn(|| account.charge(connection, priority, CALL_BYTES).ok()))
         };
-        let priorities =
-            [Priority::Spare, Priority::Bulk, Priority::Call, Priority::Connection, Priority::Reply];
+        let priorities = [
+            Priority::Unauthenticated,
+            Priority::Bulk,
+            Priority::Stream,
+            Priority::Call,
+            Priority::Connection,
+            Priority::Reply,
+        ];
         let floods = priorities.map(|priority| fill(&flooding, priority));
         assert!(floods.iter().all(|charges| charges.len() > 100));
         assert_eq!(fill(&modest, Priority::Bulk).len(), ALLOWANCE_BYTES / CALL_BYTES);

@@ -28,7 +28,7 @@ use hyper::body::{Frame, SizeHint};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-use super::open::{Charge, Priority};
+use super::open::Charge;
 use super::output::held;
 use super::stalls::{CHECK_INTERVAL_MS, STALLED_CHECKS_COUNT, STEP_BYTES};
 use crate::Shared;
@@ -45,6 +45,12 @@ const PIECE_OVERHEAD_BYTES: usize = 512;
 /// Checks after which a stalled reply is dropped although nobody waits for its memory: five minutes. A reply whose revision
 /// was compacted meanwhile keeps the state's file from reusing pages.
 const IDLE_CHECKS_MAX_COUNT: u32 = 1_200;
+
+/// Checks that show a narrow link if a reply needs them for one step: a second.
+const NARROW_LINK_CHECKS_COUNT: u32 = 4;
+
+/// Checks for which a reply may wait for its turn on such a link: 20 s, which is a piece each of 150 replies at 1 Mbit/s.
+const EXCUSED_CHECKS_MAX_COUNT: u32 = 80;
 
 /// The extension that marks the response of a stream. A stream may pause for as long as no watch waits for memory.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -92,6 +98,8 @@ struct Progress {
     /// The bytes that were handed over, and the checks that have passed, since the client last read a whole step.
     handed_bytes: usize,
     checks_count: u32,
+    /// Those of the checks in which the reply merely waited for its turn on a narrow link.
+    excused_count: u32,
     /// Whether the reply is among the [`Unsent`].
     is_listed: bool,
     /// Closes when the piece that has no charge was sent.
@@ -173,7 +181,7 @@ fn poll_piece(transfer: &Arc<Mutex<Transfer>>, context: &mut Context<'_>) -> Pol
         check_soon(shared, transfer);
     }
     let bytes = rest.len().min(PIECE_MAX_BYTES);
-    let piece = if let Some(charge) = shared.open.try_charge(Priority::Spare, bytes + PIECE_OVERHEAD_BYTES) {
+    let piece = if let Some(charge) = shared.open.try_spare(bytes + PIECE_OVERHEAD_BYTES) {
         held(rest.split_to(bytes).to_vec(), charge)
     } else {
         if let Some(earlier) = &mut progress.uncharged {
@@ -202,14 +210,23 @@ fn check_soon(shared: &Arc<Shared>, transfer: &Arc<Mutex<Transfer>>) {
 /// Drops the stalled replies whose memory is needed.
 fn check(shared: &Arc<Shared>) {
     let (unsent, mut stalled_flows) = (std::mem::take(&mut *lock(&shared.unsent)), HashSet::new());
-    for transfer in unsent.iter().filter_map(Weak::upgrade) {
-        let Transfer { flow, is_stream, content, progress, .. } = &mut *lock(&transfer);
+    let (unsent, mut narrow_flows) =
+        (Vec::from_iter(unsent.iter().filter_map(Weak::upgrade)), HashSet::new());
+    for transfer in &unsent {
+        let Transfer { flow, progress, .. } = &mut *lock(transfer);
         if !progress.awaits_client || progress.handed_bytes >= STEP_BYTES {
-            (progress.handed_bytes, progress.checks_count) = (0, 0);
+            narrow_flows.extend((progress.checks_count >= NARROW_LINK_CHECKS_COUNT).then_some(*flow));
+            (progress.handed_bytes, progress.checks_count, progress.excused_count) = (0, 0, 0);
+        }
+    }
+    for transfer in unsent {
+        let Transfer { flow, is_stream, content, progress, .. } = &mut *lock(&transfer);
+        if narrow_flows.contains(flow) {
+            progress.excused_count = progress.checks_count.min(EXCUSED_CHECKS_MAX_COUNT);
         }
         progress.checks_count = progress.checks_count.saturating_add(1);
         progress.is_listed = progress.awaits_client;
-        if must_give_way(shared, *is_stream, progress.checks_count) {
+        if must_give_way(shared, *is_stream, progress.checks_count - progress.excused_count) {
             tracing::debug!("reset a response whose client has stopped reading");
             *content = None;
             stalled_flows.extend((!*is_stream).then_some(*flow));

@@ -8,21 +8,23 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use aspen_model::limits::HTTP_HEADER_TIMEOUT_MS;
+use axum::Extension;
 use axum::body::Body;
 use axum::extract::Request;
 use axum::http::HeaderMap;
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use futures::{StreamExt, stream};
-use http_body_util::BodyExt;
 use tokio::sync::OwnedSemaphorePermit;
 
 use super::framing::unframe;
 use super::method::{Answered, Handler, Method};
 use super::outgoing::{Outgoing, grpc_response};
 use super::{Credentials, Etcd, calls, gateway};
-use crate::admission::body::take_refused;
-use crate::admission::open::{Charge, Priority};
+use crate::admission::body::{read_more, take_refused};
+use crate::admission::open::Priority;
+use crate::admission::output::held;
+use crate::admission::sending::Streamed;
 use crate::error::ApiError;
 use crate::middleware::Kind;
 use crate::refusal::{refused, refused_as_json};
@@ -30,9 +32,6 @@ use crate::{HEALTH_CALLS_MAX_COUNT, LOGINS_MAX_COUNT};
 
 /// Longest request: a name and a password of a kilobyte, also if each character is escaped.
 const ANONYMOUS_MAX_BYTES: usize = 16 * 1024;
-
-/// Longest request of the health service, which has only the name of a service.
-const HEALTH_REQUEST_MAX_BYTES: usize = 4 * 1024;
 
 pub(super) async fn grpc(
     etcd: Etcd,
@@ -63,7 +62,7 @@ pub(super) async fn grpc(
         Ok(stream::iter([Ok(Outgoing::Whole(Bytes::copy_from_slice(answer.message())))]).boxed())
     };
     match answered.await {
-        Ok(responses) => grpc_response(&etcd, responses),
+        Ok(responses) => (Extension(Streamed::Messages), grpc_response(&etcd, responses)).into_response(),
         Err(refusal) => refused(refusal),
     }
 }
@@ -88,7 +87,7 @@ async fn receive(
     kind: Kind,
     sender: &Credentials,
     mut request: Request,
-) -> Result<((OwnedSemaphorePermit, Charge), Bytes), ApiError> {
+) -> Result<(OwnedSemaphorePermit, Bytes), ApiError> {
     let (own, shared, max_count, what) = if kind == Kind::LogsIn {
         (&sender.connection.login, &etcd.logins, LOGINS_MAX_COUNT, "logins in progress")
     } else {
@@ -99,16 +98,10 @@ async fn receive(
             "health checks in progress",
         )
     };
-    let max_bytes = if kind == Kind::LogsIn { ANONYMOUS_MAX_BYTES } else { HEALTH_REQUEST_MAX_BYTES };
     let slot = own.clone().try_acquire_owned().or_else(|_| shared.clone().try_acquire_owned());
     let slot = slot.map_err(|_| ApiError::TooMany { what, max_count })?;
-    let slot = (slot, etcd.open.charge(&sender.connection, Priority::Spare, max_bytes)?);
-    match tokio::time::timeout(
-        Duration::from_millis(HTTP_HEADER_TIMEOUT_MS),
-        read(request.body_mut(), max_bytes),
-    )
-    .await
-    {
+    let timeout = Duration::from_millis(HTTP_HEADER_TIMEOUT_MS);
+    match tokio::time::timeout(timeout, read(etcd, sender, request.body_mut())).await {
         Ok(Ok(body)) => Ok((slot, body)),
         Ok(Err(error)) => {
             take_refused(request).await;
@@ -120,17 +113,16 @@ async fn receive(
     }
 }
 
-async fn read(body: &mut Body, max_bytes: usize) -> Result<Bytes, ApiError> {
-    let mut bytes = Vec::new();
-    while let Some(frame) = body.frame().await {
-        let frame = frame.map_err(|error| ApiError::BrokenBody { reason: error.to_string() })?;
-        let data = frame.into_data().unwrap_or_default();
-        if bytes.len() + data.len() > max_bytes {
-            return Err(ApiError::BodyTooLarge { max_bytes });
+async fn read(etcd: &Etcd, sender: &Credentials, body: &mut Body) -> Result<Bytes, ApiError> {
+    let (mut bytes, mut charge) = (Bytes::new(), None);
+    while read_more(body, &mut bytes).await? {
+        if bytes.len() > ANONYMOUS_MAX_BYTES {
+            return Err(ApiError::BodyTooLarge { max_bytes: ANONYMOUS_MAX_BYTES });
         }
-        bytes.extend_from_slice(&data);
+        drop(charge);
+        charge = Some(etcd.open.charge(&sender.connection, Priority::Unauthenticated, bytes.len())?);
     }
-    Ok(bytes.into())
+    Ok(held(bytes, charge))
 }
 
 /// The client's timeout, which gRPC writes as a number and a unit, such as `4999m`.

@@ -16,6 +16,7 @@ use super::kv::outcome;
 use super::lock::as_of_client;
 use super::waiters::{Place, is_created_at, keys_of};
 use super::{Caller, Etcd};
+use crate::admission::open::{Charge, Priority};
 use crate::refusal::Refusal;
 
 pub(super) async fn campaign(
@@ -82,6 +83,8 @@ struct Observer {
     range: KeyRange,
     /// Those who stand for election, the leader first.
     queue: Vec<KeyValue>,
+    /// The memory of those candidates.
+    charge: Option<Charge>,
     changes: WatchStream,
     told: Option<KeyValue>,
     ready: VecDeque<(KeyValue, Revision)>,
@@ -100,11 +103,11 @@ pub(super) async fn observe(
     let mut changes = etcd.service()?.replica.reader().watch();
     let watched = Watched { range: range.clone(), puts: true, deletions: true, with_previous: false };
     changes.add(0, watched, Some(revision.next()));
-    let (told, ready) = Default::default();
+    let (told, ready, charge) = Default::default();
     // A copy, because a slice would keep the memory of the request.
     let (name, queue) = (request.name.to_vec().into(), found.kvs);
-    let mut observer = Observer { etcd, caller, name, range, queue, changes, told, ready };
-    observer.note(revision);
+    let mut observer = Observer { etcd, caller, name, range, queue, charge, changes, told, ready };
+    observer.note(revision)?;
     let leaders =
         stream::try_unfold(
             observer,
@@ -131,7 +134,7 @@ impl Observer {
                     // A candidate that is deleted together with the leader never leads.
                     for events in events.chunk_by(|left, right| revision(left) == revision(right)) {
                         self.apply(events);
-                        self.note(up_to);
+                        self.note(up_to)?;
                     }
                 }
                 News::Large { large, .. } => {
@@ -139,7 +142,7 @@ impl Observer {
                     loop {
                         match chunks.next().await {
                             Ok(Some(events)) => self.apply(&events),
-                            Ok(None) => break self.note(revision),
+                            Ok(None) => break self.note(revision)?,
                             Err(ChunkError::Compacted { .. }) => return Err(self.compacted()),
                             Err(ChunkError::State(error)) => return Err(error.into()),
                         }
@@ -167,7 +170,12 @@ impl Observer {
     }
 
     /// Has the client told who leads, unless it knows.
-    fn note(&mut self, revision: Revision) {
+    fn note(&mut self, revision: Revision) -> Result<(), Refusal> {
+        let bytes =
+            self.queue.iter().map(|kv| size_of::<KeyValue>() + kv.key.len() + 2 * kv.value.len()).sum();
+        self.charge = None;
+        self.charge =
+            Some(self.etcd.open.charge(&self.caller.credentials().connection, Priority::Stream, bytes)?);
         let leader = self.queue.iter().min_by_key(|kv| kv.create_revision);
         if let Some(leader) = leader
             && self.told.as_ref() != Some(leader)
@@ -175,5 +183,6 @@ impl Observer {
             self.ready.push_back((leader.clone(), revision));
             self.told = Some(leader.clone());
         }
+        Ok(())
     }
 }

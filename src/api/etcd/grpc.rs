@@ -7,10 +7,11 @@ use std::convert::Infallible;
 use std::sync::Arc;
 
 use aspen_model::ReplyShare;
+use axum::Extension;
 use axum::body::Body;
 use axum::extract::Request;
 use axum::http::{HeaderMap, HeaderValue, header};
-use axum::response::Response;
+use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use futures::{StreamExt, stream};
 use http_body_util::StreamBody;
@@ -24,6 +25,7 @@ use super::outgoing::{grpc_response, trailers};
 use super::{Credentials, Etcd, calls, messages_in};
 use crate::admission::body::RawBody;
 use crate::admission::output;
+use crate::admission::sending::Streamed;
 use crate::middleware::Kind;
 use crate::refusal;
 use crate::refusal::refused;
@@ -100,10 +102,12 @@ pub(super) async fn streaming(
     sender: &Credentials,
     request: Request,
 ) -> Response {
+    // A snapshot holds no memory of watches, and has a timeout of its own.
+    let streamed = (!method.response.ends_with("SnapshotResponse")).then_some(Extension(Streamed::Messages));
     let requests = messages_in::messages(etcd.clone(), sender.clone(), request.into_body());
     let requests = requests.map(move |message| calls::of_stream(&method, message?)).boxed();
     match begin(etcd.clone(), sender, requests, call).await {
-        Ok(responses) => grpc_response(&etcd, responses),
+        Ok(responses) => (streamed, grpc_response(&etcd, responses)).into_response(),
         Err(refusal) => refused(refusal),
     }
 }

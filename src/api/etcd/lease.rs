@@ -13,10 +13,10 @@ use aspen_store::mvcc::auth::Access;
 use futures::{StreamExt, TryStreamExt};
 use tokio::sync::Semaphore;
 
-use super::framing::Messages;
+use super::framing::{Framed, Messages};
 use super::kv::outcome;
+use super::method::Answered;
 use super::{Caller, Credentials, Etcd};
-use crate::admission::open::Priority;
 use crate::refusal::Refusal;
 
 /// Highest id that the cluster chooses. Programs that read JSON take whole numbers for exact up to here.
@@ -32,9 +32,6 @@ const OWN_RENEWALS_MAX_COUNT: usize = 4;
 /// What a renewal in progress takes.
 const RENEWAL_BYTES: usize = 2 * 1024;
 
-/// What a lease takes in the reply that lists all of them, as JSON.
-const LISTED_LEASE_BYTES: usize = 32;
-
 impl Etcd {
     /// Grants a lease. The cluster chooses its id where the client does not.
     pub(crate) async fn grant(
@@ -43,8 +40,8 @@ impl Etcd {
         request: LeaseGrantRequest,
     ) -> Result<LeaseGrantResponse, Refusal> {
         // Each member keeps all leases in memory, and cannot refuse a grant once it is committed.
-        let max_count = self.api.memory.leases_count;
-        if self.service()?.replica.reader().leases().count() >= max_count {
+        let (leases, max_count) = (self.service()?.replica.reader().leases(), self.api.memory.leases_count);
+        if leases.count() >= max_count && leases.time_of(request.id).is_none() {
             return Err(KvError::TooManyLeases { max_count: max_count as u64 }.into());
         }
         loop {
@@ -110,7 +107,7 @@ pub(super) async fn keep_alive(
     etcd.ensure_writer(&caller)?;
     let (own, open) = (Arc::new(Semaphore::new(OWN_RENEWALS_MAX_COUNT)), etcd.open.clone());
     let requests = requests.and_then(move |request| {
-        let (own, charge) = (own.clone(), open.try_charge(Priority::Spare, RENEWAL_BYTES));
+        let (own, charge) = (own.clone(), open.try_spare(RENEWAL_BYTES));
         async move {
             let permit = if charge.is_none() { own.acquire_owned().await.ok() } else { None };
             Ok((request, (charge, permit)))
@@ -141,12 +138,12 @@ pub(super) async fn time_to_live(
     etcd: Etcd,
     caller: Caller,
     LeaseTimeToLiveRequest { id, keys }: LeaseTimeToLiveRequest,
-) -> Result<(LeaseTimeToLiveResponse, ReplyShare), Refusal> {
+) -> Result<Answered, Refusal> {
     let lease = etcd.service()?.leases.get(id, keys).await?;
     let header = etcd.header_now()?;
     let Some(lease) = lease else {
         let unknown = LeaseTimeToLiveResponse { header, id, ttl: -1, ..LeaseTimeToLiveResponse::default() };
-        return Ok((unknown, ReplyShare::default()));
+        return Ok(Answered::Whole(Framed::of(&unknown), ReplyShare::default()));
     };
     for key in &lease.keys {
         etcd.ensure_may_for_lease(&caller, &KeyRange::key(key.clone()), Access::Read)?;
@@ -154,17 +151,16 @@ pub(super) async fn time_to_live(
     etcd.ensure_current(&caller)?;
     let seconds = |time: std::time::Duration| i64::try_from(time.as_secs()).unwrap_or(i64::MAX);
     let (ttl, granted_ttl) = (seconds(lease.time.left), seconds(lease.time.ttl));
-    Ok((LeaseTimeToLiveResponse { header, id, ttl, granted_ttl, keys: lease.keys }, lease.share))
+    let response = LeaseTimeToLiveResponse { header, id, ttl, granted_ttl, keys: lease.keys };
+    Ok(Answered::Whole(Framed::of(&response), lease.share))
 }
 
 pub(super) async fn leases(
     etcd: Etcd,
     caller: Caller,
     _: LeaseLeasesRequest,
-) -> Result<(LeaseLeasesResponse, ReplyShare), Refusal> {
+) -> Result<LeaseLeasesResponse, Refusal> {
     let leases = etcd.list_leases(caller.credentials()).await?;
-    let bytes = leases.len() * LISTED_LEASE_BYTES;
-    let charge = etcd.open.charge(&caller.credentials().connection, Priority::Call, bytes)?;
     let leases = leases.into_iter().map(|id| LeaseStatus { id }).collect();
-    Ok((LeaseLeasesResponse { header: etcd.header_now()?, leases }, ReplyShare::new(charge)))
+    Ok(LeaseLeasesResponse { header: etcd.header_now()?, leases })
 }

@@ -4,13 +4,13 @@
 //! takes its memory from that for bodies, and must arrive in time. It holds that memory until its handler has dropped it.
 
 use axum::body::Body;
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use futures::{FutureExt, StreamExt, stream};
-use http_body_util::BodyExt;
 use tonic::Status;
 
 use super::framing::{Messages, PREFIX_BYTES, SHORT_MAX_BYTES, unframe, unframe_cheaply};
 use super::{Credentials, Etcd};
+use crate::admission::body::read_more;
 use crate::admission::open::Priority;
 use crate::admission::output;
 use crate::admission::stalls::{self, STEP_BYTES};
@@ -46,7 +46,7 @@ impl Reader {
         }
         if bytes <= SHORT_MAX_BYTES {
             let _partial = (self.rest.len() < bytes)
-                .then(|| self.etcd.open.charge(&self.sender.connection, Priority::Bulk, bytes))
+                .then(|| self.etcd.open.charge(&self.sender.connection, Priority::Stream, bytes))
                 .transpose()?;
             if !self.fill(bytes).await? {
                 return Err(cut_off());
@@ -93,16 +93,10 @@ impl Reader {
     /// Reads until so many bytes are there. Returns false if the body ends before.
     async fn fill(&mut self, bytes: usize) -> Result<bool, Refusal> {
         while self.rest.len() < bytes {
-            let Some(frame) = self.body.frame().await else { return Ok(false) };
-            let frame = frame.map_err(|error| Status::cancelled(error.to_string()))?;
-            let Ok(data) = frame.into_data() else { continue };
-            self.rest = if self.rest.is_empty() {
-                data
-            } else {
-                let mut joined = BytesMut::from(std::mem::take(&mut self.rest));
-                joined.extend_from_slice(&data);
-                joined.freeze()
-            };
+            let has_more = read_more(&mut self.body, &mut self.rest).await;
+            if !has_more.map_err(|error| Status::cancelled(error.to_string()))? {
+                return Ok(false);
+            }
         }
         Ok(true)
     }

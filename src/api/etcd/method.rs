@@ -117,7 +117,7 @@ pub(super) async fn begin(
     requests: Messages<Bytes>,
     call: &Streaming,
 ) -> Result<Messages<Outgoing>, Refusal> {
-    let place = etcd.open.charge(&sender.connection, Priority::Bulk, STREAM_BYTES)?;
+    let place = etcd.open.charge(&sender.connection, Priority::Stream, STREAM_BYTES)?;
     let caller = etcd.caller_with_leader(sender).await?;
     let end = etcd.end_of_stream(sender).map(move |error| {
         drop(place);

@@ -5,7 +5,6 @@
 use std::convert::Infallible;
 use std::task::{Context, Poll, ready};
 
-use axum::Extension;
 use axum::body::Body;
 use axum::http::{HeaderMap, header};
 use axum::response::{IntoResponse, Response};
@@ -18,7 +17,6 @@ use tonic::Status;
 use super::framing::{Messages, plain_prefix};
 use super::long_watch_response::LongResponse;
 use crate::Shared;
-use crate::admission::sending::Streamed;
 
 /// Responses of a stream that are ready together are sent together, up to this part of a stream's window, as a divisor. A
 /// stalled stream holds one such batch.
@@ -37,7 +35,7 @@ pub(super) fn grpc_response(shared: &Shared, responses: Messages<Outgoing>) -> R
     let mut frames = Frames::Open { responses, long: None };
     let frames = stream::poll_fn(move |context| frames.poll_next(context, batch_max_bytes));
     let body = Body::new(StreamBody::new(frames.map(Ok::<_, Infallible>)));
-    ([(header::CONTENT_TYPE, "application/grpc")], Extension(Streamed::Messages), body).into_response()
+    ([(header::CONTENT_TYPE, "application/grpc")], body).into_response()
 }
 
 enum Frames {

@@ -3,9 +3,7 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use aspen_model::messages::etcdserverpb::RangeStreamResponse;
-use aspen_model::{KvError, RangeRequest, ReplyShare, limits};
-use aspen_raft::service::answer::Answer;
+use aspen_model::{KvError, ReplyShare, limits};
 use aspen_store::runtime::boxed_in_place;
 use axum::extract::Request;
 use axum::response::Response;
@@ -22,9 +20,14 @@ use super::method::{Answered, Handler, Method};
 use super::outgoing::Outgoing;
 use super::{Caller, Credentials, Etcd, anonymous, gateway, grpc};
 use crate::admission::elements::Shape;
+use crate::admission::open::Priority;
 use crate::metrics::grpc::MethodMetrics;
 use crate::middleware::Kind;
 use crate::refusal::Refusal;
+
+/// Longest response without keys that is not charged. Only reads have longer ones, such as the list of all leases, so no
+/// refusal follows a change.
+const UNCHARGED_MAX_BYTES: usize = 16 * 1024;
 
 /// A message that gRPC and the gateway can carry.
 pub(super) trait Carried: Message + Name + Default + Send + 'static {}
@@ -106,65 +109,34 @@ impl Methods {
     where
         R: Future<Output = Result<A, Refusal>> + Send + 'static,
     {
-        let call = move |etcd, caller, message| {
+        let call = move |etcd: Etcd, caller: Caller, message| {
+            let (open, connection) = (etcd.open.clone(), caller.credentials().connection.clone());
             let answered = async move {
-                let answer = call(etcd, caller, decode(message)?).await?;
-                Ok(Answered::Whole(Framed::of(&answer), ReplyShare::default()))
+                let answer = Framed::of(&call(etcd, caller, decode(message)?).await?);
+                let (bytes, may_refuse) = (answer.message().len(), kind == Kind::Usual);
+                let charge = (may_refuse && bytes > UNCHARGED_MAX_BYTES)
+                    .then(|| open.charge(&connection, Priority::Call, bytes));
+                Ok(Answered::Whole(answer, ReplyShare::new(charge.transpose()?)))
             };
             answered.boxed()
         };
         self.add(name, paths, method::<Q, A>(kind, Handler::Unary(Box::new(call))))
     }
 
-    /// Adds a method whose response may be long. Its memory is counted until the client has taken it.
-    pub(super) fn unary_held<Q: Carried, A: Carried, R>(
+    /// Adds a method that reads or writes keys. Its response, of the type `A`, may have any size.
+    pub(super) fn keys<Q: Carried, A: Carried, R, T: Into<Answered>>(
         self,
         name: &str,
         paths: &[&str],
-        call: fn(Etcd, Caller, Q) -> R,
-    ) -> Self
-    where
-        R: Future<Output = Result<(A, ReplyShare), Refusal>> + Send + 'static,
-    {
-        let call = move |etcd, caller, message| {
-            let answered = async move {
-                let (answer, share) = call(etcd, caller, decode(message)?).await?;
-                Ok(Answered::Whole(Framed::of(&answer), share))
-            };
-            answered.boxed()
-        };
-        self.add(name, paths, method::<Q, A>(Kind::Usual, Handler::Unary(Box::new(call))))
-    }
-
-    /// Adds a method that reads or writes keys. Its response, of the type `A`, may have any size.
-    pub(super) fn keys<Q: Carried, A: Carried, R>(
-        self,
-        name: &str,
-        path: &str,
         call: impl Fn(Etcd, Caller, Q) -> R + Copy + Send + Sync + 'static,
     ) -> Self
     where
-        R: Future<Output = Result<Answer, Refusal>> + Send + 'static,
+        R: Future<Output = Result<T, Refusal>> + Send + 'static,
     {
         let call = move |etcd, caller, message| -> BoxFuture<'static, _> {
-            boxed_in_place(
-                move || async move { Ok(Answered::from(call(etcd, caller, decode(message)?).await?)) },
-            )
+            boxed_in_place(move || async move { Ok(call(etcd, caller, decode(message)?).await?.into()) })
         };
-        self.add(name, &[path], method::<Q, A>(Kind::Usual, Handler::Unary(Box::new(call))))
-    }
-
-    /// Adds a method that sends a range in several messages. As with etcd, it has no path in the gateway.
-    pub(super) fn chunked<R>(self, name: &str, call: fn(Etcd, Caller, RangeRequest) -> R) -> Self
-    where
-        R: Future<Output = Result<Answer, Refusal>> + Send + 'static,
-    {
-        let call = move |etcd, caller, message| {
-            async move { Ok(Answered::Chunked(Box::new(call(etcd, caller, decode(message)?).await?))) }
-                .boxed()
-        };
-        let handler = Handler::Unary(Box::new(call));
-        self.add(name, &[], method::<RangeRequest, RangeStreamResponse>(Kind::Usual, handler))
+        self.add(name, paths, method::<Q, A>(Kind::Usual, Handler::Unary(Box::new(call))))
     }
 
     /// Adds a method whose two sides are streams.

@@ -17,6 +17,7 @@ use tonic::Status;
 
 use super::method::run;
 use super::{Caller, Credentials, Etcd};
+use crate::admission::open::{CALL_BYTES, Charge, Priority};
 use crate::refusal::Refusal;
 
 /// Pause before the key of a client that waits no more is deleted again, where that has failed.
@@ -36,6 +37,8 @@ struct Leaving {
     leave: TxnRequest,
     /// Whether the key is to be deleted.
     is_due: bool,
+    /// The memory of the waiter, which outlasts its call until the key is deleted.
+    charge: Option<Charge>,
 }
 
 impl Drop for Leaving {
@@ -43,8 +46,9 @@ impl Drop for Leaving {
         if !self.is_due {
             return;
         }
-        let (etcd, leave) = (self.etcd.clone(), std::mem::take(&mut self.leave));
+        let (etcd, leave, charge) = (self.etcd.clone(), std::mem::take(&mut self.leave), self.charge.take());
         tokio::spawn(async move {
+            let _charge = charge;
             let Ok(service) = etcd.service() else { return };
             // The node itself deletes the key: the client may have lost its rights while it waited. To delete it twice
             // changes nothing.
@@ -92,6 +96,7 @@ impl Etcd {
         loop {
             let last_two = RangeRequest {
                 limit: 2,
+                keys_only: true,
                 sort_order: SortOrder::Descend.into(),
                 sort_target: SortTarget::Create.into(),
                 max_create_revision: place.created,
@@ -121,6 +126,8 @@ impl Etcd {
         lease: i64,
         value: Bytes,
     ) -> Result<(Place, Leaving), Refusal> {
+        let bytes = CALL_BYTES + 3 * key.len() + value.len();
+        let charge = Some(self.open.charge(&credentials.connection, Priority::Stream, bytes)?);
         let enter = PutRequest { lease, prev_kv: true, ..PutRequest::new(key.clone(), value) };
         let put = |etcd: Etcd, caller, request| async move { etcd.put(&caller, request).await };
         let entered = run(&self, &credentials, enter, put).await?;
@@ -130,7 +137,7 @@ impl Etcd {
         let is_ours = Compare::new(key.clone(), CompareResult::Equal, TargetUnion::ModRevision(written));
         // A key that was there may hold the lock already.
         let is_due = entered.prev_kv.is_none();
-        Ok((Place { key, created }, Leaving { etcd: self, leave: delete_if(is_ours), is_due }))
+        Ok((Place { key, created }, Leaving { etcd: self, leave: delete_if(is_ours), is_due, charge }))
     }
 
     async fn await_deletion(&self, key: Bytes, seen: Revision) -> Result<(), Refusal> {

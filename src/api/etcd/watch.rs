@@ -17,13 +17,12 @@ use aspen_model::messages::etcdserverpb::{
     WatchCancelRequest, WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse,
 };
 use aspen_model::{Event, KeyRange, Revision};
-use aspen_store::state::watch::{ChunkError, LargeRevision, News, WatchStream, Watched};
+use aspen_store::state::watch::{ChunkError, Chunks, LargeRevision, News, WatchStream, Watched};
 use bytes::Bytes;
 use futures::{StreamExt, stream};
 use tokio::time::{Instant, Interval, MissedTickBehavior};
 use tonic::Status;
 
-use self::response::Fragmented;
 use super::framing::Messages;
 use super::outgoing::Outgoing;
 use super::{Caller, Etcd};
@@ -63,7 +62,7 @@ struct Session {
     next_id: i64,
     ready: VecDeque<Outgoing>,
     /// The large revision whose fragments come after `ready`.
-    fragmented: Option<Fragmented>,
+    fragmented: Option<(WatchResponse, Chunks)>,
     catch_up_failed_at: Option<Instant>,
     checks: Interval,
     conditions: Subscription,
@@ -111,8 +110,8 @@ impl Session {
             if let Some(response) = self.ready.pop_front() {
                 return Ok(Some(response));
             }
-            if let Some(fragmented) = self.fragmented.take() {
-                self.send_fragments(fragmented).await?;
+            if let Some((head, chunks)) = self.fragmented.take() {
+                self.send_fragments(head, chunks).await?;
                 continue;
             }
             if self.has_half_closed && self.watches.is_empty() {
@@ -196,7 +195,7 @@ impl Session {
     /// Charges a watch and its keys, or says why the node has no memory for it.
     fn charge(&self, range: &KeyRange) -> Result<Charge, String> {
         let bytes = WATCH_BYTES + range.key.len() + range.range_end.len();
-        let charge = self.etcd.open.charge(&self.caller.credentials().connection, Priority::Bulk, bytes);
+        let charge = self.etcd.open.charge(&self.caller.credentials().connection, Priority::Stream, bytes);
         charge.map_err(|error| format!("{error}: use another member"))
     }
 
@@ -311,7 +310,7 @@ impl Session {
         let revision = large.revision();
         let (head, chunks) = (self.head(watch_id, revision)?, self.changes.chunks(large));
         if has_fragments {
-            self.fragmented = Some(Fragmented::new(head, chunks));
+            self.fragmented = Some((head, chunks));
             return Ok(());
         }
         match response::unfragmented(head, chunks).await {
@@ -330,16 +329,20 @@ impl Session {
         }
     }
 
-    async fn send_fragments(&mut self, mut fragmented: Fragmented) -> Result<(), Refusal> {
-        match fragmented.next().await {
-            Ok(Some(fragments)) => {
-                self.ready.extend(fragments.into_iter().map(Outgoing::from));
-                self.fragmented = Some(fragmented);
-                Ok(())
-            }
-            Ok(None) => Ok(()),
-            Err(error) => self.end_unread(fragmented.head.watch_id, error),
+    /// Sends the next chunk of a large revision. The last fragment is empty if the rest had no event for this watch.
+    async fn send_fragments(&mut self, head: WatchResponse, mut chunks: Chunks) -> Result<(), Refusal> {
+        if chunks.is_done() {
+            return Ok(());
         }
+        let events = match chunks.next().await {
+            Ok(events) => events.unwrap_or_default(),
+            Err(error) => return self.end_unread(head.watch_id, error),
+        };
+        let head = WatchResponse { fragment: !chunks.is_done(), ..head };
+        self.ready.extend(response::fragments(&head, events).into_iter().map(Outgoing::from));
+        // The reader holds the memory of its last chunk, so it stays until that is sent.
+        self.fragmented = Some((head, chunks));
+        Ok(())
     }
 
     fn check_leader(&self) -> Result<(), Refusal> {

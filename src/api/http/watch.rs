@@ -90,7 +90,7 @@ pub(crate) async fn watch(
             return Err(KvError::FutureRevision { requested, current }.into());
         }
     }
-    let _charge = shared.open.charge(&sender.connection, Priority::Bulk, STREAM_BYTES)?;
+    let _charge = shared.open.charge(&sender.connection, Priority::Stream, STREAM_BYTES)?;
     let _open = sender.trace.open_watch(&range.key);
     let mut changes = reader.watch();
     let watched = Watched { range: range.clone(), puts: true, deletions: true, with_previous: form.previous };

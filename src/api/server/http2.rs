@@ -88,6 +88,7 @@ pub(super) fn builder<E>(executor: E, memory: &MemorySizes) -> Builder<E> {
         .max_local_error_reset_streams(LOCAL_RESETS_MAX_COUNT)
         .initial_stream_window_size(u32::try_from(memory.stream_window_bytes).expect("it is some kilobytes"))
         .initial_connection_window_size(u32::try_from(window_bytes).expect("it fits 31 bits"))
+        .max_send_buf_size(memory.stream_window_bytes)
         .max_frame_size(FRAME_MAX_BYTES)
         .header_table_size(TABLE_MAX_BYTES)
         .max_header_list_size(u32::try_from(HTTP_HEADER_MAX_BYTES).expect("it is some kilobytes"));

@@ -27,6 +27,7 @@ pub(crate) struct Gathered<T> {
     /// Whether it has done so since the last flush.
     has_yielded: bool,
     joined: BytesMut,
+    joined_max_bytes: usize,
     /// The length that `joined` last reached. The next buffer begins with that capacity, instead of growing in steps.
     last_joined_bytes: usize,
     /// Whether the last call added to `joined`.
@@ -38,11 +39,12 @@ pub(crate) struct Gathered<T> {
 }
 
 impl<T> Gathered<T> {
-    pub(crate) fn new(stream: T) -> Self {
+    pub(crate) fn new(stream: T, buffer_max_bytes: usize) -> Self {
         Self {
             stream,
             has_yielded: false,
             joined: BytesMut::new(),
+            joined_max_bytes: buffer_max_bytes.min(JOINED_MAX_BYTES),
             last_joined_bytes: 0,
             expects_frame: false,
             ends_short: false,
@@ -97,12 +99,12 @@ impl<T: AsyncWrite + Unpin> AsyncWrite for Gathered<T> {
     ) -> Poll<io::Result<usize>> {
         let bytes: usize = slices.iter().map(|slice| slice.len()).sum();
         self.expects_frame = false;
-        if self.joined.len() + bytes > JOINED_MAX_BYTES {
+        if self.joined.len() + bytes > self.joined_max_bytes {
             ready!(self.poll_write_joined(context))?;
         }
-        if bytes < JOINED_MAX_BYTES / 2 || !self.joined.is_empty() {
+        if bytes < self.joined_max_bytes / 2 || !self.joined.is_empty() {
             // More frames are likely to follow a full one.
-            let expected = if bytes >= FRAME_BYTES { JOINED_MAX_BYTES } else { self.last_joined_bytes };
+            let expected = if bytes >= FRAME_BYTES { self.joined_max_bytes } else { self.last_joined_bytes };
             let room = bytes.max(expected.saturating_sub(self.joined.len()));
             self.joined.reserve(room);
             slices.iter().for_each(|slice| self.joined.extend_from_slice(slice));
@@ -151,7 +153,7 @@ mod tests {
         for _ in 0..10 {
             tokio::spawn(async { READY.fetch_add(1, Ordering::Relaxed) });
         }
-        let mut stream = Gathered::new(Vec::new());
+        let mut stream = Gathered::new(Vec::new(), usize::MAX);
         for response in ["first", ", second"] {
             stream.write_all(response.as_bytes()).await.unwrap();
             stream.flush().await.unwrap();
@@ -165,7 +167,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_short_frame_waits_for_one_poll_even_if_more_follow() {
-        let mut stream = Gathered::new(tokio::io::join(tokio::io::repeat(0), Vec::new()));
+        let mut stream = Gathered::new(tokio::io::join(tokio::io::repeat(0), Vec::new()), usize::MAX);
         for written in [0, 10, 10, 20] {
             stream.read_u8().await.unwrap();
             stream.write_all(b"event").await.unwrap();
@@ -176,7 +178,7 @@ mod tests {
 
     #[tokio::test]
     async fn full_frames_leave_together_and_in_order() {
-        let (mut stream, mut expected) = (Gathered::new(Vec::new()), Vec::new());
+        let (mut stream, mut expected) = (Gathered::new(Vec::new(), usize::MAX), Vec::new());
         for (number, bytes) in
             (0..).zip([FRAME_BYTES; 9].into_iter().chain([5, JOINED_MAX_BYTES * 2, FRAME_BYTES]))
         {

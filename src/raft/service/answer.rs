@@ -140,12 +140,12 @@ impl Answer {
                 return Err(KvError::RangeTooLarge { max_bytes });
             }
         }
-        let reserved = steps.replies.large.reserve(bytes).await?;
+        let mut reserved = steps.replies.large.reserve(bytes).await?;
         let mut operations = query::operations(&mut self.response);
         for (operation, mut keys) in self.missing.drain(..) {
             let mut kvs = Vec::new();
             while !keys.listing().is_done() {
-                keys.reserve_workspace().await?;
+                reserved = keys.reserve_workspace_before(reserved, bytes).await?;
                 kvs.append(&mut keys.step(keys.chunk_bytes(), |kvs| kvs).await?);
             }
             query::complete(operations[operation], kvs, keys.listing());
@@ -161,7 +161,7 @@ impl Answer {
         let mut reserved = steps.replies.large.reserve(max_bytes).await?;
         let mut kvs = Vec::new();
         while !keys.listing().is_done() {
-            keys.reserve_workspace().await?;
+            reserved = keys.reserve_workspace_before(reserved, max_bytes).await?;
             kvs.append(&mut keys.step(max_bytes - held_bytes(&kvs), |kvs| kvs).await?);
             match keys.listing().needs_bytes() {
                 Some(bytes) if kvs.is_empty() => {
@@ -279,6 +279,17 @@ impl Keys {
             self.listing_mut().grant_sort_memory(bytes);
         }
         Ok(())
+    }
+
+    /// Reserves a workspace if the listing needs one. The `bytes` that `reserved` holds for a large reply are released
+    /// meanwhile, because the holders of workspaces may be waiting for them.
+    async fn reserve_workspace_before(&mut self, reserved: Permit, bytes: usize) -> Result<Permit, KvError> {
+        if !self.listing().needs_sort_memory() {
+            return Ok(reserved);
+        }
+        drop(reserved);
+        self.reserve_workspace().await?;
+        self.steps.replies.large.reserve(bytes).await
     }
 
     async fn encode_in(&mut self, reserved: Permit, field: u32) -> Result<(Vec<u8>, ReplyShare), KvError> {

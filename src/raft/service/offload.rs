@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Wake, Waker};
 
 use aspen_model::KvError;
+use aspen_store::memory::fair_queue::Flow;
 use aspen_store::runtime;
 use futures::FutureExt;
 use futures::future::BoxFuture;
@@ -43,13 +44,14 @@ impl Offload {
     ) -> BoxFuture<'static, Result<T, KvError>> {
         let (turns, woken) = (self.turns.clone(), Arc::new(Woken::default()));
         let mut future = AssertUnwindSafe(future).catch_unwind().boxed();
+        let flow = Flow::current();
         Box::pin(async move {
             loop {
                 let turn = turns.clone().acquire_owned().await.expect("the semaphore is never closed");
                 let waker = Waker::from(woken.clone());
                 let polled = runtime::blocking(move || {
                     let _turn = turn;
-                    (future.poll_unpin(&mut Context::from_waker(&waker)), future)
+                    (flow.enter(|| future.poll_unpin(&mut Context::from_waker(&waker))), future)
                 });
                 match polled.await.map_err(|ended| KvError::Stopping { reason: ended.to_string() })? {
                     (Poll::Ready(ended), _) => return Ok(ended.unwrap_or_else(|panic| resume_unwind(panic))),

@@ -4,7 +4,8 @@
 //! through it too. A reply holds memory for the bytes that it has, until they are sent.
 //!
 //! # Invariants
-//! A request that holds memory of one of these pools does not wait for more of the same pool.
+//! A request that holds memory of one of these pools does not wait for more of the same pool. It takes a workspace
+//! before the memory for a large reply.
 
 use std::time::Duration;
 
@@ -71,8 +72,8 @@ impl ReplyMemory {
         Self {
             small: Pool(queue(twelfth)),
             large: Pool(queue(3 * twelfth)),
-            spare: queue(2 * twelfth),
-            whole_writes: Pool(queue(4 * twelfth)),
+            spare: queue(twelfth),
+            whole_writes: Pool(queue(5 * twelfth)),
             workspaces: Pool(queue(2 * twelfth)),
             workspace_bytes: WORKSPACE_MAX_BYTES.min(2 * twelfth),
             whole_max_bytes: sizes.headroom_bytes / 4,

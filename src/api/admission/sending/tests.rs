@@ -4,6 +4,7 @@ use aspen_store::memory::MemorySizes;
 use http_body_util::BodyExt;
 
 use super::*;
+use crate::admission::open::Priority;
 use crate::fakes::FakeStore;
 use crate::{Api, ApiState};
 
@@ -53,7 +54,7 @@ async fn a_slow_reader_keeps_its_reply_while_another_waits() {
 #[tokio::test(start_paused = true)]
 async fn without_spare_memory_a_reply_is_sent_in_full_with_one_short_piece_at_a_time() {
     let shared = smallest();
-    let _all = shared.open.try_charge(Priority::Spare, shared.open.limit_bytes(Priority::Spare)).unwrap();
+    let _all = Vec::from_iter(std::iter::from_fn(|| shared.open.try_spare(100)));
     let (mut reply, mut received) = (reply(&shared, 1).await.unwrap(), Vec::new());
     while received.len() < REPLY_BYTES {
         let unsent = piece(&mut reply).await.unwrap();
@@ -63,4 +64,21 @@ async fn without_spare_memory_a_reply_is_sent_in_full_with_one_short_piece_at_a_
         received.extend_from_slice(&unsent);
     }
     assert!(received == vec![7; REPLY_BYTES]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn replies_that_take_turns_on_a_narrow_link_are_not_stalled() {
+    let shared = smallest();
+    let mut replies = Vec::from_iter((0..50).map(|_| {
+        let response = crate::admission::output::json(vec![7; REPLY_BYTES], ReplyShare::default());
+        let call = shared.open.try_charge(Priority::Call, 1).unwrap();
+        send(shared.clone(), Flow(1), Version::HTTP_2, call, response).into_body()
+    }));
+    let _all = Vec::from_iter(std::iter::from_fn(|| shared.open.try_charge(Priority::Call, 1_000)));
+    for pause_ms in [0, 130, 130, 130] {
+        for reply in &mut replies {
+            piece(reply).await.unwrap();
+            tokio::time::sleep(Duration::from_millis(pause_ms)).await;
+        }
+    }
 }

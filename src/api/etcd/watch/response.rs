@@ -48,30 +48,6 @@ pub(super) fn fragments(head: &WatchResponse, events: Vec<Event>) -> Vec<WatchRe
     fragments
 }
 
-/// A large revision that is sent in fragments.
-pub(super) struct Fragmented {
-    pub(super) head: WatchResponse,
-    chunks: Chunks,
-    /// The chunk that was read last. Only the next read shows whether it is the last one.
-    held: Option<Vec<Event>>,
-}
-
-impl Fragmented {
-    pub(super) fn new(head: WatchResponse, chunks: Chunks) -> Self {
-        Self { head, chunks, held: None }
-    }
-
-    /// The next fragments; `None` after the last.
-    pub(super) async fn next(&mut self) -> Result<Option<Vec<WatchResponse>>, ChunkError> {
-        if self.held.is_none() {
-            self.held = self.chunks.next().await?;
-        }
-        let Some(events) = self.held.take() else { return Ok(None) };
-        self.held = self.chunks.next().await?;
-        Ok(Some(fragments(&WatchResponse { fragment: self.held.is_some(), ..self.head.clone() }, events)))
-    }
-}
-
 /// Makes one response of a large revision. The events are read twice, because a gRPC message begins with its length.
 pub(super) async fn unfragmented(head: WatchResponse, chunks: Chunks) -> Result<LongResponse, ChunkError> {
     let (mut measured, mut size) = (chunks.clone(), Size::default());

@@ -103,6 +103,11 @@ impl Chunks {
         Ok(None)
     }
 
+    /// Whether all of the revision was read.
+    pub fn is_done(&self) -> bool {
+        self.rest.is_none()
+    }
+
     /// All events if they are about as few as a chunk has, and otherwise `None`.
     pub(super) async fn all_if_few(mut self) -> Result<Option<(Vec<Event>, ReplyShare)>, ChunkError> {
         let mut events = Vec::new();
