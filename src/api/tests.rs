@@ -521,6 +521,17 @@ async fn membership_requests_reach_the_controller_or_are_refused() {
 }
 
 #[tokio::test]
+async fn a_transfer_through_an_agent_fails_if_a_third_node_wins() {
+    let agents = Arc::new(FakeAgents::default());
+    let router = router(ApiState { agents: agents.clone(), ..state(FakeStore::default()) });
+    for (body, status) in [(r#"{"to":1}"#, 409), (r#"{"to":3}"#, 200), ("{}", 200)] {
+        let election = aspen_model::Election { node_id: NodeId(2), leader: Some(NodeId(3)), term: 2 };
+        *agents.0.lock().unwrap() = Some(Ok(AgentReply::TransferLeader(election)));
+        assert_eq!(answer(&router, post("/nodes/2/transfer-leader", body)).await.0, status, "{body}");
+    }
+}
+
+#[tokio::test]
 async fn nodes_are_asked_through_their_agents_or_the_reason_is_told() {
     let agents = Arc::new(FakeAgents::default());
     let router = router(ApiState { agents: agents.clone(), ..state(FakeStore::default()) });

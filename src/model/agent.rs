@@ -320,8 +320,8 @@ pub enum AgentError {
         /// The node that should.
         to: NodeId,
     },
-    /// The leadership stayed where it was.
-    #[error("leadership was not transferred, and node {node_id} is still the leader: {reason}")]
+    /// The leadership stayed where it was, or went to another node than the requested one.
+    #[error("leadership was not transferred as requested, and node {node_id} is the leader: {reason}")]
     NotHandedOver {
         /// The node that leads.
         node_id: NodeId,

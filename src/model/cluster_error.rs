@@ -70,8 +70,8 @@ pub enum ClusterError {
         /// How many must answer.
         needed: usize,
     },
-    /// The leadership stayed where it was.
-    #[error("leadership was not transferred, and node {node_id} is still the leader: {reason}")]
+    /// The leadership stayed where it was, or went to another node than the requested one.
+    #[error("leadership was not transferred as requested, and node {node_id} is the leader: {reason}")]
     NotHandedOver {
         /// The leader.
         node_id: NodeId,

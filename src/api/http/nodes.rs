@@ -95,13 +95,18 @@ pub(crate) async fn transfer_leader(
     body: JsonBody<TransferLeaderForm>,
 ) -> Result<Json<Election>, ApiError> {
     let take = |reply| if let AgentReply::TransferLeader(moved) = reply { Ok(moved) } else { Err(reply) };
-    audit
-        .run(
-            "member transfer-leader",
-            &format!("from node {id}"),
-            ask(&shared, &id, AgentRequest::TransferLeader { to: body.value.to }, take),
-        )
-        .await
+    let to = body.value.to;
+    let transfer = async {
+        let Json(election) = ask(&shared, &id, AgentRequest::TransferLeader { to }, take).await?;
+        match election.leader {
+            Some(node_id) if to.is_some_and(|to| to != node_id) => {
+                let reason = "it won the election instead".to_owned();
+                Err(ApiError::from(AgentError::NotHandedOver { node_id, reason }))
+            }
+            _ => Ok(Json(election)),
+        }
+    };
+    audit.run("member transfer-leader", &format!("from node {id}"), transfer).await
 }
 
 /// Has a node log by another filter.

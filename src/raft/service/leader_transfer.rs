@@ -32,7 +32,7 @@ pub struct LeaderTransfer {
 
 impl LeaderTransfer {
     /// Transfers this node's leadership to the voter `to`, or to the best successor if none is given. Returns
-    /// the new leader.
+    /// the new leader. The caller must compare it with `to`, because another voter may win the election.
     ///
     /// # Errors
     /// [`ClusterError::UnknownNode`] or [`ClusterError::NotHandedOver`].

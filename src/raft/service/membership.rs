@@ -276,12 +276,16 @@ impl ClusterController for RaftCluster {
         let asked =
             self.state.router.lead_or_forward(request, to.is_some(), limits::MEMBERSHIP_TIMEOUT_MS).await;
         match asked {
+            Ok(ForwardReply::Leads { node_id }) if to.is_some_and(|to| to != node_id) => {
+                Err(ClusterError::NotHandedOver { node_id, reason: "it won the election instead".to_owned() })
+            }
             Ok(ForwardReply::Leads { node_id }) => Ok(node_id),
             Ok(other) => panic!("a transfer of the leadership was answered with {other:?}"),
             // A successful transfer may depose the old leader before its reply arrives, so check whether the
-            // leader has changed.
+            // leader has changed as requested.
             Err(ClusterError::Kv(KvError::OutcomeUnknown { .. })) => {
-                let taken = |metrics: &Metrics| metrics.current_leader.is_some_and(|now| Some(now) != before);
+                let is_wanted = |now: NodeId| Some(now) != before && to.is_none_or(|to| to == now);
+                let taken = |metrics: &Metrics| metrics.current_leader.is_some_and(is_wanted);
                 let bound = Duration::from_millis(self.replica.timings.quorum_lost_after_ms());
                 let waited = raft.wait(Some(bound)).metrics(taken, "another node leads").await;
                 let leader = waited.ok().and_then(|metrics| metrics.current_leader);

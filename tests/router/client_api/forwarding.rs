@@ -38,6 +38,7 @@ in_memory!(
     a_member_that_does_not_lead_forwards_no_request_twice,
     a_write_that_the_leader_cannot_apply_is_refused_and_stops_nobody,
     raft_itself_names_the_leader_to_whoever_writes_to_a_follower,
+    a_transfer_to_a_named_node_fails_if_a_third_node_wins,
     a_leader_that_answers_another_request_ends_no_later_one,
 );
 
@@ -223,13 +224,13 @@ async fn an_abandoned_write_is_not_sent_to_the_next_leader(storage: Storage) {
     assert_eq!(get(&second, "abandoned").await, Ok(None));
 }
 
-/// A node that answers each request as if it were another one.
-struct Confused;
+/// A node that gives the same answer to every request.
+struct Always(fn() -> Result<ForwardReply, ClusterError>);
 
 #[async_trait]
-impl ForwardHandler for Confused {
+impl ForwardHandler for Always {
     async fn handle(&self, _: ForwardRequest) -> Result<ForwardReply, ClusterError> {
-        Ok(ForwardReply::TicketRevoked)
+        self.0()
     }
 
     async fn join(&self, _: JoinCall) -> Result<NodeId, ClusterError> {
@@ -240,7 +241,7 @@ impl ForwardHandler for Confused {
 /// A leader of another version may answer what nobody understands. All is well again once another one leads.
 async fn a_leader_that_answers_another_request_ends_no_later_one(storage: Storage) {
     let (router, services) = three(storage).await;
-    router.serve_forwarded(1, Arc::new(Confused));
+    router.serve_forwarded(1, Arc::new(Always(|| Ok(ForwardReply::TicketRevoked))));
     // An entry that is committed during the read shows that there is a quorum.
     let (read, written) = tokio::join!(get(&services[1], "k"), services[0].kv.write(put("other", "v")));
     written.unwrap();
@@ -251,4 +252,15 @@ async fn a_leader_that_answers_another_request_ends_no_later_one(storage: Storag
     router.serve_forwarded(1, services[0].forwarded.clone());
     services[1].kv.write(put("k", "w")).await.unwrap();
     assert_eq!(get(&services[1], "k").await, found("w"));
+}
+
+async fn a_transfer_to_a_named_node_fails_if_a_third_node_wins(storage: Storage) {
+    let (router, services) = three(storage).await;
+    router.serve_forwarded(1, Arc::new(Always(|| Ok(ForwardReply::Leads { node_id: NodeId(3) }))));
+    let cluster = cluster_of(&services[1], 2);
+    let error = cluster.transfer_leader(Some(NodeId(2))).await.unwrap_err();
+    assert!(matches!(error, ClusterError::NotHandedOver { node_id: NodeId(3), .. }), "{error}");
+    for to in [Some(NodeId(3)), None] {
+        assert_eq!(cluster.transfer_leader(to).await, Ok(NodeId(3)));
+    }
 }
