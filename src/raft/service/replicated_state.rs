@@ -210,6 +210,7 @@ async fn confirm_read_index(router: Arc<Router>, reads: Vec<()>) -> Result<Vec<u
         Ok(other) => panic!("a read index was answered with {other:?}"),
         // A read changes nothing, so an unknown outcome means only that the leadership was not confirmed.
         Err(ClusterError::Kv(KvError::OutcomeUnknown { waited_ms })) => {
+            router.replica.ensure_member()?;
             let reason = "the leader could not confirm with a majority that it still leads".to_owned();
             Err(KvError::NoQuorum { waited_ms, reason })
         }

@@ -128,28 +128,31 @@ impl Retry {
     /// attempt may have taken effect despite it.
     pub(super) fn refusal(&self, error: ClusterError) -> ClusterError {
         // These refusals describe the cluster as it is now. An earlier attempt may have been applied before
-        // the session was forgotten, the disk filled up, permissions were changed, the node was removed or an
-        // older leader was elected.
-        let says_nothing_of_earlier_ones = matches!(
-            error,
-            ClusterError::UnknownNode { .. }
-                | ClusterError::Kv(
-                    KvError::SessionExpired { .. }
-                        | KvError::DiskFull { .. }
-                        | KvError::DeletesTooMuch { .. }
-                        | KvError::NoSuchRestore { .. }
-                        | KvError::Removed { .. }
-                        | KvError::LeaderVersion { .. }
-                        | KvError::Auth(aspen_model::AuthError::Outdated)
-                )
-        );
+        // the session was forgotten, the disk filled up, permissions were changed, a node was removed, refused
+        // or stopped, or an older leader was elected.
+        let is_transient = matches!(&error, ClusterError::Kv(error) if error.is_transient());
+        let says_nothing_of_earlier_ones = is_transient
+            || matches!(
+                error,
+                ClusterError::UnknownNode { .. }
+                    | ClusterError::Unreachable { .. }
+                    | ClusterError::QuorumAtStake { .. }
+                    | ClusterError::Kv(
+                        KvError::SessionExpired { .. }
+                            | KvError::DiskFull { .. }
+                            | KvError::DeletesTooMuch { .. }
+                            | KvError::NoSuchRestore { .. }
+                            | KvError::Storage { .. }
+                            | KvError::LeaderVersion { .. }
+                            | KvError::Auth(aspen_model::AuthError::Outdated)
+                    )
+            );
         if self.unknown && says_nothing_of_earlier_ones { self.outcome_unknown() } else { error }
     }
 
     /// The error of a request that gets no further attempt, because its caller has gone.
     pub(super) fn abandoned(&self) -> ClusterError {
-        let unsent = KvError::Stopping { reason: "the request was cancelled".to_owned() };
-        if self.unknown { self.outcome_unknown() } else { unsent.into() }
+        self.refusal(KvError::Stopping { reason: "the request was cancelled".to_owned() }.into())
     }
 
     fn outcome_unknown(&self) -> ClusterError {
@@ -201,6 +204,25 @@ mod tests {
             let mut second = Retry::within_ms(1_000);
             assert_eq!(second.settle(unknown(), true).await, Ok(None));
             assert_eq!(second.settle(refused(), true).await.unwrap_err().code(), "outcome_unknown");
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_failure_of_a_node_leaves_the_outcome_of_an_unanswered_attempt_unknown() {
+        let (node_id, reason) = (NodeId(2), String::new);
+        for error in [
+            ClusterError::Unreachable { node_id, reason: reason() },
+            ClusterError::QuorumAtStake { voters: [node_id].into(), silent: [node_id].into(), needed: 1 },
+            KvError::MemberRefused { node_id, reason: reason() }.into(),
+            KvError::Removed { node_id }.into(),
+            KvError::Stopping { reason: reason() }.into(),
+            KvError::Storage { reason: reason() }.into(),
+            KvError::NotInitialized.into(),
+        ] {
+            let mut retry = Retry::within_ms(1_000);
+            assert_eq!(retry.refusal(error.clone()), error);
+            assert_eq!(retry.settle(unknown(), true).await, Ok(None));
+            assert_eq!(retry.refusal(error.clone()).code(), "outcome_unknown", "{error}");
         }
     }
 

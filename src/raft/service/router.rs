@@ -48,8 +48,8 @@ impl Router {
                 Route::Local => self.lead(&request, retry.left_ms()).await,
                 Route::Remote(leader) => self.ask(leader, &request, repeatable, retry.left_ms()).await,
                 Route::NoLeader(reason) => Attempt::NotDelivered(reason),
-                Route::NotInitialized => return Err(KvError::NotInitialized.into()),
-                Route::Stopped(reason) => return Err(KvError::Stopping { reason }.into()),
+                Route::NotInitialized => Attempt::Done(Err(KvError::NotInitialized.into())),
+                Route::Stopped(reason) => Attempt::Done(Err(KvError::Stopping { reason }.into())),
             };
             match retry.settle(attempt, repeatable).await {
                 Ok(Some(reply)) => return Ok(reply),
