@@ -42,6 +42,11 @@ pub enum RecoverError {
         "the node does not belong to a cluster, so there is nothing to recover: start it, and run `aspen init`"
     )]
     NoCluster,
+    /// A snapshot is ahead of the state. The next start would install it, together with its old membership.
+    #[error(
+        "the node has a snapshot that it has not installed yet: start the node, which installs it even without a quorum, stop it once `aspen status` answers, and run this command again"
+    )]
+    SnapshotPending,
     /// The metadata could not be changed.
     #[error("{0}. Fix the cause, then run this command again: it resumes where it stopped")]
     Metadata(#[from] MetadataError),
@@ -66,7 +71,7 @@ fn advice(damage: &Corruption) -> String {
 impl RecoverError {
     /// Whether nothing was changed.
     pub fn is_refusal(&self) -> bool {
-        matches!(self, Self::Verify(_) | Self::Damaged(_) | Self::NoCluster)
+        matches!(self, Self::Verify(_) | Self::Damaged(_) | Self::NoCluster | Self::SnapshotPending)
     }
 }
 
@@ -124,9 +129,9 @@ pub struct Recovered {
 /// Verifies the survivor's directory, and plans the recovery. It changes nothing.
 ///
 /// # Errors
-/// If the directory is corrupt or unreadable, or belongs to no cluster.
+/// If the directory is corrupt or unreadable, belongs to no cluster, or has a snapshot to install.
 pub fn plan(dir: &Path) -> Result<RecoveryPlan, RecoverError> {
-    let Survey { report, log, state: facts, public_key, recovery, .. } = verify::survey(dir)?;
+    let Survey { report, log, state: facts, snapshots, public_key, recovery, .. } = verify::survey(dir)?;
     if let Some(damage) = report.damage.first() {
         return Err(RecoverError::Damaged(damage.clone()));
     }
@@ -134,6 +139,10 @@ pub fn plan(dir: &Path) -> Result<RecoveryPlan, RecoverError> {
     else {
         return Err(RecoverError::NoCluster);
     };
+    // An interrupted recovery is not refused, because the node cannot start until it is complete.
+    if recovery.is_none() && snapshots.iter().any(|snapshot| snapshot.meta.last_log_id > facts.applied) {
+        return Err(RecoverError::SnapshotPending);
+    }
     let membership = last_membership(&log, facts.membership).map_err(RecoverError::Damaged)?;
     let members = members(&membership);
     if report.cluster_id.is_none() || members.is_empty() {

@@ -2,7 +2,7 @@
 
 use aspen_model::PublicKey;
 use openraft::Membership;
-use openraft::storage::RaftLogStorageExt;
+use openraft::storage::{RaftLogStorageExt, StorageHelper};
 use openraft::vote::RaftLeaderId;
 
 use super::*;
@@ -156,4 +156,22 @@ fn log_that_a_snapshot_has_overtaken_begins_behind_the_state() {
     let content = store.content().unwrap();
     assert_eq!((id.index, content.purged), (ahead.index + 1, Some(ahead)));
     assert_eq!(content.log.len(), 2);
+}
+
+#[test]
+fn recovery_is_refused_until_a_start_has_installed_a_pending_snapshot() {
+    let (store, leader) = (Store::begun(), Store::written(Closed::Cleanly));
+    let sent = leader.snapshot();
+    std::fs::copy(&sent, store.dir().join(SNAPSHOT_DIR).join(sent.file_name().unwrap())).unwrap();
+    let error = plan(store.dir()).err().unwrap();
+    assert!(error.is_refusal() && matches!(error, RecoverError::SnapshotPending), "{error}");
+
+    let start = || {
+        let mut open = Open::at(store.dir()).unwrap();
+        run(StorageHelper::new(&mut open.log, &mut open.state).get_initial_state()).unwrap()
+    };
+    start();
+    let Recovered { log_id, .. } = plan(store.dir()).unwrap().carry_out().unwrap();
+    assert_eq!(log_id.index, 30, "the new membership follows the snapshot");
+    assert_eq!(*start().membership_state.effective().log_id(), Some(log_id));
 }
