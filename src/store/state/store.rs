@@ -53,7 +53,7 @@ use super::StateMachine;
 use crate::apply::lease_clock::LeaseClock;
 use crate::background::periodic::{PeriodicWork, Trigger};
 use crate::background::throttle::{Pace, Sizes};
-use crate::batch::{self, BatchEntry, Marks, PublishedMarks};
+use crate::batch::{self, AppliedBatch, BatchEntry, Marks, PublishedMarks};
 use crate::cluster_clock::ClusterClock;
 use crate::corruption::{Corruption, CorruptionAlarm, Place, panic_message};
 use crate::disk::{self, Disk, RealDisk};
@@ -369,13 +369,26 @@ impl Store {
             if writer.unsaved_bytes() - unsaved_bytes >= self.options.unsaved_wanted_bytes() {
                 writer.end_oversized_layer();
             }
-            let entries = &entries[..applied.results.len()];
-            let may_admit = entries.iter().any(BatchEntry::may_admit);
-            let admissions = may_admit.then(|| admissions::copy(&writer)).transpose()?;
-            self.leases.follow(&applied.leases, &writer)?;
-            self.publish(&writer, applied.marks, admissions);
-            Ok(applied.results)
+            self.finish_batch(&mut writer, entries, applied)
         })
+    }
+
+    /// Updates the admissions and the lease clock after a batch, and publishes it. A failure here fails the
+    /// batch, because a checkpoint would otherwise write entries that lie beyond the published index.
+    fn finish_batch(
+        &self,
+        writer: &mut TableWriter,
+        entries: &[BatchEntry],
+        applied: AppliedBatch,
+    ) -> Result<Vec<Applied>, StateError> {
+        let may_admit = entries[..applied.results.len()].iter().any(BatchEntry::may_admit);
+        let admissions = writer.batch(|writer| {
+            let admissions = may_admit.then(|| admissions::copy(writer)).transpose()?;
+            self.leases.follow(&applied.leases, writer)?;
+            Ok(admissions)
+        })?;
+        self.publish(writer, applied.marks, admissions);
+        Ok(applied.results)
     }
 
     /// Applies as many of the entries as it can without waiting for the disk or for another thread.
@@ -388,12 +401,7 @@ impl Store {
         }
         self.with_alarm(|| match writer.without_disk(|writer| batch::apply(writer, entries)) {
             Err(StateError::NotInMemory) => Ok(Vec::new()),
-            applied => {
-                let applied = applied?;
-                self.leases.follow(&applied.leases, &writer)?;
-                self.publish(&writer, applied.marks, None);
-                Ok(applied.results)
-            }
+            applied => self.finish_batch(&mut writer, entries, applied?),
         })
     }
 

@@ -247,3 +247,35 @@ impl Store {
 fn blocking(wait: Duration) -> Duration {
     if cfg!(madsim) { Duration::ZERO } else { wait }
 }
+
+#[cfg(test)]
+mod tests {
+    use aspen_model::{Request, RestoreId};
+
+    use super::*;
+    use crate::apply::tests::restore_steps;
+    use crate::batch::{BatchEntry, BatchPayload};
+    use crate::durability::watermarks::Progress;
+    use crate::mvcc::table::Table;
+    use crate::offline::verify::tests::store::id;
+    use crate::state::store::in_memory;
+
+    #[test]
+    fn a_batch_that_fails_after_its_entries_are_applied_is_never_checkpointed() {
+        let progress = Arc::new(Progress::default());
+        progress.set_flushed(Some(1));
+        let state = in_memory(progress);
+        let store = &state.state;
+        let apply = |index, request: Request| {
+            store.apply(&[BatchEntry::awaited(id(index), BatchPayload::Request(request.into()))])
+        };
+        let steps = restore_steps(RestoreId(uuid::Uuid::from_u128(1)), &[vec!["a"]]);
+        let [begin, chunk, commit] = <[_; 3]>::try_from(steps).unwrap().map(Request::new);
+        apply(0, begin).unwrap();
+        apply(1, chunk).unwrap();
+        // The commit moves this corrupt row without reading it, and the lease clock then fails on it.
+        store.writer().put(Table::StagedLeases, &9_u64.to_be_bytes(), vec![7_u8; 16]);
+        assert!(apply(2, commit).is_err());
+        assert!(!store.checkpoint().unwrap(), "entry 2 is not in the flushed log");
+    }
+}
