@@ -5,8 +5,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use aspen_model::{
-    Admission, ClusterError, JoinCall, KvError, NodeId, Request, Revision, SecretHash, Session, TicketId,
-    limits,
+    Admission, ClusterError, DiskState, DiskStatus, JoinCall, KvError, NodeId, Request, Revision, SecretHash,
+    Session, TicketId, limits,
 };
 use aspen_raft::backend::{ClusterController, KeyValueStore};
 use aspen_raft::forward::{ForwardHandler, ForwardReply, ForwardRequest};
@@ -39,6 +39,7 @@ in_memory!(
     a_write_that_the_leader_cannot_apply_is_refused_and_stops_nobody,
     raft_itself_names_the_leader_to_whoever_writes_to_a_follower,
     a_transfer_to_a_named_node_fails_if_a_third_node_wins,
+    a_write_that_full_voters_block_names_a_voter_and_no_learner,
     a_leader_that_answers_another_request_ends_no_later_one,
 );
 
@@ -263,4 +264,17 @@ async fn a_transfer_to_a_named_node_fails_if_a_third_node_wins(storage: Storage)
     for to in [Some(NodeId(3)), None] {
         assert_eq!(cluster.transfer_leader(to).await, Ok(NodeId(3)));
     }
+}
+
+async fn a_write_that_full_voters_block_names_a_voter_and_no_learner(storage: Storage) {
+    let mut router = AspenRouter::new(storage);
+    router.new_cluster(&[1, 2], &[3]).await;
+    let leader = router.serve(1).await;
+    leader.kv.write(put("k", "v")).await.unwrap();
+    for (id, free_bytes) in [(2, Some(5)), (3, Some(1))] {
+        let status = DiskStatus { state: DiskState::Full, free_bytes, reserve_bytes: Some(9), sync_ms: 0 };
+        leader.forwarded.handle(ForwardRequest::ReportDisk { node_id: NodeId(id), status }).await.unwrap();
+    }
+    let error = leader.kv.write(put("k", "w")).await.unwrap_err();
+    assert!(matches!(error, KvError::DiskFull { node_id: NodeId(2), .. }), "{error}");
 }

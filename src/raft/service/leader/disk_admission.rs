@@ -7,7 +7,6 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use aspen_membership::members::is_quorum;
 use aspen_model::duration::human;
 use aspen_model::request::Op;
 use aspen_model::request_op::Request as OneOf;
@@ -120,12 +119,14 @@ impl DiskAdmission {
             Growth::Frees => status.state == DiskState::Exhausted,
         };
         let takes = |node_id: NodeId| !unwell.get(&node_id).is_some_and(&lacks_room);
-        if observe::look(&self.replica.raft, |metrics| is_quorum(&metrics.membership_config, takes)) {
-            return Ok(());
-        }
+        let blocking = observe::look(&self.replica.raft, |metrics| {
+            let mut sets = metrics.membership_config.get_joint_config().iter();
+            sets.find(|set| set.iter().filter(|voter| takes(**voter)).count() <= set.len() / 2).cloned()
+        });
+        let Some(voters) = blocking else { return Ok(()) };
         let (node_id, status) = unwell
             .iter()
-            .filter(|(_, status)| lacks_room(status))
+            .filter(|(node_id, status)| voters.contains(*node_id) && lacks_room(status))
             .min_by_key(|(_, status)| status.free_bytes)
             .expect("voters without room are missing in the majority");
         let reserve = status.reserve_bytes.unwrap_or(0);
