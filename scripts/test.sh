@@ -25,7 +25,7 @@ declare -A STEPS_OF=(
   [short]='format lint-scripts imports messages runner shared-build nextest build clippy short-tests'
   [processes]='next-version without-hiqlite long-tests'
   # The longest come first.
-  [suites]='hosts kubernetes etcd-clients locks openapi console s3 smoke sites monitoring nat nix documents deploy'
+  [suites]='hosts kubernetes etcd-clients locks memory openapi console s3 smoke sites monitoring nat nix documents deploy'
   [hiqlite]='hiqlite-build hiqlite-clippy hiqlite-tests hiqlite-smoke'
   [simulation]='simulation-clippy simulation-test simulate simulate-planted'
   [static]='deny fuzz-lock default-build rustdoc doctests netdev-clippy benchmarks-clippy api'

@@ -161,6 +161,7 @@ declare -A ABOUT_SUITE=(
   [hosts]='a scenario on hosts with systemd'
   [kubernetes]='a control plane on three nodes that are killed, and API servers with 70 MiB of objects'
   [locks]='locks and watches of the command aspen, while members fail one at a time'
+  [memory]='misbehaving clients against a node in 96 MiB'
   [monitoring]='alerts and dashboard, with a Prometheus that scrapes three nodes'
   [nat]='etcdctl and Kubernetes through two NATs while the leader dies'
   [openapi]='generated requests against the OpenAPI description'

@@ -1,0 +1,40 @@
+"""Decides what the end of a call means, and whether a client can understand it."""
+
+from enum import Enum
+
+from grpc import StatusCode
+
+CODES = {str(code.value[0]): code for code in StatusCode}
+
+
+class Outcome(Enum):
+    SERVED = "served"
+    # The node has said that it changed nothing.
+    REFUSED = "refused"
+    # The node has sent an error after which a write may or may not take effect.
+    TIMED_OUT = "timed out"
+    # The node has ended a stream or a connection without an error. It may do that only to a client that stalls.
+    CUT = "cut"
+    # The client has left before the call ended.
+    ABANDONED = "abandoned"
+    UNCLEAR = "unclear"
+
+
+def of_grpc(status: str | None, text: str) -> Outcome:
+    """All requests of the test are valid, so only the errors of a busy node are clear."""
+    match CODES.get(status):
+        case StatusCode.OK:
+            return Outcome.SERVED
+        case StatusCode.RESOURCE_EXHAUSTED if text:
+            return Outcome.REFUSED
+        case StatusCode.UNAVAILABLE | StatusCode.DEADLINE_EXCEEDED if text:
+            return Outcome.TIMED_OUT
+    return Outcome.UNCLEAR
+
+
+def of_http(status: int, body: bytes) -> Outcome:
+    if status == 200:
+        return Outcome.SERVED
+    if b'"message":' not in body:
+        return Outcome.UNCLEAR
+    return {429: Outcome.REFUSED, 503: Outcome.REFUSED, 504: Outcome.TIMED_OUT}.get(status, Outcome.UNCLEAR)

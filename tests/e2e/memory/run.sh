@@ -1,0 +1,51 @@
+#!/usr/bin/env bash
+# Runs random mixes of misbehaving clients against a node with default settings, under a memory limit and without swap.
+# A seed fails if the node exits, if a well-behaved client gets an error or loses an event, if a refusal is no clear
+# error, or if the data differs from a model, before or after a restart. A seed fixes the mix, but not the timing.
+#
+#   tests/e2e/memory/run.sh        3 seeds in 96 MiB with --keys 5000, which a debug build deletes in time
+#   tests/e2e/memory/run.sh [OPTION...] [MIB [SEEDS [FIRST_SEED]]]        a seed takes about 10 s with a release build
+#
+#   --only NAME,...    runs these behaviours instead of a random mix; --help lists their names
+#   --singly           runs each behaviour by itself: all of them, or those of --only
+#   --members 3        runs three members, each under its own limit
+#   --seconds N        how long the clients misbehave (5)
+#   --keys N           how many keys a list, a prefix delete or a revocation covers (100000)
+#
+# Needs root or user namespaces, and the permission to create a control group (v1 or v2) with a memory limit. On Debian,
+# as root, it installs what is missing.
+# ASPEN_BINARIES is a directory with aspen-node and aspen; without it they are built with the profile dev.
+# Exit code: 0 passed, 1 failed, 2 wrong arguments, 77 the test cannot run here.
+set -euo pipefail
+cd "$(dirname "${BASH_SOURCE[0]}")/../../.."
+
+source scripts/lib/isolated.sh
+
+# Prints the control group in which the test creates its own.
+parent_group() {
+  local own
+  own="$(awk -F: '$2 == "memory" { print $3 }' /proc/self/cgroup)"
+  if [[ -n $own ]]; then
+    echo "/sys/fs/cgroup/memory$own"
+  else
+    # In cgroup v2, only the root may have both processes and children with limits.
+    echo "/sys/fs/cgroup$(dirname "$(sed -n 's/^0:://p' /proc/self/cgroup)")"
+  fi
+}
+
+# Fails unless a process can enter a child of the group that has the memory controller.
+prepare_group() {
+  [[ -e $group/memory.limit_in_bytes ]] || echo +memory >"$group/cgroup.subtree_control" || return
+  mkdir "$group/probe" && (echo 0 >"$group/probe/cgroup.procs") && ls "$group/probe/memory.stat"
+}
+
+require install_missing python3:python3 ip:iproute2 unshare:util-linux
+require isolated true
+use_python_env memory tests/e2e/memory/requirements.txt
+group="$(mktemp -d "$(parent_group)/aspen-memory-XXXXXX" 2>&1)" || cannot "$group"
+trap 'find "$group" -depth -type d -exec rmdir {} +' EXIT
+require prepare_group
+exit_if_setup_only "$@"
+(($# > 0)) || set -- --keys 5000
+ulimit -n hard
+run_scenario tests/e2e/memory/run.py --group "$group" "$@"
