@@ -20,9 +20,6 @@ pub const ENDPOINT_FILE_NAME: &str = "endpoint";
 
 const LOCK_FILE_NAME: &str = "lock";
 
-/// The extension of a file that is still being written.
-const UNFINISHED_EXTENSION: &str = "new";
-
 /// The directory of an embedded Hiqlite node. The name must stay stable.
 pub const HIQLITE_DIR: &str = "hiqlite";
 
@@ -258,21 +255,11 @@ pub(super) fn write_endpoint_file(dir: &Path, ticket: &str) -> Result<(), DataDi
     if fs::read_to_string(&path).is_ok_and(|written| written.trim_end() == ticket) {
         return Ok(());
     }
-    let written = replace_file(&path, format!("{ticket}\n").as_bytes());
+    let written = disk::replace_public_file(&RealDisk, &path, format!("{ticket}\n").as_bytes());
     if written.is_err() {
-        fs::remove_file(path.with_extension(UNFINISHED_EXTENSION)).ok();
+        fs::remove_file(disk::replacement_path(&path)).ok();
     }
     written.map_err(|source| DataDirError::of(&path, source))
-}
-
-/// Replaces a file atomically and durably. Unlike [`disk::replace_file`], it leaves the mode to the umask.
-pub(super) fn replace_file(path: &Path, bytes: &[u8]) -> io::Result<()> {
-    let unfinished = path.with_extension(UNFINISHED_EXTENSION);
-    let mut file = File::create(&unfinished)?;
-    file.write_all(bytes)?;
-    file.sync_all()?;
-    fs::rename(&unfinished, path)?;
-    RealDisk.sync_dir(disk::parent(path))
 }
 
 /// Makes the directory, and those above it, where they are missing. As long as it holds no node's data, their names

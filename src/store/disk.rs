@@ -307,14 +307,33 @@ pub fn remove_if_there(disk: &dyn Disk, path: &Path) -> io::Result<()> {
 /// # Errors
 /// Those of the disk. The file then has its old content or the new one.
 pub fn replace_file(disk: &dyn Disk, path: &Path, bytes: &[u8]) -> io::Result<()> {
-    let new = path.with_extension("new");
+    let new = replacement_path(path);
     // A stale file would keep its mode.
     remove_if_there(disk, &new)
         .map_err(|error| io::Error::new(error.kind(), format!("cannot remove {}: {error}", new.display())))?;
-    let file = disk.create_private(&new)?;
+    write_and_rename(disk, &*disk.create_private(&new)?, path, bytes)
+}
+
+/// Like [`replace_file`], but the umask decides who may read the file.
+///
+/// # Errors
+/// Those of [`replace_file`].
+pub fn replace_public_file(disk: &dyn Disk, path: &Path, bytes: &[u8]) -> io::Result<()> {
+    let new = replacement_path(path);
+    remove_if_there(disk, &new)?;
+    write_and_rename(disk, &*disk.create(&new)?, path, bytes)
+}
+
+/// The path at which a file's replacement is written. A crash or an error may leave a file there.
+pub fn replacement_path(path: &Path) -> PathBuf {
+    path.with_extension("new")
+}
+
+/// Fills the empty `file`, which is at the [`replacement_path`], and durably renames it to `path`.
+fn write_and_rename(disk: &dyn Disk, file: &dyn DiskFile, path: &Path, bytes: &[u8]) -> io::Result<()> {
     file.write_all_at(0, bytes)?;
     file.sync()?;
-    disk.rename(&new, path)?;
+    disk.rename(&replacement_path(path), path)?;
     disk.sync_dir(parent(path))
 }
 
@@ -347,4 +366,28 @@ pub struct Room {
     pub total_bytes: u64,
     /// The space that this process may still use.
     pub free_bytes: u64,
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs::{self, Permissions};
+    use std::os::unix::fs::PermissionsExt;
+
+    use super::*;
+
+    #[test]
+    fn replaced_file_takes_neither_content_nor_mode_from_a_leftover() {
+        let dir = tempfile::tempdir().unwrap();
+        let (path, leftover) = (dir.path().join("file"), dir.path().join("file.new"));
+        let mode = || fs::metadata(&path).unwrap().permissions().mode() & 0o777;
+        fs::write(&path, "old").unwrap();
+        for (replace, expected_mode) in [replace_file, replace_public_file].into_iter().zip([0o600, mode()]) {
+            fs::write(&leftover, "a longer leftover").unwrap();
+            fs::set_permissions(&leftover, Permissions::from_mode(0o777)).unwrap();
+            replace(&RealDisk, &path, b"new").unwrap();
+            assert_eq!(fs::read_to_string(&path).unwrap(), "new");
+            assert_eq!(mode(), expected_mode);
+            assert!(!leftover.exists());
+        }
+    }
 }

@@ -10,9 +10,10 @@ use std::io;
 use std::path::Path;
 
 use aspen_model::NodeId;
+use aspen_store::disk::{self, RealDisk};
 use serde::{Deserialize, Serialize};
 
-use crate::data_dir::{DataDirError, replace_file};
+use crate::data_dir::DataDirError;
 
 /// The file's name. It must stay stable.
 pub(super) const RECORD_FILE: &str = "in-memory";
@@ -51,7 +52,7 @@ impl Record {
     pub(super) fn write(&self, dir: &Path) -> Result<(), DataDirError> {
         let path = dir.join(RECORD_FILE);
         let json = serde_json::to_vec(self).expect("a record is JSON");
-        replace_file(&path, &json).map_err(|source| DataDirError::of(&path, source))
+        disk::replace_public_file(&RealDisk, &path, &json).map_err(|source| DataDirError::of(&path, source))
     }
 }
 

@@ -1,11 +1,11 @@
 //! The file with a node's [`Record`] of recoveries. It is one checksummed record, which is replaced atomically.
 
-use std::fs::{self, File};
-use std::io::{self, Write};
+use std::fs;
+use std::io;
 use std::path::Path;
 
 use aspen_membership::recovery::record::Record;
-use aspen_store::disk;
+use aspen_store::disk::{self, RealDisk};
 use aspen_store::format::record::{seal, unseal};
 
 /// Its name in the data directory. Must stay stable.
@@ -27,11 +27,5 @@ pub fn load(dir: &Path) -> io::Result<Record> {
 /// # Errors
 /// Those of the disk.
 pub fn save(record: &Record, dir: &Path) -> io::Result<()> {
-    let path = dir.join(RECORD_FILE);
-    let unfinished = path.with_extension("new");
-    let mut file = File::create(&unfinished)?;
-    file.write_all(&seal(record))?;
-    file.sync_all()?;
-    fs::rename(&unfinished, &path)?;
-    File::open(disk::parent(&path))?.sync_all()
+    disk::replace_public_file(&RealDisk, &dir.join(RECORD_FILE), &seal(record))
 }
