@@ -116,8 +116,6 @@ pub enum Action {
 pub struct Repaired {
     /// Where the corrupt files are now.
     pub kept: Vec<PathBuf>,
-    /// Log entries applied.
-    pub applied_entries: u64,
     /// The last log index in the new state.
     pub applied_index: Option<u64>,
 }
@@ -265,7 +263,6 @@ impl Plan {
                 for file in damaged_snapshots {
                     repaired.kept.push(set_aside(file)?);
                 }
-                repaired.applied_entries = to - from;
                 repaired.applied_index = state.applied.map(|applied| applied.index);
             }
         }
