@@ -10,7 +10,6 @@
 
 use aspen_model::limits::LEASES_MAX_COUNT;
 use aspen_model::{ClusterVersion, KvError, LeaseGrantRequest, LeaseGrantResponse, LeaseRevocation, Request};
-use bytes::Bytes;
 
 use super::keys::Run;
 use super::lease_clock::LeaseChange;
@@ -66,11 +65,8 @@ impl Applier<'_> {
             if crate::testing::planted::has(crate::testing::planted::Bug::LeaseLeavesKeys) {
                 return Ok(());
             }
-            let live = read::live(&tables, key)?.ok_or_else(|| StateError::Malformed {
-                table: Table::LeaseKeys,
-                key: Bytes::copy_from_slice(key),
-                reason: "the key does not exist".to_owned(),
-            })?;
+            let live = read::live(&tables, key)?
+                .ok_or_else(|| StateError::malformed(Table::LeaseKeys, key, "the key does not exist"))?;
             self.tables.spill_if_full()?;
             self.delete_key(key, live, &mut run);
             Ok(())

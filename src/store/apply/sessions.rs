@@ -22,7 +22,6 @@ use std::cmp::Ordering;
 use std::ops::Bound;
 
 use aspen_model::{KvError, Request, Revision, Session, limits};
-use bytes::Bytes;
 
 use super::Applier;
 use crate::mvcc::encoding;
@@ -169,8 +168,8 @@ impl Applier<'_> {
 }
 
 fn out_of_order(stamp: &[u8]) -> StateError {
-    let reason = "it refers to a session that does not exist, or was last used at another time".to_owned();
-    StateError::Malformed { table: Table::SessionOrder, key: Bytes::copy_from_slice(stamp), reason }
+    let reason = "it refers to a session that does not exist, or was last used at another time";
+    StateError::malformed(Table::SessionOrder, stamp, reason)
 }
 
 fn replay(id: &[u8], encoded: &[u8]) -> Result<Answer, StateError> {

@@ -80,6 +80,6 @@ fn oldest(applier: &Applier<'_>) -> Result<(u64, Vec<u8>), StateError> {
 }
 
 fn out_of_order(key: &[u8]) -> StateError {
-    let reason = "the session order does not match the sessions".to_owned();
-    StateError::Malformed { table: Table::SessionOrder, key: key.to_vec().into(), reason }
+    let reason = "the session order does not match the sessions";
+    StateError::malformed(Table::SessionOrder, key, reason)
 }

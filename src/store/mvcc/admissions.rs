@@ -213,8 +213,7 @@ pub(super) fn ticket_hash(key: &[u8]) -> Result<SecretHash, StateError> {
 }
 
 fn malformed(key: &[u8], reason: &str) -> StateError {
-    let key = Bytes::copy_from_slice(key);
-    StateError::Malformed { table: Table::Admissions, key, reason: reason.to_owned() }
+    StateError::malformed(Table::Admissions, key, reason)
 }
 
 /// Checks that a row decodes as the type that its key indicates.

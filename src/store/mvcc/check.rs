@@ -12,7 +12,6 @@
 //! back to the compacted revision. A lease and its keys refer to each other.
 
 use aspen_model::Revision;
-use bytes::Bytes;
 
 use super::encoding::{self, Change, Live, Previous};
 use super::error::StateError;
@@ -53,11 +52,7 @@ impl RowOrder {
         if self.last().is_some_and(|last| last >= key) {
             let last = self.last().unwrap_or_default().escape_ascii();
             let reason = format!("it is out of order after key \"{last}\": a page is misplaced");
-            return Err(StateError::Malformed {
-                table: self.table,
-                key: Bytes::copy_from_slice(key),
-                reason,
-            });
+            return Err(StateError::malformed(self.table, key, reason));
         }
         key.clone_into(self.last.get_or_insert_default());
         self.rows += 1;
@@ -83,8 +78,7 @@ pub(crate) fn check_row(
     key: &[u8],
     value: &[u8],
 ) -> Result<(), StateError> {
-    let malformed =
-        |reason: String| StateError::Malformed { table, key: Bytes::copy_from_slice(key), reason };
+    let malformed = |reason: String| StateError::malformed(table, key, reason);
     match table {
         Table::Keys => {
             let (live, _): (Live, _) = encoding::unseal_open(table, key, value)?;
@@ -164,7 +158,7 @@ fn check_versions(table: Table, row: &[u8], live: Live) -> Result<(), StateError
         "version {} of a key created at revision {} cannot have been written at revision {}",
         live.version, live.create_revision, live.changed.revision
     );
-    Err(StateError::Malformed { table, key: Bytes::copy_from_slice(row), reason })
+    Err(StateError::malformed(table, row, reason))
 }
 
 /// Checks that the row of a change is there, and that the change set the key or deleted it.
@@ -177,7 +171,7 @@ fn ensure_change(tables: &Tables, key: &[u8], at: Change, is_put: bool) -> Resul
 
 fn check_changed(tables: &Tables, head: &Head, key: &[u8], value: &[u8]) -> Result<(), StateError> {
     let table = Table::Changes;
-    let malformed = |reason| StateError::Malformed { table, key: Bytes::copy_from_slice(key), reason };
+    let malformed = |reason: String| StateError::malformed(table, key, reason);
     let at = Change::from_key(key)?;
     let (changed, stored) = open_change(key, value)?;
     stored.check()?;

@@ -90,11 +90,7 @@ impl Change {
     }
 
     pub(crate) fn from_key(key: &[u8]) -> Result<Self, StateError> {
-        let malformed = || StateError::Malformed {
-            table: Table::Changes,
-            key: Bytes::copy_from_slice(key),
-            reason: "the row key is not 12 bytes long".to_owned(),
-        };
+        let malformed = || StateError::malformed(Table::Changes, key, "the row key is not 12 bytes long");
         let (revision, sub) = key.split_first_chunk().ok_or_else(malformed)?;
         let sub = sub.try_into().map_err(|_| malformed())?;
         Ok(Self { revision: Revision(u64::from_be_bytes(*revision)), sub: u32::from_be_bytes(sub) })
@@ -212,11 +208,8 @@ pub(crate) fn unseal_message<M: Message + Default>(
     key: &[u8],
     sealed: &[u8],
 ) -> Result<M, StateError> {
-    M::decode(unseal(table, key, sealed)?).map_err(|error| StateError::Malformed {
-        table,
-        key: Bytes::copy_from_slice(key),
-        reason: error.to_string(),
-    })
+    M::decode(unseal(table, key, sealed)?)
+        .map_err(|error| StateError::malformed(table, key, error.to_string()))
 }
 
 /// Checks a sealed value and returns its content: header and raw bytes.
@@ -243,11 +236,7 @@ pub(crate) fn open<'a, H: Deserialize<'a>>(
     key: &[u8],
     content: &'a [u8],
 ) -> Result<(H, &'a [u8]), StateError> {
-    postcard::take_from_bytes(content).map_err(|error| StateError::Malformed {
-        table,
-        key: Bytes::copy_from_slice(key),
-        reason: error.to_string(),
-    })
+    postcard::take_from_bytes(content).map_err(|error| StateError::malformed(table, key, error.to_string()))
 }
 
 /// Checks a sealed value and splits it.

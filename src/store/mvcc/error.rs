@@ -93,6 +93,10 @@ impl StateError {
         Self::Database(Box::new(error.into()))
     }
 
+    pub(crate) fn malformed(table: Table, key: &[u8], reason: impl Into<String>) -> Self {
+        Self::Malformed { table, key: Bytes::copy_from_slice(key), reason: reason.into() }
+    }
+
     /// Whether the error is a failed I/O operation, which does not imply corruption.
     pub(crate) fn is_io_failure(&self) -> bool {
         matches!(self, Self::Database(error) if is_io_failure(error))

@@ -29,11 +29,7 @@ pub(crate) fn lease_key(id: u64) -> [u8; 8] {
 
 /// Decodes the lease ID from a key of [`Table::Leases`].
 pub(crate) fn lease_id(key: &[u8]) -> Result<i64, StateError> {
-    let malformed = || StateError::Malformed {
-        table: Table::Leases,
-        key: Bytes::copy_from_slice(key),
-        reason: "the row key is not 8 bytes long".to_owned(),
-    };
+    let malformed = || StateError::malformed(Table::Leases, key, "the row key is not 8 bytes long");
     Ok(i64::from_be_bytes(key.try_into().map_err(|_| malformed())?))
 }
 

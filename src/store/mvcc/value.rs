@@ -52,8 +52,7 @@ impl StoredValue<'_> {
 }
 
 fn corrupt(at: Change, error: &ExpandError) -> StateError {
-    let key = Bytes::copy_from_slice(&at.to_key());
-    StateError::Malformed { table: Table::Changes, key, reason: error.to_string() }
+    StateError::malformed(Table::Changes, &at.to_key(), error.to_string())
 }
 
 /// The row of the change that sets a key.

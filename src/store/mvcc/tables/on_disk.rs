@@ -49,11 +49,10 @@ impl Bodies {
     ) -> Result<DiskSlice, StateError> {
         let Self(table, Some(bodies)) = self else { return Ok(DiskSlice::Page(stored)) };
         let Some(rest) = split_rows::rest_of(stored.value()) else { return Ok(DiskSlice::Page(stored)) };
-        let body = bodies.get(key).map_err(StateError::database)?.ok_or_else(|| StateError::Malformed {
-            table: *table,
-            key: Bytes::copy_from_slice(key),
-            reason: "the first part of the row is missing".to_owned(),
-        })?;
+        let body = bodies
+            .get(key)
+            .map_err(StateError::database)?
+            .ok_or_else(|| StateError::malformed(*table, key, "the first part of the row is missing"))?;
         Ok(DiskSlice::Joined(split_rows::join(buffer, body.value(), rest)))
     }
 }
@@ -254,7 +253,7 @@ pub(crate) fn append_rows<S: Deref<Target = [u8]>>(
 fn not_appended(table: Table, key: &[u8], error: CursorError) -> StateError {
     match error {
         CursorError::Storage(error) => StateError::database(error),
-        other => StateError::Malformed { table, key: Bytes::copy_from_slice(key), reason: other.to_string() },
+        other => StateError::malformed(table, key, other.to_string()),
     }
 }
 

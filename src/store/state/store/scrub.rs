@@ -8,8 +8,6 @@ use std::ops::Bound;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use bytes::Bytes;
-
 use super::Store;
 use crate::corruption::{Corruption, CorruptionAlarm, panic_as_corruption};
 use crate::db::checksummed_file::ChecksummedFile;
@@ -138,8 +136,8 @@ fn check_backward_scan(
         let (key, _) = row?;
         back += 1;
         if back > forth {
-            let reason = "a range scan skips it: a page is misplaced".to_owned();
-            return Err(StateError::Malformed { table, key: Bytes::copy_from_slice(&key), reason });
+            let reason = "a range scan skips it: a page is misplaced";
+            return Err(StateError::malformed(table, &key, reason));
         }
     }
     if back == forth {
