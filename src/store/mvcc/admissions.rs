@@ -11,11 +11,11 @@ use aspen_model::{Admitted, ClusterVersion, NodeId, OutstandingTicket, PublicKey
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::encoding;
 use super::error::StateError;
 use super::machine::Machine;
 use super::table::Table;
 use super::tables::{TableWriter, Tables};
+use super::{encoding, read};
 
 // The first byte of a row's key. They must stay stable.
 const TICKET: u8 = b't';
@@ -93,9 +93,7 @@ pub(crate) fn machine_key(public_key: &PublicKey) -> Vec<u8> {
 
 /// The machine with a key, if it is recorded.
 pub(crate) fn machine(tables: &Tables, public_key: &PublicKey) -> Result<Option<Machine>, StateError> {
-    let key = machine_key(public_key);
-    let Some(sealed) = tables.get(Table::Admissions, &key)? else { return Ok(None) };
-    Ok(Some(encoding::unseal_open(Table::Admissions, &key, &sealed)?.0))
+    read::header(tables, Table::Admissions, &machine_key(public_key))
 }
 
 /// The key of the row with the cluster's version.
@@ -103,15 +101,12 @@ pub(crate) const VERSION_KEY: &[u8] = &[VERSION];
 
 /// The cluster's version. It has no row before it was raised.
 pub(crate) fn cluster_version(tables: &Tables) -> Result<ClusterVersion, StateError> {
-    let Some(sealed) = tables.get(Table::Admissions, VERSION_KEY)? else { return Ok(ClusterVersion::FIRST) };
-    Ok(encoding::unseal_open(Table::Admissions, VERSION_KEY, &sealed)?.0)
+    Ok(read::header(tables, Table::Admissions, VERSION_KEY)?.unwrap_or(ClusterVersion::FIRST))
 }
 
 /// A ticket, if it is known.
 pub(crate) fn ticket(tables: &Tables, hash: &SecretHash) -> Result<Option<IssuedTicket>, StateError> {
-    let key = ticket_key(hash);
-    let Some(sealed) = tables.get(Table::Admissions, &key)? else { return Ok(None) };
-    Ok(Some(encoding::unseal_open(Table::Admissions, &key, &sealed)?.0))
+    read::header(tables, Table::Admissions, &ticket_key(hash))
 }
 
 /// All tickets, by the keys of their rows.
@@ -155,9 +150,7 @@ pub(crate) fn open_secrets(tables: &Tables, now_ms: u64) -> Result<Vec<SecretHas
 
 /// What is known of one node.
 pub(crate) fn node(tables: &Tables, node_id: NodeId) -> Result<Option<Admitted>, StateError> {
-    let key = node_key(node_id);
-    let Some(sealed) = tables.get(Table::Admissions, &key)? else { return Ok(None) };
-    Ok(Some(encoding::unseal_open(Table::Admissions, &key, &sealed)?.0))
+    read::header(tables, Table::Admissions, &node_key(node_id))
 }
 
 /// All admitted nodes.

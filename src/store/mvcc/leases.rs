@@ -11,7 +11,7 @@ use serde::Serialize;
 use super::error::StateError;
 use super::table::Table;
 use super::tables::Tables;
-use super::{auth, encoding};
+use super::{auth, read};
 
 /// A lease's row.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -38,9 +38,7 @@ pub(crate) fn lease(tables: &Tables, id: u64) -> Result<Option<Lease>, StateErro
     if id == 0 {
         return Ok(None);
     }
-    let key = lease_key(id);
-    let Some(sealed) = tables.get(Table::Leases, &key)? else { return Ok(None) };
-    Ok(Some(encoding::unseal_open(Table::Leases, &key, &sealed)?.0))
+    read::header(tables, Table::Leases, &lease_key(id))
 }
 
 /// The first keys of a lease, and whether there are more.

@@ -5,6 +5,7 @@
 
 use aspen_model::{KeyRange, KeyValue, limits};
 use bytes::{Bytes, BytesMut};
+use serde::de::DeserializeOwned;
 
 use super::encoding::{self, Change, Changed, Live, Previous};
 use super::error::StateError;
@@ -16,10 +17,19 @@ use super::value::{StoredValue, open_change, original_row_bytes};
 /// blocking thread, because a short transaction can compare it thousands of times.
 const GROWTH_IN_TASK_MAX_BYTES: usize = 16 * 1024;
 
+/// Verifies a row and decodes its header. Returns `None` if the row does not exist.
+pub(super) fn header<H: DeserializeOwned>(
+    tables: &Tables,
+    table: Table,
+    key: &[u8],
+) -> Result<Option<H>, StateError> {
+    let Some(sealed) = tables.get(table, key)? else { return Ok(None) };
+    Ok(Some(encoding::unseal_open(table, key, &sealed)?.0))
+}
+
 /// The row of a key; none if it does not exist.
 pub(crate) fn live(tables: &Tables, key: &[u8]) -> Result<Option<Live>, StateError> {
-    let Some(sealed) = tables.get(Table::Keys, key)? else { return Ok(None) };
-    Ok(Some(encoding::unseal_open(Table::Keys, key, &sealed)?.0))
+    header(tables, Table::Keys, key)
 }
 
 /// The value of a key that is or was live.
