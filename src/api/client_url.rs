@@ -21,27 +21,27 @@ pub struct ClientUrl {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AllowedHost(String);
 
-/// Text that is no [`ClientUrl`]. The messages leave the text out, because it may contain a password.
+/// Why a text is not a valid [`ClientUrl`]. The messages leave the text out, because it may contain a password.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ParseClientUrlError {
-    /// It has no scheme, or another one.
+    /// The scheme is missing, or is neither `http` nor `https`.
     #[error("the URL must begin with http:// or https://")]
     Scheme,
     /// Its host is malformed.
     #[error("the URL must have a valid host name or IP address")]
     Host,
-    /// Clients of gRPC do not agree on a default port.
+    /// The port is missing or invalid. gRPC clients do not agree on a default port.
     #[error("the URL must have a port from 1 to 65535")]
     Port,
     /// Its host is 0.0.0.0 or `[::]`.
     #[error("the URL has a wildcard address, which no client can connect to")]
     Wildcard,
-    /// It has more than clients of etcd accept.
+    /// The URL has a user, a path, a query or a fragment, which etcd's clients do not accept.
     #[error("the URL must not have a user, a path, a query or a fragment")]
     Excess,
 }
 
-/// Text that is no [`AllowedHost`].
+/// A text that is not a valid [`AllowedHost`].
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("'{0}' is not a valid host name: write it in full, without a wildcard, a scheme or a port")]
 pub struct ParseAllowedHostError(String);

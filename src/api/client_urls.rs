@@ -31,7 +31,7 @@ type Urls = BTreeMap<NodeId, Vec<String>>;
 pub struct ClientUrls(OnceLock<Urls>);
 
 impl ClientUrls {
-    /// What a member advertises. It is empty if that is nothing, or not known.
+    /// The URLs that a member advertises. The list is empty if it advertises none, or if they are not known.
     pub(crate) fn of(&self, services: &Services, node_id: NodeId) -> Vec<String> {
         let reported = services.replica.reports.last(node_id).map(|last| last.client_urls);
         reported.or_else(|| self.0.get()?.get(&node_id).cloned()).unwrap_or_default()

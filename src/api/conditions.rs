@@ -25,7 +25,7 @@ pub(crate) struct Conditions {
     auth_revision: u64,
     /// Polls in a row that found no leader.
     pub(crate) leaderless_count: u64,
-    /// Polls in a row that found no leader, or a disk that takes no entries.
+    /// Polls in a row in which the node had no leader or was not serving, for example because of a full disk.
     stuck_count: u64,
     pub(crate) is_ready: bool,
 }
@@ -71,7 +71,7 @@ impl Shared {
 }
 
 impl ApiState {
-    /// Whether a node in this state takes reads and writes, and votes if it is to.
+    /// Whether a node in this state is ready: it serves, and waits neither to become a voter nor for `auth_enabled`.
     pub(crate) fn is_ready(&self, state: NodeState) -> bool {
         state == NodeState::Serving && !self.cluster.awaits_vote() && !self.access.awaits_auth()
     }

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// A request waits in one queue at a time.
+/// Records when a request last waited in a queue. A request waits in one queue at a time.
 #[derive(Debug, Default)]
 pub(crate) struct Deadline(Mutex<Queued>);
 
@@ -45,7 +45,7 @@ impl Deadline {
         None
     }
 
-    /// Waits in a queue, which must have a timeout of its own.
+    /// Awaits `wait` with the request's timeout suspended, so `wait` must have a timeout of its own.
     pub(crate) async fn suspend_for<F: Future + Unpin>(&self, mut wait: F) -> F::Output {
         if let Poll::Ready(output) = futures::poll!(&mut wait) {
             return output;

@@ -221,7 +221,7 @@ impl ApiError {
         ErrorBody { details: self.details(), ..ErrorBody::new(code, self.to_string(), action) }
     }
 
-    /// The values that this layer's own errors name.
+    /// The `details` of the JSON body, for errors that this crate defines.
     fn details(&self) -> Map<String, Value> {
         let fields: Vec<(&str, Value)> = match self {
             Self::BadJson(error) => {
@@ -250,7 +250,7 @@ impl ApiError {
     }
 }
 
-/// The values that the sentence of an agent's error names, of those that are numbers.
+/// The numbers in the message of an agent's error, as `details` of the JSON body.
 fn agent_details(error: &AgentError) -> Vec<(&'static str, Value)> {
     match error {
         AgentError::Unreachable { node_id, since_ms, .. } => {
@@ -387,7 +387,7 @@ fn cluster_status(error: &ClusterError) -> StatusCode {
     }
 }
 
-/// Beside an answer: the request failed for this reason, which lies in the node.
+/// A response extension with the cause of an internal error, which the middleware logs.
 #[derive(Clone)]
 pub(crate) struct OwnFault(pub String);
 
@@ -414,7 +414,7 @@ impl ApiError {
         ErrorForm { error: self.body() }
     }
 
-    /// The answer, to a client of gRPC or to another one.
+    /// The error as a gRPC response if `is_grpc`, and otherwise as a JSON response.
     pub(crate) fn into_response_as(self, is_grpc: bool) -> Response {
         if !is_grpc {
             return self.into_response();
@@ -452,7 +452,7 @@ impl IntoResponse for ApiError {
         if status == StatusCode::UNAUTHORIZED {
             let scheme = header::HeaderValue::from_static("Bearer");
             response.headers_mut().insert(header::WWW_AUTHENTICATE, scheme);
-            // Nobody keeps a connection by guessing.
+            // A client that guesses tokens must not keep its connection.
             let close = header::HeaderValue::from_static("close");
             response.headers_mut().insert(header::CONNECTION, close);
         }
@@ -463,19 +463,19 @@ impl IntoResponse for ApiError {
 /// Why the peers were not changed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PeerError {
-    /// A string that is no ticket, or one of a node that cannot be a peer here.
+    /// The ticket is malformed, or its node cannot be a peer of this one.
     #[error("invalid ticket: {reason}")]
     BadTicket {
         /// What is wrong with it.
         reason: String,
     },
-    /// The peers could not be written down.
+    /// The peers could not be saved to disk.
     #[error("cannot save the peers: {reason}")]
     NotSaved {
         /// What failed.
         reason: String,
     },
-    /// The node is not a peer that was only declared at runtime.
+    /// The node cannot be removed, because only peers that were added at runtime and are not members can.
     #[error(
         "cannot remove the peer {node_id}: it is a member, is in the setting `peers`, or is not known to this node"
     )]
@@ -483,7 +483,7 @@ pub enum PeerError {
         /// The node.
         node_id: NodeId,
     },
-    /// The chosen control backend knows no peers beside its members.
+    /// The backend supports no peers other than its members.
     #[error("the backend '{backend}' does not support peers that are not members")]
     UnsupportedByBackend {
         /// The backend.

@@ -1,7 +1,7 @@
 //! etcd's API, version 3: as gRPC, and as JSON under `/v3/`.
 //!
-//! Each method is one function, from a message to a message. [`grpc`] and [`gateway`] serve it. Names, error codes and
-//! texts are those that clients of etcd know; what Aspen does otherwise is in `docs/etcd.md`.
+//! Each method is one function from a request to a response, which [`grpc`] and [`gateway`] both serve. Names, error
+//! codes and texts are those that etcd's clients know. `docs/etcd.md` lists the differences.
 
 mod anonymous;
 mod auth;
@@ -50,17 +50,17 @@ use crate::auth::authenticate::{Caller, Credentials};
 use crate::middleware::Kind;
 use crate::refusal::Refusal;
 
-/// The version of etcd whose API this is. Clients choose by it what they ask for: kubeadm refuses less than 3.5.24, and
-/// a Kubernetes API server requests watch progress from 3.5.13 on. 3.6 would promise downgrades and further status fields.
+/// The etcd version that the node reports. Clients choose features by it: kubeadm refuses less than 3.5.24, and a
+/// Kubernetes API server requests watch progress from 3.5.13 on. 3.6 would promise downgrades and further status fields.
 pub(crate) const ETCD_VERSION: &str = "3.5.24";
 
 /// Time that a client which wants a leader waits for one. An election takes less.
 const LEADER_WAIT_MS: u64 = 3_000;
 
-/// Pause between two looks for a leader.
+/// Pause between two checks for a leader.
 const LEADER_POLL_INTERVAL_MS: u64 = 20;
 
-/// What all methods work with.
+/// The handle to the API's shared state that each method gets.
 #[derive(Clone)]
 pub(crate) struct Etcd(pub(crate) Arc<Shared>);
 
@@ -78,7 +78,7 @@ impl Shared {
         self.service_for("the etcd API")
     }
 
-    /// The service of this node, for something that the backend hiqlite lacks.
+    /// The service of this node. With the backend hiqlite, which has none, the error names `operation` as unsupported.
     pub(crate) fn service_for(&self, operation: &str) -> Result<&Services, Refusal> {
         self.api.service.as_ref().ok_or_else(|| {
             let backend = "hiqlite".to_owned();
@@ -88,8 +88,8 @@ impl Shared {
 }
 
 impl Etcd {
-    /// Identifies the sender of a request. A client that wants a leader waits for one: a node that was just started finds
-    /// its leader in a moment, and some clients take a refusal for the end.
+    /// Identifies the sender of a request. If the client requires a leader, this first waits for one: a node that was
+    /// just started finds its leader in a moment, and some clients do not retry after a refusal.
     async fn caller_with_leader(&self, credentials: &Credentials) -> Result<Caller, Refusal> {
         let until = Instant::now() + Duration::from_millis(LEADER_WAIT_MS);
         while credentials.needs_leader && !self.service()?.replica.has_leader() {
@@ -102,24 +102,24 @@ impl Etcd {
         self.caller(credentials)
     }
 
-    /// Waits until this node has applied what the others have.
+    /// Waits until this node has applied all writes that were committed before the call.
     async fn catch_up(&self) -> Result<(), Refusal> {
         Ok(self.service()?.state.catch_up().await?)
     }
 
-    /// Waits until this node has the users and roles that the others have, even if it lags.
+    /// Waits until this node knows the leader's users and roles, even if its state lags.
     async fn refresh_auth(&self) -> Result<(), Refusal> {
         Ok(self.service()?.leader_reads.refresh().await.map(drop)?)
     }
 
-    /// The head of a response at a revision.
+    /// The header of a response at a revision.
     fn header(&self, revision: impl Into<i64>) -> Result<Option<ResponseHeader>, Refusal> {
         let (member_id, raft_term) = self.service()?.replica.member_and_term();
         let cluster_id = self.own_cluster.number(&*self.api.cluster);
         Ok(Some(ResponseHeader { cluster_id, member_id, revision: revision.into(), raft_term }))
     }
 
-    /// The same at the newest revision that this node has applied or returned from the leader.
+    /// The header at the newest revision that this node has applied or returned from the leader.
     fn header_now(&self) -> Result<Option<ResponseHeader>, Refusal> {
         self.service()?
             .leader_reads
@@ -127,7 +127,7 @@ impl Etcd {
             .map_or_else(|| self.header_applied(), |shown| self.header(shown))
     }
 
-    /// The same at the newest revision that this node has applied, for responses that describe its own state.
+    /// The header at the newest revision that this node has applied, for responses that describe its own state.
     fn header_applied(&self) -> Result<Option<ResponseHeader>, Refusal> {
         let revision: Revision = self.service()?.replica.reader().revision();
         self.header(revision)

@@ -1,4 +1,4 @@
-//! The HTTP interface: JSON in and out, for clients, operators and probes.
+//! The client port: Aspen's HTTP API and etcd's API, for clients, operators and probes.
 //!
 //! Handlers are thin: they parse, call one of the two interfaces of [`aspen_raft::backend`] (or
 //! [`PeerExchange`]), and map the result. etcd's API and authentication also read the state through `aspen_store`.
@@ -97,35 +97,35 @@ const _: () = assert!(HTTP_TOKEN_MAX_BYTES * 16 <= HTTP_HEADER_MAX_BYTES);
 /// Logins in progress beyond the one that each connection may have. Anyone may try, and their bodies take 32 MiB.
 const LOGINS_MAX_COUNT: usize = 2_048;
 
-/// The same for calls of gRPC's health service, of which a proxy may send many on one connection.
+/// gRPC health calls in progress beyond those that each connection may have. A proxy may send many on one connection.
 const HEALTH_CALLS_MAX_COUNT: usize = 2_048;
 
 /// Connections beyond the limit that operators may have, for `aspen status`, `doctor` or `backup`.
 const OPERATOR_PLACES_COUNT: usize = 16;
 
-/// Renders a page of figures in the text format of Prometheus.
+/// Renders a page of metrics in the text format of Prometheus.
 pub type RenderMetrics = Arc<dyn Fn() -> String + Send + Sync>;
 
-/// What the HTTP API is made of.
+/// The components and settings of the node that the API uses.
 #[derive(Clone)]
 pub struct ApiState {
     /// Reads and writes.
     pub kv: Arc<dyn KeyValueStore>,
-    /// What serves clients of etcd. The backend hiqlite has none.
+    /// The services behind etcd's API, leases, watches and users. The backend hiqlite has none.
     pub service: Option<Services>,
     /// The cluster and its members.
     pub cluster: Arc<dyn ClusterController>,
-    /// Single nodes.
+    /// Sends requests to the agent of any member.
     pub agents: Arc<dyn NodeAgents>,
     /// Tickets and known peers.
     pub peers: Arc<dyn PeerExchange>,
     /// Counts the reads and writes of clients.
     pub load: Arc<Load>,
-    /// The figures of the node.
+    /// The metrics of the node.
     pub render_metrics: RenderMetrics,
-    /// The figures of the iroh endpoint.
+    /// The metrics of the iroh endpoint.
     pub render_iroh_metrics: RenderMetrics,
-    /// Cancelled when the node stops: streams end then, which would go on for ever.
+    /// Cancelled when the node stops, which ends all open streams.
     pub stopping: CancellationToken,
     /// The tokens and keys that are admitted.
     pub access: AccessList,
@@ -137,7 +137,7 @@ pub struct ApiState {
     pub memory: MemorySizes,
 }
 
-/// The bounds of one router.
+/// The limits on requests in flight. Tests lower them.
 #[derive(Clone, Copy, Debug)]
 struct Bounds {
     requests_max_count: usize,
@@ -266,7 +266,7 @@ impl Api {
         self.shared.open.try_charge(Priority::Connection, CONNECTION_BYTES)
     }
 
-    /// Answers a request. It is charged before its future is made, because one read from a socket can bring hundreds.
+    /// Answers a request. It is charged before its future is made, because one read from a socket can bring hundreds of requests.
     fn answer(
         self,
         connection: Arc<Connection>,
@@ -386,7 +386,7 @@ fn routes(shared: Arc<Shared>) -> Router {
         .route("/openapi.json", get(openapi::description))
         .fallback(middleware::unknown_path)
         .method_not_allowed_fallback(middleware::wrong_method)
-        // One layer: each costs a copy of all that is inside it, for every request.
+        // There is only one layer, because each layer clones the services inside it for every request.
         .layer(from_fn_with_state(shared.clone(), middleware::layer))
         .with_state(shared)
 }

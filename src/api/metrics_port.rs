@@ -32,7 +32,7 @@ use aspen_access::connection_limit::{ACCEPT_RETRY_MS, Source};
 /// Open connections. Probes and scrapers need a few, each for a moment.
 const CONNECTIONS_MAX_COUNT: usize = 256;
 
-/// The same from one address, so that a flood from there ends only its own connections.
+/// Open connections from one address. A flood from there ends only its own connections.
 const CONNECTIONS_OF_SOURCE_MAX_COUNT: usize = 32;
 
 /// Time for a connection: its request, a check that waits for a read, and the reply.

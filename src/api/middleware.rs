@@ -1,5 +1,5 @@
-//! What stands around every handler: who may call it, the bounds, the figures, and answers where there is
-//! no handler.
+//! Runs around every handler: admits the sender, enforces the timeout, and logs and counts the response. It also answers
+//! requests that have no handler.
 
 pub(crate) mod cluster_id;
 mod cross_site;
@@ -45,7 +45,7 @@ const OPEN_PATHS: [&str; 8] = [
     "/openapi.json",
 ];
 
-/// Paths that answer when there is too much to do: the probes and figures of [`super::routes`].
+/// The probes and metrics of [`super::routes`], which are served even on connections beyond the limit.
 const UNCOUNTED_PATHS: [&str; 7] =
     ["/health", "/livez", "/readyz", "/version", "/metrics", "/iroh-metrics", "/activity"];
 
@@ -67,7 +67,7 @@ pub(crate) async fn layer(
     request: Request,
     next: Next,
 ) -> Response {
-    // Never the path as sent: unauthenticated clients would make up as many labels as they like.
+    // The route labels the metrics. With the path as sent, unauthenticated clients could create any number of labels.
     let route = request.extensions().get::<MatchedPath>().cloned();
     let route = route.as_ref().map(MatchedPath::as_str);
     let guarded = route.filter(|_| !is_open(route));
@@ -101,7 +101,7 @@ pub(crate) async fn enter<F: Future<Output = Response>>(
     let admitted = lazy_timeout(bound, pin!(admit(shared, route, kind, &head, sender))).await;
     let mut response = match admitted.unwrap_or_else(|| Err(timed_out(bound))) {
         Ok(()) => {
-            // A login that anyone may try proves nothing yet.
+            // Anyone may call an open route or try a login, so neither authenticates the connection.
             if !is_open(route) && kind != Kind::LogsIn {
                 sender.connection.note_authenticated();
             }
@@ -169,7 +169,7 @@ async fn answer<F: Future<Output = Response>>(
     handler: impl FnOnce(Request) -> F,
 ) -> Result<Response, ApiError> {
     let is_counted = !is_open(route) && route.is_some_and(|route| !UNCOUNTED_PATHS.contains(&route));
-    // Where there is a token, the request has shown it by now.
+    // If the node requires a token, `admit` has checked the sender by now.
     let has_shown_token = shared.api.access.needs_token();
     if is_counted
         && sender.connection.is_for_probe
@@ -184,7 +184,7 @@ async fn answer<F: Future<Output = Response>>(
         body::take_refused(request).await;
         return Err(refused);
     }
-    // A request that takes too long, its body's arrival included, ends.
+    // The timeout also covers the arrival of the body.
     let bound = shared.bounds.request_timeout;
     let is_report = request.method() == Method::GET && !is_open(route);
     let run = pin!(AssertUnwindSafe(handler(request)).catch_unwind());
@@ -204,7 +204,7 @@ async fn answer<F: Future<Output = Response>>(
     }
 }
 
-/// Gives a connection beyond the limit a reserved place, if an operator sends a request that applications do not send.
+/// Gives a connection beyond the limit a reserved slot, if an operator sends a request that applications do not send.
 async fn take_operator_place(shared: &Shared, route: Option<&str>, sender: &Credentials) -> bool {
     let is_of_applications = |route: &str| {
         (is_of_etcd(route) && route != "/v3/auth/authenticate")
@@ -240,7 +240,7 @@ async fn admit(
         return Ok(());
     }
     let (access, channel) = (&shared.api.access, &credentials.connection.channel);
-    // Without the need for a token, a browser would lend its machine, its certificate or its tunnel to any page.
+    // If no token is needed, any web page could use the browser's machine, certificate or tunnel to get access.
     let needs_token = access.needs_token() && matches!(channel, Channel::Plain | Channel::Tls(None));
     if !needs_token {
         cross_site::refuse(head, channel, &shared.api.host_names)?;
@@ -320,15 +320,15 @@ pub(crate) async fn wrong_method(method: Method, uri: Uri) -> ApiError {
     ApiError::WrongMethod { path: uri.path().to_owned(), method }
 }
 
-/// How a method is bounded, and who may call it.
+/// Which timeout a method has, and whether it needs credentials.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Kind {
-    /// It is answered within the time for a request.
+    /// The method has the usual request timeout.
     Usual,
-    /// It is answered when other clients release something, however long that takes.
+    /// The method has no timeout, because it waits for a lock, an election or a defragmentation.
     Waits,
-    /// It gives a user the token that other methods ask for, so anyone may call it.
+    /// The method gives a user the token that other methods require, so anyone may call it.
     LogsIn,
-    /// It reveals only whether the node is ready, so anyone may call it.
+    /// The method reveals only whether the node is ready, so anyone may call it.
     Probes,
 }

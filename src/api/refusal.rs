@@ -13,13 +13,13 @@ use serde_json::json;
 use tonic::metadata::{Ascii, MetadataValue};
 use tonic::{Code, Status};
 
-/// Beside a text of etcd's: what happened, in a sentence of Aspen's.
+/// The gRPC metadata that carries Aspen's own error message if the status has etcd's text.
 const REASON: &str = "aspen-reason";
 
 /// Longest reason. It may quote a long key, and clients close a connection that brings a long header.
 const REASON_MAX_BYTES: usize = 1_024;
 
-/// Why a method was not done.
+/// Why one of etcd's methods failed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Refusal {
     #[error(transparent)]
@@ -28,7 +28,7 @@ pub(crate) enum Refusal {
     Cluster(#[from] ClusterError),
     #[error(transparent)]
     Denied(#[from] Denied),
-    /// What only clients of etcd are told.
+    /// An error that exists only in etcd's API.
     #[error("{}", .0.message())]
     Status(Status),
 }
@@ -42,7 +42,7 @@ pub(crate) struct Denied {
 }
 
 impl Refusal {
-    /// The node was told to stop. The client goes on at another member.
+    /// The error for a node that is shutting down. The client retries on another member.
     pub(crate) fn stopping() -> Self {
         Self::Kv(KvError::Stopping { reason: "shutdown was requested".to_owned() })
     }
@@ -85,7 +85,7 @@ impl From<Refusal> for Status {
     }
 }
 
-/// Cuts the middle out of a parser's error that quotes a long string. An error takes no memory that is counted.
+/// Cuts the middle out of a parser's error that quotes a long string, because errors are charged to no account.
 pub(crate) fn shortened(error: serde_json::Error) -> serde_json::Error {
     let text = error.to_string();
     if text.len() <= REASON_MAX_BYTES {
@@ -194,7 +194,7 @@ fn code_of(error: &KvError) -> Code {
     }
 }
 
-/// The status of HTTP that the JSON form has for a code.
+/// The HTTP status that the JSON gateway sends for a gRPC code.
 pub(crate) fn http_code(code: Code) -> axum::http::StatusCode {
     use axum::http::StatusCode;
     match code {
@@ -211,7 +211,7 @@ pub(crate) fn http_code(code: Code) -> axum::http::StatusCode {
     }
 }
 
-/// The code for an error of the HTTP layer.
+/// The gRPC code for an error with this HTTP status.
 pub(crate) fn grpc_code(status: StatusCode) -> Code {
     match status {
         StatusCode::UNAUTHORIZED => Code::Unauthenticated,
@@ -238,7 +238,7 @@ impl GatewayCode {
     }
 }
 
-/// A response that has a status and no message.
+/// The gRPC response for a refusal, which has a status and no body.
 pub(crate) fn refused(refusal: Refusal) -> Response {
     Status::from(refusal).into_http::<Body>()
 }

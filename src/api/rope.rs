@@ -46,7 +46,7 @@ impl Form {
     }
 }
 
-/// Output in which long keys and values stay shared with other watchers until their turn comes.
+/// Encoded output in which long keys and values stay shared with other watchers until they are sent.
 #[derive(Default)]
 pub(crate) struct Rope {
     parts: VecDeque<(Form, Bytes)>,
@@ -136,7 +136,7 @@ impl<E> Encoder<E> {
                 continue;
             }
             let Some(unread) = &mut self.unread else { return Ok(None) };
-            // Asking for more events releases the memory of the earlier ones, so little of them may be left.
+            // Asking for more events releases the memory of the earlier ones, so a long tail must be sent first.
             self.read = Vec::new().into_iter();
             if self.rope.tail.len() > KEPT_TAIL_MAX_BYTES {
                 return Ok(Some(std::mem::take(&mut self.rope.tail).into()));

@@ -1,19 +1,19 @@
-//! The accept loop: connections in, each with a bound on everything that it can wait for.
+//! Accepts connections and serves HTTP on them, with a timeout on every wait.
 //!
 //! # Invariants
-//! What bounds a slow or a silent client, from the first byte to the last:
+//! These limits apply to a slow or unresponsive client, from the first byte to the last:
 //! * connections: see [`connection`],
 //! * a request's head: `HTTP_HEADER_MAX_BYTES`,
 //! * its arrival, and idling until a request was authorized: [`limits::HTTP_HEADER_TIMEOUT_MS`],
 //! * idling after that: no limit, as long as the client answers TCP's keep-alive probes,
 //! * each step of a request's body, and then the work on it: [`limits::HTTP_REQUEST_TIMEOUT_MS`],
 //! * with HTTP/2, which clients of etcd keep open and silent: an answer to each ping (see [`http2`]), and a
-//!   request that was let in within [`limits::HTTP_HEADER_TIMEOUT_MS`] unless the client's address is known; a login
+//!   request that was admitted within [`limits::HTTP_HEADER_TIMEOUT_MS`] unless the client's address is known; a login
 //!   that has begun by then is answered first, and a health watch may go on,
 //! * taking a reply: some of it each `HTTP_WRITE_TIMEOUT_MS`, and see `admission/sending.rs`,
-//! * stopping: [`limits::STOP_TIMEOUT_MS`] for what is in work, then the connection is cut.
+//! * stopping: [`limits::STOP_TIMEOUT_MS`] for requests in flight, and then the connection is closed.
 //!
-//! Bytes that are no HTTP are answered with a bare 400 and the end of the connection.
+//! Input that is not HTTP gets status 400 without a body, and its connection is closed.
 
 mod authority;
 mod calls;
@@ -81,8 +81,7 @@ const TCP_KEEPALIVE_INTERVAL_MS: u64 = 30_000;
 #[cfg(target_os = "linux")]
 const TCP_UNSENT_MAX_BYTES: u32 = 128 * 1024;
 
-/// Answers on an HTTP/2 connection without an authorized request, after which it is closed. Its client could leave all of
-/// them untaken.
+/// Responses after which an HTTP/2 connection without an authorized request is closed. Its client might read none of them.
 const UNAUTHENTICATED_ANSWERS_MAX_COUNT: usize = 4_096;
 
 /// The bytes that begin every HTTP/2 connection. All of them are awaited here, where the wait has a limit.
@@ -118,8 +117,8 @@ struct Server {
     shutdown: CancellationToken,
 }
 
-/// Serves `api` until `shutdown`; then finishes what is in work, within a bound. A failure on one connection ends that
-/// connection and nothing else.
+/// Serves `api` until `shutdown`, and then gives the requests in flight a limited time to finish. A failure on one
+/// connection ends only that connection.
 pub fn serve(
     ClientPort { listeners, tls, mut tunneled }: ClientPort,
     api: Api,
@@ -189,7 +188,7 @@ pub fn serve(
     })
 }
 
-/// What `work` gives, or nothing once `shutdown` is asked for.
+/// Runs `work` until `shutdown` is cancelled. Unlike in `run_until_cancelled`, the shutdown wins if both are ready.
 async fn unless<F: Future>(shutdown: &CancellationToken, work: F) -> Option<F::Output> {
     tokio::select! {
         biased;
@@ -198,7 +197,7 @@ async fn unless<F: Future>(shutdown: &CancellationToken, work: F) -> Option<F::O
     }
 }
 
-/// Errors of the connection that was to be accepted, not of accepting.
+/// Whether an error of `accept` concerns only the new connection, and not the listener.
 fn is_connection_error(error: &io::Error) -> bool {
     matches!(
         error.kind(),
@@ -206,7 +205,7 @@ fn is_connection_error(error: &io::Error) -> bool {
     )
 }
 
-/// Without a place, the connection is closed.
+/// Serves a connection from a tunnel, or closes it if it got no slot or no memory.
 async fn serve_tunneled(
     place: Option<Place>,
     Tunneled { halves, key, listen }: Tunneled,
@@ -330,7 +329,7 @@ async fn serve_http((mut read, write): Halves, known: Arc<Connection>, server: &
     let is_http2 = first.starts_with(&HTTP2_PREFACE);
     let read = Cursor::new(first).chain(read);
     let of_connection = known.clone();
-    // Requests in work on the same connection get the time that they have when the node stops.
+    // Cancelling this token closes the connection gracefully, as a shutdown of the node does.
     let ending = shutdown.child_token();
     let unauthenticated = Arc::new((AtomicUsize::new(0), ending.clone()));
     let service = service_fn(move |request: Request<Incoming>| {
@@ -398,7 +397,7 @@ async fn expiry(known: &Connection, ending: &CancellationToken) {
     std::future::pending::<()>().await;
 }
 
-/// Serves a connection to its end, or for some time more once `shutdown` is asked for.
+/// Serves a connection until it ends. After `shutdown`, its requests get [`limits::STOP_TIMEOUT_MS`] to finish.
 fn finish<C>(connection: C, shutdown: &CancellationToken) -> BoxFuture<'_, ()>
 where
     C: GracefulConnection<Error: std::fmt::Display + Send> + Send + 'static,

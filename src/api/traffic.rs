@@ -24,7 +24,7 @@ use self::measurement::Measurement;
 use self::origin::Origin;
 use self::trace::Trace;
 
-/// Measurements at a time: all that five members let their clients begin.
+/// Concurrent measurements on one node. It suffices for all that the clients of five members can start.
 const MEASUREMENTS_MAX_COUNT: usize = 32;
 
 /// Open watches that are counted before other tasks get their turn.
@@ -60,7 +60,7 @@ impl Traffic {
             all.push(Arc::downgrade(&measurement));
         }
         tokio::time::sleep(form.duration()).await;
-        // Requests that end while the watches are counted go to the empty one that stays behind.
+        // Requests that end while the watches are counted go to an empty measurement, which is discarded.
         let mut ended = std::mem::replace(&mut *lock(&measurement), Measurement::new(form.prefix));
         self.count_watches(&mut ended).await;
         Some(ended.finish())

@@ -32,16 +32,16 @@ use crate::refusal::shortened;
 /// connection.
 const HTTP_DRAIN_MAX_BYTES: usize = 16 * 1024 * 1024;
 
-/// Objects and commas in JSON that a task parses itself, in about a millisecond.
+/// The most objects and commas that a task parses itself, in about a millisecond. JSON with more goes to another thread.
 const PARSE_IN_TASK_MAX_COUNT: usize = 2_048;
 
-/// A parsed body. It must live as long as what was made of it.
+/// A parsed body with its reserved memory. Keep `held` for as long as any data from `value` is in use.
 pub(crate) struct JsonBody<T> {
     pub(crate) value: T,
     pub(crate) held: BodyBudget,
 }
 
-/// A body as it came.
+/// The unparsed bytes of a body, with their reserved memory.
 pub(crate) struct RawBody {
     pub(crate) bytes: Bytes,
     pub(crate) held: BodyBudget,
@@ -109,7 +109,7 @@ impl RawBody {
         Ok(body)
     }
 
-    /// The same for a body whose first bytes may tell how much memory it needs.
+    /// Like [`Self::take`], but `length` works out from the body's first bytes how much memory the body needs.
     pub(crate) async fn take_framed(
         request: &mut Request,
         shared: &Shared,
@@ -123,7 +123,8 @@ impl RawBody {
         let body = std::mem::take(request.body_mut());
         match arrived {
             Some(Err(broken @ ApiError::BrokenBody { .. })) => Err(broken),
-            // An HTTP/2 stream can end by itself. Draining it would keep its memory, while others queue up with their unread data.
+            // An HTTP/2 stream can be reset without closing its connection. Draining it would hold memory that other
+            // requests wait for.
             Some(Err(refused))
                 if request.version() != Version::HTTP_2
                     || matches!(refused, ApiError::BodyTooLarge { .. }) =>
@@ -172,7 +173,7 @@ async fn read(
                 Priority::Bulk,
                 read_bytes.saturating_sub(UNCHARGED_MAX_BYTES),
             )?;
-            // Boxed, so that only a body that has not arrived yet pays for it.
+            // The future is boxed, so that it takes memory only if the body has not arrived yet.
             Err(Box::pin(stalls::must_give_way(shared, sender, false)).await)
         };
         let has_more = tokio::select! {
@@ -235,16 +236,16 @@ pub(crate) async fn read_more(body: &mut Body, bytes: &mut Bytes) -> Result<bool
     Ok(true)
 }
 
-/// Takes the body of a refused request in, that its sender sees the refusal.
+/// Reads and discards the body of a refused request, so that its sender sees the refusal.
 pub(crate) async fn take_refused(request: Request) {
-    // A client that waits for a go-ahead has sent nothing yet, and needs none.
+    // A client that waits for `100 Continue` has not sent its body.
     if !request.headers().contains_key(header::EXPECT) {
         drain(request.into_body()).await;
     }
 }
 
-/// Takes the rest of a refused body in, within a bound: a connection that is closed with unread bytes
-/// is reset, and the sender would never see the refusal.
+/// Discards the rest of a body, within limits on its size and time. A connection that is closed with unread bytes is
+/// reset, and the sender would never see the refusal.
 async fn drain(mut body: Body) {
     let mut left = HTTP_DRAIN_MAX_BYTES;
     let drained = async {

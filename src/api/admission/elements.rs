@@ -21,11 +21,10 @@ use crate::auth::authenticate::Credentials;
 #[cfg(test)]
 mod tests;
 
-/// Fields of a request that a task handles itself, in about a millisecond. A flat transaction within etcd's default
-/// limits has fewer.
+/// The most fields that a task decodes itself, in about a millisecond. A flat transaction within etcd's default limits has fewer.
 pub(crate) const IN_TASK_MAX_FIELDS: usize = 4_096;
 
-/// Nested messages that are counted. prost 0.14 refuses more than 100.
+/// The deepest nesting of messages that is scanned. prost 0.14 refuses more than 100 levels.
 const DEPTH_MAX_COUNT: usize = 128;
 
 static POOL: LazyLock<DescriptorPool> = LazyLock::new(|| {
@@ -70,7 +69,7 @@ struct Field {
     number: u32,
     is_list: bool,
     is_packed: bool,
-    /// The row of its type, if that is a message.
+    /// The index in [`Shape`] of the field's type, if that type is a message.
     row: Option<usize>,
 }
 
@@ -92,12 +91,12 @@ impl Shape {
         Self(rows)
     }
 
-    /// The elements of a message. Counting them can take milliseconds.
+    /// Counts the list elements of a message, which can take milliseconds.
     pub(crate) fn count(&self, message: &[u8]) -> usize {
         self.count_within(message, usize::MAX).expect("each field has at least one byte")
     }
 
-    /// The same, unless the message has more than `max_fields` fields at all depths.
+    /// Like [`Self::count`], but returns `None` if the message and its nested ones have more than `max_fields` fields.
     pub(crate) fn count_within(&self, message: &[u8], max_fields: usize) -> Option<usize> {
         let mut scan = Scan { shape: self, rest: message, elements: 0, fields: 0, max_fields };
         scan.message(0, 0, 0);
@@ -155,7 +154,7 @@ pub(crate) fn content_length(wire_type: WireType, rest: &mut &[u8]) -> Option<us
     }
 }
 
-/// The elements of all arrays in JSON that is UTF-8. An empty array counts as one.
+/// Counts the elements of all arrays in UTF-8 JSON. An empty array counts as one element.
 pub(crate) fn count_in_json(json: &[u8]) -> usize {
     if !json.contains(&b'[') {
         return 0;

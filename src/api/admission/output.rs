@@ -1,4 +1,4 @@
-//! Ties a reply to its memory, for which a request waits last.
+//! Ties a reply to its reserved memory, which is the last thing that a request may wait for.
 //!
 //! The service reserves that memory while it reads ([`ReplyMemory`](aspen_raft::service::reply_memory::ReplyMemory)). A handler puts the
 //! [`ReplyShare`] among the extensions of its response, and [`sending`](super::sending) holds it until the reply is sent.
@@ -15,14 +15,13 @@ use crate::Shared;
 use crate::auth::authenticate::Credentials;
 use crate::error::ApiError;
 
-/// Replies up to this length hold no memory that is counted: an HTTP/2 stream takes about as much by itself.
+/// Replies up to this length are not charged, because an HTTP/2 stream takes about as much memory by itself.
 const SHORT_REPLY_MAX_BYTES: usize = 4 * 1024;
 
-/// Keys and values of a reply above which its JSON is made on a thread that answers nobody else. For a whole page
-/// that takes milliseconds.
+/// Size of a reply's keys and values above which a blocking thread writes its JSON. A full page takes milliseconds.
 const LONG_REPLY_BYTES: usize = 64 * 1024;
 
-/// The share to be put beside a reply; none for a short one.
+/// Returns the share that a response must hold, or `None` if the reply is too short to be charged.
 pub(crate) fn share_of(reply_bytes: usize, share: ReplyShare) -> Option<ReplyShare> {
     (reply_bytes > SHORT_REPLY_MAX_BYTES).then_some(share)
 }
@@ -33,7 +32,7 @@ pub(crate) fn json(json: Vec<u8>, share: ReplyShare) -> Response {
     (TYPE, share_of(json.len(), share).map(Extension), json).into_response()
 }
 
-/// Bytes that keep something, such as their share of an account, until the last of them is dropped.
+/// Wraps `bytes` so that `kept`, such as their reserved memory, lives until their last slice is dropped.
 pub(crate) fn held(bytes: impl AsRef<[u8]> + Send + 'static, kept: impl Send + 'static) -> Bytes {
     struct Held<B, K>(B, K);
     impl<B: AsRef<[u8]>, K> AsRef<[u8]> for Held<B, K> {
@@ -55,7 +54,7 @@ pub(crate) async fn write_out<T: Send + 'static>(
     runtime::blocking(work).await.map_err(|ended| KvError::Stopping { reason: ended.to_string() })
 }
 
-/// Charges a long report that has no share yet, such as the metrics. It can be refused, because it has changed nothing.
+/// Charges a long reply to a GET, such as the metrics, unless it has a share. A GET changes nothing, so it may be refused.
 pub(crate) fn charge_report(
     shared: &Shared,
     sender: &Credentials,

@@ -25,7 +25,7 @@ const TURN_CHECKS_MAX_COUNT: u32 = 480;
 
 /// Runs while a body waits for its next step, and extends its deadline while it merely waits for its turn on the connection.
 ///
-/// It returns only if the body `has_memory` in the queue for large bodies, and must give that up.
+/// Returns the refusal once a body that `has_memory` in the queue for large bodies must release it. Otherwise it never returns.
 pub(crate) async fn must_give_way(shared: &Shared, sender: &Credentials, has_memory: bool) -> ApiError {
     let (pool, window_bytes) = (&shared.input.large.turns, shared.api.memory.stream_window_bytes);
     let (inflow, interval) = (&sender.connection.inflow, Duration::from_millis(CHECK_INTERVAL_MS));

@@ -66,7 +66,7 @@ impl Window {
     {
         let (began, in_flight_bytes) = (Instant::now(), self.queue.usage().amount);
         let written = write().await;
-        // A refusal may not have left this node.
+        // Other errors may be raised before the write leaves this node, so their latency says nothing about the cluster.
         if matches!(written, Ok(_) | Err(KvError::OutcomeUnknown { .. })) {
             self.adjust(|sizing| {
                 sizing.note(Sample { bytes, in_flight_bytes, began, took: began.elapsed() });

@@ -22,7 +22,7 @@ pub(crate) struct Audit {
 }
 
 impl Shared {
-    /// The audit of a caller who was authorized as an administrator.
+    /// Returns the recorder for the operations of a caller who was authorized as an administrator.
     pub(crate) fn audit(&self, caller: &Caller) -> Audit {
         let mut user = match (&caller.who, caller.credentials().connection.caller.user.get()) {
             (Who::Operator, _) => "node token".to_owned(),

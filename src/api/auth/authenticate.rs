@@ -19,7 +19,7 @@ use aspen_store::memory::fair_queue::Flow;
 /// Headers that proxies add. The user at the other end of the connection is then the proxy's, not the sender.
 const PROXY_HEADERS: [&str; 4] = ["forwarded", "x-forwarded-for", "x-real-ip", "via"];
 
-/// The evidence that a request carries about its sender, and its demands on the node.
+/// What a request's headers and connection say about its sender, and about how it wants to be served.
 #[derive(Clone)]
 pub(crate) struct Credentials {
     token: Option<Vec<u8>>,
@@ -28,19 +28,19 @@ pub(crate) struct Credentials {
     arrived_at_ms: u64,
     pub(crate) connection: Arc<Connection>,
     pub(crate) trace: Arc<Trace>,
-    /// The header by which a proxy shows.
+    /// The name of a header which shows that a proxy forwarded the request.
     pub(crate) proxy: Option<&'static str>,
-    /// The client wants to be told where there is no leader, and not the state of a node that is cut off.
+    /// Whether the client wants an error, instead of possibly stale data, if this node has no leader.
     pub(crate) needs_leader: bool,
     /// The time after which the client gives up. It is read only for methods that need no credentials.
     pub(crate) timeout: Option<Duration>,
 }
 
 impl Credentials {
-    /// Reads them where clients of etcd put them, and where those of Aspen do.
+    /// Reads the credentials from the headers that etcd's clients and Aspen's clients use.
     pub(crate) fn of(headers: &HeaderMap, connection: Arc<Connection>, api: &ApiState) -> Self {
         let (mut sent, mut has_leader, mut proxy) = (None, None, None);
-        // Most requests have none of these, and one pass costs far less than a lookup of each.
+        // Most requests have none of these headers, and one pass costs far less than a lookup of each.
         for name in headers.keys() {
             match name.as_str() {
                 "token" => sent = headers.get(name),
@@ -94,7 +94,7 @@ impl Credentials {
 #[derive(Clone)]
 pub(crate) struct Caller {
     pub(crate) who: Who,
-    /// The client whose `aspen connect` carries the request. Its rights limit those of any token.
+    /// The client whose `aspen connect` carries the request. Its permissions limit those of any token.
     pub(crate) through: Option<Arc<Client>>,
     /// The revision of users and roles by which the sender was identified.
     pub(crate) auth_revision: u64,
@@ -103,13 +103,13 @@ pub(crate) struct Caller {
 
 #[derive(Clone)]
 pub(crate) enum Who {
-    /// Authentication is off, and the node asks for nothing that the sender has not shown.
+    /// An anonymous sender who is admitted, because authentication is off and the connection needs no token.
     Anyone,
     /// The bearer of the node's token.
     Operator,
     User(User),
     Client(Arc<Client>),
-    /// A sender without rights, for this reason.
+    /// A sender without permissions, for this reason.
     Nobody(AuthError),
 }
 
@@ -142,7 +142,7 @@ impl Caller {
         }
     }
 
-    /// The clients whose rights the request needs: that of its token, and that of its connection.
+    /// The clients whose permissions the request needs: that of its token, and that of its connection.
     pub(crate) fn clients(&self) -> impl Iterator<Item = &Arc<Client>> {
         let own = if let Who::Client(client) = &self.who { Some(client) } else { None };
         own.into_iter().chain(&self.through)

@@ -28,7 +28,7 @@ const REPAIR_LEADER_WAIT_MS: u64 = 2_000;
 const _: () = assert!(2 * REPAIR_LEADER_WAIT_MS < aspen_model::limits::CLIENT_ATTEMPT_TIMEOUT_MS);
 
 impl Shared {
-    /// Runs a handler if the policy allows the sender to, and returns its result if the sender may still have it.
+    /// Runs a handler if the policy allows the sender to. For reads, it checks the sender again before it returns the result.
     pub(crate) async fn run_authorized<F: Future>(
         &self,
         policy: Policy,
@@ -69,15 +69,15 @@ impl Shared {
         if needs_identity || matches!(reason, AuthError::NotAdmitted) { Err(reason.clone()) } else { Ok(()) }
     }
 
-    /// Removes the checks of the cluster secret from reports, unless the sender administers the cluster. They would let any
-    /// client rule out guesses of the secret.
+    /// Removes the checksums of the cluster secret from reports, unless the sender administers the cluster. They would
+    /// let any client rule out guesses of the secret.
     pub(crate) async fn redact(&self, sender: &Credentials, reports: Vec<&mut NodeReport>) {
         let mut checks: Vec<&mut Option<u16>> = Vec::new();
         for report in reports {
             let declaration = report.vitals.as_mut().and_then(|vitals| vitals.declaration.as_mut());
             checks.extend(declaration.map(|it| &mut it.secret_check).filter(|check| check.is_some()));
         }
-        // Finding the user of a local connection takes milliseconds, which a cluster without a secret is spared.
+        // Finding the user of a local connection takes milliseconds, so it is skipped if there is nothing to remove.
         if !checks.is_empty() && self.caller_among(Audience::Operators, sender).await.is_err() {
             for check in checks {
                 *check = None;

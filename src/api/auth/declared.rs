@@ -1,4 +1,4 @@
-//! Ensures the users and roles of this node's settings (ADR 0058). Each member does so for itself, and `plan` decides.
+//! Creates and updates the users and roles that this node's settings declare (ADR 0058). Each member does so, as `plan` decides.
 //!
 //! # Invariants
 //! - Nothing that depends on a password leaves the node, except its salted hash in the Raft log.
@@ -44,7 +44,7 @@ const POLL_INTERVAL_MS: u64 = 2_000;
 /// Changes in one round. A reload waits for the round in progress.
 const ROUND_CHANGES_MAX_COUNT: usize = 256;
 
-/// Time for a new cluster to get its version. An earlier hash would be Argon2, which etcd cannot verify after an export.
+/// Time that hashing waits for a new cluster's version. Before that, hashes are Argon2, which etcd cannot verify after an export.
 const FIRST_VERSION_WAIT_MS: u64 = 10_000;
 
 const SOURCE: &str = "declared_users";
@@ -103,7 +103,7 @@ impl Rounds {
             if is_settled && polled_at.elapsed() < poll_interval || !replica.has_leader() {
                 continue;
             }
-            // After a change here, the plan needs what the others have reported since.
+            // After the settings or the users have changed, the plan needs fresh reports from the other members.
             let max_age = Duration::from_millis(if is_settled { CHECK_INTERVAL_MS } else { 0 });
             let has_news = self.members.note(self.own, replica.reports.views(max_age).await).await;
             polled_at = Instant::now();
@@ -116,7 +116,7 @@ impl Rounds {
                     settled = is_idle.then_some((declared, revision));
                     replica.findings.set(FAILURE, Vec::new());
                 }
-                // Another member was faster.
+                // Another member changed the users first. The next round plans again.
                 Err(refusal) if refusal.is_outdated() => {}
                 Err(refusal) if awaits_cluster(&refusal) => {
                     tracing::debug!("the declared users and roles wait for the cluster: {refusal}");
@@ -185,7 +185,7 @@ impl Rounds {
         for (revision, change) in (stored.revision..).zip(changes.take(ROUND_CHANGES_MAX_COUNT)) {
             self.write(revision, change).await?;
         }
-        // Hashing comes last, so that the changes are as recent as possible.
+        // Hashing is slow, so it comes after the writes, whose plan would otherwise become outdated.
         let version = replica.reader().cluster_version()?;
         let waited = self.first_round_at.get_or_insert_with(Instant::now).elapsed();
         if version > ClusterVersion::FIRST || waited > Duration::from_millis(FIRST_VERSION_WAIT_MS) {
@@ -228,7 +228,7 @@ fn awaits_cluster(refusal: &Refusal) -> bool {
 
 /// Reads the users and roles that the settings name. It blocks.
 fn read(reader: &StateReader, declared: &Declared) -> Result<Stored, StateError> {
-    // The mark comes first: if the rows are newer, every change is refused as outdated.
+    // The auth revision is read first. If the rows are newer, every planned change is refused as outdated.
     let (mark, view) = (reader.auth_mark(), reader.auth());
     let mut stored = Stored { revision: mark.revision, is_enabled: mark.is_enabled, ..Stored::default() };
     for name in declared.names() {

@@ -54,7 +54,7 @@ impl LoginQueue {
     }
 
     async fn turn_of(&self, source: Flow, is_known: impl Fn() -> bool, wait: Duration) -> Option<Permit> {
-        // The first login of a fleet makes its address known, and takes the others out of a flood.
+        // Once one login from an address succeeds, its other logins leave the queue of unknown addresses, which may be flooded.
         let known = async {
             while !is_known() {
                 tokio::time::sleep(Duration::from_millis(KNOWN_CHECK_INTERVAL_MS)).await;

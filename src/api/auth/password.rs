@@ -25,7 +25,7 @@ const BCRYPT_COST: u32 = 10;
 /// Highest cost of a hash that is verified. It takes several seconds, and each step doubles that, while other logins wait.
 const BCRYPT_MAX_COST: u32 = 16;
 
-/// bcrypt ignores what follows, and counts the password's terminating zero.
+/// bcrypt ignores input beyond this length, which includes the password's terminating zero.
 const BCRYPT_INPUT_MAX_BYTES: usize = 72;
 
 /// bcrypt requires this length, and Argon2 recommends it.
@@ -36,7 +36,7 @@ pub(crate) async fn hash(password: String, version: ClusterVersion) -> Result<St
     hash_with_salt(password, rand::random(), version).await
 }
 
-/// The same with a salt, which must be new.
+/// Like [`hash`], with a given salt that must not have been used before.
 pub(super) async fn hash_with_salt(
     password: String,
     salt: [u8; SALT_BYTES],
@@ -102,7 +102,7 @@ fn verify_now(password: &str, hash: &[u8], version: ClusterVersion) -> bool {
     } else if let Ok(hash) = PasswordHash::new(hash) {
         return Argon2::default().verify_password(password.as_bytes(), &hash).is_ok();
     }
-    // It takes as long as for a user that exists, so that the time does not reveal which ones do.
+    // Hashing takes as long as verifying, so the response time does not reveal which users exist.
     hash_now(password, rand::random(), version).ok();
     false
 }

@@ -1,9 +1,9 @@
 //! Decides which keys the sender of a request may read and write.
 //!
 //! # Invariants
-//! - Rights are those of one state. A write that meets another state is refused when it is applied, and a read is checked
-//!   again once it is done: this node may have lagged behind a change of rights when the read began.
-//! - A client has its own rights, whether authentication is on or off.
+//! - Permissions are checked at one auth revision. A write is refused if it is applied at another, and a read is checked
+//!   again once it is done, because this node may have lagged behind a change of permissions when the read began.
+//! - A client has its own permissions, whether authentication is on or off.
 
 use std::collections::BTreeSet;
 
@@ -26,14 +26,14 @@ use crate::refusal::{Denied, Refusal};
 /// Bytes of a key that a denial quotes.
 const QUOTED_KEY_MAX_BYTES: usize = 200;
 
-/// Attempts to check a lease while the caller's rights keep changing.
+/// Attempts to check a lease while the caller's permissions keep changing.
 const LEASE_CHECKS_MAX_COUNT: usize = 3;
 
 /// Leases whose keys are read at a time for a list. They share the switch to a thread, and delay other reads little.
 const LISTED_LEASES_BATCH_COUNT: usize = 32;
 
 impl Caller {
-    /// Marks a write with the rights that allowed it, so that it is refused if they change before it is applied.
+    /// Marks a write with the caller's auth revision, so that it is refused if permissions change before it is applied.
     pub(crate) fn stamp(&self, request: Request) -> Request {
         let is_of_client = self.clients().next().is_some();
         let auth_revision =
@@ -41,7 +41,7 @@ impl Caller {
         Request { auth_revision, is_of_client, ..request }
     }
 
-    /// Refuses a sender without rights.
+    /// Refuses a sender without permissions.
     pub(super) fn ensure_user(&self) -> Result<(), Refusal> {
         match &self.who {
             Who::Nobody(reason) => Err(reason.clone().into()),
@@ -49,7 +49,7 @@ impl Caller {
         }
     }
 
-    /// Refuses users without the role root. The rights of clients are not checked.
+    /// Refuses users without the role root. The permissions of clients are not checked.
     fn ensure_root_if_user(&self) -> Result<(), Refusal> {
         match &self.who {
             Who::User(user) if !AuthView::is_root(user) => {
@@ -75,7 +75,7 @@ fn denied_user(user: &User, attempt: String) -> Refusal {
 }
 
 impl Shared {
-    /// Refuses an answer if users or roles were changed after the caller's rights were looked up.
+    /// Refuses an answer if users or roles were changed after the caller's permissions were looked up.
     pub(crate) fn ensure_current(&self, caller: &Caller) -> Result<(), Refusal> {
         let Some(service) = &self.api.service else { return Ok(()) };
         let mark = service.replica.reader().auth_mark();
@@ -84,13 +84,13 @@ impl Shared {
         if is_current { Ok(()) } else { Err(AuthError::Outdated.into()) }
     }
 
-    /// Refuses what was read for a caller who was allowed to read it, if the caller is not allowed any more. The rights are
-    /// looked up again only if users or roles were changed.
+    /// Checks after a read that the caller may still read the range. The permissions are looked up again only if users or
+    /// roles were changed.
     pub(crate) fn ensure_may_still_read(&self, caller: &mut Caller, range: &KeyRange) -> Result<(), Refusal> {
         self.ensure_still(caller, |caller| self.ensure_may_read(caller, range))
     }
 
-    /// Identifies a caller anew and repeats a check, if users, roles or clients were changed.
+    /// Identifies a caller again and repeats a check, if users, roles or clients were changed.
     pub(crate) fn ensure_still(
         &self,
         caller: &mut Caller,
@@ -243,7 +243,7 @@ impl Shared {
         for _ in 0..LEASE_CHECKS_MAX_COUNT {
             let keys = Box::pin(self.service()?.leases.sample_keys(lease, granted.clone())).await?;
             keys.into_iter().map(KeyRange::key).try_for_each(ensure)?;
-            // The sample stands for all keys only under the rights for which it was taken.
+            // The sample stands for all keys only under the permissions for which it was taken.
             if std::mem::replace(&mut granted, self.granted_ranges(caller, access)?) == granted {
                 return Ok(());
             }

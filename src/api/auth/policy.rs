@@ -19,20 +19,20 @@ pub(crate) enum Audience {
     Admitted,
     /// Every user and client, and every admitted sender while authentication is off.
     Users,
-    /// The same, for a method that shows a user or a role. Its handler decides whose the sender may see.
+    /// [`Self::Users`], for a method that shows a user or a role. The handler decides which ones the sender may see.
     Accounts,
-    /// Of those, users only with the role root, and clients only with this access to all keys.
+    /// [`Self::Users`], but a user needs the role root, and a client needs this access to all keys.
     AllKeys(Access),
-    /// Of those, users and clients only with the role root.
+    /// [`Self::Users`], but users and clients need the role root.
     Root,
-    /// [`Self::Users`], and [`Self::Operators`], who need it for a backup.
+    /// [`Self::Users`], and also [`Self::Operators`], who need the route for a backup.
     UsersOrOperators,
     /// [`Self::Root`], and those of [`Self::Operators`] who may read all keys, and so can write a backup chain.
     RootOrChainWriters,
     /// The bearer of the node's token, and users and clients with the role root. While authentication is off, a node
     /// without a token also accepts its machine's operators.
     Administrators,
-    /// The same, but the machine's operators are also accepted while authentication is on.
+    /// [`Self::Administrators`], but the machine's operators are also accepted while authentication is on.
     Operators,
 }
 
@@ -86,7 +86,7 @@ impl Policy {
             "/read" | "/write" | "/leases" => Self::KEYS,
             "/leases/{id}" | "/leases/{id}/renew" => Self(Users, Change),
             "/history" | "/du" => Self(Users, Read),
-            // They name no keys, and every reply shows the revision anyway.
+            // These routes reveal no keys, and every reply shows the revision anyway.
             "/revision" | "/revision-times" if is_get => Self(UsersOrOperators, Read),
             "/watch" | "/top" => Self(Users, Diagnosis),
             "/readable-prefixes" if is_get => Self(Users, Diagnosis),

@@ -1,8 +1,8 @@
 //! The tokens that users get when they log in.
 //!
-//! Any member can check a token: it is authenticated with a key that members share. It ends after a day, and with the
-//! user or the password. Its parts are the time of the login, the user's name and the code that authenticates both, each
-//! in hexadecimal digits and with a dot between them.
+//! Any member can check a token, because it is authenticated with a key that members share. It expires after a day, or
+//! when its user is deleted or gets a new password. Its parts are the time of the login, the user's name and the code
+//! that authenticates both, each in hexadecimal digits and with a dot between them.
 //!
 //! # Invariants
 //! Every data directory has the key, so the key alone must not make a token. The code also covers the salted hash of the
@@ -13,7 +13,7 @@ use aspen_store::mvcc::auth::AuthView;
 use aspen_store::mvcc::error::StateError;
 use data_encoding::HEXLOWER;
 
-/// Life of a token. A client logs in again when its token has ended.
+/// Lifetime of a token. A client logs in again when its token has expired.
 const TOKEN_TTL_MS: u64 = 24 * 60 * 60 * 1_000;
 
 /// A new token for a user. Times are the cluster's, because any member may check the token.
@@ -39,9 +39,9 @@ pub(crate) fn user_of(view: &AuthView, token: &[u8], arrived_at_ms: u64) -> Resu
     let user = view.user(&name)?.filter(|user| !user.password.is_empty());
     let (Some(user), Some(key)) = (user, view.token_key()?) else { return Ok(None) };
     let issued_at_ms = u64::from_be_bytes(issued_at);
-    // In both directions: a token that was issued by a clock far ahead must not live until that date.
+    // The limit applies in both directions, so that a token from a clock far ahead is not valid until that date.
     let lives = arrived_at_ms.abs_diff(issued_at_ms) < TOKEN_TTL_MS;
-    // The comparison takes the same time wherever the two differ.
+    // `blake3::Hash` compares in constant time.
     Ok((lives && mac_of(&key, issued_at_ms, &user) == blake3::Hash::from(mac)).then_some(user))
 }
 

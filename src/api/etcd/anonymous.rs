@@ -1,7 +1,7 @@
 //! Serves the methods that need no credentials: logins and health checks.
 //!
 //! # Invariants
-//! * They take none of the slots and none of the memory for bodies that other requests need.
+//! * These calls take nothing from the input account, in which the bodies of other requests wait.
 //! * Each connection has slots of its own for them, so a flood on other connections refuses no client.
 
 use std::sync::Arc;

@@ -1,7 +1,7 @@
 //! Users and roles: how they log in, and how they are changed.
 //!
 //! # Invariants
-//! No password leaves this module, and none is logged: members log its hash.
+//! No plain password is stored or logged. Only its hash enters the Raft log.
 
 use aspen_model::auth_change::Change;
 use aspen_model::messages::etcdserverpb::{
@@ -36,7 +36,7 @@ impl Etcd {
     }
 }
 
-/// The hash of a new password. Clients may not send one: it could be of a kind that is easily guessed.
+/// Hashes a new password. Clients may not send a hash of their own, because it could be a weak one.
 async fn hash(etcd: &Etcd, password: String, hashed: &str) -> Result<String, Refusal> {
     if !hashed.is_empty() {
         return Err(
@@ -68,7 +68,7 @@ async fn log_in(
     caller: &Caller,
     AuthenticateRequest { name, password }: AuthenticateRequest,
 ) -> Result<String, Refusal> {
-    // Programs that can send nothing but a name and a password can bear a token as well.
+    // A token is accepted as the password, for programs that can send only a name and a password.
     let (access, token) = (&etcd.api.access, password.as_bytes());
     middleware::learn_of_client(etcd, token).await;
     if name == ROOT && access.is_node_token(token)
@@ -90,7 +90,7 @@ async fn log_in(
         return Err(AuthError::BadPassword.into());
     }
     if reader.auth().user(&name)?.is_none() {
-        // It may have been added on another member a moment ago.
+        // The user may have been added through another member a moment ago.
         etcd.refresh_auth().await?;
     }
     // The user is read after the wait, in which the password may change.
@@ -188,7 +188,7 @@ pub(super) async fn grant_permission(
     }
 }
 
-/// Methods that only pass a change on.
+/// Defines methods that only write their request as a change of users or roles.
 macro_rules! changes {
     ($($method:ident: $request:ident => $change:ident -> $response:ident;)*) => {$(
         pub(super) async fn $method(etcd: Etcd, caller: Caller, request: $request) -> Result<$response, Refusal> {

@@ -15,7 +15,7 @@ use super::{Credentials, Etcd};
 use crate::admission::elements::{self, IN_TASK_MAX_FIELDS};
 use crate::refusal::Refusal;
 
-/// Runs a method that has one request.
+/// Runs a unary method.
 pub(super) async fn call(
     etcd: &Etcd,
     method: &Arc<Method>,
@@ -64,7 +64,7 @@ async fn call_counted(
     Ok(answered)
 }
 
-/// Checks a message of a stream, which its task decodes. Clients send ten fields at most.
+/// Counts a stream's message, and refuses it if it has too many fields to decode in a task. Clients send ten at most.
 pub(super) fn of_stream(method: &Method, message: Bytes) -> Result<Bytes, Refusal> {
     method.received_bytes.increment(message.len() as u64);
     if method.shape.count_within(&message, IN_TASK_MAX_FIELDS).is_none() {

@@ -1,4 +1,4 @@
-//! Members, as clients of etcd see them. They come and go by tickets, and not by this API.
+//! etcd's Cluster service, which lists, promotes and removes members. New members join by ticket instead.
 
 use std::time::Duration;
 

@@ -75,13 +75,13 @@ pub(super) async fn leader(
     Ok(LeaderResponse { header: etcd.header(revision)?, kv: Some(kv) })
 }
 
-/// Tells who leads, and what he proclaims.
+/// The state of an `Observe` stream, which reports each new leader and each value that a leader proclaims.
 struct Observer {
     etcd: Etcd,
     caller: Caller,
     name: bytes::Bytes,
     range: KeyRange,
-    /// Those who stand for election, the leader first.
+    /// The keys of all candidates. The one that was created first is the leader's.
     queue: Vec<KeyValue>,
     /// The memory of those candidates.
     charge: Option<Charge>,
@@ -169,7 +169,7 @@ impl Observer {
         Status::unavailable(format!("the history of election {name} was compacted: observe it again")).into()
     }
 
-    /// Has the client told who leads, unless it knows.
+    /// Charges the candidates' memory, and queues a response if the leader or its value has changed.
     fn note(&mut self, revision: Revision) -> Result<(), Refusal> {
         let bytes =
             self.queue.iter().map(|kv| size_of::<KeyValue>() + kv.key.len() + 2 * kv.value.len()).sum();

@@ -15,19 +15,19 @@ use tonic::codec::Decoder;
 use super::Etcd;
 use crate::refusal::Refusal;
 
-/// Bytes by which a message of a client may exceed the limit of a write, as etcd has it.
+/// Bytes by which a client's message may exceed the size limit of a write, as in etcd.
 const MESSAGE_OVERHEAD_BYTES: usize = 512 * 1024;
 
 /// Bytes before a message: a flag for compression, and the length.
 pub(super) const PREFIX_BYTES: usize = 5;
 
-/// Longest message that a task decompresses itself. On a stream, it takes no memory that is counted.
+/// Longest message that a task decompresses itself. On a stream, such a message bypasses the input account.
 pub(super) const SHORT_MAX_BYTES: usize = 16 * 1024;
 
 /// First size of the buffer for a decompressed message. Most messages are short.
 const DECODE_BUFFER_BYTES: usize = 1024;
 
-/// An encoded message behind its prefix.
+/// An encoded message with its prefix.
 pub(super) struct Framed(Vec<u8>);
 
 impl Framed {
@@ -65,7 +65,7 @@ pub(super) fn framed_max_bytes(etcd: &Etcd) -> usize {
     PREFIX_BYTES + etcd.request_limits().request_max_bytes + MESSAGE_OVERHEAD_BYTES
 }
 
-/// The error for a longer one, with the text of etcd's.
+/// The error for a message that exceeds the limit, with etcd's text.
 pub(super) fn too_long(framed_bytes: usize, framed_max_bytes: usize) -> Status {
     let (bytes, max_bytes) = (framed_bytes - PREFIX_BYTES, framed_max_bytes - PREFIX_BYTES);
     Status::resource_exhausted(format!("grpc: received message larger than max ({bytes} vs. {max_bytes})"))
@@ -79,7 +79,7 @@ pub(super) async fn unframe(etcd: &Etcd, framed: Bytes, max_bytes: usize) -> Res
     }
 }
 
-/// The same for a valid message that is plain, or short both before and after its decompression.
+/// Like [`unframe`], but returns `None` if the message is malformed, or is compressed and too long for a task.
 pub(super) async fn unframe_cheaply(framed: &Bytes) -> Option<Bytes> {
     match framed.split_first_chunk() {
         Some((prefix, message)) if *prefix == plain_prefix(message.len()) => {

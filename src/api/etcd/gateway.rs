@@ -31,7 +31,7 @@ use crate::refusal::{GatewayCode, Refusal, error_form, http_code, refused_as_jso
 /// does so within it, and one that is only silent must not run into the time limit of a request.
 const FIRST_MESSAGE_WAIT_MS: u64 = limits::REQUEST_TIMEOUT_MS + 1_000;
 
-/// How many times longer the JSON of a transaction's empty responses is than their protobuf, and so the work to write it.
+/// The JSON of a transaction's empty responses is about this many times longer than their protobuf, and as much more work.
 const TXN_JSON_FACTOR: usize = 8;
 
 const JSON: [(header::HeaderName, &str); 1] = [(header::CONTENT_TYPE, "application/json")];
@@ -103,7 +103,7 @@ pub(super) async fn answer(
     }
 }
 
-/// A line for each message. An error before the first one also decides the status.
+/// Sends each message as a line of JSON. An error before the first message also sets the HTTP status.
 async fn as_lines(mut responses: Messages<Outgoing>, method: Arc<Method>, memory: FairQueue) -> Response {
     let first = tokio::time::timeout(Duration::from_millis(FIRST_MESSAGE_WAIT_MS), responses.next()).await;
     let code = GatewayCode::default();

@@ -10,7 +10,7 @@ use futures::FutureExt;
 use super::method::{Call, Handler, Method};
 use crate::auth::policy::Policy;
 
-/// The method of this name, for those who may call it.
+/// Wraps a method's handler so that it enforces the policy for `name`.
 pub(super) fn guarded(name: &str, method: Method) -> Method {
     let policy = Policy::of_method(name);
     let handler = match method.handler {

@@ -46,7 +46,7 @@ pub(super) async fn check(
     Ok(response(etcd.api.is_ready(etcd.api.cluster.status().state)))
 }
 
-/// Its request has no fields, so it decodes as a check of the whole server.
+/// Lists the status of all services. The request has no fields, so it decodes as a check of the whole server.
 pub(super) async fn list(
     etcd: Etcd,
     caller: Caller,

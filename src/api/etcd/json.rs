@@ -11,7 +11,7 @@ use data_encoding::BASE64;
 pub(super) use self::from_json::decode;
 pub(super) use self::to_json::{encode, to_text};
 
-/// Appends the JSON of a key with its value. It says what [`encode`] says, and is many times faster on long lists.
+/// Appends the JSON of a key with its value. It has the same fields as from [`encode`], which is far slower on long lists.
 pub(super) fn write_key_value(kv: &KeyValue, text: &mut Vec<u8>) {
     let mut before = '{';
     let mut name = |name: &str, text: &mut Vec<u8>| {

@@ -15,7 +15,7 @@ use crate::admission::write_window::write_in_turn;
 use crate::refusal::Refusal;
 
 impl Etcd {
-    /// Runs a write that the caller may do, and whose reply is short.
+    /// Checks the caller's permissions, and runs a write whose reply is short.
     pub(super) async fn write(&self, caller: &Caller, op: impl Into<request::Op>) -> Result<Reply, Refusal> {
         let request = caller.stamp(Request::new(op));
         self.ensure_allowed(caller, &request).await?;
@@ -23,7 +23,7 @@ impl Etcd {
         Ok(timer.end(service.kv.write(request).await)?.reply)
     }
 
-    /// Reads all of a short range that the caller may read.
+    /// Checks the caller's permissions, and reads a short range into memory.
     pub(super) async fn read(
         &self,
         caller: &Caller,
@@ -35,7 +35,7 @@ impl Etcd {
         }
     }
 
-    /// Runs a put that the caller may do, and reads all of its response.
+    /// Checks the caller's permissions, runs a put, and reads its response into memory.
     pub(super) async fn put(&self, caller: &Caller, request: PutRequest) -> Result<PutResponse, Refusal> {
         match Box::pin(self.change_keys(caller, request).await?.into_whole()).await?.response {
             Response::ResponsePut(put) => Ok(put),
@@ -73,7 +73,7 @@ impl Etcd {
     }
 }
 
-/// The outcome of a request, which is of the request's kind.
+/// Takes the outcome of the given kind out of a reply, and panics if the reply has another kind.
 macro_rules! outcome {
     ($reply:expr, $kind:ident) => {
         match $reply.outcome {

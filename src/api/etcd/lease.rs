@@ -19,7 +19,7 @@ use super::method::Answered;
 use super::{Caller, Credentials, Etcd};
 use crate::refusal::Refusal;
 
-/// Highest id that the cluster chooses. Programs that read JSON take whole numbers for exact up to here.
+/// Highest lease ID that the cluster chooses. Programs that read JSON numbers as doubles would round larger ones.
 const ID_MAX: i64 = (1 << 53) - 1;
 
 /// Renewals of one stream that are in progress at a time. They share a round trip to the leader, so a burst of 10,000
@@ -29,11 +29,11 @@ const RENEWALS_MAX_COUNT: usize = 1_024;
 /// Renewals in progress that the charge of a stream covers. Further ones need spare memory.
 const OWN_RENEWALS_MAX_COUNT: usize = 4;
 
-/// What a renewal in progress takes.
+/// The memory of a renewal in progress.
 const RENEWAL_BYTES: usize = 2 * 1024;
 
 impl Etcd {
-    /// Grants a lease. The cluster chooses its id where the client does not.
+    /// Grants a lease. If the request's ID is 0, this node chooses one at random.
     pub(crate) async fn grant(
         &self,
         caller: &Caller,
@@ -47,7 +47,7 @@ impl Etcd {
         loop {
             let id = if request.id == 0 { rand::random_range(1..=ID_MAX) } else { request.id };
             match self.write(caller, LeaseGrantRequest { id, ..request }).await {
-                // Another client has drawn the same.
+                // The random ID is in use, so the loop tries another.
                 Err(Refusal::Kv(KvError::LeaseExists { .. })) if request.id == 0 => {}
                 granted => {
                     let reply = granted?;

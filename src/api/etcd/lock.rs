@@ -11,12 +11,12 @@ use super::waiters::keys_of;
 use super::{Caller, Etcd};
 use crate::refusal::Refusal;
 
-/// Time to live of the lease of a lock whose client brings none.
+/// Time to live of the lease that is granted for a lock whose request names no lease.
 const LOCK_TTL_S: i64 = 60;
 
 impl Etcd {
-    /// The lease that a client brings to the queue of this name, or a new one. The permissions are checked first, so that
-    /// a denied request leaves neither a lease nor a key.
+    /// Returns `lease`, or grants a new lease for the lock or election `name` if that is 0. The permissions are checked
+    /// first, so that a denied request leaves neither a lease nor a key.
     pub(super) async fn lease_or_new(
         &self,
         caller: &Caller,
@@ -34,7 +34,7 @@ impl Etcd {
     }
 }
 
-/// An error as the services for locks and elections report it, which run on a client of etcd: with a code of their own.
+/// Turns the code `NotFound` into `Unknown`, as etcd's lock and election services do.
 pub(super) fn as_of_client(refusal: Refusal) -> Refusal {
     let status = Status::from(refusal);
     match status.code() {

@@ -32,7 +32,7 @@ const MESSAGE_MAX_BYTES: usize = i32::MAX as usize;
 /// keys fits, and is read once. Large values cost less to measure than to keep.
 const KEPT_MAX_BYTES: usize = 8 * 1024 * 1024;
 
-/// Longest chunk that the memory of its operation covers, so that it can be joined with its neighbours.
+/// Longest chunk that is joined with its neighbours. The memory that is reserved for its operation covers that much.
 const JOINED_MAX_BYTES: usize = 256;
 
 /// The bytes of a reply.
@@ -51,7 +51,7 @@ enum Part {
     Known(Vec<u8>),
     Bytes(Bytes),
     Protobuf(Keys, Field),
-    /// The flag says whether a key was written.
+    /// Keys to write as JSON. The flag says whether the first of them was written already.
     Json(Keys, Field, bool),
 }
 
@@ -62,7 +62,7 @@ struct Encoded {
     bytes: usize,
 }
 
-/// The missing keys by operation, while a response is walked through in order.
+/// The keys that are yet to be read, by the index of their operation. `next` is the index of the next operation to encode.
 struct Missing<T> {
     by_operation: BTreeMap<usize, T>,
     next: usize,
@@ -75,7 +75,7 @@ impl<T> Missing<T> {
     }
 }
 
-/// One gRPC message.
+/// Encodes an answer as one gRPC message.
 pub(super) fn as_grpc(answer: Answer) -> Chunks {
     let effect = answer.effect;
     let measured = async move {
@@ -119,7 +119,7 @@ pub(super) fn as_grpc_stream(Answer { response, share, mut missing, .. }: Answer
     chunks.boxed()
 }
 
-/// One JSON object.
+/// Encodes an answer as one JSON object.
 pub(super) fn as_json(Answer { response, share, missing, .. }: Answer) -> Chunks {
     let parts = lay_out(response, |response| {
         let mut parts = VecDeque::new();
@@ -133,7 +133,7 @@ pub(super) fn as_json(Answer { response, share, missing, .. }: Answer) -> Chunks
     stream::once(parts).try_flatten().boxed()
 }
 
-/// Turns a response into parts. A transaction can have too many operations for a task.
+/// Runs `work`, which turns a response into parts. A transaction can have many operations, so it gets a blocking thread.
 async fn lay_out<T: Send + 'static>(
     response: Response,
     work: impl FnOnce(Response) -> T + Send + 'static,

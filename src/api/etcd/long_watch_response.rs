@@ -29,13 +29,13 @@ const PREV_KV_FIELD: u32 = 3;
 const KEY_FIELD: u32 = 1;
 const VALUE_FIELD: u32 = 5;
 
-/// Length up to which a line is not counted as spare memory. It takes the place of its events, which stay counted.
+/// Length up to which a line of JSON needs no spare memory, because it replaces its events, which stay charged.
 const UNCOUNTED_LINE_MAX_BYTES: usize = 512 * 1024;
 
 /// Length up to which even the smallest node sends a line whole. The event of the largest value fits.
 const ONE_EVENT_LINE_MAX_BYTES: usize = 3 * 1024 * 1024;
 
-/// Time for which a line waits for that memory. It is then sent in several chunks, so slow clients stall no other.
+/// Time for which a line waits for spare memory. It is then sent in several chunks, so that slow clients stall no others.
 const WHOLE_LINE_WAIT_MS: u64 = 5_000;
 
 /// Bytes of an event in JSON beside its keys and values, at most.
@@ -45,7 +45,7 @@ const EVENT_JSON_OVERHEAD_BYTES: usize = 400;
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Size {
     count: usize,
-    /// As protobuf.
+    /// The length of the events as protobuf.
     pub(crate) bytes: usize,
 }
 

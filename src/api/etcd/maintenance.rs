@@ -1,4 +1,4 @@
-//! What operators ask of one member.
+//! etcd's Maintenance service, except for snapshots.
 
 use std::io::ErrorKind;
 
@@ -37,7 +37,7 @@ pub(super) async fn status(etcd: Etcd, _: Caller, _: StatusRequest) -> Result<St
     })
 }
 
-/// The members whose disks are full. Nobody sets or ends these alarms: they end when there is room.
+/// Lists the members whose disks are full. Clients cannot set or clear these alarms, which end when there is space again.
 pub(super) async fn alarm(etcd: Etcd, _: Caller, request: AlarmRequest) -> Result<AlarmResponse, Refusal> {
     let header = etcd.header_applied()?;
     if request.action() != AlarmAction::Get || request.alarm() == AlarmType::Corrupt {
@@ -64,7 +64,7 @@ pub(super) async fn defragment(
 ) -> Result<DefragmentResponse, Refusal> {
     let (service, stopping) = (etcd.service()?.clone(), etcd.api.stopping.clone());
     let turn = etcd.defragmenting.clone().lock_owned().await;
-    // It goes on if the client gives up, as etcdctl does after 5 s by default.
+    // The defragmentation continues if the client gives up, as etcdctl does after 5 s by default.
     let work = tokio::spawn(async move {
         let _turn = turn;
         let ended =
@@ -72,7 +72,7 @@ pub(super) async fn defragment(
         ended.inspect_err(|error| tracing::warn!("defragmentation failed: {error}")).map_err(not_defragmented)
     });
     work.await.map_err(|panic| Status::internal(panic.to_string()))??;
-    // As with etcd, it has no header.
+    // As in etcd, the response has no header.
     Ok(DefragmentResponse::default())
 }
 
@@ -94,7 +94,7 @@ pub(super) async fn hash(etcd: Etcd, caller: Caller, _: HashRequest) -> Result<H
     Ok(HashResponse { header: hashed.header, hash: hashed.hash })
 }
 
-/// The checksum of all keys at a revision: members that agree have the same.
+/// The checksum of all keys at a revision. Members with the same data return the same checksum.
 pub(super) async fn hash_kv(
     etcd: Etcd,
     _: Caller,

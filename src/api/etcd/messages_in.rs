@@ -1,7 +1,7 @@
 //! Splits the request body of a gRPC stream into its messages.
 //!
-//! A part of a message can wait on each of thousands of streams. A long message, such as a watch of a long key, therefore
-//! takes its memory from that for bodies, and must arrive in time. It holds that memory until its handler has dropped it.
+//! Thousands of streams can each hold an incomplete message. A long message, such as a watch of a long key, is therefore
+//! charged to the input account, and must arrive in time. It holds that memory until its handler has dropped it.
 
 use axum::body::Body;
 use bytes::Bytes;
@@ -90,7 +90,7 @@ impl Reader {
         }
     }
 
-    /// Reads until so many bytes are there. Returns false if the body ends before.
+    /// Reads until `rest` has at least `bytes` bytes. Returns false if the body ends first.
     async fn fill(&mut self, bytes: usize) -> Result<bool, Refusal> {
         while self.rest.len() < bytes {
             let has_more = read_more(&mut self.body, &mut self.rest).await;

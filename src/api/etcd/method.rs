@@ -1,4 +1,4 @@
-//! The table of etcd's methods.
+//! The type of an etcd method, and the functions that call one.
 //!
 //! A method is written for typed messages and kept as a function of encoded ones. gRPC and the JSON gateway are therefore
 //! compiled once, and not once for each method.
@@ -29,7 +29,7 @@ pub(super) type Call<Q, A> =
 pub(super) type Unary = Call<Bytes, Answered>;
 pub(super) type Streaming = Call<Messages<Bytes>, Messages<Outgoing>>;
 
-/// What a method with one request answers.
+/// The response of a unary method.
 pub(super) enum Answered {
     Whole(Framed, ReplyShare),
     /// One message, whose keys are read while it is sent.
@@ -91,8 +91,8 @@ where
     }
 }
 
-/// Runs a call of an etcd client, which waits a moment for the cluster to be founded. etcd answers only once it has a
-/// cluster, so scripts send their first request right after its start.
+/// Runs a unary call, and retries for a moment while the cluster is not bootstrapped. etcd answers only once it has a
+/// cluster, so scripts send their first request right after they start it.
 pub(super) async fn run_unary(
     etcd: &Etcd,
     sender: &Credentials,

@@ -18,7 +18,7 @@ use super::framing::{Messages, plain_prefix};
 use super::long_watch_response::LongResponse;
 use crate::Shared;
 
-/// Responses of a stream that are ready together are sent together, up to this part of a stream's window, as a divisor. A
+/// Responses that are ready together are sent in one batch, of up to the stream's window divided by this number. A
 /// stalled stream holds one such batch.
 const BATCH_DIVISOR: usize = 16;
 
@@ -41,7 +41,7 @@ pub(super) fn grpc_response(shared: &Shared, responses: Messages<Outgoing>) -> R
 enum Frames {
     /// `long` is the rest of the message that is being sent.
     Open { responses: Messages<Outgoing>, long: Option<Messages<Bytes>> },
-    /// The status is there until it is sent.
+    /// The stream has ended. Its status becomes `None` once the trailers are sent.
     Ended(Option<Status>),
 }
 

@@ -25,8 +25,8 @@ use crate::metrics::grpc::MethodMetrics;
 use crate::middleware::Kind;
 use crate::refusal::Refusal;
 
-/// Longest response without keys that is not charged. Only reads have longer ones, such as the list of all leases, so no
-/// refusal follows a change.
+/// Longest response without keys that is not charged. Only reads have longer ones, such as the list of all leases, so a
+/// failed charge never refuses a request that has changed something.
 const UNCHARGED_MAX_BYTES: usize = 16 * 1024;
 
 /// A message that gRPC and the gateway can carry.

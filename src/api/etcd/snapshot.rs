@@ -48,14 +48,14 @@ pub(super) async fn snapshot(
         };
         let chunk = chunk.map_err(|error| Status::unavailable(error.to_string()))?;
         hash.update(&chunk);
-        // Of what follows, only the hash is known.
+        // The total length is unknown, so the remaining bytes count only the final hash.
         Ok(Some((response(chunk, Sha256::output_size() as u64), Some((chunks, hash)))))
     });
     Ok(blobs.boxed())
 }
 
-/// Logs how an etcd that is restored from the snapshot would admit others than this node does. `etcdctl` shows no
-/// message of a server but an error.
+/// Logs how access to an etcd that is restored from the snapshot would differ from access to this node. The response
+/// cannot say so, because `etcdctl` prints only a server's errors.
 fn log_differences(etcd: &Etcd) -> Result<(), Refusal> {
     let (reader, access) = (etcd.service()?.replica.reader(), &etcd.api.access);
     if access.needs_token() && !reader.auth_mark().is_enabled {

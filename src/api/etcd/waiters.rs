@@ -1,7 +1,7 @@
-//! Queues of clients: whoever has the oldest key under a name holds its lock, or leads.
+//! The queues of locks and elections. The client with the oldest key under a name holds the lock, or leads.
 //!
-//! Clients of etcd build the same queues by themselves, so the form of the keys is theirs: the name, a slash, and the id of
-//! the lease in hexadecimal digits.
+//! etcd's client libraries build the same queues by themselves, so the keys have their format: the name, a slash, and the
+//! ID of the lease in hexadecimal digits.
 
 use std::time::Duration;
 
@@ -20,14 +20,14 @@ use super::{Caller, Credentials, Etcd};
 use crate::admission::open::{CALL_BYTES, Charge, Priority};
 use crate::refusal::Refusal;
 
-/// Pause before the key of a client that waits no more is deleted again, where that has failed.
+/// Pause between two attempts to delete the key of a client that has stopped waiting.
 const LEAVE_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A client's place in a queue.
 #[derive(Clone, Debug)]
 pub(super) struct Place {
     pub(super) key: Bytes,
-    /// The revision that created the key, which tells it from a later one of the same name.
+    /// The revision that created the key, which distinguishes it from a later key of the same name.
     pub(super) created: i64,
 }
 
@@ -50,7 +50,7 @@ impl Drop for Leaving {
         tokio::spawn(async move {
             let _charge = charge;
             let Ok(service) = etcd.service() else { return };
-            // The node itself deletes the key: the client may have lost its rights while it waited. To delete it twice
+            // The node itself deletes the key: the client may have lost its permissions while it waited. To delete it twice
             // changes nothing.
             while service.kv.write(Request::new(leave.clone())).await.is_err() {
                 tokio::select! {
@@ -79,7 +79,7 @@ fn delete_if(compare: Compare) -> TxnRequest {
 
 impl Etcd {
     /// Waits for a client's turn. A client that is already in the queue keeps its place. Users and roles may change during
-    /// the wait, so rights are looked up again.
+    /// the wait, so permissions are looked up again.
     pub(super) async fn queue(
         &self,
         caller: &Caller,
@@ -133,9 +133,9 @@ impl Etcd {
         let entered = run(&self, &credentials, enter, put).await?;
         let written = entered.header.map_or(0, |header| header.revision);
         let created = entered.prev_kv.as_ref().map_or(written, |kv| kv.create_revision);
-        // A later write of the key is of a request that has taken the place over.
+        // If the key is written again, another request has taken it over, and this one must not delete it.
         let is_ours = Compare::new(key.clone(), CompareResult::Equal, TargetUnion::ModRevision(written));
-        // A key that was there may hold the lock already.
+        // A key that existed before this request may hold the lock already, so it is not deleted yet.
         let is_due = entered.prev_kv.is_none();
         Ok((Place { key, created }, Leaving { etcd: self, leave: delete_if(is_ours), is_due, charge }))
     }
@@ -152,14 +152,14 @@ impl Etcd {
         loop {
             let news = stopping.run_until_cancelled(changes.next()).await;
             match news.ok_or_else(Refusal::stopping)?? {
-                // A compacted deletion is found by the next look.
+                // If the deletion was compacted, the caller notices it when it reads the queue again.
                 News::Changes { .. } | News::Large { .. } | News::Compacted { .. } => return Ok(()),
                 News::Progress { .. } => {}
             }
         }
     }
 
-    /// Gives a place up. Returns the revision afterwards.
+    /// Deletes a client's key from its queue, and returns the revision after that.
     pub(super) async fn leave(&self, caller: &Caller, place: &Place) -> Result<i64, Refusal> {
         let leave = delete_if(is_created_at(&place.key, place.created));
         Ok(self.write(caller, leave).await?.revision)

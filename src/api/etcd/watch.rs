@@ -1,7 +1,7 @@
 //! Watches: one stream carries many of them.
 //!
-//! The stream is made piece by piece as the client takes it, so a client that takes nothing costs no memory but that of
-//! its inbox ([`aspen_store::state::watch`]) and of one chunk of a response.
+//! Responses are made only as the client reads them. So a client that reads nothing costs only the memory of its inbox
+//! ([`aspen_store::state::watch`]) and of one chunk of a response.
 //!
 //! # Invariants
 //! No other response comes between the fragments of a revision: clients join fragments that follow each other.
@@ -34,10 +34,10 @@ use crate::traffic::OpenWatch;
 /// Pause between two checks for idle watches, on a stream that wants progress notifications.
 const CHECK_INTERVAL_MS: u64 = 1_000;
 
-/// Looks in which a watch told nothing, after which a client that asked for it learns how far the watch has come.
+/// Checks without a response after which a watch gets a progress notification, if it has asked for those.
 const IDLE_MAX_COUNT: u32 = 5;
 
-/// What a watch takes beside its keys: its entries in the stream, in the node's index and in an inbox.
+/// The memory of a watch without its keys: its entries in the stream, in the node's index and in an inbox.
 const WATCH_BYTES: usize = 896;
 
 /// Longest message of gRPC.
@@ -46,10 +46,10 @@ const RESPONSE_MAX_BYTES: usize = i32::MAX as usize;
 /// Time for which the creation of a watch waits for this node to reach its start. A node with a leader needs one round trip.
 const CATCH_UP_WAIT_MS: u64 = 1_000;
 
-/// Time after such a wait has failed in which a stream does not wait again. A client resumes all its watches one by one.
+/// Time for which a stream skips that wait after it has failed once, because a client resumes all its watches one by one.
 const CATCH_UP_RETRY_MS: u64 = 30_000;
 
-/// The watches of a client, with what it has asked for.
+/// The state of one watch stream.
 struct Session {
     etcd: Etcd,
     caller: Caller,
@@ -203,7 +203,7 @@ impl Session {
     fn refusal(&self, create: &WatchCreateRequest, range: &KeyRange) -> Option<String> {
         let reason = if let Err(denied) = self.etcd.ensure_may_read(&self.caller, range) {
             self.caller.trace().count_denial(&denied);
-            // Clients of Go read the error out of this text.
+            // etcd's Go client parses the error out of this text.
             let denied = Status::from(denied);
             format!("rpc error: code = {:?} desc = {}", denied.code(), denied.message())
         } else if create.start_revision < 0 {
@@ -231,7 +231,7 @@ impl Session {
     }
 
     /// A revision that is at least as new as any that the client of a watch from `from` has seen. If this node lags and
-    /// cannot catch up, the client is taken at its word.
+    /// cannot catch up, it assumes that the revision before `from` exists.
     async fn revision_reached_by_client(&mut self, from: Option<Revision>) -> Result<Revision, Refusal> {
         let service = self.etcd.service()?;
         let before = Revision(from.map_or(0, |from| from.0 - 1));
@@ -340,7 +340,7 @@ impl Session {
         };
         let head = WatchResponse { fragment: !chunks.is_done(), ..head };
         self.ready.extend(response::fragments(&head, events).into_iter().map(Outgoing::from));
-        // The reader holds the memory of its last chunk, so it stays until that is sent.
+        // `chunks` holds the memory of its last chunk, so it is kept until that chunk is sent.
         self.fragmented = Some((head, chunks));
         Ok(())
     }

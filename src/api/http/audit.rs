@@ -1,4 +1,4 @@
-//! Records administrative requests with their sender, and serves the audit log.
+//! Serves the audit log.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,7 +11,7 @@ use super::extract::Asked;
 use crate::Shared;
 use crate::error::ApiError;
 
-/// Records in an answer that names no limit.
+/// Records that are returned if the request names no limit.
 const RECORDS_DEFAULT_COUNT: usize = 100;
 
 /// Time to wait for a quorum. Without one the node answers from its own state, which is when the log is needed most.

@@ -1,4 +1,4 @@
-//! Backups out, and back in.
+//! Sends backups, records their progress, and restores them.
 
 use std::io;
 use std::num::NonZeroU64;
@@ -57,8 +57,8 @@ fn choose_format(shared: &Shared, format: u32, max_format: Option<u32>) -> Resul
     Ok(max_format.map_or(format, |max_format| max_format.min(newest).max(format)))
 }
 
-/// Sends a backup as it is made. Its head is answered once it has begun; how long the rest takes is for
-/// those who take it, within a bound for each piece.
+/// Streams a backup while it is made. The response begins as soon as the backup does. After that, each chunk has a
+/// timeout, but the whole backup has none.
 pub(crate) async fn backup(
     State(shared): State<Arc<Shared>>,
     Extension(sender): Extension<Credentials>,
@@ -107,7 +107,7 @@ async fn origin(shared: &Shared) -> Result<BackupOrigin, KvError> {
 fn send(shared: &Shared, sender: &Credentials, headers: &HeaderMap, pieces: BackupStream) -> Response {
     let revoked = shared.revocation(sender).map(|()| io::Error::other(AuthError::NotAdmitted));
     let (kind, pieces) = ([(header::CONTENT_TYPE, "application/octet-stream")], until(pieces, revoked));
-    // Other clients must see the connection fail. Browsers send `TE`, but ignore trailers.
+    // A client that has not asked for the error trailer must see the connection fail. Browsers send `TE`, but ignore trailers.
     if !headers.contains_key(header::TE) || !headers.contains_key(BackupBody::ERROR_TRAILER) {
         return (kind, Body::from_stream(pieces)).into_response();
     }
@@ -138,7 +138,7 @@ pub(crate) struct CatalogQuery {
     known: Option<u32>,
 }
 
-/// Sends what a backup chain cannot take from a watch.
+/// Sends the catalog, which is the state other than keys. A backup chain cannot get it from a watch.
 pub(crate) async fn catalog(
     State(shared): State<Arc<Shared>>,
     audit: Audit,
@@ -194,7 +194,7 @@ fn count_elements(form: &RestoreForm) -> Result<usize, KvError> {
     let counts = catalog
         .chain(mirror)
         .map(|(name, text)| Shape::of(&name).count(&BASE64.decode(text.as_bytes()).unwrap_or_default()));
-    // A mirrored revision can be the largest delete.
+    // A mirrored revision can have as many changes as the largest delete has keys.
     let (ops, max_ops) = (counts.sum(), limits::DELETE_CEILING_KEYS);
     if ops > max_ops { Err(KvError::TooManyOps { ops, max_ops }) } else { Ok(ops) }
 }

@@ -1,8 +1,8 @@
 //! etcd's named checks under `/livez` and `/readyz`, in etcd's text format.
 //!
 //! # Invariants
-//! They need no token, so a failure names only the node's state or an error code. At most [`READS_MAX_COUNT`] of them
-//! wait for a read. All checks of a probe judge one status, because the node's state can change between two of them.
+//! The checks need no token, so a failure names only the node's state or an error code. At most [`READS_MAX_COUNT`] of them wait
+//! for a read. All checks of a probe use the same status, because the node's state can change between two of them.
 
 use std::sync::atomic::Ordering;
 

@@ -24,7 +24,7 @@ use crate::auth::audit::Audit;
 use crate::auth::authenticate::Credentials;
 use crate::error::ApiError;
 
-/// Makes a new cluster of this node. The body, if any, is not looked at.
+/// Bootstraps a new cluster with this node as its only member. The body, if any, is ignored.
 pub(crate) async fn init(
     State(shared): State<Arc<Shared>>,
     audit: Audit,
@@ -42,7 +42,7 @@ pub(crate) async fn add_learner(
     Ok(Json(audit.run("member add-learner", &name(&peer), shared.api.cluster.add_learner(peer)).await?))
 }
 
-/// Makes a ticket for nodes that shall come in.
+/// Issues a join ticket.
 pub(crate) async fn new_ticket(
     State(shared): State<Arc<Shared>>,
     audit: Audit,
@@ -61,12 +61,12 @@ pub(crate) async fn new_ticket(
     Ok(Json(NewTicket { id: TicketId::of(&hash), ticket, expires_at_ms, uses }))
 }
 
-/// The tickets that nodes can still come in with.
+/// Lists the join tickets that are still valid.
 pub(crate) async fn tickets(State(shared): State<Arc<Shared>>) -> Result<Json<TicketsForm>, ApiError> {
     Ok(Json(TicketsForm { tickets: shared.api.cluster.tickets().await? }))
 }
 
-/// Has a ticket taken no more.
+/// Revokes a join ticket.
 pub(crate) async fn revoke_ticket(
     State(shared): State<Arc<Shared>>,
     audit: Audit,
@@ -77,7 +77,7 @@ pub(crate) async fn revoke_ticket(
     Ok(Json(RevokedForm { revoked }))
 }
 
-/// Puts a new node, by its ticket, in a member's place.
+/// Replaces a member with the node that a ticket names.
 pub(crate) async fn replace_member(
     State(shared): State<Arc<Shared>>,
     audit: Audit,
@@ -91,7 +91,7 @@ pub(crate) async fn replace_member(
     Ok(Json(audit.run("member replace", &detail, shared.api.cluster.replace(body.value.node_id, new)).await?))
 }
 
-/// Has another voter lead.
+/// Transfers the leadership to another voter.
 pub(crate) async fn transfer_leader(
     State(shared): State<Arc<Shared>>,
     audit: Audit,
@@ -119,8 +119,7 @@ pub(crate) async fn change_membership(
     body: JsonBody<ChangeMembershipForm>,
 ) -> Result<Json<MembershipChanged>, ApiError> {
     let change = MembershipChange::from(body.value);
-    // An empty set would ask for a cluster that nobody can bring back; so would a change of nothing,
-    // most likely, where the caller misspelt what it meant.
+    // A cluster without voters could never recover. An empty change is most likely the caller's mistake.
     if change.voters.as_ref().is_some_and(BTreeSet::is_empty) {
         return Err(ClusterError::NoVoters.into());
     }
@@ -132,7 +131,7 @@ pub(crate) async fn change_membership(
     ))
 }
 
-/// The cluster as this node sees it, and each member by its own word.
+/// Returns this node's view of the cluster, and each member's report about itself.
 pub(crate) async fn cluster(
     State(shared): State<Arc<Shared>>,
     Extension(sender): Extension<Credentials>,

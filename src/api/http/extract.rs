@@ -1,4 +1,4 @@
-//! The name in a path, refused in the form of every other failure where it is no text.
+//! Extracts the parameters of a URL, and refuses invalid ones with the same JSON as other errors.
 
 use std::sync::Arc;
 
@@ -10,7 +10,7 @@ use serde::de::DeserializeOwned;
 use crate::Shared;
 use crate::error::ApiError;
 
-/// What a path names: a node, or a ticket.
+/// The one parameter in a route's path, such as the ID of a node or of a ticket.
 pub(crate) struct Named(pub(crate) String);
 
 impl FromRequestParts<Arc<Shared>> for Named {
@@ -25,7 +25,7 @@ impl FromRequestParts<Arc<Shared>> for Named {
     }
 }
 
-/// What stands behind the question mark of a path, refused in the same form.
+/// The parsed query string.
 pub(crate) struct Asked<T>(pub(crate) T);
 
 impl<T: DeserializeOwned> FromRequestParts<Arc<Shared>> for Asked<T> {

@@ -1,5 +1,5 @@
-//! Probes and figures. They answer from what the node knows, at once, whatever state it is in. Only the
-//! named checks of [`super::checks`] read the store.
+//! Probes and metrics. They answer at once from memory, whatever state the node is in. Only the named checks of
+//! [`super::checks`] read the store.
 
 use std::sync::Arc;
 
@@ -23,8 +23,8 @@ pub(crate) const METRICS_CONTENT_TYPE: &str = "text/plain; version=0.0.4; charse
 pub(crate) const OPEN_METRICS_CONTENT_TYPE: &str =
     "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
-/// The node and the cluster in brief; 503 where it cannot serve. Liveness probes of etcd ask with `serializable=true`,
-/// which needs no quorum.
+/// Summarizes the node and the cluster, with status 503 if the node cannot serve. etcd's liveness probes send
+/// `serializable=true`, which needs no quorum.
 pub(crate) async fn health(State(shared): State<Arc<Shared>>, uri: Uri) -> impl IntoResponse {
     let form = HealthForm::from(&shared.api.cluster.status());
     let is_local = uri.query().is_some_and(|query| query.split('&').any(|pair| pair == "serializable=true"));
@@ -33,7 +33,7 @@ pub(crate) async fn health(State(shared): State<Arc<Shared>>, uri: Uri) -> impl 
     (serving(passes), Json(HealthForm { health: passes.to_string(), ..form }))
 }
 
-/// The process lives: nothing else is asked.
+/// Succeeds as long as the process runs, unless the query asks for the named checks.
 pub(crate) async fn livez(State(shared): State<Arc<Shared>>, uri: Uri) -> Response {
     let checked = checks::all_if_asked(&shared, checks::LIVE, &uri).await;
     checked.unwrap_or_else(|| Json(json!({ "alive": true })).into_response())
@@ -47,7 +47,7 @@ pub(crate) async fn ready_check(State(shared): State<Arc<Shared>>, Named(name): 
     checks::one(&shared, checks::READY, &name, &uri).await
 }
 
-/// The node takes reads and writes, and votes if it is to. It needs no token, so it says no more than the state's name.
+/// Reports whether the node is ready. The route needs no token, so it reveals no more than the name of the node's state.
 pub(crate) async fn readyz(State(shared): State<Arc<Shared>>, uri: Uri) -> Response {
     if let Some(checked) = checks::all_if_asked(&shared, checks::READY, &uri).await {
         return checked;
@@ -57,7 +57,7 @@ pub(crate) async fn readyz(State(shared): State<Arc<Shared>>, uri: Uri) -> Respo
     (serving(ready), Json(json!({ "ready": ready, "state": state }))).into_response()
 }
 
-/// The version of etcd whose API the node serves, for clients that choose by it.
+/// Reports the etcd version whose API the node serves. Clients choose features by it.
 pub(crate) async fn version() -> impl IntoResponse {
     Json(json!({ "etcdserver": ETCD_VERSION, "etcdcluster": ETCD_VERSION }))
 }
@@ -71,12 +71,12 @@ pub(crate) async fn activity(State(shared): State<Arc<Shared>>) -> impl IntoResp
     Json(shared.api.load.activity())
 }
 
-/// The node's figures.
+/// The node's metrics.
 pub(crate) async fn metrics(State(shared): State<Arc<Shared>>) -> impl IntoResponse {
     ([(header::CONTENT_TYPE, METRICS_CONTENT_TYPE)], (shared.api.render_metrics)())
 }
 
-/// The figures of the transport and of its iroh endpoint.
+/// The metrics of the transport and of its iroh endpoint.
 pub(crate) async fn iroh_metrics(State(shared): State<Arc<Shared>>) -> impl IntoResponse {
     ([(header::CONTENT_TYPE, OPEN_METRICS_CONTENT_TYPE)], open_metrics(&(shared.api.render_iroh_metrics)()))
 }

@@ -43,7 +43,7 @@ async fn run_write(
     let encoding = form.encoding;
     let write = |etcd: Etcd, caller: Caller, mut request: Request| async move {
         etcd.ensure_allowed(&caller, &request).await?;
-        // A reader needs no session, and must not push those of writers out.
+        // A read-only client needs no session, and must not evict the sessions of writers.
         request.session.take_if(|_| etcd.ensure_writer(&caller).is_err());
         let is_read =
             request.session.is_none() && matches!(&request.op, Some(Op::Txn(txn)) if txn.only_reads());
@@ -89,7 +89,7 @@ pub(crate) async fn read(
 ) -> Result<Response, ApiError> {
     let mut form = body.value;
     let encoding = form.encoding;
-    // In a request, revision 0 means the newest.
+    // In a `RangeRequest`, revision 0 means the newest, so a read at revision 0 is handled separately.
     let is_at_zero = form.revision.take_if(|revision| *revision == 0).is_some();
     let request = form.into_request()?;
     let (mut caller, range) = (shared.caller(&sender)?, request.range());

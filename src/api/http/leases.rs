@@ -44,7 +44,7 @@ pub(crate) async fn list(
     Ok(Json(LeasesForm { leases: leases.into_iter().map(i64::cast_unsigned).collect() }))
 }
 
-/// How keys stand in an answer.
+/// The query parameter that chooses the encoding of keys in the response.
 #[derive(Default, serde::Deserialize)]
 pub(crate) struct Encoded {
     #[serde(default)]
@@ -59,7 +59,7 @@ pub(crate) async fn show(
 ) -> Result<Json<LeaseLeftForm>, ApiError> {
     let id = lease_id(id)?;
     let lease = shared.service()?.leases.get(id, true).await?.ok_or(KvError::LeaseNotFound)?;
-    // This node may have lagged behind a change of rights when the request came.
+    // This node may have lagged behind a change of permissions when the request came.
     let caller = shared.caller(&sender)?;
     for key in &lease.keys {
         shared.ensure_may_for_lease(&caller, &KeyRange::key(key.clone()), Access::Read)?;

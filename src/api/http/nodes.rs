@@ -1,4 +1,4 @@
-//! Single nodes, each through its agent, whichever node is asked.
+//! The routes under `/nodes/{id}`. Any member serves them, by asking the agent of the node that the path names.
 
 use std::sync::Arc;
 
@@ -38,7 +38,7 @@ impl FromRequestParts<Arc<Shared>> for Operated {
     }
 }
 
-/// How a node is.
+/// Returns a node's report about itself.
 pub(crate) async fn report(
     State(shared): State<Arc<Shared>>,
     Extension(sender): Extension<Credentials>,
@@ -59,7 +59,7 @@ pub(crate) async fn activity(
     ask(&shared, &id, AgentRequest::Activity, take).await
 }
 
-/// Makes a snapshot. The body, if any, is not looked at; so for the next two.
+/// Makes a snapshot. The body, if any, is ignored.
 pub(crate) async fn snapshot(
     State(shared): State<Arc<Shared>>,
     Operated(id): Operated,
@@ -77,7 +77,7 @@ pub(crate) async fn compact_files(
     ask(&shared, &id, AgentRequest::CompactFiles, take).await
 }
 
-/// Has a node stand for election.
+/// Makes a node start an election.
 pub(crate) async fn elect(
     State(shared): State<Arc<Shared>>,
     audit: Audit,
@@ -87,7 +87,7 @@ pub(crate) async fn elect(
     audit.run("node elect", &format!("node {id}"), ask(&shared, &id, AgentRequest::Elect, take)).await
 }
 
-/// Has a node hand the leadership over.
+/// Makes a node transfer its leadership.
 pub(crate) async fn transfer_leader(
     State(shared): State<Arc<Shared>>,
     audit: Audit,
@@ -109,7 +109,7 @@ pub(crate) async fn transfer_leader(
     audit.run("member transfer-leader", &format!("from node {id}"), transfer).await
 }
 
-/// Has a node log by another filter.
+/// Sets a node's log filter.
 pub(crate) async fn set_log_filter(
     State(shared): State<Arc<Shared>>,
     audit: Audit,
@@ -127,7 +127,7 @@ pub(crate) async fn set_log_filter(
         .await
 }
 
-/// All that somebody needs who is to find out what is wrong.
+/// Returns a node's diagnostic data for a bug report.
 pub(crate) async fn support_bundle(
     State(shared): State<Arc<Shared>>,
     Operated(id): Operated,
@@ -136,7 +136,7 @@ pub(crate) async fn support_bundle(
     ask(&shared, &id, AgentRequest::SupportBundle, take).await
 }
 
-/// Asks a node's agent, and takes the reply that the request has.
+/// Asks a node's agent. `take` extracts the kind of reply that belongs to the request.
 async fn ask<T>(
     shared: &Shared,
     id: &str,

@@ -26,14 +26,13 @@ pub trait PeerExchange: Send + Sync + 'static {
     /// The nodes that this one knows of, without itself, and how it is connected to them.
     fn known_peers(&self) -> Vec<KnownPeer>;
 
-    /// The node that a ticket stands for.
+    /// Parses the ticket of a node.
     ///
     /// # Errors
     /// [`PeerError::BadTicket`].
     fn parse_ticket(&self, ticket: &str) -> Result<Peer, PeerError>;
 
-    /// A new ticket for nodes that shall come into the cluster, with the hash of its secret. None while this
-    /// node belongs to no cluster.
+    /// Generates a join ticket, and returns it with the hash of its secret. Returns `None` while this node has no cluster.
     fn draw_join_ticket(&self) -> Option<(String, SecretHash)>;
 
     /// A new ticket that admits the key of one client, with the hash of its secret. None without a cluster over iroh.
@@ -46,7 +45,7 @@ pub trait PeerExchange: Send + Sync + 'static {
         None
     }
 
-    /// Gets to know nodes, or newer addresses of them, for as long as the data directory lives.
+    /// Adds peers or updates their addresses, and saves them in the data directory.
     ///
     /// # Errors
     /// [`PeerError::NotSaved`].
@@ -61,7 +60,7 @@ pub trait PeerExchange: Send + Sync + 'static {
     }
 }
 
-/// The own ticket and all known peers.
+/// Returns this node's ticket and all known peers.
 pub(crate) async fn list(State(shared): State<Arc<Shared>>) -> Json<PeersForm> {
     Json(known(&shared))
 }

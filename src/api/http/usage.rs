@@ -22,10 +22,10 @@ use crate::error::ApiError;
 use crate::traffic::ranking::Ranking;
 use aspen_store::memory::fair_queue::{FairQueue, Permit};
 
-/// Measurements at a time for callers with the role root, and as many for all others, who so cannot keep an operator waiting.
+/// Concurrent measurements for callers with the role root. All others share as many again, so they cannot delay an operator.
 const TURNS_MAX_COUNT: usize = 3;
 
-/// Further ones that wait. Each holds a request slot.
+/// Measurements that may wait in each of the two queues.
 const WAITING_MAX_COUNT: usize = 256;
 
 /// Time after which the sizes so far are returned.

@@ -28,10 +28,10 @@ use crate::error::ApiError;
 use crate::refusal::Refusal;
 use crate::traffic::OpenWatch;
 
-/// Pause after which an idle watch says how far it has come, so that its client finds out when the node is gone.
+/// Time after which an idle watch sends its revision, so that its client notices when the node is gone.
 const WATCH_IDLE_MS: u64 = 5_000;
 
-/// The header in which a browser says what it has seen last.
+/// The header in which a reconnecting browser sends the ID of the last event that it has received.
 const LAST_EVENT_ID: &str = "last-event-id";
 
 /// One event in chunks. An error breaks the connection off, and clients discard the incomplete event.
@@ -44,7 +44,7 @@ struct EventStream {
     range: KeyRange,
     changes: WatchStream,
     encoding: Encoding,
-    /// Changes of further revisions.
+    /// Changes that were read but not sent yet.
     ready: VecDeque<Event>,
     /// The revision after which the client would resume.
     sent: Revision,
@@ -57,7 +57,7 @@ struct EventStream {
     _open: OpenWatch,
 }
 
-/// Tells changes as they come, one event for each revision. The event's id is the revision.
+/// Streams changes, with one event for each revision. The event's ID is the revision.
 pub(crate) async fn watch(
     State(shared): State<Arc<Shared>>,
     Extension(sender): Extension<Credentials>,
@@ -67,7 +67,7 @@ pub(crate) async fn watch(
     let caller = shared.caller(&sender)?;
     let range = form.range()?;
     shared.ensure_may_read(&caller, &range)?;
-    // A browser repeats the address as it was, with what it has seen since.
+    // A browser reconnects with the original URL, so its header overrides `from`.
     let from = match after_last_event(&headers)? {
         Some(next) => Some(next),
         None => first_revision(form.from)?,
@@ -84,7 +84,7 @@ pub(crate) async fn watch(
         return Err(KvError::Compacted { requested, compacted }.into());
     }
     if let Some(requested) = from.filter(|from| *from > shown.unwrap_or_else(|| reader.revision()).next()) {
-        // Another member may have told the client more than this one knows yet.
+        // The client may have seen a revision on another member that this one has not applied yet.
         let current = leader_reads.refresh().await?;
         if requested > current.next() {
             return Err(KvError::FutureRevision { requested, current }.into());
@@ -114,7 +114,7 @@ pub(crate) async fn watch(
         _open,
     };
     let events = stream::unfold(events, |mut events| async move { Some((events.next().await?, events)) });
-    // A client that has the last id goes on at another member.
+    // The stream ends when the node stops. The client can resume from its last event ID on another member.
     let body = short(sse::progress(sent)).chain(events.flatten()).take_until(stopping.cancelled_owned());
     let headers = [(header::CONTENT_TYPE, "text/event-stream"), (header::CACHE_CONTROL, "no-cache")];
     Ok((headers, Extension(Streamed::Messages), Body::from_stream(body)).into_response())
@@ -124,7 +124,7 @@ fn short(event: Bytes) -> Message {
     stream::iter([Ok(event)]).boxed()
 }
 
-/// The revision behind the last one that a client has seen; none if the client has seen nothing yet.
+/// The revision after the last one that a client has seen, or `None` if it has seen nothing yet.
 fn after_last_event(headers: &HeaderMap) -> Result<Option<Revision>, KvError> {
     let Some(sent) = headers.get(LAST_EVENT_ID) else { return Ok(None) };
     let seen = sent.to_str().ok().and_then(|id| id.parse::<u64>().ok());
@@ -156,7 +156,7 @@ impl EventStream {
 
     async fn event(&mut self) -> Result<Message, Refusal> {
         loop {
-            // Before each event: nothing that was written after a revocation is sent.
+            // Permissions are checked before each event, so that nothing written after a revocation is sent.
             self.shared.ensure_may_still_read(&mut self.caller, &self.range)?;
             if let Some(revision) = self.ready.front().map(revision_of) {
                 let count = self.ready.iter().take_while(|event| revision_of(event) == revision).count();
@@ -181,7 +181,7 @@ impl EventStream {
             };
             let Ok(news) = news else {
                 self.changes.ask_progress();
-                // A watch that waits for its turn at the history still shows that the node is there.
+                // A watch that waits to read the history has made no progress. It repeats its revision as a keep-alive.
                 if self.changes.progress_of_each([0].into_iter()).is_empty() {
                     return Ok(short(sse::progress(self.sent)));
                 }
@@ -237,7 +237,7 @@ fn ensure_encodable(events: &[Event], encoding: Encoding) -> Result<(), KvError>
         encoding == Encoding::Utf8 && bytes.any(|bytes| std::str::from_utf8(bytes).is_err())
     };
     let Some(event) = events.iter().find(is_binary) else { return Ok(()) };
-    // The form names the field.
+    // Building the JSON body fails with an error that names the field.
     let form = ChangesForm::new(revision_of(event), std::slice::from_ref(event), encoding);
     form.map(drop).map_err(|error| KvError::BadRequest { reason: error.to_string() })
 }

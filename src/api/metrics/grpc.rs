@@ -45,7 +45,7 @@ const CODES: [&str; 17] = [
 /// all codes would be 900 series.
 const PANEL_SERVICES: [&str; 3] = ["etcdserverpb.KV", "etcdserverpb.Watch", "etcdserverpb.Lease"];
 
-/// What a method's duration is.
+/// How the duration of a method's calls is measured.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Timing {
     /// The time until the response begins, which a slow reader does not prolong.
@@ -154,7 +154,7 @@ impl Drop for CountedCall {
 }
 
 fn code_in(headers: &HeaderMap) -> Option<Code> {
-    // There are one or two, so a search is faster than hashing the name.
+    // There are only one or two headers, so a search is faster than hashing the name.
     let (_, code) = headers.iter().find(|(name, _)| **name == Status::GRPC_STATUS)?;
     Some(Code::from_bytes(code.as_bytes()))
 }

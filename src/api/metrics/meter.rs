@@ -52,7 +52,7 @@ impl Meter {
     }
 }
 
-/// A request under way. It counts as failed if it is dropped without an outcome: its client has stopped waiting.
+/// A request in progress. It counts as failed if it is dropped without an outcome: its client has stopped waiting.
 pub(crate) struct Timer<'a> {
     meter: &'a Meter,
     began: Instant,

@@ -1,7 +1,7 @@
 //! How many requests were answered, and how long that took.
 //!
 //! # Invariants
-//! The series are the routes times the statuses that they answer with: a path as sent is never a label.
+//! There is at most one series for each route and status. The path that a client has sent is never a label.
 
 use std::collections::BTreeMap;
 use std::sync::{PoisonError, RwLock};
@@ -13,11 +13,10 @@ const REQUESTS_TOTAL: &str = "aspen_http_requests_total";
 const REQUEST_SECONDS: &str = "aspen_http_request_seconds";
 const CLIENT_REQUESTS_TOTAL: &str = "aspen_client_requests_total";
 
-/// What is counted where a request has no route.
+/// The label `route` of a request that matches no route.
 const NO_ROUTE: &str = "other";
 
-/// The figures by status and route. They are looked up here, because to find one in the registry by its
-/// labels takes longer than to count.
+/// The series by status and route. They are cached here, because a lookup in the registry takes longer than counting.
 #[derive(Default)]
 pub(crate) struct RequestFigures(RwLock<BTreeMap<u16, BTreeMap<String, Series>>>);
 

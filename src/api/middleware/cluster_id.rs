@@ -1,10 +1,10 @@
-//! Which cluster an answer is of, and whether that is the one that the request is meant for.
+//! Names this node's cluster in responses, and refuses requests that are meant for another cluster.
 //!
-//! A node that lost its data directory may found a second cluster at its old address. A client that says which
-//! one it means is not served by the other.
+//! A node that lost its data directory may bootstrap a second cluster at its old address. A client that sends the ID of
+//! the first cluster is not served by the second.
 //!
 //! # Invariants
-//! The id is asked for until there is one and never again: it stays as long as the process lives.
+//! The cluster ID is cached once the node has one, because it never changes while the process runs.
 
 use std::sync::OnceLock;
 
@@ -20,8 +20,7 @@ use crate::error::ApiError;
 pub(crate) struct OwnCluster(OnceLock<ClusterHeader>);
 
 impl OwnCluster {
-    /// Refuses a request that is meant for another cluster. A node without one has none that it could be taken
-    /// for, and lets it through.
+    /// Refuses a request that is meant for another cluster. A node without a cluster accepts any valid ID.
     pub(crate) fn check(
         &self,
         controller: &dyn ClusterController,
@@ -41,7 +40,7 @@ impl OwnCluster {
         }
     }
 
-    /// What the answers of this node bear.
+    /// The value of the cluster ID header in this node's responses.
     pub(crate) fn header(&self, controller: &dyn ClusterController) -> Option<HeaderValue> {
         self.named(controller).map(|own| own.value().clone())
     }

@@ -1,8 +1,8 @@
 //! Refuses what a browser sends for another site.
 //!
-//! Where no token is asked for, everybody on the machine may read and write, and so may a browser there. The pages
-//! that it shows must not speak for its user. A browser says where a request comes from; a page whose own name was
-//! made to lead to this machine (DNS rebinding) shows by that name. Programs such as curl, and probes, say neither.
+//! If no token is required, every program on the machine may read and write, including a browser. Web pages must not get that
+//! access. A browser names the site that a request comes from in its headers. A page whose host name was made to resolve to this
+//! machine (DNS rebinding) is recognized by that name. Programs such as curl, and probes, show neither sign.
 
 use std::net::IpAddr;
 
@@ -13,8 +13,8 @@ use crate::client_url::AllowedHost;
 use crate::error::ApiError;
 use crate::server::connection::Channel;
 
-/// How a request came about: "none" where the user typed the address, "same-origin" where a page of this node sent
-/// it, and otherwise by another site.
+/// The header in which a browser says who caused a request: "none" if the user typed the address, and "same-origin" for a
+/// page of this node. Other values mean another site.
 const SEC_FETCH_SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
 
 /// Refuses a request that a page of another site has sent.

@@ -1,7 +1,6 @@
-//! What a request is called in the answer and in the node's log.
+//! The ID of a request, in its response and in the node's log.
 //!
-//! A client may name it, so that its own log and the node's are about the same request. Where it does not,
-//! a request that fails gets a name.
+//! A client may send an ID, to match its own log with the node's. Otherwise, the node generates one if the request fails.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -10,15 +9,15 @@ use axum::http::{HeaderMap, HeaderName, HeaderValue};
 /// Longest id that a client may give its request. The id is logged and returned.
 const REQUEST_ID_MAX_BYTES: usize = 64;
 
-/// Where the name stands, in a request and in its answer.
+/// The header that carries the ID, in a request and in its response.
 pub(crate) const HEADER: HeaderName = HeaderName::from_static("x-request-id");
 
-/// The name of one request.
+/// The ID of one request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct RequestId(HeaderValue);
 
 impl RequestId {
-    /// The name that the client has given, if it can stand in a log.
+    /// The ID that the client has sent, if it is short and printable enough to be logged.
     pub(crate) fn sent(headers: &HeaderMap) -> Option<Self> {
         let value = headers.get(HEADER)?;
         let is_fit = (1..=REQUEST_ID_MAX_BYTES).contains(&value.len())
@@ -26,7 +25,7 @@ impl RequestId {
         is_fit.then(|| Self(value.clone()))
     }
 
-    /// A name that no other request of this process has.
+    /// Generates an ID that is unique in this process.
     pub(crate) fn new() -> Self {
         static NEXT: AtomicU64 = AtomicU64::new(1);
         let number = NEXT.fetch_add(1, Ordering::Relaxed);

@@ -1,18 +1,18 @@
-//! Connections: who gets one, and what the requests on it know of it.
+//! Decides which connections are admitted, and holds the state that the requests of a connection share.
 //!
 //! A connection from another machine is unauthenticated until one of its requests is authorized. Unauthenticated
-//! connections must not use up the places of clients with the token, nor those of probes.
+//! connections must not use up the slots of clients with the token, nor those of probes.
 //!
 //! # Invariants
-//! * There are as many connections as the limits on open files and memory allow. One source leaves a
-//!   sixteenth of them to others. This machine, with all its addresses, is one source: its proxies speak for many.
+//! * There are as many connections as the limits on open files and memory allow. One source leaves a sixteenth of them to
+//!   others. All loopback addresses together count as one source.
 //! * Up to `HTTP_UNAUTHENTICATED_MAX_COUNT` of them are unauthenticated, half of all at most, and from one source
 //!   `HTTP_UNAUTHENTICATED_OF_SOURCE_MAX_COUNT`. Further ones of that source are closed.
-//! * The unauthenticated connections of [known addresses](super::known_sources) have half of the remaining places.
+//! * The unauthenticated connections of [known addresses](super::known_sources) have half of the remaining slots.
 //!   Beyond those, the limits above apply.
-//! * Where no place is left, a connection is served one request, or two seconds of HTTP/2, so that a probe gets its
-//!   answer and another client the cause. Of those, the newest `HTTP_PROBES_MAX_COUNT` are kept: a probe sends its
-//!   request at once. A few that carry an operator's request, such as a backup, are kept until it is answered.
+//! * If no slot is left, a connection is served one request, or two seconds of HTTP/2, so that a probe gets its answer and any
+//!   other client gets an error that names the limit. The newest `HTTP_PROBES_MAX_COUNT` such connections are kept, because a probe
+//!   sends its request at once. A few that carry an operator's request, such as a backup, are kept until it is answered.
 
 use std::collections::VecDeque;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -34,8 +34,8 @@ use aspen_access::open_files::HTTP_PROBES_MAX_COUNT;
 /// token.
 const HTTP_UNAUTHENTICATED_MAX_COUNT: usize = 2_048;
 
-/// The same from one address. It is far more than a client opens at once, and it takes eight addresses to use
-/// up all.
+/// Unauthenticated connections from one address. It is far more than a client opens at once, and it takes eight addresses
+/// to reach the overall limit.
 pub(crate) const HTTP_UNAUTHENTICATED_OF_SOURCE_MAX_COUNT: usize = 256;
 
 const _: () = assert!(HTTP_UNAUTHENTICATED_OF_SOURCE_MAX_COUNT * 8 <= HTTP_UNAUTHENTICATED_MAX_COUNT);
@@ -45,21 +45,21 @@ const OWN_HEALTH_CALLS_MAX_COUNT: usize = 2;
 
 const THIS_MACHINE: Source = Source::Ip(IpAddr::V4(Ipv4Addr::LOCALHOST));
 
-/// The places for connections.
+/// The slots for connections.
 pub(crate) struct ConnectionPlaces {
     max_count: usize,
     all: ConnectionLimit,
     unauthenticated: ConnectionLimit,
     known: Arc<KnownSources>,
-    /// The connections without a place, the oldest first. Each ends when its token is cancelled.
+    /// The connections without a slot, the oldest first. Each ends when its token is cancelled.
     probes: VecDeque<CancellationToken>,
 }
 
 /// What a new connection gets.
 pub(crate) enum ConnectionPlace {
-    /// A place, and another one among unauthenticated or spare connections until a request was authorized.
+    /// A slot, and another one among unauthenticated or spare connections until a request was authorized.
     Placed { place: Place, unauthenticated: Option<Place> },
-    /// No place: it may ask one thing, before this is cancelled.
+    /// No slot is left. The connection is served briefly, and is closed when this token is cancelled.
     ForProbe(CancellationToken),
 }
 
@@ -87,18 +87,18 @@ pub(crate) struct Connection {
     pub(crate) caller: SocketOwner,
     /// Absent on this machine, and in a tunnel.
     pub(crate) origin: Option<Origin>,
-    /// Set until a request was let in, where it comes from another machine.
+    /// The slot among unauthenticated connections, which one from another machine holds until a request is authorized.
     unauthenticated: Mutex<Option<Place>>,
     /// Cancelled once a request was authorized, or the client has shown a certificate.
     pub(crate) authenticated: CancellationToken,
-    /// Whether it is to be answered only if it is a probe.
+    /// Whether the connection is beyond the limit, and so is served only briefly.
     pub(crate) is_for_probe: bool,
-    /// Set if it has no ordinary place, but one of those that are reserved for operators.
+    /// Set if it has no ordinary slot, but one of those that are reserved for operators.
     pub(crate) operator_place: Arc<OnceLock<OwnedSemaphorePermit>>,
     /// The slot of one login. The connection stays open while it is taken.
     pub(crate) login: Arc<Semaphore>,
     pub(crate) health_calls: Arc<Semaphore>,
-    /// What its calls hold of the memory that was charged with the connection itself.
+    /// The bytes that calls currently use of the allowance that was charged with the connection.
     pub(crate) used_allowance_bytes: Arc<AtomicUsize>,
     pub(crate) inflow: Arc<Inflow>,
 }
@@ -131,7 +131,7 @@ impl ConnectionPlaces {
         (!is_of_this_machine(addr)).then(|| Origin { source: Source::at(addr), known: self.known.clone() })
     }
 
-    /// Names the limit that left no place for a connection from `addr`.
+    /// Names the limit that left no slot for a connection from `addr`.
     pub(crate) fn limit_reached(&self, addr: SocketAddr) -> String {
         if !is_of_this_machine(addr) && self.unauthenticated.free_room().is_none() {
             format!("{} unauthenticated connections", unauthenticated_max_count(self.max_count))
@@ -142,7 +142,7 @@ impl ConnectionPlaces {
         }
     }
 
-    /// Decides on a connection; none: it must be closed, because its source has too many unauthenticated ones.
+    /// Admits a connection. Returns `None` if it must be closed, because its source has too many unauthenticated ones.
     pub(crate) fn admit(&mut self, addr: SocketAddr) -> Option<ConnectionPlace> {
         let is_own = is_of_this_machine(addr);
         let source = if is_own { THIS_MACHINE } else { Source::at(addr) };
@@ -159,7 +159,7 @@ impl ConnectionPlaces {
         }
     }
 
-    /// A place for a connection of an admitted client, if one is left.
+    /// A slot for a connection of an admitted client, if one is left.
     pub(crate) fn admit_client(&self, key: PublicKey) -> Option<Place> {
         self.all.take(Source::Client(key))
     }
@@ -194,7 +194,7 @@ impl Connection {
         }
     }
 
-    /// The connection over another channel. A certificate authenticates it.
+    /// Sets the connection's channel. A client certificate authenticates the connection.
     pub(crate) fn over(self, channel: Channel) -> Self {
         if matches!(channel, Channel::Tls(Some(_))) {
             self.note_authenticated();
@@ -211,14 +211,14 @@ impl Connection {
         self.health_calls.available_permits() < OWN_HEALTH_CALLS_MAX_COUNT
     }
 
-    /// Returns whether the connection may idle. An unauthenticated one must get a place among the spare ones for that.
+    /// Returns whether the connection may idle. An unauthenticated one must get a slot among the spare ones for that.
     pub(crate) fn try_keep(&self) -> bool {
         let mut unauthenticated = self.unauthenticated.lock().unwrap_or_else(PoisonError::into_inner);
         let Some(place) = unauthenticated.as_mut() else { return true };
         self.origin.as_ref().is_some_and(|origin| origin.try_make_spare(place))
     }
 
-    /// Frees the place among unauthenticated connections and lifts their limits, once a request was authorized.
+    /// Frees the slot among unauthenticated connections and lifts their limits, once a request was authorized.
     pub(crate) fn note_authenticated(&self) {
         if !self.authenticated.is_cancelled() {
             self.unauthenticated.lock().unwrap_or_else(PoisonError::into_inner).take();

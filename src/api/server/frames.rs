@@ -16,8 +16,8 @@ use crate::HTTP_HEADER_MAX_BYTES;
 /// Largest payload of a frame. It is the default of HTTP/2.
 pub(super) const FRAME_MAX_BYTES: u32 = 16 * 1024;
 
-/// Frames of one header block together, with their heads. h2 answers a somewhat too large request with 431, and ends
-/// the connection at this size too.
+/// Largest total size of the frames of one header block, with their heads. h2 answers a somewhat too large request with
+/// 431, and ends the connection at this size too.
 pub(super) const BLOCK_MAX_BYTES: usize = 4 * HTTP_HEADER_MAX_BYTES;
 
 /// Capacity that a buffer keeps between uses. Ordinary requests fit, so they allocate nothing.
@@ -101,7 +101,7 @@ impl FrameFilter {
         }
     }
 
-    /// Skips so many bytes of input if they all pass unchanged, so that the caller need not copy them.
+    /// Skips `length` bytes of input if they all pass unchanged, so that the caller need not copy them.
     pub(super) fn try_skip(&mut self, length: usize) -> bool {
         let Next::Passed { left } = &mut self.next else { return false };
         left.checked_sub(length).map(|rest| *left = rest).is_some()

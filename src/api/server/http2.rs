@@ -35,8 +35,8 @@ const PING_INTERVAL_MS: u64 = 30_000;
 /// Time for the answer to a ping. The client may be short of CPU, with megabytes of replies to read before the ping.
 const PING_TIMEOUT_MS: u64 = 60_000;
 
-/// Memory for open calls that allows one more stream on a connection. A client waits silently at that limit, so this is less
-/// than a call is charged, and the account refuses first, with an error that names its cause.
+/// A connection may have one stream for each this many bytes of the account for open calls. A call is charged more, so
+/// the account refuses it with an error before the client reaches the stream limit, at which it would wait silently.
 const BYTES_PER_STREAM: usize = 4 * 1024;
 
 /// Requests that h2 gets before the connection's task yields. h2 would read thousands before any of them is charged.
@@ -46,7 +46,7 @@ const REQUESTS_PER_TURN_COUNT: usize = 64;
 /// that was refused early is such a frame, so ordinary clients cause some.
 const LOCAL_RESETS_MAX_COUNT: usize = 1_000_000;
 
-/// The largest window of a stream. A request that waits for memory is charged this much.
+/// The largest window of a stream. A request that waits for memory is charged for what its client can send into the window.
 const STREAM_WINDOW_BYTES: usize = MemorySizes::LARGEST.stream_window_bytes;
 
 /// Unread bytes of all streams of a connection. It is the most that HTTP/2 allows. A small node allows only as much as its
@@ -63,8 +63,8 @@ const MESSAGE_MIN_BYTES: usize = 5;
 /// pause and the limit.
 pub(super) const UNAUTHENTICATED_BURST_BYTES: usize = 64 * 1024;
 
-/// That pause. The body of an unauthenticated request stays unread for a second at most, so such a connection holds
-/// less than a megabyte of bodies.
+/// The pause after each such burst. The body of an unauthenticated request stays unread for a second at most, so such a
+/// connection holds less than a megabyte of bodies.
 pub(super) const UNAUTHENTICATED_PAUSE_MS: u64 = 100;
 
 // Flow control stops a burst of lease renewals long before h2 would end the connection, also on 32 streams at once.

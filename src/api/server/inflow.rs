@@ -2,7 +2,7 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// What has arrived on one HTTP/2 connection. The number of its bytes also serves as its clock.
+/// What has arrived on one HTTP/2 connection. The count of received bytes also orders the starts of its bodies.
 #[derive(Debug, Default)]
 pub(crate) struct Inflow {
     bytes: AtomicU64,

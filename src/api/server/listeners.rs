@@ -9,11 +9,11 @@ use tokio::net::{TcpListener, TcpStream, UnixStream};
 
 /// One socket.
 pub enum ClientListener {
-    /// It has TLS if the node has a certificate.
+    /// A TCP socket that has TLS if the node has a certificate.
     Tcp(TcpListener),
-    /// It never has TLS.
+    /// A TCP socket that never has TLS.
     PlainTcp(TcpListener),
-    /// It never has TLS, and its file's permissions admit its clients.
+    /// A Unix socket without TLS. The permissions of its file decide who may connect.
     Unix(SocketFile),
 }
 

@@ -1,7 +1,7 @@
 //! Which user of this machine is at the other end of a connection.
 //!
-//! The kernel's table of TCP sockets says whose each socket is. Where a node asks for no token, this decides who may
-//! administer it (ADR 0028), so a user must never be taken for another one:
+//! The kernel's table of TCP sockets lists the owner of each socket. If a node requires no token, the owner decides who
+//! may administer it (ADR 0028), so one user must never be mistaken for another:
 //!
 //! * The table shows a socket that its process has closed as root's, without an inode. Such rows do not count.
 //! * An address and port can be taken by another process once a connection is gone. So the table must also show this
@@ -23,7 +23,7 @@ use tokio::sync::OnceCell;
 /// can miss a row if another row is removed meanwhile, which is rare.
 const HTTP_CALLER_LOOKUPS_MAX_COUNT: usize = 10;
 
-/// The tables of the own network namespace. A client of version 6 may connect to an address of version 4.
+/// The socket tables of the node's network namespace. An IPv6 socket may connect to an IPv4 address, so both are read.
 const TABLES: [&str; 2] = ["/proc/self/net/tcp", "/proc/self/net/tcp6"];
 
 /// The state of a connected socket, as the table writes it.
@@ -79,7 +79,7 @@ impl SocketOwner {
     /// The id of the user.
     ///
     /// # Errors
-    /// Where the system does not say it, as for a caller on another machine.
+    /// If the kernel does not know the user, as for a caller on another machine.
     pub(crate) async fn user(&self) -> io::Result<u32> {
         let look_up = async {
             let ends = self.ends.ok_or(io::ErrorKind::NotConnected)?;
@@ -131,7 +131,7 @@ impl Ends {
 }
 
 impl Socket {
-    /// Reads a row such as this one. Rows of sockets that are not connected, or that nobody has open, are none.
+    /// Parses a row such as this one. Returns `None` for a socket that is not connected, or that no process has open.
     ///
     /// ```text
     /// sl  local_address rem_address   st tx_queue:rx_queue tr:tm->when retrnsmt  uid timeout inode
@@ -149,7 +149,7 @@ impl Socket {
     }
 }
 
-/// Reads an address, whose bytes are printed as numbers of 32 bits in the order of this machine.
+/// Parses an address, which is printed as 32-bit numbers in this machine's byte order.
 fn address(text: &str) -> Option<(IpAddr, u16)> {
     let (ip, port) = text.split_once(':')?;
     let port = u16::from_str_radix(port, 16).ok()?;

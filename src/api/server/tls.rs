@@ -43,7 +43,7 @@ pub struct TlsPaths {
     pub certificate: PathBuf,
     /// The certificate's private key.
     pub key: PathBuf,
-    /// The authorities of clients. With them, every client must show a certificate.
+    /// The CAs of clients. If this is set, every client must present a certificate.
     pub client_authorities: Option<PathBuf>,
 }
 
@@ -62,22 +62,22 @@ struct Loaded {
     verifier: Arc<dyn ClientCertVerifier>,
     /// The node's certificate, and then its CAs.
     chain: Vec<Summary>,
-    /// Of the chain and of the CAs of clients, the first one first.
+    /// The expiries of the node's chain and of the clients' CAs, the earliest first.
     expiries: Vec<Expiry>,
-    /// The node's certificates and the authorities of clients, to tell whether the files have changed.
+    /// The node's certificates and the clients' CAs, which are compared to detect changed files.
     certificates: Vec<CertificateDer<'static>>,
 }
 
 /// What is wrong with the files.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TlsProblem {
-    /// One cannot be read.
+    /// A file cannot be read or parsed.
     #[error("{0}. The previous certificate stays in use until the files are fixed")]
     Unusable(String),
-    /// The chain is outside its dates, and the previous one is better.
+    /// The new chain has expired or is not valid yet, so the previous one stays in use.
     #[error("{0}. The previous certificate stays in use until the files are fixed")]
     Kept(String),
-    /// The chain in force is outside its dates.
+    /// The chain in use has expired or is not valid yet.
     #[error("{0}. Clients refuse it; replace the file")]
     InForce(String),
 }
@@ -100,8 +100,8 @@ impl Tls {
         Ok(Self(Arc::new(Inner { paths, in_force, clients: Mutex::default() })))
     }
 
-    /// The certificates that have expired, or will within two weeks: those of the files and then those of connected clients,
-    /// each in the order of their ends.
+    /// The certificates that have expired, or will within two weeks: those of the files and then those of connected
+    /// clients, each sorted by expiry.
     pub fn expiring(&self) -> Vec<Expiry> {
         let mut clients = self.clients().expiries();
         clients.sort_by_key(|expiry| expiry.at);
@@ -116,7 +116,7 @@ impl Tls {
     pub fn reload(&self) -> Result<(), TlsProblem> {
         match self.refresh() {
             Err(problem @ TlsProblem::Kept(_)) => Err(problem),
-            // New settings may name other files than these, and the node starts with an expired certificate.
+            // Neither fails a reload: the new settings may name other files, and an expired certificate would not fail a start.
             Ok(()) | Err(TlsProblem::Unusable(_) | TlsProblem::InForce(_)) => Ok(()),
         }
     }

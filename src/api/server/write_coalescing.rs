@@ -15,16 +15,16 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 /// The payload of a full frame, unless the client takes larger ones.
 const FRAME_BYTES: usize = 16 * 1024;
 
-/// Frames that are joined. A connection holds this memory only while it sends.
+/// The most bytes that are joined into one write. A connection holds this memory only while it sends.
 const JOINED_MAX_BYTES: usize = 128 * 1024;
 
 /// A stream that lets the tasks that are ready run before it writes.
 ///
-/// A flush that follows a write is put off, and the task is woken to flush again. h2 reads and then flushes whenever it is
+/// A flush that follows a write is deferred, and the task is woken to flush again. h2 reads and then flushes whenever it is
 /// polled. Full frames are joined over several polls, and others only until the next one.
 pub(crate) struct Gathered<T> {
     stream: T,
-    /// Whether it has done so since the last flush.
+    /// Whether the task has let other tasks run since the last flush.
     has_yielded: bool,
     joined: BytesMut,
     joined_max_bytes: usize,
@@ -34,7 +34,7 @@ pub(crate) struct Gathered<T> {
     expects_frame: bool,
     /// Whether the last frame in `joined` is not a full one.
     ends_short: bool,
-    /// Whether such a frame has waited for a poll.
+    /// Whether a short frame has waited for one poll, so that the next flush must write it.
     is_due: bool,
 }
 
@@ -52,7 +52,7 @@ impl<T> Gathered<T> {
         }
     }
 
-    /// A task that wakes itself comes behind all that are ready.
+    /// Yields once before each flush. A task that wakes itself runs after all tasks that are ready.
     fn poll_turn(&mut self, context: &Context<'_>) -> Poll<()> {
         if self.has_yielded {
             return Poll::Ready(());

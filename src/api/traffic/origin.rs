@@ -10,7 +10,7 @@ const USER_MAX_BYTES: usize = 128;
 pub(super) struct Origin {
     pub(super) address: Address,
     pub(super) port: Option<u16>,
-    /// As in the audit log, or empty.
+    /// The user's name as the audit log writes it. It is empty for an anonymous sender.
     user: Vec<u8>,
 }
 
@@ -47,7 +47,7 @@ impl Origin {
         }
     }
 
-    /// Appends bytes that identify it.
+    /// Appends bytes that identify the address, the port and the user.
     pub(super) fn append_to(&self, id: &mut Vec<u8>) {
         let address = match self.address {
             Address::Ip(IpAddr::V4(ip)) => ip.to_ipv6_mapped().to_bits(),

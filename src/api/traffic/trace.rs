@@ -28,7 +28,7 @@ const SLOW_MS: u64 = 500;
 pub(crate) struct Trace {
     traffic: Arc<Traffic>,
     facts: Mutex<Facts>,
-    /// It is shared like the trace, and saves an allocation here.
+    /// The request's deadline. It is kept here so that it needs no `Arc` of its own.
     pub(crate) deadline: Deadline,
 }
 
@@ -129,12 +129,12 @@ impl Trace {
         self.facts().denied_key = Some(KeyName::of(key));
     }
 
-    /// etcd reports some denials as invalid arguments, so the status alone does not show them.
+    /// Notes whether a refusal is a denial. etcd reports some denials as invalid arguments, so the status does not show it.
     pub(crate) fn note_refusal(&self, refusal: &Refusal) {
         self.facts().is_denied = is_denial(refusal);
     }
 
-    /// A stream may wait for its first message, so it is never slow.
+    /// Marks the request as a stream. A stream may wait for its first message, so it is never logged as slow.
     pub(crate) fn note_stream(&self) {
         self.facts().is_stream = true;
     }

@@ -8,22 +8,22 @@ use std::time::Duration;
 use aspen_model::limits;
 use tokio::time::Instant;
 
-/// The first and least window. It holds thousands of usual writes, and takes 0.4 s at 10 Mbit/s.
+/// The initial and smallest window. It holds thousands of typical writes, and takes 0.4 s at 10 Mbit/s.
 pub(super) const WRITE_WINDOW_MIN_BYTES: usize = 512 * 1024;
 
 /// The largest window, which fills 1 Gbit/s at a latency of a quarter of a second.
 const WRITE_WINDOW_MAX_BYTES: usize = 32 * 1024 * 1024;
 
-/// The least delay that the queue may add. With less, batches on one network would be too small to share a sync.
+/// The lower limit of the allowed queueing delay. With less, batches on a LAN would be too small to share a sync.
 const QUEUE_DELAY_MIN: Duration = Duration::from_millis(20);
 
-/// The most. On a narrow link the base latency is mostly the value's own transfer, which more writes cannot overlap.
+/// The upper limit of that delay. On a slow link, the base latency is mostly transfer time, which more writes cannot overlap.
 const QUEUE_DELAY_MAX: Duration = Duration::from_millis(250);
 
 /// The latency above which the window always shrinks. The base latency includes the queues of other members' writes.
 const TARGET_MAX: Duration = Duration::from_millis(limits::REQUEST_TIMEOUT_MS / 4);
 
-/// Time after which an unused window starts again, because the leader or the link may have changed.
+/// Time after which an unused window returns to its initial size, because the leader or the link may have changed.
 const UNUSED_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// A write that has ended.

@@ -1,6 +1,6 @@
 //! What the other members have last reported about their declared users.
 //!
-//! It is kept in a file, so that a member that is down still protects its passwords after this node has restarted.
+//! The reports are kept in a file, so that even after a restart this node does not replace the passwords of a member that is down.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -52,7 +52,7 @@ impl Members {
         self.replace(others).await
     }
 
-    /// A node that declares nothing does not poll, so its knowledge would become outdated.
+    /// Drops all reports. A node that declares nothing does not poll, so they would become outdated.
     pub(super) async fn forget(&mut self) {
         self.replace(Others::new()).await;
     }
@@ -74,7 +74,7 @@ fn updated(before: Option<&Other>, answer: Option<Option<UsersReport>>) -> Other
     let (answers, last) = (answer.is_some(), before.map(|before| before.report.clone()));
     let report = match answer {
         None => last.unwrap_or_else(|| Some(UsersReport::default())),
-        // It has just started, and its earlier passwords count until it knows better.
+        // The member has just started. Its earlier report counts until it has read the cluster's users.
         Some(Some(UsersReport { auth_revision: None, .. })) => {
             Some(UsersReport { auth_revision: None, ..last.flatten().unwrap_or_default() })
         }

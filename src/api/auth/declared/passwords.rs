@@ -13,7 +13,7 @@ use tonic::Status;
 use super::salt::Salt;
 use crate::auth::password;
 
-/// Passwords that one round hashes, and that it verifies. They take about a second, one at a time beside the logins.
+/// The most passwords that one round hashes, and the most that it verifies. One at a time, they take about a second.
 const ROUND_HASHES_MAX_COUNT: usize = 16;
 
 #[derive(Default)]
@@ -26,9 +26,9 @@ pub(super) struct Known {
     password: Password,
     /// The cluster's hash, which is empty if it has none.
     stored: Bytes,
-    /// The round in which either has last changed.
+    /// The round in which `password` or `stored` last changed.
     changed_in: u64,
-    /// Whether they match, once that is verified.
+    /// Whether `password` matches `stored`, or `None` until that is verified.
     pub(super) matches: Option<bool>,
     /// A hash of the password that is yet to be stored.
     pub(super) new_hash: Option<String>,

@@ -36,11 +36,11 @@ pub(super) struct Stored {
 pub(super) struct Plan {
     /// The changes, in order.
     pub(super) changes: Vec<Change>,
-    /// Whether authentication is turned on after them.
+    /// Whether authentication is turned on after the changes.
     pub(super) enables_auth: bool,
     /// The users whose passwords need a hash first.
     pub(super) to_hash: Vec<String>,
-    /// The users whose passwords wait, by the member that they wait for.
+    /// The users whose passwords cannot be replaced yet, by the member that objects and its reason.
     pub(super) waiting: BTreeMap<(NodeId, Objection), Vec<String>>,
     /// The roles of declared users that are neither declared nor stored.
     pub(super) missing_roles: BTreeSet<String>,
@@ -49,15 +49,15 @@ pub(super) struct Plan {
 /// Why a member keeps a stored password from being replaced.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Objection {
-    /// It declares that password.
+    /// The member declares the stored password.
     Holds,
-    /// It does not answer, and may still declare that password.
+    /// The member does not answer, and may still declare the stored password.
     Down,
-    /// It has not compared that password with its own yet.
+    /// The member has not compared the stored password with its own yet.
     Verifying,
 }
 
-/// `passwords` must have observed `declared` and `stored`.
+/// Plans the next changes. [`Passwords::observe`] must have been called with `declared` and the users of `stored`.
 pub(super) fn plan(declared: &Declared, stored: &Stored, passwords: &Passwords, others: &Others) -> Plan {
     let mut plan = Plan::default();
     for (name, role) in &declared.roles {
@@ -93,7 +93,7 @@ pub(super) fn plan(declared: &Declared, stored: &Stored, passwords: &Passwords, 
         }
     }
     let lacks_root = declared.skipped.contains_key(ROOT) && !stored.users.contains_key(ROOT);
-    // Authentication makes the node ready, and programs that wait for that need their users.
+    // Turning authentication on makes the node ready, so all declared users must exist by then.
     plan.enables_auth = declared.enables_auth && !stored.is_enabled && plan.to_hash.is_empty() && !lacks_root;
     plan
 }

@@ -26,7 +26,7 @@ impl Salt {
         self == self.marked(node_id)
     }
 
-    /// What reports call the hash.
+    /// The number that identifies the hash in the members' reports.
     pub(super) fn stamp(self) -> u32 {
         digest(&self.0)
     }

@@ -20,7 +20,7 @@ pub(crate) fn encode(name: &str, message: &[u8]) -> Value {
     tree(describe(name), message)
 }
 
-/// The same as text, for a message of any size.
+/// The JSON of a message of any size, as text.
 pub(crate) fn to_text(name: &str, bytes: &[u8]) -> Vec<u8> {
     serde_json::to_vec(&Encoded { descriptor: describe(name), bytes }).expect("a message is JSON")
 }

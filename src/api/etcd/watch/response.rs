@@ -11,10 +11,10 @@ use crate::etcd::long_watch_response::{LongResponse, Size};
 use crate::etcd::outgoing::Outgoing;
 use crate::refusal::Refusal;
 
-/// Longest events of a response that is encoded at once. Each watcher has its own copy of such a response.
+/// Largest size of the events in a response that is encoded at once. Each watcher has its own copy of such a response.
 const WHOLE_MAX_BYTES: usize = 64 * 1024;
 
-/// Longest events of a fragment, unless it has only one: etcd's default limit of a request, which clients can receive.
+/// Largest size of a fragment with several events. It is etcd's default limit of a request, which clients can receive.
 const FRAGMENT_MAX_BYTES: usize = 1536 * 1024;
 
 impl From<WatchResponse> for Outgoing {

@@ -25,7 +25,7 @@ const EXPIRING_CLIENTS_MAX_COUNT: usize = 1_000;
 /// Names of clients that get a series of their own. The registry never forgets a series.
 const CLIENT_SERIES_MAX_COUNT: usize = 100;
 
-/// What a certificate is to the node.
+/// What the node uses a certificate for.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum CertificateRole {
     /// The first one in `tls_cert`.
@@ -38,12 +38,12 @@ pub enum CertificateRole {
     Client(String),
 }
 
-/// The end of a certificate that the client port depends on.
+/// The expiry of a certificate that the client port depends on.
 #[derive(Clone, Debug)]
 pub struct Expiry {
     /// The last second in which it is valid.
     pub at: ASN1Time,
-    /// What it is to the node.
+    /// What the node uses the certificate for.
     pub role: CertificateRole,
     /// Its subject, for messages.
     pub subject: String,
@@ -60,12 +60,12 @@ impl Expiry {
     }
 }
 
-/// The clients whose certificates are due, by name.
+/// The clients whose certificates expire soon, by name.
 #[derive(Default)]
 pub(super) struct ExpiringClients {
-    /// The first expiry of each name, and when a connection last showed it.
+    /// The earliest expiry for each name, and when a connection last presented that certificate.
     seen: BTreeMap<String, (Expiry, Instant)>,
-    /// The value of each series. The empty name stands for clients that have none of their own.
+    /// The value of each metric series. Clients beyond the limit on series share the one with the empty name.
     series: BTreeMap<String, i64>,
 }
 
@@ -82,7 +82,7 @@ impl ExpiringClients {
         }
     }
 
-    /// In no order of time.
+    /// The expiries of all remembered clients, sorted by name.
     pub fn expiries(&self) -> Vec<Expiry> {
         self.seen.values().map(|(expiry, _)| expiry.clone()).collect()
     }

@@ -10,7 +10,7 @@ use x509_parser::{nom, parse_x509_certificate};
 const QUOTED_MAX_CHARS: usize = 200;
 
 pub(super) struct Summary {
-    /// Empty if the certificate has no readable common name. No user has that name.
+    /// The common name. It is empty, and so matches no user, if the certificate has no readable one.
     pub user: String,
     /// For messages only.
     pub subject: String,
