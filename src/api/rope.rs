@@ -30,7 +30,7 @@ pub(crate) enum Form {
 }
 
 impl Form {
-    fn write(self, bytes: &[u8], to: &mut Vec<u8>) {
+    pub(crate) fn write(self, bytes: &[u8], to: &mut Vec<u8>) {
         match self {
             Self::Raw => to.extend_from_slice(bytes),
             Self::Base64 => {

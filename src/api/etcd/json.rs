@@ -6,26 +6,24 @@ mod to_json;
 use std::io::Write;
 
 use aspen_model::KeyValue;
-use data_encoding::BASE64;
 
 pub(super) use self::from_json::decode;
 pub(super) use self::to_json::{encode, to_text};
+use crate::rope::Form;
 
 /// Appends the JSON of a key with its value. It has the same fields as from [`encode`], which is far slower on long lists.
 pub(super) fn write_key_value(kv: &KeyValue, text: &mut Vec<u8>) {
-    let mut before = '{';
-    let mut name = |name: &str, text: &mut Vec<u8>| {
-        write!(text, "{}\"{name}\":\"", std::mem::replace(&mut before, ',')).expect("a vector grows");
-    };
-    for (field, bytes) in
-        [("key", &kv.key), ("value", &kv.value)].into_iter().filter(|(_, bytes)| !bytes.is_empty())
-    {
-        name(field, text);
-        let start = text.len();
-        text.resize(start + BASE64.encode_len(bytes.len()), 0);
-        BASE64.encode_mut(bytes, &mut text[start..]);
-        text.push(b'"');
+    text.extend_from_slice(br#"{"key":""#);
+    Form::Base64.write(&kv.key, text);
+    if !kv.value.is_empty() {
+        text.extend_from_slice(br#"","value":""#);
+        Form::Base64.write(&kv.value, text);
     }
+    end_key_value(kv, text);
+}
+
+/// Closes the open string of a key or a value, appends the numbers that are not 0, and closes the object.
+pub(super) fn end_key_value(kv: &KeyValue, text: &mut Vec<u8>) {
     let KeyValue { create_revision, mod_revision, version, lease, .. } = *kv;
     let numbers = [
         ("create_revision", create_revision),
@@ -34,10 +32,9 @@ pub(super) fn write_key_value(kv: &KeyValue, text: &mut Vec<u8>) {
         ("lease", lease),
     ];
     for (field, number) in numbers.into_iter().filter(|(_, number)| *number != 0) {
-        name(field, text);
-        write!(text, "{number}\"").expect("a vector grows");
+        write!(text, r#"","{field}":"{number}"#).expect("a vector grows");
     }
-    text.push(b'}');
+    text.extend_from_slice(b"\"}");
 }
 
 #[cfg(test)]

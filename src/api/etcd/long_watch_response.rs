@@ -158,16 +158,7 @@ fn json_kv(kv: &KeyValue, rope: &mut Rope) {
         rope.text(r#"","value":""#);
         rope.bytes(Form::Base64, &kv.value);
     }
-    let numbers = [
-        ("create_revision", kv.create_revision),
-        ("mod_revision", kv.mod_revision),
-        ("version", kv.version),
-        ("lease", kv.lease),
-    ];
-    for (name, number) in numbers.into_iter().filter(|(_, number)| *number != 0) {
-        rope.text(&format!(r#"","{name}":"{number}"#));
-    }
-    rope.text("\"}");
+    json::end_key_value(kv, &mut rope.tail);
 }
 
 #[cfg(test)]
