@@ -15,6 +15,7 @@ use std::time::Duration;
 use aspen_model::NodeId;
 use aspen_raft::backend::ClusterController;
 use aspen_raft::service::Services;
+use aspen_store::disk::{RealDisk, replace_public_file};
 use futures::future::BoxFuture;
 
 /// The file in the data directory. It exists only if a member advertises URLs.
@@ -71,7 +72,5 @@ fn load(path: &Path) -> Urls {
 }
 
 fn save(path: &Path, urls: &Urls) -> io::Result<()> {
-    let unfinished = path.with_extension("new");
-    std::fs::write(&unfinished, serde_json::to_vec(urls)?)?;
-    std::fs::rename(unfinished, path)
+    replace_public_file(&RealDisk, path, &serde_json::to_vec(urls)?)
 }

@@ -3,11 +3,11 @@
 //! The reports are kept in a file, so that even after a restart this node does not replace the passwords of a member that is down.
 
 use std::collections::BTreeMap;
-use std::fs::{self, File};
-use std::io::{self, Write};
 use std::path::{Path, PathBuf};
+use std::{fs, io};
 
 use aspen_model::{NodeId, NodeView, UsersReport};
+use aspen_store::disk::{RealDisk, replace_public_file};
 use aspen_store::runtime;
 use serde::{Deserialize, Serialize};
 
@@ -84,11 +84,7 @@ fn updated(before: Option<&Other>, answer: Option<Option<UsersReport>>) -> Other
 }
 
 fn save(path: &Path, others: &Others) -> io::Result<()> {
-    let unfinished = path.with_extension("new");
-    let mut file = File::create(&unfinished)?;
-    file.write_all(&serde_json::to_vec(others)?)?;
-    file.sync_all()?;
-    fs::rename(unfinished, path)
+    replace_public_file(&RealDisk, path, &serde_json::to_vec(others)?)
 }
 
 #[cfg(test)]
