@@ -214,7 +214,7 @@ async fn read(
 }
 
 /// Reads until the body ends, or more than `length` bytes of it have arrived.
-async fn read_beyond(body: &mut Body, bytes: &mut Bytes, length: usize) -> Result<(), ApiError> {
+pub(crate) async fn read_beyond(body: &mut Body, bytes: &mut Bytes, length: usize) -> Result<(), ApiError> {
     while bytes.len() <= length && read_more(body, bytes).await? {}
     Ok(())
 }

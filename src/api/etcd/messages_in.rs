@@ -8,9 +8,9 @@ use bytes::Bytes;
 use futures::{FutureExt, StreamExt, stream};
 use tonic::Status;
 
-use super::framing::{Messages, PREFIX_BYTES, SHORT_MAX_BYTES, unframe, unframe_cheaply};
+use super::framing::{self, Messages, PREFIX_BYTES, SHORT_MAX_BYTES, unframe, unframe_cheaply};
 use super::{Credentials, Etcd};
-use crate::admission::body::read_more;
+use crate::admission::body::read_beyond;
 use crate::admission::open::Priority;
 use crate::admission::output;
 use crate::admission::stalls::{self, STEP_BYTES};
@@ -37,12 +37,10 @@ impl Reader {
         if !self.fill(PREFIX_BYTES).await? {
             return if self.rest.is_empty() { Ok(None) } else { Err(cut_off()) };
         }
-        let (bytes, max_bytes) = (
-            super::framing::framed_bytes(&self.rest).unwrap_or(0),
-            super::framing::framed_max_bytes(&self.etcd),
-        );
+        let (bytes, max_bytes) =
+            (framing::framed_bytes(&self.rest).unwrap_or(0), framing::framed_max_bytes(&self.etcd));
         if bytes > max_bytes {
-            return Err(super::framing::too_long(bytes, max_bytes).into());
+            return Err(framing::too_long(bytes, max_bytes).into());
         }
         if bytes <= SHORT_MAX_BYTES {
             let _partial = (self.rest.len() < bytes)
@@ -92,13 +90,9 @@ impl Reader {
 
     /// Reads until `rest` has at least `bytes` bytes. Returns false if the body ends first.
     async fn fill(&mut self, bytes: usize) -> Result<bool, Refusal> {
-        while self.rest.len() < bytes {
-            let has_more = read_more(&mut self.body, &mut self.rest).await;
-            if !has_more.map_err(|error| Status::cancelled(error.to_string()))? {
-                return Ok(false);
-            }
-        }
-        Ok(true)
+        let read = read_beyond(&mut self.body, &mut self.rest, bytes - 1).await;
+        read.map_err(|error| Status::cancelled(error.to_string()))?;
+        Ok(self.rest.len() >= bytes)
     }
 }
 
