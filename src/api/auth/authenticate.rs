@@ -142,6 +142,10 @@ impl Caller {
         }
     }
 
+    pub(super) fn is_user_or_client(&self) -> bool {
+        self.user().is_some() || self.clients().next().is_some()
+    }
+
     /// The clients whose permissions the request needs: that of its token, and that of its connection.
     pub(crate) fn clients(&self) -> impl Iterator<Item = &Arc<Client>> {
         let own = if let Who::Client(client) = &self.who { Some(client) } else { None };

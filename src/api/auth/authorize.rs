@@ -50,8 +50,7 @@ impl Shared {
         sender: &Credentials,
     ) -> Result<Caller, ApiError> {
         let caller = self.caller_among(audience, sender).await?;
-        let is_revocable =
-            audience == Audience::Login || caller.user().is_some() || caller.clients().next().is_some();
+        let is_revocable = audience == Audience::Login || caller.is_user_or_client();
         let Some(service) = self.api.service.as_ref().filter(|_| is_revocable) else { return Ok(caller) };
         refresh_permissions(service, class).boxed().await?;
         self.caller_among(audience, sender).await

@@ -190,7 +190,7 @@ impl Shared {
     /// Refuses a write that the caller may not do.
     pub(crate) async fn ensure_allowed(&self, caller: &Caller, request: &Request) -> Result<(), Refusal> {
         caller.trace().note_write(request);
-        if caller.user().is_none() && caller.clients().next().is_none() {
+        if !caller.is_user_or_client() {
             return caller.ensure_user();
         }
         let mut leases = BTreeSet::new();
@@ -252,7 +252,10 @@ impl Shared {
     }
 
     /// The ranges to which a caller's user or one of its clients has this access.
-    fn granted_ranges(&self, caller: &Caller, access: Access) -> Result<Vec<KeyRange>, Refusal> {
+    pub(crate) fn granted_ranges(&self, caller: &Caller, access: Access) -> Result<Vec<KeyRange>, Refusal> {
+        if !caller.is_user_or_client() {
+            return Ok(Vec::new());
+        }
         let auth = self.service()?.replica.reader().auth();
         let mut granted = match &caller.who {
             Who::User(user) => auth.granted(&user.roles, access)?,
