@@ -18,7 +18,7 @@ mod guard;
 mod health;
 mod json;
 mod kv;
-mod lease;
+pub(crate) mod lease;
 mod lock;
 mod long_reply;
 mod long_watch_response;
@@ -100,11 +100,6 @@ impl Etcd {
             tokio::time::sleep(Duration::from_millis(LEADER_POLL_INTERVAL_MS)).await;
         }
         self.caller(credentials)
-    }
-
-    /// Waits until this node has applied all writes that were committed before the call.
-    async fn catch_up(&self) -> Result<(), Refusal> {
-        Ok(self.service()?.state.catch_up().await?)
     }
 
     /// Waits until this node knows the leader's users and roles, even if its state lags.

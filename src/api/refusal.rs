@@ -30,7 +30,7 @@ pub(crate) enum Refusal {
     Denied(#[from] Denied),
     /// An error that exists only in etcd's API.
     #[error("{}", .0.message())]
-    Status(Status),
+    Status(#[from] Status),
 }
 
 /// An [`AuthError::Denied`] that names the user, and what the user has tried.
@@ -62,12 +62,6 @@ impl From<AuthError> for Refusal {
 impl From<StateError> for Refusal {
     fn from(error: StateError) -> Self {
         Self::Kv(KvError::Storage { reason: error.to_string() })
-    }
-}
-
-impl From<Status> for Refusal {
-    fn from(status: Status) -> Self {
-        Self::Status(status)
     }
 }
 

@@ -117,15 +117,6 @@ pub(super) async fn enable(
     Ok(AuthEnableResponse { header: etcd.header(revision)? })
 }
 
-pub(super) async fn disable(
-    etcd: Etcd,
-    caller: Caller,
-    request: AuthDisableRequest,
-) -> Result<AuthDisableResponse, Refusal> {
-    let revision = etcd.change(&caller, Change::Disable(request)).await?;
-    Ok(AuthDisableResponse { header: etcd.header(revision)? })
-}
-
 pub(super) async fn status(
     etcd: Etcd,
     _: Caller,
@@ -199,6 +190,7 @@ macro_rules! changes {
 }
 
 changes! {
+    disable: AuthDisableRequest => Disable -> AuthDisableResponse;
     grant_role: AuthUserGrantRoleRequest => GrantRole -> AuthUserGrantRoleResponse;
     revoke_role: AuthUserRevokeRoleRequest => RevokeRole -> AuthUserRevokeRoleResponse;
     add_role: AuthRoleAddRequest => AddRole -> AuthRoleAddResponse;

@@ -101,7 +101,7 @@ pub(super) async fn list(
     request: MemberListRequest,
 ) -> Result<MemberListResponse, Refusal> {
     if request.linearizable {
-        etcd.catch_up().await?;
+        etcd.service()?.state.catch_up().await?;
     }
     let max_age = Duration::from_millis(CLIENT_URLS_MAX_AGE_MS);
     etcd.service()?.replica.reports.renew_responsive(max_age).await;

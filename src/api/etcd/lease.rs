@@ -33,33 +33,6 @@ const OWN_RENEWALS_MAX_COUNT: usize = 4;
 const RENEWAL_BYTES: usize = 2 * 1024;
 
 impl Etcd {
-    /// Grants a lease. If the request's ID is 0, this node chooses one at random.
-    pub(crate) async fn grant(
-        &self,
-        caller: &Caller,
-        request: LeaseGrantRequest,
-    ) -> Result<LeaseGrantResponse, Refusal> {
-        // Each member keeps all leases in memory, and cannot refuse a grant once it is committed.
-        let (leases, max_count) = (self.service()?.replica.reader().leases(), self.api.memory.leases_count);
-        if leases.count() >= max_count && leases.time_of(request.id).is_none() {
-            return Err(KvError::TooManyLeases { max_count: max_count as u64 }.into());
-        }
-        loop {
-            let id = if request.id == 0 { rand::random_range(1..=ID_MAX) } else { request.id };
-            match self.write(caller, LeaseGrantRequest { id, ..request }).await {
-                // The random ID is in use, so the loop tries another.
-                Err(Refusal::Kv(KvError::LeaseExists { .. })) if request.id == 0 => {}
-                granted => {
-                    let reply = granted?;
-                    return Ok(LeaseGrantResponse {
-                        header: self.header(reply.revision)?,
-                        ..outcome!(reply, LeaseGrant)
-                    });
-                }
-            }
-        }
-    }
-
     /// The IDs of all leases. As in etcd, the sender must be allowed to read all keys that are attached to them.
     pub(crate) async fn list_leases(&self, sender: &Credentials) -> Result<Vec<i64>, Refusal> {
         let leases = self.service()?.leases.list().await?;
@@ -82,12 +55,31 @@ impl Etcd {
     }
 }
 
-pub(super) async fn grant(
+/// Grants a lease. If the request's ID is 0, this node chooses one at random.
+pub(crate) async fn grant(
     etcd: Etcd,
     caller: Caller,
     request: LeaseGrantRequest,
 ) -> Result<LeaseGrantResponse, Refusal> {
-    etcd.grant(&caller, request).await
+    // Each member keeps all leases in memory, and cannot refuse a grant once it is committed.
+    let (leases, max_count) = (etcd.service()?.replica.reader().leases(), etcd.api.memory.leases_count);
+    if leases.count() >= max_count && leases.time_of(request.id).is_none() {
+        return Err(KvError::TooManyLeases { max_count: max_count as u64 }.into());
+    }
+    loop {
+        let id = if request.id == 0 { rand::random_range(1..=ID_MAX) } else { request.id };
+        match etcd.write(&caller, LeaseGrantRequest { id, ..request }).await {
+            // The random ID is in use, so the loop tries another.
+            Err(Refusal::Kv(KvError::LeaseExists { .. })) if request.id == 0 => {}
+            granted => {
+                let reply = granted?;
+                return Ok(LeaseGrantResponse {
+                    header: etcd.header(reply.revision)?,
+                    ..outcome!(reply, LeaseGrant)
+                });
+            }
+        }
+    }
 }
 
 pub(super) async fn revoke(

@@ -7,6 +7,7 @@ use aspen_store::mvcc::auth::Access;
 use bytes::Bytes;
 use tonic::{Code, Status};
 
+use super::lease::grant;
 use super::waiters::keys_of;
 use super::{Caller, Etcd};
 use crate::refusal::Refusal;
@@ -30,7 +31,7 @@ impl Etcd {
         // The key will end with the hexadecimal ID of the new lease.
         let [key, range_end] = [b"/1", b"/g"].map(|end| Bytes::from([name, &end[..]].concat()));
         self.ensure_may(caller, &KeyRange { key, range_end }, Access::Write)?;
-        Ok(self.grant(caller, LeaseGrantRequest { ttl: LOCK_TTL_S, id: 0 }).await?.id)
+        Ok(grant(self.clone(), caller.clone(), LeaseGrantRequest { ttl: LOCK_TTL_S, id: 0 }).await?.id)
     }
 }
 

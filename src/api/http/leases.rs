@@ -15,7 +15,7 @@ use crate::Shared;
 use crate::admission::body::JsonBody;
 use crate::auth::authenticate::Credentials;
 use crate::error::ApiError;
-use crate::etcd::{Etcd, run};
+use crate::etcd::{Etcd, lease, run};
 
 fn lease_id(Named(id): Named) -> Result<i64, ApiError> {
     let unknown = |_| ApiError::Kv(KvError::LeaseNotFound);
@@ -29,8 +29,7 @@ pub(crate) async fn grant(
 ) -> Result<Json<LeaseForm>, ApiError> {
     let GrantForm { ttl_s, lease } = body.value;
     let request = LeaseGrantRequest { ttl: signed(ttl_s), id: lease.unwrap_or(0).cast_signed() };
-    let grant = |etcd: Etcd, caller, request| async move { etcd.grant(&caller, request).await };
-    let granted = run(&Etcd(shared), &sender, request, grant).await?;
+    let granted = run(&Etcd(shared), &sender, request, lease::grant).await?;
     Ok(Json(LeaseForm { lease: granted.id.cast_unsigned(), ttl_s: granted.ttl.cast_unsigned() }))
 }
 
