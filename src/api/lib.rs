@@ -333,11 +333,10 @@ fn probes() -> Router<Arc<Shared>> {
 
 /// Aspen's own routes. `openapi.json` describes each of them.
 fn routes(shared: Arc<Shared>) -> Router {
-    let probes = probes()
+    probes()
         .route("/activity", get(http::health::activity))
         .route("/metrics", get(http::health::metrics))
-        .route("/iroh-metrics", get(http::health::iroh_metrics));
-    let counted = Router::new()
+        .route("/iroh-metrics", get(http::health::iroh_metrics))
         .route("/write", post(http::kv::write))
         .route("/read", post(http::kv::read))
         .route("/watch", get(http::watch::watch))
@@ -378,9 +377,7 @@ fn routes(shared: Arc<Shared>) -> Router {
         .route("/nodes/{id}/log-filter", post(http::nodes::set_log_filter))
         .route("/nodes/{id}/support-bundle", get(http::nodes::support_bundle))
         .route("/peers", get(http::peers::list).post(http::peers::add))
-        .route("/peers/{id}", delete(http::peers::remove));
-    probes
-        .merge(counted)
+        .route("/peers/{id}", delete(http::peers::remove))
         .route("/", get(console::page))
         .route("/console/{file}", get(console::file))
         .route("/openapi.json", get(openapi::description))

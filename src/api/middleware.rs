@@ -45,9 +45,8 @@ const OPEN_PATHS: [&str; 8] = [
     "/openapi.json",
 ];
 
-/// The probes and metrics of [`super::routes`], which are served even on connections beyond the limit.
-const UNCOUNTED_PATHS: [&str; 7] =
-    ["/health", "/livez", "/readyz", "/version", "/metrics", "/iroh-metrics", "/activity"];
+/// The routes that are served even on connections beyond the limit, in addition to [`OPEN_PATHS`].
+const MONITORING_PATHS: [&str; 4] = ["/health", "/metrics", "/iroh-metrics", "/activity"];
 
 /// What the paths of etcd's methods begin with.
 const ETCD_PATHS: [&str; 6] =
@@ -168,10 +167,10 @@ async fn answer<F: Future<Output = Response>>(
     request: Request,
     handler: impl FnOnce(Request) -> F,
 ) -> Result<Response, ApiError> {
-    let is_counted = !is_open(route) && route.is_some_and(|route| !UNCOUNTED_PATHS.contains(&route));
+    let needs_slot = !is_open(route) && route.is_some_and(|route| !MONITORING_PATHS.contains(&route));
     // If the node requires a token, `admit` has checked the sender by now.
     let has_shown_token = shared.api.access.needs_token();
-    if is_counted
+    if needs_slot
         && sender.connection.is_for_probe
         && !take_operator_place(shared, route, sender).boxed().await
         && !has_shown_token
