@@ -6,8 +6,7 @@ use aspen_model::{AuthError, ClusterError, KvError};
 use aspen_store::mvcc::error::StateError;
 use axum::body::Body;
 use axum::http::StatusCode;
-use axum::response::IntoResponse;
-use axum::response::Response;
+use axum::response::{IntoResponse, Response};
 use axum::{Extension, Json};
 use serde_json::json;
 use tonic::metadata::{Ascii, MetadataValue};
@@ -189,8 +188,7 @@ fn code_of(error: &KvError) -> Code {
 }
 
 /// The HTTP status that the JSON gateway sends for a gRPC code.
-pub(crate) fn http_code(code: Code) -> axum::http::StatusCode {
-    use axum::http::StatusCode;
+pub(crate) fn http_code(code: Code) -> StatusCode {
     match code {
         Code::Ok => StatusCode::OK,
         Code::InvalidArgument | Code::FailedPrecondition | Code::OutOfRange => StatusCode::BAD_REQUEST,

@@ -1,16 +1,12 @@
 //! The framing of gRPC messages: a flag for compression, the length, and the message.
 
-use bytes::Buf;
-use bytes::Bytes;
+use bytes::{Buf, Bytes};
 use futures::FutureExt;
 use futures::stream::BoxStream;
 use http_body_util::Full;
 use prost::Message;
 use tonic::Status;
-use tonic::codec::BufferSettings;
-use tonic::codec::CompressionEncoding;
-use tonic::codec::DecodeBuf;
-use tonic::codec::Decoder;
+use tonic::codec::{BufferSettings, CompressionEncoding, DecodeBuf, Decoder};
 
 use super::Etcd;
 use crate::refusal::Refusal;

@@ -10,8 +10,7 @@ use axum::response::Response;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt, TryFutureExt, TryStreamExt};
-use prost::Message;
-use prost::Name;
+use prost::{Message, Name};
 use tonic::Status;
 
 use super::framing::{Framed, Messages};

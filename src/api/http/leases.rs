@@ -6,9 +6,8 @@ use aspen_model::json::{Encoding, GrantForm, LeaseForm, LeaseLeftForm, LeasesFor
 use aspen_model::messages::etcdserverpb::{LeaseGrantRequest, LeaseRevokeRequest};
 use aspen_model::{KeyRange, KvError, signed};
 use aspen_store::mvcc::auth::Access;
-use axum::Extension;
-use axum::Json;
 use axum::extract::State;
+use axum::{Extension, Json};
 
 use super::extract::{Asked, Named};
 use crate::Shared;

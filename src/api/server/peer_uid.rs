@@ -11,10 +11,9 @@
 //! # Invariants
 //! The table is read at most `HTTP_CALLER_LOOKUPS_MAX_COUNT` times for one connection.
 
-use std::fs;
-use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
+use std::{fs, io};
 
 use tokio::net::{TcpStream, UnixStream};
 use tokio::sync::OnceCell;
