@@ -389,7 +389,7 @@ fn cluster_status(error: &ClusterError) -> StatusCode {
 
 /// A response extension with the cause of an internal error, which the middleware logs.
 #[derive(Clone)]
-pub(crate) struct OwnFault(pub String);
+pub(crate) struct InternalCause(pub String);
 
 impl From<AuthError> for ApiError {
     fn from(error: AuthError) -> Self {
@@ -447,7 +447,7 @@ impl IntoResponse for ApiError {
             response.headers_mut().insert(header::RETRY_AFTER, header::HeaderValue::from_static("1"));
         }
         if status == StatusCode::INTERNAL_SERVER_ERROR {
-            response.extensions_mut().insert(OwnFault(self.to_string()));
+            response.extensions_mut().insert(InternalCause(self.to_string()));
         }
         if status == StatusCode::UNAUTHORIZED {
             let scheme = header::HeaderValue::from_static("Bearer");

@@ -63,7 +63,7 @@ pub use self::auth::declared::ensure_declared_users;
 use self::auth::login_queue::LoginQueue;
 pub use self::error::PeerError;
 pub use self::http::peers::PeerExchange;
-use self::metrics::requests::{RequestFigures, TunnelMetrics};
+use self::metrics::requests::{RequestMetrics, TunnelMetrics};
 use self::middleware::cluster_id::OwnCluster;
 use self::server::connection::Connection;
 pub use self::server::tls::expiry::{CertificateRole, Expiry};
@@ -188,7 +188,7 @@ struct Shared {
     /// Runs calls with many operations. Their deadlines have begun, so they do not wait behind `parsing`.
     large_calls: Offload,
     methods: etcd::Methods,
-    figures: RequestFigures,
+    request_metrics: RequestMetrics,
     tunnel_metrics: TunnelMetrics,
     own_cluster: OwnCluster,
     usage_turns: http::usage::Turns,
@@ -249,7 +249,7 @@ impl Api {
             conditions: OnceLock::new(),
             writes: WriteWindows::default(),
             methods: etcd::methods(),
-            figures: RequestFigures::default(),
+            request_metrics: RequestMetrics::default(),
             tunnel_metrics: TunnelMetrics::register(),
             own_cluster: OwnCluster::default(),
             usage_turns: http::usage::Turns::default(),
@@ -275,7 +275,7 @@ impl Api {
         let call = match self.shared.open.charge_call(&connection, &request) {
             Ok(call) => call,
             Err(full) => {
-                self.shared.figures.count(None, full.status().as_u16(), Duration::ZERO);
+                self.shared.request_metrics.count(None, full.status().as_u16(), Duration::ZERO);
                 let refusal = full.into_response_as(middleware::is_grpc(request.headers()));
                 return future::ready(refusal.map(|body| Sending::Short(body, None))).left_future();
             }

@@ -25,7 +25,7 @@ use futures::FutureExt;
 
 use self::request_id::RequestId;
 use super::Shared;
-use super::error::{ApiError, OwnFault};
+use super::error::{ApiError, InternalCause};
 use crate::admission::{body, output};
 use crate::auth::authenticate::{Credentials, Who};
 use crate::auth::policy::{Audience, Policy};
@@ -92,7 +92,7 @@ pub(crate) async fn enter<F: Future<Output = Response>>(
 ) -> Response {
     let start = Instant::now();
     let should_be_fast =
-        kind != Kind::Waits && route.is_some_and(|route| is_of_etcd(route) || FAST_PATHS.contains(&route));
+        kind != Kind::Waits && route.is_some_and(|route| is_etcd_route(route) || FAST_PATHS.contains(&route));
     let mut pending = sender.trace.begin(route, should_be_fast, start);
     let (sent_id, is_grpc) = (RequestId::sent(request.headers()), is_grpc(request.headers()));
     let (head, body) = request.into_parts();
@@ -116,7 +116,7 @@ pub(crate) async fn enter<F: Future<Output = Response>>(
             }
             response
         }
-        Err(ApiError::Kv(error)) if !is_grpc && route.is_some_and(is_of_etcd) => {
+        Err(ApiError::Kv(error)) if !is_grpc && route.is_some_and(is_etcd_route) => {
             crate::refusal::refused_as_json(error.into())
         }
         Err(refused) => refused.into_response_as(is_grpc),
@@ -143,7 +143,7 @@ fn note(
     let is_error = status >= StatusCode::BAD_REQUEST.as_u16();
     let request_id = sent_id.or_else(|| is_error.then(RequestId::new));
     let id = request_id.as_ref().map(RequestId::as_str);
-    if let Some(OwnFault(reason)) = response.extensions_mut().remove() {
+    if let Some(InternalCause(reason)) = response.extensions_mut().remove() {
         tracing::error!(request_id = id, route, "an HTTP request failed with an internal error: {reason}");
     }
     tracing::debug!(
@@ -156,7 +156,7 @@ fn note(
     if let Some(request_id) = request_id {
         response.headers_mut().insert(request_id::HEADER, request_id.into());
     }
-    shared.figures.count(route, status, elapsed);
+    shared.request_metrics.count(route, status, elapsed);
 }
 
 async fn answer<F: Future<Output = Response>>(
@@ -180,7 +180,7 @@ async fn answer<F: Future<Output = Response>>(
     if !is_open(route)
         && let Err(refused) = shared.own_cluster.check(&*shared.api.cluster, request.headers())
     {
-        body::take_refused(request).await;
+        body::drain_refused(request).await;
         return Err(refused);
     }
     // The timeout also covers the arrival of the body.
@@ -206,7 +206,7 @@ async fn answer<F: Future<Output = Response>>(
 /// Gives a connection beyond the limit a reserved slot, if an operator sends a request that applications do not send.
 async fn take_operator_place(shared: &Shared, route: Option<&str>, sender: &Credentials) -> bool {
     let is_of_applications = |route: &str| {
-        (is_of_etcd(route) && route != "/v3/auth/authenticate")
+        (is_etcd_route(route) && route != "/v3/auth/authenticate")
             || FAST_PATHS.contains(&route)
             || route == "/watch"
     };
@@ -248,7 +248,7 @@ async fn admit(
         return Ok(());
     }
     if let Some(token) = credentials.token() {
-        learn_of_client(shared, token).await;
+        refresh_for_unknown_client(shared, token).await;
     }
     let caller = shared.caller(credentials)?;
     caller.who.note_in(&credentials.trace);
@@ -266,7 +266,7 @@ async fn admit(
             return Err(KvError::NotInitialized.into());
         }
         // Clients of etcd log in again when they get this error.
-        (Who::Nobody(AuthError::BadToken), _) if needs_token && route.is_some_and(is_of_etcd) => {
+        (Who::Nobody(AuthError::BadToken), _) if needs_token && route.is_some_and(is_etcd_route) => {
             return Err(AuthError::BadToken.into());
         }
         (Who::Nobody(_), Some(token)) if needs_token && !looks_like_client_token(token) => {
@@ -281,7 +281,7 @@ async fn admit(
 
 /// Lets this node catch up if a token may be that of a client which it does not know yet. Anyone can send such
 /// tokens, so the wait counts as a login.
-pub(crate) async fn learn_of_client(shared: &Shared, token: &[u8]) {
+pub(crate) async fn refresh_for_unknown_client(shared: &Shared, token: &[u8]) {
     if let Some(service) = &shared.api.service
         && looks_like_client_token(token)
         && shared.api.access.client_with_token(token).is_none()
@@ -296,7 +296,7 @@ pub(crate) async fn learn_of_client(shared: &Shared, token: &[u8]) {
     }
 }
 
-fn is_of_etcd(route: &str) -> bool {
+fn is_etcd_route(route: &str) -> bool {
     ETCD_PATHS.iter().any(|etcd| route.starts_with(etcd))
 }
 

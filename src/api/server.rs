@@ -62,7 +62,7 @@ use self::known_sources::Origin;
 use self::listeners::{Accepted, ClientListener};
 use self::peer_uid::SocketOwner;
 use self::tls::Tls;
-use self::write_coalescing::Gathered;
+use self::write_coalescing::CoalescingStream;
 use super::{Api, HTTP_HEADER_MAX_BYTES};
 use aspen_access::connection_limit::{ACCEPT_RETRY_MS, Place};
 use aspen_access::log_throttle::LogThrottle;
@@ -364,7 +364,7 @@ async fn serve_http((mut read, write): Halves, known: Arc<Connection>, server: &
     let throttled_until = (is_for_probe || known.is_unauthenticated()).then(|| known.authenticated.clone());
     let stream = tokio::io::join(http2::Reader::new(read, known.inflow.clone(), throttled_until), write);
     let memory = &server.api.shared.api.memory;
-    let stream = TokioIo::new(Gathered::new(stream, memory.stream_window_bytes));
+    let stream = TokioIo::new(CoalescingStream::new(stream, memory.stream_window_bytes));
     let (calls, running_calls) = Calls::new();
     let connection = http2::builder(calls, memory).serve_connection(stream, service);
     tokio::select! {

@@ -101,7 +101,7 @@ impl RawBody {
         let announced =
             request.body().size_hint().upper().map(|bytes| usize::try_from(bytes).unwrap_or(usize::MAX));
         if announced.is_some_and(|bytes| bytes > max_bytes) {
-            take_refused(std::mem::take(request)).await;
+            drain_refused(std::mem::take(request)).await;
             return Err(ApiError::BodyTooLarge { max_bytes });
         }
         let mut body = Self::take_framed(request, shared, sender, max_bytes, |_| announced).await?;
@@ -237,7 +237,7 @@ pub(crate) async fn read_more(body: &mut Body, bytes: &mut Bytes) -> Result<bool
 }
 
 /// Reads and discards the body of a refused request, so that its sender sees the refusal.
-pub(crate) async fn take_refused(request: Request) {
+pub(crate) async fn drain_refused(request: Request) {
     // A client that waits for `100 Continue` has not sent its body.
     if !request.headers().contains_key(header::EXPECT) {
         drain(request.into_body()).await;

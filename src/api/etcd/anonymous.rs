@@ -21,7 +21,7 @@ use super::framing::unframe;
 use super::method::{Answered, Handler, Method};
 use super::outgoing::{Outgoing, grpc_response};
 use super::{Credentials, Etcd, calls, gateway};
-use crate::admission::body::{read_more, take_refused};
+use crate::admission::body::{drain_refused, read_more};
 use crate::admission::open::Priority;
 use crate::admission::output::held;
 use crate::admission::sending::Streamed;
@@ -50,7 +50,7 @@ pub(super) async fn grpc(
             sender.connection.note_authenticated();
         }
         if let Handler::Streaming(call) = &method.handler {
-            let requests = stream::iter([calls::of_stream(method, message)]).boxed();
+            let requests = stream::iter([calls::check_stream_message(method, message)]).boxed();
             let responses = call(etcd.clone(), caller, requests).await?.inspect(move |_| {
                 let _held_until_the_end = &slot;
             });
@@ -104,7 +104,7 @@ async fn receive(
     match tokio::time::timeout(timeout, read(etcd, sender, request.body_mut())).await {
         Ok(Ok(body)) => Ok((slot, body)),
         Ok(Err(error)) => {
-            take_refused(request).await;
+            drain_refused(request).await;
             Err(error)
         }
         Err(_) => Err(ApiError::BrokenBody {

@@ -70,7 +70,7 @@ async fn log_in(
 ) -> Result<String, Refusal> {
     // A token is accepted as the password, for programs that can send only a name and a password.
     let (access, token) = (&etcd.api.access, password.as_bytes());
-    middleware::learn_of_client(etcd, token).await;
+    middleware::refresh_for_unknown_client(etcd, token).await;
     if name == ROOT && access.is_node_token(token)
         || access.client_with_token(token).is_some_and(|client| client.name == name)
     {

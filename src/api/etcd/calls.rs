@@ -65,7 +65,7 @@ async fn call_counted(
 }
 
 /// Counts a stream's message, and refuses it if it has too many fields to decode in a task. Clients send ten at most.
-pub(super) fn of_stream(method: &Method, message: Bytes) -> Result<Bytes, Refusal> {
+pub(super) fn check_stream_message(method: &Method, message: Bytes) -> Result<Bytes, Refusal> {
     method.received_bytes.increment(message.len() as u64);
     if method.shape.count_within(&message, IN_TASK_MAX_FIELDS).is_none() {
         let reason = format!("a stream message has more than {IN_TASK_MAX_FIELDS} fields and filters");

@@ -13,7 +13,7 @@ use tonic::Status;
 
 use super::framing::Messages;
 use super::kv::outcome;
-use super::lock::as_of_client;
+use super::lock::not_found_as_unknown;
 use super::waiters::{Place, is_created_at, keys_of};
 use super::{Caller, Etcd};
 use crate::admission::open::{Charge, Priority};
@@ -25,7 +25,8 @@ pub(super) async fn campaign(
     CampaignRequest { name, lease, value }: CampaignRequest,
 ) -> Result<CampaignResponse, Refusal> {
     let lease = etcd.lease_or_new(&caller, &name, lease).await?;
-    let Place { key, created: rev } = etcd.queue(&caller, &name, lease, value).await.map_err(as_of_client)?;
+    let Place { key, created: rev } =
+        etcd.queue(&caller, &name, lease, value).await.map_err(not_found_as_unknown)?;
     Ok(CampaignResponse { header: etcd.header_now()?, leader: Some(LeaderKey { name, key, rev, lease }) })
 }
 
@@ -47,7 +48,8 @@ pub(super) async fn proclaim(
         failure: Vec::new(),
     };
     // An outdated request must stay recognizable, so that it is repeated under the current permissions.
-    let refused = |refusal: Refusal| if refusal.is_outdated() { refusal } else { as_of_client(refusal) };
+    let refused =
+        |refusal: Refusal| if refusal.is_outdated() { refusal } else { not_found_as_unknown(refusal) };
     let reply = etcd.write(&caller, proclaim).await.map_err(refused)?;
     let header = etcd.header(reply.revision)?;
     if !outcome!(reply, Txn).succeeded {
@@ -86,7 +88,7 @@ struct Observer {
     /// The memory of those candidates.
     charge: Option<Charge>,
     changes: WatchStream,
-    told: Option<KeyValue>,
+    last_sent: Option<KeyValue>,
     ready: VecDeque<(KeyValue, Revision)>,
 }
 
@@ -103,10 +105,10 @@ pub(super) async fn observe(
     let mut changes = etcd.service()?.replica.reader().watch();
     let watched = Watched { range: range.clone(), puts: true, deletions: true, with_previous: false };
     changes.add(0, watched, Some(revision.next()));
-    let (told, ready, charge) = Default::default();
+    let (last_sent, ready, charge) = Default::default();
     // A copy, because a slice would keep the memory of the request.
     let (name, queue) = (request.name.to_vec().into(), found.kvs);
-    let mut observer = Observer { etcd, caller, name, range, queue, charge, changes, told, ready };
+    let mut observer = Observer { etcd, caller, name, range, queue, charge, changes, last_sent, ready };
     observer.note(revision)?;
     let leaders =
         stream::try_unfold(
@@ -178,10 +180,10 @@ impl Observer {
             Some(self.etcd.open.charge(&self.caller.credentials().connection, Priority::Stream, bytes)?);
         let leader = self.queue.iter().min_by_key(|kv| kv.create_revision);
         if let Some(leader) = leader
-            && self.told.as_ref() != Some(leader)
+            && self.last_sent.as_ref() != Some(leader)
         {
             self.ready.push_back((leader.clone(), revision));
-            self.told = Some(leader.clone());
+            self.last_sent = Some(leader.clone());
         }
         Ok(())
     }

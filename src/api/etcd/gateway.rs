@@ -93,7 +93,7 @@ pub(super) async fn answer(
                 stream::unfold((messages, method.clone(), held), |(mut messages, method, held)| async move {
                     // A body can have millions of messages that need no response.
                     tokio::task::coop::consume_budget().await;
-                    Some((calls::of_stream(&method, messages.next()?), (messages, method, held)))
+                    Some((calls::check_stream_message(&method, messages.next()?), (messages, method, held)))
                 });
             let memory = etcd.replies.spare.clone();
             let begun = begin(etcd, sender, requests.boxed(), call).await;

@@ -105,7 +105,7 @@ pub(super) async fn streaming(
     // A snapshot holds no memory of watches, and has a timeout of its own.
     let streamed = (!method.response.ends_with("SnapshotResponse")).then_some(Extension(Streamed::Messages));
     let requests = messages_in::messages(etcd.clone(), sender.clone(), request.into_body());
-    let requests = requests.map(move |message| calls::of_stream(&method, message?)).boxed();
+    let requests = requests.map(move |message| calls::check_stream_message(&method, message?)).boxed();
     match begin(etcd.clone(), sender, requests, call).await {
         Ok(responses) => (streamed, grpc_response(&etcd, responses)).into_response(),
         Err(refusal) => refused(refusal),

@@ -36,7 +36,7 @@ impl Etcd {
 }
 
 /// Turns the code `NotFound` into `Unknown`, as etcd's lock and election services do.
-pub(super) fn as_of_client(refusal: Refusal) -> Refusal {
+pub(super) fn not_found_as_unknown(refusal: Refusal) -> Refusal {
     let status = Status::from(refusal);
     match status.code() {
         Code::NotFound => Status::unknown(status.message()).into(),
@@ -50,7 +50,7 @@ pub(super) async fn lock(
     LockRequest { name, lease }: LockRequest,
 ) -> Result<LockResponse, Refusal> {
     let lease = etcd.lease_or_new(&caller, &name, lease).await?;
-    let place = etcd.queue(&caller, &name, lease, Bytes::new()).await.map_err(as_of_client)?;
+    let place = etcd.queue(&caller, &name, lease, Bytes::new()).await.map_err(not_found_as_unknown)?;
     Ok(LockResponse { header: etcd.header_now()?, key: place.key })
 }
 

@@ -29,9 +29,9 @@ use crate::refusal::Refusal;
 const UNCHARGED_MAX_BYTES: usize = 16 * 1024;
 
 /// A message that gRPC and the gateway can carry.
-pub(super) trait Carried: Message + Name + Default + Send + 'static {}
+pub(super) trait EtcdMessage: Message + Name + Default + Send + 'static {}
 
-impl<M: Message + Name + Default + Send + 'static> Carried for M {}
+impl<M: Message + Name + Default + Send + 'static> EtcdMessage for M {}
 
 /// A method under one of its paths.
 pub(crate) struct Route {
@@ -85,7 +85,7 @@ impl Methods {
     }
 
     /// Adds a method with one request and one short response.
-    pub(super) fn unary<Q: Carried, A: Carried, R>(
+    pub(super) fn unary<Q: EtcdMessage, A: EtcdMessage, R>(
         self,
         name: &str,
         paths: &[&str],
@@ -98,7 +98,7 @@ impl Methods {
     }
 
     /// Adds a method of any kind, with one request and one short response.
-    pub(super) fn unary_as<Q: Carried, A: Carried, R>(
+    pub(super) fn unary_as<Q: EtcdMessage, A: EtcdMessage, R>(
         self,
         kind: Kind,
         name: &str,
@@ -123,7 +123,7 @@ impl Methods {
     }
 
     /// Adds a method that reads or writes keys. Its response, of the type `A`, may have any size.
-    pub(super) fn keys<Q: Carried, A: Carried, R, T: Into<Answered>>(
+    pub(super) fn keys<Q: EtcdMessage, A: EtcdMessage, R, T: Into<Answered>>(
         self,
         name: &str,
         paths: &[&str],
@@ -139,7 +139,7 @@ impl Methods {
     }
 
     /// Adds a method whose two sides are streams.
-    pub(super) fn stream<Q: Carried, A: Carried, R>(
+    pub(super) fn stream<Q: EtcdMessage, A: EtcdMessage, R>(
         self,
         kind: Kind,
         name: &str,
@@ -161,7 +161,7 @@ impl Methods {
     }
 
     /// Adds a method whose two sides are streams, and which encodes its responses of type `A` by itself.
-    pub(super) fn encoded_stream<Q: Carried, A: Carried, R>(
+    pub(super) fn encoded_stream<Q: EtcdMessage, A: EtcdMessage, R>(
         self,
         name: &str,
         path: &str,
@@ -198,7 +198,7 @@ fn method<Q: Name, A: Name>(kind: Kind, handler: Handler) -> Method {
     }
 }
 
-fn decode<M: Carried>(message: Bytes) -> Result<M, Refusal> {
+fn decode<M: EtcdMessage>(message: Bytes) -> Result<M, Refusal> {
     M::decode(message).map_err(|error| match error.to_string() {
         reason if reason.ends_with("recursion limit reached") => {
             let reason =

@@ -32,7 +32,7 @@ pub(super) struct Place {
 }
 
 /// Deletes a waiting client's key when its request ends early. An abandoned key would block everyone behind it.
-struct Leaving {
+struct KeyCleanup {
     etcd: Etcd,
     leave: TxnRequest,
     /// Whether the key is to be deleted.
@@ -41,7 +41,7 @@ struct Leaving {
     charge: Option<Charge>,
 }
 
-impl Drop for Leaving {
+impl Drop for KeyCleanup {
     fn drop(&mut self) {
         if !self.is_due {
             return;
@@ -92,7 +92,7 @@ impl Etcd {
         // In a task: the key may be written after the client has gone, and must be deleted then too.
         let entering = tokio::spawn(self.clone().enter(credentials.clone(), key, lease, value));
         let entered = entering.await.map_err(|error| Status::internal(error.to_string()))?;
-        let (place, mut leaving) = entered?;
+        let (place, mut cleanup) = entered?;
         loop {
             let last_two = RangeRequest {
                 limit: 2,
@@ -110,10 +110,10 @@ impl Etcd {
                 return Err(Status::unknown("etcdserver: requested lease not found").into());
             }
             let Some(before) = last_two.next() else {
-                leaving.is_due = false;
+                cleanup.is_due = false;
                 return Ok(place);
             };
-            leaving.is_due = true;
+            cleanup.is_due = true;
             self.await_deletion(before.key, seen).await?;
         }
     }
@@ -125,7 +125,7 @@ impl Etcd {
         key: Bytes,
         lease: i64,
         value: Bytes,
-    ) -> Result<(Place, Leaving), Refusal> {
+    ) -> Result<(Place, KeyCleanup), Refusal> {
         let bytes = CALL_BYTES + 3 * key.len() + value.len();
         let charge = Some(self.open.charge(&credentials.connection, Priority::Stream, bytes)?);
         let enter = PutRequest { lease, prev_kv: true, ..PutRequest::new(key.clone(), value) };
@@ -137,7 +137,7 @@ impl Etcd {
         let is_ours = Compare::new(key.clone(), CompareResult::Equal, TargetUnion::ModRevision(written));
         // A key that existed before this request may hold the lock already, so it is not deleted yet.
         let is_due = entered.prev_kv.is_none();
-        Ok((Place { key, created }, Leaving { etcd: self, leave: delete_if(is_ours), is_due, charge }))
+        Ok((Place { key, created }, KeyCleanup { etcd: self, leave: delete_if(is_ours), is_due, charge }))
     }
 
     async fn await_deletion(&self, key: Bytes, seen: Revision) -> Result<(), Refusal> {

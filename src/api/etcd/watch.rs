@@ -126,12 +126,12 @@ impl Session {
                 },
                 news = self.changes.next() => {
                     let news = news?;
-                    self.check_rights()?;
-                    self.tell(news).await?;
+                    self.check_permissions()?;
+                    self.notify(news).await?;
                 }
                 () = self.conditions.changed() => {
                     self.check_leader()?;
-                    self.check_rights()?;
+                    self.check_permissions()?;
                 }
                 _ = self.checks.tick(), if !self.idle_counts.is_empty() => self.notify_idle()?,
             }
@@ -158,7 +158,7 @@ impl Session {
         // Copies, because a slice would keep all of the request.
         let key = Bytes::copy_from_slice(if create.key.is_empty() { b"\0" } else { &create.key });
         let range = KeyRange { key, range_end: Bytes::copy_from_slice(&create.range_end) };
-        self.check_rights()?;
+        self.check_permissions()?;
         let charge = match self.refusal(&create, &range).map_or_else(|| self.charge(&range), Err) {
             Ok(charge) => charge,
             Err(cancel_reason) => {
@@ -270,7 +270,7 @@ impl Session {
         }
     }
 
-    async fn tell(&mut self, news: News) -> Result<(), Refusal> {
+    async fn notify(&mut self, news: News) -> Result<(), Refusal> {
         match news {
             News::Changes { id, events, up_to } => self.send_changes(id, events, up_to),
             News::Large { id, large } => self.send_large(id, large).await,
@@ -357,7 +357,7 @@ impl Session {
     }
 
     fn notify_idle(&mut self) -> Result<(), Refusal> {
-        self.check_rights()?;
+        self.check_permissions()?;
         let mut idle = Vec::new();
         for (watch_id, count) in &mut self.idle_counts {
             *count = count.saturating_add(1);
@@ -371,7 +371,7 @@ impl Session {
     }
 
     /// Ends the watches that the client may not have any more, if users, roles or clients were changed.
-    fn check_rights(&mut self) -> Result<(), Refusal> {
+    fn check_permissions(&mut self) -> Result<(), Refusal> {
         if self.etcd.ensure_current(&self.caller).is_ok() {
             return Ok(());
         }

@@ -7,7 +7,7 @@ use aspen_model::json::AuditForm;
 use axum::Json;
 use axum::extract::State;
 
-use super::extract::Asked;
+use super::extract::QueryParams;
 use crate::Shared;
 use crate::error::ApiError;
 
@@ -26,7 +26,7 @@ pub(crate) struct Query {
 /// The newest records.
 pub(crate) async fn list(
     State(shared): State<Arc<Shared>>,
-    Asked(query): Asked<Query>,
+    QueryParams(query): QueryParams<Query>,
 ) -> Result<Json<AuditForm>, ApiError> {
     let service = shared.service_for("the audit log")?;
     let caught_up =

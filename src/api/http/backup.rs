@@ -27,7 +27,7 @@ use http_body_util::StreamBody;
 use hyper::body::Frame;
 use prost::Name;
 
-use super::extract::Asked;
+use super::extract::QueryParams;
 use crate::Shared;
 use crate::admission::body::JsonBody;
 use crate::admission::elements::Shape;
@@ -64,11 +64,11 @@ pub(crate) async fn backup(
     Extension(sender): Extension<Credentials>,
     audit: Audit,
     headers: HeaderMap,
-    Asked(query): Asked<Query>,
+    QueryParams(query): QueryParams<Query>,
 ) -> Result<impl IntoResponse, ApiError> {
     let format = choose_format(&shared, query.format.unwrap_or(1), query.max_format)?;
-    let pieces = audit.run("backup", "", shared.api.kv.backup(origin(&shared).await?, format)).await?;
-    Ok(send(&shared, &sender, &headers, pieces))
+    let chunks = audit.run("backup", "", shared.api.kv.backup(origin(&shared).await?, format)).await?;
+    Ok(send(&shared, &sender, &headers, chunks))
 }
 
 #[derive(serde::Deserialize)]
@@ -85,13 +85,13 @@ pub(crate) async fn backup_at(
     Extension(sender): Extension<Credentials>,
     audit: Audit,
     headers: HeaderMap,
-    Asked(At { revision, format, max_format }): Asked<At>,
+    QueryParams(At { revision, format, max_format }): QueryParams<At>,
 ) -> Result<Response, ApiError> {
     let kv = &shared.service_for("backups of earlier revisions")?.kv;
     let format = choose_format(&shared, format.unwrap_or(PLAIN_VERSION), max_format)?;
     let begun = kv.backup_at(origin(&shared).await?, Revision(revision.get()), format);
-    let pieces = audit.run("backup", &format!("of revision {revision}"), begun).await?;
-    Ok(send(&shared, &sender, &headers, pieces))
+    let chunks = audit.run("backup", &format!("of revision {revision}"), begun).await?;
+    Ok(send(&shared, &sender, &headers, chunks))
 }
 
 async fn origin(shared: &Shared) -> Result<BackupOrigin, KvError> {
@@ -104,14 +104,14 @@ async fn origin(shared: &Shared) -> Result<BackupOrigin, KvError> {
 }
 
 /// Streams a backup until it ends, or its receiver is revoked.
-fn send(shared: &Shared, sender: &Credentials, headers: &HeaderMap, pieces: BackupStream) -> Response {
+fn send(shared: &Shared, sender: &Credentials, headers: &HeaderMap, chunks: BackupStream) -> Response {
     let revoked = shared.revocation(sender).map(|()| io::Error::other(AuthError::NotAdmitted));
-    let (kind, pieces) = ([(header::CONTENT_TYPE, "application/octet-stream")], until(pieces, revoked));
+    let (kind, chunks) = ([(header::CONTENT_TYPE, "application/octet-stream")], until(chunks, revoked));
     // A client that has not asked for the error trailer must see the connection fail. Browsers send `TE`, but ignore trailers.
     if !headers.contains_key(header::TE) || !headers.contains_key(BackupBody::ERROR_TRAILER) {
-        return (kind, Body::from_stream(pieces)).into_response();
+        return (kind, Body::from_stream(chunks)).into_response();
     }
-    let frames = pieces.map(|piece| piece.map(Frame::data).or_else(error_trailer));
+    let frames = chunks.map(|chunk| chunk.map(Frame::data).or_else(error_trailer));
     (kind, [(header::TRAILER, BackupBody::ERROR_TRAILER)], Body::new(StreamBody::new(frames))).into_response()
 }
 
@@ -142,7 +142,7 @@ pub(crate) struct CatalogQuery {
 pub(crate) async fn catalog(
     State(shared): State<Arc<Shared>>,
     audit: Audit,
-    Asked(CatalogQuery { known }): Asked<CatalogQuery>,
+    QueryParams(CatalogQuery { known }): QueryParams<CatalogQuery>,
 ) -> Result<Json<CatalogForm>, ApiError> {
     let service = shared.service_for("backups")?;
     let form = service.kv.catalog(known).await?;

@@ -10,7 +10,7 @@ use axum::Json;
 use axum::extract::State;
 use serde_json::{Value, json};
 
-use super::extract::Named;
+use super::extract::PathParam;
 use crate::Shared;
 use crate::admission::body::JsonBody;
 use crate::auth::audit::{Audit, describe};
@@ -69,7 +69,7 @@ pub(crate) async fn list(State(shared): State<Arc<Shared>>) -> Result<Json<Clien
 pub(crate) async fn revoke(
     State(shared): State<Arc<Shared>>,
     audit: Audit,
-    Named(name): Named,
+    PathParam(name): PathParam,
 ) -> Result<Json<Value>, ApiError> {
     shared.service_for("clients")?;
     let key = shared

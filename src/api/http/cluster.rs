@@ -16,7 +16,7 @@ use axum::extract::State;
 use axum::{Extension, Json};
 
 use super::backup;
-use super::extract::Named;
+use super::extract::PathParam;
 use super::peers::name;
 use crate::Shared;
 use crate::admission::body::JsonBody;
@@ -70,7 +70,7 @@ pub(crate) async fn tickets(State(shared): State<Arc<Shared>>) -> Result<Json<Ti
 pub(crate) async fn revoke_ticket(
     State(shared): State<Arc<Shared>>,
     audit: Audit,
-    Named(id): Named,
+    PathParam(id): PathParam,
 ) -> Result<Json<RevokedForm>, ApiError> {
     let revoked: TicketId = id.parse()?;
     audit.run("ticket revoke", &id, shared.api.cluster.revoke_ticket(revoked)).await?;

@@ -11,9 +11,9 @@ use crate::Shared;
 use crate::error::ApiError;
 
 /// The one parameter in a route's path, such as the ID of a node or of a ticket.
-pub(crate) struct Named(pub(crate) String);
+pub(crate) struct PathParam(pub(crate) String);
 
-impl FromRequestParts<Arc<Shared>> for Named {
+impl FromRequestParts<Arc<Shared>> for PathParam {
     type Rejection = ApiError;
 
     async fn from_request_parts(parts: &mut Parts, shared: &Arc<Shared>) -> Result<Self, ApiError> {
@@ -26,9 +26,9 @@ impl FromRequestParts<Arc<Shared>> for Named {
 }
 
 /// The parsed query string.
-pub(crate) struct Asked<T>(pub(crate) T);
+pub(crate) struct QueryParams<T>(pub(crate) T);
 
-impl<T: DeserializeOwned> FromRequestParts<Arc<Shared>> for Asked<T> {
+impl<T: DeserializeOwned> FromRequestParts<Arc<Shared>> for QueryParams<T> {
     type Rejection = ApiError;
 
     async fn from_request_parts(parts: &mut Parts, shared: &Arc<Shared>) -> Result<Self, ApiError> {

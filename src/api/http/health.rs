@@ -12,7 +12,7 @@ use axum::response::{IntoResponse, Response};
 use serde_json::json;
 
 use super::checks;
-use super::extract::Named;
+use super::extract::PathParam;
 use crate::Shared;
 use crate::etcd::ETCD_VERSION;
 
@@ -39,11 +39,19 @@ pub(crate) async fn livez(State(shared): State<Arc<Shared>>, uri: Uri) -> Respon
     checked.unwrap_or_else(|| Json(json!({ "alive": true })).into_response())
 }
 
-pub(crate) async fn live_check(State(shared): State<Arc<Shared>>, Named(name): Named, uri: Uri) -> Response {
+pub(crate) async fn live_check(
+    State(shared): State<Arc<Shared>>,
+    PathParam(name): PathParam,
+    uri: Uri,
+) -> Response {
     checks::one(&shared, checks::LIVE, &name, &uri).await
 }
 
-pub(crate) async fn ready_check(State(shared): State<Arc<Shared>>, Named(name): Named, uri: Uri) -> Response {
+pub(crate) async fn ready_check(
+    State(shared): State<Arc<Shared>>,
+    PathParam(name): PathParam,
+    uri: Uri,
+) -> Response {
     checks::one(&shared, checks::READY, &name, &uri).await
 }
 

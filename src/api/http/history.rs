@@ -10,7 +10,7 @@ use axum::response::Response;
 use axum::{Extension, Json};
 use serde::Deserialize;
 
-use super::extract::Asked;
+use super::extract::QueryParams;
 use super::kv::page;
 use crate::Shared;
 use crate::admission::body::JsonBody;
@@ -28,7 +28,7 @@ pub(crate) struct When {
 /// Finds the revision of a time.
 pub(crate) async fn revision(
     State(shared): State<Arc<Shared>>,
-    Asked(when): Asked<When>,
+    QueryParams(when): QueryParams<When>,
 ) -> Result<Json<RevisionAtForm>, ApiError> {
     let past = &shared.service_for("times of revisions")?.past;
     let from_ms = match when.at_ms {
@@ -53,7 +53,7 @@ pub(crate) struct Between {
 /// Lists the times of revisions.
 pub(crate) async fn times(
     State(shared): State<Arc<Shared>>,
-    Asked(between): Asked<Between>,
+    QueryParams(between): QueryParams<Between>,
 ) -> Result<Response, ApiError> {
     let (from, to) = (Revision(between.from.unwrap_or(0)), Revision(between.to.unwrap_or(u64::MAX)));
     let (times, share) = shared.service_for("times of revisions")?.past.times(from, to).await?;

@@ -9,14 +9,14 @@ use aspen_store::mvcc::auth::Access;
 use axum::extract::State;
 use axum::{Extension, Json};
 
-use super::extract::{Asked, Named};
+use super::extract::{PathParam, QueryParams};
 use crate::Shared;
 use crate::admission::body::JsonBody;
 use crate::auth::authenticate::Credentials;
 use crate::error::ApiError;
 use crate::etcd::{Etcd, lease, run};
 
-fn lease_id(Named(id): Named) -> Result<i64, ApiError> {
+fn lease_id(PathParam(id): PathParam) -> Result<i64, ApiError> {
     let unknown = |_| ApiError::Kv(KvError::LeaseNotFound);
     id.parse::<u64>().map(u64::cast_signed).map_err(unknown)
 }
@@ -52,8 +52,8 @@ pub(crate) struct Encoded {
 pub(crate) async fn show(
     State(shared): State<Arc<Shared>>,
     Extension(sender): Extension<Credentials>,
-    Asked(Encoded { encoding }): Asked<Encoded>,
-    id: Named,
+    QueryParams(Encoded { encoding }): QueryParams<Encoded>,
+    id: PathParam,
 ) -> Result<Json<LeaseLeftForm>, ApiError> {
     let id = lease_id(id)?;
     let lease = shared.service()?.leases.get(id, true).await?.ok_or(KvError::LeaseNotFound)?;
@@ -74,7 +74,7 @@ pub(crate) async fn show(
 pub(crate) async fn renew(
     State(shared): State<Arc<Shared>>,
     Extension(sender): Extension<Credentials>,
-    id: Named,
+    id: PathParam,
 ) -> Result<Json<LeaseForm>, ApiError> {
     let caller = shared.caller(&sender)?;
     shared.ensure_writer(&caller)?;
@@ -89,7 +89,7 @@ pub(crate) async fn renew(
 pub(crate) async fn revoke(
     State(shared): State<Arc<Shared>>,
     Extension(sender): Extension<Credentials>,
-    id: Named,
+    id: PathParam,
 ) -> Result<Json<WriteReplyForm>, ApiError> {
     let revoke =
         |etcd: Etcd, caller, id| async move { etcd.revoke(&caller, LeaseRevokeRequest { id }).await };

@@ -12,7 +12,7 @@ use axum::http::request::Parts;
 use axum::{Extension, Json};
 use serde_json::Value;
 
-use super::extract::Named;
+use super::extract::PathParam;
 use crate::Shared;
 use crate::admission::body::JsonBody;
 use crate::auth::audit::Audit;
@@ -23,13 +23,13 @@ use crate::error::ApiError;
 /// The node in the path, which the sender may operate.
 ///
 /// A member without a leader may not know of a revocation, so it lets users and clients operate only itself.
-pub(crate) struct Operated(String);
+pub(crate) struct TargetNode(String);
 
-impl FromRequestParts<Arc<Shared>> for Operated {
+impl FromRequestParts<Arc<Shared>> for TargetNode {
     type Rejection = ApiError;
 
     async fn from_request_parts(head: &mut Parts, shared: &Arc<Shared>) -> Result<Self, ApiError> {
-        let Named(id) = Named::from_request_parts(head, shared).await?;
+        let PathParam(id) = PathParam::from_request_parts(head, shared).await?;
         if id.parse::<NodeId>().is_ok_and(|id| id != shared.api.cluster.status().node_id) {
             let sender = head.extensions.get().expect("each request has its credentials");
             Box::pin(shared.authorize(Policy::OPERATION, sender)).await?;
@@ -42,7 +42,7 @@ impl FromRequestParts<Arc<Shared>> for Operated {
 pub(crate) async fn report(
     State(shared): State<Arc<Shared>>,
     Extension(sender): Extension<Credentials>,
-    Named(id): Named,
+    PathParam(id): PathParam,
 ) -> Result<Json<NodeReport>, ApiError> {
     let take = |reply| if let AgentReply::Report(report) = reply { Ok(*report) } else { Err(reply) };
     let Json(mut report) = ask(&shared, &id, AgentRequest::Report, take).await?;
@@ -53,7 +53,7 @@ pub(crate) async fn report(
 /// A node's load in the last minutes.
 pub(crate) async fn activity(
     State(shared): State<Arc<Shared>>,
-    Named(id): Named,
+    PathParam(id): PathParam,
 ) -> Result<Json<Activity>, ApiError> {
     let take = |reply| if let AgentReply::Activity(activity) = reply { Ok(activity) } else { Err(reply) };
     ask(&shared, &id, AgentRequest::Activity, take).await
@@ -62,7 +62,7 @@ pub(crate) async fn activity(
 /// Makes a snapshot. The body, if any, is ignored.
 pub(crate) async fn snapshot(
     State(shared): State<Arc<Shared>>,
-    Operated(id): Operated,
+    TargetNode(id): TargetNode,
 ) -> Result<Json<SnapshotMade>, ApiError> {
     let take = |reply| if let AgentReply::Snapshot(made) = reply { Ok(made) } else { Err(reply) };
     ask(&shared, &id, AgentRequest::Snapshot, take).await
@@ -71,7 +71,7 @@ pub(crate) async fn snapshot(
 /// Copies the state into a smaller file.
 pub(crate) async fn compact_files(
     State(shared): State<Arc<Shared>>,
-    Operated(id): Operated,
+    TargetNode(id): TargetNode,
 ) -> Result<Json<FilesCompacted>, ApiError> {
     let take = |reply| if let AgentReply::CompactFiles(done) = reply { Ok(done) } else { Err(reply) };
     ask(&shared, &id, AgentRequest::CompactFiles, take).await
@@ -81,7 +81,7 @@ pub(crate) async fn compact_files(
 pub(crate) async fn elect(
     State(shared): State<Arc<Shared>>,
     audit: Audit,
-    Operated(id): Operated,
+    TargetNode(id): TargetNode,
 ) -> Result<Json<Election>, ApiError> {
     let take = |reply| if let AgentReply::Elect(election) = reply { Ok(election) } else { Err(reply) };
     audit.run("node elect", &format!("node {id}"), ask(&shared, &id, AgentRequest::Elect, take)).await
@@ -91,7 +91,7 @@ pub(crate) async fn elect(
 pub(crate) async fn transfer_leader(
     State(shared): State<Arc<Shared>>,
     audit: Audit,
-    Operated(id): Operated,
+    TargetNode(id): TargetNode,
     body: JsonBody<TransferLeaderForm>,
 ) -> Result<Json<Election>, ApiError> {
     let take = |reply| if let AgentReply::TransferLeader(moved) = reply { Ok(moved) } else { Err(reply) };
@@ -113,7 +113,7 @@ pub(crate) async fn transfer_leader(
 pub(crate) async fn set_log_filter(
     State(shared): State<Arc<Shared>>,
     audit: Audit,
-    Operated(id): Operated,
+    TargetNode(id): TargetNode,
     body: JsonBody<LogFilterForm>,
 ) -> Result<Json<LogFilterSet>, ApiError> {
     let take = |reply| if let AgentReply::SetLogFilter(set) = reply { Ok(set) } else { Err(reply) };
@@ -130,7 +130,7 @@ pub(crate) async fn set_log_filter(
 /// Returns a node's diagnostic data for a bug report.
 pub(crate) async fn support_bundle(
     State(shared): State<Arc<Shared>>,
-    Operated(id): Operated,
+    TargetNode(id): TargetNode,
 ) -> Result<Json<Value>, ApiError> {
     let take = |reply| if let AgentReply::SupportBundle(bundle) = reply { Ok(bundle) } else { Err(reply) };
     ask(&shared, &id, AgentRequest::SupportBundle, take).await

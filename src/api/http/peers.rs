@@ -9,7 +9,7 @@ use async_trait::async_trait;
 use axum::extract::State;
 use axum::{Extension, Json};
 
-use super::extract::Named;
+use super::extract::PathParam;
 use crate::Shared;
 use crate::admission::body::JsonBody;
 use crate::auth::audit::Audit;
@@ -92,7 +92,7 @@ pub(crate) async fn add(
 pub(crate) async fn remove(
     State(shared): State<Arc<Shared>>,
     audit: Audit,
-    Named(id): Named,
+    PathParam(id): PathParam,
 ) -> Result<Json<PeersForm>, ApiError> {
     let node_id: NodeId = id.parse()?;
     audit.run("peer remove", &format!("node {node_id}"), shared.api.peers.remove_peer(node_id)).await?;

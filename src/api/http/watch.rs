@@ -19,7 +19,7 @@ use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use futures::{FutureExt, StreamExt, stream};
 
-use super::extract::Asked;
+use super::extract::QueryParams;
 use crate::Shared;
 use crate::admission::open::{Charge, Priority, STREAM_BYTES};
 use crate::admission::sending::Streamed;
@@ -62,7 +62,7 @@ pub(crate) async fn watch(
     State(shared): State<Arc<Shared>>,
     Extension(sender): Extension<Credentials>,
     headers: HeaderMap,
-    Asked(form): Asked<WatchForm>,
+    QueryParams(form): QueryParams<WatchForm>,
 ) -> Result<Response, ApiError> {
     let caller = shared.caller(&sender)?;
     let range = form.range()?;

@@ -18,7 +18,7 @@ const NO_ROUTE: &str = "other";
 
 /// The series by status and route. They are cached here, because a lookup in the registry takes longer than counting.
 #[derive(Default)]
-pub(crate) struct RequestFigures(RwLock<BTreeMap<u16, BTreeMap<String, Series>>>);
+pub(crate) struct RequestMetrics(RwLock<BTreeMap<u16, BTreeMap<String, Series>>>);
 
 struct Series {
     answered: Counter,
@@ -32,7 +32,7 @@ impl Series {
     }
 }
 
-impl RequestFigures {
+impl RequestMetrics {
     /// Counts a request that was answered after `elapsed`.
     pub(crate) fn count(&self, route: Option<&str>, status: u16, elapsed: Duration) {
         let route = route.unwrap_or(NO_ROUTE);

@@ -22,7 +22,7 @@ const JOINED_MAX_BYTES: usize = 128 * 1024;
 ///
 /// A flush that follows a write is deferred, and the task is woken to flush again. h2 reads and then flushes whenever it is
 /// polled. Full frames are joined over several polls, and others only until the next one.
-pub(crate) struct Gathered<T> {
+pub(crate) struct CoalescingStream<T> {
     stream: T,
     /// Whether the task has let other tasks run since the last flush.
     has_yielded: bool,
@@ -38,7 +38,7 @@ pub(crate) struct Gathered<T> {
     is_due: bool,
 }
 
-impl<T> Gathered<T> {
+impl<T> CoalescingStream<T> {
     pub(crate) fn new(stream: T, buffer_max_bytes: usize) -> Self {
         Self {
             stream,
@@ -63,7 +63,7 @@ impl<T> Gathered<T> {
     }
 }
 
-impl<T: AsyncWrite + Unpin> Gathered<T> {
+impl<T: AsyncWrite + Unpin> CoalescingStream<T> {
     fn poll_write_joined(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         while !self.joined.is_empty() {
             ready!(self.poll_turn(context));
@@ -76,7 +76,7 @@ impl<T: AsyncWrite + Unpin> Gathered<T> {
     }
 }
 
-impl<T: AsyncRead + Unpin> AsyncRead for Gathered<T> {
+impl<T: AsyncRead + Unpin> AsyncRead for CoalescingStream<T> {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -87,7 +87,7 @@ impl<T: AsyncRead + Unpin> AsyncRead for Gathered<T> {
     }
 }
 
-impl<T: AsyncWrite + Unpin> AsyncWrite for Gathered<T> {
+impl<T: AsyncWrite + Unpin> AsyncWrite for CoalescingStream<T> {
     fn poll_write(self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         self.poll_write_vectored(context, &[IoSlice::new(bytes)])
     }
@@ -153,7 +153,7 @@ mod tests {
         for _ in 0..10 {
             tokio::spawn(async { READY.fetch_add(1, Ordering::Relaxed) });
         }
-        let mut stream = Gathered::new(Vec::new(), usize::MAX);
+        let mut stream = CoalescingStream::new(Vec::new(), usize::MAX);
         for response in ["first", ", second"] {
             stream.write_all(response.as_bytes()).await.unwrap();
             stream.flush().await.unwrap();
@@ -167,7 +167,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_short_frame_waits_for_one_poll_even_if_more_follow() {
-        let mut stream = Gathered::new(tokio::io::join(tokio::io::repeat(0), Vec::new()), usize::MAX);
+        let mut stream = CoalescingStream::new(tokio::io::join(tokio::io::repeat(0), Vec::new()), usize::MAX);
         for written in [0, 10, 10, 20] {
             stream.read_u8().await.unwrap();
             stream.write_all(b"event").await.unwrap();
@@ -178,7 +178,7 @@ mod tests {
 
     #[tokio::test]
     async fn full_frames_leave_together_and_in_order() {
-        let (mut stream, mut expected) = (Gathered::new(Vec::new(), usize::MAX), Vec::new());
+        let (mut stream, mut expected) = (CoalescingStream::new(Vec::new(), usize::MAX), Vec::new());
         for (number, bytes) in
             (0..).zip([FRAME_BYTES; 9].into_iter().chain([5, JOINED_MAX_BYTES * 2, FRAME_BYTES]))
         {

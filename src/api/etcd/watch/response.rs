@@ -30,21 +30,21 @@ impl From<WatchResponse> for Outgoing {
 
 /// Splits events into fragments. The last one has the flag `fragment` of `head`.
 pub(super) fn fragments(head: &WatchResponse, events: Vec<Event>) -> Vec<WatchResponse> {
-    let (mut fragments, mut piece, mut size) = (Vec::new(), Vec::new(), Size::default());
+    let (mut fragments, mut batch, mut size) = (Vec::new(), Vec::new(), Size::default());
     for event in events {
         let added = std::slice::from_ref(&event);
-        if size.plus(added).bytes > FRAGMENT_MAX_BYTES && !piece.is_empty() {
+        if size.plus(added).bytes > FRAGMENT_MAX_BYTES && !batch.is_empty() {
             fragments.push(WatchResponse {
                 fragment: true,
-                events: std::mem::take(&mut piece),
+                events: std::mem::take(&mut batch),
                 ..head.clone()
             });
             size = Size::default();
         }
         size = size.plus(added);
-        piece.push(event);
+        batch.push(event);
     }
-    fragments.push(WatchResponse { events: piece, ..head.clone() });
+    fragments.push(WatchResponse { events: batch, ..head.clone() });
     fragments
 }
 
