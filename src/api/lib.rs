@@ -282,14 +282,14 @@ impl Api {
         };
         let (flow, version, shared) = (Flow::of(&connection), request.version(), self.shared.clone());
         // The future is boxed once, so that hyper and Tokio move a pointer and not kilobytes.
-        let mut routed = boxed_in_place(|| self.route(connection, request));
+        let mut routed = boxed_in_place(|| self.dispatch(connection, request));
         future::poll_fn(move |context| flow.enter(|| routed.poll_unpin(context)))
             .map(move |response| sending::send(shared, flow, version, call, response))
             .right_future()
     }
 
     /// Runs the handler of a request. The methods of etcd are looked up in a table: the router allocates 17 times for each request.
-    async fn route(self, connection: Arc<Connection>, mut request: Request) -> Response {
+    async fn dispatch(self, connection: Arc<Connection>, mut request: Request) -> Response {
         let sender = Credentials::of(request.headers(), connection, &self.shared.api);
         match self.shared.methods.find(request.uri().path()) {
             Some((path, route)) if request.method() == Method::POST => {
