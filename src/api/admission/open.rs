@@ -90,7 +90,7 @@ impl OpenAccount {
     ) -> Result<Charge, ApiError> {
         self.try_charge(priority, bytes)
             .or_else(|| Charge::within(&connection.used_allowance_bytes, bytes, ALLOWANCE_BYTES))
-            .ok_or_else(|| ApiError::OpenFull { max_bytes: self.capacity_bytes })
+            .ok_or(ApiError::OpenFull { max_bytes: self.capacity_bytes })
     }
 
     /// Charges a call whose head has arrived.

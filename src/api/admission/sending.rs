@@ -171,7 +171,7 @@ fn poll_piece(transfer: &Arc<Mutex<Transfer>>, context: &mut Context<'_>) -> Pol
         progress.awaits_client = false;
         match ready!(flow.enter(|| Pin::new(&mut *body).poll_frame(context))) {
             Some(Ok(frame)) if frame.is_data() && *splits_frames => {
-                *rest = frame.into_data().unwrap_or_default()
+                *rest = frame.into_data().unwrap_or_default();
             }
             other => return Poll::Ready(other),
         }

@@ -17,7 +17,7 @@ const MESSAGE_OVERHEAD_BYTES: usize = 512 * 1024;
 /// Bytes before a message: a flag for compression, and the length.
 pub(super) const PREFIX_BYTES: usize = 5;
 
-/// Longest message that a task decompresses itself. On a stream, such a message bypasses the input account.
+/// Longest message that a task decompresses itself.
 pub(super) const SHORT_MAX_BYTES: usize = 16 * 1024;
 
 /// First size of the buffer for a decompressed message. Most messages are short.

@@ -1,91 +1,88 @@
 //! Splits the request body of a gRPC stream into its messages.
 //!
-//! Thousands of streams can each hold an incomplete message. A long message, such as a watch of a long key, is therefore
-//! charged to the input account, and must arrive in time. It holds that memory until its handler has dropped it.
+//! A task reads each stream ahead of its handler, and charges the messages that wait. Otherwise they would wait in h2 and
+//! outside of any account, because a handler is not polled while its client reads nothing.
+
+use std::time::Duration;
 
 use axum::body::Body;
 use bytes::Bytes;
-use futures::{FutureExt, StreamExt, stream};
+use futures::channel::mpsc;
+use futures::{FutureExt, SinkExt, StreamExt};
+use tokio_util::task::AbortOnDropHandle;
 use tonic::Status;
 
-use super::framing::{self, Messages, PREFIX_BYTES, SHORT_MAX_BYTES, unframe, unframe_cheaply};
+use super::framing::{self, Messages, PREFIX_BYTES, SHORT_MAX_BYTES, unframe};
 use super::{Credentials, Etcd};
 use crate::admission::body::read_beyond;
 use crate::admission::open::Priority;
-use crate::admission::output;
-use crate::admission::stalls::{self, STEP_BYTES};
+use crate::admission::output::held;
 use crate::refusal::Refusal;
 
+/// The shortest useful message with its prefix: a renewal. As many messages are read ahead as fit a stream's window.
+const MESSAGE_MIN_BYTES: usize = 8;
+
+/// What a waiting message takes beside its bytes. It includes h2's record of one more frame, which covers the window
+/// that fills once the task has stopped reading ahead.
+const MESSAGE_OVERHEAD_BYTES: usize = 640;
+
+/// Time in which a message that has begun must arrive. The longest one takes 17 s at 1 Mbit/s.
+const ARRIVAL_TIMEOUT_MS: u64 = aspen_model::limits::HTTP_REQUEST_TIMEOUT_MS;
+
 struct Reader {
-    etcd: Etcd,
-    sender: Credentials,
     body: Body,
     /// What has arrived after the last message.
     rest: Bytes,
 }
 
 pub(super) fn messages(etcd: Etcd, sender: Credentials, body: Body) -> Messages<Bytes> {
-    let messages =
-        stream::try_unfold(Reader { etcd, sender, body, rest: Bytes::new() }, |mut reader| async move {
-            Ok(reader.next().await?.map(|message| (message, reader)))
-        });
+    let (mut waiting, messages) = mpsc::channel(etcd.api.memory.stream_window_bytes / MESSAGE_MIN_BYTES);
+    let task = AbortOnDropHandle::new(tokio::spawn(async move {
+        let mut reader = Reader { body, rest: Bytes::new() };
+        while let Some(message) = reader.next(&etcd, &sender).await.transpose() {
+            let is_last = message.is_err();
+            if waiting.feed(message.map_err(Box::new)).await.is_err() || is_last {
+                break;
+            }
+        }
+    }));
+    let messages = messages.map(move |message: Result<_, Box<Refusal>>| {
+        let _runs_until_the_end = &task;
+        message.map_err(|refusal| *refusal)
+    });
     messages.boxed()
 }
 
 impl Reader {
-    async fn next(&mut self) -> Result<Option<Bytes>, Refusal> {
+    /// The next message, which holds its charge until it is dropped.
+    async fn next(&mut self, etcd: &Etcd, sender: &Credentials) -> Result<Option<Bytes>, Refusal> {
         if !self.fill(PREFIX_BYTES).await? {
             return if self.rest.is_empty() { Ok(None) } else { Err(cut_off()) };
         }
         let (bytes, max_bytes) =
-            (framing::framed_bytes(&self.rest).unwrap_or(0), framing::framed_max_bytes(&self.etcd));
+            (framing::framed_bytes(&self.rest).unwrap_or(0), framing::framed_max_bytes(etcd));
         if bytes > max_bytes {
             return Err(framing::too_long(bytes, max_bytes).into());
         }
-        if bytes <= SHORT_MAX_BYTES {
-            let _partial = (self.rest.len() < bytes)
-                .then(|| self.etcd.open.charge(&self.sender.connection, Priority::Stream, bytes))
-                .transpose()?;
-            if !self.fill(bytes).await? {
-                return Err(cut_off());
-            }
-            // A copy, because a watch keeps its keys, and a slice would keep a buffer of the connection.
-            if let Some(message) = unframe_cheaply(&Bytes::copy_from_slice(&self.rest[..bytes])).await {
-                self.rest = self.rest.slice(bytes..);
-                return Ok(Some(message));
-            }
+        let charge =
+            |bytes| etcd.open.charge(&sender.connection, Priority::Stream, bytes + MESSAGE_OVERHEAD_BYTES);
+        let arriving = charge(bytes)?;
+        let filled = tokio::time::timeout(Duration::from_millis(ARRIVAL_TIMEOUT_MS), self.fill(bytes)).await;
+        if !filled
+            .map_err(|_| Status::deadline_exceeded("timed out waiting for the rest of a stream message"))??
+        {
+            return Err(cut_off());
         }
-        self.next_long(bytes, max_bytes).boxed().await.map(Some)
-    }
-
-    async fn next_long(&mut self, bytes: usize, max_bytes: usize) -> Result<Bytes, Refusal> {
-        // A compressed message may grow to any length that is allowed.
-        let needed = if self.rest[0] == 0 { bytes } else { max_bytes };
-        let mut held =
-            self.etcd.input.large.reserve(&self.etcd, &self.sender, needed, self.rest.len()).await?;
-        let (etcd, sender) = (self.etcd.clone(), self.sender.clone());
-        while self.rest.len() < bytes {
-            tokio::select! {
-                biased;
-                filled = self.fill_in_time(bytes.min(self.rest.len() + STEP_BYTES)) => filled?,
-                error = stalls::must_give_way(&etcd, &sender, true) => return Err(error.into()),
-            }
+        // Copies, because a slice would keep a buffer of the connection, or all of a long message.
+        let framed = Bytes::copy_from_slice(&self.rest.split_to(bytes));
+        if bytes > SHORT_MAX_BYTES {
+            self.rest = Bytes::copy_from_slice(&self.rest);
         }
-        let framed = self.rest.slice(..bytes);
-        // A slice would keep all of the message.
-        self.rest = Bytes::copy_from_slice(&self.rest[bytes..]);
-        let message = unframe(&self.etcd, framed, max_bytes).await?;
-        held.keep(message.len());
-        Ok(output::held(message, held))
-    }
-
-    async fn fill_in_time(&mut self, bytes: usize) -> Result<(), Refusal> {
-        match tokio::time::timeout(self.etcd.bounds.request_timeout, self.fill(bytes)).await {
-            Ok(is_filled) => is_filled?.then_some(()).ok_or_else(cut_off),
-            Err(_) => {
-                Err(Status::deadline_exceeded("timed out waiting for the rest of a stream message").into())
-            }
-        }
+        let message = unframe(etcd, framed, max_bytes).boxed().await?;
+        // A compressed message has grown.
+        drop(arriving);
+        let charge = charge(message.len())?;
+        Ok(Some(held(message, charge)))
     }
 
     /// Reads until `rest` has at least `bytes` bytes. Returns false if the body ends first.

@@ -84,8 +84,8 @@ pub(super) struct FrameFilter {
     block: Vec<u8>,
     filtered: Vec<u8>,
     authorities: AuthorityFilter,
-    /// The header blocks that were passed on since the reader last reset this count.
-    pub(super) blocks_count: usize,
+    /// The frames that have begun since the reader last reset this count.
+    pub(super) frames_count: usize,
 }
 
 impl FrameFilter {
@@ -97,7 +97,7 @@ impl FrameFilter {
             block: Vec::new(),
             filtered: Vec::new(),
             authorities: AuthorityFilter::default(),
-            blocks_count: 0,
+            frames_count: 0,
         }
     }
 
@@ -148,6 +148,7 @@ impl FrameFilter {
     }
 
     fn begin_frame(&mut self, head: Head, output: &mut Vec<u8>) -> Option<Next> {
+        self.frames_count += 1;
         match (self.opening, head.kind) {
             (None, HEADERS) => (self.opening, self.framed_bytes) = (Some(head), 0),
             (Some(opening), CONTINUATION) if opening.stream == head.stream => {}
@@ -178,7 +179,6 @@ impl FrameFilter {
         let opening = self.opening.take().expect("a fragment belongs to a block");
         self.authorities.filter(&self.block, &mut self.filtered)?;
         put_block(opening, &self.filtered, output);
-        self.blocks_count += 1;
         for buffer in [&mut self.block, &mut self.filtered] {
             buffer.clear();
             buffer.shrink_to(KEPT_BUFFER_BYTES);

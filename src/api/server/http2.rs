@@ -39,8 +39,8 @@ const PING_TIMEOUT_MS: u64 = 60_000;
 /// the account refuses it with an error before the client reaches the stream limit, at which it would wait silently.
 const BYTES_PER_STREAM: usize = 4 * 1024;
 
-/// Requests that h2 gets before the connection's task yields. h2 would read thousands before any of them is charged.
-const REQUESTS_PER_TURN_COUNT: usize = 64;
+/// Frames that h2 gets before the connection's task yields. h2 would read thousands before any of them is charged.
+const FRAMES_PER_TURN_COUNT: usize = 128;
 
 /// Streams that the node resets, in the life of a connection, because of frames that it cannot use. The body of a call
 /// that was refused early is such a frame, so ordinary clients cause some.
@@ -169,8 +169,8 @@ impl<R: AsyncRead + Unpin> AsyncRead for Reader<R> {
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         let this = self.get_mut();
-        if this.output.is_empty() && this.frames.blocks_count >= REQUESTS_PER_TURN_COUNT {
-            this.frames.blocks_count = 0;
+        if this.output.is_empty() && this.frames.frames_count >= FRAMES_PER_TURN_COUNT {
+            this.frames.frames_count = 0;
             context.waker().wake_by_ref();
             return Poll::Pending;
         }
