@@ -13,7 +13,7 @@ use crate::auth::authenticate::Credentials;
 use crate::error::ApiError;
 
 /// A little less than a full frame of HTTP/2. A body that arrives at 6 kB/s keeps its memory.
-pub(crate) const STEP_BYTES: usize = 16_000;
+pub(super) const STEP_BYTES: usize = 16_000;
 
 pub(super) const CHECK_INTERVAL_MS: u64 = 250;
 
@@ -26,7 +26,7 @@ const TURN_CHECKS_MAX_COUNT: u32 = 480;
 /// Runs while a body waits for its next step, and extends its deadline while it merely waits for its turn on the connection.
 ///
 /// Returns the refusal once a body that `has_memory` in the queue for large bodies must release it. Otherwise it never returns.
-pub(crate) async fn must_give_way(shared: &Shared, sender: &Credentials, has_memory: bool) -> ApiError {
+pub(super) async fn must_give_way(shared: &Shared, sender: &Credentials, has_memory: bool) -> ApiError {
     let (pool, window_bytes) = (&shared.input.large.turns, shared.api.memory.stream_window_bytes);
     let (inflow, interval) = (&sender.connection.inflow, Duration::from_millis(CHECK_INTERVAL_MS));
     let (began, start) = (Instant::now(), inflow.bytes());

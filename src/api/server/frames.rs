@@ -84,7 +84,7 @@ pub(super) struct FrameFilter {
     block: Vec<u8>,
     filtered: Vec<u8>,
     authorities: AuthorityFilter,
-    /// The frames that have begun since the reader last reset this count.
+    /// The frames that have begun and that no turn of the reader has counted yet.
     pub(super) frames_count: usize,
 }
 

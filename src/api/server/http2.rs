@@ -40,7 +40,7 @@ const PING_TIMEOUT_MS: u64 = 60_000;
 const BYTES_PER_STREAM: usize = 4 * 1024;
 
 /// Frames that h2 gets before the connection's task yields. h2 would read thousands before any of them is charged.
-const FRAMES_PER_TURN_COUNT: usize = 128;
+const FRAMES_PER_TURN_COUNT: usize = 64;
 
 /// Streams that the node resets, in the life of a connection, because of frames that it cannot use. The body of a call
 /// that was refused early is such a frame, so ordinary clients cause some.
@@ -103,6 +103,7 @@ pub(super) struct Reader<R> {
     /// Filtered bytes, of which h2 has read the first `delivered`.
     output: Vec<u8>,
     delivered: usize,
+    is_turn_over: bool,
     throttle: Option<Throttle>,
 }
 
@@ -118,7 +119,15 @@ impl<R: AsyncRead + Unpin> Reader<R> {
     pub(super) fn new(inner: R, inflow: Arc<Inflow>, throttled_until: Option<CancellationToken>) -> Self {
         let throttle =
             throttled_until.map(|authenticated| Throttle { authenticated, read_bytes: 0, pause: None });
-        Self { inner, inflow, frames: FrameFilter::new(), output: Vec::new(), delivered: 0, throttle }
+        Self {
+            inner,
+            inflow,
+            frames: FrameFilter::new(),
+            output: Vec::new(),
+            delivered: 0,
+            is_turn_over: false,
+            throttle,
+        }
     }
 
     fn poll_input(&mut self, context: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
@@ -169,8 +178,7 @@ impl<R: AsyncRead + Unpin> AsyncRead for Reader<R> {
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         let this = self.get_mut();
-        if this.output.is_empty() && this.frames.frames_count >= FRAMES_PER_TURN_COUNT {
-            this.frames.frames_count = 0;
+        if std::mem::take(&mut this.is_turn_over) {
             context.waker().wake_by_ref();
             return Poll::Pending;
         }
@@ -189,7 +197,12 @@ impl<R: AsyncRead + Unpin> AsyncRead for Reader<R> {
             ready!(this.poll_output(context))?;
         }
         let rest = &this.output[this.delivered..];
-        let length = rest.len().min(buffer.remaining());
+        let mut length = rest.len().min(buffer.remaining());
+        if this.frames.frames_count > FRAMES_PER_TURN_COUNT {
+            length = length.min((rest.len() * FRAMES_PER_TURN_COUNT).div_ceil(this.frames.frames_count));
+            this.frames.frames_count -= FRAMES_PER_TURN_COUNT;
+            this.is_turn_over = true;
+        }
         buffer.put_slice(&rest[..length]);
         this.delivered += length;
         if this.delivered == this.output.len() {
