@@ -6,7 +6,7 @@ use hyper::Method;
 use serde::de::{Error, IgnoredAny};
 use serde::{Deserialize, Deserializer};
 
-use super::request::{Call, Deadline, Repeat};
+use super::request::{Call, Repeat};
 use super::{ClientError, Effect, KvClient, to_json};
 
 /// The reply of `/v3/auth/status`.
@@ -44,9 +44,8 @@ impl KvClient {
     /// See [`ClientError`].
     pub async fn revoke_client(&self, name: &str) -> Result<(), ClientError> {
         let path = name.bytes().fold("/clients/".to_owned(), |path, byte| format!("{path}%{byte:02x}"));
-        let call =
-            Call::new(Method::DELETE, path, Bytes::new(), Repeat::Never, Deadline::after(self.inner.timeout));
-        self.inner.http.call::<IgnoredAny>(&Call { effect: Effect::Change, ..call }).await.map(drop)
+        let call = self.call(Method::DELETE, path, Bytes::new(), Repeat::Never);
+        self.send::<IgnoredAny>(Call { effect: Effect::Change, ..call }).await.map(drop)
     }
 
     /// A number that rises with each change of users, roles, clients or authentication. The read is linearizable.
@@ -54,9 +53,9 @@ impl KvClient {
     /// # Errors
     /// See [`ClientError`]. The route is etcd's, so a refusal is a [`ClientError::NotUnderstood`] with its HTTP status.
     pub async fn auth_revision(&self) -> Result<u64, ClientError> {
-        let (body, deadline) = (Bytes::from_static(b"{}"), Deadline::after(self.inner.timeout));
-        let call = Call::new(Method::POST, "/v3/auth/status", body, Repeat::Concurrently, deadline);
-        Ok(self.inner.http.call::<AuthStatus>(&call).await?.revision)
+        let body = Bytes::from_static(b"{}");
+        let call = self.call(Method::POST, "/v3/auth/status", body, Repeat::Concurrently);
+        Ok(self.send::<AuthStatus>(call).await?.revision)
     }
 
     /// The newest records of the audit log.
@@ -64,9 +63,8 @@ impl KvClient {
     /// # Errors
     /// See [`ClientError`].
     pub async fn audit(&self, limit: usize) -> Result<AuditForm, ClientError> {
-        let (path, deadline) = (format!("/audit?limit={limit}"), Deadline::after(self.inner.timeout));
         // A member without a quorum answers too, with the records that it has.
-        let call = Call::new(Method::GET, path, Bytes::new(), Repeat::Freely, deadline);
-        self.inner.http.call(&Call { probes_first: true, ..call }).await
+        let call = self.call(Method::GET, format!("/audit?limit={limit}"), Bytes::new(), Repeat::Freely);
+        self.send(Call { probes_first: true, ..call }).await
     }
 }

@@ -87,8 +87,7 @@ impl KvClient {
     }
 
     async fn open_backup(&self, path: &str) -> Result<BackupBody, ClientError> {
-        let deadline = Deadline::after(self.inner.timeout);
-        let call = Call::new(Method::GET, path.to_owned(), Bytes::new(), Repeat::Freely, deadline);
+        let call = self.call(Method::GET, path.to_owned(), Bytes::new(), Repeat::Freely);
         let call = Call { error_trailer: Some(BackupBody::ERROR_TRAILER), probes_first: true, ..call };
         let (address, body) = self.inner.http.open(&call).await?;
         Ok(BackupBody { address, body })
@@ -99,10 +98,9 @@ impl KvClient {
     /// # Errors
     /// See [`ClientError`].
     pub async fn report_stored_backup(&self, location: &str) -> Result<(), ClientError> {
-        let deadline = Deadline::after(self.inner.timeout);
         let body = to_json(&StoredBackupForm { location: location.to_owned() });
-        let call = Call::new(Method::POST, "/backup/stored", body, Repeat::Freely, deadline);
-        self.inner.http.call::<IgnoredAny>(&call).await.map(drop)
+        let call = self.call(Method::POST, "/backup/stored", body, Repeat::Freely);
+        self.send::<IgnoredAny>(call).await.map(drop)
     }
 
     /// Reads the leases, users, roles and clients, unless they still have the checksum `known`.
@@ -123,7 +121,7 @@ impl KvClient {
         let body =
             to_json(&ChainProgressForm { behind_ms: behind.as_millis().try_into().unwrap_or(u32::MAX) });
         let call = Call::new(Method::POST, "/backup/progress", body, Repeat::Freely, deadline);
-        self.inner.http.call::<IgnoredAny>(&call).await.map(drop)
+        self.send::<IgnoredAny>(call).await.map(drop)
     }
 
     /// Does one step of a restore.
@@ -150,15 +148,14 @@ impl KvClient {
     }
 
     async fn send_step<R: DeserializeOwned>(&self, step: &RestoreStep) -> Result<R, ClientError> {
-        let deadline = Deadline::after(self.inner.timeout);
         let body = to_json(&RestoreForm::from(step));
         let repeat = if step.is_idempotent() { Repeat::WithSession } else { Repeat::Never };
         let effect = match step.step {
             Some(Step::Commit(_) | Step::RaiseRevision(_) | Step::Mirror(_)) => Effect::Write,
             _ => Effect::Staging,
         };
-        let call = Call { effect, ..Call::new(Method::POST, "/restore", body, repeat, deadline) };
-        self.inner.http.call(&call).await
+        let call = Call { effect, ..self.call(Method::POST, "/restore", body, repeat) };
+        self.send(call).await
     }
 }
 

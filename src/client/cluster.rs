@@ -3,7 +3,6 @@
 //! Operations that form or change a cluster are sent again only while it is certain that no node has
 //! begun them.
 
-use std::borrow::Cow;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -19,7 +18,7 @@ use bytes::Bytes;
 use hyper::{Method, StatusCode};
 use serde::de::DeserializeOwned;
 
-use super::request::{Call, Deadline, Repeat};
+use super::request::{Call, Deadline, Path, Repeat};
 use super::{ClientError, Effect, KvClient, SLOW_ATTEMPT_TIMEOUT_MS, to_json};
 
 /// Time for one node to say what it knows. A node that hangs must not hide the others from who looks for it.
@@ -88,8 +87,7 @@ impl KvClient {
     /// See [`ClientError`].
     pub async fn add_peers(&self, tickets: Vec<String>) -> Result<PeersForm, ClientError> {
         let body = to_json(&AddPeersForm { peers: tickets });
-        let deadline = Deadline::after(self.inner.timeout);
-        self.inner.http.call(&Call::new(Method::POST, "/peers", body, Repeat::Freely, deadline)).await
+        self.send(self.call(Method::POST, "/peers", body, Repeat::Freely)).await
     }
 
     /// Makes the answering node disconnect and forget a peer that is not a member.
@@ -97,11 +95,9 @@ impl KvClient {
     /// # Errors
     /// See [`ClientError`].
     pub async fn remove_peer(&self, node_id: NodeId) -> Result<PeersForm, ClientError> {
-        let deadline = Deadline::after(self.inner.timeout);
         // A second attempt would be refused, because the node no longer knows the peer.
-        let call =
-            Call::new(Method::DELETE, format!("/peers/{node_id}"), Bytes::new(), Repeat::Never, deadline);
-        self.inner.http.call(&Call { effect: Effect::Change, probes_first: false, ..call }).await
+        let call = self.call(Method::DELETE, format!("/peers/{node_id}"), Bytes::new(), Repeat::Never);
+        self.send(Call { effect: Effect::Change, probes_first: false, ..call }).await
     }
 
     /// Makes a new cluster of the answering node: give the client one address, or another node may be the one.
@@ -109,14 +105,9 @@ impl KvClient {
     /// # Errors
     /// See [`ClientError`].
     pub async fn init(&self) -> Result<ClusterStatus, ClientError> {
-        let deadline = Deadline::after(self.inner.slow_timeout);
-        let call = Call::new(Method::POST, "/init", Bytes::new(), Repeat::Never, deadline);
-        let attempt_timeout = Duration::from_millis(SLOW_ATTEMPT_TIMEOUT_MS);
+        let call = self.slow_call("/init", Bytes::new(), Repeat::Never);
         // The cluster gets its id only now.
-        let of_any_cluster = true;
-        let call =
-            Call { attempt_timeout, effect: Effect::Change, of_any_cluster, probes_first: false, ..call };
-        self.inner.http.call(&call).await
+        self.send(Call { of_any_cluster: true, probes_first: false, ..call }).await
     }
 
     /// Adds a node without a vote and waits until it has caught up.
@@ -149,11 +140,10 @@ impl KvClient {
     /// # Errors
     /// See [`ClientError`].
     pub async fn revoke_ticket(&self, id: TicketId) -> Result<(), ClientError> {
-        let deadline = Deadline::after(self.inner.timeout);
         // Sent again after a first one that took effect, it would be told that there is no such ticket.
         let path = format!("/tickets/{id}");
-        let call = Call::new(Method::DELETE, path, Bytes::new(), Repeat::Never, deadline);
-        let RevokedForm { .. } = self.inner.http.call(&Call { effect: Effect::Change, ..call }).await?;
+        let call = self.call(Method::DELETE, path, Bytes::new(), Repeat::Never);
+        let RevokedForm { .. } = self.send(Call { effect: Effect::Change, ..call }).await?;
         Ok(())
     }
 
@@ -208,25 +198,24 @@ impl KvClient {
         self.change_membership(MembershipChange { voters: Some(voters), ..MembershipChange::default() }).await
     }
 
-    /// Makes a call with the usual timeouts.
-    pub(super) async fn request<R: DeserializeOwned>(
-        &self,
-        method: Method,
-        path: impl Into<Cow<'static, str>>,
-        body: Bytes,
-        repeat: Repeat,
-    ) -> Result<R, ClientError> {
-        self.inner
-            .http
-            .call(&Call::new(method, path, body, repeat, Deadline::after(self.inner.timeout)))
-            .await
+    /// Prepares a request with the usual timeouts.
+    pub(super) fn call(&self, method: Method, path: impl Into<Path>, body: Bytes, repeat: Repeat) -> Call {
+        Call::new(method, path, body, repeat, Deadline::after(self.inner.timeout))
     }
 
-    pub(super) async fn look<R: DeserializeOwned>(
-        &self,
-        path: impl Into<Cow<'static, str>>,
-    ) -> Result<R, ClientError> {
-        self.request(Method::GET, path, Bytes::new(), Repeat::Concurrently).await
+    /// Prepares a request for an operation that waits for other nodes.
+    pub(super) fn slow_call(&self, path: impl Into<Path>, body: Bytes, repeat: Repeat) -> Call {
+        let call = Call::new(Method::POST, path, body, repeat, Deadline::after(self.inner.slow_timeout));
+        let attempt_timeout = Duration::from_millis(SLOW_ATTEMPT_TIMEOUT_MS);
+        Call { attempt_timeout, effect: Effect::Change, probes_first: true, ..call }
+    }
+
+    pub(super) async fn send<R: DeserializeOwned>(&self, call: Call) -> Result<R, ClientError> {
+        self.inner.http.call(&call).await
+    }
+
+    pub(super) async fn look<R: DeserializeOwned>(&self, path: impl Into<Path>) -> Result<R, ClientError> {
+        self.send(self.call(Method::GET, path, Bytes::new(), Repeat::Concurrently)).await
     }
 
     /// Asks for what a node knows itself, or learns of the others within a second. A node that serves is preferred.
@@ -235,10 +224,9 @@ impl KvClient {
         path: &'static str,
         also_answer: Option<StatusCode>,
     ) -> Result<R, ClientError> {
-        let deadline = Deadline::after(self.inner.timeout);
-        let call = Call::new(Method::GET, path, Bytes::new(), Repeat::Freely, deadline);
+        let call = self.call(Method::GET, path, Bytes::new(), Repeat::Freely);
         let attempt_timeout = Duration::from_millis(GLANCE_ATTEMPT_TIMEOUT_MS);
-        self.inner.http.call(&Call { also_answer, attempt_timeout, probes_first: true, ..call }).await
+        self.send(Call { also_answer, attempt_timeout, probes_first: true, ..call }).await
     }
 
     pub(super) async fn change<R: DeserializeOwned>(
@@ -246,9 +234,6 @@ impl KvClient {
         path: &'static str,
         body: Bytes,
     ) -> Result<R, ClientError> {
-        let deadline = Deadline::after(self.inner.slow_timeout);
-        let call = Call::new(Method::POST, path, body, Repeat::Never, deadline);
-        let attempt_timeout = Duration::from_millis(SLOW_ATTEMPT_TIMEOUT_MS);
-        self.inner.http.call(&Call { attempt_timeout, effect: Effect::Change, ..call }).await
+        self.send(self.slow_call(path, body, Repeat::Never)).await
     }
 }

@@ -47,6 +47,6 @@ impl KvClient {
     /// # Errors
     /// See [`ClientError`].
     pub async fn history(&self, form: &HistoryForm) -> Result<HistoryReplyForm, ClientError> {
-        self.request(Method::POST, "/history", to_json(form), Repeat::Concurrently).await
+        self.send(self.call(Method::POST, "/history", to_json(form), Repeat::Concurrently)).await
     }
 }

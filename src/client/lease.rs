@@ -12,11 +12,14 @@ use bytes::Bytes;
 use hyper::Method;
 use tokio::time::Instant;
 
-use super::request::Repeat;
+use super::request::{Call, Repeat};
 use super::{ClientError, KvClient, to_json};
 
 /// Renewals of a lease within its time to live.
 const RENEWALS_PER_TTL: u32 = 3;
+
+/// Attempts of a renewal that may wait at once. They cost a node little, and a load balancer can choose a failed member repeatedly.
+const RENEWAL_ATTEMPTS_COUNT: usize = 5;
 
 /// Pause before a failed renewal, or a failed look at the held key, is tried again.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
@@ -43,7 +46,7 @@ impl KvClient {
     /// See [`ClientError`]; so for all calls.
     pub async fn grant_lease(&self, ttl_s: u64, lease: Option<u64>) -> Result<LeaseForm, ClientError> {
         let body = to_json(&GrantForm { ttl_s, lease });
-        self.request(Method::POST, "/leases", body, Repeat::Freely).await
+        self.send(self.call(Method::POST, "/leases", body, Repeat::Freely)).await
     }
 
     /// Starts the time of a lease anew.
@@ -51,7 +54,9 @@ impl KvClient {
     /// # Errors
     /// See [`ClientError`].
     pub async fn renew_lease(&self, lease: u64) -> Result<LeaseForm, ClientError> {
-        self.request(Method::POST, format!("/leases/{lease}/renew"), Bytes::new(), Repeat::Concurrently).await
+        let call =
+            self.call(Method::POST, format!("/leases/{lease}/renew"), Bytes::new(), Repeat::Concurrently);
+        self.send(Call { attempts_count: RENEWAL_ATTEMPTS_COUNT, ..call }).await
     }
 
     /// The time that a lease has left, and its keys in base64.
@@ -76,7 +81,7 @@ impl KvClient {
     /// # Errors
     /// See [`ClientError`].
     pub async fn revoke_lease(&self, lease: u64) -> Result<WriteReplyForm, ClientError> {
-        self.request(Method::DELETE, format!("/leases/{lease}"), Bytes::new(), Repeat::Freely).await
+        self.send(self.call(Method::DELETE, format!("/leases/{lease}"), Bytes::new(), Repeat::Freely)).await
     }
 
     /// Waits until this client holds a name, with a lease of its own. `value` is what others read there.

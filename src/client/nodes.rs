@@ -2,16 +2,13 @@
 //!
 //! All operations can be repeated: what is done already is done again, or found done.
 
-use std::time::Duration;
-
 use aspen_model::json::{LogFilterForm, TransferLeaderForm};
 use aspen_model::{Election, FilesCompacted, LogFilterSet, NodeId, NodeReport, SnapshotMade};
 use bytes::Bytes;
-use hyper::Method;
 use serde::de::DeserializeOwned;
 
-use super::request::{Call, Deadline, Repeat};
-use super::{ClientError, KvClient, SLOW_ATTEMPT_TIMEOUT_MS, to_json};
+use super::request::Repeat;
+use super::{ClientError, KvClient, to_json};
 
 impl KvClient {
     /// How a node is.
@@ -84,18 +81,6 @@ impl KvClient {
         operation: &str,
         body: Bytes,
     ) -> Result<R, ClientError> {
-        self.post_slow(format!("/nodes/{node_id}/{operation}"), body).await
-    }
-
-    /// Makes a call that may take long, and can be repeated.
-    pub(super) async fn post_slow<R: DeserializeOwned>(
-        &self,
-        path: String,
-        body: Bytes,
-    ) -> Result<R, ClientError> {
-        let deadline = Deadline::after(self.inner.slow_timeout);
-        let call = Call::new(Method::POST, path, body, Repeat::Freely, deadline);
-        let attempt_timeout = Duration::from_millis(SLOW_ATTEMPT_TIMEOUT_MS);
-        self.inner.http.call(&Call { attempt_timeout, probes_first: true, ..call }).await
+        self.send(self.slow_call(format!("/nodes/{node_id}/{operation}"), body, Repeat::Freely)).await
     }
 }

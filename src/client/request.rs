@@ -4,6 +4,7 @@
 //! An attempt ends at its timeout, or at the deadline of its call. One reply has at most `REPLY_MAX_BYTES`.
 
 mod bearer;
+mod connections;
 mod rounds;
 
 use std::borrow::Cow;
@@ -14,11 +15,10 @@ use bytes::Bytes;
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::body::Incoming;
 use hyper::{Method, Request, Response, StatusCode, header};
-use hyper_util::client::legacy;
 use hyper_util::client::legacy::connect::capture_connection;
-use hyper_util::rt::{TokioExecutor, TokioTimer};
 use tokio::time::Instant;
 
+use self::connections::{Connections, Pool};
 use super::address::Targets;
 use super::{Address, AnyConnector, Effect};
 use crate::cluster_header::ClusterHeader;
@@ -27,7 +27,6 @@ use crate::error::Stray;
 use crate::gateway::Subject;
 use crate::login::Login;
 use crate::retry::Attempt;
-use crate::session_pool::LANES_MAX_COUNT;
 use crate::tls::{CONNECT_TIMEOUT_MS, Connector, refuses_certificate};
 use crate::token::HttpToken;
 
@@ -41,9 +40,8 @@ const ABSENT_SHORT_TIMEOUT_MS: u64 = 750;
 /// looks for a quorum for longer than this, so one answer of each node is enough.
 const QUORUM_SHORT_TIMEOUT_MS: u64 = 4_000;
 
-/// Time after which an idle connection is closed. The node closes it later; if it were first, it could do so
-/// while a request is on its way.
-const IDLE_TIMEOUT_MS: u64 = 5_000;
+/// Attempts of a read that may wait at a client's only address. More would multiply the load of a node that is merely slow.
+const READ_ATTEMPTS_COUNT: usize = 2;
 
 /// Largest reply. A full page in base64 is under 6 MiB, and its records take as much again.
 const REPLY_MAX_BYTES: usize = 64 * 1024 * 1024;
@@ -52,7 +50,6 @@ const _: () = assert!(CONNECT_TIMEOUT_MS * 2 < ABSENT_TIMEOUT_MS);
 const _: () = assert!(ABSENT_TIMEOUT_MS < crate::TIMEOUT_MS);
 const _: () = assert!(ABSENT_SHORT_TIMEOUT_MS < 1_000);
 const _: () = assert!(QUORUM_SHORT_TIMEOUT_MS < limits::REQUEST_TIMEOUT_MS);
-const _: () = assert!(IDLE_TIMEOUT_MS < limits::HTTP_HEADER_TIMEOUT_MS);
 const _: () = assert!(limits::RANGE_MAX_BYTES * 4 < REPLY_MAX_BYTES);
 
 /// Whether a request that may have taken effect can be sent again.
@@ -68,13 +65,18 @@ pub(super) enum Repeat {
     Never,
 }
 
+/// The path of a request, with its query.
+pub(super) type Path = Cow<'static, str>;
+
 /// One request.
 #[derive(Clone, Debug)]
 pub(super) struct Call {
     pub(super) method: Method,
-    pub(super) path: Cow<'static, str>,
+    pub(super) path: Path,
     pub(super) body: Bytes,
     pub(super) repeat: Repeat,
+    /// While a [`Repeat::Concurrently`] request has no answer, its addresses are asked again until it has had so many attempts.
+    pub(super) attempts_count: usize,
     /// The effect that it has, if any.
     pub(super) effect: Effect,
     /// Whether it is meant for a node whichever cluster that belongs to.
@@ -101,26 +103,26 @@ impl Call {
     /// A read or a write, with the time for one attempt that fits it.
     pub(super) fn new(
         method: Method,
-        path: impl Into<Cow<'static, str>>,
+        path: impl Into<Path>,
         body: Bytes,
         repeat: Repeat,
         deadline: Deadline,
     ) -> Self {
         let attempt_timeout = Duration::from_millis(limits::CLIENT_ATTEMPT_TIMEOUT_MS);
         let (path, effect) = (path.into(), Effect::Write);
-        let (of_any_cluster, also_answer) = (false, None);
         Self {
             method,
             path,
             body,
             repeat,
             effect,
-            of_any_cluster,
+            attempts_count: READ_ATTEMPTS_COUNT,
+            of_any_cluster: false,
             probes_first: repeat == Repeat::Never,
             needs_leader: false,
             is_stream: false,
             error_trailer: None,
-            also_answer,
+            also_answer: None,
             gateway: None,
             user_token: None,
             attempt_timeout,
@@ -183,19 +185,12 @@ impl Deadline {
 /// Sends requests to the members.
 #[derive(Debug)]
 pub(super) struct Http {
-    client: legacy::Client<AnyConnector, Full<Bytes>>,
+    connections: Connections,
     token: Option<HttpToken>,
     login: Option<Login>,
     targets: Targets,
     cluster: HeldCluster,
     patience: Patience,
-}
-
-/// The head of an answer.
-struct Begun {
-    response: Response<Incoming>,
-    /// Set where it is another cluster's.
-    stray: Option<Stray>,
 }
 
 impl Http {
@@ -207,12 +202,14 @@ impl Http {
         patience: Patience,
         connector: Connector,
     ) -> Self {
-        let client = legacy::Client::builder(TokioExecutor::new())
-            .pool_timer(TokioTimer::new())
-            .pool_idle_timeout(Duration::from_millis(IDLE_TIMEOUT_MS))
-            .pool_max_idle_per_host(LANES_MAX_COUNT)
-            .build(AnyConnector(connector));
-        Self { client, token, login, targets, cluster, patience }
+        Self {
+            connections: Connections::new(AnyConnector(connector)),
+            token,
+            login,
+            targets,
+            cluster,
+            patience,
+        }
     }
 
     /// Where members may be asked.
@@ -225,49 +222,25 @@ impl Http {
         self.cluster.id()
     }
 
-    async fn attempt(&self, call: &Call, address: &Address, on_data: impl Fn()) -> Attempt {
+    /// Sends the request once, and calls `on_data` for each piece of the answer.
+    async fn attempt(&self, pool: &Pool, call: &Call, address: &Address, on_data: impl Fn()) -> Attempt {
+        let mut request = self.request(call, address);
+        let connection = capture_connection(&mut request);
         let exchange = async {
-            let begun = self.begin(call, address).await?;
-            if call.is_stream && begun.stray.is_none() && begun.response.status().is_success() {
-                return Ok(Attempt::Opened(begun.response.into_body()));
+            let response = pool.request(request).await.map_err(|error| failure(&error))?;
+            let stray = self.cluster.look_at(response.headers()).filter(|_| !call.of_any_cluster);
+            if call.is_stream && stray.is_none() && response.status().is_success() {
+                return Ok(Attempt::Opened(response.into_body()));
             }
-            take(begun, on_data).await
+            take(response, stray, on_data).await
         };
         let until = call.deadline.at.min(Instant::now() + call.attempt_timeout);
         match tokio::time::timeout_at(until, exchange).await {
             Ok(Ok(attempt) | Err(attempt)) => attempt,
-            Err(_) => Attempt::NoAnswer { reason: "the request timed out".to_owned() },
-        }
-    }
-
-    /// Sends the request once, and takes the head of the answer.
-    async fn begin(&self, call: &Call, address: &Address) -> Result<Begun, Attempt> {
-        let mut request = self.request(call, address);
-        let connection = capture_connection(&mut request);
-        let until = call.deadline.at.min(Instant::now() + call.attempt_timeout);
-        match tokio::time::timeout_at(until, self.client.request(request)).await {
-            Ok(Ok(response)) => {
-                let stray = self.cluster.look_at(response.headers()).filter(|_| !call.of_any_cluster);
-                Ok(Begun { response, stray })
-            }
-            Ok(Err(error)) => {
-                let reason = with_causes(&error);
-                Err(if refuses_certificate(&error) {
-                    Attempt::NotSent {
-                        reason: format!(
-                            "{reason}; the node's log says what is wrong with this client's certificate"
-                        ),
-                    }
-                } else if error.is_connect() {
-                    Attempt::NotSent { reason }
-                } else {
-                    Attempt::NoAnswer { reason }
-                })
-            }
             Err(_) if connection.connection_metadata().is_none() => {
-                Err(Attempt::NotSent { reason: "the connection attempt timed out".to_owned() })
+                Attempt::NotSent { reason: "the connection attempt timed out".to_owned() }
             }
-            Err(_) => Err(Attempt::NoAnswer { reason: "the request timed out".to_owned() }),
+            Err(_) => Attempt::NoAnswer { reason: "the request timed out".to_owned() },
         }
     }
 
@@ -295,8 +268,25 @@ impl Http {
     }
 }
 
+/// The outcome of an attempt that has failed before the head of an answer.
+fn failure(error: &hyper_util::client::legacy::Error) -> Attempt {
+    let reason = with_causes(error);
+    if refuses_certificate(error) {
+        let reason = format!("{reason}; the node's log says what is wrong with this client's certificate");
+        Attempt::NotSent { reason }
+    } else if error.is_connect() {
+        Attempt::NotSent { reason }
+    } else {
+        Attempt::NoAnswer { reason }
+    }
+}
+
 /// Takes the rest of an answer, which has a bound. It calls `on_data` for each piece.
-async fn take(Begun { response, stray }: Begun, on_data: impl Fn()) -> Result<Attempt, Attempt> {
+async fn take(
+    response: Response<Incoming>,
+    stray: Option<Stray>,
+    on_data: impl Fn(),
+) -> Result<Attempt, Attempt> {
     let status = response.status();
     if let Some(stray) = stray.filter(|_| status.is_success()) {
         // The body is of no use, but the status says that the request was carried out there.

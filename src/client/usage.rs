@@ -2,6 +2,7 @@
 
 use aspen_model::json::{DuForm, DuReplyForm, TopForm, TopReplyForm};
 
+use super::request::Repeat;
 use super::{ClientError, KvClient, to_json};
 
 impl KvClient {
@@ -10,7 +11,7 @@ impl KvClient {
     /// # Errors
     /// See [`ClientError`]. It needs the permission to read the prefix.
     pub async fn top(&self, form: &TopForm) -> Result<TopReplyForm, ClientError> {
-        self.post_slow("/top".to_owned(), to_json(form)).await
+        self.send(self.slow_call("/top", to_json(form), Repeat::Freely)).await
     }
 
     /// The sizes of the keys of a prefix and of their history. The node reads all of them.
@@ -18,6 +19,6 @@ impl KvClient {
     /// # Errors
     /// See [`ClientError`]. It needs the permission to read the prefix.
     pub async fn du(&self, form: &DuForm) -> Result<DuReplyForm, ClientError> {
-        self.post_slow("/du".to_owned(), to_json(form)).await
+        self.send(self.slow_call("/du", to_json(form), Repeat::Freely)).await
     }
 }

@@ -211,7 +211,7 @@ impl KvClient {
     }
 
     async fn read_auth(&self, method: &str, subject: Subject, request: Value) -> Result<Listed, ClientError> {
-        self.inner.http.call(&self.auth_call(method, subject, &request)).await
+        self.send(self.auth_call(method, subject, &request)).await
     }
 
     async fn change_auth(&self, method: &str, subject: Subject, request: Value) -> Result<(), ClientError> {
@@ -222,15 +222,13 @@ impl KvClient {
             attempt_timeout: Duration::from_millis(SLOW_ATTEMPT_TIMEOUT_MS),
             ..self.auth_call(method, subject, &request)
         };
-        self.inner.http.call::<IgnoredAny>(&call).await.map(drop)
+        self.send::<IgnoredAny>(call).await.map(drop)
     }
 
     fn auth_call(&self, method: &str, subject: Subject, request: &Value) -> Call {
-        let (path, deadline) = (format!("/v3/auth/{method}"), Deadline::after(self.inner.timeout));
-        Call {
-            gateway: Some(subject),
-            ..Call::new(Method::POST, path, to_json(request), Repeat::Concurrently, deadline)
-        }
+        let call =
+            self.call(Method::POST, format!("/v3/auth/{method}"), to_json(request), Repeat::Concurrently);
+        Call { gateway: Some(subject), ..call }
     }
 }
 

@@ -14,7 +14,7 @@ use hyper::Method;
 use hyper::body::Incoming;
 use tokio::time::Instant;
 
-use super::request::{Call, Deadline, Repeat};
+use super::request::{Call, Repeat};
 use super::{Address, ClientError, KvClient};
 
 /// Time without a word after which another member is asked. A member says something each 5 s.
@@ -174,8 +174,7 @@ impl Watch {
         if let Some(seen) = self.seen {
             path += &format!("&from={}", seen.next());
         }
-        let deadline = Deadline::after(self.client.inner.timeout);
-        let call = Call::new(Method::GET, path, Bytes::new(), Repeat::Concurrently, deadline);
+        let call = self.client.call(Method::GET, path, Bytes::new(), Repeat::Concurrently);
         // A client's only member may send the history that it has, even without a leader.
         let needs_leader = self.has_begun || self.client.inner.http.has_several_addresses();
         self.client.inner.http.open(&Call { needs_leader, ..call }).await

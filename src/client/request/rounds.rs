@@ -6,7 +6,8 @@
 //! # Invariants
 //! - A call ends at its deadline, or earlier where another attempt is unlikely to help ([`Patience`]).
 //! - Each round asks each address, and each leader that was named in it. Between rounds the call pauses, longer each time.
-//! - Only a [`Repeat::Concurrently`] request has several attempts in flight, and never two at one address.
+//! - Only a [`Repeat::Concurrently`] request has several attempts in flight.
+//! - A further attempt uses a new connection, unless the member was only busy.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -21,7 +22,7 @@ use futures::stream::FuturesUnordered;
 use hyper::{Method, StatusCode};
 use tokio::time::Instant;
 
-use super::{Call, Deadline, Http, Patience, Repeat};
+use super::{Call, Deadline, Http, Patience, Pool, Repeat};
 use crate::codes::REMOVED;
 use crate::retry::{Again, Attempt, Hope, Verdict, judge_stream};
 use crate::{Address, ClientError, Effect};
@@ -148,9 +149,10 @@ impl Http {
         self.addresses().len() > 1
     }
 
-    /// Has the next request begin at another member, if there is one.
+    /// Has the next request begin at another member, if there is one. That member may be behind the same address.
     pub(crate) fn avoid(&self, address: &Address) {
         self.targets.avoid(address);
+        self.connections.replace_pool(None);
     }
 
     /// Asks each address. None: it is worth another round.
@@ -170,7 +172,8 @@ impl Http {
             if let Some(address) = queue.pop_front_if(|_| is_next_due && !call.deadline.has_passed()) {
                 asked.push(address.clone());
                 progress.saw(&address);
-                in_flight.push(self.ask(call, judge, address, &has_received));
+                let new_pool = (!in_flight.is_empty()).then(|| self.connections.empty_pool());
+                in_flight.push(self.ask(new_pool, call, judge, address, &has_received));
             }
             let (address, was_heard, verdict) = tokio::select! {
                 biased;
@@ -180,6 +183,10 @@ impl Http {
                     queue.extend(std::mem::take(&mut worth_retrying));
                     // A second copy of an answer that is arriving would only compete for the link.
                     is_next_due = !has_received.swap(false, Ordering::Relaxed);
+                    // A load balancer may pass a new connection on to another member.
+                    if is_next_due && queue.is_empty() && asked.len() < call.attempts_count {
+                        queue.extend(self.targets.in_order());
+                    }
                     continue;
                 }
             };
@@ -206,7 +213,11 @@ impl Http {
                 Verdict::Again(again) => again,
             };
             tracing::debug!(%address, path = %call.path, reason = again.reason, "the request was not served");
-            self.targets.avoid(&address);
+            match again.error.as_ref().map(ClientError::code) {
+                // New connections would only add to the load.
+                Some("overloaded" | "contended") => self.targets.avoid(&address),
+                _ => self.avoid(&address),
+            }
             if again.is_stray() && again.unsure && matches!(call.repeat, Repeat::WithSession | Repeat::Never)
             {
                 tracing::warn!(%address, path = %call.path, "the request may have taken effect: {}", again.reason);
@@ -224,20 +235,25 @@ impl Http {
     }
 
     /// Makes one attempt. Returns its address, whether a node got to see it, and the verdict.
+    ///
+    /// A new pool replaces the current one only if its attempt is served first, so a slow link keeps its connections.
     async fn ask<R>(
         &self,
+        new_pool: Option<Pool>,
         call: &Call,
         judge: Judge<R>,
         address: Address,
         has_received: &AtomicBool,
     ) -> (Address, bool, Verdict<R>) {
-        let mut attempt = self.attempt(call, &address, || has_received.store(true, Ordering::Relaxed)).await;
+        let pool = new_pool.clone().unwrap_or_else(|| self.connections.current_pool());
+        let mut attempt =
+            self.attempt(&pool, call, &address, || has_received.store(true, Ordering::Relaxed)).await;
         has_received.store(false, Ordering::Relaxed);
         // A member that was wiped or rolled back may not know the client, so only a ready member's refusal is final.
         let may_be_outdated =
             matches!(attempt.status(), Some(StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN))
                 && self.has_several_addresses()
-                && Box::pin(self.attempt(&probe_for(call), &address, || {})).await.status()
+                && Box::pin(self.attempt(&pool, &probe_for(call), &address, || {})).await.status()
                     == Some(StatusCode::SERVICE_UNAVAILABLE);
         if let Some(subject) = &call.gateway {
             subject.translate(&mut attempt);
@@ -247,6 +263,9 @@ impl Http {
             Verdict::Fail { error, .. } if may_be_outdated => Verdict::Again(Again::after(error)),
             verdict => verdict,
         };
+        if new_pool.is_some() && matches!(verdict, Verdict::Done(_)) {
+            self.connections.replace_pool(new_pool);
+        }
         (address, was_heard, verdict)
     }
 }

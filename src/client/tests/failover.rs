@@ -56,3 +56,41 @@ async fn token_is_refused_only_after_two_refusals_by_ready_members() {
         assert_eq!(put(&client(addresses)).await.unwrap_err().code(), "unauthorized");
     }
 }
+
+/// A load balancer that passes one connection to each of these nodes in turn, and then refuses connections.
+async fn balancer(nodes: &[&FakeNode]) -> SocketAddr {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let (address, nodes) =
+        (listener.local_addr().unwrap(), Vec::from_iter(nodes.iter().map(|it| it.address)));
+    tokio::spawn(async move {
+        for node in nodes {
+            let (mut client, _) = listener.accept().await.unwrap();
+            let mut node = tokio::net::TcpStream::connect(node).await.unwrap();
+            tokio::spawn(async move { tokio::io::copy_bidirectional(&mut client, &mut node).await });
+        }
+    });
+    address
+}
+
+#[tokio::test]
+async fn renewal_leaves_a_silent_member_behind_a_balancer_and_keeps_the_new_connection() {
+    let silent = FakeNode::start([granted(10), granted(10), Act::Hang]).await;
+    let serving = FakeNode::start([granted(20)]).await;
+    let address = balancer(&[&silent, &silent, &silent, &serving]).await;
+    // The call has no time to wait for the end of an attempt.
+    let client = client_within(&[address], Duration::from_millis(limits::CLIENT_ATTEMPT_TIMEOUT_MS));
+    // This leaves two idle connections to the member that then fails.
+    tokio::try_join!(client.renew_lease(7), client.renew_lease(7)).unwrap();
+    for _ in 0..2 {
+        assert_eq!(client.renew_lease(7).await.unwrap().ttl_s, 20);
+    }
+    assert_eq!(silent.requests().len(), 4);
+}
+
+#[tokio::test]
+async fn write_leaves_a_cut_off_member_behind_a_balancer_but_not_a_busy_one() {
+    let cut_off = FakeNode::start([refused(503, &no_quorum())]).await;
+    let busy = FakeNode::start([refused(503, &KvError::Contended { waited_ms: 1 }), written(3)]).await;
+    assert_eq!(put(&client(&[balancer(&[&cut_off, &busy]).await])).await.unwrap().revision, 3);
+    assert_eq!(cut_off.requests().len(), 1);
+}

@@ -1,0 +1,55 @@
+//! The connections that a client keeps open between requests.
+//!
+//! Behind a load balancer, each connection to one address can lead to another member, and the client cannot see to which.
+//! So it leaves a failed member by giving up its entire pool. Requests in flight keep their connections until they end.
+
+use std::sync::Mutex;
+use std::time::Duration;
+
+use aspen_model::limits;
+use bytes::Bytes;
+use http_body_util::Full;
+use hyper_util::client::legacy;
+use hyper_util::rt::{TokioExecutor, TokioTimer};
+
+use crate::AnyConnector;
+use crate::session_pool::LANES_MAX_COUNT;
+
+/// Time after which an idle connection is closed. The node closes it later; if it were first, it could do so
+/// while a request is on its way.
+const IDLE_TIMEOUT_MS: u64 = 5_000;
+
+const _: () = assert!(IDLE_TIMEOUT_MS < limits::HTTP_HEADER_TIMEOUT_MS);
+
+/// Clones of a pool share its connections.
+pub(super) type Pool = legacy::Client<AnyConnector, Full<Bytes>>;
+
+#[derive(Debug)]
+pub(super) struct Connections {
+    connector: AnyConnector,
+    current: Mutex<Option<Pool>>,
+}
+
+impl Connections {
+    pub(super) fn new(connector: AnyConnector) -> Self {
+        Self { connector, current: Mutex::default() }
+    }
+
+    pub(super) fn current_pool(&self) -> Pool {
+        let mut current = self.current.lock().expect("nothing panics under this lock");
+        current.get_or_insert_with(|| self.empty_pool()).clone()
+    }
+
+    pub(super) fn empty_pool(&self) -> Pool {
+        legacy::Client::builder(TokioExecutor::new())
+            .pool_timer(TokioTimer::new())
+            .pool_idle_timeout(Duration::from_millis(IDLE_TIMEOUT_MS))
+            .pool_max_idle_per_host(LANES_MAX_COUNT)
+            .build(self.connector.clone())
+    }
+
+    /// Has later requests use this pool, or else an empty one.
+    pub(super) fn replace_pool(&self, pool: Option<Pool>) {
+        *self.current.lock().expect("nothing panics under this lock") = pool;
+    }
+}
