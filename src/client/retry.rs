@@ -155,6 +155,21 @@ pub(super) fn judge_stream(
     }
 }
 
+/// Judges an answer of `/readyz`. It accepts any node that belongs to a cluster, whether or not that node is ready.
+pub(super) fn judge_membership(
+    _: Option<StatusCode>,
+    address: &Address,
+    attempt: Attempt,
+) -> Verdict<Address> {
+    if let Attempt::Answered { body, .. } = attempt
+        && let Ok(answer) = serde_json::from_slice::<serde_json::Value>(&body)
+        && !matches!(answer["state"].as_str(), Some("waiting_for_init" | REMOVED))
+    {
+        return Verdict::Done(address.clone());
+    }
+    Verdict::Again(Again { error: None, reason: "no member answers".to_owned(), leader: None, unsure: false })
+}
+
 /// An answer of another cluster says nothing of the own one, but whether the request was carried out there: a
 /// first one may have gone out before the client knew which cluster to ask for.
 fn astray<R>(address: &Address, stray: Stray, status: StatusCode, body: &[u8]) -> Verdict<R> {

@@ -105,7 +105,7 @@ impl FakeNode {
             }
         });
         let probe = async move || match readiness {
-            Some(status) => status,
+            Some(status) => (status, axum::Json(json!({"ready": status.is_success()}))),
             None => std::future::pending().await,
         };
         let router = router.route("/readyz", axum::routing::get(probe));

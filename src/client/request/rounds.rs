@@ -24,7 +24,7 @@ use tokio::time::Instant;
 
 use super::{Call, Deadline, Http, Patience, Pool, Repeat};
 use crate::codes::REMOVED;
-use crate::retry::{Again, Attempt, Hope, Verdict, judge_stream};
+use crate::retry::{Again, Attempt, Hope, Verdict, judge_membership, judge_stream};
 use crate::{Address, ClientError, Effect};
 
 /// Pause after the first round over all addresses. It doubles with each round, up to the longest.
@@ -36,10 +36,13 @@ const BACKOFF_MAX_MS: u64 = 1_000;
 /// Time without an answer after which a read or a renewal also goes to the next member.
 const NEXT_MEMBER_AFTER_MS: u64 = 1_000;
 
-/// Time to look for a member that is ready. It is enough to pass two silent members.
-const PROBE_TIMEOUT_MS: u64 = 3 * NEXT_MEMBER_AFTER_MS;
+/// Time to look for a member that is ready. It is enough to pass two silent members, or for an election.
+const PROBE_TIMEOUT_MS: u64 = 3_500;
 
-/// Turns an attempt into the caller's result: [`crate::retry::judge`] or [`judge_stream`].
+/// Pause between two rounds of probes. It is short beside an election.
+const PROBE_PAUSE_MS: u64 = 200;
+
+/// Turns an attempt into the caller's result, as [`crate::retry::judge`] does.
 type Judge<R> = fn(Option<StatusCode>, &Address, Attempt) -> Verdict<R>;
 
 /// The progress of a call: the addresses it tried, and their last errors.
@@ -128,8 +131,7 @@ impl Progress {
 impl Http {
     pub(super) async fn send<R>(&self, call: &Call, judge: Judge<R>) -> Result<R, ClientError> {
         if call.probes_first && self.has_several_addresses() {
-            // The member that passes the probe becomes the preferred one. If none does, the call itself finds out why.
-            Box::pin(self.round(&probe_for(call), judge_stream, &mut Progress::default())).await;
+            Box::pin(self.prefer_ready_member(probe_for(call))).await;
         }
         let mut progress = Progress::default();
         let mut pauses = pauses();
@@ -142,6 +144,23 @@ impl Http {
                 return Err(progress.error(call));
             };
             tokio::time::sleep(pause).await;
+        }
+    }
+
+    /// Has the next request begin at a member that reaches a quorum, or else at one that belongs to a cluster.
+    async fn prefer_ready_member(&self, probe: Call) {
+        let progress = &mut Progress::default();
+        let Some(Ok(member)) = self.round(&probe, judge_membership, progress).await else { return };
+        // This form makes a linearizable read. A member that has just been cut off still passes the plain one.
+        let probe = Call { path: "/readyz?verbose".into(), is_stream: true, ..probe };
+        while self.round(&probe, judge_stream, progress).await.is_none() {
+            if probe.deadline.has_passed() {
+                return self.targets.prefer(&member);
+            }
+            tokio::time::sleep_until(
+                probe.deadline.at.min(Instant::now() + Duration::from_millis(PROBE_PAUSE_MS)),
+            )
+            .await;
         }
     }
 
@@ -273,9 +292,7 @@ impl Http {
 /// A request that only a ready member answers with success. It leaves the call at least half of its remaining time.
 fn probe_for(call: &Call) -> Call {
     let timeout = Duration::from_millis(PROBE_TIMEOUT_MS).min((call.deadline.at - Instant::now()) / 2);
-    let probe =
-        Call::new(Method::GET, "/readyz", Bytes::new(), Repeat::Concurrently, Deadline::after(timeout));
-    Call { is_stream: true, ..probe }
+    Call::new(Method::GET, "/readyz", Bytes::new(), Repeat::Concurrently, Deadline::after(timeout))
 }
 
 /// The pauses between rounds.

@@ -94,3 +94,37 @@ async fn write_leaves_a_cut_off_member_behind_a_balancer_but_not_a_busy_one() {
     assert_eq!(put(&client(&[balancer(&[&cut_off, &busy]).await])).await.unwrap().revision, 3);
     assert_eq!(cut_off.requests().len(), 1);
 }
+
+/// A node in a state, whose first linearizable reads fail. Its health names the state in `detail`.
+async fn node_in(state: &'static str, failed_reads: u64) -> SocketAddr {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let (address, reads) = (listener.local_addr().unwrap(), Arc::new(AtomicU64::new(0)));
+    let router = Router::new().fallback(async move |uri: hyper::Uri| {
+        let passes = match uri.query() {
+            Some("verbose") => reads.fetch_add(1, Ordering::Relaxed) >= failed_reads,
+            _ => state == "serving",
+        };
+        let health = json!({
+            "healthy": passes, "state": state, "detail": state, "node_id": 1, "cluster_id": null,
+            "role": "follower", "leader": null, "term": 3, "revision": 9, "voters": 3, "learners": 0
+        });
+        (if passes { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE }, axum::Json(health))
+    });
+    tokio::spawn(async move { axum::serve(listener, router).await });
+    address
+}
+
+#[tokio::test]
+async fn status_passes_a_member_that_was_just_cut_off_and_awaits_an_election() {
+    let (cut_off, electing) = (node_in("serving", u64::MAX).await, node_in("no_leader", 2).await);
+    assert_eq!(client(&[cut_off, electing]).health().await.unwrap().detail, "no_leader");
+}
+
+#[tokio::test]
+async fn status_without_a_leader_comes_from_a_member_that_has_its_data() {
+    let mut nodes = Vec::new();
+    for state in ["waiting_for_init", "removed", "no_leader"] {
+        nodes.push(node_in(state, u64::MAX).await);
+    }
+    assert_eq!(client(&nodes).health().await.unwrap().detail, "no_leader");
+}
