@@ -9,6 +9,7 @@
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
+use std::time::Duration;
 
 use anyhow::Context;
 use aspen_client::{Address, ClientError, KvClient};
@@ -72,21 +73,31 @@ pub async fn mirror(
     mut on_change: impl FnMut(&BTreeMap<Bytes, Bytes>),
 ) -> Result<Infallible, ClientError> {
     loop {
-        let (mut keys, revision) = list(client, prefix).await?;
-        let mut watch = client.watch(&KeyRange::prefix(prefix), Some(revision.next()))?;
-        loop {
-            on_change(&keys);
-            let changes = match watch.next().await {
-                Err(error) if error.code() == "compacted" => break, // Changes were missed. List again.
-                changes => changes?,
+        let Err(error) = follow(client, prefix, &mut on_change).await;
+        // After an outage, or if a compaction has removed changes, list the keys again.
+        if !error.is_outage() && error.code() != "compacted" {
+            return Err(error);
+        }
+        tokio::time::sleep(Duration::from_secs(1)).await;
+    }
+}
+
+/// Lists the keys, and applies their changes until the first error.
+async fn follow(
+    client: &KvClient,
+    prefix: &'static str,
+    mut on_change: impl FnMut(&BTreeMap<Bytes, Bytes>),
+) -> Result<Infallible, ClientError> {
+    let (mut keys, revision) = list(client, prefix).await?;
+    let mut watch = client.watch(&KeyRange::prefix(prefix), Some(revision.next()))?;
+    loop {
+        on_change(&keys);
+        for event in watch.next().await?.events {
+            let (kind, kv) = (event.r#type(), event.kv.unwrap_or_default());
+            match kind {
+                EventType::Put => keys.insert(kv.key, kv.value),
+                EventType::Delete => keys.remove(&kv.key),
             };
-            for event in changes.events {
-                let (kind, kv) = (event.r#type(), event.kv.unwrap_or_default());
-                match kind {
-                    EventType::Put => keys.insert(kv.key, kv.value),
-                    EventType::Delete => keys.remove(&kv.key),
-                };
-            }
         }
     }
 }

@@ -147,10 +147,10 @@ impl Claim {
         {
             terminal.note(&format!("waiting for the lock, which is held by {}", describe(&holder)));
         }
-        let mut outage = Outage::new(None);
+        let (mut outage, mut lease) = (Outage::new(None), None);
         loop {
             let give_up = timeout(time_left(), leave.cancelled()).map(drop);
-            match client.hold_unless(name.clone(), value.clone(), *ttl_s, give_up).await {
+            match client.hold_or_resume(name, value, *ttl_s, &mut lease, give_up).await {
                 Ok(Ok(held)) => return Ok(held),
                 Ok(Err(holder)) => {
                     return Err(CliError::LockHeld { name: readable(name), holder: describe(&holder) });

@@ -27,9 +27,7 @@ impl Outage {
         terminal: &mut Terminal<'_>,
         error: ClientError,
     ) -> Result<(), ClientError> {
-        // While another address is silent, the client's own cluster may return there.
-        let is_replaced = matches!(error, ClientError::OtherCluster { elsewhere: None, .. });
-        if self.has_timeout || !error.is_unavailable() || is_replaced {
+        if self.has_timeout || !error.is_outage() {
             return Err(error);
         }
         if !std::mem::replace(&mut self.is_reported, true) {

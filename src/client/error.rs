@@ -224,6 +224,12 @@ impl ClientError {
         }
     }
 
+    /// Whether waiting may help: the cluster [is unavailable](Self::is_unavailable), and no other one has taken its place.
+    pub fn is_outage(&self) -> bool {
+        // While another address is silent, the client's own cluster may return there.
+        self.is_unavailable() && !matches!(self, Self::OtherCluster { elsewhere: None, .. })
+    }
+
     /// Adds the failure at an address where nothing answered.
     pub(super) fn beside(mut self, silence: &Option<String>) -> Self {
         if let Self::OtherCluster { elsewhere, .. } = &mut self {

@@ -9,6 +9,7 @@ use aspen_model::compare::{CompareResult, TargetUnion};
 use aspen_model::json::{GrantForm, LeaseForm, LeaseLeftForm, LeasesForm, WriteReplyForm};
 use aspen_model::{Compare, KeyRange, KeyValue, PutRequest, Revision, TxnRequest, next_key};
 use bytes::Bytes;
+use futures::future::OptionFuture;
 use hyper::Method;
 use tokio::time::Instant;
 
@@ -86,26 +87,33 @@ impl KvClient {
 
     /// Waits until this client holds a name, with a lease of its own. `value` is what others read there.
     ///
+    /// It waits through any outage. It keeps its place in the queue if its lease survives, and otherwise queues again.
+    ///
     /// # Errors
-    /// See [`ClientError`]. A client whose lease ends while it waits gets [`ClientError::OutOfQueue`], or the error of
-    /// the renewal.
+    /// See [`ClientError`]. An outage is an error only if the cluster has never served this client, whose addresses may be wrong.
     pub async fn hold(
         &self,
         name: impl Into<Bytes>,
         value: impl Into<Bytes>,
         ttl_s: u64,
     ) -> Result<Held, ClientError> {
-        let name = name.into();
-        let mut held = self.enqueue(&name, value.into(), ttl_s).await?;
-        self.renew_until_turn(&name, &mut held).await?;
-        Ok(held)
+        let (name, value, mut lease) = (name.into(), value.into(), None);
+        loop {
+            match self.hold_or_resume(&name, &value, ttl_s, &mut lease, std::future::pending()).await {
+                Err(error) if error.code() == "lease_not_found" => {}
+                Err(error) if error.is_outage() && (lease.is_some() || self.seen() > Revision(0)) => {}
+                held => return Ok(held?.expect("the wait is never given up")),
+            }
+            tokio::time::sleep(RETRY_PAUSE).await;
+        }
     }
 
     /// Like [`KvClient::hold`], but if another client holds the name when `give_up` completes, it leaves the queue and
     /// returns that client's key. A free name is taken even if `give_up` is ready at once.
     ///
     /// # Errors
-    /// Those of [`KvClient::hold`].
+    /// See [`ClientError`]. A client that cannot renew its lease in time while it waits gets [`ClientError::OutOfQueue`], or the
+    /// error of the renewal.
     pub async fn hold_unless(
         &self,
         name: impl Into<Bytes>,
@@ -113,15 +121,30 @@ impl KvClient {
         ttl_s: u64,
         give_up: impl Future<Output = ()>,
     ) -> Result<Result<Held, KeyValue>, ClientError> {
-        let name = name.into();
-        let mut held = self.enqueue(&name, value.into(), ttl_s).await?;
+        self.hold_or_resume(&name.into(), &value.into(), ttl_s, &mut None, give_up).await
+    }
+
+    /// Like [`KvClient::hold_unless`], but stores the ID of its lease in `lease`. After an error, another call with that ID
+    /// returns to the same place in the queue, which would otherwise block the name until it expires.
+    ///
+    /// # Errors
+    /// Those of [`KvClient::hold_unless`].
+    pub async fn hold_or_resume(
+        &self,
+        name: &[u8],
+        value: &Bytes,
+        ttl_s: u64,
+        lease: &mut Option<u64>,
+        give_up: impl Future<Output = ()>,
+    ) -> Result<Result<Held, KeyValue>, ClientError> {
+        let mut held = Box::pin(self.enqueue(name, value.clone(), ttl_s, lease)).await?;
         let own = held.key.clone();
         let other_holder = async {
             give_up.await;
-            self.holder(&name).await.map(|holder| holder.filter(|holder| holder.key != own)).transpose()
+            self.holder(name).await.map(|holder| holder.filter(|holder| holder.key != own)).transpose()
         };
         let holder = tokio::select! {
-            turn = Box::pin(self.renew_until_turn(&name, &mut held)) => return turn.map(|()| Ok(held)),
+            turn = Box::pin(self.renew_until_turn(name, &mut held)) => return turn.map(|()| Ok(held)),
             Some(holder) = Box::pin(other_holder) => holder?,
         };
         // If this fails, the place in the queue expires with its lease.
@@ -137,15 +160,27 @@ impl KvClient {
         self.find_in_queue(name, |created| Some(-created)).await
     }
 
-    /// Takes a place in the queue of a name. The caller must await its turn.
-    async fn enqueue(&self, name: &[u8], value: Bytes, ttl_s: u64) -> Result<Held, ClientError> {
+    /// Takes a place in the queue of a name, or returns to the place of the lease `id`. The caller must await its turn.
+    async fn enqueue(
+        &self,
+        name: &[u8],
+        value: Bytes,
+        ttl_s: u64,
+        id: &mut Option<u64>,
+    ) -> Result<Held, ClientError> {
         let asked_at = Instant::now();
-        let lease = self.grant_lease(ttl_s, None).await?;
+        let lease = match OptionFuture::from(id.map(|id| self.renew_lease(id))).await {
+            Some(Ok(renewed)) => renewed,
+            Some(Err(error)) if error.code() != "lease_not_found" => return Err(error),
+            _ => self.grant_lease(ttl_s, None).await?,
+        };
+        let is_resumed = id.replace(lease.lease) == Some(lease.lease);
         let ends_at = asked_at + Duration::from_secs(lease.ttl_s);
         let key = Bytes::from([name, format!("/{:x}", lease.lease).as_bytes()].concat());
         let put = PutRequest { lease: lease.lease.cast_signed(), ..PutRequest::new(key.clone(), value) };
         let entered = self.txn(TxnRequest { success: vec![put.into()], ..TxnRequest::default() }).await?;
-        let created = Revision::from(entered.revision);
+        let existing = if is_resumed { self.get(key.clone()).await? } else { None };
+        let created = Revision::from(existing.map_or(entered.revision, |kv| kv.create_revision));
         Ok(Held { client: self.clone(), lease, key, created, ends_at })
     }
 

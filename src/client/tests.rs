@@ -4,6 +4,7 @@ mod clusters;
 mod failover;
 
 use std::collections::VecDeque;
+use std::future::pending;
 use std::net::SocketAddr;
 use std::sync::Mutex;
 use std::time::Instant;
@@ -101,12 +102,12 @@ impl FakeNode {
                     (StatusCode::from_u16(status).unwrap(), said, axum::Json(body))
                 }
                 Act::HangUp => panic!("the fake node hangs up"),
-                Act::Hang => std::future::pending().await,
+                Act::Hang => pending().await,
             }
         });
         let probe = async move || match readiness {
             Some(status) => (status, axum::Json(json!({"ready": status.is_success()}))),
-            None => std::future::pending().await,
+            None => pending().await,
         };
         let router = router.route("/readyz", axum::routing::get(probe));
         tokio::spawn(async move { axum::serve(listener, router).await });
@@ -418,16 +419,24 @@ fn granted(ttl_s: u64) -> Act {
 async fn lock_is_not_held_by_a_client_whose_own_key_is_gone() {
     let empty = Act::Answer(200, json!({"revision": 9, "kvs": [], "more": false}));
     let node = FakeNode::start([granted(60), written(5), empty]).await;
-    let error = client(&[node.address]).hold("lock", "", 60).await.err().expect("its lease has ended");
+    let error = client(&[node.address])
+        .hold_unless("lock", "", 60, pending())
+        .await
+        .err()
+        .expect("its lease has ended");
     assert_eq!(error.code(), "out_of_queue", "{error}");
     assert!(error.to_string().contains("lock/7"), "{error}");
 }
 
 #[tokio::test]
-async fn waiting_for_a_lock_ends_with_the_lease() {
+async fn limited_wait_for_a_lock_ends_with_the_lease() {
     let node = FakeNode::start([granted(2), written(5), Act::Hang]).await;
     let start = Instant::now();
-    let error = client(&[node.address]).hold("lock", "", 2).await.err().expect("nobody renews its lease");
+    let error = client(&[node.address])
+        .hold_unless("lock", "", 2, pending())
+        .await
+        .err()
+        .expect("nobody renews its lease");
     assert!(error.to_string().contains("the lease was not renewed in time"), "{error}");
     assert!(start.elapsed() < Duration::from_secs(5), "{:?}", start.elapsed());
 }

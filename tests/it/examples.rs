@@ -11,7 +11,7 @@ use tokio::sync::{Notify, mpsc};
 
 use crate::support::cluster::client_of;
 use crate::support::eventually;
-use crate::support::node::Node;
+use crate::support::node::{Node, free_tcp_port, free_udp_port};
 
 #[allow(dead_code, reason = "its `main` is for `cargo run --example`")]
 #[path = "../../examples/client.rs"]
@@ -30,7 +30,7 @@ const RECIPE_TIMEOUT: Duration = Duration::from_secs(60);
 
 fn start_node() -> (TempDir, Node, KvClient) {
     let dir = tempfile::tempdir().expect("there is a temporary directory");
-    let mut node = Node::new(1, dir.path(), &[]);
+    let mut node = Node::new(1, dir.path(), &[]).at_http_addr(free_tcp_port()).at_iroh_addr(free_udp_port());
     node.start_serving();
     let client = client_of([node.http()]);
     (dir, node, client)
@@ -145,5 +145,32 @@ async fn watch_recipe_lists_all_pages_survives_a_compaction_and_follows_changes(
     tokio::select! {
         Err(error) = Box::pin(mirror) => panic!("{error}"),
         () = in_time(Box::pin(changes)) => {}
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn watch_recipe_and_a_waiter_go_on_after_an_outage() {
+    let (_dir, mut node, client) = start_node();
+    client.put("lock/other", "").await.unwrap();
+    let (sender, mut sizes) = mpsc::unbounded_channel();
+    let mirror = recipes::mirror(&client, "app/", |keys| sender.send(keys.len()).unwrap());
+    let waiter = async {
+        client.hold("lock", "", 3).await.unwrap();
+        client.put("app/a", "").await.unwrap();
+    };
+    let outage = async {
+        eventually("the waiter queues", async || count_keys(&client, "lock/").await == 2).await;
+        node.kill();
+        // Each call that was in flight has given up when two more have done so in turn.
+        for _ in 0..2 {
+            client.get("a").await.unwrap_err();
+        }
+        node.start_serving();
+        client.delete("lock/other").await.unwrap();
+        while sizes.recv().await != Some(1) {}
+    };
+    tokio::select! {
+        Err(error) = Box::pin(mirror) => panic!("{error}"),
+        _ = in_time(Box::pin(async { tokio::join!(waiter, outage) })) => {}
     }
 }

@@ -128,3 +128,26 @@ async fn status_without_a_leader_comes_from_a_member_that_has_its_data() {
     }
     assert_eq!(client(&nodes).health().await.unwrap().detail, "no_leader");
 }
+
+#[tokio::test]
+async fn waiter_keeps_its_place_after_an_outage_or_queues_again_if_its_lease_has_ended() {
+    let outage = || refused(503, &KvError::NotInitialized);
+    let queue = |created: u64| {
+        let key = data_encoding::BASE64.encode(b"lock/7");
+        let own = json!({"key": key, "value": "", "create_revision": created, "mod_revision": 9, "version": 1, "lease": 7});
+        Act::Answer(200, json!({"revision": 9, "kvs": [own], "more": false}))
+    };
+    let node = FakeNode::start([granted(60), outage(), outage(), granted(60), written(9), queue(5)]).await;
+    assert_eq!(client(&[node.address]).hold("lock", "", 60).await.unwrap().created, Revision(5));
+    let grants = |node: &FakeNode| node.requests().iter().filter(|request| request["ttl_s"] == 60).count();
+    assert_eq!(grants(&node), 1);
+
+    let ended =
+        Act::Answer(404, json!({"error": ErrorBody::new("lease_not_found", "it has ended", "grant one")}));
+    let node = FakeNode::start([granted(60), outage(), ended, granted(60), written(9), queue(9)]).await;
+    assert_eq!(client(&[node.address]).hold("lock", "", 60).await.unwrap().created, Revision(9));
+    assert_eq!(grants(&node), 2);
+
+    let never_served = FakeNode::start([outage()]).await;
+    assert!(client(&[never_served.address]).hold("lock", "", 60).await.is_err());
+}
