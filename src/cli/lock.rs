@@ -7,7 +7,7 @@ use std::time::Duration;
 use aspen_client::{ClientError, Held, KvClient};
 use aspen_model::KeyValue;
 use bytes::Bytes;
-use futures::FutureExt;
+use futures::{FutureExt, TryFutureExt};
 use tokio::process::Command;
 use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
@@ -26,8 +26,8 @@ const KILL_MARGIN: Duration = Duration::from_millis(100);
 /// Part of the lease's time to live that the command gets at most. The rest is for renewals: an election takes time.
 const STOP_PART_OF_TTL: u32 = 4;
 
-/// Time that a release still gets after Ctrl-C, which may have been meant for the command that just ended.
-const RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
+/// Time that a release still gets after a signal. It is enough to pass a silent member, and for an election.
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Runs a command while a lock is held.
 pub(super) async fn lock(
@@ -76,9 +76,9 @@ pub(super) async fn lock(
             }
         }
     };
-    let reason = tokio::select! {
-        released = held.release() => released.err().map(|error| error.to_string()),
-        () = interrupted(&mut signals) => Some("the cluster is not responding".to_owned()),
+    let reason = match release(client, held, &mut signals).await {
+        Some(released) => released.err().map(|error| error.to_string()),
+        None => Some("the cluster is not responding".to_owned()),
     };
     if let Some(reason) = reason {
         terminal.note(&format!("could not release the lock, which expires within {} s: {reason}", args.ttl));
@@ -174,10 +174,14 @@ fn describe(holder: &KeyValue) -> String {
     }
 }
 
-/// Returns when a release is to be given up because of a signal.
-async fn interrupted(signals: &mut Signals) {
-    signals.next().await;
-    tokio::time::sleep(RELEASE_TIMEOUT).await;
+/// Releases a name. It returns none if it gives up, because a signal has asked this process to end.
+async fn release(client: &KvClient, held: Held, signals: &mut Signals) -> Option<Result<(), ClientError>> {
+    // A read leaves a silent member after a second, and the write then follows it.
+    let released = client.get(held.key.clone()).and_then(|_| held.release());
+    tokio::select! {
+        released = Box::pin(released) => Some(released),
+        () = signals.any().then(|()| tokio::time::sleep(RELEASE_TIMEOUT)) => None,
+    }
 }
 
 /// Leads until it is interrupted, or loses the leadership.
@@ -204,12 +208,9 @@ pub(super) async fn elect(
         source = held.lost() => return Err(CliError::Lost { name: readable(&name), source: source.into() }),
         _ = signals.next() => {}
     }
-    tokio::select! {
-        released = held.release() => released?,
-        () = interrupted(&mut signals) => {
-            terminal.note(&format!("could not resign; the leadership expires within {} s", args.ttl));
-            return Ok(Exit::Unavailable);
-        }
+    if release(client, held, &mut signals).await.transpose()?.is_none() {
+        terminal.note(&format!("could not resign; the leadership expires within {} s", args.ttl));
+        return Ok(Exit::Unavailable);
     }
     Ok(Exit::Done)
 }

@@ -37,6 +37,13 @@ impl Outage {
         Ok(())
     }
 
+    /// Warns that a watch is out of date, long before its call fails with the cause.
+    pub(super) fn warn_of_lost_watch(&self, terminal: &mut Terminal<'_>) {
+        if !self.has_timeout && !self.is_reported {
+            terminal.note("the watch has lost the cluster, and will resume without a gap");
+        }
+    }
+
     pub(super) fn end(&mut self) {
         self.is_reported = false;
     }

@@ -26,7 +26,10 @@ impl Caught {
     }
 }
 
-pub(super) struct Signals(SignalsInfo<WithRawSiginfo>);
+pub(super) struct Signals {
+    stream: SignalsInfo<WithRawSiginfo>,
+    has_caught: bool,
+}
 
 impl Signals {
     /// Begins to catch signals. Those that are ignored, as SIGHUP is under `nohup`, stay ignored, also for a job.
@@ -35,12 +38,21 @@ impl Signals {
         let ignored = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
         let ignored = ignored.and_then(|mask| u128::from_str_radix(mask.trim(), 16).ok()).unwrap_or(0);
         let numbers = CAUGHT.into_iter().map(Signal::as_raw);
-        SignalsInfo::new(numbers.filter(|number| ignored & (1 << (number - 1)) == 0)).map(Self)
+        let stream = SignalsInfo::new(numbers.filter(|number| ignored & (1 << (number - 1)) == 0))?;
+        Ok(Self { stream, has_caught: false })
+    }
+
+    /// Waits for a signal, unless one has already been caught.
+    pub(super) async fn any(&mut self) {
+        if !self.has_caught {
+            self.next().await;
+        }
     }
 
     /// Waits for the next signal. It can be dropped at any time.
     pub(super) async fn next(&mut self) -> Caught {
-        let info = self.0.next().await.expect("nothing closes the stream");
+        let info = self.stream.next().await.expect("nothing closes the stream");
+        self.has_caught = true;
         let signal = Signal::from_named_raw(info.si_signo).expect("only named signals are caught");
         // The code is positive if the kernel has sent the signal, and not a process.
         Caught { signal, is_from_keyboard: info.si_code > 0 && [Signal::INT, Signal::QUIT].contains(&signal) }

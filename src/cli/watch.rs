@@ -122,7 +122,7 @@ impl Watcher<'_, '_> {
         }
         let mut watch = self.client.watch(&self.range, from)?;
         loop {
-            let changes = match watch.next().await {
+            let changes = match watch.next_reporting(|| self.outage.warn_of_lost_watch(self.terminal)).await {
                 // An address at which no node has ever answered is probably wrong.
                 Err(error)
                     if args.initial || watch.has_begun() || matches!(error, ClientError::Refused { .. }) =>
@@ -173,7 +173,7 @@ impl Watcher<'_, '_> {
     /// Waits until keys have changed and are quiet again, or until a compaction or a restore hides whether they have changed.
     async fn await_burst_after(&mut self, revision: Revision) -> Result<(), ClientError> {
         let mut watch = self.client.watch(&self.range, Some(revision.next()))?;
-        while let Err(error) = watch.next().await {
+        while let Err(error) = watch.next_reporting(|| self.outage.warn_of_lost_watch(self.terminal)).await {
             if error.code() == "compacted" {
                 return Ok(());
             }

@@ -20,6 +20,9 @@ use super::{Address, ClientError, KvClient};
 /// Time without a word after which another member is asked. A member says something each 5 s.
 const SILENCE_MAX_MS: u64 = 10_000;
 
+/// Time to resume a watch, after which the cluster counts as lost. An election takes less.
+const RESUME_MAX_MS: u64 = 4_000;
+
 /// Beginnings of the lines of an event.
 const ID: &[u8] = b"id:";
 const DATA: &[u8] = b"data:";
@@ -99,6 +102,14 @@ impl Watch {
     /// Where changes are compacted that it has not told, and where no member with a leader answers within the client's timeout.
     /// After an outage, another call goes on without a gap.
     pub async fn next(&mut self) -> Result<Changes, ClientError> {
+        self.next_reporting(|| {}).await
+    }
+
+    /// Like [`Self::next`], but calls `on_lost` if the watch has lost its member and no member resumes it within 4 s.
+    ///
+    /// # Errors
+    /// Those of [`Self::next`].
+    pub async fn next_reporting(&mut self, mut on_lost: impl FnMut()) -> Result<Changes, ClientError> {
         loop {
             match self.ready.pop_front() {
                 Some(Told::Changes(changes)) => {
@@ -133,7 +144,16 @@ impl Watch {
                 None => {}
             }
             if self.body.is_none() {
-                self.body = Some(self.open().await?);
+                self.body = Some({
+                    let mut opening = Box::pin(self.open());
+                    tokio::select! {
+                        opened = &mut opening => opened?,
+                        () = tokio::time::sleep(Duration::from_millis(RESUME_MAX_MS)), if self.has_begun => {
+                            on_lost();
+                            opening.await?
+                        }
+                    }
+                });
                 (self.has_begun, self.heard_at) = (true, Instant::now());
                 self.input.clear();
             }

@@ -205,3 +205,26 @@ fn sync_runs_once_for_a_burst_and_again_after_a_restore_or_a_failure() {
     node.put("key", "last");
     watch.await_text("(exit status: 1)\nsync last");
 }
+
+#[test]
+fn commands_do_not_wait_for_their_timeout_while_their_only_node_is_paused() {
+    let (_dir, node) = serving_node();
+    node.put("key", "before");
+    let watch = Running::start(&node, &["watch", "key", "--from", "1"]);
+    let leader = Running::start(&node, &["elect", "office", "me", "--ttl", "600", "--timeout", "600"]);
+    let job = "echo working; sleep 300";
+    let lock =
+        Running::start(&node, &["lock", "job", "--ttl", "600", "--timeout", "600", "--", "sh", "-c", job]);
+    watch.await_text("before");
+    leader.await_text("office/");
+    lock.await_text("working");
+    node.signal("STOP");
+    leader.signal(Signal::TERM);
+    lock.signal(Signal::TERM);
+    leader.await_text("could not resign");
+    lock.await_text("could not release");
+    watch.await_text("before\naspen: the watch has lost the cluster");
+    node.signal("CONT");
+    node.put("key", "after");
+    watch.await_text("key  after");
+}
