@@ -364,7 +364,8 @@ ASPEN_VALUE are set only if one key is watched and exists. A command that fails 
 
 If a node fails or loses its leader, the watch resumes where it stopped. Without --timeout, it keeps retrying through
 an outage. A signal that ends the watch also goes to a running command and its descendants. They get SIGTERM 5 s
-later, and SIGKILL after 10 s. Without --sync, a restore ends the watch with the error `compacted`.
+later, and SIGKILL after 10 s. Processes that a finished command has left in the background keep running.
+Without --sync, a restore ends the watch with the error `compacted`.
 
 Examples:
   aspen watch --prefix config/
@@ -373,15 +374,20 @@ Examples:
   aspen watch --prefix config/ --sync -- ./render-config";
 
 const LOCK_HELP: &str = "\
-The lock is released when the command exits, and expires after --ttl if this machine fails. It is the same lock
+The lock is released when the job has ended, and expires after --ttl if this machine fails. It is the same lock
 that etcd clients take under this name. If its lease cannot be renewed, the command and its descendants get
 SIGTERM and then SIGKILL, both before the lease can expire. --timeout limits each request, and --wait the wait for
 the lock. Once aspen has reached the cluster, it waits through any outage, and queues again if it has lost its place.
 
-Signals such as SIGHUP, SIGINT and SIGTERM go to the command and its descendants, and the lock is then held until all
-of them have ended. Those that outlive the command by 5 s get SIGTERM.
-SIGUSR1 and SIGUSR2 go only to the command. Without a signal, a daemon that the command has
-started keeps running. If aspen itself gets SIGKILL, only the command gets SIGTERM.
+The job includes the steps that the command leaves running in the background. It does not include a daemon that has
+detached itself with setsid or nohup, which keeps running after a normal exit.
+
+Signals such as SIGHUP, SIGINT and SIGTERM go to the command and its descendants, which are continued if they were
+stopped. Those that outlive the command by 5 s get SIGTERM. The lock is held until all of them have ended, so a job
+that ignores the signals keeps it. SIGUSR1 and SIGUSR2 go only to the command.
+
+If aspen itself gets SIGKILL, Linux sends SIGTERM to the command, but not to its descendants. To end those too, run
+aspen as a systemd service with a TimeoutStopSec below half of --ttl.
 
 The command gets ASPEN_LOCK_KEY and ASPEN_LOCK_REVISION. The lock is held while that key has this create_revision,
 which a transaction can compare. Each later holder has a higher revision, so it also serves as a fencing token.
