@@ -7,7 +7,7 @@
 use std::collections::VecDeque;
 
 use aspen_client::KvClient;
-use aspen_model::{KeyRange, KeyValue, RangeRequest, Revision, next_key, signed};
+use aspen_model::{ClusterId, KeyRange, KeyValue, RangeRequest, Revision, next_key, signed};
 use aspen_store::backup::{BackupRow, Decoded, rows_of};
 use bytes::Bytes;
 use indicatif::ProgressBar;
@@ -52,6 +52,8 @@ pub struct Rows<'c> {
     /// None after the last page.
     origin: Option<Origin<'c>>,
     pub(crate) selection: Selection,
+    /// The cluster that a backup was made of.
+    pub cluster_id: Option<ClusterId>,
     revision: Revision,
     page: VecDeque<KeyValue>,
     /// It also counts the keys that are not selected.
@@ -80,8 +82,9 @@ impl<'c> Rows<'c> {
 
     pub fn of_backup(source: &Source, selection: Selection) -> Result<Self, Error> {
         let mut reader = BackupReader::open(source)?;
-        let revision = reader.header()?.revision;
-        Ok(Self::new(Origin::Backup(Box::new(reader)), selection, revision))
+        let header = reader.header()?;
+        let rows = Self::new(Origin::Backup(Box::new(reader)), selection, header.revision);
+        Ok(Self { cluster_id: header.origin.cluster_id, ..rows })
     }
 
     /// All rows of the spool must have one rank.
@@ -92,6 +95,7 @@ impl<'c> Rows<'c> {
     fn new(origin: Origin<'c>, selection: Selection, revision: Revision) -> Self {
         Self {
             origin: Some(origin),
+            cluster_id: None,
             selection,
             revision,
             page: VecDeque::new(),

@@ -44,6 +44,7 @@ impl Action {
 /// What the cluster is compared with.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Basis {
+    /// An earlier state of this cluster, from its history or from its chain.
     History,
     Backup,
     /// The rows of [`super::Deletions`], which say nothing about other keys.

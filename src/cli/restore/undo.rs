@@ -32,7 +32,7 @@ pub(super) async fn run(
         Some(_) => Basis::Backup,
         None => Basis::History,
     };
-    let rules = Rules {
+    let mut rules = Rules {
         basis,
         replaces: args.replace,
         overwrites: false,
@@ -48,6 +48,11 @@ pub(super) async fn run(
             .await
             .map_err(explain_compaction)?,
     };
+    // Only a chain takes a time or a revision. If it is this cluster's, it proves which keys did not exist then.
+    let is_own = old.cluster_id.zip(client.cluster_id()).is_some_and(|(it, own)| it.is_related_to(own));
+    if basis == Basis::Backup && is_own && (args.rev.is_some() || args.at.is_some()) {
+        rules.basis = Basis::History;
+    }
     let revision = old.revision();
     let plan = Plan::new(client, old, current, rules).await.map_err(explain_compaction)?;
     let wanted = match plan.unmatched.first() {

@@ -151,8 +151,8 @@ impl Model {
         deleted.map(|(key, row)| (*key, self.states[start].get(key).unwrap_or(row).clone())).collect()
     }
 
-    /// Chooses the flags of an undo, and returns them with the state that it must leave.
-    fn undo(&mut self) -> Option<(String, State)> {
+    /// Chooses the flags of an undo, and returns them with the state that it must leave, unless it must be refused.
+    fn undo(&mut self) -> (String, Option<State>) {
         let start = self.random.random_range(2..self.states.len());
         let end = (start + self.random.random_range(1..6)).min(self.states.len() - 1);
         let (replaces, only_deleted): (bool, bool) = (self.random.random(), self.random.random_bool(0.7));
@@ -171,8 +171,9 @@ impl Model {
         let mut flags = format!("{selector} --rev {start}");
         flags.extend(replaces.then_some(" --replace"));
         flags.extend(only_deleted.then(|| format!(" --deleted --until-rev {end}")));
-        // A selector without a key in the source is refused as mistyped.
-        keys.iter().any(|key| source.contains_key(key)).then_some((flags, after))
+        // A selector is refused as mistyped if it matches no key in the source, and none to delete.
+        let is_matched = keys.iter().any(|key| source.contains_key(key)) || after != self.now;
+        (flags, is_matched.then_some(after))
     }
 }
 
@@ -204,7 +205,9 @@ async fn chain_and_history_agree_with_a_model() {
         let mut model = Model { random, now: State::new(), states, changes: Vec::new(), lease: 0 };
         model.grant_next_lease(node);
         (0..80).for_each(|_| model.write(node));
-        site.await_revision(&cluster, model.states.len() as u64 - 1);
+        // No earlier revision has this key.
+        node.put("late", "");
+        site.await_revision(&cluster, model.states.len() as u64);
         follower.stop();
 
         for source in ["", "--backup chains"] {
@@ -218,14 +221,32 @@ async fn chain_and_history_agree_with_a_model() {
                 assert_eq!(state_of(&site.run(&cluster, &words)), *state, "seed {seed}: {words}");
             }
         }
-        let undos = Vec::from_iter(std::iter::repeat_with(|| model.undo()).flatten().take(30));
+        let undos = Vec::from_iter(std::iter::repeat_with(|| model.undo()).take(40));
         for (flags, expected) in undos {
             for words in ["", "chains"].map(|source| format!("restore {source} {flags}")) {
-                site.run(&cluster, &words);
+                let output = site.command(&cluster, &words).output().unwrap();
+                assert_eq!(
+                    output.status.code(),
+                    Some(expected.is_none().into()),
+                    "seed {seed}: {words}: {output:?}"
+                );
                 let found = node.post("/read", &json!({"range": {"prefix": "k/"}})).ok();
-                assert_eq!(state_of(&found["kvs"]), expected, "seed {seed}: {words}");
+                assert_eq!(
+                    state_of(&found["kvs"]),
+                    *expected.as_ref().unwrap_or(&model.now),
+                    "seed {seed}: {words}"
+                );
                 reset(node, &model.now);
             }
         }
+        for source in ["", "chains"] {
+            let report = site.run(&cluster, &format!("restore {source} --key late --rev 2 --replace"));
+            assert_eq!(report["counts"]["delete"], 1, "seed {seed}: {source}");
+            node.put("late", "");
+        }
+        let other = Cluster::start(1, &[]).await;
+        other.nodes[0].put("late", "");
+        let output = site.command(&other, "restore chains --key late --rev 2 --replace").output().unwrap();
+        assert_eq!(output.status.code(), Some(1), "another cluster's chain is probably the wrong one");
     }
 }
