@@ -94,7 +94,10 @@ pub(super) fn new(terminal: &mut Terminal<'_>, account: &AccountArgs) -> Result<
     if text::is_quoted(&password) {
         terminal.note("warning: the password is in quotes, which are part of it");
     }
-    if password.trim() != password {
+    if password.starts_with('#') {
+        terminal.note("warning: the password begins with '#'. In a password file, such a line can be read as a comment, so log in at the prompt or with ASPEN_PASSWORD");
+    }
+    if text::lines(&password).ne([password.as_str()]) {
         terminal.note("warning: the password begins or ends with white space. A password file is read without that, so log in at the prompt or with ASPEN_PASSWORD");
     }
     Ok(Password::new(&password).map_err(PasswordError::from)?)

@@ -9,6 +9,7 @@ use hyper::StatusCode;
 use serde::Deserialize;
 
 use crate::codes::NO_QUORUM;
+use crate::login::Login;
 use crate::retry::Attempt;
 
 const CHECK_STATUS: &str = "check the cluster with `aspen status`, and try again";
@@ -27,14 +28,17 @@ struct GatewayError {
 
 impl Subject {
     /// Rewrites an error of the gateway, and leaves any other outcome as it is.
-    pub(super) fn translate(&self, attempt: &mut Attempt) {
+    pub(super) fn translate(&self, attempt: &mut Attempt, login: Option<&Login>) {
         let Attempt::Answered { status, body } = attempt else { return };
         let Ok(GatewayError { error }) = serde_json::from_slice(body) else { return };
         let text = error.trim_start_matches("etcdserver: ");
-        let error = match self.auth_error(text) {
+        let mut error = match self.auth_error(text) {
             Some(error) => ErrorBody::from(&KvError::Auth(error)),
             None => other_error(*status, text),
         };
+        if let ("permission denied", Some(Login { name, .. })) = (text, login) {
+            error.message = format!("permission denied: none of the user's roles allows '{name}' to do this");
+        }
         *body = serde_json::to_vec(&ErrorForm { error }).expect("an error is JSON").into();
     }
 

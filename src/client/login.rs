@@ -17,7 +17,7 @@ pub(super) type Session = Arc<OnceCell<Option<HttpToken>>>;
 /// A user's name and password. Clones share their token, and `Debug` shows only the name.
 #[derive(Clone)]
 pub struct Login {
-    name: String,
+    pub(super) name: String,
     password: String,
     session: Arc<Mutex<Session>>,
 }

@@ -275,7 +275,7 @@ impl Http {
                 && Box::pin(self.attempt(&pool, &probe_for(call), &address, || {})).await.status()
                     == Some(StatusCode::SERVICE_UNAVAILABLE);
         if let Some(subject) = &call.gateway {
-            subject.translate(&mut attempt);
+            subject.translate(&mut attempt, self.login.as_ref());
         }
         let was_heard = attempt.was_heard();
         let verdict = match judge(call.also_answer, &address, attempt) {

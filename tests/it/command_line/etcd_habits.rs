@@ -317,6 +317,8 @@ fn random_keys_in_a_hint_stay_text_in_every_shell() {
 fn user_with_a_colon_logs_in_by_a_pipe() {
     let user = User::of_serving_node();
     user.runs("echo 'pw ' | aspen user add root --new-password-file -", 0, "ends with white space");
+    user.runs("echo '#pw' | aspen user add ann --new-password-file -", 0, "begins with '#'");
+    user.runs("echo 'pw\u{200b}' | aspen user add bob --new-password-file -", 0, "ends with white space");
     user.runs("aspen user add system:app", 2, "a name may contain a colon");
     user.runs("aspen user add system:app --new-password-file <(echo ' pw')", 0, "added user system:app");
     user.runs("aspen user grant-role root root; aspen auth enable", 0, "");
@@ -353,6 +355,8 @@ fn denial_names_the_user_and_only_a_key_that_the_user_has_named() {
     user.runs(&format!("{accounts}; aspen user grant-role root root; aspen auth enable"), 0, "");
     user.runs("aspen lease grant 600 >lease; aspen put hidden 1 --lease $(cat lease)", 0, "");
     for (command, attempt) in [
+        ("user list", "do this"),
+        ("role add a", "do this"),
         ("put a 1", "write the key 'a'"),
         ("range --prefix b/", "read the range of keys that starts at 'b/'"),
         ("lease show $(cat lease)", "use all keys of a lease\n"),
