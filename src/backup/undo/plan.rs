@@ -24,7 +24,8 @@ pub struct Change {
     pub action: Action,
     pub key: Bytes,
     pub(super) value: Bytes,
-    pub(super) lease: i64,
+    /// In a dry run, this is the lease that the key has now.
+    pub lease: i64,
     /// The revision of the key's last change when it was compared; 0 if it was missing.
     pub(super) seen_revision: i64,
 }
@@ -87,6 +88,9 @@ pub struct Tally {
     pub granted_leases: u64,
     /// The keys that an import keeps because they have a lease. `counts` has them as `keep_changed` or as `conflict`.
     pub leased_keys: u64,
+    /// Whether a selector matches every key, so that `--replace` would be refused.
+    #[serde(skip)]
+    pub selects_all: bool,
 }
 
 impl Tally {
@@ -127,6 +131,7 @@ impl Plan {
             counts: Action::ALL.map(|action| (action, 0)).into(),
             granted_leases: 0,
             leased_keys: 0,
+            selects_all: selection.selectors.iter().any(Selector::is_blank),
         };
         let (mut unmatched, mut neighbours, mut granted) =
             (selection.selectors.clone(), None, BTreeSet::new());
@@ -161,7 +166,7 @@ impl Plan {
             }
             if rules.is_dry_run && action != Action::Unchanged {
                 tally.count(action);
-                spool.push(rank, &Change { value: Bytes::new(), ..change }.into_row())?;
+                spool.push(rank, &Change { value: Bytes::new(), lease: now.lease, ..change }.into_row())?;
             } else if action.writes() {
                 spool.push(rank, &change.into_row())?;
             } else {

@@ -8,8 +8,21 @@ use crate::error::CliError;
 use crate::output::{Encoded, Terminal, readable};
 
 /// An action's word in the list of a dry run, and its line in the summary.
-fn texts(action: Action) -> (&'static str, &'static str) {
+fn texts(action: Action, tally: &Tally) -> (&'static str, &'static str) {
+    // A file has no revision, so nothing has changed "since".
+    let is_import = tally.source_revision.is_none();
     match action {
+        Action::Create if is_import => ("add", "added"),
+        Action::Overwrite if is_import => ("change", "changed"),
+        Action::KeepChanged if is_import => {
+            ("keep value", "kept with a different value; add --overwrite to write the file's")
+        }
+        Action::KeepNew if is_import && tally.selects_all => ("keep extra", "kept, although not in the file"),
+        Action::KeepNew if is_import => {
+            ("keep extra", "kept, although not in the file; use --replace to delete")
+        }
+        Action::KeepChanged if tally.selects_all => ("keep changed", "changed since, and kept"),
+        Action::KeepNew if tally.selects_all => ("keep new", "created since, and kept"),
         Action::Create => ("create", "created"),
         Action::Overwrite => ("overwrite", "overwritten"),
         Action::Delete => ("delete", "deleted"),
@@ -22,24 +35,15 @@ fn texts(action: Action) -> (&'static str, &'static str) {
     }
 }
 
-/// An action's line in the summary of an import. A file has no revision, so nothing has changed "since".
-fn import_text(action: Action) -> &'static str {
-    match action {
-        Action::Create => "added",
-        Action::Overwrite => "changed",
-        Action::KeepChanged => "kept with a different value; add --overwrite to write the file's",
-        Action::KeepNew => "kept, although not in the file; use --replace to delete",
-        _ => texts(action).1,
-    }
-}
-
 /// Lists the keys that differ. Values are not printed, because they can be secrets.
 pub(super) fn preview(terminal: &mut Terminal<'_>, json: bool, plan: &mut Plan) -> Result<(), CliError> {
     if json {
         return preview_as_json(terminal, plan);
     }
-    while let Some(Change { action, key, .. }) = plan.pop()? {
-        terminal.line(&format!("{:12}  {}", texts(action).0, readable(&key)))?;
+    while let Some(Change { action, key, lease, .. }) = plan.pop()? {
+        let is_leased = plan.tally.source_revision.is_none() && lease != 0;
+        let word = if is_leased { "keep leased" } else { texts(action, &plan.tally).0 };
+        terminal.line(&format!("{word:12}  {}", readable(&key)))?;
     }
     let keys = key_count(plan.tally.changed());
     terminal.line(&match plan.tally.source_revision {
@@ -107,8 +111,7 @@ fn print_counts(terminal: &mut Terminal<'_>, tally: &Tally) -> Result<(), CliErr
     let of_leased =
         if tally.counts[&Action::KeepChanged] > 0 { Action::KeepChanged } else { Action::Conflict };
     let lines = tally.counts.iter().map(|(&action, count)| {
-        let text = if tally.source_revision.is_some() { texts(action).1 } else { import_text(action) };
-        (count - if action == of_leased { tally.leased_keys } else { 0 }, text)
+        (count - if action == of_leased { tally.leased_keys } else { 0 }, texts(action, tally).1)
     });
     let leased = (tally.leased_keys, "kept, because an import changes no key that has a lease");
     for (count, text) in lines.chain([leased]).filter(|(count, _)| *count > 0) {

@@ -176,8 +176,9 @@ async fn carry_out(
     rules: Rules,
 ) -> Result<Exit, CliError> {
     if let Some((first, count)) = &plan.neighbours {
+        let or_key = if rules.basis == Basis::Export { "" } else { ", or restore one key with --key" };
         terminal.note(&format!(
-            "warning: the prefix also matches longer names, so --replace changes {} such as {}. To spare them, end the prefix with /, or restore one key with --key",
+            "warning: the prefix also matches longer names, so --replace changes {} such as {}. To spare them, end the prefix with /{or_key}",
             key_count(*count),
             readable(first)
         ));

@@ -66,8 +66,24 @@ async fn overwrite_writes_what_differs_and_says_why_it_keeps_the_rest() {
     .unwrap();
     let (leased, extra) =
         ("1 kept, because an import changes no key that has a lease", "1 kept, although not in the file");
+    let listed = "add           app/b\nkeep extra    app/extra\nkeep leased   app/leased";
+    store.expect("import --file app.json --dry-run", 0, &["keep value    app/a", listed, "use --replace"]);
+    store.expect("import --file app.json --dry-run --overwrite", 0, &["change        app/a", listed]);
     store.expect("import --file app.json", 0, &["1 added", "1 kept with a different value", leased, extra]);
     let said = store.expect("import --file app.json --overwrite", 1, &["1 changed", leased, extra]);
     assert!(!said.contains("meanwhile"), "{said}");
     assert_eq!(store.content(), ["app/a=new", "app/b=new", "app/extra=old", "app/leased=leased"]);
+}
+
+#[tokio::test]
+async fn report_does_not_advise_a_replace_that_would_be_refused() {
+    let store = Store::start(&[]).await;
+    store.put("a=old");
+    let restore = format!("restore --prefix= --rev {}", store.revision());
+    store.put("a=new b=new");
+    fs::write(store.0.dir().join("all.json"), r#"{"prefix": "", "keys": []}"#).unwrap();
+    for words in ["import --file all.json", &restore] {
+        let said = store.expect(words, 0, &["kept"]);
+        assert!(!said.contains("--replace"), "{said}");
+    }
 }
