@@ -12,36 +12,26 @@ use super::output::{Terminal, readable, time_of};
 pub(super) async fn client(
     client: &KvClient,
     terminal: &mut Terminal<'_>,
-    json: bool,
     reach: &Reach,
     command: ClientCommand,
 ) -> Result<Exit, CliError> {
     match command {
-        ClientCommand::Add(args) => add(client, terminal, json, args).await?,
-        ClientCommand::List => list(client, terminal, json, reach).await?,
+        ClientCommand::Add(args) => add(client, terminal, args).await?,
+        ClientCommand::List => list(client, terminal, reach).await?,
         ClientCommand::Revoke { name } => {
             client.revoke_client(&name).await?;
-            if json {
-                terminal.json(&serde_json::json!({ "revoked": name }))?;
-            } else {
-                terminal.line(&format!("client {name} is revoked"))?;
-            }
+            terminal.result(&serde_json::json!({ "revoked": name }), &format!("client {name} is revoked"))?;
         }
     }
     Ok(Exit::Done)
 }
 
-async fn add(
-    client: &KvClient,
-    terminal: &mut Terminal<'_>,
-    json: bool,
-    args: AddClientArgs,
-) -> Result<(), CliError> {
+async fn add(client: &KvClient, terminal: &mut Terminal<'_>, args: AddClientArgs) -> Result<(), CliError> {
     let AddClientArgs { name, prefix, range, role, read_only, token, public_key, ttl } = args;
     let rights =
         RightsForm { roles: role, prefixes: prefix, ranges: range.as_chunks().0.to_vec(), read_only };
     let added = client.add_client(&NewClientForm { name, rights, public_key, token, ttl_s: ttl }).await?;
-    if json {
+    if terminal.is_json() {
         return terminal.json(&added);
     }
     let (secret, hint) = match &added {
@@ -62,14 +52,9 @@ async fn add(
     terminal.line(secret)
 }
 
-async fn list(
-    client: &KvClient,
-    terminal: &mut Terminal<'_>,
-    json: bool,
-    reach: &Reach,
-) -> Result<(), CliError> {
+async fn list(client: &KvClient, terminal: &mut Terminal<'_>, reach: &Reach) -> Result<(), CliError> {
     let all = client.clients().await?;
-    if json {
+    if terminal.is_json() {
         return terminal.json(&all);
     }
     if all.clients.is_empty() && all.configured.is_empty() {
@@ -96,11 +81,10 @@ async fn list(
 pub(super) async fn audit(
     client: &KvClient,
     terminal: &mut Terminal<'_>,
-    json: bool,
     limit: usize,
 ) -> Result<Exit, CliError> {
     let log = client.audit(limit).await?;
-    if json {
+    if terminal.is_json() {
         return terminal.json(&log).map(|()| Exit::Done);
     }
     if !log.is_current {

@@ -64,7 +64,6 @@ impl<'a> WholeForm<'a> {
 pub(super) async fn run(
     client: &KvClient,
     terminal: &mut Terminal<'_>,
-    json: bool,
     args: BackupArgs,
 ) -> Result<Exit, CliError> {
     let recipients = Recipients::read(&args.recipient, &args.recipients_file)?;
@@ -73,7 +72,7 @@ pub(super) async fn run(
     if args.file.as_os_str() == "-" {
         return match args.keep {
             Some(_) => Err(StorageError::KeepWithoutDirectory { path: args.file }.into()),
-            None => pipe(client, terminal, json, &recipients, format, at).await,
+            None => pipe(client, terminal, &recipients, format, at).await,
         };
     }
     let destination = Destination::new(&args.file, &args.source.access().s3)?;
@@ -108,7 +107,7 @@ pub(super) async fn run(
     let whole = match stored {
         Ok(whole) => whole,
         Err(error) => {
-            if !output.discard().await && !json {
+            if !output.discard().await && !terminal.is_json() {
                 terminal
                     .note("the incomplete upload could not be aborted, and its parts remain in the store");
             }
@@ -117,10 +116,8 @@ pub(super) async fn run(
     };
     let path = destination.path();
     // A closed output must not keep the cluster from learning of the backup.
-    let printed = match json {
-        true => terminal.json(&WholeForm::new(&whole, &path)),
-        false => terminal.line(&format!("{}: {}", path.display(), whole.describe())),
-    };
+    let printed =
+        terminal.result(&WholeForm::new(&whole, &path), &format!("{}: {}", path.display(), whole.describe()));
     let printed = printed.and_then(|()| terminal.flush());
     // An earlier state must not silence the alert for missing backups.
     if at.is_some() {
@@ -131,7 +128,7 @@ pub(super) async fn run(
         deleted = follow_up(client, terminal, &destination, cluster_id, args.keep) => deleted?,
         _ = stop => return Err(StorageError::Retention(Box::new(StorageError::Interrupted)).into()),
     };
-    if deleted > 0 && !json {
+    if deleted > 0 && !terminal.is_json() {
         terminal.note(&format!("deleted older backups: {deleted}"));
     }
     printed.map(|()| Exit::Done)
@@ -158,7 +155,6 @@ async fn begin(
 async fn pipe(
     client: &KvClient,
     terminal: &mut Terminal<'_>,
-    json: bool,
     recipients: &Recipients,
     format: BackupFormat,
     at: Option<Revision>,
@@ -169,7 +165,7 @@ async fn pipe(
     let write = async |bytes: &[u8]| terminal.stdout.write_all(bytes).map_err(CliError::BackupCutOff);
     let whole = download(begin(client, format, at).await?, recipients, write).await?;
     terminal.stdout.flush().map_err(CliError::BackupCutOff)?;
-    if json {
+    if terminal.is_json() {
         writeln!(terminal.stderr, "{}", serde_json::json!(WholeForm::new(&whole, Path::new("-")))).ok();
     } else {
         terminal.note(&format!("wrote {}", whole.describe()));

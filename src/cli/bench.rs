@@ -26,25 +26,23 @@ const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
 pub(super) async fn over_http(
     nodes: HttpNodes,
     terminal: &mut Terminal<'_>,
-    json: bool,
     args: BenchArgs,
 ) -> Result<Exit, CliError> {
     let plan = plan(&args);
     let target = HttpTarget::new(nodes.clone(), plan.connections);
-    run(target, plan, Some(&nodes), terminal, json, args).await
+    run(target, plan, Some(&nodes), terminal, args).await
 }
 
 /// Puts the nodes of `--iroh` under load. `measured` are the nodes whose CPU time is reported.
 pub(super) async fn over_iroh(
     measured: Option<HttpNodes>,
     terminal: &mut Terminal<'_>,
-    json: bool,
     args: BenchArgs,
 ) -> Result<Exit, CliError> {
     let key_file = args.key_file.as_deref().expect("clap requires --key-file with --iroh");
     let target = IrohTarget::open(key_file, &args.iroh).await?;
     let plan = Plan { connections: args.iroh.len().min(args.clients), ..plan(&args) };
-    let ended = run(target.clone(), plan, measured.as_ref(), terminal, json, args).await;
+    let ended = run(target.clone(), plan, measured.as_ref(), terminal, args).await;
     target.close().await;
     ended
 }
@@ -54,7 +52,6 @@ async fn run(
     plan: Plan,
     measured: Option<&HttpNodes>,
     terminal: &mut Terminal<'_>,
-    json: bool,
     args: BenchArgs,
 ) -> Result<Exit, CliError> {
     let histogram = args.histogram.as_ref().map(|path| File::create(path).map(BufWriter::new));
@@ -93,7 +90,7 @@ async fn run(
         write_histograms(&outcome, &mut file)?;
         file.flush()?;
     }
-    if json {
+    if terminal.is_json() {
         terminal.json(&report)?;
     } else {
         print(terminal, &report)?;

@@ -21,13 +21,12 @@ use crate::nodes::{disk_line, listed_role, shown_role};
 pub(super) async fn status(
     client: &KvClient,
     terminal: &mut Terminal<'_>,
-    json: bool,
     reach: &Reach,
 ) -> Result<Exit, CliError> {
     let details = client.overview_with_backups().await?;
     let overview = &details.reply;
     let status = &overview.status;
-    if json {
+    if terminal.is_json() {
         terminal.json(&details)?;
     } else {
         let (detail, lost) = (reach.complete(&status.detail), LostMembers::of(overview));
@@ -98,11 +97,10 @@ fn print_summary(terminal: &mut Terminal<'_>, status: &ClusterStatus) -> Result<
 pub(super) async fn member(
     client: &KvClient,
     terminal: &mut Terminal<'_>,
-    json: bool,
     command: MemberCommand,
 ) -> Result<Exit, CliError> {
     let changed = match command {
-        MemberCommand::List => return list(client, terminal, json).await,
+        MemberCommand::List => return list(client, terminal).await,
         MemberCommand::AddLearner { ticket } => client.add_learner(ticket.trim()).await?,
         MemberCommand::Promote { ids } => {
             let promote = names::ids(client, &ids).await?;
@@ -133,10 +131,10 @@ pub(super) async fn member(
         }
         MemberCommand::TransferLeader { id } => {
             let to = names::ids(client, id.as_slice()).await?.pop_first();
-            return transfer_leader(client, terminal, json, to).await;
+            return transfer_leader(client, terminal, to).await;
         }
     };
-    print_membership(terminal, json, &changed)?;
+    print_membership(terminal, &changed)?;
     Ok(Exit::Done)
 }
 
@@ -176,11 +174,10 @@ async fn reduce(
 async fn transfer_leader(
     client: &KvClient,
     terminal: &mut Terminal<'_>,
-    json: bool,
     to: Option<NodeId>,
 ) -> Result<Exit, CliError> {
     let leader = client.transfer_leader(to).await?;
-    if json {
+    if terminal.is_json() {
         terminal.json(&serde_json::json!({ "leader": leader }))?;
     } else {
         terminal.line(&format!("node {leader} is the leader"))?;
@@ -203,7 +200,7 @@ async fn preferred_to(client: &KvClient, leader: NodeId) -> Option<NodeId> {
     priorities.filter(|(priority, _)| *priority > own).max().map(|(_, node_id)| node_id)
 }
 
-async fn list(client: &KvClient, terminal: &mut Terminal<'_>, json: bool) -> Result<Exit, CliError> {
+async fn list(client: &KvClient, terminal: &mut Terminal<'_>) -> Result<Exit, CliError> {
     let mut status = client.status().await?;
     if status.state == NodeState::Removed {
         // It knows the members of the past. It refuses reads, so the client turns to another node, if it knows one.
@@ -214,7 +211,7 @@ async fn list(client: &KvClient, terminal: &mut Terminal<'_>, json: bool) -> Res
             terminal.note(&format!("{}. This member list may be out of date", status.detail));
         }
     }
-    if json {
+    if terminal.is_json() {
         let listed = |member: &Member| Member { role: listed_role(member.role), ..member.clone() };
         terminal.json(&status.members.iter().map(listed).collect::<Vec<_>>())?;
     } else {
@@ -251,12 +248,8 @@ fn print_members(terminal: &mut Terminal<'_>, status: &ClusterStatus) -> Result<
     terminal.table(&header, status.members.iter().map(row))
 }
 
-fn print_membership(
-    terminal: &mut Terminal<'_>,
-    json: bool,
-    changed: &MembershipChanged,
-) -> Result<(), CliError> {
-    if json {
+fn print_membership(terminal: &mut Terminal<'_>, changed: &MembershipChanged) -> Result<(), CliError> {
+    if terminal.is_json() {
         return terminal.json(changed);
     }
     let ids = |ids: &BTreeSet<NodeId>| {
@@ -285,14 +278,13 @@ pub(super) async fn init(
     known: Option<&KnownClusters>,
     address: &Address,
     terminal: &mut Terminal<'_>,
-    json: bool,
 ) -> Result<Exit, CliError> {
     let status = client.init().await?;
     if let (Some(known), Some(cluster_id)) = (known, status.cluster_id) {
         // The client may remember another cluster. Without a writable home, nothing is remembered.
         known.note(address, cluster_id).ok();
     }
-    if json {
+    if terminal.is_json() {
         terminal.json(&status)?;
     } else {
         print_status(terminal, &status)?;

@@ -17,14 +17,19 @@ const LEADER: Style = AnsiColor::Cyan.on_default();
 pub struct Colours {
     stdout: bool,
     stderr: bool,
+    /// Whether the streams carry JSON, which has no colours.
+    pub(super) is_json: bool,
 }
 
 impl Colours {
+    pub(super) const OF_JSON: Self = Self { stdout: false, stderr: false, is_json: true };
+
     /// Colours on the streams of this process that are terminals, unless `NO_COLOR` or `TERM` says otherwise.
     pub fn detect() -> Self {
         let wanted = env::var_os("NO_COLOR").is_none_or(|value| value.is_empty())
             && env::var_os("TERM").is_some_and(|term| term != "dumb");
-        Self { stdout: wanted && io::stdout().is_terminal(), stderr: wanted && io::stderr().is_terminal() }
+        let (stdout, stderr) = (wanted && io::stdout().is_terminal(), wanted && io::stderr().is_terminal());
+        Self { stdout, stderr, is_json: false }
     }
 
     /// Text for the standard output.

@@ -34,7 +34,6 @@ const KEY_CREDENTIAL: &str = "client-key";
 
 pub(super) async fn run(
     terminal: &mut Terminal<'_>,
-    json: bool,
     timeout: Option<Duration>,
     mut args: ConnectArgs,
 ) -> Result<Exit, CliError> {
@@ -53,11 +52,10 @@ pub(super) async fn run(
     let (mut terminate, mut interrupt) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
     let mut tell = |event| match event {
         TunnelEvent::Connected(node_id) => {
-            let printed = if json {
-                terminal.json(&serde_json::json!({ "url": url, "node_id": node_id }))
-            } else {
-                terminal.line(&format!("{url} is connected to the cluster through node {node_id}"))
-            };
+            let printed = terminal.result(
+                &serde_json::json!({ "url": url, "node_id": node_id }),
+                &format!("{url} is connected to the cluster through node {node_id}"),
+            );
             // The tunnel goes on without a reader of its output.
             printed.and_then(|()| terminal.flush()).ok();
             aspen_access::notify_socket::send(&[sd_notify::NotifyState::Ready]).ok();

@@ -13,11 +13,10 @@ use super::output::Terminal;
 pub(super) async fn run(
     client: &KvClient,
     terminal: &mut Terminal<'_>,
-    json: bool,
     reach: &Reach,
 ) -> Result<Exit, CliError> {
     let diagnosis = client.diagnose_with_backups().await?;
-    if json {
+    if terminal.is_json() {
         terminal.json(&diagnosis)?;
     } else {
         print(terminal, &diagnosis, reach)?;

@@ -11,7 +11,6 @@ use crate::output::{Terminal, readable};
 pub(super) async fn run(
     client: &KvClient,
     terminal: &mut Terminal<'_>,
-    json: bool,
     args: DuArgs,
 ) -> Result<Exit, CliError> {
     let mut form = DuForm::default();
@@ -19,7 +18,7 @@ pub(super) async fn run(
     let mut reply = client.du(&form).await.map_err(explain)?;
     reply.prefixes.truncate(args.limit);
     reply.largest_keys.truncate(args.limit);
-    if json {
+    if terminal.is_json() {
         terminal.json(&reply)?;
     } else {
         print(terminal, &reply)?;

@@ -29,7 +29,6 @@ const EXTENSION_BYTES: usize = 16;
 pub(super) async fn run(
     client: &KvClient,
     terminal: &mut Terminal<'_>,
-    json: bool,
     key: OsString,
 ) -> Result<Exit, CliError> {
     let key = bytes(key);
@@ -47,7 +46,7 @@ pub(super) async fn run(
         }
     };
     match revision {
-        _ if json => {
+        _ if terminal.is_json() => {
             terminal.json(&serde_json::json!({ "changed": revision.is_some(), "revision": revision }))?;
         }
         Some(revision) => terminal.line(&format!("set at revision {revision}"))?,

@@ -20,13 +20,12 @@ use crate::{kv, past};
 pub(super) async fn run(
     client: &KvClient,
     terminal: &mut Terminal<'_>,
-    json: bool,
     args: HistoryArgs,
 ) -> Result<Exit, CliError> {
     let key = kv::bytes(args.key.clone());
     let range = if args.prefix { KeyRange::prefix(key) } else { KeyRange::key(key) };
-    let stored = Stored::offline(terminal, json, &args.offline);
-    let mut listing = Listing { terminal, json, args: &args, has_any: false, lacks_times: false };
+    let stored = Stored::offline(terminal, &args.offline);
+    let mut listing = Listing { terminal, args: &args, has_any: false, lacks_times: false };
     match stored {
         Some(stored) if is_chain(stored.path) => listing.of_chain(&stored, &range.into())?,
         Some(stored) => listing.of_backup(&stored, range.into()).await?,
@@ -40,7 +39,6 @@ pub(super) async fn run(
 
 struct Listing<'a, 't> {
     terminal: &'a mut Terminal<'t>,
-    json: bool,
     args: &'a HistoryArgs,
     has_any: bool,
     lacks_times: bool,
@@ -104,7 +102,7 @@ impl Listing<'_, '_> {
     }
 
     fn print(&mut self, row: &KeyValue, time_ms: Option<u64>) -> Result<(), CliError> {
-        if self.json {
+        if self.terminal.is_json() {
             let form = Encoded::new(|encoding| PastChangeForm::new(row, time_ms, encoding))?;
             return self.terminal.json(&Leased::new(form, row.lease.cast_unsigned()));
         }
@@ -116,7 +114,7 @@ impl Listing<'_, '_> {
     }
 
     fn remark(&mut self, text: &str) {
-        if !self.json {
+        if !self.terminal.is_json() {
             // The last flush of the command reports a failure.
             self.terminal.flush().ok();
             self.terminal.note(text);

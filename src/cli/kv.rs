@@ -21,7 +21,6 @@ use super::output::{Encoded, Leased, Terminal, cell, read_up_to, readable};
 pub(super) async fn put(
     client: &KvClient,
     terminal: &mut Terminal<'_>,
-    json: bool,
     args: PutArgs,
 ) -> Result<Exit, CliError> {
     let key = bytes(args.key);
@@ -30,7 +29,7 @@ pub(super) async fn put(
         _ => {
             let path = args.file.as_deref().unwrap_or(Path::new("-"));
             let value = read_input(path, terminal, limits::REQUEST_CEILING_BYTES)?;
-            if value.is_empty() && !json {
+            if value.is_empty() && !terminal.is_json() {
                 terminal.note("warning: the input is empty, and so is the value");
             }
             value
@@ -56,7 +55,7 @@ pub(super) async fn put(
         client.revoke_lease(lease).await.ok();
     }
     let reply = result?;
-    if json {
+    if terminal.is_json() {
         terminal.json(&Leased::new(WriteReplyForm::new(&reply, Encoding::Utf8)?, lease))?;
     } else {
         let expiry =
@@ -69,7 +68,6 @@ pub(super) async fn put(
 pub(super) async fn del(
     client: &KvClient,
     terminal: &mut Terminal<'_>,
-    json: bool,
     args: DelArgs,
 ) -> Result<Exit, CliError> {
     let range = match args.key.map(bytes) {
@@ -80,17 +78,16 @@ pub(super) async fn del(
         None => KeyRange::all(),
     };
     if args.dry_run {
-        return preview_del(client, terminal, json, range).await;
+        return preview_del(client, terminal, range).await;
     }
     let Deleted { deleted, revision } = client.delete_range(range.clone()).await?;
     if deleted == 0 && range.is_key() {
         return Err(CliError::NoSuchKey { key: readable(&range.key) });
     }
-    if json {
-        terminal.json(&serde_json::json!({ "deleted": deleted, "revision": revision }))?;
-    } else {
-        terminal.line(&format!("deleted {} at revision {revision}", key_count(deleted)))?;
-    }
+    terminal.result(
+        &serde_json::json!({ "deleted": deleted, "revision": revision }),
+        &format!("deleted {} at revision {revision}", key_count(deleted)),
+    )?;
     Ok(Exit::Done)
 }
 
@@ -98,21 +95,20 @@ pub(super) async fn del(
 async fn preview_del(
     client: &KvClient,
     terminal: &mut Terminal<'_>,
-    json: bool,
     range: KeyRange,
 ) -> Result<Exit, CliError> {
     let reading = Reading { keys_only: true, ..Reading::default() };
     let (mut rows, mut count) = (Rows::of_cluster(client, range.clone().into(), reading).await?, 0);
     while let Some(kv) = rows.pop().await? {
         count += 1;
-        if !json {
+        if !terminal.is_json() {
             terminal.line(&readable(&kv.key))?;
         }
     }
     if count == 0 && range.is_key() {
         return Err(CliError::NoSuchKey { key: readable(&range.key) });
     }
-    if json {
+    if terminal.is_json() {
         terminal.json(&serde_json::json!({ "would_delete": count, "revision": rows.revision() }))?;
     } else {
         terminal.line(&format!("would delete {}; nothing was changed", key_count(count)))?;
@@ -123,7 +119,6 @@ async fn preview_del(
 pub(super) async fn txn(
     client: &KvClient,
     terminal: &mut Terminal<'_>,
-    json: bool,
     args: TxnArgs,
 ) -> Result<Exit, CliError> {
     let text = read_input(&args.file, terminal, limits::RequestLimits::CEILING.json_max_bytes())?;
@@ -137,7 +132,7 @@ pub(super) async fn txn(
     let encoding = if args.base64 { Encoding::Base64 } else { Encoding::Utf8 };
     let txn = form.into_txn(encoding)?;
     let reply = client.txn(txn).await?;
-    if json {
+    if terminal.is_json() {
         terminal
             .json(&Encoded::new(|encoding| WriteReplyForm::new(&reply, encoding).map(TxnOutput::from))?)?;
     } else {
@@ -205,7 +200,6 @@ fn print_results(terminal: &mut Terminal<'_>, reply: &Reply) -> Result<(), CliEr
 pub(super) async fn compact(
     client: &KvClient,
     terminal: &mut Terminal<'_>,
-    json: bool,
     revision: u64,
 ) -> Result<Exit, CliError> {
     #[derive(Serialize)]
@@ -222,7 +216,7 @@ pub(super) async fn compact(
         }
         reply => reply?,
     };
-    if json {
+    if terminal.is_json() {
         let reply = WriteReplyForm::new(&reply, Encoding::Utf8)?;
         terminal.json(&Compacted { reply, compacted_revision: revision })?;
     } else {

@@ -14,23 +14,18 @@ use super::output::{Encoded, Leased, Terminal, readable};
 pub(super) async fn lease(
     client: &KvClient,
     terminal: &mut Terminal<'_>,
-    json: bool,
     outage: Outage,
     command: LeaseCommand,
 ) -> Result<Exit, CliError> {
     match command {
         LeaseCommand::Grant { ttl } => {
             let granted = client.grant_lease(ttl, None).await?;
-            if json {
-                terminal.json(&Leased::new(&granted, granted.lease))?;
-            } else {
-                terminal.line(&format!("{:x}", granted.lease))?;
-            }
+            terminal.result(&Leased::new(&granted, granted.lease), &format!("{:x}", granted.lease))?;
         }
-        LeaseCommand::KeepAlive { id } => return keep_alive(client, terminal, json, outage, id).await,
+        LeaseCommand::KeepAlive { id } => return keep_alive(client, terminal, outage, id).await,
         LeaseCommand::Show { id } => {
             let lease = client.lease(id).await.map_err(|error| explain_id(error, id))?;
-            if json {
+            if terminal.is_json() {
                 terminal.json(&Leased::new(Encoded { form: &lease, encoding: Encoding::Base64 }, id))?;
             } else {
                 terminal.line(&format!("lease {id:x} has {} s of {} s left", lease.left_s, lease.ttl_s))?;
@@ -41,7 +36,7 @@ pub(super) async fn lease(
         }
         LeaseCommand::List => {
             let leases = client.leases().await?;
-            if json {
+            if terminal.is_json() {
                 terminal.json(&leases)?;
             } else {
                 leases.iter().try_for_each(|id| terminal.line(&format!("{id:x}")))?;
@@ -49,7 +44,7 @@ pub(super) async fn lease(
         }
         LeaseCommand::Revoke { id } => {
             let revoked = client.revoke_lease(id).await.map_err(|error| explain_id(error, id))?;
-            if json {
+            if terminal.is_json() {
                 terminal.json(&revoked)?;
             } else {
                 terminal.line(&format!(
@@ -65,17 +60,13 @@ pub(super) async fn lease(
 async fn keep_alive(
     client: &KvClient,
     terminal: &mut Terminal<'_>,
-    json: bool,
     mut outage: Outage,
     id: u64,
 ) -> Result<Exit, CliError> {
     let mut renewed = client.renew_lease(id).await.map_err(|error| explain_id(error, id))?;
     loop {
-        if json {
-            terminal.json(&Leased::new(&renewed, id))?;
-        } else {
-            terminal.line(&format!("lease {id:x} renewed for {} s", renewed.ttl_s))?;
-        }
+        terminal
+            .result(&Leased::new(&renewed, id), &format!("lease {id:x} renewed for {} s", renewed.ttl_s))?;
         terminal.flush()?;
         tokio::time::sleep(Duration::from_secs(renewed.ttl_s) / 3).await;
         renewed = loop {

@@ -82,7 +82,7 @@ pub fn run(
 async fn run_command(mut cli: Cli, known: Option<KnownClusters>, mut terminal: Terminal<'_>) -> Exit {
     let (json, reach) = (cli.globals.json, Reach::of(&cli.globals));
     if json {
-        terminal.colours = Colours::default();
+        terminal.colours = Colours::OF_JSON;
     }
     // With `--json`, the standard error holds one document, so a warning must wait for the outcome.
     let warning = mistakes::find(&cli.command);
@@ -102,7 +102,7 @@ async fn run_command(mut cli: Cli, known: Option<KnownClusters>, mut terminal: T
         if error.is_closed_pipe() {
             return Exit::Done;
         }
-        terminal.complain(&error, &reach, json);
+        terminal.complain(&error, &reach);
         error.exit()
     })
 }
@@ -194,62 +194,62 @@ async fn dispatch(
     terminal: &mut Terminal<'_>,
 ) -> Result<Exit, CliError> {
     let Cli { globals, command } = cli;
-    let (json, outage) = (globals.json, Outage::new(globals.timeout));
+    let outage = Outage::new(globals.timeout);
     let (addresses, reach) = (globals.addresses(), Reach::of(&globals));
-    if !json && let Command::Backup(args) = &command {
+    if !globals.json
+        && let Command::Backup(args) = &command
+    {
         backup::warn_of_exposed_secrets(terminal, &args.file, &args.source);
     }
     match command {
-        Command::Status => cluster::status(client, terminal, json, &reach).await,
-        Command::Doctor => doctor::run(client, terminal, json, &reach).await,
-        Command::Top(args) => top::run(client, terminal, json, args).await,
-        Command::Du(args) => du::run(client, terminal, json, args).await,
+        Command::Status => cluster::status(client, terminal, &reach).await,
+        Command::Doctor => doctor::run(client, terminal, &reach).await,
+        Command::Top(args) => top::run(client, terminal, args).await,
+        Command::Du(args) => du::run(client, terminal, args).await,
         Command::WaitReady { within, socket } => wait_ready::run(terminal, &globals, within, socket).await,
-        Command::Upgrade { command } => upgrade::run(client, terminal, json, command).await,
+        Command::Upgrade { command } => upgrade::run(client, terminal, command).await,
         Command::Ui(args) => ui::run(client, terminal, &globals, args).await,
-        Command::Get(args) => read::get(client, terminal, json, args).await,
-        Command::Put(args) => kv::put(client, terminal, json, args).await,
-        Command::Edit { key } => Box::pin(edit::run(client, terminal, json, key)).await,
-        Command::Del(args) => kv::del(client, terminal, json, args).await,
-        Command::Range(args) => read::range(client, terminal, json, &reach, args).await,
-        Command::Export(args) => read::export(client, terminal, json, args).await,
-        Command::History(args) => history::run(client, terminal, json, args).await,
-        Command::Txn(args) => kv::txn(client, terminal, json, args).await,
-        Command::Compact { revision } => kv::compact(client, terminal, json, revision).await,
-        Command::Watch(args) => Box::pin(watch::watch(client, terminal, json, outage, args)).await,
-        Command::Lock(args) => Box::pin(lock::lock(client, terminal, json, args)).await,
-        Command::Elect(args) => lock::elect(client, terminal, json, args).await,
-        Command::Lease(command) => lease::lease(client, terminal, json, outage, command).await,
-        Command::Connect(args) => Box::pin(connect::run(terminal, json, globals.timeout, args)).await,
-        Command::Client(command) => access::client(client, terminal, json, &reach, command).await,
-        Command::User(command) => Box::pin(users::user(client, terminal, json, command)).await,
-        Command::Role(command) => Box::pin(users::role(client, terminal, json, command)).await,
-        Command::Auth(command) => Box::pin(users::auth(client, terminal, json, command)).await,
+        Command::Get(args) => read::get(client, terminal, args).await,
+        Command::Put(args) => kv::put(client, terminal, args).await,
+        Command::Edit { key } => Box::pin(edit::run(client, terminal, key)).await,
+        Command::Del(args) => kv::del(client, terminal, args).await,
+        Command::Range(args) => read::range(client, terminal, &reach, args).await,
+        Command::Export(args) => read::export(client, terminal, args).await,
+        Command::History(args) => history::run(client, terminal, args).await,
+        Command::Txn(args) => kv::txn(client, terminal, args).await,
+        Command::Compact { revision } => kv::compact(client, terminal, revision).await,
+        Command::Watch(args) => Box::pin(watch::watch(client, terminal, outage, args)).await,
+        Command::Lock(args) => Box::pin(lock::lock(client, terminal, args)).await,
+        Command::Elect(args) => lock::elect(client, terminal, args).await,
+        Command::Lease(command) => lease::lease(client, terminal, outage, command).await,
+        Command::Connect(args) => Box::pin(connect::run(terminal, globals.timeout, args)).await,
+        Command::Client(command) => access::client(client, terminal, &reach, command).await,
+        Command::User(command) => Box::pin(users::user(client, terminal, command)).await,
+        Command::Role(command) => Box::pin(users::role(client, terminal, command)).await,
+        Command::Auth(command) => Box::pin(users::auth(client, terminal, command)).await,
         Command::Completion { shell } => print_completion(terminal, shell),
-        Command::Audit { limit } => access::audit(client, terminal, json, limit).await,
-        Command::Member(command) => cluster::member(client, terminal, json, command).await,
-        Command::Node(command) => nodes::node(client, terminal, json, command).await,
-        Command::Peer(command) => peers::peer(client, terminal, json, command).await,
+        Command::Audit { limit } => access::audit(client, terminal, limit).await,
+        Command::Member(command) => cluster::member(client, terminal, command).await,
+        Command::Node(command) => nodes::node(client, terminal, command).await,
+        Command::Peer(command) => peers::peer(client, terminal, command).await,
         Command::Init { force } => match &addresses[..] {
             _ if globals.cluster_id.is_some() => Err(CliError::NewIdToInit),
             [address] => {
                 if !force {
                     cluster::refuse_second(client, address).await?;
                 }
-                cluster::init(client, known, address, terminal, json).await
+                cluster::init(client, known, address, terminal).await
             }
             _ => Err(CliError::OneToInit { count: addresses.len() }),
         },
-        Command::Ticket { command } => tickets::ticket(client, terminal, json, command).await,
-        Command::Backup(args) if args.check => backup::check(terminal, json, &args),
-        Command::Backup(args) if args.follow => {
-            Box::pin(backup::follow::run(client, terminal, json, &args)).await
-        }
-        Command::Backup(args) if args.list => Box::pin(backup::list(terminal, json, &args)).await,
-        Command::Backup(args) => Box::pin(backup::run(client, terminal, json, args)).await,
-        Command::Restore(args) => restore::run(client, terminal, json, args).await,
+        Command::Ticket { command } => tickets::ticket(client, terminal, command).await,
+        Command::Backup(args) if args.check => backup::check(terminal, &args),
+        Command::Backup(args) if args.follow => Box::pin(backup::follow::run(client, terminal, &args)).await,
+        Command::Backup(args) if args.list => Box::pin(backup::list(terminal, &args)).await,
+        Command::Backup(args) => Box::pin(backup::run(client, terminal, args)).await,
+        Command::Restore(args) => restore::run(client, terminal, args).await,
         Command::Import(args) => match &args.file {
-            Some(path) => Box::pin(restore::import(client, terminal, json, path, &args)).await,
+            Some(path) => Box::pin(restore::import(client, terminal, path, &args)).await,
             None => Box::pin(import::import(client, &globals, terminal, args)).await,
         },
         Command::Bench(args) => {
@@ -261,11 +261,11 @@ async fn dispatch(
                 cluster_id: client.cluster_id(),
             };
             if args.iroh.is_empty() {
-                return bench::over_http(nodes, terminal, json, args).await;
+                return bench::over_http(nodes, terminal, args).await;
             }
             // The default address need not be that of a node under load.
             let measured = (!globals.addr.is_empty()).then_some(nodes);
-            Box::pin(bench::over_iroh(measured, terminal, json, args)).await
+            Box::pin(bench::over_iroh(measured, terminal, args)).await
         }
     }
 }

@@ -33,7 +33,6 @@ const RELEASE_TIMEOUT: Duration = Duration::from_secs(3);
 pub(super) async fn lock(
     client: &KvClient,
     terminal: &mut Terminal<'_>,
-    json: bool,
     args: LockArgs,
 ) -> Result<Exit, CliError> {
     let name = bytes(args.name.clone());
@@ -44,7 +43,7 @@ pub(super) async fn lock(
         ttl_s: args.ttl,
         wait: args.wait,
     };
-    let mut held = match claim.acquire(client, terminal, json, &mut signals).await? {
+    let mut held = match claim.acquire(client, terminal, &mut signals).await? {
         Ok(held) => held,
         Err(signalled) => {
             terminal.note("the command was not run");
@@ -100,11 +99,10 @@ impl Claim {
         self,
         client: &KvClient,
         terminal: &mut Terminal<'_>,
-        json: bool,
         signals: &mut Signals,
     ) -> Result<Result<Held, Exit>, CliError> {
         let leave = CancellationToken::new();
-        let mut queued = Box::pin(self.queue(client, terminal, json, &leave));
+        let mut queued = Box::pin(self.queue(client, terminal, &leave));
         let caught = tokio::select! {
             held = &mut queued => return held.map(Ok),
             caught = signals.next() => caught,
@@ -129,7 +127,6 @@ impl Claim {
         &self,
         client: &KvClient,
         terminal: &mut Terminal<'_>,
-        json: bool,
         leave: &CancellationToken,
     ) -> Result<Held, CliError> {
         let (Self { name, value, ttl_s, wait }, began) = (self, Instant::now());
@@ -142,7 +139,7 @@ impl Claim {
         // Cron would send a mail for each note, so without a terminal there is one only if the wait may never end.
         if let Some(holder) = holder
             && (terminal.is_interactive || holder.lease == 0)
-            && !json
+            && !terminal.is_json()
             && !time_left().is_zero()
         {
             terminal.note(&format!("waiting for the lock, which is held by {}", describe(&holder)));
@@ -188,21 +185,19 @@ async fn release(client: &KvClient, held: Held, signals: &mut Signals) -> Option
 pub(super) async fn elect(
     client: &KvClient,
     terminal: &mut Terminal<'_>,
-    json: bool,
     args: ElectArgs,
 ) -> Result<Exit, CliError> {
     let name = bytes(args.name);
     let mut signals = Signals::catch()?;
     let claim = Claim { name: name.clone(), value: bytes(args.value), ttl_s: args.ttl, wait: None };
-    let mut held = match claim.acquire(client, terminal, json, &mut signals).await? {
+    let mut held = match claim.acquire(client, terminal, &mut signals).await? {
         Ok(held) => held,
         Err(signalled) => return Ok(signalled),
     };
-    if json {
-        terminal.json(&serde_json::json!({ "key": readable(&held.key), "revision": held.created }))?;
-    } else {
-        terminal.line(&readable(&held.key))?;
-    }
+    terminal.result(
+        &serde_json::json!({ "key": readable(&held.key), "revision": held.created }),
+        &readable(&held.key),
+    )?;
     terminal.flush()?;
     tokio::select! {
         source = held.lost() => return Err(CliError::Lost { name: readable(&name), source: source.into() }),

@@ -12,7 +12,6 @@ use aspen_model::{
 };
 use bytesize::ByteSize;
 use indicatif::HumanDuration;
-use serde::Serialize;
 
 use super::args::NodeCommand;
 use super::colour;
@@ -109,14 +108,13 @@ pub(super) fn path_cell(path: &PeerPath) -> String {
 pub(super) async fn node(
     client: &KvClient,
     terminal: &mut Terminal<'_>,
-    json: bool,
     command: NodeCommand,
 ) -> Result<Exit, CliError> {
     match command {
         NodeCommand::Show { id } => {
             let id = names::id(client, id).await?;
             let mut report = client.node_report(id).await?;
-            if json {
+            if terminal.is_json() {
                 terminal.json(&report)?;
             } else {
                 if report.release() != report.version
@@ -134,25 +132,25 @@ pub(super) async fn node(
                 Some(index) => format!("node {id} has a snapshot up to entry {index}"),
                 None => format!("node {id} has no snapshot yet"),
             };
-            say(terminal, json, &made, &sentence)?;
+            terminal.result(&made, &sentence)?;
         }
         NodeCommand::CompactFiles { id } => {
             let id = names::id(client, id).await?;
             let done = client.compact_files_of(id).await?;
             let (before, after) = (ByteSize(done.before_bytes), ByteSize(done.after_bytes));
             let sentence = format!("defragmented the state of node {id} from {before} to {after}");
-            say(terminal, json, &done, &sentence)?;
+            terminal.result(&done, &sentence)?;
         }
         NodeCommand::Elect { id } => {
             let id = names::id(client, id).await?;
             let election = client.elect_node(id).await?;
-            say(terminal, json, &election, &elected(&election))?;
+            terminal.result(&election, &elected(&election))?;
         }
         NodeCommand::LogFilter { id, filter } => {
             let id = names::id(client, id).await?;
             let set = client.set_log_filter_of(id, filter).await?;
             let sentence = format!("the log filter of node {id} is now {} (was {})", set.filter, set.before);
-            say(terminal, json, &set, &sentence)?;
+            terminal.result(&set, &sentence)?;
         }
         NodeCommand::SupportBundle { id } => {
             let id = names::id(client, id).await?;
@@ -174,15 +172,6 @@ fn elected(election: &Election) -> String {
             format!("there is no leader in term {term}: node {node_id} did not get a majority of the votes")
         }
     }
-}
-
-fn say(
-    terminal: &mut Terminal<'_>,
-    json: bool,
-    reply: &impl Serialize,
-    sentence: &str,
-) -> Result<(), CliError> {
-    if json { terminal.json(reply) } else { terminal.line(sentence) }
 }
 
 fn print_report(terminal: &mut Terminal<'_>, id: NodeId, report: &NodeReport) -> Result<(), CliError> {

@@ -36,6 +36,16 @@ pub struct Terminal<'a> {
 }
 
 impl Terminal<'_> {
+    /// Whether results and errors are printed as JSON.
+    pub(super) fn is_json(&self) -> bool {
+        self.colours.is_json
+    }
+
+    /// Prints a result as JSON or as one line of text.
+    pub(super) fn result(&mut self, json: &impl Serialize, text: &str) -> Result<(), CliError> {
+        if self.is_json() { self.json(json) } else { self.line(text) }
+    }
+
     pub(super) fn line(&mut self, text: &str) -> Result<(), CliError> {
         self.highlighted(text, (Style::new(), ""), "")
     }
@@ -110,11 +120,11 @@ impl Terminal<'_> {
     }
 
     /// Says what went wrong. There is nobody left to tell if that fails.
-    pub(super) fn complain(&mut self, error: &CliError, reach: &Reach, json: bool) {
+    pub(super) fn complain(&mut self, error: &CliError, reach: &Reach) {
         let mut body = error.body();
         let shown = |text: &str| printable::without_passwords_of_arguments(&reach.complete(text));
         (body.message, body.action) = (shown(&body.message), shown(&body.action));
-        if json {
+        if self.is_json() {
             let text = serde_json::to_string(&ErrorForm { error: body }).expect("an error is JSON");
             writeln!(self.stderr, "{}", printable::json_message(&text)).ok();
         } else {

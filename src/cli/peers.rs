@@ -11,7 +11,6 @@ use crate::output::Terminal;
 pub(super) async fn peer(
     client: &KvClient,
     terminal: &mut Terminal<'_>,
-    json: bool,
     command: PeerCommand,
 ) -> Result<Exit, CliError> {
     let known = match command {
@@ -21,7 +20,7 @@ pub(super) async fn peer(
         }
         PeerCommand::Remove { id } => client.remove_peer(id).await?,
     };
-    if json {
+    if terminal.is_json() {
         terminal.json(&known)?;
     } else {
         terminal

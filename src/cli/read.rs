@@ -22,13 +22,12 @@ use crate::stored::Stored;
 async fn open<'c>(
     client: &'c KvClient,
     terminal: &mut Terminal<'_>,
-    json: bool,
     state: &StateArgs,
     range: KeyRange,
     reading: Reading,
 ) -> Result<(Rows<'c>, Option<PathBuf>), CliError> {
     let selection = range.into();
-    if let Some(stored) = Stored::offline(terminal, json, &state.offline) {
+    if let Some(stored) = Stored::offline(terminal, &state.offline) {
         let source = stored.verified(terminal, state.rev, state.at, &selection)?;
         return Ok((Rows::of_backup(&source, selection)?, Some(source.path().to_owned())));
     }
@@ -39,12 +38,11 @@ async fn open<'c>(
 pub(super) async fn get(
     client: &KvClient,
     terminal: &mut Terminal<'_>,
-    json: bool,
     args: GetArgs,
 ) -> Result<Exit, CliError> {
     let (key, state) = (bytes(args.key), &args.state);
     let (mut rows, backup) =
-        open(client, terminal, json, state, KeyRange::key(key.clone()), Reading::default()).await?;
+        open(client, terminal, state, KeyRange::key(key.clone()), Reading::default()).await?;
     let Some(kv) = rows.pop().await? else {
         let (key, revision) = (readable(&key), rows.revision());
         if state.rev.is_none() && state.at.is_none() && backup.is_none() {
@@ -53,7 +51,7 @@ pub(super) async fn get(
         let range = of_same_state(Words::of(&["aspen", "range"]), state, revision, backup).to_string();
         return Err(CliError::NoSuchPastKey { key, revision: revision.0, range });
     };
-    if json {
+    if terminal.is_json() {
         terminal.json(&encoded_kv(&kv)?)?;
     } else {
         terminal.bare(&kv.value)?;
@@ -64,12 +62,11 @@ pub(super) async fn get(
 pub(super) async fn export(
     client: &KvClient,
     terminal: &mut Terminal<'_>,
-    json: bool,
     args: ExportArgs,
 ) -> Result<Exit, CliError> {
     let prefix = bytes(args.prefix);
     let range = KeyRange::prefix(prefix.clone());
-    let (rows, _) = open(client, terminal, json, &args.state, range, Reading::default()).await?;
+    let (rows, _) = open(client, terminal, &args.state, range, Reading::default()).await?;
     let export = aspen_backup::export::write(&prefix, rows).await?;
     let text = if terminal.is_interactive { printable::json(&export.json) } else { export.json };
     terminal.bare(text.as_bytes())?;
@@ -86,14 +83,13 @@ pub(super) async fn export(
 pub(super) async fn range(
     client: &KvClient,
     terminal: &mut Terminal<'_>,
-    json: bool,
     reach: &Reach,
     args: RangeArgs,
 ) -> Result<Exit, CliError> {
     let range = key_range(args.prefix.clone(), args.from.clone(), args.to.clone());
     let reading = Reading { keys_only: args.keys_only, needed: args.limit, ..Reading::default() };
-    let (mut rows, backup) = open(client, terminal, json, &args.state, range, reading).await?;
-    let mut listing = Listing { json, keys_only: args.keys_only, printed: 0 };
+    let (mut rows, backup) = open(client, terminal, &args.state, range, reading).await?;
+    let mut listing = Listing { keys_only: args.keys_only, printed: 0 };
     let mut left = args.limit.and_then(|limit| usize::try_from(limit).ok()).unwrap_or(usize::MAX);
     while left > 0
         && let page = rows.page().await?
@@ -114,7 +110,8 @@ pub(super) async fn range(
             terminal.note("there are more keys; raise --limit to list them");
         }
         Some(next) => {
-            let page = next_page(&args, &next.key, rows.revision(), backup).switch("--json", json);
+            let page =
+                next_page(&args, &next.key, rows.revision(), backup).switch("--json", terminal.is_json());
             terminal.note_with_keys(&format!(
                 "there are more keys; list the next ones with `{}`",
                 reach.aspen(&page)
@@ -156,14 +153,13 @@ fn of_same_state(words: Words, state: &StateArgs, revision: Revision, backup: Op
 
 /// Prints keys as they come: a table for each page, or one JSON array.
 struct Listing {
-    json: bool,
     keys_only: bool,
     printed: usize,
 }
 
 impl Listing {
     fn page(&mut self, terminal: &mut Terminal<'_>, kvs: &[KeyValue]) -> Result<(), CliError> {
-        if self.json {
+        if terminal.is_json() {
             for kv in kvs {
                 let before = if self.printed == 0 { "[\n" } else { ",\n" };
                 write!(terminal.stdout, "{before}")?;
@@ -185,7 +181,7 @@ impl Listing {
     }
 
     fn end(self, terminal: &mut Terminal<'_>) -> Result<(), CliError> {
-        match (self.json, self.printed) {
+        match (terminal.is_json(), self.printed) {
             (true, 0) => terminal.line("[]"),
             (true, _) => Ok(writeln!(terminal.stdout, "\n]")?),
             (false, _) => Ok(()),

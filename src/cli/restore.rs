@@ -31,31 +31,29 @@ use super::stored::Stored;
 pub(super) async fn run(
     client: &KvClient,
     terminal: &mut Terminal<'_>,
-    json: bool,
     args: RestoreArgs,
 ) -> Result<Exit, CliError> {
-    let mut stored = args.file.as_ref().map(|path| Stored::new(terminal, json, path, &args.source));
+    let mut stored = args.file.as_ref().map(|path| Stored::new(terminal, path, &args.source));
     if let Some(stored) = &mut stored {
         match &args.output {
-            Some(output) => return Box::pin(to_file::run(terminal, json, stored, output, &args)).await,
+            Some(output) => return Box::pin(to_file::run(terminal, stored, output, &args)).await,
             None => stored.use_clock_of(client, &[args.at, args.until]).await?,
         }
     }
     if !args.selectors().is_empty() {
-        return Box::pin(undo::run(client, terminal, json, stored, &args)).await;
+        return Box::pin(undo::run(client, terminal, stored, &args)).await;
     }
-    let Some(stored) = stored else { return abort(client, terminal, json).await };
+    let Some(stored) = stored else { return abort(client, terminal).await };
     let source = stored.open(terminal, args.rev, args.at, args.part())?;
     if args.dry_run {
-        return Box::pin(preview::run(client, terminal, json, &source, &args)).await;
+        return Box::pin(preview::run(client, terminal, &source, &args)).await;
     }
-    replace_all(client, terminal, json, source, args).await
+    replace_all(client, terminal, source, args).await
 }
 
 async fn replace_all(
     client: &KvClient,
     terminal: &mut Terminal<'_>,
-    json: bool,
     source: Source,
     args: RestoreArgs,
 ) -> Result<Exit, CliError> {
@@ -81,7 +79,7 @@ async fn replace_all(
             return Err(error.into());
         }
     };
-    print(terminal, json, source.path(), &whole, &reply)?;
+    print(terminal, source.path(), &whole, &reply)?;
     plan.explain(terminal, reply.report.as_ref());
     Ok(Exit::Done)
 }
@@ -148,10 +146,10 @@ async fn stage(
     Ok(plan)
 }
 
-async fn abort(client: &KvClient, terminal: &mut Terminal<'_>, json: bool) -> Result<Exit, CliError> {
+async fn abort(client: &KvClient, terminal: &mut Terminal<'_>) -> Result<Exit, CliError> {
     let reply = client.restore_step(&RestoreStep::abort(None)).await?;
     let was_under_way = !reply.replayed;
-    if json {
+    if terminal.is_json() {
         terminal.json(&serde_json::json!({ "aborted": was_under_way, "revision": reply.revision }))?;
     } else if was_under_way {
         terminal.line("aborted the restore and discarded its upload; the cluster's keys are unchanged")?;
@@ -163,14 +161,13 @@ async fn abort(client: &KvClient, terminal: &mut Terminal<'_>, json: bool) -> Re
 
 fn print(
     terminal: &mut Terminal<'_>,
-    json: bool,
     path: &Path,
     whole: &Whole,
     reply: &RestoreReplyForm,
 ) -> Result<(), CliError> {
     let BackupHeader { keys, revision, .. } = whole.header;
     let now = reply.write.revision;
-    if json {
+    if terminal.is_json() {
         let mut done =
             serde_json::json!({ "file": path, "keys": keys, "backup_revision": revision, "revision": now });
         if let Some(report) = &reply.report {

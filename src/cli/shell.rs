@@ -76,7 +76,7 @@ impl Shell {
         mut terminal: Terminal<'_>,
     ) -> Exit {
         if self.globals.json {
-            terminal.colours = Colours::default();
+            terminal.colours = Colours::OF_JSON;
         }
         let greeted = runtime.block_on(self.greet(known.clone(), &mut terminal));
         match greeted.and_then(|()| self.read_commands(runtime, known, &mut terminal)) {
@@ -239,7 +239,7 @@ impl Shell {
     }
 
     fn complain(&self, terminal: &mut Terminal<'_>, error: &CliError) {
-        terminal.complain(error, &Reach::of(&self.globals), self.globals.json);
+        terminal.complain(error, &Reach::of(&self.globals));
     }
 }
 

@@ -25,16 +25,16 @@ pub(crate) struct Stored<'a> {
 }
 
 impl<'a> Stored<'a> {
-    pub(crate) fn new(terminal: &mut Terminal<'_>, json: bool, path: &'a Path, args: &SourceArgs) -> Self {
-        if !json {
+    pub(crate) fn new(terminal: &mut Terminal<'_>, path: &'a Path, args: &SourceArgs) -> Self {
+        if !terminal.is_json() {
             warn_of_exposed_secrets(terminal, path, args);
         }
         Self { path, access: args.access(), cluster_time_ms: None }
     }
 
     /// The location of `--backup`, if that is given.
-    pub(crate) fn offline(terminal: &mut Terminal<'_>, json: bool, args: &'a OfflineArgs) -> Option<Self> {
-        Some(Self::new(terminal, json, args.backup.as_ref()?, &args.source))
+    pub(crate) fn offline(terminal: &mut Terminal<'_>, args: &'a OfflineArgs) -> Option<Self> {
+        Some(Self::new(terminal, args.backup.as_ref()?, &args.source))
     }
 
     /// Reads the cluster's clock if one of the moments needs it, because a chain's times are the cluster's.

@@ -15,45 +15,34 @@ use super::output::Terminal;
 pub(super) async fn ticket(
     client: &KvClient,
     terminal: &mut Terminal<'_>,
-    json: bool,
     command: Option<TicketCommand>,
 ) -> Result<Exit, CliError> {
     match command {
-        None => own(client, terminal, json).await?,
-        Some(TicketCommand::New { ttl, uses }) => new(client, terminal, json, ttl, uses).await?,
-        Some(TicketCommand::List) => list(client, terminal, json).await?,
-        Some(TicketCommand::Revoke { id }) => revoke(client, terminal, json, id).await?,
+        None => own(client, terminal).await?,
+        Some(TicketCommand::New { ttl, uses }) => new(client, terminal, ttl, uses).await?,
+        Some(TicketCommand::List) => list(client, terminal).await?,
+        Some(TicketCommand::Revoke { id }) => revoke(client, terminal, id).await?,
     }
     Ok(Exit::Done)
 }
 
-async fn own(client: &KvClient, terminal: &mut Terminal<'_>, json: bool) -> Result<(), CliError> {
+async fn own(client: &KvClient, terminal: &mut Terminal<'_>) -> Result<(), CliError> {
     let peers = client.peers().await?;
-    if json {
-        terminal.json(&serde_json::json!({ "ticket": peers.ticket }))
-    } else {
-        terminal.line(&peers.ticket)
-    }
+    terminal.result(&serde_json::json!({ "ticket": peers.ticket }), &peers.ticket)
 }
 
-async fn new(
-    client: &KvClient,
-    terminal: &mut Terminal<'_>,
-    json: bool,
-    ttl_s: u64,
-    uses: u32,
-) -> Result<(), CliError> {
+async fn new(client: &KvClient, terminal: &mut Terminal<'_>, ttl_s: u64, uses: u32) -> Result<(), CliError> {
     let made = client.new_ticket(ttl_s, uses).await?;
     // After `aspen ticket new > FILE`, a node accepts the file only if it is private. A log that has other lines stays as it is.
     if fs::metadata("/dev/stdout").is_ok_and(|file| file.is_file() && file.len() == 0) {
         rustix::fs::fchmod(io::stdout(), Mode::RUSR | Mode::WUSR).ok();
     }
-    if json { terminal.json(&made) } else { terminal.line(&made.ticket) }
+    terminal.result(&made, &made.ticket)
 }
 
-async fn list(client: &KvClient, terminal: &mut Terminal<'_>, json: bool) -> Result<(), CliError> {
+async fn list(client: &KvClient, terminal: &mut Terminal<'_>) -> Result<(), CliError> {
     let tickets = client.tickets().await?;
-    if json {
+    if terminal.is_json() {
         return terminal.json(&tickets);
     }
     if tickets.is_empty() {
@@ -70,16 +59,7 @@ async fn list(client: &KvClient, terminal: &mut Terminal<'_>, json: bool) -> Res
     terminal.table(&["ID", "USES LEFT", "EXPIRES"], tickets.iter().map(row))
 }
 
-async fn revoke(
-    client: &KvClient,
-    terminal: &mut Terminal<'_>,
-    json: bool,
-    id: TicketId,
-) -> Result<(), CliError> {
+async fn revoke(client: &KvClient, terminal: &mut Terminal<'_>, id: TicketId) -> Result<(), CliError> {
     client.revoke_ticket(id).await?;
-    if json {
-        terminal.json(&serde_json::json!({ "revoked": id }))
-    } else {
-        terminal.line(&format!("ticket {id} is revoked"))
-    }
+    terminal.result(&serde_json::json!({ "revoked": id }), &format!("ticket {id} is revoked"))
 }

@@ -23,7 +23,6 @@ const PREFIX: Column = ("PREFIX", prefix);
 pub(super) async fn run(
     client: &KvClient,
     terminal: &mut Terminal<'_>,
-    json: bool,
     args: TopArgs,
 ) -> Result<Exit, CliError> {
     let mut form = TopForm::default();
@@ -33,7 +32,7 @@ pub(super) async fn run(
     for rows in [&mut reply.clients, &mut reply.prefixes, &mut reply.connections] {
         rows.truncate(args.limit);
     }
-    if json {
+    if terminal.is_json() {
         terminal.json(&reply)?;
     } else {
         print(terminal, &reply)?;

@@ -10,12 +10,11 @@ use crate::output::{Terminal, time_of};
 pub(super) async fn run(
     client: &KvClient,
     terminal: &mut Terminal<'_>,
-    json: bool,
     UpgradeCommand::Finalize: UpgradeCommand,
 ) -> Result<Exit, CliError> {
     let finalized = client.finalize_upgrade().await?;
     let version = finalized.cluster_version;
-    if json {
+    if terminal.is_json() {
         terminal.json(&finalized)?;
     } else if finalized.raised {
         terminal.line(&format!("raised the cluster version to {version}"))?;

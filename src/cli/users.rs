@@ -15,13 +15,12 @@ use crate::password;
 pub(super) async fn user(
     client: &KvClient,
     terminal: &mut Terminal<'_>,
-    json: bool,
     command: UserCommand,
 ) -> Result<Exit, CliError> {
     let done = match command {
-        UserCommand::List => return list(terminal, json, &client.users().await?, "there are no users"),
+        UserCommand::List => return list(terminal, &client.users().await?, "there are no users"),
         UserCommand::Get { name } => {
-            return list(terminal, json, &client.roles_of(&name).await?, "the user has no roles");
+            return list(terminal, &client.roles_of(&name).await?, "the user has no roles");
         }
         UserCommand::Add { account, no_password: true } if account.misplaced.is_empty() => {
             client.add_user(&account.name, None).await?;
@@ -48,18 +47,17 @@ pub(super) async fn user(
             format!("deleted user {name}")
         }
     };
-    confirm(terminal, json, &done)
+    confirm(terminal, &done)
 }
 
 pub(super) async fn role(
     client: &KvClient,
     terminal: &mut Terminal<'_>,
-    json: bool,
     command: RoleCommand,
 ) -> Result<Exit, CliError> {
     let done = match command {
-        RoleCommand::List => return list(terminal, json, &client.roles().await?, "there are no roles"),
-        RoleCommand::Get { name } => return show(terminal, json, &permissions(client, &name).await?),
+        RoleCommand::List => return list(terminal, &client.roles().await?, "there are no roles"),
+        RoleCommand::Get { name } => return show(terminal, &permissions(client, &name).await?),
         RoleCommand::Add { name } => {
             client.add_role(&name).await?;
             format!("added role {name}")
@@ -84,13 +82,12 @@ pub(super) async fn role(
             format!("deleted role {name}")
         }
     };
-    confirm(terminal, json, &done)
+    confirm(terminal, &done)
 }
 
 pub(super) async fn auth(
     client: &KvClient,
     terminal: &mut Terminal<'_>,
-    json: bool,
     command: AuthCommand,
 ) -> Result<Exit, CliError> {
     let enabled = match command {
@@ -98,11 +95,10 @@ pub(super) async fn auth(
         AuthCommand::Enable => client.enable_auth().await.map(|()| true)?,
         AuthCommand::Disable => client.disable_auth().await.map(|()| false)?,
     };
-    if json {
-        terminal.json(&json!({ "enabled": enabled }))?;
-    } else {
-        terminal.line(if enabled { "authentication is enabled" } else { "authentication is disabled" })?;
-    }
+    terminal.result(
+        &json!({ "enabled": enabled }),
+        if enabled { "authentication is enabled" } else { "authentication is disabled" },
+    )?;
     Ok(Exit::Done)
 }
 
@@ -115,9 +111,9 @@ async fn permissions(client: &KvClient, role: &str) -> Result<Vec<Permission>, C
     Ok(vec![Permission { perm_type: Type::Readwrite.into(), key, range_end }])
 }
 
-fn show(terminal: &mut Terminal<'_>, json: bool, permissions: &[Permission]) -> Result<Exit, CliError> {
+fn show(terminal: &mut Terminal<'_>, permissions: &[Permission]) -> Result<Exit, CliError> {
     let access = |permission: &Permission| permission.perm_type().as_str_name().to_lowercase();
-    if json {
+    if terminal.is_json() {
         let form = |permission: &Permission| {
             Encoded::new(|encoding| {
                 let key = encoding.encode(&permission.key, &"key")?;
@@ -135,8 +131,8 @@ fn show(terminal: &mut Terminal<'_>, json: bool, permissions: &[Permission]) -> 
     Ok(Exit::Done)
 }
 
-fn list(terminal: &mut Terminal<'_>, json: bool, names: &[String], if_empty: &str) -> Result<Exit, CliError> {
-    if json {
+fn list(terminal: &mut Terminal<'_>, names: &[String], if_empty: &str) -> Result<Exit, CliError> {
+    if terminal.is_json() {
         terminal.json(&names)?;
     } else if names.is_empty() {
         terminal.note(if_empty);
@@ -146,8 +142,8 @@ fn list(terminal: &mut Terminal<'_>, json: bool, names: &[String], if_empty: &st
     Ok(Exit::Done)
 }
 
-fn confirm(terminal: &mut Terminal<'_>, json: bool, done: &str) -> Result<Exit, CliError> {
-    terminal.line(if json { r#"{"done":true}"# } else { done })?;
+fn confirm(terminal: &mut Terminal<'_>, done: &str) -> Result<Exit, CliError> {
+    terminal.line(if terminal.is_json() { r#"{"done":true}"# } else { done })?;
     Ok(Exit::Done)
 }
 

@@ -63,7 +63,6 @@ impl Line {
 pub(super) async fn watch(
     client: &KvClient,
     terminal: &mut Terminal<'_>,
-    json: bool,
     outage: Outage,
     args: WatchArgs,
 ) -> Result<Exit, CliError> {
@@ -74,13 +73,13 @@ pub(super) async fn watch(
     };
     let mut watcher = Watcher { client, terminal, outage, args: &args, range, job: None };
     if args.command.is_empty() {
-        return watcher.follow(json).await;
+        return watcher.follow().await;
     }
     let mut signals = Signals::catch()?;
     let caught = tokio::select! {
         biased;
         caught = signals.next() => caught,
-        exit = async { if args.sync { watcher.sync().await } else { watcher.follow(json).await } } => return exit,
+        exit = async { if args.sync { watcher.sync().await } else { watcher.follow().await } } => return exit,
     };
     if let Some(job) = &mut watcher.job {
         job.forward(caught);
@@ -108,7 +107,7 @@ struct Watcher<'a, 't> {
 
 impl Watcher<'_, '_> {
     /// Prints each change, or runs the command for it.
-    async fn follow(&mut self, json: bool) -> Result<Exit, CliError> {
+    async fn follow(&mut self) -> Result<Exit, CliError> {
         let args = self.args;
         let mut from = args.from.map(Revision);
         if args.initial {
@@ -134,7 +133,7 @@ impl Watcher<'_, '_> {
             };
             self.outage.end();
             if args.command.is_empty() {
-                print(self.terminal, json, &changes)?;
+                print(self.terminal, &changes)?;
                 // The reader of the output waits for each change.
                 self.terminal.flush()?;
                 continue;
@@ -221,9 +220,9 @@ impl Watcher<'_, '_> {
     }
 }
 
-fn print(terminal: &mut Terminal<'_>, json: bool, changes: &Changes) -> Result<(), CliError> {
+fn print(terminal: &mut Terminal<'_>, changes: &Changes) -> Result<(), CliError> {
     let Changes { revision, events } = changes;
-    if json {
+    if terminal.is_json() {
         return terminal.json(&Encoded::new(|encoding| Line::new(changes, encoding))?);
     }
     for event in events {

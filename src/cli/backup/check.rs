@@ -16,14 +16,14 @@ use crate::error::{CliError, Exit};
 use crate::output::Terminal;
 
 /// Checks a backup and says what it is one of.
-pub(crate) fn check(terminal: &mut Terminal<'_>, json: bool, args: &BackupArgs) -> Result<Exit, CliError> {
+pub(crate) fn check(terminal: &mut Terminal<'_>, args: &BackupArgs) -> Result<Exit, CliError> {
     let path = &args.file;
     if chain::is_chain(path) {
-        return check_directory(terminal, json, args);
+        return check_directory(terminal, args);
     }
     let whole =
         check_file(&Source::new(path, &args.source.access())?.read_once(), &mut |note| terminal.note(note))?;
-    if json {
+    if terminal.is_json() {
         terminal.json(&WholeForm::new(&whole, path))?;
         return Ok(Exit::Done);
     }
@@ -40,12 +40,12 @@ pub(crate) fn check(terminal: &mut Terminal<'_>, json: bool, args: &BackupArgs) 
     Ok(Exit::Done)
 }
 
-fn check_directory(terminal: &mut Terminal<'_>, json: bool, args: &BackupArgs) -> Result<Exit, CliError> {
+fn check_directory(terminal: &mut Terminal<'_>, args: &BackupArgs) -> Result<Exit, CliError> {
     let (access, mut chains, mut singles, mut printed) =
         (args.source.access(), Vec::new(), Vec::new(), Ok(()));
     // A closed output must not hide a fault from the exit code.
     let mut print = |line: String| {
-        if !json && printed.is_ok() {
+        if !terminal.is_json() && printed.is_ok() {
             printed = terminal.line(&line);
         }
     };
@@ -67,7 +67,7 @@ fn check_directory(terminal: &mut Terminal<'_>, json: bool, args: &BackupArgs) -
             }
         }
     }
-    if json {
+    if terminal.is_json() {
         let holes = Vec::from_iter(holes.iter().map(holes::form));
         printed = terminal.json(&json!({ "chains": chains, "holes": holes, "backups": singles }));
     }

@@ -22,7 +22,6 @@ const FULL_EVERY_S: u64 = 86_400;
 pub(crate) async fn run(
     client: &KvClient,
     terminal: &mut Terminal<'_>,
-    json: bool,
     args: &BackupArgs,
 ) -> Result<Exit, CliError> {
     if args.file.as_os_str() == "-" || args.file.is_file() {
@@ -40,23 +39,23 @@ pub(crate) async fn run(
         keep: args.keep,
         full_every: args.full_every.unwrap_or(Duration::from_secs(FULL_EVERY_S)),
         new_chain: args.new_chain,
-        output: &|line| print(&mut terminal.borrow_mut(), json, line),
+        output: &|line| print(&mut terminal.borrow_mut(), line),
     };
     follow::run(settings, Box::pin(stop_signal()?), signal(SignalKind::user_defined1())?).await?;
     Ok(Exit::Done)
 }
 
 /// A closed output must not stop the backups, so its errors are ignored.
-fn print(terminal: &mut Terminal<'_>, json: bool, line: Line<'_>) {
+fn print(terminal: &mut Terminal<'_>, line: Line<'_>) {
     match line {
-        Line::Note(text) if json => {
+        Line::Note(text) if terminal.is_json() => {
             writeln!(terminal.stderr, "{}", printable::json_message(&json!({ "note": text }).to_string()))
                 .ok();
         }
         Line::Note(text) => terminal.note(text),
         Line::Event { event, chain, at, reason } => {
             let (chain, revision) = (chain.display().to_string(), at.revision.0);
-            let line = if json {
+            let line = if terminal.is_json() {
                 let form = json!({ "event": event, "chain": chain, "revision": revision, "time_ms": at.time_ms, "reason": reason });
                 printable::json_message(&form.to_string())
             } else {

@@ -13,16 +13,12 @@ use crate::error::{CliError, Exit};
 use crate::output::Terminal;
 
 /// Lists the backups and then the chains, each the oldest first.
-pub(crate) async fn list(
-    terminal: &mut Terminal<'_>,
-    json: bool,
-    args: &BackupArgs,
-) -> Result<Exit, CliError> {
+pub(crate) async fn list(terminal: &mut Terminal<'_>, args: &BackupArgs) -> Result<Exit, CliError> {
     let directory = Destination::new(&args.file, &args.source.access().s3)?.into_directory();
     let (backups, chains) = (retention::list(&directory).await?, chain::list(&directory).await?);
     let holes = chain::holes(&Vec::from_iter(chains.iter().map(Chain::without_truncated)));
     let path = |name: &str| directory.join(name).path().display().to_string();
-    if json {
+    if terminal.is_json() {
         let backups = backups.iter().map(|(name, bytes)| {
             let cluster_id = name.cluster_id.map(|id| id.to_string());
             json!({ "file": path(&name.text), "cluster_id": cluster_id, "bytes": bytes })

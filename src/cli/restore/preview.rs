@@ -20,7 +20,6 @@ use crate::stored::warn_of_conversion;
 pub(super) async fn run(
     client: &KvClient,
     terminal: &mut Terminal<'_>,
-    json: bool,
     source: &Source,
     args: &RestoreArgs,
 ) -> Result<Exit, CliError> {
@@ -46,7 +45,7 @@ pub(super) async fn run(
     };
     let mut plan =
         undo::Plan::new(client, Rows::of_backup(source, KeyRange::all().into())?, current, rules).await?;
-    let printed = report::preview(terminal, json, &mut plan).and_then(|()| terminal.flush());
+    let printed = report::preview(terminal, &mut plan).and_then(|()| terminal.flush());
     terminal.note("a full restore also replaces all leases, and ends the history and all watches");
     users.predict(terminal);
     let existing = [Action::Overwrite, Action::Delete, Action::Unchanged];

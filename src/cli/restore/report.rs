@@ -36,8 +36,8 @@ fn texts(action: Action, tally: &Tally) -> (&'static str, &'static str) {
 }
 
 /// Lists the keys that differ. Values are not printed, because they can be secrets.
-pub(super) fn preview(terminal: &mut Terminal<'_>, json: bool, plan: &mut Plan) -> Result<(), CliError> {
-    if json {
+pub(super) fn preview(terminal: &mut Terminal<'_>, plan: &mut Plan) -> Result<(), CliError> {
+    if terminal.is_json() {
         return preview_as_json(terminal, plan);
     }
     while let Some(Change { action, key, lease, .. }) = plan.pop()? {
@@ -79,8 +79,8 @@ pub(super) fn several_writes(plan: &Plan) -> String {
     )
 }
 
-pub(super) fn print(terminal: &mut Terminal<'_>, json: bool, tally: &Tally) -> Result<(), CliError> {
-    if json {
+pub(super) fn print(terminal: &mut Terminal<'_>, tally: &Tally) -> Result<(), CliError> {
+    if terminal.is_json() {
         return terminal.json(tally);
     }
     let Tally { source_revision, previous_revision, revision, writes, .. } = *tally;

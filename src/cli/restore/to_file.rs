@@ -16,7 +16,6 @@ use crate::stored::{Stored, warn_of_conversion};
 
 pub(super) async fn run(
     terminal: &mut Terminal<'_>,
-    json: bool,
     stored: &Stored<'_>,
     path: &Path,
     args: &RestoreArgs,
@@ -57,10 +56,9 @@ pub(super) async fn run(
         terminal.note("warning: the output has no users, roles and clients, so a restore of it does not enable authentication");
     }
     let (file, keys, revision) = (path.display().to_string(), header.keys, header.revision);
-    if json {
-        terminal.json(&serde_json::json!({ "file": file, "keys": keys, "backup_revision": revision }))?;
-    } else {
-        terminal.line(&format!("{file}: {} at revision {revision}", key_count(keys)))?;
-    }
+    terminal.result(
+        &serde_json::json!({ "file": file, "keys": keys, "backup_revision": revision }),
+        &format!("{file}: {} at revision {revision}", key_count(keys)),
+    )?;
     Ok(Exit::Done)
 }

@@ -23,7 +23,6 @@ use crate::{kv, past};
 pub(super) async fn run(
     client: &KvClient,
     terminal: &mut Terminal<'_>,
-    json: bool,
     stored: Option<Stored<'_>>,
     args: &RestoreArgs,
 ) -> Result<Exit, CliError> {
@@ -56,7 +55,7 @@ pub(super) async fn run(
     let revision = old.revision();
     let plan = Plan::new(client, old, current, rules).await.map_err(explain_compaction)?;
     let wanted = match plan.unmatched.first() {
-        None => return carry_out(client, terminal, json, plan, rules).await,
+        None => return carry_out(client, terminal, plan, rules).await,
         Some(Selector::Key(key)) => format!("the name '{}'", readable(key)),
         Some(Selector::Prefix(prefix)) => format!("the prefix '{}'", readable(prefix)),
         Some(Selector::Pattern(pattern)) => format!("a name that matches '{}'", readable(pattern)),
@@ -70,7 +69,6 @@ pub(super) async fn run(
 pub(crate) async fn import(
     client: &KvClient,
     terminal: &mut Terminal<'_>,
-    json: bool,
     path: &Path,
     args: &ImportArgs,
 ) -> Result<Exit, CliError> {
@@ -85,7 +83,7 @@ pub(crate) async fn import(
     let current =
         Rows::of_cluster(client, select(vec![Selector::Prefix(prefix)], rules)?, At::EachPage.into()).await?;
     let plan = Plan::new(client, rows, current, rules).await?;
-    carry_out(client, terminal, json, plan, rules).await
+    carry_out(client, terminal, plan, rules).await
 }
 
 fn select(selectors: Vec<Selector>, rules: Rules) -> Result<Selection, CliError> {
@@ -171,7 +169,6 @@ fn explain_compaction(error: impl Into<CliError>) -> CliError {
 async fn carry_out(
     client: &KvClient,
     terminal: &mut Terminal<'_>,
-    json: bool,
     mut plan: Plan,
     rules: Rules,
 ) -> Result<Exit, CliError> {
@@ -184,14 +181,14 @@ async fn carry_out(
         ));
     }
     if rules.is_dry_run {
-        report::preview(terminal, json, &mut plan)?;
-        if !json && !plan.fits_one_write() {
+        report::preview(terminal, &mut plan)?;
+        if !terminal.is_json() && !plan.fits_one_write() {
             terminal.line("the changes exceed the default limits of one write, so they may not be atomic")?;
         }
         return Ok(Exit::Done);
     }
     let announce = |plan: &Plan| {
-        if !json {
+        if !terminal.is_json() {
             terminal.note(&report::several_writes(plan));
         }
     };
@@ -200,7 +197,7 @@ async fn carry_out(
         _ = tokio::signal::ctrl_c() => Err(CliError::WritesInterrupted),
     };
     let too_large = written.map_err(|cause| report::failure(&plan, cause))?;
-    let (printed, counts) = (report::print(terminal, json, &plan.tally), &plan.tally.counts);
+    let (printed, counts) = (report::print(terminal, &plan.tally), &plan.tally.counts);
     match too_large {
         Some(key) => Err(CliError::TooLargeToRestore { count: counts[&Action::TooLarge], key: cell(&key) }),
         // Without these flags, a key that exists is to be kept anyway.
