@@ -107,10 +107,7 @@ pub(super) async fn run(
     let whole = match stored {
         Ok(whole) => whole,
         Err(error) => {
-            if !output.discard().await && !terminal.is_json() {
-                terminal
-                    .note("the incomplete upload could not be aborted, and its parts remain in the store");
-            }
+            discard(terminal, output).await;
             return Err(error);
         }
     };
@@ -227,4 +224,11 @@ async fn follow_up(
     let (Some(keep), Some(cluster_id)) = (keep, cluster_id) else { return Ok(0) };
     let deleted = retention::apply(stored, cluster_id, keep).await;
     Ok(deleted.map_err(|source| StorageError::Retention(Box::new(source)))?)
+}
+
+/// Removes what a failed command has written.
+pub(crate) async fn discard(terminal: &mut Terminal<'_>, output: Output) {
+    if !output.discard().await && !terminal.is_json() {
+        terminal.note("the incomplete upload could not be aborted, and its parts remain in the store");
+    }
 }

@@ -5,7 +5,7 @@ mod iroh;
 use std::fs::File;
 use std::io::{BufWriter, IsTerminal, Write};
 use std::sync::Arc;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use aspen_bench::http::{HttpNodes, HttpTarget};
 use aspen_bench::load::{self, Done};
@@ -103,7 +103,6 @@ async fn used_s(nodes: Option<&HttpNodes>) -> Option<f64> {
 }
 
 fn plan(args: &BenchArgs) -> Plan {
-    let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     Plan {
         clients: args.clients,
         connections: args.connections.unwrap_or(args.clients).min(args.clients),
@@ -114,7 +113,7 @@ fn plan(args: &BenchArgs) -> Plan {
         warmup: args.warmup,
         duration: args.duration,
         rate: args.rate,
-        seed: args.seed.unwrap_or(since_epoch.as_secs()),
+        seed: args.seed.unwrap_or(aspen_model::clock::now_ms() / 1_000),
     }
 }
 
@@ -135,7 +134,6 @@ fn follow(
     let done = done.clone();
     let task = async move {
         let began = tokio::time::Instant::now();
-        let _clear = ClearOnDrop(bar.clone());
         loop {
             let count = done.count();
             bar.set_position(position(count));
@@ -145,14 +143,6 @@ fn follow(
         }
     };
     Some(AbortOnDropHandle::new(tokio::spawn(task)))
-}
-
-struct ClearOnDrop(ProgressBar);
-
-impl Drop for ClearOnDrop {
-    fn drop(&mut self) {
-        self.0.finish_and_clear();
-    }
 }
 
 fn print(terminal: &mut Terminal<'_>, report: &Report) -> Result<(), CliError> {

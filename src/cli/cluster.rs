@@ -5,8 +5,7 @@ use std::collections::BTreeSet;
 use aspen_client::{Address, ClientError, KnownClusters, KvClient, printable};
 use aspen_model::duration::human_ms;
 use aspen_model::{
-    ClusterStatus, KeyRange, Member, MembershipChange, MembershipChanged, NodeId, NodeState, RangeRequest,
-    Role,
+    ClusterStatus, Member, MembershipChange, MembershipChanged, NodeId, NodeState, RangeRequest, Role,
 };
 
 use super::args::{MemberCommand, MemberRef};
@@ -201,15 +200,9 @@ async fn preferred_to(client: &KvClient, leader: NodeId) -> Option<NodeId> {
 }
 
 async fn list(client: &KvClient, terminal: &mut Terminal<'_>) -> Result<Exit, CliError> {
-    let mut status = client.status().await?;
+    let status = client.status().await?;
     if status.state == NodeState::Removed {
-        // It knows the members of the past. It refuses reads, so the client turns to another node, if it knows one.
-        let read = RangeRequest { limit: 1, keys_only: true, serializable: true, ..KeyRange::all().into() };
-        if client.read(read).await.is_ok() {
-            status = client.status().await?;
-        } else {
-            terminal.note(&format!("{}. This member list may be out of date", status.detail));
-        }
+        terminal.note(&format!("{}. This member list may be out of date", status.detail));
     }
     if terminal.is_json() {
         let listed = |member: &Member| Member { role: listed_role(member.role), ..member.clone() };

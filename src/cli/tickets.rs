@@ -18,17 +18,15 @@ pub(super) async fn ticket(
     command: Option<TicketCommand>,
 ) -> Result<Exit, CliError> {
     match command {
-        None => own(client, terminal).await?,
+        None => {
+            let ticket = client.peers().await?.ticket;
+            terminal.result(&serde_json::json!({ "ticket": ticket }), &ticket)?;
+        }
         Some(TicketCommand::New { ttl, uses }) => new(client, terminal, ttl, uses).await?,
         Some(TicketCommand::List) => list(client, terminal).await?,
         Some(TicketCommand::Revoke { id }) => revoke(client, terminal, id).await?,
     }
     Ok(Exit::Done)
-}
-
-async fn own(client: &KvClient, terminal: &mut Terminal<'_>) -> Result<(), CliError> {
-    let peers = client.peers().await?;
-    terminal.result(&serde_json::json!({ "ticket": peers.ticket }), &peers.ticket)
 }
 
 async fn new(client: &KvClient, terminal: &mut Terminal<'_>, ttl_s: u64, uses: u32) -> Result<(), CliError> {

@@ -6,9 +6,10 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use aspen_model::json::{ChangesForm, Encoding, ErrorForm, WatchForm};
+use aspen_model::json::{ChangesForm, Encoding, ErrorForm};
 use aspen_model::{Event, KeyRange, KvError, Revision};
 use bytes::{Bytes, BytesMut};
+use data_encoding::BASE64;
 use http_body_util::BodyExt;
 use hyper::Method;
 use hyper::body::Incoming;
@@ -40,7 +41,8 @@ pub struct Changes {
 /// A watch.
 pub struct Watch {
     client: KvClient,
-    form: WatchForm,
+    /// The path of its request, without the first revision.
+    path: String,
     /// The last revision of which all changes were told; none before the first answer of a watch from now on.
     seen: Option<Revision>,
     has_begun: bool,
@@ -66,22 +68,22 @@ impl KvClient {
     /// # Errors
     /// [`ClientError::Form`] for other ranges.
     pub fn watch(&self, range: &KeyRange, from: Option<Revision>) -> Result<Watch, ClientError> {
-        let encoding = Encoding::Base64;
-        let (mut key, mut prefix) = (None, None);
+        let mut path = "/watch?encoding=base64".to_owned();
+        // Of all characters of base64, these mean something else in a query.
+        let key = BASE64.encode(&range.key).replace('+', "%2B").replace('/', "%2F").replace('=', "%3D");
         if range.is_key() {
-            key = Some(encoding.encode(&range.key, &"key")?);
+            path += &format!("&key={key}");
         } else if *range == KeyRange::prefix(range.key.clone()) {
-            prefix = Some(encoding.encode(&range.key, &"prefix")?);
+            path += &format!("&prefix={key}");
         } else if *range != KeyRange::all() {
             return Err(KvError::BadRequest {
                 reason: "a watch must cover one key, a prefix, or all keys".to_owned(),
             }
             .into());
         }
-        let form = WatchForm { key, prefix, encoding, ..WatchForm::default() };
         let seen = from.map(|from| Revision(from.0.saturating_sub(1)));
         let (client, input, ready) = (self.clone(), BytesMut::new(), VecDeque::new());
-        Ok(Watch { client, form, seen, has_begun: false, body: None, heard_at: Instant::now(), input, ready })
+        Ok(Watch { client, path, seen, has_begun: false, body: None, heard_at: Instant::now(), input, ready })
     }
 }
 
@@ -182,15 +184,7 @@ impl Watch {
     }
 
     async fn open(&self) -> Result<(Address, Incoming), ClientError> {
-        let form = &self.form;
-        let mut path = "/watch?encoding=base64".to_owned();
-        for (name, value) in [("key", &form.key), ("prefix", &form.prefix)] {
-            if let Some(value) = value {
-                // Of all that stands in base64, these mean something else here.
-                let value = value.replace('+', "%2B").replace('/', "%2F").replace('=', "%3D");
-                path += &format!("&{name}={value}");
-            }
-        }
+        let mut path = self.path.clone();
         if let Some(seen) = self.seen {
             path += &format!("&from={}", seen.next());
         }

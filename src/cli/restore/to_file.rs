@@ -44,10 +44,7 @@ pub(super) async fn run(
     let header = match written {
         Ok(header) => header,
         Err(error) => {
-            if !output.discard().await {
-                terminal
-                    .note("the incomplete upload could not be aborted, and its parts remain in the store");
-            }
+            crate::backup::discard(terminal, output).await;
             return Err(error);
         }
     };

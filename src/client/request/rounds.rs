@@ -64,12 +64,6 @@ struct Progress {
 }
 
 impl Progress {
-    fn saw(&mut self, address: &Address) {
-        if !self.tried.contains(address) {
-            self.tried.push(address.clone());
-        }
-    }
-
     /// Keeps what an attempt taught, and gives the leader that it named.
     fn note(&mut self, address: &Address, again: Again) -> Option<Address> {
         self.hope = self.hope.max(again.hope());
@@ -190,7 +184,9 @@ impl Http {
             // An attempt without time would replace the true cause in the error.
             if let Some(address) = queue.pop_front_if(|_| is_next_due && !call.deadline.has_passed()) {
                 asked.push(address.clone());
-                progress.saw(&address);
+                if !progress.tried.contains(&address) {
+                    progress.tried.push(address.clone());
+                }
                 let new_pool = (!in_flight.is_empty()).then(|| self.connections.empty_pool());
                 in_flight.push(self.ask(new_pool, call, judge, address, &has_received));
             }
