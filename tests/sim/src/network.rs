@@ -23,7 +23,7 @@ mod stream;
 mod vouching;
 mod weather;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::time::{Duration, Instant};
@@ -97,12 +97,28 @@ struct Link {
     life: u64,
 }
 
+/// The machines of a restore drill. They find each other by their keys before they find the originals.
+#[derive(Default)]
+struct Drill {
+    machines: BTreeSet<Address>,
+    /// Whether a firewall keeps them from all other machines. Clients reach both sides.
+    is_fenced: bool,
+}
+
+impl Drill {
+    fn separates(&self, one: Address, other: Address) -> bool {
+        self.machines.contains(&one) != self.machines.contains(&other)
+            && ![one, other].contains(&Address::CLIENTS)
+    }
+}
+
 struct Inner {
     world: World,
     timeouts: LinkTimeouts,
     /// Messages on their way belong to no node: they arrive although their sender is gone.
     way: NodeHandle,
     weather: Mutex<Weather>,
+    drill: Mutex<Drill>,
     stations: Mutex<BTreeMap<Address, Arc<Station>>>,
     /// The key of each machine, and the last node ID that it has run under. The weather knows it by that ID.
     machines: Mutex<BTreeMap<Address, (PublicKey, NodeId)>>,
@@ -120,6 +136,7 @@ impl Network {
             timeouts,
             way: Handle::current().create_node().name("network").build(),
             weather: Mutex::default(),
+            drill: Mutex::default(),
             stations: Mutex::default(),
             machines: Mutex::new([(Address::CLIENTS, (PublicKey::default(), CLIENTS))].into()),
             names: Mutex::default(),
@@ -131,6 +148,17 @@ impl Network {
     /// What the links are like.
     pub fn weather(&self) -> MutexGuard<'_, Weather> {
         lock(&self.0.weather)
+    }
+
+    /// Puts these machines into a network of their own, behind a firewall.
+    pub fn close_firewall(&self, machines: BTreeSet<Address>) {
+        *lock(&self.0.drill) = Drill { machines, is_fenced: true };
+    }
+
+    /// Lets those machines and the others reach each other.
+    pub fn open_firewall(&self) {
+        self.0.world.milestone(CLIENTS, "FAULT the firewall opens");
+        lock(&self.0.drill).is_fenced = false;
     }
 
     /// Gives a machine with this key an address.
@@ -225,10 +253,12 @@ impl Network {
         lock(&self.0.machines).iter().filter(|(_, (it, _))| it == key).map(|(address, _)| *address).collect()
     }
 
-    /// The running machine that a key leads to: the one that has last connected with it, or else the oldest.
+    /// The running machine that a key leads to: the one that has last connected with it, or else the oldest of the nearest.
     fn route(&self, from: Address, key: &PublicKey) -> Option<Address> {
         let last = self.station(from).and_then(|own| own.hellos().accepted.get(key).map(|(at, _)| *at));
-        last.into_iter().chain(self.machines_with(key)).find(|address| self.is_up(*address))
+        let mut machines = self.machines_with(key);
+        machines.sort_by_key(|to| lock(&self.0.drill).separates(from, *to));
+        last.into_iter().chain(machines).find(|address| self.is_up(*address))
     }
 
     fn delay(&self, from: Address, to: Address) -> Duration {
@@ -236,7 +266,9 @@ impl Network {
     }
 
     fn is_cut(&self, from: Address, to: Address) -> bool {
-        self.weather().is_cut(self.id_at(from), self.id_at(to))
+        let drill = lock(&self.0.drill);
+        drill.is_fenced && drill.separates(from, to)
+            || self.weather().is_cut(self.id_at(from), self.id_at(to))
     }
 
     /// One message's way. Says whether it arrives.

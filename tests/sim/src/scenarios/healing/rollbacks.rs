@@ -8,10 +8,12 @@
 //! in the end, all hosts vote and serve, unless proofs bar a majority and a finding says so
 //! ```
 
+mod copies;
 mod many_disks;
 mod one_disk;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use aspen_membership::application::Decision;
 use aspen_model::ClusterVersion;
@@ -39,6 +41,9 @@ pub(in crate::scenarios) const SCENARIO: Scenario =
 
 /// The number of schedules, which consecutive seeds take in turn.
 pub(crate) const SCHEDULES_COUNT: u64 = Schedule::CYCLE.len() as u64;
+
+/// Time in which members tell each other how far they have got, and collect vouchers.
+const TELLING: Duration = Duration::from_secs(3);
 
 /// The rule that an injected bug of this scenario breaks, and the first seed of the schedule that shows it.
 pub(crate) fn rule_and_seed_for(bug: Bug) -> Option<(&'static str, u64)> {
@@ -80,7 +85,7 @@ enum Schedule {
     Mistake,
     /// B is a sole voter again while A and C are down, and purges its log before they return.
     HiddenFork,
-    /// Copies of B and C start while those run.
+    /// Copies of any members start while those run, and the originals then reboot.
     Copies,
     /// B and C are rolled back, and A may be too.
     Majority,
@@ -88,10 +93,16 @@ enum Schedule {
     NoVolumes,
     /// A sole voter loses power while it adds members.
     Growing,
+    /// Copies of a majority serve behind a firewall, which then opens.
+    Drill,
+    /// B and C serve from their backups for a while, and then get their current disks back.
+    CurrentDisks,
+    /// A runs when B returns, but its disk has failed.
+    WitnessFails,
 }
 
 impl Schedule {
-    const CYCLE: [Self; 14] = [
+    const CYCLE: [Self; 17] = [
         Self::AmongAll,
         Self::Refused,
         Self::WitnessLeaves,
@@ -106,6 +117,9 @@ impl Schedule {
         Self::Majority,
         Self::NoVolumes,
         Self::Growing,
+        Self::Drill,
+        Self::CurrentDisks,
+        Self::WitnessFails,
     ];
 
     fn of_this_seed() -> Self {
@@ -121,7 +135,7 @@ impl Schedule {
     fn versions(self) -> &'static [ClusterVersion] {
         const NEWEST: ClusterVersion = ClusterVersion::NEWEST;
         match self {
-            Self::Fork | Self::Resumed => &[NEWEST],
+            Self::Fork | Self::Resumed | Self::Drill | Self::CurrentDisks => &[NEWEST],
             _ => &[NEWEST, NEWEST, ClusterVersion::FOURTH, ClusterVersion::THIRD],
         }
     }
@@ -137,7 +151,10 @@ impl Schedule {
             Self::EarlierMembers => one_disk::return_to_earlier_members(fleet, ledger).await,
             Self::Mistake => one_disk::correct_a_mistake(fleet, ledger).await,
             Self::HiddenFork => one_disk::hide_a_fork(fleet, ledger).await,
-            Self::Copies => many_disks::start_copies(fleet, ledger).await,
+            Self::Copies => copies::run_beside_originals(fleet, ledger).await,
+            Self::Drill => copies::run_drill(fleet, ledger).await,
+            Self::CurrentDisks => copies::return_current_disks(fleet, ledger).await,
+            Self::WitnessFails => one_disk::fail_witness(fleet, ledger).await,
             Self::Majority => return many_disks::roll_back_majority(fleet, ledger).await,
             Self::NoVolumes => many_disks::boot_without_volumes(fleet, ledger).await,
             Self::Growing => many_disks::cut_power_while_growing(fleet, ledger).await,
@@ -149,7 +166,13 @@ impl Schedule {
 fn settings() -> Settings {
     let grows =
         matches!(Schedule::of_this_seed(), Schedule::SoleVoter | Schedule::HiddenFork | Schedule::Growing);
-    Settings { voters: if grows { 1 } else { 3 }, faults: Vec::new(), ..super::settings() }
+    let mut settings =
+        Settings { voters: if grows { 1 } else { 3 }, faults: Vec::new(), ..super::settings() };
+    if Schedule::of_this_seed() == Schedule::CurrentDisks {
+        // A diverged node returns only while the leader's log has its last entry.
+        (settings.log_kept, settings.lag_max) = (1_000, 2_000);
+    }
+    settings
 }
 
 fn script(run: Run) -> BoxFuture<'static, Result<(), Violation>> {

@@ -1,4 +1,4 @@
-//! Schedules in which several disks are put back, copied or missing, and one in which a power cut looks like a rollback.
+//! Schedules in which several disks are put back or missing, and one in which a power cut looks like a rollback.
 
 use aspen_membership::history::findings::TOO_MANY_ROLLED_BACK;
 use aspen_membership::history::testimony::Stage;
@@ -18,19 +18,6 @@ use crate::world::Violation;
 pub(super) enum Quorum {
     Remains,
     NeedsRecovery,
-}
-
-/// Copies of two running members start on other machines.
-pub(super) async fn start_copies(fleet: &Fleet, ledger: &Ledger) {
-    let [a, b, c] = shuffled(fleet);
-    start_writers(&fleet.declared, ledger);
-    let copies = [b, c].map(|original| (fleet.copy_of(&original), original.machine.image()));
-    ledger.write(&a, chance::between(1, 20)).await;
-    sleep(chance::millis(0, chance::one_of(&[0, 3_000]))).await;
-    copies.iter().for_each(|(copy, image)| copy.start_on(image, Past::Stray));
-    linger().await;
-    ledger.write(&a, 1).await;
-    copies.iter().for_each(|(copy, _)| copy.stop());
 }
 
 /// B and C are put back to different moments. A keeps its disk, or has one that holds all acknowledged writes, and answers.

@@ -10,18 +10,15 @@ use super::super::fleet::{Fleet, Form};
 use super::super::ledger::Ledger;
 use super::super::server::Server;
 use super::super::{POLL_INTERVAL, linger, until};
-use super::{Schedule, roll_back, shuffled, start_writers, wipe_diverged};
+use super::{Schedule, TELLING, roll_back, shuffled, start_writers, wipe_diverged};
 use crate::chance;
 use crate::invariants::Invariants;
-use crate::machine::Past;
+use crate::machine::{End, Past};
 use crate::nemesis::membership::hand_over;
 use crate::world::lock;
 
 /// Time after which a node that only defers to a longer log has campaigned.
 const OUTLASTS_DEFERRING: Duration = Duration::from_secs(40);
-
-/// Time in which members tell each other how far they have got, and collect vouchers.
-const TELLING: Duration = Duration::from_secs(3);
 
 pub(super) async fn forget_writes(fleet: &Fleet, ledger: &Ledger, schedule: Schedule) {
     let [a, b, c] = shuffled(fleet);
@@ -56,6 +53,33 @@ pub(super) async fn forget_writes(fleet: &Fleet, ledger: &Ledger, schedule: Sche
         sleep(chance::millis(0, chance::one_of(&[0, 3_000]))).await;
         c.machine.start();
     }
+}
+
+/// The disk of A returns only errors when B asks, and A is down when C returns.
+pub(super) async fn fail_witness(fleet: &Fleet, ledger: &Ledger) {
+    let [a, b, c] = shuffled(fleet);
+    c.crash();
+    let image = b.machine.image();
+    b.restart();
+    ledger.write(&a, chance::between(1, 20)).await;
+    until(|| has_stored_start(&a, &b)).await;
+    sleep(TELLING).await;
+    roll_back(&b, &image, Past::RolledBack);
+    // A new process has none of its entries in memory.
+    if chance::happens(0.7) {
+        a.restart();
+        until(|| a.machine.running().is_some()).await;
+    }
+    a.machine.tell("FAULT its disk returns only errors");
+    a.machine.disk().cut_power();
+    b.machine.start();
+    until(|| b.machine.stage().is_some_and(|stage| stage != Stage::Asking)).await;
+    sleep(TELLING).await;
+    a.machine.end(End::PowerCut);
+    c.machine.start();
+    start_writers(&fleet.declared, ledger);
+    linger().await;
+    a.machine.start();
 }
 
 /// The leader resumes from a snapshot with memory, while the others run.
