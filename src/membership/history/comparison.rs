@@ -80,8 +80,12 @@ pub fn decide(vote: &Vote, question: &Question, reply: &Reply, checked: Checked)
 pub fn is_contradicted(own: &Reached, vote: &Vote, mut ids: impl Iterator<Item = LogId>) -> bool {
     // A deposed leader may well have other entries.
     let Some(committed) = own.log.filter(|_| Some(*vote) >= own.vote) else { return false };
-    // Within one log, IDs have the same order as their indexes.
-    ids.any(|id| id.cmp(&committed) != id.index.cmp(&committed.index))
+    ids.any(|id| are_of_two_logs(id, committed))
+}
+
+/// Whether no log can have both entries. Within one log, IDs have the same order as their indexes.
+pub(super) fn are_of_two_logs(one: LogId, other: LogId) -> bool {
+    one.cmp(&other) != one.index.cmp(&other.index)
 }
 
 #[cfg(test)]

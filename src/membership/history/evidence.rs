@@ -2,7 +2,7 @@
 //!
 //! # Invariants
 //! - Nothing is remembered that a power cut could take back: the end of a log that is not committed never counts.
-//! - A process that still asks replaces no evidence. It may be a copy whose original runs.
+//! - A process that still asks, or whose history is not compared yet, replaces no evidence. It may be a copy whose original runs.
 //! - A message that a later one may have overtaken proves nothing.
 
 #[cfg(test)]
@@ -20,8 +20,8 @@ use super::testimony::Introduction;
 pub(super) struct Evidence {
     /// The last process that has taken part, with the furthest that it has said.
     pub known: Option<Process>,
-    /// A later process that was accepted while it asked.
-    asking: Option<Process>,
+    /// A later process that was accepted on trial.
+    on_trial: Option<Process>,
     /// Whether `known` has itself told of its commit. A power cut may take that back from its predecessor, but not the entry.
     has_told: bool,
     /// When either last changed.
@@ -45,11 +45,11 @@ impl Evidence {
 
     /// The last process that was accepted.
     pub fn latest(&self) -> Option<Process> {
-        self.asking.or(self.known)
+        self.on_trial.or(self.known)
     }
 
     pub fn has_accepted(&self, process: &Process) -> bool {
-        [self.known, self.asking].iter().flatten().any(|it| is_same(it, process))
+        [self.known, self.on_trial].iter().flatten().any(|it| is_same(it, process))
     }
 
     /// Weighs an introduction that was made after `began`. The node has `acknowledged` a committed entry to this leader.
@@ -77,18 +77,26 @@ impl Evidence {
         if is_behind { Weight::Behind(known) } else { Weight::UpToDate }
     }
 
-    /// Notes a process that is accepted.
+    /// Notes a process that is accepted. One that still asks is on trial.
     pub fn accept(&mut self, other: &Introduction, began: Instant, now: Instant) {
-        let (next, before) = (other.process, (self.known, self.asking));
+        let is_known = self.known.is_some_and(|known| is_same(&known, &other.process));
+        if is_known || other.testimony.as_ref().is_some_and(|it| it.stage.waits()) {
+            return self.accept_on_trial(other.process, began, now);
+        }
+        self.replace(other.process);
+        self.changed_at = Some(now);
+    }
+
+    /// Notes a process that replaces the known one only once it says how far it has got.
+    pub fn accept_on_trial(&mut self, next: Process, began: Instant, now: Instant) {
+        let before = self.on_trial;
         if self.known.is_some_and(|known| is_same(&known, &next)) {
             // It runs, so a process that began to ask before this message is a copy.
-            self.asking = self.asking.filter(|_| self.changed_at.is_some_and(|at| at >= began));
-        } else if other.testimony.as_ref().is_some_and(|it| it.stage.waits()) {
-            self.asking = Some(self.asking.filter(|asking| is_same(asking, &next)).unwrap_or(next));
+            self.on_trial = self.on_trial.filter(|_| self.changed_at.is_some_and(|at| at >= began));
         } else {
-            self.replace(next);
+            self.on_trial = Some(self.on_trial.filter(|on_trial| is_same(on_trial, &next)).unwrap_or(next));
         }
-        if before != (self.known, self.asking) {
+        if before != self.on_trial {
             self.changed_at = Some(now);
         }
     }
@@ -101,14 +109,14 @@ impl Evidence {
     /// Notes how far a process has got, and returns the furthest that the node has said.
     pub fn advance(&mut self, boot: u64, reached: Reached, now: Instant) -> Reached {
         let before = self.known;
-        if let Some(asking) = self.asking.filter(|asking| asking.boot == boot) {
+        if let Some(on_trial) = self.on_trial.filter(|on_trial| on_trial.boot == boot) {
             let is_overtaken = |known: &Process| {
-                known.incarnation == asking.incarnation && asking.reached.lacks(&known.reached)
+                known.incarnation == on_trial.incarnation && on_trial.reached.lacks(&known.reached)
             };
             match self.known.filter(is_overtaken) {
                 // Its original has gone on meanwhile.
                 Some(original) => return original.reached,
-                None => self.replace(asking),
+                None => self.replace(on_trial),
             }
         }
         // Another process of the node may have been accepted since.
@@ -128,7 +136,7 @@ impl Evidence {
         let log =
             self.known.filter(|known| known.incarnation == next.incarnation).and_then(|it| it.reached.log);
         self.has_told = false;
-        (self.known, self.asking) =
+        (self.known, self.on_trial) =
             (Some(Process { reached: Reached { log, ..next.reached }, ..next }), None);
     }
 }

@@ -96,7 +96,7 @@ impl Participation {
             let message = format!(
                 "nodes {low} and {high} have the same cluster ID, but have committed different writes, so they do not connect"
             );
-            let action = "a data directory was rolled back unnoticed. Start all members: those that a majority has left behind then stop, and `aspen status` on them says what to do. If both sides serve, keep clients away from one, and stop it";
+            let action = "if one of the two runs on a copy of a machine, as in a restore drill, stop the copies. Otherwise a data directory was rolled back unnoticed. Start all members: those that a majority has left behind then stop, and `aspen status` on them says what to do. If both sides serve, keep clients away from one, and stop it";
             Finding::new(Severity::Critical, "members_differ", message, action)
         });
         self.too_many_rolled_back(own).into_iter().chain(exclusion).chain(differing).chain(foreign).collect()

@@ -188,6 +188,8 @@ pub struct Participation {
     untold: BTreeSet<PublicKey>,
     evidence: BTreeMap<PublicKey, Evidence>,
     pub(super) witnessed: BTreeMap<PublicKey, Witnessed>,
+    /// The IDs under which a process has lately agreed with this node's history, and when it last did.
+    agreed_at: BTreeMap<NodeId, Instant>,
     /// The known keys that have lately spoken for another cluster.
     pub(super) foreign: BTreeMap<PublicKey, (NodeId, ClusterId, Instant)>,
 }
@@ -213,6 +215,7 @@ impl Participation {
             untold: BTreeSet::new(),
             evidence: processes.into_iter().map(|(key, known)| (key, Evidence::recalled(known))).collect(),
             witnessed: BTreeMap::new(),
+            agreed_at: BTreeMap::new(),
             foreign: BTreeMap::new(),
         };
         participation.settle(own);
@@ -339,6 +342,7 @@ impl Participation {
         let is_fresh = |at: &Instant| now.saturating_duration_since(*at) < fresh;
         self.witnessed.retain(|_, witnessed| is_fresh(&witnessed.at));
         self.witnessed.values_mut().for_each(|it| it.differed_at = it.differed_at.filter(is_fresh));
+        self.agreed_at.retain(|_, at| is_fresh(at));
         self.foreign.retain(|_, (.., at)| is_fresh(at));
         self.objection = self.objection.filter(|(_, at)| is_fresh(at));
     }
@@ -349,12 +353,19 @@ impl Participation {
             self.proofs.exclusion.get_or_insert(Exclusion::RolledBack { witness: proof.witness });
         }
         self.forget_old_proofs(own);
-        self.stop_if_outvoted(own);
         let has_answered = |id: &NodeId| self.witnessed.values().any(|it| it.introduction.node_id == *id);
         // The unresponsive voters get one heartbeat, because they may have just returned.
         self.has_asked |= own.now >= self.started_at + self.timing.heartbeat
             && self.awaited.as_ref().is_some_and(|awaited| awaited.iter().all(has_answered));
         self.has_caught_up |= own.has_caught_up && self.has_asked;
+        if own.has_leader {
+            // A majority agrees with this node, but a follower does not know which voters form it.
+            self.agreed_at.extend(own.membership.voter_ids().map(|voter| (voter, own.now)));
+        }
+        // The originals get the time of one round to answer, because their copies may be quicker.
+        if self.has_asked {
+            self.stop_if_outvoted(own);
+        }
         self.stage = match self.proofs.exclusion {
             Some(Exclusion::RolledBack { .. }) => Stage::Barred,
             Some(Exclusion::Diverged { .. }) => Stage::Diverged,
@@ -376,8 +387,13 @@ impl Participation {
         }
     }
 
-    /// Stops this node if another history is served, and the voters that hold it leave this one no majority.
+    /// Stops this node if another history is served, and the voters that hold it leave this one no majority. A voter does not
+    /// count if a process with its ID has lately agreed with this node, because the process that differs may run on a copy.
     fn stop_if_outvoted(&mut self, own: &Own) {
+        #[cfg(madsim)]
+        if planted::has(Bug::CopiesOutvote) {
+            self.agreed_at.clear();
+        }
         // One with an older membership may be a sole voter of the past, which stops once it has heard this node.
         let index = |membership: Option<LogId>| membership.map(|it| it.index);
         let serving = self.differing().find(|(_, it)| {
@@ -386,7 +402,8 @@ impl Participation {
         let Some((other, revision)) = serving.map(|(other, testimony)| (other, testimony.revision)) else {
             return;
         };
-        if !own.is_quorum(|voter| self.differing().all(|(other, _)| other != voter)) {
+        let differs = |voter| self.differing().any(|(other, _)| other == voter);
+        if !own.is_quorum(|voter| self.agreed_at.contains_key(&voter) || !differs(voter)) {
             self.proofs.exclusion.get_or_insert(Exclusion::Diverged { other, revision: Some(revision) });
         }
     }

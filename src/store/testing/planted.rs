@@ -117,11 +117,13 @@ pub enum Bug {
     ForeignRefusalCounts,
     /// A learner is promoted if it lacks only few entries, whatever its disk says.
     PromotedWithoutData,
+    /// Copies with another history outvote a member that their originals agree with.
+    CopiesOutvote,
 }
 
 impl Bug {
     /// All of them.
-    pub const ALL: [Self; 53] = [
+    pub const ALL: [Self; 54] = [
         Self::FlushBeforeSync,
         Self::VoteNotSynced,
         Self::PurgePastCheckpoint,
@@ -175,6 +177,7 @@ impl Bug {
         Self::HealsIntoFork,
         Self::ForeignRefusalCounts,
         Self::PromotedWithoutData,
+        Self::CopiesOutvote,
     ];
 
     /// The bug in a few words.
@@ -233,6 +236,7 @@ impl Bug {
             Self::HealsIntoFork => "rollback: intact member heals into a fork",
             Self::ForeignRefusalCounts => "rollback: another cluster makes intact members heal",
             Self::PromotedWithoutData => "healing: learner promoted without the data",
+            Self::CopiesOutvote => "rollback: copies outvote a member",
         }
     }
 }

@@ -11,6 +11,7 @@ use aspen_store::testing::planted::{self, Bug};
 use aspen_store::types::LogId;
 
 use super::{Action, Objection, Own, Participation, Witnessed};
+use crate::history::comparison::are_of_two_logs;
 use crate::history::evidence::Weight;
 use crate::history::testimony::{Introduction, Lead, Prospect, Response, Stage, Testimony};
 
@@ -51,11 +52,18 @@ impl Meeting<'_> {
         self.relation.is_some_and(|relation| relation != Relation::Contains)
     }
 
-    /// Whether the two have committed different entries. Of the two, the one that is further can tell.
+    /// Whether the two have committed different entries. The one that is further can tell, and the other only by the log IDs.
     fn differs(&self, own: &Own) -> bool {
-        let index = self.testimony().and_then(|it| it.committed).map(|position| position.log_id.index);
+        let theirs = self.testimony().and_then(|it| it.committed).map(|position| position.log_id);
+        let can_tell =
+            |(theirs, own): (LogId, LogId)| theirs.index <= own.index || are_of_two_logs(theirs, own);
         let is_reported = self.testimony().and_then(|it| it.response.as_ref()).is_some_and(|it| it.differs);
-        is_reported || self.is_ahead_or_apart() && index <= own.committed.map(|committed| committed.index)
+        is_reported || self.is_ahead_or_apart() && theirs.zip(own.committed).is_some_and(can_tell)
+    }
+
+    /// Whether the other is a caller that is further than this node. Neither of the two has compared their histories yet.
+    fn is_uncompared(&self) -> bool {
+        self.is_ahead_or_apart() && self.testimony().is_some_and(|it| it.response.is_none())
     }
 }
 
@@ -246,7 +254,12 @@ impl Participation {
             (Weight::Overtaken, None) => return Verdict::Refuse(Refusal::Again),
             (Weight::UpToDate, None) => {}
         }
-        evidence.accept(other, began, own.now);
+        if meeting.is_uncompared() {
+            evidence.accept_on_trial(process, began, own.now);
+        } else {
+            evidence.accept(other, began, own.now);
+            self.agreed_at.insert(node_id, own.now);
+        }
         self.evidence.insert(key, evidence);
         Verdict::Accept
     }

@@ -145,6 +145,15 @@ impl Node {
         self.meets_so(other, |_| {})
     }
 
+    /// Meets processes of these nodes that serve another history.
+    fn meets_fork(&mut self, nodes: &[u64]) -> Stage {
+        for node in nodes {
+            let serving = introduction(*node, 9).restarted(20).with(|it| it.prospect = Prospect::Serves);
+            self.meets_so(&serving, |it| it.relation = Some(Relation::Twin));
+        }
+        self.machine.stage()
+    }
+
     fn says(&self) -> String {
         format!("{:?}", self.machine.findings(&self.own, Setting { dir: Path::new("/data"), has_list: true }))
     }
@@ -202,6 +211,7 @@ fn a_node_of_another_cluster_changes_nothing() {
 #[test]
 fn a_witness_that_the_others_have_left_behind_bars_nobody_and_stops() {
     let mut node = Node::new();
+    node.after(SECOND, Event::Asked);
     let serving = |id| introduction(id, 9).restarted(20).with(|it| it.prospect = Prospect::Serves);
     assert_eq!(
         node.meets_so(&serving(2), |it| it.relation = Some(Relation::Twin)),
@@ -227,7 +237,7 @@ fn a_history_with_an_older_membership_stops_no_node() {
                 .with(|it| (it.prospect, it.membership) = (Prospect::Serves, Some(membership)));
             node.meets_so(&serving, |it| it.relation = Some(Relation::Twin));
         }
-        assert_eq!(node.machine.stage() == Stage::Diverged, has_diverged);
+        assert_eq!(node.after(SECOND, Event::Asked) == Stage::Diverged, has_diverged);
     }
 }
 
@@ -391,4 +401,42 @@ fn a_barred_sole_voter_is_not_named_for_a_recovery() {
     node.restart();
     assert!(node.says().contains("was rolled back") && !node.says().contains("has the newest data"));
     assert!(node.says().contains("the only copy") && !node.says().contains("new ID by itself"));
+}
+
+#[test]
+fn copies_outvote_no_node_while_an_original_agrees_with_it() {
+    let mut node = Node::new();
+    assert_eq!(node.meets_fork(&[2, 3]), Stage::Asking);
+    node.meets(&introduction(2, 10));
+    node.after(SECOND, Event::Asked);
+    assert_eq!(node.meets_fork(&[2, 3]), Stage::Member);
+    assert!(node.says().contains("members_differ"));
+    node.own.now += TIMING.fresh();
+    assert_eq!(node.meets_fork(&[2, 3]), Stage::Diverged);
+}
+
+#[test]
+fn copies_outvote_no_follower_of_a_leader_and_none_during_an_election() {
+    let mut node = Node::among(&[1, 2, 3, 4, 5]);
+    for has_leader in [true, false] {
+        node.own.has_leader = has_leader;
+        node.after(SECOND, Event::Asked);
+        assert_eq!(node.meets_fork(&[2, 3, 4, 5]), Stage::Member);
+    }
+}
+
+#[test]
+fn a_copy_with_a_longer_history_does_not_make_its_original_look_behind() {
+    let mut node = Node::new();
+    node.meets(&introduction(2, 50).restarted(20));
+    assert_eq!(node.meets(&introduction(2, 10)), Verdict::Accept);
+}
+
+#[test]
+fn a_longer_history_of_an_earlier_term_differs_and_is_no_rollback() {
+    let mut node = Node::new();
+    (node.own.end, node.own.committed) = (Some(entry(3, 11)), Some(entry(3, 11)));
+    node.meets(&introduction(2, 10).restarted(20));
+    let verdict = node.meets_so(&introduction(2, 50), |it| it.relation = Some(Relation::Lacks));
+    assert_eq!((verdict, node.machine.proofs().known.len()), (Verdict::Refuse(Refusal::Differs), 0));
 }
