@@ -26,7 +26,7 @@ use aspen_membership::recovery;
 use aspen_model::{ClusterId, ClusterVersion, NodeId, PublicKey};
 use aspen_store::history::{History, Position};
 use aspen_store::metadata::Metadata;
-use aspen_store::metadata::proofs::Proof;
+use aspen_store::metadata::proofs::{Proof, Proofs};
 use aspen_store::metadata::rollback::{Process, Reached};
 use aspen_store::runtime;
 use aspen_store::state::StateReader;
@@ -36,6 +36,7 @@ use async_trait::async_trait;
 use futures::future::BoxFuture;
 use openraft::ServerState;
 use tokio::sync::{Notify, watch};
+use tokio::task::JoinHandle;
 
 pub use self::inbound::{LeaderCheck, Withheld};
 pub use self::upkeep::{REACHED_TELL_INTERVAL_MS, Report};
@@ -110,13 +111,13 @@ pub struct Caller {
 pub struct Guard {
     parts: GuardParts,
     history: History,
-    machine: Mutex<Participation>,
+    machine: Arc<Mutex<Participation>>,
     stages: watch::Sender<(Stage, recovery::watch::Stage)>,
     /// Counts accepted hellos. A comparison with a leader holds until the next one.
     hellos: AtomicU64,
     compared: tokio::sync::Mutex<Option<inbound::Compared>>,
     /// Held while the proofs are written, so that older ones never replace newer ones.
-    storing: tokio::sync::Mutex<()>,
+    storing: Arc<tokio::sync::Mutex<()>>,
     ask: Notify,
 }
 
@@ -135,7 +136,7 @@ impl Guard {
         freshness.gate.set_stage(raft, machine.stage());
         Arc::new(Self {
             stages: watch::Sender::new((machine.stage(), Default::default())),
-            machine: Mutex::new(machine),
+            machine: Arc::new(Mutex::new(machine)),
             history,
             parts,
             hellos: AtomicU64::new(0),
@@ -158,6 +159,11 @@ impl Guard {
     /// Why this node serves no request, if it is excluded or a member objects to it.
     pub fn reason(&self) -> Option<String> {
         self.lock().reason(self.parts.metadata.node_id())
+    }
+
+    /// What this node knows about rollbacks. The disk may not have all of it yet.
+    pub fn proofs(&self) -> Proofs {
+        self.lock().proofs().clone()
     }
 
     /// See [`Participation::is_taken_for_copy`].
@@ -194,7 +200,7 @@ impl Guard {
         })
     }
 
-    /// Takes the introduction of a member, or of a machine that the settings name. Any proof is on disk when it returns.
+    /// Takes the introduction of a member, or of a machine that the settings name.
     pub fn meet<'a>(
         &'a self,
         caller: Caller,
@@ -370,7 +376,9 @@ impl Guard {
         let mut answer = None;
         for action in actions {
             match action {
-                Action::Store => self.store().await,
+                Action::Store if self.stage().is_excluded() => drop(self.store().await),
+                // A witness whose disk hangs or fails must still tell the other node, which stores the proof too.
+                Action::Store => drop(self.store()),
                 Action::Disconnect(_) => {}
                 Action::Ask => self.ask_now(),
                 Action::Report(Proof { node_id, witness, .. }) => tracing::warn!(
@@ -384,13 +392,17 @@ impl Guard {
         answer
     }
 
-    /// If this fails, the proofs hold in memory, and the upkeep tries again.
-    async fn store(&self) {
-        let _turn = self.storing.lock().await;
-        let (metadata, proofs) = (self.parts.metadata.clone(), self.lock().proofs().clone());
-        if let Ok(Err(error)) = runtime::blocking(move || metadata.save_proofs(proofs)).await {
-            tracing::warn!("could not store the proofs of rollbacks, retrying: {error}");
-        }
+    /// Writes the proofs in a task, which outlasts its caller. If that fails, they hold in memory, and the upkeep tries again.
+    fn store(&self) -> JoinHandle<()> {
+        let (storing, machine) = (self.storing.clone(), self.machine.clone());
+        let metadata = self.parts.metadata.clone();
+        tokio::spawn(async move {
+            let _turn = storing.lock().await;
+            let proofs = lock(&machine).proofs().clone();
+            if let Ok(Err(error)) = runtime::blocking(move || metadata.save_proofs(proofs)).await {
+                tracing::warn!("could not store the proofs of rollbacks, retrying: {error}");
+            }
+        })
     }
 
     fn own(&self) -> Own {
@@ -398,8 +410,12 @@ impl Guard {
     }
 
     fn lock(&self) -> MutexGuard<'_, Participation> {
-        self.machine.lock().expect("no code panics while it holds this lock")
+        lock(&self.machine)
     }
+}
+
+fn lock(machine: &Mutex<Participation>) -> MutexGuard<'_, Participation> {
+    machine.lock().expect("no code panics while it holds this lock")
 }
 
 fn process(GuardParts { metadata, storage, boot, supports, .. }: &GuardParts) -> Process {

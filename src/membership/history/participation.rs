@@ -9,7 +9,7 @@
 //! `elections` those for votes.
 //!
 //! # Invariants
-//! - [`Action::Store`] comes before the answer or the question that tells another node of a proof.
+//! - [`Action::Store`] follows each change of the proofs. A proof holds, and is passed on, even if the disk never takes it.
 //! - An exclusion never ends, and never changes.
 
 mod elections;

@@ -129,7 +129,7 @@ impl Guard {
             crate::ticks::pause(Duration::from_millis(REACHED_TELL_INTERVAL_MS)).await;
             let proofs = self.lock().proofs().clone();
             if proofs.owner.is_some() && proofs != metadata.proofs() {
-                self.store().await;
+                self.store().await.ok();
             }
             let mut known: Vec<_> = self.lock().processes().collect();
             known.retain(|(key, _)| wire.admits(key));

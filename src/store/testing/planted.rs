@@ -119,11 +119,13 @@ pub enum Bug {
     PromotedWithoutData,
     /// Copies with another history outvote a member that their originals agree with.
     CopiesOutvote,
+    /// A witness that cannot read its log makes no proof.
+    FailingWitnessIsSilent,
 }
 
 impl Bug {
     /// All of them.
-    pub const ALL: [Self; 54] = [
+    pub const ALL: [Self; 55] = [
         Self::FlushBeforeSync,
         Self::VoteNotSynced,
         Self::PurgePastCheckpoint,
@@ -178,6 +180,7 @@ impl Bug {
         Self::ForeignRefusalCounts,
         Self::PromotedWithoutData,
         Self::CopiesOutvote,
+        Self::FailingWitnessIsSilent,
     ];
 
     /// The bug in a few words.
@@ -237,6 +240,7 @@ impl Bug {
             Self::ForeignRefusalCounts => "rollback: another cluster makes intact members heal",
             Self::PromotedWithoutData => "healing: learner promoted without the data",
             Self::CopiesOutvote => "rollback: copies outvote a member",
+            Self::FailingWitnessIsSilent => "rollback: witness with a failing disk bars no node",
         }
     }
 }

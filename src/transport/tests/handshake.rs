@@ -11,6 +11,7 @@ use super::support::{
     Caller, Identity, PATIENCE, TestNode, closed, counted, framed, introduce, members, recorder, say,
     send_half, send_raw, two_nodes,
 };
+use super::whole_members::eventually;
 use crate::connection::errors::LinkError;
 use crate::connection::links::ConnectionClass;
 use crate::connection::rate_limit::STRANGERS_OF_SOURCE_MAX_COUNT;
@@ -165,7 +166,8 @@ async fn a_rolled_back_directory_is_refused_in_the_words_of_its_release_and_the_
         says(2, ClusterVersion::FOURTH).await.unwrap_err(),
         Refusal::RolledBack { node_id: NodeId(2) }
     );
-    assert_eq!(Vec::from_iter(node.metadata.proofs().known.iter().map(|proof| proof.boot)), [2]);
+    eventually("the proof is stored", async || node.metadata.proofs().known.iter().map(|it| it.boot).eq([2]))
+        .await;
     let refusal = says(2, ClusterVersion::FIFTH).await.unwrap_err();
     assert!(matches!(&refusal, Refusal::Apart(text) if text.contains("node 2 was rolled back")), "{refusal}");
     says(1, ClusterVersion::FOURTH).await.unwrap();

@@ -49,8 +49,8 @@ async fn a_statement_that_was_overtaken_during_its_handshake_proves_no_rollback(
     let began = Instant::now();
     guard.hear_reached(key, process().boot, voted(2)).await;
     Box::pin(serve(&split, &caller, &statement, began)).await;
-    assert!(metadata.proofs().known.is_empty());
+    assert!(guard.proofs().known.is_empty());
 
     Box::pin(serve(&split, &caller, &statement, Instant::now())).await;
-    assert_eq!(metadata.proofs().known.len(), 1, "the same statement is a proof if it was made later");
+    assert_eq!(guard.proofs().known.len(), 1, "the same statement is a proof if it was made later");
 }

@@ -232,10 +232,7 @@ impl Participation {
             .filter(|at| *at > own.now && meeting.is_connected && is_new && !evidence.has_accepted(&process));
         match (evidence.weigh(other, meeting.acknowledged, began), still_heard) {
             (Weight::Behind(known), _) if has_outgrown(own, meeting, &known) => evidence.forgive(),
-            (Weight::Behind(_), _)
-                if meeting.relation.is_none()
-                    && meeting.testimony().is_some_and(|it| it.committed.is_some()) =>
-            {
+            (Weight::Behind(_), _) if may_serve_other_history(meeting) => {
                 return Verdict::Refuse(Refusal::Again);
             }
             (Weight::Behind(known), _) => {
@@ -275,6 +272,15 @@ fn has_outgrown(own: &Own, meeting: &Meeting<'_>, known: &Process) -> bool {
     let Process { boot, reached, .. } = meeting.other.process;
     let is_further = reached.log > own.end.max(known.reached.log) && reached.vote >= known.reached.vote;
     meeting.relation == Some(Relation::Twin) || boot != known.boot && is_further
+}
+
+/// Whether the other node serves a history that this witness could not compare with its own. A node that does not serve gets
+/// no such doubt, because a witness whose disk fails may exit before the next attempt.
+fn may_serve_other_history(meeting: &Meeting<'_>) -> bool {
+    let serves = |it: &Testimony| it.prospect == Prospect::Serves;
+    #[cfg(madsim)]
+    let serves = |it| serves(it) || planted::has(Bug::FailingWitnessIsSilent);
+    meeting.relation.is_none() && meeting.testimony().is_some_and(|it| it.committed.is_some() && serves(it))
 }
 
 /// Whether another node holds committed entries that came after the end of this sole voter's log. Nothing is committed

@@ -164,7 +164,7 @@ fn against_itself() -> Proof {
 }
 
 #[test]
-fn a_proof_is_stored_before_the_refusal_and_lasts_when_the_log_has_caught_up() {
+fn a_proof_is_stored_and_lasts_when_the_log_has_caught_up() {
     let mut node = Node::new();
     let actions = node.actions(&introduction(2, 8).restarted(20), |_| {});
     let refusal = Verdict::Refuse(Refusal::RolledBack(NodeId(2)));
@@ -439,4 +439,14 @@ fn a_longer_history_of_an_earlier_term_differs_and_is_no_rollback() {
     node.meets(&introduction(2, 10).restarted(20));
     let verdict = node.meets_so(&introduction(2, 50), |it| it.relation = Some(Relation::Lacks));
     assert_eq!((verdict, node.machine.proofs().known.len()), (Verdict::Refuse(Refusal::Differs), 0));
+}
+
+#[test]
+fn a_witness_that_cannot_read_its_log_bars_a_node_unless_that_serves() {
+    for (prospect, refusal) in
+        [(Prospect::NoQuorum, Refusal::RolledBack(NodeId(2))), (Prospect::Serves, Refusal::Again)]
+    {
+        let behind = introduction(2, 8).restarted(20).with(|it| it.prospect = prospect);
+        assert_eq!(Node::new().meets_so(&behind, |it| it.relation = None), Verdict::Refuse(refusal));
+    }
 }

@@ -58,6 +58,7 @@ pub(crate) fn rule_and_seed_for(bug: Bug) -> Option<(&'static str, u64)> {
         Bug::HealsIntoFork => (rules::REMOVAL_FIRST, Schedule::HiddenFork),
         Bug::ForeignRefusalCounts => (rules::SILENCE, Schedule::NoVolumes),
         Bug::CopiesOutvote => (NEEDLESS_EXCLUSION, Schedule::Drill),
+        Bug::FailingWitnessIsSilent => (state_machine_safety::NAME, Schedule::WitnessFails),
         _ => return None,
     };
     (0..).zip(Schedule::CYCLE).find(|(_, it)| *it == schedule).map(|(seed, _)| (rule, seed))
