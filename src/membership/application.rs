@@ -34,6 +34,16 @@ pub enum Cause {
     NewKey,
     /// It hears no leader, so its ID may have been removed.
     NoLeader,
+    /// A member still hears another process under its ID. It needs no new ID, and only asks whether it is a copy. Releases
+    /// before 0.1.5 cannot read this, and do not answer.
+    Disputed,
+}
+
+impl Cause {
+    /// Whether the machine has data under its key, with which it takes no part. Only such a machine is refused as a copy.
+    pub(crate) fn may_be_copy(self) -> bool {
+        matches!(self, Self::Corrupt | Self::RolledBack | Self::Disputed)
+    }
 }
 
 impl fmt::Display for Cause {
@@ -44,6 +54,7 @@ impl fmt::Display for Cause {
             Self::RolledBack => "its data directory was rolled back",
             Self::NewKey => "it has a new key",
             Self::NoLeader => "its data directory is that of an earlier member",
+            Self::Disputed => "another process may run under its ID",
         })
     }
 }
@@ -76,7 +87,7 @@ pub struct Application {
     pub cause: Cause,
     /// What it has now.
     pub held: Held,
-    /// The number of its process, if that runs under the old ID and a member refuses it for having lost data.
+    /// The number of its process, if that runs under the old ID and a member refuses it as rolled back or as a copy.
     pub refused_boot: Option<u64>,
     /// Whether its setting `healing` is off.
     pub forbids_healing: bool,
@@ -92,6 +103,7 @@ pub struct ApplyCall {
     /// A join ticket that it has.
     pub ticket: Option<SecretHash>,
     /// The running hash at the machine's last committed entry, if it can read its state. Release 0.1.3 sends none.
+    /// A running node that applies as diverged sends the hash at the end of its log instead, which release 0.1.4 ignores.
     #[serde(default)]
     pub position: Option<Position>,
 }
@@ -101,6 +113,13 @@ impl ApplyCall {
     pub fn committed(&self) -> Option<Position> {
         let log_id = self.application.held.committed?;
         Some(self.position.filter(|position| position.log_id == log_id).unwrap_or(log_id.into()))
+    }
+
+    /// The hash of all entries of a node that applies as diverged. A machine that cannot run may not know all its entries.
+    pub fn whole_history(&self) -> Option<Position> {
+        let Application { cause, held, .. } = self.application;
+        let runs = matches!(cause, Cause::NoLeader | Cause::RolledBack | Cause::Disputed);
+        self.position.filter(|end| runs && held == held.diverged() && end.lineage.is_some())
     }
 }
 
@@ -129,6 +148,10 @@ pub enum Decision {
     },
     /// It holds committed writes that the cluster lacks.
     Diverged,
+    /// It has applied as diverged, but the leader has committed every entry of its log.
+    SameHistory,
+    /// Another process has answered under its ID since it applied. Releases before 0.1.5 cannot read this, and apply again.
+    Copy,
 }
 
 /// What a node answers to a machine that applies. Variants are only added at the end.
@@ -160,25 +183,26 @@ mod tests {
     use crate::history::participation::tests::entry;
 
     #[test]
-    fn a_running_hash_counts_only_for_the_entry_that_the_application_names() {
+    fn a_running_hash_counts_for_the_named_entry_or_for_the_whole_log_of_a_diverged_node() {
         let log_id = entry(2, 10);
         let position = Some(Position { log_id, lineage: Some((7, Anchor { log_id, hash: 7 })) });
-        let committed = |held, position| {
+        let call = |cause, held, position| {
             let (public_key, supports) = (PublicKey([1; 32]), ClusterVersion::NEWEST);
             let joiner = Joiner { public_key, incarnation: 1, wants_vote: true, supports };
-            let application = Application {
-                joiner,
-                cause: Cause::Corrupt,
-                held,
-                refused_boot: None,
-                forbids_healing: false,
-            };
-            ApplyCall { application, own_secret: SecretHash([0; 32]), ticket: None, position }.committed()
+            let application = Application { joiner, cause, held, refused_boot: None, forbids_healing: false };
+            ApplyCall { application, own_secret: SecretHash([0; 32]), ticket: None, position }
         };
+        let committed = |held, position| call(Cause::Corrupt, held, position).committed();
         let held = Held { owner: None, committed: Some(log_id) };
         assert_eq!(committed(held, position), position);
         assert_eq!(committed(held, None), Some(Position::from(log_id)));
         assert_eq!(committed(held.diverged(), position), Some(Position::from(entry(2, u64::MAX))));
         assert_eq!(committed(Held::default(), None), None);
+
+        let whole = |cause, held, position| call(cause, held, position).whole_history();
+        assert_eq!(whole(Cause::NoLeader, held.diverged(), position), position);
+        assert_eq!(whole(Cause::NoLeader, held.diverged(), Some(log_id.into())), None, "it has no hash");
+        assert_eq!(whole(Cause::Corrupt, held.diverged(), position), None, "its log may go on");
+        assert_eq!(whole(Cause::NoLeader, held, position), None, "that is its committed entry");
     }
 }

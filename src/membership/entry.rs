@@ -32,7 +32,7 @@ use std::time::Duration;
 
 pub use self::action::{Action, Admission, Event, Level, Record, Secret, Ticket};
 pub use self::applicant::obstacle;
-pub use self::facts::{Directory, Examination, Keys, Observation, Settings};
+pub use self::facts::{Directory, Examination, Keys, Marker, Markers, Observation, Settings};
 pub use self::failure::{Failure, JoinError};
 use self::newcomer::Newcomer;
 pub use self::newcomer::ticket_of;

@@ -14,7 +14,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 
 use aspen_membership::entry::{self, Action, Entry, Event, Level, Record, Secret, Settings, State, Ticket};
 use aspen_model::{ClusterId, PublicKey};
-use aspen_raft::service::membership::{diverged, facts, stored_admission};
+use aspen_raft::service::membership::{facts, markers, stored_admission};
 use aspen_store::disk::{Disk, RealDisk};
 use aspen_store::metadata::Metadata;
 use aspen_transport::address_book::host_names::HostName;
@@ -31,8 +31,8 @@ use crate::config::{Bootstrap, Config, Storage};
 use crate::declaration::MemberSettings;
 use crate::error::NodeError;
 
-/// Why a node that has stored its admission starts again.
-const ADMITTED: &str = "this machine has a new node ID";
+/// Why a node starts again that has stored a new ID, or the end of its divergence.
+const ADMITTED: &str = "its cluster has admitted this machine";
 
 /// Who answers callers by name, if anything does.
 type NameServers = watch::Sender<Option<Arc<NameServer>>>;
@@ -131,8 +131,10 @@ impl<'a> Driver<'a> {
     async fn store(&self, record: Record) -> Result<(), NodeError> {
         let dir = self.dir();
         match (record, self.node) {
-            (Record::Diverged(cluster_id), _) => mark_diverged(dir, Some(cluster_id)).await,
-            (Record::NotDiverged, _) => mark_diverged(dir, None).await,
+            (Record::Marker(marker, cluster_id), _) => {
+                change_markers(move || markers::write(&RealDisk, &dir, marker, cluster_id)).await;
+            }
+            (Record::NoMarkers, _) => change_markers(move || markers::remove(&RealDisk, &dir)).await,
             (Record::Admission(admission), _) => {
                 let secret = self.secret(admission.ticket.secret);
                 blocking(move || stored_admission::store(&RealDisk, &dir, &admission.with_secret(secret)))
@@ -265,14 +267,9 @@ pub(crate) fn carry_out_admission(dir: &Path, key: PublicKey) -> Result<(), Node
     Ok(stored_admission::carry_out(&disk, dir, key, own_cluster, text)?)
 }
 
-/// Stores which cluster lacks committed writes of the data directory, if any does.
-async fn mark_diverged(dir: PathBuf, cluster_id: Option<ClusterId>) {
-    let mark = move || match cluster_id {
-        Some(cluster_id) => diverged::write(&RealDisk, &dir, cluster_id),
-        None if diverged::read(&RealDisk, &dir).is_some() => diverged::remove(&RealDisk, &dir),
-        None => Ok(()),
-    };
-    if let Err(error) = blocking(mark).await {
+/// A failure is only logged, because the leader's next answer repeats the change.
+async fn change_markers(change: impl FnOnce() -> std::io::Result<()> + Send + 'static) {
+    if let Err(error) = blocking(change).await {
         tracing::warn!("{error}");
     }
 }

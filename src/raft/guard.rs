@@ -11,12 +11,14 @@ mod inbound;
 mod upkeep;
 
 use std::collections::BTreeMap;
+use std::io;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
+use aspen_membership::application::Held;
 use aspen_membership::history::comparison::{Question, Reply};
-use aspen_membership::history::findings::rolled_back;
+use aspen_membership::history::findings::{rolled_back, shown_by};
 use aspen_membership::history::participation::{
     Action, Event, Meeting, Own, Participation, Refusal, Timing, Verdict,
 };
@@ -192,6 +194,33 @@ impl Guard {
         Some(self.in_time(self.history.position(committed)).await.unwrap_or(committed.into()))
     }
 
+    /// The position that goes with an application: that of the committed entry, or the end of a diverged node's log.
+    ///
+    /// # Errors
+    /// The log cannot be read. Without the hash, a leader could take another history for its own.
+    pub async fn position_for(&self, held: Held) -> io::Result<Option<Position>> {
+        let entry = if held == held.diverged() { self.own().end } else { held.committed };
+        let Some(entry) = entry else { return Ok(None) };
+        self.history.position(entry).await.map(Some)
+    }
+
+    /// Stores that this node is no longer diverged. It stays excluded until it starts again.
+    ///
+    /// # Errors
+    /// Those of the disk.
+    pub async fn end_divergence(&self) -> io::Result<()> {
+        let _turn = self.storing.lock().await;
+        self.lock().end_divergence();
+        let (metadata, proofs) = (self.parts.metadata.clone(), self.lock().to_store());
+        let save = move || metadata.save_processes(&[]).and_then(|()| metadata.save_proofs(proofs));
+        runtime::blocking(save).await?.map_err(io::Error::other)
+    }
+
+    /// Bars this node, which a leader has found to run on a copy.
+    pub async fn note_copy(&self) {
+        self.step(Event::Copy).await;
+    }
+
     /// What this node says about itself. `response` is what it makes of the node that it answers.
     pub fn introduce(&self, response: Option<Response>) -> BoxFuture<'_, Introduction> {
         Box::pin(async move {
@@ -349,7 +378,7 @@ impl Guard {
     }
 
     /// A read that a hello waits for. A slow disk must not keep the node from connecting.
-    async fn in_time<T>(&self, read: impl Future<Output = std::io::Result<T>>) -> Option<T> {
+    async fn in_time<T>(&self, read: impl Future<Output = io::Result<T>>) -> Option<T> {
         tokio::time::timeout(self.parts.ask_timeout / 4, read).await.ok()?.ok()
     }
 
@@ -383,8 +412,9 @@ impl Guard {
                 Action::Ask => self.ask_now(),
                 Action::Report(Proof { node_id, witness, .. }) => tracing::warn!(
                     peer = %node_id,
-                    "{}: node {witness} has seen more of it. The members refuse that directory from now on",
-                    rolled_back(node_id)
+                    "{}: {}. The members refuse that directory from now on",
+                    rolled_back(node_id),
+                    shown_by(witness, node_id)
                 ),
                 Action::Answer(..) | Action::Remind(_) => answer = Some(action),
             }
@@ -398,7 +428,7 @@ impl Guard {
         let metadata = self.parts.metadata.clone();
         tokio::spawn(async move {
             let _turn = storing.lock().await;
-            let proofs = lock(&machine).proofs().clone();
+            let proofs = lock(&machine).to_store();
             if let Ok(Err(error)) = runtime::blocking(move || metadata.save_proofs(proofs)).await {
                 tracing::warn!("could not store the proofs of rollbacks, retrying: {error}");
             }

@@ -7,7 +7,9 @@ use aspen_model::{ClusterId, Finding, Founders, Founding, NodeId, NodeInfo, Peer
 use aspen_store::metadata::roster::Roster;
 use serde::{Deserialize, Serialize};
 
-use super::{Directory, Examination, Failure, Found, JoinError, Keys, Observation, Probe, Settings};
+use super::{
+    Directory, Examination, Failure, Found, JoinError, Keys, Marker, Markers, Observation, Probe, Settings,
+};
 use crate::application::{Answer, Application, Decision};
 use crate::bootstrap::by_name::Polled;
 use crate::bootstrap::founding::{Answers, FoundingView};
@@ -103,8 +105,8 @@ pub enum Event {
     Issued(Result<(), String>),
     /// Answers [`Action::Join`], with the node's ID and the members.
     Joined(Result<(NodeId, Vec<Peer>), JoinError>),
-    /// Answers [`Action::Probe`], also with the cluster that the marker `diverged` names.
-    Probed(Vec<Found>, Option<ClusterId>),
+    /// Answers [`Action::Probe`], also with the markers in the data directory.
+    Probed(Vec<Found>, Markers),
     /// Answers [`Action::Apply`].
     Answered(Option<Answer>),
     /// Answers [`Action::AskFounders`].
@@ -207,10 +209,14 @@ pub enum Record {
     Admission(Admission),
     /// The members of an admission, as peers of the running node. It fails if they contradict the known ones.
     Peers(Admission),
-    /// The marker `diverged`. A failure is only logged.
-    Diverged(ClusterId),
-    /// The removal of that marker, if there is one. A failure is only logged.
+    /// A marker, for this cluster. A failure is only logged.
+    Marker(Marker, ClusterId),
+    /// The removal of all markers. A failure is only logged.
+    NoMarkers,
+    /// The end of the guard's exclusion as diverged, from the next start on.
     NotDiverged,
+    /// The guard's proof that this process runs on a copy.
+    Copy,
 }
 
 /// The level of a log line.

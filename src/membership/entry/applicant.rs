@@ -6,9 +6,11 @@ use std::time::Duration;
 use aspen_model::{ClusterError, ClusterId, ClusterVersion, Joiner, KvError, Peer};
 
 use super::probe::{Found, Probe, may_apply_to};
-use super::{Action, Admission, Context, Event, Failure, Level, Record, Secret, State, Ticket};
+use super::{
+    Action, Admission, Context, Event, Failure, Level, Marker, Markers, Record, Secret, State, Ticket,
+};
 use crate::application::{Answer, Application, Cause, Decision, Held};
-use crate::reconciler::verdict::DIVERGED_ACTION;
+use crate::reconciler::verdict::{COPY_ACTION, DIVERGED_ACTION};
 
 /// Pause between two applications, and the pause after the first `QUICK_ATTEMPTS_COUNT` of them.
 const PAUSES: [Duration; 2] = [Duration::from_millis(500), Duration::from_secs(3)];
@@ -20,7 +22,7 @@ const NO_QUORUM_ACTION: &str = "start the members that still have their data. If
 pub fn obstacle(decision: &Decision) -> Option<(String, &str)> {
     let declare = "add it to the lists of the members, or move its data directory aside and start it with a ticket from `aspen ticket new`";
     Some(match decision {
-        Decision::Admitted { .. } | Decision::Member => return None,
+        Decision::Admitted { .. } | Decision::Member | Decision::SameHistory => return None,
         Decision::Barred(node_id) => (
             format!("this machine was removed from the cluster by an operator, as node {node_id}"),
             "stop it. To admit it again, move its data directory aside and start it with a ticket from `aspen ticket new`",
@@ -33,8 +35,12 @@ pub fn obstacle(decision: &Decision) -> Option<(String, &str)> {
             ("a cluster exists, but most of its voters do not declare this machine".to_owned(), declare)
         }
         Decision::Diverged => (
-            "this machine holds committed writes that its cluster lacks, so it does not heal".to_owned(),
+            "this machine has found that it holds committed writes that its cluster lacks, so it does not heal".to_owned(),
             DIVERGED_ACTION,
+        ),
+        Decision::Copy => (
+            "this machine runs on a copy of a data directory, and its original has answered since the copy was started. It counts as rolled back, but does not heal by itself".to_owned(),
+            COPY_ACTION,
         ),
         Decision::Wait { reason, action } => (reason.clone(), action.as_str()),
     })
@@ -57,12 +63,34 @@ pub(super) enum Outcome {
     Admitted(Admission),
 }
 
+impl Outcome {
+    /// What a machine that applies for this cause shows its operator.
+    pub fn into_decision(self, cause: Cause) -> Decision {
+        match self {
+            Self::Admitted(_) => Decision::Member,
+            Self::Decided(decision) | Self::Undecided(decision) => decision,
+            Self::NoCluster => wait(
+                cause,
+                "no member of its cluster answers",
+                "start the other members, with release 0.1.3 or later",
+            ),
+            Self::Unknown => wait(
+                cause,
+                "the members that answer do not know its key, so it keeps its files",
+                "start the members that know it. To join these ones without its data, move its data directory aside",
+            ),
+        }
+    }
+}
+
 /// What a machine applies with.
 #[derive(Clone)]
 pub(super) struct Request {
     pub application: Application,
     /// Its cluster. Without one, it applies to the only cluster that answers.
     pub own: Option<ClusterId>,
+    /// The same cluster, if its guard has excluded it as diverged.
+    pub excluded_from: Option<ClusterId>,
     /// Its entry in `initial_cluster`.
     pub host: Option<String>,
     /// The members that its files name, unless it runs.
@@ -82,11 +110,28 @@ pub(super) struct Applicant {
 struct Round {
     request: Request,
     probe: Probe,
-    diverged: Option<ClusterId>,
+    markers: Markers,
     /// The members that have a leader. The first one is being asked.
     members: VecDeque<Found>,
     /// The outcome if none of them decides.
     outcome: Outcome,
+}
+
+impl Round {
+    /// Whether this machine has diverged from a cluster. Either record is enough: the guard finds a divergence before the marker
+    /// is written, and the marker also holds what only a leader has found.
+    fn has_diverged(&self, cluster_id: ClusterId) -> bool {
+        let records = [self.request.excluded_from, self.markers.get(&Marker::Diverged).copied()];
+        // An empty directory holds no writes, even if the marker was left in it.
+        records.contains(&Some(cluster_id)) && self.request.application.cause != Cause::Empty
+    }
+
+    /// Whether a leader has refused this data directory as a copy. It then applies no more, so no leader can admit it.
+    fn is_copy(&self) -> bool {
+        let Request { application, own, .. } = self.request;
+        let marked = self.markers.get(&Marker::Copy);
+        application.cause.may_be_copy() && marked.is_some_and(|marked| own.is_none_or(|own| own == *marked))
+    }
 }
 
 impl Applicant {
@@ -108,7 +153,7 @@ impl Applicant {
         self.round = Some(Round {
             request,
             probe,
-            diverged: None,
+            markers: Markers::new(),
             members: VecDeque::new(),
             outcome: Outcome::NoCluster,
         });
@@ -118,8 +163,8 @@ impl Applicant {
     pub fn step(&mut self, cx: &mut Context, event: Event) -> Option<Outcome> {
         let mut round = self.round.take()?;
         let outcome = match event {
-            Event::Probed(found, diverged) => {
-                round.diverged = diverged;
+            Event::Probed(found, markers) => {
+                round.markers = markers;
                 self.choose(cx, &mut round, found)
             }
             Event::Answered(answer) => self.read(cx, &mut round, answer),
@@ -136,6 +181,9 @@ impl Applicant {
     }
 
     fn choose(&self, cx: &mut Context, round: &mut Round, mut found: Vec<Found>) -> Option<Outcome> {
+        if round.is_copy() {
+            return Some(Outcome::Decided(Decision::Copy));
+        }
         let (probe, cause) = (&mut round.probe, round.request.application.cause);
         let has_names = cx.settings.has_host_names || !cx.settings.names.is_empty();
         if has_names && !probe.resolves && !found.iter().any(|member| probe.is_ended_by(member)) {
@@ -171,8 +219,7 @@ impl Applicant {
             return Some(std::mem::replace(&mut round.outcome, Outcome::NoCluster));
         };
         let mut application = round.request.application;
-        // An empty directory holds no writes, even if the marker was left in it.
-        if round.diverged == Some(member.cluster_id) && application.cause != Cause::Empty {
+        if round.has_diverged(member.cluster_id) {
             application.held = application.held.diverged();
         }
         cx.act(Action::Apply { member, application, ticket: self.secret() });
@@ -205,8 +252,11 @@ impl Applicant {
                 }
             }
             Some(Answer::Decided(decision, _)) => {
-                if decision == Decision::Diverged {
-                    cx.act(Action::Store(Record::Diverged(cluster_id)));
+                match decision {
+                    Decision::Diverged => cx.act(Action::Store(Record::Marker(Marker::Diverged, cluster_id))),
+                    Decision::Copy => cx.act(Action::Store(Record::Marker(Marker::Copy, cluster_id))),
+                    Decision::SameHistory => end_divergence(cx, &round.request),
+                    _ => {}
                 }
                 return Some(Outcome::Decided(decision));
             }
@@ -227,6 +277,17 @@ impl Applicant {
         }
         round.members.pop_front();
         self.ask(cx, round)
+    }
+}
+
+/// Clears both records of a divergence. The marker goes first: after a power cut in between, the exclusion brings it back, and
+/// the node applies again. The restart has the node ask the others before it votes, which may still bar it.
+fn end_divergence(cx: &mut Context, request: &Request) {
+    cx.say(Level::Info, "the leader has all entries of this node, so it is no longer diverged".to_owned());
+    cx.act(Action::Store(Record::NoMarkers));
+    // An exclusion that began after the application may be about entries that the leader has not compared.
+    if request.excluded_from.is_some() {
+        cx.actions.extend([Action::Store(Record::NotDiverged), Action::Restart]);
     }
 }
 
@@ -267,23 +328,10 @@ impl Stopped {
         if let Some((refusal, _)) = self.refusal.take_if(gives_up) {
             return cx.act(Action::Fail(refusal));
         }
-        let cause = self.request.application.cause;
-        let decision = match outcome {
-            Outcome::Admitted(admission) => {
-                return cx.actions.extend([Action::Store(Record::Admission(admission)), Action::Restart]);
-            }
-            Outcome::Decided(decision) | Outcome::Undecided(decision) => decision,
-            Outcome::NoCluster => wait(
-                cause,
-                "no member of its cluster answers",
-                "start the other members, with release 0.1.3 or later",
-            ),
-            Outcome::Unknown => wait(
-                cause,
-                "the members that answer do not know its key, so it keeps its files",
-                "start the members that know it. To join these ones without its data, move its data directory aside",
-            ),
-        };
+        if let Outcome::Admitted(admission) = outcome {
+            return cx.actions.extend([Action::Store(Record::Admission(admission)), Action::Restart]);
+        }
+        let decision = outcome.into_decision(self.request.application.cause);
         if let Some((message, action)) = obstacle(&decision) {
             cx.wait(format!("waiting for its cluster: {message}; {action}"));
         }

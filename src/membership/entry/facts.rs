@@ -12,6 +12,18 @@ use crate::application::Application;
 /// A key for each name.
 pub type Keys = BTreeMap<String, PublicKey>;
 
+/// A file that keeps a data directory from getting a new ID. It outlasts a corruption of the metadata.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Marker {
+    /// The directory holds committed writes that its cluster lacks.
+    Diverged,
+    /// Another process has answered under the directory's ID while a node ran on it.
+    Copy,
+}
+
+/// The markers of a data directory, each with the cluster that it is about.
+pub type Markers = BTreeMap<Marker, ClusterId>;
+
 /// What the settings say about this machine and its members.
 #[derive(Clone, Debug, Default)]
 pub struct Settings {

@@ -193,7 +193,13 @@ impl Newcomer {
         // The members may reach each other only once they have found this relay again.
         let until = if is_member || cx.settings.serves_relay { cx.now + JOIN_TIMEOUT } else { cx.now };
         let application = Stopped::application(cx, Cause::Empty, Held::default());
-        let request = Request { application, own: None, host: self.host.clone(), peers: Vec::new() };
+        let request = Request {
+            application,
+            own: None,
+            excluded_from: None,
+            host: self.host.clone(),
+            peers: Vec::new(),
+        };
         let mut stopped = Stopped::begin(cx, request, Some(ticket));
         stopped.refusal = (!cx.settings.declares_members).then_some((refusal, until));
         Way::Applying(Box::new(stopped))

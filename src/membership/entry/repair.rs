@@ -92,12 +92,10 @@ impl Repair {
         let cause = if self.is_rekeyed(cx) { Cause::NewKey } else { Cause::Corrupt };
         let owner = directory.and_then(|it| Some((it.node_id?, it.incarnation)));
         let held = Held { owner, committed: self.found.committed };
-        // The writes that the cluster lacks may be in the files that can no longer be read.
-        let held =
-            if directory.and_then(Directory::diverged_from).is_some() { held.diverged() } else { held };
         let request = Request {
             application: Stopped::application(cx, cause, held),
             own: directory.and_then(|it| it.cluster_id),
+            excluded_from: directory.and_then(Directory::diverged_from),
             host: directory.and_then(Directory::host),
             peers: directory.map_or(&self.found.members, |it| &it.peers).clone(),
         };

@@ -10,7 +10,9 @@ use aspen_model::Founders;
 use super::applicant::{Applicant, Outcome, Request, obstacle};
 use super::founder::Founder;
 use super::name_watch::NameWatch;
-use super::{Action, Admission, Context, Event, Failure, Level, Observation, Record, Secret, State, Ticket};
+use super::{
+    Action, Admission, Context, Event, Failure, Level, Marker, Observation, Record, Secret, State, Ticket,
+};
 use crate::application::{Cause, Decision};
 
 /// Pause between two observations.
@@ -38,8 +40,10 @@ pub(super) struct Running {
     due: Duration,
     /// Whether the node that applies may only lack a leader, which its status says already.
     may_be_member: bool,
-    /// Whether it applies without a log.
-    is_empty: bool,
+    /// The cause of its last application.
+    cause: Cause,
+    /// Whether its status shows an obstacle that may end without a leader's decision. Any later outcome replaces that.
+    is_waiting: bool,
 }
 
 impl Running {
@@ -57,7 +61,8 @@ impl Running {
             joining: None,
             is_calling: false,
             may_be_member: false,
-            is_empty: false,
+            cause: Cause::NoLeader,
+            is_waiting: false,
         }
     }
 
@@ -91,7 +96,7 @@ impl Running {
             }
             Event::NotStored(Record::Peers(admission), _) => self.restart_as(cx, admission),
             Event::NotStored(Record::Admission(_), reason) => {
-                note(cx, Decision::Wait { reason, action: "the node then joins".to_owned() });
+                self.note(cx, Decision::Wait { reason, action: "the node then joins".to_owned() });
                 self.join(cx);
             }
             Event::NotStored(_, reason) => cx.act(Action::Fail(Failure::NotStored(reason))),
@@ -140,8 +145,9 @@ impl Running {
     }
 
     fn state(&self, node: &Observation) -> State {
-        let has_cause =
-            node.application.is_some_and(|it| !matches!(it.cause, Cause::Empty | Cause::NoLeader));
+        let has_cause = node
+            .application
+            .is_some_and(|it| !matches!(it.cause, Cause::Empty | Cause::NoLeader | Cause::Disputed));
         match node {
             _ if node.is_kept_out || has_cause => State::Applying,
             _ if self.joining.is_some() => State::Joining,
@@ -168,17 +174,19 @@ impl Running {
             return self.join(cx);
         }
         let Some(application) = node.application else {
-            cx.act(Action::Note(Decision::Member));
+            self.note(cx, Decision::Member);
             self.applicant.attempts = 0;
             return self.join(cx);
         };
         let (directory, cause) = (&node.directory, application.cause);
         let is_expected = directory.came_in || directory.founding.is_some();
-        self.may_be_member = application.refused_boot.is_none() && (cause == Cause::NoLeader || is_expected);
-        (self.is_calling, self.is_empty) = (true, cause == Cause::Empty);
+        self.may_be_member = cause == Cause::Disputed
+            || application.refused_boot.is_none() && (cause == Cause::NoLeader || is_expected);
+        (self.is_calling, self.cause) = (true, cause);
         // An empty directory takes the ID of the first cluster that calls it, which may be one that was lost.
-        let own = directory.cluster_id.filter(|_| !self.is_empty);
-        self.applicant.begin(cx, Request { application, own, host: directory.host(), peers: Vec::new() });
+        let own = directory.cluster_id.filter(|_| cause != Cause::Empty);
+        let (excluded_from, host) = (directory.diverged_from(), directory.host());
+        self.applicant.begin(cx, Request { application, own, excluded_from, host, peers: Vec::new() });
     }
 
     fn applied(&mut self, cx: &mut Context, outcome: Outcome) {
@@ -186,15 +194,30 @@ impl Running {
             Outcome::Admitted(admission) if self.has_id_of(&admission) => {
                 self.applicant.ticket = Some(admission.ticket.clone());
                 self.joining = Some(admission.ticket.clone());
-                cx.actions.extend([Action::Store(Record::Peers(admission)), Action::Note(Decision::Member)]);
+                cx.act(Action::Store(Record::Peers(admission)));
+                self.note(cx, Decision::Member);
             }
             Outcome::Admitted(admission) => return self.restart_as(cx, admission),
-            Outcome::Decided(decision) => note(cx, decision),
-            Outcome::Undecided(decision) if !self.may_be_member => note(cx, decision),
-            Outcome::NoCluster if self.is_empty => cx.act(Action::Note(Decision::Member)),
+            // Without a proof, the copy would take part as soon as its original is down.
+            Outcome::Decided(Decision::Copy) if self.cause == Cause::Disputed => {
+                cx.act(Action::Store(Record::Copy));
+                self.note(cx, Decision::Copy);
+            }
+            Outcome::Decided(decision) => self.note(cx, decision),
+            Outcome::Undecided(decision) if !self.may_be_member => self.note(cx, decision),
+            Outcome::NoCluster if self.cause == Cause::Empty => self.note(cx, Decision::Member),
+            outcome if self.is_waiting => self.note(cx, outcome.into_decision(self.cause)),
             Outcome::Undecided(_) | Outcome::NoCluster | Outcome::Unknown => {}
         }
         self.join(cx);
+    }
+
+    fn note(&mut self, cx: &mut Context, decision: Decision) {
+        if obstacle(&decision).is_some() {
+            cx.state = State::Applying;
+        }
+        self.is_waiting = matches!(decision, Decision::Wait { .. } | Decision::Copy);
+        cx.act(Action::Note(decision));
     }
 
     fn has_id_of(&self, Admission { node_id, incarnation, ticket, .. }: &Admission) -> bool {
@@ -210,19 +233,12 @@ impl Running {
     }
 }
 
-/// What an observation means for the marker `diverged`.
+/// What an observation means for the markers.
 fn marker(node: &Observation) -> Option<Record> {
     match node.directory.diverged_from() {
         // The marker outlasts a corruption of the metadata.
-        Some(cluster_id) => Some(Record::Diverged(cluster_id)),
-        // The history that lacked its writes was a fork, and the marker would keep it from ever healing.
-        None => node.has_caught_up.then_some(Record::NotDiverged),
+        Some(cluster_id) => Some(Record::Marker(Marker::Diverged, cluster_id)),
+        // A member that has caught up is neither diverged nor a copy, and a marker would keep it from ever healing.
+        None => node.has_caught_up.then_some(Record::NoMarkers),
     }
-}
-
-fn note(cx: &mut Context, decision: Decision) {
-    if obstacle(&decision).is_some() {
-        cx.state = State::Applying;
-    }
-    cx.act(Action::Note(decision));
 }

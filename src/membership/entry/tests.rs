@@ -4,11 +4,12 @@ use aspen_model::{ClusterId, Founders, JoinRefusal, NodeId, NodeInfo, Peer, Publ
 use aspen_store::metadata::proofs::{Exclusion, Proofs};
 use aspen_store::types::LogId;
 
+use super::applicant::Stopped;
 use super::failure::JOIN_TIMEOUT;
 use super::name_watch::{ALL_INTERVAL, MISMATCH_REPORTED_AFTER, NAME_MISMATCH};
 use super::repair::REPAIRS_MAX_COUNT;
 use super::*;
-use crate::application::{Answer, Application, Cause, Decision};
+use crate::application::{Answer, Application, Cause, Decision, Held};
 use crate::bootstrap::by_name::Reached;
 use crate::bootstrap::founding::FoundingView;
 use crate::history::participation::tests::entry as log_id;
@@ -87,14 +88,14 @@ fn a_machine_with_data_applies_only_to_members_that_know_its_key() {
     let found =
         |number, knows_caller| Found { info: peer(number).info, cluster_id, has_leader: true, knows_caller };
     examined(&mut entry, cluster_id, false, 0);
-    let actions = entry.step(START, Event::Probed(vec![found(2, false)], None));
+    let actions = entry.step(START, Event::Probed(vec![found(2, false)], Markers::new()));
     assert!(
         matches!(&actions[..], [_, Action::Show(status), Action::Pause(_)] if status.contains("do not know its key"))
     );
     assert_eq!(entry.state().label("waiting"), "waiting (state: applying)");
 
     entry.step(START, Event::Paused);
-    let actions = entry.step(START, Event::Probed(vec![found(2, false), found(3, true)], None));
+    let actions = entry.step(START, Event::Probed(vec![found(2, false), found(3, true)], Markers::new()));
     assert!(matches!(&actions[..], [Action::Apply { member, .. }] if *member == found(3, true)));
     let admitted = Decision::Admitted { node_id: NodeId(4), by_ticket: false };
     let actions = entry.step(START, Event::Answered(Some(Answer::Decided(admitted, vec![peer(3)]))));
@@ -123,7 +124,8 @@ fn application(directory: Directory, committed: Option<LogId>, marker: Option<Cl
     let corruption = has_failed.then(|| "corrupt".to_owned());
     entry.step(START, Event::Examined(Examination { corruption, committed, ..Examination::default() }));
     let member = Found { info: peer(2).info, cluster_id, has_leader: true, knows_caller: true };
-    match entry.step(START, Event::Probed(vec![member], marker)).pop() {
+    let markers = marker.map(|it| (Marker::Diverged, it)).into_iter().collect();
+    match entry.step(START, Event::Probed(vec![member], markers)).pop() {
         Some(Action::Apply { application, .. }) => application,
         last => panic!("it does not apply: {last:?}"),
     }
@@ -171,7 +173,10 @@ fn the_marker_is_stored_once_the_guard_has_found_a_divergence_and_then_stays() {
     let (mut entry, cluster_id) = (machine(&[]), ClusterId::random());
     entry.step(START, Event::Started { ticket: None, founders: None });
     let diverged = excluded(cluster_id, 1, DIVERGED);
-    assert_eq!(stored_after(&mut entry, diverged.clone(), false), [Record::Diverged(cluster_id)]);
+    assert_eq!(
+        stored_after(&mut entry, diverged.clone(), false),
+        [Record::Marker(Marker::Diverged, cluster_id)]
+    );
     assert!(stored_after(&mut entry, diverged, true).is_empty());
 }
 
@@ -180,8 +185,76 @@ fn the_marker_is_removed_when_the_node_has_caught_up_with_a_leader() {
     let (mut entry, cluster_id) = (machine(&[]), ClusterId::random());
     entry.step(START, Event::Started { ticket: None, founders: None });
     assert!(stored_after(&mut entry, directory(cluster_id), false).is_empty());
-    assert_eq!(stored_after(&mut entry, directory(cluster_id), true), [Record::NotDiverged]);
+    assert_eq!(stored_after(&mut entry, directory(cluster_id), true), [Record::NoMarkers]);
     assert!(stored_after(&mut entry, directory(cluster_id), true).is_empty());
+}
+
+/// A running node that has a cause to apply.
+struct Applying {
+    entry: Entry,
+    node: Observation,
+}
+
+impl Applying {
+    fn new(directory: Directory, cause: Cause) -> Self {
+        let mut entry = machine(&[]);
+        let application = Some(Stopped::application(&entry.cx, cause, Held::default()));
+        let node = Observation { directory, has_log: true, application, ..Observation::default() };
+        entry.step(START, Event::Started { ticket: None, founders: None });
+        entry.step(START, Event::Observed(Box::new(node.clone())));
+        Self { entry, node }
+    }
+
+    /// Begins a round, in which node 2 answers the probe.
+    fn probes(&mut self, has_leader: bool, markers: Markers) -> Vec<Action> {
+        let (now, cluster_id) = (self.entry.cx.now + ALL_INTERVAL, self.node.directory.cluster_id.unwrap());
+        self.entry.step(now, Event::Observed(Box::new(self.node.clone())));
+        let member = Found { info: peer(2).info, cluster_id, has_leader, knows_caller: true };
+        self.entry.step(now, Event::Probed(vec![member], markers))
+    }
+
+    /// What it does, beside reporting, after a round with this decision.
+    fn is_told(&mut self, decision: Decision) -> Vec<Action> {
+        assert!(matches!(self.probes(true, Markers::new())[..], [Action::Apply { .. }]));
+        let answer = Event::Answered(Some(Answer::Decided(decision, Vec::new())));
+        let mut actions = self.entry.step(self.entry.cx.now, answer);
+        actions.retain(|action| !matches!(action, Action::Say(..) | Action::Note(_)));
+        actions
+    }
+}
+
+#[test]
+fn a_divergence_ends_with_the_marker_and_then_with_the_exclusion_that_the_node_applied_with() {
+    let cluster_id = ClusterId::random();
+    let ends = |directory| Applying::new(directory, Cause::NoLeader).is_told(Decision::SameHistory);
+    let all = [Action::Store(Record::NoMarkers), Action::Store(Record::NotDiverged), Action::Restart];
+    assert_eq!(ends(excluded(cluster_id, 1, DIVERGED)), all);
+    assert_eq!(ends(directory(cluster_id)), all[..1]);
+}
+
+#[test]
+fn a_copy_applies_no_more_while_it_has_its_marker() {
+    let cluster_id = ClusterId::random();
+    let stored = [Record::Marker(Marker::Copy, cluster_id), Record::Copy].map(Action::Store);
+    assert_eq!(Applying::new(directory(cluster_id), Cause::Disputed).is_told(Decision::Copy), stored);
+    let probes = |cause, marked| {
+        Applying::new(directory(cluster_id), cause).probes(true, [(Marker::Copy, marked)].into())
+    };
+    assert_eq!(probes(Cause::RolledBack, cluster_id), [Action::Note(Decision::Copy)]);
+    assert!(matches!(probes(Cause::RolledBack, ClusterId::random())[..], [Action::Apply { .. }]));
+    assert!(matches!(probes(Cause::Empty, cluster_id)[..], [Action::Apply { .. }]));
+}
+
+#[test]
+fn a_reason_to_wait_gives_way_to_the_next_one_but_a_removal_stays() {
+    let mut node = Applying::new(directory(ClusterId::random()), Cause::NoLeader);
+    node.is_told(Decision::Wait { reason: "its old process has answered".to_owned(), action: String::new() });
+    let actions = node.probes(false, Markers::new());
+    assert!(
+        matches!(&actions[..], [Action::Note(Decision::Wait { reason, .. })] if reason.contains("no quorum"))
+    );
+    node.is_told(Decision::Barred(NodeId(1)));
+    assert_eq!(node.probes(false, Markers::new()), []);
 }
 
 #[test]

@@ -55,15 +55,23 @@ pub fn rolled_back(node_id: NodeId) -> String {
     format!("the data directory of node {node_id} was rolled back")
 }
 
+/// What shows that a node's data directory was rolled back.
+pub fn shown_by(witness: NodeId, node_id: NodeId) -> String {
+    match witness == node_id {
+        true => "its original has run on since it was copied".to_owned(),
+        false => format!("node {witness} has seen more of it"),
+    }
+}
+
 impl Participation {
     /// Why this node serves no request, if it is excluded or a member objects to it.
     pub fn reason(&self, own: NodeId) -> Option<String> {
         Some(match (self.proofs().exclusion, self.objection) {
             (Some(Exclusion::RolledBack { witness }), _) => {
-                format!("{}: node {witness} has seen more of it than it now holds", rolled_back(own))
+                format!("{}: {}", rolled_back(own), shown_by(witness, own))
             }
             (Some(Exclusion::Diverged { .. }), _) => {
-                "it holds committed writes that its cluster lacks, and `aspen status` on it says what to do"
+                "it has found that it holds committed writes that its cluster lacks, and `aspen status` on it says what to do"
                     .to_owned()
             }
             (None, Some((Objection::Copy(by), _))) => {
@@ -153,20 +161,23 @@ impl Participation {
             }
             Exclusion::RolledBack { witness } => {
                 let message = format!(
-                    "{}: it ends at revision {held}, and node {witness} has seen more of it. It no longer votes or serves",
-                    rolled_back(node_id)
+                    "{}: it ends at revision {held}, and {}. It no longer votes or serves",
+                    rolled_back(node_id),
+                    shown_by(witness, node_id)
                 );
                 let action = format!(
-                    "if its current directory still exists, stop this node and put that back. Otherwise it gets a new ID by itself, unless `healing` is off. In that case run `aspen member remove {node_id}` and `aspen ticket new` on a member, move this directory aside, and start the node with `--join TICKET`"
+                    "if its current directory still exists, stop this node and put that back. Otherwise it gets a new ID by itself, unless it is a copy that has run beside its original. If `healing` is off, run `aspen member remove {node_id}` and `aspen ticket new` on a member, move this directory aside, and start the node with `--join TICKET`"
                 );
                 Finding::new(Severity::Critical, NODE_ROLLED_BACK, message, action)
             }
             Exclusion::Diverged { other, revision } => {
                 let message = format!(
-                    "node {node_id} has stopped serving and keeps its data, because it holds committed writes that its cluster lacks. Its data ends at revision {held}, and node {other} has another history{}",
+                    "node {node_id} has stopped serving and keeps its data, because it has found that it holds committed writes that its cluster lacks. Its data ends at revision {held}, and node {other} had another history{}",
                     reached(revision)
                 );
-                let action = format!("this directory may hold the only copy of those writes. {choices}");
+                let action = format!(
+                    "this directory may hold the only copy of those writes. The node returns by itself if a leader's log shows all of its entries. {choices}"
+                );
                 Finding::new(Severity::Critical, NODE_DIVERGED, message, action)
             }
         }

@@ -10,7 +10,7 @@
 //!
 //! # Invariants
 //! - [`Action::Store`] follows each change of the proofs. A proof holds, and is passed on, even if the disk never takes it.
-//! - An exclusion never ends, and never changes.
+//! - An exclusion neither ends nor changes within a process. Only a divergence ends at all, with the next start.
 
 mod elections;
 mod meeting;
@@ -132,12 +132,14 @@ pub enum Event<'a> {
     Compared(PublicKey, NodeId, Outcome),
     /// The members have begun or ceased to reject this node as a removed one.
     Removed(bool),
+    /// A leader has found that another process runs under this node's ID, and takes part.
+    Copy,
 }
 
 /// What the driver must do, in this order.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Action {
-    /// Put [`Participation::proofs`] on disk.
+    /// Put [`Participation::to_store`] on disk.
     Store,
     /// Close all connections of a key.
     Disconnect(PublicKey),
@@ -184,6 +186,8 @@ pub struct Participation {
     deferring_since: Option<Instant>,
     pub(super) objection: Option<(Objection, Instant)>,
     proofs: Proofs,
+    /// Whether a leader has shown that it has the whole history of this diverged node.
+    has_divergence_ended: bool,
     /// The members that may not know the newest proof.
     untold: BTreeSet<PublicKey>,
     evidence: BTreeMap<PublicKey, Evidence>,
@@ -212,6 +216,7 @@ impl Participation {
             deferring_since: None,
             objection: None,
             proofs: if is_own { stored } else { Proofs::default() },
+            has_divergence_ended: false,
             untold: BTreeSet::new(),
             evidence: processes.into_iter().map(|(key, known)| (key, Evidence::recalled(known))).collect(),
             witnessed: BTreeMap::new(),
@@ -246,6 +251,7 @@ impl Participation {
             Event::Reminded(..) => {}
             Event::Compared(key, leader, outcome) => self.act_on_comparison(own, key, leader, outcome),
             Event::Removed(is_removed) => self.proofs.is_removed = is_removed,
+            Event::Copy => self.bar_itself(own, own.node_id()),
         }
         self.settle(own);
         assert!(before.exclusion.is_none_or(|it| self.proofs.exclusion == Some(it)), "an exclusion lasts");
@@ -264,7 +270,24 @@ impl Participation {
         self.proofs.exclusion.is_none() && matches!(self.objection, Some((Objection::Copy(_), _)))
     }
 
+    /// Lets the next process of a diverged node take part, unless a proof binds it.
+    ///
+    /// The node forgets the processes that it has met. Those of the other history would make the members look rolled back, and
+    /// a proof would save nothing, because a quorum has all that this node holds.
+    pub fn end_divergence(&mut self) {
+        if self.stage == Stage::Diverged {
+            self.has_divergence_ended = true;
+            self.evidence.clear();
+        }
+    }
+
     /// What must be on disk.
+    pub fn to_store(&self) -> Proofs {
+        let exclusion = self.proofs.exclusion.filter(|_| !self.has_divergence_ended);
+        Proofs { exclusion, ..self.proofs.clone() }
+    }
+
+    /// The proofs and the exclusion that hold for this process.
     pub fn proofs(&self) -> &Proofs {
         &self.proofs
     }

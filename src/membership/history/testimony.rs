@@ -91,7 +91,7 @@ impl Stage {
         matches!(self, Self::Asking | Self::Disputed)
     }
 
-    /// Whether the node never takes part again under its ID.
+    /// Whether this process never takes part again.
     pub fn is_excluded(self) -> bool {
         matches!(self, Self::Barred | Self::Diverged)
     }

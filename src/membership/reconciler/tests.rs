@@ -204,7 +204,12 @@ fn a_machine_replaces_its_member_unless_a_rule_forbids_it() {
     let (silent, none) = (|| declared(3, 3).silent(3), &Dossier::default());
     for cause in [Cause::Empty, Cause::Corrupt, Cause::RolledBack] {
         silent().answers(3, cause, none, "step: remove 3");
-        declared(3, 3).answers(3, cause, none, "its old process has answered");
+        declared(3, 3).with(3, |it| it.declaration = None).answers(
+            3,
+            cause,
+            none,
+            "its old process has answered",
+        );
     }
     silent().answers(3, Cause::NoLeader, none, "Member");
     silent().answers(3, Cause::Corrupt, &Dossier { has_diverged: true, ..none.clone() }, "member_diverged");
@@ -298,4 +303,16 @@ fn an_interrupted_release_is_recorded_again_only_after_it_has_run_out() {
     assert_eq!(step.records(&view), []);
     let records = step.records(&View { now_ms: RETURNS_WITHIN_MS, ..view });
     assert_eq!(returns_to_vote(&records[0].1, RETURNS_WITHIN_MS), Some(true));
+}
+
+#[test]
+fn only_a_machine_with_data_whose_original_has_just_reported_is_a_copy() {
+    let (view, none) = (|| declared(3, 3), &Dossier::default());
+    for cause in [Cause::Corrupt, Cause::RolledBack, Cause::Disputed] {
+        view().answers(3, cause, none, "Refuse(Copy");
+    }
+    view().answers(3, Cause::Empty, none, "its old process has answered");
+    view().answers(3, Cause::NoLeader, none, "Answer(Member)");
+    view().with(3, |it| it.declaration = None).answers(3, Cause::Disputed, none, "Answer(Member)");
+    view().silent(3).answers(3, Cause::Disputed, none, "Answer(Member)");
 }

@@ -4,7 +4,7 @@
 //! - A machine is admitted only once no member has its key or the ID of its data.
 //! - A machine whose committed entries the leader's log contradicts is never admitted, so it keeps them where they are.
 //! - A machine with data is admitted only by a history that has admitted its key or its ID before.
-//! - A member is not replaced while another process answers under its ID.
+//! - A member is not replaced while another process answers under its ID. An applicant with data learns that it is a copy.
 //! - A key that an operator has removed returns only with a ticket and an empty data directory.
 
 use aspen_model::{Admitted, Finding, JoinRefusal, NodeId, Severity};
@@ -29,6 +29,8 @@ const _: () = assert!(
 
 pub const DIVERGED_ACTION: &str = "to read them, copy its data directory and run `aspen-node recover` on the copy while the cluster serves. Then move the directory aside, and start the node again, with `--join TICKET` unless its settings list the members";
 
+pub const COPY_ACTION: &str = "stop the copy. To let it replace its original, stop the original permanently, and delete the file `refused-copy` in the data directory of the copy";
+
 /// What the leader's state and log say about an applicant.
 #[derive(Clone, Debug, Default)]
 pub struct Dossier {
@@ -42,6 +44,8 @@ pub struct Dossier {
     pub has_open_ticket: bool,
     /// Whether the leader's log contradicts its last committed entry.
     pub has_diverged: bool,
+    /// Whether the leader has committed its [`ApplyCall::whole_history`], with the same hash.
+    pub has_same_history: bool,
 }
 
 impl Dossier {
@@ -66,7 +70,8 @@ pub enum Verdict {
     Take(Step),
     /// Tell it and the operator why it waits.
     Wait(Finding),
-    Diverged(Finding),
+    /// Give it this answer, and tell the operator why.
+    Refuse(Decision, Finding),
     Answer(Decision),
 }
 
@@ -86,21 +91,8 @@ pub fn verdict(view: &View, call: &ApplyCall, dossier: &Dossier) -> Verdict {
         let message = format!("the machine of {who} needs a new ID, because {cause}, but {reason}");
         Verdict::Wait(Finding::new(Severity::Warning, "membership_waits", message, action))
     };
-    #[cfg(madsim)]
-    let dossier = &Dossier {
-        has_diverged: dossier.has_diverged && !planted::has(Bug::DivergedNodeHeals),
-        ..dossier.clone()
-    };
-    if dossier.has_diverged {
-        let message = format!(
-            "the machine of {who} holds committed writes that the cluster lacks, so it does not heal"
-        );
-        return Verdict::Diverged(Finding::new(
-            Severity::Critical,
-            "member_diverged",
-            message,
-            DIVERGED_ACTION,
-        ));
+    if let Some(verdict) = judge_data(of_key, &call.application, dossier, &who) {
+        return verdict;
     }
     let admission = match of_key {
         Some(_) => Verdict::Answer(Decision::Member),
@@ -167,6 +159,50 @@ pub fn verdict(view: &View, call: &ApplyCall, dossier: &Dossier) -> Verdict {
     }
     obstacle(view, old, forbids_healing)
         .map_or(Verdict::Take(Step::Remove { old: vec![old.id], new: None, why }), wait)
+}
+
+/// The answer to a machine whose data is diverged or a copy, or was taken for that. `member` has the machine's key.
+fn judge_data(
+    member: Option<&Seen>,
+    application: &Application,
+    dossier: &Dossier,
+    who: &str,
+) -> Option<Verdict> {
+    #[cfg(madsim)]
+    let dossier = &Dossier {
+        has_diverged: dossier.has_diverged && !planted::has(Bug::DivergedNodeHeals),
+        has_same_history: dossier.has_same_history && !planted::has(Bug::DivergenceLasts),
+        ..dossier.clone()
+    };
+    if dossier.has_same_history {
+        return Some(Verdict::Answer(Decision::SameHistory));
+    }
+    if dossier.has_diverged {
+        let message = format!(
+            "the machine of {who} may hold committed writes that the cluster lacks, so it does not heal: the leader's log does not show all of its entries"
+        );
+        let finding = Finding::new(Severity::Critical, "member_diverged", message, DIVERGED_ACTION);
+        return Some(Verdict::Refuse(Decision::Diverged, finding));
+    }
+    if member.is_some_and(|member| is_copy_of(member, application)) {
+        let message = format!("a copy of the machine of {who} has run beside its original, and was refused");
+        let finding = Finding::new(Severity::Warning, "membership_waits", message, COPY_ACTION);
+        return Some(Verdict::Refuse(Decision::Copy, finding));
+    }
+    (application.cause == Cause::Disputed).then_some(Verdict::Answer(Decision::Member))
+}
+
+/// Whether the applicant has a member's data, and another process has answered as that member since the application arrived.
+///
+/// The leader asks for the declarations after it has taken the applications, so the process before a restart never gives one.
+fn is_copy_of(member: &Seen, Application { cause, held, refused_boot, .. }: &Application) -> bool {
+    #[cfg(madsim)]
+    if planted::has(Bug::CopyReplacesOriginal) || planted::has(Bug::CloneReplacesMember) {
+        return false;
+    }
+    let has_its_data = cause.may_be_copy() && held.owner.is_none_or(|(id, _)| id == member.id);
+    let is_other_process = member.boot.is_some() && member.boot != *refused_boot;
+    has_its_data && is_other_process && member.declaration.is_some() && member.answers()
 }
 
 /// Whether a key that is not a member's may become one.

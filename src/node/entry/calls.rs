@@ -8,7 +8,7 @@ use aspen_membership::application::{Answer, Application};
 use aspen_membership::bootstrap::by_name::{Polled, Reached};
 use aspen_membership::entry::{Event, Found, OTHERS_TIMEOUT, Probe, Secret, Ticket};
 use aspen_model::{ClusterVersion, NodeInfo, PublicKey};
-use aspen_raft::service::membership::diverged;
+use aspen_raft::service::membership::markers;
 use aspen_store::disk::RealDisk;
 use aspen_transport::NodeEndpoint;
 use aspen_transport::address_book::host_names::HostName;
@@ -138,7 +138,7 @@ impl Driver<'_> {
             pause.await.ok();
         }
         let dir = self.dir();
-        Ok(Event::Probed(found, blocking(move || diverged::read(&RealDisk, &dir)).await))
+        Ok(Event::Probed(found, blocking(move || markers::read(&RealDisk, &dir)).await))
     }
 
     /// The nodes at the host names in `peers`, and at those in `initial_cluster`.
@@ -174,17 +174,11 @@ impl Driver<'_> {
         ticket: Option<Secret>,
     ) -> Result<Event, NodeError> {
         let (own_secret, ticket) = (self.secret(Secret::Own), ticket.map(|name| self.secret(name)));
-        let position = match (self.node, application.held.committed) {
-            (Node::Running(node, _), Some(committed)) if application.held != application.held.diverged() => {
-                match node.dialer.guard().history().position(committed).await {
-                    Ok(position) => Some(position),
-                    // Without the hash, the leader could take another history for its own.
-                    Err(_) => return Ok(Event::Answered(None)),
-                }
-            }
-            (Node::Running(..), _) => None,
-            (Node::Starting(node), _) => *lock(&node.committed),
+        let position = match self.node {
+            Node::Running(node, _) => node.dialer.guard().position_for(application.held).await,
+            Node::Starting(node) => Ok(*lock(&node.committed)),
         };
+        let Ok(position) = position else { return Ok(Event::Answered(None)) };
         let request =
             ApplyRequest { cluster_id: member.cluster_id, application, own_secret, ticket, position };
         Ok(Event::Answered(ask(&*self.endpoint().await?, &member.info, Ask::Apply(Box::new(request))).await))

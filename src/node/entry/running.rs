@@ -120,6 +120,11 @@ impl Running {
                 recorded.map_err(|error| NodeError::Entry(Failure::NotStored(error.to_string())))?;
                 self.publish_names(&settings.borrow());
             }
+            Record::NotDiverged => {
+                let ended = self.dialer.guard().end_divergence().await;
+                ended.map_err(|error| NodeError::Entry(Failure::NotStored(error.to_string())))?;
+            }
+            Record::Copy => self.dialer.guard().note_copy().await,
             other => panic!("{other:?} is stored only before the start"),
         }
         Ok(())

@@ -127,7 +127,7 @@ impl Guard {
             |all: &[(PublicKey, Process)]| Vec::from_iter(all.iter().map(|(key, it)| (*key, it.boot)));
         loop {
             crate::ticks::pause(Duration::from_millis(REACHED_TELL_INTERVAL_MS)).await;
-            let proofs = self.lock().proofs().clone();
+            let proofs = self.lock().to_store();
             if proofs.owner.is_some() && proofs != metadata.proofs() {
                 self.store().await.ok();
             }

@@ -4,8 +4,8 @@
 pub mod answers;
 pub mod applicant;
 pub mod bootstrap_status;
-pub mod diverged;
 pub mod facts;
+pub mod markers;
 pub mod name_ticket;
 pub mod reconciler;
 pub mod removal;

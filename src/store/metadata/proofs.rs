@@ -20,19 +20,19 @@ pub struct Proof {
     pub boot: u64,
     /// The start that the witness knew. A directory that has it after the refused one is not behind.
     pub known_boot: u64,
-    /// The member that had seen more of the node.
+    /// The member that had seen more of the node. For a copy that has run beside its original, it is the node's own ID.
     pub witness: NodeId,
 }
 
-/// Why a data directory never again votes, leads or serves under its ID.
+/// Why a data directory neither votes, leads nor serves under its ID.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Exclusion {
-    /// It lacks what it has acknowledged.
+    /// It lacks what it has acknowledged. This never ends.
     RolledBack {
         /// The member that has shown it.
         witness: NodeId,
     },
-    /// It holds writes that its cluster has gone on without.
+    /// It holds writes that its cluster has gone on without. This ends if a leader has its whole history.
     Diverged {
         /// A member that serves the other history.
         other: NodeId,

@@ -121,11 +121,15 @@ pub enum Bug {
     CopiesOutvote,
     /// A witness that cannot read its log makes no proof.
     FailingWitnessIsSilent,
+    /// A node stays diverged although the leader has its whole history.
+    DivergenceLasts,
+    /// A copy never learns that its original runs, and replaces it at a reboot.
+    CopyReplacesOriginal,
 }
 
 impl Bug {
     /// All of them.
-    pub const ALL: [Self; 55] = [
+    pub const ALL: [Self; 57] = [
         Self::FlushBeforeSync,
         Self::VoteNotSynced,
         Self::PurgePastCheckpoint,
@@ -181,6 +185,8 @@ impl Bug {
         Self::PromotedWithoutData,
         Self::CopiesOutvote,
         Self::FailingWitnessIsSilent,
+        Self::DivergenceLasts,
+        Self::CopyReplacesOriginal,
     ];
 
     /// The bug in a few words.
@@ -241,6 +247,8 @@ impl Bug {
             Self::PromotedWithoutData => "healing: learner promoted without the data",
             Self::CopiesOutvote => "rollback: copies outvote a member",
             Self::FailingWitnessIsSilent => "rollback: witness with a failing disk bars no node",
+            Self::DivergenceLasts => "rollback: divergence never ends",
+            Self::CopyReplacesOriginal => "rollback: copy replaces its rebooting original",
         }
     }
 }

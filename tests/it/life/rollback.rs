@@ -5,6 +5,7 @@ use std::fs;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+use aspen_model::ClusterVersion;
 use aspen_raft::guard::REACHED_TELL_INTERVAL_MS;
 use serde_json::json;
 
@@ -190,6 +191,66 @@ async fn a_member_stops_serving_when_the_others_went_on_without_its_committed_wr
     leader.spawn();
     wait_until("it says so", || leader.last_log().contains("holds committed writes that its cluster lacks"));
     assert!(leader.dir.join("diverged").exists() && !leader.dir.join("set-aside").exists());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_diverged_member_returns_when_the_others_have_their_current_disks_again() {
+    let mut three = Cluster::start(3, &[]).await;
+    wait_until("all have running hashes", || {
+        three.nodes.iter().all(|node| cluster(node)["cluster_version"] == json!(ClusterVersion::NEWEST))
+    });
+    let [member, others @ ..] = &mut three.nodes[..] else { unreachable!() };
+    let disks = temporary_directory();
+    let disk = |node: &Node, name: &str| disks.path().join(format!("{name}-{}", node.id));
+    let swap = |nodes: &mut [Node], kept: &str, taken: &str| {
+        nodes.iter().for_each(|node| node.signal("STOP"));
+        for node in &mut *nodes {
+            node.kill();
+            copy(&node.dir, &disk(node, kept));
+            put_back(node, &disk(node, taken));
+        }
+        nodes.iter_mut().for_each(Node::start);
+        nodes[0].wait_until_writable();
+    };
+    swap(others, "backup", "backup");
+    member.wait_until_writable();
+    member.put("key", "current");
+    assert!(others.iter().all(|node| node.value("key").is_some()));
+    assert!(member.terminate().success());
+    swap(others, "current", "backup");
+    member.spawn();
+    wait_for_log(member, &["the only copy"]);
+    wait_until("the marker is stored", || member.dir.join("diverged").exists());
+
+    swap(others, "restored", "current");
+    wait_for_log(member, &["no longer diverged", "so it starts again"]);
+    wait_until("the leader hears it under its old ID", || {
+        others[0].get(&format!("/nodes/{}", member.id)).status == 200
+    });
+    assert!(!member.dir.join("diverged").exists() && !member.dir.join("set-aside").exists());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_copy_that_has_run_beside_its_original_needs_an_operator() {
+    let mut three = Cluster::start(3, &[]).await;
+    let first = three.leader().await;
+    three.nodes.rotate_left(first);
+    let [leader, original, _] = &mut three.nodes[..] else { unreachable!() };
+    let dir = temporary_directory();
+    let mut restored = Node::new(original.id, dir.path(), &[]).without_id();
+    write_after_a_copy(original, leader, &restored.dir);
+    restored.start();
+    let marker = restored.dir.join("refused-copy");
+    wait_until("the marker is stored", || marker.exists());
+
+    original.kill();
+    restored.kill();
+    restored.start();
+    wait_until("the doctor names the steps", || {
+        restored.get("/doctor").body.contains("delete the file `refused-copy`")
+    });
+    fs::remove_file(marker).unwrap();
+    wait_until("the copy votes under a new ID", || voters(leader).contains(&4));
 }
 
 /// Copies a member's directory while its process stands still, and has it acknowledge a write afterwards.

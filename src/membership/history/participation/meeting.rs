@@ -212,6 +212,8 @@ impl Participation {
         #[cfg(madsim)]
         let differs = differs && !planted::has(Bug::OutgrownNodeBarred);
         let refusal = match () {
+            // What this node has witnessed may be of a history that the others have given up.
+            () if self.stage == Stage::Diverged => Some(Refusal::Diverged(own.node_id())),
             () if meeting.admitted != Some(node_id) => Some(Refusal::OtherId(meeting.admitted)),
             () if process.supports < meeting.version => Some(Refusal::TooOld),
             () if meeting.incarnation.is_some_and(|known| known != process.incarnation) => {

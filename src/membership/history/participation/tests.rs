@@ -105,7 +105,7 @@ impl Node {
 
     fn restart(&mut self) {
         self.own.introduction = self.own.introduction.clone().restarted(77);
-        self.machine = Participation::new(&self.own, TIMING, self.machine.proofs().clone(), Vec::new());
+        self.machine = Participation::new(&self.own, TIMING, self.machine.to_store(), Vec::new());
     }
 
     fn after(&mut self, time: Duration, event: Event<'_>) -> Stage {
@@ -449,4 +449,28 @@ fn a_witness_that_cannot_read_its_log_bars_a_node_unless_that_serves() {
         let behind = introduction(2, 8).restarted(20).with(|it| it.prospect = prospect);
         assert_eq!(Node::new().meets_so(&behind, |it| it.relation = None), Verdict::Refuse(refusal));
     }
+}
+
+#[test]
+fn a_divergence_ends_with_the_next_start_unless_a_proof_binds_the_node() {
+    for (proofs, stage) in [(BTreeSet::new(), Stage::Asking), ([against_itself()].into(), Stage::Barred)] {
+        let mut node = Node::new();
+        node.after(SECOND, Event::Compared(key(2), NodeId(2), Outcome::Diverged));
+        node.meets(&introduction(2, 8).restarted(20));
+        assert!(node.machine.proofs().known.is_empty(), "a diverged node is no witness");
+        node.restart();
+        node.meets(&introduction(3, 10).with(|it| it.proofs = proofs));
+        node.machine.end_divergence();
+        assert_eq!(node.after(SECOND, Event::Asked), Stage::Diverged);
+        node.restart();
+        assert_eq!(node.machine.stage(), stage);
+    }
+}
+
+#[test]
+fn a_copy_that_a_leader_has_found_stays_barred() {
+    let mut node = Node::new();
+    assert_eq!(node.after(SECOND, Event::Copy), Stage::Barred);
+    node.machine.end_divergence();
+    assert!(node.machine.to_store().exclusion.is_some() && node.says().contains("its original"));
 }

@@ -28,16 +28,17 @@ pub async fn application(
 ) -> Option<Application> {
     let is_refused = replica.peers.refusal().is_some();
     let unheard = replica.freshness.last_heard().unwrap_or(replica.started_at.elapsed());
-    // A node that peers mistake for a copy waits instead of applying. After a quick restart, a peer that was
-    // paused may still be reading messages of this node's previous process.
-    let only_waits = replica.peers.guard().is_some_and(|guard| guard.is_taken_for_copy());
-    if replica.is_replaced() || only_waits || !is_refused && replica.has_leader() {
+    // After a quick restart, a member that was paused may still read messages of the last process. That is no rollback.
+    let may_be_copy = replica.peers.guard().is_some_and(|guard| guard.is_taken_for_copy());
+    if replica.is_replaced() || !is_refused && replica.has_leader() {
         return None;
     }
-    let has_diverged = replica.peers.guard().is_some_and(|guard| guard.stage() == Stage::Diverged);
+    let stage = replica.freshness.gate.stage();
     let cause = match replica.raft.is_initialized().await.ok()? {
+        true if may_be_copy && is_refused && stage == Stage::Disputed => Cause::Disputed,
+        _ if may_be_copy => return None,
         false => Cause::Empty,
-        true if has_diverged => Cause::NoLeader,
+        true if stage == Stage::Diverged => Cause::NoLeader,
         true if is_refused => Cause::RolledBack,
         true if unheard >= NO_LEADER_AFTER => Cause::NoLeader,
         true => return None,
@@ -49,7 +50,7 @@ pub async fn application(
     Some(Application {
         joiner: Joiner { public_key, incarnation, wants_vote, supports: ClusterVersion::NEWEST },
         cause,
-        held: if has_diverged { held.diverged() } else { held },
+        held,
         refused_boot: replica
             .peers
             .process_of(&public_key)

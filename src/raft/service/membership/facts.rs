@@ -54,8 +54,10 @@ pub fn observation<'a>(
                 .former_ids()
                 .is_ok_and(|former| former.get(&settings.key) == Some(&metadata.node_id()))
         };
+        // An exclusion counts even if the disk has not taken it.
+        let proofs = replica.peers.guard().map(|guard| guard.proofs()).unwrap_or_default();
         Observation {
-            directory: directory(metadata),
+            directory: Directory { proofs, ..directory(metadata) },
             has_log,
             has_joined: is_member || was_member(),
             is_kept_out: replica.findings.first_of(WAITS_TO_JOIN).is_some(),

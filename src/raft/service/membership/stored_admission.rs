@@ -18,7 +18,7 @@ use aspen_store::wal::{self, DiskLog, LOG_DIR, OpenLogError};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::diverged;
+use super::markers;
 
 // These names must stay stable.
 const FILE: &str = "admission";
@@ -117,8 +117,8 @@ pub fn carry_out<S: DeserializeOwned>(
     let keys = host.map(|host| (host, key)).into_iter().collect();
     let roster = Roster { keys, ticket: Some(text(ticket)), ..Roster::default() };
     metadata.assign((node_id, incarnation), cluster_id, &members, &roster)?;
-    // The marker was about the earlier files.
-    diverged::remove(&**disk, dir).map_err(at(dir))?;
+    // The markers were about the earlier files.
+    markers::remove(&**disk, dir).map_err(at(dir))?;
     disk.remove(&moved).and_then(|()| disk.sync_dir(dir)).map_err(at(dir))
 }
 
@@ -183,6 +183,7 @@ fn names_in(disk: &dyn Disk, dir: &Path) -> io::Result<Vec<String>> {
 
 #[cfg(test)]
 mod tests {
+    use aspen_membership::entry::Marker;
     use aspen_store::disk::SimulatedDisk;
 
     use super::*;
@@ -209,13 +210,13 @@ mod tests {
             disk::replace_file(&*disk.mount(), &dir.join("state.redb.bak"), b"an operator's").unwrap();
             for id in 8..11 {
                 disk::replace_file(&*disk.mount(), &dir.join(STATE_FILE), id.to_string().as_bytes()).unwrap();
-                diverged::write(&*disk.mount(), dir, cluster_id).unwrap();
+                markers::write(&*disk.mount(), dir, Marker::Diverged, cluster_id).unwrap();
                 admit(&*disk.mount(), dir, cluster_id, id);
                 disk.cut_power_at(operation);
                 run(&disk).ok();
                 is_cut |= disk.restore_power().is_some();
                 run(&disk).unwrap();
-                assert_eq!((owner(&disk), diverged::read(&*disk.mount(), dir)), (NodeId(id), None));
+                assert_eq!((owner(&disk), markers::read(&*disk.mount(), dir).len()), (NodeId(id), 0));
                 let kept = dir.join(format!("set-aside/before-node-{id}/state.redb"));
                 assert_eq!(disk.read_file(&kept).unwrap(), id.to_string().as_bytes());
             }

@@ -12,7 +12,8 @@ use std::time::Instant;
 use anyhow::{Context, bail};
 use aspen_membership::entry::{Action, Entry, Event, Examination, Record, Secret, Ticket};
 use aspen_model::{Founders, SecretHash};
-use aspen_raft::service::membership::{applicant, diverged, facts, stored_admission};
+use aspen_raft::guard::Guard;
+use aspen_raft::service::membership::{applicant, facts, markers, stored_admission};
 use aspen_store::disk::{Disk, METADATA_FILE};
 use aspen_store::history::{History, Position};
 use aspen_store::metadata::roster::Roster;
@@ -146,11 +147,10 @@ impl Driver {
     async fn store(&self, record: Record) -> anyhow::Result<()> {
         let disk = &*self.disk;
         match (record, self.node.as_ref().map(|(_, node)| node)) {
-            (Record::Diverged(cluster_id), _) => diverged::write(disk, dir(), cluster_id)?,
-            (Record::NotDiverged, _) if diverged::read(disk, dir()).is_some() => {
-                diverged::remove(disk, dir())?
-            }
-            (Record::NotDiverged, _) => {}
+            (Record::Marker(marker, cluster_id), _) => markers::write(disk, dir(), marker, cluster_id)?,
+            (Record::NoMarkers, _) => markers::remove(disk, dir())?,
+            (Record::NotDiverged, Some(_)) => self.guard().end_divergence().await?,
+            (Record::Copy, Some(_)) => self.guard().note_copy().await,
             (Record::Admission(admission), _) => {
                 let secret = self.secret(admission.ticket.secret);
                 stored_admission::store(disk, dir(), &admission.with_secret(secret))?;
@@ -239,6 +239,10 @@ impl Driver {
         &self.node.as_ref().expect("this action comes only after the start").0
     }
 
+    fn guard(&self) -> &Guard {
+        self.station().guard().expect("a host always has a guard")
+    }
+
     fn running(&self) -> &Handlers {
         &self.node.as_ref().expect("this action comes only after the start").1
     }
@@ -265,7 +269,7 @@ impl Driver {
 /// Whether a crash before an action can leave a step half done. Each action that follows a write or a call is one of these.
 fn is_noticeable(action: &Action) -> bool {
     match action {
-        Action::Store(record) => *record != Record::NotDiverged,
+        Action::Store(record) => *record != Record::NoMarkers,
         Action::Start(_) | Action::Restart | Action::Propose(..) | Action::Bootstrap(_) => true,
         Action::Join(_) | Action::Apply { .. } | Action::AskForTicket { .. } => true,
         _ => false,

@@ -65,9 +65,9 @@ impl Applicants {
                     self.waiting.insert(key, (finding.clone(), Instant::now()));
                     Ok(Decision::Wait { reason: finding.message, action: finding.action })
                 }
-                Verdict::Diverged(finding) => {
+                Verdict::Refuse(decision, finding) => {
                     self.waiting.insert(key, (finding, Instant::now()));
-                    Ok(Decision::Diverged)
+                    Ok(decision)
                 }
                 Verdict::Answer(decision) => Ok(decision),
             };
@@ -137,6 +137,7 @@ async fn dossier(services: &Services, view: &View, call: &ApplyCall) -> Result<D
         .filter(|(_, it)| it.public_key == key && !it.is_member);
     let open = reader.open_secrets(view.now_ms).map_err(unreadable)?;
     let has_diverged = has_diverged(services, call).await?;
+    let has_same_history = has_same_history(services, call).await?;
     let former = reader.former_ids().map_err(unreadable)?;
     let owner = call.application.held.owner;
     Ok(Dossier {
@@ -147,6 +148,7 @@ async fn dossier(services: &Services, view: &View, call: &ApplyCall) -> Result<D
             .find(|(_, it)| it.ticket.is_some_and(|hash| reader.knows_ticket(&hash).unwrap_or(false))),
         has_open_ticket: call.ticket.is_some_and(|hash| open.contains(&hash)),
         has_diverged,
+        has_same_history,
     })
 }
 
@@ -155,4 +157,14 @@ async fn has_diverged(services: &Services, call: &ApplyCall) -> Result<bool, KvE
     let Some(position) = call.committed() else { return Ok(false) };
     let guard = services.replica.peers.guard().expect("a node that takes applications has a guard");
     Ok(guard.history().relation(&position).await.map_err(unreadable)? != Relation::Contains)
+}
+
+/// Whether this leader has committed all entries of a diverged applicant. A purged entry has no hash, and so proves nothing.
+async fn has_same_history(services: &Services, call: &ApplyCall) -> Result<bool, KvError> {
+    let applied = services.replica.reader.applied_index();
+    let Some(end) = call.whole_history().filter(|end| Some(end.log_id.index) <= applied) else {
+        return Ok(false);
+    };
+    let guard = services.replica.peers.guard().expect("a node that takes applications has a guard");
+    Ok(guard.history().position(end.log_id).await.map_err(unreadable)? == end)
 }

@@ -9,7 +9,7 @@ use aspen_membership::entry::{Action, Event, Found, OTHERS_TIMEOUT, Observation,
 use aspen_model::{
     ClusterId, ClusterVersion, Founding, JoinCall, Joiner, NodeId, NodeInfo, Peer, PublicKey, SecretHash,
 };
-use aspen_raft::service::membership::{diverged, facts};
+use aspen_raft::service::membership::{facts, markers};
 use aspen_store::testing::planted::{self, Bug};
 use futures::future::join_all;
 use futures::stream::{FuturesUnordered, StreamExt};
@@ -48,7 +48,7 @@ impl Driver {
             }
             Action::Join(ticket) => self.join(ticket).await?,
             Action::Probe(probe) => {
-                Event::Probed(self.probe(&probe).await, diverged::read(&*self.disk, dir()))
+                Event::Probed(self.probe(&probe).await, markers::read(&*self.disk, dir()))
             }
             Action::Apply { member, application, ticket } => {
                 Event::Answered(self.apply(&member, application, ticket).await)
@@ -141,11 +141,9 @@ impl Driver {
         application: Application,
         ticket: Option<Secret>,
     ) -> Option<Answer> {
-        let (held, guard) = (application.held, self.node.as_ref().and_then(|(station, _)| station.guard()));
-        let has_position = held != held.diverged() && !planted::has(Bug::HealsIntoFork);
-        let position = match guard.zip(held.committed).filter(|_| has_position) {
-            Some((guard, committed)) => Some(guard.history().position(committed).await.ok()?),
-            None => *lock(&self.examined),
+        let position = match self.node.is_some() && !planted::has(Bug::HealsIntoFork) {
+            true => self.guard().position_for(application.held).await.ok()?,
+            false => *lock(&self.examined),
         };
         let (own_secret, ticket) = (self.secret(Secret::Own), ticket.map(|name| self.secret(name)));
         let call = ApplyCall { application, own_secret, ticket, position };

@@ -59,6 +59,8 @@ pub(crate) fn rule_and_seed_for(bug: Bug) -> Option<(&'static str, u64)> {
         Bug::ForeignRefusalCounts => (rules::SILENCE, Schedule::NoVolumes),
         Bug::CopiesOutvote => (NEEDLESS_EXCLUSION, Schedule::Drill),
         Bug::FailingWitnessIsSilent => (state_machine_safety::NAME, Schedule::WitnessFails),
+        Bug::DivergenceLasts => ("liveness", Schedule::CurrentDisks),
+        Bug::CopyReplacesOriginal => (rules::SILENCE, Schedule::Copies),
         _ => return None,
     };
     (0..).zip(Schedule::CYCLE).find(|(_, it)| *it == schedule).map(|(seed, _)| (rule, seed))

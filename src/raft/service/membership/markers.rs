@@ -1,0 +1,74 @@
+//! The files that keep a data directory from getting a new ID, because it is diverged or a copy.
+//!
+//! A leader can tell the first only until it purges its log, and the second only while the original runs. Each file holds the
+//! cluster's ID, so it does not outlast a recovery.
+
+use std::io;
+use std::path::Path;
+
+use aspen_membership::entry::{Marker, Markers};
+use aspen_model::ClusterId;
+use aspen_store::disk::{self, Disk};
+
+/// The names must stay stable. Releases before 0.1.5 ignore the marker of a copy.
+fn file_of(marker: Marker) -> &'static str {
+    match marker {
+        Marker::Diverged => "diverged",
+        Marker::Copy => "refused-copy",
+    }
+}
+
+/// Stores a marker durably. It blocks.
+///
+/// # Errors
+/// Those of the disk, with the path.
+pub fn write(disk: &dyn Disk, dir: &Path, marker: Marker, cluster_id: ClusterId) -> io::Result<()> {
+    let path = dir.join(file_of(marker));
+    // A marker that is there may be from a release that did not sync it, or from a process that was killed.
+    let written = match read(disk, dir).get(&marker) == Some(&cluster_id) {
+        true => disk.open(&path).and_then(|file| file.sync()).and_then(|()| disk.sync_dir(dir)),
+        false => disk::replace_file(disk, &path, cluster_id.to_string().as_bytes()),
+    };
+    written.map_err(|error| io::Error::new(error.kind(), format!("cannot write {}: {error}", path.display())))
+}
+
+/// The markers of a data directory. It blocks.
+pub fn read(disk: &dyn Disk, dir: &Path) -> Markers {
+    let read = |marker| {
+        let bytes = disk::read_if_there(disk, &dir.join(file_of(marker))).ok()??;
+        Some((marker, String::from_utf8(bytes).ok()?.parse().ok()?))
+    };
+    [Marker::Diverged, Marker::Copy].into_iter().filter_map(read).collect()
+}
+
+/// Removes all markers durably. It blocks.
+///
+/// # Errors
+/// Those of the disk.
+pub fn remove(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
+    for marker in [Marker::Diverged, Marker::Copy] {
+        if disk.exists(&dir.join(file_of(marker)))? {
+            disk.remove(&dir.join(file_of(marker))).and_then(|()| disk.sync_dir(dir))?;
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use aspen_store::disk::SimulatedDisk;
+
+    use super::*;
+
+    #[test]
+    fn a_marker_and_its_removal_survive_a_power_cut() {
+        let (dir, cluster_id) = (Path::new("/data"), ClusterId::random());
+        let disk = SimulatedDisk::new(dir, 0);
+        for marker in [Marker::Diverged, Marker::Copy] {
+            write(&*disk.mount(), dir, marker, cluster_id).unwrap();
+            assert_eq!(read(&*disk.after_power_cut().mount(), dir), [(marker, cluster_id)].into());
+            remove(&*disk.mount(), dir).unwrap();
+            assert!(read(&*disk.after_power_cut().mount(), dir).is_empty());
+        }
+    }
+}
