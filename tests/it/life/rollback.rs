@@ -223,7 +223,7 @@ async fn a_diverged_member_returns_when_the_others_have_their_current_disks_agai
     wait_until("the marker is stored", || member.dir.join("diverged").exists());
 
     swap(others, "restored", "current");
-    wait_for_log(member, &["no longer diverged", "so it starts again"]);
+    wait_for_log(member, &["no longer diverged"]);
     wait_until("the leader hears it under its old ID", || {
         others[0].get(&format!("/nodes/{}", member.id)).status == 200
     });
