@@ -115,6 +115,8 @@ impl Participation {
         let answering = self.witnessed.values().map(|it| &it.introduction);
         let mut barred: Vec<NodeId> =
             answering.filter(|it| self.is_barred(it)).map(|it| it.node_id).collect();
+        // A barred copy takes no vote from its original.
+        barred.retain(|node_id| !self.agreed_at.contains_key(node_id));
         barred.extend((self.stage() == Stage::Barred).then_some(own.node_id()));
         barred.retain(|node_id| own.is_voter(*node_id));
         barred.sort_unstable();

@@ -193,7 +193,7 @@ pub struct Participation {
     evidence: BTreeMap<PublicKey, Evidence>,
     pub(super) witnessed: BTreeMap<PublicKey, Witnessed>,
     /// The IDs under which a process has lately agreed with this node's history, and when it last did.
-    agreed_at: BTreeMap<NodeId, Instant>,
+    pub(super) agreed_at: BTreeMap<NodeId, Instant>,
     /// The known keys that have lately spoken for another cluster.
     pub(super) foreign: BTreeMap<PublicKey, (NodeId, ClusterId, Instant)>,
 }

@@ -474,3 +474,16 @@ fn a_copy_that_a_leader_has_found_stays_barred() {
     node.machine.end_divergence();
     assert!(node.machine.to_store().exclusion.is_some() && node.says().contains("its original"));
 }
+
+#[test]
+fn barred_copies_call_for_no_recovery_while_their_originals_agree() {
+    let mut node = Node::new();
+    for id in [2, 3] {
+        node.meets(&introduction(id, 10).restarted(20));
+        assert_eq!(
+            node.meets(&introduction(id, 8).restarted(30)),
+            Verdict::Refuse(Refusal::RolledBack(NodeId(id)))
+        );
+    }
+    assert_eq!(node.says(), "[]");
+}
