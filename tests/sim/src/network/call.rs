@@ -171,7 +171,7 @@ impl Network {
 
     pub(super) async fn send<Q, A>(
         &self,
-        way @ (from, to, _): (Address, Address, Door),
+        way @ (from, to, door): (Address, Address, Door),
         kind: &'static str,
         request: &Q,
         patience: Duration,
@@ -183,6 +183,9 @@ impl Network {
     {
         let (reply, answered) = oneshot::channel();
         let (network, request) = (self.clone(), encode(request));
+        // A hello holds for one process. The next one on that machine may belong to another cluster.
+        let greeted =
+            self.station(to).filter(|it| door == Door::Members && it.guard().is_some()).map(|it| it.life);
         self.0.way.spawn(async move {
             // Drawn in any case, so that a seed's further course does not hang on it.
             let is_doubled = network.weather().draw_duplication();
@@ -193,10 +196,10 @@ impl Network {
                 let (network, request) = (network.clone(), request.clone());
                 tokio::spawn(async move {
                     madsim::time::sleep(chance::millis(1, 100)).await;
-                    network.serve(way, kind, request, serve).await;
+                    network.serve(way, greeted, kind, request, serve).await;
                 });
             }
-            let Some(answer) = network.serve(way, kind, request, serve).await else { return };
+            let Some(answer) = network.serve(way, greeted, kind, request, serve).await else { return };
             if network.hop(to, from).await {
                 reply.send(answer).ok();
             }
@@ -215,6 +218,7 @@ impl Network {
     async fn serve<Q, A>(
         &self,
         way @ (_, to, _): (Address, Address, Door),
+        greeted: Option<u64>,
         kind: &'static str,
         request: Bytes,
         serve: Serve<Q, A>,
@@ -223,6 +227,7 @@ impl Network {
         Q: DeserializeOwned + Send + 'static,
         A: Serialize + Send + 'static,
     {
+        self.station(to).filter(|station| greeted.is_none_or(|life| life == station.life))?;
         let handlers = self.arrive(way, kind)?;
         let served = to.node().spawn(async move { encode(&serve(handlers, decode(&request)).await) });
         // An error is the death of the node.
