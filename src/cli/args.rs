@@ -374,13 +374,13 @@ Examples:
   aspen watch --prefix config/ --sync -- ./render-config";
 
 const LOCK_HELP: &str = "\
-The lock is released when the job has ended, and expires after --ttl if this machine fails. It is the same lock
+The lock is released when the command exits, and expires after --ttl if this machine fails. It is the same lock
 that etcd clients take under this name. If its lease cannot be renewed, the command and its descendants get
 SIGTERM and then SIGKILL, both before the lease can expire. --timeout limits each request, and --wait the wait for
 the lock. Once aspen has reached the cluster, it waits through any outage, and queues again if it has lost its place.
 
-The job includes the steps that the command leaves running in the background. It does not include a daemon that has
-detached itself with setsid or nohup, which keeps running after a normal exit.
+Processes that the command leaves in the background, such as a daemon, keep running after a normal exit. To hold the
+lock for them, end the script with `wait`.
 
 Signals such as SIGHUP, SIGINT and SIGTERM go to the command and its descendants, which are continued if they were
 stopped. Those that outlive the command by 5 s get SIGTERM. The lock is held until all of them have ended, so a job

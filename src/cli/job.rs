@@ -22,9 +22,6 @@ pub(super) const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 /// Pause between two looks at processes that were told to end.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Pause between two searches for background steps. Each search reads all of `/proc`.
-const SEARCH_INTERVAL: Duration = Duration::from_millis(250);
-
 /// Rounds of SIGKILL. A process can start another one between being found and being killed.
 const KILLS_MAX_COUNT: usize = 10;
 
@@ -61,7 +58,8 @@ impl Job {
         })
     }
 
-    /// Waits for the command, and for the processes that it had when a signal came. It can be dropped at any time.
+    /// Waits for the command, and for the processes that it had when a signal came. Any others are daemons that it has started on
+    /// purpose. It can be dropped at any time.
     pub(super) async fn wait(&mut self) -> io::Result<ExitStatus> {
         let status = self.child.wait().await?;
         if status.signal().is_some() && self.command_ended_at.is_none() {
@@ -78,26 +76,17 @@ impl Job {
         Ok(status)
     }
 
-    /// Like [`Self::wait`], but also waits for the steps that the command has left running in the background.
-    pub(super) async fn wait_for_all_steps(&mut self) -> io::Result<ExitStatus> {
-        let (status, own) = (self.wait().await?, Process::own());
-        while Process::all().any(|process| process.is_step_of(&own, &self.mark)) {
-            tokio::time::sleep(SEARCH_INTERVAL).await;
-        }
-        Ok(status)
-    }
-
     /// Passes on a signal that this process has caught, unless the job has got it too.
     pub(super) fn forward(&mut self, Caught { signal, is_from_keyboard }: Caught) {
         let command = self.child.id().map(u32::cast_signed);
         if is_from_keyboard {
             // The terminal reaches only this process group. For example, `timeout` leaves that group.
-            let own = Process::own();
-            self.find_processes(|process| {
-                if process.group != own.group {
-                    kill(process.id, signal);
+            let group_of = |id| Process::read(id).map(|process| process.group);
+            self.find_processes(|id| {
+                if group_of(id) != group_of(std::process::id().cast_signed()) {
+                    kill(id, signal);
                 }
-                kill(process.id, Signal::CONT);
+                kill(id, Signal::CONT);
             });
         } else if [Signal::USR1, Signal::USR2].contains(&signal) {
             // Only the command knows what these mean. They would kill most of its descendants.
@@ -110,41 +99,37 @@ impl Job {
     /// Sends a signal to the command and to its descendants.
     fn signal(&mut self, signal: Signal) {
         self.has_got_sigterm |= signal == Signal::TERM;
-        self.find_processes(|process| {
-            kill(process.id, signal);
-            // A stopped process acts on a signal only once it continues.
-            kill(process.id, Signal::CONT);
-        });
+        // A stopped process acts on a signal only once it continues.
+        self.find_processes(|id| [signal, Signal::CONT].into_iter().for_each(|signal| kill(id, signal)));
     }
 
-    /// Searches for the job's processes, and calls `visit` with each one as soon as it is found.
-    fn find_processes(&mut self, visit: impl Fn(&Process)) {
+    /// Searches for the job's processes, and calls `visit` with each one's ID as soon as it is found.
+    fn find_processes(&mut self, visit: impl Fn(i32)) {
         let command = self.child.id().map(u32::cast_signed);
         let known = std::mem::take(&mut self.found);
         let mut others: Vec<_> = Process::all().collect();
         // `/proc` may hide the command.
         if let Some(id) = command.filter(|id| others.iter().all(|process| process.id != *id)) {
-            others.push(Process { id, ..Process::default() });
+            others.push(Process { id, parent: 0, group: 0, start_time: 0 });
         }
         self.take_trees(&mut others, &visit, |process| Some(process.id) == command);
         self.take_trees(&mut others, &visit, |process| known.iter().any(|known| known.is(process)));
         // These come last, because reading the environment of a process that is stuck can block.
-        let (own_start, mark) = (Process::own().start_time, self.mark.clone());
-        self.take_trees(&mut others, &visit, |process| {
-            process.start_time >= own_start && process.has(&mark) == Some(true)
-        });
+        let own_start = Process::read(std::process::id().cast_signed()).map_or(0, |own| own.start_time);
+        let mark = self.mark.clone();
+        self.take_trees(&mut others, &visit, |process| process.start_time >= own_start && process.has(&mark));
     }
 
     /// Takes the chosen processes and their descendants out of `others`, and visits them.
     fn take_trees(
         &mut self,
         others: &mut Vec<Process>,
-        visit: impl Fn(&Process),
+        visit: impl Fn(i32),
         is_chosen: impl Fn(&Process) -> bool,
     ) {
         let mut pending: Vec<_> = others.extract_if(.., |process| is_chosen(process)).collect();
         while let Some(process) = pending.pop() {
-            visit(&process);
+            visit(process.id);
             pending.extend(others.extract_if(.., |child| child.parent == process.id));
             self.found.push(process);
         }
@@ -174,15 +159,10 @@ fn kill(id: i32, signal: Signal) {
     kill_process(Pid::from_raw(id).expect("no process has id 0"), signal).ok();
 }
 
-#[derive(Default)]
 struct Process {
     id: i32,
     parent: i32,
     group: i32,
-    session: i32,
-    /// Whether it runs or waits for a disk.
-    is_busy: bool,
-    ignores_hangup: bool,
     /// It tells this process from a later one with the same id.
     start_time: u64,
 }
@@ -193,30 +173,14 @@ impl Process {
         entries.filter_map(|entry| Self::read(entry.file_name().to_str()?.parse().ok()?))
     }
 
-    fn own() -> Self {
-        Self::read(std::process::id().cast_signed()).unwrap_or_default()
-    }
-
-    /// Reads fields 3 to 6, 22 and 33 of `proc_pid_stat(5)`. A zombie counts as ended.
+    /// Reads fields 3 to 5 and 22 of `proc_pid_stat(5)`. A zombie counts as ended.
     fn read(id: i32) -> Option<Self> {
         let stat = fs::read(format!("/proc/{id}/stat")).ok()?;
         let after_name = stat.rsplit(|byte| *byte == b')').next()?;
         let mut fields = str::from_utf8(after_name).ok()?.split_whitespace();
-        let is_busy = matches!(fields.next().filter(|state| *state != "Z")?, "R" | "D");
+        fields.next().filter(|state| *state != "Z")?;
         let (parent, group) = (fields.next()?.parse().ok()?, fields.next()?.parse().ok()?);
-        let (session, start_time) = (fields.next()?.parse().ok()?, fields.nth(15)?.parse().ok()?);
-        let ignores_hangup = fields.nth(10)?.parse::<u64>().ok()? & 1 != 0;
-        Some(Self { id, parent, group, session, is_busy, ignores_hangup, start_time })
-    }
-
-    /// Whether it belongs to the job that `own` has started. A daemon has left the job on purpose, by `setsid` or `nohup`.
-    fn is_step_of(&self, own: &Self, mark: &str) -> bool {
-        let is_daemon = self.session != own.session || (self.ignores_hangup && !own.ignores_hangup);
-        // A process has no environment in the middle of `exec`.
-        !is_daemon
-            && !self.is(own)
-            && self.start_time >= own.start_time
-            && self.has(mark).unwrap_or(self.is_busy)
+        Some(Self { id, parent, group, start_time: fields.nth(16)?.parse().ok()? })
     }
 
     fn is_running(&self) -> bool {
@@ -227,9 +191,8 @@ impl Process {
         (self.id, self.start_time) == (other.id, other.start_time)
     }
 
-    /// Whether its environment has the variable. It returns none if the environment is empty.
-    fn has(&self, variable: &str) -> Option<bool> {
-        let Ok(all) = fs::read(format!("/proc/{}/environ", self.id)) else { return Some(false) };
-        (!all.is_empty()).then(|| all.split(|byte| *byte == 0).any(|one| one == variable.as_bytes()))
+    fn has(&self, variable: &str) -> bool {
+        let all = fs::read(format!("/proc/{}/environ", self.id)).unwrap_or_default();
+        all.split(|byte| *byte == 0).any(|one| one == variable.as_bytes())
     }
 }

@@ -67,7 +67,7 @@ pub(super) async fn lock(
             // The job must know of a Ctrl-C before it counts as ended.
             biased;
             caught = signals.next() => job.forward(caught),
-            status = job.wait_for_all_steps() => break status?,
+            status = job.wait() => break status?,
             source = held.lost_but_for(stop_timeout) => {
                 job.end_by(held.ends_at() - KILL_MARGIN).await?;
                 terminal.note("the command was stopped");

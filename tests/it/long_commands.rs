@@ -237,21 +237,3 @@ fn a_stopped_job_acts_on_a_signal() {
         lock.signal(Signal::TERM);
     });
 }
-
-#[test]
-fn a_lock_is_held_for_a_background_step_but_not_for_a_daemon() {
-    let (dir, node) = serving_node();
-    let gate = dir.path().join("gate");
-    fs::write(&gate, "").unwrap();
-    let script = r#"
-        setsid sh -c 'while [ -d "$0" ]; do sleep 0.1; done' "$0" &
-        (while [ -d /proc/$$ ]; do sleep 0.1; done; echo alone; while [ -e "$0/gate" ]; do sleep 0.1; done) &
-        exit 7"#;
-    let mut lock =
-        Running::start(&node, &["lock", "job", "--", "sh", "-c", script, dir.path().to_str().unwrap()]);
-    lock.await_text("alone");
-    Running::start(&node, &["--json", "lock", "job", "--wait", "1", "--", "true"]).await_text("lock_held");
-    fs::remove_file(gate).unwrap();
-    wait_until("the lock is released", || lock.process.try_wait().unwrap().is_some());
-    assert_eq!(lock.process.wait().unwrap().code(), Some(7));
-}
