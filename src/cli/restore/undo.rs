@@ -48,7 +48,7 @@ pub(super) async fn run(
             .map_err(explain_compaction)?,
     };
     // Only a chain takes a time or a revision. If it is this cluster's, it proves which keys did not exist then.
-    let is_own = old.cluster_id.zip(client.cluster_id()).is_some_and(|(it, own)| it.is_related_to(own));
+    let is_own = old.cluster_id.is_some() && old.cluster_id == client.cluster_id();
     if basis == Basis::Backup && is_own && (args.rev.is_some() || args.at.is_some()) {
         rules.basis = Basis::History;
     }
