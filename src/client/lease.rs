@@ -101,6 +101,7 @@ impl KvClient {
         loop {
             match self.hold_or_resume(&name, &value, ttl_s, &mut lease, std::future::pending()).await {
                 Err(error) if error.code() == "lease_not_found" => {}
+                Err(refused @ ClientError::NotUnderstood { status: ..500, .. }) => return Err(refused),
                 Err(error) if error.is_outage() && (lease.is_some() || self.seen() > Revision(0)) => {}
                 held => return Ok(held?.expect("the wait is never given up")),
             }
