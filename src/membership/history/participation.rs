@@ -283,8 +283,13 @@ impl Participation {
 
     /// What must be on disk.
     pub fn to_store(&self) -> Proofs {
-        let exclusion = self.proofs.exclusion.filter(|_| !self.has_divergence_ended);
-        Proofs { exclusion, ..self.proofs.clone() }
+        let mut proofs = self.proofs.clone();
+        if let Some((_, own)) = proofs.owner.filter(|_| self.has_divergence_ended) {
+            proofs.exclusion = None;
+            // Under release 0.1.4, a diverged node makes proofs against intact members, from what it saw of the other history.
+            proofs.known.retain(|proof| proof.witness != own || proof.node_id == own);
+        }
+        proofs
     }
 
     /// The proofs and the exclusion that hold for this process.

@@ -487,3 +487,14 @@ fn barred_copies_call_for_no_recovery_while_their_originals_agree() {
     }
     assert_eq!(node.says(), "[]");
 }
+
+#[test]
+fn the_end_of_a_divergence_drops_only_the_proofs_that_the_node_has_made_against_others() {
+    let proof = |node, witness| Proof { node_id: NodeId(node), witness: NodeId(witness), ..against_itself() };
+    let mut node = Node::new();
+    node.after(SECOND, Event::Compared(key(2), NodeId(2), Outcome::Diverged));
+    node.machine.proofs.known = [proof(1, 1), proof(2, 1), proof(2, 3)].into();
+    assert_eq!(node.machine.to_store().known.len(), 3);
+    node.machine.end_divergence();
+    assert_eq!(node.machine.to_store().known, BTreeSet::from([proof(1, 1), proof(2, 3)]));
+}
