@@ -22,6 +22,8 @@ pub(super) struct Evidence {
     pub known: Option<Process>,
     /// A later process that was accepted on trial.
     on_trial: Option<Process>,
+    /// The boot ID of a process that had outgrown `known` before any comparison. That holds even after the witness catches up.
+    pub outgrown_by: Option<u64>,
     /// Whether `known` has itself told of its commit. A power cut may take that back from its predecessor, but not the entry.
     has_told: bool,
     /// When either last changed.
@@ -136,6 +138,7 @@ impl Evidence {
         let log =
             self.known.filter(|known| known.incarnation == next.incarnation).and_then(|it| it.reached.log);
         self.has_told = false;
+        self.outgrown_by = None;
         (self.known, self.on_trial) =
             (Some(Process { reached: Reached { log, ..next.reached }, ..next }), None);
     }

@@ -61,9 +61,10 @@ impl Meeting<'_> {
         is_reported || self.is_ahead_or_apart() && theirs.zip(own.committed).is_some_and(can_tell)
     }
 
-    /// Whether the other is a caller that is further than this node. Neither of the two has compared their histories yet.
+    /// Whether the other is a caller whose history this node could not confirm. The caller compares only after the answer.
     fn is_uncompared(&self) -> bool {
-        self.is_ahead_or_apart() && self.testimony().is_some_and(|it| it.response.is_none())
+        self.relation != Some(Relation::Contains)
+            && self.testimony().is_some_and(|it| it.committed.is_some() && it.response.is_none())
     }
 }
 
@@ -233,7 +234,16 @@ impl Participation {
         let still_heard = quiet_at
             .filter(|at| *at > own.now && meeting.is_connected && is_new && !evidence.has_accepted(&process));
         match (evidence.weigh(other, meeting.acknowledged, began), still_heard) {
-            (Weight::Behind(known), _) if has_outgrown(own, meeting, &known) => evidence.forgive(),
+            (Weight::Behind(known), _)
+                if evidence.outgrown_by == Some(process.boot) || has_outgrown(own, meeting, &known) =>
+            {
+                // The caller may be a copy whose original runs. A twin is forgiven at once, or a reminder would bar it.
+                if meeting.is_uncompared() && meeting.relation != Some(Relation::Twin) {
+                    evidence.outgrown_by = Some(process.boot);
+                } else {
+                    evidence.forgive();
+                }
+            }
             (Weight::Behind(_), _) if may_serve_other_history(meeting) => {
                 return Verdict::Refuse(Refusal::Again);
             }

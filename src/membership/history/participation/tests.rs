@@ -498,3 +498,18 @@ fn the_end_of_a_divergence_drops_only_the_proofs_that_the_node_has_made_against_
     node.machine.end_divergence();
     assert_eq!(node.machine.to_store().known, BTreeSet::from([proof(1, 1), proof(2, 3)]));
 }
+
+#[test]
+fn an_uncompared_caller_leaves_the_evidence_about_its_original() {
+    // With one start, the caller has forgotten the known process, and has outgrown it.
+    for (starts, relation) in [(1, Some(Relation::Lacks)), (1, None), (2, None)] {
+        let (mut node, mut caller) = (Node::new(), introduction(2, 50).restarted(20));
+        caller.process.starts = starts;
+        let known = |node: &Node| node.machine.evidence[&key(2)].known.map(|it| it.boot);
+        assert_eq!(node.meets_so(&caller, |it| it.relation = relation), Verdict::Accept);
+        assert_eq!(known(&node), Some(2));
+        node.own.end = Some(entry(2, 50));
+        assert_eq!(node.meets(&caller), Verdict::Accept, "the witness has caught up with the same history");
+        assert_eq!(known(&node), Some(20));
+    }
+}
