@@ -191,7 +191,12 @@ impl Guard {
     pub async fn committed(&self) -> Option<Position> {
         let committed =
             self.history.committed(observe::look(&self.parts.raft, |metrics| metrics.last_applied))?;
-        Some(self.in_time(self.history.position(committed)).await.unwrap_or(committed.into()))
+        Some(
+            self.in_time(self.history.position(committed))
+                .await
+                .and_then(Result::ok)
+                .unwrap_or(committed.into()),
+        )
     }
 
     /// The position that goes with an application: that of the committed entry, or the end of a diverged node's log.
@@ -346,9 +351,13 @@ impl Guard {
         let Caller { key, admitted, is_connected, began } = caller;
         let acknowledged = observe::look(raft, |metrics| observe::acknowledged_by(metrics, other.node_id));
         let committed = other.testimony.as_ref().and_then(|testimony| testimony.committed);
-        let relation = match committed.filter(|_| other.cluster_id == metadata.cluster_id()) {
-            Some(committed) => self.in_time(self.history.relation(&committed)).await,
-            None => None,
+        let (relation, has_timed_out) = match committed.filter(|_| other.cluster_id == metadata.cluster_id())
+        {
+            Some(committed) => match self.in_time(self.history.relation(&committed)).await {
+                Some(read) => (read.ok(), false),
+                None => (None, true),
+            },
+            None => (None, false),
         };
         let recorded = reader.admitted().unwrap_or_default();
         let known = recorded.iter().find(|(id, known)| (*id, known.public_key) == (other.node_id, key));
@@ -372,14 +381,15 @@ impl Guard {
             version: reader.cluster_version().unwrap_or_default(),
             acknowledged,
             relation,
+            has_timed_out,
             is_connected,
             has_waited: false,
         }
     }
 
-    /// A read that a hello waits for. A slow disk must not keep the node from connecting.
-    async fn in_time<T>(&self, read: impl Future<Output = io::Result<T>>) -> Option<T> {
-        tokio::time::timeout(self.parts.ask_timeout / 4, read).await.ok()?.ok()
+    /// Returns `None` if a read for a hello times out. A slow disk must not keep the node from connecting.
+    async fn in_time<T>(&self, read: impl Future<Output = io::Result<T>>) -> Option<io::Result<T>> {
+        tokio::time::timeout(self.parts.ask_timeout / 4, read).await.ok()
     }
 
     async fn step(&self, event: Event<'_>) -> Option<Action> {

@@ -36,6 +36,8 @@ pub struct Meeting<'a> {
     pub acknowledged: Option<LogId>,
     /// Whether this history has the other's committed entry. It is absent if that could not be found out in time.
     pub relation: Option<Relation>,
+    /// Whether `relation` is absent because the disk was slow, and not because it returned an error.
+    pub has_timed_out: bool,
     /// Whether an earlier connection of the key is still open.
     pub is_connected: bool,
     /// Whether [`Verdict::Wait`] was the answer before.
@@ -244,7 +246,7 @@ impl Participation {
                     evidence.forgive();
                 }
             }
-            (Weight::Behind(_), _) if may_serve_other_history(meeting) => {
+            (Weight::Behind(_), _) if meeting.has_timed_out || may_serve_other_history(meeting) => {
                 return Verdict::Refuse(Refusal::Again);
             }
             (Weight::Behind(known), _) => {
