@@ -182,6 +182,7 @@ impl Applicant {
 
     fn choose(&self, cx: &mut Context, round: &mut Round, mut found: Vec<Found>) -> Option<Outcome> {
         if round.is_copy() {
+            bar_copy(cx, round.request.application.cause);
             return Some(Outcome::Decided(Decision::Copy));
         }
         let (probe, cause) = (&mut round.probe, round.request.application.cause);
@@ -254,7 +255,10 @@ impl Applicant {
             Some(Answer::Decided(decision, _)) => {
                 match decision {
                     Decision::Diverged => cx.act(Action::Store(Record::Marker(Marker::Diverged, cluster_id))),
-                    Decision::Copy => cx.act(Action::Store(Record::Marker(Marker::Copy, cluster_id))),
+                    Decision::Copy => {
+                        bar_copy(cx, cause);
+                        cx.act(Action::Store(Record::Marker(Marker::Copy, cluster_id)));
+                    }
                     Decision::SameHistory => end_divergence(cx, &round.request),
                     _ => {}
                 }
@@ -277,6 +281,14 @@ impl Applicant {
         }
         round.members.pop_front();
         self.ask(cx, round)
+    }
+}
+
+/// Stores the proof that keeps a disputed copy from voting once its original is down. The proof goes before the marker: after
+/// a power cut in between, the copy is barred and applies again, whereas the marker alone would let it vote.
+fn bar_copy(cx: &mut Context, cause: Cause) {
+    if cause == Cause::Disputed {
+        cx.act(Action::Store(Record::Copy));
     }
 }
 

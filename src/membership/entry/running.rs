@@ -198,11 +198,6 @@ impl Running {
                 self.note(cx, Decision::Member);
             }
             Outcome::Admitted(admission) => return self.restart_as(cx, admission),
-            // Without a proof, the copy would take part as soon as its original is down.
-            Outcome::Decided(Decision::Copy) if self.cause == Cause::Disputed => {
-                cx.act(Action::Store(Record::Copy));
-                self.note(cx, Decision::Copy);
-            }
             Outcome::Decided(decision) => self.note(cx, decision),
             Outcome::Undecided(decision) if !self.may_be_member => self.note(cx, decision),
             Outcome::NoCluster if self.cause == Cause::Empty => self.note(cx, Decision::Member),

@@ -235,7 +235,7 @@ fn a_divergence_ends_with_the_marker_and_then_with_the_exclusion_that_the_node_a
 #[test]
 fn a_copy_applies_no_more_while_it_has_its_marker() {
     let cluster_id = ClusterId::random();
-    let stored = [Record::Marker(Marker::Copy, cluster_id), Record::Copy].map(Action::Store);
+    let stored = [Record::Copy, Record::Marker(Marker::Copy, cluster_id)].map(Action::Store);
     assert_eq!(Applying::new(directory(cluster_id), Cause::Disputed).is_told(Decision::Copy), stored);
     let probes = |cause, marked| {
         Applying::new(directory(cluster_id), cause).probes(true, [(Marker::Copy, marked)].into())
