@@ -12,7 +12,9 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard};
 
-use aspen_membership::entry::{self, Action, Entry, Event, Level, Record, Secret, Settings, State, Ticket};
+use aspen_membership::entry::{
+    self, Action, Entry, Event, Failure, Level, Marker, Record, Secret, Settings, State, Ticket,
+};
 use aspen_model::{ClusterId, PublicKey};
 use aspen_raft::service::membership::{facts, markers, stored_admission};
 use aspen_store::disk::{Disk, RealDisk};
@@ -131,6 +133,11 @@ impl<'a> Driver<'a> {
     async fn store(&self, record: Record) -> Result<(), NodeError> {
         let dir = self.dir();
         match (record, self.node) {
+            (Record::Marker(Marker::Copy, cluster_id), _) => {
+                let written =
+                    blocking(move || markers::write(&RealDisk, &dir, Marker::Copy, cluster_id)).await;
+                written.map_err(|error| NodeError::Entry(Failure::NotStored(error.to_string())))?;
+            }
             (Record::Marker(marker, cluster_id), _) => {
                 change_markers(move || markers::write(&RealDisk, &dir, marker, cluster_id)).await;
             }

@@ -105,8 +105,8 @@ pub enum Event {
     Issued(Result<(), String>),
     /// Answers [`Action::Join`], with the node's ID and the members.
     Joined(Result<(NodeId, Vec<Peer>), JoinError>),
-    /// Answers [`Action::Probe`], also with the markers in the data directory.
-    Probed(Vec<Found>, Markers),
+    /// Answers [`Action::Probe`], also with the markers in the data directory, or the reason why they cannot be read.
+    Probed(Vec<Found>, Result<Markers, String>),
     /// Answers [`Action::Apply`].
     Answered(Option<Answer>),
     /// Answers [`Action::AskFounders`].
@@ -209,7 +209,7 @@ pub enum Record {
     Admission(Admission),
     /// The members of an admission, as peers of the running node. It fails if they contradict the known ones.
     Peers(Admission),
-    /// A marker, for this cluster. A failure is only logged.
+    /// A marker, for this cluster. A failure to store [`Marker::Diverged`] is only logged.
     Marker(Marker, ClusterId),
     /// The removal of all markers. A failure is only logged.
     NoMarkers,

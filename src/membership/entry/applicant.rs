@@ -103,6 +103,8 @@ pub(super) struct Applicant {
     pub ticket: Option<Ticket>,
     /// The applications so far for the present cause.
     pub attempts: u32,
+    /// The cluster that has refused this machine as a copy, if the marker could not be stored. The next round tries again.
+    pub unmarked_copy_of: Option<ClusterId>,
     round: Option<Round>,
 }
 
@@ -136,7 +138,7 @@ impl Round {
 
 impl Applicant {
     pub fn new(ticket: Option<Ticket>) -> Self {
-        Self { ticket, attempts: 0, round: None }
+        Self { ticket, attempts: 0, unmarked_copy_of: None, round: None }
     }
 
     pub fn pause(&self) -> Duration {
@@ -162,9 +164,20 @@ impl Applicant {
     /// Returns the outcome once the application has one.
     pub fn step(&mut self, cx: &mut Context, event: Event) -> Option<Outcome> {
         let mut round = self.round.take()?;
+        let cause = round.request.application.cause;
         let outcome = match event {
+            // No marker concerns an empty directory.
+            Event::Probed(_, Err(reason)) if cause != Cause::Empty => Some(Outcome::Undecided(wait(
+                cause,
+                &reason,
+                "check the disk and the permissions of that file",
+            ))),
             Event::Probed(found, markers) => {
-                round.markers = markers;
+                round.markers = markers.unwrap_or_default();
+                if let Some(cluster_id) = self.unmarked_copy_of.take() {
+                    round.markers.insert(Marker::Copy, cluster_id);
+                    cx.act(Action::Store(Record::Marker(Marker::Copy, cluster_id)));
+                }
                 self.choose(cx, &mut round, found)
             }
             Event::Answered(answer) => self.read(cx, &mut round, answer),

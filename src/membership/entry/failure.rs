@@ -74,7 +74,7 @@ pub enum Failure {
     /// The node has stored other initial members than it runs with.
     #[error("an initial member was replaced before the cluster was bootstrapped: start this node again")]
     InitialMemberReplaced,
-    /// The names, or the end of a divergence, could not be stored.
+    /// The names, the marker of a copy, or the end of a divergence could not be stored.
     #[error("{0}")]
     NotStored(String),
 }

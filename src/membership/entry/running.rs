@@ -99,6 +99,14 @@ impl Running {
                 self.note(cx, Decision::Wait { reason, action: "the node then joins".to_owned() });
                 self.join(cx);
             }
+            Event::NotStored(Record::Marker(Marker::Copy, cluster_id), reason) => {
+                self.applicant.unmarked_copy_of = Some(cluster_id);
+                self.note(
+                    cx,
+                    Decision::Wait { reason, action: "stop this node, which runs on a copy".to_owned() },
+                );
+                self.join(cx);
+            }
             Event::NotStored(_, reason) => cx.act(Action::Fail(Failure::NotStored(reason))),
             event => {
                 // The new secret replaces the one with which the node has asked to be added.

@@ -88,14 +88,14 @@ fn a_machine_with_data_applies_only_to_members_that_know_its_key() {
     let found =
         |number, knows_caller| Found { info: peer(number).info, cluster_id, has_leader: true, knows_caller };
     examined(&mut entry, cluster_id, false, 0);
-    let actions = entry.step(START, Event::Probed(vec![found(2, false)], Markers::new()));
+    let actions = entry.step(START, Event::Probed(vec![found(2, false)], Ok(Markers::new())));
     assert!(
         matches!(&actions[..], [_, Action::Show(status), Action::Pause(_)] if status.contains("do not know its key"))
     );
     assert_eq!(entry.state().label("waiting"), "waiting (state: applying)");
 
     entry.step(START, Event::Paused);
-    let actions = entry.step(START, Event::Probed(vec![found(2, false), found(3, true)], Markers::new()));
+    let actions = entry.step(START, Event::Probed(vec![found(2, false), found(3, true)], Ok(Markers::new())));
     assert!(matches!(&actions[..], [Action::Apply { member, .. }] if *member == found(3, true)));
     let admitted = Decision::Admitted { node_id: NodeId(4), by_ticket: false };
     let actions = entry.step(START, Event::Answered(Some(Answer::Decided(admitted, vec![peer(3)]))));
@@ -125,7 +125,7 @@ fn application(directory: Directory, committed: Option<LogId>, marker: Option<Cl
     entry.step(START, Event::Examined(Examination { corruption, committed, ..Examination::default() }));
     let member = Found { info: peer(2).info, cluster_id, has_leader: true, knows_caller: true };
     let markers = marker.map(|it| (Marker::Diverged, it)).into_iter().collect();
-    match entry.step(START, Event::Probed(vec![member], markers)).pop() {
+    match entry.step(START, Event::Probed(vec![member], Ok(markers))).pop() {
         Some(Action::Apply { application, .. }) => application,
         last => panic!("it does not apply: {last:?}"),
     }
@@ -210,7 +210,7 @@ impl Applying {
         let (now, cluster_id) = (self.entry.cx.now + ALL_INTERVAL, self.node.directory.cluster_id.unwrap());
         self.entry.step(now, Event::Observed(Box::new(self.node.clone())));
         let member = Found { info: peer(2).info, cluster_id, has_leader, knows_caller: true };
-        self.entry.step(now, Event::Probed(vec![member], markers))
+        self.entry.step(now, Event::Probed(vec![member], Ok(markers)))
     }
 
     /// What it does, beside reporting, after a round with this decision.
@@ -243,6 +243,29 @@ fn a_copy_applies_no_more_while_it_has_its_marker() {
     assert_eq!(probes(Cause::RolledBack, cluster_id), [Action::Note(Decision::Copy)]);
     assert!(matches!(probes(Cause::RolledBack, ClusterId::random())[..], [Action::Apply { .. }]));
     assert!(matches!(probes(Cause::Empty, cluster_id)[..], [Action::Apply { .. }]));
+}
+
+#[test]
+fn a_copy_that_cannot_store_its_marker_tries_again_instead_of_applying() {
+    let cluster_id = ClusterId::random();
+    let marker = Record::Marker(Marker::Copy, cluster_id);
+    let mut node = Applying::new(directory(cluster_id), Cause::RolledBack);
+    node.is_told(Decision::Copy);
+    node.entry.step(node.entry.cx.now, Event::NotStored(marker.clone(), "full".to_owned()));
+    assert_eq!(node.probes(true, Markers::new()), [Action::Store(marker), Action::Note(Decision::Copy)]);
+    let actions = node.probes(true, Markers::new());
+    assert!(matches!(actions[..], [Action::Apply { .. }]), "an operator has deleted the marker");
+}
+
+#[test]
+fn a_machine_that_cannot_read_its_markers_does_not_apply() {
+    let (mut entry, cluster_id) = (machine(&[]), ClusterId::random());
+    examined(&mut entry, cluster_id, false, 0);
+    let member = Found { info: peer(2).info, cluster_id, has_leader: true, knows_caller: true };
+    let actions = entry.step(START, Event::Probed(vec![member], Err("unreadable".to_owned())));
+    assert!(
+        matches!(&actions[..], [_, Action::Show(status), Action::Pause(_)] if status.contains("unreadable"))
+    );
 }
 
 #[test]

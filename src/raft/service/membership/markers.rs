@@ -25,7 +25,7 @@ fn file_of(marker: Marker) -> &'static str {
 pub fn write(disk: &dyn Disk, dir: &Path, marker: Marker, cluster_id: ClusterId) -> io::Result<()> {
     let path = dir.join(file_of(marker));
     // A marker that is there may be from a release that did not sync it, or from a process that was killed.
-    let written = match read(disk, dir).get(&marker) == Some(&cluster_id) {
+    let written = match cluster_in(disk, &path).is_ok_and(|found| found == Some(cluster_id)) {
         true => disk.open(&path).and_then(|file| file.sync()).and_then(|()| disk.sync_dir(dir)),
         false => disk::replace_file(disk, &path, cluster_id.to_string().as_bytes()),
     };
@@ -33,12 +33,24 @@ pub fn write(disk: &dyn Disk, dir: &Path, marker: Marker, cluster_id: ClusterId)
 }
 
 /// The markers of a data directory. It blocks.
-pub fn read(disk: &dyn Disk, dir: &Path) -> Markers {
-    let read = |marker| {
-        let bytes = disk::read_if_there(disk, &dir.join(file_of(marker))).ok()??;
-        Some((marker, String::from_utf8(bytes).ok()?.parse().ok()?))
-    };
-    [Marker::Diverged, Marker::Copy].into_iter().filter_map(read).collect()
+///
+/// # Errors
+/// A marker is unreadable or corrupt. The text names its file.
+pub fn read(disk: &dyn Disk, dir: &Path) -> Result<Markers, String> {
+    let mut markers = Markers::new();
+    for marker in [Marker::Diverged, Marker::Copy] {
+        let path = dir.join(file_of(marker));
+        let found =
+            cluster_in(disk, &path).map_err(|error| format!("it cannot read {}: {error}", path.display()))?;
+        markers.extend(found.map(|cluster_id| (marker, cluster_id)));
+    }
+    Ok(markers)
+}
+
+fn cluster_in(disk: &dyn Disk, path: &Path) -> io::Result<Option<ClusterId>> {
+    let Some(bytes) = disk::read_if_there(disk, path)? else { return Ok(None) };
+    let parsed = String::from_utf8_lossy(&bytes).parse::<ClusterId>();
+    parsed.map(Some).map_err(|_| io::ErrorKind::InvalidData.into())
 }
 
 /// Removes all markers durably. It blocks.
@@ -61,14 +73,22 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_corrupt_marker_is_an_error() {
+        let dir = Path::new("/data");
+        let disk = SimulatedDisk::new(dir, 0);
+        disk::replace_file(&*disk.mount(), &dir.join("refused-copy"), b"garbage").unwrap();
+        assert!(read(&*disk.mount(), dir).unwrap_err().contains("refused-copy"));
+    }
+
+    #[test]
     fn a_marker_and_its_removal_survive_a_power_cut() {
         let (dir, cluster_id) = (Path::new("/data"), ClusterId::random());
         let disk = SimulatedDisk::new(dir, 0);
         for marker in [Marker::Diverged, Marker::Copy] {
             write(&*disk.mount(), dir, marker, cluster_id).unwrap();
-            assert_eq!(read(&*disk.after_power_cut().mount(), dir), [(marker, cluster_id)].into());
+            assert_eq!(read(&*disk.after_power_cut().mount(), dir).unwrap(), [(marker, cluster_id)].into());
             remove(&*disk.mount(), dir).unwrap();
-            assert!(read(&*disk.after_power_cut().mount(), dir).is_empty());
+            assert!(read(&*disk.after_power_cut().mount(), dir).unwrap().is_empty());
         }
     }
 }

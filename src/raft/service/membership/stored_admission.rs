@@ -216,7 +216,10 @@ mod tests {
                 run(&disk).ok();
                 is_cut |= disk.restore_power().is_some();
                 run(&disk).unwrap();
-                assert_eq!((owner(&disk), markers::read(&*disk.mount(), dir).len()), (NodeId(id), 0));
+                assert_eq!(
+                    (owner(&disk), markers::read(&*disk.mount(), dir).unwrap().len()),
+                    (NodeId(id), 0)
+                );
                 let kept = dir.join(format!("set-aside/before-node-{id}/state.redb"));
                 assert_eq!(disk.read_file(&kept).unwrap(), id.to_string().as_bytes());
             }
