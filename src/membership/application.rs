@@ -40,9 +40,9 @@ pub enum Cause {
 }
 
 impl Cause {
-    /// Whether the machine has data under its key, with which it takes no part. Only such a machine is refused as a copy.
+    /// Whether the machine has data under its own key. Only such a machine is refused as a copy.
     pub(crate) fn may_be_copy(self) -> bool {
-        matches!(self, Self::Corrupt | Self::RolledBack | Self::Disputed)
+        matches!(self, Self::Corrupt | Self::RolledBack | Self::NoLeader | Self::Disputed)
     }
 }
 

@@ -241,6 +241,7 @@ fn a_copy_applies_no_more_while_it_has_its_marker() {
         Applying::new(directory(cluster_id), cause).probes(true, [(Marker::Copy, marked)].into())
     };
     assert_eq!(probes(Cause::RolledBack, cluster_id), [Action::Note(Decision::Copy)]);
+    assert_eq!(probes(Cause::NoLeader, cluster_id), [Action::Note(Decision::Copy)]);
     assert!(matches!(probes(Cause::RolledBack, ClusterId::random())[..], [Action::Apply { .. }]));
     assert!(matches!(probes(Cause::Empty, cluster_id)[..], [Action::Apply { .. }]));
 }

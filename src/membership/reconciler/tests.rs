@@ -316,3 +316,17 @@ fn only_a_machine_with_data_whose_original_has_just_reported_is_a_copy() {
     view().with(3, |it| it.declaration = None).answers(3, Cause::Disputed, none, "Answer(Member)");
     view().silent(3).answers(3, Cause::Disputed, none, "Answer(Member)");
 }
+
+#[test]
+fn a_backup_from_before_a_healing_is_a_copy_only_while_the_healed_machine_reports() {
+    let mut view = cluster(4, 4).with(4, |it| it.info.public_key = key(3));
+    view.members.remove(&id(3));
+    view.voters.remove(&id(3));
+    let healed = &Dossier { is_owner_removed: true, ..Dossier::default() };
+    for cause in [Cause::NoLeader, Cause::RolledBack, Cause::Corrupt] {
+        view.answers(3, cause, healed, "Refuse(Copy");
+        view.clone().silent(4).answers(3, cause, healed, "step: remove 4");
+        let admitted = view.clone().with(4, |it| it.admitted.as_mut().unwrap().incarnation = 2);
+        admitted.answers(3, cause, healed, "Answer(Member)");
+    }
+}

@@ -184,7 +184,7 @@ fn judge_data(
         let finding = Finding::new(Severity::Critical, "member_diverged", message, DIVERGED_ACTION);
         return Some(Verdict::Refuse(Decision::Diverged, finding));
     }
-    if member.is_some_and(|member| is_copy_of(member, application)) {
+    if member.is_some_and(|member| is_copy_of(member, application, dossier)) {
         let message = format!("a copy of the machine of {who} has run beside its original, and was refused");
         let finding = Finding::new(Severity::Warning, "membership_waits", message, COPY_ACTION);
         return Some(Verdict::Refuse(Decision::Copy, finding));
@@ -195,14 +195,26 @@ fn judge_data(
 /// Whether the applicant has a member's data, and another process has answered as that member since the application arrived.
 ///
 /// The leader asks for the declarations after it has taken the applications, so the process before a restart never gives one.
-fn is_copy_of(member: &Seen, Application { cause, held, refused_boot, .. }: &Application) -> bool {
+fn is_copy_of(member: &Seen, application: &Application, dossier: &Dossier) -> bool {
+    let Application { joiner, cause, held, refused_boot, .. } = *application;
     #[cfg(madsim)]
     if planted::has(Bug::CopyReplacesOriginal) || planted::has(Bug::CloneReplacesMember) {
         return false;
     }
-    let has_its_data = cause.may_be_copy() && held.owner.is_none_or(|(id, _)| id == member.id);
-    let is_other_process = member.boot.is_some() && member.boot != *refused_boot;
-    has_its_data && is_other_process && member.declaration.is_some() && member.answers()
+    let has_its_data = match held.owner {
+        // The data is from before a healing, unless this very application has led to that healing.
+        Some((id, _)) if id != member.id => {
+            dossier.is_owner_removed && member.admitted.is_some_and(|it| it.incarnation != joiner.incarnation)
+        }
+        // The member itself applies when it hears no leader.
+        _ => cause != Cause::NoLeader,
+    };
+    let is_other_process = member.boot.is_some() && member.boot != refused_boot;
+    cause.may_be_copy()
+        && has_its_data
+        && is_other_process
+        && member.declaration.is_some()
+        && member.answers()
 }
 
 /// Whether a key that is not a member's may become one.
