@@ -35,7 +35,7 @@ pub fn obstacle(decision: &Decision) -> Option<(String, &str)> {
             ("a cluster exists, but most of its voters do not declare this machine".to_owned(), declare)
         }
         Decision::Diverged => (
-            "this machine has found that it holds committed writes that its cluster lacks, so it does not heal".to_owned(),
+            "this machine may hold committed writes that its cluster lacks, so it does not heal".to_owned(),
             DIVERGED_ACTION,
         ),
         Decision::Copy => (

@@ -71,7 +71,7 @@ impl Participation {
                 format!("{}: {}", rolled_back(own), shown_by(witness, own))
             }
             (Some(Exclusion::Diverged { .. }), _) => {
-                "it has found that it holds committed writes that its cluster lacks, and `aspen status` on it says what to do"
+                "it may hold committed writes that its cluster lacks, and `aspen status` on it says what to do"
                     .to_owned()
             }
             (None, Some((Objection::Copy(by), _))) => {
@@ -174,11 +174,11 @@ impl Participation {
             }
             Exclusion::Diverged { other, revision } => {
                 let message = format!(
-                    "node {node_id} has stopped serving and keeps its data, because it has found that it holds committed writes that its cluster lacks. Its data ends at revision {held}, and node {other} had another history{}",
+                    "node {node_id} has stopped serving and keeps its data, because it may hold committed writes that its cluster lacks. Its data ends at revision {held}, and node {other} had another history{}",
                     reached(revision)
                 );
                 let action = format!(
-                    "this directory may hold the only copy of those writes. The node returns by itself if a leader's log shows all of its entries. {choices}"
+                    "this directory may hold the only copy of those writes. The node returns by itself if a leader's log shows all of its entries. That needs cluster version 5, and a leader of release 0.1.5 or later that has not purged the node's last entry. {choices}"
                 );
                 Finding::new(Severity::Critical, NODE_DIVERGED, message, action)
             }

@@ -145,7 +145,7 @@ impl Hellos {
                 rolled_back(node_id)
             )),
             Reason::Diverged(node_id) => apart(format!(
-                "node {node_id} has found that it holds committed writes that its cluster lacks. `aspen status` on it says what to do"
+                "node {node_id} may hold committed writes that its cluster lacks. `aspen status` on it says what to do"
             )),
             Reason::Differs => apart(format!("nodes {own} and {node_id} have committed different writes")),
             Reason::Copy => {

@@ -179,7 +179,7 @@ async fn a_member_stops_serving_when_the_others_went_on_without_its_committed_wr
         away.put("other", "value");
     }
     leader.spawn();
-    wait_for_log(leader, &["holds committed writes that its cluster lacks", "the only copy"]);
+    wait_for_log(leader, &["may hold committed writes that its cluster lacks", "the only copy"]);
     wait_until("the doctor says so", || away.get("/doctor").body.contains("member_diverged"));
     wait_until("the marker is stored", || leader.dir.join("diverged").exists());
     assert_eq!(leader.post("/read", &json!({ "get": { "key": "key" } })).status, 503);
@@ -189,7 +189,9 @@ async fn a_member_stops_serving_when_the_others_went_on_without_its_committed_wr
     leader.kill();
     fs::remove_dir_all(leader.dir.join("raft-log")).unwrap();
     leader.spawn();
-    wait_until("it says so", || leader.last_log().contains("holds committed writes that its cluster lacks"));
+    wait_until("it says so", || {
+        leader.last_log().contains("may hold committed writes that its cluster lacks")
+    });
     assert!(leader.dir.join("diverged").exists() && !leader.dir.join("set-aside").exists());
 }
 
