@@ -84,6 +84,8 @@ pub(super) async fn run_drill(fleet: &Fleet, ledger: &Ledger) {
         sleep(chance::one_of(&[Duration::ZERO, REBOOT])).await;
         rebooting.machine.start();
         ledger.write(&rebooting, 1).await;
+    } else {
+        linger().await;
     }
     for copy in &copies {
         copy.stop();
