@@ -322,11 +322,11 @@ fn a_backup_from_before_a_healing_is_a_copy_only_while_the_healed_machine_report
     let mut view = cluster(4, 4).with(4, |it| it.info.public_key = key(3));
     view.members.remove(&id(3));
     view.voters.remove(&id(3));
-    let healed = &Dossier { is_owner_removed: true, ..Dossier::default() };
+    let none = &Dossier::default();
     for cause in [Cause::NoLeader, Cause::RolledBack, Cause::Corrupt] {
-        view.answers(3, cause, healed, "Refuse(Copy");
-        view.clone().silent(4).answers(3, cause, healed, "step: remove 4");
+        view.answers(3, cause, none, "Refuse(Copy");
+        view.clone().silent(4).answers(3, cause, none, "step: remove 4");
         let admitted = view.clone().with(4, |it| it.admitted.as_mut().unwrap().incarnation = 2);
-        admitted.answers(3, cause, healed, "Answer(Member)");
+        admitted.answers(3, cause, none, "Answer(Member)");
     }
 }

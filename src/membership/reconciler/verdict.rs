@@ -184,7 +184,7 @@ fn judge_data(
         let finding = Finding::new(Severity::Critical, "member_diverged", message, DIVERGED_ACTION);
         return Some(Verdict::Refuse(Decision::Diverged, finding));
     }
-    if member.is_some_and(|member| is_copy_of(member, application, dossier)) {
+    if member.is_some_and(|member| is_copy_of(member, application)) {
         let message = format!("a copy of the machine of {who} has run beside its original, and was refused");
         let finding = Finding::new(Severity::Warning, "membership_waits", message, COPY_ACTION);
         return Some(Verdict::Refuse(Decision::Copy, finding));
@@ -195,7 +195,7 @@ fn judge_data(
 /// Whether the applicant has a member's data, and another process has answered as that member since the application arrived.
 ///
 /// The leader asks for the declarations after it has taken the applications, so the process before a restart never gives one.
-fn is_copy_of(member: &Seen, application: &Application, dossier: &Dossier) -> bool {
+fn is_copy_of(member: &Seen, application: &Application) -> bool {
     let Application { joiner, cause, held, refused_boot, .. } = *application;
     #[cfg(madsim)]
     if planted::has(Bug::CopyReplacesOriginal) || planted::has(Bug::CloneReplacesMember) {
@@ -204,7 +204,7 @@ fn is_copy_of(member: &Seen, application: &Application, dossier: &Dossier) -> bo
     let has_its_data = match held.owner {
         // The data is from before a healing, unless this very application has led to that healing.
         Some((id, _)) if id != member.id => {
-            dossier.is_owner_removed && member.admitted.is_some_and(|it| it.incarnation != joiner.incarnation)
+            member.admitted.is_some_and(|it| it.incarnation != joiner.incarnation)
         }
         // The member itself applies when it hears no leader.
         _ => cause != Cause::NoLeader,
