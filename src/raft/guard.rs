@@ -351,14 +351,15 @@ impl Guard {
         let Caller { key, admitted, is_connected, began } = caller;
         let acknowledged = observe::look(raft, |metrics| observe::acknowledged_by(metrics, other.node_id));
         let committed = other.testimony.as_ref().and_then(|testimony| testimony.committed);
-        let (relation, has_timed_out) = match committed.filter(|_| other.cluster_id == metadata.cluster_id())
-        {
-            Some(committed) => match self.in_time(self.history.relation(&committed)).await {
-                Some(read) => (read.ok(), false),
-                None => (None, true),
-            },
-            None => (None, false),
-        };
+        let (relation, is_read_unfinished) =
+            match committed.filter(|_| other.cluster_id == metadata.cluster_id()) {
+                Some(committed) => match self.in_time(self.history.relation(&committed)).await {
+                    Some(Ok(relation)) => (Some(relation), false),
+                    Some(Err(error)) => (None, error.kind() == io::ErrorKind::Interrupted),
+                    None => (None, true),
+                },
+                None => (None, false),
+            };
         let recorded = reader.admitted().unwrap_or_default();
         let known = recorded.iter().find(|(id, known)| (*id, known.public_key) == (other.node_id, key));
         // Until the state has any member, the bootstrap has them, for its own cluster.
@@ -381,7 +382,7 @@ impl Guard {
             version: reader.cluster_version().unwrap_or_default(),
             acknowledged,
             relation,
-            has_timed_out,
+            is_read_unfinished,
             is_connected,
             has_waited: false,
         }

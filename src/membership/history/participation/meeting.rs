@@ -36,8 +36,8 @@ pub struct Meeting<'a> {
     pub acknowledged: Option<LogId>,
     /// Whether this history has the other's committed entry. It is absent if that could not be found out in time.
     pub relation: Option<Relation>,
-    /// Whether `relation` is absent because the disk was slow, and not because it returned an error.
-    pub has_timed_out: bool,
+    /// Whether `relation` is absent because the disk was slow or the log was truncated meanwhile, and not because the disk failed.
+    pub is_read_unfinished: bool,
     /// Whether an earlier connection of the key is still open.
     pub is_connected: bool,
     /// Whether [`Verdict::Wait`] was the answer before.
@@ -246,7 +246,7 @@ impl Participation {
                     evidence.forgive();
                 }
             }
-            (Weight::Behind(_), _) if meeting.has_timed_out || may_serve_other_history(meeting) => {
+            (Weight::Behind(_), _) if meeting.is_read_unfinished || may_serve_other_history(meeting) => {
                 return Verdict::Refuse(Refusal::Again);
             }
             (Weight::Behind(known), _) => {

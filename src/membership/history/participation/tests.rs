@@ -127,7 +127,7 @@ impl Node {
             version: ClusterVersion::NEWEST,
             acknowledged: None,
             relation: Some(if committed <= self.own.end { Relation::Contains } else { Relation::Lacks }),
-            has_timed_out: false,
+            is_read_unfinished: false,
             is_connected: false,
             has_waited: false,
         };
@@ -518,6 +518,6 @@ fn an_uncompared_caller_leaves_the_evidence_about_its_original() {
 #[test]
 fn a_witness_whose_read_times_out_makes_no_proof() {
     let (mut node, behind) = (Node::new(), introduction(2, 8).restarted(20));
-    let verdict = node.meets_so(&behind, |it| (it.relation, it.has_timed_out) = (None, true));
+    let verdict = node.meets_so(&behind, |it| (it.relation, it.is_read_unfinished) = (None, true));
     assert_eq!((verdict, node.machine.proofs().known.len()), (Verdict::Refuse(Refusal::Again), 0));
 }
