@@ -11,9 +11,9 @@ use serde::{Deserialize, Serialize};
 /// The entries of a follower that its leader must compare with its own.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Question {
-    /// The last one that it knows to be committed.
+    /// The last entry that the follower knows to be committed.
     pub committed: Position,
-    /// The last one of each leader after that.
+    /// The last entry of each leader in the uncommitted part of the follower's log.
     pub tail: Vec<Position>,
 }
 
@@ -28,7 +28,7 @@ pub struct Reply {
     pub committed: Option<Position>,
     /// Whether it has the follower's committed entry, and then each of the tail.
     pub relations: Vec<Relation>,
-    /// Its last entry before each one of the tail that it lacks. The follower has those, and compares them itself.
+    /// For each entry of the tail that the leader lacks, the leader's last entry before it. The follower compares those itself.
     pub shorter: Vec<Position>,
 }
 
@@ -48,7 +48,7 @@ pub enum Outcome {
 /// What a follower has found by comparing the reply's positions with its own history.
 #[derive(Clone, Copy, Debug)]
 pub struct Checked {
-    /// One of [`Reply::shorter`] that is a twin of an own entry.
+    /// An entry of [`Reply::shorter`] that the follower has with the same log ID, but with another hash.
     pub twin: Option<LogId>,
     /// Whether it has [`Reply::committed`].
     pub has_leaders_commits: bool,

@@ -18,15 +18,16 @@ use super::testimony::Introduction;
 /// What is known of the processes of one key.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Evidence {
-    /// The last process that has taken part, with the furthest that it has said.
+    /// The last process that has taken part, with the furthest position that it has reported.
     pub known: Option<Process>,
-    /// A later process that was accepted on trial.
+    /// A later process that was accepted, but does not replace `known` until it reports its position.
     on_trial: Option<Process>,
     /// The boot ID of a process that had outgrown `known` before any comparison. That holds even after the witness catches up.
     pub outgrown_by: Option<u64>,
-    /// Whether `known` has itself told of its commit. A power cut may take that back from its predecessor, but not the entry.
+    /// Whether `known` has reported its committed entry itself, and has not only inherited it from the process before. A power cut
+    /// between the two may lower the commit index, although the entry stays in the log.
     has_told: bool,
-    /// When either last changed.
+    /// When `known` or `on_trial` last changed.
     changed_at: Option<Instant>,
 }
 
@@ -93,7 +94,7 @@ impl Evidence {
     pub fn accept_on_trial(&mut self, next: Process, began: Instant, now: Instant) {
         let before = self.on_trial;
         if self.known.is_some_and(|known| is_same(&known, &next)) {
-            // It runs, so a process that began to ask before this message is a copy.
+            // The known process still runs, so a process that was on trial before this message is a copy.
             self.on_trial = self.on_trial.filter(|_| self.changed_at.is_some_and(|at| at >= began));
         } else {
             self.on_trial = Some(self.on_trial.filter(|on_trial| is_same(on_trial, &next)).unwrap_or(next));
@@ -108,7 +109,7 @@ impl Evidence {
         self.known = None;
     }
 
-    /// Notes how far a process has got, and returns the furthest that the node has said.
+    /// Records the position of a process, and returns the furthest position that its node has reported.
     pub fn advance(&mut self, boot: u64, reached: Reached, now: Instant) -> Reached {
         let before = self.known;
         if let Some(on_trial) = self.on_trial.filter(|on_trial| on_trial.boot == boot) {

@@ -35,7 +35,7 @@ use super::comparison::Outcome;
 use super::evidence::Evidence;
 use super::testimony::{Introduction, Prospect, Response, Stage, Testimony};
 
-/// Proofs that are kept. A barred node stores its own, so the others need only the recent ones.
+/// The number of proofs that a node keeps. A barred node stores the proof against itself, so the others need only recent proofs.
 const PROOFS_MAX_COUNT: usize = 16;
 
 /// The times that the decisions depend on.
@@ -59,7 +59,7 @@ impl Timing {
 /// What this node holds and hears at the moment of an event.
 #[derive(Clone, Debug)]
 pub struct Own {
-    /// That moment.
+    /// The time of the event.
     pub now: Instant,
     /// This process, without a testimony.
     pub introduction: Introduction,
@@ -79,7 +79,7 @@ pub struct Own {
     pub has_leader: bool,
     /// Whether it has applied all that a leader had committed at some time since its start.
     pub has_caught_up: bool,
-    /// Whether its disk lets it campaign, at least as a last resort.
+    /// Whether this node's disk is healthy enough for it to campaign, at least as a last resort.
     pub is_fit: bool,
     /// When Raft last heard each follower of this leader, or the leader of this follower.
     pub heard_at: BTreeMap<NodeId, Instant>,
@@ -109,7 +109,7 @@ impl Own {
 pub enum Event<'a> {
     /// Time has passed.
     Tick,
-    /// All that it knows of have answered, or their time is over.
+    /// A round of questions has ended: every known node has answered or timed out.
     Asked,
     /// A node has introduced itself.
     Met(&'a Meeting<'a>),
@@ -117,16 +117,16 @@ pub enum Event<'a> {
     Foreign(PublicKey, NodeId, ClusterId),
     /// A member of a release before 0.1.4 has refused this node as rolled back. It has compared no histories, so that is no proof.
     Refused(NodeId),
-    /// A process says how far it has got on disk.
+    /// Another node's process reports its durable position.
     Told {
         /// Its key.
         key: PublicKey,
-        /// Its random number.
+        /// The boot ID of the process.
         boot: u64,
         /// Its last committed entry and its vote.
         reached: Reached,
     },
-    /// A member has answered with the furthest that it has heard of this node.
+    /// A member has answered with the furthest position that this node has ever reported to it.
     Reminded(NodeId, Reached),
     /// This node has compared its log with that of a leader.
     Compared(PublicKey, NodeId, Outcome),
@@ -164,23 +164,23 @@ pub(super) struct Witnessed {
     differed_at: Option<Instant>,
 }
 
-/// A member's reason against this process, which is no proof and lapses.
+/// Why a member refuses this process without a proof. An objection expires unless the member repeats it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Objection {
-    /// It still hears an earlier process of this node.
+    /// This member still hears an earlier process of this node.
     Copy(NodeId),
     /// It has refused this node as rolled back.
     Refused(NodeId),
 }
 
-/// See the module.
+/// The state machine that decides whether this node votes and serves, and which peers it accepts.
 #[derive(Debug)]
 pub struct Participation {
     timing: Timing,
     started_at: Instant,
     stage: Stage,
     has_asked: bool,
-    /// The voters to hear before this node may follow the leader that has named them.
+    /// The voters that must answer before this node follows its leader. The leader has named them.
     awaited: Option<BTreeSet<NodeId>>,
     has_caught_up: bool,
     deferring_since: Option<Instant>,
@@ -244,7 +244,7 @@ impl Participation {
                 let furthest = self.evidence.get_mut(&key).map(|it| it.advance(boot, reached, own.now));
                 last.push(Action::Remind(furthest.unwrap_or(reached)));
             }
-            // A power cut may take back how far the log says that it is committed, so its end counts.
+            // A power cut may lower the stored commit index, so the end of the log is compared instead.
             Event::Reminded(by, furthest) if own.introduction.process.reached.lacks(&furthest) => {
                 self.bar_itself(own, by);
             }
@@ -265,7 +265,7 @@ impl Participation {
         self.stage
     }
 
-    /// Whether its only obstacle is a member that still hears an earlier process. That shows no loss of data.
+    /// Whether this node waits only because a member still hears an earlier process with its ID. That proves no loss of data.
     pub fn is_taken_for_copy(&self) -> bool {
         self.proofs.exclusion.is_none() && matches!(self.objection, Some((Objection::Copy(_), _)))
     }
@@ -281,7 +281,7 @@ impl Participation {
         }
     }
 
-    /// What must be on disk.
+    /// The proofs and the exclusion to store for the next start.
     pub fn to_store(&self) -> Proofs {
         let mut proofs = self.proofs.clone();
         if let Some((_, own)) = proofs.owner.filter(|_| self.has_divergence_ended) {
@@ -321,7 +321,7 @@ impl Participation {
             && !introduction.is_some_and(|it| self.is_barred(it))
     }
 
-    /// Whether the node asks all that it knows of in each round, and not only the members that are not connected.
+    /// Whether each round of questions goes to all known nodes, and not only to the members that are not connected.
     pub fn asks_all(&self) -> bool {
         !self.has_caught_up || self.stage != Stage::Member
     }
@@ -355,7 +355,7 @@ impl Participation {
         self.witnessed.values().filter_map(|it| Some((it, it.introduction.testimony.as_ref()?)))
     }
 
-    /// Those of them that have committed other entries than this node.
+    /// The nodes that have lately answered, and have committed other entries than this node.
     pub(super) fn differing(&self) -> impl Iterator<Item = (NodeId, &Testimony)> {
         let differing = self.testimonies().filter(|(it, _)| it.differed_at.is_some());
         differing.map(|(it, testimony)| (it.introduction.node_id, testimony))
@@ -375,7 +375,7 @@ impl Participation {
         self.objection = self.objection.filter(|(_, at)| is_fresh(at));
     }
 
-    /// Finds the stage.
+    /// Derives the stage from the proofs and the recent answers.
     fn settle(&mut self, own: &Own) {
         if let Some(proof) = self.proofs.known.iter().find(|proof| own.introduction.is_bound_by(proof)) {
             self.proofs.exclusion.get_or_insert(Exclusion::RolledBack { witness: proof.witness });
@@ -422,7 +422,7 @@ impl Participation {
         if planted::has(Bug::CopiesOutvote) {
             self.agreed_at.clear();
         }
-        // One with an older membership may be a sole voter of the past, which stops once it has heard this node.
+        // A node with an older membership may be a rolled-back sole voter, which stops once it has heard this node.
         let index = |membership: Option<LogId>| membership.map(|it| it.index);
         let serving = self.differing().find(|(_, it)| {
             it.prospect == Prospect::Serves && index(it.membership) >= index(own.committed_membership)

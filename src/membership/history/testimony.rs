@@ -20,14 +20,15 @@ pub struct Introduction {
     pub cluster_id: Option<ClusterId>,
     /// The process, and its data directory.
     pub process: Process,
-    /// The numbers of its last starts, the newest first.
+    /// The boot IDs of its last starts, the newest first.
     pub boots: Vec<u64>,
     /// Absent if it has no log, or runs a release before 0.1.4.
     pub testimony: Option<Testimony>,
 }
 
 impl Introduction {
-    /// Whether a proof binds its data directory: that has the refused start, and not the known one after it.
+    /// Whether a proof applies to this data directory: its boot IDs include the refused start, and the start that the witness knew
+    /// does not come after that.
     pub(super) fn is_bound_by(&self, proof: &Proof) -> bool {
         let mut boots = [self.process.boot].into_iter().chain(self.boots.iter().copied());
         let newest = boots.find(|boot| [proof.boot, proof.known_boot].contains(boot));
@@ -52,7 +53,7 @@ pub struct Testimony {
     pub revision: Revision,
     /// The proofs that it knows.
     pub proofs: BTreeSet<Proof>,
-    /// What it makes of the node that it answers. A caller has none.
+    /// The node's judgement of its caller. It is present only in an answer.
     pub response: Option<Response>,
 }
 
@@ -104,13 +105,13 @@ pub enum Prospect {
     None,
     /// It has not reached a majority that would elect it.
     NoQuorum,
-    /// It has.
+    /// It has reached a majority that would elect it.
     CanWin,
     /// It leads a majority, or follows a leader.
     Serves,
 }
 
-/// What a node makes of its caller.
+/// A node's judgement of its caller.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Response {
     /// Whether the two have committed different entries.
@@ -126,6 +127,6 @@ pub struct Response {
 pub enum Lead {
     /// Nobody: a majority follows the leader without it.
     HasQuorum,
-    /// These voters. The others were unresponsive already while its previous process followed this leader.
+    /// The node must hear these voters. The other voters were already unresponsive while its previous process followed this leader.
     Awaits(BTreeSet<NodeId>),
 }

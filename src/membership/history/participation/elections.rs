@@ -11,7 +11,7 @@ use aspen_store::types::LogId;
 use super::{Own, Participation, Witnessed};
 use crate::history::testimony::{Lead, Prospect, Stage, Testimony};
 
-/// A node defers for at most this many times [`super::Timing::ask`]. A voter that has not won by then cannot.
+/// The longest time that a node defers, as a multiple of [`super::Timing::ask`]. A voter that has not won by then may never win.
 const DEFERRING_MAX_ASKS_COUNT: u32 = 15;
 
 impl Participation {
@@ -65,7 +65,7 @@ impl Participation {
         }
     }
 
-    /// Whom a starting node must hear before it follows this one, if this one leads.
+    /// The voters that a starting node must hear before it follows this node, if this node leads.
     pub(super) fn lead(&self, own: &Own, starting: NodeId) -> Option<Lead> {
         if !own.leads || self.stage != Stage::Member {
             return None;

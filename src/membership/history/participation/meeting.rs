@@ -20,9 +20,9 @@ use crate::history::testimony::{Introduction, Lead, Prospect, Response, Stage, T
 pub struct Meeting<'a> {
     /// The key, which is a member's or a declared one.
     pub key: PublicKey,
-    /// What its owner has said.
+    /// The other node's introduction.
     pub other: &'a Introduction,
-    /// It said so after this moment.
+    /// A time before the other node made its introduction.
     pub began: Instant,
     /// The ID under which the key is admitted.
     pub admitted: Option<NodeId>,
@@ -54,7 +54,8 @@ impl Meeting<'_> {
         self.relation.is_some_and(|relation| relation != Relation::Contains)
     }
 
-    /// Whether the two have committed different entries. The one that is further can tell, and the other only by the log IDs.
+    /// Whether the two nodes have committed different entries. The node that has committed more looks the other's entry up in its
+    /// log. The node that has committed less can only compare the log IDs.
     fn differs(&self, own: &Own) -> bool {
         let theirs = self.testimony().and_then(|it| it.committed).map(|position| position.log_id);
         let can_tell =
@@ -73,11 +74,11 @@ impl Meeting<'_> {
 /// Whether Raft's messages may pass between this node and the other.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// They may.
+    /// The two nodes connect.
     Accept,
     /// The same meeting must be repeated after this time.
     Wait(Duration),
-    /// They may not.
+    /// The two nodes do not connect.
     Refuse(Refusal),
 }
 
@@ -86,9 +87,9 @@ pub enum Verdict {
 pub enum Refusal {
     /// The other belongs to another cluster.
     OtherCluster {
-        /// This node's.
+        /// This node's cluster.
         own: ClusterId,
-        /// The other's.
+        /// The other node's cluster.
         theirs: ClusterId,
     },
     /// Its key has another ID here, or none.
@@ -97,9 +98,9 @@ pub enum Refusal {
     TooOld,
     /// It has another data directory than the cluster has recorded.
     OtherIncarnation,
-    /// The data directory of this one of the two was rolled back.
+    /// The data directory of the named node, which may be either of the two, was rolled back.
     RolledBack(NodeId),
-    /// This one of the two holds writes that its cluster lacks.
+    /// The named node, which may be either of the two, may hold writes that its cluster lacks.
     Diverged(NodeId),
     /// The two have committed different entries.
     Differs,
@@ -175,7 +176,7 @@ impl Participation {
         if !testimony.stage.is_excluded() && is_sole_voters_future(own, meeting, testimony) {
             self.bar_itself(own, other);
         }
-        // The witness cannot save its entries any more if this log has gone on without them.
+        // A witness's proofs are ignored if this log may have gone on without its entries, because they could no longer save those.
         let is_overruled = differs
             || meeting.relation.is_none() && testimony.committed.is_some()
             || meeting.relation == Some(Relation::Twin)
@@ -276,8 +277,8 @@ impl Participation {
     }
 }
 
-/// Whether a node that is behind its own past has since gone on beyond all that this witness holds. It then has those
-/// entries too, or a majority has gone on without them. A proof would save nothing, and could stop that majority.
+/// Whether a rolled-back node has since got further than this witness. It then has the witness's entries too, or a majority has gone
+/// on without them. A proof would save no write, and could stop that majority.
 fn has_outgrown(own: &Own, meeting: &Meeting<'_>, known: &Process) -> bool {
     #[cfg(madsim)]
     if planted::has(Bug::OutgrownNodeBarred) {
