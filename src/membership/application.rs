@@ -85,9 +85,9 @@ pub struct Application {
     pub joiner: Joiner,
     /// Why it applies.
     pub cause: Cause,
-    /// What it has now.
+    /// What the machine can still read in its data directory.
     pub held: Held,
-    /// The number of its process, if that runs under the old ID and a member refuses it as rolled back or as a copy.
+    /// The boot ID of its process, if that runs under the old ID and a member refuses it as rolled back or as a copy.
     pub refused_boot: Option<u64>,
     /// Whether its setting `healing` is off.
     pub forbids_healing: bool,
@@ -133,15 +133,15 @@ pub enum Decision {
         /// Whether its ticket was redeemed, and not its own secret.
         by_ticket: bool,
     },
-    /// It is a member as it is.
+    /// The machine is a member, and needs no new ID.
     Member,
     /// An operator has removed its key, which had this ID.
     Barred(NodeId),
     /// Neither the lists nor a ticket admit it. If it was a member, it had this ID.
     NotDeclared(Option<NodeId>),
-    /// Not now.
+    /// The machine cannot be admitted yet, and applies again.
     Wait {
-        /// Why not.
+        /// Why the machine must wait.
         reason: String,
         /// What an operator can do.
         action: String,

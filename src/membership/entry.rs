@@ -42,10 +42,10 @@ pub use self::repair::has_new_key;
 use self::running::Running;
 use crate::bootstrap::by_name::Standing;
 
-/// Begins the name of the state at the end of a sentence.
+/// The text between a status sentence and the name of the state.
 pub const STATE_LABEL: &str = " (state: ";
 
-/// How far a machine has got.
+/// A machine's progress towards being a member.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum State {
     /// It checks or repairs its data directory.

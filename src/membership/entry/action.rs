@@ -17,13 +17,13 @@ use crate::bootstrap::founding::{Answers, FoundingView};
 /// The name of a secret that the driver holds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Secret {
-    /// That of the ticket with which the node was started.
+    /// The secret of the ticket with which the node was started.
     Given,
-    /// That of the ticket in the metadata.
+    /// The secret of the ticket in the metadata.
     Stored,
-    /// That of the last ticket that a member has issued for this machine's name.
+    /// The secret of the last ticket that a member has issued for this machine's name.
     Issued,
-    /// The one that the driver has generated for its applications.
+    /// The secret that the driver has generated for its applications.
     Own,
 }
 
@@ -34,7 +34,7 @@ pub struct Ticket<S = Secret> {
     pub cluster_id: ClusterId,
     /// Some of its members.
     pub members: Vec<Peer>,
-    /// What admits a node.
+    /// The secret that admits a node.
     pub secret: S,
 }
 
@@ -54,7 +54,7 @@ pub struct Admission<S = Secret> {
 }
 
 impl<S> Admission<S> {
-    /// The same with another form of the secret.
+    /// Returns this admission with the secret in place of its name, or the reverse.
     pub fn with_secret<T>(self, secret: T) -> Admission<T> {
         let Self { node_id, incarnation, ticket: Ticket { cluster_id, members, .. }, host, has_data } = self;
         Admission { node_id, incarnation, ticket: Ticket { cluster_id, members, secret }, host, has_data }
@@ -77,7 +77,7 @@ pub enum Event {
     Opened {
         /// The metadata, if there is any.
         directory: Option<Directory>,
-        /// The ticket in it, if a cluster has assigned its ID.
+        /// The ticket in the metadata, if a cluster has assigned the node's ID.
         stored: Option<Ticket>,
         /// The ticket in the settings.
         given: Option<Ticket>,
@@ -193,7 +193,7 @@ pub enum Action {
 /// What is stored.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Record {
-    /// An empty log, and then the ID for a ticket, with its cluster and the members.
+    /// The ID that a ticket was redeemed for, with the cluster and its members. The driver creates an empty log first.
     Id(NodeId, ClusterId, Vec<Peer>),
     /// The ID of an initial member that has found the others by name.
     InitialMember(NodeId, Roster),

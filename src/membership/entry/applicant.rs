@@ -87,13 +87,13 @@ impl Outcome {
 #[derive(Clone)]
 pub(super) struct Request {
     pub application: Application,
-    /// Its cluster. Without one, it applies to the only cluster that answers.
+    /// The machine's cluster. A machine without one applies only if exactly one cluster answers.
     pub own: Option<ClusterId>,
     /// The same cluster, if its guard has excluded it as diverged.
     pub excluded_from: Option<ClusterId>,
     /// Its entry in `initial_cluster`.
     pub host: Option<String>,
-    /// The members that its files name, unless it runs.
+    /// The members that the machine's files name. The list is empty for a running node, whose driver knows them.
     pub peers: Vec<Peer>,
 }
 
@@ -320,12 +320,12 @@ fn end_divergence(cx: &mut Context, request: &Request) {
 pub(super) struct Stopped {
     applicant: Applicant,
     request: Request,
-    /// The failure of its ticket, with which it exits if the cluster does not take its key by that time.
+    /// Why the machine's ticket has failed, and a deadline. It exits with that failure unless the cluster accepts its key by then.
     pub refusal: Option<(Failure, Duration)>,
 }
 
 impl Stopped {
-    /// The application of such a machine.
+    /// Builds the application of a machine that cannot run.
     pub fn application(cx: &Context, cause: Cause, held: Held) -> Application {
         let (public_key, wants_vote) = (cx.settings.key, cx.settings.wants_vote);
         let joiner =

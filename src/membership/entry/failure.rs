@@ -32,7 +32,7 @@ pub enum Failure {
     Refused {
         /// The ticket's cluster.
         cluster_id: ClusterId,
-        /// Why.
+        /// The member's reason.
         source: JoinError,
     },
     /// No member has admitted it in time.
@@ -51,9 +51,9 @@ pub enum Failure {
         "the data directory belongs to cluster {own}, but the join ticket is for cluster {given}: give the node an empty data directory"
     )]
     OtherCluster {
-        /// The directory's.
+        /// The cluster of the data directory.
         own: ClusterId,
-        /// The ticket's.
+        /// The cluster of the ticket.
         given: ClusterId,
     },
     /// The directory was created without a ticket.
@@ -61,14 +61,14 @@ pub enum Failure {
         "the data directory belongs to node {node_id}, which was started without a join ticket and is not in a cluster: give the new node an empty data directory"
     )]
     HasId {
-        /// Whose it is.
+        /// The node that the directory belongs to.
         node_id: NodeId,
     },
     /// The directory has an ID from a start without `initial_cluster`, and no cluster. Its node would wait forever, and
     /// `aspen init` would create a second cluster there.
     #[error("the data directory has a node ID from a start without initial_cluster")]
     UnusedId,
-    /// The failure of the last start stands. The driver knows its text.
+    /// The machine cannot heal, so the driver exits with the error of the last start.
     #[error("the data directory cannot be healed")]
     Unhealed,
     /// The node has stored other initial members than it runs with.

@@ -94,7 +94,7 @@ impl Founder {
         let before = node.directory.founding.as_ref().filter(|before| before.founders == founders);
         let cluster_id = taken.or(before.map(|before| before.cluster_id)).unwrap_or(fresh);
         let founding = Founding { cluster_id, founders, incarnations };
-        // It agrees first, so that what the others are sent is used again after a crash.
+        // This node stores its own agreement first, so that it proposes the same bootstrap again after a crash.
         cx.act(Action::Store(Record::Founding(founding.clone())));
         propose(cx, founding, self.others(node))
     }

@@ -31,10 +31,10 @@ const _: () = assert!(4 * POLL_INTERVAL.as_millis() < DIALED_AS_VALID.as_millis(
 /// Pause between two polls of all names. It is long, so that an idle cluster stays quiet.
 pub(super) const ALL_INTERVAL: Duration = Duration::from_secs(60);
 
-/// The same while a name does not lead to its member.
+/// Pause between two polls of all names while one does not lead to its member.
 const MISMATCH_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Time after which such a name is reported. DNS may follow a move a little later.
+/// Time after which a name that does not lead to its member is reported. DNS may lag behind a move.
 pub(super) const MISMATCH_REPORTED_AFTER: Duration = Duration::from_secs(30);
 
 /// The names, as a running node has last seen them.

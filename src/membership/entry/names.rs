@@ -17,7 +17,7 @@ const UNRESPONSIVE_AFTER_MS: u64 = 3_000;
 /// Why a caller by name gets no answer, or no ticket. The texts contain no times, so that the caller logs each once.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum NameRefusal {
-    /// It must pass neither for a cluster to join, nor for a new node to bootstrap one with.
+    /// A recovery has replaced this node's cluster, so the caller must neither join it nor bootstrap with this node.
     #[error("it has stopped serving, because `aspen-node recover` replaced its cluster")]
     Replaced,
     /// Its Raft has stopped before it had a cluster.
@@ -31,7 +31,7 @@ pub enum NameRefusal {
         "an operator has removed the key {0}. Start the node with a ticket from `aspen ticket new`, or on an empty data directory with a new key"
     )]
     Barred(PublicKey),
-    /// Such a leader would give the new node a vote beside the old one.
+    /// The leader runs an older release, which would give the new node a vote beside the member that it replaces.
     #[error("the leader runs an older release, so only it can replace a member")]
     OlderLeader,
     /// The member with that name still runs.

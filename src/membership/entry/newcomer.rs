@@ -105,7 +105,7 @@ impl Newcomer {
         })
     }
 
-    /// A ticket shows that a cluster exists.
+    /// Whether this node may form a new cluster. It must not if it has a ticket, which shows that a cluster exists.
     fn may_bootstrap(&self, cx: &Context) -> bool {
         cx.settings.may_bootstrap && self.fallback.is_none()
     }
@@ -153,7 +153,7 @@ impl Newcomer {
                 cx.say(Level::Info, format!("admitted to cluster {cluster_id} as node {node_id}"));
                 return end(cx, Action::Start(Some(ticket)));
             }
-            // No other way helps against these.
+            // Neither the names nor the key can get the machine admitted after these errors.
             Err(
                 source @ (JoinError::Legacy(_) | JoinError::Refused { refusal: JoinRefusal::TooOld { .. } }),
             ) => {
@@ -178,7 +178,7 @@ impl Newcomer {
         self.apply_by_key(cx, ticket, refusal)
     }
 
-    /// Its key may be declared, or still be a member's.
+    /// Applies with the machine's key, which may be declared, or may still be a member's.
     fn apply_by_key(&self, cx: &mut Context, ticket: Ticket, refusal: Failure) -> Way {
         if cx.settings.declares_members {
             cx.say(Level::Warn, format!("the node applies by its key instead of a ticket: {refusal}"));

@@ -24,12 +24,12 @@ pub struct Found {
     pub knows_caller: bool,
 }
 
-/// Whom to ask for their cluster, beside the nodes that the driver knows.
+/// The nodes to ask which cluster they belong to, in addition to those that the driver knows.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Probe {
     /// The nodes that the directory, the settings and the ticket name.
     pub nodes: Vec<NodeInfo>,
-    /// Whether to also ask the nodes at all host names. One that is down takes seconds.
+    /// Whether to also ask the nodes at all host names. A host that is down delays the probe by seconds.
     pub resolves: bool,
     pub(super) own: Option<ClusterId>,
     pub(super) cause: Cause,

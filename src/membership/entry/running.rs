@@ -18,10 +18,10 @@ use crate::application::{Cause, Decision};
 /// Pause between two observations.
 const OBSERVE_INTERVAL: Duration = Duration::from_millis(500);
 
-/// The same while the node bootstraps, with one round of requests to the other initial members each.
+/// Pause between two observations during a bootstrap. Each begins a round of requests to the other initial members.
 const BOOTSTRAP_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Time for which a node with an assigned ID only asks to be added. The cluster may have forgotten that ID.
+/// Time for which a node with an assigned ID asks to be added before it also applies. The cluster may have forgotten that ID.
 const JOIN_ALONE_FOR: Duration = Duration::from_secs(10);
 
 /// A node whose Raft runs.
@@ -38,7 +38,7 @@ pub(super) struct Running {
     is_calling: bool,
     /// When the next round is due.
     due: Duration,
-    /// Whether the node that applies may only lack a leader, which its status says already.
+    /// Whether the applicant may be an intact member that only lacks a leader. Its status then needs no further reason.
     may_be_member: bool,
     /// The cause of its last application.
     cause: Cause,
@@ -236,7 +236,7 @@ impl Running {
     }
 }
 
-/// What an observation means for the markers.
+/// The change to the marker files that an observation calls for.
 fn marker(node: &Observation) -> Option<Record> {
     match node.directory.diverged_from() {
         // The marker outlasts a corruption of the metadata.

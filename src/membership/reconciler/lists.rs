@@ -20,7 +20,7 @@ impl Seen {
         listed.public_key == Some(self.key()) || self.machine.entry == Some(listed.entry())
     }
 
-    /// Whether its own list leaves it out.
+    /// Whether this member is missing from its own list of members.
     pub fn agrees_to_leave(&self) -> bool {
         self.list().is_some_and(|list| !list.iter().any(|listed| self.is(listed)))
     }
@@ -36,7 +36,8 @@ impl View {
         self.declarations().find_map(Declaration::setting).unwrap_or("peers")
     }
 
-    /// How many voters have a list with such an entry, and how many have one without. The owner of `key` is left out.
+    /// Counts the voters whose lists have an entry that matches `is_it`, and those whose lists have none. The owner of `key` is left
+    /// out.
     fn support(&self, key: PublicKey, is_it: impl Fn(&Listed) -> bool) -> (usize, usize) {
         let lists = || self.voting().filter(|voter| voter.key() != key).filter_map(Seen::list);
         let with = lists().filter(|list| list.iter().any(&is_it)).count();
@@ -125,7 +126,7 @@ impl View {
         let listed =
             member.declaration.iter().chain(self.declarations()).find_map(|it| it.listing(member.key()));
         match &member.declaration {
-            // It has lost its declared name with its entry.
+            // A dropped member no longer finds its name in its list, so the recorded name stays.
             Some(_) if self.is_dropped(member) && !machine.name.is_empty() => {}
             Some(declaration) => machine.name.clone_from(&declaration.name),
             None if machine.name.is_empty() => {

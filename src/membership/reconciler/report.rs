@@ -41,7 +41,8 @@ impl Condition {
         self.applied_index.is_some_and(|applied| applied < index)
     }
 
-    /// Whether it would refuse what the leader accepts. A cluster whose disks are all full must still be able to heal.
+    /// Whether the member's disk would refuse writes that the leader's accepts. A cluster whose disks are all full must still be able
+    /// to heal.
     pub fn lacks_space(&self, leader: &DiskStatus) -> bool {
         self.refuses_data || self.disk.is_some_and(|disk| fullness(&disk) > fullness(leader))
     }
@@ -53,7 +54,7 @@ fn fullness(disk: &DiskStatus) -> u8 {
         DiskState::Well | DiskState::Slow => 0,
         DiskState::Full => 1,
         DiskState::Exhausted => 2,
-        // This state hides the others.
+        // A stalled disk is not reported as full, so its free space decides.
         DiskState::Stalled => u8::from(disk.free_bytes < disk.reserve_bytes),
     }
 }

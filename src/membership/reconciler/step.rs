@@ -8,7 +8,7 @@ use aspen_store::mvcc::machine::Machine;
 use super::view::View;
 use crate::application::{Cause, returns_to_vote};
 
-/// Times of healing that are kept for a machine. The pause between two has reached its limit by then.
+/// The number of healings whose times are kept for a machine. The pause between healings stops growing at that number.
 pub(super) const HEALINGS_KEPT_COUNT: usize = 7;
 
 /// One step of the reconciler.
@@ -71,7 +71,7 @@ impl Step {
         }
     }
 
-    /// What must be recorded before it, so that the next leader knows that no operator has removed these members.
+    /// The records to commit before this step, so that the next leader knows that no operator has removed these members.
     pub fn records(&self, view: &View) -> Vec<(PublicKey, Machine)> {
         let Self::Remove { old, why, .. } = self else { return Vec::new() };
         let mut records = Vec::new();
@@ -80,7 +80,7 @@ impl Step {
             let mut healed_at_ms = [&old.machine.healed_at_ms[..], &[view.now_ms]].concat();
             healed_at_ms.drain(..healed_at_ms.len().saturating_sub(HEALINGS_KEPT_COUNT));
             match why {
-                // An earlier attempt has counted it, and may have taken the vote.
+                // An earlier attempt has recorded this healing, and may already have made the member a learner.
                 Why::Applied(_) if returns_to_vote(&machine, view.now_ms).is_some() => {}
                 Why::Applied(_) => {
                     let returns_to_vote =

@@ -26,9 +26,9 @@ pub struct Seen {
     /// Whether its disk keeps it from catching up.
     pub lacks_space: bool,
     pub admitted: Option<Admitted>,
-    /// The number of its last process that the leader has accepted.
+    /// The boot ID of the member's last process that the leader has accepted.
     pub boot: Option<u64>,
-    /// Absent if it has not reported in this round.
+    /// What the member's settings declare, if it has reported in this round.
     pub declaration: Option<Declaration>,
     pub machine: Machine,
 }
