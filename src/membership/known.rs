@@ -33,7 +33,7 @@ pub use self::list::{AppliedPeers, Origin, PeerList, refuse_contradictions};
 pub use self::stored::Stored;
 use crate::members::Members;
 
-/// The nodes that this one knows. It is not among them itself.
+/// The other nodes that this node knows.
 #[derive(Clone, Debug)]
 pub struct KnownNodes {
     own: (NodeId, PublicKey),
@@ -58,7 +58,7 @@ pub struct KnownNodes {
     is_former_current: bool,
 }
 
-/// What a change of the membership has ended.
+/// The keys and the entries of `peers` that a change of the membership has made invalid.
 #[derive(Debug, Default)]
 pub struct Dismissed {
     /// The keys that are no longer admitted, and must be disconnected.
@@ -70,7 +70,7 @@ pub struct Dismissed {
 }
 
 impl KnownNodes {
-    /// The node with this ID and key knows no other.
+    /// Begins without any known node. The ID and the key are this node's own.
     pub fn new(node_id: NodeId, public_key: PublicKey) -> Self {
         Self {
             own: (node_id, public_key),

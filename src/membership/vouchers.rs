@@ -29,7 +29,7 @@ use crate::members::Members;
 /// Vouchers that a node keeps. The oldest go first, and are missed only by a member that was away for as many joins.
 const VOUCHERS_MAX_COUNT: usize = 32;
 
-/// Their length together, which is enough for 25 members each.
+/// The largest total size of the kept vouchers. It is enough for vouchers that name 25 members each.
 pub const VOUCHERS_MAX_BYTES: u64 = 32 * 1024;
 
 /// Sets these signatures apart from all others by the same key. Must stay stable.

@@ -36,7 +36,7 @@ pub enum Reached {
     Own,
     /// A node that has proved the secret.
     Other(NodeInfo, Standing),
-    /// No such node. The reason is a phrase that follows the name.
+    /// The name leads to no node that has proved the secret. The reason is a phrase that follows the name.
     Failed(String),
 }
 
@@ -46,7 +46,7 @@ pub type Polled = (String, Vec<Reached>);
 /// What follows from a poll.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Decision {
-    /// Nothing yet, for this reason.
+    /// The node waits, for this reason.
     Wait(String),
     /// Every name leads to a new node. They are the initial members, with IDs in the order of the names.
     Bootstrap(NodeId, Roster),

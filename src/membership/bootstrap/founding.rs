@@ -43,7 +43,7 @@ pub enum FoundingRefusal {
     /// The caller is not the first initial member.
     #[error("only node {0} may start the bootstrap")]
     NotFirst(NodeId),
-    /// It could not be written down.
+    /// The node could not store its agreement.
     #[error("it could not store its agreement: {0}")]
     NotNoted(String),
 }
@@ -86,15 +86,15 @@ pub type Answers = BTreeMap<NodeId, Result<FoundingView, String>>;
 /// What the answers of the other initial members come to.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// Not yet, or never, for this reason.
+    /// The cluster cannot be bootstrapped now, for this reason.
     Wait(String),
-    /// All is as it must be. The cluster keeps any ID that a node has already taken for it.
+    /// The cluster can be bootstrapped. It keeps any cluster ID that a node has already adopted for it.
     Ready(Option<ClusterId>),
 }
 
 /// Whether the first initial member may bootstrap the cluster.
 pub fn verdict(own: &FoundingView, founders: &Founders, answers: &Answers) -> Verdict {
-    // What will not change by waiting comes first.
+    // Obstacles that waiting cannot remove are reported first.
     for (node_id, answer) in answers {
         let Ok(theirs) = answer else { continue };
         match &theirs.founders {

@@ -13,7 +13,7 @@ use aspen_store::metadata::PEERS_MAX_COUNT;
 use super::KnownNodes;
 use super::error::{DeclareError, IgnoredPeer};
 
-/// Known nodes up to which the list adds more. The rest of what can be stored is left to members.
+/// The list adds no node once this many are known, so that the metadata keeps room for members.
 const CONFIGURED_MAX_COUNT: usize = PEERS_MAX_COUNT / 2;
 
 /// The setting `peers`.
@@ -28,7 +28,7 @@ pub struct PeerList {
 /// How a node got into its cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Origin {
-    /// It is in none yet.
+    /// The node is in no cluster yet.
     NoCluster,
     /// It has the ID that it started with.
     OwnId,

@@ -19,7 +19,7 @@ pub(super) enum Decision {
     /// Another member may know that the cluster was not lost.
     Ask,
     Stop,
-    /// It serves on, and so does every member that hears of this.
+    /// The member keeps serving, and so does every member that hears of this decision.
     Keep,
 }
 
@@ -27,18 +27,18 @@ pub(super) enum Decision {
 #[derive(Clone, Copy, Default)]
 pub(super) struct Evidence<'a> {
     pub recovered_at_ms: u64,
-    /// The same moment by the recovered node's clock.
+    /// The time of the recovery by the recovered node's clock.
     pub stated_at_ms: u64,
     /// Whether this process ran at that moment.
     pub was_running: bool,
     /// The times during which this member has seen a quorum.
     pub quorum_ms: &'a [RangeInclusive<u64>],
-    /// Whether the last of them will be extended if a leader is elected now.
+    /// Whether the last span of `quorum_ms` will be extended if a leader is elected now.
     pub is_quorum_recent: bool,
     /// When the recovered node's key last came back as a member of this cluster. After the recovery, only the original of a
     /// copy can.
     pub original_seen_at_ms: Option<u64>,
-    /// Whether this process has seen that.
+    /// Whether this process, and not an earlier one, has seen that key come back.
     pub has_seen_original: bool,
     /// Whether this cluster has removed the recovered node.
     pub is_removed: bool,

@@ -8,7 +8,7 @@ use aspen_store::suggest::{offline_command, quoted_absolute};
 /// The source and the code of the finding of a node that has stopped, because a recovery has replaced its cluster.
 pub const CLUSTER_REPLACED: &str = "cluster_replaced";
 
-/// On an old member that has stopped. `has_list` says whether its settings let an empty node join.
+/// The finding of an old member that has stopped. `has_list` says whether its settings let an empty node join.
 pub(super) fn stopped(own: &str, recovered: &str, dir: &Path, has_list: bool) -> Finding {
     let message = format!(
         "node {own} has stopped serving and keeps its data, because `aspen-node recover` made a new cluster of node {recovered}"
@@ -24,7 +24,7 @@ pub(super) fn stopped(own: &str, recovered: &str, dir: &Path, has_list: bool) ->
     Finding::new(Severity::Critical, CLUSTER_REPLACED, message, action)
 }
 
-/// On a member of a cluster that serves on.
+/// The finding of a member whose cluster keeps serving despite a recovery.
 pub(super) fn recovered_node(recovered: &str) -> Finding {
     let message = format!(
         "`aspen-node recover` made a second cluster of node {recovered} or of a copy of it, and both clusters accept writes"
@@ -33,7 +33,7 @@ pub(super) fn recovered_node(recovered: &str) -> Finding {
     Finding::new(Severity::Critical, "recovered_node_runs", message, action)
 }
 
-/// On the recovered node.
+/// The finding of a recovered node that has met a member of its old cluster.
 pub(super) fn old_member(own: &str, old: NodeId, has_stopped: bool) -> Finding {
     let state = if has_stopped { "has stopped serving" } else { "may accept writes that this cluster lacks" };
     let message = format!(

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use super::decision::Decision;
 use super::record::{Heard, RECOVERIES_MAX_COUNT, Record, Recovery};
 
-/// The length of all notices with a signature. One takes less than 128 bytes.
+/// The largest size of all notices together with their signature. One notice takes less than 128 bytes.
 pub const NOTICES_MAX_BYTES: u64 = 128 * (2 * RECOVERIES_MAX_COUNT as u64 + 2);
 
 /// The recoveries that a node has made or heard of.
@@ -24,7 +24,7 @@ struct Notice {
 }
 
 impl Notices {
-    /// Those of a node in this cluster.
+    /// The notices that a node of the cluster `cluster_id` sends.
     pub fn of(record: &Record, cluster_id: ClusterId, now_ms: u64) -> Self {
         let own = record.own.keys().map(|it| (*it, it.at_ms, Decision::Wait));
         let heard = record.heard.iter().map(|(it, heard)| (*it, heard.at_ms, heard.decision));

@@ -10,10 +10,10 @@ use serde::{Deserialize, Serialize};
 
 use super::decision::Decision;
 
-/// Recoveries that are remembered, of this node and of others each. Few clusters ever see a second one.
+/// A node remembers this many of its own recoveries, and as many of other nodes. Few clusters ever see a second recovery.
 pub(super) const RECOVERIES_MAX_COUNT: usize = 16;
 
-/// Times with a quorum that are remembered. Each start begins one, and all of them fit into one block of the disk.
+/// The number of remembered periods with a quorum. Each start begins a period, and all fit into one block of the disk.
 const SPANS_MAX_COUNT: usize = 256;
 
 /// One run of `aspen-node recover`.
@@ -29,7 +29,7 @@ pub struct Recovery {
     pub key: PublicKey,
 }
 
-/// What this node makes of another member's recovery.
+/// This node's decision about another member's recovery.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Heard {
     /// When it was, by this machine's clock.
@@ -37,7 +37,7 @@ pub(super) struct Heard {
     pub decision: Decision,
 }
 
-/// All that a node stores.
+/// All that a node stores about recoveries and about its cluster's quorum.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Record {
     /// Whether the node's settings last listed the members. The offline commands, which read no settings, fit their advice to it.

@@ -21,7 +21,7 @@ const GONE_AFTER: Duration = Duration::from_secs(7);
 /// How far the stored time of the last quorum may lag while a member is away, and so could be recovered.
 const SAVE_DEGRADED_INTERVAL_MS: u64 = 2_000;
 
-/// The same while only a copy could be recovered.
+/// How far that stored time may lag while all members are connected, so that only a copy could be recovered.
 const SAVE_INTERVAL_MS: u64 = 60_000;
 
 /// The states of a [`Watch`].
@@ -38,9 +38,9 @@ pub enum Stage {
 
 /// What a node knows at the moment of an event.
 pub struct Own {
-    /// That moment.
+    /// The time of the event, on a monotonic clock.
     pub now: Instant,
-    /// The same in milliseconds since 1970.
+    /// The time of the event, in milliseconds since 1970.
     pub now_ms: u64,
     /// Its key.
     pub key: PublicKey,
@@ -63,7 +63,7 @@ pub enum Event<'a> {
         /// The time since a majority last followed its leader.
         quorum_age_ms: Option<u64>,
     },
-    /// The owner of a key has stated these notices to this node of that cluster.
+    /// The node with this key has sent its notices. The cluster ID is that of the receiving node.
     Stated(PublicKey, &'a Notices, ClusterId),
     /// All members have answered a round that began when these recoveries were known, or their time is over.
     Asked(&'a Round),
@@ -73,7 +73,7 @@ pub enum Event<'a> {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Round(BTreeMap<Recovery, Heard>);
 
-/// See the module.
+/// The state machine that decides whether a recovery has replaced this node's cluster.
 pub struct Watch {
     record: Record,
     started_at: Instant,
@@ -87,7 +87,7 @@ pub struct Watch {
     boots: BTreeMap<PublicKey, u64>,
     asked: Round,
     recovered_nodes: BTreeMap<Recovery, Instant>,
-    /// When each was last met, and whether it had stopped.
+    /// When each member of the old cluster was last met, and whether it had stopped.
     old_members: BTreeMap<NodeId, (Instant, bool)>,
 }
 
