@@ -144,7 +144,7 @@ impl ApiError {
             Self::Denied(denied) => {
                 return ErrorBody {
                     message: denied.to_string(),
-                    ..(&KvError::from(AuthError::Denied)).into()
+                    ..(&KvError::from((*denied.cause).clone())).into()
                 };
             }
             Self::Form(error) => (error.code(), error.action()),

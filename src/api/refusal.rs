@@ -32,11 +32,14 @@ pub(crate) enum Refusal {
     Status(#[from] Status),
 }
 
-/// An [`AuthError::Denied`] that names the user, and what the user has tried.
+/// A denial that names the user or the client, and what it has tried.
 #[derive(Debug, thiserror::Error)]
-#[error("permission denied: none of the user's roles allows '{user}' to {attempt}")]
+#[error("{opening} {attempt}")]
 pub(crate) struct Denied {
-    pub(crate) user: String,
+    /// The plain denial, which provides the advice and the fields of the JSON.
+    pub(crate) cause: Box<AuthError>,
+    /// The start of the message, which names the sender.
+    pub(crate) opening: String,
     pub(crate) attempt: String,
 }
 

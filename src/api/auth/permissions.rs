@@ -14,7 +14,7 @@ use aspen_model::request::Op;
 use aspen_model::request_op::Request as OneOf;
 use aspen_model::response_op::Response;
 use aspen_model::{
-    AuthError, Client, KeyRange, KeyValue, PutRequest, Reply, Request, TxnRequest, TxnResponse,
+    AuthError, Client, KeyRange, KeyValue, KvError, PutRequest, Reply, Request, TxnRequest, TxnResponse,
 };
 use aspen_store::mvcc::auth::{Access, AuthView, covers};
 use futures::future::try_join_all;
@@ -71,7 +71,16 @@ fn denied(client: &Client) -> Refusal {
 }
 
 fn denied_user(user: &User, attempt: String) -> Refusal {
-    Denied { user: String::from_utf8_lossy(&user.name).into_owned(), attempt }.into()
+    let name = String::from_utf8_lossy(&user.name);
+    let opening = format!("permission denied: none of the user's roles allows '{name}' to");
+    Denied { cause: Box::new(AuthError::Denied), opening, attempt }.into()
+}
+
+fn describe_attempt(range: &KeyRange, access: Access) -> String {
+    let verb = if matches!(access, Access::Read) { "read" } else { "write" };
+    let noun = if range.is_key() { "the key" } else { "the range of keys that starts at" };
+    let key = String::from_utf8_lossy(&range.key[..range.key.len().min(QUOTED_KEY_MAX_BYTES)]);
+    format!("{verb} {noun} '{}'", key.escape_debug())
 }
 
 impl Shared {
@@ -142,16 +151,15 @@ impl Shared {
     }
 
     fn ensure_granted(&self, caller: &Caller, range: &KeyRange, access: Access) -> Result<(), Refusal> {
-        self.ensure_clients(caller, access, |granted| covers(granted, range))?;
+        let checked = self.ensure_clients(caller, access, |granted| covers(granted, range));
+        if let Err(Refusal::Kv(KvError::Auth(cause @ AuthError::ClientDenied { .. }))) = checked {
+            let (opening, attempt) = (format!("{cause}, so it may not"), describe_attempt(range, access));
+            return Err(Denied { cause: Box::new(cause), opening, attempt }.into());
+        }
+        checked?;
         let Who::User(user) = &caller.who else { return Ok(()) };
         let allowed = self.service()?.replica.reader().auth().allows(user, range, access);
-        if allowed? {
-            return Ok(());
-        }
-        let verb = if matches!(access, Access::Read) { "read" } else { "write" };
-        let noun = if range.is_key() { "the key" } else { "the range of keys that starts at" };
-        let key = String::from_utf8_lossy(&range.key[..range.key.len().min(QUOTED_KEY_MAX_BYTES)]);
-        Err(denied_user(user, format!("{verb} {noun} '{}'", key.escape_debug())))
+        if allowed? { Ok(()) } else { Err(denied_user(user, describe_attempt(range, access))) }
     }
 
     /// Checks keys of a lease. The caller has not named them, so a denial must not reveal them.

@@ -376,3 +376,12 @@ fn node_without_a_cluster_does_not_call_a_clients_token_revoked() {
     let script = format!("echo {} >app; aspen --token-file app --json get a", token.trim());
     User::new(&["--bootstrap", "manual"]).runs(&script, 3, "not_initialized");
 }
+
+#[test]
+fn denial_of_a_client_names_only_a_key_that_the_client_has_named() {
+    let user = User::of_serving_node();
+    user.runs("umask 077; aspen client add app --token --prefix app/ >app", 0, "");
+    user.runs("aspen lease grant 600 >lease; aspen put hidden 1 --lease $(cat lease)", 0, "");
+    user.runs("aspen --token-file app put a 1", 4, "so it may not write the key 'a'");
+    user.runs("aspen --token-file app lease revoke $(cat lease)", 4, "may not use all keys of a lease\n");
+}
