@@ -7,10 +7,12 @@
 //! # Invariants
 //! The charges together stay within the account's capacity.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
 
 use axum::extract::Request;
+use tokio::time::Instant;
 
 use crate::error::ApiError;
 use crate::server::connection::Connection;
@@ -36,6 +38,12 @@ const RESERVE_MAX_BYTES: usize = 16 * 1024 * 1024;
 /// The part of the account for buffers that only make things faster, as a divisor.
 const SPARE_DIVISOR: usize = 20;
 
+/// Capacity of the account for each refusal a second. h2 remembers a refused stream for five seconds, in half a kilobyte.
+const BYTES_PER_REFUSAL: usize = 20 * 1024;
+
+/// Refusals for this long may come at once, and no connection is paused for longer.
+const REFUSAL_BURST: Duration = Duration::from_secs(2);
+
 /// How much of the account a charge may fill. The first variant is refused first.
 #[derive(Clone, Copy)]
 pub(crate) enum Priority {
@@ -57,6 +65,8 @@ pub(crate) enum Priority {
 pub(crate) struct OpenAccount {
     used_bytes: Arc<AtomicUsize>,
     used_spare_bytes: Arc<AtomicUsize>,
+    /// When all refusals so far would have ended, if they had come at the highest rate.
+    refusals_end: Arc<Mutex<Instant>>,
     capacity_bytes: usize,
 }
 
@@ -68,7 +78,8 @@ pub(crate) struct Charge {
 
 impl OpenAccount {
     pub(crate) fn new(capacity_bytes: usize) -> Self {
-        Self { used_bytes: Arc::default(), used_spare_bytes: Arc::default(), capacity_bytes }
+        let refusals_end = Arc::new(Mutex::new(Instant::now()));
+        Self { used_bytes: Arc::default(), used_spare_bytes: Arc::default(), refusals_end, capacity_bytes }
     }
 
     /// Charges the account, unless it is too full for this priority.
@@ -90,7 +101,17 @@ impl OpenAccount {
     ) -> Result<Charge, ApiError> {
         self.try_charge(priority, bytes)
             .or_else(|| Charge::within(&connection.used_allowance_bytes, bytes, ALLOWANCE_BYTES))
-            .ok_or(ApiError::OpenFull { max_bytes: self.capacity_bytes })
+            .ok_or_else(|| self.refuse(connection))
+    }
+
+    /// Returns the error for a full account. Refusals take memory too, so a flood of them pauses the connections that cause it.
+    fn refuse(&self, connection: &Connection) -> ApiError {
+        let per_second = u32::try_from(self.capacity_bytes / BYTES_PER_REFUSAL).unwrap_or(u32::MAX);
+        let (mut end, now) =
+            (self.refusals_end.lock().unwrap_or_else(PoisonError::into_inner), Instant::now());
+        *end = (*end).clamp(now, now + 2 * REFUSAL_BURST) + Duration::from_secs(1) / per_second;
+        connection.inflow.pause_until(now + end.duration_since(now + REFUSAL_BURST));
+        ApiError::OpenFull { max_bytes: self.capacity_bytes }
     }
 
     /// Charges a call whose head has arrived.
@@ -144,7 +165,8 @@ mod tests {
     #[test]
     fn a_flood_leaves_room_for_higher_priorities_and_for_the_allowance_of_each_connection() {
         let account = OpenAccount::new(MemorySizes::within(0).open_bytes);
-        let [flooding, modest] = [(); 2].map(|()| Connection::new(Default::default(), None, false));
+        let [flooding, modest] =
+            [(); 2].map(|()| Connection::new(crate::server::peer_uid::SocketOwner::default(), None, false));
         let fill = |connection, priority| {
             Vec::from_iter(std::iter::from_fn(|| account.charge(connection, priority, CALL_BYTES).ok()))
         };
@@ -161,6 +183,17 @@ mod tests {
         assert_eq!(fill(&modest, Priority::Bulk).len(), ALLOWANCE_BYTES / CALL_BYTES);
         drop(floods);
         assert_eq!(account.used_bytes.load(Ordering::Relaxed), 0);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_a_flood_of_refusals_pauses_a_connection() {
+        let account = OpenAccount::new(1_000 * BYTES_PER_REFUSAL);
+        let connection = Connection::new(crate::server::peer_uid::SocketOwner::default(), None, false);
+        let pause_s_after = |count| {
+            (0..count).for_each(|_| drop(account.refuse(&connection)));
+            connection.inflow.take_pause().map(|until| (until - Instant::now()).as_secs())
+        };
+        assert_eq!([1_900, 1_200, 100_000].map(pause_s_after), [None, Some(1), Some(2)]);
     }
 
     #[test]

@@ -103,7 +103,8 @@ pub(super) struct Reader<R> {
     /// Filtered bytes, of which h2 has read the first `delivered`.
     output: Vec<u8>,
     delivered: usize,
-    is_turn_over: bool,
+    /// Set at the end of a turn, until the next one begins.
+    next_turn: Option<BoxFuture<'static, ()>>,
     throttle: Option<Throttle>,
 }
 
@@ -125,7 +126,7 @@ impl<R: AsyncRead + Unpin> Reader<R> {
             frames: FrameFilter::new(),
             output: Vec::new(),
             delivered: 0,
-            is_turn_over: false,
+            next_turn: None,
             throttle,
         }
     }
@@ -178,9 +179,9 @@ impl<R: AsyncRead + Unpin> AsyncRead for Reader<R> {
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         let this = self.get_mut();
-        if std::mem::take(&mut this.is_turn_over) {
-            context.waker().wake_by_ref();
-            return Poll::Pending;
+        if let Some(next_turn) = &mut this.next_turn {
+            ready!(next_turn.poll_unpin(context));
+            this.next_turn = None;
         }
         if this.output.is_empty() {
             let start = buffer.filled().len();
@@ -201,7 +202,10 @@ impl<R: AsyncRead + Unpin> AsyncRead for Reader<R> {
         if this.frames.frames_count > FRAMES_PER_TURN_COUNT {
             length = length.min((rest.len() * FRAMES_PER_TURN_COUNT).div_ceil(this.frames.frames_count));
             this.frames.frames_count -= FRAMES_PER_TURN_COUNT;
-            this.is_turn_over = true;
+            this.next_turn = Some(match this.inflow.take_pause() {
+                Some(end) => tokio::time::sleep_until(end).boxed(),
+                None => tokio::task::yield_now().boxed(),
+            });
         }
         buffer.put_slice(&rest[..length]);
         this.delivered += length;

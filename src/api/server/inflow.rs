@@ -1,6 +1,9 @@
 //! Counts what a connection receives, so that a body which waits for its turn can be told from one that has stalled.
 
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Mutex, PoisonError};
+
+use tokio::time::Instant;
 
 /// What has arrived on one HTTP/2 connection. The count of received bytes also orders the starts of its bodies.
 #[derive(Debug, Default)]
@@ -8,9 +11,24 @@ pub(crate) struct Inflow {
     bytes: AtomicU64,
     /// The latest start of a body that has arrived completely.
     last_complete_start: AtomicU64,
+    paused_until: Mutex<Option<Instant>>,
 }
 
 impl Inflow {
+    /// Has the connection's reader pause at the end of its turn.
+    pub(crate) fn pause_until(&self, end: Instant) {
+        *self.paused_until.lock().unwrap_or_else(PoisonError::into_inner) = Some(end);
+    }
+
+    /// The end of that pause, unless it has passed.
+    pub(crate) fn take_pause(&self) -> Option<Instant> {
+        self.paused_until
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .take()
+            .filter(|end| *end > Instant::now())
+    }
+
     pub(crate) fn add(&self, bytes: usize) {
         self.bytes.fetch_add(bytes as u64, Ordering::Relaxed);
     }

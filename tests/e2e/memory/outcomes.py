@@ -27,6 +27,9 @@ def of_grpc(status: str | None, text: str) -> Outcome:
             return Outcome.SERVED
         case StatusCode.RESOURCE_EXHAUSTED if text:
             return Outcome.REFUSED
+        # A small node has a lower limit for nested transactions.
+        case StatusCode.INVALID_ARGUMENT if "too many operations" in text:
+            return Outcome.REFUSED
         case StatusCode.UNAVAILABLE | StatusCode.DEADLINE_EXCEEDED if text:
             return Outcome.TIMED_OUT
     return Outcome.UNCLEAR
