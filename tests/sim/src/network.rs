@@ -343,6 +343,8 @@ impl Network {
         }
         self.0.world.note(station.id, format_args!("{kind} from n{sender}"));
         if door == Door::Members {
+            // The sender's machine may have started under another ID while the message was on its way.
+            let sender = station.admitted(&key).unwrap_or(sender);
             // The log can name it since the last look at all nodes.
             let is_member =
                 handlers.raft.metrics().borrow_watched().membership_config.get_node(&sender).is_some();
