@@ -6,7 +6,7 @@ use bytes::Bytes;
 use crate::destination::Destination;
 use crate::encryption::{Encryption, Recipients};
 use crate::error::Error;
-use crate::progress::KeyBar;
+use crate::progress::key_bar;
 use crate::reader::{Check, Whole};
 
 /// Checks, encrypts and writes what the node sends.
@@ -28,7 +28,7 @@ pub(crate) async fn download_after<E: From<Error>>(
     let address = body.address().clone();
     let bad = |source| Error::BadTransfer { address: address.clone(), source };
     let (mut check, mut encryption) = (Check::default(), Encryption::begin(recipients).map_err(Error::from)?);
-    let bar = KeyBar::new("backup");
+    let bar = key_bar("backup");
     let mut next = Some(front);
     while let Some(piece) = next {
         check.take(&piece, &bar).map_err(bad)?;

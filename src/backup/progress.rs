@@ -5,41 +5,23 @@ use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
 /// Takes warnings and remarks for the operator.
 pub type Notes<'n> = &'n mut dyn FnMut(&str);
 
-/// A bar of keys on the standard error, if a person looks at it. It goes when this is dropped.
-pub struct KeyBar(ProgressBar);
-
-impl KeyBar {
-    pub fn new(what: &'static str) -> Self {
-        let style = ProgressStyle::with_template("{prefix:8} {bar:40} {pos} of {len} keys, {eta} left");
-        let bar = ProgressBar::new(0).with_style(style.expect("the template is valid")).with_prefix(what);
-        Self(bar)
-    }
-
-    pub fn begin(&self, keys: u64) {
-        self.0.set_length(keys);
-    }
-
-    pub fn advance(&self, keys: u64) {
-        self.0.inc(keys);
-    }
+/// A bar of keys, whose number the caller sets once it is known.
+pub fn key_bar(what: &'static str) -> ProgressBar {
+    styled(ProgressBar::new(0), what, "{prefix:8} {bar:40} {pos} of {len} keys, {eta} left")
 }
 
-impl Drop for KeyBar {
-    fn drop(&mut self) {
-        self.0.finish_and_clear();
-    }
-}
-
-/// A bar of bytes on the standard error, if that is a terminal. It disappears when it is dropped.
+/// A bar of bytes.
 pub(crate) fn byte_bar(what: &'static str, bytes: u64) -> ProgressBar {
-    let style = ProgressStyle::with_template("{prefix:8} {bar:40} {bytes} of {total_bytes}, {eta} left");
-    let bar = ProgressBar::new(bytes).with_style(style.expect("the template is valid"));
-    bar.with_prefix(what).with_finish(ProgressFinish::AndClear)
+    styled(ProgressBar::new(bytes), what, "{prefix:8} {bar:40} {bytes} of {total_bytes}, {eta} left")
 }
 
-/// The same for an unknown number of keys.
+/// A counter for an unknown number of keys.
 pub(crate) fn key_counter(what: &'static str) -> ProgressBar {
-    let style = ProgressStyle::with_template("{prefix:8} {pos} keys read in {elapsed}");
-    let bar = ProgressBar::no_length().with_style(style.expect("the template is valid"));
-    bar.with_prefix(what).with_finish(ProgressFinish::AndClear)
+    styled(ProgressBar::no_length(), what, "{prefix:8} {pos} keys read in {elapsed}")
+}
+
+/// Shows `bar` on the standard error, if that is a terminal. It disappears when it is dropped.
+pub(crate) fn styled(bar: ProgressBar, what: &'static str, template: &str) -> ProgressBar {
+    let style = ProgressStyle::with_template(template).expect("the template is valid");
+    bar.with_style(style).with_prefix(what).with_finish(ProgressFinish::AndClear)
 }

@@ -6,9 +6,10 @@ use std::path::{Path, PathBuf};
 use aspen_model::{BackupTotals, key_count};
 use aspen_store::backup::{BackupDecoder, BackupError, BackupHeader, Decoded};
 use bytesize::ByteSize;
+use indicatif::ProgressBar;
 
 use crate::error::Error;
-use crate::progress::{KeyBar, Notes};
+use crate::progress::{Notes, key_bar};
 use crate::source::{Source, read_error};
 
 /// Bytes of a backup that are read from its file at a time.
@@ -43,7 +44,7 @@ impl Whole {
 /// Reads a backup to its end, and warns of what its conversion left out.
 pub fn check_file(source: &Source, notes: Notes<'_>) -> Result<Whole, Error> {
     let (path, mut reader) = (source.path(), BackupReader::open(source)?);
-    let bar = KeyBar::new("check");
+    let bar = key_bar("check");
     while let Some(part) = reader.next_part()? {
         reader.check.note(&part, &bar);
     }
@@ -64,7 +65,7 @@ pub(crate) struct Check {
 }
 
 impl Check {
-    pub(crate) fn take(&mut self, piece: &[u8], bar: &KeyBar) -> Result<(), BackupError> {
+    pub(crate) fn take(&mut self, piece: &[u8], bar: &ProgressBar) -> Result<(), BackupError> {
         self.feed(piece);
         while let Some(part) = self.decoder.next_part()? {
             self.note(&part, bar);
@@ -77,13 +78,13 @@ impl Check {
         self.decoder.feed(piece);
     }
 
-    fn note(&mut self, part: &Decoded, bar: &KeyBar) {
+    fn note(&mut self, part: &Decoded, bar: &ProgressBar) {
         match part {
             Decoded::Header(header) => {
-                bar.begin(header.keys);
+                bar.set_length(header.keys);
                 self.header = Some(*header);
             }
-            Decoded::Chunk { keys, .. } => bar.advance(*keys),
+            Decoded::Chunk { keys, .. } => bar.inc(*keys),
             Decoded::End(totals) => self.totals = *totals,
         }
     }

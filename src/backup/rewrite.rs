@@ -6,7 +6,7 @@ use aspen_store::backup::{BackupHeader, BackupWriter, Decoded, rows_of};
 use crate::destination::Output;
 use crate::encryption::{Encryption, Recipients};
 use crate::error::Error;
-use crate::progress::KeyBar;
+use crate::progress::key_bar;
 use crate::reader::BackupReader;
 use crate::source::Source;
 
@@ -24,13 +24,13 @@ pub async fn rewrite(
     // An empty catalog would claim that the cluster had no users.
     let catalog = adjust(reader.catalog().cloned().ok_or_else(|| Error::NoCatalog { path: path() })?);
     let mut writer = BackupWriter::begin(Vec::new(), header, &catalog).map_err(invalid)?;
-    let (mut encryption, bar) = (Encryption::begin(recipients)?, KeyBar::new("write"));
-    bar.begin(header.keys);
+    let (mut encryption, bar) = (Encryption::begin(recipients)?, key_bar("write"));
+    bar.set_length(header.keys);
     while let Some(part) = reader.next_part()? {
         match part {
             Decoded::Chunk { keys, rows, .. } => {
                 rows_of(&rows).try_for_each(|row| writer.push(&row)).map_err(invalid)?;
-                bar.advance(keys);
+                bar.inc(keys);
             }
             Decoded::End(_) => writer.finish().map_err(invalid)?,
             Decoded::Header(_) => unreachable!("a backup has one header"),

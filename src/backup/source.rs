@@ -15,7 +15,7 @@ use std::path::{Path, PathBuf};
 
 use aspen_store::backup::BackupDecoder;
 use aspen_store::etcd_snapshot::is_snapshot;
-use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
+use indicatif::ProgressBar;
 
 use self::etcd_snapshot::Converted;
 use self::pipe::Pipe;
@@ -25,6 +25,7 @@ use super::s3::{Download, Object};
 use crate::access::{Access, S3Settings};
 use crate::error::Error;
 use crate::error::storage::StorageError;
+use crate::progress::styled;
 use crate::scratch::temporary_file;
 
 const GZIP_MAGIC: [u8; 2] = [0x1f, 0x8b];
@@ -225,11 +226,7 @@ impl Source {
             let source = io::Error::other(format!("it has no space for {}", bytesize::ByteSize(min_bytes)));
             return Err(Error::TemporaryFile { directory, source });
         }
-        let style = ProgressStyle::with_template("{prefix:8} {bytes}").expect("the template is valid");
-        let bar = ProgressBar::no_length()
-            .with_style(style)
-            .with_prefix(what)
-            .with_finish(ProgressFinish::AndClear);
+        let bar = styled(ProgressBar::no_length(), what, "{prefix:8} {bytes}");
         match io::copy(&mut bar.wrap_read(from), &mut copy) {
             Ok(_) => Ok(copy),
             Err(source) if matches!(source.kind(), StorageFull | QuotaExceeded | FileTooLarge) => {

@@ -12,7 +12,7 @@ mod undo;
 
 use std::path::Path;
 
-use aspen_backup::progress::KeyBar;
+use aspen_backup::progress::key_bar;
 use aspen_backup::reader::{BackupReader, Whole, check_file};
 use aspen_backup::source::Source;
 use aspen_client::{ClientError, KvClient};
@@ -134,13 +134,13 @@ async fn stage(
     if let Some(sent) = plan.catalog() {
         catalog::send(client, id, sent).await?;
     }
-    let bar = KeyBar::new("restore");
-    bar.begin(checked.keys);
+    let bar = key_bar("restore");
+    bar.set_length(checked.keys);
     // The commit compares the sums with those of the file that was checked.
     while let Some(part) = reader.next_part()? {
         if let Decoded::Chunk { number, checksum, keys, rows } = part {
             client.restore_step(&RestoreStep::chunk(id, number, checksum, rows)).await?;
-            bar.advance(keys);
+            bar.inc(keys);
         }
     }
     Ok(plan)

@@ -14,12 +14,13 @@ use aspen_model::{
     TxnRequest,
 };
 use bytes::Bytes;
+use indicatif::ProgressBar;
 
 use super::leases::Leases;
 use super::plan::{Change, Plan, Size};
 use super::rules::Action;
 use crate::error::Error;
-use crate::progress::KeyBar;
+use crate::progress::key_bar;
 
 /// Failures in a row whose cause had gone when it was looked for, such as a key that was created and deleted again.
 const UNEXPLAINED_FAILURES_MAX_COUNT: usize = 20;
@@ -44,7 +45,7 @@ pub struct Writer<'a> {
     unexplained_failures: usize,
     first_too_large: Option<Bytes>,
     /// Present once it is known that the restore takes several writes.
-    bar: Option<KeyBar>,
+    bar: Option<ProgressBar>,
 }
 
 impl<'a> Writer<'a> {
@@ -75,7 +76,7 @@ impl<'a> Writer<'a> {
             }
             if !self.pending.is_empty() && self.bar.is_none() {
                 on_split(self.plan);
-                self.bar.insert(KeyBar::new("restore")).begin(self.plan.planned() as u64);
+                self.bar.insert(key_bar("restore")).set_length(self.plan.planned() as u64);
             }
             for change in self.send(batch).await?.into_iter().rev() {
                 self.pending.push_front(change);
@@ -184,7 +185,7 @@ impl<'a> Writer<'a> {
         self.unexplained_failures = 0;
         self.plan.tally.count(action);
         if let Some(bar) = &self.bar {
-            bar.advance(1);
+            bar.inc(1);
         }
     }
 
