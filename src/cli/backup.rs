@@ -23,7 +23,6 @@ use aspen_model::clock::now_ms;
 use aspen_model::{ClusterId, Revision};
 use aspen_store::backup::BackupHeader;
 use serde::Serialize;
-use tokio::signal::unix::{SignalKind, signal};
 
 pub(super) use self::check::check;
 pub(super) use self::exposed::warn_of_exposed_secrets;
@@ -32,6 +31,7 @@ use super::args::BackupArgs;
 use super::error::{CliError, Exit};
 use super::output::Terminal;
 use super::past;
+use super::signals::Interrupts;
 
 /// A whole backup as JSON.
 #[derive(Serialize)]
@@ -175,21 +175,11 @@ pub(crate) async fn interruption(destination: &Destination) -> CliError {
     if let Destination::File(_) = destination {
         return std::future::pending().await;
     }
-    match stop_signal() {
-        Ok(stop) => stop.await,
+    match Interrupts::new() {
+        Ok(mut interrupts) => interrupts.next().await,
         Err(error) => return error.into(),
     }
     StorageError::Interrupted.into()
-}
-
-fn stop_signal() -> std::io::Result<impl Future<Output = ()>> {
-    let (mut terminate, mut interrupt) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
-    Ok(async move {
-        tokio::select! {
-            _ = terminate.recv() => {}
-            _ = interrupt.recv() => {}
-        }
-    })
 }
 
 /// Downloads a backup, and keeps it. `body` is the response, if the backup has begun already.

@@ -4,20 +4,20 @@
 //! the ticket has expired and after all of its members were replaced.
 
 use std::fs::{self, DirBuilder, File, TryLockError};
-use std::io;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use aspen_access::listener;
 use aspen_model::TicketId;
+use aspen_store::disk::{RealDisk, replace_public_file};
 use aspen_transport::identity::Identity;
 use aspen_transport::tunnel::{ClientTicket, Tunnel, TunnelEvent};
-use tokio::signal::unix::{SignalKind, signal};
 
 use super::args::ConnectArgs;
 use super::error::{CliError, Exit};
 use super::output::Terminal;
+use super::signals::Interrupts;
 use crate::error::connect::ConnectError;
 
 /// Time for the first connection by default. Later ones are tried for ever.
@@ -49,7 +49,7 @@ pub(super) async fn run(
     let url = format!("http://{}", listener.local_addr().map_err(not_opened)?);
     let failed = |source| ConnectError::Tunnel { source, key: identity.public_key() };
     let mut tunnel = Tunnel::open(identity.secret_key().clone(), ticket, listener).await.map_err(failed)?;
-    let (mut terminate, mut interrupt) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
+    let mut interrupts = Interrupts::new()?;
     let mut tell = |event| match event {
         TunnelEvent::Connected(node_id) => {
             let printed = terminal.result(
@@ -70,15 +70,15 @@ pub(super) async fn run(
             terminal.note(&format!("all {count} connections are in use; new ones wait until some close"));
         }
         TunnelEvent::Members(members) => {
-            if let Err(error) = save_members(&dir, &members) {
+            let text = members.to_string();
+            if let Err(error) = replace_public_file(&RealDisk, &dir.join(MEMBERS_FILE), text.as_bytes()) {
                 terminal.note(&format!("cannot save the member list in {}: {error}", dir.display()));
             }
         }
     };
     let ended = tokio::select! {
         error = tunnel.run(timeout.unwrap_or(FIRST_CONNECTION_TIMEOUT), &mut tell) => Err(failed(error).into()),
-        _ = terminate.recv() => Ok(Exit::Done),
-        _ = interrupt.recv() => Ok(Exit::Done),
+        () = interrupts.next() => Ok(Exit::Done),
     };
     tunnel.close().await;
     ended
@@ -140,10 +140,4 @@ fn recall_members(dir: &Path, ticket: &mut ClientTicket) {
         }
     }
     ticket.members = members;
-}
-
-fn save_members(dir: &Path, members: &ClientTicket) -> io::Result<()> {
-    let unfinished = dir.join(MEMBERS_FILE).with_extension("new");
-    fs::write(&unfinished, members.to_string())?;
-    fs::rename(unfinished, dir.join(MEMBERS_FILE))
 }

@@ -28,7 +28,6 @@ use aspen_model::{
     key_count,
 };
 use aspen_store::backup::{BackupRow, ChunkSteps};
-use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use self::follow::{Follower, Target};
 use self::leases::{Leases, TTL_MIN_S};
@@ -40,6 +39,7 @@ use super::args::{Globals, ImportArgs};
 use super::catalog::{self, Support};
 use super::error::{CliError, Exit};
 use super::output::Terminal;
+use super::signals::Interrupts;
 
 const PLAIN: &str = "warning: this cluster cannot keep revisions, because it has the Hiqlite backend or a member with an older build. Revisions, versions and the order of locks and elections change, and users, roles and leases without keys are not copied. Restart every program that uses the keys";
 
@@ -48,22 +48,6 @@ const NO_ADMINISTRATOR: &str = "warning: only an administrator of this cluster c
 const RENUMBERED: &str = "warning: this cluster cannot continue the source's revisions, because it has had writes of its own or a change was too large. It has jumped past them, so watches fail as compacted and clients must list again. The order of locks and elections is kept";
 
 const SOURCE_WENT_ON: &str = "warning: the source has taken writes since, which this cluster lacks and whose revisions it will use again. Restart the programs that move here, or import into a new cluster without --once";
-
-/// The signals that end an import.
-struct Interrupts(Signal, Signal);
-
-impl Interrupts {
-    fn new() -> Result<Self, CliError> {
-        Ok(Self(signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?))
-    }
-
-    async fn next(&mut self) {
-        tokio::select! {
-            _ = self.0.recv() => {}
-            _ = self.1.recv() => {}
-        }
-    }
-}
 
 pub(super) async fn import(
     client: &KvClient,

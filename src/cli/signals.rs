@@ -8,6 +8,7 @@ use futures::StreamExt;
 use rustix::process::Signal;
 use signal_hook::iterator::exfiltrator::WithRawSiginfo;
 use signal_hook_tokio::SignalsInfo;
+use tokio::signal::unix::{self, SignalKind};
 
 const CAUGHT: [Signal; 7] =
     [Signal::HUP, Signal::INT, Signal::QUIT, Signal::TERM, Signal::ALARM, Signal::USR1, Signal::USR2];
@@ -56,5 +57,21 @@ impl Signals {
         let signal = Signal::from_named_raw(info.si_signo).expect("only named signals are caught");
         // The code is positive if the kernel has sent the signal, and not a process.
         Caught { signal, is_from_keyboard: info.si_code > 0 && [Signal::INT, Signal::QUIT].contains(&signal) }
+    }
+}
+
+/// SIGTERM and SIGINT, which no longer end the process once this is made.
+pub(super) struct Interrupts(unix::Signal, unix::Signal);
+
+impl Interrupts {
+    pub(super) fn new() -> io::Result<Self> {
+        Ok(Self(unix::signal(SignalKind::terminate())?, unix::signal(SignalKind::interrupt())?))
+    }
+
+    pub(super) async fn next(&mut self) {
+        tokio::select! {
+            _ = self.0.recv() => {}
+            _ = self.1.recv() => {}
+        }
     }
 }

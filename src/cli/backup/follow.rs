@@ -11,10 +11,10 @@ use aspen_client::{KvClient, printable};
 use serde_json::json;
 use tokio::signal::unix::{SignalKind, signal};
 
-use super::stop_signal;
 use crate::args::BackupArgs;
 use crate::error::{CliError, Exit};
 use crate::output::Terminal;
+use crate::signals::Interrupts;
 
 /// Time between two full backups, unless `--full-every` is given. A restore reads at most the changes of this time.
 const FULL_EVERY_S: u64 = 86_400;
@@ -41,7 +41,9 @@ pub(crate) async fn run(
         new_chain: args.new_chain,
         output: &|line| print(&mut terminal.borrow_mut(), line),
     };
-    follow::run(settings, Box::pin(stop_signal()?), signal(SignalKind::user_defined1())?).await?;
+    let mut interrupts = Interrupts::new()?;
+    let stop = Box::pin(async move { interrupts.next().await });
+    follow::run(settings, stop, signal(SignalKind::user_defined1())?).await?;
     Ok(Exit::Done)
 }
 
