@@ -56,12 +56,6 @@ fn served(status: &ClusterStatus) -> Exit {
     if status.state == NodeState::Serving { Exit::Done } else { Exit::Unavailable }
 }
 
-fn print_status(terminal: &mut Terminal<'_>, status: &ClusterStatus) -> Result<(), CliError> {
-    print_state(terminal, status, &status.detail)?;
-    print_summary(terminal, status)?;
-    print_members_below(terminal, status)
-}
-
 fn print_members_below(terminal: &mut Terminal<'_>, status: &ClusterStatus) -> Result<(), CliError> {
     if status.members.is_empty() {
         return Ok(());
@@ -107,23 +101,13 @@ pub(super) async fn member(
         }
         MemberCommand::Demote { ids, force } => {
             let voters = Some(voters_without(client, &ids).await?);
-            reduce(
-                client,
-                terminal,
-                "demotion",
-                MembershipChange { voters, force, ..MembershipChange::default() },
-            )
-            .await?
+            let change = MembershipChange { voters, force, ..MembershipChange::default() };
+            reduce(client, terminal, "demotion", change).await?
         }
         MemberCommand::Remove { ids, force } => {
             let remove = names::ids(client, &ids).await?;
-            reduce(
-                client,
-                terminal,
-                "removal",
-                MembershipChange { remove, force, ..MembershipChange::default() },
-            )
-            .await?
+            let change = MembershipChange { remove, force, ..MembershipChange::default() };
+            reduce(client, terminal, "removal", change).await?
         }
         MemberCommand::Replace { old, ticket } => {
             client.replace_member(names::id(client, old).await?, ticket.trim()).await?
@@ -280,7 +264,9 @@ pub(super) async fn init(
     if terminal.is_json() {
         terminal.json(&status)?;
     } else {
-        print_status(terminal, &status)?;
+        print_state(terminal, &status, &status.detail)?;
+        print_summary(terminal, &status)?;
+        print_members_below(terminal, &status)?;
     }
     Ok(served(&status))
 }

@@ -38,7 +38,7 @@ pub(super) fn hint(arguments: &[OsString]) -> Option<String> {
         Some(call) if has_other_syntax(&typed) => translate(call).unzip(),
         _ => (None, None),
     };
-    let mut lines: Vec<_> = note.into_iter().chain(connection.notes()).collect();
+    let mut lines: Vec<_> = note.into_iter().chain(connection.notes.iter().cloned()).collect();
     if lines.is_empty() {
         return None;
     }

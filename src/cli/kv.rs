@@ -108,11 +108,10 @@ async fn preview_del(
     if count == 0 && range.is_key() {
         return Err(CliError::NoSuchKey { key: readable(&range.key) });
     }
-    if terminal.is_json() {
-        terminal.json(&serde_json::json!({ "would_delete": count, "revision": rows.revision() }))?;
-    } else {
-        terminal.line(&format!("would delete {}; nothing was changed", key_count(count)))?;
-    }
+    terminal.result(
+        &serde_json::json!({ "would_delete": count, "revision": rows.revision() }),
+        &format!("would delete {}; nothing was changed", key_count(count)),
+    )?;
     Ok(Exit::Done)
 }
 

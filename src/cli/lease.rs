@@ -44,14 +44,8 @@ pub(super) async fn lease(
         }
         LeaseCommand::Revoke { id } => {
             let revoked = client.revoke_lease(id).await.map_err(|error| explain_id(error, id))?;
-            if terminal.is_json() {
-                terminal.json(&revoked)?;
-            } else {
-                terminal.line(&format!(
-                    "revoked lease {id:x} and deleted its keys at revision {}",
-                    revoked.revision
-                ))?;
-            }
+            let text = format!("revoked lease {id:x} and deleted its keys at revision {}", revoked.revision);
+            terminal.result(&revoked, &text)?;
         }
     }
     Ok(Exit::Done)

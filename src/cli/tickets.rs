@@ -4,8 +4,8 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use std::{fs, io};
 
 use aspen_client::KvClient;
+use aspen_model::OutstandingTicket;
 use aspen_model::duration::human;
-use aspen_model::{OutstandingTicket, TicketId};
 use rustix::fs::Mode;
 
 use super::args::TicketCommand;
@@ -24,7 +24,10 @@ pub(super) async fn ticket(
         }
         Some(TicketCommand::New { ttl, uses }) => new(client, terminal, ttl, uses).await?,
         Some(TicketCommand::List) => list(client, terminal).await?,
-        Some(TicketCommand::Revoke { id }) => revoke(client, terminal, id).await?,
+        Some(TicketCommand::Revoke { id }) => {
+            client.revoke_ticket(id).await?;
+            terminal.result(&serde_json::json!({ "revoked": id }), &format!("ticket {id} is revoked"))?;
+        }
     }
     Ok(Exit::Done)
 }
@@ -55,9 +58,4 @@ async fn list(client: &KvClient, terminal: &mut Terminal<'_>) -> Result<(), CliE
         vec![ticket.id.to_string(), ticket.uses_left.to_string(), expires]
     };
     terminal.table(&["ID", "USES LEFT", "EXPIRES"], tickets.iter().map(row))
-}
-
-async fn revoke(client: &KvClient, terminal: &mut Terminal<'_>, id: TicketId) -> Result<(), CliError> {
-    client.revoke_ticket(id).await?;
-    terminal.result(&serde_json::json!({ "revoked": id }), &format!("ticket {id} is revoked"))
 }

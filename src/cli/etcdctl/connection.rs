@@ -29,7 +29,8 @@ pub(super) struct Connection {
     has_endpoints: bool,
     /// The flags that only `etcdctl` has.
     foreign: Words,
-    notes: Vec<String>,
+    /// One sentence for each flag that `aspen` does not have.
+    pub(super) notes: Vec<String>,
 }
 
 impl Connection {
@@ -101,11 +102,6 @@ impl Connection {
     fn require_etcdctl(&mut self, what: &str, words: &[&OsStr]) {
         self.notes.push(only_etcdctl(what));
         self.foreign = self.foreign.clone().then(words);
-    }
-
-    /// One sentence for each flag that `aspen` does not have.
-    pub(super) fn notes(&self) -> impl Iterator<Item = String> {
-        self.notes.iter().cloned()
     }
 
     pub(super) fn needs_etcdctl(&self) -> bool {

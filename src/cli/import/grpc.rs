@@ -178,13 +178,11 @@ impl Connection {
         }
         let request = request.body(StreamBody::new(body));
         let request = request.map_err(|_| Failure::Refused("it gave out an invalid token".to_owned()))?;
-        let response =
-            self.sender.clone().send_request(request).await.map_err(|error| match Failure::of_connection(
-                &error,
-            ) {
-                Failure::Unavailable(cause) => self.unanswered(&cause),
-                failure => failure,
-            })?;
+        let response = self.sender.clone().send_request(request).await;
+        let response = response.map_err(|error| match Failure::of_connection(&error) {
+            Failure::Unavailable(cause) => self.unanswered(&cause),
+            failure => failure,
+        })?;
         let (head, body) = response.into_parts();
         if let Some(status) =
             Status::from_header_map(&head.headers).filter(|status| status.code() != Code::Ok)
