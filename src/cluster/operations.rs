@@ -3,12 +3,10 @@
 use std::time::Duration;
 
 use aspen_model::{AgentError, ClusterError, Election, FilesCompacted, LogFilterSet, NodeId, SnapshotMade};
-use aspen_raft::RaftHandle;
 use aspen_raft::consensus::observe::{self, Metrics};
 use aspen_raft::consensus::snapshot_policy::snapshot_up_to;
 use aspen_raft::guard::Stage;
 use openraft::ServerState;
-use openraft::async_runtime::WatchReceiver;
 
 use super::agent::Agent;
 
@@ -62,8 +60,9 @@ pub(crate) async fn elect(parts: &Agent, bound: Duration) -> Result<Election, Ag
     begun.map_err(|fatal| failed(node_id, "an election", fatal))?;
     // It is won within an election's time, or not at all.
     let bound = bound.min(Duration::from_millis(AGENT_ELECTION_WAIT_MS));
-    let won = watch(&parts.raft, bound, |metrics| metrics.current_leader == Some(node_id)).await;
-    Ok(outcome(node_id, &won.unwrap_or_else(|| observe::metrics(&parts.raft))))
+    let wait = parts.raft.wait(Some(bound));
+    let won = wait.metrics(|metrics| metrics.current_leader == Some(node_id), "the node leads").await;
+    Ok(outcome(node_id, &won.unwrap_or_else(|_| observe::metrics(&parts.raft))))
 }
 
 /// Hands the leadership over.
@@ -105,21 +104,6 @@ pub(crate) fn set_log_filter(parts: &Agent, filter: Option<&str>) -> Result<LogF
 
 fn outcome(node_id: NodeId, metrics: &Metrics) -> Election {
     Election { node_id, leader: metrics.current_leader, term: metrics.current_term }
-}
-
-/// Waits until Raft's metrics fulfil a condition. None if they do not in time.
-async fn watch(raft: &RaftHandle, bound: Duration, holds: impl Fn(&Metrics) -> bool) -> Option<Metrics> {
-    let mut metrics = raft.metrics();
-    let fulfilled = async {
-        loop {
-            let now = metrics.borrow_watched().clone();
-            if holds(&now) {
-                return Some(now);
-            }
-            metrics.changed().await.ok()?;
-        }
-    };
-    tokio::time::timeout(bound, fulfilled).await.ok().flatten()
 }
 
 fn failed(node_id: NodeId, what: &str, reason: impl std::fmt::Display) -> AgentError {
