@@ -117,10 +117,8 @@ impl ControlRef {
     /// Asks for a report or an operation.
     pub async fn operate(&self, request: AgentRequest, timeout: Duration) -> AgentAnswer {
         let began = Instant::now();
-        self.agent_answer(
-            self.call(|reply| ControlMessage::Agent(Json::new(request), reply), timeout).await,
-            began,
-        )
+        let answer = self.call(|reply| ControlMessage::Agent(Json::new(request), reply), timeout).await;
+        self.agent_answer(answer, began)
     }
 
     /// Asks for a report as its difference from `base`, which the answer may replace.
@@ -213,7 +211,7 @@ fn name_of(node_id: NodeId) -> String {
     format!("control-{node_id}")
 }
 
-fn millis_since(began: Instant) -> u64 {
+pub(crate) fn millis_since(began: Instant) -> u64 {
     u64::try_from(began.elapsed().as_millis()).unwrap_or(u64::MAX)
 }
 

@@ -43,7 +43,23 @@ const _: () = assert!(AGENT_SLOW_CALL_TIMEOUT_MS < limits::HTTP_REQUEST_TIMEOUT_
 #[async_trait]
 impl ControlHandler for Agent {
     async fn operate(&self, request: AgentRequest) -> AgentAnswer {
-        answer(self, request).await
+        let bound = timeout_of(&request).saturating_sub(Duration::from_millis(AGENT_ANSWER_MARGIN_MS));
+        match request {
+            AgentRequest::Report => Ok(AgentReply::Report(Box::new(report::of(self)))),
+            AgentRequest::Activity => Ok(AgentReply::Activity(self.host.activity())),
+            AgentRequest::Snapshot => operations::snapshot(self, bound).await.map(AgentReply::Snapshot),
+            AgentRequest::CompactFiles => {
+                operations::compact_files(self, bound).await.map(AgentReply::CompactFiles)
+            }
+            AgentRequest::Elect => operations::elect(self, bound).await.map(AgentReply::Elect),
+            AgentRequest::TransferLeader { to } => {
+                operations::transfer_leader(self, to, bound).await.map(AgentReply::TransferLeader)
+            }
+            AgentRequest::SetLogFilter { filter } => {
+                operations::set_log_filter(self, filter.as_deref()).map(AgentReply::SetLogFilter)
+            }
+            AgentRequest::SupportBundle => Ok(AgentReply::SupportBundle(bundle::of(self, bound).await)),
+        }
     }
 
     fn is_leader(&self) -> bool {
@@ -83,24 +99,4 @@ pub(crate) fn timeout_of(request: &AgentRequest) -> Duration {
         | AgentRequest::SupportBundle => AGENT_CALL_TIMEOUT_MS,
         AgentRequest::Snapshot | AgentRequest::CompactFiles => AGENT_SLOW_CALL_TIMEOUT_MS,
     })
-}
-
-async fn answer(parts: &Agent, request: AgentRequest) -> AgentAnswer {
-    let bound = timeout_of(&request).saturating_sub(Duration::from_millis(AGENT_ANSWER_MARGIN_MS));
-    match request {
-        AgentRequest::Report => Ok(AgentReply::Report(Box::new(report::of(parts)))),
-        AgentRequest::Activity => Ok(AgentReply::Activity(parts.host.activity())),
-        AgentRequest::Snapshot => operations::snapshot(parts, bound).await.map(AgentReply::Snapshot),
-        AgentRequest::CompactFiles => {
-            operations::compact_files(parts, bound).await.map(AgentReply::CompactFiles)
-        }
-        AgentRequest::Elect => operations::elect(parts, bound).await.map(AgentReply::Elect),
-        AgentRequest::TransferLeader { to } => {
-            operations::transfer_leader(parts, to, bound).await.map(AgentReply::TransferLeader)
-        }
-        AgentRequest::SetLogFilter { filter } => {
-            operations::set_log_filter(parts, filter.as_deref()).map(AgentReply::SetLogFilter)
-        }
-        AgentRequest::SupportBundle => Ok(AgentReply::SupportBundle(bundle::of(parts, bound).await)),
-    }
 }

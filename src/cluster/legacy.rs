@@ -20,7 +20,7 @@ use iroh::endpoint::{Connection, ReadToEndError, RecvStream, SendStream};
 use ractor::BytesConvertable;
 use tokio::task::JoinSet;
 
-use super::control_actor::{ControlRef, not_understood};
+use super::control_actor::{ControlRef, millis_since, not_understood};
 use super::handler::timeout_of;
 use super::messages::{ANSWER_MAX_BYTES, AgentAnswer, Json, LeaderAnswer, LeaderCall};
 use aspen_transport::Dialer;
@@ -93,10 +93,7 @@ pub(crate) async fn operate(
     let began = Instant::now();
     match tokio::time::timeout(timeout, exchange(connection, request)).await {
         Ok(Some(answer)) => answer.map_err(|reason| AgentError::AnswerNotUnderstood { node_id, reason })?,
-        Ok(None) | Err(_) => {
-            let waited_ms = u64::try_from(began.elapsed().as_millis()).unwrap_or(u64::MAX);
-            Err(AgentError::NoAnswer { node_id, waited_ms })
-        }
+        Ok(None) | Err(_) => Err(AgentError::NoAnswer { node_id, waited_ms: millis_since(began) }),
     }
 }
 

@@ -124,7 +124,7 @@ impl NodeServerHandle {
             tracing::debug!(%peer, "an older session with node {peer} has not ended yet");
         }
         let mut session = self.sessions.announce(peer);
-        let stream = Box::new(Labelled { stream: Box::new(stream), label: session.label().to_owned() });
+        let stream = Box::new(Labelled { stream: Box::new(stream), label: session.label.clone() });
         let opened =
             NodeServerMessage::ConnectionOpenedExternal { stream, is_server: side == Side::Acceptor };
         self.server.cast(opened).map_err(|_| AttachError::ServerStopped)?;

@@ -42,7 +42,7 @@ struct Entry {
 /// A session, which ends when this is dropped.
 pub struct Session {
     sessions: Sessions,
-    label: String,
+    pub(crate) label: String,
     stage: watch::Receiver<Stage>,
 }
 
@@ -94,10 +94,6 @@ impl Entry {
 }
 
 impl Session {
-    pub(crate) fn label(&self) -> &str {
-        &self.label
-    }
-
     /// Waits until the session can be used. Returns false if it ends before that.
     pub(crate) async fn ready(&mut self) -> bool {
         let stage = self.stage.wait_for(|stage| *stage != Stage::Opening).await;
