@@ -39,26 +39,22 @@ impl From<&ClientSetting> for Client {
 
 impl<'de> Deserialize<'de> for ClientSetting {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        Ok(
-            match TextOr::deserialize(
-                deserializer,
-                "a public key, or a table of name, public_key and permissions",
-            )? {
-                TextOr::Text(key) => {
-                    let public_key: PublicKey = key.parse().map_err(D::Error::custom)?;
-                    Self { public_key, name: public_key.short(), rights: RightsForm::default() }
+        let expected = "a public key, or a table of name, public_key and permissions";
+        Ok(match TextOr::deserialize(deserializer, expected)? {
+            TextOr::Text(key) => {
+                let public_key: PublicKey = key.parse().map_err(D::Error::custom)?;
+                Self { public_key, name: public_key.short(), rights: RightsForm::default() }
+            }
+            TextOr::Table(Table { name, public_key, roles, prefixes, ranges, read_only }) => {
+                // Otherwise the removal of a client's last prefix would give it all keys.
+                if roles.is_empty() && prefixes.is_empty() && ranges.is_empty() {
+                    let reason = format!(
+                        "client '{name}' has no roles, prefixes or ranges; prefixes = [\"\"] grants all keys"
+                    );
+                    return Err(D::Error::custom(reason));
                 }
-                TextOr::Table(Table { name, public_key, roles, prefixes, ranges, read_only }) => {
-                    // Otherwise the removal of a client's last prefix would give it all keys.
-                    if roles.is_empty() && prefixes.is_empty() && ranges.is_empty() {
-                        let reason = format!(
-                            "client '{name}' has no roles, prefixes or ranges; prefixes = [\"\"] grants all keys"
-                        );
-                        return Err(D::Error::custom(reason));
-                    }
-                    Self { public_key, name, rights: RightsForm { roles, prefixes, ranges, read_only } }
-                }
-            },
-        )
+                Self { public_key, name, rights: RightsForm { roles, prefixes, ranges, read_only } }
+            }
+        })
     }
 }

@@ -66,7 +66,7 @@ pub(super) fn check(loaded: &Loaded) -> Result<(), ConfigError> {
         None if config.unix_socket_group.is_some() => ("unix_socket_group", "unix_socket is not set"),
         _ => return Ok(()),
     };
-    Err(loaded.refused(key, reason.to_owned()))
+    Err(loaded.refused(key, reason))
 }
 
 fn check_extra(config: &Config) -> Result<(), String> {

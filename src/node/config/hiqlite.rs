@@ -64,11 +64,8 @@ impl Config {
     /// # Errors
     /// The error of the file, or that there is none.
     pub fn read_hiqlite_secret_api(&self) -> Result<Secret, ConfigError> {
-        self.read_hiqlite_secret(
-            "hiqlite.secret_api_file",
-            &self.hiqlite.secret_api_file,
-            SECRET_API_CREDENTIAL,
-        )
+        let file = &self.hiqlite.secret_api_file;
+        self.read_hiqlite_secret("hiqlite.secret_api_file", file, SECRET_API_CREDENTIAL)
     }
 
     /// The secret of the nodes.
@@ -117,11 +114,11 @@ pub(super) fn check(loaded: &Loaded) -> Result<(), ConfigError> {
     let HiqliteConfig { mode, raft_addr, api_addr, nodes, tls, .. } = &config.hiqlite;
     if !config.peers.is_empty() {
         let reason = "the backend hiqlite does not use peers. Remove the setting, and add nodes as learners";
-        return Err(loaded.refused("peers", reason.to_owned()));
+        return Err(loaded.refused("peers", reason));
     }
     if config.storage == Storage::Memory && *mode == HiqliteMode::Embedded {
         let reason = "an embedded Hiqlite node always stores its data on disk. Remove the setting";
-        return Err(loaded.refused("storage", reason.to_owned()));
+        return Err(loaded.refused("storage", reason));
     }
     let (given, fixed) = (config.kv.limits(), RequestLimits::default());
     for (key, given, fixed) in [
@@ -151,10 +148,9 @@ pub(super) fn check(loaded: &Loaded) -> Result<(), ConfigError> {
     }
     match mode {
         HiqliteMode::Remote if nodes.is_empty() => {
-            return Err(loaded.refused(
-                "hiqlite.nodes",
-                "hiqlite.mode is remote, which needs at least one node".to_owned(),
-            ));
+            return Err(
+                loaded.refused("hiqlite.nodes", "hiqlite.mode is remote, which needs at least one node")
+            );
         }
         HiqliteMode::Remote => {
             let is_address = |node: &&String| {
@@ -172,18 +168,16 @@ pub(super) fn check(loaded: &Loaded) -> Result<(), ConfigError> {
             config.read_hiqlite_secret_raft()?;
             if *tls == HiqliteTls::Verified {
                 let reason = "an embedded node generates a self-signed certificate, which no CA can verify";
-                return Err(loaded.refused("hiqlite.tls", reason.to_owned()));
+                return Err(loaded.refused("hiqlite.tls", reason));
             }
             for (key, addr) in [("hiqlite.raft_addr", raft_addr), ("hiqlite.api_addr", api_addr)] {
                 if addr.ip().is_unspecified() || addr.port() == 0 {
                     let reason = "other nodes cannot connect to a wildcard address or to port 0";
-                    return Err(loaded.refused(key, reason.to_owned()));
+                    return Err(loaded.refused(key, reason));
                 }
             }
             if raft_addr == api_addr {
-                return Err(
-                    loaded.refused("hiqlite.api_addr", "it is the same as hiqlite.raft_addr".to_owned())
-                );
+                return Err(loaded.refused("hiqlite.api_addr", "it is the same as hiqlite.raft_addr"));
             }
         }
     }

@@ -19,9 +19,7 @@ pub(super) fn expand(loaded: &mut Loaded, environment: &[(OsString, OsString)]) 
             continue;
         }
         let Some((_, home)) = home else {
-            return Err(
-                loaded.refused(key, "HOME is not set, so '~' has no meaning. Write the full path".to_owned())
-            );
+            return Err(loaded.refused(key, "HOME is not set, so '~' has no meaning. Write the full path"));
         };
         *path = Path::new(home).join(rest);
     }

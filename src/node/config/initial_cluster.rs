@@ -51,7 +51,7 @@ pub(super) fn check(loaded: &Loaded) -> Result<(), ConfigError> {
         // Without the names, a node that lost its data would start a cluster of one.
         return match loaded.origin("cluster_secret_file") {
             Origin::Default => Ok(()),
-            _ => Err(loaded.refused("cluster_secret_file", "initial_cluster is not set".to_owned())),
+            _ => Err(loaded.refused("cluster_secret_file", "initial_cluster is not set")),
         };
     }
     check_names(config).map_err(|reason| loaded.refused("initial_cluster", reason))?;
@@ -68,7 +68,7 @@ pub(super) fn check(loaded: &Loaded) -> Result<(), ConfigError> {
         (config.iroh_addr.port() == 0, "it needs a fixed port in iroh_addr"),
     ];
     if let Some((_, reason)) = conflicts.into_iter().find(|(applies, _)| *applies) {
-        return Err(loaded.refused("initial_cluster", reason.to_owned()));
+        return Err(loaded.refused("initial_cluster", reason));
     }
     config.read_cluster_secret().map(drop)
 }

@@ -100,12 +100,12 @@ pub(super) fn check(loaded: &Loaded) -> Result<(), ConfigError> {
         if is_set && *control_backend == ControlBackend::Hiqlite {
             let reason =
                 "the backend hiqlite has no users or roles. Remove the setting, and use http_token_file";
-            return Err(loaded.refused(key, reason.to_owned()));
+            return Err(loaded.refused(key, reason));
         }
     }
     if *auth_enabled && !users.contains_key(ROOT) {
         let reason = "authentication needs the user root. Add the table [users.root]";
-        return Err(loaded.refused("auth_enabled", reason.to_owned()));
+        return Err(loaded.refused("auth_enabled", reason));
     }
     let in_users =
         users.keys().chain(users.values().flat_map(|user| &user.roles)).map(|name| ("users", name));

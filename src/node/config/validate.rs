@@ -76,7 +76,7 @@ fn check_discovery(loaded: &Loaded) -> Result<(), ConfigError> {
         }
         _ => return Ok(()),
     };
-    Err(loaded.refused("metrics_addr", reason.to_owned()))
+    Err(loaded.refused("metrics_addr", reason))
 }
 
 fn check_relay(loaded: &Loaded) -> Result<(), ConfigError> {
@@ -85,24 +85,24 @@ fn check_relay(loaded: &Loaded) -> Result<(), ConfigError> {
     if let Some(addr) = serve_relay {
         if addr.port() == 0 {
             let reason = "port 0 selects a random port, which other nodes could not find";
-            return Err(loaded.refused("serve_relay", reason.to_owned()));
+            return Err(loaded.refused("serve_relay", reason));
         }
         if addr.ip().is_unspecified() && names_none {
             let reason = "other nodes cannot reach a relay by a wildcard address, so set iroh_relay to its URL, \
                           such as http://192.0.2.1:4602";
-            return Err(loaded.refused("serve_relay", reason.to_owned()));
+            return Err(loaded.refused("serve_relay", reason));
         }
         // It means something on this machine alone, and nothing in a URL.
         if matches!(addr, SocketAddr::V6(addr) if addr.scope_id() != 0) && names_none {
             let reason = "an IPv6 address with a scope is valid only on this machine, so set iroh_relay to the \
                           URL at which other nodes reach the relay";
-            return Err(loaded.refused("serve_relay", reason.to_owned()));
+            return Err(loaded.refused("serve_relay", reason));
         }
     }
     if *iroh_paths == Paths::Relay && names_none && serve_relay.is_none() {
         let reason =
             "no relay is configured, so no node could be reached. Set iroh_relay to the URL of a relay";
-        return Err(loaded.refused("iroh_paths", reason.to_owned()));
+        return Err(loaded.refused("iroh_paths", reason));
     }
     Ok(())
 }
@@ -113,7 +113,7 @@ fn check_text(loaded: &Loaded, validate_peer: fn(&str) -> Result<(), String>) ->
         // These files are checked only if they are in use.
         let is_checked_later = key == "cluster_secret_file" || key.starts_with("hiqlite.");
         if !is_checked_later && path.as_os_str().is_empty() {
-            return Err(loaded.refused(key, "the path is empty".to_owned()));
+            return Err(loaded.refused(key, "the path is empty"));
         }
     }
     logging::parse_filter(&config.log_filter)
@@ -171,12 +171,10 @@ fn check_peer(peer: &Peer) -> Result<(), String> {
     if iroh::EndpointId::from_bytes(&info.public_key.0).is_err() {
         return Err(format!("{}, the key of node {node_id}, is not a valid public key", info.public_key));
     }
-    match &info.relay_url {
-        Some(url) => match url.parse() {
-            Ok(Relay::Url(_)) => Ok(()),
-            _ => Err(format!("'{url}', the relay_url of node {node_id}, is not the http(s) URL of a relay")),
-        },
-        None => Ok(()),
+    let Some(url) = &info.relay_url else { return Ok(()) };
+    match url.parse() {
+        Ok(Relay::Url(_)) => Ok(()),
+        _ => Err(format!("'{url}', the relay_url of node {node_id}, is not the http(s) URL of a relay")),
     }
 }
 
@@ -204,9 +202,9 @@ fn check_raft(loaded: &Loaded) -> Result<(), ConfigError> {
 fn check_http(loaded: &Loaded) -> Result<(), ConfigError> {
     let Config { http_addr, http_token_file, tls_cert, tls_key, client_ca, .. } = &loaded.config;
     match (tls_cert, tls_key, client_ca) {
-        (Some(_), None, _) => return Err(loaded.refused("tls_cert", "tls_key is not set".to_owned())),
-        (None, Some(_), _) => return Err(loaded.refused("tls_key", "tls_cert is not set".to_owned())),
-        (None, None, Some(_)) => return Err(loaded.refused("client_ca", "tls_cert is not set".to_owned())),
+        (Some(_), None, _) => return Err(loaded.refused("tls_cert", "tls_key is not set")),
+        (None, Some(_), _) => return Err(loaded.refused("tls_key", "tls_cert is not set")),
+        (None, None, Some(_)) => return Err(loaded.refused("client_ca", "tls_cert is not set")),
         _ => {}
     }
     let Some(path) = loaded.config.http_token_path() else {
@@ -232,13 +230,8 @@ fn check_http(loaded: &Loaded) -> Result<(), ConfigError> {
 }
 
 fn check_secret_key(loaded: &Loaded) -> Result<(), ConfigError> {
-    match &loaded.config.secret_key_file {
-        Some(path) => {
-            let origin = loaded.origin("secret_key_file");
-            read_secret(loaded, "secret_key_file", origin, path).map(drop)
-        }
-        None => Ok(()),
-    }
+    let Some(path) = &loaded.config.secret_key_file else { return Ok(()) };
+    read_secret(loaded, "secret_key_file", loaded.origin("secret_key_file"), path).map(drop)
 }
 
 fn read_secret(
@@ -267,11 +260,11 @@ impl Loaded {
         self.values.get(key).map_or(Origin::Default, |(_, origin)| origin.clone())
     }
 
-    pub(super) fn refused(&self, key: &'static str, reason: String) -> ConfigError {
+    pub(super) fn refused(&self, key: &'static str, reason: impl Into<String>) -> ConfigError {
         let known = schema::find(key).expect("only known keys are checked");
         let (value, reason) = match self.values.get(key) {
-            Some((value, _)) => (print::refused(known, value), print::reason(reason, value)),
-            None => (String::new(), reason),
+            Some((value, _)) => (print::refused(known, value), print::reason(reason.into(), value)),
+            None => (String::new(), reason.into()),
         };
         ConfigError::BadValue {
             key,
