@@ -6,6 +6,7 @@ use std::fs;
 use rustix::process::{Resource, getrlimit};
 
 use super::catalog::{self, Metric};
+use crate::os::memory::bytes_in;
 
 /// The process as the kernel sees it.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
@@ -19,7 +20,7 @@ impl Process {
     /// Reads `/proc`, which is memory. Nothing where there is none.
     pub(super) fn read() -> Option<Self> {
         Some(Self {
-            resident_bytes: resident_bytes(&fs::read_to_string("/proc/self/status").ok()?)?,
+            resident_bytes: bytes_in(&fs::read_to_string("/proc/self/status").ok()?, "VmRSS:")?,
             cpu_s: cpu_s(&fs::read_to_string("/proc/self/stat").ok()?)?,
             open_fds: fs::read_dir("/proc/self/fd").ok()?.count(),
         })
@@ -42,11 +43,6 @@ impl Process {
                 .expect("writing to a string succeeds");
         }
     }
-}
-
-fn resident_bytes(status: &str) -> Option<u64> {
-    let kib = status.lines().find_map(|line| line.strip_prefix("VmRSS:"))?;
-    Some(kib.trim().strip_suffix(" kB")?.parse::<u64>().ok()? * 1024)
 }
 
 fn cpu_s(stat: &str) -> Option<f64> {
@@ -73,8 +69,8 @@ mod tests {
 
     #[test]
     fn the_kernels_files_are_understood() {
-        assert_eq!(resident_bytes("Name:\tx\nVmRSS:\t    2048 kB\n"), Some(2048 * 1024));
-        assert_eq!(resident_bytes("Name:\tx\n"), None);
+        assert_eq!(bytes_in("Name:\tx\nVmRSS:\t    2048 kB\n", "VmRSS:"), Some(2048 * 1024));
+        assert_eq!(bytes_in("Name:\tx\n", "VmRSS:"), None);
         let stat = "42 (a) b (c)) S 1 2 3 4 5 6 7 8 9 10 150 50 0 0 20 0 1 0 9";
         assert_eq!(cpu_s(stat), Some(2.0));
         assert_eq!(cpu_s("42 (a"), None);

@@ -37,8 +37,9 @@ fn physical_bytes() -> Option<u64> {
     u64::try_from(pages).ok()?.checked_mul(u64::try_from(page_bytes).ok()?)
 }
 
-fn bytes_in(meminfo: &str, label: &str) -> Option<u64> {
-    let kib = meminfo.lines().find_map(|line| line.strip_prefix(label))?;
+/// Reads the size after `label` in the text of a file such as `/proc/meminfo`.
+pub(crate) fn bytes_in(text: &str, label: &str) -> Option<u64> {
+    let kib = text.lines().find_map(|line| line.strip_prefix(label))?;
     kib.trim().strip_suffix(" kB")?.parse::<u64>().ok()?.checked_mul(1024)
 }
 
