@@ -301,41 +301,37 @@ fn progress_bar() -> ProgressBar {
 
 /// A report for people.
 fn describe(dir: &Path, report: &Report) -> String {
-    let mut text = String::new();
-    let mut line = |sentence: String| {
-        text.push_str(&sentence);
-        text.push('\n');
-    };
+    let mut lines = Vec::new();
     let node = report.node_id.map_or("unknown node".to_owned(), |id| format!("node {id}"));
     let cluster = report.cluster_id.map_or("in no known cluster".to_owned(), |id| format!("of cluster {id}"));
-    line(format!("{}: {node} {cluster}", dir.display()));
+    lines.push(format!("{}: {node} {cluster}", dir.display()));
     if let (Some(revision), Some(keys)) = (report.revision, report.keys) {
         let index = |index: Option<u64>| index.map_or("none".to_owned(), |index| index.to_string());
-        line(format!(
+        lines.push(format!(
             "revision {revision}, {}, applied index {}, committed index {}",
             key_count(keys),
             index(report.applied_index),
             index(report.committed_index)
         ));
     }
-    line(String::new());
-    line(table(&report.checks));
-    line(String::new());
+    lines.push(String::new());
+    lines.push(table(&report.checks));
+    lines.push(String::new());
     for note in &report.notes {
-        line(format!("note: {note}"));
+        lines.push(format!("note: {note}"));
     }
     for damage in &report.damage {
         let what = if damage.is_damage() { "problem" } else { "failure" };
-        line(format!("{what}: {damage}"));
+        lines.push(format!("{what}: {damage}"));
     }
     let damaged = report.damage.iter().filter(|damage| damage.is_damage()).count();
     match damaged {
-        0 if report.damage.is_empty() => line("no corruption found".to_owned()),
-        0 => line("no corruption found in the files that could be read".to_owned()),
-        1 => line("corruption found: 1 problem".to_owned()),
-        count => line(format!("corruption found: {count} problems")),
+        0 if report.damage.is_empty() => lines.push("no corruption found".to_owned()),
+        0 => lines.push("no corruption found in the files that could be read".to_owned()),
+        1 => lines.push("corruption found: 1 problem".to_owned()),
+        count => lines.push(format!("corruption found: {count} problems")),
     }
-    text
+    lines.join("\n") + "\n"
 }
 
 fn table(checks: &[Check]) -> String {
@@ -418,66 +414,62 @@ fn account(plan: &Plan, repaired: &Repaired) -> String {
 /// What a survivor holds, and what may be lost.
 fn survivor(dir: &Path, plan: &RecoveryPlan) -> String {
     let RecoveryPlan { report, node_id, from, members, last, committed, revision, keys, .. } = plan;
-    let mut text = String::new();
-    let mut line = |sentence: String| {
-        text.push_str(&sentence);
-        text.push('\n');
-    };
+    let mut lines = Vec::new();
     let cluster = from.map_or("an unknown cluster".to_owned(), |id| format!("cluster {id}"));
-    line(format!("{}: node {node_id} of {cluster}", dir.display()));
+    lines.push(format!("{}: node {node_id} of {cluster}", dir.display()));
     if plan.is_unfinished {
-        line("an earlier recovery was interrupted; this one completes it".to_owned());
+        lines.push("an earlier recovery was interrupted; this one completes it".to_owned());
     }
-    line(String::new());
-    line("members, as last known to this node:".to_owned());
+    lines.push(String::new());
+    lines.push("members, as last known to this node:".to_owned());
     for member in members {
         let role = if member.is_voter { "voter" } else { "learner" };
         let this = if member.node_id == *node_id { ", this node" } else { "" };
         let addresses: Vec<String> = member.info.addresses.iter().map(ToString::to_string).collect();
-        line(format!("  {:>4}  {role}{this}  {}", member.node_id, addresses.join(", ")));
+        lines.push(format!("  {:>4}  {role}{this}  {}", member.node_id, addresses.join(", ")));
     }
-    line(String::new());
-    line("this node has:".to_owned());
+    lines.push(String::new());
+    lines.push("this node has:".to_owned());
     let index = |index: Option<u64>| index.map_or("none".to_owned(), |index| index.to_string());
     let id = |id: &Option<_>| id.as_ref().map_or("none".to_owned(), ToString::to_string);
-    line(format!("  revision {revision} with {}, once its whole log is applied", key_count(*keys)));
-    line(format!("  last log entry {}; last entry known to be committed {}", id(last), id(committed)));
+    lines.push(format!("  revision {revision} with {}, once its whole log is applied", key_count(*keys)));
+    lines.push(format!("  last log entry {}; last entry known to be committed {}", id(last), id(committed)));
     if report.applied_index < last.map(|last| last.index) {
         let applied = index(report.applied_index);
-        line(format!("  entries up to {applied} in state.redb; the next start applies the rest"));
+        lines.push(format!("  entries up to {applied} in state.redb; the next start applies the rest"));
     }
-    line(String::new());
-    line("what may be lost:".to_owned());
+    lines.push(String::new());
+    lines.push("what may be lost:".to_owned());
     let voters = members.iter().filter(|member| member.is_voter).count();
     if plan.is_excluded {
-        line("  all writes that only the other members have. They have shown that this node lacks some of their history.".to_owned());
+        lines.push("  all writes that only the other members have. They have shown that this node lacks some of their history.".to_owned());
     } else if members.iter().any(|member| member.node_id == *node_id && member.is_voter) && voters == 1 {
-        line("  nothing: this node is the only voter, so it has every acknowledged write unless its disk was rolled back".to_owned());
+        lines.push("  nothing: this node is the only voter, so it has every acknowledged write unless its disk was rolled back".to_owned());
     } else {
-        line(format!(
+        lines.push(format!(
             "  any writes that the other members committed after entry {}; this node cannot know whether there are any.",
             index(last.map(|last| last.index))
         ));
-        line(
+        lines.push(
             "  If other nodes survived, run `aspen-node recover --data-dir DIR` on each without --yes, and pick the highest last log entry:"
                 .to_owned(),
         );
-        line("  compare the term first, then the index (T1-N1.52 is term 1, index 52).".to_owned());
+        lines.push("  compare the term first, then the index (T1-N1.52 is term 1, index 52).".to_owned());
     }
     if let Some((first, last)) = plan.uncommitted() {
         let entries = match first == last {
             true => format!("Entry {first} is"),
             false => format!("Entries {first} to {last} are"),
         };
-        line(format!(
+        lines.push(format!(
             "{entries} not known to be committed, but will be kept: a majority may have acknowledged such entries."
         ));
-        line(
+        lines.push(
             "Entries that never reached a majority were never acknowledged, so keeping them is safe."
                 .to_owned(),
         );
     }
-    text
+    lines.join("\n") + "\n"
 }
 
 fn what_recovery_does(dir: &Path, plan: &RecoveryPlan) -> String {
