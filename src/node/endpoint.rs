@@ -31,17 +31,13 @@ pub(crate) fn endpoint_settings(
         reach,
         networks: config.networks(),
         mdns: config.iroh_mdns,
-        timeouts: link_timeouts(config),
+        timeouts: match config.network_profile {
+            NetworkProfile::Lan => LinkTimeouts::lan(),
+            NetworkProfile::Wan => LinkTimeouts::wan(),
+        },
         access,
         http_addr: Some(http_addr),
         serves_relay: config.serve_relay.is_some(),
-    }
-}
-
-fn link_timeouts(config: &Config) -> LinkTimeouts {
-    match config.network_profile {
-        NetworkProfile::Lan => LinkTimeouts::lan(),
-        NetworkProfile::Wan => LinkTimeouts::wan(),
     }
 }
 

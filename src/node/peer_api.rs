@@ -12,15 +12,11 @@ use async_trait::async_trait;
 
 /// Exchanges tickets at runtime.
 pub(super) struct Exchange {
-    dialer: Dialer,
-    metadata: Metadata,
+    pub dialer: Dialer,
+    pub metadata: Metadata,
 }
 
 impl Exchange {
-    pub(super) fn new(dialer: Dialer, metadata: Metadata) -> Self {
-        Self { dialer, metadata }
-    }
-
     fn client_ticket(&self, secret: Option<JoinSecret>) -> Option<String> {
         let members = self.dialer.endpoint.some_members(JOIN_TICKET_MEMBERS_MAX_COUNT);
         Some(ClientTicket { cluster_id: Some(self.metadata.cluster_id()?), members, secret }.to_string())

@@ -111,7 +111,7 @@ pub(crate) fn api_state(
         service: Some(services.clone()),
         stopping,
         cluster: cluster.clone(),
-        peers: Arc::new(Exchange::new(started.dialer.clone(), metadata.clone())),
+        peers: Arc::new(Exchange { dialer: started.dialer.clone(), metadata: metadata.clone() }),
         agents: agents.clone(),
         load: metrics.load().clone(),
         render_metrics: Arc::new(move || of_node.render()),

@@ -1,7 +1,6 @@
 //! A node that founds a cluster by itself, and the warning that it logs once there are other members.
 
 use aspen_raft::RaftHandle;
-use aspen_store::types::StoredMembership;
 use openraft::async_runtime::WatchReceiver;
 
 use crate::config::Config;
@@ -16,7 +15,7 @@ pub(crate) fn founds_by_itself(config: &Config, joins: bool) -> bool {
 pub(crate) async fn warn_once_there_are_others(raft: RaftHandle) -> Result<(), anyhow::Error> {
     let mut metrics = raft.server_metrics();
     loop {
-        if has_others(&metrics.borrow_watched().membership_config) {
+        if metrics.borrow_watched().membership_config.nodes().count() > 1 {
             tracing::warn!(
                 "this node now has other members, but bootstrap is \"auto\" and no peers are configured. If its data directory were lost or not mounted, the next start would bootstrap a second, empty cluster at this address. Set bootstrap = \"manual\", or list the other members' tickets in peers"
             );
@@ -24,8 +23,4 @@ pub(crate) async fn warn_once_there_are_others(raft: RaftHandle) -> Result<(), a
         }
         metrics.changed().await?;
     }
-}
-
-fn has_others(membership: &StoredMembership) -> bool {
-    membership.nodes().count() > 1
 }

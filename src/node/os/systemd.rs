@@ -179,10 +179,7 @@ impl Systemd {
 
 /// What `systemctl status` shows.
 fn sentence(status: &ClusterStatus) -> String {
-    let behind = match (status.committed_index, status.applied_index) {
-        (Some(committed), applied) => committed.saturating_sub(applied.unwrap_or(0)),
-        (None, _) => 0,
-    };
+    let behind = status.committed_index.unwrap_or(0).saturating_sub(status.applied_index.unwrap_or(0));
     let (detail, state) =
         status.detail.split_at(status.detail.rfind(STATE_LABEL).unwrap_or(status.detail.len()));
     let mut text = detail.to_owned();
