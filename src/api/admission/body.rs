@@ -2,6 +2,8 @@
 //!
 //! A small body arrives first, and then waits for its turn in the [input account](super::input), so its client cannot stall
 //! others. A large body waits for its memory as soon as its length is known, and then has to keep arriving ([`stalls`]).
+//!
+//! On a connection that needs it, a large body that must wait is read ahead into the [open account](super::open), or refused.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -123,10 +125,11 @@ impl RawBody {
         let body = std::mem::take(request.body_mut());
         match arrived {
             Some(Err(broken @ ApiError::BrokenBody { .. })) => Err(broken),
-            // An HTTP/2 stream can be reset without closing its connection. Draining it would hold memory that other
-            // requests wait for.
+            // An HTTP/2 stream can be reset without closing its connection. But HAProxy would pass on that reset
+            // instead of the refusal.
             Some(Err(refused))
                 if request.version() != Version::HTTP_2
+                    || sender.connection.needs_read_ahead.is_cancelled()
                     || matches!(refused, ApiError::BodyTooLarge { .. }) =>
             {
                 Box::pin(drain(body)).await;
@@ -189,20 +192,33 @@ async fn read(
         return Err(ApiError::BodyTooLarge { max_bytes });
     }
     let queue = shared.input.queue_for(request.uri().path(), needed);
-    let held = queue.reserve(shared, sender, needed, bytes.len()).await?;
-    while needed > shared.input.small_max_bytes && bytes.len() <= needed {
-        let step_end = needed.min(bytes.len() + stalls::STEP_BYTES - 1);
-        tokio::select! {
-            biased;
-            read = read_beyond(request.body_mut(), &mut bytes, step_end) => read?,
-            error = async { Box::pin(stalls::must_give_way(shared, sender, true)).await } => return Err(error),
+    let is_large = needed > shared.input.small_max_bytes;
+    let reserved = tokio::select! {
+        biased;
+        held = queue.reserve(shared, sender, needed, bytes.len()) => Some(held?),
+        () = sender.connection.needs_read_ahead.cancelled(), if is_large => None,
+    };
+    if is_large {
+        let charge = || shared.open.charge(&sender.connection, Priority::Bulk, needed);
+        let _read_ahead = reserved.is_none().then(charge).transpose()?;
+        while bytes.len() <= needed {
+            let step_end = needed.min(bytes.len() + stalls::STEP_BYTES - 1);
+            tokio::select! {
+                biased;
+                read = read_beyond(request.body_mut(), &mut bytes, step_end) => read?,
+                error = Box::pin(stalls::must_give_way(shared, sender, reserved.is_some())) => return Err(error),
+            }
+            if bytes.len() <= step_end {
+                break;
+            }
+            sender.deadline().restart();
+            queue.turns.note_progress();
         }
-        if bytes.len() <= step_end {
-            break;
-        }
-        sender.deadline().restart();
-        queue.turns.note_progress();
     }
+    let held = match reserved {
+        Some(held) => held,
+        None => queue.reserve(shared, sender, needed, bytes.len()).await?,
+    };
     sender.connection.inflow.note_complete(start);
     match bytes.len() {
         length if length > max_bytes => Err(ApiError::BodyTooLarge { max_bytes }),

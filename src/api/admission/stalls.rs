@@ -6,8 +6,6 @@
 
 use std::time::Duration;
 
-use tokio::time::Instant;
-
 use crate::Shared;
 use crate::auth::authenticate::Credentials;
 use crate::error::ApiError;
@@ -27,9 +25,9 @@ const TURN_CHECKS_MAX_COUNT: u32 = 480;
 ///
 /// Returns the refusal once a body that `has_memory` in the queue for large bodies must release it. Otherwise it never returns.
 pub(super) async fn must_give_way(shared: &Shared, sender: &Credentials, has_memory: bool) -> ApiError {
-    let (pool, window_bytes) = (&shared.input.large.turns, shared.api.memory.stream_window_bytes);
+    let pool = &shared.input.large.turns;
     let (inflow, interval) = (&sender.connection.inflow, Duration::from_millis(CHECK_INTERVAL_MS));
-    let (began, start) = (Instant::now(), inflow.bytes());
+    let start = inflow.bytes();
     let (mut checks_count, mut excused_count, mut seen_bytes) = (0, 0, start);
     loop {
         tokio::time::sleep(interval).await;
@@ -43,19 +41,14 @@ pub(super) async fn must_give_way(shared: &Shared, sender: &Credentials, has_mem
             sender.deadline().restart();
             pool.note_progress();
         }
-        if !has_memory {
-            continue;
+        let stalled_count = checks_count - excused_count;
+        // HAProxy forwards its client's frames in order, so a body that waits for memory blocks those that have theirs.
+        if stalled_count >= STALLED_CHECKS_COUNT / 2 && pool.has_waiter_of(|flow| flow == sender.flow()) {
+            sender.connection.needs_read_ahead.cancel();
         }
-        if checks_count >= STALLED_CHECKS_COUNT && pool.has_waiter_of(|flow| flow != sender.flow()) {
+        let is_held_up = |flow| flow != sender.flow() || stalled_count >= STALLED_CHECKS_COUNT;
+        if has_memory && checks_count >= STALLED_CHECKS_COUNT && pool.has_waiter_of(is_held_up) {
             return shared.input.large.refusal();
-        }
-        if checks_count - excused_count >= STALLED_CHECKS_COUNT && pool.has_waiter_of(|_| true) {
-            // HAProxy forwards its client's frames in order, so a body that waits for memory blocks those that have theirs.
-            // The waiters that can have caused this stall go first. Otherwise no body of a burst might ever finish.
-            if !pool.refuse_waiters(began + interval, |_, bytes| bytes > window_bytes) {
-                return shared.input.large.refusal();
-            }
-            excused_count = checks_count;
         }
     }
 }

@@ -100,6 +100,8 @@ pub(crate) struct Connection {
     pub(crate) health_calls: Arc<Semaphore>,
     /// The bytes that calls currently use of the allowance that was charged with the connection.
     pub(crate) used_allowance_bytes: Arc<AtomicUsize>,
+    /// Cancelled once a body has stalled while another one of this connection waited for memory.
+    pub(crate) needs_read_ahead: CancellationToken,
     pub(crate) inflow: Arc<Inflow>,
 }
 
@@ -190,6 +192,7 @@ impl Connection {
             login: Arc::new(Semaphore::new(1)),
             health_calls: Arc::new(Semaphore::new(OWN_HEALTH_CALLS_MAX_COUNT)),
             used_allowance_bytes: Arc::default(),
+            needs_read_ahead: CancellationToken::new(),
             inflow: Arc::default(),
         }
     }

@@ -258,5 +258,5 @@ async fn burst_that_a_proxy_forwards_in_order_never_deadlocks() {
         request
     });
     let began = tokio::time::Instant::now();
-    assert_eq!((count_served(&router, requests).await, began.elapsed().as_secs()), (2, 3));
+    assert_eq!((count_served(&router, requests).await, began.elapsed().as_secs()), (10, 1));
 }
