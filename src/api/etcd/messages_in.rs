@@ -20,11 +20,11 @@ use crate::admission::output::held;
 use crate::refusal::Refusal;
 
 /// The shortest useful message with its prefix: a renewal. As many messages are read ahead as fit a stream's window.
-const MESSAGE_MIN_BYTES: usize = 8;
+const RENEWAL_MIN_BYTES: usize = 8;
 
 /// What a waiting message takes beside its bytes. It includes h2's record of one more frame, which covers the window
 /// that fills once the task has stopped reading ahead.
-const MESSAGE_OVERHEAD_BYTES: usize = 640;
+const WAITING_OVERHEAD_BYTES: usize = 640;
 
 /// Time in which a message that has begun must arrive. The longest one takes 17 s at 1 Mbit/s.
 const ARRIVAL_TIMEOUT_MS: u64 = aspen_model::limits::HTTP_REQUEST_TIMEOUT_MS;
@@ -36,7 +36,7 @@ struct Reader {
 }
 
 pub(super) fn messages(etcd: Etcd, sender: Credentials, body: Body) -> Messages<Bytes> {
-    let (mut waiting, messages) = mpsc::channel(etcd.api.memory.stream_window_bytes / MESSAGE_MIN_BYTES);
+    let (mut waiting, messages) = mpsc::channel(etcd.api.memory.stream_window_bytes / RENEWAL_MIN_BYTES);
     let task = AbortOnDropHandle::new(tokio::spawn(async move {
         let mut reader = Reader { body, rest: Bytes::new() };
         while let Some(message) = reader.next(&etcd, &sender).await.transpose() {
@@ -65,7 +65,7 @@ impl Reader {
             return Err(framing::too_long(bytes, max_bytes).into());
         }
         let charge =
-            |bytes| etcd.open.charge(&sender.connection, Priority::Stream, bytes + MESSAGE_OVERHEAD_BYTES);
+            |bytes| etcd.open.charge(&sender.connection, Priority::Stream, bytes + WAITING_OVERHEAD_BYTES);
         let arriving = charge(bytes)?;
         let filled = tokio::time::timeout(Duration::from_millis(ARRIVAL_TIMEOUT_MS), self.fill(bytes)).await;
         if !filled
