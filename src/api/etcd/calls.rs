@@ -8,7 +8,6 @@ use std::sync::Arc;
 
 use aspen_model::{KvError, ReplyShare};
 use bytes::Bytes;
-use futures::FutureExt;
 
 use super::method::{Answered, Handler, Method, run_unary};
 use super::{Credentials, Etcd};
@@ -24,18 +23,11 @@ pub(super) async fn call(
 ) -> Result<Answered, Refusal> {
     sender.trace.note_request_bytes(message.len());
     method.received_bytes.increment(message.len() as u64);
-    match method.shape.count_within(&message, IN_TASK_MAX_FIELDS) {
-        Some(elements) => call_counted(etcd, method, sender, message, elements).await,
-        None => call_large(etcd.clone(), method.clone(), sender.clone(), message).boxed().await,
+    if let Some(elements) = method.shape.count_within(&message, IN_TASK_MAX_FIELDS) {
+        return call_counted(etcd, method, sender, message, elements).await;
     }
-}
-
-async fn call_large(
-    etcd: Etcd,
-    method: Arc<Method>,
-    sender: Credentials,
-    message: Bytes,
-) -> Result<Answered, Refusal> {
+    // A message with more fields is counted and run on other threads.
+    let (etcd, method, sender) = (etcd.clone(), method.clone(), sender.clone());
     let (shared, counted, bytes) = (etcd.clone(), method.clone(), message.clone());
     let elements = shared.parsing.run(async move { counted.shape.count(&bytes) }).await?;
     shared

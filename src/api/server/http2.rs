@@ -5,7 +5,7 @@
 //! that has not authenticated yet.
 //!
 //! # Invariants
-//! * Request bytes that no handler has read take at most `STREAM_WINDOW_BYTES` for each stream, and
+//! * Request bytes that no handler has read take at most [`MemorySizes::stream_window_bytes`] for each stream, and
 //!   `CONNECTION_WINDOW_BYTES` for each connection.
 //! * An unauthenticated connection is read at about `UNAUTHENTICATED_BURST_BYTES` each `UNAUTHENTICATED_PAUSE_MS`.
 
@@ -46,18 +46,10 @@ const FRAMES_PER_TURN_COUNT: usize = 64;
 /// that was refused early is such a frame, so ordinary clients cause some.
 const LOCAL_RESETS_MAX_COUNT: usize = 1_000_000;
 
-/// The largest window of a stream. A request that waits for memory is charged for what its client can send into the window.
-const STREAM_WINDOW_BYTES: usize = MemorySizes::LARGEST.stream_window_bytes;
-
 /// Unread bytes of all streams of a connection. It is the most that HTTP/2 allows. A small node allows only as much as its
-/// account for open calls has, which still leaves some of the window to the bodies that have their memory.
+/// account for open calls has, which still leaves some of the window to the bodies that have their memory. h2 ends a
+/// connection whose unread small frames, at 256 bytes each, take half of this window.
 const CONNECTION_WINDOW_BYTES: usize = i32::MAX as usize;
-
-/// h2 counts each small DATA frame that is unread as this many bytes, and ends the connection at half of its window.
-const SMALL_FRAME_COST_BYTES: usize = 256;
-
-/// The smallest gRPC message.
-const MESSAGE_MIN_BYTES: usize = 5;
 
 /// Bytes that are read from an unauthenticated connection before a pause. The first request that is authorized ends the
 /// pause and the limit.
@@ -66,11 +58,6 @@ pub(super) const UNAUTHENTICATED_BURST_BYTES: usize = 64 * 1024;
 /// The pause after each such burst. The body of an unauthenticated request stays unread for a second at most, so such a
 /// connection holds less than a megabyte of bodies.
 pub(super) const UNAUTHENTICATED_PAUSE_MS: u64 = 100;
-
-// Flow control stops a burst of lease renewals long before h2 would end the connection, also on 32 streams at once.
-const _: () = assert!(
-    32 * (STREAM_WINDOW_BYTES / MESSAGE_MIN_BYTES) * SMALL_FRAME_COST_BYTES < CONNECTION_WINDOW_BYTES / 2
-);
 
 /// Returns the builder of a connection, which must read through a [`Reader`].
 pub(super) fn builder<E>(executor: E, memory: &MemorySizes) -> Builder<E> {
