@@ -208,6 +208,16 @@ impl KnownNodes {
         true
     }
 
+    /// Drops the reported membership if it has given another ID to a member that still runs under its ID in this node's log.
+    ///
+    /// Such a report may come from the copies of a restore drill, and would then keep an intact member out for ever. If it
+    /// was true, it comes again, because a node that is refused shows its vouchers.
+    pub fn note_running(&mut self, node_id: NodeId, key: &PublicKey) {
+        if id_among([&self.members.nodes], key) == Some(node_id) && self.admitted(key) != Some(node_id) {
+            self.lapsed.extend(std::mem::take(&mut self.vouched).keys());
+        }
+    }
+
     /// This node's ID and key.
     pub fn own(&self) -> (NodeId, PublicKey) {
         self.own

@@ -165,6 +165,11 @@ impl AddressBook {
         self.notify();
     }
 
+    /// Notes the ID under which the owner of a key says hello ([`KnownNodes::note_running`]).
+    pub(crate) fn note_running(&self, node_id: NodeId, key: &PublicKey) {
+        self.lock().known.note_running(node_id, key);
+    }
+
     /// The members, as far as they are known.
     pub fn members(&self) -> BTreeSet<NodeId> {
         self.lock().known.members()

@@ -259,3 +259,17 @@ fn a_contradictory_list_stops_only_a_node_that_was_never_in_a_cluster() {
     assert_eq!(stored(Vec::new(), &[2], Origin::NoCluster).check_list(&ignored), Ok(()));
     assert_eq!(stored(Vec::new(), &[], Origin::OwnId).check_list(&ignored), Ok(()));
 }
+
+#[test]
+fn a_report_from_a_drill_keeps_no_running_member_out() {
+    let (mut known, key) = (first_node(), PublicKey([3; 32]));
+    known.set_members(members(1, [peer(2, 2, 1), peer(3, 3, 1)]));
+    for _ in 0..2 {
+        assert!(known.vouched(NodeId(2), members(9, [peer(2, 2, 1), peer(4, 3, 1)])));
+        for (caller, admitted) in [(4, 4), (5, 4), (3, 3)] {
+            known.note_running(NodeId(caller), &key);
+            assert_eq!(known.admitted(&key), Some(NodeId(admitted)));
+        }
+    }
+    assert!(known.set_members(members(2, [peer(2, 2, 1), peer(3, 3, 1)])).keys.is_empty());
+}

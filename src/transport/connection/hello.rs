@@ -92,6 +92,7 @@ impl Hellos {
             return Err(Refusal::Unknown);
         }
         let Hello { node_id, target, cluster_id, info, process, boots, testimony } = hello;
+        self.endpoint.book.note_running(node_id, &key);
         let (guard, other) =
             (self.guard.wait().await, Introduction { node_id, cluster_id, process, boots, testimony });
         let response = guard
