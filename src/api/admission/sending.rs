@@ -236,9 +236,10 @@ fn check(shared: &Arc<Shared>) {
     }
     // The backlog of a paused client would take the memory and stall, one poolful after the other.
     if !stalled_flows.is_empty() {
-        let stalled_at = Instant::now() - Duration::from_millis(CHECK_INTERVAL_MS) * STALLED_CHECKS_COUNT;
+        let middle_of_stall =
+            Instant::now() - Duration::from_millis(CHECK_INTERVAL_MS) * STALLED_CHECKS_COUNT / 2;
         for queue in shared.replies.queues() {
-            queue.refuse_waiters(stalled_at, |flow, _| stalled_flows.contains(&flow));
+            queue.refuse_waiters(middle_of_stall, |flow, _| stalled_flows.contains(&flow));
         }
     }
 }
