@@ -190,15 +190,16 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_transaction_overtakes_the_backlog_of_another_connection() {
-        let (memory, served) = (ReplyMemory::default(), std::cell::RefCell::new(Vec::new()));
+        let (memory, began) = (ReplyMemory::default(), tokio::time::Instant::now());
         let run = async |(flow, count)| {
             let _held = memory.reserve_operations(Flow(flow), count).await.unwrap();
-            served.borrow_mut().push(flow);
+            let waited_s = began.elapsed().as_secs();
             tokio::time::sleep(Duration::from_secs(10)).await;
+            waited_s
         };
-        futures::future::join_all(std::iter::repeat_n((1, 128), 2_000).chain([(2, 9)]).map(run)).await;
-        let place = served.borrow().iter().position(|flow| *flow == 2).unwrap();
-        assert!(place < 300, "256 fill the pool, but {place} went first");
+        let waits_s =
+            futures::future::join_all(std::iter::repeat_n((1, 128), 2_000).chain([(2, 9)]).map(run)).await;
+        assert_eq!(waits_s[1_999..], [70, 10]);
     }
 
     #[tokio::test(start_paused = true)]
