@@ -386,8 +386,8 @@ Signals such as SIGHUP, SIGINT and SIGTERM go to the command and its descendants
 stopped. Those that outlive the command by 5 s get SIGTERM. The lock is held until all of them have ended, so a job
 that ignores the signals keeps it. SIGUSR1 and SIGUSR2 go only to the command.
 
-If aspen itself gets SIGKILL, Linux sends SIGTERM to the command, but not to its descendants. To end those too, run
-aspen as a systemd service with a TimeoutStopSec below half of --ttl.
+If aspen itself gets SIGKILL, Linux sends SIGTERM to the command, but not to its descendants. To end those too,
+run aspen as a systemd service with a TimeoutStopSec below half of --ttl.
 
 The command gets ASPEN_LOCK_KEY and ASPEN_LOCK_REVISION. The lock is held while that key has this create_revision,
 which a transaction can compare. Each later holder has a higher revision, so it also serves as a fencing token.
