@@ -180,7 +180,10 @@ fn poll_piece(transfer: &Arc<Mutex<Transfer>>, context: &mut Context<'_>) -> Pol
     if !std::mem::replace(&mut progress.is_listed, true) {
         check_soon(shared, transfer);
     }
-    let bytes = rest.len().min(PIECE_MAX_BYTES);
+    // A piece does not end inside a character of UTF-8, because some clients decode each HTTP chunk by itself.
+    let is_boundary = |at: &usize| rest.get(*at).is_none_or(|byte| byte & 0xc0 != 0x80);
+    let length_within = |max: usize| (max - 3..=max).rfind(is_boundary).unwrap_or(max).min(rest.len());
+    let (bytes, uncharged_bytes) = (length_within(PIECE_MAX_BYTES), length_within(UNCHARGED_PIECE_MAX_BYTES));
     let piece = if let Some(charge) = shared.open.try_spare(bytes + PIECE_OVERHEAD_BYTES) {
         held(rest.split_to(bytes).to_vec(), charge)
     } else {
@@ -189,7 +192,7 @@ fn poll_piece(transfer: &Arc<Mutex<Transfer>>, context: &mut Context<'_>) -> Pol
         }
         let (unsent, sent) = oneshot::channel();
         progress.uncharged = Some(sent);
-        held(rest.split_to(bytes.min(UNCHARGED_PIECE_MAX_BYTES)).to_vec(), (unsent, call.clone()))
+        held(rest.split_to(uncharged_bytes).to_vec(), (unsent, call.clone()))
     };
     progress.handed_bytes += piece.len();
     Poll::Ready(Some(Ok(Frame::data(piece))))
