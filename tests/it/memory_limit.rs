@@ -42,7 +42,7 @@ fn page_cache_follows_the_limit_unless_it_is_set() {
 fn largest_request_is_served_with_the_smallest_pools() {
     let dir = tempfile::tempdir().unwrap();
     let node = limited(dir.path(), Some(480));
-    assert!(node.log().contains("request bodies 6."), "{}", node.log());
+    assert!(node.log().contains("request bodies 6.4 MiB"), "{}", node.log());
     // The escapes make the body larger than its pool.
     let value = "a\u{1}".repeat(limits::VALUE_MAX_BYTES / 2);
     node.put("large", &value);
@@ -72,7 +72,7 @@ fn smallest_node_limits_its_connections() {
     let dir = tempfile::tempdir().unwrap();
     let node = limited(dir.path(), Some(480));
     let _open: Vec<_> = (0..500).map(|_| connect(node.http())).collect();
-    wait_until("the limit is logged", || node.log().contains("connections from one address"));
+    wait_until("the limit is logged", || node.log().contains("237 connections from one address"));
 }
 
 /// In memory, the changes of each of these writes would take about 80 MB.
