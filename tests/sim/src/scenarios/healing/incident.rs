@@ -101,11 +101,10 @@ impl Incident {
         }
     }
 
-    /// The oldest cluster version that copes with it. Lists and backoffs need the records of version 4. So does a
-    /// volume that returns during an interrupted removal: version 3 leaves its member a learner.
+    /// The oldest cluster version that copes with it. Lists and backoffs need the records of version 4.
     pub fn oldest_version(self) -> ClusterVersion {
         match self {
-            Self::DataLoss | Self::SmallDisk | Self::Silence => ClusterVersion::THIRD,
+            Self::DataLoss | Self::Volume | Self::SmallDisk | Self::Silence => ClusterVersion::THIRD,
             _ => ClusterVersion::FOURTH,
         }
     }
