@@ -27,6 +27,12 @@ enum System {
     Etcd,
 }
 
+#[derive(Clone, Copy, clap::ValueEnum)]
+enum EtcdPeers {
+    Plain,
+    Tls,
+}
+
 /// Compares Aspen with etcd, or with another build. The nodes inherit the environment.
 ///
 /// The script sets --aspen, --etcd, --commit and --data-dir, and reads relative paths from the repository's root.
@@ -42,6 +48,9 @@ struct Arguments {
     /// Leave out the other store.
     #[arg(long)]
     system: Option<System>,
+    /// How etcd's members reach each other. Aspen's always encrypt.
+    #[arg(long, default_value = "plain")]
+    etcd_peers: EtcdPeers,
     /// Also run the build of Aspen in this directory. Name the measured build itself to see the noise.
     #[arg(long, value_name = "DIR")]
     baseline: Option<PathBuf>,
@@ -153,7 +162,11 @@ async fn with_cluster(
 ) -> anyhow::Result<()> {
     let mut launch = Launch { launcher: arguments.launcher(dir), ..arguments.launch.clone() };
     let (Store::Aspen(threads) | Store::Baseline(threads)) = store else {
-        let cluster = EtcdCluster::start(&launch.launcher, &arguments.etcd, &[], dir).await?;
+        let flags = match arguments.etcd_peers {
+            EtcdPeers::Plain => Vec::new(),
+            EtcdPeers::Tls => vec![etcd::PEER_TLS_FLAG.to_owned()],
+        };
+        let cluster = EtcdCluster::start(&launch.launcher, &arguments.etcd, &flags, dir).await?;
         return measure(cluster.nodes().await?).await;
     };
     if let (Store::Baseline(_), Some(programs)) = (store, &arguments.baseline) {

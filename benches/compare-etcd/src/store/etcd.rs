@@ -16,6 +16,9 @@ const WRITE_DELAY: Duration = Duration::from_millis(200);
 /// The default of 2 GiB is less than some loads store.
 const QUOTA_BYTES: u64 = 8 << 30;
 
+/// With this flag, the members encrypt their traffic, as those of Aspen always do.
+pub const PEER_TLS_FLAG: &str = "--peer-auto-tls";
+
 /// See the module.
 pub struct EtcdCluster {
     launcher: Vec<String>,
@@ -41,7 +44,7 @@ impl EtcdCluster {
             program: program.to_owned(),
             flags: flags.to_vec(),
             dir: dir.to_owned(),
-            peer_urls: vec![free_url()?, free_url()?, free_url()?],
+            peer_urls: vec![free_peer_url(flags)?, free_peer_url(flags)?, free_peer_url(flags)?],
             nodes: Vec::new(),
             endpoints: Vec::new(),
         };
@@ -106,7 +109,7 @@ impl Cluster for EtcdCluster {
     }
 
     async fn add_learner(&mut self) -> anyhow::Result<Learner> {
-        let (at, peer_url) = (self.peer_urls.len(), free_url()?);
+        let (at, peer_url) = (self.peer_urls.len(), free_peer_url(&self.flags)?);
         let options = MemberAddOptions::new().with_is_learner();
         let added = connect(&self.endpoints[0]).await?.member_add([peer_url.clone()], Some(options)).await?;
         let id = added.member().context("etcd does not name the new member")?.id();
@@ -125,6 +128,11 @@ impl Cluster for EtcdCluster {
 
 fn free_url() -> anyhow::Result<String> {
     Ok(format!("http://127.0.0.1:{}", free_port()?))
+}
+
+fn free_peer_url(flags: &[String]) -> anyhow::Result<String> {
+    let scheme = if flags.iter().any(|flag| flag == PEER_TLS_FLAG) { "https" } else { "http" };
+    Ok(format!("{scheme}://127.0.0.1:{}", free_port()?))
 }
 
 /// The version of the program, by its own account.
