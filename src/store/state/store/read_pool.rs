@@ -5,15 +5,16 @@
 //! that is not answered for `READ_HELP_AFTER_MS` starts another thread: the disk is slow then, or hangs.
 //!
 //! # Invariants
-//! At most `READ_THREADS_MAX_COUNT` threads read, however many reads hang. A read whose task was cancelled is
-//! skipped.
+//! - At most `READ_THREADS_MAX_COUNT` threads read, however many reads hang. A read whose task was cancelled is skipped.
+//! - The threads together leave one core to the node's tasks, so a flood of reads cannot starve writes and heartbeats.
 
 use std::borrow::Borrow;
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, MutexGuard, Weak};
+use std::sync::{Arc, LazyLock, Mutex, MutexGuard, Weak};
 use std::time::Duration;
 
 use aspen_model::KvError;
+use rustix::time::{ClockId, clock_gettime};
 use tokio::sync::oneshot;
 
 use super::{OpenStore, READ_THREADS_MAX_COUNT, Store, View};
@@ -27,6 +28,13 @@ use crate::state::query::{Found, Query};
 /// Time after which a read that waits for the disk gets a thread of its own. A read from memory takes some
 /// microseconds, and one from a good disk less than a millisecond.
 const READ_HELP_AFTER_MS: u64 = 2;
+
+/// The longest pause of a thread, which is also how long a pause can delay the closing of the store.
+const REST_MAX_MS: u64 = 500;
+
+/// The cores that the threads may keep busy.
+static READ_CORES_COUNT: LazyLock<usize> =
+    LazyLock::new(|| std::thread::available_parallelism().map_or(1, |cores| cores.get().max(2) - 1));
 
 /// The reads that wait for a thread.
 #[derive(Default)]
@@ -129,8 +137,8 @@ impl OpenStore {
     /// Starts another thread, unless `threads_max_count` are running or no read waits.
     fn start_reading(self: &Arc<Self>, threads_max_count: usize) {
         let mut queue = self.reads.lock();
-        if queue.threads >= READ_THREADS_MAX_COUNT {
-            // All threads may hang, and then none of them removes the reads of cancelled tasks.
+        if queue.waiting.len() == queue.waiting.capacity() {
+            // All threads may hang, so the reads of cancelled tasks are removed here before the queue grows.
             queue.waiting.retain(Read::is_wanted);
         }
         if queue.threads >= threads_max_count || queue.waiting.is_empty() {
@@ -140,13 +148,32 @@ impl OpenStore {
         drop(queue);
         let state = Arc::clone(self);
         runtime::hand_off(move || {
-            while let Some(read) = state.reads.next() {
+            while let Some((read, threads_count)) = state.reads.next() {
+                let began = (threads_count > 1).then(cpu_time);
                 if read.is_wanted() {
                     (read.answer)(&state);
+                }
+                if let Some(began) = began.filter(|_| !state.reads.lock().waiting.is_empty()) {
+                    std::thread::sleep(rest_after(
+                        cpu_time().saturating_sub(began),
+                        threads_count,
+                        *READ_CORES_COUNT,
+                    ));
                 }
             }
         });
     }
+}
+
+/// The CPU time that this thread has used.
+fn cpu_time() -> Duration {
+    clock_gettime(ClockId::ThreadCPUTime).try_into().unwrap_or_default()
+}
+
+/// The pause after a read that keeps all threads within their cores. A wait for the disk takes no CPU time, so it causes no pause.
+fn rest_after(cpu_time: Duration, threads_count: usize, cores_count: usize) -> Duration {
+    let [threads, cores] = [threads_count, cores_count].map(|count| u32::try_from(count).unwrap_or(u32::MAX));
+    (cpu_time * threads.saturating_sub(cores) / cores).min(Duration::from_millis(REST_MAX_MS))
 }
 
 impl Store {
@@ -156,17 +183,37 @@ impl Store {
 }
 
 impl Reads {
-    /// Takes the next read. If there is none, the calling thread must exit.
-    fn next(&self) -> Option<Read> {
+    /// Takes the next read, and returns it with the number of threads. If there is none, the calling thread must exit.
+    fn next(&self) -> Option<(Read, usize)> {
         let mut queue = self.lock();
         let next = queue.waiting.pop_front();
         if next.is_none() {
             queue.threads -= 1;
         }
-        next
+        next.map(|read| (read, queue.threads))
     }
 
     fn lock(&self) -> MutexGuard<'_, Queue> {
         self.0.lock().expect("no code panics while it holds this lock")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn threads_rest_only_as_long_as_they_exceed_their_cores() {
+        for (cpu_ms, threads, cores, rest_ms) in [
+            (2, 16, 1, 30),
+            (2, 16, 4, 6),
+            (2, 4, 4, 0),
+            (2, 2, 63, 0),
+            (0, 16, 1, 0),
+            (900, 16, 1, REST_MAX_MS),
+        ] {
+            let rest = rest_after(Duration::from_millis(cpu_ms), threads, cores);
+            assert_eq!(rest, Duration::from_millis(rest_ms), "{threads} threads on {cores} cores");
+        }
     }
 }
