@@ -8,8 +8,6 @@
 
 pub(crate) mod failures;
 mod gateway;
-pub(crate) mod lookup;
-pub mod proxy;
 mod resolver;
 mod trust;
 mod upstream;
@@ -19,6 +17,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use aspen_model::NodeInfo;
+use aspen_proxy::Proxy;
 use futures::future::BoxFuture;
 use iroh::endpoint::Builder;
 use iroh::{Endpoint, NetReportConfig, RelayUrl, SecretKey};
@@ -26,11 +25,9 @@ use iroh_relay::client::ClientBuilder;
 
 use self::failures::{Failures, Step};
 use self::gateway::Gateway;
-use self::proxy::Proxy;
 use self::resolver::SystemResolver;
 use self::trust::SystemTrust;
 use self::upstream::Upstream;
-pub use self::upstream::probe_proxy;
 use crate::cause::{Cause, of_paths};
 
 /// One endpoint's way to its relays. Clones share it, and one of them must live as long as the endpoint.

@@ -4,11 +4,13 @@
 //! A proxy that has answered once, with any status, is never bypassed.
 
 use std::io::Write;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use aspen_transport::outbound::probe_proxy;
-use aspen_transport::outbound::proxy::Proxy;
+use aspen_proxy::Proxy;
+use aspen_proxy::connect::probe_proxy;
 use reqwest::{Client, ClientBuilder, Request, RequestBuilder, Response, StatusCode, Url};
+use rustls::ClientConfig;
 use tokio::sync::Mutex;
 
 use super::response::network;
@@ -25,6 +27,7 @@ pub(super) struct Route {
     proxy: Option<Proxy>,
     /// It is absent if the variable is malformed.
     proxied: Option<Client>,
+    tls: Arc<ClientConfig>,
     health: Mutex<Health>,
     /// A proxy that is silent for this long counts as dead.
     connect_timeout: Duration,
@@ -40,6 +43,7 @@ impl Route {
     pub(super) fn new(
         store: &Url,
         connect_timeout: Duration,
+        tls: &ClientConfig,
         builder: impl Fn() -> ClientBuilder,
         variable: Variables<'_>,
     ) -> reqwest::Result<Self> {
@@ -51,6 +55,7 @@ impl Route {
             direct: builder().no_proxy().build()?,
             proxy,
             proxied,
+            tls: Arc::new(tls.clone()),
             health: Mutex::new(Health::Unknown),
             connect_timeout,
         })
@@ -83,7 +88,7 @@ impl Route {
                 Err(refused(response.status()))
             }
             // reqwest does not tell the status with which a tunnel was refused.
-            Err(error) if error.is_connect() => Err(match probe(proxy, &store, self.connect_timeout).await {
+            Err(error) if error.is_connect() => Err(match self.probe(proxy, &store).await {
                 Ok(Some(status)) if !status.is_success() && store.scheme() == "https" => refused(status),
                 _ => Failure::Network(format!("it is not reachable through {proxy} ({})", network(error))),
             }),
@@ -98,7 +103,7 @@ impl Route {
             Health::Dead { reason, until } if Instant::now() < *until => return Some(reason.clone()),
             Health::Unknown | Health::Dead { .. } => {}
         }
-        let Err(reason) = probe(proxy, store, self.connect_timeout).await else {
+        let Err(reason) = self.probe(proxy, store).await else {
             *health = Health::Alive;
             return None;
         };
@@ -113,13 +118,13 @@ impl Route {
         *health = Health::Dead { reason: reason.clone(), until };
         Some(reason)
     }
-}
 
-/// The proxy's status, or why it is dead. One that fails TLS is alive without a status: the store's CAs may accept it.
-async fn probe(proxy: &Proxy, store: &Url, limit: Duration) -> Result<Option<StatusCode>, String> {
-    match tokio::time::timeout(limit, probe_proxy(proxy, store)).await {
-        Ok(Err(error)) if error.get_ref().is_some_and(|cause| cause.is::<rustls::Error>()) => Ok(None),
-        Ok(answer) => answer.map(Some).map_err(|error| error.to_string()),
-        Err(_) => Err(format!("no answer within {} ms", limit.as_millis())),
+    /// The proxy's status, or why it is dead. A proxy that fails TLS is alive, but has no status.
+    async fn probe(&self, proxy: &Proxy, store: &Url) -> Result<Option<StatusCode>, String> {
+        match tokio::time::timeout(self.connect_timeout, probe_proxy(proxy, self.tls.clone(), store)).await {
+            Ok(Err(error)) if error.get_ref().is_some_and(|cause| cause.is::<rustls::Error>()) => Ok(None),
+            Ok(answer) => answer.map(Some).map_err(|error| error.to_string()),
+            Err(_) => Err(format!("no answer within {} ms", self.connect_timeout.as_millis())),
+        }
     }
 }

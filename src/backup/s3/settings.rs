@@ -154,7 +154,7 @@ pub(super) fn route(
             // A signature is valid for one host, and the backup goes to no other.
             .redirect(redirect::Policy::none())
     };
-    Route::new(bucket.base_url(), Limits(args.timeout).connect(), builder, variable)
+    Route::new(bucket.base_url(), Limits(args.timeout).connect(), &tls, builder, variable)
         .map_err(|error| StorageError::Endpoint { reason: error.to_string() })
 }
 

@@ -11,6 +11,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use aspen_model::PublicKey;
+use aspen_proxy::lookup::{Lookup, start};
 use futures::future::BoxFuture;
 use tokio::time::{sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
@@ -19,7 +20,6 @@ use crate::address_book::host_names::HostName;
 use crate::cause::Cause;
 use crate::connection::dialer::Dialer;
 use crate::outbound::failures::Step;
-use crate::outbound::lookup::{Lookup, start};
 
 /// Time after which a lookup counts as failed. A late answer is still used.
 const LOOKUP_TIMEOUT_MS: u64 = 5_000;
@@ -83,7 +83,7 @@ async fn keep_resolved(dialer: Dialer, key: PublicKey, name: HostName) {
 
 /// Waits for the running lookup, or for a new one. After a timeout the lookup stays in `running`.
 pub(crate) async fn resolve(name: &HostName, running: &mut Option<Lookup>) -> io::Result<Vec<SocketAddr>> {
-    let mut lookup = running.take().map_or_else(|| start(name.clone()), Ok)?;
+    let mut lookup = running.take().map_or_else(|| start(name.host.clone(), name.port), Ok)?;
     let Ok(answer) = timeout(Duration::from_millis(LOOKUP_TIMEOUT_MS), &mut lookup).await else {
         *running = Some(lookup);
         return Err(io::Error::other(format!("no answer within {LOOKUP_TIMEOUT_MS} ms")));

@@ -12,6 +12,8 @@ use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use aspen_proxy::authorization;
+use aspen_proxy::connect::exchange;
 use bytes::Bytes;
 use http_body_util::Empty;
 use hyper::body::Incoming;
@@ -28,8 +30,7 @@ use tokio::time::{sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
 use url::Url;
 
-use super::proxy::authorization;
-use super::upstream::{Upstream, exchange};
+use super::upstream::Upstream;
 
 /// Connections that are not tunnels yet. iroh opens a few for each relay, and further ones wait.
 const ARRIVALS_MAX_COUNT: usize = 64;
@@ -115,7 +116,7 @@ mod tests {
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
     use super::*;
-    use crate::outbound::proxy::Proxy;
+    use aspen_proxy::Proxy;
 
     #[tokio::test]
     async fn a_useless_proxy_is_bypassed_and_a_caller_needs_the_password() {

@@ -7,6 +7,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
+use aspen_proxy::lookup;
 use futures::FutureExt;
 use futures::future::{BoxFuture, Shared};
 use iroh::dns::{BoxIter, DNS_TIMEOUT, DnsError, DnsResolver, Resolver, TxtRecordData};
@@ -14,8 +15,6 @@ use n0_error::AnyError;
 use tokio::time::timeout;
 
 use super::failures::{Failures, STALLED_AFTER_MS, Step};
-use super::lookup;
-use crate::address_book::host_names::HostName;
 use crate::cause::Cause;
 
 type Lookup = Shared<BoxFuture<'static, Result<Vec<IpAddr>, String>>>;
@@ -88,8 +87,8 @@ impl SystemResolver {
 }
 
 fn start(host: &str) -> Lookup {
-    let name = HostName { host: host.to_owned(), port: 0 };
-    let lookup = async { lookup::start(name)?.await.map_err(std::io::Error::other)? };
+    let host = host.to_owned();
+    let lookup = async { lookup::start(host, 0)?.await.map_err(std::io::Error::other)? };
     let ips = |found: std::io::Result<Vec<SocketAddr>>| match found {
         Ok(addresses) => Ok(addresses.iter().map(SocketAddr::ip).collect()),
         Err(error) => Err(error.to_string()),

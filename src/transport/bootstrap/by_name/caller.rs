@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use aspen_model::{NodeInfo, PublicKey, limits};
+use aspen_proxy::lookup::Lookup;
 use futures::future::BoxFuture;
 use iroh::Endpoint;
 use iroh::endpoint::{Connection, ConnectionError, VarInt};
@@ -16,7 +17,6 @@ use crate::address_book::host_names::HostName;
 use crate::cause;
 use crate::discovery::dns::resolve;
 use crate::endpoint::NodeEndpoint;
-use crate::outbound::lookup::Lookup;
 use crate::ticket::node::{endpoint_addr, public_key};
 use crate::wire::frame::{StreamError, next_len, read_rest, write_message};
 use crate::wire::messages::{self, ALPN_NAME, PEER_ADDRESSES_MAX_COUNT};

@@ -5,11 +5,14 @@ use std::net::{SocketAddr, ToSocketAddrs};
 
 use tokio::sync::oneshot;
 
-use crate::address_book::host_names::HostName;
+/// The answer of a lookup in progress.
+pub type Lookup = oneshot::Receiver<io::Result<Vec<SocketAddr>>>;
 
-pub(crate) type Lookup = oneshot::Receiver<io::Result<Vec<SocketAddr>>>;
-
-pub(crate) fn start(HostName { host, port }: HostName) -> io::Result<Lookup> {
+/// Starts a lookup.
+///
+/// # Errors
+/// If no thread can be started.
+pub fn start(host: String, port: u16) -> io::Result<Lookup> {
     let (answer, lookup) = oneshot::channel();
     std::thread::Builder::new().name("aspen-resolve".to_owned()).spawn(move || {
         answer.send((host, port).to_socket_addrs().map(Iterator::collect)).ok();

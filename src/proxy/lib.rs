@@ -1,5 +1,8 @@
 //! The HTTP proxy that the environment names. It is never printed with its credentials, and a malformed one not at all.
 
+pub mod connect;
+pub mod lookup;
+
 use std::fmt;
 
 use hyper::header::HeaderValue;
@@ -66,7 +69,7 @@ fn parse(value: &str) -> Option<Url> {
 }
 
 /// The value of `Proxy-Authorization` for the credentials in a URL.
-pub(super) fn authorization(url: &Url) -> Option<HeaderValue> {
+pub fn authorization(url: &Url) -> Option<HeaderValue> {
     let matcher = Matcher::builder().all(url.as_str()).build();
     matcher.intercept(&hyper::Uri::from_static("http://any.invalid"))?.basic_auth().cloned()
 }

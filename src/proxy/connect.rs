@@ -1,0 +1,117 @@
+//! Opens connections to a host, and asks a proxy for tunnels. The caller limits the time.
+
+use std::io;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::FutureExt;
+use futures::future::{BoxFuture, select_ok};
+use http_body_util::Empty;
+use hyper::body::Incoming;
+use hyper::client::conn::http1;
+use hyper::header::{HOST, PROXY_AUTHORIZATION};
+use hyper::http::request;
+use hyper::{Request, Response, StatusCode};
+use hyper_util::rt::TokioIo;
+use rustls::ClientConfig;
+use rustls::pki_types::ServerName;
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::TcpStream;
+use tokio::time::sleep;
+use tokio_rustls::TlsConnector;
+use tokio_util::task::AbortOnDropHandle;
+use url::Url;
+
+use crate::{Proxy, authorization, lookup};
+
+/// Pause before the next address of a host is tried too, as RFC 8305 recommends.
+const ADDRESS_STAGGER_MS: u64 = 250;
+
+/// A TCP connection, TLS on top of one, or a tunnel.
+pub trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
+
+impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
+
+/// A response, and the task that drives its connection.
+pub type Answer = (Response<Incoming>, AbortOnDropHandle<()>);
+
+/// Asks the proxy at `url`, to which `stream` leads, for a tunnel.
+///
+/// # Errors
+/// If TLS fails, or the proxy does not answer in HTTP.
+pub async fn ask(
+    url: &Url,
+    mut stream: Box<dyn Stream>,
+    tls: Arc<ClientConfig>,
+    target: &str,
+) -> io::Result<Answer> {
+    let (host, _) = host_and_port(url);
+    if url.scheme() == "https" {
+        let name =
+            ServerName::try_from(host.trim_matches(['[', ']']).to_owned()).map_err(io::Error::other)?;
+        stream = Box::new(TlsConnector::from(tls).connect(name, stream).await?);
+    }
+    let mut request = Request::connect(target).header(HOST, target);
+    if let Some(credentials) = authorization(url) {
+        request = request.header(PROXY_AUTHORIZATION, credentials);
+    }
+    exchange(stream, request).await
+}
+
+/// The status with which a proxy answers the request for a tunnel to an HTTP URL.
+///
+/// # Errors
+/// If the proxy is malformed or unreachable, or does not answer in HTTP.
+pub async fn probe_proxy(proxy: &Proxy, tls: Arc<ClientConfig>, target: &Url) -> io::Result<StatusCode> {
+    let url = proxy.url().map_err(io::Error::other)?;
+    let (host, port) = host_and_port(url);
+    let found =
+        lookup::start(host.trim_matches(['[', ']']).to_owned(), port)?.await.map_err(io::Error::other)?;
+    let found =
+        found.map_err(|error| io::Error::other(format!("the name {host} does not resolve ({error})")))?;
+    let stream = connect_any(found.iter().map(SocketAddr::ip).collect(), port).await?;
+    let (host, port) = host_and_port(target);
+    Ok(ask(url, stream, tls, &format!("{host}:{port}")).await?.0.status())
+}
+
+/// Sends a request without a body.
+pub fn exchange(
+    stream: Box<dyn Stream>,
+    request: request::Builder,
+) -> BoxFuture<'static, io::Result<Answer>> {
+    Box::pin(async move {
+        let request = request.body(Empty::<Bytes>::new()).map_err(io::Error::other)?;
+        let handshake = http1::Builder::new().title_case_headers(true).handshake(TokioIo::new(stream)).await;
+        let (mut sender, connection) = handshake.map_err(io::Error::other)?;
+        let connection = AbortOnDropHandle::new(tokio::spawn(connection.with_upgrades().map(drop)));
+        Ok((sender.send_request(request).await.map_err(io::Error::other)?, connection))
+    })
+}
+
+/// Connects to the address that answers first.
+///
+/// # Errors
+/// If none answers.
+pub async fn connect_any(ips: Vec<IpAddr>, port: u16) -> io::Result<Box<dyn Stream>> {
+    if ips.is_empty() {
+        return Err(io::ErrorKind::NotFound.into());
+    }
+    let attempts = (0..).zip(ips).map(|(turn, ip): (u64, IpAddr)| {
+        sleep(Duration::from_millis(turn * ADDRESS_STAGGER_MS))
+            .then(move |()| TcpStream::connect((ip, port)))
+            .boxed()
+    });
+    let (stream, _) = select_ok(attempts).await?;
+    stream.set_nodelay(true)?;
+    Ok(Box::new(stream))
+}
+
+/// The host and the port of an HTTP URL.
+///
+/// # Panics
+/// If the URL has no host, or a scheme without a known port.
+pub fn host_and_port(url: &Url) -> (&str, u16) {
+    url.host_str().zip(url.port_or_known_default()).expect("an HTTP URL has a host and a port")
+}
