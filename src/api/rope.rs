@@ -11,8 +11,12 @@ use data_encoding::BASE64;
 use futures::stream::BoxStream;
 use futures::{StreamExt, stream};
 
-/// Length of a chunk, roughly. It is a multiple of 3, so that only the last chunk of a value in base64 has padding.
-const CHUNK_BYTES: usize = 3 * 16 * 1024;
+/// Length of a chunk, roughly.
+const CHUNK_BYTES: usize = 48 * 1024;
+
+/// Bytes of a long value that are turned into text at a time. Watchers share the value and its charge, so each may copy only
+/// a little. It is a multiple of 3, so that only the last chunk of a value in base64 has padding.
+const TEXT_CHUNK_BYTES: usize = 3 * 1024;
 
 /// Encoded bytes that an encoder keeps while it waits for more events.
 const KEPT_TAIL_MAX_BYTES: usize = 4 * 1024;
@@ -75,7 +79,8 @@ impl Rope {
             return (self.tail.len() >= CHUNK_BYTES).then(|| std::mem::take(&mut self.tail).into());
         };
         let is_inside_character = |index: &usize| form == Form::Escaped && bytes[*index] & 0xc0 == 0x80;
-        let length = (CHUNK_BYTES..bytes.len()).find(|index| !is_inside_character(index));
+        let chunk_bytes = if form == Form::Raw { CHUNK_BYTES } else { TEXT_CHUNK_BYTES };
+        let length = (chunk_bytes..bytes.len()).find(|index| !is_inside_character(index));
         let first = bytes.split_to(length.unwrap_or(bytes.len()));
         if !bytes.is_empty() {
             self.parts.push_front((form, bytes));

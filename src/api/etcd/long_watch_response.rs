@@ -29,9 +29,6 @@ const PREV_KV_FIELD: u32 = 3;
 const KEY_FIELD: u32 = 1;
 const VALUE_FIELD: u32 = 5;
 
-/// Length up to which a line of JSON needs no spare memory, because it replaces its events, which stay charged.
-const UNCOUNTED_LINE_MAX_BYTES: usize = 512 * 1024;
-
 /// Length up to which even the smallest node sends a line whole. The event of the largest value fits.
 const ONE_EVENT_LINE_MAX_BYTES: usize = 3 * 1024 * 1024;
 
@@ -94,13 +91,11 @@ impl LongResponse {
         let mut chunks = rope::encode(json_layout(&self.head), self.events);
         let line = async move {
             let wait = Duration::from_millis(WHOLE_LINE_WAIT_MS);
-            let memory = match max_bytes {
-                ..=UNCOUNTED_LINE_MAX_BYTES => None,
-                _ if max_bytes > spare.usage().capacity.max(ONE_EVENT_LINE_MAX_BYTES) => return Ok(chunks),
-                _ => match spare.acquire(Flow::current(), max_bytes, wait).await {
-                    None => return Ok(chunks),
-                    permit => permit,
-                },
+            if max_bytes > spare.usage().capacity.max(ONE_EVENT_LINE_MAX_BYTES) {
+                return Ok(chunks);
+            }
+            let Some(memory) = spare.acquire(Flow::current(), max_bytes, wait).await else {
+                return Ok(chunks);
             };
             let mut text = Vec::with_capacity(max_bytes);
             while let Some(chunk) = chunks.try_next().await? {

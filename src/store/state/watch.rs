@@ -13,6 +13,7 @@ mod history;
 mod inbox;
 mod index;
 mod large;
+mod reservations;
 mod retained;
 mod shared;
 mod stream;
@@ -31,6 +32,7 @@ use self::inbox::{Delivery, Inbox, Inboxes};
 use self::index::Index;
 use self::large::Spans;
 pub use self::large::{ChunkError, Chunks, LargeRevision};
+use self::reservations::Reservations;
 use self::retained::Retained;
 use self::shared::SharedBytes;
 pub use self::stream::WatchStream;
@@ -127,6 +129,7 @@ pub(crate) struct Watches {
     inboxes: Arc<Inboxes>,
     /// The memory for events that were read from the history and are not sent yet. The inboxes have as much.
     pub(crate) history_memory: FairQueue,
+    reservations: Reservations,
 }
 
 impl Watches {
@@ -140,6 +143,7 @@ impl Watches {
             shared: SharedBytes::default(),
             inboxes: Arc::new(Inboxes::new(events_max_bytes / 2)),
             history_memory: FairQueue::new(events_max_bytes / 2, usize::MAX),
+            reservations: Reservations::default(),
         }
     }
 }

@@ -260,3 +260,67 @@ async fn watches_share_long_values_from_the_disk_and_outlive_a_compaction_for_so
     tokio::time::sleep(Duration::from_secs(600)).await;
     assert!(matches!(one.next().await, Err(ChunkError::Compacted { oldest }) if oldest == revision.next()));
 }
+
+/// A state whose event memory holds one long value. Revision 2 has a short value, and revisions 3 and 4 have long ones.
+async fn with_long_values(disk: &Disk) -> StateMachine {
+    let options = StorageOptions { watch_events_bytes: 3 << 20, ..StorageOptions::default() };
+    let mut state = store::open(disk.dir.path(), options, disk.progress.clone()).unwrap();
+    for (index, bytes) in [(1, 5_000), (2, 1_000_000), (3, 1_000_000)] {
+        apply(&mut state, vec![entry(index, &put(&format!("k{index}"), &"x".repeat(bytes)))]).await;
+    }
+    state
+}
+
+fn watch_from(state: &StateMachine, revision: u64) -> WatchStream {
+    let mut stream = state.reader().watch();
+    stream.add(0, watched(KeyRange::all()), Some(Revision(revision)));
+    stream
+}
+
+/// The next value of a stream, or `None` if it waits for memory. The clock is paused, so it advances only when all tasks wait.
+async fn next_value(stream: &mut WatchStream) -> Option<Bytes> {
+    let news = tokio::time::timeout(Duration::from_secs(5), stream.next()).await.ok()?;
+    let News::Changes { events, .. } = news.unwrap() else { panic!("the watch has more changes") };
+    assert_eq!(events.len(), 1);
+    Some(events[0].kv.clone().unwrap().value)
+}
+
+#[tokio::test]
+async fn watches_of_one_long_value_wait_together_and_hold_one_copy_until_the_last_has_sent_it() {
+    let disk = Disk::new();
+    let state = with_long_values(&disk).await;
+    tokio::time::pause();
+    let (mut streams, mut values) = (Vec::new(), Vec::new());
+    for _ in 0..6 {
+        let mut stream = watch_from(&state, 2);
+        assert_eq!(next_value(&mut stream).await.unwrap().len(), 5_000);
+        values.push(next_value(&mut stream).await.unwrap());
+        streams.push(stream);
+    }
+    assert!(values.iter().all(|value| value.as_ptr() == values[0].as_ptr()));
+
+    let paused = streams.pop();
+    for stream in &mut streams {
+        assert!(next_value(stream).await.is_none());
+    }
+    assert!(state.reader().is_short_of_event_memory());
+
+    // The watch that began the reservation ends too.
+    drop((streams.remove(0), paused));
+    for stream in &mut streams {
+        assert_eq!(next_value(stream).await.unwrap().len(), 1_000_000);
+    }
+}
+
+#[tokio::test]
+async fn a_late_watch_of_a_long_value_does_not_keep_its_memory_from_a_watch_that_waits() {
+    let disk = Disk::new();
+    let state = with_long_values(&disk).await;
+    tokio::time::pause();
+    let [mut first, mut waiting, mut late] = [3, 4, 3].map(|revision| watch_from(&state, revision));
+    assert!(next_value(&mut first).await.is_some());
+    assert!(next_value(&mut waiting).await.is_none());
+    assert!(next_value(&mut late).await.is_none());
+    drop(first);
+    assert!(next_value(&mut waiting).await.is_some());
+}

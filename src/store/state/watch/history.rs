@@ -5,7 +5,7 @@ use std::ops::Bound;
 use aspen_model::{Event, EventType, KeyValue, Revision};
 use bytes::Bytes;
 
-use super::shared::SharedBytes;
+use super::shared::{SHARED_MIN_BYTES, SharedBytes};
 use crate::mvcc::encoding::{Change, Live, Previous};
 use crate::mvcc::error::StateError;
 use crate::mvcc::head::{self, Head};
@@ -82,8 +82,16 @@ impl Changed {
     }
 
     pub(super) fn bytes(&self) -> usize {
-        let previous_bytes = self.previous.as_ref().map_or(0, |kv| kv.value.len());
-        size_of::<Event>() + self.key.len() + self.value.len() + previous_bytes
+        size_of::<Event>() + self.lengths().into_iter().sum::<usize>()
+    }
+
+    /// The part of [`Self::bytes`] that exists once, however many watches have read the change.
+    pub(super) fn shared_bytes(&self) -> usize {
+        self.lengths().into_iter().filter(|length| *length >= SHARED_MIN_BYTES).sum()
+    }
+
+    fn lengths(&self) -> [usize; 3] {
+        [self.key.len(), self.value.len(), self.previous.as_ref().map_or(0, |kv| kv.value.len())]
     }
 }
 
@@ -178,7 +186,7 @@ impl History<'_> {
                 continue;
             }
             let (key, value) =
-                (self.shared.part(at, &sealed, changed.key), self.shared.value(at, &sealed, value)?);
+                (self.shared.key(at, &sealed, changed.key), self.shared.value(at, &sealed, value)?);
             let previous = match changed.previous {
                 Previous::Put(before)
                     if interest == Interest::EventAndPrevious && at.revision > compacted =>
@@ -188,6 +196,12 @@ impl History<'_> {
                 _ => None,
             };
             let change = Changed { at, key, live: changed.live, value, previous };
+            // A long change begins a new piece, so that watches can share the reservation for it.
+            if change.shared_bytes() > max_bytes
+                && changes.last().is_some_and(|last| last.at.revision < at.revision)
+            {
+                return Ok(Some(Piece { changes, rest: Some(Span { first: at, ..span }) }));
+            }
             bytes += change.bytes();
             changes.push(change);
         }

@@ -1,8 +1,8 @@
-//! Keeps one copy of each long key or value that watches have read from the disk or expanded, while any of them holds it.
+//! Keeps one copy of each long key or value that watches have read, while any of them holds it.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, Weak};
+use std::sync::{Arc, Mutex, Weak};
 
 use bytes::Bytes;
 
@@ -12,13 +12,16 @@ use crate::mvcc::tables::Slice;
 use crate::mvcc::value::StoredValue;
 
 /// Length from which bytes are shared. Shorter ones add little to the piece that a watch holds anyway.
-const SHARED_MIN_BYTES: usize = 64 * 1024;
+pub(super) const SHARED_MIN_BYTES: usize = 64 * 1024;
 
-/// The copies by their change and their length, which distinguishes a key from its value.
-type Copies = BTreeMap<(Change, usize), Weak<Vec<u8>>>;
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Name {
+    KeyOf(Change),
+    ValueOf(Change),
+}
 
 #[derive(Default)]
-pub(super) struct SharedBytes(Mutex<Copies>);
+pub(super) struct SharedBytes(Mutex<BTreeMap<Name, Weak<Vec<u8>>>>);
 
 struct Owner(Arc<Vec<u8>>);
 
@@ -29,38 +32,31 @@ impl AsRef<[u8]> for Owner {
 }
 
 impl SharedBytes {
-    /// A part of the row of a change.
-    pub(super) fn part(&self, at: Change, row: &Slice, part: &[u8]) -> Bytes {
-        if part.len() < SHARED_MIN_BYTES || matches!(row, Slice::Memory(_)) {
-            return row.part(part);
-        }
-        self.share(at, part.into())
+    /// The key in the row of a change.
+    pub(super) fn key(&self, at: Change, row: &Slice, key: &[u8]) -> Bytes {
+        if key.len() < SHARED_MIN_BYTES { row.part(key) } else { self.share(Name::KeyOf(at), key.into()) }
     }
 
     /// The original bytes of the value in the row of a change.
     pub(super) fn value(&self, at: Change, row: &Slice, value: StoredValue<'_>) -> Result<Bytes, StateError> {
         match value.plain() {
-            Some(plain) => Ok(self.part(at, row, plain)),
-            None if value.len() < SHARED_MIN_BYTES => value.to_bytes(row),
-            None => Ok(self.share(at, value.to_vec()?.into())),
+            _ if value.len() < SHARED_MIN_BYTES => value.to_bytes(row),
+            Some(plain) => Ok(self.share(Name::ValueOf(at), plain.into())),
+            None => Ok(self.share(Name::ValueOf(at), value.to_vec()?.into())),
         }
     }
 
-    fn share(&self, at: Change, part: Cow<'_, [u8]>) -> Bytes {
-        let name = (at, part.len());
-        let known = self.copies().get(&name).and_then(Weak::upgrade);
+    fn share(&self, name: Name, part: Cow<'_, [u8]>) -> Bytes {
+        // The lock is held throughout, because two readers must not make a copy each: only one copy is charged.
+        let mut copies = self.0.lock().expect("no code panics while it holds this lock");
+        let known = copies.get(&name).and_then(Weak::upgrade);
         // The bytes are compared because a restore can put another row under the same change.
         let copy = known.filter(|known| known[..] == part[..]).unwrap_or_else(|| {
             let copy = Arc::new(part.into_owned());
-            let mut copies = self.copies();
             copies.retain(|_, copy| copy.strong_count() > 0);
             copies.insert(name, Arc::downgrade(&copy));
             copy
         });
         Bytes::from_owner(Owner(copy))
-    }
-
-    fn copies(&self) -> MutexGuard<'_, Copies> {
-        self.0.lock().expect("no code panics while it holds this lock")
     }
 }

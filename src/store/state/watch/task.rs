@@ -5,19 +5,16 @@
 
 use std::io;
 use std::sync::Arc;
-use std::time::Duration;
 
 use aspen_model::ReplyShare;
+use futures::FutureExt;
 use tokio::task::JoinHandle;
 
+use super::WatchedState;
 use super::history::{Changed, History};
-use super::{UNCOUNTED_EVENTS_MAX_BYTES, WatchedState};
 use crate::memory::fair_queue::Flow;
 use crate::mvcc::error::StateError;
 use crate::runtime;
-
-/// Time after which a watch that gets no memory reads again, and so learns of a compaction.
-const MEMORY_WAIT_MS: u64 = 30_000;
 
 /// A task that ends when this is dropped.
 pub(super) struct Task<T>(JoinHandle<Result<T, StateError>>);
@@ -50,10 +47,9 @@ pub(super) async fn read_history<T: Send + 'static>(
 ) -> Result<(T, ReplyShare), StateError> {
     let state = state.clone();
     let mut task = Task::spawn(async move {
-        let (memory, mut reserved) = (&state.watches().history_memory, None);
+        let (watches, mut reserved) = (state.watches(), None);
         loop {
-            let turn =
-                state.watches().readers.clone().acquire_owned().await.expect("nobody closes the semaphore");
+            let turn = watches.readers.clone().acquire_owned().await.expect("nobody closes the semaphore");
             let (state, read) = (state.clone(), read.clone());
             let reading = runtime::blocking(move || {
                 (state.look(|tables| read(&state.watches().history(tables))), turn)
@@ -61,15 +57,15 @@ pub(super) async fn read_history<T: Send + 'static>(
             // The turn lasts until the result has its memory, which limits the results that have none.
             let (result, turn) = reading.await.map_err(ended)?;
             let result = result?;
-            let bytes = changes_in(&result).iter().map(Changed::bytes).sum();
-            if bytes <= UNCOUNTED_EVENTS_MAX_BYTES {
-                return Ok((result, ReplyShare::default()));
-            }
-            if let Some(permit) = reserved.or_else(|| memory.try_acquire(bytes)) {
-                return Ok((result, ReplyShare::new(permit)));
+            let reservation = reserved
+                .or_else(|| watches.reservations.reserve(&watches.history_memory, flow, changes_in(&result)));
+            let Some(reservation) = reservation else { return Ok((result, ReplyShare::default())) };
+            if reservation.clone().now_or_never().flatten().is_some() {
+                return Ok((result, ReplyShare::new(reservation)));
             }
             drop((result, turn));
-            reserved = memory.acquire(flow, bytes, Duration::from_millis(MEMORY_WAIT_MS)).await;
+            let is_granted = reservation.clone().await.is_some();
+            reserved = is_granted.then_some(reservation);
         }
     });
     task.result().await
