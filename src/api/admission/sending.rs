@@ -28,7 +28,7 @@ use hyper::body::{Frame, SizeHint};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-use super::open::Charge;
+use super::open::{CALL_BYTES, Charge, Priority};
 use super::output::held;
 use super::stalls::{CHECK_INTERVAL_MS, STALLED_CHECKS_COUNT, STEP_BYTES};
 use crate::Shared;
@@ -52,7 +52,7 @@ const NARROW_LINK_CHECKS_COUNT: u32 = 4;
 /// Checks for which a reply may wait for its turn on such a link: 20 s, which is a piece each of 150 replies at 1 Mbit/s.
 const EXCUSED_CHECKS_MAX_COUNT: u32 = 80;
 
-/// The extension that marks the response of a stream. A stream may pause for as long as no watch waits for memory.
+/// The extension that marks the response of a stream. A stream may pause for as long as nobody needs its memory.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Streamed {
     Messages,
@@ -250,6 +250,8 @@ fn check(shared: &Arc<Shared>) {
 fn must_give_way(shared: &Shared, is_stream: bool, checks_count: u32) -> bool {
     match &shared.api.service {
         _ if checks_count <= STALLED_CHECKS_COUNT => false,
+        // A stream keeps its unread messages in the open account. They get writes refused before that account is short for reads.
+        _ if is_stream && shared.open.try_charge(Priority::Bulk, CALL_BYTES).is_none() => true,
         Some(service) if is_stream => service.replica.reader().is_short_of_event_memory(),
         _ => shared.replies.is_short() || shared.open.is_short() || checks_count > IDLE_CHECKS_MAX_COUNT,
     }

@@ -4,7 +4,6 @@ use aspen_store::memory::MemorySizes;
 use http_body_util::BodyExt;
 
 use super::*;
-use crate::admission::open::Priority;
 use crate::fakes::FakeStore;
 use crate::{Api, ApiState};
 
@@ -81,4 +80,37 @@ async fn replies_that_take_turns_on_a_narrow_link_are_not_stalled() {
             tokio::time::sleep(Duration::from_millis(pause_ms)).await;
         }
     }
+}
+
+/// A stream that always has more to send, and that holds `kept` until it is reset.
+fn endless_stream(shared: &Arc<Shared>, streamed: Streamed, version: Version, kept: Charge) -> Sending {
+    let frames = futures::stream::repeat_with(move || {
+        let _held_until_the_end = &kept;
+        Ok::<_, axum::Error>(vec![7_u8; REPLY_BYTES])
+    });
+    let mut response = Response::new(Body::from_stream(frames));
+    response.extensions_mut().insert(streamed);
+    let call = shared.open.try_charge(Priority::Call, 1).unwrap();
+    send(shared.clone(), Flow(1), version, call, response).into_body()
+}
+
+/// Pauses a stream, and checks that it gives way only once writes are refused. Returns the length of its first piece.
+async fn pause_until_reset(streamed: Streamed, version: Version) -> usize {
+    let shared = smallest();
+    let messages = shared.open.try_charge(Priority::Stream, 100_000).unwrap();
+    let mut paused = endless_stream(&shared, streamed, version, messages);
+    let first = piece(&mut paused).await.unwrap();
+    tokio::time::sleep(Duration::from_secs(100)).await;
+    piece(&mut paused).await.unwrap();
+
+    let _all = Vec::from_iter(std::iter::from_fn(|| shared.open.try_charge(Priority::Bulk, CALL_BYTES)));
+    tokio::time::sleep(Duration::from_secs(4)).await;
+    assert!(shared.open.try_charge(Priority::Bulk, CALL_BYTES).is_some());
+    assert!(piece(&mut paused).await.is_err());
+    first.len()
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_paused_stream_releases_its_messages_once_writes_are_refused() {
+    assert_eq!(pause_until_reset(Streamed::Messages, Version::HTTP_2).await, PIECE_MAX_BYTES);
 }
