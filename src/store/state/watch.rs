@@ -1,7 +1,7 @@
 //! Watches: each change of a range of keys, in order and once.
 //!
-//! One thread reads what was applied, and puts it into the inboxes of the watches that it concerns. A watch whose client
-//! does not keep up leaves them, reads the history at its own pace, and comes back once it has caught up. So does one that
+//! One thread reads the applied changes, and puts them into the inboxes of the registered watches. A watch whose client
+//! does not keep up leaves the registry, reads the history at its own pace, and comes back once it has caught up. So does one that
 //! begins at an old revision.
 //!
 //! # Invariants
@@ -44,19 +44,19 @@ use crate::runtime;
 #[cfg(madsim)]
 use crate::testing::planted::{self, Bug};
 
-/// Watches that read the history at a time. Each takes a processor meanwhile.
+/// The number of watches that may read the history at once. Each read occupies a processor.
 const HISTORY_READERS_MAX_COUNT: usize = 2;
 
 /// Memory of events that a stream may hold without any account, so that small events never wait behind large ones.
 const UNCOUNTED_EVENTS_MAX_BYTES: usize = 4 * 1024;
 
-/// What a watch is to tell.
+/// The changes that a watch reports.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Watched {
     pub range: KeyRange,
     pub puts: bool,
     pub deletions: bool,
-    /// With what each key was before.
+    /// Whether each event includes the previous state of its key.
     pub with_previous: bool,
 }
 
@@ -76,17 +76,17 @@ impl Watched {
     }
 }
 
-/// What a stream of watches has to tell.
+/// What a stream of watches reports to its client.
 #[derive(Clone, Debug, PartialEq)]
 pub enum News {
-    /// All changes for a watch up to a revision, behind those that it had before.
+    /// The next events of a watch. With them, it has reported all changes up to `up_to`.
     Changes { id: i64, events: Vec<Event>, up_to: Revision },
     /// The next revision of a watch has too many events to be held at once. The caller reads them with
     /// [`WatchStream::chunks`] before it asks for more news, and removes the watch if that fails.
     Large { id: i64, large: LargeRevision },
-    /// The watch has ended, because changes that it has not told are gone. It can begin anew at this revision.
+    /// The watch has ended, because changes that it has not reported are compacted. A new watch can begin at `oldest`.
     Compacted { id: i64, oldest: Revision },
-    /// All watches have told all changes up to this revision.
+    /// All watches have reported all changes up to this revision.
     Progress { revision: Revision },
 }
 
@@ -117,17 +117,17 @@ impl Deref for WatchedState {
 /// The watches of one node.
 pub(crate) struct Watches {
     registry: Mutex<Registry>,
-    /// Whether a thread tells changes.
+    /// Whether a thread is delivering changes to the inboxes.
     is_telling: AtomicBool,
-    /// Told whenever all changes up to a further revision are in the inboxes.
+    /// Wakes the streams that wait for progress, whenever more revisions have been delivered.
     told: Notify,
-    /// Taken by whoever reads the history.
+    /// A watch holds one of these permits while it reads the history.
     readers: Arc<Semaphore>,
     /// Each open watch holds a clone. The registry cannot count them: it lacks the watches that read the history.
     open: Arc<()>,
     shared: SharedBytes,
     inboxes: Arc<Inboxes>,
-    /// The memory for events that were read from the history and are not sent yet. The inboxes have as much.
+    /// The memory for events that were read from the history and are not sent yet. The inboxes have a limit of the same size.
     pub(crate) history_memory: FairQueue,
     reservations: Reservations,
 }
@@ -150,9 +150,9 @@ impl Watches {
 
 #[derive(Default)]
 struct Registry {
-    /// All who are registered have the changes up to this revision.
+    /// The changes up to this revision have been delivered to all registered watchers.
     seen: Revision,
-    /// The changes up to this one are being read, with the previous values that were wanted when that began.
+    /// The changes up to this revision are being read, perhaps without the previous values that a new watcher would want.
     reading: Revision,
     watchers: HashMap<u64, Watcher>,
     index: Index<u64>,
@@ -162,12 +162,12 @@ struct Registry {
 struct Watcher {
     id: i64,
     watched: Arc<Watched>,
-    /// The first revision that it has not had.
+    /// The first revision that the registry delivers to this watcher.
     from: Revision,
     inbox: Arc<Inbox>,
 }
 
-/// Tells the changes that were applied, in a thread of its own, unless one does already or nobody wants them.
+/// Starts a thread that delivers the applied changes, unless such a thread is running or no watch is registered.
 pub(crate) fn tell(state: &Arc<WatchedState>) {
     let watches = state.watches();
     // Applying does not wait for the lock. If it is taken, the thread finds out whether there are watches.
@@ -185,7 +185,7 @@ pub(crate) fn tell(state: &Arc<WatchedState>) {
                 // The alarm, which ends the node, is raised already.
                 Err(_) => return,
             }
-            // Who applied something since the last look has found a thread that tells.
+            // A write that was applied while `is_telling` was set has started no thread, so this thread checks once more.
             let is_done = watches.has_told(state.marks().revision());
             if is_done || watches.is_telling.swap(true, Ordering::AcqRel) {
                 return;
@@ -199,9 +199,9 @@ impl Watches {
         Arc::strong_count(&self.open) as u64 - 1
     }
 
-    /// Tells the next changes. Returns whether there may be more.
+    /// Delivers the next changes to the inboxes. Returns whether there may be more.
     fn tell_some(&self, state: &WatchedState) -> Result<bool, StateError> {
-        // The marks are set behind the tables.
+        // The marks are updated after the tables, so the tables have this revision.
         let newest = state.marks().revision();
         let from = {
             let mut registry = self.registry();
@@ -280,7 +280,7 @@ impl Registry {
 
     /// Puts changes into the inboxes of their watchers. Returns the inboxes that were empty, whose streams must be woken.
     ///
-    /// If the list of who wants which change of one revision exceeds `list_max_bytes`, all watchers read the history instead.
+    /// If the pairs of watchers and changes for one revision exceed `list_max_bytes`, all watchers read the history instead.
     fn deliver(&mut self, changes: &[Changed], up_to: Revision, list_max_bytes: usize) -> Vec<Arc<Inbox>> {
         let mut filled = Vec::new();
         for of_revision in changes.chunk_by(|left, right| left.at.revision == right.at.revision) {
@@ -297,7 +297,7 @@ impl Registry {
                     return filled;
                 }
             }
-            // Stable: the changes of each watcher stay in their order.
+            // The sort is stable, so the changes of each watcher stay in their order.
             wanted.sort_by_key(|(number, _)| *number);
             for of_watcher in wanted.chunk_by(|(left, _), (right, _)| left == right) {
                 let number = of_watcher[0].0;
@@ -315,7 +315,7 @@ impl Registry {
         filled
     }
 
-    /// Does the same for a large revision, of which each watcher gets only its span.
+    /// Gives each watcher its span of a large revision. Returns the inboxes whose streams must be woken.
     fn deliver_large(&mut self, revision: Revision, spans: &Spans, retained: &Retained) -> Vec<Arc<Inbox>> {
         let (mut filled, mut behind) = (Vec::new(), Vec::new());
         for (number, watcher) in self.watchers.iter().filter(|(_, watcher)| watcher.from <= revision) {
@@ -330,7 +330,7 @@ impl Registry {
         filled
     }
 
-    /// Sends all watchers to the history, where they learn what is gone. Returns the inboxes whose streams must be woken.
+    /// Unregisters all watchers, which then read the history and notice any compaction. Returns the inboxes whose streams must be woken.
     fn leave_behind(&mut self) -> Vec<Arc<Inbox>> {
         let (next, mut filled) = (self.seen.next(), Vec::new());
         for watcher in self.watchers.values() {
@@ -340,7 +340,7 @@ impl Registry {
         filled
     }
 
-    /// Registers a watcher that has had all changes before a revision. It fails if that is too old.
+    /// Registers a watcher and returns its number. Returns `None` if delivery has already passed the watcher's first revision.
     fn add(&mut self, watcher: Watcher, newest: Revision) -> Option<u64> {
         if self.watchers.is_empty() {
             self.seen = self.seen.max(newest);

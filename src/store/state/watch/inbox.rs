@@ -45,7 +45,7 @@ impl Delivery {
     }
 }
 
-/// The memory of all inboxes of a node. Each inbox holds a reference, which counts them.
+/// The memory of all inboxes of a node. Each inbox holds one `Arc` of it, so the reference count approximates their number.
 pub(super) struct Inboxes {
     bytes: AtomicUsize,
     pub(super) max_bytes: usize,
@@ -56,7 +56,7 @@ impl Inboxes {
         Self { bytes: AtomicUsize::new(0), max_bytes }
     }
 
-    /// Whether an inbox may grow by so much. Half of the memory is divided evenly, so that paused clients leave some to others.
+    /// Whether an inbox may grow by `added_bytes`. Half of the memory is divided evenly, so that paused clients leave some to others.
     fn have_room(self: &Arc<Self>, inbox_bytes: usize, added_bytes: usize) -> bool {
         let (bytes, half) = (self.bytes.load(Ordering::Relaxed) + added_bytes, self.max_bytes / 2);
         let inbox_bytes = inbox_bytes + added_bytes;
@@ -107,7 +107,7 @@ impl Queue {
         self.waiting.is_empty()
     }
 
-    /// The watches for which something waits.
+    /// The ids of the watches that have deliveries in this queue.
     pub(super) fn ids(&self) -> BTreeSet<i64> {
         self.waiting.iter().map(|(id, _)| *id).collect()
     }

@@ -1,18 +1,18 @@
 //! Finds the watches of a key among thousands.
 //!
-//! Nearly all watch one key or a prefix. Those are looked up by the key and by each of its beginnings that is as long as a
-//! prefix somebody watches. Other ranges are gone through one by one.
+//! Nearly all watches cover one key or a prefix. They are looked up by the changed key, and by that key cut to the length of each
+//! watched prefix. Other ranges are checked one by one.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use aspen_model::KeyRange;
 use bytes::Bytes;
 
-/// Ranges by their numbers. Very many can be the same, so a number is removed without a search through all of them.
+/// Maps ranges to the numbers of their watches. Many watches can have the same range, so removing one must not scan them all.
 #[derive(Default)]
 pub(super) struct Index<N> {
     keys: HashMap<Bytes, BTreeSet<N>>,
-    /// By their length.
+    /// The prefixes, grouped by their length.
     prefixes: BTreeMap<usize, HashMap<Bytes, BTreeSet<N>>>,
     ranges: BTreeMap<N, KeyRange>,
 }
@@ -44,7 +44,7 @@ impl<N: Copy + Ord> Index<N> {
         }
     }
 
-    /// The numbers of the ranges that have a key.
+    /// The numbers of the ranges that contain a key.
     pub(super) fn of(&self, key: &[u8]) -> impl Iterator<Item = N> {
         let prefixes = self.prefixes.range(..=key.len());
         let prefixes = prefixes.filter_map(|(length, same_length)| same_length.get(&key[..*length]));
@@ -62,7 +62,7 @@ fn remove<N: Ord>(numbers: &mut HashMap<Bytes, BTreeSet<N>>, key: &Bytes, number
     }
 }
 
-/// The prefix that all keys of a range have, and no others.
+/// The prefix, if the range consists of exactly the keys with one prefix.
 fn prefix_of(range: &KeyRange) -> Option<Bytes> {
     if *range == KeyRange::all() {
         return Some(Bytes::new());

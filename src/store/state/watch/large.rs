@@ -108,7 +108,7 @@ impl Chunks {
         self.rest.is_none()
     }
 
-    /// All events if they are about as few as a chunk has, and otherwise `None`.
+    /// Reads all events if they fit into about one chunk. Returns `None` if there are more.
     pub(super) async fn all_if_few(mut self) -> Result<Option<(Vec<Event>, ReplyShare)>, ChunkError> {
         let mut events = Vec::new();
         while let Some(chunk) = self.next().await? {

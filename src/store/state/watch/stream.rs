@@ -28,13 +28,13 @@ const PIECES_MIN_COUNT: usize = 64;
 pub struct WatchStream {
     state: Arc<WatchedState>,
     inbox: Arc<Inbox>,
-    /// By the ids that the client knows them by.
+    /// The open watches, by the ids that the client uses.
     known: BTreeMap<i64, Known>,
     /// The watches that wait to read the history.
     behind: VecDeque<i64>,
     /// The read in progress, with the id of its watch. Nothing else is reported before its result.
     reading: Option<(i64, Task<Read>)>,
-    /// The revision whose progress is asked for.
+    /// The revision that all watches must reach before the client's progress request is answered.
     progress_of: Option<Revision>,
     flow: Flow,
     /// The memory of the events that were reported last, if they came from the history.
@@ -114,7 +114,7 @@ impl WatchStream {
         queue.watch_count = self.known.len();
     }
 
-    /// Has [`Self::next`] say when all watches have reported what was applied before this call. If a watch begins at a
+    /// Makes [`Self::next`] report progress once all watches have reported what was applied before this call. If a watch begins at a
     /// revision that this node has not reached, the answer waits for that.
     pub fn ask_progress(&mut self) {
         self.progress_of = self.progress_of.max(Some(self.state.marks().revision()));
@@ -122,7 +122,7 @@ impl WatchStream {
 
     /// The progress of each of these watches that has reported all its events and has reached its start.
     pub fn progress_of_each(&self, ids: impl Iterator<Item = i64>) -> Vec<(i64, Revision)> {
-        // In this order: the deliveries up to `seen` are in the inbox by then.
+        // `seen` is read before the inbox, so all deliveries up to `seen` have reached the inbox.
         let seen = self.state.watches().registry().seen;
         let mut busy = self.inbox.queue().ids();
         busy.extend(self.reading.as_ref().map(|(id, _)| *id));
@@ -136,11 +136,11 @@ impl WatchStream {
         Chunks::new(self.state.clone(), self.flow, large)
     }
 
-    /// What happens next. It waits for that as long as it takes, and can be dropped at any time. It releases the memory
+    /// Waits for the next news, without a timeout. Dropping the future loses nothing. The call releases the memory
     /// of the previous news, so the caller sends that first.
     ///
     /// # Errors
-    /// Where the state cannot be read.
+    /// Fails if the state cannot be read.
     pub async fn next(&mut self) -> Result<News, StateError> {
         #[cfg(madsim)]
         if let Some(revision) = self.progress_of.take_if(|_| planted::has(Bug::ProgressTooEarly)) {
@@ -226,7 +226,7 @@ impl WatchStream {
         let known = self.known.get_mut(&id).expect("the watch has not ended");
         let watcher = Watcher { id, watched: known.watched.clone(), from, inbox: self.inbox.clone() };
         let mut registry = self.state.watches().registry();
-        // Under the lock: what is applied later finds the watch.
+        // The newest revision is read under the lock, so every later write is delivered to this watch.
         (known.number, known.from) = (registry.add(watcher, self.state.marks().revision()), from);
         drop(registry);
         if known.number.is_none() {
@@ -234,13 +234,13 @@ impl WatchStream {
         }
     }
 
-    /// How far all watches have come, if that is as far as was asked for. No watch may be in the history.
+    /// The revision that all watches have reached, if it answers the progress request. The caller ensures that none reads the history.
     fn progress(&self) -> Option<Revision> {
         let asked = self.progress_of?;
         if self.known.is_empty() {
             return Some(self.state.marks().revision());
         }
-        // In this order: the deliveries up to `seen` are in the inbox by then.
+        // `seen` is read before the inbox, so all deliveries up to `seen` have reached the inbox.
         let seen = self.state.watches().registry().seen;
         let has_all = seen >= asked && self.inbox.queue().is_empty();
         (has_all && self.known.values().all(|known| known.may_report(seen))).then_some(seen)

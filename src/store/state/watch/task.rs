@@ -54,7 +54,7 @@ pub(super) async fn read_history<T: Send + 'static>(
             let reading = runtime::blocking(move || {
                 (state.look(|tables| read(&state.watches().history(tables))), turn)
             });
-            // The turn lasts until the result has its memory, which limits the results that have none.
+            // The turn is held until the result is charged or dropped, which limits the number of uncharged results.
             let (result, turn) = reading.await.map_err(ended)?;
             let result = result?;
             let reservation = reserved
