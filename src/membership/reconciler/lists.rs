@@ -136,7 +136,7 @@ impl View {
         }
         if let Some(entry) = listed.map(Listed::entry) {
             let (with, without) = self.support(member.key(), |listed| listed.entry() == entry);
-            let is_new = member.wants_vote() || member.admitted.is_some_and(|admitted| admitted.starts <= 1);
+            let is_new = member.admitted.is_some_and(|admitted| admitted.wants_vote || admitted.starts <= 1);
             if with > without && self.has_all_reports()
                 || is_new && (with > 0 || self.votes(member) && without == 0)
             {

@@ -66,7 +66,7 @@ impl<'a> Plan<'a> {
         let view = self.view;
         let is_free =
             |it: &&Seen| !view.votes(it) && !view.is_dropped(it) && !self.successors.contains(&it.id);
-        view.members.values().filter(|it| it.wants_vote()).filter(is_free).collect()
+        view.members.values().filter(|it| it.wants_vote() && !view.is_departing(it)).filter(is_free).collect()
     }
 
     fn completion(&mut self) -> Option<Step> {
@@ -286,5 +286,6 @@ fn is_same_machine(view: &View, old: &Seen, new: &Seen) -> bool {
     let only_new = |has: &dyn Fn(&Seen) -> bool| {
         view.members.values().filter(|it| it.answers() && has(it)).map(|it| it.id).eq([new.id])
     };
-    (new.wants_vote() || old.machine.is_released) && (only_new(&has_name) || only_new(&has_addresses))
+    let is_joining = new.admitted.is_some_and(|admitted| admitted.wants_vote);
+    (is_joining || old.machine.is_released) && (only_new(&has_name) || only_new(&has_addresses))
 }

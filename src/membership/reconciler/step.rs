@@ -83,8 +83,7 @@ impl Step {
                 // An earlier attempt has recorded this healing, and may already have made the member a learner.
                 Why::Applied(_) if returns_to_vote(&machine, view.now_ms).is_some() => {}
                 Why::Applied(_) => {
-                    let returns_to_vote =
-                        Some(view.votes(old) || old.wants_vote() || machine.returns_to_vote == Some(true));
+                    let returns_to_vote = Some(view.votes(old) || old.wants_vote());
                     machine = Machine { returns_to_vote, healed_at_ms, ..machine };
                 }
                 Why::Superseded(new) => {

@@ -142,6 +142,25 @@ fn a_learner_votes_only_if_it_wants_to_and_the_cluster_can_lose_it() {
 }
 
 #[test]
+fn a_voter_that_an_interrupted_healing_has_demoted_votes_again_once_its_data_is_back() {
+    let mut demoted = View { version: ClusterVersion::THIRD, ..cluster(3, 3) };
+    let healing = Step::Remove { old: vec![id(3)], new: None, why: Why::Applied(Cause::Empty) };
+    let (_, released) = healing.records(&demoted).remove(0);
+    demoted.voters.remove(&id(3));
+    demoted.takes("");
+    let interrupted = || demoted.clone().with(3, |it| it.machine = released.clone());
+    interrupted().takes("promote 3");
+    View { now_ms: 2 * RETURNS_WITHIN_MS, ..interrupted() }.takes("promote 3");
+    let upgraded = View { version: ClusterVersion::FOURTH, ..interrupted() };
+    upgraded.takes("promote 3");
+    upgraded.departing(3, None).takes("remove 3");
+    interrupted().silent(3).waits("node 3 gets a vote once it has caught up");
+    interrupted().silent(3).answers(3, Cause::Empty, &Dossier::default(), "step: remove 3");
+    interrupted().with(3, |it| it.machine.returns_to_vote = Some(false)).takes("");
+    interrupted().with(3, |it| it.machine.node_id = id(9)).takes("");
+}
+
+#[test]
 fn a_name_replaces_only_a_silent_member_and_only_if_it_tells_machines_apart() {
     cluster(3, 4).silent(3).named(&[3, 4], "rome").takes("replace 3 (rome) with 4 (rome)");
     cluster(3, 4).named(&[3, 4], "rome").takes("promote 4 (rome)");

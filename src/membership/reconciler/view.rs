@@ -42,8 +42,10 @@ impl Seen {
         self.contact >= Contact::Answers
     }
 
+    /// Whether it has joined in order to vote, or was to vote again after a healing that has not removed it.
     pub fn wants_vote(&self) -> bool {
         self.admitted.is_some_and(|admitted| admitted.wants_vote)
+            || self.machine.has_released(self.id) && self.machine.returns_to_vote == Some(true)
     }
 
     pub fn label(&self) -> String {

@@ -69,6 +69,11 @@ fn prepare(departures: &mut Departures, voters: &BTreeSet<NodeId>, change: &Memb
     }
 }
 
+/// The voters that stay as learners after `change`. Only an operator requests that.
+fn demoted(voters: &BTreeSet<NodeId>, change: &MembershipChange) -> BTreeSet<NodeId> {
+    &(voters - &change.voters_after(voters)) - &change.remove
+}
+
 async fn run_recorded(
     admissions: &Admissions,
     edit: impl FnOnce(&mut Departures),
@@ -80,6 +85,11 @@ async fn run_recorded(
     };
     let membership = || observe::look(&admissions.replica.raft, membership::current);
     let members_before = membership();
+    if let Operation::Change(change) = &operation
+        && let Err(error) = admissions.bar(&demoted(&members_before.voters, change)).await
+    {
+        return Attempt::of_refusal(error);
+    }
     let before = match record(admissions, edit).await {
         Ok(before) => before,
         Err(error) => return Attempt::of_refusal(error),
@@ -147,6 +157,15 @@ mod tests {
     fn a_removal_is_recorded_and_a_demotion_deletes_the_record() {
         assert_eq!(record_of_3(None, &[1, 2], &[3]), Some(None));
         assert_eq!(record_of_3(Some(None), &[1, 2], &[]), None);
+    }
+
+    #[test]
+    fn a_removed_voter_does_not_count_as_demoted() {
+        let voters = BTreeSet::from([1, 2, 3].map(NodeId));
+        let removal = MembershipChange { remove: [NodeId(3)].into(), ..MembershipChange::default() };
+        assert_eq!(demoted(&voters, &removal), BTreeSet::new());
+        let both = MembershipChange { voters: Some([NodeId(1)].into()), ..removal };
+        assert_eq!(demoted(&voters, &both), BTreeSet::from([NodeId(2)]));
     }
 
     #[test]

@@ -55,7 +55,7 @@ impl Admissions {
     }
 
     /// Revokes these members' releases, so that an operator's removal bars their keys even if the reconciler
-    /// had begun to remove them.
+    /// had begun to remove them, and so that the reconciler does not undo an operator's demotion.
     pub(super) async fn bar(&self, members: &BTreeSet<NodeId>) -> Result<(), ClusterError> {
         let membership = observe::look(&self.replica.raft, |metrics| metrics.membership_config.clone());
         let releases = self.replica.reader.releases().map_err(unreadable)?;
