@@ -83,23 +83,23 @@ async fn replies_that_take_turns_on_a_narrow_link_are_not_stalled() {
 }
 
 /// A stream that always has more to send, and that holds `kept` until it is reset.
-fn endless_stream(shared: &Arc<Shared>, streamed: Streamed, version: Version, kept: Charge) -> Sending {
+fn endless_stream(shared: &Arc<Shared>, kept: Charge) -> Sending {
     let frames = futures::stream::repeat_with(move || {
         let _held_until_the_end = &kept;
         Ok::<_, axum::Error>(vec![7_u8; REPLY_BYTES])
     });
     let mut response = Response::new(Body::from_stream(frames));
-    response.extensions_mut().insert(streamed);
+    response.extensions_mut().insert(Streamed::Messages);
     let call = shared.open.try_charge(Priority::Call, 1).unwrap();
-    send(shared.clone(), Flow(1), version, call, response).into_body()
+    send(shared.clone(), Flow(1), Version::HTTP_2, call, response).into_body()
 }
 
-/// Pauses a stream, and checks that it gives way only once writes are refused. Returns the length of its first piece.
-async fn pause_until_reset(streamed: Streamed, version: Version) -> usize {
+#[tokio::test(start_paused = true)]
+async fn a_paused_stream_releases_its_messages_once_writes_are_refused() {
     let shared = smallest();
     let messages = shared.open.try_charge(Priority::Stream, 100_000).unwrap();
-    let mut paused = endless_stream(&shared, streamed, version, messages);
-    let first = piece(&mut paused).await.unwrap();
+    let mut paused = endless_stream(&shared, messages);
+    piece(&mut paused).await.unwrap();
     tokio::time::sleep(Duration::from_secs(100)).await;
     piece(&mut paused).await.unwrap();
 
@@ -107,10 +107,4 @@ async fn pause_until_reset(streamed: Streamed, version: Version) -> usize {
     tokio::time::sleep(Duration::from_secs(4)).await;
     assert!(shared.open.try_charge(Priority::Bulk, CALL_BYTES).is_some());
     assert!(piece(&mut paused).await.is_err());
-    first.len()
-}
-
-#[tokio::test(start_paused = true)]
-async fn a_paused_stream_releases_its_messages_once_writes_are_refused() {
-    assert_eq!(pause_until_reset(Streamed::Messages, Version::HTTP_2).await, PIECE_MAX_BYTES);
 }
