@@ -2,7 +2,6 @@
 //!
 //! It is no secret. The secrets of the cluster let a node in, and both sides have them already.
 
-use std::fmt;
 use std::net::SocketAddr;
 use std::str::FromStr;
 
@@ -12,7 +11,8 @@ use aspen_model::{NodeId, NodeInfo, Peer};
 const PREFIX: &str = "hiqlite:";
 
 /// An embedded node: `hiqlite:ID@RAFT_ADDR@API_ADDR`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, derive_more::Display)]
+#[display("{PREFIX}{node_id}@{raft_addr}@{api_addr}")]
 pub struct Ticket {
     /// Its id.
     pub node_id: NodeId,
@@ -28,12 +28,6 @@ pub struct Ticket {
     "a ticket of the 'hiqlite' backend has the format {PREFIX}ID@RAFT_ADDR@API_ADDR, and is stored in the file `endpoint` in the node's data directory"
 )]
 pub struct ParseTicketError;
-
-impl fmt::Display for Ticket {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{PREFIX}{}@{}@{}", self.node_id, self.raft_addr, self.api_addr)
-    }
-}
 
 impl FromStr for Ticket {
     type Err = ParseTicketError;

@@ -44,36 +44,32 @@ pub struct Corruption {
 }
 
 /// The kind of a problem with stored data.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, derive_more::Display)]
 #[serde(rename_all = "snake_case")]
 pub enum Kind {
     /// The data differs from what was written.
+    #[display("is corrupt")]
     Damaged,
     /// The operating system cannot read or write the data.
+    #[display("cannot be read or written")]
     Failed,
     /// A newer Aspen wrote the data.
+    #[display("cannot be read by this build")]
     Newer,
 }
 
-impl fmt::Display for Kind {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Damaged => "is corrupt",
-            Self::Failed => "cannot be read or written",
-            Self::Newer => "cannot be read by this build",
-        })
-    }
-}
-
 /// The location of a problem in a file.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, derive_more::Display)]
 #[serde(rename_all = "snake_case")]
 pub enum Place {
     /// The file as a whole.
+    #[display("")]
     File,
     /// The block that begins at this byte.
+    #[display(", offset {_0},")]
     Offset(u64),
     /// A row of a table.
+    #[display(", table '{table}', key \"{key}\",")]
     Row {
         /// The table.
         table: String,
@@ -81,18 +77,8 @@ pub enum Place {
         key: String,
     },
     /// A part of a snapshot, such as `chunk 3`.
+    #[display(", {_0},")]
     Part(String),
-}
-
-impl fmt::Display for Place {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::File => Ok(()),
-            Self::Offset(offset) => write!(f, ", offset {offset},"),
-            Self::Row { table, key } => write!(f, ", table '{table}', key \"{key}\","),
-            Self::Part(part) => write!(f, ", {part},"),
-        }
-    }
 }
 
 impl Corruption {

@@ -18,18 +18,13 @@ openraft::declare_raft_types!(
 
 /// An encoded request. It is encoded once, where the client's request arrives, and shared from there
 /// to the log, the wire and the state machine, which decodes it.
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, derive_more::Display)]
+#[display("{} B", _0.len())]
 pub struct Proposal(pub Bytes);
 
 impl fmt::Debug for Proposal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} B", self.0.len())
-    }
-}
-
-impl fmt::Display for Proposal {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        fmt::Debug::fmt(self, f)
     }
 }
 

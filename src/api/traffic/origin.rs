@@ -1,6 +1,5 @@
 //! The client and the user that a request is attributed to.
 
-use std::fmt;
 use std::net::{IpAddr, SocketAddr};
 
 /// Bytes of a user's name that are kept, so that rows and log lines stay short.
@@ -14,10 +13,14 @@ pub(super) struct Origin {
     user: Vec<u8>,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, derive_more::Display)]
 pub(super) enum Address {
     Ip(IpAddr),
-    Unix { uid: u32 },
+    #[display("uid {uid}")]
+    Unix {
+        uid: u32,
+    },
+    #[display("tunnel")]
     Tunnel,
 }
 
@@ -59,15 +62,5 @@ impl Origin {
         id.extend_from_slice(&self.port.unwrap_or(0).to_le_bytes());
         id.push(u8::try_from(self.user.len()).expect("the name of a user is truncated"));
         id.extend_from_slice(&self.user);
-    }
-}
-
-impl fmt::Display for Address {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Ip(ip) => ip.fmt(f),
-            Self::Unix { uid } => write!(f, "uid {uid}"),
-            Self::Tunnel => f.write_str("tunnel"),
-        }
     }
 }

@@ -1,7 +1,5 @@
 //! How far a chain is read.
 
-use std::fmt;
-
 use aspen_model::Revision;
 use aspen_store::backup::Position;
 
@@ -10,12 +8,15 @@ use super::name::ChangeFile;
 use crate::error::chain::{ChainError, time};
 
 /// The state that is to be restored.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, derive_more::Display)]
 pub enum Target {
     /// The newest one.
+    #[display("the end")]
     End,
     /// The one just before this time, in milliseconds since 1970.
+    #[display("{}", time(*_0))]
     Time(u64),
+    #[display("revision {_0}")]
     Revision(Revision),
 }
 
@@ -45,16 +46,6 @@ impl Target {
             Self::End => at >= end,
             Self::Time(time_ms) => at.time_ms >= time_ms,
             Self::Revision(revision) => at.revision >= revision,
-        }
-    }
-}
-
-impl fmt::Display for Target {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::End => f.write_str("the end"),
-            Self::Time(time_ms) => f.write_str(&time(*time_ms)),
-            Self::Revision(revision) => write!(f, "revision {revision}"),
         }
     }
 }

@@ -7,7 +7,6 @@
 //!   that meets an automatic one (`NoteAddresses` or `FinishJoint`): it waits for its turn.
 //! - An operation that has begun goes on when its caller gives up.
 
-use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -23,9 +22,10 @@ use crate::RaftHandle;
 pub struct Unfinished;
 
 /// A change of the membership. All but `Init` need the leader.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, derive_more::Display)]
 pub enum Operation {
     /// Makes a cluster whose voters are this node and others.
+    #[display("init")]
     Init {
         /// This node.
         own: Peer,
@@ -33,12 +33,15 @@ pub enum Operation {
         others: Vec<Peer>,
     },
     /// Adds a node without a vote.
+    #[display("add learner {}", _0.node_id)]
     AddLearner(Peer),
     /// Changes voters and members.
     Change(MembershipChange),
     /// Records the addresses of members.
+    #[display("record addresses")]
     NoteAddresses(Vec<Peer>),
     /// Completes a joint membership, so that only its new voters remain voters.
+    #[display("finish the joint membership")]
     FinishJoint,
 }
 
@@ -68,18 +71,6 @@ impl Operation {
             Self::Change(change) => membership::change(raft, change).await,
             Self::NoteAddresses(peers) => membership::note_addresses(raft, peers).await,
             Self::FinishJoint => membership::finish_joint(raft).await,
-        }
-    }
-}
-
-impl fmt::Display for Operation {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Init { .. } => f.write_str("init"),
-            Self::AddLearner(peer) => write!(f, "add learner {}", peer.node_id),
-            Self::Change(change) => change.fmt(f),
-            Self::NoteAddresses(_) => f.write_str("record addresses"),
-            Self::FinishJoint => f.write_str("finish the joint membership"),
         }
     }
 }

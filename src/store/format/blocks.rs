@@ -50,27 +50,20 @@ pub(crate) const START_BYTES: usize = size_of::<Magic>() + size_of::<u32>();
 pub(crate) const BLOCK_HEAD_BYTES: usize = 2 * size_of::<u32>();
 
 /// A part of a file.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, derive_more::Display)]
 pub enum Part {
     /// The leases, users, roles and clients of a backup.
+    #[display("catalog")]
     Catalog,
     /// The block before the chunks.
+    #[display("header")]
     Header,
     /// A chunk, counted from 0.
+    #[display("chunk {_0}")]
     Chunk(u64),
     /// The totals after the chunks.
+    #[display("trailer")]
     Trailer,
-}
-
-impl std::fmt::Display for Part {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        match self {
-            Self::Catalog => f.write_str("catalog"),
-            Self::Header => f.write_str("header"),
-            Self::Chunk(number) => write!(f, "chunk {number}"),
-            Self::Trailer => f.write_str("trailer"),
-        }
-    }
 }
 
 /// Why a file of blocks cannot be read.

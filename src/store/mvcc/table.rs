@@ -1,10 +1,9 @@
 //! The names and numbers of the tables.
 
-use std::fmt;
-
 /// A table of the state. The numbers and names are on disk and in snapshots: they must stay stable.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, derive_more::Display)]
 #[repr(u8)]
+#[display("{}", self.name())]
 pub enum Table {
     /// Live keys: key -> its revisions, version and lease. Rows live until the key is deleted.
     Keys = 0,
@@ -106,11 +105,5 @@ impl Table {
 
     pub(crate) const fn index(self) -> usize {
         self as usize
-    }
-}
-
-impl fmt::Display for Table {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.name())
     }
 }

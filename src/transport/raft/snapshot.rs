@@ -6,7 +6,6 @@
 //! # Invariants
 //! Each piece has a timeout, and so has the installation. A transfer as a whole has none, because links can be slow.
 
-use std::fmt;
 use std::time::Duration;
 
 use aspen_model::NodeId;
@@ -57,10 +56,12 @@ type Snapshot = SnapshotOf<TypeConfig, SnapshotData>;
 type Offered = Result<Option<Vote>, String>;
 
 /// The announced length of a snapshot.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, derive_more::Display)]
 pub(crate) enum Length {
+    #[display("{}", ByteSize(*_0))]
     Exactly(u64),
     /// The snapshot still grows, and an empty piece marks its end.
+    #[display("up to {}", ByteSize(*_0))]
     AtMost(u64),
 }
 
@@ -68,15 +69,6 @@ impl Length {
     fn max_bytes(self) -> u64 {
         let (Self::Exactly(bytes) | Self::AtMost(bytes)) = self;
         bytes
-    }
-}
-
-impl fmt::Display for Length {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match *self {
-            Self::Exactly(bytes) => write!(f, "{}", ByteSize(bytes)),
-            Self::AtMost(bytes) => write!(f, "up to {}", ByteSize(bytes)),
-        }
     }
 }
 

@@ -1,6 +1,5 @@
 //! The ticket that `aspen connect` takes.
 
-use std::fmt;
 use std::str::FromStr;
 
 use aspen_model::{ClusterId, Peer};
@@ -12,7 +11,8 @@ use super::node::NodeTicket;
 use super::saved;
 
 /// Where a cluster is, and perhaps a secret that admits one key to it.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, derive_more::Display)]
+#[display("{}", self.encode_string())]
 pub struct ClientTicket {
     /// Absent if this was made of a node's ticket.
     pub cluster_id: Option<ClusterId>,
@@ -42,12 +42,6 @@ impl Ticket for ClientTicket {
 
     fn decode_bytes(bytes: &[u8]) -> Result<Self, ParseError> {
         Ok(postcard::from_bytes(bytes)?)
-    }
-}
-
-impl fmt::Display for ClientTicket {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.encode_string())
     }
 }
 

@@ -41,7 +41,8 @@ impl fmt::Debug for JoinSecret {
 }
 
 /// A secret, and where those are who know its hash.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, derive_more::Display)]
+#[display("{}", self.encode_string())]
 pub struct JoinTicket {
     /// The cluster.
     pub cluster_id: ClusterId,
@@ -86,12 +87,6 @@ impl JoinTicket {
             }
             shown + &message[from..]
         })
-    }
-}
-
-impl fmt::Display for JoinTicket {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.encode_string())
     }
 }
 

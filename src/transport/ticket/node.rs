@@ -1,6 +1,5 @@
 //! Tickets, and the step between Aspen's names for nodes and iroh's.
 
-use std::fmt;
 use std::str::FromStr;
 
 use aspen_model::{NodeInfo, Peer, PublicKey};
@@ -12,7 +11,8 @@ use super::saved;
 use crate::wire::messages::PEER_ADDRESSES_MAX_COUNT;
 
 /// A node's id, key and addresses in one word that can be copied.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, derive_more::Display)]
+#[display("{}", self.encode_string())]
 pub struct NodeTicket(pub Peer);
 
 /// Why a string is no node ticket.
@@ -43,12 +43,6 @@ impl Ticket for NodeTicket {
 
     fn decode_bytes(bytes: &[u8]) -> Result<Self, ParseError> {
         Ok(Self(postcard::from_bytes(bytes)?))
-    }
-}
-
-impl fmt::Display for NodeTicket {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.encode_string())
     }
 }
 
