@@ -1,7 +1,6 @@
 //! The users and roles that a node's settings declare, with their passwords read.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt;
 use std::path::PathBuf;
 
 use crate::{CLIENT_TOKEN_PREFIX, looks_like_client_token};
@@ -53,7 +52,8 @@ pub struct DeclaredRole {
 }
 
 /// A password with which a user can log in. It prints as nothing.
-#[derive(Clone, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq, derive_more::Debug)]
+#[debug("Password")]
 pub struct Password(String);
 
 /// Why a text is not a password. It never quotes the text.
@@ -87,11 +87,5 @@ impl Password {
     /// The password itself, to hash or verify it.
     pub fn expose(&self) -> &str {
         &self.0
-    }
-}
-
-impl fmt::Debug for Password {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Password")
     }
 }

@@ -40,7 +40,8 @@ pub struct Configured {
 }
 
 /// Looks up tokens and keys. Clones share it.
-#[derive(Clone, Default)]
+#[derive(Clone, Default, derive_more::Debug)]
+#[debug("AccessList")]
 pub struct AccessList(Arc<Inner>);
 
 #[derive(Default)]
@@ -183,12 +184,6 @@ impl AccessList {
             *known = (revision, clients.unwrap_or_default().into_iter().map(Arc::new).collect());
         }
         known.1.clone()
-    }
-}
-
-impl std::fmt::Debug for AccessList {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("AccessList")
     }
 }
 

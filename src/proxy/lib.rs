@@ -10,7 +10,8 @@ use hyper_util::client::proxy::matcher::Matcher;
 use url::Url;
 
 /// The value of a proxy variable, with the exceptions of `NO_PROXY`.
-#[derive(Clone)]
+#[derive(Clone, derive_more::Debug)]
+#[debug("{}", self)]
 pub struct Proxy {
     variable: String,
     url: Option<Url>,
@@ -80,12 +81,6 @@ impl fmt::Display for Proxy {
             Some(url) => write!(f, "the proxy {} in {}", url.origin().ascii_serialization(), self.variable),
             None => write!(f, "the proxy in {}", self.variable),
         }
-    }
-}
-
-impl fmt::Debug for Proxy {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        fmt::Display::fmt(self, f)
     }
 }
 

@@ -124,6 +124,8 @@ pub struct Found {
 }
 
 /// Accounts for the disk space of one data directory. If no file system is monitored, every change fits.
+#[derive(derive_more::Debug)]
+#[debug("Space({:?})", self.found())]
 pub struct Space(Option<Watched>);
 
 struct Watched {
@@ -326,12 +328,6 @@ impl Space {
         let Some(watched) = &self.0 else { return };
         let mut state = watched.lock();
         state.is_use_temporary |= !state.refusing && state.room.free_bytes < watched.recovered_mark(&state);
-    }
-}
-
-impl std::fmt::Debug for Space {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_tuple("Space").field(&self.found()).finish()
     }
 }
 

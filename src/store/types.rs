@@ -1,7 +1,5 @@
 //! The types that openraft is instantiated with.
 
-use std::fmt;
-
 use aspen_model::{KvError, NodeId, NodeInfo, Reply};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -18,15 +16,10 @@ openraft::declare_raft_types!(
 
 /// An encoded request. It is encoded once, where the client's request arrives, and shared from there
 /// to the log, the wire and the state machine, which decodes it.
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, derive_more::Display)]
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, derive_more::Display, derive_more::Debug)]
 #[display("{} B", _0.len())]
+#[debug("{} B", _0.len())]
 pub struct Proposal(pub Bytes);
-
-impl fmt::Debug for Proposal {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} B", self.0.len())
-    }
-}
 
 /// The result of applying an entry.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

@@ -9,7 +9,6 @@
 //!
 //! At most `SECRET_FILE_MAX_BYTES` are read.
 
-use std::fmt;
 use std::fs::{self, File};
 use std::io::{self, Read};
 use std::os::unix::fs::{FileTypeExt, MetadataExt};
@@ -24,7 +23,8 @@ use iroh::SecretKey;
 const SECRET_FILE_MAX_BYTES: u64 = 16 * 1024;
 
 /// A secret without the white space around it. It is never empty.
-#[derive(Clone, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq, derive_more::Debug)]
+#[debug("Secret")]
 pub struct Secret(String);
 
 impl Secret {
@@ -42,12 +42,6 @@ impl Secret {
     pub fn to_key(&self) -> Option<SecretKey> {
         let bytes = HEXLOWER.decode(text::encoded_word(&self.0).as_bytes()).ok()?;
         Some(SecretKey::from_bytes(&bytes.try_into().ok()?))
-    }
-}
-
-impl fmt::Debug for Secret {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Secret")
     }
 }
 

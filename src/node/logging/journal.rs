@@ -23,18 +23,13 @@ const PREFIX: &str = "ASPEN";
 type Common = Option<[(&'static str, u64); 2]>;
 
 /// Writes to the journal. Clones share everything.
-#[derive(Clone)]
+#[derive(Clone, derive_more::Debug)]
+#[debug("Journal")]
 pub(super) struct Journal {
     writer: Arc<Writer>,
     common: Arc<Mutex<Common>>,
     /// Only the writer's thread takes this lock.
     socket: Arc<Mutex<Socket>>,
-}
-
-impl fmt::Debug for Journal {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Journal")
-    }
 }
 
 impl Journal {

@@ -9,10 +9,10 @@
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
+use std::io;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard};
-use std::{fmt, io};
 
 use redb::{BackendError, StorageBackend};
 
@@ -26,6 +26,8 @@ const NOT_POISONED: &str = "no code panics while it holds this lock";
 type Block = Box<[u8]>;
 
 /// The file system.
+#[derive(derive_more::Debug)]
+#[debug("MemoryDisk({:?})", self.room())]
 pub struct MemoryDisk {
     names: Mutex<Names>,
     pool: Arc<Mutex<Pool>>,
@@ -89,12 +91,6 @@ impl MemoryDisk {
         let file = MemoryFile(Arc::new(RwLock::new(content)));
         names.files.insert(path.to_owned(), file.clone());
         Ok(file)
-    }
-}
-
-impl fmt::Debug for MemoryDisk {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("MemoryDisk").field(&self.room()).finish()
     }
 }
 
@@ -196,7 +192,8 @@ impl Disk for MemoryDisk {
 }
 
 /// An open file. Its blocks are freed when it has neither a name nor a reader.
-#[derive(Clone)]
+#[derive(Clone, derive_more::Debug)]
+#[debug("MemoryFile")]
 struct MemoryFile(Arc<RwLock<Content>>);
 
 struct Content {
@@ -214,12 +211,6 @@ impl MemoryFile {
 
     fn content_mut(&self) -> RwLockWriteGuard<'_, Content> {
         self.0.write().expect(NOT_POISONED)
-    }
-}
-
-impl fmt::Debug for MemoryFile {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("MemoryFile").finish_non_exhaustive()
     }
 }
 

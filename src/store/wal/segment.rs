@@ -3,7 +3,6 @@
 //! The replay at startup, the scrub and the offline checks all read and verify a segment write by write.
 //! Single entries are read by their location.
 
-use std::fmt;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -22,6 +21,8 @@ const READ_FIRST_BYTES: u64 = 4096;
 const READ_MAX_BYTES: u64 = 1024 * 1024;
 
 /// An open segment.
+#[derive(derive_more::Debug)]
+#[debug("segment {number} in {}", path.display())]
 pub(super) struct Segment {
     pub(super) number: u64,
     /// The file's length in bytes.
@@ -29,12 +30,6 @@ pub(super) struct Segment {
     pub(super) seed: u32,
     pub(super) path: PathBuf,
     pub(super) file: Arc<dyn DiskFile>,
-}
-
-impl fmt::Debug for Segment {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "segment {} in {}", self.number, self.path.display())
-    }
 }
 
 /// An intact write.

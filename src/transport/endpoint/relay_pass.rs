@@ -1,7 +1,5 @@
 //! What a node that holds a join ticket shows a relay, which does not know its key yet.
 
-use std::fmt;
-
 use aspen_model::{PublicKey, SecretHash};
 use data_encoding::HEXLOWER;
 use sha2::{Digest, Sha256};
@@ -14,7 +12,8 @@ const DOMAIN: &[u8] = b"aspen relay pass 1";
 
 /// Proves that the owner of a key holds a join ticket. It may cross the network in the clear: with another
 /// key it is worth nothing, and the ticket's secret cannot be told from it.
-#[derive(Clone, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq, derive_more::Debug)]
+#[debug("RelayPass")]
 pub struct RelayPass(String);
 
 impl RelayPass {
@@ -35,12 +34,6 @@ impl RelayPass {
     /// Whether what was shown is the pass of this key for one of these tickets.
     pub(crate) fn is_good(shown: &str, key: &PublicKey, tickets: &[SecretHash]) -> bool {
         tickets.iter().any(|hash| bool::from(Self::new(hash, key).0.as_bytes().ct_eq(shown.as_bytes())))
-    }
-}
-
-impl fmt::Debug for RelayPass {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("RelayPass")
     }
 }
 

@@ -1,6 +1,5 @@
 //! Tickets with which new nodes come into a cluster.
 
-use std::fmt;
 use std::str::FromStr;
 
 use aspen_model::{ClusterId, Peer, SecretHash};
@@ -19,7 +18,8 @@ pub const JOIN_TICKET_MEMBERS_MAX_COUNT: usize = 5;
 pub(crate) const CLIENT_TICKET_KIND: &str = "aspenclient";
 
 /// A secret that admits nodes, or a client. It is never printed but in its ticket.
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, derive_more::Debug)]
+#[debug("JoinSecret")]
 pub struct JoinSecret([u8; 32]);
 
 impl JoinSecret {
@@ -31,12 +31,6 @@ impl JoinSecret {
     /// What the cluster keeps of it. It is drawn at random, so nobody can guess it from its hash.
     pub fn hash(&self) -> SecretHash {
         SecretHash(Sha256::digest(self.0).into())
-    }
-}
-
-impl fmt::Debug for JoinSecret {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("JoinSecret")
     }
 }
 

@@ -4,8 +4,6 @@
 //! (RFC 8446, section 7.5). The exporter depends on the whole handshake, so a proof is valid on no other connection. The
 //! role keeps a callee from returning the caller's proof. The secret itself is never sent, and no key is derived from it.
 
-use std::fmt;
-
 use iroh::endpoint::{Connection, ConnectionState};
 use ring::hmac;
 use subtle::ConstantTimeEq;
@@ -14,7 +12,8 @@ use subtle::ConstantTimeEq;
 const EXPORTER_LABEL: &[u8] = b"EXPORTER-aspen-cluster-secret";
 
 /// The secret that all nodes of a cluster share.
-#[derive(Clone)]
+#[derive(Clone, derive_more::Debug)]
+#[debug("ClusterSecret")]
 pub struct ClusterSecret(hmac::Key);
 
 /// The sender of a proof. The numbers must stay stable.
@@ -59,12 +58,6 @@ impl ClusterSecret {
 
     pub(super) fn accepts(&self, proof: &[u8; 32], role: Role, binding: &Binding) -> bool {
         self.prove(role, binding).ct_eq(proof).into()
-    }
-}
-
-impl fmt::Debug for ClusterSecret {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("ClusterSecret")
     }
 }
 
