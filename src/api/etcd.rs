@@ -31,7 +31,6 @@ mod snapshot;
 mod waiters;
 mod watch;
 
-use std::ops::Deref;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -61,16 +60,9 @@ const LEADER_WAIT_MS: u64 = 3_000;
 const LEADER_POLL_INTERVAL_MS: u64 = 20;
 
 /// The handle to the API's shared state that each method gets.
-#[derive(Clone)]
+#[derive(Clone, derive_more::Deref)]
+#[deref(forward)]
 pub(crate) struct Etcd(pub(crate) Arc<Shared>);
-
-impl Deref for Etcd {
-    type Target = Shared;
-
-    fn deref(&self) -> &Shared {
-        &self.0
-    }
-}
 
 impl Shared {
     /// The service of this node. A backend without one serves nothing of this API.

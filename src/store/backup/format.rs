@@ -43,7 +43,7 @@ pub struct BackupHeader {
 }
 
 /// Why bytes are not a usable backup.
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, thiserror::Error, derive_more::From)]
 #[error("{}", describe(.0))]
 pub struct BackupError(BlockError);
 
@@ -53,12 +53,6 @@ fn describe(error: &BlockError) -> String {
             "the backup has format {found}, but this build reads only formats 1 to {known}: use the Aspen version that created it, or a newer one"
         ),
         other => other.of("backup"),
-    }
-}
-
-impl From<BlockError> for BackupError {
-    fn from(error: BlockError) -> Self {
-        Self(error)
     }
 }
 

@@ -26,7 +26,6 @@ mod views;
 mod within_space;
 
 use std::io;
-use std::ops::Deref;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -133,10 +132,12 @@ pub(crate) fn open_unchecked(
 }
 
 /// The store with the threads that work on it. Dropping it ends them and closes the store.
+#[derive(derive_more::Deref)]
 pub(crate) struct OpenStore {
     // The threads for checkpoints and defragmentation. Both stop before the store is closed.
     saver: Option<PeriodicWork>,
     shrinker: Option<PeriodicWork>,
+    #[deref]
     store: Arc<Store>,
     reads: Reads,
 }
@@ -210,14 +211,6 @@ impl OpenStore {
         let shrinker = start_periodic(&store, "state-shrink", Arc::default(), interval, Store::shrink_if_due)
             .map_err(StorageError::io("start the defragmentation thread for", &store.path))?;
         Ok(Self { saver: Some(saver), shrinker: Some(shrinker), store, reads: Reads::default() })
-    }
-}
-
-impl Deref for OpenStore {
-    type Target = Arc<Store>;
-
-    fn deref(&self) -> &Arc<Store> {
-        &self.store
     }
 }
 

@@ -80,18 +80,14 @@ pub struct Welcomed {
 }
 
 /// Why a member gave no answer.
+#[derive(derive_more::From)]
 enum NoAnswer {
     /// It runs release 9a7cb37.
     Legacy,
     /// No connection was made.
     Unreached(String),
+    #[from]
     Failed(String),
-}
-
-impl From<String> for NoAnswer {
-    fn from(reason: String) -> Self {
-        Self::Failed(reason)
-    }
 }
 
 /// Answers nodes that present a join ticket.

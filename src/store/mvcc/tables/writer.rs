@@ -1,6 +1,5 @@
 //! Writing to the tables, request by request.
 
-use std::ops::Deref;
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
@@ -20,7 +19,9 @@ const BLOCK_BYTES: usize = 16 * 1024;
 const WRITTEN_MAX_COUNT: usize = if cfg!(test) { 6 } else { 16 * 1024 };
 
 /// The only writer of the tables. A view that is taken from it sees all earlier writes, and no later ones.
+#[derive(derive_more::Deref)]
 pub(crate) struct TableWriter {
+    #[deref]
     tables: Tables,
     /// The rows that were written since the last [`Self::begin`], each with the number of its write.
     written: Vec<(Table, Bytes, u64)>,
@@ -58,14 +59,6 @@ impl Default for TableWriter {
     /// Empty tables, in memory alone.
     fn default() -> Self {
         Self::over(OnDisk::Nothing)
-    }
-}
-
-impl Deref for TableWriter {
-    type Target = Tables;
-
-    fn deref(&self) -> &Tables {
-        &self.tables
     }
 }
 
