@@ -366,17 +366,13 @@ pub(super) fn fault(error: Error) -> Fault {
         | Error::QueryParams(_)
         | Error::QueryReturnedNoRows(_)
         | Error::ConstraintViolation(_)
-        | Error::Transaction(_)
-            if reason.contains(NO_TABLES) =>
-        {
-            Fault::NoTables
+        | Error::Transaction(_) => {
+            if reason.contains(NO_TABLES) {
+                Fault::NoTables
+            } else {
+                Fault::Refused(KvError::Storage { reason })
+            }
         }
-        Error::PrepareStatement(_)
-        | Error::Sqlite(_)
-        | Error::QueryParams(_)
-        | Error::QueryReturnedNoRows(_)
-        | Error::ConstraintViolation(_)
-        | Error::Transaction(_) => Fault::Refused(KvError::Storage { reason }),
         _ => Fault::Unknown(reason),
     }
 }
