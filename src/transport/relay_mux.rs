@@ -21,10 +21,10 @@ mod link;
 mod stand_in;
 
 use std::collections::{BTreeMap, HashMap};
+use std::io;
 use std::net::Ipv4Addr;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
-use std::{fmt, io};
 
 use aspen_model::{NodeInfo, PublicKey};
 use hyper::HeaderMap;
@@ -52,6 +52,8 @@ const ROUTES_MAX_COUNT: usize = 1_024;
 const ROUTE_FRESH_MS: u64 = 500;
 
 /// An endpoint's relays. They are disconnected when this is dropped.
+#[derive(derive_more::Debug)]
+#[debug("RelayMux({url:?})")]
 pub(crate) struct RelayMux {
     own: EndpointId,
     url: RelayUrl,
@@ -205,12 +207,6 @@ impl RelayMux {
         let route = routes.get_mut(&peer).expect("it was there, or was just inserted");
         route.used_at = now;
         route
-    }
-}
-
-impl fmt::Debug for RelayMux {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("RelayMux").field("url", &self.url).finish_non_exhaustive()
     }
 }
 

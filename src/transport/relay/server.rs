@@ -13,7 +13,6 @@
 //!   is a network that may lose datagrams.
 
 use std::collections::HashMap;
-use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
@@ -81,6 +80,8 @@ impl RelayServer {
 }
 
 /// Decides who may use the relay, and knows who does.
+#[derive(derive_more::Debug)]
+#[debug("RelayAccess({clients:?})")]
 struct RelayAccess {
     endpoint: Arc<NodeEndpoint>,
     reader: Option<StateReader>,
@@ -93,12 +94,6 @@ struct RelayClient {
     id: EndpointId,
     /// The pass that it showed.
     shown: Option<String>,
-}
-
-impl fmt::Debug for RelayAccess {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("RelayAccess").field("clients", &self.clients).finish_non_exhaustive()
-    }
 }
 
 impl AccessControl for RelayAccess {

@@ -5,7 +5,6 @@
 //! - Each request has a stream of its own, is sent once, and ends within `CLIENT_ATTEMPT_TIMEOUT_MS`.
 
 use std::collections::HashMap;
-use std::fmt;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
@@ -44,7 +43,8 @@ pub struct DirectEndpoint {
 }
 
 /// A connection to the client port of one node. Clones share it, and it closes with the last one.
-#[derive(Clone)]
+#[derive(Clone, derive_more::Debug)]
+#[debug("DirectConnection({:?})", self.node_id())]
 pub struct DirectConnection {
     member: Arc<Member>,
     /// The connection ends with its endpoint.
@@ -161,12 +161,6 @@ impl DirectConnection {
                 PostError::NoReply(closed.map_or_else(|| error.to_string(), |closed| closed.to_string()))
             })
         })
-    }
-}
-
-impl fmt::Debug for DirectConnection {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("DirectConnection").field("node_id", &self.node_id()).finish_non_exhaustive()
     }
 }
 
