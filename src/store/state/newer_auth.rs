@@ -16,7 +16,9 @@ use crate::mvcc::table::Table;
 use crate::mvcc::tables::{TableWriter, Tables};
 
 /// All users, roles and clients of a committed state. It is sent, so it must stay stable.
-#[derive(Clone, Serialize, Deserialize)]
+#[derive(Clone, Serialize, Deserialize, derive_more::Debug)]
+// The rows hold the key for tokens and the hashes of passwords.
+#[debug("AuthCopy({mark:?})")]
 pub struct AuthCopy {
     /// The rows are at least as new as this.
     mark: AuthMark,
@@ -36,13 +38,6 @@ impl AuthCopy {
     /// The length of its rows.
     pub fn bytes(&self) -> usize {
         self.rows.iter().map(|(key, sealed)| key.len() + sealed.len()).sum()
-    }
-}
-
-/// The rows hold the key for tokens and the hashes of passwords.
-impl std::fmt::Debug for AuthCopy {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("AuthCopy").field("mark", &self.mark).finish_non_exhaustive()
     }
 }
 
