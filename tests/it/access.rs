@@ -1,14 +1,18 @@
 //! Access to a cluster: tunnels, rights, tokens, certificates and the audit log.
 
+mod administration;
 mod audit;
 mod connect;
 mod declared;
 mod local_node;
 mod logs;
+mod permission_ranges;
 mod remedies;
+mod revocation;
 mod rights;
 mod sockets;
 mod tls;
+mod unauthenticated_peers;
 
 use std::io::{ErrorKind, Read};
 use std::net::{SocketAddr, TcpStream};

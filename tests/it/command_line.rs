@@ -3,8 +3,10 @@
 mod arguments;
 mod etcd_habits;
 mod everyday;
+mod long_commands;
 mod members;
 mod secrets;
+mod shell;
 mod suggestions;
 mod users;
 mod waiting;

@@ -1,8 +1,11 @@
-//! Programs that were written against a release keep working. `releases.rs` has the same promise for stored data.
+//! Programs that were written against a release keep working, and the data that it stored stays readable.
 
 mod behaviour;
 mod examples;
 mod interface;
+mod legacy_library;
+mod legacy_protocols;
+mod releases;
 
 use std::fs;
 use std::path::Path;

@@ -70,3 +70,9 @@ pub fn noise(number: usize, bytes: usize) -> String {
     let start = number % LETTERS.len();
     LETTERS.repeat((start + bytes).div_ceil(LETTERS.len()))[start..start + bytes].to_owned()
 }
+
+/// Waits for a fixed time, for tests which show that something does not happen within it.
+pub fn let_pass(time: Duration) {
+    let until = Instant::now() + time;
+    wait_until("the time has passed", || Instant::now() >= until);
+}

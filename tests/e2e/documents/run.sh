@@ -5,7 +5,7 @@
 #   tests/e2e/documents/run.sh DOCUMENT...     these
 #
 # What is run are their `console` blocks (tests/e2e/documents/run.py has the rules). docs/http-*.md are run by
-# tests/it/http_docs.rs, and docs/cluster-smoke.md is what scripts/aspen-cluster-smoke.sh does. Commands on several
+# tests/it/documentation/http_api.rs, and docs/cluster-smoke.md is what scripts/aspen-cluster-smoke.sh does. Commands on several
 # machines are run in network namespaces. What is left out is said, with the reason.
 # Nodes get a network namespace of their own where one can be made (by root, or where users may have namespaces),
 # because documents name fixed ports; elsewhere the ports 2379, 2381 and 4600 to 4625 must be free, and there are no further machines.

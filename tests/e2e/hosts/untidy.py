@@ -22,7 +22,7 @@ BRIDGES = {
     for index in range(20)
 }
 
-SLOW_SYNCS_SOURCE = Path(__file__).parents[2] / "it/life/slow_syncs.c"
+SLOW_SYNCS_SOURCE = Path(__file__).parents[2] / "it/membership/slow_syncs.c"
 SLOW_SYNCS_LIBRARY = "/usr/lib/slow-syncs.so"
 NODE_URL = "http://127.0.0.1:4600"
 UNIT = """\

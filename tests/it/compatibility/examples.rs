@@ -6,7 +6,7 @@
 use serde_json::Value;
 
 use super::of_each_release;
-use crate::http_docs::{matches, replay};
+use crate::documentation::http_api::{matches, replay};
 
 /// Fields whose text is for people.
 const PROSE: [&str; 4] = ["message", "action", "detail", "reason"];

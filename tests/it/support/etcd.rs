@@ -8,7 +8,7 @@ use tempfile::TempDir;
 
 use super::node::free_tcp_port;
 use super::{skipped, wait_until};
-use crate::etcd_snapshot::is_installed;
+use crate::backup::etcd_snapshot::is_installed;
 
 pub struct Etcd {
     pub dir: TempDir,

@@ -226,7 +226,7 @@ async fn import_logs_in_and_brings_users_and_roles_without_passwords() {
     source.put("secret", "value");
     source.post("/v3/auth/role/add", &json!({"name": "writer"})).ok();
     source.post("/v3/auth/role/grant", &json!({"name": "writer", "perm": perm})).ok();
-    crate::backup::close(source, "right");
+    crate::backup::full::close(source, "right");
     let import = |password: &str| {
         fs::write(&file, password).unwrap();
         fs::set_permissions(&file, Permissions::from_mode(0o600)).unwrap();

@@ -7,11 +7,11 @@ use std::process::{Command, Stdio};
 use crate::support::cluster::Cluster;
 use crate::support::node::{Node, coverage_file};
 
-const SNAPSHOT: &[u8] = include_bytes!("../fixtures/etcd/3.5.30.db");
+const SNAPSHOT: &[u8] = include_bytes!("../../fixtures/etcd/3.5.30.db");
 
 /// Written as a stream, with the sizes after the content, as Go's archive/zip does it.
-const ZIPPED: &[u8] = include_bytes!("../fixtures/etcd/3.5.30.db.zip");
-const TWO_FILES: &[u8] = include_bytes!("../fixtures/etcd/two-files.zip");
+const ZIPPED: &[u8] = include_bytes!("../../fixtures/etcd/3.5.30.db.zip");
+const TWO_FILES: &[u8] = include_bytes!("../../fixtures/etcd/two-files.zip");
 
 /// Runs a command in the cluster's directory, and checks its exit code and a part of its output.
 fn expect(node: &Node, line: &str, mut input: impl Read, code: i32, part: &str) {

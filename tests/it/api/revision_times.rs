@@ -6,7 +6,7 @@ use aspen_model::ClusterVersion;
 use aspen_model::clock::{now_ms, whole_second_ms};
 use serde_json::{Value, json};
 
-use crate::clock::{Clock, add_users, log_in};
+use crate::availability::clock_jumps::{Clock, add_users, log_in};
 use crate::support::bearer::{headers, post, text};
 use crate::support::cluster::Cluster;
 use crate::support::http::request;

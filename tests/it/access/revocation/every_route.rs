@@ -10,7 +10,7 @@ use prost::Message;
 use serde_json::json;
 
 use super::Guarded;
-use crate::lagging::{stop_entries, three};
+use crate::availability::lagging_member::{stop_entries, three};
 use crate::support::bearer::{headers, post, text};
 use crate::support::grpc_call;
 use crate::support::http::{connect, request};

@@ -26,11 +26,11 @@ use crate::support::node::{Node, free_tcp_port};
 use crate::support::tunnel::{aspen, keygen};
 
 #[allow(dead_code, reason = "its `main` is for `cargo run --example`")]
-#[path = "../fixtures/programs-9a7cb37/client.rs"]
+#[path = "../../fixtures/programs-9a7cb37/client.rs"]
 mod client_example;
 
 #[allow(dead_code, reason = "its `main` is for `cargo run --example`")]
-#[path = "../fixtures/programs-9a7cb37/iroh_client.rs"]
+#[path = "../../fixtures/programs-9a7cb37/iroh_client.rs"]
 mod iroh_example;
 
 fn key(text: &'static str) -> Key {

@@ -61,7 +61,7 @@ fn a_node_is_ready_only_while_it_serves() {
 
 /// Runs the unit's `ExecReload` lines as systemd does, and returns whether all of them succeed.
 fn unit_reloads(node: &Node, dir: &Path) -> bool {
-    let unit = include_str!("../../../nixos/units/aspen.service")
+    let unit = include_str!("../../../../nixos/units/aspen.service")
         .replace("%t/aspen", dir.to_str().unwrap())
         .replace("$MAINPID", &node.pid().to_string())
         .replace("/bin/kill", "kill")

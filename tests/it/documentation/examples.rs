@@ -14,15 +14,15 @@ use crate::support::eventually;
 use crate::support::node::{Node, free_tcp_port, free_udp_port};
 
 #[allow(dead_code, reason = "its `main` is for `cargo run --example`")]
-#[path = "../../examples/client.rs"]
+#[path = "../../../examples/client.rs"]
 mod client;
 
 #[allow(dead_code, reason = "it names a fixed port, so it is only compiled")]
-#[path = "../../examples/hello.rs"]
+#[path = "../../../examples/hello.rs"]
 mod hello;
 
 #[allow(dead_code, reason = "its `main` is for `cargo run --example`")]
-#[path = "../../examples/recipes.rs"]
+#[path = "../../../examples/recipes.rs"]
 mod recipes;
 
 /// Time after which a recipe counts as hanging.

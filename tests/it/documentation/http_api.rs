@@ -92,8 +92,8 @@ pub fn replay(document: &str) -> Vec<(Example, String)> {
 
 #[test]
 fn every_example_of_the_http_documentation_gives_the_reply_that_it_shows() {
-    let keys = include_str!("../../docs/http-api.md");
-    for (example, reply) in replay(&[keys, include_str!("../../docs/http-admin.md")].concat()) {
+    let keys = include_str!("../../../docs/http-api.md");
+    for (example, reply) in replay(&[keys, include_str!("../../../docs/http-admin.md")].concat()) {
         let (page, line) = match example.line.saturating_sub(keys.lines().count()) {
             0 => ("http-api", example.line),
             line => ("http-admin", line),

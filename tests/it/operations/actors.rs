@@ -9,7 +9,7 @@ use crate::support::node::Node;
 use crate::support::{eventually, wait_until};
 
 #[allow(dead_code, reason = "its `main` is for `cargo run --example`")]
-#[path = "../../examples/actors.rs"]
+#[path = "../../../examples/actors.rs"]
 mod example;
 
 #[tokio::test]

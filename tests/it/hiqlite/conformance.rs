@@ -12,7 +12,7 @@ use crate::support::node::Node;
 
 /// Where the table stands.
 const DOCUMENT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/docs/backends.md");
-const TABLE_BEGINS: &str = "<!-- made by tests/it/conformance.rs -->\n";
+const TABLE_BEGINS: &str = "<!-- made by tests/it/hiqlite/conformance.rs -->\n";
 
 /// One request, and what it tries.
 struct Case {

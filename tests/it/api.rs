@@ -1,0 +1,9 @@
+//! What clients get from the HTTP and gRPC APIs, and how they find a node and stay connected to it.
+
+mod connections;
+mod discovery;
+mod etcd_clients;
+mod large_requests;
+mod revision_times;
+mod transactions;
+mod watches;

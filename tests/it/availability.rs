@@ -1,0 +1,5 @@
+//! A cluster serves its clients while members die, fall behind or have a wrong clock.
+
+pub mod clock_jumps;
+mod failover;
+pub mod lagging_member;

@@ -1,0 +1,5 @@
+//! Members reach each other across hosts, slow links and relays.
+
+mod hosts;
+mod message_counts;
+mod relay;
