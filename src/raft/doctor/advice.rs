@@ -8,6 +8,8 @@ use super::topology::{Node, Occupant, Topology};
 const CHANGE_CODES: [&str; 4] =
     ["membership_changes", "membership_waits", "member_diverged", "declared_not_member"];
 
+const CONFLICT_ACTION: &str = "it is running, so keep it and its data. If copies of machines run, as in a restore drill, stop all copies first. Then follow `aspen status` on that member and on this node";
+
 /// The setting that lists the members. A cluster that was formed with tickets has none.
 fn setting(topology: &Topology<'_>) -> Option<&'static str> {
     topology.voters().filter_map(Node::declaration).find_map(Declaration::setting)
@@ -51,6 +53,8 @@ pub(super) fn bring_back(topology: &Topology<'_>, node: &Node<'_>) -> String {
     let setting = setting(topology).filter(|_| !is_reported(&["member_not_declared"]));
     let first = match (node.occupant(), setting) {
         (None, _) => "start it, or check its network",
+        // A copy has the ID of its original, so a removal could hit the healthy one of the two.
+        (Some(Occupant::Conflicting), _) => return CONFLICT_ACTION.to_owned(),
         (Some(Occupant::OtherKey), None) => {
             "if that is its machine, join it again with an empty data directory and a ticket from `aspen ticket new`"
         }
@@ -66,4 +70,50 @@ pub(super) fn bring_back(topology: &Topology<'_>, node: &Node<'_>) -> String {
         None => format!("run `aspen member remove {id}` and add another"),
     };
     format!("{first}. If it is permanently lost and the others have a quorum, {replace}")
+}
+
+#[cfg(test)]
+mod tests {
+    use aspen_model::{Member, Role};
+
+    use super::*;
+
+    fn advice_for(reason: &str) -> String {
+        let member = Member {
+            node_id: NodeId(3),
+            role: Role::Follower,
+            public_key: None,
+            addresses: Vec::new(),
+            relay_url: None,
+            http_addr: None,
+            backend: None,
+            matched_index: None,
+            last_heard_ms: None,
+            supports_version: None,
+            name: None,
+        };
+        let node = Node {
+            member: &member,
+            report: None,
+            reason: Some(reason),
+            clock: None,
+            is_behind_leader: false,
+        };
+        let topology = Topology { nodes: vec![node], joint_voters: &[] };
+        bring_back(&topology, &topology.nodes[0])
+    }
+
+    #[test]
+    fn a_running_member_in_conflict_is_neither_started_nor_removed() {
+        for reason in [
+            "node 3 may hold committed writes that its cluster lacks. `aspen status` on it says what to do",
+            "nodes 3 and 1 have committed different writes",
+            "another process of node 1 still runs, so one of the two is a copy",
+        ] {
+            let advice = advice_for(reason);
+            assert!(advice.contains("stop all copies first"), "{advice}");
+            assert!(!advice.contains("start it") && !advice.contains("member remove"), "{advice}");
+        }
+        assert!(advice_for("timeout").starts_with("start it"));
+    }
 }

@@ -35,10 +35,15 @@ pub(super) enum Occupant {
     OtherKey,
     /// A process with its key that does not talk to this node.
     Refusing,
+    /// The member's process has another history than this node, or one of the two runs beside a copy of itself.
+    Conflicting,
 }
 
 /// The words by which the transport reports each. A waiting machine of an older version offers no protocol.
-const OCCUPANTS: [(&str, Occupant); 6] = [
+const OCCUPANTS: [(&str, Occupant); 9] = [
+    ("may hold committed writes", Occupant::Conflicting),
+    ("have committed different writes", Occupant::Conflicting),
+    ("one of the two is a copy", Occupant::Conflicting),
     ("waits for a new node ID", Occupant::Waiting),
     ("doesn't support any known protocol", Occupant::Waiting),
     ("another key answers", Occupant::OtherKey),
