@@ -5,7 +5,9 @@
 //!
 //! # Invariants
 //! - What this node holds is read before the other node's entry is looked up, so a log that grows meanwhile shows no conflict.
-//! - No lock is held across a wait for the disk or for a peer.
+//! - The state machine's lock is never held across a wait for the disk or for a peer. The compiler checks this, because the
+//!   futures must be `Send`.
+//! - An excluded node accepts no peer, and keeps its stage until it restarts.
 
 mod inbound;
 mod upkeep;
@@ -401,8 +403,14 @@ impl Guard {
     async fn step_with(&self, own: &Own, event: Event<'_>) -> Option<Action> {
         let actions = {
             let mut machine = self.lock();
+            let earlier = machine.stage();
             let actions = machine.step(own, event);
             let stage = machine.stage();
+            if earlier.is_excluded() {
+                assert_eq!(stage, earlier, "an excluded node keeps its stage until it restarts");
+                let accepts = actions.iter().any(|it| matches!(it, Action::Answer(Verdict::Accept, _)));
+                assert!(!accepts, "an excluded node accepts no peer");
+            }
             self.parts.freshness.gate.set_stage(&self.parts.raft, stage);
             self.stages.send_if_modified(|(before, _)| std::mem::replace(before, stage) != stage);
             actions
