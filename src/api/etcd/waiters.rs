@@ -119,6 +119,9 @@ impl Etcd {
     }
 
     /// Writes a client's key. A client that has it in the queue already keeps its place.
+    ///
+    /// If the outcome of the put is unknown, the key may stay in the queue, as in etcd. Deleting it would be unsafe, because an
+    /// earlier call or a retry with the same lease may hold the lock by that key.
     async fn enter(
         self,
         credentials: Credentials,
