@@ -1,8 +1,8 @@
 //! Works out from the members' reports which failures the cluster survives, and what to change.
 //!
-//! `aspen doctor`, the console and the gauge all show the result of [`diagnose`]. It needs no leader, and calls no node.
-//! `topology` answers whether a quorum is left after a loss, and `findings` explains why not. It adds the findings that
-//! members report, among them those of the leader's reconciler.
+//! `aspen doctor`, the console and the gauge all show the result of [`diagnose`], which needs no leader and calls no node.
+//! `topology` computes whether a quorum is left after a loss. `findings` lists the problems, including those that the members and
+//! the leader's reconciler report.
 
 mod advice;
 mod declarations;
@@ -68,7 +68,7 @@ pub fn diagnose(
     }
 }
 
-/// The part of a member's report that its status has.
+/// Builds a member's report from its status. Fields that the status lacks stay empty.
 pub fn report_of(status: ClusterStatus) -> NodeReport {
     NodeReport {
         version: env!("CARGO_PKG_VERSION").to_owned(),

@@ -1,7 +1,8 @@
 //! Drives the state machine that keeps a cluster to one history ([`aspen_membership::history`]).
 //!
-//! It reads what this node holds, passes that to the state machine with each event, and carries out the actions. The transport
-//! and the simulated network call it for each hello and statement, and before each of Raft's messages (`inbound`).
+//! The guard reads this node's log positions and Raft's metrics, passes them to the state machine with each event, and carries out
+//! the actions. The transport and the simulated network call the guard for each hello and statement, and before each of Raft's
+//! messages (`inbound`).
 //!
 //! # Invariants
 //! - What this node holds is read before the other node's entry is looked up, so a log that grows meanwhile shows no conflict.
@@ -58,7 +59,7 @@ pub trait Wire: Send + Sync {
     /// Whether a key is a member's or a declared one.
     fn admits(&self, key: &PublicKey) -> bool;
 
-    /// Says how far this process has got, and returns the furthest that the member has heard of it.
+    /// Reports this process's durable position to a member. Returns the furthest position that the member knows of this node.
     async fn tell(&self, member: NodeId, boot: u64, reached: Reached) -> Option<Reached>;
 
     /// Has a leader or a candidate compare this node's entries with its own.
@@ -68,11 +69,11 @@ pub trait Wire: Send + Sync {
 /// The node's storage, as its introductions describe it.
 #[derive(Clone)]
 pub struct OpenedStorage {
-    /// The state, which has the data directories that members are known by.
+    /// The state, which records the incarnation of each member's data directory.
     pub reader: StateReader,
     /// The durable position when this process started.
     pub found: Reached,
-    /// The log, which has the position since.
+    /// The log, which has the current durable position.
     pub log: DiskLogReader,
 }
 
@@ -80,15 +81,15 @@ pub struct OpenedStorage {
 pub struct GuardParts {
     /// The node's identity, and what it has stored about others.
     pub metadata: Metadata,
-    /// Its log and its state.
+    /// The node's log and state.
     pub storage: OpenedStorage,
-    /// The random number of this process.
+    /// The boot ID, a random number that identifies this process.
     pub boot: u64,
     /// The newest cluster version that its build supports.
     pub supports: ClusterVersion,
     /// Raft, which was started with [`RaftSettings::is_guarded`](crate::consensus::start::RaftSettings::is_guarded).
     pub raft: RaftHandle,
-    /// What it knows of its leader.
+    /// What the node knows about its leader.
     pub freshness: Arc<Freshness>,
     /// Raft's timings.
     pub timings: RaftTimings,
@@ -101,17 +102,17 @@ pub struct GuardParts {
 /// What the network knows about a node that introduces itself.
 #[derive(Clone, Copy, Debug)]
 pub struct Caller {
-    /// Its key.
+    /// The caller's public key.
     pub key: PublicKey,
-    /// The ID under which that is admitted.
+    /// The node ID under which the key is admitted.
     pub admitted: Option<NodeId>,
     /// Whether an earlier connection of the key is still open.
     pub is_connected: bool,
-    /// It made its introduction after this moment.
+    /// The caller wrote its introduction after this moment.
     pub began: Instant,
 }
 
-/// See the module.
+/// Keeps this node from voting, serving or replicating with a rolled-back or diverged history.
 pub struct Guard {
     parts: GuardParts,
     history: History,
@@ -126,7 +127,7 @@ pub struct Guard {
 }
 
 impl Guard {
-    /// Puts what the node has stored into effect. It must not have answered peers or clients yet.
+    /// Creates the guard, and applies the stored proofs. The node must not have answered peers or clients yet.
     pub fn new(parts: GuardParts) -> Arc<Self> {
         let GuardParts { metadata, storage, timings, raft, freshness, .. } = &parts;
         let history = History::new(storage.log.clone(), storage.reader.clone());
@@ -155,7 +156,7 @@ impl Guard {
         &self.history
     }
 
-    /// This node's part in its cluster.
+    /// The stage that decides whether this node votes and serves.
     pub fn stage(&self) -> Stage {
         self.stages.borrow().0
     }
@@ -214,7 +215,7 @@ impl Guard {
     /// Stores that this node is no longer diverged. It stays excluded until it starts again.
     ///
     /// # Errors
-    /// Those of the disk.
+    /// The metadata could not be written.
     pub async fn end_divergence(&self) -> io::Result<()> {
         let _turn = self.storing.lock().await;
         self.lock().end_divergence();
@@ -228,7 +229,7 @@ impl Guard {
         self.step(Event::Copy).await;
     }
 
-    /// What this node says about itself. `response` is what it makes of the node that it answers.
+    /// Builds this node's introduction. If it answers another node's introduction, `response` is the result of checking that one.
     pub fn introduce(&self, response: Option<Response>) -> BoxFuture<'_, Introduction> {
         Box::pin(async move {
             let (committed, own) = (self.committed().await, self.own());
@@ -236,7 +237,7 @@ impl Guard {
         })
     }
 
-    /// Takes the introduction of a member, or of a machine that the settings name.
+    /// Checks the introduction of a member, or of a machine that the settings name.
     pub fn meet<'a>(
         &'a self,
         caller: Caller,
@@ -264,7 +265,7 @@ impl Guard {
     /// [`Self::meet`] for a hello, after which a connection carries Raft's messages.
     ///
     /// # Errors
-    /// Why it must not.
+    /// The reason why the connection is refused.
     pub async fn greet(&self, caller: Caller, other: &Introduction) -> Result<Response, Refusal> {
         let (verdict, response) = self.meet(caller, other).await;
         if let Err(Refusal::OtherCluster { theirs, .. }) = verdict {
@@ -275,7 +276,8 @@ impl Guard {
         Ok(response)
     }
 
-    /// Whether no proof has come since the last accepted hello of a key. Its connection may not have been open to be closed.
+    /// Whether the last accepted hello of a key is still valid. A new proof closes only open connections, and so misses a
+    /// connection that was still being set up.
     pub fn still_accepts(&self, key: &PublicKey) -> bool {
         self.lock().still_accepts(key)
     }
@@ -290,7 +292,7 @@ impl Guard {
         self.step(Event::Refused(by)).await;
     }
 
-    /// Notes how far a member has got, and returns the furthest that it has said.
+    /// Records a member's durable position, and returns the furthest position that the member has reported.
     pub async fn hear_reached(&self, key: PublicKey, boot: u64, reached: Reached) -> Reached {
         match self.step(Event::Told { key, boot, reached }).await {
             Some(Action::Remind(furthest)) => furthest,
@@ -308,23 +310,23 @@ impl Guard {
         self.lock().asks_all()
     }
 
-    /// Whether it must include this member although that is connected.
+    /// Whether a round of questions must include this member even if it is connected.
     pub fn is_untold(&self, key: &PublicKey) -> bool {
         let machine = self.lock();
         machine.asks_all() || machine.is_untold(key)
     }
 
-    /// Begins the next round early.
+    /// Begins the next round of questions early.
     pub fn ask_now(&self) {
         self.ask.notify_one();
     }
 
-    /// Waits for a reason to do that.
+    /// Waits until [`Self::ask_now`] is called.
     pub async fn is_to_ask(&self) {
         self.ask.notified().await;
     }
 
-    /// Sets what a recovery means for this node, and returns what it meant before.
+    /// Sets the stage of the check whether a recovery has replaced this node's cluster. Returns the previous stage.
     pub fn set_recovery(&self, mut stage: recovery::watch::Stage) -> recovery::watch::Stage {
         self.stages.send_if_modified(|(_, recovery)| {
             std::mem::swap(recovery, &mut stage);
@@ -343,7 +345,7 @@ impl Guard {
         self.step(Event::Removed(is_removed)).await;
     }
 
-    /// Whether they did before this process started, and no node has accepted it since.
+    /// Whether the members rejected this node as removed before this process started, and no hello has succeeded since.
     pub(crate) fn was_removed(&self) -> bool {
         self.hellos.load(Ordering::Acquire) == 0 && self.lock().proofs().is_removed
     }
@@ -364,7 +366,8 @@ impl Guard {
             };
         let recorded = reader.admitted().unwrap_or_default();
         let known = recorded.iter().find(|(id, known)| (*id, known.public_key) == (other.node_id, key));
-        // Until the state has any member, the bootstrap has them, for its own cluster.
+        // Until the state records a member, the incarnations come from the bootstrap agreement, unless the peer is of another
+        // cluster.
         let founding = metadata.founding().filter(|founding| {
             recorded.is_empty() && other.cluster_id.is_none_or(|theirs| theirs == founding.cluster_id)
         });
@@ -425,7 +428,8 @@ impl Guard {
         for action in actions {
             match action {
                 Action::Store if self.stage().is_excluded() => drop(self.store().await),
-                // A witness whose disk hangs or fails must still tell the other node, which stores the proof too.
+                // The write is not awaited: a witness with a failing disk must still send the proof to the other node, which stores
+                // it too.
                 Action::Store => drop(self.store()),
                 Action::Disconnect(_) => {}
                 Action::Ask => self.ask_now(),
@@ -441,7 +445,7 @@ impl Guard {
         answer
     }
 
-    /// Writes the proofs in a task, which outlasts its caller. If that fails, they hold in memory, and the upkeep tries again.
+    /// Writes the proofs in a task that outlasts its caller. If the write fails, the proofs still apply, and `upkeep` retries it.
     fn store(&self) -> JoinHandle<()> {
         let (storing, machine) = (self.storing.clone(), self.machine.clone());
         let metadata = self.parts.metadata.clone();

@@ -1,12 +1,12 @@
-//! What a data directory knows about itself: whose it is, which cluster it belongs to, whom it knew.
+//! The identity of a data directory: its node, its cluster and the peers that it has known.
 //!
-//! Node id and key belong to a directory for good, and the cluster id is adopted once. It must never
-//! let a directory be opened as another node: its votes and its log would count for the wrong one.
+//! A directory's node ID and key are permanent, and its cluster ID is adopted once. A directory must never be opened as another
+//! node, because its votes and its log would then count for that node.
 //!
 //! # Invariants
 //! - Each change is on disk before its call returns. Calls block for one small transaction.
 //! - At most `PEERS_MAX_COUNT` peers are kept.
-//! - The format's version stands here for the whole directory; a newer one is refused.
+//! - The format version of the whole directory is stored here. A newer format is refused.
 
 mod assignment;
 mod error;
@@ -41,20 +41,19 @@ use crate::format::record;
 /// Page cache of a database that fits into a few pages.
 pub const METADATA_CACHE_BYTES: usize = 1024 * 1024;
 
-/// Peers that are remembered across restarts. It is far more than any cluster has; a list of strangers must
-/// not fill a disk.
+/// The number of peers that are stored. It is far more than any cluster has, and keeps unknown peers from filling the disk.
 pub const PEERS_MAX_COUNT: usize = 1_024;
 
-/// Starts whose numbers are remembered. Each hello carries them all.
+/// The number of boot IDs that are stored. Each hello carries them all.
 const BOOTS_MAX_COUNT: usize = 256;
 
-/// The format of a data directory that this program creates or migrates.
+/// The format of a data directory that this build creates or migrates.
 ///
 /// Both releases 9a7cb37 and 7a7473f wrote 1. A directory of the first is migrated ([`crate::legacy`]). One of the second
 /// keeps its number, so that an upgrade can be rolled back until the cluster's version rises.
 const FORMAT: u32 = 2;
 
-/// One of the keys below to a sealed value, for good. Must stay stable.
+/// Maps each of the keys below to a value with a checksum. Must stay stable.
 const METADATA: TableDefinition<&str, &[u8]> = TableDefinition::new("metadata");
 /// The id of a directory whose node has not joined its cluster yet. No node has it.
 const UNNAMED: NodeId = NodeId(0);
@@ -71,11 +70,11 @@ const INCARNATION: &str = "incarnation";
 const CLUSTER_ID: &str = "cluster_id";
 /// A list of `(NodeId, NodeInfo)`. Must stay stable.
 const PEERS: &str = "peers";
-/// A list of `PublicKey`, once a membership was known; who was a member longest ago comes first. Must stay stable.
+/// The `PublicKey` of each past or present member, the least recent first. Must stay stable.
 const ONCE_MEMBERS: &str = "once_members";
-/// A `Founding`, once agreed to. Must stay stable.
+/// A `Founding`, once the node has agreed to a bootstrap. Must stay stable.
 const FOUNDING: &str = "founding";
-/// `true`, where a cluster has allotted the node id. Must stay stable.
+/// `true`, if a cluster has assigned the node ID. Must stay stable.
 const CAME_IN: &str = "came_in";
 /// A [`Roster`], if the node has had `initial_cluster`. Must stay stable.
 const ROSTER: &str = "roster";
@@ -84,7 +83,7 @@ const ROSTER: &str = "roster";
 const STARTS: &str = "starts";
 /// A list of `u64`, see [`Metadata::boots`]. Must stay stable.
 const BOOTS: &str = "boots";
-/// A list of `(PublicKey, Process)`: the last process of each other node, and how far it had got. Must stay stable.
+/// A list of `(PublicKey, Process)`: the last process of each other node, with its durable position. Must stay stable.
 const PROCESSES: &str = "processes";
 /// A list of [`Voucher`]. Releases before 0.1.3 ignore it. Must stay stable.
 const VOUCHERS: &str = "vouchers";
@@ -93,15 +92,15 @@ const PROOFS: &str = "proofs";
 /// The number of a start, and the `WindowTimer` that it has saved. Releases before 0.1.3 ignore it. Must stay stable.
 const WINDOW: &str = "window";
 
-/// A [`Recovery`], while one is under way. Must stay stable.
+/// A [`Recovery`], while one is in progress. Must stay stable.
 const RECOVERY: &str = "recovery";
 
-/// A cluster that is being made of this node, out of one that lost its quorum.
+/// A recovery in progress, which makes a new cluster of this node after the old cluster has lost its quorum.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Recovery {
     /// The lost cluster.
     pub from: Option<ClusterId>,
-    /// The new one.
+    /// The new cluster.
     pub to: ClusterId,
 }
 
@@ -117,12 +116,12 @@ struct Inner {
     node_id: NodeId,
     public_key: PublicKey,
     incarnation: u64,
-    /// Held while a change is written. Who asks what is known does not wait for that: the disk may hang.
+    /// This lock is held while a change is written. Readers never take it, because the disk may hang.
     writing: Mutex<()>,
     changing: Mutex<Changing>,
 }
 
-/// What is known later than at the first start.
+/// The values that can change while the metadata is open.
 #[derive(Debug, Default)]
 struct Changing {
     cluster_id: Option<ClusterId>,
@@ -141,18 +140,18 @@ struct Changing {
 }
 
 impl Metadata {
-    /// Opens the metadata of a data directory, or makes it: as node 1, unless told otherwise.
+    /// Opens or creates the metadata of a data directory. A new directory gets `node_id`, or 1 by default.
     ///
     /// # Errors
-    /// The directory is another node's, another key's, of a newer format, or damaged.
+    /// The directory belongs to another node or key, has a newer format, or is corrupt.
     pub fn open(dir: &Path, node_id: Option<NodeId>, public_key: PublicKey) -> Result<Self, MetadataError> {
         Self::open_on(&RealDisk, dir, node_id, public_key)
     }
 
-    /// The same on any disk.
+    /// Like [`Self::open`], on the given disk.
     ///
     /// # Errors
-    /// The same.
+    /// Those of [`Self::open`].
     pub fn open_on(
         disk: &dyn Disk,
         dir: &Path,
@@ -177,7 +176,7 @@ impl Metadata {
         Ok(Self(Arc::new(inner)))
     }
 
-    /// Opens metadata that must be there, whoever's it is.
+    /// Opens existing metadata without checking its node ID or key.
     pub(super) fn open_existing(dir: &Path) -> Result<Self, MetadataError> {
         let path = dir.join(METADATA_FILE);
         if !path.exists() {
@@ -187,18 +186,18 @@ impl Metadata {
         Self::inspect(&path, database)
     }
 
-    /// Opens the metadata of a data directory, or makes it without an id: a cluster is to allot one.
+    /// Opens or creates the metadata of a data directory. A new directory has no node ID until a cluster assigns one.
     ///
     /// # Errors
-    /// The directory is another key's, of a newer format, or damaged.
+    /// The directory belongs to another key, has a newer format, or is corrupt.
     pub fn open_unnamed(dir: &Path, public_key: PublicKey) -> Result<Self, MetadataError> {
         Self::open_unnamed_on(&RealDisk, dir, public_key)
     }
 
-    /// The same on any disk.
+    /// Like [`Self::open_unnamed`], on the given disk.
     ///
     /// # Errors
-    /// The same.
+    /// Those of [`Self::open_unnamed`].
     pub fn open_unnamed_on(
         disk: &dyn Disk,
         dir: &Path,
@@ -236,8 +235,8 @@ impl Metadata {
         self.0.node_id != UNNAMED
     }
 
-    /// Gives a directory without an id the one that a cluster has allotted it, for good, with the members
-    /// to turn to. All of it is on disk when the call returns. The metadata must then be opened anew.
+    /// Durably stores the node ID that a cluster has assigned, the cluster's ID and the members to contact. The directory must have
+    /// no ID yet, and the metadata must then be opened again.
     ///
     /// # Errors
     /// The write failed.
@@ -282,12 +281,12 @@ impl Metadata {
         Ok(())
     }
 
-    /// The metadata in a database that is open, whoever's it is.
+    /// Reads the metadata from an open database without checking its node ID or key.
     pub(super) fn inspect(path: &Path, database: Database) -> Result<Self, MetadataError> {
         Ok(Self(Arc::new(load(path.to_owned(), database)?)))
     }
 
-    /// Values that stand on disk.
+    /// The number of values that are stored on disk.
     pub(super) fn record_count(&self) -> u64 {
         const ALWAYS_THERE: u64 = 4;
         let sometimes = [
@@ -308,7 +307,7 @@ impl Metadata {
         ALWAYS_THERE + sometimes.into_iter().map(u64::from).sum::<u64>()
     }
 
-    /// Metadata on a disk of its own, which ends with it.
+    /// Creates metadata on a simulated disk, which is dropped with the metadata.
     #[cfg(any(test, feature = "simulated-disk"))]
     pub fn in_memory(node_id: NodeId, public_key: PublicKey) -> Self {
         let dir = Path::new("/metadata");
@@ -331,8 +330,8 @@ impl Metadata {
         self.0.public_key
     }
 
-    /// A number drawn when the directory was made. Another number under the same node id is a node
-    /// that lost its disk.
+    /// A random number that was generated with the directory. If a node ID appears with another number, that node has lost its
+    /// disk.
     pub fn incarnation(&self) -> u64 {
         self.0.incarnation
     }
@@ -342,8 +341,8 @@ impl Metadata {
         self.lock().cluster_id
     }
 
-    /// Binds the directory to a cluster for good. It is on disk when the call returns; to adopt the
-    /// same id again changes nothing.
+    /// Binds the directory to a cluster permanently. The ID is on disk when the call returns. Adopting the same ID again changes
+    /// nothing.
     ///
     /// # Errors
     /// The node belongs to another cluster already, or the write failed.
@@ -364,8 +363,7 @@ impl Metadata {
         self.lock().recovery
     }
 
-    /// Moves the directory to another cluster, of which it knows nobody. Until the recovery is ended the
-    /// node does not start.
+    /// Moves the directory to a new cluster, and forgets all peers. The node does not start until the recovery has ended.
     pub(super) fn begin_recovery(&self, recovery: Recovery) -> Result<(), MetadataError> {
         let _writing = self.lock_writing();
         let nobody: Vec<(NodeId, NodeInfo)> = Vec::new();
@@ -374,7 +372,7 @@ impl Metadata {
             put(table, CLUSTER_ID, &recovery.to)?;
             put(table, PEERS, &nobody)?;
             table.remove(ONCE_MEMBERS)?;
-            // How the node came to the lost one says nothing about the new one.
+            // The records of how the node joined the lost cluster do not apply to the new cluster.
             table.remove(FOUNDING)?;
             table.remove(CAME_IN)?;
             table.remove(ROSTER)?;
@@ -401,18 +399,17 @@ impl Metadata {
         Ok(())
     }
 
-    /// Whether a cluster has allotted the node its id: it must never make one of its own.
+    /// Whether a cluster has assigned this node's ID. Such a node must never bootstrap a cluster of its own.
     pub fn came_in(&self) -> bool {
         self.lock().came_in
     }
 
-    /// The founding of a cluster that this node has agreed to last.
+    /// The last bootstrap that this node has agreed to.
     pub fn founding(&self) -> Option<Founding> {
         self.lock().founding.clone()
     }
 
-    /// Agrees to a founding, instead of an earlier one that came to nothing. It is on disk when the call
-    /// returns.
+    /// Durably stores this node's agreement to a bootstrap. It replaces any agreement to an earlier bootstrap that failed.
     ///
     /// # Errors
     /// The write failed.
@@ -430,13 +427,12 @@ impl Metadata {
         self.lock().peers.clone()
     }
 
-    /// The keys of all who were members of the cluster at some time, as saved last.
+    /// The stored keys of all past and present members.
     pub fn once_members(&self) -> Vec<PublicKey> {
         self.lock().once_members.clone()
     }
 
-    /// Remembers peers, and who was a member at some time, across restarts, instead of those remembered
-    /// so far.
+    /// Replaces the stored peers, and the stored keys of past and present members.
     ///
     /// # Errors
     /// There are too many, or the write failed.
@@ -449,7 +445,7 @@ impl Metadata {
         if self.peers() == peers && self.once_members() == once_members {
             return Ok(());
         }
-        // As pairs: the flattened form of a peer exists in JSON only.
+        // Peers are stored as pairs, because only JSON can encode the flattened fields of `Peer`.
         let pairs: Vec<(NodeId, &NodeInfo)> = peers.iter().map(|peer| (peer.node_id, &peer.info)).collect();
         self.change(|table| {
             put(table, PEERS, &pairs)?;
@@ -470,7 +466,7 @@ impl Metadata {
         self.lock().starts
     }
 
-    /// The random numbers that were drawn at the last starts, the newest first.
+    /// The random boot IDs of the last starts, the newest first.
     pub fn boots(&self) -> Vec<u64> {
         self.lock().boots.clone()
     }
@@ -500,7 +496,7 @@ impl Metadata {
         self.lock().processes.clone()
     }
 
-    /// Remembers the last process of each other node across restarts, instead of those remembered so far.
+    /// Replaces the stored list of each other node's last process.
     ///
     /// # Errors
     /// There are too many, or the write failed.
@@ -535,7 +531,7 @@ impl Metadata {
     }
 
     fn lock_writing(&self) -> MutexGuard<'_, ()> {
-        // A change that panicked changed nothing that is known.
+        // A poisoned lock is harmless, because the values in memory change only after a write has succeeded.
         self.0.writing.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -544,7 +540,7 @@ impl Metadata {
     }
 }
 
-/// Durably gives a directory this program's format. Programs that know only an earlier one refuse it from then on.
+/// Durably gives a directory this build's format. Builds that know only an earlier format refuse the directory from then on.
 pub(super) fn raise_format(disk: &dyn Disk, dir: &Path) -> Result<(), MetadataError> {
     let path = dir.join(METADATA_FILE);
     let database = db::open_or_create(disk, &path, METADATA_CACHE_BYTES, |_| Ok(()))?;
@@ -575,7 +571,7 @@ fn put<T: Serialize>(
 fn load(path: PathBuf, database: Database) -> Result<Inner, MetadataError> {
     let stored =
         Stored { table: guarded(&path, || Ok(database.begin_read()?.open_table(METADATA)?))?, path: &path };
-    // First: of a newer format nothing else is known.
+    // The format is checked first, because a newer format may encode the other values differently.
     let found = stored.required(FORMAT_KEY)?;
     if found > FORMAT {
         return Err(MetadataError::NewerFormat { path, found });
@@ -621,7 +617,7 @@ fn load(path: PathBuf, database: Database) -> Result<Inner, MetadataError> {
     })
 }
 
-/// The values as they stand on disk.
+/// Reads the values that are stored on disk.
 struct Stored<'a> {
     path: &'a Path,
     table: ReadOnlyTable<&'static str, &'static [u8]>,

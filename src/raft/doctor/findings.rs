@@ -24,7 +24,7 @@ const OUTSIDER_CODES: [&str; 4] = [WAITS_TO_JOIN, CLUSTER_REPLACED, NODE_ROLLED_
 const LAG_ACTION: &str =
     "wait until it has caught up. If it does not, check its CPU, its disk and its path to the leader";
 
-/// The findings of a node that takes no part in its cluster, if this is one. It cannot tell how the members are.
+/// Returns this node's own findings if it takes no part in its cluster. Such a node cannot check the members.
 pub(super) fn of_outsider(own: &str, report: &NodeReport) -> Option<Vec<Finding>> {
     let mut findings = report.vitals.as_ref().map(|vitals| vitals.findings.clone()).unwrap_or_default();
     if !findings.iter().any(|finding| OUTSIDER_CODES.contains(&finding.code.as_str())) {
@@ -49,7 +49,7 @@ pub(super) fn all(own: &str, report: Option<&NodeReport>, topology: &Topology<'_
     if topology.nodes.is_empty() {
         let action = "run `aspen status` to see what it waits for";
         let message = format!("node {own} is not in a cluster yet");
-        // They may say why it reaches no member.
+        // The node's own findings may explain why it reaches no member.
         let reported =
             report.iter().flat_map(|report| &report.vitals).flat_map(|vitals| vitals.findings.clone());
         let mut findings = vec![Finding::new(Severity::Critical, "no_cluster", message, action)];
@@ -156,7 +156,7 @@ fn health(own: &str, topology: &Topology<'_>, node: &Node<'_>) -> Option<Finding
             if state == DiskState::Stalled { "check the disk's health" } else { "free some space" }
                 .to_owned(),
         ),
-        // Its own finding has the remedy.
+        // The member reports a finding of its own, which has the remedy.
         Fault::NoSpace => return None,
         Fault::Lags(entries) => {
             ("member_lags", format!("is {entries} entries behind"), LAG_ACTION.to_owned())

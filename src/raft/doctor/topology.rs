@@ -1,7 +1,7 @@
 //! The members, their paths and their relays, and whether a quorum is left when one of them fails.
 //!
-//! A quorum is left if one healthy voter reaches enough other healthy voters for a majority. A direct path is taken to
-//! stay. A relayed path stays if its relay does, or if another running member serves a relay.
+//! A quorum is left if one healthy voter reaches enough other healthy voters for a majority. A direct path is assumed to survive
+//! the failure. A relayed path survives if its relay does, or if another running member serves a relay.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -20,7 +20,7 @@ use crate::service::membership::applicant::WAITS_TO_JOIN;
 /// cluster shows a lag of some thousands.
 const LAG_MAX_ENTRIES: u64 = 10_000;
 
-/// Time that a healthy member may be behind. If it were needed for the majority, requests would wait for about as long.
+/// Time by which a healthy member may lag. If the majority needed that member, requests would wait for about as long.
 const LAG_MAX_MS: u64 = 5_000;
 
 /// A member that the leader has heard within this time is running.
@@ -29,17 +29,17 @@ const HEARD_WITHIN_MS: u64 = 1_500;
 /// What is at the address of a member that has not answered.
 #[derive(Clone, Copy)]
 pub(super) enum Occupant {
-    /// Its machine, which waits for a new ID.
+    /// The member's machine runs, and waits for a new ID.
     Waiting,
     /// A node with another key.
     OtherKey,
-    /// A process with its key that does not talk to this node.
+    /// A process with the member's key refuses this node.
     Refusing,
     /// The member's process has another history than this node, or one of the two runs beside a copy of itself.
     Conflicting,
 }
 
-/// The words by which the transport reports each. A waiting machine of an older version offers no protocol.
+/// The phrases in the transport's errors that identify each occupant. A waiting machine of an older version offers no protocol.
 const OCCUPANTS: [(&str, Occupant); 9] = [
     ("may hold committed writes", Occupant::Conflicting),
     ("have committed different writes", Occupant::Conflicting),
@@ -59,7 +59,7 @@ pub(super) struct Node<'a> {
     /// Why there is no report.
     pub reason: Option<&'a str>,
     pub clock: Option<ClockOffset>,
-    /// It has no connection to this node, but follows the leader.
+    /// Whether the member follows the leader although it has no connection to this node.
     pub is_behind_leader: bool,
 }
 
@@ -70,10 +70,10 @@ pub(super) enum Fault<'a> {
     Disk(DiskState),
     /// Its disk is not full, but too small for what the leader sends.
     NoSpace,
-    /// With the member's own description of its state.
+    /// The member does not serve. The text is its own description of its state.
     NotServing(&'a str),
     Lags(u64),
-    /// By so many milliseconds.
+    /// The member lags by this many milliseconds.
     IsLate(u64),
 }
 
@@ -82,7 +82,7 @@ impl<'a> Node<'a> {
         self.member.node_id
     }
 
-    /// Its ID and its name, for a message.
+    /// The member's ID and name, for a message.
     pub fn named(&self) -> String {
         self.id().named(self.member.name.as_deref())
     }
@@ -91,7 +91,7 @@ impl<'a> Node<'a> {
         self.vitals()?.declaration.as_ref()
     }
 
-    /// The problems that only it can see.
+    /// The findings that the member itself has reported.
     pub fn findings(&self) -> &'a [Finding] {
         self.vitals().map_or(&[], |vitals| &vitals.findings)
     }
@@ -113,7 +113,7 @@ impl<'a> Node<'a> {
         self.vitals()?.serve_relay.as_deref()
     }
 
-    /// Whether it acknowledges entries at this moment, even if it lags or its disk has just recovered.
+    /// Whether the member acknowledges entries at this moment, even if it lags or its disk has just recovered.
     fn is_working(&self) -> bool {
         match self.fault() {
             None | Some(Fault::Lags(_) | Fault::IsLate(_)) => true,
@@ -148,7 +148,7 @@ impl<'a> Node<'a> {
     }
 }
 
-/// What fails. The default is nothing.
+/// The member or the relay that is assumed to fail. By default, nothing fails.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Outage<'a> {
     pub node: Option<NodeId>,
@@ -280,7 +280,7 @@ impl<'a> Topology<'a> {
         can_fail_over || !relays.into_iter().any(is_lost)
     }
 
-    /// Members learn of a relay that its server is reached through itself.
+    /// Whether the members know of this server's relay. They learn of it only if the server uses it as its own home relay.
     fn is_announced(&self, server: &Node<'a>) -> bool {
         server.member.relay_url.as_deref().is_some_and(|url| self.server_of(plain(url)) == Some(server.id()))
     }

@@ -26,10 +26,10 @@ pub(super) type Compared = (LeaderIdOf<TypeConfig>, u64);
 /// Why a message does not reach Raft.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Withheld {
-    /// The node takes no part now.
+    /// The node's stage allows neither votes nor replication.
     #[error("the node takes no part in elections and replication, because its state is {}", .0.name())]
     Stage(Stage),
-    /// It has stopped.
+    /// The node has stopped serving, because a recovery has replaced its cluster.
     #[error("the node has stopped serving, because `aspen-node recover` replaced its cluster")]
     Replaced,
     /// The candidate's log is too short.
@@ -41,10 +41,11 @@ pub enum Withheld {
 }
 
 impl Guard {
-    /// Whether this node may vote for a candidate. While the node asks the others, this waits, which has a timeout.
+    /// Checks that this node may vote for a candidate. The call waits for a starting node's round of questions, which has a
+    /// timeout.
     ///
     /// # Errors
-    /// Why it may not.
+    /// The reason why the request must not reach Raft.
     pub async fn may_vote(&self, request: &VoteRequest<TypeConfig>) -> Result<(), Withheld> {
         self.stages
             .subscribe()
@@ -93,10 +94,10 @@ impl Guard {
         })
     }
 
-    /// Whether this node follows a leader, and takes the leadership over from it. This waits like [`Self::may_vote`].
+    /// Checks that this node may follow a leader or accept a leadership transfer. The call waits like [`Self::may_vote`].
     ///
     /// # Errors
-    /// Why it does not.
+    /// The reason why the leader's message must not reach Raft.
     pub async fn takes_part(&self) -> Result<(), Withheld> {
         self.stages.subscribe().wait_for(|(stage, _)| *stage != Stage::Asking).await.ok();
         match self.stage() {
@@ -127,7 +128,7 @@ impl Guard {
         let Some(committed) = committed.filter(|_| self.has_lineage()) else { return Ok(Outcome::Same) };
         let question =
             Question { committed: history.position(committed).await?, tail: history.tail(committed).await? };
-        // A later leader may have replaced entries meanwhile, and this one need not have those.
+        // A later leader may have replaced entries meanwhile, and the leader with `vote` need not have the new entries.
         if self.parts.storage.log.reached().vote.is_some_and(|own| own.leader_id() > vote.leader_id()) {
             return Ok(Outcome::Inconclusive);
         }
@@ -156,7 +157,7 @@ impl Guard {
     }
 }
 
-/// Checks the messages of one stream from a leader. One that fails must not reach Raft, and ends the stream.
+/// Checks the messages of one stream from a leader. A message that fails the check must not reach Raft, and ends the stream.
 pub struct LeaderCheck {
     guard: Arc<Guard>,
     wire: Arc<dyn Wire>,
@@ -190,14 +191,14 @@ impl LeaderCheck {
         if self.passed == Some(vote) && !is_contradicted && !is_excluded {
             return Ok(());
         }
-        // On the heap, because the future of each append would otherwise have its size.
+        // This future is boxed, because it would otherwise enlarge the future of every append.
         Box::pin(self.check_history(vote, is_contradicted)).await
     }
 
     async fn check_history(&mut self, vote: Vote, is_contradicted: bool) -> Result<(), Withheld> {
         let Self { guard, wire, key, .. } = &*self;
         guard.takes_part().await?;
-        // Raft tells a deposed leader about the newer vote.
+        // A deposed leader's message may pass, because Raft rejects it and replies with the newer vote.
         if guard.parts.storage.log.reached().vote.is_some_and(|own| own.leader_id() > vote.leader_id()) {
             return Ok(());
         }

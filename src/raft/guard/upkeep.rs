@@ -1,8 +1,9 @@
-//! The guard's periodic work: it tells the members how far this node has got, stores what they tell, and publishes findings.
+//! The guard's periodic work: it reports this node's durable position to the members, stores theirs, and publishes findings.
 //!
 //! # Invariants
-//! - One message to each member in `REACHED_TELL_INTERVAL_MS`, and none while nothing changes. Reads and writes never wait for it.
-//! - What others tell is written to disk at most once in `REACHED_SAVE_INTERVAL_MS`, and when a member has started again.
+//! - Each member gets at most one message per `REACHED_TELL_INTERVAL_MS`, and none while nothing changes. Reads and writes never
+//!   wait for these messages.
+//! - The members' positions are written at most once per `REACHED_SAVE_INTERVAL_MS`, and also when a member has restarted.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -23,8 +24,8 @@ use super::{Guard, Wire};
 /// prove that a member was rolled back by less than this time.
 pub const REACHED_TELL_INTERVAL_MS: u64 = 1_000;
 
-/// Pause between two writes to disk of what members have reported. It changes with every write of a client, and is only needed
-/// after a restart.
+/// Pause between two writes of the members' positions to disk. The positions change with every write of a client, and the stored
+/// ones are needed only after a restart.
 const REACHED_SAVE_INTERVAL_MS: u64 = 60_000;
 
 /// The node's own report, as the guard needs it.
@@ -78,8 +79,8 @@ impl Guard {
         }
     }
 
-    /// Campaigns at once if the node has waited for a lease without a leader, or is the only voter. After a start, openraft would
-    /// wait for a lease and an election timeout.
+    /// Campaigns at once if the node is the only voter, or has had no leader for the duration of a leader's lease. After a start,
+    /// openraft would wait for that duration and an election timeout.
     async fn campaign_if_overdue(&self, waited: Duration) {
         let own = self.own();
         let (node_id, lease) = (own.introduction.node_id, self.parts.timings.election_timeout_max_ms);
@@ -99,10 +100,10 @@ impl Guard {
     }
 
     async fn keep_telling(&self, wire: &dyn Wire) {
-        // With the process that was told: another one may have forgotten it.
+        // Each sent position is kept with the receiver's boot ID, because a member that restarts may forget the position.
         let mut told: BTreeMap<NodeId, (u64, Reached)> = BTreeMap::new();
         loop {
-            // Being told makes a member take this process for the node's current one.
+            // A member takes the sender of a position for the node's current process, so a process that may be a copy sends none.
             self.stages.subscribe().wait_for(|(stage, _)| !stage.waits()).await.ok();
             let reached = self.parts.storage.log.reached();
             let members =
@@ -119,7 +120,7 @@ impl Guard {
         }
     }
 
-    /// A disk that takes nothing costs the memory of others, and not the node.
+    /// Stores the proofs and the members' positions. If the disk fails, the node keeps running, but forgets them at a restart.
     async fn keep_stored(&self, wire: &dyn Wire) {
         let metadata = &self.parts.metadata;
         let (mut saved, mut saved_at) = (metadata.processes(), Instant::now());

@@ -24,13 +24,13 @@ use super::reply_memory::ReplyMemory;
 use super::{millis, unreadable};
 use crate::leader_read::{LeaderRead, Position};
 
-/// Keys and values in a chunk, unless one key alone has more. Reading it takes a fraction of a millisecond.
+/// The size limit of a chunk, which only a single large key may exceed. Reading a chunk takes a fraction of a millisecond.
 const CHUNK_BYTES: usize = 256 * 1024;
 
 /// Steps of long replies that run at a time. The other threads that read, and the cores, are left to small requests.
 const LONG_STEPS_MAX_COUNT: usize = 4;
 
-/// Keys and values of an answer that is needed in memory as a whole. Its JSON must fit what the client library takes.
+/// The size limit of an answer that must be in memory all at once. Its JSON must fit the client library's limit.
 const WHOLE_MAX_BYTES: usize = 32 * 1024 * 1024;
 
 /// What the steps of all long replies share.
@@ -62,7 +62,7 @@ pub struct Answer {
 #[derive(Clone, Copy, Debug)]
 pub enum Effect {
     None,
-    /// It is a write that was applied. It began at this moment.
+    /// The request is a write that was applied. It began at this moment.
     Applied(Instant),
 }
 
@@ -93,7 +93,7 @@ enum Origin {
 }
 
 impl Answer {
-    /// The answer that the leader has begun. There is none if its listings do not fit its response.
+    /// Builds an answer from the leader's first step. Returns `None` if the leader's listings do not match its response.
     pub(super) fn of_leader(
         steps: &Arc<Steps>,
         found: leader_reads::Found,
@@ -179,7 +179,7 @@ impl Answer {
 }
 
 impl Keys {
-    /// How far the keys are read, and at the end their count.
+    /// The progress of the read, which includes the count of the keys once all are read.
     pub fn listing(&self) -> &Listing {
         self.listing.as_ref().expect("no keys are read after a step has failed")
     }
@@ -225,10 +225,10 @@ impl Keys {
         self.encode_in(reserved, field).await
     }
 
-    /// The same for a chunk that is kept while others are read. There is none if that would have to wait for memory.
+    /// Like [`Self::next_encoded`], for a chunk that is kept while others are read. Returns `None` instead of waiting for memory.
     ///
     /// # Errors
-    /// Those of a disk that fails or hangs.
+    /// The disk fails or hangs.
     pub async fn next_to_keep(&mut self, field: u32) -> Result<Option<(Vec<u8>, ReplyShare)>, KvError> {
         match self.steps.replies.spare.try_acquire(self.chunk_bytes()) {
             Some(reserved) if !self.listing().needs_sort_memory() => {
@@ -238,7 +238,7 @@ impl Keys {
         }
     }
 
-    /// Returns the listing at its end, with the protobuf length of the keys that were left. It stops early above `max_bytes`.
+    /// Measures the protobuf length of the unread keys, and returns the listing with that length. It stops early above `max_bytes`.
     ///
     /// # Errors
     /// Those of [`Self::next`].
@@ -334,7 +334,7 @@ impl Keys {
         F: Future<Output = Result<(Box<Listing>, T), KvError>>,
     {
         let Steps { replica, turns, .. } = &*self.steps;
-        // The steps before this one each end within their own time limit.
+        // This wait needs no timeout, because each earlier step has its own.
         let _turn = turns.acquire().await.expect("the semaphore is never closed");
         let listing = self.listing.take().expect("no keys are read after a step has failed");
         let (listing, mapped) = replica.read_in_time(deadline(), step(listing)).await??;

@@ -34,10 +34,10 @@ use crate::backend::{BackupStream, KeyValueStore};
 use crate::consensus::observe;
 use crate::leader_read::SentQuery;
 
-/// Replies up to this length hold no memory that is counted: an HTTP/2 stream takes about as much by itself.
+/// Replies up to this length are charged to no account, because an HTTP/2 stream takes about as much memory by itself.
 const UNCOUNTED_MAX_BYTES: usize = 4 * 1024;
 
-/// Time that a stale read waits for the leader's commit index after a restart. Liveness probes read so, and often allow
+/// Time that a stale read waits for the leader's commit index after a restart. Liveness probes use stale reads, and often allow
 /// only a second.
 const RESTART_LEADER_WAIT_MS: u64 = 500;
 
@@ -196,7 +196,8 @@ impl KvService {
         }
     }
 
-    /// Has a checked request applied under the newest rules that the cluster has. Returns its log index too.
+    /// Writes a validated request through the log, under the newest rules of the cluster's version. Returns its log index and
+    /// reply.
     async fn write_logged(&self, request: &mut Request) -> Result<(u64, WriteReply), KvError> {
         let replies = &self.replies;
         let reserved = replies.reserve_for_write(request).await?;
@@ -243,9 +244,9 @@ impl KvService {
         self.leader_reads.keep_asking(until, || self.ask_leader(query, until)).await
     }
 
-    /// Has the leader do the first step of a query. There is no result if it cannot.
+    /// Asks the leader to run the first step of a query. Returns `None` if no usable answer arrives.
     async fn ask_leader(&self, query: &Query, until: Instant) -> Option<Asked<Answer>> {
-        // It is held until the response has its memory, and so limits the responses that have none.
+        // This permit is held until the response's memory is reserved, which limits the number of uncharged responses.
         let _turn = self.leader_reads.begins.acquire().await.ok()?;
         let found = match self.leader_reads.begin(SentQuery::of(query.clone())?, until).await? {
             Ok(found) => found,
@@ -260,7 +261,7 @@ impl KvService {
         query.is_answered_by(&answer.response).then_some(Ok(answer))
     }
 
-    /// Refuses a read of this node's own state where that is of no cluster, of the past, or not there yet.
+    /// Refuses a read of this node's own state if the node is not a member, is still recovering, or has applied nothing yet.
     fn ensure_readable(&self) -> Result<(), KvError> {
         if !observe::look(&self.replica.raft, observe::is_initialized) {
             return Err(KvError::NotInitialized);
@@ -298,7 +299,7 @@ impl KvService {
         self.answer(Arc::new(query), deadline()).await
     }
 
-    /// Does the first step of a query. If its result finds no memory, the step is repeated once there is some.
+    /// Runs the first step of a query. If no memory is free for the result, the step is repeated after memory has been reserved.
     async fn answer(
         &self,
         query: impl Borrow<Query> + Clone + Send + Sync + 'static,
@@ -346,7 +347,7 @@ impl KeyValueStore for KvService {
         if let Some(txn) = as_read(&mut request) {
             let answer = Box::pin(self.read_txn(txn.clone())).await?;
             match Box::pin(answer.into_whole()).await {
-                // Through the log its ranges are cut.
+                // The transaction goes through the log instead, where ranges that are too large are truncated.
                 Err(KvError::RangeTooLarge { .. }) if request.cuts_ranges => {}
                 whole => return whole.map(reply_of_txn),
             }

@@ -21,7 +21,7 @@ use crate::forward::{ForwardReply, ForwardRequest};
 /// Time for the leader to delete the keys that the first step of a revocation has left, about a million in each step.
 const REVOCATION_TIMEOUT_MS: u64 = 4 * limits::LARGE_DELETE_TIMEOUT_MS;
 
-/// What a client is told of a lease.
+/// The details of a lease that a client receives.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LeaseView {
     pub time: LeaseTime,
@@ -40,7 +40,7 @@ pub struct Leases {
     renewals: Rounds<i64, u64>,
 }
 
-/// One round for all renewals that wait for it.
+/// Renews a batch of leases with one call to the leader.
 async fn renew(router: Arc<Router>, ids: Vec<i64>) -> Result<Vec<u64>, KvError> {
     let is_understood = router.replica.cluster_version()? >= ClusterVersion::SECOND;
     let request = match router.replica.vote_as_follower().await?.filter(|_| is_understood) {
@@ -83,10 +83,10 @@ impl Leases {
         Self { replica: state.replica.clone(), state, replies, renewals }
     }
 
-    /// Starts the time of a lease anew. Returns its time to live in seconds, or 0 if it does not exist.
+    /// Renews a lease. Returns its time to live in seconds, or 0 if it does not exist.
     ///
     /// # Errors
-    /// [`KvError`], where no leader confirms it.
+    /// [`KvError`], if no leader confirms the renewal.
     pub async fn keep_alive(&self, id: i64) -> Result<u64, KvError> {
         let bound = Duration::from_millis(limits::REQUEST_TIMEOUT_MS);
         let applied = self.replica.reader.applied_index();
@@ -103,7 +103,7 @@ impl Leases {
         }
     }
 
-    /// What is left of a lease; none if it does not exist.
+    /// Returns the remaining time of a lease, or `None` if the lease does not exist.
     ///
     /// # Errors
     /// [`KvError`], if no leader confirms the request.
@@ -133,7 +133,8 @@ impl Leases {
         Err(KvError::RangeTooLarge { max_bytes: *whole_max_bytes })
     }
 
-    /// The keys of a lease that decide whether rights to some ranges cover it, as far as this node has applied the log.
+    /// Returns enough of a lease's keys to decide whether permissions for `ranges` cover all of them. It reads this node's state,
+    /// which may lag.
     ///
     /// # Errors
     /// [`KvError`], if the disk fails or hangs.
@@ -155,7 +156,7 @@ impl Leases {
             while reader.revision() < revoked_at || reader.leases().is_ending(id) {
                 tokio::time::sleep(Duration::from_millis(timings.heartbeat_interval_ms)).await;
             }
-            // The clock learns of an entry a moment before readers do.
+            // The lease clock sees an applied entry a moment before readers do.
             self.state.catch_up().await
         };
         match tokio::time::timeout(Duration::from_millis(REVOCATION_TIMEOUT_MS), ended).await {
@@ -165,7 +166,7 @@ impl Leases {
         }
     }
 
-    /// The ids of all leases.
+    /// The IDs of all leases.
     ///
     /// # Errors
     /// [`KvError`], if no leader confirms the request.

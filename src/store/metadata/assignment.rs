@@ -8,8 +8,8 @@ use super::{
 };
 
 impl Metadata {
-    /// Stores all of it in one step, in place of any ID from the settings. The caller must know that the directory has no
-    /// log entry. The metadata must then be opened again.
+    /// Stores the node's identity, cluster and peers in one transaction, replacing any ID from the settings. The caller must know
+    /// that the directory has no log entry. The metadata must then be opened again.
     ///
     /// # Errors
     /// The write failed.
@@ -29,7 +29,7 @@ impl Metadata {
             if *roster != Roster::default() {
                 put(table, ROSTER, roster)?;
             }
-            // An initial member may vote without a log.
+            // The bootstrap agreement is removed, because it would let this node vote without a log, as an initial member may.
             table.remove(FOUNDING)?;
             put(table, CAME_IN, &true)
         })

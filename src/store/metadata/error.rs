@@ -13,10 +13,10 @@ use crate::format::record::SealError;
 /// Why metadata was refused.
 #[derive(Debug, thiserror::Error)]
 pub enum MetadataError {
-    /// The file as such.
+    /// The database file cannot be opened, read or written.
     #[error(transparent)]
     Database(#[from] OpenDatabaseError),
-    /// A value that cannot be trusted.
+    /// A stored value cannot be verified or decoded.
     #[error(
         "{}: {source}{}", path.display(),
         if source.problem.is_damage() { format!(". {}", what_to_do(disk::parent(path))) } else { String::new() }
@@ -53,9 +53,9 @@ pub enum MetadataError {
         "the data directory belongs to node {stored}, but node_id is {given}. A node's ID never changes: set node_id to {stored}, or give node {given} an empty data directory"
     )]
     OtherNode {
-        /// Whose it is.
+        /// The ID that the directory has stored.
         stored: NodeId,
-        /// Who asked.
+        /// The ID that the node was started with.
         given: NodeId,
     },
     /// The directory's node has no id yet.
@@ -68,9 +68,9 @@ pub enum MetadataError {
         "the data directory belongs to the key {stored}, but the node was started with the key {given}. A node's key never changes: restore the old secret key, or use the new key with an empty data directory and a new node ID"
     )]
     OtherKey {
-        /// Whose it is.
+        /// The key that the directory has stored.
         stored: PublicKey,
-        /// Who asked.
+        /// The key that the node was started with.
         given: PublicKey,
     },
     /// The directory is part of another cluster.
@@ -78,9 +78,9 @@ pub enum MetadataError {
         "this node belongs to cluster {stored} and cannot join cluster {given}. To move it, give it an empty data directory and a new node ID"
     )]
     OtherCluster {
-        /// Where it belongs.
+        /// The cluster that the directory belongs to.
         stored: ClusterId,
-        /// Where it was asked to.
+        /// The cluster that the node was asked to join.
         given: ClusterId,
     },
     /// More peers than are kept.
@@ -92,7 +92,7 @@ pub enum MetadataError {
 }
 
 impl MetadataError {
-    /// The damage of the metadata in `file` that this error tells of.
+    /// Describes this error as a corruption of the metadata in `file`.
     pub(crate) fn damage_in(self, file: &Path) -> Corruption {
         match self {
             Self::Record { source, .. } => {

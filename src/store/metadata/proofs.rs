@@ -1,4 +1,4 @@
-//! Proofs that a data directory is behind its own past, and why this one takes no part in its cluster.
+//! Proofs that data directories were rolled back, and the reason why this node is excluded from its cluster.
 //!
 //! These types are stored and sent, and must stay stable. Releases before 0.1.4 ignore them.
 
@@ -16,9 +16,9 @@ pub struct Proof {
     pub node_id: NodeId,
     /// How often it had been started, that time included.
     pub starts: u64,
-    /// The random number of that start.
+    /// The boot ID of that start.
     pub boot: u64,
-    /// The start that the witness knew. A directory that has it after the refused one is not behind.
+    /// The boot ID of the start that the witness knew. The proof does not bind a directory in which that start follows `boot`.
     pub known_boot: u64,
     /// The member that had seen more of the node. For a copy that has run beside its original, it is the node's own ID.
     pub witness: NodeId,
@@ -27,12 +27,12 @@ pub struct Proof {
 /// Why a data directory neither votes, leads nor serves under its ID.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Exclusion {
-    /// It lacks what it has acknowledged. This never ends.
+    /// The directory lacks entries or a vote that it has acknowledged. This exclusion is permanent.
     RolledBack {
-        /// The member that has shown it.
+        /// The member that has proved the rollback.
         witness: NodeId,
     },
-    /// It holds writes that its cluster has gone on without. This ends if a leader has its whole history.
+    /// The directory holds writes that its cluster lacks. This exclusion ends if a leader has the directory's complete history.
     Diverged {
         /// A member that serves the other history.
         other: NodeId,
@@ -44,11 +44,11 @@ pub enum Exclusion {
 /// What a node has learned about rollbacks in one cluster, under one ID.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Proofs {
-    /// That cluster and ID. The rest is void under any other.
+    /// The cluster and the node ID under which the other fields were stored. They are ignored under any other cluster or ID.
     pub owner: Option<(ClusterId, NodeId)>,
-    /// Its own proofs, and those that members have reported.
+    /// The proofs that this node has made, and those that members have reported.
     pub known: BTreeSet<Proof>,
-    /// Present if this directory takes no part.
+    /// Why this directory is excluded, if it is.
     pub exclusion: Option<Exclusion>,
     /// Whether the members rejected this node as a removed one when it last reached them.
     pub is_removed: bool,

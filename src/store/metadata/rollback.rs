@@ -1,19 +1,19 @@
-//! How far a data directory has got, by which members detect that it was rolled back to a snapshot or to an old copy.
+//! The durable position of a data directory, by which members detect that it was rolled back to a snapshot or to an old copy.
 //!
-//! A data directory only ever moves forward. So each node counts its starts in its own, and says to the other
-//! members how far its log and its vote have got on disk. They remember it. A process that begins with less than
-//! that runs on a directory which has lost acknowledged entries or a vote.
+//! A data directory only ever moves forward. Each node counts its starts in its directory, and reports the durable position of its
+//! log and its vote to the other members, which remember it. A process that starts at an earlier position runs on a directory that
+//! has lost acknowledged entries or a vote.
 //!
 //! # Invariants
-//! Nothing is remembered of a node that could be gone after a power cut: what it says was synced before, and
-//! entries that are not committed, which another leader may truncate, never count.
+//! Members remember no position that a node could lose in a power cut. A node reports only what it has synced, and uncommitted
+//! entries never count, because another leader may truncate them.
 
 use aspen_model::ClusterVersion;
 use serde::{Deserialize, Serialize};
 
 use crate::types::{LogId, Vote};
 
-/// How far a node has got on its disk.
+/// The durable position of a node's log and vote.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Reached {
     /// An entry of the log, which has all entries before it as well.
@@ -23,7 +23,7 @@ pub struct Reached {
 }
 
 impl Reached {
-    /// This progress, or that of the log by now if it is further.
+    /// Returns the current position `now`, but keeps this position's log entry if that entry is further.
     #[must_use]
     pub fn or_further(self, now: Self) -> Self {
         // An end that was truncated may have a later term than the longer log that has replaced it.
@@ -34,8 +34,8 @@ impl Reached {
 
     /// Whether this log or vote is behind `before`.
     pub fn lacks(&self, before: &Self) -> bool {
-        // The term of the last entry never falls either. It tells of a log whose end was not committed, and was
-        // truncated and replaced by fewer entries.
+        // The term of the last entry never falls either. A lower term reveals an old log that is long enough only because of
+        // uncommitted entries, which a leader later replaced by fewer.
         let is_behind = |own: LogId, before: LogId| {
             own.index < before.index || own.leader_id.term < before.leader_id.term
         };
@@ -48,15 +48,15 @@ impl Reached {
 /// A process of a node, and its data directory.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Process {
-    /// Drawn when the data directory was made.
+    /// A random number that was generated with the data directory.
     pub incarnation: u64,
     /// How often the node was started on it, this time included.
     pub starts: u64,
-    /// Drawn when the process started.
+    /// The boot ID, a random number that was generated when the process started.
     pub boot: u64,
-    /// The newest cluster version that its program supports.
+    /// The newest cluster version that the process's build supports.
     pub supports: ClusterVersion,
-    /// How far the node had got when the process started or, where others remember it, what it has said since.
+    /// The node's durable position. In another member's record, it is the furthest position that the process has reported.
     pub reached: Reached,
 }
 

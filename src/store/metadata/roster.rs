@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 /// The members by name. It is stored in the metadata: fields are only ever added at the end.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Roster {
-    /// The key of the member that each name last led to.
+    /// For each name, the key of the member that last answered under it.
     pub keys: BTreeMap<String, PublicKey>,
     /// The initial members, if this node is one of them.
     pub initial: BTreeMap<NodeId, NodeInfo>,

@@ -1,7 +1,7 @@
 //! This node's timer of the rollback window.
 //!
-//! Each start saves the timer with its own number. An older build counts its start without doing so, which reveals that
-//! it has run.
+//! Each start stores the timer together with the count of starts. An older build raises the count without storing the timer, so a
+//! mismatch reveals that such a build has run.
 
 use aspen_model::{ClusterVersion, WindowTimer};
 
