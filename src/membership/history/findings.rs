@@ -168,7 +168,7 @@ impl Participation {
                     shown_by(witness, node_id)
                 );
                 let action = format!(
-                    "if its current directory still exists, stop this node and put that back. Otherwise it gets a new ID by itself, unless it is a copy that has run beside its original. If `healing` is off, run `aspen member remove {node_id}` and `aspen ticket new` on a member, move this directory aside, and start the node with `--join TICKET`"
+                    "if this machine is a copy and its original still exists, stop the copy and remove no member, because the original is node {node_id} too. If the current directory of this machine still exists, stop this node and put that back. Otherwise it gets a new ID by itself, unless it is a copy that has run beside its original. Only if `healing` is off and no other machine is node {node_id}, run `aspen member remove {node_id}` and `aspen ticket new` on a member, move this directory aside, and start the node with `--join TICKET`"
                 );
                 Finding::new(Severity::Critical, NODE_ROLLED_BACK, message, action)
             }
@@ -178,7 +178,7 @@ impl Participation {
                     reached(revision)
                 );
                 let action = format!(
-                    "this directory may hold the only copy of those writes. The node returns by itself if a leader's log shows all of its entries. That needs cluster version 5, and a leader of release 0.1.5 or later that has not purged the node's last entry. {choices}"
+                    "this directory may hold the only copy of those writes. If copies of machines run, as in a restore drill, stop all copies first, and start the originals that are down. The node returns by itself if a leader's log shows all of its entries. That needs cluster version 5, and a leader of release 0.1.5 or later that has not purged the node's last entry. {choices}"
                 );
                 Finding::new(Severity::Critical, NODE_DIVERGED, message, action)
             }

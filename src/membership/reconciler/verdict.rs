@@ -27,7 +27,7 @@ const _: () = assert!(
     "the manual says that the pause doubles four times"
 );
 
-pub const DIVERGED_ACTION: &str = "to read them, copy its data directory and run `aspen-node recover` on the copy while the cluster serves. Then move the directory aside, and start the node again, with `--join TICKET` unless its settings list the members";
+pub const DIVERGED_ACTION: &str = "if copies of machines run, as in a restore drill, stop all copies first, and start the originals that are down. If this finding remains, read the writes: copy its data directory and run `aspen-node recover` on the copy while the cluster serves. Then move the directory aside, and start the node again, with `--join TICKET` unless its settings list the members";
 
 pub const COPY_ACTION: &str = "stop the copy. To let it replace its original, stop the original permanently, and delete the file `refused-copy` in the data directory of the copy";
 

@@ -521,3 +521,16 @@ fn a_witness_whose_read_times_out_makes_no_proof() {
     let verdict = node.meets_so(&behind, |it| (it.relation, it.is_read_unfinished) = (None, true));
     assert_eq!((verdict, node.machine.proofs().known.len()), (Verdict::Refuse(Refusal::Again), 0));
 }
+
+#[test]
+fn an_excluded_node_advises_to_stop_copies_before_any_destructive_step() {
+    for (exclusion, first, later) in [
+        (Exclusion::RolledBack { witness: NodeId(1) }, "remove no member", "member remove 1"),
+        (Exclusion::Diverged { other: NodeId(2), revision: None }, "stop all copies first", "`mv "),
+    ] {
+        let mut node = Node::new();
+        node.machine.proofs.exclusion = Some(exclusion);
+        let advice = node.says();
+        assert!(advice.find(first).unwrap() < advice.find(later).unwrap(), "{advice}");
+    }
+}
