@@ -357,7 +357,7 @@ in
             With `true`, the cluster ensures that etcd's authentication is on, which needs `root` in {option}`users`.
           '';
           cluster_version_max = setting types.ints.positive 3 ''
-            The highest cluster version that this node agrees to. It keeps a rollback to an earlier release possible.
+            The highest cluster version that this node agrees to. It keeps a downgrade to an earlier release possible.
           '';
           learner = mkOption {
             type = types.bool;

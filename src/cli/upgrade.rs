@@ -33,7 +33,8 @@ pub(super) fn status_lines(status: &ClusterStatus) -> Vec<String> {
         Some(until_ms) => format!("until {}, or until `aspen upgrade finalize`", time_of(*until_ms)),
         None => "while a member holds the version back".to_owned(),
     };
-    let mut lines = vec![format!("a rollback to a build with cluster version {current} is possible {until}")];
+    let mut lines =
+        vec![format!("a downgrade to a build with cluster version {current} is possible {until}")];
     lines.extend(held_by.iter().map(|hold| format!("version {version} is held back: {hold}")));
     if !waiting.is_empty() {
         lines.push(format!("waiting for version {version}: {}", waiting.join(", ")));

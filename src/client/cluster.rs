@@ -169,7 +169,7 @@ impl KvClient {
         Ok(leader)
     }
 
-    /// Ends the rollback window, and raises the cluster version. The previous release cannot be reinstalled afterwards.
+    /// Ends the downgrade window, and raises the cluster version. The previous release cannot be reinstalled afterwards.
     ///
     /// # Errors
     /// See [`ClientError`].

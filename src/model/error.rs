@@ -507,10 +507,10 @@ impl KvError {
             }
             Self::JoinRefused(refusal) => refusal.action(),
             Self::ClusterVersion { outdated, .. } if outdated.is_empty() => {
-                "run `aspen upgrade finalize`, which rules out a rollback, or retry after the rollback window that `aspen status` shows"
+                "run `aspen upgrade finalize`, which rules out a downgrade, or retry after the downgrade window that `aspen status` shows"
             }
             Self::ClusterVersion { .. } => {
-                "upgrade those nodes, or remove them if they are permanently lost, then run `aspen upgrade finalize`, which rules out a rollback"
+                "upgrade those nodes, or remove them if they are permanently lost, then run `aspen upgrade finalize`, which rules out a downgrade"
             }
             Self::BadRestore { .. } => {
                 "check the backup with `aspen backup --check FILE`; the next restore, or an abort, discards the staged keys"

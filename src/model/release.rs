@@ -1,7 +1,7 @@
 //! Tells apart releases 0.1.1 and 0.1.2, which both report the version 0.1.0.
 //!
 //! Only 0.1.2 reports vitals. The cluster version that a member supports would tell too, but it is recorded by a leader,
-//! so it is stale after a rollback until there is one. `src/api/console/cluster.js` has the same rule.
+//! so it is stale after a downgrade until there is one. `src/api/console/cluster.js` has the same rule.
 
 use super::{MemberCheck, NodeReport};
 

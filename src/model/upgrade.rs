@@ -1,4 +1,4 @@
-//! The rollback window: the time after an upgrade in which the cluster keeps its version.
+//! The downgrade window: the time after an upgrade in which the cluster keeps its version.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +11,7 @@ use super::{ClusterVersion, NodeId};
 pub struct PendingUpgrade {
     /// That version.
     pub version: ClusterVersion,
-    /// The earliest end of the rollback window, in milliseconds of the Unix epoch. Absent if a pin or an older build
+    /// The earliest end of the downgrade window, in milliseconds of the Unix epoch. Absent if a pin or an older build
     /// keeps the window open.
     pub rollback_until_ms: Option<u64>,
     /// A sentence for each member that holds the version back.

@@ -160,7 +160,7 @@ pub struct Config {
     pub healing: Healing,
     /// The first pause between repeated healings of one machine, in seconds.
     pub healing_backoff_s: u64,
-    /// The time for which an upgrade can be rolled back, in seconds.
+    /// The time for which a downgrade stays possible, in seconds.
     pub rollback_window_s: u64,
     /// The cluster version does not rise above this.
     pub cluster_version_max: Option<u32>,

@@ -41,7 +41,7 @@ pub trait ClusterController: Send + Sync + 'static {
     /// leader.
     async fn transfer_leader(&self, to: Option<NodeId>) -> Result<NodeId, ClusterError>;
 
-    /// Ends the rollback window, and raises the cluster version as far as all members allow.
+    /// Ends the downgrade window, and raises the cluster version as far as all members allow.
     async fn finalize_upgrade(&self) -> Result<FinalizedForm, ClusterError>;
 
     /// Changes voters and members.

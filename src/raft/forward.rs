@@ -87,7 +87,7 @@ pub enum ForwardRequest {
     /// Like `ChangeMembership`, from the leader's own reconciler. Unlike an operator's removal, it does not
     /// bar the removed keys from joining again.
     Reconcile(MembershipChange),
-    /// End the rollback window. The leader must support cluster version 4.
+    /// End the downgrade window. The leader must support cluster version 4.
     FinalizeUpgrade,
 }
 

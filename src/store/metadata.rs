@@ -50,7 +50,7 @@ const BOOTS_MAX_COUNT: usize = 256;
 /// The format of a data directory that this build creates or migrates.
 ///
 /// Both releases 9a7cb37 and 7a7473f wrote 1. A directory of the first is migrated ([`crate::legacy`]). One of the second
-/// keeps its number, so that an upgrade can be rolled back until the cluster's version rises.
+/// keeps its number, so that a downgrade stays possible until the cluster's version rises.
 const FORMAT: u32 = 2;
 
 /// Maps each of the keys below to a value with a checksum. Must stay stable.

@@ -104,7 +104,7 @@ pub(crate) async fn transfer_leader(
     Ok(Json(LeaderForm { leader }))
 }
 
-/// Ends the rollback window. The body, if any, is ignored.
+/// Ends the downgrade window. The body, if any, is ignored.
 pub(crate) async fn finalize_upgrade(
     State(shared): State<Arc<Shared>>,
     audit: Audit,

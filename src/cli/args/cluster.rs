@@ -20,7 +20,7 @@ pub struct UiArgs {
 /// The commands of `aspen upgrade`.
 #[derive(Debug, Subcommand)]
 pub enum UpgradeCommand {
-    /// End the rollback window and raise the cluster version now; the previous release cannot be reinstalled afterwards
+    /// End the downgrade window and raise the cluster version now; the previous release cannot be reinstalled afterwards
     Finalize,
 }
 

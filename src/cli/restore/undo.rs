@@ -87,7 +87,7 @@ pub(crate) async fn import(
 }
 
 fn select(selectors: Vec<Selector>, rules: Rules) -> Result<Selection, CliError> {
-    // An unset shell variable must not roll back the whole store.
+    // An unset shell variable must not revert the whole store.
     if rules.replaces && selectors.iter().any(Selector::is_blank) {
         return Err(CliError::ReplaceOfEmptyPrefix);
     }

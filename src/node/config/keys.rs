@@ -279,7 +279,7 @@ pub const KEYS: &[Key] = &[
         .allows("{min} to {max} seconds")
         .description("The time for which the previous release can be reinstalled, counted while the cluster \
             runs with all members upgraded. The highest value among the members counts.")
-        .flag("--rollback-window-s N", "Time for which an upgrade can be rolled back, in seconds or with a \
+        .flag("--rollback-window-s N", "Time for which a downgrade stays possible, in seconds or with a \
             unit, such as 7d [default: {default}]")
         .reloadable(),
     Key::new("cluster_version_max", Kind::Number(1..=1_000), Default::Unset { example: "3" })

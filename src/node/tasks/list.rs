@@ -137,7 +137,7 @@ fn membership(tasks: &Tasks<'_>, member: &Member<'_>) {
     tasks.keep("reports", &member.agents, Agents::keep_polling);
     tasks.keep("last-backup", &services.audit, gauges::keep_last_backup);
     tasks.once(
-        "rollback-window",
+        "downgrade-window",
         &((*services).clone(), resources.metadata.clone()),
         |(services, metadata)| window::keep_time(services, metadata),
     );

@@ -15,7 +15,7 @@ pub struct RaftTimings {
     /// The leader's lease: no voter elects another one within this time after it has heard the leader.
     pub election_timeout_max_ms: u64,
     /// If set, the cluster version rises this long after the last start of any member, instead of at the end
-    /// of the rollback window.
+    /// of the downgrade window.
     pub version_raised_after_ms: Option<u64>,
 }
 

@@ -54,7 +54,7 @@ pub struct Reported {
     /// Its declared name, which may be empty.
     pub name: String,
     /// The member's conditions for raising the cluster version.
-    pub rollback: Option<RollbackTerms>,
+    pub downgrade: Option<RollbackTerms>,
     /// The client URLs that it advertises.
     pub client_urls: Vec<String>,
     /// When the report arrived, and the member's clock in the report, in milliseconds since 1970. The reports
@@ -110,7 +110,7 @@ impl Reported {
         Self {
             answers: true,
             name: declaration.map(|it| it.name.clone()).unwrap_or_default(),
-            rollback: declaration.and_then(|it| it.rollback.clone()),
+            downgrade: declaration.and_then(|it| it.rollback.clone()),
             client_urls: report.client_urls.clone(),
             clock: vitals.map(|vitals| (Instant::now(), vitals.clock_ms)),
         }
@@ -168,11 +168,11 @@ impl Reports {
         timeout(Duration::from_millis(CLOCKS_WAIT_MS), is_known.wait_for(|is_known| *is_known)).await.ok();
     }
 
-    /// The rollback terms of the nodes that have lately been removed.
+    /// The downgrade terms of the nodes that have lately been removed.
     pub(super) fn departed(&self, is_member: impl Fn(NodeId) -> bool) -> Vec<RollbackTerms> {
         let rows = self.rows.borrow();
         let departed = rows.iter().filter(|(node_id, _)| !is_member(**node_id));
-        departed.filter_map(|(_, row)| row.last.as_ref()?.rollback.clone()).collect()
+        departed.filter_map(|(_, row)| row.last.as_ref()?.downgrade.clone()).collect()
     }
 
     /// Schedules the calls that are made even if no reader asks: to members that are new, have not answered,
@@ -208,7 +208,7 @@ impl Reports {
             let Some(reported) = reported else { return };
             let member_name = row.left_at.is_none().then(|| reported.name.clone());
             row.last = Some(reported);
-            // A machine that has returned under a new ID declares its rollback terms again, so the report of
+            // A machine that has returned under a new ID declares its downgrade terms again, so the report of
             // its old ID is dropped.
             for departed in rows.values_mut().filter(|row| row.left_at.is_some()) {
                 departed.last.take_if(|last| Some(&last.name) == member_name.as_ref());

@@ -1,7 +1,7 @@
 //! Decides whether the cluster version may rise, and explains why not (ADR 0031).
 //!
 //! The version that each member supports is in the replicated state. The member's pin (`cluster_version_max`)
-//! and its timer of the rollback window are in its reports, because the state may hold nothing that the
+//! and its timer of the downgrade window are in its reports, because the state may hold nothing that the
 //! previous release cannot read.
 //!
 //! # Invariants
@@ -36,7 +36,7 @@ const FIRST_VERSION_TIMEOUT: Duration = Duration::from_secs(2);
 pub(super) struct Upgrade {
     pub version: ClusterVersion,
     members: Vec<Member>,
-    /// The rollback terms of recently removed members, because a healing machine is briefly no member. Only
+    /// The downgrade terms of recently removed members, because a healing machine is briefly no member. Only
     /// `finalize` ignores them.
     departed: Vec<RollbackTerms>,
     /// The machines that the state shows to be healing, by their last IDs. This process may never have seen their pins.
@@ -54,7 +54,7 @@ struct Member {
     supports: ClusterVersion,
     /// The member's start count, as last recorded in the state.
     starts: Option<u64>,
-    /// The rollback terms that the member has reported since that start.
+    /// The downgrade terms that the member has reported since that start.
     terms: Option<RollbackTerms>,
     answers: bool,
 }
@@ -90,7 +90,7 @@ impl Upgrade {
         let members = recorded.into_iter().map(|(node_id, known)| {
             let supports = known.map_or(ClusterVersion::FIRST, |known| known.supports);
             let starts = known.map(|known| known.starts);
-            // Older builds declare no rollback terms, and neither do services without a node, as in the
+            // Older builds declare no downgrade terms, and neither do services without a node, as in the
             // simulation.
             let is_older = known.is_some() && supports < ClusterVersion::FOURTH;
             let (terms, answers) = if own.is_some() && node_id == own_id {
@@ -99,7 +99,7 @@ impl Upgrade {
                 (Some(RollbackTerms::default()), true)
             } else {
                 let reported = replica.reports.last(node_id).unwrap_or_default();
-                let terms = reported.rollback.filter(|terms| Some(terms.starts) >= starts);
+                let terms = reported.downgrade.filter(|terms| Some(terms.starts) >= starts);
                 let answers = reported.answers && terms.is_some();
                 (terms, answers)
             };

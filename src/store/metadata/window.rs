@@ -1,4 +1,4 @@
-//! This node's timer of the rollback window.
+//! This node's timer of the downgrade window.
 //!
 //! Each start stores the timer together with the count of starts. An older build raises the count without storing the timer, so a
 //! mismatch reveals that such a build has run.

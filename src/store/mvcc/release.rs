@@ -25,7 +25,7 @@ use super::tables::Tables;
 
 const TAG: &[u8; 7] = b"release";
 
-/// Time for which a release keeps its key from being barred. It covers the repair of a disk, and several rollback windows.
+/// Time for which a release keeps its key from being barred. It covers the repair of a disk, and several downgrade windows.
 const RELEASE_KEPT_MS: u64 = 30 * 24 * 60 * 60 * 1_000;
 
 /// Releases that are kept. A machine that loses its key at each boot must not use up the cluster's tickets.

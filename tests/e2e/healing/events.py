@@ -14,7 +14,7 @@ from sites import Site
 
 # The longest pause between two machines of a deployment.
 STAGGER_MAX_S = 1
-# The longest time until a deployment is rolled back. A new machine can get its vote within it.
+# The longest time until a deployment is reverted. A new machine can get its vote within it.
 HALFWAY_MAX_S = 12
 
 

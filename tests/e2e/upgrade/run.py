@@ -21,7 +21,7 @@ BULK_COUNT = 25_000
 BULK = b"bulk/"
 LEASED = b"leased/"
 NEW = "aspen-node"
-# The newest cluster version of this build. An upgrade from a release that has it opens no rollback window.
+# The newest cluster version of this build. An upgrade from a release that has it opens no downgrade window.
 NEWEST_VERSION = 5
 # Release 0.1.3 has this cluster version, and is the first in which a wiped member returns by itself.
 HEALING_VERSION = 4
@@ -170,11 +170,11 @@ def heal_mixed_cluster(store: Aspen, load: Load, old_version: int) -> None:
         wipe(store, load, old)
 
 
-def roll_back_and_forward(store: Aspen, load: Load, old_program: str, old_version: int) -> None:
+def downgrade_and_upgrade(store: Aspen, load: Load, old_program: str, old_version: int) -> None:
     has_window = old_version < NEWEST_VERSION
     first_starts = {}
     if has_window:
-        with phase("the rollback window is open"):
+        with phase("the downgrade window is open"):
             wait_for("the window", lambda: timer(store, 1)["elapsed_ms"] > 0)
             assert status(store, 1)["upgrade"]["rollback_until_ms"]
             first_starts = dict(timer(store, 1)["old_starts"])
@@ -307,7 +307,7 @@ def play(old_program: str) -> None:
             if member != store.members[-1]:
                 use_mixed_cluster(store, load, clients, old_version)
                 heal_mixed_cluster(store, load, old_version)
-        roll_back_and_forward(store, load, old_program, old_version)
+        downgrade_and_upgrade(store, load, old_program, old_version)
         finalize(store, load, old_version)
         with phase(f"one request deletes {BULK_COUNT} keys at one revision"):
             assert_large_delete_is_atomic(clients)
@@ -327,7 +327,7 @@ def play_with_names(old_program: str, old_version: int) -> None:
                 start(store, load, member, NEW)
             if member != store.members[-1]:
                 heal_mixed_cluster(store, load, old_version)
-        roll_back_and_forward(store, load, old_program, old_version)
+        downgrade_and_upgrade(store, load, old_program, old_version)
         finalize(store, load, old_version)
         check_writes(load)
 

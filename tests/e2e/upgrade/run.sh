@@ -3,7 +3,7 @@
 # declared keys and then with host names. While both releases run, a member of each is wiped, and must heal. It checks
 # that no acknowledged write is lost, that watches see each write once, that the members agree, and that the cluster's
 # version rises only when the upgrade is finalized. From a build that already has the newest cluster version, the
-# rollback window and the rise are not tested. From a release before 0.1.3, no member is wiped.
+# downgrade window and the rise are not tested. From a release before 0.1.3, no member is wiped.
 #
 #   tests/e2e/upgrade/run.sh              from cd91eba, which it builds from git's history in the target directory
 #   tests/e2e/upgrade/run.sh COMMIT       from another commit or tag, such as d3cc058

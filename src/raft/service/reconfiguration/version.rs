@@ -1,7 +1,7 @@
 //! Raises the cluster version on the leader, when it is due or an operator finalizes the upgrade.
 //!
 //! # Invariants
-//! Before it ends a rollback window, the leader polls all members again. The log entry that raises the
+//! Before it ends a downgrade window, the leader polls all members again. The log entry that raises the
 //! version also carries the audit record.
 
 use std::collections::BTreeMap;
@@ -47,7 +47,7 @@ async fn raise_if_due(admissions: &Admissions) -> Result<(), ClusterError> {
     } else if is_current {
         poll_members(replica).await;
         if Upgrade::of(replica)?.due() == Some(to) {
-            end_window(admissions, to, "the rollback window has ended").await?;
+            end_window(admissions, to, "the downgrade window has ended").await?;
         }
     }
     Ok(())
@@ -80,7 +80,7 @@ pub(super) async fn finalize(admissions: &Admissions) -> Result<FinalizedForm, C
 }
 
 /// Asks all members for new reports. Returns none if the services run without a poller, as in the simulation,
-/// where they also declare no rollback terms.
+/// where they also declare no downgrade terms.
 pub(super) async fn poll_members(replica: &Replica) -> BTreeMap<NodeId, Report> {
     if replica.declarations.own().rollback.is_none() {
         return BTreeMap::new();

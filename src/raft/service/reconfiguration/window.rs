@@ -1,4 +1,4 @@
-//! Runs this member's timer of the rollback window (ADR 0031).
+//! Runs this member's timer of the downgrade window (ADR 0031).
 //!
 //! # Invariants
 //! The timer adds only time of the monotonic clock in which all members were recorded as upgraded. It never reads the
@@ -56,13 +56,13 @@ pub fn keep_time(services: Services, metadata: Metadata) -> BoxFuture<'static, (
                     if let Ok(Err(error)) = runtime::blocking(move || metadata.save_window_timer(timer)).await
                     {
                         tracing::warn!(
-                            "cannot save the rollback window, so a restart may extend it: {error}"
+                            "cannot save the downgrade window, so a restart may extend it: {error}"
                         );
                     }
                     saved_at = Instant::now();
                 }
                 Ok(_) => {}
-                Err(error) => tracing::debug!("the rollback window is paused: {error}"),
+                Err(error) => tracing::debug!("the downgrade window is paused: {error}"),
             }
             if replica.is_leader() {
                 version::raise(&services.reconfiguration.admissions).await;
@@ -80,7 +80,7 @@ async fn tick(services: &Services, counted_at: &mut Option<Instant>) -> Result<W
     let mut upgrade = Upgrade::of(replica)?;
     if !upgrade.outdated().is_empty() {
         // Catch up first: a member that replays its log must not mistake old records of builds for a
-        // rollback.
+        // downgrade.
         state.await_linearizable(deadline()).await?;
         upgrade = Upgrade::of(replica)?;
     }

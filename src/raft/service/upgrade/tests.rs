@@ -54,7 +54,7 @@ fn healed_members_and_those_that_were_down_take_over_the_time() {
 }
 
 #[test]
-fn a_rollback_restarts_the_window_whoever_has_seen_it() {
+fn a_downgrade_restarts_the_window_whoever_has_seen_it() {
     let mut recorded = upgraded(WINDOW_MS);
     recorded.members[1].supports = OLD;
     assert_held(&recorded, "node 2 is not upgraded yet");

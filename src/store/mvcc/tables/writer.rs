@@ -47,7 +47,7 @@ enum Placement {
     OwnLayer,
 }
 
-/// A point to which the tables can be rolled back.
+/// A point to which the tables can be reverted.
 #[derive(Clone, Copy)]
 pub(crate) struct Savepoint {
     at: u64,

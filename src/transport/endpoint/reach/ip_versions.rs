@@ -1,6 +1,6 @@
 //! The UDP sockets of the peer port. iroh needs one for each IP version.
 //!
-//! Either wildcard stands for both versions, so that the default, `0.0.0.0`, keeps a node on IPv4 after a rollback to 0.1.2.
+//! Either wildcard stands for both versions, so that the default, `0.0.0.0`, keeps a node on IPv4 after a downgrade to 0.1.2.
 //!
 //! # Invariants
 //! - Any other address gets one socket, at exactly that address.

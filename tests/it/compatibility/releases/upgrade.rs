@@ -74,7 +74,7 @@ async fn a_cluster_of_7a7473f_keeps_its_limits_until_its_version_rises() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_rollback_window_outlasts_a_restart_and_ends_with_one_audit_record() {
+async fn the_downgrade_window_outlasts_a_restart_and_ends_with_one_audit_record() {
     let base = tempfile::tempdir().unwrap();
     let mut node = unpacked("e7f28e7/data-dir.tar.gz", base.path());
     node.start_serving();
@@ -108,5 +108,5 @@ async fn the_rollback_window_outlasts_a_restart_and_ends_with_one_audit_record()
     .await;
     assert!(!node.client().finalize_upgrade().await.unwrap().raised);
     let audit = node.get("/audit").body;
-    assert_eq!(audit.matches("the rollback window has ended").count(), 1, "{audit}");
+    assert_eq!(audit.matches("the downgrade window has ended").count(), 1, "{audit}");
 }

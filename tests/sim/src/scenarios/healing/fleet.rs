@@ -54,7 +54,7 @@ pub(super) struct Fleet {
     pub guests: Vec<Arc<Server>>,
     /// The hosts that were taken off the list, and may still run.
     pub dropped: Vec<Arc<Server>>,
-    /// The keys of a list that was rolled back. They may have joined too late to be recorded as declared.
+    /// The keys of a list that was reverted. They may have joined too late to be recorded as declared.
     pub withdrawn: BTreeSet<PublicKey>,
     hosts_count: u64,
 }
@@ -185,7 +185,7 @@ impl Fleet {
         while !self.is_settled() {
             match self.unrecorded_member() {
                 Some(id) => {
-                    self.cluster.world().count("joined after their list was rolled back");
+                    self.cluster.world().count("joined after their list was reverted");
                     self.remove(id).await;
                 }
                 None => sleep(POLL_INTERVAL).await,

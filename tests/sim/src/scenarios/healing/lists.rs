@@ -1,4 +1,4 @@
-//! Lists that grow, swap a host or shrink. They reach the hosts in any order, and may be rolled back halfway.
+//! Lists that grow, swap a host or shrink. They reach the hosts in any order, and may be reverted halfway.
 
 use std::sync::Arc;
 
@@ -70,7 +70,7 @@ pub(super) async fn change(fleet: &mut Fleet) {
     fleet.declared.extend(added.clone());
     waiting.extend(added.clone());
 
-    let (is_rolled_back, has_damage) = (chance::happens(0.3), chance::happens(0.2));
+    let (is_reverted, has_damage) = (chance::happens(0.3), chance::happens(0.2));
     // A voter without a list abstains, so the majority for a removal may need the dropped hosts.
     let may_stop = !has_damage && fleet.guests.iter().all(|guest| guest.has_list());
     let late: Vec<_> = (0..chance::one_of(&[0, 1, 1, 1, 2])).map(|_| take_any(&mut waiting)).collect();
@@ -85,13 +85,13 @@ pub(super) async fn change(fleet: &mut Fleet) {
             host.start_empty(None);
         }
     };
-    in_any_order(waiting, |host| reach(fleet, host, may_stop && !is_rolled_back)).await;
+    in_any_order(waiting, |host| reach(fleet, host, may_stop && !is_reverted)).await;
     if has_damage {
         damage(&staying);
     }
-    if is_rolled_back {
+    if is_reverted {
         sleep(chance::millis(0, 7_000)).await;
-        fleet.cluster.world().count("lists: rolled back");
+        fleet.cluster.world().count("lists: reverted");
         fleet.withdrawn.extend(added.iter().map(|host| host.key));
         (fleet.declared, fleet.dropped) = (before, added.clone());
         in_any_order([fleet.wanted(), added].concat(), |host| reach(fleet, host, may_stop)).await;
