@@ -110,7 +110,7 @@ impl Etcd {
     fn header_now(&self) -> Result<Option<ResponseHeader>, Refusal> {
         self.service()?
             .leader_reads
-            .shown_ahead()
+            .returned_but_unapplied()
             .map_or_else(|| self.header_applied(), |shown| self.header(shown))
     }
 

@@ -26,14 +26,14 @@ pub(crate) type Events<E> = BoxStream<'static, Result<Vec<Event>, E>>;
 
 /// How a key or a value is written.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Form {
+pub(crate) enum ByteFormat {
     Raw,
     Base64,
     /// As the content of a JSON string. The bytes must be UTF-8.
     Escaped,
 }
 
-impl Form {
+impl ByteFormat {
     pub(crate) fn write(self, bytes: &[u8], to: &mut Vec<u8>) {
         match self {
             Self::Raw => to.extend_from_slice(bytes),
@@ -53,7 +53,7 @@ impl Form {
 /// Encoded output in which long keys and values stay shared with other watchers until they are sent.
 #[derive(Default)]
 pub(crate) struct Rope {
-    parts: VecDeque<(Form, Bytes)>,
+    parts: VecDeque<(ByteFormat, Bytes)>,
     /// The encoded bytes after all parts.
     pub(crate) tail: Vec<u8>,
 }
@@ -63,33 +63,34 @@ impl Rope {
         self.tail.extend_from_slice(text.as_bytes());
     }
 
-    pub(crate) fn bytes(&mut self, form: Form, bytes: &Bytes) {
+    pub(crate) fn bytes(&mut self, format: ByteFormat, bytes: &Bytes) {
         if bytes.len() < CHUNK_BYTES {
-            return form.write(bytes, &mut self.tail);
+            return format.write(bytes, &mut self.tail);
         }
         if !self.tail.is_empty() {
-            self.parts.push_back((Form::Raw, std::mem::take(&mut self.tail).into()));
+            self.parts.push_back((ByteFormat::Raw, std::mem::take(&mut self.tail).into()));
         }
-        self.parts.push_back((form, bytes.clone()));
+        self.parts.push_back((format, bytes.clone()));
     }
 
     /// The next chunk; `None` if only a short tail is left.
     fn pop(&mut self) -> Option<Bytes> {
-        let Some((form, mut bytes)) = self.parts.pop_front() else {
+        let Some((format, mut bytes)) = self.parts.pop_front() else {
             return (self.tail.len() >= CHUNK_BYTES).then(|| std::mem::take(&mut self.tail).into());
         };
-        let is_inside_character = |index: &usize| form == Form::Escaped && bytes[*index] & 0xc0 == 0x80;
-        let chunk_bytes = if form == Form::Raw { CHUNK_BYTES } else { TEXT_CHUNK_BYTES };
+        let is_inside_character =
+            |index: &usize| format == ByteFormat::Escaped && bytes[*index] & 0xc0 == 0x80;
+        let chunk_bytes = if format == ByteFormat::Raw { CHUNK_BYTES } else { TEXT_CHUNK_BYTES };
         let length = (chunk_bytes..bytes.len()).find(|index| !is_inside_character(index));
         let first = bytes.split_to(length.unwrap_or(bytes.len()));
         if !bytes.is_empty() {
-            self.parts.push_front((form, bytes));
+            self.parts.push_front((format, bytes));
         }
-        if form == Form::Raw {
+        if format == ByteFormat::Raw {
             return Some(first);
         }
         let mut chunk = Vec::new();
-        form.write(&first, &mut chunk);
+        format.write(&first, &mut chunk);
         Some(chunk.into())
     }
 }

@@ -73,15 +73,15 @@ fn encode(bytes: &[u8]) -> String {
 /// Raw values point into the text, which gives each mistake its line.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields, expecting = "an object with `prefix` and `keys`")]
-struct FileForm<'t> {
+struct JsonFile<'t> {
     #[serde(borrow)]
     prefix: &'t RawValue,
-    keys: Vec<EntryForm<'t>>,
+    keys: Vec<JsonEntry<'t>>,
 }
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields, expecting = "an object with `key` and `value`")]
-struct EntryForm<'t> {
+struct JsonEntry<'t> {
     #[serde(borrow)]
     key: &'t RawValue,
     value: &'t RawValue,
@@ -89,7 +89,7 @@ struct EntryForm<'t> {
 
 #[derive(Deserialize)]
 #[serde(untagged, deny_unknown_fields)]
-enum BytesForm {
+enum JsonBytes {
     Text(String),
     Binary { base64: String },
 }
@@ -115,15 +115,15 @@ struct Parsed {
 fn parse(file: &[u8]) -> Result<Parsed, Error> {
     // A line break inside a JSON string is escaped, so no value changes.
     let json = text::decode(file).map_err(ExportError::Encoding)?.replace("\r\n", "\n").replace('\r', "\n");
-    let form: FileForm<'_> = serde_json::from_str(&json).map_err(|error| {
+    let export: JsonFile<'_> = serde_json::from_str(&json).map_err(|error| {
         other_dump(&json).unwrap_or_else(|| ExportError::Syntax(text::explain_json(json.as_bytes(), error)))
     })?;
     let line_of =
         |raw: &RawValue| json[..raw.get().as_ptr().addr() - json.as_ptr().addr()].split('\n').count();
     let bytes_of = |raw| decode(raw).map_err(|mistake| ExportError::Entry { line: line_of(raw), mistake });
-    let (prefix, mut seen, mut rows) = (bytes_of(form.prefix)?, HashMap::new(), Spool::default());
+    let (prefix, mut seen, mut rows) = (bytes_of(export.prefix)?, HashMap::new(), Spool::default());
     let mut largest: Option<(&RawValue, KeyValue)> = None;
-    for entry in form.keys {
+    for entry in export.keys {
         let (key, value) = (bytes_of(entry.key)?, bytes_of(entry.value)?);
         let mistake = match seen.insert(key.clone(), entry.key) {
             Some(first) => Some(Mistake::Duplicate { first_line: line_of(first) }),
@@ -169,7 +169,7 @@ fn other_dump(json: &str) -> Option<ExportError> {
 
 fn decode(raw: &RawValue) -> Result<Bytes, Mistake> {
     match serde_json::from_str(raw.get()).map_err(|_| Mistake::NotBytes)? {
-        BytesForm::Text(text) => Ok(text.into()),
-        BytesForm::Binary { base64 } => Ok(BASE64.decode(base64.as_bytes())?.into()),
+        JsonBytes::Text(text) => Ok(text.into()),
+        JsonBytes::Binary { base64 } => Ok(BASE64.decode(base64.as_bytes())?.into()),
     }
 }

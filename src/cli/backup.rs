@@ -35,7 +35,7 @@ use super::signals::Interrupts;
 
 /// A whole backup as JSON.
 #[derive(Serialize)]
-struct WholeForm<'a> {
+struct BackupSummary<'a> {
     file: &'a Path,
     cluster_id: Option<String>,
     node_id: u64,
@@ -45,7 +45,7 @@ struct WholeForm<'a> {
     bytes: u64,
 }
 
-impl<'a> WholeForm<'a> {
+impl<'a> BackupSummary<'a> {
     fn new(whole: &Whole, file: &'a Path) -> Self {
         let BackupHeader { origin, revision, keys } = whole.header;
         Self {
@@ -113,8 +113,8 @@ pub(super) async fn run(
     };
     let path = destination.path();
     // A closed output must not keep the cluster from learning of the backup.
-    let printed =
-        terminal.result(&WholeForm::new(&whole, &path), &format!("{}: {}", path.display(), whole.describe()));
+    let printed = terminal
+        .result(&BackupSummary::new(&whole, &path), &format!("{}: {}", path.display(), whole.describe()));
     let printed = printed.and_then(|()| terminal.flush());
     // An earlier state must not silence the alert for missing backups.
     if at.is_some() {
@@ -163,7 +163,7 @@ async fn pipe(
     let whole = download(begin(client, format, at).await?, recipients, write).await?;
     terminal.stdout.flush().map_err(CliError::BackupCutOff)?;
     if terminal.is_json() {
-        writeln!(terminal.stderr, "{}", serde_json::json!(WholeForm::new(&whole, Path::new("-")))).ok();
+        writeln!(terminal.stderr, "{}", serde_json::json!(BackupSummary::new(&whole, Path::new("-")))).ok();
     } else {
         terminal.note(&format!("wrote {}", whole.describe()));
     }

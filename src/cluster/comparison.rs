@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use aspen_model::{ClusterVersion, Member, NodeId, NodeState};
 use aspen_raft::backend::ClusterController;
-use aspen_raft::consensus::observe::join;
+use aspen_raft::consensus::observe::format_ids;
 use futures::future::{BoxFuture, join_all};
 
 use super::control_plane::ActorCluster;
@@ -52,7 +52,7 @@ impl Comparison {
             if outcome.compared.len() > 1 && outcome.differing.is_empty() {
                 tracing::info!(
                     "the keys of nodes {} have the same hashes",
-                    join(outcome.compared.iter().copied())
+                    format_ids(outcome.compared.iter().copied())
                 );
             }
             self.call(&members, HashCall::Note(outcome)).await;

@@ -77,7 +77,7 @@ pub(crate) async fn transfer_leader(
     if metrics.state != ServerState::Leader {
         return Err(AgentError::NotLeading { node_id, leader: metrics.current_leader });
     }
-    let handed_over = tokio::time::timeout(bound, parts.service.transfer.hand_over(to)).await;
+    let handed_over = tokio::time::timeout(bound, parts.service.transfer.transfer(to)).await;
     match handed_over.map_err(|_| not_done(node_id, WHAT, bound))? {
         Ok(leader) => {
             let outcome = outcome(node_id, &observe::metrics(&parts.raft));

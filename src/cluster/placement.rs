@@ -68,7 +68,7 @@ fn leadership(raft: &RaftHandle, services: &Services) -> Option<(NodeId, u64, Ve
     if !services.replica.is_leader() {
         return None;
     }
-    observe::look(raft, |metrics| match &metrics.membership_config.get_joint_config()[..] {
+    observe::with_metrics(raft, |metrics| match &metrics.membership_config.get_joint_config()[..] {
         [voters] if voters.len() > 1 => {
             Some((metrics.id, metrics.current_term, voters.iter().copied().collect()))
         }
@@ -79,7 +79,7 @@ fn leadership(raft: &RaftHandle, services: &Services) -> Option<(NodeId, u64, Ve
 /// Returns whether `to` has become the leader.
 async fn transfer(services: &Services, own: NodeId, to: NodeId) -> bool {
     tracing::info!("node {own} transfers the leadership to node {to}, which has a higher leader_priority");
-    let reason = match services.transfer.hand_over(Some(to)).await {
+    let reason = match services.transfer.transfer(Some(to)).await {
         Ok(leader) if leader == to => {
             let detail = format!("to node {to}, by leader_priority");
             services.audit.note("leader", "member transfer-leader", &detail);

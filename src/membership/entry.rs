@@ -40,7 +40,7 @@ pub use self::probe::{Found, OTHERS_TIMEOUT, Probe};
 use self::repair::Repair;
 pub use self::repair::has_new_key;
 use self::running::Running;
-use crate::bootstrap::by_name::Standing;
+use crate::bootstrap::by_name::Affiliation;
 
 /// The text between a status sentence and the name of the state.
 pub const STATE_LABEL: &str = " (state: ";
@@ -106,19 +106,26 @@ enum Phase {
 struct Context {
     settings: Settings,
     /// The incarnation of the next data directory.
-    fresh: u64,
+    next_incarnation: u64,
     now: Duration,
     state: State,
     actions: Vec<Action>,
     /// The last reason for waiting that was logged.
-    said: String,
+    last_logged_reason: String,
 }
 
 impl Entry {
-    /// `fresh` is a random number: the incarnation that a new data directory gets.
-    pub fn new(settings: Settings, fresh: u64) -> Self {
+    /// `next_incarnation` is a random number: the incarnation that a new data directory gets.
+    pub fn new(settings: Settings, next_incarnation: u64) -> Self {
         let (now, state) = (Duration::ZERO, State::Examining);
-        let cx = Context { settings, fresh, now, state, actions: Vec::new(), said: String::new() };
+        let cx = Context {
+            settings,
+            next_incarnation,
+            now,
+            state,
+            actions: Vec::new(),
+            last_logged_reason: String::new(),
+        };
         Self { cx, phase: Phase::Idle }
     }
 
@@ -128,9 +135,9 @@ impl Entry {
     }
 
     /// What a node without an ID answers to callers by name. With `None` it turns them away.
-    pub fn standing(&self) -> Option<Standing> {
+    pub fn affiliation(&self) -> Option<Affiliation> {
         match &self.phase {
-            Phase::Opened(newcomer) => newcomer.standing(&self.cx),
+            Phase::Opened(newcomer) => newcomer.affiliation(&self.cx),
             _ => None,
         }
     }
@@ -163,15 +170,15 @@ impl Context {
         self.actions.push(action);
     }
 
-    fn say(&mut self, level: Level, sentence: String) {
-        self.act(Action::Say(level, sentence));
+    fn log(&mut self, level: Level, sentence: String) {
+        self.act(Action::Log(level, sentence));
     }
 
     /// Shows a status, and logs it if it is new.
     fn wait(&mut self, sentence: String) {
-        if self.said != sentence {
-            self.said.clone_from(&sentence);
-            self.say(Level::Warn, sentence.clone());
+        if self.last_logged_reason != sentence {
+            self.last_logged_reason.clone_from(&sentence);
+            self.log(Level::Warn, sentence.clone());
             self.act(Action::Show(sentence));
         }
     }

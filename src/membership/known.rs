@@ -130,7 +130,7 @@ impl KnownNodes {
     }
 
     /// Removes the declarations that have only the ID or only the key of a node, and returns their keys.
-    pub fn make_way_for(&mut self, peer: &Peer) -> Vec<PublicKey> {
+    pub fn forget_conflicting(&mut self, peer: &Peer) -> Vec<PublicKey> {
         let is_in_the_way = |id: &NodeId, info: &mut NodeInfo| {
             (*id == peer.node_id) != (info.public_key == peer.info.public_key)
         };

@@ -70,7 +70,7 @@ impl<'a> Driver<'a> {
         'events: loop {
             let (actions, state) = (entry.step(began.elapsed(), event), entry.state());
             match self.node {
-                Node::Starting(node) => node.answer_with(entry.standing()),
+                Node::Starting(node) => node.answer_with(entry.affiliation()),
                 Node::Running(node, _) => node.replica().show_entry_state(state),
             }
             for action in actions {
@@ -87,7 +87,7 @@ impl<'a> Driver<'a> {
                         (stored, _) => stored?,
                     },
                     Action::RenewSecret => self.keep(Secret::Own, JoinSecret::random()),
-                    Action::Say(level, sentence) => log(level, &state.label(&sentence)),
+                    Action::Log(level, sentence) => log(level, &state.label(&sentence)),
                     Action::Show(sentence) => self.show(state, &sentence),
                     Action::Note(decision) => self.running().note(&decision),
                     Action::Report(code, findings) => self.running().report(code, findings),

@@ -141,7 +141,7 @@ async fn run_on_raft(
         () = node.await_stop(&stop) => {
             os::systemd::stopping();
             tokio::select! {
-                () = node.running.services.transfer.leave() => {}
+                () = node.running.services.transfer.transfer_before_stop() => {}
                 () = parts_stop.cancelled() => {}
             }
         }

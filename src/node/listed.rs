@@ -1,6 +1,6 @@
 //! Finds the machines that the settings name and the membership lacks. A node that was rolled back may have forgotten them.
 
-use aspen_membership::bootstrap::by_name::{Reached, Standing};
+use aspen_membership::bootstrap::by_name::{Affiliation, Reached};
 use aspen_model::NodeInfo;
 use aspen_store::metadata::Metadata;
 use aspen_transport::Dialer;
@@ -45,7 +45,7 @@ pub(crate) fn machines(
 fn members_among(reached: Vec<Reached>) -> Option<Vec<NodeInfo>> {
     let has_answered = reached.iter().any(|it| !matches!(it, Reached::Failed(_)));
     let member = |reached| match reached {
-        Reached::Other(info, Standing::Member { .. }) => Some(info),
+        Reached::Other(info, Affiliation::Member { .. }) => Some(info),
         _ => None,
     };
     has_answered.then(|| reached.into_iter().filter_map(member).collect())
@@ -59,7 +59,7 @@ mod tests {
     fn a_name_that_does_not_resolve_is_no_answer_but_a_new_node_is() {
         assert_eq!(members_among(vec![Reached::Failed("does not resolve".to_owned())]), None);
         assert_eq!(
-            members_among(vec![Reached::Other(NodeInfo::default(), Standing::Manual)]),
+            members_among(vec![Reached::Other(NodeInfo::default(), Affiliation::Manual)]),
             Some(Vec::new())
         );
     }

@@ -46,12 +46,12 @@ pub(crate) fn serve_peers(
         Err(full @ DataDirError::Full { .. }) => tracing::warn!("{full}"),
         written => written?,
     }
-    let StartedRaft { raft, freshness, reader, inbox, disk, dialer, .. } = started.clone();
+    let StartedRaft { raft, consensus, reader, inbox, disk, dialer, .. } = started.clone();
     let split = SplitWatch::new(SplitParts {
         dialer: dialer.clone(),
         raft: raft.clone(),
         replica: services.replica.clone(),
-        freshness: freshness.clone(),
+        consensus: consensus.clone(),
         timings: started.timings,
         dir: data_dir.path().to_owned(),
         is_on_disk: matches!(medium, Medium::DataDir),
@@ -64,7 +64,7 @@ pub(crate) fn serve_peers(
         inbox,
         forward: Arc::new(Forwarded { requests: services.forwarded.clone(), own: actors.own.clone() }),
         tunnels: Some(Tunnels { service: services.clone(), connections, stopping: tasks.http_stop.clone() }),
-        freshness,
+        consensus,
         reader: reader.clone(),
         disk,
         control,

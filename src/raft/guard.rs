@@ -47,7 +47,7 @@ pub use self::inbound::{LeaderCheck, Withheld};
 pub use self::upkeep::{REACHED_TELL_INTERVAL_MS, Report};
 use crate::RaftHandle;
 use crate::consensus::observe::{self, Metrics, Route};
-use crate::consensus::staleness::Freshness;
+use crate::consensus::staleness::ConsensusState;
 use crate::consensus::timings::RaftTimings;
 
 /// The calls that a guard makes.
@@ -90,7 +90,7 @@ pub struct GuardParts {
     /// Raft, which was started with [`RaftSettings::is_guarded`](crate::consensus::start::RaftSettings::is_guarded).
     pub raft: RaftHandle,
     /// What the node knows about its leader.
-    pub freshness: Arc<Freshness>,
+    pub consensus: Arc<ConsensusState>,
     /// Raft's timings.
     pub timings: RaftTimings,
     /// For how long the node waits for the answers of the others.
@@ -129,7 +129,7 @@ pub struct Guard {
 impl Guard {
     /// Creates the guard, and applies the stored proofs. The node must not have answered peers or clients yet.
     pub fn new(parts: GuardParts) -> Arc<Self> {
-        let GuardParts { metadata, storage, timings, raft, freshness, .. } = &parts;
+        let GuardParts { metadata, storage, timings, raft, consensus, .. } = &parts;
         let history = History::new(storage.log.clone(), storage.reader.clone());
         let timing = Timing {
             ask: parts.ask_timeout,
@@ -138,7 +138,7 @@ impl Guard {
         };
         let machine =
             Participation::new(&own(&parts, &history), timing, metadata.proofs(), metadata.processes());
-        freshness.gate.set_stage(raft, machine.stage());
+        consensus.gate.set_stage(raft, machine.stage());
         Arc::new(Self {
             stages: watch::Sender::new((machine.stage(), Default::default())),
             machine: Arc::new(Mutex::new(machine)),
@@ -186,14 +186,15 @@ impl Guard {
     }
 
     /// What this node knows of its leader, and of itself while it leads.
-    pub fn freshness(&self) -> &Freshness {
-        &self.parts.freshness
+    pub fn consensus(&self) -> &ConsensusState {
+        &self.parts.consensus
     }
 
     /// The position of the last entry that this node knows to be committed. It lacks the hash if the disk is slow.
     pub async fn committed(&self) -> Option<Position> {
-        let committed =
-            self.history.committed(observe::look(&self.parts.raft, |metrics| metrics.last_applied))?;
+        let committed = self
+            .history
+            .committed(observe::with_metrics(&self.parts.raft, |metrics| metrics.last_applied))?;
         Some(
             self.in_time(self.history.position(committed))
                 .await
@@ -353,7 +354,8 @@ impl Guard {
     async fn meeting<'a>(&self, caller: Caller, other: &'a Introduction) -> Meeting<'a> {
         let GuardParts { metadata, storage: OpenedStorage { reader, .. }, raft, .. } = &self.parts;
         let Caller { key, admitted, is_connected, began } = caller;
-        let acknowledged = observe::look(raft, |metrics| observe::acknowledged_by(metrics, other.node_id));
+        let acknowledged =
+            observe::with_metrics(raft, |metrics| observe::acknowledged_by(metrics, other.node_id));
         let committed = other.testimony.as_ref().and_then(|testimony| testimony.committed);
         let (relation, is_read_unfinished) =
             match committed.filter(|_| other.cluster_id == metadata.cluster_id()) {
@@ -373,7 +375,7 @@ impl Guard {
         });
         let incarnation =
             known.map(|(_, it)| it.incarnation).or_else(|| founding?.incarnation_of(other.node_id, &key));
-        let is_member = observe::look(raft, |it| {
+        let is_member = observe::with_metrics(raft, |it| {
             it.membership_config.get_node(&other.node_id).is_some_and(|it| it.public_key == key)
         });
         let was_member = || reader.former_ids().is_ok_and(|former| former.get(&key) >= Some(&other.node_id));
@@ -414,7 +416,7 @@ impl Guard {
                 let accepts = actions.iter().any(|it| matches!(it, Action::Answer(Verdict::Accept, _)));
                 assert!(!accepts, "an excluded node accepts no peer");
             }
-            self.parts.freshness.gate.set_stage(&self.parts.raft, stage);
+            self.parts.consensus.gate.set_stage(&self.parts.raft, stage);
             self.stages.send_if_modified(|(before, _)| std::mem::replace(before, stage) != stage);
             actions
         };
@@ -482,13 +484,13 @@ fn process(GuardParts { metadata, storage, boot, supports, .. }: &GuardParts) ->
 }
 
 fn own(parts: &GuardParts, history: &History) -> Own {
-    let GuardParts { metadata, storage: OpenedStorage { reader, log, .. }, freshness, timings, .. } = parts;
+    let GuardParts { metadata, storage: OpenedStorage { reader, log, .. }, consensus, timings, .. } = parts;
     let (metrics, now) = (observe::metrics(&parts.raft), Instant::now());
     let leads = metrics.state == ServerState::Leader;
     let has_quorum = observe::route(&metrics, timings) == Route::Local
         && is_of_this_leader(metrics.last_applied, &metrics);
     let follows =
-        freshness.last_heard().is_some_and(|it| it < Duration::from_millis(timings.quorum_lost_after_ms()));
+        consensus.last_heard().is_some_and(|it| it < Duration::from_millis(timings.quorum_lost_after_ms()));
     let heard_at: BTreeMap<NodeId, Instant> = match &metrics.heartbeat {
         Some(followers) if leads => {
             let heard = followers.iter().filter(|(id, _)| **id != metrics.id);
@@ -498,7 +500,7 @@ fn own(parts: &GuardParts, history: &History) -> Own {
                 })
                 .collect()
         }
-        _ => metrics.current_leader.zip(freshness.heard_at()).into_iter().collect(),
+        _ => metrics.current_leader.zip(consensus.heard_at()).into_iter().collect(),
     };
     let committed = history.committed(metrics.last_applied);
     Own {
@@ -516,8 +518,8 @@ fn own(parts: &GuardParts, history: &History) -> Own {
         committed_membership: *metrics.committed_membership_config.log_id(),
         leads,
         has_leader: has_quorum || follows,
-        has_caught_up: has_quorum || follows && freshness.fresh_at(reader.applied_index()).is_some(),
-        is_fit: freshness.gate.is_fit(),
+        has_caught_up: has_quorum || follows && consensus.fresh_at(reader.applied_index()).is_some(),
+        is_electable: consensus.gate.is_electable(),
         heard_at,
         membership: metrics.membership_config,
     }

@@ -59,7 +59,7 @@ pub struct Head {
 pub struct Begun {
     pub response: ResponseOp,
     /// If keys remain to be fetched: the cursor, and the index and the progress of each unfinished operation.
-    pub missing: Option<(CursorId, Vec<(u32, ListingProgress)>)>,
+    pub remaining: Option<(CursorId, Vec<(u32, ListingProgress)>)>,
     /// Keeps the response's memory reserved on the leader.
     #[serde(skip)]
     pub share: ReplyShare,

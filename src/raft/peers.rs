@@ -12,7 +12,7 @@ use crate::guard::Guard;
 
 /// Whether this node already knew a peer before [`Peers::introduce`] was called.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Acquaintance {
+pub enum PriorKnowledge {
     /// The peer was unknown, so it is admitted only because of the introduction.
     New,
     /// The peer was declared in the settings, or was a member.
@@ -27,22 +27,22 @@ pub trait Peers: Send + Sync + 'static {
     ///
     /// # Errors
     /// [`ForwardError::Unreachable`].
-    async fn introduce(&self, peer: &Peer, timeout_ms: u64) -> Result<Acquaintance, ForwardError>;
+    async fn introduce(&self, peer: &Peer, timeout_ms: u64) -> Result<PriorKnowledge, ForwardError>;
 
     /// Stops admitting a node that was introduced, unless it has become a member.
     fn forget(&self, peer: &Peer);
 
     /// Forgets what the settings say about the ID and the key of a node that the cluster has admitted.
-    fn make_way_for(&self, _peer: &Peer) {}
+    fn forget_conflicting(&self, _peer: &Peer) {}
 
     /// Connects to a member, unless a connection is open already. Returns whether the member was reached and
     /// admits this node.
-    async fn greet(&self, _node_id: NodeId) -> bool {
+    async fn connect(&self, _node_id: NodeId) -> bool {
         true
     }
 
     /// The members that rejected this node's last connection, because they no longer know it.
-    fn shut_out_by(&self) -> BTreeSet<NodeId> {
+    fn rejected_by(&self) -> BTreeSet<NodeId> {
         BTreeSet::new()
     }
 
@@ -63,7 +63,7 @@ pub trait Peers: Send + Sync + 'static {
     }
 
     /// Any cause other than a refusal for which this node reaches no peer, with advice for the operator.
-    fn trouble(&self) -> Option<String> {
+    fn isolation_cause(&self) -> Option<String> {
         None
     }
 

@@ -80,8 +80,8 @@ use crate::RaftHandle;
 use crate::consensus::disk_reports::DiskReports;
 use crate::consensus::observe;
 use crate::consensus::operations::Operations;
-use crate::consensus::read_quorum::Voters;
-use crate::consensus::staleness::Freshness;
+use crate::consensus::read_quorum::ReadQuorum;
+use crate::consensus::staleness::ConsensusState;
 use crate::consensus::timings::RaftTimings;
 use crate::forward::{ControlPlane, Forwarder};
 use crate::peers::Peers;
@@ -107,9 +107,9 @@ pub struct ServiceParts {
     /// are served directly or forwarded.
     pub control: Option<Arc<dyn ControlPlane>>,
     /// How old the applied state may be.
-    pub freshness: Arc<Freshness>,
+    pub consensus: Arc<ConsensusState>,
     /// Confirms this node's leadership for each round of reads.
-    pub voters: Voters,
+    pub read_quorum: ReadQuorum,
     /// The health of this node's disk.
     pub disk: Arc<DiskHealth>,
     /// The limits of the requests that this node accepts from clients.
@@ -138,7 +138,7 @@ pub struct Services {
     /// Keys, for clients.
     pub kv: Arc<KvService>,
     /// Past changes and their times, for clients.
-    pub past: past::Past,
+    pub past: past::RevisionHistory,
     /// Leases, for clients.
     pub leases: Arc<Leases>,
     /// The audit log.
@@ -160,8 +160,8 @@ impl Services {
             forwarder,
             peers,
             control,
-            freshness,
-            voters,
+            consensus,
+            read_quorum,
             disk,
             limits,
             compresses_values,
@@ -169,7 +169,7 @@ impl Services {
         } = parts;
         let of_members = raft.clone();
         let reports = Reports::new(move || {
-            observe::look(&of_members, |metrics| {
+            observe::with_metrics(&of_members, |metrics| {
                 metrics.membership_config.nodes().map(|(id, _)| *id).collect()
             })
         });
@@ -177,7 +177,7 @@ impl Services {
             raft,
             reader,
             timings,
-            freshness,
+            consensus,
             disk,
             peers,
             limits,
@@ -197,7 +197,7 @@ impl Services {
         });
         tokio::spawn(timers::send_heartbeats(Arc::downgrade(&replica)));
         let transfer = LeaderTransfer { replica: replica.clone() };
-        let leader = Arc::new(Leader::start(replica.clone(), voters));
+        let leader = Arc::new(Leader::start(replica.clone(), read_quorum));
         let lease_keeper = Arc::new(LeaseKeeper::start(leader.clone()));
         let reconfiguration = Arc::new(Reconfiguration::new(leader.clone(), operations, transfer.clone()));
         let router = Arc::new(Router {
@@ -216,7 +216,7 @@ impl Services {
         let (replies, audit) = (Arc::new(ReplyMemory::new(&memory)), AuditLog::new(state.clone()));
         let leader_reads = LeaderReads::start(state.clone());
         let kv = Arc::new(KvService::new(state.clone(), leader_reads.clone(), replies.clone()));
-        let past = past::Past { state: state.clone(), replies: replies.clone() };
+        let past = past::RevisionHistory { state: state.clone(), replies: replies.clone() };
         let reads = ServedReads::start(state.clone(), kv.clone());
         let forwarded = ForwardedRequests {
             replica: replica.clone(),

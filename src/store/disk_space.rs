@@ -283,13 +283,13 @@ impl Space {
     ///
     /// # Errors
     /// [`NoRoom`].
-    pub fn reserve(self: &Arc<Self>, growth: Growth, needed_bytes: u64) -> Result<ReservedRoom, NoRoom> {
+    pub fn reserve(self: &Arc<Self>, growth: Growth, needed_bytes: u64) -> Result<ReservedSpace, NoRoom> {
         if let Some(watched) = &self.0 {
             let mut state = watched.lock();
             watched.fits(&state, growth, needed_bytes)?;
             state.in_flight_bytes = state.in_flight_bytes.saturating_add(needed_bytes);
         }
-        Ok(ReservedRoom { space: Arc::clone(self), bytes: needed_bytes })
+        Ok(ReservedSpace { space: Arc::clone(self), bytes: needed_bytes })
     }
 
     /// Checks that `needed_bytes` fit without using the last reserve, as of the last measurement.
@@ -441,12 +441,12 @@ fn default_reserve(total_bytes: u64) -> u64 {
 /// Room that is held for a change until this is dropped.
 #[derive(Debug)]
 #[must_use = "the room is held only as long as this lives"]
-pub struct ReservedRoom {
+pub struct ReservedSpace {
     space: Arc<Space>,
     bytes: u64,
 }
 
-impl Drop for ReservedRoom {
+impl Drop for ReservedSpace {
     fn drop(&mut self) {
         if let Some(watched) = &self.space.0 {
             let mut state = watched.lock();

@@ -140,11 +140,11 @@ impl AddressBook {
 
     /// Takes the membership that another node has reported, if [`KnownNodes::vouched`] believes it.
     pub fn vouched(&self, by: NodeId, members: Members) {
-        self.believe(|known| Vec::from_iter(known.vouched(by, members).then_some(by)));
+        self.apply_membership_reports(|known| Vec::from_iter(known.vouched(by, members).then_some(by)));
     }
 
     /// Takes reports of the membership. `reports` returns the nodes whose reports counted.
-    pub(crate) fn believe(&self, reports: impl FnOnce(&mut KnownNodes) -> Vec<NodeId>) {
+    pub(crate) fn apply_membership_reports(&self, reports: impl FnOnce(&mut KnownNodes) -> Vec<NodeId>) {
         let mut state = self.lock();
         let believed = reports(&mut state.known);
         if believed.is_empty() {

@@ -8,7 +8,7 @@ use std::str::FromStr;
 
 use aspen_client::Address;
 use aspen_membership::application;
-use aspen_membership::bootstrap::by_name::Standing;
+use aspen_membership::bootstrap::by_name::Affiliation;
 use aspen_membership::bootstrap::founding::{FoundingRefusal, FoundingView};
 use aspen_membership::members::Members;
 use aspen_membership::vouchers::VOUCHERS_MAX_BYTES;
@@ -453,14 +453,14 @@ pub fn join_seeds() -> Seeds {
     let admit =
         by_name::Request::Admit { name: "berlin:4601".to_owned(), replaces: vec![PublicKey([3; 32])] };
     let keys = [("berlin:4601".to_owned(), PublicKey([3; 32]))].into();
-    let member = Standing::Member { cluster_id: a_cluster(), node_id: NodeId(2), keys };
+    let member = Affiliation::Member { cluster_id: a_cluster(), node_id: NodeId(2), keys };
     let signer = PublicKey([3; 32]);
     let voucher =
         Voucher { signer, log_id: log_id(7), members: [(NodeId(1), signer)].into(), signature: vec![5; 64] };
     vec![
         ("vouchers", seed(4, &[message(&vec![voucher])])),
         ("admit", seed(2, &[message(&Proved { proof: [7; 32], message: admit })])),
-        ("standing", seed(3, &[message(&Proved { proof: [7; 32], message: Answer::Standing(member) })])),
+        ("standing", seed(3, &[message(&Proved { proof: [7; 32], message: Answer::Affiliation(member) })])),
         ("request", seed(0, &[message(&JoinProtocol::Join(request))])),
         ("welcomed", answer(1, &Ok::<_, ClusterError>(welcomed))),
     ]

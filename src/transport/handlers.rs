@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use aspen_raft::RaftHandle;
-use aspen_raft::consensus::staleness::Freshness;
+use aspen_raft::consensus::staleness::ConsensusState;
 use aspen_raft::forward::ForwardHandler;
 use aspen_store::snapshot::SnapshotInbox;
 use aspen_store::state::StateReader;
@@ -24,7 +24,7 @@ pub struct Handlers {
     /// Connections of clients; absent if the node has no client port.
     pub tunnels: Option<Tunnels>,
     /// Told whenever the leader speaks.
-    pub freshness: Arc<Freshness>,
+    pub consensus: Arc<ConsensusState>,
     /// How far this node has applied.
     pub reader: StateReader,
     /// Whether its disk takes more entries.

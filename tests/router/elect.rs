@@ -263,7 +263,7 @@ async fn a_failed_transfer_ends_although_no_other_voter_campaigns(storage: Stora
     let service = router.serve(1).await;
     router.raft(1).runtime_config().elect(true);
     router.isolate(2);
-    service.transfer.hand_over(Some(NodeId(2))).await.unwrap_err();
+    service.transfer.transfer(Some(NodeId(2))).await.unwrap_err();
     router
         .until(1, "it is elected again", |it| it.last_applied.is_some_and(|last| last.leader_id.term > 1))
         .await;
@@ -317,9 +317,9 @@ async fn the_first_append_of_a_new_leader_continues_the_log_of_its_lagging_voter
 
 async fn appends_do_not_wake_a_request_that_waits_for_its_leader(storage: Storage) {
     let router = three(storage).await;
-    let (freshness, raft) = (router.freshness(2), router.raft(2).clone());
+    let (consensus, raft) = (router.consensus(2), router.raft(2).clone());
     let request = tokio::spawn(async move {
-        let (mut deposed, mut polls_count) = (Box::pin(freshness.deposed(&raft, NodeId(1))), 0);
+        let (mut deposed, mut polls_count) = (Box::pin(consensus.deposed(&raft, NodeId(1))), 0);
         let counted = std::future::poll_fn(|context| {
             polls_count += 1;
             deposed.as_mut().poll(context)

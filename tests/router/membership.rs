@@ -93,7 +93,8 @@ async fn a_leader_whose_removal_is_refused_leads_on(storage: Storage) {
     router.new_cluster(&[1, 2, 3], &[]).await;
     let service = router.serve(1).await;
     router.isolate(3);
-    let misses = |metrics: &Metrics| !observe::answers(metrics, NodeId(3), Duration::from_secs(1));
+    let misses =
+        |metrics: &Metrics| !observe::has_answered_within(metrics, NodeId(3), Duration::from_secs(1));
     router.until(1, "the leader misses node 3", misses).await;
     let term = router.metrics(1).current_term;
     let change = MembershipChange { remove: ids(&[1]), ..MembershipChange::default() };

@@ -27,7 +27,7 @@ use std::time::Duration;
 use aspen_model::{ClusterVersion, NodeId, NodeInfo, PublicKey};
 use aspen_raft::RaftHandle;
 use aspen_raft::consensus::observe::{self, Metrics};
-use aspen_raft::consensus::read_quorum::Voters;
+use aspen_raft::consensus::read_quorum::ReadQuorum;
 use aspen_raft::consensus::start::RaftSettings;
 use aspen_raft::consensus::timings::RaftTimings;
 use aspen_raft::forward::ForwardHandler;
@@ -98,7 +98,7 @@ pub struct AspenRouter {
 struct Node {
     raft: RaftHandle,
     reader: StateReader,
-    voters: Voters,
+    read_quorum: ReadQuorum,
     log: LogReader,
     inbox: SnapshotInbox,
     served: Option<Served>,
@@ -163,9 +163,9 @@ impl AspenRouter {
         let opened = disk.start(&settings, network, supports).await;
         opened.raft.runtime_config().elect(self.settings.elections);
         self.fabric.attach(Door::new(NodeId(id), &opened));
-        let storage::Opened { raft, reader, voters, log, inbox, .. } = opened;
+        let storage::Opened { raft, reader, read_quorum, log, inbox, .. } = opened;
         assert!(
-            self.nodes.insert(id, Node { raft, reader, voters, log, inbox, served: None }).is_none(),
+            self.nodes.insert(id, Node { raft, reader, read_quorum, log, inbox, served: None }).is_none(),
             "node {id} runs"
         );
     }
@@ -205,8 +205,8 @@ impl AspenRouter {
     }
 
     /// What a running node knows of its leader.
-    pub fn freshness(&self, id: u64) -> Arc<aspen_raft::consensus::staleness::Freshness> {
-        self.fabric.door_of(NodeId(id)).expect("the node runs").freshness
+    pub fn consensus(&self, id: u64) -> Arc<aspen_raft::consensus::staleness::ConsensusState> {
+        self.fabric.door_of(NodeId(id)).expect("the node runs").consensus
     }
 
     /// Reads a node's state.
@@ -299,8 +299,8 @@ impl AspenRouter {
         let (fabric, timings) = (self.fabric.clone(), self.settings.timings);
         let node = self.nodes.get_mut(&id).unwrap_or_else(|| panic!("node {id} does not run"));
         if node.served.is_none() {
-            let Node { raft, reader, voters, .. } = &node;
-            node.served = Some(Served::start(&fabric, NodeId(id), raft, reader, voters, timings).await);
+            let Node { raft, reader, read_quorum, .. } = &node;
+            node.served = Some(Served::start(&fabric, NodeId(id), raft, reader, read_quorum, timings).await);
         }
         node.served.as_ref().expect("it was just started").service.clone()
     }

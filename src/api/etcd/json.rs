@@ -9,15 +9,15 @@ use aspen_model::KeyValue;
 
 pub(super) use self::from_json::decode;
 pub(super) use self::to_json::{encode, to_text};
-use crate::rope::Form;
+use crate::rope::ByteFormat;
 
 /// Appends the JSON of a key with its value. It has the same fields as from [`encode`], which is far slower on long lists.
 pub(super) fn write_key_value(kv: &KeyValue, text: &mut Vec<u8>) {
     text.extend_from_slice(br#"{"key":""#);
-    Form::Base64.write(&kv.key, text);
+    ByteFormat::Base64.write(&kv.key, text);
     if !kv.value.is_empty() {
         text.extend_from_slice(br#"","value":""#);
-        Form::Base64.write(&kv.value, text);
+        ByteFormat::Base64.write(&kv.value, text);
     }
     end_key_value(kv, text);
 }

@@ -20,7 +20,7 @@ use super::framing::Messages;
 use super::json;
 use crate::admission::output::held;
 use crate::refusal::Refusal;
-use crate::rope::{self, Events, Form, Layout, Rope};
+use crate::rope::{self, ByteFormat, Events, Layout, Rope};
 
 // Field numbers of `WatchResponse`, `Event` and `KeyValue`.
 const EVENTS_FIELD: u32 = 11;
@@ -123,7 +123,7 @@ fn protobuf(event: &Event, rope: &mut Rope) {
         for (field, bytes) in [(KEY_FIELD, &kv.key), (VALUE_FIELD, &kv.value)] {
             if !bytes.is_empty() {
                 begin(field, bytes.len(), rope);
-                rope.bytes(Form::Raw, bytes);
+                rope.bytes(ByteFormat::Raw, bytes);
             }
         }
     }
@@ -148,10 +148,10 @@ fn json_event(event: &Event, rope: &mut Rope) {
 
 fn json_kv(kv: &KeyValue, rope: &mut Rope) {
     rope.text(r#"{"key":""#);
-    rope.bytes(Form::Base64, &kv.key);
+    rope.bytes(ByteFormat::Base64, &kv.key);
     if !kv.value.is_empty() {
         rope.text(r#"","value":""#);
-        rope.bytes(Form::Base64, &kv.value);
+        rope.bytes(ByteFormat::Base64, &kv.value);
     }
     json::end_key_value(kv, &mut rope.tail);
 }

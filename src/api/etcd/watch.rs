@@ -171,7 +171,7 @@ impl Session {
         let watch_id = if create.watch_id == 0 { self.unused_id() } else { create.watch_id };
         let from = (create.start_revision > 0).then(|| Revision::from(create.start_revision));
         // A watch without a start must not report what this node has already returned from the leader.
-        let from = from.or(self.etcd.service()?.leader_reads.shown_ahead().map(Revision::next));
+        let from = from.or(self.etcd.service()?.leader_reads.returned_but_unapplied().map(Revision::next));
         let reached = self.revision_reached_by_client(from).await?;
         let filters = |kind: FilterType| create.filters.contains(&kind.into());
         let watched = Watched {
@@ -236,7 +236,11 @@ impl Session {
         let service = self.etcd.service()?;
         let before = Revision(from.map_or(0, |from| from.0 - 1));
         let retry = Duration::from_millis(CATCH_UP_RETRY_MS);
-        if before <= service.leader_reads.shown_ahead().unwrap_or_else(|| service.replica.reader().revision())
+        if before
+            <= service
+                .leader_reads
+                .returned_but_unapplied()
+                .unwrap_or_else(|| service.replica.reader().revision())
             || self.catch_up_failed_at.is_some_and(|at| at.elapsed() < retry)
         {
             return Ok(before);

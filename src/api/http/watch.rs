@@ -77,7 +77,7 @@ pub(crate) async fn watch(
         leader_reads.refresh().await?;
     }
     // A watch without a start must not report what this node has already returned from the leader.
-    let shown = leader_reads.shown_ahead();
+    let shown = leader_reads.returned_but_unapplied();
     let from = from.or(shown.map(Revision::next));
     let compacted = reader.compacted_revision();
     if let Some(requested) = from.filter(|from| *from < compacted) {

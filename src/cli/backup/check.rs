@@ -10,7 +10,7 @@ use bytesize::ByteSize;
 use indicatif::HumanDuration;
 use serde_json::json;
 
-use super::{WholeForm, holes};
+use super::{BackupSummary, holes};
 use crate::args::BackupArgs;
 use crate::error::{CliError, Exit};
 use crate::output::Terminal;
@@ -24,7 +24,7 @@ pub(crate) fn check(terminal: &mut Terminal<'_>, args: &BackupArgs) -> Result<Ex
     let whole =
         check_file(&Source::new(path, &args.source.access())?.read_once(), &mut |note| terminal.note(note))?;
     if terminal.is_json() {
-        terminal.json(&WholeForm::new(&whole, path))?;
+        terminal.json(&BackupSummary::new(&whole, path))?;
         return Ok(Exit::Done);
     }
     terminal.line(&format!("{} is intact: {}", path.display(), whole.describe()))?;
@@ -58,7 +58,7 @@ fn check_directory(terminal: &mut Terminal<'_>, args: &BackupArgs) -> Result<Exi
         match Source::new(path, &access).and_then(|source| check_file(&source, &mut |_| {})) {
             Ok(whole) => {
                 print(format!("{} is intact: {}", path.display(), whole.describe()));
-                singles.push(json!(WholeForm::new(&whole, path)));
+                singles.push(json!(BackupSummary::new(&whole, path)));
             }
             Err(error) => {
                 print(error.to_string());

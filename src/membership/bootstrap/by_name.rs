@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 /// Whether a node belongs to a cluster. It travels between nodes: variants are only added at the end.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Standing {
+pub enum Affiliation {
     /// It has no log, and is ready to bootstrap a cluster.
     New {
         /// Its `initial_cluster`, sorted.
@@ -35,7 +35,7 @@ pub enum Reached {
     /// This node.
     Own,
     /// A node that has proved the secret.
-    Other(NodeInfo, Standing),
+    Other(NodeInfo, Affiliation),
     /// The name leads to no node that has proved the secret. The reason is a phrase that follows the name.
     Failed(String),
 }
@@ -86,7 +86,7 @@ pub fn decide(own_key: PublicKey, dialed_as: &BTreeSet<String>, poll: &[Polled])
 
 /// The name of a node that has stored other initial members than these. It may still bootstrap with them.
 pub fn disagreeing<'p>(roster: &Roster, poll: &'p [Polled]) -> Option<&'p str> {
-    let disagrees = |reached: &Reached| matches!(reached, Reached::Other(_, Standing::New { founders, .. }) if founders.is_some() && *founders != roster.founders());
+    let disagrees = |reached: &Reached| matches!(reached, Reached::Other(_, Affiliation::New { founders, .. }) if founders.is_some() && *founders != roster.founders());
     poll.iter().find(|(_, reached)| reached.iter().any(disagrees)).map(|(name, _)| name.as_str())
 }
 
@@ -95,7 +95,7 @@ type Recorded = BTreeMap<String, PublicKey>;
 fn members(poll: &[Polled]) -> impl Iterator<Item = (&String, ClusterId, Peer, &Recorded)> {
     let reached = poll.iter().flat_map(|(name, reached)| reached.iter().map(move |reached| (name, reached)));
     reached.filter_map(|(name, reached)| match reached {
-        Reached::Other(info, Standing::Member { cluster_id, node_id, keys }) => {
+        Reached::Other(info, Affiliation::Member { cluster_id, node_id, keys }) => {
             Some((name, *cluster_id, Peer { node_id: *node_id, info: info.clone() }, keys))
         }
         _ => None,
@@ -162,8 +162,8 @@ fn bootstrap(
                 own_id = node_id;
                 NodeInfo { public_key: own_key, ..NodeInfo::default() }
             }
-            [Reached::Other(info, Standing::New { names, .. })] if *names == own_names => info.clone(),
-            [Reached::Other(_, Standing::New { names, .. })] => {
+            [Reached::Other(info, Affiliation::New { names, .. })] if *names == own_names => info.clone(),
+            [Reached::Other(_, Affiliation::New { names, .. })] => {
                 return Err(format!(
                     "{name} lists {}, but this node lists {}: give all nodes the same initial_cluster",
                     names.join(","),

@@ -138,7 +138,7 @@ pub enum Action {
     Examine,
     /// Rebuilds the state.
     Repair,
-    /// Asks the nodes at these names for their standing.
+    /// Asks the nodes at these names for their affiliation.
     Poll(Vec<String>),
     /// Asks a member for a ticket, with the cluster secret. The driver keeps it as [`Secret::Issued`].
     AskForTicket {
@@ -173,7 +173,7 @@ pub enum Action {
     /// Replaces [`Secret::Own`]. It has no answer.
     RenewSecret,
     /// Logs a sentence, with [`State::label`](super::State::label). It has no answer.
-    Say(Level, String),
+    Log(Level, String),
     /// Shows what the node waits for in its status. It has no answer.
     Show(String),
     /// Shows the cluster's last decision in the status and the log of a running node. It has no answer.

@@ -251,7 +251,7 @@ impl Applicant {
         let undecided = |reason: &str, action: &str| Outcome::Undecided(wait(cause, reason, action));
         match answer {
             Some(Answer::Decided(Decision::Admitted { node_id, by_ticket }, members)) => {
-                cx.say(Level::Info, format!("admitted to cluster {cluster_id} as node {node_id}"));
+                cx.log(Level::Info, format!("admitted to cluster {cluster_id} as node {node_id}"));
                 let secret = self.secret().filter(|_| by_ticket).unwrap_or(Secret::Own);
                 let (ticket, incarnation) = (Ticket { cluster_id, members, secret }, joiner.incarnation);
                 let has_data = cause != Cause::Empty;
@@ -308,7 +308,7 @@ fn bar_copy(cx: &mut Context, cause: Cause) {
 /// Clears both records of a divergence. The marker goes first: after a power cut in between, the exclusion brings it back, and
 /// the node applies again. The restart has the node ask the others before it votes, which may still bar it.
 fn end_divergence(cx: &mut Context, request: &Request) {
-    cx.say(Level::Info, "the leader has all entries of this node, so it is no longer diverged".to_owned());
+    cx.log(Level::Info, "the leader has all entries of this node, so it is no longer diverged".to_owned());
     cx.act(Action::Store(Record::NoMarkers));
     // An exclusion that began after the application may be about entries that the leader has not compared.
     if request.excluded_from.is_some() {
@@ -328,8 +328,12 @@ impl Stopped {
     /// Builds the application of a machine that cannot run.
     pub fn application(cx: &Context, cause: Cause, held: Held) -> Application {
         let (public_key, wants_vote) = (cx.settings.key, cx.settings.wants_vote);
-        let joiner =
-            Joiner { public_key, incarnation: cx.fresh, wants_vote, supports: ClusterVersion::NEWEST };
+        let joiner = Joiner {
+            public_key,
+            incarnation: cx.next_incarnation,
+            wants_vote,
+            supports: ClusterVersion::NEWEST,
+        };
         Application { joiner, cause, held, refused_boot: None, forbids_healing: !cx.settings.heals }
     }
 

@@ -18,7 +18,7 @@ pub(super) struct Founder {
     founders: Founders,
     stage: Stage,
     /// What it waits for.
-    said: String,
+    last_logged_reason: String,
 }
 
 enum Stage {
@@ -31,7 +31,7 @@ enum Stage {
 
 impl Founder {
     pub fn new(founders: Founders) -> Self {
-        Self { founders, stage: Stage::Idle, said: String::new() }
+        Self { founders, stage: Stage::Idle, last_logged_reason: String::new() }
     }
 
     pub fn tick(&mut self, cx: &mut Context, node: &Observation) {
@@ -54,7 +54,7 @@ impl Founder {
                 }
             }
             (Stage::Proposing(Founding { cluster_id, founders, .. }, _), Event::Bootstrapped(Ok(()))) => {
-                cx.say(Level::Info, format!("bootstrapped cluster {cluster_id} with nodes {founders}"));
+                cx.log(Level::Info, format!("bootstrapped cluster {cluster_id} with nodes {founders}"));
                 Stage::Ended
             }
             (_, Event::Bootstrapped(Err(reason))) => {
@@ -100,10 +100,10 @@ impl Founder {
     }
 
     fn wait(&mut self, cx: &mut Context, reason: String) -> Stage {
-        if self.said != reason {
-            cx.say(Level::Info, format!("no cluster yet: {reason}"));
+        if self.last_logged_reason != reason {
+            cx.log(Level::Info, format!("no cluster yet: {reason}"));
             cx.act(Action::Show(reason.clone()));
-            self.said = reason;
+            self.last_logged_reason = reason;
         }
         Stage::Idle
     }

@@ -16,7 +16,7 @@ use super::Keys;
 use super::names::{assign, member_at};
 use super::newcomer::{DIALED_AS_VALID, RETRY_INTERVAL};
 use super::{Action, Context, Failure, Level, Observation, Record};
-use crate::bootstrap::by_name::{Decision, Polled, Reached, Standing, decide};
+use crate::bootstrap::by_name::{Affiliation, Decision, Polled, Reached, decide};
 use crate::history::findings::OTHER_CLUSTER_ACTION;
 
 /// The codes of the findings about listed names.
@@ -98,7 +98,7 @@ impl NameWatch {
 
     fn report(&mut self, cx: &mut Context, node: &Observation) {
         let (mut split, mut mismatches, mut since) = (Vec::new(), Vec::new(), BTreeMap::new());
-        let is_foreign = |it: &Reached| matches!(it, Reached::Other(_, Standing::Member { cluster_id, .. }) if Some(*cluster_id) != node.directory.cluster_id);
+        let is_foreign = |it: &Reached| matches!(it, Reached::Other(_, Affiliation::Member { cluster_id, .. }) if Some(*cluster_id) != node.directory.cluster_id);
         self.reached.retain(|name, _| cx.settings.names.contains(name));
         for (name, reached) in self.reached.iter().filter(|_| !node.is_replaced) {
             if connected_holder(node, name).is_none() && reached.iter().any(is_foreign) {
@@ -175,7 +175,7 @@ fn record(cx: &mut Context, node: &Observation, poll: &[Polled]) {
         if let Some(node_id) = node.members.get(key)
             && directory.keys.get(name).is_some_and(|before| before != key && members.contains(before))
         {
-            cx.say(
+            cx.log(
                 Level::Info,
                 format!("members have exchanged their names: {name} now leads to node {node_id}"),
             );

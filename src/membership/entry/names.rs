@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use aspen_model::{ClusterError, ClusterId, ClusterVersion, KvError, Member, NodeId, PublicKey, Role};
 
 use super::facts::{Directory, Keys, Settings};
-use crate::bootstrap::by_name::{Reached, Standing};
+use crate::bootstrap::by_name::{Affiliation, Reached};
 
 /// Time for which the leader must not have heard from a member before another node gets its name: several heartbeats.
 const UNRESPONSIVE_AFTER_MS: u64 = 3_000;
@@ -58,18 +58,22 @@ impl From<ClusterError> for NameRefusal {
     }
 }
 
-/// The standing of a running node.
+/// The affiliation of a running node.
 ///
 /// # Errors
 /// It has a log, and no cluster.
-pub fn standing(settings: &Settings, directory: Directory, has_log: bool) -> Result<Standing, NameRefusal> {
+pub fn affiliation(
+    settings: &Settings,
+    directory: Directory,
+    has_log: bool,
+) -> Result<Affiliation, NameRefusal> {
     match (directory.cluster_id, directory.node_id) {
         _ if directory.is_new(has_log) => Ok(match directory.initial.filter(|_| settings.may_bootstrap) {
-            Some(founders) => Standing::New { names: settings.names.clone(), founders: Some(founders) },
-            None => Standing::Manual,
+            Some(founders) => Affiliation::New { names: settings.names.clone(), founders: Some(founders) },
+            None => Affiliation::Manual,
         }),
         (Some(cluster_id), Some(node_id)) => {
-            Ok(Standing::Member { cluster_id, node_id, keys: directory.keys })
+            Ok(Affiliation::Member { cluster_id, node_id, keys: directory.keys })
         }
         _ => Err(NameRefusal::Stopping),
     }
@@ -123,7 +127,9 @@ pub(crate) fn member_at(
 ) -> Option<PublicKey> {
     match reached {
         [Reached::Own] => Some(settings.key),
-        [Reached::Other(info, Standing::Member { cluster_id, keys, .. })] if Some(*cluster_id) == cluster => {
+        [Reached::Other(info, Affiliation::Member { cluster_id, keys, .. })]
+            if Some(*cluster_id) == cluster =>
+        {
             let is_elsewhere = keys.iter().any(|(other, key)| {
                 *key == info.public_key && other != name && settings.names.contains(other)
             });

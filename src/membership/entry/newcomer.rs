@@ -18,7 +18,7 @@ use super::{
     Action, Context, Directory, Event, Failure, JoinError, Level, Record, Secret, Settings, State, Ticket,
 };
 use crate::application::{Cause, Held};
-use crate::bootstrap::by_name::{Decision, Existing, Polled, Standing, decide, disagreeing};
+use crate::bootstrap::by_name::{Affiliation, Decision, Existing, Polled, decide, disagreeing};
 
 /// Pause before a node without a cluster asks again.
 pub(super) const RETRY_INTERVAL: Duration = Duration::from_millis(500);
@@ -98,10 +98,10 @@ impl Newcomer {
         newcomer
     }
 
-    pub fn standing(&self, cx: &Context) -> Option<Standing> {
+    pub fn affiliation(&self, cx: &Context) -> Option<Affiliation> {
         matches!(self.way, Way::Polling | Way::Asking(..)).then(|| match self.may_bootstrap(cx) {
-            true => Standing::New { names: cx.settings.names.clone(), founders: None },
-            false => Standing::Manual,
+            true => Affiliation::New { names: cx.settings.names.clone(), founders: None },
+            false => Affiliation::Manual,
         })
     }
 
@@ -150,7 +150,7 @@ impl Newcomer {
             Ok((node_id, members)) => {
                 cx.state = State::Joining;
                 cx.act(Action::Store(Record::Id(node_id, cluster_id, members)));
-                cx.say(Level::Info, format!("admitted to cluster {cluster_id} as node {node_id}"));
+                cx.log(Level::Info, format!("admitted to cluster {cluster_id} as node {node_id}"));
                 return end(cx, Action::Start(Some(ticket)));
             }
             // Neither the names nor the key can get the machine admitted after these errors.
@@ -171,7 +171,7 @@ impl Newcomer {
             return end(cx, Action::Fail(refusal));
         }
         if ticket.secret == Secret::Given && !cx.settings.names.is_empty() {
-            cx.say(Level::Warn, format!("the node tries initial_cluster instead of its ticket: {refusal}"));
+            cx.log(Level::Warn, format!("the node tries initial_cluster instead of its ticket: {refusal}"));
             self.fallback = Some((refusal, cx.now + JOIN_TIMEOUT));
             return seek(cx);
         }
@@ -181,7 +181,7 @@ impl Newcomer {
     /// Applies with the machine's key, which may be declared, or may still be a member's.
     fn apply_by_key(&self, cx: &mut Context, ticket: Ticket, refusal: Failure) -> Way {
         if cx.settings.declares_members {
-            cx.say(Level::Warn, format!("the node applies by its key instead of a ticket: {refusal}"));
+            cx.log(Level::Warn, format!("the node applies by its key instead of a ticket: {refusal}"));
         }
         let is_member = matches!(
             refusal,
@@ -217,7 +217,7 @@ impl Newcomer {
                 None => {
                     cx.state = State::Bootstrapping;
                     cx.act(Action::Store(Record::InitialMember(node_id, roster)));
-                    cx.say(Level::Info, format!("all listed nodes are new, so this one bootstraps a cluster with them as node {node_id}"));
+                    cx.log(Level::Info, format!("all listed nodes are new, so this one bootstraps a cluster with them as node {node_id}"));
                     return end(cx, Action::Start(None));
                 }
             },
@@ -253,14 +253,14 @@ fn end(cx: &mut Context, action: Action) -> Way {
 fn redeem(cx: &mut Context, ticket: Ticket) -> Way {
     cx.state = State::Redeeming;
     let sentence = format!("joining cluster {} with a ticket", ticket.cluster_id);
-    cx.say(Level::Info, sentence.clone());
+    cx.log(Level::Info, sentence.clone());
     cx.actions.extend([Action::Show(sentence), Action::Join(ticket.clone())]);
     Way::Redeeming { ticket, until: cx.now + JOIN_TIMEOUT }
 }
 
 fn seek(cx: &mut Context) -> Way {
     cx.state = State::Seeking;
-    cx.say(
+    cx.log(
         Level::Info,
         format!("this node is new, and looks for its cluster at {}", cx.settings.names.join(", ")),
     );

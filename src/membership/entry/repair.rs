@@ -71,12 +71,12 @@ impl Repair {
         else {
             return cx.act(Action::Fail(Failure::Unhealed));
         };
-        cx.say(Level::Error, corruption);
+        cx.log(Level::Error, corruption);
         if is_lossless && repairs_count < REPAIRS_MAX_COUNT {
             return cx.act(Action::Repair);
         }
         if is_lossless {
-            cx.say(Level::Error, format!(
+            cx.log(Level::Error, format!(
                 "the state was repaired {repairs_count} times before, so it is not repaired again. Check the disk, and delete the files {STATE_FILE}.damaged-*"
             ));
         }

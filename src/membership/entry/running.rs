@@ -88,8 +88,8 @@ impl Running {
                     Ok(_) => self.joined(),
                     Err(error) => {
                         let sentence = format!("not admitted to the cluster yet: {error}");
-                        if std::mem::replace(&mut cx.said, sentence.clone()) != sentence {
-                            cx.say(Level::Warn, sentence);
+                        if std::mem::replace(&mut cx.last_logged_reason, sentence.clone()) != sentence {
+                            cx.log(Level::Warn, sentence);
                         }
                     }
                 }

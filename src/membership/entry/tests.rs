@@ -218,7 +218,7 @@ impl Applying {
         assert!(matches!(self.probes(true, Markers::new())[..], [Action::Apply { .. }]));
         let answer = Event::Answered(Some(Answer::Decided(decision, Vec::new())));
         let mut actions = self.entry.step(self.entry.cx.now, answer);
-        actions.retain(|action| !matches!(action, Action::Say(..) | Action::Note(_)));
+        actions.retain(|action| !matches!(action, Action::Log(..) | Action::Note(_)));
         actions
     }
 }
@@ -286,9 +286,9 @@ fn a_refused_ticket_gives_way_to_the_names_for_a_while_and_never_to_a_bootstrap(
     let mut entry = machine(&NAMES);
     let given = Ticket { cluster_id: ClusterId::random(), members: vec![peer(2)], secret: Secret::Given };
     entry.step(START, Event::Opened { directory: None, stored: None, given: Some(given) });
-    assert_eq!((entry.state(), entry.standing()), (State::Redeeming, None));
+    assert_eq!((entry.state(), entry.affiliation()), (State::Redeeming, None));
     entry.step(START, Event::Joined(Err(JoinError::Refused { refusal: JoinRefusal::UsedUp })));
-    assert_eq!((entry.state(), entry.standing()), (State::Seeking, Some(Standing::Manual)));
+    assert_eq!((entry.state(), entry.affiliation()), (State::Seeking, Some(Affiliation::Manual)));
     assert!(matches!(entry.step(JOIN_TIMEOUT, Event::Paused)[..], [Action::Fail(Failure::Refused { .. })]));
 }
 
@@ -321,8 +321,8 @@ fn follow(leads: [u8; 3], time: Duration) -> Vec<Action> {
     };
     let reached = |number| {
         let Peer { node_id, info } = peer(number);
-        let standing = Standing::Member { cluster_id, node_id, keys: node.directory.keys.clone() };
-        vec![if number == 1 { Reached::Own } else { Reached::Other(info, standing) }]
+        let affiliation = Affiliation::Member { cluster_id, node_id, keys: node.directory.keys.clone() };
+        vec![if number == 1 { Reached::Own } else { Reached::Other(info, affiliation) }]
     };
     let mut all = entry.step(START, Event::Started { ticket: None, founders: None });
     for now in (0..=time.as_secs()).map(Duration::from_secs) {
@@ -333,7 +333,7 @@ fn follow(leads: [u8; 3], time: Duration) -> Vec<Action> {
         }
         all.extend(actions);
     }
-    all.retain(|action| !matches!(action, Action::Observe(_) | Action::Note(_) | Action::Say(..)));
+    all.retain(|action| !matches!(action, Action::Observe(_) | Action::Note(_) | Action::Log(..)));
     all
 }
 

@@ -80,7 +80,7 @@ pub struct Own {
     /// Whether it has applied all that a leader had committed at some time since its start.
     pub has_caught_up: bool,
     /// Whether this node's disk is healthy enough for it to campaign, at least as a last resort.
-    pub is_fit: bool,
+    pub is_electable: bool,
     /// When Raft last heard each follower of this leader, or the leader of this follower.
     pub heard_at: BTreeMap<NodeId, Instant>,
 }

@@ -81,7 +81,7 @@ impl Driver<'_> {
                 Ok(())
             }
             Ok(by_name::Answer::Refused(reason)) => Err(format!("answers: {reason}")),
-            Ok(by_name::Answer::Standing(_)) => Err("answered a different request".to_owned()),
+            Ok(by_name::Answer::Affiliation(_)) => Err("answered a different request".to_owned()),
             Err(reason) => Err(reason),
         }))
     }

@@ -1,4 +1,4 @@
-//! Asks the nodes that a name leads to for their standing.
+//! Asks the nodes that a name leads to for their affiliation.
 
 use aspen_membership::bootstrap::by_name::{Polled, Reached};
 use aspen_model::NodeInfo;
@@ -24,8 +24,8 @@ async fn ask(caller: &Caller, node: NodeInfo, dialed: Option<String>) -> Reached
     if node.public_key == caller.own_key() {
         return Reached::Own;
     }
-    match caller.call(&node, Request::Standing { dialed }).await {
-        Ok(Answer::Standing(standing)) => Reached::Other(node, standing),
+    match caller.call(&node, Request::Affiliation { dialed }).await {
+        Ok(Answer::Affiliation(affiliation)) => Reached::Other(node, affiliation),
         Ok(Answer::Refused(reason)) => Reached::Failed(format!("answers: {reason}")),
         Ok(Answer::Admitted(_)) => Reached::Failed("answered a different request".to_owned()),
         Err(reason) => Reached::Failed(reason),

@@ -85,7 +85,7 @@ impl Running {
 
     pub(super) fn show(&self, sentence: &str) {
         if let Some(progress) = &self.progress {
-            progress.say(sentence);
+            progress.set_message(sentence);
         }
     }
 
@@ -167,7 +167,7 @@ impl Running {
         let metadata = self.tickets.metadata.clone();
         blocking(move || metadata.adopt_cluster_id(cluster_id)).await.map_err(|error| error.to_string())?;
         others.iter().for_each(|peer| self.bootstrap.meet_anew(peer));
-        self.tickets.cluster.found(cluster_id, others).await.map_err(|error| error.to_string())
+        self.tickets.cluster.bootstrap(cluster_id, others).await.map_err(|error| error.to_string())
     }
 
     /// Serves the names in force, which a reload can change.
@@ -194,7 +194,7 @@ impl Running {
     ) -> Result<Answer, NameRefusal> {
         let listed = settings.borrow().for_entry(self.key());
         let Request::Admit { name, replaces } = request else {
-            return self.tickets.standing(&listed).await.map(Answer::Standing);
+            return self.tickets.affiliation(&listed).await.map(Answer::Affiliation);
         };
         let secret = JoinSecret::random();
         self.tickets.issue(&listed, (name, key), replaces, secret.hash()).await?;

@@ -8,7 +8,7 @@ use std::path::Path;
 use std::sync::{Arc, Mutex, OnceLock};
 
 use aspen_access::AccessList;
-use aspen_membership::bootstrap::by_name::Standing;
+use aspen_membership::bootstrap::by_name::Affiliation;
 use aspen_membership::entry::{Event, Examination, Failure, Record, Secret, State};
 use aspen_model::{NodeId, NodeInfo, Peer, PublicKey};
 use aspen_raft::service::membership::bootstrap_status::BootstrapStatus;
@@ -218,10 +218,10 @@ impl Starting {
     }
 
     pub(super) fn show(&self, state: State, sentence: &str) {
-        self.status.say(&state.label(sentence));
+        self.status.set_message(&state.label(sentence));
         match state {
             // This has a timeout, so systemd's start waits for the outcome.
-            State::Redeeming => systemd::show(&self.status.sentence()),
+            State::Redeeming => systemd::show(&self.status.message()),
             _ => {
                 self.waiting.get_or_init(|| spawn(systemd::keep_waiting(self.status.clone())));
             }
@@ -258,21 +258,24 @@ impl Starting {
         Ok(())
     }
 
-    /// Answers callers by name with a standing, or turns them away. A standing changes only by way of `None`.
-    pub(super) fn answer_with(&self, standing: Option<Standing>) {
-        if standing.is_some() == self.servers.borrow().is_some() {
+    /// Answers callers by name with an affiliation, or turns them away. An affiliation changes only by
+    /// way of `None`.
+    pub(super) fn answer_with(&self, affiliation: Option<Affiliation>) {
+        if affiliation.is_some() == self.servers.borrow().is_some() {
             return;
         }
-        self.servers.send_replace(standing.zip(self.settings.names.as_ref()).map(|(standing, listed)| {
-            let (dialed_as, names) = (self.dialed.clone(), listed.texts());
-            Arc::new(NameServer::new(listed.secret.clone(), move |_, request| {
-                let Request::Standing { dialed } = request else {
-                    return ready(Answer::Refused("it is not a member".to_owned()));
-                };
-                lock(&dialed_as).extend(dialed.filter(|name| names.contains(name)));
-                ready(Answer::Standing(standing.clone()))
-            }))
-        }));
+        self.servers.send_replace(affiliation.zip(self.settings.names.as_ref()).map(
+            |(affiliation, listed)| {
+                let (dialed_as, names) = (self.dialed.clone(), listed.texts());
+                Arc::new(NameServer::new(listed.secret.clone(), move |_, request| {
+                    let Request::Affiliation { dialed } = request else {
+                        return ready(Answer::Refused("it is not a member".to_owned()));
+                    };
+                    lock(&dialed_as).extend(dialed.filter(|name| names.contains(name)));
+                    ready(Answer::Affiliation(affiliation.clone()))
+                }))
+            },
+        ));
     }
 
     pub(super) fn take_dialed(&self) -> BTreeSet<String> {

@@ -64,7 +64,7 @@ pub fn ready(status: &ClusterStatus) {
 /// machine would block until the last one is installed.
 pub(crate) async fn keep_waiting(status: BootstrapStatus) {
     loop {
-        let sentence = status.sentence();
+        let sentence = status.message();
         notify(&[NotifyState::Ready, NotifyState::Watchdog, NotifyState::Status(&sentence)]);
         aspen_raft::ticks::pause(Duration::from_millis(SYSTEMD_STATUS_INTERVAL_MS)).await;
     }

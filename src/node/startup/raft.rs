@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use aspen_raft::RaftHandle;
-use aspen_raft::consensus::read_quorum::Voters;
-use aspen_raft::consensus::staleness::Freshness;
+use aspen_raft::consensus::read_quorum::ReadQuorum;
+use aspen_raft::consensus::staleness::ConsensusState;
 use aspen_raft::consensus::start::{RaftSettings, RaftStartError, Started};
 use aspen_raft::consensus::timings::RaftTimings;
 use aspen_store::disk_space::Space;
@@ -44,8 +44,8 @@ fn timings(config: &Config) -> RaftTimings {
 #[derive(Clone)]
 pub(crate) struct StartedRaft {
     pub raft: RaftHandle,
-    pub freshness: Arc<Freshness>,
-    pub voters: Voters,
+    pub consensus: Arc<ConsensusState>,
+    pub read_quorum: ReadQuorum,
     pub reader: StateReader,
     pub inbox: SnapshotInbox,
     pub disk: Arc<DiskHealth>,
@@ -102,12 +102,12 @@ pub(crate) async fn start(resources: &Resources) -> Result<StartedRaft, NodeErro
     let scrubber = Scrubber::new(&log, &state);
     let dialer =
         Dialer::new(endpoint.clone(), OpenedStorage { reader: reader.clone(), found, log: log.reader() });
-    let Started { raft, freshness, voters } =
+    let Started { raft, consensus, read_quorum } =
         start_raft(&settings, dialer.clone(), log, state).await.map_err(|source| match source {
             RaftStartError::Storage(_) => NodeError::RaftStorage { dir: data_dir.path().to_owned(), source },
             RaftStartError::Config(_) => source.into(),
         })?;
-    Ok(StartedRaft { raft, freshness, voters, reader, inbox, disk, scrubber, dialer, timings })
+    Ok(StartedRaft { raft, consensus, read_quorum, reader, inbox, disk, scrubber, dialer, timings })
 }
 
 /// Raises the stored vote to the leader of the node's last entry. It can be lower if the log is an older copy than the state.

@@ -37,7 +37,7 @@ pub(crate) async fn start(
     supervision: &Supervision,
     host: ProcessHost,
 ) -> Result<StartedServices, NodeError> {
-    let StartedRaft { raft, freshness, voters, reader, disk, dialer, timings, .. } = started.clone();
+    let StartedRaft { raft, consensus, read_quorum, reader, disk, dialer, timings, .. } = started.clone();
     let (actor, _) = Actor::spawn(None, RaftActor, raft.clone()).await?;
     supervision.adopt(actor.get_cell(), "raft");
     let (actors, handler) = ActorCluster::start(dialer.clone()).await?;
@@ -52,8 +52,8 @@ pub(crate) async fn start(
         forwarder: Arc::new(Forwarding::new(dialer.clone())),
         peers: Arc::new(KnownPeers::new(dialer.clone())),
         control: Some(Arc::new(actors.clone())),
-        freshness,
-        voters,
+        consensus,
+        read_quorum,
         disk: disk.clone(),
         limits: resources.config.kv.limits(),
         compresses_values: resources.config.kv.compression == crate::config::Compression::Lz4,
@@ -69,7 +69,7 @@ pub(crate) async fn start(
     let cluster = RaftCluster::new(services.state.clone(), resources.metadata.clone(), own_peer);
     let progress = waits_for(resources).map(BootstrapStatus::new);
     let cluster = Arc::new(match progress.clone() {
-        Some(progress) => cluster.founding(progress),
+        Some(progress) => cluster.with_bootstrap_status(progress),
         None => cluster,
     });
 

@@ -87,7 +87,7 @@ fn storage(
         snapshot_policy::keep_bounded(raft, reader, every_entries, every_bytes)
     });
     tasks.keep("disk", *services, monitor::watch);
-    tasks.keep("room", &services.replica, reclaim::make);
+    tasks.keep("room", &services.replica, reclaim::free_space_when_full);
     tasks.keep_fallible(
         "scrub",
         &(started.scrubber.clone(), comparison.clone()),

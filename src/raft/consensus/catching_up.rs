@@ -31,7 +31,8 @@ pub(super) struct CatchingUp {
 impl CatchingUp {
     /// Checks all members, and returns one that is catching up.
     pub(super) fn check(&mut self, metrics: &Metrics) -> Option<NodeId> {
-        let answers = |id, within_ms| observe::answers(metrics, id, Duration::from_millis(within_ms));
+        let answers =
+            |id, within_ms| observe::has_answered_within(metrics, id, Duration::from_millis(within_ms));
         let is_catching_up = |id: &NodeId| match self.members.contains(id) {
             true => matched_index(metrics, *id) < self.applied_index && answers(*id, OUTAGE_MAX_MS),
             false => matched_index(metrics, *id) < self.snapshot_index && answers(*id, ANSWERED_WITHIN_MS),
@@ -52,6 +53,6 @@ impl CatchingUp {
 /// Whether a member that runs lacks entries that this leader has purged.
 pub(crate) fn awaits_snapshot(metrics: &Metrics) -> bool {
     let purged = metrics.purged.map(|last| last.index);
-    let runs = |id| observe::answers(metrics, id, Duration::from_millis(OUTAGE_MAX_MS));
+    let runs = |id| observe::has_answered_within(metrics, id, Duration::from_millis(OUTAGE_MAX_MS));
     metrics.replication.iter().flatten().any(|(id, _)| matched_index(metrics, *id) < purged && runs(*id))
 }

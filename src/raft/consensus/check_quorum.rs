@@ -16,7 +16,7 @@ use openraft::alias::InstantOf;
 use openraft::{Instant, ServerState};
 
 use super::observe;
-use super::staleness::Freshness;
+use super::staleness::ConsensusState;
 use super::timings::{RaftTimings, SYNC_TOLERATED};
 use crate::RaftHandle;
 
@@ -42,15 +42,15 @@ impl CheckQuorum {
     pub fn allows_heartbeat(
         &mut self,
         raft: &RaftHandle,
-        freshness: &Freshness,
+        consensus: &ConsensusState,
         timings: &RaftTimings,
     ) -> bool {
-        let (term, answered) = observe::look(raft, |metrics| {
+        let (term, answered) = observe::with_metrics(raft, |metrics| {
             let needs_others = metrics.membership_config.voter_ids().any(|voter| voter != metrics.id);
             let leads = metrics.state == ServerState::Leader && needs_others;
             let answered = metrics.last_quorum_acked.as_ref().map(|at| Instant::elapsed(&**at));
             let lease = Duration::from_millis(timings.election_timeout_max_ms);
-            if leads && freshness.quorum.confirmed_at(metrics).is_some_and(|at| at.elapsed() < lease) {
+            if leads && consensus.quorum.confirmed_at(metrics).is_some_and(|at| at.elapsed() < lease) {
                 self.established = Some(metrics.current_term);
             }
             (leads.then_some(metrics.current_term), answered)
@@ -62,7 +62,7 @@ impl CheckQuorum {
         let unanswered = self.elected.map(|(_, since)| {
             let since = Instant::elapsed(&since);
             if self.established != term {
-                let sync = freshness.elections.last_duration().min(SYNC_TOLERATED);
+                let sync = consensus.elections.last_duration().min(SYNC_TOLERATED);
                 return since.saturating_sub(sync * SYNCS_BEFORE_FIRST_ANSWER_COUNT);
             }
             answered.map_or(since, |answered| answered.min(since))

@@ -15,7 +15,7 @@ use tokio::sync::Notify;
 
 /// How long a commit notification is held back. It is sent sooner if a reader on a follower waits for the
 /// commit.
-pub(crate) const HELD: Duration = Duration::from_millis(1);
+pub(crate) const NOTIFICATION_DELAY: Duration = Duration::from_millis(1);
 
 /// Releases the commit notifications that are held back.
 #[derive(Debug, Default)]
@@ -45,7 +45,7 @@ impl CommitNotify {
 
 /// Filters a stream of append requests: a commit notification is held back, and dropped if another request
 /// follows in time.
-pub(crate) fn with_entries<S>(
+pub(crate) fn merge_notifications<S>(
     input: S,
     notifier: std::sync::Arc<CommitNotify>,
 ) -> BoxStream<'static, AppendEntriesRequest<TypeConfig>>
@@ -62,7 +62,7 @@ where
                     None => break,
                 },
                 () = notifier.release.notified() => break,
-                () = tokio::time::sleep(HELD) => break,
+                () = tokio::time::sleep(NOTIFICATION_DELAY) => break,
             }
         }
         Some((request, (input, notifier)))
@@ -105,7 +105,7 @@ mod tests {
     async fn news_of_a_commit_travels_with_entries_that_follow_and_alone_if_none_do() {
         let (sender, input) = requests();
         let notifier = Arc::<CommitNotify>::default();
-        let mut output = with_entries(input, notifier.clone());
+        let mut output = merge_notifications(input, notifier.clone());
         for sent in
             [request(1, Some(2)), request(2, None), request(3, None), request(3, Some(4)), request(4, None)]
         {
@@ -120,7 +120,7 @@ mod tests {
         );
         assert_eq!(began.elapsed(), Duration::ZERO);
         assert_eq!(committed(&output.next().await.unwrap()), 4);
-        assert!(began.elapsed() >= HELD);
+        assert!(began.elapsed() >= NOTIFICATION_DELAY);
 
         sender.send(request(5, None)).unwrap();
         let (began, next) = (Instant::now(), output.next());

@@ -27,7 +27,7 @@ const DISK_REPORT_VALID_MS: u64 = 4_000;
 const _: () = assert!(DISK_REPORT_INTERVAL_MS * 3 < DISK_REPORT_VALID_MS);
 
 /// The members that have reported an unhealthy disk, each with the reported status.
-pub type Unwell = BTreeMap<NodeId, DiskStatus>;
+pub type UnhealthyDisks = BTreeMap<NodeId, DiskStatus>;
 
 /// The last disk report of each other member, and when it arrived.
 #[derive(Debug, Default)]
@@ -40,7 +40,7 @@ impl DiskReports {
     }
 
     /// The members whose disks are unhealthy, according to the reports that are still valid.
-    pub fn unwell(&self, now: Instant) -> Unwell {
+    pub fn unhealthy(&self, now: Instant) -> UnhealthyDisks {
         let valid = Duration::from_millis(DISK_REPORT_VALID_MS);
         let mut reports = self.lock();
         reports.retain(|_, (_, at)| now.saturating_duration_since(*at) < valid);
@@ -58,11 +58,11 @@ impl DiskReports {
 
 /// Chooses the next leader: the voter with the longest log among those that are responsive and have healthy
 /// disks. Returns `None` unless those voters are a majority without this node.
-pub fn successor(metrics: &Metrics, unwell: &Unwell, answered_within: Duration) -> Option<NodeId> {
+pub fn successor(metrics: &Metrics, unhealthy: &UnhealthyDisks, answered_within: Duration) -> Option<NodeId> {
     let fit = |node_id: NodeId| {
         node_id != metrics.id
-            && !unwell.contains_key(&node_id)
-            && observe::answers(metrics, node_id, answered_within)
+            && !unhealthy.contains_key(&node_id)
+            && observe::has_answered_within(metrics, node_id, answered_within)
     };
     if !is_quorum(&metrics.membership_config, fit) {
         return None;
@@ -80,7 +80,9 @@ pub fn successor_without(
 ) -> Option<NodeId> {
     let voters = metrics.membership_config.voter_ids();
     let fit = voters.filter(|voter| {
-        *voter != metrics.id && !leaving.contains(voter) && observe::answers(metrics, *voter, answered_within)
+        *voter != metrics.id
+            && !leaving.contains(voter)
+            && observe::has_answered_within(metrics, *voter, answered_within)
     });
     fit.max_by_key(|voter| matched_index(metrics, *voter))
 }
@@ -120,29 +122,29 @@ mod tests {
         DiskStatus { state, free_bytes: Some(1), reserve_bytes: Some(2), sync_ms: 0 }
     }
 
-    fn unwell(ids: &[u64]) -> Unwell {
+    fn unhealthy(ids: &[u64]) -> UnhealthyDisks {
         ids.iter().map(|id| (NodeId(*id), status(DiskState::Full))).collect()
     }
 
     #[test]
     fn leadership_goes_to_the_longest_log_among_the_well() {
         let metrics = leader_of(&[&[1, 2, 3, 4, 5]], &[2, 3, 4, 5]);
-        assert_eq!(successor(&metrics, &unwell(&[]), LATELY), Some(NodeId(5)));
-        assert_eq!(successor(&metrics, &unwell(&[5]), LATELY), Some(NodeId(4)));
+        assert_eq!(successor(&metrics, &unhealthy(&[]), LATELY), Some(NodeId(5)));
+        assert_eq!(successor(&metrics, &unhealthy(&[5]), LATELY), Some(NodeId(4)));
     }
 
     #[test]
     fn leadership_stays_where_the_others_could_not_do_without_the_leader() {
         let three = leader_of(&[&[1, 2, 3]], &[2, 3]);
-        assert_eq!(successor(&three, &unwell(&[3]), LATELY), None, "2 alone is no majority");
+        assert_eq!(successor(&three, &unhealthy(&[3]), LATELY), None, "2 alone is no majority");
         let silent = leader_of(&[&[1, 2, 3]], &[2]);
-        assert_eq!(successor(&silent, &unwell(&[]), LATELY), None, "3 does not answer");
+        assert_eq!(successor(&silent, &unhealthy(&[]), LATELY), None, "3 does not answer");
         let alone = leader_of(&[&[1]], &[]);
-        assert_eq!(successor(&alone, &unwell(&[]), LATELY), None);
+        assert_eq!(successor(&alone, &unhealthy(&[]), LATELY), None);
         let two = leader_of(&[&[1, 2]], &[2]);
-        assert_eq!(successor(&two, &unwell(&[]), LATELY), None);
+        assert_eq!(successor(&two, &unhealthy(&[]), LATELY), None);
         let joint = leader_of(&[&[1, 2, 3], &[1, 4, 5]], &[2, 3, 4]);
-        assert_eq!(successor(&joint, &unwell(&[]), LATELY), None, "no majority of the new voters");
+        assert_eq!(successor(&joint, &unhealthy(&[]), LATELY), None, "no majority of the new voters");
     }
 
     #[test]
@@ -150,10 +152,10 @@ mod tests {
         let (reports, now) = (DiskReports::default(), Instant::now());
         reports.note(NodeId(2), status(DiskState::Full), now);
         reports.note(NodeId(3), status(DiskState::Well), now);
-        assert_eq!(reports.unwell(now).keys().collect::<Vec<_>>(), [&NodeId(2)]);
+        assert_eq!(reports.unhealthy(now).keys().collect::<Vec<_>>(), [&NodeId(2)]);
         reports.note(NodeId(2), status(DiskState::Slow), now);
-        assert!(reports.unwell(now).is_empty(), "the newest word counts");
+        assert!(reports.unhealthy(now).is_empty(), "the newest word counts");
         reports.note(NodeId(2), status(DiskState::Stalled), now);
-        assert!(reports.unwell(now + Duration::from_millis(DISK_REPORT_VALID_MS)).is_empty());
+        assert!(reports.unhealthy(now + Duration::from_millis(DISK_REPORT_VALID_MS)).is_empty());
     }
 }

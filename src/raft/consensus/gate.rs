@@ -20,19 +20,19 @@ pub(crate) enum Fitness {
 /// Lets this node campaign only while it is a member and fit to lead. Without a
 /// [`Guard`](crate::guard::Guard), the node is a member.
 #[derive(Debug)]
-pub(crate) struct Gate {
+pub(crate) struct ElectionGate {
     state: Mutex<(Stage, Fitness)>,
     /// A copy of `Stage::is_excluded`, so that each request can read it without the lock.
     is_excluded: AtomicBool,
 }
 
-impl Default for Gate {
+impl Default for ElectionGate {
     fn default() -> Self {
         Self { state: Mutex::new((Stage::Member, Fitness::Fit)), is_excluded: AtomicBool::new(false) }
     }
 }
 
-impl Gate {
+impl ElectionGate {
     pub(crate) fn stage(&self) -> Stage {
         self.lock().0
     }
@@ -43,7 +43,7 @@ impl Gate {
 
     /// Whether the node can be elected, even if only as a last resort. Such a node may hold the only copy of
     /// a write, so voters that are starting must wait for it.
-    pub(crate) fn is_fit(&self) -> bool {
+    pub(crate) fn is_electable(&self) -> bool {
         self.lock().1 != Fitness::Unfit
     }
 
@@ -77,10 +77,10 @@ mod tests {
 
     #[test]
     fn voter_with_a_full_disk_is_waited_for_before_it_campaigns() {
-        let gate = Gate::default();
+        let gate = ElectionGate::default();
         for (fitness, expected) in [(Fitness::LastResort, (true, false)), (Fitness::Unfit, (false, false))] {
             gate.lock().1 = fitness;
-            assert_eq!((gate.is_fit(), gate.may_campaign()), expected);
+            assert_eq!((gate.is_electable(), gate.may_campaign()), expected);
         }
     }
 }

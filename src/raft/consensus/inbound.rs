@@ -20,7 +20,7 @@ use futures::{Stream, StreamExt};
 use openraft::errors::{Fatal, RaftError};
 use openraft::raft::{AppendEntriesRequest, AppendResult, VoteRequest, VoteResponse};
 
-use super::staleness::Freshness;
+use super::staleness::ConsensusState;
 use crate::RaftHandle;
 
 /// How long openraft gets to answer a heartbeat before this module tries to. openraft's own answer is
@@ -36,22 +36,22 @@ type Answer = Result<AppendResult<TypeConfig>, Fatal<TypeConfig>>;
 /// If Raft has stopped.
 pub async fn pre_vote(
     raft: &RaftHandle,
-    freshness: &Freshness,
+    consensus: &ConsensusState,
     request: VoteRequest<TypeConfig>,
 ) -> Result<VoteResponse<TypeConfig>, RaftError<TypeConfig>> {
     let mut response = raft.pre_vote(request).await?;
-    response.vote_granted &= !freshness.elections.is_in_progress();
+    response.vote_granted &= !consensus.elections.is_in_progress();
     Ok(response)
 }
 
 /// Answers a leader's stream of requests in order, up to the first refusal. The stream ends at a heartbeat if the log is stalled.
 pub fn appends(
     raft: RaftHandle,
-    freshness: Arc<Freshness>,
+    consensus: Arc<ConsensusState>,
     disk: Arc<DiskHealth>,
     requests: impl Stream<Item = Request> + Send + 'static,
 ) -> BoxStream<'static, Answer> {
-    let requests = freshness.listen(&raft, requests).boxed();
+    let requests = consensus.listen(&raft, requests).boxed();
     let answers = stream::unfold(Some((raft, disk, requests)), |state| async move {
         let (raft, disk, mut requests) = state?;
         let request = requests.next().await?;

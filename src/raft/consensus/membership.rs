@@ -86,7 +86,7 @@ pub async fn add_learner(raft: &RaftHandle, peer: Peer) -> Result<MembershipChan
 async fn gone(raft: &RaftHandle, node_id: NodeId) -> ClusterError {
     let silent_for = Duration::from_millis(limits::REQUEST_TIMEOUT_MS).max(answered_within(raft) * 2);
     tokio::time::sleep(silent_for).await;
-    while observe::look(raft, |metrics| observe::answers(metrics, node_id, silent_for)) {
+    while observe::with_metrics(raft, |metrics| observe::has_answered_within(metrics, node_id, silent_for)) {
         tokio::time::sleep(answered_within(raft)).await;
     }
     let reason = format!("it has not answered the leader within {} ms", silent_for.as_millis());
@@ -109,7 +109,7 @@ pub async fn change(raft: &RaftHandle, change: MembershipChange) -> Result<Membe
     let metrics = observe::metrics(raft);
     let before = *metrics.membership_config.log_id();
     let changed = write_in_steps(raft, current(&metrics), voters, change.remove).await;
-    let now = observe::look(raft, |metrics| *metrics.membership_config.log_id());
+    let now = observe::with_metrics(raft, |metrics| *metrics.membership_config.log_id());
     changed.map_err(|error| if now == before { error } else { partly_written(error) })
 }
 
@@ -282,7 +282,11 @@ fn answered_within(raft: &RaftHandle) -> Duration {
 async fn ensure_quorum(raft: &RaftHandle, voters: &BTreeSet<NodeId>) -> Result<(), ClusterError> {
     let lately = answered_within(raft);
     let silent = |metrics: &Metrics| -> BTreeSet<NodeId> {
-        voters.iter().filter(|voter| !observe::answers(metrics, **voter, lately)).copied().collect()
+        voters
+            .iter()
+            .filter(|voter| !observe::has_answered_within(metrics, **voter, lately))
+            .copied()
+            .collect()
     };
     let needed = voters.len() / 2 + 1;
     let enough = |metrics: &Metrics| voters.len() - silent(metrics).len() >= needed;
@@ -318,7 +322,7 @@ async fn await_log_at(
         let wait = raft.wait(Some(Duration::from_millis(bound_ms).saturating_sub(chosen - begun)));
         let reached = move |metrics: &Metrics| {
             matched_index(metrics, node_id) >= Some(index)
-                && observe::answers(metrics, node_id, begun.elapsed())
+                && observe::has_answered_within(metrics, node_id, begun.elapsed())
         };
         match wait.metrics(reached, "the node catches up").await {
             Ok(metrics) if chosen.elapsed() > CAUGHT_UP_WITHIN => {
@@ -330,7 +334,7 @@ async fn await_log_at(
     };
     tracing::debug!("waiting for node {node_id} ended: {error}");
     let metrics = observe::metrics(raft);
-    if !observe::answers(&metrics, node_id, answered_within(raft)) {
+    if !observe::has_answered_within(&metrics, node_id, answered_within(raft)) {
         let reason = format!("it has not answered the leader within {bound_ms} ms");
         return Err(ClusterError::Unreachable { node_id, reason });
     }

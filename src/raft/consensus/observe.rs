@@ -33,12 +33,12 @@ pub enum Route {
 
 /// Returns a copy of the current metrics.
 pub fn metrics(raft: &RaftHandle) -> Metrics {
-    look(raft, Metrics::clone)
+    with_metrics(raft, Metrics::clone)
 }
 
 /// Calls `at` with the current metrics, without copying them. Raft cannot update the metrics meanwhile, so
 /// `at` must be quick.
-pub fn look<T>(raft: &RaftHandle, at: impl FnOnce(&Metrics) -> T) -> T {
+pub fn with_metrics<T>(raft: &RaftHandle, at: impl FnOnce(&Metrics) -> T) -> T {
     at(&raft.metrics().borrow_watched())
 }
 
@@ -69,13 +69,13 @@ pub fn route(metrics: &Metrics, timings: &RaftTimings) -> Route {
             "node {} knows no leader in term {}; voters are {}",
             metrics.id,
             metrics.current_term,
-            join(metrics.membership_config.voter_ids())
+            format_ids(metrics.membership_config.voter_ids())
         )),
     }
 }
 
 /// Whether a member has answered this leader within the given time. It is always true for this node itself.
-pub fn answers(metrics: &Metrics, node_id: NodeId, within: Duration) -> bool {
+pub fn has_answered_within(metrics: &Metrics, node_id: NodeId, within: Duration) -> bool {
     unheard_for(metrics, node_id).is_some_and(|unheard| unheard <= within)
 }
 
@@ -117,7 +117,7 @@ pub fn joint_voters(metrics: &Metrics) -> &[BTreeSet<NodeId>] {
 
 /// Describes a joint membership of these sets of voters, if there are any.
 pub fn describe_joint(sets: &[BTreeSet<NodeId>]) -> Option<String> {
-    let [old, new] = [sets.first()?, sets.last()?].map(|voters| join(voters.iter().copied()));
+    let [old, new] = [sets.first()?, sets.last()?].map(|voters| format_ids(voters.iter().copied()));
     Some(format!(
         "the membership is joint: a write needs a majority of the old voters ({old}) and one of the new voters ({new})"
     ))
@@ -169,6 +169,6 @@ pub async fn log_leaders(raft: RaftHandle, name_of: impl Fn(NodeId) -> Option<St
 }
 
 /// Formats node IDs as a comma-separated list, for messages.
-pub fn join(ids: impl Iterator<Item = NodeId>) -> String {
+pub fn format_ids(ids: impl Iterator<Item = NodeId>) -> String {
     ids.map(|id| id.to_string()).collect::<Vec<_>>().join(", ")
 }

@@ -65,7 +65,7 @@ impl Operation {
         match self {
             Self::Init { own, others } => {
                 membership::init(raft, own, others).await?;
-                Ok(observe::look(raft, membership::current))
+                Ok(observe::with_metrics(raft, membership::current))
             }
             Self::AddLearner(peer) => membership::add_learner(raft, peer).await,
             Self::Change(change) => membership::change(raft, change).await,

@@ -43,12 +43,12 @@ type Ask = dyn Fn(NodeId, NodeInfo, Vote) -> BoxFuture<'static, bool> + Send + S
 
 /// Asks the voters to confirm this node's leadership. Clones share the connections.
 #[derive(Clone)]
-pub struct Voters {
+pub struct ReadQuorum {
     ask: Arc<Ask>,
     clock: Arc<QuorumClock>,
 }
 
-impl Voters {
+impl ReadQuorum {
     /// Asks the voters over `network`, which must report their replies to `clock`.
     pub(crate) fn over<N>(network: N, clock: Arc<QuorumClock>) -> Self
     where
@@ -61,7 +61,7 @@ impl Voters {
 
     /// Whether a majority follows this node's vote. `followers` are the nodes already known to follow it, this node
     /// included.
-    pub async fn follow(
+    pub async fn confirm(
         &self,
         vote: Vote,
         membership: &StoredMembership,
@@ -162,7 +162,7 @@ mod tests {
     use super::*;
 
     /// Voters of whom some follow at once, some refuse, and the others never answer. Also tells who was asked.
-    fn voters(follow: &'static [u64], refuse: &'static [u64]) -> (Voters, Arc<Mutex<Vec<u64>>>) {
+    fn read_quorum(follow: &'static [u64], refuse: &'static [u64]) -> (ReadQuorum, Arc<Mutex<Vec<u64>>>) {
         let asked = Arc::<Mutex<Vec<u64>>>::default();
         let ask = {
             let asked = asked.clone();
@@ -177,7 +177,7 @@ mod tests {
                 .boxed()
             }
         };
-        (Voters { ask: Arc::new(ask), clock: Arc::default() }, asked)
+        (ReadQuorum { ask: Arc::new(ask), clock: Arc::default() }, asked)
     }
 
     fn membership(sets: &[&[u64]]) -> StoredMembership {
@@ -187,35 +187,35 @@ mod tests {
         StoredMembership::new(None, openraft::Membership::new(sets, nodes).unwrap())
     }
 
-    async fn follow(voters: &Voters, sets: &[&[u64]], followers: &[u64]) -> bool {
+    async fn confirm(read_quorum: &ReadQuorum, sets: &[&[u64]], followers: &[u64]) -> bool {
         let followers = followers.iter().copied().map(NodeId).collect();
-        voters.follow(Vote::new_committed(1, NodeId(1)), &membership(sets), followers).await
+        read_quorum.confirm(Vote::new_committed(1, NodeId(1)), &membership(sets), followers).await
     }
 
     #[tokio::test(start_paused = true)]
     async fn no_more_voters_are_asked_than_a_majority_takes() {
-        let (voters, asked) = voters(&[2, 3, 4, 5], &[]);
-        assert!(follow(&voters, &[&[1]], &[1]).await);
-        assert!(follow(&voters, &[&[1, 2, 3]], &[1, 3]).await, "the node that reads follows");
+        let (read_quorum, asked) = read_quorum(&[2, 3, 4, 5], &[]);
+        assert!(confirm(&read_quorum, &[&[1]], &[1]).await);
+        assert!(confirm(&read_quorum, &[&[1, 2, 3]], &[1, 3]).await, "the node that reads follows");
         assert_eq!(*asked.lock().unwrap(), [0; 0]);
-        assert!(follow(&voters, &[&[1, 2, 3]], &[1]).await);
+        assert!(confirm(&read_quorum, &[&[1, 2, 3]], &[1]).await);
         assert_eq!(*asked.lock().unwrap(), [2]);
-        assert!(follow(&voters, &[&[1, 2, 3, 4, 5]], &[1]).await);
+        assert!(confirm(&read_quorum, &[&[1, 2, 3, 4, 5]], &[1]).await);
         assert_eq!(*asked.lock().unwrap(), [2, 2, 3]);
     }
 
     #[tokio::test(start_paused = true)]
     async fn other_voters_are_asked_where_the_first_refuse_or_are_late() {
         let began = Instant::now();
-        let (unwilling, asked) = voters(&[], &[2, 3]);
-        assert!(!follow(&unwilling, &[&[1, 2, 3]], &[1]).await);
+        let (unwilling, asked) = read_quorum(&[], &[2, 3]);
+        assert!(!confirm(&unwilling, &[&[1, 2, 3]], &[1]).await);
         assert_eq!(*asked.lock().unwrap(), [2, 3]);
         assert_eq!(began.elapsed(), Duration::ZERO, "a refusal is not waited out");
 
-        let (silent, _) = voters(&[3], &[]);
-        assert!(follow(&silent, &[&[1, 2, 3]], &[1]).await);
+        let (silent, _) = read_quorum(&[3], &[]);
+        assert!(confirm(&silent, &[&[1, 2, 3]], &[1]).await);
         assert!((ASK_ALL_MARGIN..ASK_ALL_AFTER_MAX).contains(&began.elapsed()), "{:?}", began.elapsed());
-        let minority = follow(&silent, &[&[1, 2, 3, 4, 5]], &[1]);
+        let minority = confirm(&silent, &[&[1, 2, 3, 4, 5]], &[1]);
         assert!(
             tokio::time::timeout(CONFIRMATION_TIMEOUT, minority).await.is_err(),
             "two of five are no majority"
@@ -224,8 +224,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_changing_membership_takes_a_majority_of_the_old_and_of_the_new_voters() {
-        let (voters, _) = voters(&[2, 5], &[3, 4, 6]);
-        assert!(!follow(&voters, &[&[1, 2, 3], &[4, 6, 3]], &[1]).await);
-        assert!(follow(&voters, &[&[1, 2, 3], &[1, 5, 6]], &[1]).await);
+        let (read_quorum, _) = read_quorum(&[2, 5], &[3, 4, 6]);
+        assert!(!confirm(&read_quorum, &[&[1, 2, 3], &[4, 6, 3]], &[1]).await);
+        assert!(confirm(&read_quorum, &[&[1, 2, 3], &[1, 5, 6]], &[1]).await);
     }
 }

@@ -109,7 +109,7 @@ pub fn keep_bounded(
 /// Raft has stopped.
 pub async fn snapshot_up_to(raft: &RaftHandle, index: Option<u64>) -> Result<Option<u64>, Fatal<TypeConfig>> {
     let last_of = |metrics: &Metrics| metrics.snapshot.as_ref().map(|last| last.index());
-    let mut covered = observe::look(raft, last_of);
+    let mut covered = observe::with_metrics(raft, last_of);
     loop {
         // openraft ignores this trigger while it builds an older snapshot, so the loop triggers again when
         // that snapshot is done.

@@ -19,14 +19,14 @@ use super::carried_view::OwnView;
 use super::commit_notify::CommitNotify;
 use super::elections::Elections;
 use super::follower_commit::Announced;
-use super::gate::Gate;
+use super::gate::ElectionGate;
 use super::heartbeat_gaps::HeartbeatGaps;
 use super::quorum_clock::QuorumClock;
 use crate::RaftHandle;
 
 /// What this node knows of its leader, and of itself while it leads.
 #[derive(Debug, Default)]
-pub struct Freshness {
+pub struct ConsensusState {
     /// When a majority last followed this node.
     pub quorum: Arc<QuorumClock>,
     /// Releases the commit notifications that this node holds back while it leads.
@@ -34,7 +34,7 @@ pub struct Freshness {
     /// This node's part in the current election or transfer.
     pub(crate) elections: Arc<Elections>,
     /// Whether this node may campaign.
-    pub(crate) gate: Gate,
+    pub(crate) gate: ElectionGate,
     /// How far this leader's followers may have committed by themselves.
     pub announced: Announced,
     heard: Mutex<Heard>,
@@ -64,7 +64,7 @@ struct Heard {
     offered: Option<OwnView>,
 }
 
-impl Freshness {
+impl ConsensusState {
     /// Records the arrival of each append request, and passes the requests on unchanged.
     pub(super) fn listen<S>(
         self: Arc<Self>,
@@ -281,24 +281,24 @@ mod tests {
 
     #[test]
     fn state_is_as_fresh_as_the_moment_whose_index_is_applied() {
-        let freshness = Freshness::default();
+        let consensus = ConsensusState::default();
         let first = Instant::now();
         let [second, third] = [1, 2].map(|seconds| first + Duration::from_secs(seconds));
-        assert_eq!(freshness.fresh_at(Some(9)), None);
-        freshness.confirmed(5, second, Some(3));
-        assert_eq!(freshness.fresh_at(Some(4)), None, "index 5 is not applied yet");
-        freshness.confirmed(7, third, Some(4));
-        assert_eq!(freshness.fresh_at(Some(6)), Some(second), "index 7 is not applied yet");
-        freshness.confirmed(6, first, Some(6));
-        assert_eq!(freshness.fresh_at(Some(9)), Some(second), "older news makes no state older");
+        assert_eq!(consensus.fresh_at(Some(9)), None);
+        consensus.confirmed(5, second, Some(3));
+        assert_eq!(consensus.fresh_at(Some(4)), None, "index 5 is not applied yet");
+        consensus.confirmed(7, third, Some(4));
+        assert_eq!(consensus.fresh_at(Some(6)), Some(second), "index 7 is not applied yet");
+        consensus.confirmed(6, first, Some(6));
+        assert_eq!(consensus.fresh_at(Some(9)), Some(second), "older news makes no state older");
     }
 
     #[test]
     fn leader_of_a_later_term_is_known_before_raft_knows_it() {
-        let freshness = Freshness::default();
-        assert_eq!(freshness.leader_after(0), None);
-        freshness.heard_leader(4, NodeId(2));
-        assert_eq!(freshness.leader_after(3), Some(NodeId(2)));
-        assert_eq!(freshness.leader_after(4), None);
+        let consensus = ConsensusState::default();
+        assert_eq!(consensus.leader_after(0), None);
+        consensus.heard_leader(4, NodeId(2));
+        assert_eq!(consensus.leader_after(3), Some(NodeId(2)));
+        assert_eq!(consensus.leader_after(4), None);
     }
 }

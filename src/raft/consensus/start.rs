@@ -19,10 +19,10 @@ use openraft::storage::RaftLogStorage;
 use openraft::{Config, ConfigError, RaftNetworkFactory, SnapshotPolicy};
 
 use super::apply_from_log::ApplyFromLog;
-use super::read_quorum::Voters;
-use super::staleness::Freshness;
+use super::read_quorum::ReadQuorum;
+use super::staleness::ConsensusState;
 use super::timed_log::TimedLog;
-use super::timed_network::TimedNetwork;
+use super::timed_network::CheckedNetwork;
 use super::timings::RaftTimings;
 use crate::RaftHandle;
 
@@ -109,9 +109,9 @@ pub struct Started {
     /// The handle of openraft.
     pub raft: RaftHandle,
     /// Tracks how old the node's applied state may be.
-    pub freshness: Arc<Freshness>,
+    pub consensus: Arc<ConsensusState>,
     /// Confirms the node's leadership for linearizable reads.
-    pub voters: Voters,
+    pub read_quorum: ReadQuorum,
 }
 
 /// Starts Raft on a log, a state machine and a network. When this returns, Raft is running, and its metrics
@@ -131,22 +131,22 @@ where
     N::Network: NetSnapshot<TypeConfig, SnapshotData = SnapshotData>,
 {
     let config = Arc::new(config(settings).validate()?);
-    let freshness = Arc::new(Freshness::default());
-    let network = TimedNetwork::new(network, &freshness, state.reader());
-    let voters = Voters::over(network.clone(), freshness.quorum.clone());
+    let consensus = Arc::new(ConsensusState::default());
+    let network = CheckedNetwork::new(network, &consensus, state.reader());
+    let read_quorum = ReadQuorum::over(network.clone(), consensus.quorum.clone());
     let state = ApplyFromLog::new(state, log.get_log_reader().await);
-    let log = TimedLog { log, elections: freshness.elections.clone() };
+    let log = TimedLog { log, elections: consensus.elections.clone() };
     let raft = match RaftHandle::new(settings.node_id, config, network.clone(), log, state).await {
         Ok(raft) => raft,
         Err(RaftError::APIError(invalid)) => return Err(invalid.into()),
         Err(RaftError::Fatal(fatal)) => return Err(fatal.into()),
     };
     network.observe(&raft);
-    tokio::spawn(freshness.clone().follow_roles(&raft));
+    tokio::spawn(consensus.clone().follow_roles(&raft));
     // Wait until Raft's task has run once. Before that, its metrics show an empty log, so a caller would
     // conclude that this node is new or has nothing to recover.
     raft.with_raft_state(|_| ()).await?;
-    Ok(Started { raft, freshness, voters })
+    Ok(Started { raft, consensus, read_quorum })
 }
 
 fn config(settings: &RaftSettings) -> Config {

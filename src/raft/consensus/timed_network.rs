@@ -28,11 +28,11 @@ use openraft::raft::{
 use openraft::{OptionalSend, RaftNetworkFactory};
 use tokio::time::Instant;
 
-use super::commit_notify::{CommitNotify, with_entries};
+use super::commit_notify::{CommitNotify, merge_notifications};
 use super::elections::Elections;
 use super::follower_replies::{BadReply, Followers, ReplyCheck, Sent};
 use super::quorum_clock::{Accepted, QuorumClock};
-use super::staleness::Freshness;
+use super::staleness::ConsensusState;
 use super::voter_logs::{VoterLog, VoterLogs};
 use crate::RaftHandle;
 
@@ -45,9 +45,9 @@ const SNAPSHOT_RETRY_PAUSE: Duration = Duration::from_secs(5);
 /// Time for a voter to finish the sync in progress, and then to sync its vote.
 const VOTE_SYNC_TIMEOUT: Duration = Duration::from_millis(2 * SYNC_STALLED_MS);
 
-/// Wraps a Raft network, so that each of its clients is a [`TimedClient`].
+/// Wraps a Raft network, so that each of its clients is a [`CheckedClient`].
 #[derive(Clone)]
-pub(crate) struct TimedNetwork<N> {
+pub(crate) struct CheckedNetwork<N> {
     network: N,
     clock: Arc<QuorumClock>,
     notifier: Arc<CommitNotify>,
@@ -57,10 +57,10 @@ pub(crate) struct TimedNetwork<N> {
     reader: StateReader,
 }
 
-impl<N> TimedNetwork<N> {
-    pub(crate) fn new(network: N, freshness: &Freshness, reader: StateReader) -> Self {
+impl<N> CheckedNetwork<N> {
+    pub(crate) fn new(network: N, consensus: &ConsensusState, reader: StateReader) -> Self {
         let (clock, notifier, elections) =
-            (freshness.quorum.clone(), freshness.commit_notifier.clone(), freshness.elections.clone());
+            (consensus.quorum.clone(), consensus.commit_notifier.clone(), consensus.elections.clone());
         Self {
             network,
             clock,
@@ -77,9 +77,9 @@ impl<N> TimedNetwork<N> {
         self.followers.metrics.get_or_init(|| raft.metrics());
     }
 
-    fn timed<C>(&self, client: C, target: NodeId) -> TimedClient<C> {
+    fn timed<C>(&self, client: C, target: NodeId) -> CheckedClient<C> {
         let log = VoterLog::new(self.voter_logs.clone(), target);
-        TimedClient {
+        CheckedClient {
             client,
             target,
             clock: self.clock.clone(),
@@ -93,15 +93,15 @@ impl<N> TimedNetwork<N> {
     }
 }
 
-impl<N: RaftNetworkFactory<TypeConfig>> RaftNetworkFactory<TypeConfig> for TimedNetwork<N>
+impl<N: RaftNetworkFactory<TypeConfig>> RaftNetworkFactory<TypeConfig> for CheckedNetwork<N>
 where
     N::Network: NetSnapshot<TypeConfig, SnapshotData = SnapshotData>,
 {
-    type Network = TimedClient<N::Network>;
+    type Network = CheckedClient<N::Network>;
 
     async fn new_client(&mut self, target: NodeId, node: &NodeInfo) -> Self::Network {
         let client = self.network.new_client(target, node).await;
-        TimedClient { notifier: Some(self.notifier.clone()), ..self.timed(client, target) }
+        CheckedClient { notifier: Some(self.notifier.clone()), ..self.timed(client, target) }
     }
 
     async fn new_heartbeat_client(&mut self, target: NodeId, node: &NodeInfo) -> Self::Network {
@@ -116,7 +116,7 @@ where
 }
 
 /// The network client for one peer, with the additions that this module's documentation lists.
-pub(crate) struct TimedClient<C> {
+pub(crate) struct CheckedClient<C> {
     client: C,
     target: NodeId,
     clock: Arc<QuorumClock>,
@@ -143,7 +143,7 @@ impl Unanswered {
 type RpcError = RPCError<TypeConfig>;
 type AppendResult = openraft::raft::AppendResult<TypeConfig>;
 
-impl<C: NetStreamAppend<TypeConfig>> NetStreamAppend<TypeConfig> for TimedClient<C> {
+impl<C: NetStreamAppend<TypeConfig>> NetStreamAppend<TypeConfig> for CheckedClient<C> {
     fn stream_append<'s, S>(
         &'s mut self,
         input: S,
@@ -155,7 +155,7 @@ impl<C: NetStreamAppend<TypeConfig>> NetStreamAppend<TypeConfig> for TimedClient
         let unanswered = Arc::new(Unanswered::default());
         let sent = unanswered.clone();
         let mut input = match &self.notifier {
-            Some(notifier) => with_entries(input, notifier.clone()),
+            Some(notifier) => merge_notifications(input, notifier.clone()),
             None => input.boxed(),
         };
         async move {
@@ -190,13 +190,13 @@ impl<C: NetStreamAppend<TypeConfig>> NetStreamAppend<TypeConfig> for TimedClient
     }
 }
 
-impl<C: NetBackoff<TypeConfig>> NetBackoff<TypeConfig> for TimedClient<C> {
+impl<C: NetBackoff<TypeConfig>> NetBackoff<TypeConfig> for CheckedClient<C> {
     fn backoff(&self) -> Option<Backoff> {
         self.client.backoff()
     }
 }
 
-impl<C: NetVote<TypeConfig>> NetVote<TypeConfig> for TimedClient<C> {
+impl<C: NetVote<TypeConfig>> NetVote<TypeConfig> for CheckedClient<C> {
     async fn vote(
         &mut self,
         rpc: VoteRequest<TypeConfig>,
@@ -232,7 +232,7 @@ impl<C: NetVote<TypeConfig>> NetVote<TypeConfig> for TimedClient<C> {
     }
 }
 
-impl<C: NetTransferLeader<TypeConfig>> NetTransferLeader<TypeConfig> for TimedClient<C> {
+impl<C: NetTransferLeader<TypeConfig>> NetTransferLeader<TypeConfig> for CheckedClient<C> {
     async fn transfer_leader(
         &mut self,
         req: TransferLeaderRequest<TypeConfig>,
@@ -243,7 +243,7 @@ impl<C: NetTransferLeader<TypeConfig>> NetTransferLeader<TypeConfig> for TimedCl
     }
 }
 
-impl<C: NetSnapshot<TypeConfig, SnapshotData = SnapshotData>> NetSnapshot<TypeConfig> for TimedClient<C> {
+impl<C: NetSnapshot<TypeConfig, SnapshotData = SnapshotData>> NetSnapshot<TypeConfig> for CheckedClient<C> {
     type SnapshotData = SnapshotData;
 
     async fn full_snapshot(

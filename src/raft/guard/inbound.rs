@@ -66,7 +66,7 @@ impl Guard {
     /// The check for one stream of a leader with this key.
     pub fn check_leader(self: &Arc<Self>, wire: Arc<dyn Wire>, key: PublicKey) -> LeaderCheck {
         let committed =
-            self.history.committed(observe::look(&self.parts.raft, |metrics| metrics.last_applied));
+            self.history.committed(observe::with_metrics(&self.parts.raft, |metrics| metrics.last_applied));
         // The vote is read last, so that it is at least that of the leader who committed the entry.
         let own = Reached { log: committed, ..self.parts.storage.log.reached() };
         LeaderCheck { guard: self.clone(), wire, key, own, passed: None }
@@ -76,7 +76,9 @@ impl Guard {
     pub fn compare(&self, question: Question) -> BoxFuture<'_, Option<Reply>> {
         Box::pin(async move {
             let leads = |vote: &Vote| {
-                observe::look(&self.parts.raft, |it| it.state == ServerState::Leader && it.vote == *vote)
+                observe::with_metrics(&self.parts.raft, |it| {
+                    it.state == ServerState::Leader && it.vote == *vote
+                })
             };
             let before = self.parts.storage.log.reached().vote?;
             let (mut relations, mut shorter) = (Vec::new(), Vec::new());
@@ -124,7 +126,8 @@ impl Guard {
 
     async fn compare_with(&self, wire: &dyn Wire, vote: &Vote) -> io::Result<Outcome> {
         let history = &self.history;
-        let committed = history.committed(observe::look(&self.parts.raft, |metrics| metrics.last_applied));
+        let committed =
+            history.committed(observe::with_metrics(&self.parts.raft, |metrics| metrics.last_applied));
         let Some(committed) = committed.filter(|_| self.has_lineage()) else { return Ok(Outcome::Same) };
         let question =
             Question { committed: history.position(committed).await?, tail: history.tail(committed).await? };
@@ -187,7 +190,7 @@ impl LeaderCheck {
     }
 
     async fn check(&mut self, vote: Vote, is_contradicted: bool) -> Result<(), Withheld> {
-        let is_excluded = self.guard.parts.freshness.gate.is_excluded();
+        let is_excluded = self.guard.parts.consensus.gate.is_excluded();
         if self.passed == Some(vote) && !is_contradicted && !is_excluded {
             return Ok(());
         }

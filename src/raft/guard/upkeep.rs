@@ -65,7 +65,7 @@ impl Guard {
                     "another voter has a longer log, so this node supports no candidate with a shorter one until it has caught up"
                 );
             }
-            if std::mem::replace(&mut before, stage) != stage && self.parts.freshness.gate.may_campaign() {
+            if std::mem::replace(&mut before, stage) != stage && self.parts.consensus.gate.may_campaign() {
                 self.campaign_if_overdue(began.elapsed()).await;
             }
             let is_starting = self.lock().asks_all() && !stage.is_excluded();

@@ -96,13 +96,13 @@ impl Answer {
     /// Builds an answer from the leader's first step. Returns `None` if the leader's listings do not match its response.
     pub(super) fn of_leader(
         steps: &Arc<Steps>,
-        found: leader_reads::Found,
+        found: leader_reads::FirstStep,
         share: ReplyShare,
     ) -> Option<Self> {
-        let leader_reads::Found { revision, begun, cursor } = found;
+        let leader_reads::FirstStep { revision, begun, cursor } = found;
         let mut response = begun.response.response?;
         let (count, mut missing) = (query::operations(&mut response).len(), Vec::new());
-        for (operation, progress) in begun.missing.into_iter().flat_map(|(_, listings)| listings) {
+        for (operation, progress) in begun.remaining.into_iter().flat_map(|(_, listings)| listings) {
             let cursor = cursor.clone().filter(|_| (operation as usize) < count)?;
             let at = Position { cursor: cursor.id, operation, steps: 0 };
             let (origin, listing) = (Origin::Leader(cursor, at), Some(Box::new(Listing::mirror(progress))));

@@ -92,7 +92,7 @@ fn reserve_of_short_disk(state: &ReplicatedState) -> Option<u64> {
     let own = state.replica.disk.space().found();
     let own = own.filter(|own| own.free_bytes < 2 * own.reserve_bytes + state_bytes);
     // Other members report their disks only once they are full.
-    let others = state.replica.disk_reports.unwell(std::time::Instant::now()).into_values();
+    let others = state.replica.disk_reports.unhealthy(std::time::Instant::now()).into_values();
     let full = others.filter(|disk| matches!(disk.state, DiskState::Full | DiskState::Exhausted));
     full.filter_map(|disk| disk.reserve_bytes).chain(own.map(|own| own.reserve_bytes)).min()
 }

@@ -17,7 +17,7 @@ use tokio::sync::mpsc;
 
 use super::replica::Replica;
 use crate::RaftHandle;
-use crate::consensus::staleness::Freshness;
+use crate::consensus::staleness::ConsensusState;
 use crate::consensus::{follower_commit, observe};
 use crate::forward::{ForwardRequest, Forwarder};
 
@@ -66,8 +66,8 @@ impl DistantWrites {
         let (announcements, heard) = mpsc::channel(ANNOUNCEMENTS_MAX_COUNT);
         tokio::spawn(follower_commit::follow(replica.raft.clone(), heard));
         let ((wake_announcer, woken), held) = (mpsc::channel(1), Arc::<AtomicUsize>::default());
-        let (raft, freshness) = (replica.raft.clone(), replica.freshness.clone());
-        tokio::spawn(announce(raft, freshness, forwarder, held.clone(), woken));
+        let (raft, consensus) = (replica.raft.clone(), replica.consensus.clone());
+        tokio::spawn(announce(raft, consensus, forwarder, held.clone(), woken));
         Self { replica, round_trips: Mutex::default(), announcements, held, wake_announcer }
     }
 
@@ -85,7 +85,7 @@ impl DistantWrites {
         let is_eligible =
             matches!(request.op(), Op::Put(_) | Op::DeleteRange(_) | Op::Txn(_) | Op::LeaseGrant(_))
                 && self.round_trips().iter().min().is_some_and(|shortest| *shortest >= DISTANT_FROM)
-                && observe::look(raft, |metrics| {
+                && observe::with_metrics(raft, |metrics| {
                     metrics.state == openraft::ServerState::Follower
                         && follower_commit::is_possible(&metrics.membership_config)
                 })
@@ -115,7 +115,7 @@ impl DistantWrites {
 /// forward the writes needs the announcements too, because its reads wait for every announced entry.
 async fn announce(
     raft: RaftHandle,
-    freshness: Arc<Freshness>,
+    consensus: Arc<ConsensusState>,
     forwarder: Arc<dyn Forwarder>,
     held: Arc<AtomicUsize>,
     mut woken: mpsc::Receiver<()>,
@@ -126,11 +126,11 @@ async fn announce(
             let Ok(flush) = flushes.next().await else { return };
             let decided = raft.with_raft_state(move |state| follower_commit::announcement(state, &flush?));
             let Ok(Some((flushed, mut voters))) = decided.await else { continue };
-            voters.retain(|voter| freshness.quorum.is_responsive(*voter));
-            if !observe::look(&raft, |metrics| freshness.announced.commits_soon(metrics, &voters)) {
+            voters.retain(|voter| consensus.quorum.is_responsive(*voter));
+            if !observe::with_metrics(&raft, |metrics| consensus.announced.commits_soon(metrics, &voters)) {
                 continue;
             }
-            freshness.announced.record(flushed);
+            consensus.announced.record(flushed);
             for voter in voters {
                 let (forwarder, request) = (forwarder.clone(), ForwardRequest::LeaderFlushed(flushed));
                 tokio::spawn(

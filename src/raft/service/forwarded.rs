@@ -144,7 +144,7 @@ impl ForwardHandler for ForwardedRequests {
                 if let ForwardRequest::Propose(proposal) = &request {
                     (until, is_distant) = self.check_proposal(proposal, until).await?;
                     // The follower answers its client once it has applied the write itself.
-                    self.replica.freshness.commit_notifier.expect_reader();
+                    self.replica.consensus.commit_notifier.expect_reader();
                 }
                 let _announcing = is_distant.then(|| distant_writes.announce());
                 let is_for_a_read = matches!(request, ForwardRequest::ReadIndex(_));
@@ -162,7 +162,7 @@ impl ForwardHandler for ForwardedRequests {
                     self.audit.note(&format!("ticket {}", TicketId::of(&hash)), "member join", &detail);
                 }
                 if is_for_a_read {
-                    self.replica.freshness.commit_notifier.send();
+                    self.replica.consensus.commit_notifier.send();
                 }
                 served.into_result(bound_ms)
             }

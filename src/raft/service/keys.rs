@@ -23,7 +23,7 @@ use tokio::time::Instant;
 use super::answer::Steps;
 use super::answer::{Answer, Effect};
 use super::backup::Backups;
-use super::leader_reads::{Asked, LeaderReads, first_of};
+use super::leader_reads::{LeaderReads, LeaderResult, first_of};
 use super::membership::status;
 use super::millis;
 use super::replica::Replica;
@@ -225,7 +225,7 @@ impl KvService {
             self.ensure_readable()?;
             self.ensure_caught_up_since_start().await?;
             // Revisions must not go back for a client, but a stale read must also work without a leader.
-            let Some(shown) = self.state.lag.shown_ahead() else { return Ok(None) };
+            let Some(shown) = self.state.lag.returned_but_unapplied() else { return Ok(None) };
             return Box::pin(async {
                 let here = tokio::time::timeout(left(until), self.state.lag.applied_or_cut_off(shown));
                 let (node_id, waited_ms) = (self.replica.node_id(), limits::REQUEST_TIMEOUT_MS);
@@ -240,12 +240,12 @@ impl KvService {
         Box::pin(first_of(self.state.await_linearizable(until), self.keep_asking_leader(query, until))).await
     }
 
-    async fn keep_asking_leader(&self, query: &Query, until: Instant) -> Option<Asked<Answer>> {
+    async fn keep_asking_leader(&self, query: &Query, until: Instant) -> Option<LeaderResult<Answer>> {
         self.leader_reads.keep_asking(until, || self.ask_leader(query, until)).await
     }
 
     /// Asks the leader to run the first step of a query. Returns `None` if no usable answer arrives.
-    async fn ask_leader(&self, query: &Query, until: Instant) -> Option<Asked<Answer>> {
+    async fn ask_leader(&self, query: &Query, until: Instant) -> Option<LeaderResult<Answer>> {
         // This permit is held until the response's memory is reserved, which limits the number of uncharged responses.
         let _turn = self.leader_reads.begins.acquire().await.ok()?;
         let found = match self.leader_reads.begin(SentQuery::of(query.clone())?, until).await? {
@@ -263,7 +263,7 @@ impl KvService {
 
     /// Refuses a read of this node's own state if the node is not a member, is still recovering, or has applied nothing yet.
     fn ensure_readable(&self) -> Result<(), KvError> {
-        if !observe::look(&self.replica.raft, observe::is_initialized) {
+        if !observe::with_metrics(&self.replica.raft, observe::is_initialized) {
             return Err(KvError::NotInitialized);
         }
         self.replica.ensure_member()?;
@@ -276,7 +276,9 @@ impl KvService {
                 // A new cluster begins with its membership and its first leader's empty entry.
                 || metrics.last_log_index > Some(1)
         };
-        if self.replica.reader.applied_index().is_none() && observe::look(&self.replica.raft, has_history) {
+        if self.replica.reader.applied_index().is_none()
+            && observe::with_metrics(&self.replica.raft, has_history)
+        {
             return Err(KvError::Recovering);
         }
         Ok(())

@@ -38,7 +38,7 @@ pub(super) struct Lag {
 
 impl Lag {
     pub(super) fn new(replica: Arc<Replica>) -> Self {
-        let is_new = observe::look(&replica.raft, |metrics| metrics.last_log_index.is_none());
+        let is_new = observe::with_metrics(&replica.raft, |metrics| metrics.last_log_index.is_none());
         Self {
             replica,
             overdue_index: AtomicU64::new(0),
@@ -78,19 +78,19 @@ impl Lag {
     }
 
     /// Notes a revision that a client is about to get from the leader.
-    pub(super) fn show(&self, revision: Revision) {
+    pub(super) fn note_returned(&self, revision: Revision) {
         self.shown.fetch_max(revision.0, Ordering::AcqRel);
     }
 
     /// The highest revision that a client got from this node, if this node has not applied it yet.
-    pub(super) fn shown_ahead(&self) -> Option<Revision> {
+    pub(super) fn returned_but_unapplied(&self) -> Option<Revision> {
         Some(Revision(self.shown.load(Ordering::Acquire)))
             .filter(|shown| *shown > self.replica.reader.revision())
     }
 
     /// Waits until this node has applied a revision, or has heard no leader for longer than an election takes.
     pub(super) async fn applied_or_cut_off(&self, revision: Revision) {
-        let Replica { reader, freshness, timings, started_at, .. } = &*self.replica;
+        let Replica { reader, consensus, timings, started_at, .. } = &*self.replica;
         let applied = async {
             loop {
                 let next_index = reader.applied_index().map_or(0, |index| index + 1);
@@ -104,11 +104,11 @@ impl Lag {
             Duration::from_millis(SILENCE_MAX_MS.min(timings.quorum_lost_after_ms() + ELECTION_WAIT_MS));
         let cut_off = async {
             loop {
-                let heard_at = freshness.heard_at();
+                let heard_at = consensus.heard_at();
                 tokio::time::sleep(silence.saturating_sub(heard_at.unwrap_or(*started_at).elapsed())).await;
                 if self.replica.is_leader() {
                     tokio::time::sleep(Duration::from_millis(timings.heartbeat_interval_ms)).await;
-                } else if freshness.heard_at() == heard_at {
+                } else if consensus.heard_at() == heard_at {
                     return;
                 }
             }
@@ -128,8 +128,8 @@ impl Lag {
     /// Whether the state includes all that clients got from this node before it restarted. No file records that revision,
     /// but it was committed before the start.
     pub(super) fn has_caught_up_since_start(&self) -> bool {
-        let Replica { reader, freshness, started_at, .. } = &*self.replica;
+        let Replica { reader, consensus, started_at, .. } = &*self.replica;
         self.has_caught_up.load(Ordering::Acquire)
-            || freshness.fresh_at(reader.applied_index()) > Some(*started_at)
+            || consensus.fresh_at(reader.applied_index()) > Some(*started_at)
     }
 }

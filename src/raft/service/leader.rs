@@ -24,7 +24,7 @@ use super::replica::Replica;
 use super::retry::Attempt;
 use super::{REQUEST_RETRY_INTERVAL_MS, stopping};
 use crate::consensus::observe::{self, Route};
-use crate::consensus::read_quorum::Voters;
+use crate::consensus::read_quorum::ReadQuorum;
 
 /// This node's side of requests that need the leader. A request fails harmlessly if the node does not lead.
 pub(super) struct Leader {
@@ -32,13 +32,13 @@ pub(super) struct Leader {
     pub(super) disk_admission: DiskAdmission,
     pub(super) grants: Grants,
     pub(super) timestamps: Timestamps,
-    voters: Voters,
+    read_quorum: ReadQuorum,
     proposals: Proposals,
 }
 
 impl Leader {
-    pub(super) fn start(replica: Arc<Replica>, voters: Voters) -> Self {
-        let notifier = replica.freshness.commit_notifier.clone();
+    pub(super) fn start(replica: Arc<Replica>, read_quorum: ReadQuorum) -> Self {
+        let notifier = replica.consensus.commit_notifier.clone();
         let proposals = Proposals::start(replica.raft.clone(), replica.reader.clone(), notifier);
         let disk_admission = DiskAdmission { replica: replica.clone() };
         Self {
@@ -46,7 +46,7 @@ impl Leader {
             disk_admission,
             grants: Grants::default(),
             timestamps: Timestamps::default(),
-            voters,
+            read_quorum,
             proposals,
         }
     }
@@ -54,11 +54,11 @@ impl Leader {
     /// Proposes a write and waits until it is applied. Returns its log index and its reply.
     pub(super) async fn propose(&self, proposal: Proposal) -> Attempt<(u64, Reply)> {
         // The disk space stays reserved until the write is applied, or the caller stops waiting.
-        let _room = match self.disk_admission.reserve_room(&proposal).await {
+        let _room = match self.disk_admission.reserve_space(&proposal).await {
             Ok(room) => room,
             Err(refused) => return refused,
         };
-        let _in_backlog = self.replica.freshness.announced.propose(proposal.0.len());
+        let _in_backlog = self.replica.consensus.announced.propose(proposal.0.len());
         let grant = self.grants.register(&proposal).await;
         match self.write_with_time(proposal, grant).await {
             Some(Ok(written)) => match written.data {
@@ -113,7 +113,7 @@ impl Leader {
     /// Confirms with a majority that this node leads, and returns the log index that a read must wait for. `asker` is the
     /// node that forwarded the read, with its vote.
     pub(super) async fn read_index_here(&self, asker: Option<(NodeId, Vote)>) -> Attempt<u64> {
-        let (Replica { raft, timings, .. }, voters) = (&*self.replica, &self.voters);
+        let (Replica { raft, timings, .. }, read_quorum) = (&*self.replica, &self.read_quorum);
         // Raft checks that this node leads and that a majority answered within the lease. The voters then confirm it for
         // this read.
         let within_lease = LinearizerOption::new(None, false);
@@ -123,7 +123,7 @@ impl Leader {
             Err(RaftError::Fatal(fatal)) => return Attempt::Done(Err(stopping(&fatal.to_string()).into())),
         };
         let leader = *read_log_id.committed_leader_id();
-        let announced = self.replica.freshness.announced.index_under(&leader);
+        let announced = self.replica.consensus.announced.index_under(&leader);
         #[cfg(madsim)]
         let announced = announced.filter(|_| {
             !aspen_store::testing::planted::has(aspen_store::testing::planted::Bug::ReadIndexTooLow)
@@ -133,9 +133,9 @@ impl Leader {
         let vote = Vote::new_committed(leader.term, leader.node_id);
         let follows = asker.filter(|(_, vote)| *vote.leader_id() == leader).map(|(asker, _)| asker);
         let followers = follows.into_iter().chain([leader.node_id]).collect();
-        let membership = observe::look(raft, |metrics| metrics.membership_config.clone());
+        let membership = observe::with_metrics(raft, |metrics| metrics.membership_config.clone());
         let bound = Duration::from_millis(timings.election_timeout_max_ms);
-        match tokio::time::timeout(bound, voters.follow(vote, &membership, followers)).await {
+        match tokio::time::timeout(bound, read_quorum.confirm(vote, &membership, followers)).await {
             Ok(true) => Attempt::Done(Ok(read_index)),
             Ok(false) | Err(_) => {
                 Attempt::NotDelivered("no majority of the voters confirmed the leader in time".to_owned())

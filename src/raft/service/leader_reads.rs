@@ -51,10 +51,10 @@ pub struct LeaderReads {
 }
 
 /// The leader's answer to a query, or its refusal.
-pub(super) type Asked<T> = Result<T, KvError>;
+pub(super) type LeaderResult<T> = Result<T, KvError>;
 
 /// The leader's result for the first step of a query.
-pub(super) struct Found {
+pub(super) struct FirstStep {
     pub(super) revision: Revision,
     pub(super) begun: Begun,
     /// Present if more keys remain to be fetched.
@@ -95,8 +95,8 @@ impl LeaderReads {
     }
 
     /// The highest revision that a client got from this node, if this node has not applied it yet.
-    pub fn shown_ahead(&self) -> Option<Revision> {
-        self.state.lag.shown_ahead()
+    pub fn returned_but_unapplied(&self) -> Option<Revision> {
+        self.state.lag.returned_but_unapplied()
     }
 
     /// Repeats an attempt until it has a result. Returns `None` at the deadline, or if there is no other node
@@ -119,19 +119,23 @@ impl LeaderReads {
     }
 
     /// Asks the leader once for the first step of a query.
-    pub(super) async fn begin(self: &Arc<Self>, query: SentQuery, until: Instant) -> Option<Asked<Found>> {
+    pub(super) async fn begin(
+        self: &Arc<Self>,
+        query: SentQuery,
+        until: Instant,
+    ) -> Option<LeaderResult<FirstStep>> {
         // The request runs in a separate task, so that the leader's cursor is closed even if the caller no
         // longer waits for it.
         let reads = self.clone();
         let found = tokio::spawn(async move { reads.open(query, until).await }).await.ok()??;
         if let Ok(found) = &found {
-            self.state.lag.show(found.revision);
+            self.state.lag.note_returned(found.revision);
             metrics::counter!("aspen_reads_through_leader_total").increment(1);
         }
         Some(found)
     }
 
-    async fn open(self: &Arc<Self>, query: SentQuery, until: Instant) -> Option<Asked<Found>> {
+    async fn open(self: &Arc<Self>, query: SentQuery, until: Instant) -> Option<LeaderResult<FirstStep>> {
         let request = LeaderRead::Begin { auth_revision: self.auth_revision(), query: Box::new(query) };
         let (leader, reply) = self.ask_leader(request, until).await?;
         let (head, begun) = match reply {
@@ -143,12 +147,12 @@ impl LeaderReads {
             Ok(_) | Err(_) => return None,
         };
         let cursor =
-            begun.missing.as_ref().map(|(id, _)| Arc::new(Cursor { reads: self.clone(), leader, id: *id }));
+            begun.remaining.as_ref().map(|(id, _)| Arc::new(Cursor { reads: self.clone(), leader, id: *id }));
         let revision = self.adopt(head)?;
-        Some(Ok(Found { revision, begun, cursor }))
+        Some(Ok(FirstStep { revision, begun, cursor }))
     }
 
-    async fn head(&self, until: Instant) -> Option<Asked<Revision>> {
+    async fn head(&self, until: Instant) -> Option<LeaderResult<Revision>> {
         let _turn = self.begins.acquire().await.ok()?;
         match self.ask_leader(LeaderRead::Head { auth_revision: self.auth_revision() }, until).await? {
             (_, Ok(LeaderReadReply::Head(head))) => self.adopt(head).map(Ok),
@@ -172,13 +176,13 @@ impl LeaderReads {
         &self,
         request: LeaderRead,
         until: Instant,
-    ) -> Option<(NodeId, Asked<LeaderReadReply>)> {
+    ) -> Option<(NodeId, LeaderResult<LeaderReadReply>)> {
         let replica = &self.state.replica;
         let Route::Remote(leader) = replica.route() else { return None };
         tokio::select! {
             biased;
             reply = self.ask(leader, request, millis(left(until))) => Some((leader, reply?)),
-            () = replica.freshness.deposed(&replica.raft, leader) => None,
+            () = replica.consensus.deposed(&replica.raft, leader) => None,
         }
     }
 
@@ -187,7 +191,7 @@ impl LeaderReads {
         node_id: NodeId,
         request: LeaderRead,
         timeout_ms: u64,
-    ) -> Option<Asked<LeaderReadReply>> {
+    ) -> Option<LeaderResult<LeaderReadReply>> {
         let answer = self.state.router.forwarder.forward(node_id, ForwardRequest::Read(request), timeout_ms);
         match answer.await {
             Ok(Ok(ForwardReply::Read(reply))) => Some(Ok(*reply)),
@@ -205,7 +209,7 @@ impl LeaderReads {
 /// if the caller should read locally.
 pub(super) async fn first_of<T>(
     here: impl Future<Output = Result<(), KvError>>,
-    at_leader: impl Future<Output = Option<Asked<T>>>,
+    at_leader: impl Future<Output = Option<LeaderResult<T>>>,
 ) -> Result<Option<T>, KvError> {
     let (mut here, mut at_leader) = (pin!(here), pin!(at_leader));
     tokio::select! {

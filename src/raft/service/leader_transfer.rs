@@ -36,7 +36,7 @@ impl LeaderTransfer {
     ///
     /// # Errors
     /// [`ClusterError::UnknownNode`] or [`ClusterError::NotHandedOver`].
-    pub fn hand_over(&self, to: Option<NodeId>) -> BoxFuture<'_, Result<NodeId, ClusterError>> {
+    pub fn transfer(&self, to: Option<NodeId>) -> BoxFuture<'_, Result<NodeId, ClusterError>> {
         Box::pin(async move {
             let (own, metrics) = (self.replica.node_id(), observe::metrics(&self.replica.raft));
             let to = match to {
@@ -50,7 +50,7 @@ impl LeaderTransfer {
                         let reason = "no other voter has answered it recently".to_owned();
                         ClusterError::NotHandedOver { node_id: own, reason }
                     })?;
-                    self.reachable_successor(best, self.unwell()).await
+                    self.reachable_successor(best, self.unhealthy()).await
                 }
             };
             self.transfer_to(to, ELECTION_WAIT).await
@@ -88,13 +88,14 @@ impl LeaderTransfer {
 
     /// Transfers the leadership before this node stops, if it leads and another voter is responsive. Every
     /// wait has a timeout.
-    pub fn leave(&self) -> BoxFuture<'_, ()> {
+    pub fn transfer_before_stop(&self) -> BoxFuture<'_, ()> {
         Box::pin(async move {
-            if observe::look(&self.replica.raft, |metrics| metrics.current_leader != Some(metrics.id)) {
+            if observe::with_metrics(&self.replica.raft, |metrics| metrics.current_leader != Some(metrics.id))
+            {
                 return;
             }
             let Some(best) = self.await_successor().await else { return };
-            let to = self.reachable_successor(best, self.unwell()).await;
+            let to = self.reachable_successor(best, self.unhealthy()).await;
             let started = Instant::now();
             match self.transfer_to(to, Duration::ZERO).await {
                 Ok(leader) => tracing::info!(
@@ -115,7 +116,7 @@ impl LeaderTransfer {
             let metrics = observe::metrics(&self.replica.raft);
             disk_reports::successor_without(&metrics, &BTreeSet::new(), self.answered_within())
         };
-        self.replica.successor(&self.replica.disk_reports.unwell(Instant::now())).or_else(answering)
+        self.replica.successor(&self.replica.disk_reports.unhealthy(Instant::now())).or_else(answering)
     }
 
     /// Like [`Self::best_successor`], but first waits briefly for another voter to answer. Just after an
@@ -124,7 +125,7 @@ impl LeaderTransfer {
         let raft = &self.replica.raft;
         let has_others =
             |metrics: &Metrics| metrics.membership_config.voter_ids().any(|voter| voter != metrics.id);
-        if !observe::look(raft, has_others) {
+        if !observe::with_metrics(raft, has_others) {
             return None;
         }
         let lately = self.answered_within();
@@ -135,8 +136,8 @@ impl LeaderTransfer {
         self.best_successor()
     }
 
-    fn unwell(&self) -> BTreeSet<NodeId> {
-        self.replica.disk_reports.unwell(Instant::now()).into_keys().collect()
+    fn unhealthy(&self) -> BTreeSet<NodeId> {
+        self.replica.disk_reports.unhealthy(Instant::now()).into_keys().collect()
     }
 
     /// Returns `best` if it answers a greeting in time, otherwise the next best voter outside `unfit` that does, or `best`
@@ -146,7 +147,7 @@ impl LeaderTransfer {
         let bound = Duration::from_millis(HANDOVER_GREETING_TIMEOUT_MS);
         let (mut passed_over, mut next) = (unfit, Some(best));
         while let Some(to) = next {
-            let greeted = tokio::time::timeout(bound, self.replica.peers.greet(to)).await;
+            let greeted = tokio::time::timeout(bound, self.replica.peers.connect(to)).await;
             if greeted == Ok(true) {
                 return to;
             }
@@ -170,7 +171,7 @@ impl LeaderTransfer {
         if !metrics.membership_config.voter_ids().any(|voter| voter == to) {
             return not(format!("node {to} is not a voter"));
         }
-        if !observe::answers(metrics, to, self.answered_within()) {
+        if !observe::has_answered_within(metrics, to, self.answered_within()) {
             return not(format!("node {to} has not answered it recently"));
         }
         Ok(())

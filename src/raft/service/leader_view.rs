@@ -20,7 +20,7 @@ use super::replica::Replica;
 use crate::consensus::carried_view::OwnView;
 use crate::consensus::membership;
 use crate::consensus::observe::{self, Metrics};
-use crate::consensus::staleness::Freshness;
+use crate::consensus::staleness::ConsensusState;
 
 /// Least time between two confirmations that a leader notes for itself, so that few of its stale reads ask Raft.
 const OWN_CONFIRMATION_INTERVAL_MS: u64 = 5;
@@ -56,7 +56,7 @@ impl LeaderViews {
         };
         let (vote, confirmed_at) = confirmation(&self.replica).ok_or_else(unconfirmed)?;
         let applied_index = self.visible_index(vote).await.ok_or_else(unconfirmed)?;
-        let members = observe::look(&self.replica.raft, members);
+        let members = observe::with_metrics(&self.replica.raft, members);
         Ok(LeaderView { applied_index, confirmed_ago: confirmed_at.elapsed(), members })
     }
 
@@ -64,7 +64,7 @@ impl LeaderViews {
     /// `None` if no such moment is known.
     pub(super) fn fresh_at(&self) -> Option<Instant> {
         let replica = &self.replica;
-        replica.freshness.fresh_at(replica.reader.applied_index())
+        replica.consensus.fresh_at(replica.reader.applied_index())
     }
 
     /// A member's replication progress, from this node's metrics if it leads, and otherwise from the leader's
@@ -74,7 +74,7 @@ impl LeaderViews {
             return progress(metrics, node_id);
         }
         let unknown = MemberProgress { node_id, matched_index: None, last_heard_ms: None };
-        let Some((known, age)) = self.replica.freshness.progress_of(node_id) else { return unknown };
+        let Some((known, age)) = self.replica.consensus.progress_of(node_id) else { return unknown };
         let ago_ms = millis(age);
         if ago_ms > self.replica.timings.quorum_lost_after_ms() {
             return unknown;
@@ -84,21 +84,21 @@ impl LeaderViews {
 
     /// Brings [`Self::fresh_at`] up to date if this node leads.
     pub(super) async fn note_own_confirmation(&self) {
-        let Replica { freshness, reader, .. } = &*self.replica;
+        let Replica { consensus, reader, .. } = &*self.replica;
         let Some((vote, moment)) = confirmation(&self.replica) else { return };
         let interval = Duration::from_millis(OWN_CONFIRMATION_INTERVAL_MS);
-        if freshness.last_confirmed().is_some_and(|noted_ago| noted_ago < moment.elapsed() + interval) {
+        if consensus.last_confirmed().is_some_and(|noted_ago| noted_ago < moment.elapsed() + interval) {
             return;
         }
         let timeout = Duration::from_millis(OWN_CONFIRMATION_TIMEOUT_MS);
         if let Ok(Some(index)) = Box::pin(tokio::time::timeout(timeout, self.visible_index(vote))).await {
-            freshness.confirmed(index, moment, reader.applied_index());
+            consensus.confirmed(index, moment, reader.applied_index());
         }
     }
 
     async fn visible_index(&self, vote: Vote) -> Option<u64> {
-        let freshness = self.replica.freshness.clone();
-        self.replica.raft.with_raft_state(move |state| visible_index(state, &freshness, vote)).await.ok()?
+        let consensus = self.replica.consensus.clone();
+        self.replica.raft.with_raft_state(move |state| visible_index(state, &consensus, vote)).await.ok()?
     }
 }
 
@@ -106,12 +106,12 @@ impl LeaderViews {
 /// heartbeat.
 pub(super) async fn renew(replica: &Replica) {
     let Some((vote, confirmed_at)) = confirmation(replica) else { return };
-    let (taken_at, members) = (Instant::now(), observe::look(&replica.raft, members));
-    let (freshness, applied_index) = (replica.freshness.clone(), replica.reader.applied_index());
+    let (taken_at, members) = (Instant::now(), observe::with_metrics(&replica.raft, members));
+    let (consensus, applied_index) = (replica.consensus.clone(), replica.reader.applied_index());
     let queued = replica.raft.external_request(move |state| {
-        if let Some(visible_index) = visible_index(state, &freshness, vote) {
-            freshness.confirmed(visible_index, confirmed_at, applied_index);
-            freshness.offer(OwnView { vote, taken_at, confirmed_at, visible_index, members });
+        if let Some(visible_index) = visible_index(state, &consensus, vote) {
+            consensus.confirmed(visible_index, confirmed_at, applied_index);
+            consensus.offer(OwnView { vote, taken_at, confirmed_at, visible_index, members });
         }
     });
     // If Raft has stopped, its actor reports that.
@@ -120,14 +120,14 @@ pub(super) async fn renew(replica: &Replica) {
 
 /// If this node leads: its vote, and the last moment at which a majority followed it.
 fn confirmation(replica: &Replica) -> Option<(Vote, Instant)> {
-    let (confirmed_at, vote) = observe::look(&replica.raft, |metrics| {
+    let (confirmed_at, vote) = observe::with_metrics(&replica.raft, |metrics| {
         // Once an entry of this leader is applied, so are all entries that earlier leaders committed.
         let is_caught_up =
             metrics.last_applied.is_some_and(|applied| applied.leader_id == *metrics.vote.leader_id());
         if metrics.state != ServerState::Leader || !is_caught_up {
             return None;
         }
-        Some((replica.freshness.quorum.confirmed_at(metrics)?, metrics.vote))
+        Some((replica.consensus.quorum.confirmed_at(metrics)?, metrics.vote))
     })?;
     #[cfg(madsim)]
     if aspen_store::testing::planted::has(aspen_store::testing::planted::Bug::UnconfirmedTakenForFresh) {
@@ -138,9 +138,9 @@ fn confirmation(replica: &Replica) -> Option<(Vote, Instant)> {
 
 /// The last log index that any member may have applied under this node's vote; absent if the vote has changed. A
 /// follower can apply an entry, and answer its clients, before the leader does, and before Raft's metrics show its commit.
-fn visible_index(state: &RaftState<TypeConfig>, freshness: &Freshness, vote: Vote) -> Option<u64> {
+fn visible_index(state: &RaftState<TypeConfig>, consensus: &ConsensusState, vote: Vote) -> Option<u64> {
     let committed = state.local_committed().filter(|_| *state.vote_ref() == vote)?;
-    Some(committed.index).max(freshness.announced.index_under(vote.leader_id()))
+    Some(committed.index).max(consensus.announced.index_under(vote.leader_id()))
 }
 
 fn members(metrics: &Metrics) -> Vec<MemberProgress> {

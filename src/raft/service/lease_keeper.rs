@@ -16,7 +16,7 @@ use std::time::{Duration, Instant};
 use aspen_model::NodeId;
 use aspen_model::request::Op;
 use aspen_model::{KvError, LeaseRevokeRequest, Noop, Request};
-use aspen_store::disk_space::ReservedRoom;
+use aspen_store::disk_space::ReservedSpace;
 use aspen_store::mvcc::encoding::encode_with;
 use aspen_store::types::{Applied, LogId, Proposal, Vote};
 use futures::future::BoxFuture;
@@ -82,7 +82,7 @@ impl LeaseKeeper {
     /// The last applied entry, if this node leads and has applied all that earlier leaders committed. The
     /// first such call in a term restarts the leases' timers.
     fn last_applied_as_leader(&self) -> Option<LogId> {
-        let (applied, term) = observe::look(&self.replica.raft, |metrics| {
+        let (applied, term) = observe::with_metrics(&self.replica.raft, |metrics| {
             let applied = metrics.last_applied?;
             let leads =
                 metrics.state == ServerState::Leader && applied.leader_id == *metrics.vote.leader_id();
@@ -183,11 +183,11 @@ impl LeaseKeeper {
     }
 
     /// Encodes a request, and reserves disk space for it.
-    async fn admit(&self, mut request: Request) -> Result<(Proposal, ReservedRoom), String> {
+    async fn admit(&self, mut request: Request) -> Result<(Proposal, ReservedSpace), String> {
         self.replica.choose_rules(&mut request).map_err(|error| error.to_string())?;
         let trailer = self.leader.timestamps.due(&self.replica.reader).unwrap_or_default();
         let proposal = encode_with(&request, trailer).map_err(|error| error.to_string())?;
-        let room = self.leader.disk_admission.reserve_room(&proposal).await;
+        let room = self.leader.disk_admission.reserve_space(&proposal).await;
         Ok((proposal, room.map_err(|refused| format!("{refused:?}"))?))
     }
 
@@ -195,7 +195,7 @@ impl LeaseKeeper {
     /// of the entry `of_leader`. The returned future waits until it is applied.
     async fn propose_in_term(
         &self,
-        (proposal, room): (Proposal, ReservedRoom),
+        (proposal, room): (Proposal, ReservedSpace),
         of_leader: LogId,
     ) -> Result<impl Future<Output = Result<Applied, String>> + use<>, String> {
         let (responder, completed) = ProgressResponder::complete_only();

@@ -59,7 +59,7 @@ impl RaftCluster {
     /// Marks this node as one that bootstraps together with others or joins a cluster. It then refuses
     /// `init`, and its status shows `progress`.
     #[must_use]
-    pub fn founding(self, progress: BootstrapStatus) -> Self {
+    pub fn with_bootstrap_status(self, progress: BootstrapStatus) -> Self {
         Self { founding: Some(progress), ..self }
     }
 
@@ -67,7 +67,11 @@ impl RaftCluster {
     ///
     /// # Errors
     /// If the node belongs to a cluster already, or the cluster ID could not be stored.
-    pub fn found(&self, cluster_id: ClusterId, others: Vec<Peer>) -> BoxFuture<'_, Result<(), ClusterError>> {
+    pub fn bootstrap(
+        &self,
+        cluster_id: ClusterId,
+        others: Vec<Peer>,
+    ) -> BoxFuture<'_, Result<(), ClusterError>> {
         Box::pin(async move {
             let own = (self.own)();
             if observe::is_initialized(&observe::metrics(&self.replica.raft)) {
@@ -108,13 +112,13 @@ impl RaftCluster {
             if let Some(progress) = &self.founding
                 && !observe::is_initialized(&observe::metrics(&self.replica.raft))
             {
-                return Err(ClusterError::MakesNoCluster { waits_for: progress.sentence() });
+                return Err(ClusterError::MakesNoCluster { waits_for: progress.message() });
             }
             let cluster_id = self.metadata.cluster_id();
             if let Some(cluster_id) = cluster_id {
                 self.ensure_cluster_id_is_unshared(cluster_id)?;
             }
-            self.found(cluster_id.unwrap_or_else(ClusterId::random), Vec::new()).await?;
+            self.bootstrap(cluster_id.unwrap_or_else(ClusterId::random), Vec::new()).await?;
             // Wait until the first entry is committed, so that the caller's next request succeeds. After a
             // timeout the cluster still exists, and an error would suggest otherwise. So the caller gets the
             // status, which says what the node waits for.
@@ -160,9 +164,9 @@ impl RaftCluster {
 
     /// Checks whether a change with an unknown outcome has taken effect. Returns the resulting membership if
     /// that is confirmed within `bound`.
-    async fn made(&self, change: &MembershipChange, bound: Duration) -> Option<MembershipChanged> {
+    async fn confirm_change(&self, change: &MembershipChange, bound: Duration) -> Option<MembershipChanged> {
         let raft = &self.replica.raft;
-        let known = || observe::look(raft, membership::current);
+        let known = || observe::with_metrics(raft, membership::current);
         if self.replica.is_removed() && !self.replica.is_replaced() {
             // The leader disconnects a removed node at once, so the reply to its own removal may not reach
             // it. Whether any other part of the change was made cannot be known here.
@@ -233,7 +237,7 @@ impl ClusterController for RaftCluster {
             let voters: BTreeSet<NodeId> = membership.voter_ids().collect();
             (membership.get_node(&old).is_some(), voters)
         };
-        let (is_member, voters) = observe::look(&self.replica.raft, look);
+        let (is_member, voters) = observe::with_metrics(&self.replica.raft, look);
         if !is_member || old == new_id {
             return Err(ClusterError::UnknownNode { node_id: old });
         }
@@ -250,7 +254,7 @@ impl ClusterController for RaftCluster {
             let bound = Duration::from_millis(limits::REQUEST_TIMEOUT_MS);
             let is_gone = |metrics: &Metrics| metrics.membership_config.get_node(&old).is_none();
             self.replica.raft.wait(Some(bound)).metrics(is_gone, "the old member is removed").await.ok();
-            return self.made(&change, bound).await.map_or(changed, Ok);
+            return self.confirm_change(&change, bound).await.map_or(changed, Ok);
         }
         changed
     }
@@ -271,7 +275,7 @@ impl ClusterController for RaftCluster {
 
     async fn transfer_leader(&self, to: Option<NodeId>) -> Result<NodeId, ClusterError> {
         let raft = &self.replica.raft;
-        let before = observe::look(raft, |metrics| metrics.current_leader);
+        let before = observe::with_metrics(raft, |metrics| metrics.current_leader);
         let request = ForwardRequest::TransferLeader(to);
         let asked =
             self.state.router.lead_or_forward(request, to.is_some(), limits::MEMBERSHIP_TIMEOUT_MS).await;
@@ -299,7 +303,7 @@ impl ClusterController for RaftCluster {
         let (began, bound) = (Instant::now(), Duration::from_millis(limits::MEMBERSHIP_TIMEOUT_MS));
         let changed = self.change(ForwardRequest::ChangeMembership(change.clone())).await;
         if let Err(ClusterError::Kv(KvError::OutcomeUnknown { .. })) = &changed
-            && let Some(made) = self.made(&change, bound.saturating_sub(began.elapsed())).await
+            && let Some(made) = self.confirm_change(&change, bound.saturating_sub(began.elapsed())).await
         {
             return Ok(made);
         }
@@ -315,7 +319,7 @@ impl ClusterController for RaftCluster {
     }
 
     fn joint_voters(&self) -> Vec<BTreeSet<NodeId>> {
-        observe::look(&self.replica.raft, |metrics| observe::joint_voters(metrics).to_vec())
+        observe::with_metrics(&self.replica.raft, |metrics| observe::joint_voters(metrics).to_vec())
     }
 
     fn cluster_id(&self) -> Option<ClusterId> {

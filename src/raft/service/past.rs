@@ -26,12 +26,12 @@ const CLIENT_AHEAD_MAX_MS: u64 = 5_000;
 
 /// Serves clients' queries about past revisions.
 #[derive(Clone)]
-pub struct Past {
+pub struct RevisionHistory {
     pub(super) state: Arc<ReplicatedState>,
     pub(super) replies: Arc<ReplyMemory>,
 }
 
-impl Past {
+impl RevisionHistory {
     /// The cluster's time at the start of the call, in milliseconds since 1970. A node that has just started first waits
     /// briefly for the other voters' clocks, because its own may be wrong.
     ///

@@ -15,24 +15,24 @@ const IDLE_AFTER_INTERVALS: u32 = 25;
 
 /// The values that stay the same while a follower is idle.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) struct Position {
+pub(super) struct Activity {
     pub leader: NodeId,
     pub applied_index: Option<u64>,
     /// Stale reads count as activity, because they report the state's age, which polling keeps low.
     pub stale_read_count: u64,
 }
 
-/// Counts the heartbeat intervals in which a follower's [`Position`] has not changed.
+/// Counts the heartbeat intervals in which a follower's [`Activity`] has not changed.
 #[derive(Default)]
 pub(super) struct PollPace {
-    position: Option<Position>,
+    activity: Option<Activity>,
     unchanged_count: u32,
 }
 
 impl PollPace {
     /// Whether to poll now. It must be called once in each `interval`, with the time since a heartbeat carried a view.
-    pub fn is_due(&mut self, position: Position, carried_ago: Option<Duration>, interval: Duration) -> bool {
-        let is_unchanged = self.position.replace(position) == Some(position);
+    pub fn is_due(&mut self, activity: Activity, carried_ago: Option<Duration>, interval: Duration) -> bool {
+        let is_unchanged = self.activity.replace(activity) == Some(activity);
         self.unchanged_count = if is_unchanged { self.unchanged_count.saturating_add(1) } else { 0 };
         self.unchanged_count < IDLE_AFTER_INTERVALS || carried_ago.is_none_or(|ago| ago > interval * 5 / 4)
     }
@@ -42,14 +42,14 @@ impl PollPace {
 mod tests {
     use super::*;
 
-    const IDLE: Position = Position { leader: NodeId(1), applied_index: Some(7), stale_read_count: 0 };
+    const IDLE: Activity = Activity { leader: NodeId(1), applied_index: Some(7), stale_read_count: 0 };
     const INTERVAL: Duration = Duration::from_millis(200);
 
     /// The next decision of a follower that has just become idle.
-    fn polls(position: Position, carried_ago_ms: Option<u64>) -> bool {
+    fn polls(activity: Activity, carried_ago_ms: Option<u64>) -> bool {
         let mut pace = PollPace::default();
         assert!((0..IDLE_AFTER_INTERVALS).all(|_| pace.is_due(IDLE, Some(Duration::ZERO), INTERVAL)));
-        pace.is_due(position, carried_ago_ms.map(Duration::from_millis), INTERVAL)
+        pace.is_due(activity, carried_ago_ms.map(Duration::from_millis), INTERVAL)
     }
 
     #[test]
@@ -57,8 +57,8 @@ mod tests {
         assert!(!polls(IDLE, Some(210)));
         assert!(polls(IDLE, Some(300)));
         assert!(polls(IDLE, None));
-        assert!(polls(Position { leader: NodeId(2), ..IDLE }, Some(0)));
-        assert!(polls(Position { applied_index: Some(8), ..IDLE }, Some(0)));
-        assert!(polls(Position { stale_read_count: 1, ..IDLE }, Some(0)));
+        assert!(polls(Activity { leader: NodeId(2), ..IDLE }, Some(0)));
+        assert!(polls(Activity { applied_index: Some(8), ..IDLE }, Some(0)));
+        assert!(polls(Activity { stale_read_count: 1, ..IDLE }, Some(0)));
     }
 }

@@ -73,7 +73,7 @@ impl Reconfiguration {
                     // learner.
                     (Attempt::Done(Ok(node_id)), Some(info)) => {
                         let peer = Peer { node_id, info };
-                        admissions.replica.peers.make_way_for(&peer);
+                        admissions.replica.peers.forget_conflicting(&peer);
                         departures::add(admissions, peer, None, bound).await.map(|_| node_id)
                     }
                     (redeemed, _) => redeemed,
@@ -82,7 +82,7 @@ impl Reconfiguration {
             }
             ForwardRequest::RevokeTicket { id } => admissions.revoke_ticket(id).await,
             ForwardRequest::TransferLeader(to) => {
-                Attempt::Done(transfer.hand_over(to).await.map(|node_id| ForwardReply::Leads { node_id }))
+                Attempt::Done(transfer.transfer(to).await.map(|node_id| ForwardReply::Leads { node_id }))
             }
             ForwardRequest::Apply(call) => self.applications.decide(*call).await.map(ForwardReply::Decided),
             ForwardRequest::ChangeMembership(change) => match self.prepare(&change).await {

@@ -25,9 +25,9 @@ use super::own_findings::OwnFindings;
 use super::reports::Reports;
 use super::{deadline, millis, stopping, unreadable};
 use crate::RaftHandle;
-use crate::consensus::disk_reports::{self, DiskReports, Unwell};
+use crate::consensus::disk_reports::{self, DiskReports, UnhealthyDisks};
 use crate::consensus::observe::{self, Route};
-use crate::consensus::staleness::Freshness;
+use crate::consensus::staleness::ConsensusState;
 use crate::consensus::timings::RaftTimings;
 use crate::peers::Peers;
 
@@ -42,7 +42,7 @@ pub struct Replica {
     pub(super) raft: RaftHandle,
     pub(super) reader: StateReader,
     pub(super) timings: RaftTimings,
-    pub(super) freshness: Arc<Freshness>,
+    pub(super) consensus: Arc<ConsensusState>,
     pub(super) disk: Arc<DiskHealth>,
     pub(super) peers: Arc<dyn Peers>,
     pub(super) limits: limits::RequestLimits,
@@ -112,12 +112,12 @@ impl Replica {
 
     pub(crate) fn route(&self) -> Route {
         // An excluded node that is the only voter may still be the leader in Raft's metrics.
-        if self.freshness.gate.is_excluded() {
+        if self.consensus.gate.is_excluded() {
             return Route::NoLeader("this node takes no part in its cluster".to_owned());
         }
-        observe::look(&self.raft, |metrics| {
+        observe::with_metrics(&self.raft, |metrics| {
             // A deposed leader whose disk hangs cannot note the new term, and goes on calling itself leader.
-            match self.freshness.leader_after(metrics.current_term) {
+            match self.consensus.leader_after(metrics.current_term) {
                 Some(leader) if leader != metrics.id => Route::Remote(leader),
                 _ => observe::route(metrics, &self.timings),
             }
@@ -136,12 +136,12 @@ impl Replica {
 
     /// How much older this node's state is than the leader's last known confirmation by a majority.
     pub fn lag(&self) -> std::time::Duration {
-        self.freshness.lag(self.reader.applied_index())
+        self.consensus.lag(self.reader.applied_index())
     }
 
     /// This node's id, and the term that it is in.
     pub fn member_and_term(&self) -> (u64, u64) {
-        observe::look(&self.raft, |metrics| (metrics.id.0, metrics.current_term))
+        observe::with_metrics(&self.raft, |metrics| (metrics.id.0, metrics.current_term))
     }
 
     pub(crate) fn term(&self) -> u64 {
@@ -158,7 +158,7 @@ impl Replica {
         match self.route() {
             Route::Local => true,
             Route::Remote(_) => {
-                let heard = self.freshness.last_heard();
+                let heard = self.consensus.last_heard();
                 heard.is_some_and(|silent| millis(silent) <= self.timings.quorum_lost_after_ms())
             }
             Route::NoLeader(_) | Route::NotInitialized | Route::Stopped(_) => false,
@@ -170,13 +170,13 @@ impl Replica {
     pub(crate) fn has_quorum_since(&self, applied_index: Option<u64>) -> bool {
         if self.is_leader() {
             let confirmed_at =
-                observe::look(&self.raft, |metrics| self.freshness.quorum.confirmed_at(metrics));
+                observe::with_metrics(&self.raft, |metrics| self.consensus.quorum.confirmed_at(metrics));
             // A majority has answered in the second half of the request.
             return confirmed_at.is_some_and(|at| millis(at.elapsed()) < limits::REQUEST_TIMEOUT_MS / 2);
         }
         // A leader's heartbeats alone prove no quorum.
         let is_recent = |silent| millis(silent) < self.timings.election_timeout_min_ms;
-        self.reader.applied_index() > applied_index && self.freshness.last_heard().is_some_and(is_recent)
+        self.reader.applied_index() > applied_index && self.consensus.last_heard().is_some_and(is_recent)
     }
 
     /// Turns a read's `NoQuorum` into `ReadTimedOut` if the cluster did have a quorum. `applied_index` is
@@ -195,7 +195,7 @@ impl Replica {
     pub(crate) async fn vote_as_follower(&self) -> Result<Option<(NodeId, Vote)>, KvError> {
         // Until the guard has checked with the other members, this node's disk may be rolled back, and its
         // stored vote outdated.
-        if !matches!(self.route(), Route::Remote(_)) || self.freshness.gate.stage().waits() {
+        if !matches!(self.route(), Route::Remote(_)) || self.consensus.gate.stage().waits() {
             return Ok(None);
         }
         // Raft gives no answer while it waits for a disk.
@@ -209,14 +209,15 @@ impl Replica {
     }
 
     pub(crate) fn node_id(&self) -> NodeId {
-        observe::look(&self.raft, |metrics| metrics.id)
+        observe::with_metrics(&self.raft, |metrics| metrics.id)
     }
 
     /// The name of a member. Below cluster version 4 the state has none, so reports and this node's list count too.
     pub fn name_of(&self, node_id: NodeId) -> Option<String> {
         let own = self.declarations.own();
-        let key =
-            observe::look(&self.raft, |it| it.membership_config.get_node(&node_id).map(|it| it.public_key));
+        let key = observe::with_metrics(&self.raft, |it| {
+            it.membership_config.get_node(&node_id).map(|it| it.public_key)
+        });
         let names = [
             (node_id == self.node_id()).then(|| own.name.clone()),
             key.and_then(|key| self.reader.machine(&key).ok()?).map(|machine| machine.name),
@@ -245,7 +246,8 @@ impl Replica {
         if let Some(reason) = peers.refusal() {
             return KvError::MemberRefused { node_id: self.node_id(), reason };
         }
-        let reason = peers.trouble().map_or_else(|| reason.clone(), |trouble| format!("{reason}; {trouble}"));
+        let reason =
+            peers.isolation_cause().map_or_else(|| reason.clone(), |trouble| format!("{reason}; {trouble}"));
         KvError::NoQuorum { waited_ms, reason }
     }
 
@@ -289,7 +291,7 @@ impl Replica {
                 "`aspen-node recover` has replaced its cluster, and `aspen status` on it says what to do";
             return Err(KvError::MemberRefused { node_id: self.node_id(), reason: reason.to_owned() });
         }
-        if self.freshness.gate.is_excluded() {
+        if self.consensus.gate.is_excluded() {
             let reason = self.peers.refusal().unwrap_or_default();
             return Err(KvError::MemberRefused { node_id: self.node_id(), reason });
         }
@@ -326,9 +328,9 @@ impl Replica {
     }
 
     /// The voter to which this leader should transfer the leadership if its own disk is unhealthy.
-    pub(crate) fn successor(&self, unwell: &Unwell) -> Option<NodeId> {
+    pub(crate) fn successor(&self, unhealthy: &UnhealthyDisks) -> Option<NodeId> {
         let answered_within = Duration::from_millis(self.timings.election_timeout_max_ms);
-        disk_reports::successor(&observe::metrics(&self.raft), unwell, answered_within)
+        disk_reports::successor(&observe::metrics(&self.raft), unhealthy, answered_within)
     }
 
     pub(crate) fn disk_full(&self, no_room: NoRoom) -> KvError {
@@ -339,7 +341,7 @@ impl Replica {
     /// Lists the members, each with its admission record from the state, if it has one yet.
     pub(crate) fn recorded_members(&self) -> Result<Vec<(NodeId, Option<Admitted>)>, StateError> {
         let known = self.reader.admitted()?;
-        Ok(observe::look(&self.raft, |metrics| {
+        Ok(observe::with_metrics(&self.raft, |metrics| {
             let members = metrics.membership_config.nodes().map(|(node_id, info)| {
                 let known =
                     known.iter().find(|(id, known)| (id, known.public_key) == (node_id, info.public_key));

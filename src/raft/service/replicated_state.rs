@@ -94,7 +94,7 @@ impl ReplicatedState {
                 if self.lag.applies_within(index, bound).await {
                     self.note_caught_up();
                 } else {
-                    self.lag.show(reply.revision.into());
+                    self.lag.note_returned(reply.revision.into());
                 }
                 Ok((index, reply))
             }

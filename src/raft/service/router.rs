@@ -10,7 +10,7 @@ use super::distant_writes::DistantWrites;
 use super::leader::Leader;
 use super::leader_view::LeaderViews;
 use super::lease_keeper::LeaseKeeper;
-use super::poll_pace::{PollPace, Position};
+use super::poll_pace::{Activity, PollPace};
 use super::reconfiguration::Reconfiguration;
 use super::replica::Replica;
 use super::retry::{Attempt, Retry};
@@ -82,15 +82,15 @@ impl Router {
         repeatable: bool,
         bound_ms: u64,
     ) -> Attempt<ForwardReply> {
-        let Replica { freshness, raft, timings, .. } = &*self.replica;
+        let Replica { consensus, raft, timings, .. } = &*self.replica;
         // The connection to a dead leader takes seconds to time out, so the wait also ends when the leader
         // changes.
         let deposed = async {
-            freshness.deposed(raft, leader).await;
+            consensus.deposed(raft, leader).await;
             // If any leader was heard just now, the old one may have transferred the leadership, and then it
             // still answers. A request that cannot be sent again would fail without that answer.
             let timeout = Duration::from_millis(timings.election_timeout_min_ms);
-            if !repeatable && freshness.last_heard().is_some_and(|silent| silent < timeout) {
+            if !repeatable && consensus.last_heard().is_some_and(|silent| silent < timeout) {
                 tokio::time::sleep(timeout).await;
             }
         };
@@ -160,12 +160,12 @@ impl Router {
     }
 
     async fn poll_leader(&self, pace: &mut PollPace, interval: Duration) {
-        let Replica { freshness, reader, .. } = &*self.replica;
+        let Replica { consensus, reader, .. } = &*self.replica;
         let Route::Remote(leader) = self.replica.route() else { return };
         let (applied_index, stale_read_count) = (reader.applied_index(), self.views.stale_read_count());
         if !pace.is_due(
-            Position { leader, applied_index, stale_read_count },
-            freshness.last_carried(),
+            Activity { leader, applied_index, stale_read_count },
+            consensus.last_carried(),
             interval,
         ) {
             return;
@@ -175,7 +175,7 @@ impl Router {
         let answer = self.ask(leader, &ForwardRequest::LeaderView, repeatable, bound_ms).await;
         if let Attempt::Done(Ok(ForwardReply::LeaderView(view))) = answer {
             self.distant_writes.note_round_trip(asked_at.elapsed());
-            freshness.note_view(asked_at, view, reader.applied_index());
+            consensus.note_view(asked_at, view, reader.applied_index());
         }
     }
 }

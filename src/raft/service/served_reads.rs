@@ -115,7 +115,7 @@ impl ServedReads {
         let number = |index: usize| u32::try_from(index).expect("a transaction has fewer operations");
         let listings: Vec<_> =
             missing.iter().map(|(index, keys)| (number(*index), keys.listing().progress())).collect();
-        let missing = if missing.is_empty() {
+        let remaining = if missing.is_empty() {
             None
         } else {
             let operations =
@@ -126,7 +126,7 @@ impl ServedReads {
         };
         Ok(LeaderReadReply::Begun(
             head,
-            Begun { response: ResponseOp { response: Some(response) }, missing, share },
+            Begun { response: ResponseOp { response: Some(response) }, remaining, share },
         ))
     }
 

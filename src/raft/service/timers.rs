@@ -42,36 +42,36 @@ pub(super) async fn send_heartbeats(replica: Weak<Replica>) {
     loop {
         ticks.tick().await;
         let Some(replica) = replica.upgrade() else { return };
-        let Replica { raft, timings, freshness, .. } = &*replica;
-        let leads = observe::look(raft, |metrics| metrics.state == ServerState::Leader);
-        let beats = check_quorum.allows_heartbeat(raft, freshness, timings) && leads;
+        let Replica { raft, timings, consensus, .. } = &*replica;
+        let leads = observe::with_metrics(raft, |metrics| metrics.state == ServerState::Leader);
+        let beats = check_quorum.allows_heartbeat(raft, consensus, timings) && leads;
         leader_view::renew(&replica).await;
         if beats {
             // If Raft has stopped, its actor reports that.
             raft.trigger().heartbeat().await.ok();
         }
         if leads {
-            freshness.elections.end_failed_transfer(raft, timings).await;
+            consensus.elections.end_failed_transfer(raft, timings).await;
         }
-        freshness
+        consensus
             .elections
-            .log_failures(timings, if leads { Some(Duration::ZERO) } else { freshness.last_heard() });
+            .log_failures(timings, if leads { Some(Duration::ZERO) } else { consensus.last_heard() });
     }
 }
 
 /// Campaigns as soon as the leader is unresponsive. Runs until it is dropped.
 pub fn campaign(replica: Arc<Replica>) -> BoxFuture<'static, ()> {
     Box::pin(async move {
-        let Replica { raft, timings, freshness, .. } = &*replica;
+        let Replica { raft, timings, consensus, .. } = &*replica;
         let interval = Duration::from_millis(timings.heartbeat_interval_ms);
         let started_at = tokio::time::Instant::now();
         loop {
-            let (unheard, timeout) = match freshness.last_heard() {
+            let (unheard, timeout) = match consensus.last_heard() {
                 Some(unheard) => (
                     unheard,
                     election_timeout(
                         timings,
-                        freshness.longest_gap(interval * HEARTBEATS_OBSERVED_MIN_COUNT),
+                        consensus.longest_gap(interval * HEARTBEATS_OBSERVED_MIN_COUNT),
                     ),
                 ),
                 // openraft renews the lease of the last leader when it starts, although that leader may be dead.
@@ -87,7 +87,7 @@ pub fn campaign(replica: Arc<Replica>) -> BoxFuture<'static, ()> {
                         state.server_state == ServerState::Follower && state.vote_ref().is_committed()
                     });
                     let follows = follows.await.unwrap_or(false);
-                    if follows && freshness.gate.may_campaign() {
+                    if follows && consensus.gate.may_campaign() {
                         let with_pre_vote = true;
                         raft.trigger().elect(with_pre_vote).await.ok();
                     }

@@ -8,7 +8,7 @@ use tokio::sync::OwnedMutexGuard;
 
 use super::StateReader;
 use crate::disk_space::{
-    DISK_BYTES_PER_REQUEST_BYTE, DISK_LOOK_WAIT_MS, Fullness, Growth, NoRoom, ReservedRoom, Space,
+    DISK_BYTES_PER_REQUEST_BYTE, DISK_LOOK_WAIT_MS, Fullness, Growth, NoRoom, ReservedSpace, Space,
 };
 use crate::durability::fsync_monitor::{HEARTBEAT_GAP_MAX_MS, SYNC_SLOW_MS, SYNC_STALLED_MS, Syncs};
 use crate::durability::watermarks::Progress;
@@ -63,7 +63,7 @@ impl DiskHealth {
     ///
     /// # Errors
     /// [`NoRoom`].
-    pub async fn reserve(&self, growth: Growth, needed_bytes: u64) -> Result<ReservedRoom, NoRoom> {
+    pub async fn reserve(&self, growth: Growth, needed_bytes: u64) -> Result<ReservedSpace, NoRoom> {
         self.space.refresh_for(growth, needed_bytes).await;
         let refused = self.space.reserve(growth, needed_bytes);
         if refused.is_ok() || !self.space.would_a_save_help(growth) {

@@ -28,10 +28,10 @@ impl AddressBook {
         self.lock().known.is_listed(key)
     }
 
-    /// See [`KnownNodes::make_way_for`](aspen_membership::known::KnownNodes::make_way_for).
-    pub(crate) fn make_way_for(&self, peer: &Peer) -> Vec<PublicKey> {
+    /// See [`KnownNodes::forget_conflicting`](aspen_membership::known::KnownNodes::forget_conflicting).
+    pub(crate) fn forget_conflicting(&self, peer: &Peer) -> Vec<PublicKey> {
         let mut state = self.lock();
-        let keys = state.known.make_way_for(peer);
+        let keys = state.known.forget_conflicting(peer);
         state.forget_what_strangers_said();
         keys
     }

@@ -13,7 +13,7 @@ mod key_scan;
 pub mod secret;
 pub mod server;
 
-use aspen_membership::bootstrap::by_name::Standing;
+use aspen_membership::bootstrap::by_name::Affiliation;
 use aspen_model::PublicKey;
 use serde::{Deserialize, Serialize};
 
@@ -45,8 +45,8 @@ pub(crate) struct Proved<T> {
 /// What a node asks. Variants are only added at the end.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Request {
-    /// Asks for the callee's [`Standing`].
-    Standing {
+    /// Asks for the callee's [`Affiliation`].
+    Affiliation {
         /// The name that was dialed, if it leads to the callee alone. A node behind NAT learns its own name from it.
         dialed: Option<String>,
     },
@@ -62,8 +62,8 @@ pub enum Request {
 /// What a node answers. Variants are only added at the end.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Answer {
-    /// The answer to [`Request::Standing`].
-    Standing(Standing),
+    /// The answer to [`Request::Affiliation`].
+    Affiliation(Affiliation),
     /// The secret of a join ticket for one node.
     Admitted(JoinSecret),
     /// Why the caller gets no ticket now.

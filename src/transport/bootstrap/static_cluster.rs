@@ -99,7 +99,7 @@ impl StaticBootstrap {
     /// it lost its disk and with it what it has acknowledged.
     pub(crate) fn ensure_may_vote(&self, raft: &RaftHandle) -> Result<(), String> {
         let metadata = &self.dialer.endpoint.metadata;
-        if observe::look(raft, observe::is_initialized)
+        if observe::with_metrics(raft, observe::is_initialized)
             || may_vote_without_log(metadata.founding().as_ref(), metadata.cluster_id())
         {
             return Ok(());

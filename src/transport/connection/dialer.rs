@@ -181,7 +181,7 @@ impl Dialer {
     fn follows_a_removal(&self, target: NodeId, error: &LinkError) -> bool {
         self.endpoint.book.lookup(target).is_none()
             || matches!(error, LinkError::Renumbered | LinkError::Excluded(_))
-            || matches!(error, LinkError::TurnedAway { .. }) && self.links.shut_out_by().len() > 1
+            || matches!(error, LinkError::TurnedAway { .. }) && self.links.rejected_by().len() > 1
     }
 
     pub(super) async fn dial_within_bound(

@@ -42,7 +42,7 @@ impl Hellos {
         Self { endpoint, links, storage, guard: SetOnce::new() }
     }
 
-    pub(crate) fn start_guard(&self, Started { raft, freshness, .. }: &Started, timings: RaftTimings) {
+    pub(crate) fn start_guard(&self, Started { raft, consensus, .. }: &Started, timings: RaftTimings) {
         let links = self.links.clone();
         let guard = Guard::new(GuardParts {
             metadata: self.endpoint.metadata.clone(),
@@ -50,7 +50,7 @@ impl Hellos {
             boot: self.endpoint.boot(),
             supports: ClusterVersion::NEWEST,
             raft: raft.clone(),
-            freshness: freshness.clone(),
+            consensus: consensus.clone(),
             timings,
             ask_timeout: ASK_TIMEOUT,
             disconnect: Box::new(move |key| links.close_all_of(key, b"one of the two nodes takes no part")),

@@ -66,7 +66,7 @@ pub(crate) struct Links {
     pub(crate) replacements: AtomicU64,
     open: Mutex<HashMap<PublicKey, Vec<WeakConnectionHandle>>>,
     /// Nodes that do not know this one, by their own word, each with when it first said so and when it was last dialed.
-    shut_out_by: Mutex<HashMap<NodeId, (Instant, Instant)>>,
+    rejected_by: Mutex<HashMap<NodeId, (Instant, Instant)>>,
     /// Nodes whose connections have timed out, until there is a new one.
     pub(super) timed_out: Mutex<BTreeSet<PublicKey>>,
     /// The process that a node last said hello from.
@@ -102,13 +102,13 @@ impl Links {
     }
 
     pub(super) fn note_shut_out(&self, peer: NodeId) {
-        lock(&self.shut_out_by).entry(peer).or_insert_with(|| (Instant::now(), Instant::now()));
+        lock(&self.rejected_by).entry(peer).or_insert_with(|| (Instant::now(), Instant::now()));
     }
 
     /// Notes a dial, or returns the last refusal of a node that is not to be dialed again yet.
     pub(super) fn begin_dial(&self, peer: NodeId) -> Result<(), LinkError> {
         let mut is_early = false;
-        if let Some((since, dialed_at)) = lock(&self.shut_out_by).get_mut(&peer) {
+        if let Some((since, dialed_at)) = lock(&self.rejected_by).get_mut(&peer) {
             is_early = since.elapsed() >= REFUSAL_STANDS_FOR && dialed_at.elapsed() < REFUSAL_STANDS_FOR;
             *dialed_at = if is_early { *dialed_at } else { Instant::now() };
         }
@@ -120,12 +120,12 @@ impl Links {
     }
 
     pub(crate) fn note_let_in(&self, peer: NodeId) {
-        lock(&self.shut_out_by).remove(&peer);
+        lock(&self.rejected_by).remove(&peer);
         self.failures.note_met(peer);
     }
 
-    pub(crate) fn shut_out_by(&self) -> BTreeSet<NodeId> {
-        lock(&self.shut_out_by).keys().copied().collect()
+    pub(crate) fn rejected_by(&self) -> BTreeSet<NodeId> {
+        lock(&self.rejected_by).keys().copied().collect()
     }
 
     pub(crate) fn failure_of(&self, target: NodeId) -> Option<String> {

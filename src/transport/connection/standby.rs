@@ -24,7 +24,7 @@ pub fn keep_open(raft: RaftHandle, dialer: Dialer) -> BoxFuture<'static, ()> {
         loop {
             aspen_raft::ticks::pause(Duration::from_millis(CHECK_INTERVAL_MS)).await;
             let voters: Vec<_> =
-                observe::look(&raft, |metrics| metrics.membership_config.voter_ids().collect());
+                observe::with_metrics(&raft, |metrics| metrics.membership_config.voter_ids().collect());
             if !voters.contains(&own) {
                 continue;
             }

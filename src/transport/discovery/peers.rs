@@ -7,7 +7,7 @@ use std::time::Duration;
 use aspen_model::{NodeId, Peer};
 use aspen_raft::forward::ForwardError;
 use aspen_raft::guard::Guard;
-use aspen_raft::peers::{Acquaintance, Peers};
+use aspen_raft::peers::{Peers, PriorKnowledge};
 use async_trait::async_trait;
 
 use super::announce::Announcer;
@@ -40,7 +40,7 @@ impl KnownPeers {
             Err(error) => error,
         };
         match error {
-            LinkError::Refused(reason) if self.dialer.links.shut_out_by().contains(&peer.node_id) => {
+            LinkError::Refused(reason) if self.dialer.links.rejected_by().contains(&peer.node_id) => {
                 if Gossip::new(self.dialer.clone()).have_vouched_for_members(peer).await {
                     self.dialer.links.note_let_in(peer.node_id);
                     return self.dialer.connection(peer.node_id, ConnectionClass::Control).await.map(drop);
@@ -55,12 +55,12 @@ impl KnownPeers {
 
 #[async_trait]
 impl Peers for KnownPeers {
-    async fn introduce(&self, peer: &Peer, timeout_ms: u64) -> Result<Acquaintance, ForwardError> {
+    async fn introduce(&self, peer: &Peer, timeout_ms: u64) -> Result<PriorKnowledge, ForwardError> {
         let node_id = peer.node_id;
         let unreachable = |reason: String| ForwardError::Unreachable { node_id, reason };
         let before = match self.dialer.endpoint.book.lookup(node_id) {
-            Some(_) => Acquaintance::Known,
-            None => Acquaintance::New,
+            Some(_) => PriorKnowledge::Known,
+            None => PriorKnowledge::New,
         };
         self.dialer.endpoint.book.declare(peer.clone()).map_err(|error| unreachable(error.to_string()))?;
         let limit = Duration::from_millis(timeout_ms);
@@ -73,7 +73,7 @@ impl Peers for KnownPeers {
             Ok(Err(error)) => Err(unreachable(error.to_string())),
             Err(_) => Err(unreachable(format!("no connection within {timeout_ms} ms"))),
         };
-        if met.is_err() && before == Acquaintance::New {
+        if met.is_err() && before == PriorKnowledge::New {
             self.forget(peer);
         }
         met
@@ -86,11 +86,11 @@ impl Peers for KnownPeers {
         }
     }
 
-    fn make_way_for(&self, peer: &Peer) {
-        self.dialer.cut_off(&self.dialer.book().make_way_for(peer));
+    fn forget_conflicting(&self, peer: &Peer) {
+        self.dialer.cut_off(&self.dialer.book().forget_conflicting(peer));
     }
 
-    async fn greet(&self, node_id: NodeId) -> bool {
+    async fn connect(&self, node_id: NodeId) -> bool {
         // A dial has its own timeout.
         let is_met = self.dialer.connection(node_id, ConnectionClass::Control).await.is_ok();
         if is_met {
@@ -99,8 +99,8 @@ impl Peers for KnownPeers {
         is_met
     }
 
-    fn shut_out_by(&self) -> BTreeSet<NodeId> {
-        self.dialer.links.shut_out_by()
+    fn rejected_by(&self) -> BTreeSet<NodeId> {
+        self.dialer.links.rejected_by()
     }
 
     fn addresses(&self) -> Vec<Peer> {
@@ -121,7 +121,7 @@ impl Peers for KnownPeers {
             .or_else(|| self.dialer.links.unfit_because(self.dialer.endpoint.node_id()))
     }
 
-    fn trouble(&self) -> Option<String> {
+    fn isolation_cause(&self) -> Option<String> {
         Announcer::new(self.dialer.clone()).what_keeps_it_from_all_others()
     }
 }

@@ -87,7 +87,7 @@ pub fn show(dialer: Dialer) -> BoxFuture<'static, ()> {
         let endpoint = &dialer.endpoint;
         loop {
             aspen_raft::ticks::pause(CHECK_INTERVAL).await;
-            let rejecting = dialer.links.shut_out_by().into_iter();
+            let rejecting = dialer.links.rejected_by().into_iter();
             let shown = rejecting.map(|member| timeout(endpoint.timeouts.connect, show_to(endpoint, member)));
             if !join_all(shown).await.is_empty() {
                 sleep(SHOW_PAUSE).await;
@@ -123,7 +123,7 @@ pub(crate) async fn receive(endpoint: &NodeEndpoint, raft: &RaftHandle, mut recv
         Some(own) => timeout(endpoint.timeouts.rpc, logged_at(raft, own.log_id.index)).await.ok().flatten(),
         None => None,
     };
-    endpoint.book.believe(|known| {
+    endpoint.book.apply_membership_reports(|known| {
         let lost = own.filter(|own| logged.is_some_and(|logged| vouchers::history_lacks(known, own, logged)));
         vouchers::accept(known, cluster_id, shown, lost.as_ref(), verify)
     });

@@ -10,7 +10,7 @@
 
 use std::time::{Duration, Instant};
 
-use aspen_raft::consensus::staleness::Freshness;
+use aspen_raft::consensus::staleness::ConsensusState;
 use iroh::endpoint::Connection;
 use irpc::channel::mpsc;
 
@@ -37,7 +37,7 @@ impl HeartbeatLine {
         connection: Connection,
         patience: Duration,
         request: AppendRequest,
-        freshness: &Freshness,
+        consensus: &ConsensusState,
     ) -> Result<AppendResult, RpcError> {
         // Taken out: who gives this beat up half way gives the stream up.
         let mut line = match self.0.take() {
@@ -47,7 +47,7 @@ impl HeartbeatLine {
                 OpenLine { connection, requests, results, answered_at: None }
             }
         };
-        let view = line.answered_at.and_then(|at| freshness.view_for(&request, at)).map(Box::new);
+        let view = line.answered_at.and_then(|at| consensus.view_for(&request, at)).map(Box::new);
         let answer =
             tokio::time::timeout(patience, line.exchange(Append { request: request.into(), view })).await;
         let answer = answer.map_err(|_| broken("the peer did not answer in time"))??;

@@ -134,7 +134,7 @@ impl PeerClient {
     async fn beat(&mut self, request: AppendRequest, timeout: Duration) -> Result<AppendResult, RpcError> {
         let connection = self.connect(ConnectionClass::Control).await?;
         let line = self.heartbeats.as_mut().expect("only a client for heartbeats beats");
-        line.beat(connection, timeout, request, self.dialer.guard().freshness()).await
+        line.beat(connection, timeout, request, self.dialer.guard().consensus()).await
     }
 
     async fn open_pipe<S>(&self, input: S) -> Result<AppendPipe, RpcError>

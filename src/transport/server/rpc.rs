@@ -115,7 +115,7 @@ impl RpcServer {
                     self.bootstrap.ensure_may_vote(raft)?;
                     let request = vote_request(raft, inner.0).await?;
                     guard.may_vote(&request).await.map_err(|withheld| withheld.to_string())?;
-                    let response = inbound::pre_vote(raft, &handlers.freshness, request).await;
+                    let response = inbound::pre_vote(raft, &handlers.consensus, request).await;
                     response.map(Into::into).map_err(|error| error.to_string())
                 };
                 tx.send(vote.await).await
@@ -197,7 +197,7 @@ struct Appends {
 impl Appends {
     /// The next request that may reach Raft; none ends the stream.
     async fn next(&mut self) -> Option<AppendEntriesRequest<TypeConfig>> {
-        let Handlers { disk, freshness, reader, .. } = &self.handlers;
+        let Handlers { disk, consensus, reader, .. } = &self.handlers;
         // The leader ends a stream that has nothing to do. What is left then is half a message.
         let received = tokio::select! {
             biased;
@@ -216,7 +216,7 @@ impl Appends {
             return disk.room_for_entries(payload_bytes(&request)).await.then_some(request);
         }
         if let Some((previous_at, view)) = self.heartbeat_at.replace(Instant::now()).zip(view) {
-            freshness.note_carried(&request.vote, previous_at, *view, reader.applied_index());
+            consensus.note_carried(&request.vote, previous_at, *view, reader.applied_index());
         }
         Some(request)
     }
@@ -234,7 +234,7 @@ async fn append(
     let requests = futures::stream::unfold(Box::new(appends), |mut appends| async move {
         Some((appends.next().await?, appends))
     });
-    let mut results = inbound::appends(handlers.raft, handlers.freshness, handlers.disk, requests);
+    let mut results = inbound::appends(handlers.raft, handlers.consensus, handlers.disk, requests);
     while let Some(result) = results.next().await {
         let result = result.map_err(|fatal| StreamError::Send(fatal.to_string()))?;
         tx.send(append_reply(result)).await.map_err(|error| StreamError::Send(error.to_string()))?;

@@ -87,7 +87,7 @@ impl SplitWatch {
         let dialer = &self.parts.dialer;
         // The address book may not have the membership yet.
         let logged =
-            || observe::look(&self.parts.raft, |it| it.membership_config.get_node(&node_id).cloned());
+            || observe::with_metrics(&self.parts.raft, |it| it.membership_config.get_node(&node_id).cloned());
         while let Some(info) = dialer.book().to_dial(node_id).map(|peer| peer.info).or_else(logged) {
             let key = info.public_key;
             let has_testified = self.ask(info).await;
@@ -237,7 +237,7 @@ impl SplitWatch {
     fn notices(&self) -> Option<Notices> {
         let cluster_id = self.parts.dialer.endpoint.metadata.cluster_id()?;
         // An empty node takes the ID of any cluster that calls it.
-        let has_log = observe::look(&self.parts.raft, observe::is_initialized);
+        let has_log = observe::with_metrics(&self.parts.raft, observe::is_initialized);
         has_log.then(|| Notices::of(self.lock().record(), cluster_id, now_ms()))
     }
 

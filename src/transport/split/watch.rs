@@ -12,7 +12,7 @@ use aspen_model::clock::now_ms;
 use aspen_model::{Finding, NodeId, NodeInfo, PublicKey};
 use aspen_raft::RaftHandle;
 use aspen_raft::consensus::observe;
-use aspen_raft::consensus::staleness::Freshness;
+use aspen_raft::consensus::staleness::ConsensusState;
 use aspen_raft::consensus::timings::RaftTimings;
 use aspen_raft::service::replica::Replica;
 use futures::future::BoxFuture;
@@ -48,7 +48,7 @@ pub struct SplitParts {
     /// Refuses requests, and publishes findings.
     pub replica: Arc<Replica>,
     /// Knows when there last was a quorum.
-    pub freshness: Arc<Freshness>,
+    pub consensus: Arc<ConsensusState>,
     /// Raft's timings.
     pub timings: RaftTimings,
     /// The data directory.
@@ -119,7 +119,7 @@ impl SplitWatch {
             let connected =
                 self.members().into_keys().filter(|key| self.is_connected(key)).filter_map(boot).collect();
             let quorum_age_ms =
-                self.parts.freshness.last_confirmed().and_then(|age| u64::try_from(age.as_millis()).ok());
+                self.parts.consensus.last_confirmed().and_then(|age| u64::try_from(age.as_millis()).ok());
             self.step(Event::Checked { since_ms, connected, quorum_age_ms });
         }
     }
@@ -199,7 +199,7 @@ impl SplitWatch {
     /// The other members in this node's log.
     pub(super) fn members(&self) -> BTreeMap<PublicKey, NodeId> {
         let own = self.parts.dialer.endpoint.metadata.public_key();
-        observe::look(&self.parts.raft, |metrics| {
+        observe::with_metrics(&self.parts.raft, |metrics| {
             let all = metrics.membership_config.nodes().map(|(node_id, info)| (info.public_key, *node_id));
             all.filter(|(key, _)| *key != own).collect()
         })

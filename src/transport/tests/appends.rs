@@ -99,12 +99,12 @@ async fn a_deposed_leader_keeps_nobody_fresh() {
     let mut answers = open(&mut client, futures::stream::iter([append(0)])).await;
     assert_eq!(next(&mut answers).await.unwrap().unwrap(), Err(AppendError::HigherVote(newer)));
     drop(answers);
-    assert_eq!(follower.freshness.last_heard(), None);
+    assert_eq!(follower.consensus.last_heard(), None);
 
     let current = AppendEntriesRequest { vote: Vote::new_committed(2, NodeId(1)), ..append(0) };
     let mut answers = open(&mut client, futures::stream::iter([current])).await;
     assert_eq!(next(&mut answers).await.unwrap().unwrap(), Ok(Some(log_id(0))));
-    assert!(follower.freshness.last_heard().is_some());
+    assert!(follower.consensus.last_heard().is_some());
 }
 
 #[tokio::test]

@@ -4,7 +4,7 @@ use std::time::Instant;
 
 use aspen_model::{ClusterId, ClusterVersion, NodeId};
 use aspen_raft::forward::{ForwardRequest, Forwarder};
-use aspen_raft::peers::{Acquaintance, Peers};
+use aspen_raft::peers::{Peers, PriorKnowledge};
 use aspen_store::metadata::rollback::Process;
 
 use super::support::{
@@ -276,10 +276,10 @@ async fn a_node_that_was_introduced_and_not_added_is_cut_off_and_one_that_was_kn
     let (first, second) = (TestNode::start(1).await, TestNode::start(2).await);
     second.knows(&first.peer());
     let met = KnownPeers::new(first.transport.clone()).introduce(&second.peer(), 5_000).await.unwrap();
-    assert_eq!(met, Acquaintance::New);
+    assert_eq!(met, PriorKnowledge::New);
     let incoming = second.transport.connection(first.id(), ConnectionClass::Control).await.unwrap();
     let again = KnownPeers::new(first.transport.clone()).introduce(&second.peer(), 5_000).await.unwrap();
-    assert_eq!(again, Acquaintance::Known);
+    assert_eq!(again, PriorKnowledge::Known);
 
     KnownPeers::new(first.transport.clone()).forget(&second.peer());
     assert_eq!(closed(&incoming).await.0, u64::from(REFUSED));

@@ -67,7 +67,7 @@ async fn a_delayed_heartbeat_makes_no_follower_fresher_than_its_previous_answer(
     let mut fresh_after_beat = async || {
         requests.send(with_view(heartbeat(2))).await.unwrap();
         assert_eq!(answers.recv().await.unwrap(), Some(Ok(None)));
-        node.freshness.fresh_at(Some(7))
+        node.consensus.fresh_at(Some(7))
     };
     assert_eq!(fresh_after_beat().await, None, "nothing dates the first view of a stream");
     let answered_at = Instant::now();

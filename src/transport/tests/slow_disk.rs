@@ -63,7 +63,7 @@ async fn follower_whose_disk_hangs_answers_heartbeats_only_until_it_counts_as_st
     let nodes = cluster().await;
     let leading = leader(&nodes).await;
     let stuck = nodes.iter().find(|node| node.id() != leading.id()).unwrap();
-    let unheard = || observe::look(&leading.raft, |it| observe::unheard_for(it, stuck.id()));
+    let unheard = || observe::with_metrics(&leading.raft, |it| observe::unheard_for(it, stuck.id()));
     stuck.disk.hold_syncs(LOG_DIR);
     let hung = Instant::now();
     leading.put("meanwhile").await;

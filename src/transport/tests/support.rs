@@ -15,7 +15,7 @@ use aspen_model::{
 use aspen_raft::RaftHandle;
 use aspen_raft::consensus::observe;
 use aspen_raft::consensus::observe::Metrics;
-use aspen_raft::consensus::staleness::Freshness;
+use aspen_raft::consensus::staleness::ConsensusState;
 use aspen_raft::consensus::start::{RaftSettings, Started};
 use aspen_raft::consensus::timings::RaftTimings;
 use aspen_raft::forward::{ForwardHandler, ForwardReply, ForwardRequest};
@@ -159,7 +159,7 @@ pub(super) struct TestNode {
     pub(super) raft: RaftHandle,
     pub(super) reader: StateReader,
     pub(super) state_disk: SimulatedDisk,
-    pub(super) freshness: Arc<Freshness>,
+    pub(super) consensus: Arc<ConsensusState>,
     pub(super) service: Arc<Service>,
     /// The connections that members have opened for the control plane.
     pub(super) control: mpsc::Receiver<ControlConnection>,
@@ -197,7 +197,7 @@ impl TestNode {
         let log = DiskLog::open_on(SimulatedDisk::new(dir, 0).mount(), &dir.join(LOG_DIR), progress).unwrap();
         let storage = OpenedStorage { reader: reader.clone(), found: Reached::default(), log: log.reader() };
         let transport = Dialer::new(endpoint, storage);
-        let Started { raft, freshness, .. } =
+        let Started { raft, consensus, .. } =
             start_raft(&raft_settings(identity.node_id), transport.clone(), log, state).await.unwrap();
         let service = Arc::new(Service::default());
         let (queue, control) = mpsc::channel(8);
@@ -206,7 +206,7 @@ impl TestNode {
             inbox,
             forward: service.clone(),
             tunnels: None,
-            freshness: freshness.clone(),
+            consensus: consensus.clone(),
             reader: reader.clone(),
             disk: Arc::new(DiskHealth::new(Arc::new(Space::endless()), Arc::default(), reader.clone())),
             control: queue,
@@ -232,7 +232,7 @@ impl TestNode {
             raft,
             reader,
             state_disk,
-            freshness,
+            consensus,
             service,
             control,
             _serving: stop.drop_guard(),

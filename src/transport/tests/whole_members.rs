@@ -10,7 +10,7 @@ use aspen_raft::RaftHandle;
 use aspen_raft::backend::KeyValueStore;
 use aspen_raft::consensus::observe;
 use aspen_raft::consensus::operations::Operations;
-use aspen_raft::consensus::staleness::Freshness;
+use aspen_raft::consensus::staleness::ConsensusState;
 use aspen_raft::consensus::start::Started;
 use aspen_raft::service::disk::monitor;
 use aspen_raft::service::membership::RaftCluster;
@@ -43,7 +43,7 @@ use crate::{Dialer, EndpointSettings, LinkTimeouts, NodeEndpoint, OpenedStorage}
 pub(super) struct Member {
     pub transport: Dialer,
     pub raft: RaftHandle,
-    freshness: Arc<Freshness>,
+    consensus: Arc<ConsensusState>,
     pub service: Services,
     pub cluster: RaftCluster,
     pub disk: SimulatedDisk,
@@ -81,7 +81,7 @@ impl Member {
         let storage = OpenedStorage { reader: reader.clone(), found: Reached::default(), log: log.reader() };
         let transport = Dialer::new(endpoint, storage);
         let settings = raft_settings(node_id);
-        let Started { raft, freshness, voters } =
+        let Started { raft, consensus, read_quorum } =
             start_raft(&settings, transport.clone(), log, state).await.unwrap();
         let service = Services::start(ServiceParts {
             raft: raft.clone(),
@@ -91,8 +91,8 @@ impl Member {
             timings: settings.timings,
             forwarder: Arc::new(Forwarding::new(transport.clone())),
             peers: Arc::new(crate::discovery::peers::KnownPeers::new(transport.clone())),
-            freshness: freshness.clone(),
-            voters,
+            consensus: consensus.clone(),
+            read_quorum,
             disk: pressure.clone(),
             limits: Default::default(),
             compresses_values: true,
@@ -104,7 +104,7 @@ impl Member {
             inbox,
             forward,
             tunnels: None,
-            freshness: freshness.clone(),
+            consensus: consensus.clone(),
             reader,
             disk: pressure.clone(),
             control: tokio::sync::mpsc::channel(1).0,
@@ -122,7 +122,7 @@ impl Member {
         Self {
             transport,
             raft,
-            freshness,
+            consensus,
             service,
             cluster,
             disk,
@@ -142,7 +142,7 @@ impl Member {
             dialer: self.transport.clone(),
             raft: self.raft.clone(),
             replica: self.service.replica.clone(),
-            freshness: self.freshness.clone(),
+            consensus: self.consensus.clone(),
             timings: raft_settings(self.id()).timings,
             dir: "/disk".into(),
             is_on_disk: false,

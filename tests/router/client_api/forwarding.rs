@@ -78,7 +78,7 @@ async fn a_write_without_a_session_gets_its_answer_from_a_leader_that_has_handed
         .after(move |rpc| if rpc.kind() == RpcKind::Forward { Fate::Hold(held.clone()) } else { Fate::Pass });
     let hand_over = async {
         router.eventually("the write is applied", |router| !router.contents(2).kvs.is_empty()).await;
-        services[0].transfer.hand_over(Some(NodeId(3))).await.unwrap();
+        services[0].transfer.transfer(Some(NodeId(3))).await.unwrap();
         router.until(2, "node 3 leads", |metrics| metrics.current_leader == Some(NodeId(3))).await;
         answers.open();
     };

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 
 use aspen_model::{ClusterVersion, NodeId};
 use aspen_raft::RaftHandle;
-use aspen_raft::consensus::staleness::Freshness;
+use aspen_raft::consensus::staleness::ConsensusState;
 use aspen_raft::forward::ForwardHandler;
 use aspen_store::metadata::rollback::Process;
 use aspen_store::snapshot::SnapshotInbox;
@@ -34,7 +34,7 @@ pub struct Door {
     pub(super) session: u64,
     pub(super) raft: RaftHandle,
     pub(super) inbox: SnapshotInbox,
-    pub(super) freshness: Arc<Freshness>,
+    pub(super) consensus: Arc<ConsensusState>,
     pub(super) forward: Option<Arc<dyn ForwardHandler>>,
 }
 
@@ -45,7 +45,7 @@ impl Door {
             session: SESSIONS.fetch_add(1, Ordering::Relaxed),
             raft: opened.raft.clone(),
             inbox: opened.inbox.clone(),
-            freshness: opened.freshness.clone(),
+            consensus: opened.consensus.clone(),
             forward: None,
         }
     }

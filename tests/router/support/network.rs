@@ -294,7 +294,7 @@ impl Flow {
         }
         self.state().pending.push_back(rpc);
         let vote = observe::metrics(&door.raft).vote;
-        door.freshness.note(&request, &vote);
+        door.consensus.note(&request, &vote);
         Ok((request, whole))
     }
 

@@ -8,7 +8,7 @@ use aspen_model::{ClusterError, NodeId, Peer, PublicKey};
 use aspen_raft::RaftHandle;
 use aspen_raft::actor::{RaftActor, RaftMessage};
 use aspen_raft::consensus::operations::Operations;
-use aspen_raft::consensus::read_quorum::Voters;
+use aspen_raft::consensus::read_quorum::ReadQuorum;
 use aspen_raft::consensus::timings::RaftTimings;
 use aspen_raft::forward::{ForwardError, ForwardReply, ForwardRequest, Forwarder};
 use aspen_raft::service::{ServiceParts, Services};
@@ -24,7 +24,7 @@ use tokio_util::task::AbortOnDropHandle;
 use super::fabric::Fabric;
 use super::info;
 use super::rpc::{Message, Rpc};
-use aspen_raft::peers::{Acquaintance, Peers};
+use aspen_raft::peers::{Peers, PriorKnowledge};
 
 /// A running service.
 pub(super) struct Served {
@@ -40,7 +40,7 @@ impl Served {
         node_id: NodeId,
         raft: &RaftHandle,
         reader: &StateReader,
-        voters: &Voters,
+        read_quorum: &ReadQuorum,
         timings: RaftTimings,
     ) -> Self {
         let (actor, actor_task) =
@@ -54,8 +54,8 @@ impl Served {
             timings,
             forwarder: Arc::new(FabricForwarder { fabric: fabric.clone(), own: node_id }),
             peers: Arc::new(FabricForwarder { fabric: fabric.clone(), own: node_id }),
-            freshness: door.freshness,
-            voters: voters.clone(),
+            consensus: door.consensus,
+            read_quorum: read_quorum.clone(),
             disk: Arc::new(DiskHealth::new(Arc::new(Space::endless()), Arc::default(), reader.clone())),
             limits: Default::default(),
             compresses_values: true,
@@ -87,15 +87,15 @@ impl Peers for FabricForwarder {
         self.fabric.process_of(self.fabric.ids().into_iter().find(is_its)?)
     }
 
-    fn shut_out_by(&self) -> BTreeSet<NodeId> {
+    fn rejected_by(&self) -> BTreeSet<NodeId> {
         let is_shut_out = self.fabric.faults().is_shut_out(self.own);
         self.fabric.ids().into_iter().filter(|id| is_shut_out && *id != self.own).collect()
     }
 
-    async fn introduce(&self, peer: &Peer, _timeout_ms: u64) -> Result<Acquaintance, ForwardError> {
+    async fn introduce(&self, peer: &Peer, _timeout_ms: u64) -> Result<PriorKnowledge, ForwardError> {
         let node_id = peer.node_id;
         let met = self.fabric.connect(node_id);
-        let met = met.map(|_| Acquaintance::New);
+        let met = met.map(|_| PriorKnowledge::New);
         met.map_err(|failure| ForwardError::Unreachable { node_id, reason: format!("{failure:?}") })
     }
 

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use aspen_model::ClusterVersion;
 use aspen_raft::RaftHandle;
-use aspen_raft::consensus::read_quorum::Voters;
-use aspen_raft::consensus::staleness::Freshness;
+use aspen_raft::consensus::read_quorum::ReadQuorum;
+use aspen_raft::consensus::staleness::ConsensusState;
 use aspen_raft::consensus::start::{self, RaftSettings, Started};
 use aspen_store::StorageOptions;
 use aspen_store::durability::watermarks::Progress;
@@ -53,8 +53,8 @@ pub enum Disk {
 /// A node that was just started.
 pub struct Opened {
     pub raft: RaftHandle,
-    pub freshness: Arc<Freshness>,
-    pub voters: Voters,
+    pub consensus: Arc<ConsensusState>,
+    pub read_quorum: ReadQuorum,
     pub reader: StateReader,
     pub log: LogReader,
     pub inbox: SnapshotInbox,
@@ -92,8 +92,8 @@ impl Disk {
                 let (reader, inbox, log_reader) =
                     (state.reader(), state.inbox(), LogReader::Memory(log.clone()));
                 let started = start::start(settings, network, log, state).await;
-                let Started { raft, freshness, voters } = started.expect("Raft starts");
-                Opened { raft, freshness, voters, reader, log: log_reader, inbox }
+                let Started { raft, consensus, read_quorum } = started.expect("Raft starts");
+                Opened { raft, consensus, read_quorum, reader, log: log_reader, inbox }
             }
             Self::Redb(dir) => {
                 let (log, state) = open_redb(dir).await;
@@ -101,8 +101,8 @@ impl Disk {
                 let (reader, inbox, log_reader) =
                     (state.reader(), state.inbox(), LogReader::Redb(log.reader()));
                 let started = start::start(settings, network, log, state).await;
-                let Started { raft, freshness, voters } = started.expect("Raft starts");
-                Opened { raft, freshness, voters, reader, log: log_reader, inbox }
+                let Started { raft, consensus, read_quorum } = started.expect("Raft starts");
+                Opened { raft, consensus, read_quorum, reader, log: log_reader, inbox }
             }
         }
     }

@@ -17,7 +17,7 @@ use aspen_membership::application::Decision;
 use aspen_membership::history::testimony::Stage;
 use aspen_model::{NodeId, NodeInfo, Peer, PublicKey};
 use aspen_raft::RaftHandle;
-use aspen_raft::consensus::staleness::Freshness;
+use aspen_raft::consensus::staleness::ConsensusState;
 use aspen_raft::service::Services;
 use aspen_raft::service::membership::RaftCluster;
 use aspen_store::disk::SimulatedDisk;
@@ -127,7 +127,7 @@ pub struct Running {
     pub reader: StateReader,
     /// What its data directory knows about itself.
     pub metadata: Metadata,
-    freshness: Arc<Freshness>,
+    consensus: Arc<ConsensusState>,
     progress: Arc<Progress>,
     log: DiskLogReader,
 }
@@ -349,7 +349,7 @@ impl Machine {
             vote: metrics.vote,
             leads: metrics.state == openraft::ServerState::Leader && metrics.vote.is_committed(),
             committed: metrics.local_committed,
-            announced: running.freshness.announced.index_under(metrics.vote.leader_id()),
+            announced: running.consensus.announced.index_under(metrics.vote.leader_id()),
             applied: metrics.last_applied,
             revision: running.reader.revision(),
             flushed: running.progress.flushed(),

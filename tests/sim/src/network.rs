@@ -226,7 +226,7 @@ impl Network {
         let addresses = self.0.world.register().addresses();
         let handlers = addresses.into_iter().filter_map(|address| self.station(address)?.handlers());
         let look = |handlers: Handlers| {
-            observe::look(&handlers.raft, |metrics| observe::acknowledged_by(metrics, id))
+            observe::with_metrics(&handlers.raft, |metrics| observe::acknowledged_by(metrics, id))
         };
         handlers.filter_map(look).collect()
     }
@@ -308,7 +308,7 @@ impl Network {
         }
         let Some(theirs) = self.station(to).filter(|station| station.is_open()) else { return lost.await };
         if theirs.admitted(&own.key).is_none() {
-            own.hellos().shut_out_by.insert(target);
+            own.hellos().rejected_by.insert(target);
             self.ask_for_members(to);
             return Err("it refused the connection".to_owned());
         }
@@ -317,7 +317,7 @@ impl Network {
             return lost.await;
         }
         self.exchange_hellos(own, (&theirs, target), dialed_at).await?;
-        own.hellos().shut_out_by.remove(&target);
+        own.hellos().rejected_by.remove(&target);
         own.admitted(&key).ok_or("it was removed meanwhile")?;
         Ok(Link { to, life: theirs.life })
     }

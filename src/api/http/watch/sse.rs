@@ -5,7 +5,7 @@ use aspen_model::{Event, KeyValue, Revision};
 use aspen_store::state::watch::is_put;
 use bytes::Bytes;
 
-use crate::rope::{Form, Layout, Rope};
+use crate::rope::{ByteFormat, Layout, Rope};
 
 /// An event without data. It sets the revision after which a client resumes.
 pub(super) fn progress(revision: Revision) -> Bytes {
@@ -23,36 +23,36 @@ pub(super) fn changes(revision: Revision, encoding: Encoding) -> Layout {
         separator: ",",
         closing: "]}\n\n",
         event: match encoding {
-            Encoding::Utf8 => |event, rope| change(event, Form::Escaped, rope),
-            Encoding::Base64 => |event, rope| change(event, Form::Base64, rope),
+            Encoding::Utf8 => |event, rope| change(event, ByteFormat::Escaped, rope),
+            Encoding::Base64 => |event, rope| change(event, ByteFormat::Base64, rope),
         },
     }
 }
 
-fn change(event: &Event, form: Form, rope: &mut Rope) {
+fn change(event: &Event, format: ByteFormat, rope: &mut Rope) {
     let kv = event.kv.as_ref().expect("an event has a key");
     if is_put(event) {
         rope.text(r#"{"put":{"#);
-        fields(kv, form, rope);
+        fields(kv, format, rope);
     } else {
         rope.text(r#"{"delete":{"key":""#);
-        rope.bytes(form, &kv.key);
+        rope.bytes(format, &kv.key);
         rope.text("\"");
     }
     if let Some(previous) = &event.prev_kv {
         rope.text(r#","previous":{"#);
-        fields(previous, form, rope);
+        fields(previous, format, rope);
         rope.text("}");
     }
     rope.text("}}");
 }
 
-fn fields(kv: &KeyValue, form: Form, rope: &mut Rope) {
+fn fields(kv: &KeyValue, format: ByteFormat, rope: &mut Rope) {
     let KeyValue { key, value, create_revision, mod_revision, version, lease } = kv;
     rope.text(r#""key":""#);
-    rope.bytes(form, key);
+    rope.bytes(format, key);
     rope.text(r#"","value":""#);
-    rope.bytes(form, value);
+    rope.bytes(format, value);
     rope.text(&format!(
         r#"","create_revision":{create_revision},"mod_revision":{mod_revision},"version":{version},"lease":{}"#,
         lease.cast_unsigned()

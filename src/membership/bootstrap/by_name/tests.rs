@@ -6,17 +6,17 @@ fn key(number: u8) -> PublicKey {
     PublicKey([number; 32])
 }
 
-fn other(number: u8, standing: Standing) -> Reached {
-    Reached::Other(NodeInfo { public_key: key(number), ..NodeInfo::default() }, standing)
+fn other(number: u8, affiliation: Affiliation) -> Reached {
+    Reached::Other(NodeInfo { public_key: key(number), ..NodeInfo::default() }, affiliation)
 }
 
 fn new(number: u8) -> Reached {
-    other(number, Standing::New { names: NAMES.map(String::from).into(), founders: None })
+    other(number, Affiliation::New { names: NAMES.map(String::from).into(), founders: None })
 }
 
 fn member(number: u8, cluster_id: ClusterId) -> Reached {
     let keys = NAMES.map(String::from).into_iter().zip([1, 2, 3].map(key)).collect();
-    other(number, Standing::Member { cluster_id, node_id: NodeId(number.into()), keys })
+    other(number, Affiliation::Member { cluster_id, node_id: NodeId(number.into()), keys })
 }
 
 fn down() -> Reached {
@@ -40,7 +40,8 @@ fn assert_waits(decision: Decision, part: &str) {
 #[test]
 fn a_node_bootstraps_only_if_all_others_are_new_and_joins_if_any_is_a_member() {
     let cluster_id = ClusterId::random();
-    let states = |number| [new(number), member(number, cluster_id), down(), other(number, Standing::Manual)];
+    let states =
+        |number| [new(number), member(number, cluster_id), down(), other(number, Affiliation::Manual)];
     for own in 0..3 {
         for (first, second) in (0..4).flat_map(|first| (0..4).map(move |second| (first, second))) {
             let mut all = vec![states(4)[first].clone(), states(5)[second].clone()];
@@ -90,7 +91,8 @@ fn a_node_that_cannot_reach_itself_takes_the_name_that_others_dialed() {
 
 #[test]
 fn different_lists_and_different_clusters_are_reported() {
-    let shorter = other(2, Standing::New { names: vec!["a:1".to_owned(), "b:1".to_owned()], founders: None });
+    let shorter =
+        other(2, Affiliation::New { names: vec!["a:1".to_owned(), "b:1".to_owned()], founders: None });
     assert_waits(of([&[Reached::Own], &[shorter], &[new(3)]]), "b:1 lists a:1,b:1, but");
     let [one, another] = [2, 3].map(|number| member(number, ClusterId::random()));
     assert_waits(of([&[Reached::Own], &[one], &[another]]), "different clusters");
@@ -101,7 +103,7 @@ fn a_node_that_stored_an_earlier_key_of_this_name_disagrees() {
     for (stored, expected) in [(9, None), (1, Some("b:1"))] {
         let founders = Founders::new((NodeId(1), key(stored)), [(NodeId(2), key(2)), (NodeId(3), key(3))]);
         let second =
-            other(2, Standing::New { names: NAMES.map(String::from).into(), founders: Some(founders) });
+            other(2, Affiliation::New { names: NAMES.map(String::from).into(), founders: Some(founders) });
         let poll = poll([&[Reached::Own], &[second], &[new(3)]]);
         let Decision::Bootstrap(_, roster) = decide(key(9), &BTreeSet::new(), &poll) else { panic!() };
         assert_eq!(disagreeing(&roster, &poll), expected);

@@ -56,7 +56,7 @@ impl Participation {
             Prospect::None
         } else if own.has_leader && self.stage != Stage::Asking {
             Prospect::Serves
-        } else if !own.is_voter(own.node_id()) || !own.is_fit {
+        } else if !own.is_voter(own.node_id()) || !own.is_electable {
             Prospect::None
         } else if own.is_quorum(would_vote) {
             Prospect::CanWin

@@ -92,7 +92,7 @@ impl Node {
             leads: false,
             has_leader: false,
             has_caught_up: false,
-            is_fit: true,
+            is_electable: true,
             heard_at: BTreeMap::new(),
         };
         let processes = vec![(key(2), introduction(2, 10).process)];

@@ -129,7 +129,7 @@ impl Defragmenter {
 
     async fn renew_snapshot(&self) -> io::Result<()> {
         let (raft, applied) = (&self.replica.raft, self.replica.reader().applied_index());
-        if observe::look(raft, snapshot_index) >= applied {
+        if observe::with_metrics(raft, snapshot_index) >= applied {
             return Ok(());
         }
         self.replica.reader().ensure_room_for_snapshot().await?;
@@ -145,7 +145,7 @@ impl Defragmenter {
 
     async fn purge_covered_log(&self) -> Result<(), KvError> {
         let raft = &self.replica.raft;
-        let Some(up_to) = observe::look(raft, purgeable_index) else { return Ok(()) };
+        let Some(up_to) = observe::with_metrics(raft, purgeable_index) else { return Ok(()) };
         raft.trigger().purge_log(up_to).await.map_err(|fatal| stopping(&fatal.to_string()))?;
         let is_purged = |metrics: &Metrics| metrics.purged.as_ref().is_some_and(|last| last.index() >= up_to);
         let wait = raft.wait(Some(Duration::from_millis(LOG_PURGE_WAIT_MS)));

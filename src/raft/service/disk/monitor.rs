@@ -98,7 +98,7 @@ impl Watch {
         }
         services
             .replica
-            .freshness
+            .consensus
             .gate
             .set_fitness(&services.replica.raft, self.fitness(services, &status, now));
         if !status.state.may_lead() {
@@ -122,7 +122,7 @@ impl Watch {
     /// Whether this node may stand for election.
     fn fitness(&self, services: &Services, status: &DiskStatus, now: Instant) -> Fitness {
         let replica = &services.replica;
-        let leaderless = replica.freshness.last_heard().unwrap_or(now - self.started);
+        let leaderless = replica.consensus.last_heard().unwrap_or(now - self.started);
         let last_resort_after = Duration::from_millis(replica.timings.quorum_lost_after_ms()) * 2;
         let is_healthy = status.state.may_lead();
         if replica.is_removed() || (!is_healthy && replica.disk.hanging(now).is_some()) {
@@ -139,9 +139,9 @@ impl Watch {
         if self.handed_over.is_some_and(|at| now - at < again_after) {
             return;
         }
-        let unwell = services.replica.disk_reports.unwell(now);
-        let Some(best) = services.replica.successor(&unwell) else { return };
-        let successor = services.transfer.reachable_successor(best, unwell.into_keys().collect()).await;
+        let unhealthy = services.replica.disk_reports.unhealthy(now);
+        let Some(best) = services.replica.successor(&unhealthy) else { return };
+        let successor = services.transfer.reachable_successor(best, unhealthy.into_keys().collect()).await;
         self.handed_over = Some(now);
         let own = services.replica.node_id();
         tracing::warn!(

@@ -29,7 +29,7 @@ const ROOM_SNAPSHOT_WAIT_MS: u64 = 10_000;
 const ROOM_PAUSE_FACTOR: u32 = 4;
 
 /// Frees space whenever the disk is full. Runs until it is dropped.
-pub fn make(replica: Arc<Replica>) -> BoxFuture<'static, ()> {
+pub fn free_space_when_full(replica: Arc<Replica>) -> BoxFuture<'static, ()> {
     Box::pin(async move {
         let mut ticks = crate::ticks::every(Duration::from_millis(DISK_WATCH_INTERVAL_MS));
         let mut tried = None;
@@ -49,7 +49,7 @@ pub fn make(replica: Arc<Replica>) -> BoxFuture<'static, ()> {
             }
             tried = Some((compacted, restore));
             let began = Instant::now();
-            give_back(&replica).await;
+            free_space(&replica).await;
             tokio::time::sleep(began.elapsed() * ROOM_PAUSE_FACTOR).await;
         }
     })
@@ -57,7 +57,7 @@ pub fn make(replica: Arc<Replica>) -> BoxFuture<'static, ()> {
 
 /// Purges the log, defragments the state, and makes a snapshot so that more log can be purged. The first
 /// purge needs no free space, and frees some for the other steps.
-async fn give_back(replica: &Replica) {
+async fn free_space(replica: &Replica) {
     purge_log(replica).await;
     let reader = replica.reader.clone();
     match runtime::blocking(move || reader.give_back()).await {
@@ -66,7 +66,8 @@ async fn give_back(replica: &Replica) {
         Err(error) => tracing::error!("the defragmentation of state.redb was aborted: {error}"),
     }
     // A new snapshot would replace the snapshot that a member is receiving.
-    if replica.reader.snapshot_bytes().is_some() && observe::look(&replica.raft, catching_up::awaits_snapshot)
+    if replica.reader.snapshot_bytes().is_some()
+        && observe::with_metrics(&replica.raft, catching_up::awaits_snapshot)
     {
         return;
     }
@@ -84,7 +85,8 @@ async fn give_back(replica: &Replica) {
 
 /// Removes all entries from the log that the current snapshot covers.
 async fn purge_log(replica: &Replica) {
-    let covered = observe::look(&replica.raft, |metrics| metrics.snapshot.as_ref().map(|last| last.index()));
+    let covered =
+        observe::with_metrics(&replica.raft, |metrics| metrics.snapshot.as_ref().map(|last| last.index()));
     if let Some(covered) = covered {
         replica.raft.trigger().purge_log(covered).await.ok();
     }

@@ -15,13 +15,13 @@ use aspen_model::{DiskState, DiskStatus, KeyRange, KvError, NodeId, Reply, Reque
 use aspen_store::apply::COPY_CEILING_BYTES;
 use aspen_store::disk_space::{
     DISK_BYTES_PER_DELETED_BYTE, DISK_BYTES_PER_REQUEST_BYTE, DISK_LAST_RESERVE_DIVISOR, Growth, NoRoom,
-    ReservedRoom,
+    ReservedSpace,
 };
 use aspen_store::mvcc::encoding::decode_request;
 use aspen_store::runtime::{self, DECODE_IN_TASK_MAX_BYTES};
 use aspen_store::types::Proposal;
 
-use crate::consensus::disk_reports::{self, Unwell};
+use crate::consensus::disk_reports::{self, UnhealthyDisks};
 use crate::consensus::observe::{self, Route};
 use crate::service::replica::Replica;
 use crate::service::retry::Attempt;
@@ -48,16 +48,16 @@ pub(crate) struct DiskAdmission {
 impl DiskAdmission {
     /// Reserves disk space for a proposal. The error is the outcome that the caller must return for this
     /// attempt.
-    pub(crate) async fn reserve_room(
+    pub(crate) async fn reserve_space(
         &self,
         proposal: &Proposal,
-    ) -> Result<ReservedRoom, Attempt<(u64, Reply)>> {
+    ) -> Result<ReservedSpace, Attempt<(u64, Reply)>> {
         let now = Instant::now();
         self.refuse_if_hanging(now)?;
         let replica = &self.replica;
-        let unwell = self.replica.disk_reports.unwell(now);
+        let unhealthy = self.replica.disk_reports.unhealthy(now);
         let encoded = proposal.0.len() as u64 * DISK_BYTES_PER_REQUEST_BYTE;
-        if unwell.is_empty()
+        if unhealthy.is_empty()
             && replica.disk.space().fits_any_request()
             && let Ok(room) = replica.disk.space().reserve(Growth::Adds, encoded)
         {
@@ -67,10 +67,10 @@ impl DiskAdmission {
         let (growth, deleted) =
             Box::pin(self.growth(&request)).await.map_err(|error| Attempt::Done(Err(error.into())))?;
         let needed_bytes = encoded + deleted * DISK_BYTES_PER_DELETED_BYTE;
-        let reserved = match self.refuse_without_quorum(&unwell, growth, needed_bytes) {
+        let reserved = match self.refuse_without_quorum(&unhealthy, growth, needed_bytes) {
             Ok(()) => {
                 let reserved = replica.disk.reserve(growth, needed_bytes).await;
-                reserved.map_err(|no_room| self.refusal(no_room, growth, &unwell))
+                reserved.map_err(|no_room| self.refusal(no_room, growth, &unhealthy))
             }
             Err(refused) => Err(refused),
         };
@@ -87,7 +87,7 @@ impl DiskAdmission {
     }
 
     /// Checks the disk for a membership change, which is accepted as long as deletes are.
-    pub(crate) async fn reserve_room_for_membership<T>(&self) -> Result<ReservedRoom, Attempt<T>> {
+    pub(crate) async fn reserve_space_for_membership<T>(&self) -> Result<ReservedSpace, Attempt<T>> {
         self.refuse_if_hanging(Instant::now())?;
         let reserved = self.replica.disk.reserve(Growth::Frees, 0).await;
         reserved.map_err(|no_room| self.refused(self.replica.disk_full(no_room)))
@@ -110,7 +110,7 @@ impl DiskAdmission {
     /// log, neither committed nor refused.
     fn refuse_without_quorum<T>(
         &self,
-        unwell: &Unwell,
+        unhealthy: &UnhealthyDisks,
         growth: Growth,
         needed_bytes: u64,
     ) -> Result<(), Attempt<T>> {
@@ -118,13 +118,13 @@ impl DiskAdmission {
             Growth::Adds => matches!(status.state, DiskState::Full | DiskState::Exhausted),
             Growth::Frees => status.state == DiskState::Exhausted,
         };
-        let takes = |node_id: NodeId| !unwell.get(&node_id).is_some_and(&lacks_room);
-        let blocking = observe::look(&self.replica.raft, |metrics| {
+        let takes = |node_id: NodeId| !unhealthy.get(&node_id).is_some_and(&lacks_room);
+        let blocking = observe::with_metrics(&self.replica.raft, |metrics| {
             let mut sets = metrics.membership_config.get_joint_config().iter();
             sets.find(|set| set.iter().filter(|voter| takes(**voter)).count() <= set.len() / 2).cloned()
         });
         let Some(voters) = blocking else { return Ok(()) };
-        let (node_id, status) = unwell
+        let (node_id, status) = unhealthy
             .iter()
             .filter(|(node_id, status)| voters.contains(*node_id) && lacks_room(status))
             .min_by_key(|(_, status)| status.free_bytes)
@@ -140,13 +140,13 @@ impl DiskAdmission {
 
     /// The outcome of a write for which this leader lacks disk space. The write is retried if a healthy voter
     /// is about to take over, and fails otherwise.
-    fn refusal<T>(&self, no_room: NoRoom, growth: Growth, unwell: &Unwell) -> Attempt<T> {
+    fn refusal<T>(&self, no_room: NoRoom, growth: Growth, unhealthy: &UnhealthyDisks) -> Attempt<T> {
         let error = self.replica.disk_full(no_room);
         // A busy follower may answer late, and still take over within the time that a write waits.
         let answered_within = Duration::from_millis(self.replica.timings.quorum_lost_after_ms());
         let has_successor = || {
-            observe::look(&self.replica.raft, |metrics| {
-                disk_reports::successor(metrics, unwell, answered_within).is_some()
+            observe::with_metrics(&self.replica.raft, |metrics| {
+                disk_reports::successor(metrics, unhealthy, answered_within).is_some()
             })
         };
         if growth == Growth::Adds && !self.replica.is_disk_healthy() && has_successor() {

@@ -73,7 +73,7 @@ async fn run(
     let (mut batch, mut idle_since) = (Vec::new(), Instant::now());
     while queue.recv_many(&mut batch, BATCH_MAX_COUNT).await > 0 {
         // After a pause, the next write is unlikely to come in time to carry this commit to the followers' watches.
-        if idle_since.elapsed() > commit_notify::HELD {
+        if idle_since.elapsed() > commit_notify::NOTIFICATION_DELAY {
             notifier.expect_reader();
         }
         // This is the batch's last index unless other entries are in flight. A lower one only ends the wait

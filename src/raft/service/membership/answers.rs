@@ -61,7 +61,7 @@ pub struct Machine {
 pub fn cluster(services: &Services, metadata: &Metadata, caller: Machine) -> Answer {
     let replica = &services.replica;
     let Some(cluster_id) =
-        metadata.cluster_id().filter(|_| observe::look(&replica.raft, observe::is_initialized))
+        metadata.cluster_id().filter(|_| observe::with_metrics(&replica.raft, observe::is_initialized))
     else {
         return Answer::NoCluster;
     };

@@ -27,13 +27,13 @@ pub async fn application(
     wants_vote: bool,
 ) -> Option<Application> {
     let is_refused = replica.peers.refusal().is_some();
-    let unheard = replica.freshness.last_heard().unwrap_or(replica.started_at.elapsed());
+    let unheard = replica.consensus.last_heard().unwrap_or(replica.started_at.elapsed());
     // After a quick restart, a member that was paused may still read messages of the last process. That is no rollback.
     let may_be_copy = replica.peers.guard().is_some_and(|guard| guard.is_taken_for_copy());
     if replica.is_replaced() || !is_refused && replica.has_leader() {
         return None;
     }
-    let stage = replica.freshness.gate.stage();
+    let stage = replica.consensus.gate.stage();
     let cause = match replica.raft.is_initialized().await.ok()? {
         true if may_be_copy && is_refused && stage == Stage::Disputed => Cause::Disputed,
         _ if may_be_copy => return None,
@@ -45,7 +45,8 @@ pub async fn application(
     };
     let (public_key, own) = (metadata.public_key(), metadata.incarnation());
     let incarnation = if cause == Cause::Empty && !is_refused { own } else { fresh };
-    let committed = observe::look(&replica.raft, |metrics| metrics.local_committed.max(metrics.last_applied));
+    let committed =
+        observe::with_metrics(&replica.raft, |metrics| metrics.local_committed.max(metrics.last_applied));
     let held = Held { owner: Some((metadata.node_id(), own)), committed };
     Some(Application {
         joiner: Joiner { public_key, incarnation, wants_vote, supports: ClusterVersion::NEWEST },
@@ -63,7 +64,7 @@ pub async fn application(
 /// Shows the last decision in this node's status, report and log.
 pub fn note(replica: &Replica, decision: &Decision) {
     // A node without a log has its ID only from its settings, so it is not the member that was removed.
-    let has_log = observe::look(&replica.raft, observe::is_initialized);
+    let has_log = observe::with_metrics(&replica.raft, observe::is_initialized);
     let is_removed = matches!(decision, Decision::Barred(_) | Decision::NotDeclared(Some(_)));
     replica.is_told_removed.store(has_log && is_removed, Ordering::Release);
     let finding = obstacle(decision)

@@ -8,20 +8,20 @@ pub struct BootstrapStatus(Arc<Mutex<String>>);
 
 impl BootstrapStatus {
     /// Creates the status with its first message.
-    pub fn new(sentence: impl Into<String>) -> Self {
-        Self(Arc::new(Mutex::new(sentence.into())))
+    pub fn new(message: impl Into<String>) -> Self {
+        Self(Arc::new(Mutex::new(message.into())))
     }
 
     /// Returns the current message.
-    pub fn sentence(&self) -> String {
+    pub fn message(&self) -> String {
         self.lock().clone()
     }
 
     /// Replaces the message, and returns whether it has changed.
-    pub fn say(&self, sentence: &str) -> bool {
+    pub fn set_message(&self, message: &str) -> bool {
         let mut now = self.lock();
-        let has_changed = *now != sentence;
-        sentence.clone_into(&mut now);
+        let has_changed = *now != message;
+        message.clone_into(&mut now);
         has_changed
     }
 

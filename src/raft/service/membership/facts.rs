@@ -43,7 +43,7 @@ pub fn observation<'a>(
             false => None,
         };
         let has_log = has_log(&replica.raft).await;
-        let (is_member, members) = observe::look(&replica.raft, |metrics| {
+        let (is_member, members) = observe::with_metrics(&replica.raft, |metrics| {
             let members =
                 metrics.membership_config.nodes().map(|(node_id, info)| (info.public_key, *node_id));
             (metrics.committed_membership_config.get_node(&metrics.id).is_some(), members.collect())
@@ -65,7 +65,7 @@ pub fn observation<'a>(
             has_caught_up: application.is_none()
                 && replica.has_leader()
                 && (replica.is_leader()
-                    || replica.freshness.fresh_at(replica.reader.applied_index()).is_some()),
+                    || replica.consensus.fresh_at(replica.reader.applied_index()).is_some()),
             application,
             members,
             connected: BTreeMap::new(),
@@ -76,7 +76,7 @@ pub fn observation<'a>(
 /// Whether this node has a Raft log. Raft is asked directly, because its metrics may not show the log right
 /// after a start. A node whose Raft has stopped must not pass for a new one.
 pub(super) async fn has_log(raft: &RaftHandle) -> bool {
-    observe::look(raft, observe::is_initialized) || raft.is_initialized().await.unwrap_or(true)
+    observe::with_metrics(raft, observe::is_initialized) || raft.is_initialized().await.unwrap_or(true)
 }
 
 impl Replica {

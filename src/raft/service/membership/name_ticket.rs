@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use aspen_membership::bootstrap::by_name::Standing;
+use aspen_membership::bootstrap::by_name::Affiliation;
 use aspen_membership::entry::Keys;
 use aspen_membership::entry::Settings;
 use aspen_membership::entry::names::{self, Claim, NameRefusal};
@@ -41,10 +41,10 @@ impl NameTickets {
     ///
     /// # Errors
     /// The reason why this node refuses to answer, for example that a recovery has replaced its cluster.
-    pub async fn standing(&self, settings: &Settings) -> Result<Standing, NameRefusal> {
+    pub async fn affiliation(&self, settings: &Settings) -> Result<Affiliation, NameRefusal> {
         self.ensure_serving()?;
         let has_log = facts::has_log(&self.services.replica.raft).await;
-        names::standing(settings, facts::directory(&self.metadata), has_log)
+        names::affiliation(settings, facts::directory(&self.metadata), has_log)
     }
 
     /// Issues a ticket with this `hash` to the owner of `key`. `holders` are the keys that members have

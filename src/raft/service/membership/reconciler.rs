@@ -94,7 +94,7 @@ impl Reconciler {
     pub fn round(&mut self) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             let Services { replica, reconfiguration, .. } = self.services.clone();
-            let roles_changed = replica.freshness.roles_changed.notified();
+            let roles_changed = replica.consensus.roles_changed.notified();
             if !replica.is_leader() || self.tenure.term != replica.term() {
                 self.tenure = Tenure { term: replica.term(), ..Tenure::default() };
                 replica.observe_starts();
@@ -207,7 +207,7 @@ impl Reconciler {
         let Services { replica, state, reconfiguration, audit, .. } = &self.services;
         let timeout_ms = limits::MEMBERSHIP_TIMEOUT_MS;
         reconfiguration.admissions.release(step.records(view)).await?;
-        if observe::look(&replica.raft, |now| {
+        if observe::with_metrics(&replica.raft, |now| {
             now.membership_config != seen.membership_config || now.vote != seen.vote
         }) {
             return Err(ClusterError::ChangeInProgress);

@@ -35,7 +35,7 @@ pub fn watch(replica: Arc<Replica>) -> BoxFuture<'static, ()> {
             ticks.tick().await;
             greet_voters_if_leaderless(&replica).await;
             let before = replica.removed.load(Ordering::Acquire);
-            let by = match shut_out_by(&replica) {
+            let by = match rejected_by(&replica) {
                 Some(by) if !before => ask_again(&replica, by).await,
                 by => by,
             };
@@ -62,19 +62,19 @@ pub fn watch(replica: Arc<Replica>) -> BoxFuture<'static, ()> {
 }
 
 fn join(nodes: &BTreeSet<NodeId>) -> String {
-    format!("nodes {}", observe::join(nodes.iter().copied()))
+    format!("nodes {}", observe::format_ids(nodes.iter().copied()))
 }
 
 /// Connects to the voters if this node is a learner and hears no leader. A learner never campaigns, so it
 /// would otherwise make no connection that the voters could reject.
 async fn greet_voters_if_leaderless(replica: &Replica) {
     let silent_after = Duration::from_millis(replica.timings.quorum_lost_after_ms());
-    let voters: Vec<NodeId> = observe::look(&replica.raft, |metrics| {
+    let voters: Vec<NodeId> = observe::with_metrics(&replica.raft, |metrics| {
         let others = metrics.membership_config.voter_ids().filter(|voter| *voter != metrics.id);
         others.filter(|_| metrics.state == ServerState::Learner).collect()
     });
-    if replica.freshness.last_heard().is_none_or(|silent| silent > silent_after) {
-        futures::future::join_all(voters.into_iter().map(|voter| replica.peers.greet(voter))).await;
+    if replica.consensus.last_heard().is_none_or(|silent| silent > silent_after) {
+        futures::future::join_all(voters.into_iter().map(|voter| replica.peers.connect(voter))).await;
     }
 }
 
@@ -83,17 +83,17 @@ async fn greet_voters_if_leaderless(replica: &Replica) {
 async fn ask_again(replica: &Replica, by: BTreeSet<NodeId>) -> Option<BTreeSet<NodeId>> {
     tokio::time::sleep(Duration::from_millis(REMOVAL_ASK_AGAIN_AFTER_MS)).await;
     let peers = &replica.peers;
-    futures::future::join_all(by.into_iter().map(|node_id| peers.greet(node_id))).await;
-    shut_out_by(replica)
+    futures::future::join_all(by.into_iter().map(|node_id| peers.connect(node_id))).await;
+    rejected_by(replica)
 }
 
 /// The members that reject this node, if they are a majority of the other voters.
-fn shut_out_by(replica: &Replica) -> Option<BTreeSet<NodeId>> {
-    let by = replica.peers.shut_out_by();
+fn rejected_by(replica: &Replica) -> Option<BTreeSet<NodeId>> {
+    let by = replica.peers.rejected_by();
     if by.is_empty() {
         return None;
     }
-    let (others, against) = observe::look(&replica.raft, |metrics| {
+    let (others, against) = observe::with_metrics(&replica.raft, |metrics| {
         let others = metrics.membership_config.voter_ids().filter(|voter| *voter != metrics.id);
         let others: BTreeSet<NodeId> = others.collect();
         let against = others.intersection(&by).count();

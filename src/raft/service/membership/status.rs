@@ -40,13 +40,13 @@ pub(super) fn status(
     }
     if state == NodeState::WaitingForInit {
         detail = match founding {
-            Some(progress) => progress.sentence(),
+            Some(progress) => progress.message(),
             None => {
                 format!("{detail}: {}", how_to_get_into_a_cluster(metrics.id, !metadata.peers().is_empty()))
             }
         };
     }
-    let (findings, stage) = (replica.findings.all(), replica.freshness.gate.stage());
+    let (findings, stage) = (replica.findings.all(), replica.consensus.gate.stage());
     if stage.is_excluded() && matches!(state, NodeState::Serving | NodeState::Recovering) {
         state = NodeState::NoLeader;
     }
@@ -73,7 +73,7 @@ pub(super) fn status(
     if matches!(disk.state, DiskState::Full | DiskState::Exhausted) {
         detail.push_str(&full(replica.disk.medium(), &disk));
     }
-    if let Some(trouble) = replica.peers.refusal().or_else(|| replica.peers.trouble())
+    if let Some(trouble) = replica.peers.refusal().or_else(|| replica.peers.isolation_cause())
         && !matches!(state, NodeState::Removed | NodeState::Stopping)
         && waits.is_none()
         && !detail.contains(&trouble)
@@ -139,7 +139,7 @@ pub(super) fn status(
 
 /// Whether this node is to become a voter, and no committed membership has made it one.
 pub(super) fn awaits_vote(replica: &Replica) -> bool {
-    let (own, committed, applied) = observe::look(&replica.raft, |metrics| {
+    let (own, committed, applied) = observe::with_metrics(&replica.raft, |metrics| {
         (metrics.id, metrics.committed_membership_config.clone(), metrics.last_applied)
     });
     let Some(voters) = committed.get_joint_config().first() else { return true };
@@ -158,7 +158,7 @@ pub(super) fn awaits_vote(replica: &Replica) -> bool {
             .reader
             .departures()
             .is_ok_and(|all| voters.iter().any(|old| all.get(old) == Some(&Some(own))))
-        || observe::look(&replica.raft, |metrics| {
+        || observe::with_metrics(&replica.raft, |metrics| {
             metrics.membership_config.voter_ids().any(|voter| voter == own)
         })
 }
@@ -222,11 +222,11 @@ fn recovering() -> (NodeState, String) {
 
 /// Why this node serves no reads of its own state yet: it has not caught up with its log.
 pub(crate) fn not_recovered(replica: &Replica) -> KvError {
-    let (state, reason) = observe::look(&replica.raft, |metrics| state(replica, metrics));
+    let (state, reason) = observe::with_metrics(&replica.raft, |metrics| state(replica, metrics));
     if state != NodeState::NoLeader {
         return KvError::Recovering;
     }
-    let silent = replica.freshness.last_heard().unwrap_or(replica.started_at.elapsed());
+    let silent = replica.consensus.last_heard().unwrap_or(replica.started_at.elapsed());
     KvError::NoQuorum {
         waited_ms: u64::try_from(silent.as_millis()).unwrap_or(u64::MAX),
         reason: format!(
@@ -245,8 +245,8 @@ fn silent_after(replica: &Replica) -> Duration {
 /// last confirmed by a majority.
 fn following(replica: &Replica, metrics: &Metrics, leader: NodeId) -> (NodeState, String) {
     let silent_after = silent_after(replica);
-    let freshness = &replica.freshness;
-    let Some(silent) = freshness.last_heard() else {
+    let consensus = &replica.consensus;
+    let Some(silent) = consensus.last_heard() else {
         let detail = format!("node {} has not heard from leader {leader} since it was started", metrics.id);
         return (NodeState::NoLeader, detail);
     };
@@ -254,7 +254,7 @@ fn following(replica: &Replica, metrics: &Metrics, leader: NodeId) -> (NodeState
         let detail = format!("leader {leader} has been unresponsive for {}", human(silent));
         return (NodeState::NoLeader, detail);
     }
-    match freshness.last_confirmed() {
+    match consensus.last_confirmed() {
         Some(unconfirmed) if unconfirmed <= silent_after => (
             NodeState::Serving,
             format!("node {} follows {leader} in term {}", metrics.id, metrics.current_term),

@@ -41,12 +41,12 @@ pub(super) async fn keep_up_to_date(changes: &Changes) {
 async fn note_addresses(changes: &Changes) -> bool {
     let replica = &changes.replica;
     let reported = replica.peers.addresses();
-    let moved = observe::look(&replica.raft, |metrics| membership::moved(metrics, reported));
+    let moved = observe::with_metrics(&replica.raft, |metrics| membership::moved(metrics, reported));
     if moved.is_empty() {
         return false;
     }
     let nodes: BTreeSet<NodeId> = moved.iter().map(|peer| peer.node_id).collect();
-    let nodes = observe::join(nodes.into_iter());
+    let nodes = observe::format_ids(nodes.into_iter());
     let bound = Duration::from_millis(limits::MEMBERSHIP_TIMEOUT_MS);
     let noted = changes.run(Operation::NoteAddresses(moved), bound).await;
     match noted.into_result(limits::MEMBERSHIP_TIMEOUT_MS) {

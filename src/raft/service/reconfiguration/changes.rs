@@ -8,7 +8,7 @@ use aspen_model::{ClusterError, Peer, limits};
 use crate::consensus::observe;
 use crate::consensus::operations::{Operation, Operations};
 use crate::forward::{ForwardError, ForwardReply};
-use crate::peers::Acquaintance;
+use crate::peers::PriorKnowledge;
 use crate::service::leader::Leader;
 use crate::service::replica::Replica;
 use crate::service::retry::Attempt;
@@ -25,7 +25,7 @@ pub(crate) struct Changes {
 impl Changes {
     /// Runs an operation on the membership, if the disk has space for it.
     pub(crate) async fn run(&self, operation: Operation, bound: Duration) -> Attempt<ForwardReply> {
-        let _room = match self.leader.disk_admission.reserve_room_for_membership().await {
+        let _room = match self.leader.disk_admission.reserve_space_for_membership().await {
             Ok(room) => room,
             Err(refused) => return refused,
         };
@@ -59,7 +59,7 @@ impl Changes {
         };
         let added = add.await;
         let is_refused = matches!(added, Attempt::Done(Err(_)) | Attempt::NotDelivered(_));
-        if is_refused && before == Acquaintance::New && !self.has_member(peer) {
+        if is_refused && before == PriorKnowledge::New && !self.has_member(peer) {
             self.replica.peers.forget(peer);
         }
         added
@@ -68,7 +68,7 @@ impl Changes {
     /// Whether the membership has this node with this key. That can be so after an error, if the node was
     /// added but did not catch up in time.
     fn has_member(&self, Peer { node_id, info }: &Peer) -> bool {
-        observe::look(&self.replica.raft, |metrics| {
+        observe::with_metrics(&self.replica.raft, |metrics| {
             let known = metrics.membership_config.get_node(node_id);
             known.is_some_and(|known| known.public_key == info.public_key)
         })

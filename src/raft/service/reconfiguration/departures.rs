@@ -29,7 +29,8 @@ pub(super) async fn add(
     bound: Duration,
 ) -> Attempt<ForwardReply> {
     let edit = |departures: &mut Departures| {
-        let membership = observe::look(&admissions.replica.raft, |metrics| metrics.membership_config.clone());
+        let membership =
+            observe::with_metrics(&admissions.replica.raft, |metrics| metrics.membership_config.clone());
         let is_learner = membership.membership().non_write_voter_ids().any(|id| id == new.node_id);
         // A voter needs no catching up, and a member with another key is refused.
         let is_successor =
@@ -50,7 +51,11 @@ pub(super) async fn change(
     bound: Duration,
 ) -> Attempt<ForwardReply> {
     let edit = |departures: &mut Departures| {
-        prepare(departures, &observe::look(&admissions.replica.raft, membership::newest_voters), &change);
+        prepare(
+            departures,
+            &observe::with_metrics(&admissions.replica.raft, membership::newest_voters),
+            &change,
+        );
     };
     run_recorded(admissions, edit, Operation::Change(change.clone()), bound).await
 }
@@ -83,7 +88,7 @@ async fn run_recorded(
     let Ok(_turn) = admissions.changes.turn.try_lock() else {
         return Attempt::Done(Err(ClusterError::ChangeInProgress));
     };
-    let membership = || observe::look(&admissions.replica.raft, membership::current);
+    let membership = || observe::with_metrics(&admissions.replica.raft, membership::current);
     let members_before = membership();
     if let Operation::Change(change) = &operation
         && let Err(error) = admissions.bar(&demoted(&members_before.voters, change)).await
@@ -129,7 +134,7 @@ async fn record(
     for entry in entries {
         tokio::select! {
             biased;
-            logged = admissions.admit(entry) => logged.into_result(0)?,
+            logged = admissions.propose(entry) => logged.into_result(0)?,
             () = admissions.changes.leader.quorum_lost() => return Err(no_quorum("the leader has lost its quorum")),
         };
     }

@@ -44,14 +44,14 @@ impl Admissions {
         uses: u32,
     ) -> Attempt<ForwardReply> {
         let expires_at_ms = self.replica.reader.clock().now_ms().saturating_add(ttl_ms);
-        self.admit(Admission::issue(&hash, expires_at_ms, uses))
+        self.propose(Admission::issue(&hash, expires_at_ms, uses))
             .await
             .map(|_| ForwardReply::TicketIssued { expires_at_ms })
     }
 
     /// Revokes a ticket. Nodes that joined with it stay members.
     pub(crate) async fn revoke_ticket(&self, id: TicketId) -> Attempt<ForwardReply> {
-        self.admit(Admission::revoke(id)).await.map(|_| ForwardReply::TicketRevoked)
+        self.propose(Admission::revoke(id)).await.map(|_| ForwardReply::TicketRevoked)
     }
 
     /// Redeems a joining node's ticket, and returns the ID that the node is assigned.
@@ -65,12 +65,12 @@ impl Admissions {
             Ok(false) => return Attempt::Done(Err(JoinRefusal::UnknownTicket.into())),
             Err(error) => return Attempt::Done(Err(KvError::Storage { reason: error.to_string() }.into())),
         }
-        self.admit(Admission::redeem(hash, joiner)).await
+        self.propose(Admission::redeem(hash, joiner)).await
     }
 
     /// Whether this leader has applied all that was committed before it was elected.
     pub(super) fn has_applied_an_own_entry(&self) -> bool {
-        observe::look(&self.replica.raft, |metrics| {
+        observe::with_metrics(&self.replica.raft, |metrics| {
             metrics.last_applied.is_some_and(|applied| applied.leader_id == *metrics.vote.leader_id())
         })
     }
@@ -97,13 +97,13 @@ impl Admissions {
                 supports: process.supports.0,
             })
         };
-        let members: Vec<_> = observe::look(&self.replica.raft, |metrics| {
+        let members: Vec<_> = observe::with_metrics(&self.replica.raft, |metrics| {
             metrics.membership_config.nodes().filter_map(record).collect()
         });
         if members.is_empty() {
             return;
         }
-        let noted = self.admit(Admission::record(members)).await;
+        let noted = self.propose(Admission::record(members)).await;
         if let Err(error) = noted.into_result(limits::REQUEST_TIMEOUT_MS) {
             tracing::debug!("could not record the members' versions and data directories: {error}");
         }
@@ -111,7 +111,7 @@ impl Admissions {
 
     /// Proposes an admission request, and waits until it is applied. The returned ID has a meaning only if
     /// the request admits a node.
-    pub(crate) async fn admit(&self, admission: Admission) -> Attempt<NodeId> {
+    pub(crate) async fn propose(&self, admission: Admission) -> Attempt<NodeId> {
         let request =
             Request { accepted_at_ms: self.replica.reader.clock().now_ms(), ..Request::new(admission) };
         // A leader that has applied an entry of its own term knows the cluster's version.

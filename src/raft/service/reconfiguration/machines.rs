@@ -57,7 +57,8 @@ impl Admissions {
     /// Revokes these members' releases, so that an operator's removal bars their keys even if the reconciler
     /// had begun to remove them, and so that the reconciler does not undo an operator's demotion.
     pub(super) async fn bar(&self, members: &BTreeSet<NodeId>) -> Result<(), ClusterError> {
-        let membership = observe::look(&self.replica.raft, |metrics| metrics.membership_config.clone());
+        let membership =
+            observe::with_metrics(&self.replica.raft, |metrics| metrics.membership_config.clone());
         let releases = self.replica.reader.releases().map_err(unreadable)?;
         let mut barred = Vec::new();
         for key in members.iter().filter_map(|id| membership.get_node(id)).map(|info| info.public_key) {
@@ -73,7 +74,7 @@ impl Admissions {
     }
 
     async fn log(&self, admission: Admission) -> Result<(), ClusterError> {
-        self.admit(admission).await.into_result(limits::REQUEST_TIMEOUT_MS).map(drop)
+        self.propose(admission).await.into_result(limits::REQUEST_TIMEOUT_MS).map(drop)
     }
 
     pub(crate) fn unlogged(&self) -> MutexGuard<'_, BTreeMap<PublicKey, Machine>> {

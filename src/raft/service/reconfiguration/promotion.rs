@@ -22,7 +22,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// disk report is used.
 pub(crate) fn condition(replica: &Replica, reports: &BTreeMap<NodeId, Report>, id: NodeId) -> Condition {
     let polled = reports.get(&id).map(|report| report.condition).unwrap_or_default();
-    let disk = polled.disk.or_else(|| replica.disk_reports.unwell(std::time::Instant::now()).remove(&id));
+    let disk = polled.disk.or_else(|| replica.disk_reports.unhealthy(std::time::Instant::now()).remove(&id));
     Condition { disk, ..polled }
 }
 
@@ -33,7 +33,7 @@ pub(super) async fn ensure_caught_up(
 ) -> Result<(), ClusterError> {
     let (replica, waited_ms) = (&admissions.replica, limits::REQUEST_TIMEOUT_MS);
     let (voters, committed) =
-        observe::look(&replica.raft, |it| (membership::newest_voters(it), it.local_committed));
+        observe::with_metrics(&replica.raft, |it| (membership::newest_voters(it), it.local_committed));
     let needed = committed.map_or(0, |committed| committed.index);
     let until = Instant::now() + Duration::from_millis(waited_ms);
     for &node_id in change.voters_after(&voters).difference(&voters).filter(|_| !change.force) {

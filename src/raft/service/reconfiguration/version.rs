@@ -42,7 +42,7 @@ async fn raise_if_due(admissions: &Admissions) -> Result<(), ClusterError> {
     let upgrade = Upgrade::of(replica)?;
     let Some(to) = upgrade.due() else { return Ok(()) };
     if upgrade.is_new() {
-        admissions.admit(Admission::raise_version(to)).await.into_result(limits::REQUEST_TIMEOUT_MS)?;
+        admissions.propose(Admission::raise_version(to)).await.into_result(limits::REQUEST_TIMEOUT_MS)?;
         tracing::info!("raised the cluster version to {to}, which all members support");
     } else if is_current {
         poll_members(replica).await;

@@ -117,7 +117,7 @@ impl Caller {
             let connected = connected.map_err(|_| "is not reachable (the handshake timed out)")?;
             let connection = connected.map_err(|error| format!("is not reachable ({error:#})"))?;
             let limit = match request {
-                Request::Standing { .. } => self.connect_timeout,
+                Request::Affiliation { .. } => self.connect_timeout,
                 Request::Admit { .. } => Duration::from_millis(limits::MEMBERSHIP_TIMEOUT_MS),
             };
             let binding = Binding::of(&connection);

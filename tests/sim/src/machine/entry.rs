@@ -95,7 +95,7 @@ impl Driver {
             let actions = entry.step(began.elapsed(), event);
             match &self.node {
                 Some((_, node)) => node.service.replica.show_entry_state(entry.state()),
-                None => self.machine.site.network.answer_with(self.machine.address, entry.standing()),
+                None => self.machine.site.network.answer_with(self.machine.address, entry.affiliation()),
             }
             for action in actions {
                 if is_noticeable(&action) {
@@ -114,7 +114,7 @@ impl Driver {
                         (stored, _) => stored?,
                     },
                     Action::RenewSecret => self.keep(Secret::Own, SecretHash(random())),
-                    Action::Say(_, sentence) => self.machine.tell(entry.state().label(&sentence)),
+                    Action::Log(_, sentence) => self.machine.tell(entry.state().label(&sentence)),
                     Action::Show(_) => {}
                     Action::Note(decision) => applicant::note(&self.running().service.replica, &decision),
                     Action::Report(code, findings) => {

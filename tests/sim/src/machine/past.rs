@@ -6,7 +6,7 @@ use std::sync::Arc;
 use aspen_membership::history::testimony::Stage;
 use aspen_model::ClusterVersion;
 use aspen_raft::RaftHandle;
-use aspen_raft::consensus::staleness::Freshness;
+use aspen_raft::consensus::staleness::ConsensusState;
 use aspen_raft::guard::{Guard, GuardParts, OpenedStorage};
 use aspen_raft::service::Services;
 use aspen_store::disk::SimulatedDisk;
@@ -153,7 +153,7 @@ impl Machine {
         metadata: &Metadata,
         storage: OpenedStorage,
         raft: &RaftHandle,
-        freshness: &Arc<Freshness>,
+        consensus: &Arc<ConsensusState>,
     ) -> Arc<Guard> {
         let (network, own) = (self.site.network.clone(), self.address);
         Guard::new(GuardParts {
@@ -162,7 +162,7 @@ impl Machine {
             boot: metadata.boots()[0],
             supports: ClusterVersion::NEWEST,
             raft: raft.clone(),
-            freshness: freshness.clone(),
+            consensus: consensus.clone(),
             timings: self.site.settings.timings(),
             ask_timeout: ASK_TIMEOUT,
             disconnect: Box::new(move |key| network.disconnect_key(own, &key)),

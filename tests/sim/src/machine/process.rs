@@ -128,7 +128,7 @@ impl Machine {
         let (log_reader, resumes) = (log.reader(), std::mem::take(&mut lock(&self.state).resumes));
         let (peers, machine) = (SimulatedNetwork::new(self.address, network.clone()), self.clone());
         let log = ObservedLog::new(log, id, world.clone(), Box::new(move || machine.note_elected()));
-        let Started { raft, freshness, voters } =
+        let Started { raft, consensus, read_quorum } =
             start::start(&self.raft_settings(id), peers, log, state).await?;
         if resumes {
             // openraft has demoted the stored vote. A request with that vote makes the node lead on without an election.
@@ -138,7 +138,7 @@ impl Machine {
         }
         if settings.is_guarded {
             let storage = OpenedStorage { reader: reader.clone(), found: reached, log: log_reader.clone() };
-            let guard = self.new_guard(&metadata, storage, &raft, &freshness);
+            let guard = self.new_guard(&metadata, storage, &raft, &consensus);
             if resumes {
                 guard.has_asked().await;
             }
@@ -154,8 +154,8 @@ impl Machine {
             timings: settings.timings(),
             forwarder: Arc::new(SimulatedForwarder::new(self.address, network.clone())),
             peers: Arc::new(SimulatedForwarder::new(self.address, network.clone())),
-            freshness: freshness.clone(),
-            voters,
+            consensus: consensus.clone(),
+            read_quorum,
             disk: disk.clone(),
             limits: Default::default(),
             // Replicas must agree although their settings differ.
@@ -174,7 +174,7 @@ impl Machine {
             disk,
             service: services.clone(),
             cluster: cluster.clone(),
-            freshness: freshness.clone(),
+            consensus: consensus.clone(),
             reader: reader.clone(),
             book: station.book.clone(),
             host: self.host.clone(),
@@ -184,7 +184,7 @@ impl Machine {
         });
         let (station, log) = (station.clone(), log_reader);
         let running =
-            Running { life, station, raft, cluster, services, reader, metadata, freshness, progress, log };
+            Running { life, station, raft, cluster, services, reader, metadata, consensus, progress, log };
         self.start_tasks(&running);
         Ok(lock(&self.state).running.insert(running).station.clone())
     }

@@ -12,7 +12,7 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 
 use super::{Address, CallError, Handlers, Lane, Network};
-use aspen_raft::peers::{Acquaintance, Peers};
+use aspen_raft::peers::{Peers, PriorKnowledge};
 
 /// The least time that a forwarded request gets.
 const FORWARD_TIMEOUT_MIN: Duration = Duration::from_millis(300);
@@ -32,25 +32,26 @@ impl SimulatedForwarder {
 
 #[async_trait]
 impl Peers for SimulatedForwarder {
-    async fn introduce(&self, peer: &Peer, _timeout_ms: u64) -> Result<Acquaintance, ForwardError> {
+    async fn introduce(&self, peer: &Peer, _timeout_ms: u64) -> Result<PriorKnowledge, ForwardError> {
         let node_id = peer.node_id;
         let unreachable = |reason: &str| ForwardError::Unreachable { node_id, reason: reason.to_owned() };
         let station = self.network.station(self.own).ok_or_else(|| unreachable("off the network"))?;
-        let before = if station.key_of(node_id).is_some() { Acquaintance::Known } else { Acquaintance::New };
+        let before =
+            if station.key_of(node_id).is_some() { PriorKnowledge::Known } else { PriorKnowledge::New };
         let declared = station.book.change(|known| known.declare(peer.clone()));
         declared.map_err(|error| unreachable(&error.to_string()))?;
         let met = self.network.connect(self.own, node_id, Lane::Control).await;
         match (&met, before) {
             (Ok(_), _) => self.network.tell_members(&station, node_id).await,
-            (Err(_), Acquaintance::New) => self.forget(peer),
-            (Err(_), Acquaintance::Known) => {}
+            (Err(_), PriorKnowledge::New) => self.forget(peer),
+            (Err(_), PriorKnowledge::Known) => {}
         }
         met.map(|_| before).map_err(|reason| unreachable(&reason))
     }
 
-    fn make_way_for(&self, peer: &Peer) {
+    fn forget_conflicting(&self, peer: &Peer) {
         if let Some(station) = self.network.station(self.own) {
-            self.network.cut_off(self.own, &station.book.change(|known| known.make_way_for(peer)));
+            self.network.cut_off(self.own, &station.book.change(|known| known.forget_conflicting(peer)));
         }
     }
 

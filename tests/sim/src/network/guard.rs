@@ -55,7 +55,7 @@ impl Handlers {
     }
 
     fn has_log(&self) -> bool {
-        observe::look(&self.raft, observe::is_initialized)
+        observe::with_metrics(&self.raft, observe::is_initialized)
     }
 
     pub(super) async fn takes_part(&self) -> Result<(), String> {
@@ -252,7 +252,7 @@ impl Network {
                 own.hellos().refused_by.insert(target);
             }
             Refusal::OtherId(_) => {
-                own.hellos().shut_out_by.insert(target);
+                own.hellos().rejected_by.insert(target);
                 self.ask_for_members(theirs.address);
             }
             _ => {}

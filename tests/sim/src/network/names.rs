@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, SocketAddr};
 
-use aspen_membership::bootstrap::by_name::{Polled, Reached, Standing};
+use aspen_membership::bootstrap::by_name::{Affiliation, Polled, Reached};
 use aspen_model::{NodeInfo, PublicKey, SecretHash};
 use aspen_raft::service::membership::name_ticket::NameTickets;
 use futures::FutureExt;
@@ -23,7 +23,7 @@ pub(super) struct Names {
 
 #[derive(Default)]
 pub(super) struct Newcomer {
-    standing: Option<Standing>,
+    affiliation: Option<Affiliation>,
     /// The names under which others have reached it since its last poll.
     dialed: BTreeSet<String>,
 }
@@ -50,9 +50,9 @@ impl Network {
         ports.map(|(port, _)| SocketAddr::new(Ipv4Addr::LOCALHOST.into(), port)).collect()
     }
 
-    /// Has a process without a node ID answer with a standing, or turn its callers away.
-    pub fn answer_with(&self, own: Address, standing: Option<Standing>) {
-        lock(&self.0.names).newcomers.entry(own).or_default().standing = standing;
+    /// Has a process without a node ID answer with an affiliation, or turn its callers away.
+    pub fn answer_with(&self, own: Address, affiliation: Option<Affiliation>) {
+        lock(&self.0.names).newcomers.entry(own).or_default().affiliation = affiliation;
     }
 
     /// The names under which others have reached that process since the last call.
@@ -61,15 +61,16 @@ impl Network {
         names.newcomers.get_mut(&own).map(|it| std::mem::take(&mut it.dialed)).unwrap_or_default()
     }
 
-    /// Asks the node at a name for its standing.
+    /// Asks the node at a name for its affiliation.
     pub async fn poll_name(&self, own: Address, name: String) -> Polled {
         let to = lock(&self.0.names).leads.get(&name).copied();
         let reached = match to {
             Some(to) if self.key_at(to) == self.key_at(own) => Reached::Own,
-            Some(to) => match self.standing(own, to, &name).await {
-                Some(standing) => {
-                    Reached::Other(NodeInfo { public_key: self.key_at(to), ..NodeInfo::default() }, standing)
-                }
+            Some(to) => match self.affiliation(own, to, &name).await {
+                Some(affiliation) => Reached::Other(
+                    NodeInfo { public_key: self.key_at(to), ..NodeInfo::default() },
+                    affiliation,
+                ),
                 None => Reached::Failed("does not answer".to_owned()),
             },
             None => Reached::Failed("does not resolve".to_owned()),
@@ -77,20 +78,20 @@ impl Network {
         (name, vec![reached])
     }
 
-    async fn standing(&self, own: Address, to: Address, name: &str) -> Option<Standing> {
+    async fn affiliation(&self, own: Address, to: Address, name: &str) -> Option<Affiliation> {
         if !self.hop(own, to).await || !self.is_up(to) {
             sleep(self.0.timeouts.connect).await;
             return None;
         }
         if self.station(to).is_some() {
             let limit = self.0.timeouts.connect;
-            return self.send((own, to, Door::Open), "standing", &(), limit, serve_standing).await.ok()?;
+            return self.send((own, to, Door::Open), "standing", &(), limit, serve_affiliation).await.ok()?;
         }
-        let standing = lock(&self.0.names).newcomers.get_mut(&to).and_then(|newcomer| {
-            newcomer.dialed.extend(newcomer.standing.as_ref().map(|_| name.to_owned()));
-            newcomer.standing.clone()
+        let affiliation = lock(&self.0.names).newcomers.get_mut(&to).and_then(|newcomer| {
+            newcomer.dialed.extend(newcomer.affiliation.as_ref().map(|_| name.to_owned()));
+            newcomer.affiliation.clone()
         });
-        self.hop(to, own).await.then_some(standing)?
+        self.hop(to, own).await.then_some(affiliation)?
     }
 
     /// Asks a member for a ticket.
@@ -113,8 +114,8 @@ impl Handlers {
     }
 }
 
-fn serve_standing(handlers: Handlers, (): ()) -> BoxFuture<'static, Option<Standing>> {
-    async move { handlers.tickets().standing(&handlers.host.as_ref()?.settings()).await.ok() }.boxed()
+fn serve_affiliation(handlers: Handlers, (): ()) -> BoxFuture<'static, Option<Affiliation>> {
+    async move { handlers.tickets().affiliation(&handlers.host.as_ref()?.settings()).await.ok() }.boxed()
 }
 
 fn serve_ticket(

@@ -105,8 +105,8 @@ impl PeerClient {
 
     async fn beat(&mut self, request: AppendRequest, timeout: Duration) -> Result<AppendResult, RpcError> {
         let view = self.last_beat.take().and_then(|(arrived_at, answered_at)| {
-            let freshness = self.network.station(self.own)?.handlers()?.freshness;
-            Some((freshness.view_for(&request, answered_at)?, arrived_at))
+            let consensus = self.network.station(self.own)?.handlers()?.consensus;
+            Some((consensus.view_for(&request, answered_at)?, arrived_at))
         });
         let (result, arrived_at) = self.call(Rpc::Heartbeat, &(request, view), timeout, serve_beat).await?;
         self.last_beat = result.is_ok().then(|| (arrived_at, Instant::now()));
@@ -148,7 +148,7 @@ fn serve_beat(
         if let Some((view, previous)) = view
             && let Some(previous_at) = previous.elapsed().ok().and_then(|ago| Instant::now().checked_sub(ago))
         {
-            handlers.freshness.note_carried(
+            handlers.consensus.note_carried(
                 &request.vote,
                 previous_at,
                 view,
@@ -156,7 +156,7 @@ fn serve_beat(
             );
         }
         let beat = futures::stream::iter([request]);
-        let mut results = inbound::appends(handlers.raft, handlers.freshness, handlers.disk, beat);
+        let mut results = inbound::appends(handlers.raft, handlers.consensus, handlers.disk, beat);
         match results.next().await {
             Some(Ok(result)) => Ok((result.map_err(Into::into), arrived_at)),
             Some(Err(fatal)) => Err(fatal.to_string()),
@@ -234,7 +234,7 @@ impl NetVote<TypeConfig> for PeerClient {
         self.call(Rpc::PreVote, &rpc, option.soft_ttl(), |handlers, rpc| {
             async move {
                 handlers.may_vote(&rpc).await?;
-                inbound::pre_vote(&handlers.raft, &handlers.freshness, rpc)
+                inbound::pre_vote(&handlers.raft, &handlers.consensus, rpc)
                     .await
                     .map_err(|error| error.to_string())
             }

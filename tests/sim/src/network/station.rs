@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use aspen_membership::known::KnownNodes;
 use aspen_model::{Founders, NodeId, NodeInfo, Peer, PublicKey};
 use aspen_raft::RaftHandle;
-use aspen_raft::consensus::staleness::Freshness;
+use aspen_raft::consensus::staleness::ConsensusState;
 use aspen_raft::guard::Guard;
 use aspen_raft::service::Services;
 use aspen_raft::service::membership::RaftCluster;
@@ -34,7 +34,7 @@ pub struct Handlers {
     /// Operations on the cluster.
     pub cluster: Arc<RaftCluster>,
     /// Told whenever the leader speaks.
-    pub freshness: Arc<Freshness>,
+    pub consensus: Arc<ConsensusState>,
     /// How far the node has applied.
     pub reader: StateReader,
     /// The health of its disk.
@@ -111,7 +111,7 @@ pub struct Hellos {
     /// The members that have answered that this process has lost data.
     pub refused_by: BTreeSet<NodeId>,
     /// The members that do not admit it under its ID.
-    pub(super) shut_out_by: BTreeSet<NodeId>,
+    pub(super) rejected_by: BTreeSet<NodeId>,
     /// The machine and the process of each key whose hello the guard has accepted, while their connections are open.
     pub(super) accepted: BTreeMap<PublicKey, (Address, u64)>,
 }

@@ -193,7 +193,7 @@ async fn serve_appends(
         }
         Some((request, (arriving, network, check)))
     });
-    let mut results = inbound::appends(handlers.raft, handlers.freshness, handlers.disk, requests);
+    let mut results = inbound::appends(handlers.raft, handlers.consensus, handlers.disk, requests);
     while let Some(Ok(result)) = results.next().await {
         let reply: AppendReply = result.map_err(Into::into);
         answers.send(encode(&reply));

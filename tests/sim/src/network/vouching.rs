@@ -74,7 +74,7 @@ impl Network {
                 self.call((own.address, member, Lane::Control), "vouchers", &(), self.0.timeouts.rpc, issue)
             });
             received = join_all(asked).await.into_iter().flatten().flatten().collect();
-            let (rejecting, kept) = (own.hellos().shut_out_by.clone(), metadata.vouchers());
+            let (rejecting, kept) = (own.hellos().rejected_by.clone(), metadata.vouchers());
             let keys = rejecting.into_iter().filter_map(|member| own.key_of(member));
             join_all(keys.map(|key| self.knock(own.address, key, "vouchers shown", &kept, receive))).await;
         }

@@ -23,7 +23,7 @@ use futures::future::BoxFuture;
 use madsim::runtime::Handle;
 use madsim::time::sleep;
 
-use self::fleet::{Fleet, Form};
+use self::fleet::{Fleet, JoinMethod};
 use self::incident::Incident;
 use self::lists::Late;
 use super::{liveness, mixed};
@@ -123,15 +123,16 @@ fn script(run: Run) -> BoxFuture<'static, Result<(), Violation>> {
 
 /// Hosts that can go through these incidents. Those of a plain seed have the first such form, and the newest version.
 fn fleet_for(run: &Run, incidents: &[Incident]) -> Fleet {
-    let mut forms = Form::ALL.to_vec();
-    forms.retain(|form| incidents.iter().all(|incident| incident.forms().contains(form)));
+    let mut join_methods = JoinMethod::ALL.to_vec();
+    join_methods
+        .retain(|join_method| incidents.iter().all(|incident| incident.join_methods().contains(join_method)));
     let newest = ClusterVersion::NEWEST;
     if PLAIN_SEEDS.contains(&Handle::current().seed()) {
-        return Fleet::new(&run.cluster, forms[0], newest);
+        return Fleet::new(&run.cluster, join_methods[0], newest);
     }
     let oldest = incidents.iter().map(|incident| incident.oldest_version()).max().unwrap_or(newest);
     let version = chance::one_of(&[newest, newest, ClusterVersion::FOURTH, oldest]);
-    Fleet::new(&run.cluster, chance::one_of(&forms), version)
+    Fleet::new(&run.cluster, chance::one_of(&join_methods), version)
 }
 
 /// Injects random faults for a while, and kills a few leaders that have just logged a membership.

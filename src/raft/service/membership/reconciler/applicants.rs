@@ -116,7 +116,7 @@ impl Applicants {
             Some(node_id) => Admission::redeem_listed(&hash, &joiner, node_id),
             None => Admission::redeem(&hash, &joiner),
         };
-        let node_id = admissions.admit(redemption).await.into_result(limits::REQUEST_TIMEOUT_MS)?;
+        let node_id = admissions.propose(redemption).await.into_result(limits::REQUEST_TIMEOUT_MS)?;
         self.by_list.extend(view.declared_key(joiner.public_key).map(|_| node_id));
         count_step("admit");
         audit.note(

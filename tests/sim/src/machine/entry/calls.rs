@@ -171,6 +171,6 @@ impl Driver {
             self.machine.site.network.disconnect_key(station.address, &info.public_key);
         }
         let others = others.into_iter().map(|(node_id, info)| Peer { node_id, info }).collect();
-        node.cluster.found(cluster_id, others).await.map_err(|error| error.to_string())
+        node.cluster.bootstrap(cluster_id, others).await.map_err(|error| error.to_string())
     }
 }

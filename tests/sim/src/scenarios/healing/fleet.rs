@@ -28,7 +28,7 @@ const REST: Duration = Duration::from_millis(1_500);
 
 /// How the machines prove that they belong together.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Form {
+pub(super) enum JoinMethod {
     /// Each lists the keys of all.
     Keys,
     /// Each lists the host names of all, and has the cluster's secret.
@@ -37,14 +37,14 @@ pub(super) enum Form {
     Tickets,
 }
 
-impl Form {
+impl JoinMethod {
     pub const ALL: &[Self] = &[Self::Keys, Self::Names, Self::Tickets];
 }
 
 /// See the module.
 pub(super) struct Fleet {
     pub cluster: Cluster,
-    pub form: Form,
+    pub join_method: JoinMethod,
     /// The version that the settings hold the cluster at.
     version: ClusterVersion,
     pub rules: Arc<Mutex<Rules>>,
@@ -60,13 +60,13 @@ pub(super) struct Fleet {
 }
 
 impl Fleet {
-    pub fn new(cluster: &Cluster, form: Form, version: ClusterVersion) -> Self {
-        cluster.world().milestone(CLIENTS, format_args!("a cluster of version {version} by {form:?}"));
-        cluster.world().count(format!("form: {form:?}"));
+    pub fn new(cluster: &Cluster, join_method: JoinMethod, version: ClusterVersion) -> Self {
+        cluster.world().milestone(CLIENTS, format_args!("a cluster of version {version} by {join_method:?}"));
+        cluster.world().count(format!("form: {join_method:?}"));
         cluster.world().count(format!("version: {version}"));
         let (declared, guests, dropped, withdrawn) = Default::default();
         let (rules, cluster) = (Arc::new(Mutex::new(Rules::new(cluster.clone()))), cluster.clone());
-        Self { cluster, form, version, rules, declared, guests, dropped, withdrawn, hosts_count: 0 }
+        Self { cluster, join_method, version, rules, declared, guests, dropped, withdrawn, hosts_count: 0 }
     }
 
     /// Forms the cluster, whose reconciler raises the version and records the members as declared.
@@ -80,7 +80,7 @@ impl Fleet {
             }
         });
         let mut count = self.cluster.settings().voters;
-        if self.form == Form::Tickets {
+        if self.join_method == JoinMethod::Tickets {
             let first = self.new_server();
             first.configure(|config| config.starts_alone = true);
             first.machine.start();
@@ -99,13 +99,14 @@ impl Fleet {
         self.declared.iter().for_each(|server| server.set_list(&self.list()));
         let mut waiting = added.clone();
         while !waiting.is_empty() {
-            let ticket = if self.form == Form::Tickets { Some(self.ticket().await) } else { None };
+            let ticket =
+                if self.join_method == JoinMethod::Tickets { Some(self.ticket().await) } else { None };
             lists::take_any(&mut waiting).start_empty(ticket);
             sleep(chance::millis(0, 1_000)).await;
         }
         self.settle().await;
         // Once the first has lost its data, it must not form another cluster.
-        if self.form == Form::Tickets && count > 0 {
+        if self.join_method == JoinMethod::Tickets && count > 0 {
             let ticket = Some(self.ticket().await);
             self.declared[0].configure(|config| (config.starts_alone, config.ticket) = (false, ticket));
         }
@@ -148,10 +149,10 @@ impl Fleet {
 
     pub fn list(&self) -> List {
         let (all, mut list) = (self.declared.iter(), List::default());
-        match self.form {
-            Form::Keys => list.peers.extend(all.map(|it| it.machine.peer_as(NodeId(it.number)))),
-            Form::Names => list.names.extend(all.map(|it| it.name())),
-            Form::Tickets => {}
+        match self.join_method {
+            JoinMethod::Keys => list.peers.extend(all.map(|it| it.machine.peer_as(NodeId(it.number)))),
+            JoinMethod::Names => list.names.extend(all.map(|it| it.name())),
+            JoinMethod::Tickets => {}
         }
         list.names.sort();
         list
@@ -214,7 +215,7 @@ impl Fleet {
                 },
             )
         };
-        let has_records = self.form != Form::Tickets && self.version >= ClusterVersion::FOURTH;
+        let has_records = self.join_method != JoinMethod::Tickets && self.version >= ClusterVersion::FOURTH;
         wanted.iter().all(agrees)
             && (!has_records || self.declared.iter().all(|host| self.is_recorded(host.key) == Some(true)))
     }

@@ -3,7 +3,7 @@
 use aspen_model::{ClusterVersion, NodeId};
 use madsim::time::sleep;
 
-use super::fleet::{Fleet, Form, findings};
+use super::fleet::{Fleet, JoinMethod, findings};
 use super::lists::{self, Late};
 use super::rules::FREE_HEALINGS_COUNT;
 use super::server::Server;
@@ -84,7 +84,7 @@ impl Incident {
             Self::Guest { .. } => vec![first, chance::one_of(&[Self::Lists, Self::DataLoss])],
             _ if chance::happens(0.15) => {
                 let mut others = Self::CYCLE[1..].to_vec();
-                others.retain(|other| other.forms().contains(&first.forms()[0]));
+                others.retain(|other| other.join_methods().contains(&first.join_methods()[0]));
                 vec![first, chance::one_of(&others)]
             }
             _ => vec![first],
@@ -92,12 +92,12 @@ impl Incident {
     }
 
     /// The clusters that it can happen to. The rules follow only lists of keys through their changes.
-    pub fn forms(self) -> &'static [Form] {
+    pub fn join_methods(self) -> &'static [JoinMethod] {
         match self {
-            Self::SwappedNames => &[Form::Names],
-            Self::NewKey => &[Form::Keys, Form::Names],
-            Self::Guest { .. } | Self::Swap(_) | Self::Lists => &[Form::Keys],
-            _ => Form::ALL,
+            Self::SwappedNames => &[JoinMethod::Names],
+            Self::NewKey => &[JoinMethod::Keys, JoinMethod::Names],
+            Self::Guest { .. } | Self::Swap(_) | Self::Lists => &[JoinMethod::Keys],
+            _ => JoinMethod::ALL,
         }
     }
 
@@ -195,7 +195,7 @@ async fn change_key(fleet: &mut Fleet) {
     let new = fleet.successor(old.number, old.name());
     fleet.declared.push(new.clone());
     new.set_list(&fleet.list());
-    if fleet.form == Form::Names {
+    if fleet.join_method == JoinMethod::Names {
         return new.start_empty(None);
     }
     if chance::happens(0.3) {

@@ -23,7 +23,7 @@ use futures::future::BoxFuture;
 use madsim::runtime::Handle;
 
 use self::many_disks::Quorum;
-use super::fleet::{Fleet, Form};
+use super::fleet::{Fleet, JoinMethod};
 use super::ledger::Ledger;
 use super::server::Server;
 use super::{INCIDENT_TIMEOUT, linger, lists, rules, until, within_time};
@@ -131,8 +131,8 @@ impl Schedule {
     }
 
     /// Machines that have joined by ticket form no cluster when they are empty.
-    fn forms(self) -> &'static [Form] {
-        if self == Self::NoVolumes { &[Form::Keys, Form::Names] } else { Form::ALL }
+    fn join_methods(self) -> &'static [JoinMethod] {
+        if self == Self::NoVolumes { &[JoinMethod::Keys, JoinMethod::Names] } else { JoinMethod::ALL }
     }
 
     /// Only the newest version tells entries with the same log ID apart.
@@ -184,8 +184,9 @@ fn script(run: Run) -> BoxFuture<'static, Result<(), Violation>> {
         let (schedule, world) = (Schedule::of_this_seed(), run.cluster.world());
         world.count(format!("schedule: {schedule:?}"));
         world.check_only(Invariants::of_one_history());
-        let (form, version) = (chance::one_of(schedule.forms()), chance::one_of(schedule.versions()));
-        let (mut fleet, ledger) = (Fleet::new(&run.cluster, form, version), Ledger::new(&run.cluster));
+        let (join_method, version) =
+            (chance::one_of(schedule.join_methods()), chance::one_of(schedule.versions()));
+        let (mut fleet, ledger) = (Fleet::new(&run.cluster, join_method, version), Ledger::new(&run.cluster));
         within_time(&run, "the declared cluster is not formed", fleet.form()).await?;
         world.milestone(CLIENTS, format_args!("FAULT {schedule:?}"));
         run.cluster.network().weather().reordering = chance::one_of(&[0.0, 0.2]);

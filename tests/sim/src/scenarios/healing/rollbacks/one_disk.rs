@@ -6,7 +6,7 @@ use aspen_membership::application::Decision;
 use aspen_membership::history::testimony::Stage;
 use madsim::time::sleep;
 
-use super::super::fleet::{Fleet, Form};
+use super::super::fleet::{Fleet, JoinMethod};
 use super::super::ledger::Ledger;
 use super::super::server::Server;
 use super::super::{POLL_INTERVAL, linger, until};
@@ -138,7 +138,7 @@ pub(super) async fn return_to_one_voter(fleet: &mut Fleet, ledger: &Ledger) {
     let added = fleet.grow(2).await;
     lock(&fleet.rules).begin_incident(fleet.declared.len());
     // Without a list it knows of no other node, and is found out only when one of them calls.
-    let asks = fleet.form != Form::Tickets;
+    let asks = fleet.join_method != JoinMethod::Tickets;
     start_writers(if asks { &fleet.declared } else { &added }, ledger);
     ledger.write(&b, chance::between(1, 20)).await;
     sleep(if asks { Duration::ZERO } else { TELLING }).await;
