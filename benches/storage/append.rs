@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use aspen_model::Request;
 use aspen_raft::consensus::start::{LOG_KEPT_BEHIND_SNAPSHOT_ENTRIES, SNAPSHOT_EVERY_ENTRIES};
-use aspen_store::durability::watermarks::Progress;
+use aspen_store::durability::watermarks::Watermarks;
 use aspen_store::format::record;
 use aspen_store::types::Entry;
 use aspen_store::wal::DiskLog;
@@ -71,11 +71,11 @@ struct Pair {
 impl Pair {
     fn new(runtime: &Runtime) -> Self {
         let dir = fixture::directory();
-        let progress = Arc::new(Progress::default());
+        let watermarks = Arc::new(Watermarks::default());
         // The state is on disk as far as the log will ever be.
-        progress.set_durable(Some(u64::MAX - 1));
+        watermarks.set_checkpointed(Some(u64::MAX - 1));
         let mut pair = Self {
-            log: fixture::log(&dir, progress),
+            log: fixture::log(&dir, watermarks),
             plain: PlainFile::new(&dir),
             first: 0,
             next: 0,
@@ -96,7 +96,7 @@ impl Pair {
         let entries: Vec<Entry> =
             (self.next..self.next + count).map(|index| fixture::entry(index, &command(index))).collect();
         self.next += count;
-        let bytes: Vec<u8> = entries.iter().flat_map(record::seal).collect();
+        let bytes: Vec<u8> = entries.iter().flat_map(record::encode_checksummed).collect();
         let plain_first = self.log_times.len().is_multiple_of(2);
         if plain_first {
             self.plain_times.push(self.plain.write(&bytes));

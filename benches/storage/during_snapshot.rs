@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use aspen_store::durability::watermarks::Progress;
+use aspen_store::durability::watermarks::Watermarks;
 use aspen_store::state::{SnapshotBuilder, StateMachine};
 use aspen_store::wal::DiskLog;
 use criterion::Criterion;
@@ -92,9 +92,9 @@ struct Client {
 impl Client {
     fn new() -> Self {
         let dir = fixture::directory();
-        let progress = Arc::new(Progress::default());
-        let log = fixture::log(&dir, progress.clone());
-        let state = fixture::state(&dir, progress);
+        let watermarks = Arc::new(Watermarks::default());
+        let log = fixture::log(&dir, watermarks.clone());
+        let state = fixture::state(&dir, watermarks);
         let mut client = Self { runtime: Runtime::new().unwrap(), log, state, next: 0, _dir: dir };
         client.fill();
         client
@@ -106,7 +106,7 @@ impl Client {
             self.write_together(BATCH);
         }
         // The log is as short as it is kept in a node.
-        assert!(self.state.reader().save().unwrap());
+        assert!(self.state.reader().checkpoint().unwrap());
         self.runtime.block_on(async {
             let last = self.log.get_log_state().await.unwrap().last_log_id.unwrap();
             self.log.purge(last).await.unwrap();

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use aspen_model::{NodeId, Request};
 use aspen_store::StorageOptions;
-use aspen_store::durability::watermarks::Progress;
+use aspen_store::durability::watermarks::Watermarks;
 use aspen_store::mvcc::encoding::encode_request;
 use aspen_store::state::{StateMachine, store};
 use aspen_store::types::{Entry, LogId, TypeConfig};
@@ -29,20 +29,20 @@ pub fn directory() -> TempDir {
 }
 
 /// An empty log.
-pub fn log(dir: &TempDir, progress: Arc<Progress>) -> DiskLog {
-    DiskLog::open(&dir.path().join(LOG_DIR), progress).unwrap()
+pub fn log(dir: &TempDir, watermarks: Arc<Watermarks>) -> DiskLog {
+    DiskLog::open(&dir.path().join(LOG_DIR), watermarks).unwrap()
 }
 
 /// An empty state.
-pub fn state(dir: &TempDir, progress: Arc<Progress>) -> StateMachine {
-    store::open(dir.path(), StorageOptions::default(), progress).unwrap()
+pub fn state(dir: &TempDir, watermarks: Arc<Watermarks>) -> StateMachine {
+    store::open(dir.path(), StorageOptions::default(), watermarks).unwrap()
 }
 
 /// A log that is always on disk as far as the state is.
-pub fn log_elsewhere() -> Arc<Progress> {
-    let progress = Arc::new(Progress::default());
-    progress.set_flushed(Some(u64::MAX - 1));
-    progress
+pub fn log_elsewhere() -> Arc<Watermarks> {
+    let watermarks = Arc::new(Watermarks::default());
+    watermarks.set_flushed(Some(u64::MAX - 1));
+    watermarks
 }
 
 /// The id of the entry at `index`.

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use aspen_model::{HistoryPurge, KeyRange, RangeRequest, Request, limits};
 use aspen_store::apply::COMPACT_STEP_MAX_RECORDS;
-use aspen_store::state::store::Shrunk;
+use aspen_store::state::store::Defragmented;
 use aspen_store::state::{StateMachine, StateReader};
 use criterion::Criterion;
 use tempfile::TempDir;
@@ -27,12 +27,12 @@ const BATCH: u32 = 10;
 pub fn measure(criterion: &mut Criterion, table: &mut Table) {
     let mut group = criterion.benchmark_group("shrink");
     group.sample_size(10).warm_up_time(Duration::from_millis(1));
-    let mut copies: Vec<(Shrunk, Duration)> = Vec::new();
+    let mut copies: Vec<(Defragmented, Duration)> = Vec::new();
     let mut store = None;
     group.bench_function("while writing", |bencher| {
         let store = store.get_or_insert_with(Store::new);
         bencher.iter_custom(|rounds| {
-            let new: Vec<_> = (0..rounds).map(|_| store.shrink()).collect();
+            let new: Vec<_> = (0..rounds).map(|_| store.defragment()).collect();
             copies.extend(&new);
             new.iter().map(|(_, took)| took).sum()
         });
@@ -86,11 +86,11 @@ impl Store {
         self.runtime.block_on(fixture::apply(&mut self.state, entries.collect()));
     }
 
-    fn shrink(&mut self) -> (Shrunk, Duration) {
+    fn defragment(&mut self) -> (Defragmented, Duration) {
         let (reader, done) = (self.reader.clone(), AtomicBool::new(false));
         std::thread::scope(|scope| {
             let copy = scope.spawn(|| {
-                let (started, shrunk) = (Instant::now(), reader.shrink());
+                let (started, shrunk) = (Instant::now(), reader.defragment());
                 done.store(true, Ordering::Relaxed);
                 (shrunk.unwrap().unwrap(), started.elapsed())
             });

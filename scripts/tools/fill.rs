@@ -21,7 +21,7 @@ use aspen_model::{HistoryPurge, Request, Revision, limits};
 use aspen_raft::consensus::start::LOG_KEPT_BEHIND_SNAPSHOT_ENTRIES;
 use aspen_store::StorageOptions;
 use aspen_store::apply::COMPACT_STEP_MAX_RECORDS;
-use aspen_store::durability::watermarks::Progress;
+use aspen_store::durability::watermarks::Watermarks;
 use aspen_store::mvcc::encoding::encode_request;
 use aspen_store::state::{StateMachine, store};
 use aspen_store::types::{Entry, LogId, TypeConfig};
@@ -80,9 +80,9 @@ struct Store {
 impl Store {
     async fn open(dir: &Path) -> Result<Self, anyhow::Error> {
         let options = StorageOptions::default();
-        let progress = Arc::new(Progress::default());
-        let mut log = DiskLog::open(&dir.join(LOG_DIR), progress.clone())?;
-        let mut state = store::open(dir, options, progress)?;
+        let watermarks = Arc::new(Watermarks::default());
+        let mut log = DiskLog::open(&dir.join(LOG_DIR), watermarks.clone())?;
+        let mut state = store::open(dir, options, watermarks)?;
         let last = log.get_log_state().await?.last_log_id.context("the node has no cluster yet")?;
         // What is committed and not applied is the node's own to apply.
         let (applied, _) = state.applied_state().await?;
@@ -126,7 +126,7 @@ impl Store {
 
     /// Leaves a snapshot behind, and a log that begins with it.
     async fn end(mut self) -> Result<(), anyhow::Error> {
-        tokio::task::block_in_place(|| self.state.reader().save())?;
+        tokio::task::block_in_place(|| self.state.reader().checkpoint())?;
         let began = Instant::now();
         let snapshot = self.state.get_snapshot_builder().await.build_snapshot().await?;
         let mb = snapshot.snapshot.len() / 1_000_000;

@@ -36,7 +36,7 @@ pub(crate) async fn compact_files(parts: &Agent, bound: Duration) -> Result<File
     let node_id = parts.node_id();
     let reader = parts.reader.clone();
     // It goes on when its caller gives up, and is refused while it does.
-    let shrinking = tokio::task::spawn_blocking(move || reader.shrink());
+    let shrinking = tokio::task::spawn_blocking(move || reader.defragment());
     let shrunk = tokio::time::timeout(bound, shrinking).await.map_err(|_| not_done(node_id, WHAT, bound))?;
     let shrunk = shrunk.map_err(|panic| failed(node_id, WHAT, panic))?;
     match shrunk.map_err(|error| failed(node_id, WHAT, error))? {

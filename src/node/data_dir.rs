@@ -9,7 +9,7 @@ use std::os::fd::IntoRawFd;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
-use aspen_store::disk::{self, Disk, RealDisk, SPARE_ROOM_FILE};
+use aspen_store::disk::{self, Disk, EMERGENCY_RESERVE_FILE, RealDisk};
 use rustix::fs::{Access, Mode, OFlags};
 use rustix::io::Errno;
 
@@ -47,7 +47,7 @@ const NEUTRAL_NAMES: &[&str] = &[
     "snapshots",
     "set-aside",
     "admission.new",
-    SPARE_ROOM_FILE,
+    EMERGENCY_RESERVE_FILE,
     "lost+found",
 ];
 

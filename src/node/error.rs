@@ -303,7 +303,7 @@ impl NodeError {
                     MetadataError::Database(_) | MetadataError::Record { .. } | MetadataError::Missing { .. }
                 )
             }
-            Self::Log(OpenLogError::Disk(found)) => found.is_damage(),
+            Self::Log(OpenLogError::Disk(found)) => found.is_corruption(),
             // The migration reads the metadata first.
             Self::Migration(_) => !dir.join("raft.redb").exists(),
             Self::MetadataMissing { .. }
@@ -318,7 +318,7 @@ impl NodeError {
     }
 
     pub(super) fn state(dir: &Path, source: StorageError) -> Self {
-        match source.is_damage() {
+        match source.is_corruption() {
             true => Self::StateDamaged { dir: dir.to_owned(), source },
             false => Self::Storage(source),
         }

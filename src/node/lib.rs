@@ -318,7 +318,7 @@ impl Node {
                 // Whatever failed first.
                 self.presence.as_ref().map_or(Ok(()), Presence::ensure)?;
                 match self.scrubber.damage().now_or_never() {
-                    Some(found) if found.is_damage() => Err(NodeError::Corrupt(reason.to_owned())),
+                    Some(found) if found.is_corruption() => Err(NodeError::Corrupt(reason.to_owned())),
                     _ => Err(NodeError::PartFailed(reason.to_owned())),
                 }
             }

@@ -321,10 +321,10 @@ fn describe(dir: &Path, report: &Report) -> String {
         lines.push(format!("note: {note}"));
     }
     for damage in &report.damage {
-        let what = if damage.is_damage() { "problem" } else { "failure" };
+        let what = if damage.is_corruption() { "problem" } else { "failure" };
         lines.push(format!("{what}: {damage}"));
     }
-    let damaged = report.damage.iter().filter(|damage| damage.is_damage()).count();
+    let damaged = report.damage.iter().filter(|damage| damage.is_corruption()).count();
     match damaged {
         0 if report.damage.is_empty() => lines.push("no corruption found".to_owned()),
         0 => lines.push("no corruption found in the files that could be read".to_owned()),

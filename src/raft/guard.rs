@@ -29,10 +29,10 @@ pub use aspen_membership::history::testimony::Stage;
 use aspen_membership::history::testimony::{Introduction, Response};
 use aspen_membership::recovery;
 use aspen_model::{ClusterId, ClusterVersion, NodeId, PublicKey};
-use aspen_store::history::{History, Position};
+use aspen_store::history::{LogLineage, Position};
 use aspen_store::metadata::Metadata;
 use aspen_store::metadata::proofs::{Proof, Proofs};
-use aspen_store::metadata::rollback::{Process, Reached};
+use aspen_store::metadata::rollback::{DurablePosition, Process};
 use aspen_store::runtime;
 use aspen_store::state::StateReader;
 use aspen_store::types::LogId;
@@ -60,7 +60,7 @@ pub trait Wire: Send + Sync {
     fn admits(&self, key: &PublicKey) -> bool;
 
     /// Reports this process's durable position to a member. Returns the furthest position that the member knows of this node.
-    async fn tell(&self, member: NodeId, boot: u64, reached: Reached) -> Option<Reached>;
+    async fn tell(&self, member: NodeId, boot: u64, reached: DurablePosition) -> Option<DurablePosition>;
 
     /// Has a leader or a candidate compare this node's entries with its own.
     async fn compare(&self, leader: NodeId, question: Question) -> Option<Reply>;
@@ -72,7 +72,7 @@ pub struct OpenedStorage {
     /// The state, which records the incarnation of each member's data directory.
     pub reader: StateReader,
     /// The durable position when this process started.
-    pub found: Reached,
+    pub found: DurablePosition,
     /// The log, which has the current durable position.
     pub log: DiskLogReader,
 }
@@ -115,7 +115,7 @@ pub struct Caller {
 /// Keeps this node from voting, serving or replicating with a rolled-back or diverged history.
 pub struct Guard {
     parts: GuardParts,
-    history: History,
+    history: LogLineage,
     machine: Arc<Mutex<Participation>>,
     stages: watch::Sender<(Stage, recovery::watch::Stage)>,
     /// Counts accepted hellos. A comparison with a leader holds until the next one.
@@ -130,7 +130,7 @@ impl Guard {
     /// Creates the guard, and applies the stored proofs. The node must not have answered peers or clients yet.
     pub fn new(parts: GuardParts) -> Arc<Self> {
         let GuardParts { metadata, storage, timings, raft, consensus, .. } = &parts;
-        let history = History::new(storage.log.clone(), storage.reader.clone());
+        let history = LogLineage::new(storage.log.clone(), storage.reader.clone());
         let timing = Timing {
             ask: parts.ask_timeout,
             heartbeat: Duration::from_millis(timings.heartbeat_interval_ms),
@@ -152,7 +152,7 @@ impl Guard {
     }
 
     /// This node's log and state.
-    pub fn history(&self) -> &History {
+    pub fn history(&self) -> &LogLineage {
         &self.history
     }
 
@@ -294,7 +294,7 @@ impl Guard {
     }
 
     /// Records a member's durable position, and returns the furthest position that the member has reported.
-    pub async fn hear_reached(&self, key: PublicKey, boot: u64, reached: Reached) -> Reached {
+    pub async fn hear_reached(&self, key: PublicKey, boot: u64, reached: DurablePosition) -> DurablePosition {
         match self.step(Event::Told { key, boot, reached }).await {
             Some(Action::Remind(furthest)) => furthest,
             last => panic!("a position is answered with one, and not with {last:?}"),
@@ -483,7 +483,7 @@ fn process(GuardParts { metadata, storage, boot, supports, .. }: &GuardParts) ->
     }
 }
 
-fn own(parts: &GuardParts, history: &History) -> Own {
+fn own(parts: &GuardParts, history: &LogLineage) -> Own {
     let GuardParts { metadata, storage: OpenedStorage { reader, log, .. }, consensus, timings, .. } = parts;
     let (metrics, now) = (observe::metrics(&parts.raft), Instant::now());
     let leads = metrics.state == ServerState::Leader;

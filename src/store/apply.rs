@@ -41,7 +41,7 @@ mod whole_range;
 
 pub use budget::{COPY_CEILING_BYTES, DELETE_CEILING_BYTES};
 pub(crate) use comparison::choose_branches;
-pub(crate) use keys::Run;
+pub(crate) use keys::WriteContext;
 pub use members::FORMER_MEMBERS_MAX_COUNT;
 pub(crate) use restore::with_chunk;
 pub(crate) use sessions::Seen;
@@ -71,7 +71,7 @@ pub(crate) struct Applier<'t> {
 }
 
 /// The state of an applier before a request, to which it can return.
-pub(crate) struct Before {
+pub(crate) struct ApplierSavepoint {
     savepoint: Savepoint,
     head: Head,
     leases: usize,
@@ -95,14 +95,14 @@ impl<'t> Applier<'t> {
         Ok(Self { tables, head, leases: Vec::new(), members: None, original_bytes: 0 })
     }
 
-    /// Records the current state, so that [`Self::take_back`] can undo later changes.
-    pub(crate) fn before(&mut self) -> Before {
-        Before { savepoint: self.tables.begin(), head: self.head, leases: self.leases.len() }
+    /// Records the current state, so that [`Self::roll_back`] can undo later changes.
+    pub(crate) fn before(&mut self) -> ApplierSavepoint {
+        ApplierSavepoint { savepoint: self.tables.begin(), head: self.head, leases: self.leases.len() }
     }
 
     /// Takes back the request that was applied last, or a part of it.
-    pub(crate) fn take_back(&mut self, before: &Before) {
-        self.tables.take_back(before.savepoint);
+    pub(crate) fn roll_back(&mut self, before: &ApplierSavepoint) {
+        self.tables.roll_back(before.savepoint);
         self.head = before.head;
         self.leases.truncate(before.leases);
         self.members = None;

@@ -20,7 +20,7 @@ pub(crate) use self::catalog::form as catalog_form;
 #[cfg(test)]
 pub(crate) use self::catalog::of as catalog;
 pub use self::changes::{ChainId, ChangeError, ChangeReader, ChangeRow, ChangeWriter, Position};
-pub use self::stream::BackupPieces;
+pub use self::stream::GrowingBackup;
 pub(crate) use self::stream::growing;
 pub use crate::format::legacy_backup::is_old_chunk;
 pub use format::{BackupDecoder, BackupError, BackupHeader, Decoded, PLAIN_VERSION, VERSION, etcd_padding};

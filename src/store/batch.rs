@@ -13,7 +13,7 @@ use openraft::storage::{ApplyResponder, EntryResponder};
 use prost::Message;
 use tokio::sync::Notify;
 
-use super::apply::{Applier, Before};
+use super::apply::{Applier, ApplierSavepoint};
 use super::legacy;
 use crate::apply::lease_clock::LeaseChange;
 use crate::awaited_writes::{AwaitedWrites, Responder};
@@ -60,7 +60,7 @@ impl BatchEntry {
     }
 
     /// Whether the entry may change the admissions, users or roles.
-    pub(crate) fn may_admit(&self) -> bool {
+    pub(crate) fn may_change_access(&self) -> bool {
         match &self.payload {
             BatchPayload::Blank => false,
             BatchPayload::Request(logged) => match logged.request.op() {
@@ -191,7 +191,7 @@ impl Batch {
 pub(crate) struct AppliedBatch {
     /// One for each entry that was applied, in their order.
     pub(crate) results: Vec<Applied>,
-    pub(crate) marks: Marks,
+    pub(crate) summary: StateSummary,
     pub(crate) leases: Vec<LeaseChange>,
 }
 
@@ -230,7 +230,7 @@ fn apply_entries(tables: &mut TableWriter, entries: &[BatchEntry]) -> Result<App
         });
         match result {
             Err(StateError::NotInMemory) => {
-                applier.take_back(&before);
+                applier.roll_back(&before);
                 break;
             }
             // A reply that no task waits for is dropped at once.
@@ -254,13 +254,13 @@ fn apply_entries(tables: &mut TableWriter, entries: &[BatchEntry]) -> Result<App
         head::store_applied(tables, applied);
     }
     Lineage::store(lineage, tables);
-    Ok(AppliedBatch { results, marks: Marks::new(&head, applied), leases })
+    Ok(AppliedBatch { results, summary: StateSummary::new(&head, applied), leases })
 }
 
 /// A committed request cannot be refused, so it is applied in memory if it cannot spill. That also leaves all disk space to its checkpoint.
 fn apply_request(
     applier: &mut Applier<'_>,
-    before: &Before,
+    before: &ApplierSavepoint,
     logged: &LoggedRequest,
 ) -> Result<Answer, StateError> {
     match applier.apply_logged(logged) {
@@ -268,7 +268,7 @@ fn apply_request(
             tracing::warn!(
                 "{error}. It is applied in memory instead; if that gets the node killed, free disk space or give the node more memory"
             );
-            applier.take_back(before);
+            applier.roll_back(before);
             applier.tables.keep_request_in_memory();
             applier.apply_logged(logged)
         }
@@ -343,7 +343,7 @@ fn reply_bytes(result: &Applied) -> usize {
 
 /// A summary of the state: its revisions, its applied index and its counts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Marks {
+pub(crate) struct StateSummary {
     pub(crate) revision: Revision,
     pub(crate) compacted: Revision,
     pub(crate) applied_index: Option<u64>,
@@ -352,7 +352,7 @@ pub(crate) struct Marks {
     leases: u64,
 }
 
-impl Marks {
+impl StateSummary {
     pub(crate) fn load(tables: &Tables) -> Result<Self, StateError> {
         Ok(Self::new(&Head::load(tables)?, head::load_applied(tables)?))
     }
@@ -372,7 +372,7 @@ impl Marks {
 /// The marks of the newest state, readable without a lock. They are set one by one, after readers can see
 /// that state. A reader may see a newer revision with an older index, but never the reverse.
 #[derive(Debug, Default)]
-pub(crate) struct PublishedMarks {
+pub(crate) struct PublishedSummary {
     revision: AtomicU64,
     compacted: AtomicU64,
     /// The applied index plus one, or 0 if nothing is applied.
@@ -385,15 +385,15 @@ pub(crate) struct PublishedMarks {
     changed: Notify,
 }
 
-impl PublishedMarks {
-    pub(crate) fn set(&self, marks: Marks) {
-        let AuthMark { revision, is_enabled } = marks.auth;
+impl PublishedSummary {
+    pub(crate) fn set(&self, summary: StateSummary) {
+        let AuthMark { revision, is_enabled } = summary.auth;
         self.auth.store(revision * 2 + u64::from(is_enabled), Ordering::Release);
-        self.keys.store(marks.keys, Ordering::Relaxed);
-        self.leases.store(marks.leases, Ordering::Relaxed);
-        self.compacted.store(marks.compacted.0, Ordering::Release);
-        self.revision.store(marks.revision.0, Ordering::Release);
-        self.applied.store(marks.applied_index.map_or(0, |index| index + 1), Ordering::Release);
+        self.keys.store(summary.keys, Ordering::Relaxed);
+        self.leases.store(summary.leases, Ordering::Relaxed);
+        self.compacted.store(summary.compacted.0, Ordering::Release);
+        self.revision.store(summary.revision.0, Ordering::Release);
+        self.applied.store(summary.applied_index.map_or(0, |index| index + 1), Ordering::Release);
         self.changed.notify_waiters();
     }
 

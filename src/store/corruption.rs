@@ -17,7 +17,7 @@ use serde::Serialize;
 use tokio::sync::Notify;
 use tracing::error;
 
-use crate::format::record::SealProblem;
+use crate::format::record::DecodeProblem;
 use crate::suggest;
 
 /// The advice that ends each error about a log, state or metadata that a node cannot start with. It warns
@@ -32,11 +32,11 @@ pub fn what_to_do(dir: &Path) -> String {
 /// A problem with stored data: it is corrupt, cannot be read or written, or was written by a newer Aspen.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, thiserror::Error)]
 #[error("{}{place} {kind}: {problem}", file.display())]
-pub struct Corruption {
+pub struct StorageFault {
     /// The file.
     pub file: PathBuf,
     /// The location in the file.
-    pub place: Place,
+    pub place: FaultLocation,
     /// What is wrong there.
     pub problem: String,
     /// Whether the problem is corruption, an I/O failure or a newer format.
@@ -61,7 +61,7 @@ pub enum Kind {
 /// The location of a problem in a file.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, derive_more::Display)]
 #[serde(rename_all = "snake_case")]
-pub enum Place {
+pub enum FaultLocation {
     /// The file as a whole.
     #[display("")]
     File,
@@ -81,19 +81,19 @@ pub enum Place {
     Part(String),
 }
 
-impl Corruption {
+impl StorageFault {
     /// Corruption at a location in a file.
-    pub fn new(file: &Path, place: Place, problem: impl fmt::Display) -> Self {
+    pub fn new(file: &Path, place: FaultLocation, problem: impl fmt::Display) -> Self {
         Self { file: file.to_owned(), place, problem: problem.to_string(), kind: Kind::Damaged }
     }
 
     /// A file that the operating system does not read or write, as on a full disk.
-    pub(super) fn failure(file: &Path, place: Place, problem: impl fmt::Display) -> Self {
+    pub(super) fn failure(file: &Path, place: FaultLocation, problem: impl fmt::Display) -> Self {
         Self { kind: Kind::Failed, ..Self::new(file, place, problem) }
     }
 
     /// Classifies an I/O error. Invalid data and a truncated file count as corruption.
-    pub(super) fn of_io(file: &Path, place: Place, error: &io::Error) -> Self {
+    pub(super) fn of_io(file: &Path, place: FaultLocation, error: &io::Error) -> Self {
         match is_io_failure_kind(error.kind()) {
             true => Self::failure(file, place, error),
             false => Self::new(file, place, error),
@@ -101,7 +101,7 @@ impl Corruption {
     }
 
     /// Classifies a database error as an I/O failure or as corruption.
-    pub(super) fn of_database(file: &Path, place: Place, error: &redb::Error) -> Self {
+    pub(super) fn of_database(file: &Path, place: FaultLocation, error: &redb::Error) -> Self {
         match is_io_failure(error) {
             true => Self::failure(file, place, error),
             false => Self::new(file, place, format!("the database cannot be read: {error}")),
@@ -109,18 +109,18 @@ impl Corruption {
     }
 
     /// Classifies the problem of a record as corruption or as a newer format.
-    pub(super) fn of_record(file: &Path, place: Place, problem: &SealProblem) -> Self {
-        let kind = if problem.is_damage() { Kind::Damaged } else { Kind::Newer };
+    pub(super) fn of_record(file: &Path, place: FaultLocation, problem: &DecodeProblem) -> Self {
+        let kind = if problem.is_corruption() { Kind::Damaged } else { Kind::Newer };
         Self { kind, ..Self::new(file, place, problem) }
     }
 
     /// Whether the data is corrupt. Otherwise the disk fails or is full, or this build is too old.
-    pub fn is_damage(&self) -> bool {
+    pub fn is_corruption(&self) -> bool {
         self.kind == Kind::Damaged
     }
 }
 
-impl Place {
+impl FaultLocation {
     /// A row of a table.
     pub fn row(table: impl fmt::Display, key: &[u8]) -> Self {
         Self::Row { table: table.to_string(), key: key.escape_ascii().to_string() }
@@ -131,10 +131,10 @@ impl Place {
 /// page that was corrupted before its first read.
 pub(super) fn panic_as_corruption<T>(
     file: &Path,
-    look: impl FnOnce() -> Result<T, Corruption>,
-) -> Result<T, Corruption> {
+    look: impl FnOnce() -> Result<T, StorageFault>,
+) -> Result<T, StorageFault> {
     catch_unwind(AssertUnwindSafe(look))
-        .unwrap_or_else(|panic| Err(Corruption::new(file, Place::File, panic_message(&*panic))))
+        .unwrap_or_else(|panic| Err(StorageFault::new(file, FaultLocation::File, panic_message(&*panic))))
 }
 
 /// Signals the first corruption or disk failure of a store. Clones share the alarm.
@@ -143,14 +143,14 @@ pub struct CorruptionAlarm(Arc<Alarm>);
 
 #[derive(Debug, Default)]
 struct Alarm {
-    first: OnceLock<Corruption>,
+    first: OnceLock<StorageFault>,
     raised: Notify,
 }
 
 impl CorruptionAlarm {
     /// Reports corruption or a disk failure. Reports after the first are only logged and counted.
-    pub fn raise(&self, damage: Corruption) {
-        if damage.is_damage() {
+    pub fn raise(&self, damage: StorageFault) {
+        if damage.is_corruption() {
             metrics::counter!("aspen_storage_damage_total").increment(1);
         }
         error!("{damage}");
@@ -160,12 +160,12 @@ impl CorruptionAlarm {
     }
 
     /// The first problem that was reported, if any.
-    pub fn get(&self) -> Option<&Corruption> {
+    pub fn get(&self) -> Option<&StorageFault> {
         self.0.first.get()
     }
 
     /// Waits until the alarm is raised, and returns the first problem.
-    pub async fn raised(&self) -> Corruption {
+    pub async fn raised(&self) -> StorageFault {
         loop {
             let raised = self.0.raised.notified();
             if let Some(damage) = self.get() {
@@ -202,17 +202,17 @@ pub(super) fn is_io_failure_kind(kind: io::ErrorKind) -> bool {
 mod tests {
     use super::*;
 
-    fn damage(place: Place) -> Corruption {
-        Corruption::new(Path::new("/d/state.redb"), place, "the checksum is wrong")
+    fn damage(place: FaultLocation) -> StorageFault {
+        StorageFault::new(Path::new("/d/state.redb"), place, "the checksum is wrong")
     }
 
     #[test]
     fn the_sentence_names_file_and_place() {
         for (place, expected) in [
-            (Place::File, "/d/state.redb is corrupt: the checksum is wrong"),
-            (Place::Offset(8192), "/d/state.redb, offset 8192, is corrupt: the checksum is wrong"),
+            (FaultLocation::File, "/d/state.redb is corrupt: the checksum is wrong"),
+            (FaultLocation::Offset(8192), "/d/state.redb, offset 8192, is corrupt: the checksum is wrong"),
             (
-                Place::row("data", b"a\"\x00"),
+                FaultLocation::row("data", b"a\"\x00"),
                 "/d/state.redb, table 'data', key \"a\\\"\\x00\", is corrupt: the checksum is wrong",
             ),
         ] {
@@ -223,30 +223,30 @@ mod tests {
     #[test]
     fn a_disk_that_fails_is_told_from_one_that_lies() {
         let file = Path::new("state.redb");
-        let of = |error| Corruption::of_database(file, Place::File, &error);
+        let of = |error| StorageFault::of_database(file, FaultLocation::File, &error);
         let both = |kind: io::ErrorKind| {
-            [of(redb::Error::Io(kind.into())), Corruption::of_io(file, Place::File, &kind.into())]
+            [of(redb::Error::Io(kind.into())), StorageFault::of_io(file, FaultLocation::File, &kind.into())]
         };
         for failed in both(io::ErrorKind::StorageFull).into_iter().chain([of(redb::Error::PreviousIo)]) {
-            assert!(!failed.is_damage());
+            assert!(!failed.is_corruption());
             assert!(failed.to_string().starts_with("state.redb cannot be read or written: "), "{failed}");
         }
         let lies =
             [both(io::ErrorKind::InvalidData), both(io::ErrorKind::UnexpectedEof)].into_iter().flatten();
         for damaged in lies.chain([of(redb::Error::Corrupted("page".to_owned()))]) {
-            assert!(damaged.is_damage());
+            assert!(damaged.is_corruption());
             assert!(damaged.to_string().starts_with("state.redb is corrupt: "), "{damaged}");
         }
     }
 
     #[test]
     fn what_a_newer_aspen_wrote_is_no_damage() {
-        let of = |problem| Corruption::of_record(Path::new("metadata.redb"), Place::File, &problem);
-        let newer = of(SealProblem::Newer(2));
-        assert!(!newer.is_damage());
+        let of = |problem| StorageFault::of_record(Path::new("metadata.redb"), FaultLocation::File, &problem);
+        let newer = of(DecodeProblem::Newer(2));
+        assert!(!newer.is_corruption());
         let begins = "metadata.redb cannot be read by this build: it was written by a newer Aspen";
         assert!(newer.to_string().starts_with(begins), "{newer}");
-        assert!(of(SealProblem::Version(2)).is_damage());
+        assert!(of(DecodeProblem::Version(2)).is_corruption());
     }
 
     #[test]
@@ -263,9 +263,9 @@ mod tests {
             async move { alarm.raised().await }
         });
         tokio::task::yield_now().await;
-        alarm.raise(damage(Place::Offset(1)));
-        alarm.raise(damage(Place::Offset(2)));
-        assert_eq!(waiting.await.unwrap().place, Place::Offset(1));
-        assert_eq!(alarm.raised().await.place, Place::Offset(1));
+        alarm.raise(damage(FaultLocation::Offset(1)));
+        alarm.raise(damage(FaultLocation::Offset(2)));
+        assert_eq!(waiting.await.unwrap().place, FaultLocation::Offset(1));
+        assert_eq!(alarm.raised().await.place, FaultLocation::Offset(1));
     }
 }

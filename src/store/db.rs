@@ -21,7 +21,7 @@ use tracing::{debug, info};
 use self::checksummed_file::ChecksummedFile;
 use super::disk::{self, Disk};
 use crate::corruption::{
-    Corruption, CorruptionAlarm, Kind, Place, is_io_failure_kind, panic_message, what_to_do,
+    CorruptionAlarm, FaultLocation, Kind, StorageFault, is_io_failure_kind, panic_message, what_to_do,
 };
 
 /// Why a database file could not be opened.
@@ -54,7 +54,7 @@ pub enum OpenDatabaseError {
     },
     /// The file, or a page of it, has a format that this build does not know.
     #[error(transparent)]
-    UnknownFormat(Box<Corruption>),
+    UnknownFormat(Box<StorageFault>),
 }
 
 impl OpenDatabaseError {
@@ -216,7 +216,7 @@ fn builder(path: &Path, cache_bytes: usize) -> Builder {
 /// Converts an error of redb into one that names the file.
 pub(super) fn explain(path: &Path, error: redb::Error) -> OpenDatabaseError {
     if let redb::Error::Io(source) = &error
-        && let Some(found) = source.get_ref().and_then(|inner| inner.downcast_ref::<Corruption>())
+        && let Some(found) = source.get_ref().and_then(|inner| inner.downcast_ref::<StorageFault>())
         && found.kind == Kind::Newer
     {
         return OpenDatabaseError::UnknownFormat(Box::new(found.clone()));
@@ -232,20 +232,20 @@ pub(super) fn explain(path: &Path, error: redb::Error) -> OpenDatabaseError {
     }
 }
 
-impl Corruption {
+impl StorageFault {
     /// The error with which a read of the database fails. Only corruption is `InvalidData`.
     fn into_read_error(self) -> io::Error {
-        let kind = if self.is_damage() { io::ErrorKind::InvalidData } else { io::ErrorKind::Unsupported };
+        let kind = if self.is_corruption() { io::ErrorKind::InvalidData } else { io::ErrorKind::Unsupported };
         io::Error::new(kind, self)
     }
 
     /// Classifies an error from opening a database.
-    pub(super) fn of_opening(file: &Path, place: Place, error: OpenDatabaseError) -> Self {
+    pub(super) fn of_opening(file: &Path, place: FaultLocation, error: OpenDatabaseError) -> Self {
         match error {
             OpenDatabaseError::Damaged { problem, .. } => Self::new(file, place, problem),
             OpenDatabaseError::Io { source, .. } => Self::failure(file, place, source),
             OpenDatabaseError::UnknownFormat(found) => *found,
-            in_use @ OpenDatabaseError::InUse { .. } => Self::failure(file, Place::File, in_use),
+            in_use @ OpenDatabaseError::InUse { .. } => Self::failure(file, FaultLocation::File, in_use),
         }
     }
 }

@@ -20,7 +20,7 @@ pub(crate) mod locks;
 mod memory;
 pub mod real;
 
-pub use self::ballast::SPARE_ROOM_FILE;
+pub use self::ballast::EMERGENCY_RESERVE_FILE;
 #[cfg(any(test, feature = "simulated-disk"))]
 pub use crate::testing::disk::SimulatedDisk;
 pub use memory::MemoryDisk;
@@ -82,8 +82,8 @@ pub trait Disk: fmt::Debug + Send + Sync {
     /// [`io::ErrorKind::WouldBlock`] if the directory is already locked.
     fn lock_dir(&self, dir: &Path) -> io::Result<DirLock>;
 
-    /// Like [`DiskFile::forget_cached`], for the file at `path`.
-    fn forget_cached(&self, path: &Path, offset: u64, length: u64);
+    /// Like [`DiskFile::evict_cached`], for the file at `path`.
+    fn evict_cached(&self, path: &Path, offset: u64, length: u64);
 
     /// Writes a range of a file back to the disk and waits for that, if the system supports it. It makes
     /// nothing durable. The file's next sync reports any failure.
@@ -106,10 +106,10 @@ pub trait Disk: fmt::Debug + Send + Sync {
     ///
     /// # Errors
     /// If the reserve cannot be allocated now.
-    fn keep_spare_room(&self, dir: &Path) -> io::Result<()>;
+    fn allocate_emergency_reserve(&self, dir: &Path) -> io::Result<()>;
 
     /// Frees the emergency reserve, because the disk is full. Returns whether there was one.
-    fn take_spare_room(&self, dir: &Path) -> bool;
+    fn free_emergency_reserve(&self, dir: &Path) -> bool;
 
     /// Makes an empty file for a database, which must not be there yet.
     ///
@@ -222,7 +222,7 @@ pub trait DiskFile: fmt::Debug + Send + Sync {
 
     /// Asks the system to evict a range from the page cache, so that the next read comes from the disk. Dirty
     /// pages stay, and the system may ignore the request.
-    fn forget_cached(&self, offset: u64, length: u64);
+    fn evict_cached(&self, offset: u64, length: u64);
 
     /// Reads bytes at an offset, all of them.
     ///
@@ -361,7 +361,7 @@ pub const METADATA_FILE: &str = "metadata.redb";
 
 /// The size and the free space of a file system.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Room {
+pub struct Capacity {
     /// The file system's size.
     pub total_bytes: u64,
     /// The space that this process may still use.

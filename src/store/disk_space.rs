@@ -22,8 +22,8 @@ use bytesize::ByteSize;
 use tokio::sync::Notify;
 
 use crate::apply::{COPY_CEILING_BYTES, DELETE_CEILING_BYTES};
-use crate::disk::Room;
-use crate::durability::watermarks::Progress;
+use crate::disk::Capacity;
+use crate::durability::watermarks::Watermarks;
 use crate::runtime;
 
 /// The default reserve is the disk's size divided by this number. It is for deletes, which write before they
@@ -62,15 +62,15 @@ const REQUEST_GROWTH_MAX_BYTES: u64 = limits::ENTRY_MAX_BYTES as u64 * DISK_BYTE
 
 /// Disk space that accepted requests may take on a nearly full disk before the free space is read again, because other
 /// programs use the disk as well.
-const DISK_LOOK_EVERY_BYTES: u64 = 256 * 1024;
+const DISK_PROBE_EVERY_BYTES: u64 = 256 * 1024;
 
 /// Time for which a task waits for the free space, before it continues with the last result. A file server answers sooner.
-pub(crate) const DISK_LOOK_WAIT_MS: u64 = 200;
+pub(crate) const DISK_PROBE_WAIT_MS: u64 = 200;
 
 const _: () = assert!(DISK_RESERVE_DEFAULT_MIN_BYTES < DISK_RESERVE_DEFAULT_MAX_BYTES);
 
 /// Queries the size and the free space of the file system. It may block.
-pub type Probe = Box<dyn Fn() -> io::Result<Room> + Send + Sync>;
+pub type Probe = Box<dyn Fn() -> io::Result<Capacity> + Send + Sync>;
 
 /// The long-term effect of a change on the disk's usage.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -83,7 +83,7 @@ pub enum Growth {
 
 /// There is too little disk space for a change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct NoRoom {
+pub struct NoSpace {
     /// The free space, minus what admitted changes may still take.
     pub free_bytes: u64,
     /// The space that must stay free.
@@ -92,7 +92,7 @@ pub struct NoRoom {
     pub needed_bytes: u64,
 }
 
-impl NoRoom {
+impl NoSpace {
     /// The error of a file that does not fit.
     pub(crate) fn into_error(self) -> io::Error {
         let [needed, free, kept] = [self.needed_bytes, self.free_bytes, self.kept_bytes].map(ByteSize);
@@ -105,7 +105,7 @@ impl NoRoom {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Fullness {
     /// There is disk space for data.
-    Roomy,
+    Ok,
     /// The free space has fallen below the reserve, so writes that add data are refused.
     Reserve,
     /// Only the last part of the reserve is left.
@@ -114,7 +114,7 @@ pub enum Fullness {
 
 /// The result of a measurement of the free space.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Found {
+pub struct Measurement {
     /// How full the disk is.
     pub fullness: Fullness,
     /// The free space that the file system reported.
@@ -125,7 +125,7 @@ pub struct Found {
 
 /// Accounts for the disk space of one data directory. If no file system is monitored, every change fits.
 #[derive(derive_more::Debug)]
-#[debug("Space({:?})", self.found())]
+#[debug("Space({:?})", self.last_measurement())]
 pub struct Space(Option<Watched>);
 
 struct Watched {
@@ -133,7 +133,7 @@ struct Watched {
     /// The configured reserve. If it is `None`, the reserve is proportional to the disk's size.
     reserve_bytes: Option<u64>,
     /// Counts the state's checkpoints.
-    progress: Arc<Progress>,
+    watermarks: Arc<Watermarks>,
     state: Mutex<State>,
     /// Whether the last measurement failed, which is logged once. It is locked during a measurement, so that
     /// no result replaces a newer one.
@@ -142,12 +142,12 @@ struct Watched {
     /// thread.
     refreshing: Arc<tokio::sync::Mutex<()>>,
     /// Notified when the refusal of writes begins or ends.
-    turned: Notify,
+    refusal_changed: Notify,
 }
 
 #[derive(Debug)]
 struct State {
-    room: Room,
+    capacity: Capacity,
     /// The most space that the admitted changes in flight may take.
     in_flight_bytes: u64,
     /// The most space that finished changes may take which no checkpoint is known to cover. The first element
@@ -155,7 +155,7 @@ struct State {
     /// finished after that checkpoint began.
     unsaved: [u64; 2],
     /// The number of checkpoints at the last measurement.
-    saves: u64,
+    checkpoints: u64,
     /// The space that changes have asked for since the last measurement.
     requested_since_probe: u64,
     /// Whether writes that add data are refused.
@@ -166,7 +166,7 @@ struct State {
 
 impl Space {
     /// Unlimited space, in which every change fits.
-    pub fn endless() -> Self {
+    pub fn unlimited() -> Self {
         Self(None)
     }
 
@@ -175,19 +175,19 @@ impl Space {
     ///
     /// # Errors
     /// If the file system cannot be queried.
-    pub fn watch(probe: Probe, reserve_bytes: Option<u64>, progress: Arc<Progress>) -> io::Result<Self> {
-        let room = probe()?;
-        if room.total_bytes == 0 {
+    pub fn watch(probe: Probe, reserve_bytes: Option<u64>, watermarks: Arc<Watermarks>) -> io::Result<Self> {
+        let capacity = probe()?;
+        if capacity.total_bytes == 0 {
             tracing::warn!(
                 "the file system of the data directory reports no size, so the node cannot refuse writes before it is full, and exits then. Monitor its free space"
             );
-            return Ok(Self::endless());
+            return Ok(Self::unlimited());
         }
         let state = State {
-            room,
+            capacity,
             in_flight_bytes: 0,
             unsaved: [0; 2],
-            saves: progress.saves(),
+            checkpoints: watermarks.checkpoints(),
             requested_since_probe: 0,
             refusing: false,
             is_use_temporary: false,
@@ -195,35 +195,35 @@ impl Space {
         let watched = Watched {
             probe,
             reserve_bytes,
-            progress,
+            watermarks,
             state: Mutex::new(state),
             probe_failed: Mutex::new(false),
             refreshing: Arc::default(),
-            turned: Notify::new(),
+            refusal_changed: Notify::new(),
         };
-        watched.look();
+        watched.measure();
         Ok(Self(Some(watched)))
     }
 
     /// Measures the free space. Returns `None` if the space is unlimited. It blocks.
-    pub fn look(&self) -> Option<Found> {
-        self.0.as_ref()?.look();
-        self.found()
+    pub fn measure(&self) -> Option<Measurement> {
+        self.0.as_ref()?.measure();
+        self.last_measurement()
     }
 
     /// Measures the free space on another thread, and waits for the result for a limited time. Call it
     /// periodically.
     pub async fn refresh(self: &Arc<Self>) {
         let Some(watched) = &self.0 else { return };
-        let look = async {
+        let measure = async {
             let (turn, space) = (watched.refreshing.clone().lock_owned().await, Arc::clone(self));
-            let look = move || {
+            let measure = move || {
                 let _turn = turn;
-                space.look();
+                space.measure();
             };
-            runtime::blocking(look).await
+            runtime::blocking(measure).await
         };
-        tokio::time::timeout(Duration::from_millis(DISK_LOOK_WAIT_MS), look).await.ok();
+        tokio::time::timeout(Duration::from_millis(DISK_PROBE_WAIT_MS), measure).await.ok();
     }
 
     /// Refreshes the free space if the last result is not good enough to admit or refuse this change.
@@ -247,7 +247,7 @@ impl Space {
 
     /// Whether a checkpoint might end a refusal, by replacing the estimates for finished changes with their
     /// real size.
-    pub fn would_a_save_help(&self, growth: Growth) -> bool {
+    pub fn would_checkpoint_help(&self, growth: Growth) -> bool {
         self.0.as_ref().is_some_and(|watched| {
             let state = watched.lock();
             let is_final = growth == Growth::Adds && state.refusing;
@@ -256,22 +256,22 @@ impl Space {
     }
 
     /// Waits until the refusal of writes begins or ends.
-    pub async fn turned(&self) {
+    pub async fn refusal_changed(&self) {
         match &self.0 {
-            Some(watched) => watched.turned.notified().await,
+            Some(watched) => watched.refusal_changed.notified().await,
             None => std::future::pending().await,
         }
     }
 
     /// The result of the last measurement.
-    pub fn found(&self) -> Option<Found> {
+    pub fn last_measurement(&self) -> Option<Measurement> {
         let watched = self.0.as_ref()?;
-        Some(watched.found(&watched.lock()))
+        Some(watched.last_measurement(&watched.lock()))
     }
 
     /// The free space beyond the reserve, as of the last measurement.
     pub(crate) fn spare_bytes(&self) -> u64 {
-        self.found().map_or(u64::MAX, |found| found.free_bytes.saturating_sub(found.reserve_bytes))
+        self.last_measurement().map_or(u64::MAX, |found| found.free_bytes.saturating_sub(found.reserve_bytes))
     }
 
     /// Whether every request fits, whatever it does.
@@ -282,8 +282,8 @@ impl Space {
     /// Reserves `needed_bytes` for a change, until the returned guard is dropped.
     ///
     /// # Errors
-    /// [`NoRoom`].
-    pub fn reserve(self: &Arc<Self>, growth: Growth, needed_bytes: u64) -> Result<ReservedSpace, NoRoom> {
+    /// [`NoSpace`].
+    pub fn reserve(self: &Arc<Self>, growth: Growth, needed_bytes: u64) -> Result<ReservedSpace, NoSpace> {
         if let Some(watched) = &self.0 {
             let mut state = watched.lock();
             watched.fits(&state, growth, needed_bytes)?;
@@ -293,7 +293,7 @@ impl Space {
     }
 
     /// Checks that `needed_bytes` fit without using the last reserve, as of the last measurement.
-    pub(crate) fn fits(&self, needed_bytes: u64) -> Result<(), NoRoom> {
+    pub(crate) fn fits(&self, needed_bytes: u64) -> Result<(), NoSpace> {
         let Some(watched) = &self.0 else { return Ok(()) };
         watched.fits(&watched.lock(), Growth::Frees, needed_bytes)
     }
@@ -301,9 +301,9 @@ impl Space {
     /// Measures the free space, and checks that `needed_bytes` fit without using the last reserve. It blocks.
     ///
     /// # Errors
-    /// [`NoRoom`], with what is free and what is kept.
-    pub fn fits_now(&self, needed_bytes: u64) -> Result<(), NoRoom> {
-        self.look();
+    /// [`NoSpace`], with what is free and what is kept.
+    pub fn fits_now(&self, needed_bytes: u64) -> Result<(), NoSpace> {
+        self.measure();
         self.fits(needed_bytes)
     }
 
@@ -311,13 +311,13 @@ impl Space {
     /// blocks.
     pub(crate) fn fits_beside_writes(&self, needed_bytes: u64) -> bool {
         let Some(watched) = &self.0 else { return true };
-        watched.look();
+        watched.measure();
         let state = watched.lock();
         state.free() >= watched.recovered_mark(&state).saturating_add(needed_bytes)
     }
 
     /// Calls [`Self::note_temporary_use`] and then [`Self::fits_now`], before a write to a temporary file.
-    pub(crate) fn admit_temporary(&self, needed_bytes: u64) -> Result<(), NoRoom> {
+    pub(crate) fn admit_temporary(&self, needed_bytes: u64) -> Result<(), NoSpace> {
         self.note_temporary_use();
         self.fits_now(needed_bytes)
     }
@@ -327,7 +327,8 @@ impl Space {
     pub(crate) fn note_temporary_use(&self) {
         let Some(watched) = &self.0 else { return };
         let mut state = watched.lock();
-        state.is_use_temporary |= !state.refusing && state.room.free_bytes < watched.recovered_mark(&state);
+        state.is_use_temporary |=
+            !state.refusing && state.capacity.free_bytes < watched.recovered_mark(&state);
     }
 }
 
@@ -340,7 +341,7 @@ impl Watched {
     fn needs_probe(&self, growth: Growth, needed_bytes: u64) -> bool {
         let mut state = self.lock();
         state.requested_since_probe = state.requested_since_probe.saturating_add(needed_bytes);
-        if state.requested_since_probe >= DISK_LOOK_EVERY_BYTES && !self.fits_any_request(&state) {
+        if state.requested_since_probe >= DISK_PROBE_EVERY_BYTES && !self.fits_any_request(&state) {
             // Later changes need not wait for this measurement too.
             state.requested_since_probe = 0;
             return true;
@@ -349,23 +350,23 @@ impl Watched {
         self.fits(&state, growth, needed_bytes).is_err()
     }
 
-    fn look(&self) {
+    fn measure(&self) {
         let mut probe_failed = self.probe_failed.lock().expect("no code panics while it holds this lock");
         // These are read before the probe, so that its result includes every change that stops being counted.
-        let (saves, before) = (self.progress.saves(), self.lock().unsaved[0]);
+        let (checkpoints, before) = (self.watermarks.checkpoints(), self.lock().unsaved[0]);
         let asked = (self.probe)();
         let mut state = self.lock();
         let had_failed = std::mem::replace(&mut *probe_failed, asked.is_err());
         match asked {
-            Ok(room) => {
+            Ok(capacity) => {
                 let meanwhile = state.unsaved[0] - before;
-                state.room = room;
-                state.unsaved = match saves - state.saves {
+                state.capacity = capacity;
+                state.unsaved = match checkpoints - state.checkpoints {
                     0 => state.unsaved,
                     1 => [meanwhile, before],
                     _ => [meanwhile, 0],
                 };
-                state.saves = saves;
+                state.checkpoints = checkpoints;
             }
             // Admitted changes stay counted while probes fail, which errs on the safe side.
             Err(_) if had_failed => {}
@@ -377,13 +378,13 @@ impl Watched {
 
     fn update_refusal(&self, state: &mut State) {
         let (reserve, _) = self.reserves(state);
-        state.is_use_temporary &= state.room.free_bytes < self.recovered_mark(state);
+        state.is_use_temporary &= state.capacity.free_bytes < self.recovered_mark(state);
         let recovered = if state.is_use_temporary { reserve } else { self.recovered_mark(state) };
-        let refusing = state.room.free_bytes < if state.refusing { recovered } else { reserve };
+        let refusing = state.capacity.free_bytes < if state.refusing { recovered } else { reserve };
         if refusing != state.refusing {
             state.refusing = refusing;
             state.is_use_temporary &= refusing;
-            self.turned.notify_one();
+            self.refusal_changed.notify_one();
         }
     }
 
@@ -391,7 +392,7 @@ impl Watched {
         self.fits(state, Growth::Adds, REQUEST_GROWTH_MAX_BYTES).is_ok()
     }
 
-    fn fits(&self, state: &State, growth: Growth, needed_bytes: u64) -> Result<(), NoRoom> {
+    fn fits(&self, state: &State, growth: Growth, needed_bytes: u64) -> Result<(), NoSpace> {
         let (reserve, last) = self.reserves(state);
         let free = state.free();
         let beside_last = free >= last.saturating_add(needed_bytes);
@@ -399,17 +400,17 @@ impl Watched {
             Growth::Adds => (!state.refusing && free >= reserve && beside_last, reserve),
             Growth::Frees => (beside_last, last),
         };
-        if fits { Ok(()) } else { Err(NoRoom { free_bytes: free, kept_bytes, needed_bytes }) }
+        if fits { Ok(()) } else { Err(NoSpace { free_bytes: free, kept_bytes, needed_bytes }) }
     }
 
-    fn found(&self, state: &State) -> Found {
+    fn last_measurement(&self, state: &State) -> Measurement {
         let (reserve_bytes, last) = self.reserves(state);
-        let fullness = match state.room.free_bytes {
+        let fullness = match state.capacity.free_bytes {
             free if free < last => Fullness::LastReserve,
             _ if state.refusing => Fullness::Reserve,
-            _ => Fullness::Roomy,
+            _ => Fullness::Ok,
         };
-        Found { fullness, free_bytes: state.room.free_bytes, reserve_bytes }
+        Measurement { fullness, free_bytes: state.capacity.free_bytes, reserve_bytes }
     }
 
     /// The free space from which refused writes are accepted again.
@@ -420,7 +421,7 @@ impl Watched {
 
     /// The sizes of the reserve and of the last reserve.
     fn reserves(&self, state: &State) -> (u64, u64) {
-        let reserve = self.reserve_bytes.unwrap_or_else(|| default_reserve(state.room.total_bytes));
+        let reserve = self.reserve_bytes.unwrap_or_else(|| default_reserve(state.capacity.total_bytes));
         (reserve, reserve / DISK_LAST_RESERVE_DIVISOR)
     }
 }
@@ -428,7 +429,7 @@ impl Watched {
 impl State {
     fn free(&self) -> u64 {
         let counted = self.unsaved.iter().fold(self.in_flight_bytes, |sum, bytes| sum.saturating_add(*bytes));
-        self.room.free_bytes.saturating_sub(counted)
+        self.capacity.free_bytes.saturating_sub(counted)
     }
 }
 

@@ -75,7 +75,7 @@ impl Applied {
 
 /// The log and the state of one node, as one history. Clones share it.
 #[derive(Clone)]
-pub struct History {
+pub struct LogLineage {
     log: DiskLogReader,
     state: StateReader,
     /// The running hashes that were computed, by index. The lock is held while the log is read, which may
@@ -83,7 +83,7 @@ pub struct History {
     remembered: Arc<Mutex<BTreeMap<u64, u64>>>,
 }
 
-impl History {
+impl LogLineage {
     /// Combines a node's log and state.
     pub fn new(log: DiskLogReader, state: StateReader) -> Self {
         Self { log, state, remembered: Arc::default() }

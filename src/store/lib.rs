@@ -125,7 +125,7 @@ pub enum StorageError {
 
 impl StorageError {
     /// Whether the stored data is corrupt, as opposed to inaccessible.
-    pub fn is_damage(&self) -> bool {
+    pub fn is_corruption(&self) -> bool {
         use self::db::OpenDatabaseError::Damaged;
         matches!(self, Self::Database(Damaged { .. }) | Self::Content { .. })
     }

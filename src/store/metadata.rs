@@ -564,7 +564,7 @@ fn put<T: Serialize>(
     key: &'static str,
     value: &T,
 ) -> Result<(), redb::Error> {
-    table.insert(key, record::seal(value).as_slice())?;
+    table.insert(key, record::encode_checksummed(value).as_slice())?;
     Ok(())
 }
 
@@ -626,7 +626,7 @@ struct Stored<'a> {
 impl Stored<'_> {
     fn optional<T: DeserializeOwned>(&self, key: &'static str) -> Result<Option<T>, MetadataError> {
         let Some(record) = guarded(self.path, || Ok(self.table.get(key)?))? else { return Ok(None) };
-        record::unseal(key, record.value())
+        record::verify_and_decode(key, record.value())
             .map(Some)
             .map_err(|source| MetadataError::Record { path: self.path.to_owned(), source })
     }

@@ -106,14 +106,14 @@ impl SnapshotData {
     }
 
     /// Its bytes in order, as they are written. Each piece is read when it is asked for, off the async threads.
-    pub fn pieces(self) -> impl Stream<Item = io::Result<Bytes>> + Send + 'static {
-        self.pieces_from(0)
+    pub fn chunks(self) -> impl Stream<Item = io::Result<Bytes>> + Send + 'static {
+        self.chunks_from(0)
     }
 
-    /// Like [`Self::pieces`], but starts at `offset`.
-    pub(crate) fn pieces_from(self, offset: u64) -> impl Stream<Item = io::Result<Bytes>> + Send + 'static {
-        let pieces = self.content().cloned().map(|content| content.pieces_from(offset));
-        std::future::ready(pieces).try_flatten_stream()
+    /// Like [`Self::chunks`], but starts at `offset`.
+    pub(crate) fn chunks_from(self, offset: u64) -> impl Stream<Item = io::Result<Bytes>> + Send + 'static {
+        let chunks = self.content().cloned().map(|content| content.chunks_from(offset));
+        std::future::ready(chunks).try_flatten_stream()
     }
 
     /// Reads the whole snapshot on a blocking thread. It verifies every chunk's checksum, and that the
@@ -153,9 +153,9 @@ impl SnapshotData {
     }
 
     /// Evicts the file from the page cache, so that the next read comes from the disk.
-    pub(crate) fn forget_cached(&self) {
+    pub(crate) fn evict_cached(&self) {
         if let Some(file) = self.file() {
-            file.forget_cached(0, self.len());
+            file.evict_cached(0, self.len());
         }
     }
 
@@ -297,16 +297,16 @@ impl IncomingSnapshot {
     ///
     /// # Errors
     /// If the write fails. The partial file is then discarded.
-    pub async fn write(&mut self, piece: Bytes) -> io::Result<()> {
+    pub async fn write(&mut self, chunk: Bytes) -> io::Result<()> {
         let (file, offset) = (self.file.file.clone(), self.len);
-        self.len += piece.len() as u64;
+        self.len += chunk.len() as u64;
         let ends_step = self.len - self.step_began_at >= RECEIVE_STEP_BYTES;
         if ends_step {
             self.step_began_at = self.len;
         }
         let (disk, path) = (self.file.disk.clone(), self.file.path.clone());
         let write = move || {
-            file.write_all_at(offset, &piece)?;
+            file.write_all_at(offset, &chunk)?;
             // A failure deletes the file at once, because the kernel reports a lost write only once, and the
             // caller may have been cancelled.
             if ends_step { file.write_behind().inspect_err(|_| drop(disk.remove(&path))) } else { Ok(()) }

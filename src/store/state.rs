@@ -45,8 +45,8 @@ pub use self::newer_auth::AuthCopy;
 use self::newer_auth::NewerAuth;
 pub use self::past::HistoryPage;
 pub use self::reader::StateReader;
-use self::snapshot_builder::Form;
 pub use self::snapshot_builder::SnapshotBuilder;
+use self::snapshot_builder::SnapshotKind;
 pub(super) use self::snapshot_builder::rebuild_corrupt_snapshot;
 pub use self::staged_restore::StagedRestore;
 
@@ -70,7 +70,7 @@ impl StateMachine {
         Self {
             state,
             watched,
-            space: Arc::new(Space::endless()),
+            space: Arc::new(Space::unlimited()),
             newer_auth: Arc::default(),
             awaited: Arc::default(),
             supports: ClusterVersion::NEWEST,
@@ -119,7 +119,7 @@ impl StateMachine {
     /// A builder that writes a checkpoint instead of a snapshot file, and so copies nothing.
     #[cfg(test)]
     pub(crate) fn checkpoint_builder(&self) -> SnapshotBuilder {
-        SnapshotBuilder::new(self.state.clone(), self.space.clone(), Form::Checkpoint)
+        SnapshotBuilder::new(self.state.clone(), self.space.clone(), SnapshotKind::Checkpoint)
     }
 
     pub(crate) fn on_disk(&self) -> Arc<OpenStore> {
@@ -188,12 +188,12 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     /// node. The log is then not purged, and Raft asks again later.
     async fn try_create_snapshot_builder(&mut self, force: bool) -> Option<SnapshotBuilder> {
         // Raft forces a snapshot at startup if none covers the purged entries. That must work on a full disk.
-        let form = match force {
-            true => Ok(Form::LastCheckpoint),
+        let kind = match force {
+            true => Ok(SnapshotKind::LastCheckpoint),
             false => snapshot_builder::form_for_purge(&self.state, &self.space).await,
         };
-        match form {
-            Ok(form) => Some(SnapshotBuilder::new(self.state.clone(), self.space.clone(), form)),
+        match kind {
+            Ok(kind) => Some(SnapshotBuilder::new(self.state.clone(), self.space.clone(), kind)),
             Err(reason) => {
                 snapshot_builder::report_deferred(&reason);
                 None
@@ -202,7 +202,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     }
 
     async fn get_snapshot_builder(&mut self) -> SnapshotBuilder {
-        SnapshotBuilder::new(self.state.clone(), self.space.clone(), Form::File)
+        SnapshotBuilder::new(self.state.clone(), self.space.clone(), SnapshotKind::File)
     }
 
     async fn install_snapshot(&mut self, meta: &SnapshotMeta, snapshot: SnapshotData) -> io::Result<()> {

@@ -46,7 +46,7 @@ pub use self::error::OpenLogError;
 pub(super) use format::claim_newer;
 #[cfg(any(test, feature = "fuzzing"))]
 pub(super) use format::{Record, write_for_fuzzing, write_of};
-pub use open::is_there;
+pub use open::exists;
 pub(super) use open::unfinished;
 pub use reader::DiskLogReader;
 pub(crate) use reader::Slot;
@@ -54,14 +54,14 @@ pub(super) use scrub::{LogScrub, ScrubPosition};
 pub use view::half_open;
 
 use self::files::Files;
-use self::index::Catalog;
+use self::index::LogCatalog;
 use self::queue::{LogChange, Queued};
 use self::thread::Running;
 use self::view::{LogError, LogView, entry_bytes};
 use self::writer::Writer;
 use super::disk::{Disk, RealDisk};
 use crate::corruption::CorruptionAlarm;
-use crate::durability::watermarks::Progress;
+use crate::durability::watermarks::Watermarks;
 use crate::memory::MemorySizes;
 #[cfg(madsim)]
 use crate::testing::planted::{self, Bug};
@@ -89,7 +89,7 @@ pub struct DiskLog {
 struct Shared {
     path: PathBuf,
     alarm: CorruptionAlarm,
-    progress: Arc<Progress>,
+    watermarks: Arc<Watermarks>,
     state: Mutex<State>,
     /// Notified after each write, and when one fails.
     drained: Notify,
@@ -99,7 +99,7 @@ struct Shared {
 struct State {
     view: LogView,
     /// The catalog as of the last synced write.
-    catalog: Catalog,
+    catalog: LogCatalog,
     /// None once the log is dropped. Changes are sent under this lock, so that they are queued in the order in which they
     /// changed the view.
     queue: Option<queue::Sender>,
@@ -116,19 +116,23 @@ impl DiskLog {
     ///
     /// # Errors
     /// A file cannot be opened, is foreign or corrupt, or something is missing.
-    pub fn open(path: &Path, progress: Arc<Progress>) -> Result<Self, OpenLogError> {
-        Self::open_on(Arc::new(RealDisk), path, progress)
+    pub fn open(path: &Path, watermarks: Arc<Watermarks>) -> Result<Self, OpenLogError> {
+        Self::open_on(Arc::new(RealDisk), path, watermarks)
     }
 
     /// Like [`Self::open`], but on the given disk.
     ///
     /// # Errors
     /// See [`Self::open`].
-    pub fn open_on(disk: Arc<dyn Disk>, path: &Path, progress: Arc<Progress>) -> Result<Self, OpenLogError> {
+    pub fn open_on(
+        disk: Arc<dyn Disk>,
+        path: &Path,
+        watermarks: Arc<Watermarks>,
+    ) -> Result<Self, OpenLogError> {
         let (files, catalog) = Files::open(&disk, path)?;
-        let files = files.watched_by(Arc::clone(&progress));
+        let files = files.watched_by(Arc::clone(&watermarks));
         let view = open::view_of(&catalog)?;
-        progress.set_flushed(view.flushed());
+        watermarks.set_flushed(view.flushed());
         let (queue, changes) = queue::channel();
         let state = State {
             view,
@@ -143,7 +147,7 @@ impl DiskLog {
         let shared = Arc::new(Shared {
             path: path.to_owned(),
             alarm: CorruptionAlarm::default(),
-            progress,
+            watermarks,
             state: Mutex::new(state),
             drained: Notify::new(),
         });
@@ -203,7 +207,7 @@ impl DiskLog {
     /// The id up to which the log may be purged now: `to`, or the end of the state on disk if that is lower. A later purge
     /// removes the rest.
     async fn purgeable(&self, to: LogId) -> Result<Option<LogId>, LogError> {
-        let durable = self.shared.progress.durable();
+        let durable = self.shared.watermarks.checkpointed();
         #[cfg(madsim)]
         let durable = match planted::has(Bug::PurgePastCheckpoint) {
             true => durable.max(Some(to.index)),
@@ -343,7 +347,7 @@ impl RaftLogStorage<TypeConfig> for DiskLog {
                 return Ok(());
             }
             // Lowered before the disk changes. Otherwise a checkpoint could pass the log.
-            self.shared.progress.set_flushed(state.view.flushed());
+            self.shared.watermarks.set_flushed(state.view.flushed());
             let (ack, written) = oneshot::channel();
             let next = state.view.indexes().end;
             state.send(LogChange::Truncate { next, ack });
@@ -357,7 +361,10 @@ impl RaftLogStorage<TypeConfig> for DiskLog {
         let Some(to) = self.purgeable(to).await? else { return Ok(()) };
         // The simulation injects a purge past the checkpoint, which its own checks must find.
         #[cfg(not(madsim))]
-        assert!(Some(to.index) <= self.shared.progress.durable(), "a purge never passes the checkpoint");
+        assert!(
+            Some(to.index) <= self.shared.watermarks.checkpointed(),
+            "a purge never passes the checkpoint"
+        );
         let mut state = self.shared.lock();
         state.check()?;
         state.view.purge(to);

@@ -20,7 +20,7 @@ use aspen_raft::forward::{ForwardReply, ForwardRequest};
 use aspen_raft::fuzz as requests;
 use aspen_raft::leader_read::LeaderRead;
 use aspen_store::fuzz::{self, Seeds, a_cluster, comes_back, decoded, log_id, put};
-use aspen_store::metadata::rollback::{Process, Reached};
+use aspen_store::metadata::rollback::{DurablePosition, Process};
 use aspen_store::metadata::vouchers::Voucher;
 use aspen_store::mvcc::encoding::encode_request;
 use aspen_store::types::{Entry, Proposal, TypeConfig, Vote};
@@ -241,7 +241,7 @@ pub fn wire_snapshot(input: &[u8]) -> bool {
                     .ok()?;
                 let data = incoming.finish().await.expect("the disk works");
                 assert!(allowed.contains(&data.len()), "a snapshot is as long as it was announced");
-                let pieces: Vec<Bytes> = data.pieces().try_collect().await.expect("it was just written");
+                let pieces: Vec<Bytes> = data.chunks().try_collect().await.expect("it was just written");
                 Some(pieces.concat())
             };
             let arrived = RUNTIME.with(|runtime| runtime.block_on(arrived));
@@ -334,7 +334,7 @@ fn some_proposal() -> Proposal {
 }
 
 pub fn hello_seeds() -> Seeds {
-    let reached = Reached { log: Some(log_id(5)), vote: Some(Vote::new(3, NodeId(1))) };
+    let reached = DurablePosition { log: Some(log_id(5)), vote: Some(Vote::new(3, NodeId(1))) };
     let hello = Hello {
         node_id: NodeId(1),
         target: NodeId(2),
@@ -384,7 +384,8 @@ pub fn raft_seeds() -> Seeds {
     let leader = LeaderHint { node_id: NodeId(2), http_addr: None };
     let refused = KvError::NotLeader { leader, reason: "it was cut off".to_owned() };
     let members = Members { log_id: Some(log_id(1)), nodes: [(NodeId(1), some_info())].into() };
-    let reached = TellReached { boot: 7, reached: Reached { log: Some(log_id(5)), vote: Some(vote) } };
+    let reached =
+        TellReached { boot: 7, reached: DurablePosition { log: Some(log_id(5)), vote: Some(vote) } };
     let view = FoundingView {
         founders: None,
         cluster_id: Some(a_cluster()),

@@ -3,7 +3,7 @@
 use aspen_membership::history::comparison::{Question, Reply};
 use aspen_model::{NodeId, PublicKey};
 use aspen_raft::guard::Wire;
-use aspen_store::metadata::rollback::Reached;
+use aspen_store::metadata::rollback::DurablePosition;
 use async_trait::async_trait;
 
 use crate::connection::call::call;
@@ -26,7 +26,7 @@ impl Wire for Witnesses {
         self.0.book().admitted(key).is_some()
     }
 
-    async fn tell(&self, member: NodeId, boot: u64, reached: Reached) -> Option<Reached> {
+    async fn tell(&self, member: NodeId, boot: u64, reached: DurablePosition) -> Option<DurablePosition> {
         let (request, limit) = (TellReached { boot, reached }, self.0.endpoint.timeouts.rpc);
         call(self.0.callee(member), limit, |client| async move { client.rpc(request).await }).await.ok()
     }

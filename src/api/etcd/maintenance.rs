@@ -13,7 +13,7 @@ use aspen_model::{
 };
 use aspen_raft::backend::KeyValueStore;
 use aspen_raft::service::disk::defragment::DefragmentError;
-use aspen_store::state::store::ShrinkError;
+use aspen_store::state::store::DefragError;
 use prost::Message;
 use tonic::{Code, Status};
 
@@ -79,11 +79,11 @@ pub(super) async fn defragment(
 fn not_defragmented(error: DefragmentError) -> Refusal {
     let code = match &error {
         DefragmentError::Node(error) => return error.clone().into(),
-        DefragmentError::Shrink(ShrinkError::NoRoom { .. })
+        DefragmentError::Shrink(DefragError::NoSpace { .. })
         | DefragmentError::Purge(KvError::DiskFull { .. }) => Code::ResourceExhausted,
         DefragmentError::Snapshot(error) if error.kind() == ErrorKind::StorageFull => Code::ResourceExhausted,
         DefragmentError::Purge(_) => Code::Unavailable,
-        DefragmentError::Shrink(ShrinkError::Backlog(_) | ShrinkError::Superseded) => Code::Aborted,
+        DefragmentError::Shrink(DefragError::Backlog(_) | DefragError::Superseded) => Code::Aborted,
         DefragmentError::Shrink(_) | DefragmentError::Snapshot(_) => Code::Internal,
     };
     Status::new(code, error.to_string()).into()

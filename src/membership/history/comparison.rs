@@ -4,7 +4,7 @@
 //! the follower has the leader compare the running hashes. The two messages must stay stable.
 
 use aspen_store::history::{Position, Relation};
-use aspen_store::metadata::rollback::Reached;
+use aspen_store::metadata::rollback::DurablePosition;
 use aspen_store::types::{LogId, Vote};
 use serde::{Deserialize, Serialize};
 
@@ -77,7 +77,7 @@ pub fn decide(vote: &Vote, question: &Question, reply: &Reply, checked: Checked)
 
 /// Whether the log IDs in a leader's message show that it lacks the committed entry of `own`. That needs no hash, and so works
 /// at every cluster version.
-pub fn is_contradicted(own: &Reached, vote: &Vote, mut ids: impl Iterator<Item = LogId>) -> bool {
+pub fn is_contradicted(own: &DurablePosition, vote: &Vote, mut ids: impl Iterator<Item = LogId>) -> bool {
     // A deposed leader may well have other entries.
     let Some(committed) = own.log.filter(|_| Some(*vote) >= own.vote) else { return false };
     ids.any(|id| are_of_two_logs(id, committed))
@@ -120,7 +120,7 @@ mod tests {
 
     #[test]
     fn only_a_current_leader_without_the_committed_entry_contradicts_it() {
-        let own = Reached { log: Some(entry(2, 10)), vote: Some(Vote::new(4, NodeId(1))) };
+        let own = DurablePosition { log: Some(entry(2, 10)), vote: Some(Vote::new(4, NodeId(1))) };
         let contradicts = |leads_in, term, index| {
             is_contradicted(&own, &Vote::new_committed(leads_in, NodeId(1)), [entry(term, index)].into_iter())
         };

@@ -10,7 +10,7 @@ mod tests;
 
 use std::time::Instant;
 
-use aspen_store::metadata::rollback::{Process, Reached};
+use aspen_store::metadata::rollback::{DurablePosition, Process};
 use aspen_store::types::LogId;
 
 use super::testimony::Introduction;
@@ -67,11 +67,13 @@ impl Evidence {
         let is_behind = if next.boot == known.boot {
             // A machine that is set back with its memory goes on with the same process, and may have appended since.
             let committed = other.testimony.as_ref().map(|it| it.committed.map(|position| position.log_id));
-            let committed = committed.filter(|_| self.has_told).map(|log| Reached { log, ..next.reached });
+            let committed =
+                committed.filter(|_| self.has_told).map(|log| DurablePosition { log, ..next.reached });
             [Some(next.reached), committed].iter().flatten().any(|now| now.lacks(&known.reached))
         } else {
             // Once a process is accepted, it may acknowledge more than its introduction says.
-            let acknowledged = Reached { log: acknowledged.filter(|_| !self.has_accepted(next)), vote: None };
+            let acknowledged =
+                DurablePosition { log: acknowledged.filter(|_| !self.has_accepted(next)), vote: None };
             next.starts <= known.starts
                 || is_forgotten(&known, next, &other.boots)
                 || next.reached.lacks(&known.reached)
@@ -110,7 +112,7 @@ impl Evidence {
     }
 
     /// Records the position of a process, and returns the furthest position that its node has reported.
-    pub fn advance(&mut self, boot: u64, reached: Reached, now: Instant) -> Reached {
+    pub fn advance(&mut self, boot: u64, reached: DurablePosition, now: Instant) -> DurablePosition {
         let before = self.known;
         if let Some(on_trial) = self.on_trial.filter(|on_trial| on_trial.boot == boot) {
             let is_overtaken = |known: &Process| {
@@ -141,7 +143,7 @@ impl Evidence {
         self.has_told = false;
         self.outgrown_by = None;
         (self.known, self.on_trial) =
-            (Some(Process { reached: Reached { log, ..next.reached }, ..next }), None);
+            (Some(Process { reached: DurablePosition { log, ..next.reached }, ..next }), None);
     }
 }
 

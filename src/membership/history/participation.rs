@@ -25,7 +25,7 @@ use std::time::{Duration, Instant};
 use aspen_model::{ClusterId, NodeId, PublicKey, Revision};
 use aspen_store::history::Position;
 use aspen_store::metadata::proofs::{Exclusion, Proof, Proofs};
-use aspen_store::metadata::rollback::{Process, Reached};
+use aspen_store::metadata::rollback::{DurablePosition, Process};
 #[cfg(madsim)]
 use aspen_store::testing::planted::{self, Bug};
 use aspen_store::types::{LogId, StoredMembership};
@@ -124,10 +124,10 @@ pub enum Event<'a> {
         /// The boot ID of the process.
         boot: u64,
         /// Its last committed entry and its vote.
-        reached: Reached,
+        reached: DurablePosition,
     },
     /// A member has answered with the furthest position that this node has ever reported to it.
-    Reminded(NodeId, Reached),
+    Reminded(NodeId, DurablePosition),
     /// This node has compared its log with that of a leader.
     Compared(PublicKey, NodeId, Outcome),
     /// The members have begun or ceased to reject this node as a removed one.
@@ -150,7 +150,7 @@ pub enum Action {
     /// Answer [`Event::Met`].
     Answer(Verdict, Response),
     /// Answer [`Event::Told`].
-    Remind(Reached),
+    Remind(DurablePosition),
 }
 
 /// What another node has last said, and when.

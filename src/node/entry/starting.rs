@@ -13,7 +13,7 @@ use aspen_membership::entry::{Event, Examination, Failure, Record, Secret, State
 use aspen_model::{NodeId, NodeInfo, Peer, PublicKey};
 use aspen_raft::service::membership::bootstrap_status::BootstrapStatus;
 use aspen_raft::service::membership::{facts, stored_admission};
-use aspen_store::corruption::Corruption;
+use aspen_store::corruption::StorageFault;
 use aspen_store::disk::{Disk, METADATA_FILE, MemoryDisk};
 use aspen_store::history::Position;
 use aspen_store::metadata::Metadata;
@@ -189,7 +189,7 @@ impl Starting {
             NodeError::PartFailed(self.failure.clone().unwrap_or_else(|| error.to_string()))
         })?;
         let is_lost = matches!(plan.action, Action::RebuildState { .. } | Action::Rejoin { .. })
-            && plan.report.damage.iter().all(Corruption::is_damage);
+            && plan.report.damage.iter().all(StorageFault::is_corruption);
         let found = Examination {
             corruption: plan.report.damage.first().filter(|_| is_lost).map(ToString::to_string),
             is_lossless: plan.is_lossless(),

@@ -3,7 +3,7 @@
 use std::io;
 use std::path::Path;
 
-use aspen_store::disk::Room;
+use aspen_store::disk::Capacity;
 use aspen_store::disk_space::Probe;
 
 /// Asks for the room below a directory. A network file system waits for its server.
@@ -22,11 +22,11 @@ pub(crate) fn volatile_kind(dir: &Path) -> Option<&'static str> {
     }
 }
 
-fn room(dir: &Path) -> io::Result<Room> {
+fn room(dir: &Path) -> io::Result<Capacity> {
     let found = rustix::fs::statvfs(dir)?;
     let bytes = |blocks: u64| blocks.saturating_mul(found.f_frsize);
     // The blocks that are kept for root never count, because root cannot use them in a user namespace or on NFS.
-    Ok(Room { total_bytes: bytes(found.f_blocks), free_bytes: bytes(found.f_bavail) })
+    Ok(Capacity { total_bytes: bytes(found.f_blocks), free_bytes: bytes(found.f_bavail) })
 }
 
 #[cfg(test)]

@@ -10,12 +10,12 @@ use aspen_raft::consensus::staleness::ConsensusState;
 use aspen_raft::consensus::start::{RaftSettings, RaftStartError, Started};
 use aspen_raft::consensus::timings::RaftTimings;
 use aspen_store::disk_space::Space;
-use aspen_store::durability::watermarks::Progress;
+use aspen_store::durability::watermarks::Watermarks;
 use aspen_store::integrity::foreign_state::KnownKeys;
 use aspen_store::integrity::log_gap::Gap;
 use aspen_store::integrity::scrub::Scrubber;
 use aspen_store::metadata::Metadata;
-use aspen_store::metadata::rollback::Reached;
+use aspen_store::metadata::rollback::DurablePosition;
 use aspen_store::snapshot::SnapshotInbox;
 use aspen_store::state::disk_health::DiskHealth;
 use aspen_store::state::{StateMachine, StateReader, store};
@@ -61,9 +61,9 @@ pub(crate) async fn start(resources: &Resources) -> Result<StartedRaft, NodeErro
     // Only `snapshot_policy` asks for snapshots, because openraft would not defer one for a member that catches up.
     let entries_max_count = u64::MAX;
     let settings = RaftSettings::new(metadata.node_id(), timings, entries_max_count);
-    let progress = Arc::new(Progress::default());
+    let watermarks = Arc::new(Watermarks::default());
     let path = data_dir.path().join(LOG_DIR);
-    let is_there = wal::is_there(&*medium.disk(), &path);
+    let is_there = wal::exists(&*medium.disk(), &path);
     let is_there = is_there.map_err(|source| NodeError::Storage(StorageError::io("read", &path)(source)))?;
     if metadata.cluster_id().is_some() && !is_there {
         return Err(NodeError::LogMissing { path, node_id: metadata.node_id() });
@@ -75,8 +75,8 @@ pub(crate) async fn start(resources: &Resources) -> Result<StartedRaft, NodeErro
         watch_events_bytes: memory.watch_events_bytes,
         checkpoint_interval: Duration::from_millis(config.storage_options.checkpoint_interval_ms),
     };
-    let mut log = DiskLog::open_on(medium.disk(), &path, progress.clone())?.within(*memory);
-    let state = store::open_on(medium.disk(), data_dir.path(), options, progress.clone())
+    let mut log = DiskLog::open_on(medium.disk(), &path, watermarks.clone())?.within(*memory);
+    let state = store::open_on(medium.disk(), data_dir.path(), options, watermarks.clone())
         .map_err(|source| NodeError::state(data_dir.path(), source))?;
     if let Some(Gap { applied, purged }) = Gap::between(&log, &state) {
         return Err(NodeError::StateBehindLog { dir: data_dir.path().to_owned(), applied, purged });
@@ -84,7 +84,7 @@ pub(crate) async fn start(resources: &Resources) -> Result<StartedRaft, NodeErro
     state.ensure_supported().map_err(NodeError::NotSupported)?;
     // Opening the state has removed leftover files, which would have made the disk count as full.
     let reserve = config.storage_options.disk_reserve_bytes;
-    let space = Space::watch(medium.probe(data_dir.path()), reserve, progress.clone());
+    let space = Space::watch(medium.probe(data_dir.path()), reserve, watermarks.clone());
     let unknown = StorageError::io("determine the free space in", data_dir.path());
     let space = Arc::new(space.map_err(|source| NodeError::Storage(unknown(source)))?);
     let mut state = state.within(space.clone());
@@ -93,11 +93,11 @@ pub(crate) async fn start(resources: &Resources) -> Result<StartedRaft, NodeErro
     if is_foreign(metadata, &log, &mut state).await.map_err(unreadable)? {
         return Err(NodeError::ForeignState { dir: data_dir.path().to_owned() });
     }
-    let found = Reached::found_in(&log, &mut state).await.map_err(unreadable)?;
+    let found = DurablePosition::found_in(&log, &mut state).await.map_err(unreadable)?;
     let unwritten = |source| NodeError::Storage(StorageError::io("store a vote in", &path)(source));
     raise_outdated_vote(&mut log, found).await.map_err(unwritten)?;
     let (reader, inbox) = (state.reader(), state.inbox());
-    let disk = DiskHealth::new(space, progress, reader.clone());
+    let disk = DiskHealth::new(space, watermarks, reader.clone());
     let disk = Arc::new(if matches!(medium, Medium::Memory(_)) { disk.in_memory() } else { disk });
     let scrubber = Scrubber::new(&log, &state);
     let dialer =
@@ -114,7 +114,7 @@ pub(crate) async fn start(resources: &Resources) -> Result<StartedRaft, NodeErro
 /// The node would then campaign for a term that it has led before, and openraft panics if it wins.
 ///
 /// The new vote is not committed, so other members can still tell that the log has forgotten the committed one.
-async fn raise_outdated_vote(log: &mut DiskLog, found: Reached) -> io::Result<()> {
+async fn raise_outdated_vote(log: &mut DiskLog, found: DurablePosition) -> io::Result<()> {
     let least = found.log.map(|last| Vote::new(last.leader_id.term, last.leader_id.node_id));
     match least {
         Some(vote) if least > found.vote => log.save_vote(&vote).await,

@@ -105,7 +105,7 @@ fn storage(
     let remedy = what_to_do(data_dir.path());
     tasks.vital("storage", async move {
         match scrubber.damage().await {
-            found if found.is_damage() => anyhow::bail!("{found}. {remedy}"),
+            found if found.is_corruption() => anyhow::bail!("{found}. {remedy}"),
             found => Err(found.into()),
         }
     });

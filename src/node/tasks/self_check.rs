@@ -12,7 +12,7 @@ use aspen_model::clock::now_ms;
 use aspen_model::{DiskState, Finding, NodeId, Severity};
 use aspen_raft::service::membership::stored_admission::SET_ASIDE_DIR;
 use aspen_raft::service::replica::Replica;
-use aspen_store::disk_space::NoRoom;
+use aspen_store::disk_space::NoSpace;
 use aspen_store::state::store::SNAPSHOT_DIR;
 use bytesize::ByteSize;
 
@@ -154,7 +154,7 @@ fn kept_copies_on_full_disk(node: &str, dir: &Path) -> Option<Finding> {
 }
 
 /// The message omits the free space, because each change of it would be logged.
-fn no_disk_space(node: &str, medium: &str, refusal: NoRoom, dir: Option<&Path>) -> Finding {
+fn no_disk_space(node: &str, medium: &str, refusal: NoSpace, dir: Option<&Path>) -> Finding {
     let message = format!(
         "node {node} cannot take the leader's data, because its {medium} lacks space: it needs up to {}, in addition to {} that are reserved",
         ByteSize(refusal.needed_bytes),
@@ -199,7 +199,7 @@ mod tests {
     #[test]
     fn a_refusal_advises_deleting_only_the_copies_from_before_a_healing() {
         let dir = tempfile::tempdir().unwrap();
-        let refusal = NoRoom { free_bytes: 1, kept_bytes: 2, needed_bytes: 3 };
+        let refusal = NoSpace { free_bytes: 1, kept_bytes: 2, needed_bytes: 3 };
         let action = || no_disk_space("3", "disk", refusal, Some(dir.path())).action;
         fs::write(dir.path().join("state.redb.damaged-1"), [0; 7]).unwrap();
         assert!(!action().contains("delete"), "{}", action());

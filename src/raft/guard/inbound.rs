@@ -10,7 +10,7 @@ use aspen_membership::history::testimony::Stage;
 use aspen_membership::recovery;
 use aspen_model::PublicKey;
 use aspen_store::history::Relation;
-use aspen_store::metadata::rollback::Reached;
+use aspen_store::metadata::rollback::DurablePosition;
 use aspen_store::types::{SnapshotMeta, TypeConfig, Vote};
 use futures::future::BoxFuture;
 use openraft::ServerState;
@@ -68,7 +68,7 @@ impl Guard {
         let committed =
             self.history.committed(observe::with_metrics(&self.parts.raft, |metrics| metrics.last_applied));
         // The vote is read last, so that it is at least that of the leader who committed the entry.
-        let own = Reached { log: committed, ..self.parts.storage.log.reached() };
+        let own = DurablePosition { log: committed, ..self.parts.storage.log.reached() };
         LeaderCheck { guard: self.clone(), wire, key, own, passed: None }
     }
 
@@ -166,7 +166,7 @@ pub struct LeaderCheck {
     wire: Arc<dyn Wire>,
     key: PublicKey,
     /// The committed entry and the vote when the stream began.
-    own: Reached,
+    own: DurablePosition,
     /// The vote whose history this stream has checked.
     passed: Option<Vote>,
 }

@@ -14,7 +14,7 @@ use aspen_membership::history::participation::Event;
 use aspen_membership::history::testimony::Stage;
 use aspen_model::{Finding, NodeId, PublicKey};
 use aspen_store::metadata::PEERS_MAX_COUNT;
-use aspen_store::metadata::rollback::{Process, Reached};
+use aspen_store::metadata::rollback::{DurablePosition, Process};
 use aspen_store::runtime;
 use futures::future::{BoxFuture, join_all};
 
@@ -101,7 +101,7 @@ impl Guard {
 
     async fn keep_telling(&self, wire: &dyn Wire) {
         // Each sent position is kept with the receiver's boot ID, because a member that restarts may forget the position.
-        let mut told: BTreeMap<NodeId, (u64, Reached)> = BTreeMap::new();
+        let mut told: BTreeMap<NodeId, (u64, DurablePosition)> = BTreeMap::new();
         loop {
             // A member takes the sender of a position for the node's current process, so a process that may be a copy sends none.
             self.stages.subscribe().wait_for(|(stage, _)| !stage.waits()).await.ok();

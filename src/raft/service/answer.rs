@@ -11,7 +11,7 @@ use aspen_model::{KeyValue, KvError, ReplyShare, Revision, limits};
 use aspen_store::memory::fair_queue::Permit;
 use aspen_store::mvcc::listing::Listing;
 use aspen_store::runtime;
-use aspen_store::state::query::{self, Found};
+use aspen_store::state::query::{self, PartialResponse};
 use aspen_store::state::store::View;
 use prost::encoding::message;
 use tokio::sync::Semaphore;
@@ -112,7 +112,11 @@ impl Answer {
         Some(Self { revision, response, share, missing, effect: Effect::None })
     }
 
-    pub(super) fn new(steps: &Arc<Steps>, (found, view): (Found, Option<View>), share: ReplyShare) -> Self {
+    pub(super) fn new(
+        steps: &Arc<Steps>,
+        (found, view): (PartialResponse, Option<View>),
+        share: ReplyShare,
+    ) -> Self {
         let keys = |(operation, listing)| {
             let origin = Origin::Here(view.clone().expect("missing keys come with a view"));
             (operation, Keys { steps: steps.clone(), origin, listing: Some(listing), workspace: None })

@@ -89,7 +89,7 @@ pub fn keep_recent(state: Arc<ReplicatedState>, min_age: Duration) -> BoxFuture<
 fn reserve_of_short_disk(state: &ReplicatedState) -> Option<u64> {
     // The leader acts before writes are refused, and while the next snapshot still fits.
     let state_bytes = state.replica.reader().last_file_bytes();
-    let own = state.replica.disk.space().found();
+    let own = state.replica.disk.space().last_measurement();
     let own = own.filter(|own| own.free_bytes < 2 * own.reserve_bytes + state_bytes);
     // Other members report their disks only once they are full.
     let others = state.replica.disk_reports.unhealthy(std::time::Instant::now()).into_values();

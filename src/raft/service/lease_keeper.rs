@@ -90,7 +90,7 @@ impl LeaseKeeper {
         })?;
         let mut begun = self.term.lock().expect("no code panics while it holds this lock");
         if *begun != term {
-            self.replica.reader.leases().begin_anew();
+            self.replica.reader.leases().restart_after_election();
             *begun = term;
         }
         Some(applied)

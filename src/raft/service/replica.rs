@@ -11,7 +11,7 @@ use aspen_model::request::Op;
 use aspen_model::{
     Admitted, AuditRecord, ClusterVersion, Finding, KvError, NodeId, PublicKey, Request, limits,
 };
-use aspen_store::disk_space::NoRoom;
+use aspen_store::disk_space::NoSpace;
 use aspen_store::mvcc::error::StateError;
 use aspen_store::state::StateReader;
 use aspen_store::state::disk_health::{DISK_WATCH_INTERVAL_MS, DiskHealth};
@@ -333,8 +333,8 @@ impl Replica {
         disk_reports::successor(&observe::metrics(&self.raft), unhealthy, answered_within)
     }
 
-    pub(crate) fn disk_full(&self, no_room: NoRoom) -> KvError {
-        let NoRoom { free_bytes, kept_bytes, needed_bytes } = no_room;
+    pub(crate) fn disk_full(&self, no_room: NoSpace) -> KvError {
+        let NoSpace { free_bytes, kept_bytes, needed_bytes } = no_room;
         KvError::DiskFull { node_id: self.node_id(), free_bytes, kept_bytes, needed_bytes }
     }
 

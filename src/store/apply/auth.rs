@@ -21,7 +21,7 @@ impl Applier<'_> {
                 if !root.roles.iter().any(|role| role == ROOT) {
                     return Err(refused(AuthError::NoRootRole));
                 }
-                let sealed = encoding::seal(Table::Auth, TOKEN_KEY, &(), &enabling.token_key);
+                let sealed = encoding::encode_checksummed(Table::Auth, TOKEN_KEY, &(), &enabling.token_key);
                 self.tables.put(Table::Auth, TOKEN_KEY, sealed);
                 self.head.auth.is_enabled = true;
             }
@@ -140,7 +140,7 @@ impl Applier<'_> {
     }
 
     pub(super) fn put_auth(&mut self, key: &[u8], row: &[u8]) {
-        self.tables.put(Table::Auth, key, encoding::seal(Table::Auth, key, &(), row));
+        self.tables.put(Table::Auth, key, encoding::encode_checksummed(Table::Auth, key, &(), row));
     }
 }
 

@@ -9,16 +9,16 @@ use aspen_model::{HistoryPurgeReply, KvError, Revision};
 use bytes::Bytes;
 
 use super::{Applier, COMPACT_STEP_MAX_RECORDS, Failure};
-use crate::mvcc::encoding::{self, Change, Changed, Previous};
+use crate::mvcc::encoding::{self, ChangeHeader, ChangeId, Previous};
 use crate::mvcc::error::StateError;
 use crate::mvcc::table::Table;
 use crate::mvcc::{head, times, value};
 
 /// A compacted change, and the rows that are purged because of it.
 struct ToPurge {
-    change: Change,
+    change: ChangeId,
     /// The earlier change whose value this change replaced.
-    superseded: Option<Change>,
+    superseded: Option<ChangeId>,
     /// The key, if this change deleted it.
     deleted: Option<Bytes>,
 }
@@ -78,9 +78,9 @@ impl Applier<'_> {
 
     /// The changes of one step, and whether further ones follow up to the compacted revision.
     fn next_to_purge(&self, max_bytes: usize) -> Result<(Vec<ToPurge>, bool), StateError> {
-        let purged = head::load_purged(self.tables)?.map(Change::to_key);
+        let purged = head::load_purged(self.tables)?.map(ChangeId::to_key);
         let from = purged.as_ref().map_or(Bound::Unbounded, |purged| Bound::Excluded(&purged[..]));
-        let last = Change { revision: self.head.revisions.compacted, sub: u32::MAX }.to_key();
+        let last = ChangeId { revision: self.head.revisions.compacted, sub: u32::MAX }.to_key();
         let (mut changes, mut bytes) = (Vec::new(), 0);
         if purged.is_some_and(|purged| purged >= last) {
             return Ok((changes, false));
@@ -91,9 +91,10 @@ impl Applier<'_> {
             }
             let (key, sealed) = row?;
             bytes += value::original_row_bytes(&sealed);
-            let (changed, _): (Changed<'_>, _) = encoding::unseal_open(Table::Changes, &key, &sealed)?;
+            let (changed, _): (ChangeHeader<'_>, _) =
+                encoding::verify_and_decode(Table::Changes, &key, &sealed)?;
             changes.push(ToPurge {
-                change: Change::from_key(&key)?,
+                change: ChangeId::from_key(&key)?,
                 superseded: match changed.previous {
                     Previous::Put(superseded) => Some(superseded),
                     // An earlier deletion was removed when the purge reached it.
@@ -106,9 +107,9 @@ impl Applier<'_> {
     }
 
     /// Removes the tombstone that a change left, unless the key was written and deleted again since.
-    pub(crate) fn drop_tombstone(&mut self, key: &[u8], change: Change) -> Result<(), StateError> {
+    pub(crate) fn drop_tombstone(&mut self, key: &[u8], change: ChangeId) -> Result<(), StateError> {
         let Some(sealed) = self.tables.get(Table::Tombstones, key)? else { return Ok(()) };
-        let (deleted, _) = encoding::unseal_open::<Change>(Table::Tombstones, key, &sealed)?;
+        let (deleted, _) = encoding::verify_and_decode::<ChangeId>(Table::Tombstones, key, &sealed)?;
         if deleted == change {
             self.tables.remove(Table::Tombstones, key);
         }
@@ -117,6 +118,6 @@ impl Applier<'_> {
 }
 
 /// The position after all changes that precede a revision.
-fn last_before(revision: Revision) -> Change {
-    Change { revision: Revision(revision.0 - 1), sub: u32::MAX }
+fn last_before(revision: Revision) -> ChangeId {
+    ChangeId { revision: Revision(revision.0 - 1), sub: u32::MAX }
 }

@@ -10,7 +10,7 @@ use aspen_model::{Compare, KvError, TxnRequest};
 
 use super::Failure;
 use super::budget::Budget;
-use crate::mvcc::encoding::Live;
+use crate::mvcc::encoding::KeyMeta;
 use crate::mvcc::read;
 use crate::mvcc::tables::Tables;
 
@@ -75,11 +75,11 @@ fn holds(
 fn holds_for(
     tables: &Tables,
     compare: &Compare,
-    found: Option<(&[u8], Live)>,
+    found: Option<(&[u8], KeyMeta)>,
     budget: &mut Budget,
 ) -> Result<bool, Failure> {
     let operand = compare.target_union.as_ref();
-    let number = |of: fn(&Live) -> u64| found.map_or(0, |(_, live)| of(&live).cast_signed());
+    let number = |of: fn(&KeyMeta) -> u64| found.map_or(0, |(_, live)| of(&live).cast_signed());
     let ordering = match compare.target() {
         CompareTarget::Value => {
             let Some((key, live)) = found else { return Ok(false) };

@@ -17,13 +17,13 @@ use aspen_model::{
 use super::budget::Budget;
 use super::{Applier, Failure, comparison, whole_range};
 use crate::format::packed::Value;
-use crate::mvcc::encoding::{self, Change, Changed, Live, Previous};
+use crate::mvcc::encoding::{self, ChangeHeader, ChangeId, KeyMeta, Previous};
 use crate::mvcc::error::{DecodeRequestError, StateError};
 use crate::mvcc::listing::{Allowance, Listing, Source};
 use crate::mvcc::read;
 use crate::mvcc::table::Table;
 use crate::mvcc::tables::Tables;
-use crate::mvcc::value::seal_change;
+use crate::mvcc::value::encode_change_row;
 
 /// The bytes and rows that a write may read into its reply before the keys are deferred. Thousands of such
 /// replies are in flight at a time.
@@ -31,21 +31,21 @@ const INLINE: Allowance =
     if cfg!(test) { Allowance { bytes: 200, rows: 8 } } else { Allowance { bytes: 16 * 1024, rows: 1_024 } };
 
 /// A write in progress, and what it may still do.
-pub(crate) struct Run {
+pub(crate) struct WriteContext {
     /// Whether `success` runs, for each transaction in the order in which they come.
     choices: vec::IntoIter<bool>,
-    pub(crate) next: Change,
+    pub(crate) next: ChangeId,
     pub(super) budget: Budget,
     /// What the write may still read into its reply. It is `None` if keys must not be deferred.
     inline: Option<Allowance>,
     stores_value_lengths: bool,
 }
 
-impl Run {
+impl WriteContext {
     pub(crate) fn new(current: Revision, request: &Request) -> Self {
         Self {
             choices: Vec::new().into_iter(),
-            next: Change::after(current),
+            next: ChangeId::after(current),
             budget: Budget::of(request),
             inline: request.may_defer_keys.then_some(INLINE),
             stores_value_lengths: request.follows_version_2,
@@ -68,23 +68,23 @@ impl Applier<'_> {
 
     /// Changes keys, all at one revision or none.
     pub(super) fn write(&mut self, request: &Request) -> Result<reply::Outcome, Failure> {
-        let mut run = Run::new(self.head.revisions.current, request);
+        let mut context = WriteContext::new(self.head.revisions.current, request);
         let (savepoint, keys) = (self.tables.savepoint(), self.head.keys);
         let done = match request.op() {
-            Op::Put(put) => self.put(put, &mut run).map(reply::Outcome::Put),
-            Op::DeleteRange(delete) => self.delete(delete, &mut run).map(reply::Outcome::DeleteRange),
+            Op::Put(put) => self.put(put, &mut context).map(reply::Outcome::Put),
+            Op::DeleteRange(delete) => self.delete(delete, &mut context).map(reply::Outcome::DeleteRange),
             Op::Txn(txn) => {
                 let mut choices = Vec::new();
-                comparison::choose(self.tables, txn, &mut run.budget, &mut choices, &|| true)?;
-                run.choices = choices.into_iter();
-                self.txn(txn, &mut run).map(reply::Outcome::Txn)
+                comparison::choose(self.tables, txn, &mut context.budget, &mut choices, &|| true)?;
+                context.choices = choices.into_iter();
+                self.txn(txn, &mut context).map(reply::Outcome::Txn)
             }
             other => unreachable!("{other:?} changes no key by itself"),
         };
         match &done {
-            Ok(_) if run.has_changes() => self.head.revisions.current = run.next.revision,
-            Err(Failure::Refused(_)) if run.has_changes() => {
-                self.tables.take_back(savepoint);
+            Ok(_) if context.has_changes() => self.head.revisions.current = context.next.revision,
+            Err(Failure::Refused(_)) if context.has_changes() => {
+                self.tables.roll_back(savepoint);
                 self.head.keys = keys;
             }
             _ => {}
@@ -92,16 +92,18 @@ impl Applier<'_> {
         done
     }
 
-    fn txn(&mut self, txn: &TxnRequest, run: &mut Run) -> Result<TxnResponse, Failure> {
-        let succeeded = run.choices.next().expect("each transaction that runs was decided on");
+    fn txn(&mut self, txn: &TxnRequest, context: &mut WriteContext) -> Result<TxnResponse, Failure> {
+        let succeeded = context.choices.next().expect("each transaction that runs was decided on");
         let ops = if succeeded { &txn.success } else { &txn.failure };
         let mut response = TxnResponse { header: None, succeeded, responses: Vec::with_capacity(ops.len()) };
         for op in ops {
             let done = match op.request.as_ref().expect("a request is validated before it is logged") {
-                OneOf::RequestRange(range) => Response::ResponseRange(self.range(range, run)?),
-                OneOf::RequestPut(put) => Response::ResponsePut(self.put(put, run)?),
-                OneOf::RequestDeleteRange(delete) => Response::ResponseDeleteRange(self.delete(delete, run)?),
-                OneOf::RequestTxn(txn) => Response::ResponseTxn(self.txn(txn, run)?),
+                OneOf::RequestRange(range) => Response::ResponseRange(self.range(range, context)?),
+                OneOf::RequestPut(put) => Response::ResponsePut(self.put(put, context)?),
+                OneOf::RequestDeleteRange(delete) => {
+                    Response::ResponseDeleteRange(self.delete(delete, context)?)
+                }
+                OneOf::RequestTxn(txn) => Response::ResponseTxn(self.txn(txn, context)?),
             };
             response.responses.push(ResponseOp { response: Some(done) });
         }
@@ -109,10 +111,10 @@ impl Applier<'_> {
     }
 
     /// The tables with the changes of the write so far.
-    fn source(&self, run: &Run) -> Source<'_> {
+    fn source(&self, context: &WriteContext) -> Source<'_> {
         Source {
             tables: self.tables,
-            next: run.next,
+            next: context.next,
             compacted: self.head.revisions.compacted,
             censuses: None,
         }
@@ -120,10 +122,10 @@ impl Applier<'_> {
 
     /// Reads a range, including the changes of the write's earlier operations. A range with a revision reads
     /// that revision instead.
-    fn range(&self, range: &RangeRequest, run: &mut Run) -> Result<RangeResponse, Failure> {
-        let source = self.source(run);
-        let Some(allowance) = &mut run.inline else {
-            return whole_range::read(&source, range, &mut run.budget);
+    fn range(&self, range: &RangeRequest, context: &mut WriteContext) -> Result<RangeResponse, Failure> {
+        let source = self.source(context);
+        let Some(allowance) = &mut context.inline else {
+            return whole_range::read(&source, range, &mut context.budget);
         };
         let (mut listing, mut kvs) = (Listing::new(range.clone(), source.point_of(range)?), Vec::new());
         listing.step(&source, allowance, &mut kvs)?;
@@ -136,8 +138,12 @@ impl Applier<'_> {
         })
     }
 
-    pub(crate) fn put(&mut self, put: &PutRequest, run: &mut Run) -> Result<PutResponse, Failure> {
-        let (key, change) = (&*put.key, run.next);
+    pub(crate) fn put(
+        &mut self,
+        put: &PutRequest,
+        context: &mut WriteContext,
+    ) -> Result<PutResponse, Failure> {
+        let (key, change) = (&*put.key, context.next);
         let before = read::live(self.tables, key)?;
         if before.is_none() && (put.ignore_value || put.ignore_lease) {
             return Err(KvError::KeyNotFound { key: String::from_utf8_lossy(key).into_owned() }.into());
@@ -145,10 +151,10 @@ impl Applier<'_> {
         let mut response = PutResponse::default();
         let row;
         let mut value = self.value(&put.value)?;
-        let may_defer = put.prev_kv && run.inline.is_some();
+        let may_defer = put.prev_kv && context.inline.is_some();
         if may_defer {
             let RangeResponse { header, mut kvs, .. } =
-                self.range(&RangeRequest::get(put.key.clone()), run)?;
+                self.range(&RangeRequest::get(put.key.clone()), context)?;
             response = PutResponse { header, prev_kv: kvs.pop() };
         }
         let returns = put.prev_kv && !may_defer;
@@ -156,7 +162,7 @@ impl Applier<'_> {
             row = read::ValueRow::find(self.tables, key, &before)?;
             let previous = read::key_value(key, before, row.open(key, &before)?);
             // A value that is kept is written once more, so it counts as one that is returned.
-            run.budget.count_returned(read::cost(&previous))?;
+            context.budget.count_returned(read::cost(&previous))?;
             if put.ignore_value {
                 self.tables.spill_if_full()?;
                 value = row.verify(key, &before)?.form;
@@ -171,7 +177,13 @@ impl Applier<'_> {
         };
         let (create_revision, version) =
             before.map_or((change.revision, 1), |before| (before.create_revision, before.version + 1));
-        self.set_key(key, before, Live { create_revision, changed: change, version, lease }, value, run)?;
+        self.set_key(
+            key,
+            before,
+            KeyMeta { create_revision, changed: change, version, lease },
+            value,
+            context,
+        )?;
         Ok(response)
     }
 
@@ -179,46 +191,54 @@ impl Applier<'_> {
     pub(super) fn set_key(
         &mut self,
         key: &[u8],
-        before: Option<Live>,
-        live: Live,
+        before: Option<KeyMeta>,
+        live: KeyMeta,
         value: Value<'_>,
-        run: &mut Run,
+        context: &mut WriteContext,
     ) -> Result<(), StateError> {
         self.attach(key, before.map_or(0, |before| before.lease), live.lease);
         let previous = match before {
             Some(before) => Previous::Put(before.changed),
             None => self.take_tombstone(key)?,
         };
-        if run.stores_value_lengths && value.len() >= encoding::LARGE_VALUE_MIN_BYTES {
+        if context.stores_value_lengths && value.len() >= encoding::LARGE_VALUE_MIN_BYTES {
             self.tables.put_header(Table::Keys, key, &(live, value.len() as u64));
         } else {
             self.tables.put_header(Table::Keys, key, &live);
         }
         self.head.keys += u64::from(before.is_none());
-        self.tables.put(Table::Changes, &live.changed.to_key(), seal_change(key, live, previous, value));
-        run.next.sub += 1;
+        self.tables.put(
+            Table::Changes,
+            &live.changed.to_key(),
+            encode_change_row(key, live, previous, value),
+        );
+        context.next.sub += 1;
         Ok(())
     }
 
     /// Removes the tombstone of a key that is set again, and returns the change that had deleted the key.
     fn take_tombstone(&mut self, key: &[u8]) -> Result<Previous, StateError> {
         let Some(sealed) = self.tables.get(Table::Tombstones, key)? else { return Ok(Previous::None) };
-        let (deleted, _) = encoding::unseal_open(Table::Tombstones, key, &sealed)?;
+        let (deleted, _) = encoding::verify_and_decode(Table::Tombstones, key, &sealed)?;
         self.tables.remove(Table::Tombstones, key);
         Ok(Previous::Deleted(deleted))
     }
 
-    fn delete(&mut self, delete: &DeleteRangeRequest, run: &mut Run) -> Result<DeleteRangeResponse, Failure> {
+    fn delete(
+        &mut self,
+        delete: &DeleteRangeRequest,
+        context: &mut WriteContext,
+    ) -> Result<DeleteRangeResponse, Failure> {
         let mut response = DeleteRangeResponse::default();
-        let may_defer = delete.prev_kv && run.inline.is_some();
+        let may_defer = delete.prev_kv && context.inline.is_some();
         if may_defer {
-            let RangeResponse { header, kvs, .. } = self.range(&delete.range().into(), run)?;
+            let RangeResponse { header, kvs, .. } = self.range(&delete.range().into(), context)?;
             (response.header, response.prev_kvs) = (header, kvs);
         }
         // All keys are counted before the first one is deleted, so that a refusal is quick.
         let range = delete.range();
         read::visit_live(self.tables, &range, |key, _| {
-            run.budget.delete(key.len())?;
+            context.budget.delete(key.len())?;
             response.deleted += 1;
             Ok::<_, Failure>(true)
         })?;
@@ -226,24 +246,24 @@ impl Applier<'_> {
         read::visit_live(&Tables::from(&*self.tables), &range, |key, before| {
             if delete.prev_kv && !may_defer {
                 let before = read::key_value(key, before, read::value(self.tables, key, &before)?);
-                run.budget.count_returned(read::cost(&before))?;
+                context.budget.count_returned(read::cost(&before))?;
                 response.prev_kvs.push(before);
             }
             self.tables.spill_if_full()?;
-            self.delete_key(key, before, run);
+            self.delete_key(key, before, context);
             Ok::<_, Failure>(true)
         })?;
         Ok(response)
     }
 
-    pub(crate) fn delete_key(&mut self, key: &[u8], before: Live, run: &mut Run) {
+    pub(crate) fn delete_key(&mut self, key: &[u8], before: KeyMeta, context: &mut WriteContext) {
         self.attach(key, before.lease, 0);
         self.tables.remove(Table::Keys, key);
-        self.tables.put_header(Table::Tombstones, key, &run.next);
+        self.tables.put_header(Table::Tombstones, key, &context.next);
         self.head.keys -= 1;
         let changed =
-            Changed { key, live: None, is_compressed: false, previous: Previous::Put(before.changed) };
-        self.tables.put_header(Table::Changes, &run.next.to_key(), &changed);
-        run.next.sub += 1;
+            ChangeHeader { key, live: None, is_compressed: false, previous: Previous::Put(before.changed) };
+        self.tables.put_header(Table::Changes, &context.next.to_key(), &changed);
+        context.next.sub += 1;
     }
 }

@@ -143,7 +143,7 @@ impl LeaseClock {
         leases.extend(self.lock().iter().filter(|_| planted::has(Bug::LeaseOutlivesSnapshot)));
         for row in tables.all_rows(Table::Leases)? {
             let (key, sealed) = row?;
-            let (Lease { ttl_s, is_ending }, _) = encoding::unseal_open(Table::Leases, &key, &sealed)?;
+            let (Lease { ttl_s, is_ending }, _) = encoding::verify_and_decode(Table::Leases, &key, &sealed)?;
             leases.insert(lease_id(&key)?, LeaseTimer::new(ttl_s, is_ending, index));
         }
         self.lacks_idle_times.store(!leases.is_empty(), Ordering::Relaxed);
@@ -153,7 +153,7 @@ impl LeaseClock {
 
     /// Restarts the time of all leases that are not idle, after this node was elected. It also forgets the
     /// expiries from its earlier terms, because another leader may have renewed those leases.
-    pub fn begin_anew(&self) {
+    pub fn restart_after_election(&self) {
         self.restart_unless_idle();
         self.lock().values_mut().for_each(|timer| timer.has_expired = false);
     }
@@ -298,7 +298,7 @@ mod tests {
         );
         clock.renew(3, Instant::now()).unwrap();
         clock.learn(&IdleLeases { applied_index: 10, idle_ms: [1, 2, 3, 4].map(|id| (id, 61_000)).into() });
-        clock.begin_anew();
+        clock.restart_after_election();
         assert_eq!(clock.idle_among(&[1, 2, 3, 4]), [1]);
         assert_eq!(clock.expired(), [1]);
     }

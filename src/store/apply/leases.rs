@@ -11,7 +11,7 @@
 use aspen_model::limits::LEASES_MAX_COUNT;
 use aspen_model::{ClusterVersion, KvError, LeaseGrantRequest, LeaseGrantResponse, LeaseRevocation, Request};
 
-use super::keys::Run;
+use super::keys::WriteContext;
 use super::lease_clock::LeaseChange;
 use super::{Applier, Failure};
 use crate::mvcc::error::StateError;
@@ -56,8 +56,8 @@ impl Applier<'_> {
     /// Ends a lease with its keys, or with as many of them as one request deletes.
     pub(super) fn revoke_lease(&mut self, id: i64, request: &Request) -> Result<LeaseRevocation, Failure> {
         let lease = self.lease(id.cast_unsigned())?.ok_or(KvError::LeaseNotFound)?;
-        let mut run = Run::new(self.head.revisions.current, request);
-        let (max_count, max_bytes) = (run.budget.deleted_keys.max, run.budget.deleted_bytes.max);
+        let mut context = WriteContext::new(self.head.revisions.current, request);
+        let (max_count, max_bytes) = (context.budget.deleted_keys.max, context.budget.deleted_bytes.max);
         // Each deletion changes only rows that the scan has passed.
         let tables = Tables::from(&*self.tables);
         let more = visit_keys_of_lease(&tables, id.cast_unsigned(), max_count, max_bytes, |key| {
@@ -68,11 +68,11 @@ impl Applier<'_> {
             let live = read::live(&tables, key)?
                 .ok_or_else(|| StateError::malformed(Table::LeaseKeys, key, "the key does not exist"))?;
             self.tables.spill_if_full()?;
-            self.delete_key(key, live, &mut run);
+            self.delete_key(key, live, &mut context);
             Ok(())
         })?;
-        if run.has_changes() {
-            self.head.revisions.current = run.next.revision;
+        if context.has_changes() {
+            self.head.revisions.current = context.next.revision;
         }
         if more {
             self.put_lease(id.cast_unsigned(), Lease { is_ending: true, ..lease });
@@ -105,7 +105,11 @@ impl Applier<'_> {
         }
         if to != 0 {
             let row = row(to);
-            self.tables.put(Table::LeaseKeys, &row, encoding::seal(Table::LeaseKeys, &row, &(), &[]));
+            self.tables.put(
+                Table::LeaseKeys,
+                &row,
+                encoding::encode_checksummed(Table::LeaseKeys, &row, &(), &[]),
+            );
         }
     }
 

@@ -43,13 +43,13 @@ use crate::compression::expand_rows;
 use crate::format::blocks::Totals;
 use crate::format::legacy_backup;
 use crate::format::packed::Value;
-use crate::mvcc::encoding::{self, Change, Live, Previous};
+use crate::mvcc::encoding::{self, ChangeId, KeyMeta, Previous};
 use crate::mvcc::error::{DecodeRequestError, StateError};
 use crate::mvcc::head::{self, Restored, Restoring};
 use crate::mvcc::leases::{Lease, lease_key};
 use crate::mvcc::sessions::Answer;
 use crate::mvcc::table::Table;
-use crate::mvcc::value::seal_change;
+use crate::mvcc::value::encode_change_row;
 
 /// Highest revision that a restore begins at. Writes never reach it in the life of a cluster, so a backup
 /// beyond it is corrupt or forged. The writes that follow have as many revisions again below
@@ -156,7 +156,7 @@ impl Applier<'_> {
             }
             let value =
                 packed_rows.next().map_or(Ok(Value::Plain(row.value)), |row| Value::unpack(row.value));
-            self.stage(row, value.map_err(malformed)?, Change { revision, sub });
+            self.stage(row, value.map_err(malformed)?, ChangeId { revision, sub });
             restoring.staged_leases += u64::from(self.stage_lease_of(row)?);
         }
         if catalog.is_some() {
@@ -171,14 +171,18 @@ impl Applier<'_> {
 
     /// Stages a key of a backup. The rows' checksums are computed for the final tables, not for the staging
     /// tables.
-    pub(crate) fn stage(&mut self, row: &BackupRow<'_>, value: Value<'_>, change: Change) {
+    pub(crate) fn stage(&mut self, row: &BackupRow<'_>, value: Value<'_>, change: ChangeId) {
         let BackupRow { create_revision, version, lease, .. } = *row;
-        let live = Live { create_revision, changed: change, version, lease };
-        self.tables.put(Table::StagedKeys, row.key, encoding::seal(Table::Keys, row.key, &live, &[]));
+        let live = KeyMeta { create_revision, changed: change, version, lease };
+        self.tables.put(
+            Table::StagedKeys,
+            row.key,
+            encoding::encode_checksummed(Table::Keys, row.key, &live, &[]),
+        );
         self.tables.put(
             Table::StagedChanges,
             &change.to_key(),
-            seal_change(row.key, live, Previous::None, value),
+            encode_change_row(row.key, live, Previous::None, value),
         );
     }
 
@@ -192,7 +196,7 @@ impl Applier<'_> {
         self.tables.put(
             Table::StagedLeaseKeys,
             &attached,
-            encoding::seal(Table::LeaseKeys, &attached, &(), &[]),
+            encoding::encode_checksummed(Table::LeaseKeys, &attached, &(), &[]),
         );
         self.stage_lease(row.lease, row.lease_ttl_s)
     }
@@ -204,7 +208,11 @@ impl Applier<'_> {
             return Ok(false);
         }
         let lease = Lease { ttl_s, is_ending: false };
-        self.tables.put(Table::StagedLeases, &id, encoding::seal(Table::Leases, &id, &lease, &[]));
+        self.tables.put(
+            Table::StagedLeases,
+            &id,
+            encoding::encode_checksummed(Table::Leases, &id, &lease, &[]),
+        );
         Ok(true)
     }
 
@@ -246,7 +254,7 @@ impl Applier<'_> {
         let continues = catalog.as_ref().is_some_and(|catalog| import::may_continue(&restoring, catalog));
         let revision = if continues { restoring.backup_revision } else { restoring.revision };
         // No restored change supersedes another, so there is nothing to purge.
-        head::store_purged(self.tables, Change { revision, sub: u32::MAX });
+        head::store_purged(self.tables, ChangeId { revision, sub: u32::MAX });
         head::store_restoring(self.tables, None);
         self.restart_history_at(revision, id);
         let report = catalog.map(|catalog| self.commit_catalog(&restoring, &catalog)).transpose()?;

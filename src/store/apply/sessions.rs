@@ -69,7 +69,7 @@ impl Applier<'_> {
         let Some(sealed) = self.tables.get(Table::Sessions, id)? else {
             return Ok(Seen::Never);
         };
-        let (row, encoded): (SessionRow, _) = encoding::unseal_open(Table::Sessions, id, &sealed)?;
+        let (row, encoded): (SessionRow, _) = encoding::verify_and_decode(Table::Sessions, id, &sealed)?;
         Ok(match session.sequence.cmp(&row.sequence) {
             Ordering::Greater => Seen::Before(row, encoded.len()),
             Ordering::Equal => Seen::Answered(replay(id, encoded)?),
@@ -115,7 +115,7 @@ impl Applier<'_> {
         let Some(sealed) = self.tables.get(Table::Sessions, &id)? else {
             return Err(out_of_order(&stamp));
         };
-        let (session, reply): (SessionRow, _) = encoding::unseal_open(Table::Sessions, &id, &sealed)?;
+        let (session, reply): (SessionRow, _) = encoding::verify_and_decode(Table::Sessions, &id, &sealed)?;
         let reply_bytes = reply.len();
         if session.stamp.to_be_bytes() != *stamp {
             return Err(out_of_order(&stamp));
@@ -159,7 +159,11 @@ impl Applier<'_> {
         let stamp = self.head.sessions.next_stamp;
         let session = SessionRow { sequence, stamp, revision_before };
         let reply = postcard::to_stdvec(reply).expect("a reply has only types that postcard can encode");
-        self.tables.put(Table::Sessions, id, encoding::seal(Table::Sessions, id, &session, &reply));
+        self.tables.put(
+            Table::Sessions,
+            id,
+            encoding::encode_checksummed(Table::Sessions, id, &session, &reply),
+        );
         self.tables.put(Table::SessionOrder, &stamp.to_be_bytes(), id.to_vec());
         self.head.sessions.next_stamp += 1;
         self.head.sessions.count += 1;

@@ -8,7 +8,7 @@ use bytes::Bytes;
 
 use super::Failure;
 use super::budget::Budget;
-use crate::mvcc::encoding::Live;
+use crate::mvcc::encoding::KeyMeta;
 use crate::mvcc::error::StateError;
 use crate::mvcc::listing::{Order, Pause, Scan, Source, is_within};
 use crate::mvcc::read::{cost, key_value, value};
@@ -64,7 +64,7 @@ struct Whole<'r> {
     order: Option<Order>,
     response: RangeResponse,
     /// The candidates for a sorted response, in any order.
-    unsorted: Vec<(KeyValue, Live)>,
+    unsorted: Vec<(KeyValue, KeyMeta)>,
     unsorted_bytes: usize,
     keys_max_count: usize,
     budget: &'r mut Budget,
@@ -72,7 +72,7 @@ struct Whole<'r> {
 
 impl Whole<'_> {
     /// Counts a key, and keeps it if it belongs to the response.
-    fn add(&mut self, key: &[u8], live: Live) -> Result<Result<(), KvError>, StateError> {
+    fn add(&mut self, key: &[u8], live: KeyMeta) -> Result<Result<(), KvError>, StateError> {
         if let Err(refusal) = self.budget.scan(key.len()) {
             return Ok(Err(refusal));
         }
@@ -98,7 +98,7 @@ impl Whole<'_> {
     }
 
     /// Keeps a key that may be among those of the response.
-    fn add_candidate(&mut self, order: Order, kv: KeyValue, live: Live) -> Result<(), KvError> {
+    fn add_candidate(&mut self, order: Order, kv: KeyValue, live: KeyMeta) -> Result<(), KvError> {
         self.unsorted_bytes += cost(&kv);
         self.unsorted.push((kv, live));
         // Pruning is rare, so that it costs no more than scanning the keys.

@@ -67,7 +67,7 @@ pub(super) struct Step {
 
 /// The state of the decisions for one piece of work.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Pacing {
+pub(super) struct ThrottlePolicy {
     /// The size of the next step.
     pub(super) step_bytes: usize,
     usual_sync: Duration,
@@ -79,7 +79,7 @@ pub(super) struct Pacing {
     debt: Duration,
 }
 
-impl Pacing {
+impl ThrottlePolicy {
     /// Starts the pacing for a state of `state_bytes`, on a node whose log usually syncs in `usual_sync`.
     pub(super) fn new(state_bytes: u64, usual_sync: Duration) -> Self {
         Self {

@@ -9,9 +9,9 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 pub(crate) use super::pacing::STEP_MAX_BYTES;
-use super::pacing::{Pacing, Step};
+use super::pacing::{Step, ThrottlePolicy};
 use crate::durability::fsync_monitor::{LogSyncs, SyncedFile};
-use crate::durability::watermarks::Progress;
+use crate::durability::watermarks::Watermarks;
 
 /// The sizes that grow during background work. The state's file grows because an open view prevents the reuse
 /// of pages, and the log grows because it is not purged.
@@ -30,11 +30,11 @@ impl Sizes {
 }
 
 /// The throttle of one piece of work.
-pub(crate) struct Pace {
-    progress: Arc<Progress>,
+pub(crate) struct Throttle {
+    watermarks: Arc<Watermarks>,
     sizes: Arc<Sizes>,
     first_sizes: (u64, u64),
-    pacing: Pacing,
+    policy: ThrottlePolicy,
     last_step_ended: Instant,
     /// The totals of the log's syncs at the end of the last step.
     log: LogSyncs,
@@ -43,15 +43,15 @@ pub(crate) struct Pace {
     counted_bytes: usize,
 }
 
-impl Pace {
-    pub(crate) fn begin(progress: Arc<Progress>, sizes: Arc<Sizes>) -> Self {
-        let (now, log, first_sizes) = (Instant::now(), progress.syncs().of_log(), sizes.load());
-        let pacing = Pacing::new(first_sizes.0, log.usual);
+impl Throttle {
+    pub(crate) fn begin(watermarks: Arc<Watermarks>, sizes: Arc<Sizes>) -> Self {
+        let (now, log, first_sizes) = (Instant::now(), watermarks.syncs().of_log(), sizes.load());
+        let policy = ThrottlePolicy::new(first_sizes.0, log.usual);
         Self {
-            progress,
+            watermarks,
             sizes,
             first_sizes,
-            pacing,
+            policy,
             last_step_ended: now,
             log,
             step_began: now,
@@ -61,18 +61,18 @@ impl Pace {
 
     /// Limits the growth that pauses may cause to a share of the spare disk space.
     pub(crate) fn within(self, spare_bytes: u64) -> Self {
-        Self { pacing: self.pacing.within(spare_bytes), ..self }
+        Self { policy: self.policy.within(spare_bytes), ..self }
     }
 
     /// Takes longer pauses and ignores the state's growth. It is for work that holds no view, and that no
     /// caller waits for.
     pub(crate) fn unhurried(self) -> Self {
-        Self { pacing: self.pacing.unhurried(), ..self }
+        Self { policy: self.policy.unhurried(), ..self }
     }
 
     /// The bytes that this step may still do.
     pub(crate) fn left_bytes(&self) -> usize {
-        self.pacing.step_bytes.saturating_sub(self.counted_bytes)
+        self.policy.step_bytes.saturating_sub(self.counted_bytes)
     }
 
     /// Counts bytes for this step, and returns whether it is complete.
@@ -106,10 +106,10 @@ impl Pace {
     }
 
     fn next_pause(&mut self) -> Duration {
-        let (now, syncs) = (Instant::now(), self.progress.syncs());
+        let (now, syncs) = (Instant::now(), self.watermarks.syncs());
         let log = syncs.of_log();
         let ((file, applied), (first_file, first_applied)) = (self.sizes.load(), self.first_sizes);
-        let (pacing, pause) = self.pacing.after(Step {
+        let (policy, pause) = self.policy.after(Step {
             took: now - self.step_began,
             elapsed: now - self.last_step_ended,
             log_syncs: u32::try_from(log.count - self.log.count).unwrap_or(u32::MAX),
@@ -117,43 +117,43 @@ impl Pace {
             is_log_syncing: syncs.under_way_to(SyncedFile::Log, now).is_some(),
             grown_bytes: file.saturating_sub(first_file).max(applied - first_applied),
         });
-        (self.pacing, self.log, self.last_step_ended, self.counted_bytes) = (pacing, log, now, 0);
+        (self.policy, self.log, self.last_step_ended, self.counted_bytes) = (policy, log, now, 0);
         pause
     }
 }
 
 /// The throttle of work that writes several files in turn.
 #[derive(Clone)]
-pub(crate) struct SharedPace(Arc<Mutex<Pace>>);
+pub(crate) struct SharedThrottle(Arc<Mutex<Throttle>>);
 
-impl From<Pace> for SharedPace {
-    fn from(pace: Pace) -> Self {
-        Self(Arc::new(Mutex::new(pace)))
+impl From<Throttle> for SharedThrottle {
+    fn from(throttle: Throttle) -> Self {
+        Self(Arc::new(Mutex::new(throttle)))
     }
 }
 
 /// A file that is written in steps.
-pub(crate) struct PacedWriter<W, S> {
+pub(crate) struct ThrottledWriter<W, S> {
     file: W,
     sync: S,
-    pace: SharedPace,
+    throttle: SharedThrottle,
 }
 
-impl<W: Write, S: Fn() -> io::Result<()>> PacedWriter<W, S> {
+impl<W: Write, S: Fn() -> io::Result<()>> ThrottledWriter<W, S> {
     /// Writes to `file`; `sync` sends what was written to the disk.
-    pub(crate) fn new(pace: impl Into<SharedPace>, file: W, sync: S) -> Self {
-        Self { file, sync, pace: pace.into() }
+    pub(crate) fn new(throttle: impl Into<SharedThrottle>, file: W, sync: S) -> Self {
+        Self { file, sync, throttle: throttle.into() }
     }
 }
 
-impl<W: Write, S: Fn() -> io::Result<()>> Write for PacedWriter<W, S> {
+impl<W: Write, S: Fn() -> io::Result<()>> Write for ThrottledWriter<W, S> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let mut pace = self.pace.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut throttle = self.throttle.0.lock().unwrap_or_else(PoisonError::into_inner);
         // A buffer may be larger than a step.
-        let written = self.file.write(&bytes[..bytes.len().min(pace.left_bytes())])?;
-        if pace.count(written) {
+        let written = self.file.write(&bytes[..bytes.len().min(throttle.left_bytes())])?;
+        if throttle.count(written) {
             (self.sync)()?;
-            pace.end_step();
+            throttle.end_step();
         }
         Ok(written)
     }
@@ -172,30 +172,31 @@ mod tests {
     #[test]
     fn a_paced_file_is_synced_step_by_step() {
         let (mut written, syncs) = (Vec::new(), Cell::new(0));
-        let mut paced = PacedWriter::new(Pace::begin(Arc::default(), Arc::default()), &mut written, || {
-            syncs.set(syncs.get() + 1);
-            Ok(())
-        });
-        paced.write_all(&vec![7; 3 * STEP_MAX_BYTES]).unwrap();
+        let mut throttled =
+            ThrottledWriter::new(Throttle::begin(Arc::default(), Arc::default()), &mut written, || {
+                syncs.set(syncs.get() + 1);
+                Ok(())
+            });
+        throttled.write_all(&vec![7; 3 * STEP_MAX_BYTES]).unwrap();
         assert_eq!(written.len(), 3 * STEP_MAX_BYTES);
         assert_eq!(syncs.get(), 4 + 2, "four steps grow to the largest size");
     }
 
     #[test]
     fn work_pauses_once_the_log_is_synced_and_until_the_file_or_the_log_has_grown() {
-        let pauses = |pace: &mut Pace| {
-            pace.step_began -= Duration::from_millis(10);
-            !pace.next_pause().is_zero()
+        let pauses = |throttle: &mut Throttle| {
+            throttle.step_began -= Duration::from_millis(10);
+            !throttle.next_pause().is_zero()
         };
-        let (progress, sizes) = (Arc::<Progress>::default(), Arc::<Sizes>::default());
+        let (watermarks, sizes) = (Arc::<Watermarks>::default(), Arc::<Sizes>::default());
         for size in [&sizes.applied_bytes, &sizes.file_bytes] {
-            let mut pace = Pace::begin(progress.clone(), sizes.clone());
-            assert!(!pauses(&mut pace));
-            progress.syncs().time(SyncedFile::Log, || ());
-            assert!(pauses(&mut pace));
-            progress.syncs().time(SyncedFile::Log, || ());
+            let mut throttle = Throttle::begin(watermarks.clone(), sizes.clone());
+            assert!(!pauses(&mut throttle));
+            watermarks.syncs().time(SyncedFile::Log, || ());
+            assert!(pauses(&mut throttle));
+            watermarks.syncs().time(SyncedFile::Log, || ());
             size.store(1 << 30, Ordering::Relaxed);
-            assert!(!pauses(&mut pace));
+            assert!(!pauses(&mut throttle));
         }
     }
 }

@@ -27,7 +27,7 @@ pub(crate) fn of(tables: &Tables) -> Result<BackupCatalog, StateError> {
     let mut leases = Vec::new();
     for row in tables.all_rows(Table::Leases)? {
         let (key, sealed) = row?;
-        let (Lease { ttl_s, is_ending }, _) = encoding::unseal_open(Table::Leases, &key, &sealed)?;
+        let (Lease { ttl_s, is_ending }, _) = encoding::verify_and_decode(Table::Leases, &key, &sealed)?;
         if !is_ending {
             leases.push(BackupLease { id: lease_id(&key)?, ttl_s });
         }

@@ -12,7 +12,7 @@ use super::catalog;
 use super::format::BackupHeader;
 use super::read_ahead::ReadAhead;
 use super::writer::StateWriter;
-use crate::mvcc::encoding::{Change, Live};
+use crate::mvcc::encoding::{ChangeId, KeyMeta};
 use crate::mvcc::head::Head;
 use crate::mvcc::leases;
 use crate::mvcc::listing::Scan;
@@ -62,13 +62,13 @@ fn limit_leases(present: &mut Vec<BackupLease>, mut kept: BTreeSet<i64>, max_cou
 fn visit_keys(
     tables: &Tables,
     revision: Revision,
-    visit: &mut impl FnMut(&[u8], Live, u64) -> io::Result<()>,
+    visit: &mut impl FnMut(&[u8], KeyMeta, u64) -> io::Result<()>,
 ) -> io::Result<()> {
     let revisions = Head::load(tables)?.revisions;
     revisions.ensure_readable(revision).map_err(io::Error::other)?;
     let (mut visited, mut rows_left) = (Ok(()), usize::MAX);
-    let mut scan = Scan::new(KeyRange::all(), Change::after(revision));
-    scan.run(tables, Change::after(revisions.current), &mut rows_left, |key, live| {
+    let mut scan = Scan::new(KeyRange::all(), ChangeId::after(revision));
+    scan.run(tables, ChangeId::after(revisions.current), &mut rows_left, |key, live| {
         let lease = leases::lease(tables, live.lease)?.filter(|lease| !lease.is_ending);
         let ttl_s =
             if live.lease == 0 { 0 } else { lease.map_or(UNRECORDED_LEASE_TTL_S, |lease| lease.ttl_s) };

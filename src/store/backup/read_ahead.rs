@@ -25,7 +25,7 @@ use bytes::Bytes;
 use self::runs::Runs;
 use crate::format::blocks::SNAPSHOT_CHUNK_MAX_BYTES;
 use crate::memory::MemorySizes;
-use crate::mvcc::encoding::{Change, Live};
+use crate::mvcc::encoding::{ChangeId, KeyMeta};
 use crate::mvcc::error::StateError;
 use crate::mvcc::head::Head;
 use crate::mvcc::listing::{Pause, Scan};
@@ -92,7 +92,7 @@ pub(crate) struct ReadAhead {
     unchecked_bytes: usize,
 }
 
-/// A change, and its key's position in the batch. It is flat, because padding would add half to a [`Change`].
+/// A change, and its key's position in the batch. It is flat, because padding would add half to a [`ChangeId`].
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Wanted {
     revision: Revision,
@@ -128,14 +128,14 @@ impl ReadAhead {
         tables: &Tables,
         revision: Revision,
         key: &[u8],
-        live: &Live,
+        live: &KeyMeta,
     ) -> io::Result<Option<ValueRow>> {
         if self.unchecked_bytes >= SPACE_CHECK_INTERVAL_BYTES {
             self.ensure_space()?;
         }
         if self.next_rank >= self.listed_count {
             let rest = KeyRange::span(Bytes::copy_from_slice(key), None);
-            self.scan = Some(Scan::new(rest, Change::after(revision)));
+            self.scan = Some(Scan::new(rest, ChangeId::after(revision)));
             (self.listed_count, self.next_rank) = (0, 0);
             self.wanted.clear();
             self.runs.clear();
@@ -182,10 +182,10 @@ impl ReadAhead {
 
     fn list_keys(&mut self, tables: &Tables, mut scan: Scan) -> Result<(), StateError> {
         let max_count = self.batch_bytes() / size_of::<Wanted>();
-        let next = Change::after(Head::load(tables)?.revisions.current);
+        let next = ChangeId::after(Head::load(tables)?.revisions.current);
         let mut rows_left = LIST_STEP_ROWS_COUNT;
         let pause = scan.run_with_lengths(tables, next, &mut rows_left, |_, live, length| {
-            let Change { revision, sub } = live.changed;
+            let ChangeId { revision, sub } = live.changed;
             if length.is_none_or(|length| length < runs::ROW_MAX_BYTES) {
                 self.wanted.push(Wanted { revision, sub, rank: self.listed_count });
             }
@@ -202,7 +202,7 @@ impl ReadAhead {
 
     fn read_row(&mut self, tables: &Tables) -> io::Result<()> {
         let Wanted { revision, sub, rank } = self.wanted.pop().expect("an unsorted batch has a key left");
-        let change = Change { revision, sub };
+        let change = ChangeId { revision, sub };
         if let Some(row) = tables.get(Table::Changes, &change.to_key())? {
             self.runs.push(change, rank, &row);
         }

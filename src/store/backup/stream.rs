@@ -6,27 +6,27 @@ use bytes::Bytes;
 use futures::{Stream, TryStreamExt};
 
 use crate::snapshot::files::TemporaryFile;
-use crate::snapshot::growing::{GrowingFile, Published};
+use crate::snapshot::growing::{GrowingFile, GrowingWriter};
 
 /// The reading side of a backup that may still be growing.
 #[derive(Debug)]
-pub struct BackupPieces {
+pub struct GrowingBackup {
     file: GrowingFile,
     temporary: TemporaryFile,
 }
 
 /// Returns the writing and the reading side of a backup that `writer` writes to `temporary`.
-pub(crate) fn growing<W: Write>(temporary: TemporaryFile, writer: W) -> (Published<W>, BackupPieces) {
+pub(crate) fn growing<W: Write>(temporary: TemporaryFile, writer: W) -> (GrowingWriter<W>, GrowingBackup) {
     let (published, file) = GrowingFile::begin(temporary.reader(), writer);
-    (published, BackupPieces { file, temporary })
+    (published, GrowingBackup { file, temporary })
 }
 
-impl BackupPieces {
+impl GrowingBackup {
     /// The bytes in order, each piece read when it is asked for. It ends with an error if the backup could
     /// not be written to its end.
     pub fn stream(self) -> impl Stream<Item = io::Result<Bytes>> + Send + 'static {
         let Self { file, temporary } = self;
-        file.pieces_from(0).inspect_err(move |error| {
+        file.chunks_from(0).inspect_err(move |error| {
             let _removed_with_the_stream = &temporary;
             log_failure(error);
         })
@@ -49,7 +49,7 @@ mod tests {
     use crate::disk::{Appender, RealDisk};
     use crate::snapshot::files::SnapshotDir;
 
-    fn sides(dir: &TempDir) -> (Published<Appender>, BackupPieces) {
+    fn sides(dir: &TempDir) -> (GrowingWriter<Appender>, GrowingBackup) {
         let dir = SnapshotDir::open(Arc::new(RealDisk), dir.path().to_owned()).unwrap();
         let file = dir.create_temporary().unwrap();
         let writer = file.writer();

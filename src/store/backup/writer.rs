@@ -12,7 +12,7 @@ use super::format::{BackupHeader, MAGIC, PLAIN_VERSION, VERSION};
 use super::read_ahead::ReadAhead;
 use super::row::{BackupRow, RowLimits};
 use crate::format::blocks::{ChunkWriter, SNAPSHOT_CHUNK_MAX_BYTES, Totals};
-use crate::mvcc::encoding::Live;
+use crate::mvcc::encoding::KeyMeta;
 use crate::mvcc::error::StateError;
 use crate::mvcc::read::ValueRow;
 use crate::mvcc::table::Table;
@@ -86,10 +86,10 @@ impl<W: Write> StateWriter<W> {
         &mut self,
         tables: &Tables,
         key: &[u8],
-        live: Live,
+        live: KeyMeta,
         lease_ttl_s: u64,
     ) -> io::Result<()> {
-        let Live { create_revision, changed, version, lease } = live;
+        let KeyMeta { create_revision, changed, version, lease } = live;
         let mod_revision = changed.revision;
         let row = BackupRow { key, create_revision, mod_revision, version, lease, lease_ttl_s, value: &[] };
         let copy = self.read_ahead(tables, key, &live)?;
@@ -117,7 +117,7 @@ impl<W: Write> StateWriter<W> {
         &mut self,
         tables: &Tables,
         key: &[u8],
-        live: &Live,
+        live: &KeyMeta,
     ) -> Result<Option<ValueRow>, StateError> {
         let Some(ahead) = &mut self.ahead else { return Ok(None) };
         match ahead.next(tables, self.rows.revision, key, live).map_err(io::Error::downcast) {

@@ -15,7 +15,7 @@ use crate::mvcc::encoding::decode_request;
 use crate::mvcc::head::Head;
 use crate::mvcc::table::Table;
 use crate::mvcc::tables::TableWriter;
-use crate::mvcc::value::{original_row_bytes, seal_change};
+use crate::mvcc::value::{encode_change_row, original_row_bytes};
 use crate::mvcc::{encoding, listing, read};
 
 fn logged(request: &Request) -> LoggedRequest {
@@ -156,7 +156,7 @@ fn value_that_does_not_expand_is_corruption_although_its_checksum_holds() {
     apply_logged(&mut tables, &logged(&Request::put("k", value.clone()))).unwrap();
     let (live, packed) = (read::live(&tables, b"k").unwrap().unwrap(), packed::compress(&value).unwrap());
     let cut = Value::Compressed(value.len(), &packed[..packed.len() - 1]);
-    let (key, row) = (live.changed.to_key(), seal_change(b"k", live, encoding::Previous::None, cut));
+    let (key, row) = (live.changed.to_key(), encode_change_row(b"k", live, encoding::Previous::None, cut));
     tables.put(Table::Changes, &key, row.clone());
     let scrubbed = check_row(&tables, &Head::load(&tables).unwrap(), Table::Changes, &key, &row).unwrap_err();
     for error in [scrubbed, listing::read(&tables, &RangeRequest::get("k")).unwrap_err()] {
@@ -167,12 +167,12 @@ fn value_that_does_not_expand_is_corruption_although_its_checksum_holds() {
 
 #[test]
 fn row_of_a_compressed_value_is_stable_and_earlier_releases_do_not_take_it_for_a_value() {
-    let changed = encoding::Change { revision: Revision(5), sub: 0 };
-    let live = encoding::Live { create_revision: Revision(4), changed, version: 3, lease: 0 };
+    let changed = encoding::ChangeId { revision: Revision(5), sub: 0 };
+    let live = encoding::KeyMeta { create_revision: Revision(4), changed, version: 3, lease: 0 };
     for (value, effect) in [(Value::Plain(b"v"), 1), (Value::Compressed(512, b"v"), 2)] {
-        let row = seal_change(b"k", live, encoding::Previous::None, value);
+        let row = encode_change_row(b"k", live, encoding::Previous::None, value);
         assert_eq!(row[4..], [1, b'k', effect, 4, 5, 0, 3, 0, 0, b'v']);
-        let earlier = postcard::from_bytes::<(&[u8], Option<encoding::Live>)>(&row[4..]);
+        let earlier = postcard::from_bytes::<(&[u8], Option<encoding::KeyMeta>)>(&row[4..]);
         assert_eq!(earlier.is_ok(), effect == 1);
     }
 }

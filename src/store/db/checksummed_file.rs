@@ -23,11 +23,11 @@ use redb::{BackendError, StorageBackend};
 use super::header;
 use super::page_checksums::{PageChecksums, Verdict};
 use super::unsynced::Unsynced;
-use crate::corruption::{Corruption, CorruptionAlarm, Kind, Place};
+use crate::corruption::{CorruptionAlarm, FaultLocation, Kind, StorageFault};
 use crate::disk::Disk;
 use crate::disk::locks::locks_of;
 use crate::durability::fsync_monitor::SyncedFile;
-use crate::durability::watermarks::Progress;
+use crate::durability::watermarks::Watermarks;
 use crate::limits::SCRUB_STEP_MAX_BYTES;
 
 /// The unit of the checksums, which is the database library's smallest page.
@@ -50,7 +50,7 @@ struct Checked {
     /// The first error that was returned to the database.
     failure: OnceLock<(io::ErrorKind, String)>,
     /// The monitor that times writes and syncs. It is set when the file becomes the state's file.
-    timed: OnceLock<(Arc<Progress>, SyncedFile)>,
+    timed: OnceLock<(Arc<Watermarks>, SyncedFile)>,
     unsynced: Mutex<Unsynced>,
     /// Present if the file was not verified when it was opened.
     pages: OnceLock<PageChecksums>,
@@ -100,8 +100,8 @@ impl ChecksummedFile {
 
     /// Starts reporting the times of writes and syncs as those of `file`. Only one open file at a time may
     /// report under that name.
-    pub(crate) fn time_as(&self, file: SyncedFile, progress: Arc<Progress>) {
-        self.0.timed.set((progress, file)).expect("a file is put to use once");
+    pub(crate) fn time_as(&self, file: SyncedFile, watermarks: Arc<Watermarks>) {
+        self.0.timed.set((watermarks, file)).expect("a file is put to use once");
     }
 
     /// Whether a call of the database has failed.
@@ -123,11 +123,12 @@ impl ChecksummedFile {
     ///
     /// # Errors
     /// If a block is corrupt or unreadable. The alarm is raised too.
-    pub(crate) fn scrub(&self, from: u64, max_bytes: usize) -> Result<ScrubbedBlocks, Corruption> {
+    pub(crate) fn scrub(&self, from: u64, max_bytes: usize) -> Result<ScrubbedBlocks, StorageFault> {
         let file = &self.0;
         let offset = from * BLOCK_BYTES as u64;
-        let unreadable =
-            |error: io::Error| file.raise(Corruption::of_io(&file.path, Place::Offset(offset), &error));
+        let unreadable = |error: io::Error| {
+            file.raise(StorageFault::of_io(&file.path, FaultLocation::Offset(offset), &error))
+        };
         let length = file
             .inner
             .len()
@@ -145,7 +146,7 @@ impl ChecksummedFile {
         if before.iter().all(|sum| *sum == UNKNOWN) {
             return Ok(done);
         }
-        file.forget_cached(offset, length);
+        file.evict_cached(offset, length);
         let mut bytes = vec![0; length];
         if let Err(error) = file.inner.read(offset, &mut bytes).map_err(io::Error::from) {
             // The database may have truncated the file meanwhile, which is not an error.
@@ -200,7 +201,7 @@ impl Checked {
     }
 
     /// Verifies a page that this process has neither read nor written before.
-    fn verify_first_read(&self, offset: u64, page: &[u8], before: &[u32]) -> Result<(), Corruption> {
+    fn verify_first_read(&self, offset: u64, page: &[u8], before: &[u32]) -> Result<(), StorageFault> {
         let Some(pages) = self.pages.get().filter(|_| offset > 0 && before.contains(&UNKNOWN)) else {
             return Ok(());
         };
@@ -214,7 +215,10 @@ impl Checked {
                 "the page has an unknown format, so it cannot be verified. Start the version of Aspen that last wrote the file",
             ),
         };
-        Err(self.raise(Corruption { kind, ..Corruption::new(&self.path, Place::Offset(offset), problem) }))
+        Err(self.raise(StorageFault {
+            kind,
+            ..StorageFault::new(&self.path, FaultLocation::Offset(offset), problem)
+        }))
     }
 
     /// Stores the checksums of blocks that were read for the first time. Only the database's own reads may
@@ -232,7 +236,7 @@ impl Checked {
 
     /// Verifies blocks against `before`, their checksums from before the read. A block whose checksum has
     /// changed meanwhile was being written, and is skipped.
-    fn compare(&self, offset: u64, bytes: &[u8], before: &[u32]) -> Result<(), Corruption> {
+    fn compare(&self, offset: u64, bytes: &[u8], before: &[u32]) -> Result<(), StorageFault> {
         let Some(first) = block_of(offset) else { return Ok(()) };
         let sums = self.sums();
         for ((block, data), before) in (first..).zip(bytes.chunks_exact(BLOCK_BYTES)).zip(before) {
@@ -242,17 +246,17 @@ impl Checked {
             let found = sum(data);
             let is_settled = || sums.get(block).is_some_and(|slot| slot.load(Ordering::Acquire) == *before);
             if found != *before && is_settled() {
-                let place = Place::Offset((block * BLOCK_BYTES) as u64);
+                let place = FaultLocation::Offset((block * BLOCK_BYTES) as u64);
                 let problem = format!(
                     "the block differs from what was last read or written (checksum {found:#010x}, expected {before:#010x})"
                 );
-                return Err(self.raise(Corruption::new(&self.path, place, problem)));
+                return Err(self.raise(StorageFault::new(&self.path, place, problem)));
             }
         }
         Ok(())
     }
 
-    fn raise(&self, damage: Corruption) -> Corruption {
+    fn raise(&self, damage: StorageFault) -> StorageFault {
         self.alarm.raise(damage.clone());
         damage
     }
@@ -272,7 +276,7 @@ impl Checked {
         write: impl FnOnce(&dyn StorageBackend) -> Result<T, BackendError>,
     ) -> Result<T, BackendError> {
         self.record_failure(match self.timed.get() {
-            Some((progress, file)) => progress.syncs().watch(*file, || write(&*self.inner)),
+            Some((watermarks, file)) => watermarks.syncs().watch(*file, || write(&*self.inner)),
             None => write(&*self.inner),
         })
     }
@@ -280,13 +284,13 @@ impl Checked {
     fn sync(&self) -> Result<(), BackendError> {
         let unsynced = std::mem::take(&mut *self.unsynced());
         // Write-back opens the file by its path, which is right only once the file is in use and timed.
-        if let Some((disk, (progress, file))) = self.disk.as_ref().zip(self.timed.get()) {
+        if let Some((disk, (watermarks, file))) = self.disk.as_ref().zip(self.timed.get()) {
             for step in unsynced.steps() {
-                progress.syncs().watch(*file, || disk.write_back(&self.path, step));
+                watermarks.syncs().watch(*file, || disk.write_back(&self.path, step));
             }
         }
         self.record_failure(match self.timed.get() {
-            Some((progress, file)) => progress.syncs().time(*file, || self.inner.sync_data()),
+            Some((watermarks, file)) => watermarks.syncs().time(*file, || self.inner.sync_data()),
             None => self.inner.sync_data(),
         })
     }
@@ -300,9 +304,9 @@ impl Checked {
     }
 
     /// Evicts a range from the page cache, so that the next read comes from the disk. Dirty pages stay.
-    fn forget_cached(&self, offset: u64, length: usize) {
+    fn evict_cached(&self, offset: u64, length: usize) {
         if let Some(disk) = &self.disk {
-            disk.forget_cached(&self.path, offset, length as u64);
+            disk.evict_cached(&self.path, offset, length as u64);
         }
     }
 }
@@ -330,7 +334,7 @@ impl StorageBackend for ChecksummedFile {
             self.0.learn(offset, out, &before);
             self.0.compare(offset, out, &before)
         });
-        self.0.record_failure(compared.map_err(Corruption::into_read_error))?;
+        self.0.record_failure(compared.map_err(StorageFault::into_read_error))?;
         self.0.record_failure(header::check_read(&self.0.path, offset, out))
     }
 
@@ -427,7 +431,7 @@ mod tests {
         let error = io::Error::from(file.read(BLOCK, &mut two).unwrap_err());
         assert_eq!(error.kind(), io::ErrorKind::InvalidData);
         assert!(error.to_string().starts_with("x.redb, offset 8192, is corrupt"), "{error}");
-        assert_eq!(alarm.get().unwrap().place, Place::Offset(8192));
+        assert_eq!(alarm.get().unwrap().place, FaultLocation::Offset(8192));
         disk.write(2 * BLOCK + 17, &[0]).unwrap();
         file.read(BLOCK, &mut two).unwrap();
     }
@@ -440,7 +444,7 @@ mod tests {
         assert_eq!(all, ScrubbedBlocks { next: Some(4), compared: 1, bytes: 4 * BLOCK });
         assert_eq!(file.scrub(4, 16 * BLOCK_BYTES).unwrap().next, None);
         disk.write(4 * BLOCK - 1, &[8]).unwrap();
-        assert_eq!(file.scrub(0, 16 * BLOCK_BYTES).unwrap_err().place, Place::Offset(3 * BLOCK));
+        assert_eq!(file.scrub(0, 16 * BLOCK_BYTES).unwrap_err().place, FaultLocation::Offset(3 * BLOCK));
     }
 
     #[test]
@@ -449,7 +453,7 @@ mod tests {
         file.write(3 * BLOCK, &[7; BLOCK_BYTES]).unwrap();
         disk.fails.store(true, Ordering::Relaxed);
         let failure = file.scrub(0, 16 * BLOCK_BYTES).unwrap_err();
-        assert!(!failure.is_damage() && failure.place == Place::Offset(0), "{failure:?}");
+        assert!(!failure.is_corruption() && failure.place == FaultLocation::Offset(0), "{failure:?}");
         let sentence = "x.redb, offset 0, cannot be read or written: Input/output error (os error 5)";
         assert_eq!(failure.to_string(), sentence);
         assert_eq!(alarm.get(), Some(&failure));

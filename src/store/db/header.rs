@@ -10,7 +10,7 @@ use std::path::Path;
 
 use twox_hash::XxHash3_128;
 
-use crate::corruption::{Corruption, Kind, Place};
+use crate::corruption::{FaultLocation, Kind, StorageFault};
 
 /// The format that the pinned redb writes, and whose pages `page_checksums` can parse.
 pub(super) const FORMAT_VERSION: u8 = 3;
@@ -36,7 +36,8 @@ pub(super) fn check_read(path: &Path, offset: u64, bytes: &[u8]) -> io::Result<(
     let problem = format!(
         "it has redb's file format {version}, and this build reads only format {FORMAT_VERSION}. Start the version of Aspen that last wrote it"
     );
-    Err(Corruption { kind: Kind::Newer, ..Corruption::new(path, Place::File, problem) }.into_read_error())
+    Err(StorageFault { kind: Kind::Newer, ..StorageFault::new(path, FaultLocation::File, problem) }
+        .into_read_error())
 }
 
 #[cfg(test)]
@@ -67,7 +68,7 @@ mod tests {
     fn refusals(path: &Path, bytes: &[u8]) -> [Kind; 4] {
         fs::write(path, bytes).unwrap();
         let (disk, alarm): (Arc<dyn Disk>, _) = (Arc::new(RealDisk), CorruptionAlarm::default());
-        let kind = |error| Corruption::of_opening(path, Place::File, error).kind;
+        let kind = |error| StorageFault::of_opening(path, FaultLocation::File, error).kind;
         let kinds = [
             kind(open_or_create(&RealDisk, path, 0, |_| Ok(())).unwrap_err()),
             kind(open_checked(&disk, path, 0, &alarm, 0).unwrap_err()),

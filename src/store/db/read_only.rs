@@ -17,7 +17,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use redb::{BackendError, Builder, Database, StorageBackend};
 
 use super::{guarded, header};
-use crate::corruption::{Corruption, Place};
+use crate::corruption::{FaultLocation, StorageFault};
 use crate::disk::{Disk, DiskFile, RealDisk};
 
 const BLOCK_BYTES: u64 = super::checksummed_file::BLOCK_BYTES as u64;
@@ -48,18 +48,18 @@ struct Above {
 ///
 /// # Errors
 /// If the file is corrupt or unreadable. The error has the location.
-pub(crate) fn open(path: &Path) -> Result<Database, Corruption> {
+pub(crate) fn open(path: &Path) -> Result<Database, StorageFault> {
     // Without a cache, the last read is the one that found the corruption.
     open_on(&RealDisk, path, 0)
 }
 
 /// Opens and verifies a database on the given disk, with a page cache, and without changing its file.
-pub(crate) fn open_on(disk: &dyn Disk, path: &Path, cache_bytes: usize) -> Result<Database, Corruption> {
-    let unreadable = |error: io::Error| Corruption::of_io(path, Place::File, &error);
+pub(crate) fn open_on(disk: &dyn Disk, path: &Path, cache_bytes: usize) -> Result<Database, StorageFault> {
+    let unreadable = |error: io::Error| StorageFault::of_io(path, FaultLocation::File, &error);
     let file = disk.open(path).map_err(unreadable)?;
     let length = file.len().map_err(unreadable)?;
     if length == 0 {
-        return Err(Corruption::new(path, Place::File, "the file is empty"));
+        return Err(StorageFault::new(path, FaultLocation::File, "the file is empty"));
     }
     let above = Above { length, visible: length, blocks: BTreeMap::new() };
     let layers =
@@ -71,8 +71,8 @@ pub(crate) fn open_on(disk: &dyn Disk, path: &Path, cache_bytes: usize) -> Resul
         Ok(builder.create_with_backend(overlay.clone())?)
     });
     opened.map_err(|error| {
-        let place = Place::Offset(overlay.0.last_read.load(Ordering::Relaxed));
-        Corruption::of_opening(path, place, error)
+        let place = FaultLocation::Offset(overlay.0.last_read.load(Ordering::Relaxed));
+        StorageFault::of_opening(path, place, error)
     })
 }
 

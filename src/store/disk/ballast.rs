@@ -7,7 +7,7 @@
 //!
 //! # Invariants
 //! - Only the log and a database in use may take the reserve. A copy in progress fails instead.
-//! - The file is created again once `SPARE_ROOM_FREE_FACTOR` times its size is free.
+//! - The file is created again once `EMERGENCY_RESERVE_FREE_FACTOR` times its size is free.
 
 use std::fs::{self, File};
 use std::io::{self, Read, Write};
@@ -24,19 +24,19 @@ use crate::disk;
 
 /// Size of the file whose space is used when other programs have filled the disk. Votes, checkpoints and a
 /// start write some hundred kilobytes.
-const SPARE_ROOM_BYTES: u64 = 4 * 1024 * 1024;
+const EMERGENCY_RESERVE_BYTES: u64 = 4 * 1024 * 1024;
 
 /// Free space that the disk must have for this file to be made, as a multiple of its size.
-const SPARE_ROOM_FREE_FACTOR: u64 = 8;
+const EMERGENCY_RESERVE_FREE_FACTOR: u64 = 8;
 
 /// The file's name in a data directory. Must stay stable.
-pub const SPARE_ROOM_FILE: &str = "spare-room";
+pub const EMERGENCY_RESERVE_FILE: &str = "spare-room";
 
 /// Makes the file, if it is missing and there is plenty of disk space. It must never be the reason for a full
 /// disk.
 pub(super) fn keep(dir: &Path, free_bytes: u64) -> io::Result<()> {
-    let path = dir.join(SPARE_ROOM_FILE);
-    if free_bytes < SPARE_ROOM_BYTES * SPARE_ROOM_FREE_FACTOR
+    let path = dir.join(EMERGENCY_RESERVE_FILE);
+    if free_bytes < EMERGENCY_RESERVE_BYTES * EMERGENCY_RESERVE_FREE_FACTOR
         || path.try_exists()? && !lacks_space(&path).unwrap_or(false)
     {
         return Ok(());
@@ -44,7 +44,7 @@ pub(super) fn keep(dir: &Path, free_bytes: u64) -> io::Result<()> {
     // Random bytes take space even on a file system that compresses or deduplicates, such as ZFS.
     let made = File::create(&path).and_then(|mut file| {
         let mut block = [0_u8; 16 * 1024];
-        for _ in 0..SPARE_ROOM_BYTES / block.len() as u64 {
+        for _ in 0..EMERGENCY_RESERVE_BYTES / block.len() as u64 {
             rand::TryRng::try_fill_bytes(&mut rand::rngs::SysRng, &mut block).map_err(io::Error::other)?;
             file.write_all(&block)?;
         }
@@ -60,7 +60,7 @@ pub(super) fn keep(dir: &Path, free_bytes: u64) -> io::Result<()> {
 /// Whether a crash has left the file short, or it has the zeros that release 0.1.4 wrote, which may take no space.
 fn lacks_space(path: &Path) -> io::Result<bool> {
     let (mut file, mut start) = (File::open(path)?, [0; 16]);
-    if file.metadata()?.len() < SPARE_ROOM_BYTES {
+    if file.metadata()?.len() < EMERGENCY_RESERVE_BYTES {
         return Ok(true);
     }
     file.read_exact(&mut start)?;
@@ -69,12 +69,12 @@ fn lacks_space(path: &Path) -> io::Result<bool> {
 
 /// Deletes the reserve's file. Returns whether there was one.
 pub(super) fn take(dir: &Path) -> bool {
-    let is_taken = fs::remove_file(dir.join(SPARE_ROOM_FILE)).is_ok();
+    let is_taken = fs::remove_file(dir.join(EMERGENCY_RESERVE_FILE)).is_ok();
     if is_taken {
         warn!(
             "the disk of {} is completely full: the node released its emergency reserve of {} to keep running. Free disk space now, or the node will exit on one of the next writes",
             dir.display(),
-            ByteSize(SPARE_ROOM_BYTES)
+            ByteSize(EMERGENCY_RESERVE_BYTES)
         );
     }
     is_taken
@@ -94,7 +94,7 @@ fn fill_holes(path: &Path) {
 
 /// A database file that uses the emergency reserve if a write finds the disk full.
 #[derive(Debug)]
-pub(super) struct SparedFile {
+pub(super) struct ReserveBackedFile {
     file: FileBackend,
     /// A second descriptor, through which the file is freed in steps. It is `None` if the file system reports
     /// no link counts.
@@ -104,7 +104,7 @@ pub(super) struct SparedFile {
     path: PathBuf,
 }
 
-impl SparedFile {
+impl ReserveBackedFile {
     pub(super) fn new(file: File, path: &Path) -> io::Result<Self> {
         let metadata = file.metadata()?;
         let (inode, to_free) =
@@ -114,17 +114,17 @@ impl SparedFile {
     }
 
     fn with_room(&self, write: impl Fn() -> Result<(), BackendError>) -> Result<(), BackendError> {
-        Ok(disk::with_room(|| Ok(write()?), || self.take_spare_room())?)
+        Ok(disk::with_room(|| Ok(write()?), || self.free_emergency_reserve())?)
     }
 
     /// Frees the emergency reserve, if this database is in use. Returns whether any space was freed.
-    fn take_spare_room(&self) -> bool {
+    fn free_emergency_reserve(&self) -> bool {
         let is_in_use = fs::metadata(&self.path).is_ok_and(|found| found.ino() == self.inode);
         is_in_use && take(disk::parent(&self.path))
     }
 }
 
-impl Drop for SparedFile {
+impl Drop for ReserveBackedFile {
     fn drop(&mut self) {
         if let Some(file) = &self.to_free
             && fs::metadata(&self.path).is_ok_and(|found| found.ino() != self.inode)
@@ -143,7 +143,7 @@ fn path_in_use(path: &Path) -> PathBuf {
     }
 }
 
-impl StorageBackend for SparedFile {
+impl StorageBackend for ReserveBackedFile {
     fn len(&self) -> Result<u64, BackendError> {
         self.file.len()
     }
@@ -178,25 +178,26 @@ mod tests {
     #[test]
     fn spare_room_is_made_only_where_there_is_plenty() {
         let dir = tempfile::tempdir().unwrap();
-        let path = dir.path().join(SPARE_ROOM_FILE);
-        let plenty = SPARE_ROOM_BYTES * SPARE_ROOM_FREE_FACTOR;
+        let path = dir.path().join(EMERGENCY_RESERVE_FILE);
+        let plenty = EMERGENCY_RESERVE_BYTES * EMERGENCY_RESERVE_FREE_FACTOR;
         keep(dir.path(), plenty - 1).unwrap();
         assert!(!path.exists());
         keep(dir.path(), plenty).unwrap();
-        assert!(fs::metadata(&path).unwrap().blocks() * 512 >= SPARE_ROOM_BYTES);
+        assert!(fs::metadata(&path).unwrap().blocks() * 512 >= EMERGENCY_RESERVE_BYTES);
     }
 
     #[test]
     fn a_short_reserve_or_one_of_zeros_is_replaced_once_by_one_that_does_not_compress() {
         let dir = tempfile::tempdir().unwrap();
-        let path = dir.path().join(SPARE_ROOM_FILE);
-        for length in [0, SPARE_ROOM_BYTES] {
+        let path = dir.path().join(EMERGENCY_RESERVE_FILE);
+        for length in [0, EMERGENCY_RESERVE_BYTES] {
             File::create(&path).unwrap().set_len(length).unwrap();
             keep(dir.path(), u64::MAX).unwrap();
             let reserve = fs::read(&path).unwrap();
             let mut compressed = vec![0; 2 * reserve.len()];
             assert!(
-                lz4_flex::block::compress_into(&reserve, &mut compressed).unwrap() as u64 >= SPARE_ROOM_BYTES
+                lz4_flex::block::compress_into(&reserve, &mut compressed).unwrap() as u64
+                    >= EMERGENCY_RESERVE_BYTES
             );
             keep(dir.path(), u64::MAX).unwrap();
             assert!(fs::read(&path).unwrap() == reserve);
@@ -206,10 +207,10 @@ mod tests {
     #[test]
     fn only_a_database_in_use_takes_the_spare_room() {
         let dir = tempfile::tempdir().unwrap();
-        let (spare, copy) = (dir.path().join(SPARE_ROOM_FILE), dir.path().join("state.redb.shrunk"));
+        let (spare, copy) = (dir.path().join(EMERGENCY_RESERVE_FILE), dir.path().join("state.redb.shrunk"));
         fs::write(&spare, b"room").unwrap();
         fs::write(dir.path().join("state.redb"), b"").unwrap();
-        let file = SparedFile::new(File::create_new(&copy).unwrap(), &copy).unwrap();
+        let file = ReserveBackedFile::new(File::create_new(&copy).unwrap(), &copy).unwrap();
         let full_once = || match spare.exists() {
             true => Err(io::Error::from(io::ErrorKind::StorageFull).into()),
             false => Ok(()),

@@ -16,7 +16,7 @@ use std::sync::{Arc, Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuar
 
 use redb::{BackendError, StorageBackend};
 
-use super::{DirLock, Disk, DiskFile, Room, parent};
+use super::{Capacity, DirLock, Disk, DiskFile, parent};
 
 /// The unit in which files take memory. A gigabyte has few enough blocks to be freed in a millisecond.
 const BLOCK_BYTES: usize = 64 * 1024;
@@ -64,9 +64,9 @@ impl MemoryDisk {
     }
 
     /// Its capacity and its free space.
-    pub fn room(&self) -> Room {
+    pub fn room(&self) -> Capacity {
         let pool = lock(&self.pool);
-        Room {
+        Capacity {
             total_bytes: pool.capacity_bytes,
             free_bytes: pool.capacity_bytes.saturating_sub(pool.used_bytes),
         }
@@ -136,7 +136,7 @@ impl Disk for MemoryDisk {
         Ok(Box::new(()))
     }
 
-    fn forget_cached(&self, _path: &Path, _offset: u64, _length: u64) {}
+    fn evict_cached(&self, _path: &Path, _offset: u64, _length: u64) {}
 
     fn allocated_bytes(&self, path: &Path) -> io::Result<u64> {
         let blocks = self.find(path)?.content().blocks.len();
@@ -148,11 +148,11 @@ impl Disk for MemoryDisk {
     }
 
     /// No emergency reserve is needed, because no other program can fill this disk.
-    fn keep_spare_room(&self, _dir: &Path) -> io::Result<()> {
+    fn allocate_emergency_reserve(&self, _dir: &Path) -> io::Result<()> {
         Ok(())
     }
 
-    fn take_spare_room(&self, _dir: &Path) -> bool {
+    fn free_emergency_reserve(&self, _dir: &Path) -> bool {
         false
     }
 
@@ -283,7 +283,7 @@ impl DiskFile for MemoryFile {
         Ok(())
     }
 
-    fn forget_cached(&self, _offset: u64, _length: u64) {}
+    fn evict_cached(&self, _offset: u64, _length: u64) {}
 }
 
 impl StorageBackend for MemoryFile {
@@ -363,7 +363,7 @@ mod tests {
         let file = disk.create(Path::new("d/1")).unwrap();
         disk.set_capacity(BLOCK);
         file.write_all_at(0, &vec![7; 3 * BLOCK_BYTES]).unwrap();
-        assert_eq!(disk.room(), Room { total_bytes: BLOCK, free_bytes: 0 });
+        assert_eq!(disk.room(), Capacity { total_bytes: BLOCK, free_bytes: 0 });
     }
 
     proptest! {

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use redb::StorageBackend;
 use tracing::warn;
 
-use super::ballast::{self, SparedFile};
+use super::ballast::{self, ReserveBackedFile};
 use super::freeing::free_in_steps;
 use super::{DirLock, Disk, DiskFile};
 use crate::{disk, runtime};
@@ -63,9 +63,9 @@ impl Disk for RealDisk {
         Ok(Box::new(dir))
     }
 
-    fn forget_cached(&self, path: &Path, offset: u64, length: u64) {
+    fn evict_cached(&self, path: &Path, offset: u64, length: u64) {
         if let Ok(file) = File::open(path) {
-            forget_cached(&file, offset, length);
+            evict_cached(&file, offset, length);
         }
     }
 
@@ -90,20 +90,20 @@ impl Disk for RealDisk {
         Ok(if disk.f_blocks == 0 { u64::MAX } else { disk.f_bavail.saturating_mul(disk.f_frsize) })
     }
 
-    fn keep_spare_room(&self, dir: &Path) -> io::Result<()> {
+    fn allocate_emergency_reserve(&self, dir: &Path) -> io::Result<()> {
         ballast::keep(dir, self.free_bytes(dir)?)
     }
 
-    fn take_spare_room(&self, dir: &Path) -> bool {
+    fn free_emergency_reserve(&self, dir: &Path) -> bool {
         ballast::take(dir)
     }
 
     fn create_database(&self, path: &Path) -> io::Result<Box<dyn StorageBackend>> {
-        Ok(Box::new(SparedFile::new(create_new(path)?, path)?))
+        Ok(Box::new(ReserveBackedFile::new(create_new(path)?, path)?))
     }
 
     fn open_database(&self, path: &Path) -> io::Result<Box<dyn StorageBackend>> {
-        Ok(Box::new(SparedFile::new(open_to_write(path)?, path)?))
+        Ok(Box::new(ReserveBackedFile::new(open_to_write(path)?, path)?))
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
@@ -163,7 +163,7 @@ fn sync_file_range(file: &File, range: std::ops::Range<u64>, flags: libc::c_uint
 }
 
 #[cfg_attr(not(target_os = "linux"), expect(unused_variables))]
-fn forget_cached(file: &File, offset: u64, length: u64) {
+fn evict_cached(file: &File, offset: u64, length: u64) {
     // A failure is harmless: the next read only comes from the page cache instead of the disk.
     #[cfg(target_os = "linux")]
     if let Some(length) = std::num::NonZeroU64::new(length) {
@@ -202,8 +202,8 @@ impl Drop for OpenFile {
 }
 
 impl DiskFile for OpenFile {
-    fn forget_cached(&self, offset: u64, length: u64) {
-        forget_cached(self.file(), offset, length);
+    fn evict_cached(&self, offset: u64, length: u64) {
+        evict_cached(self.file(), offset, length);
     }
 
     fn len(&self) -> io::Result<u64> {

@@ -1,11 +1,11 @@
 //! Measures how long the disk takes to make a write durable, including syncs that have not finished.
 //!
-//! Syncs run through [`Syncs::time`]. Writes run through [`Syncs::watch`], because a write that grows a file
+//! Syncs run through [`SyncMonitor::time`]. Writes run through [`SyncMonitor::watch`], because a write that grows a file
 //! may sync too. A hanging sync never returns, so its start time is published. Callers must not include their
 //! own work, which would count as the disk's latency.
 //!
 //! Time in which the process did not run (SIGSTOP, a frozen virtual machine) does not count either. It shows
-//! as a gap between two calls of [`Syncs::heartbeat`], and is left out of all durations here.
+//! as a gap between two calls of [`SyncMonitor::heartbeat`], and is left out of all durations here.
 //!
 //! # Invariants
 //! Each file has one writer. So at most one write to it is in progress, and any sync meanwhile is a part of
@@ -57,7 +57,7 @@ impl SyncedFile {
 
 /// The syncs of one data directory.
 #[derive(Debug)]
-pub struct Syncs {
+pub struct SyncMonitor {
     clock: Mutex<RunningClock>,
     /// For each file, when its current write or sync began, or 0 if it is idle.
     since_us: [AtomicU64; 2],
@@ -107,7 +107,7 @@ impl RunningClock {
     }
 }
 
-impl Default for Syncs {
+impl Default for SyncMonitor {
     fn default() -> Self {
         // The counters start at zero, so that the first slow sync shows as an increase.
         SyncedFile::ALL.into_iter().for_each(|file| count_slow(file, 0));
@@ -123,7 +123,7 @@ impl Default for Syncs {
     }
 }
 
-impl Syncs {
+impl SyncMonitor {
     /// Notes that the process runs. The caller repeats this well within `HEARTBEAT_GAP_MAX_MS`, until it calls
     /// [`Self::end_heartbeats`].
     pub fn heartbeat(&self, now: Instant) {
@@ -183,7 +183,7 @@ impl Syncs {
     }
 
     /// The sync that has been in progress for longest, and for how long.
-    pub fn under_way(&self, now: Instant) -> Option<(SyncedFile, Duration)> {
+    pub fn in_progress(&self, now: Instant) -> Option<(SyncedFile, Duration)> {
         let files = SyncedFile::ALL.into_iter();
         let times = files.filter_map(|file| Some((file, self.under_way_to(file, now)?)));
         times.max_by_key(|(_, time)| *time)
@@ -196,7 +196,7 @@ impl Syncs {
 
     /// Whether a sync hangs.
     pub fn hangs(&self, now: Instant) -> bool {
-        self.under_way(now).is_some_and(|(_, time)| time >= stalled())
+        self.in_progress(now).is_some_and(|(_, time)| time >= stalled())
     }
 
     /// Whether a sync hangs, or did not long ago.
@@ -252,14 +252,14 @@ fn stalled() -> Duration {
 
 /// A guard for a write or sync in progress. It also ends the measurement if redb panics on a corrupt file.
 struct InProgress<'a> {
-    syncs: &'a Syncs,
+    syncs: &'a SyncMonitor,
     file: SyncedFile,
     /// Whether this guard started the measurement. It is false for a sync that is nested in a write.
     is_outermost: bool,
 }
 
 impl<'a> InProgress<'a> {
-    fn begin(syncs: &'a Syncs, file: SyncedFile) -> Self {
+    fn begin(syncs: &'a SyncMonitor, file: SyncedFile) -> Self {
         let since_us = &syncs.since_us[file as usize];
         let is_outermost = since_us.load(Ordering::Acquire) == 0;
         if is_outermost {
@@ -287,26 +287,26 @@ mod tests {
 
     #[test]
     fn sync_is_seen_while_it_hangs() {
-        let syncs = Syncs::default();
-        assert_eq!(syncs.under_way(Instant::now()), None);
+        let syncs = SyncMonitor::default();
+        assert_eq!(syncs.in_progress(Instant::now()), None);
         let hanging = InProgress::begin(&syncs, LOG);
         let started = Instant::now();
         let later = |ms| started + Duration::from_millis(ms);
-        let (file, time) = syncs.under_way(later(1_200)).unwrap();
+        let (file, time) = syncs.in_progress(later(1_200)).unwrap();
         assert!(file == LOG && time >= Duration::from_millis(1_200), "{file:?} for {time:?}");
         assert!(!syncs.is_stalled(later(SYNC_STALLED_MS / 2)));
         assert!(syncs.hangs(later(SYNC_STALLED_MS + 10)));
         syncs.time(SyncedFile::State, || {
-            assert_eq!(syncs.under_way(later(2_000)).unwrap().0, LOG, "the one that hangs for longest");
+            assert_eq!(syncs.in_progress(later(2_000)).unwrap().0, LOG, "the one that hangs for longest");
         });
         drop(hanging);
-        assert_eq!(syncs.under_way(later(60_000)), None);
+        assert_eq!(syncs.in_progress(later(60_000)), None);
         assert!(!syncs.is_stalled(later(60_000)), "it took no time after all");
     }
 
     #[test]
     fn disk_counts_as_stalled_for_a_while_after_it_came_back() {
-        let syncs = Syncs::default();
+        let syncs = SyncMonitor::default();
         let ended = Instant::now();
         syncs.finish(LOG, Duration::from_millis(SYNC_STALLED_MS), ended);
         let cool_down = Duration::from_millis(DISK_COOL_DOWN_MS);
@@ -317,7 +317,7 @@ mod tests {
 
     #[test]
     fn pause_of_the_process_is_not_counted_and_a_hang_after_it_is() {
-        let syncs = Syncs::default();
+        let syncs = SyncMonitor::default();
         let _sync = InProgress::begin(&syncs, LOG);
         let paused = Instant::now();
         syncs.heartbeat(paused);
@@ -335,18 +335,18 @@ mod tests {
 
     #[test]
     fn sync_within_a_write_counts_from_the_start_of_the_write_and_does_not_end_it() {
-        let syncs = Syncs::default();
+        let syncs = SyncMonitor::default();
         syncs.watch(LOG, || {
             let began = syncs.since_us[LOG as usize].load(Ordering::Acquire);
             syncs.time(LOG, || assert_eq!(syncs.since_us[LOG as usize].load(Ordering::Acquire), began));
             assert_eq!(syncs.since_us[LOG as usize].load(Ordering::Acquire), began, "more may follow");
         });
-        assert_eq!(syncs.under_way(Instant::now()), None);
+        assert_eq!(syncs.in_progress(Instant::now()), None);
     }
 
     #[test]
     fn several_slow_syncs_in_one_write_are_no_stall() {
-        let syncs = Syncs::default();
+        let syncs = SyncMonitor::default();
         let _write = InProgress::begin(&syncs, LOG);
         let began = Instant::now();
         let after = |count| began + Duration::from_secs(2) * count;
@@ -357,7 +357,7 @@ mod tests {
 
     #[test]
     fn the_average_leaves_out_the_syncs_that_began_a_segment() {
-        let syncs = Syncs::default();
+        let syncs = SyncMonitor::default();
         let _write = InProgress::begin(&syncs, LOG);
         syncs.time(LOG, || {
             syncs.clock().running += Duration::from_secs(3_600);
@@ -368,11 +368,11 @@ mod tests {
 
     #[test]
     fn sync_that_panics_is_over() {
-        let syncs = Syncs::default();
+        let syncs = SyncMonitor::default();
         let panicked = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
             syncs.time(LOG, || panic!("a damaged file, for a test"));
         }));
         assert!(panicked.is_err());
-        assert_eq!(syncs.under_way(Instant::now() + Duration::from_secs(9)), None);
+        assert_eq!(syncs.in_progress(Instant::now() + Duration::from_secs(9)), None);
     }
 }

@@ -6,21 +6,21 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use super::fsync_monitor::Syncs;
+use super::fsync_monitor::SyncMonitor;
 
 /// Pause between two checks of the flushed index. It is a little shorter than an fsync.
 pub(crate) const FLUSH_POLL_INTERVAL_MS: u64 = 1;
 
 /// The watermarks of the log and the state. Each is stored as its index plus one, so that 0 means none.
 #[derive(Debug, Default)]
-pub struct Progress {
+pub struct Watermarks {
     flushed: AtomicU64,
-    durable: AtomicU64,
-    saves: AtomicU64,
-    syncs: Syncs,
+    checkpointed: AtomicU64,
+    checkpoints: AtomicU64,
+    syncs: SyncMonitor,
 }
 
-impl Progress {
+impl Watermarks {
     /// Records that the log is on disk up to and including `index`. A truncation lowers the index.
     pub fn set_flushed(&self, index: Option<u64>) {
         self.flushed.store(count(index), Ordering::Release);
@@ -32,28 +32,28 @@ impl Progress {
     }
 
     /// Records that the state on disk includes all entries up to and including `index`.
-    pub fn set_durable(&self, index: Option<u64>) {
-        self.durable.store(count(index), Ordering::Release);
+    pub fn set_checkpointed(&self, index: Option<u64>) {
+        self.checkpointed.store(count(index), Ordering::Release);
     }
 
     /// Counts a completed checkpoint, for the accounting of disk space.
-    pub fn count_save(&self) {
-        self.saves.fetch_add(1, Ordering::AcqRel);
+    pub fn count_checkpoint(&self) {
+        self.checkpoints.fetch_add(1, Ordering::AcqRel);
     }
 
     /// The number of completed checkpoints.
-    pub fn saves(&self) -> u64 {
-        self.saves.load(Ordering::Acquire)
+    pub fn checkpoints(&self) -> u64 {
+        self.checkpoints.load(Ordering::Acquire)
     }
 
     /// The monitor of the syncs of the log and the state.
-    pub fn syncs(&self) -> &Syncs {
+    pub fn syncs(&self) -> &SyncMonitor {
         &self.syncs
     }
 
     /// Last index in the durable state.
-    pub fn durable(&self) -> Option<u64> {
-        self.durable.load(Ordering::Acquire).checked_sub(1)
+    pub fn checkpointed(&self) -> Option<u64> {
+        self.checkpointed.load(Ordering::Acquire).checked_sub(1)
     }
 }
 

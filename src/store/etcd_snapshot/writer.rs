@@ -12,7 +12,7 @@ use prost::Message;
 use super::bolt::Meta;
 use super::bolt::writer::{Database, Tree};
 use super::buckets::{self, ChangeKey, Lease};
-use crate::mvcc::encoding::{self, Change};
+use crate::mvcc::encoding::{self, ChangeId};
 use crate::mvcc::head::{Head, Revisions};
 use crate::mvcc::table::Table;
 use crate::mvcc::tables::Tables;
@@ -95,7 +95,7 @@ impl Export {
 fn write_changes(tables: &Tables, tree: &mut Tree<'_, impl Write>, last: &mut Revision) -> io::Result<()> {
     for row in tables.all_rows(Table::Changes)? {
         let (key, sealed) = row?;
-        let Change { revision, sub } = Change::from_key(&key)?;
+        let ChangeId { revision, sub } = ChangeId::from_key(&key)?;
         let (changed, value) = open_change(&key, &sealed)?;
         let kv = match changed.live {
             Some(live) => read::key_value(changed.key, live, value.to_bytes(&sealed)?),
@@ -136,7 +136,8 @@ fn write_compaction(
 fn write_leases(tables: &Tables, tree: &mut Tree<'_, impl Write>) -> io::Result<()> {
     tables.all_rows(Table::Leases)?.try_for_each(|row| {
         let (key, sealed) = row?;
-        let (leases::Lease { ttl_s, is_ending }, _) = encoding::unseal_open(Table::Leases, &key, &sealed)?;
+        let (leases::Lease { ttl_s, is_ending }, _) =
+            encoding::verify_and_decode(Table::Leases, &key, &sealed)?;
         // A revoked lease that still has keys is exported too, because those keys would otherwise never
         // expire.
         let ttl_s = if is_ending { 1 } else { ttl_s.cast_signed() };

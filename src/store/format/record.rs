@@ -22,17 +22,17 @@ const HEADER_BYTES: usize = 5;
 
 /// A record that cannot be trusted.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("the stored {what} {} {problem}", if problem.is_damage() { "is corrupt:" } else { "cannot be read:" })]
-pub struct SealError {
+#[error("the stored {what} {} {problem}", if problem.is_corruption() { "is corrupt:" } else { "cannot be read:" })]
+pub struct DecodeRecordError {
     /// Which record it is.
     pub what: String,
     /// What is wrong with it.
-    pub problem: SealProblem,
+    pub problem: DecodeProblem,
 }
 
 /// What is wrong with a record.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum SealProblem {
+pub enum DecodeProblem {
     /// The record is shorter than a header.
     #[error("it has only {0} bytes, which is shorter than a record header")]
     TooShort(usize),
@@ -60,22 +60,22 @@ pub enum SealProblem {
     Misplaced(String),
 }
 
-impl SealProblem {
+impl DecodeProblem {
     /// Whether the bytes are not those that were written.
-    pub fn is_damage(&self) -> bool {
+    pub fn is_corruption(&self) -> bool {
         !matches!(self, Self::Newer(_))
     }
 }
 
 /// Encodes and seals a value.
-pub fn seal<T: Serialize>(value: &T) -> Vec<u8> {
+pub fn encode_checksummed<T: Serialize>(value: &T) -> Vec<u8> {
     let mut record = Vec::new();
-    seal_into(&mut record, value);
+    encode_checksummed_into(&mut record, value);
     record
 }
 
 /// Encodes and seals a value into a buffer, which is cleared first. One buffer serves many records.
-pub fn seal_into<T: Serialize>(buffer: &mut Vec<u8>, value: &T) {
+pub fn encode_checksummed_into<T: Serialize>(buffer: &mut Vec<u8>, value: &T) {
     let mut record = std::mem::take(buffer);
     record.clear();
     record.extend_from_slice(&[VERSION, 0, 0, 0, 0]);
@@ -89,14 +89,17 @@ pub fn seal_into<T: Serialize>(buffer: &mut Vec<u8>, value: &T) {
 /// Checks a record and decodes it. `what` names it in the error.
 ///
 /// # Errors
-/// The record is not, byte for byte, one that [`seal`] made for a `T`.
-pub fn unseal<T: DeserializeOwned>(what: impl fmt::Display, record: &[u8]) -> Result<T, SealError> {
-    open(record).map_err(|problem| SealError { what: what.to_string(), problem })
+/// The record is not, byte for byte, one that [`encode_checksummed`] made for a `T`.
+pub fn verify_and_decode<T: DeserializeOwned>(
+    what: impl fmt::Display,
+    record: &[u8],
+) -> Result<T, DecodeRecordError> {
+    open(record).map_err(|problem| DecodeRecordError { what: what.to_string(), problem })
 }
 
-fn open<T: DeserializeOwned>(record: &[u8]) -> Result<T, SealProblem> {
+fn open<T: DeserializeOwned>(record: &[u8]) -> Result<T, DecodeProblem> {
     let Some((header, payload)) = record.split_first_chunk::<HEADER_BYTES>() else {
-        return Err(SealProblem::TooShort(record.len()));
+        return Err(DecodeProblem::TooShort(record.len()));
     };
     let [version, expected @ ..] = *header;
     let expected = u32::from_le_bytes(expected);
@@ -104,27 +107,27 @@ fn open<T: DeserializeOwned>(record: &[u8]) -> Result<T, SealProblem> {
     if version != VERSION {
         // A flipped bit can also raise the version, but then the checksum does not match.
         let is_newer = version > VERSION && actual == expected;
-        return Err(if is_newer { SealProblem::Newer(version) } else { SealProblem::Version(version) });
+        return Err(if is_newer { DecodeProblem::Newer(version) } else { DecodeProblem::Version(version) });
     }
     if actual != expected {
-        return Err(SealProblem::Checksum { expected, actual });
+        return Err(DecodeProblem::Checksum { expected, actual });
     }
     decode(payload)
 }
 
 /// Decodes a verified payload. It must be a `T` without trailing bytes.
-pub(crate) fn decode<T: DeserializeOwned>(payload: &[u8]) -> Result<T, SealProblem> {
+pub(crate) fn decode<T: DeserializeOwned>(payload: &[u8]) -> Result<T, DecodeProblem> {
     match postcard::take_from_bytes(payload) {
         Ok((value, [])) => Ok(value),
-        Ok((_, rest)) => Err(SealProblem::Payload(format!("{} trailing bytes", rest.len()))),
-        Err(error) => Err(SealProblem::Payload(error.to_string())),
+        Ok((_, rest)) => Err(DecodeProblem::Payload(format!("{} trailing bytes", rest.len()))),
+        Err(error) => Err(DecodeProblem::Payload(error.to_string())),
     }
 }
 
 /// A record as an Aspen of the next version may write it.
 #[cfg(test)]
-pub(crate) fn seal_newer<T: Serialize>(value: &T) -> Vec<u8> {
-    let mut record = seal(value);
+pub(crate) fn encode_newer<T: Serialize>(value: &T) -> Vec<u8> {
+    let mut record = encode_checksummed(value);
     record[0] = VERSION + 1;
     let checksum = checksum(record[0], &record[HEADER_BYTES..]);
     record[1..HEADER_BYTES].copy_from_slice(&checksum.to_le_bytes());
@@ -182,32 +185,32 @@ mod tests {
         #[test]
         fn an_entry_comes_back_as_it_was_sealed(log_id in any_log_id(), payload in any_payload()) {
             let entry = Entry { log_id, payload };
-            let back: Entry = unseal("log entry", &seal(&entry)).unwrap();
+            let back: Entry = verify_and_decode("log entry", &encode_checksummed(&entry)).unwrap();
             prop_assert_eq!(back, entry);
         }
 
         #[test]
         fn votes_and_log_ids_come_back(log_id in any_log_id(), committed in any::<bool>()) {
-            prop_assert_eq!(unseal::<LogId>("committed id", &seal(&log_id)).unwrap(), log_id);
+            prop_assert_eq!(verify_and_decode::<LogId>("committed id", &encode_checksummed(&log_id)).unwrap(), log_id);
             let vote = Vote { committed, ..Vote::new(log_id.index, NodeId(7)) };
-            prop_assert_eq!(unseal::<Vote>("vote", &seal(&vote)).unwrap(), vote);
+            prop_assert_eq!(verify_and_decode::<Vote>("vote", &encode_checksummed(&vote)).unwrap(), vote);
         }
 
         #[test]
         fn any_flipped_bit_is_noticed(payload in any_payload(), at in any::<prop::sample::Index>(), bit in 0..8u8) {
             let entry = Entry { log_id: log_id::<TypeConfig>(3, NodeId(1), 7), payload };
-            let mut record = seal(&entry);
+            let mut record = encode_checksummed(&entry);
             let at = at.index(record.len());
             record[at] ^= 1 << bit;
-            prop_assert!(unseal::<Entry>("log entry 7", &record).is_err());
+            prop_assert!(verify_and_decode::<Entry>("log entry 7", &record).is_err());
         }
     }
 
     #[test]
     fn the_error_names_what_was_read_and_what_is_wrong() {
-        let mut record = seal(&7_u64);
+        let mut record = encode_checksummed(&7_u64);
         *record.last_mut().unwrap() ^= 1;
-        let text = unseal::<u64>("log entry 7", &record).unwrap_err().to_string();
+        let text = verify_and_decode::<u64>("log entry 7", &record).unwrap_err().to_string();
         assert!(
             text.contains("log entry 7") && text.contains("is corrupt") && text.contains("checksum"),
             "{text}"
@@ -216,19 +219,25 @@ mod tests {
 
     #[test]
     fn a_record_of_a_newer_version_is_told_from_a_damaged_one() {
-        let mut record = seal(&7_u64);
+        let mut record = encode_checksummed(&7_u64);
         record[0] = VERSION + 1;
-        assert_eq!(unseal::<u64>("x", &record).unwrap_err().problem, SealProblem::Version(VERSION + 1));
-        let text = unseal::<u64>("vote", &seal_newer(&7_u64)).unwrap_err().to_string();
+        assert_eq!(
+            verify_and_decode::<u64>("x", &record).unwrap_err().problem,
+            DecodeProblem::Version(VERSION + 1)
+        );
+        let text = verify_and_decode::<u64>("vote", &encode_newer(&7_u64)).unwrap_err().to_string();
         assert!(text.contains("vote cannot be read: it was written by a newer Aspen"), "{text}");
         assert!(!text.contains("corrupt"), "{text}");
     }
 
     #[test]
     fn short_long_and_foreign_records_are_refused() {
-        assert_eq!(unseal::<u64>("x", &[1, 2]).unwrap_err().problem, SealProblem::TooShort(2));
-        assert_eq!(unseal::<u64>("x", &[9; 20]).unwrap_err().problem, SealProblem::Version(9));
-        let too_long = seal(&(1_u64, 2_u64));
-        assert!(matches!(unseal::<u64>("x", &too_long).unwrap_err().problem, SealProblem::Payload(_)));
+        assert_eq!(verify_and_decode::<u64>("x", &[1, 2]).unwrap_err().problem, DecodeProblem::TooShort(2));
+        assert_eq!(verify_and_decode::<u64>("x", &[9; 20]).unwrap_err().problem, DecodeProblem::Version(9));
+        let too_long = encode_checksummed(&(1_u64, 2_u64));
+        assert!(matches!(
+            verify_and_decode::<u64>("x", &too_long).unwrap_err().problem,
+            DecodeProblem::Payload(_)
+        ));
     }
 }

@@ -17,7 +17,7 @@ use super::store::Store;
 use super::{Seeds, a_cluster, comes_back, decoded, log_id};
 use crate::format::record;
 use crate::mvcc::admissions::{Departure, FormerMember, IssuedTicket};
-use crate::mvcc::encoding::{self, Change, Changed, Live, decode_request, encode_request};
+use crate::mvcc::encoding::{self, ChangeHeader, ChangeId, KeyMeta, decode_request, encode_request};
 use crate::mvcc::head::{Restored, Restoring, Revisions, SessionTotals};
 use crate::mvcc::sessions::{Answer, SessionRow};
 use crate::mvcc::table::Table;
@@ -38,8 +38,8 @@ pub fn records(input: &[u8]) -> bool {
         5 => sealed::<ClusterId>(record),
         6 => sealed::<Vec<(NodeId, NodeInfo)>>(record),
         7 => sealed::<Founding>(record),
-        8 => in_state::<Live>(Table::Keys, record),
-        9 => in_state::<Change>(Table::Tombstones, record),
+        8 => in_state::<KeyMeta>(Table::Keys, record),
+        9 => in_state::<ChangeId>(Table::Tombstones, record),
         10 => changed(record),
         11 => in_state::<SessionRow>(Table::Sessions, record),
         12 => in_state::<Answer>(Table::Sessions, record),
@@ -92,9 +92,10 @@ fn log_write(write: &[u8]) -> bool {
 
 fn sealed<T: Serialize + DeserializeOwned>(record: &[u8]) -> bool {
     const HEADER_BYTES: usize = 5;
-    let taken = record::unseal::<T>("record", record);
+    let taken = record::verify_and_decode::<T>("record", record);
     if let Ok(value) = &taken {
-        record::unseal::<T>("record", &record::seal(value)).expect("what was sealed can be opened");
+        record::verify_and_decode::<T>("record", &record::encode_checksummed(value))
+            .expect("what was sealed can be opened");
         comes_back(value);
     }
     if let Some(payload) = record.get(HEADER_BYTES..) {
@@ -105,42 +106,43 @@ fn sealed<T: Serialize + DeserializeOwned>(record: &[u8]) -> bool {
 
 fn in_state<H: Serialize + DeserializeOwned>(table: Table, record: &[u8]) -> bool {
     const KEY: &[u8] = b"key";
-    let mended = encoding::seal(table, KEY, &(), record.get(4..).unwrap_or_default());
+    let mended = encoding::encode_checksummed(table, KEY, &(), record.get(4..).unwrap_or_default());
     for sealed in [record, &mended] {
-        if let Ok((header, tail)) = encoding::unseal_open::<H>(table, KEY, sealed) {
-            let again = encoding::seal(table, KEY, &header, tail);
-            let (_, tail_again) = encoding::unseal_open::<H>(table, KEY, &again).expect("it was sealed");
+        if let Ok((header, tail)) = encoding::verify_and_decode::<H>(table, KEY, sealed) {
+            let again = encoding::encode_checksummed(table, KEY, &header, tail);
+            let (_, tail_again) =
+                encoding::verify_and_decode::<H>(table, KEY, &again).expect("it was sealed");
             assert_eq!(tail, tail_again, "a record changes on its way");
             comes_back(&header);
         }
     }
-    encoding::unseal_open::<H>(table, KEY, record).is_ok()
+    encoding::verify_and_decode::<H>(table, KEY, record).is_ok()
 }
 
 /// Like `in_state`, for a change's header, which borrows from its record.
 fn changed(record: &[u8]) -> bool {
     const TABLE: Table = Table::Changes;
-    let key = Change { revision: Revision(5), sub: 1 }.to_key();
-    let mended = encoding::seal(TABLE, &key, &(), record.get(4..).unwrap_or_default());
-    let Ok((header, value)) = encoding::unseal_open::<Changed<'_>>(TABLE, &key, &mended) else {
+    let key = ChangeId { revision: Revision(5), sub: 1 }.to_key();
+    let mended = encoding::encode_checksummed(TABLE, &key, &(), record.get(4..).unwrap_or_default());
+    let Ok((header, value)) = encoding::verify_and_decode::<ChangeHeader<'_>>(TABLE, &key, &mended) else {
         return false;
     };
-    let again = encoding::seal(TABLE, &key, &header, value);
-    let again = encoding::unseal_open::<Changed<'_>>(TABLE, &key, &again).expect("it was sealed");
+    let again = encoding::encode_checksummed(TABLE, &key, &header, value);
+    let again = encoding::verify_and_decode::<ChangeHeader<'_>>(TABLE, &key, &again).expect("it was sealed");
     assert_eq!(again, (header, value), "a record changes on its way");
     true
 }
 
 pub fn record_seeds() -> Seeds {
     fn sealed(kind: u8, value: &impl Serialize) -> Vec<u8> {
-        [&[kind][..], &record::seal(value)].concat()
+        [&[kind][..], &record::encode_checksummed(value)].concat()
     }
     fn in_state(kind: u8, table: Table, header: &(impl Serialize + Debug), tail: &[u8]) -> Vec<u8> {
-        [&[kind][..], &encoding::seal(table, b"key", header, tail)].concat()
+        [&[kind][..], &encoding::encode_checksummed(table, b"key", header, tail)].concat()
     }
     let session = Session::of(Uuid::from_u128(7), 3, Revision(2));
-    let change = Change { revision: Revision(5), sub: 1 };
-    let live = Live { create_revision: Revision(2), changed: change, version: 3, lease: 0 };
+    let change = ChangeId { revision: Revision(5), sub: 1 };
+    let live = KeyMeta { create_revision: Revision(2), changed: change, version: 3, lease: 0 };
     let info = NodeInfo {
         public_key: PublicKey([3; 32]),
         addresses: vec!["192.0.2.1:4601".parse().expect("an address")],
@@ -178,7 +180,7 @@ pub fn record_seeds() -> Seeds {
     };
     let entry = Entry::new(log_id(7), EntryPayload::Normal(proposal.clone()));
     let log_write = wal::write_of(&entry, &Vote::new_committed(3, NodeId(2)), log_id(5));
-    let changed = Changed {
+    let changed = ChangeHeader {
         key: b"key",
         live: Some(live),
         is_compressed: false,

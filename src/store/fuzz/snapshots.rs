@@ -102,7 +102,7 @@ fn mend_state_rows(chunk: &mut Vec<u8>) -> u64 {
         };
         let sealed = match value.split_first_chunk::<4>() {
             Some((_, content)) if table != Table::SessionOrder => {
-                encoding::seal(table.sealed_for(), key, &(), content)
+                encoding::encode_checksummed(table.sealed_for(), key, &(), content)
             }
             _ => value.to_vec(),
         };

@@ -8,7 +8,7 @@ use openraft::testing::log_id;
 use super::Relation::{Contains, Lacks, Twin};
 use super::*;
 use crate::disk::SimulatedDisk;
-use crate::durability::watermarks::Progress;
+use crate::durability::watermarks::Watermarks;
 use crate::mvcc::encoding::encode_request;
 use crate::state::{StateMachine, store};
 use crate::types::{Entry, TypeConfig};
@@ -21,7 +21,7 @@ fn id(term: u64, index: u64) -> LogId {
 struct Node {
     log: DiskLog,
     state: StateMachine,
-    history: History,
+    history: LogLineage,
 }
 
 impl Node {
@@ -35,14 +35,14 @@ impl Node {
             payload: if value.is_empty() { EntryPayload::Blank } else { request(Request::put("k", value)) },
         });
         let entries: Vec<Entry> = [first].into_iter().chain(rest).collect();
-        let (dir, progress) = (Path::new("/data/log"), Arc::new(Progress::default()));
+        let (dir, watermarks) = (Path::new("/data/log"), Arc::new(Watermarks::default()));
         let mut log =
-            DiskLog::open_on(SimulatedDisk::new("/data", 0).mount(), dir, progress.clone()).unwrap();
-        let mut state = store::in_memory(progress);
+            DiskLog::open_on(SimulatedDisk::new("/data", 0).mount(), dir, watermarks.clone()).unwrap();
+        let mut state = store::in_memory(watermarks);
         log.blocking_append(entries.clone()).await.unwrap();
         let applied = entries.into_iter().take(applied_count + 1).map(|entry| Ok((entry, None)));
         state.apply(futures::stream::iter(applied)).await.unwrap();
-        Self { history: History::new(log.reader(), state.reader()), log, state }
+        Self { history: LogLineage::new(log.reader(), state.reader()), log, state }
     }
 
     async fn new(puts: &[(u64, &'static str)], applied_count: usize) -> Self {
@@ -58,7 +58,7 @@ impl Node {
     }
 
     async fn purge(&mut self, to: LogId) {
-        assert!(self.state.reader().save().unwrap());
+        assert!(self.state.reader().checkpoint().unwrap());
         self.log.purge(to).await.unwrap();
     }
 }

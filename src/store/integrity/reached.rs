@@ -4,11 +4,11 @@ use std::io;
 
 use openraft::storage::RaftStateMachine;
 
-use crate::metadata::rollback::Reached;
+use crate::metadata::rollback::DurablePosition;
 use crate::state::StateMachine;
 use crate::wal::DiskLog;
 
-impl Reached {
+impl DurablePosition {
     /// The durable position at which a node stopped. If it stopped right after installing a snapshot, the
     /// state is ahead of the log.
     ///

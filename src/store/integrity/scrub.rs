@@ -18,8 +18,8 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use metrics::{counter, gauge};
 
-use crate::background::throttle::Pace;
-use crate::corruption::Corruption;
+use crate::background::throttle::Throttle;
+use crate::corruption::StorageFault;
 use crate::disk_space::Space;
 use crate::limits::SCRUB_STEP_MAX_BYTES;
 use crate::mvcc::table::Table;
@@ -43,7 +43,7 @@ pub struct Pass {
     stage: Stage,
     started: Instant,
     tally: Tally,
-    pace: Pace,
+    throttle: Throttle,
 }
 
 /// The amounts that a pass has verified.
@@ -80,7 +80,7 @@ impl Scrubber {
     }
 
     /// Waits until a read, a write or a pass finds corruption or a disk failure.
-    pub async fn damage(&self) -> Corruption {
+    pub async fn damage(&self) -> StorageFault {
         tokio::select! {
             damage = self.log.alarm().raised() => damage,
             damage = self.state.alarm().raised() => damage,
@@ -93,7 +93,7 @@ impl Scrubber {
             stage: Stage::Log { from: ScrubPosition::START },
             started: Instant::now(),
             tally: Tally::default(),
-            pace: self.state.pace().unhurried(),
+            throttle: self.state.throttle().unhurried(),
         }
     }
 
@@ -102,9 +102,9 @@ impl Scrubber {
     ///
     /// # Errors
     /// The first corruption that is found. [`Self::damage`] returns it too.
-    pub fn step(&self, pass: &mut Pass) -> Result<Option<u64>, Corruption> {
+    pub fn step(&self, pass: &mut Pass) -> Result<Option<u64>, StorageFault> {
         let before = pass.tally;
-        pass.pace.begin_step();
+        pass.throttle.begin_step();
         pass.stage = match std::mem::replace(&mut pass.stage, Stage::Done) {
             Stage::Log { from } => {
                 let done = self.log.writes(from)?;
@@ -134,13 +134,13 @@ impl Scrubber {
         };
         counter!("aspen_scrub_records_total").increment(pass.tally.records - before.records);
         counter!("aspen_scrub_bytes_total").increment(pass.tally.bytes - before.bytes);
-        pass.pace.end_step();
+        pass.throttle.end_step();
         Ok(Some(pass.tally.bytes - before.bytes))
     }
 
     fn begin_snapshot(&self, tally: &mut Tally) -> Stage {
         let Some((meta, data)) = self.state.snapshots().current() else { return Stage::Done };
-        data.forget_cached();
+        data.evict_cached();
         match SnapshotCheck::begin(BufReader::new(data.reader())) {
             Ok(check) => Stage::Snapshot(Box::new(CurrentSnapshot { meta, data, check })),
             Err(error) => self.rebuild_corrupt_snapshot(&meta, &data, &error, tally),

@@ -16,9 +16,9 @@ use super::command::{
     Command, Compare, CompareOp, CompareTarget, MemberOp, OpResult, Pair, Txn, TxnOp, WriteOp, WriteReply,
 };
 use super::{history, restore, sessions};
-use crate::apply::{Applier, Failure, Run};
+use crate::apply::{Applier, Failure, WriteContext};
 use crate::mvcc::admissions::VERSION_KEY;
-use crate::mvcc::encoding::{Change, Live};
+use crate::mvcc::encoding::{ChangeId, KeyMeta};
 use crate::mvcc::error::StateError;
 use crate::mvcc::read;
 use crate::mvcc::sessions::Answer;
@@ -68,7 +68,7 @@ fn is_unwritten(applier: &Applier<'_>) -> Result<bool, StateError> {
     Ok(revisions.current == Revision(1)
         && revisions.compacted == Revision(0)
         && sessions.forgotten == Revision(0)
-        && applier.tables.get(Table::Changes, &Change::after(Revision(0)).to_key())?.is_none())
+        && applier.tables.get(Table::Changes, &ChangeId::after(Revision(0)).to_key())?.is_none())
 }
 
 fn run(applier: &mut Applier<'_>, op: &WriteOp) -> Result<Answer, StateError> {
@@ -92,18 +92,18 @@ fn txn(applier: &mut Applier<'_>, txn: &Txn) -> Result<WriteReply, Failure> {
     }
     let mut budget =
         Budget { read_bytes: READ_MAX_BYTES, delete_keys: DELETE_MAX_KEYS, delete_bytes: DELETE_MAX_BYTES };
-    let mut run = Run::new(applier.head.revisions.current, &Request::default());
+    let mut context = WriteContext::new(applier.head.revisions.current, &Request::default());
     let mut results = Vec::new();
     for op in if succeeded { &txn.success } else { &txn.failure } {
         results.push(match op {
             TxnOp::Put { key, value, .. } => {
-                applier.put(&PutRequest::new(key.clone(), value.clone()), &mut run)?;
+                applier.put(&PutRequest::new(key.clone(), value.clone()), &mut context)?;
                 OpResult::Put
             }
             TxnOp::Delete { range } => {
                 let (keys, more) = keys_to_delete(applier.tables, &range.into(), &mut budget)?;
                 for (key, live) in &keys {
-                    applier.delete_key(key, *live, &mut run);
+                    applier.delete_key(key, *live, &mut context);
                 }
                 OpResult::Delete { deleted: keys.len() as u64, more }
             }
@@ -113,15 +113,15 @@ fn txn(applier: &mut Applier<'_>, txn: &Txn) -> Result<WriteReply, Failure> {
             }
         });
     }
-    if run.has_changes() {
-        applier.head.revisions.current = run.next.revision;
+    if context.has_changes() {
+        applier.head.revisions.current = context.next.revision;
     }
     Ok(WriteReply { revision: applier.head.revisions.current, succeeded, results, replayed: false })
 }
 
 fn holds(tables: &Tables, compare: &Compare) -> Result<bool, StateError> {
     let live = read::live(tables, &compare.key)?;
-    let number = |of: fn(Live) -> u64| live.map_or(0, of);
+    let number = |of: fn(KeyMeta) -> u64| live.map_or(0, of);
     let ordering = match (&compare.target, live) {
         (CompareTarget::Value(_), None) => return Ok(compare.op == CompareOp::NotEqual),
         (CompareTarget::Value(operand), Some(live)) => read::value(tables, &compare.key, &live)?.cmp(operand),
@@ -142,7 +142,7 @@ fn keys_to_delete(
     tables: &Tables,
     range: &KeyRange,
     budget: &mut Budget,
-) -> Result<(Vec<(Bytes, Live)>, bool), StateError> {
+) -> Result<(Vec<(Bytes, KeyMeta)>, bool), StateError> {
     let (mut keys, mut more) = (Vec::new(), false);
     read::visit_live(tables, range, |key, live| {
         // That release counted a key's whole row: its checksum, header and value too.
@@ -173,7 +173,7 @@ fn read_page(
         more = kvs.len() as u64 == max_keys || bytes > budget.read_bytes;
         if !more {
             budget.read_bytes -= bytes;
-            let Live { create_revision, changed, version, lease } = live;
+            let KeyMeta { create_revision, changed, version, lease } = live;
             let key = Bytes::copy_from_slice(key);
             kvs.push(Pair { key, value, create_revision, mod_revision: changed.revision, version, lease });
         }

@@ -13,7 +13,7 @@ use aspen_model::{KvError, Revision};
 
 use super::command::WriteReply;
 use crate::apply::{Applier, Failure};
-use crate::mvcc::encoding::{self, Change, Changed, Previous};
+use crate::mvcc::encoding::{self, ChangeHeader, ChangeId, Previous};
 use crate::mvcc::error::StateError;
 use crate::mvcc::head;
 use crate::mvcc::table::Table;
@@ -50,30 +50,33 @@ pub(crate) fn forget_all(applier: &mut Applier<'_>) -> Result<(), StateError> {
     for change in oldest(applier.tables, usize::MAX)? {
         forget(applier, change)?;
     }
-    head::store_purged(applier.tables, Change { revision: applier.head.revisions.compacted, sub: u32::MAX });
+    head::store_purged(
+        applier.tables,
+        ChangeId { revision: applier.head.revisions.compacted, sub: u32::MAX },
+    );
     Ok(())
 }
 
 /// The purge position of a state whose oldest undo record is that of `oldest`.
-pub(crate) fn purge_position(compacted: Revision, oldest: Option<Change>) -> Option<Change> {
+pub(crate) fn purge_position(compacted: Revision, oldest: Option<ChangeId>) -> Option<ChangeId> {
     let inside = oldest.filter(|oldest| oldest.revision == compacted);
     let sub = inside.map_or(u32::MAX, |oldest| oldest.sub.saturating_sub(1));
-    (compacted > Revision(0)).then_some(Change { revision: compacted, sub })
+    (compacted > Revision(0)).then_some(ChangeId { revision: compacted, sub })
 }
 
 /// The first changes that would have an undo record.
-fn oldest(tables: &Tables, max_count: usize) -> Result<Vec<Change>, StateError> {
-    let purged = head::load_purged(tables)?.map(Change::to_key);
+fn oldest(tables: &Tables, max_count: usize) -> Result<Vec<ChangeId>, StateError> {
+    let purged = head::load_purged(tables)?.map(ChangeId::to_key);
     let from = purged.as_ref().map_or(Bound::Unbounded, |purged| Bound::Excluded(&purged[..]));
     let rows = tables.rows(Table::Changes, (from, Bound::Unbounded))?;
-    rows.take(max_count).map(|row| Change::from_key(&row?.0)).collect()
+    rows.take(max_count).map(|row| ChangeId::from_key(&row?.0)).collect()
 }
 
 /// Removes all that the undo record of a change held.
-fn forget(applier: &mut Applier<'_>, change: Change) -> Result<(), StateError> {
+fn forget(applier: &mut Applier<'_>, change: ChangeId) -> Result<(), StateError> {
     let row = change.to_key();
     let sealed = applier.tables.get(Table::Changes, &row)?.expect("only a later change removes this one");
-    let (changed, value): (Changed<'_>, _) = encoding::unseal_open(Table::Changes, &row, &sealed)?;
+    let (changed, value): (ChangeHeader<'_>, _) = encoding::verify_and_decode(Table::Changes, &row, &sealed)?;
     if let Previous::Put(superseded) = changed.previous {
         applier.tables.remove(Table::Changes, &superseded.to_key());
     }
@@ -81,8 +84,12 @@ fn forget(applier: &mut Applier<'_>, change: Change) -> Result<(), StateError> {
         applier.tables.remove(Table::Changes, &row);
         applier.drop_tombstone(changed.key, change)?;
     } else if changed.previous != Previous::None {
-        let first = Changed { previous: Previous::None, ..changed };
-        applier.tables.put(Table::Changes, &row, encoding::seal(Table::Changes, &row, &first, value));
+        let first = ChangeHeader { previous: Previous::None, ..changed };
+        applier.tables.put(
+            Table::Changes,
+            &row,
+            encoding::encode_checksummed(Table::Changes, &row, &first, value),
+        );
     }
     Ok(())
 }

@@ -12,7 +12,7 @@ use crate::apply::{Applier, Failure, with_chunk};
 use crate::backup::BackupRow;
 use crate::format::blocks;
 use crate::format::packed::Value;
-use crate::mvcc::encoding::Change;
+use crate::mvcc::encoding::ChangeId;
 use crate::mvcc::head;
 
 // The limits of a row.
@@ -65,7 +65,7 @@ fn stage_chunk(
         return Err(bad(format!("it has more than {} keys", u32::MAX)).into());
     };
     for (sub, row) in (first..end).zip(&taken) {
-        applier.stage(row, Value::Plain(row.value), Change { revision: restoring.revision, sub });
+        applier.stage(row, Value::Plain(row.value), ChangeId { revision: restoring.revision, sub });
     }
     restoring.last_key = Bytes::copy_from_slice(taken.last().expect("a chunk has rows").key);
     restoring.staged = staged;

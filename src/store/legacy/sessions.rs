@@ -65,7 +65,8 @@ pub(crate) fn old_length(answer: &Answer) -> u64 {
 /// The length of a session's stored answer in the old encoding.
 fn stored_length(tables: &Tables, id: &[u8]) -> Result<u64, StateError> {
     let sealed = tables.get(Table::Sessions, id)?.ok_or_else(|| out_of_order(id))?;
-    let ((_, answer), _): ((SessionRow, Answer), _) = encoding::unseal_open(Table::Sessions, id, &sealed)?;
+    let ((_, answer), _): ((SessionRow, Answer), _) =
+        encoding::verify_and_decode(Table::Sessions, id, &sealed)?;
     Ok(old_length(&answer))
 }
 

@@ -5,10 +5,10 @@ use std::path::{Path, PathBuf};
 use aspen_model::{ClusterId, NodeId, PublicKey};
 
 use super::{FORMAT, PEERS_MAX_COUNT};
-use crate::corruption::{Corruption, Place, what_to_do};
+use crate::corruption::{FaultLocation, StorageFault, what_to_do};
 use crate::db::OpenDatabaseError;
 use crate::disk;
-use crate::format::record::SealError;
+use crate::format::record::DecodeRecordError;
 
 /// Why metadata was refused.
 #[derive(Debug, thiserror::Error)]
@@ -19,13 +19,13 @@ pub enum MetadataError {
     /// A stored value cannot be verified or decoded.
     #[error(
         "{}: {source}{}", path.display(),
-        if source.problem.is_damage() { format!(". {}", what_to_do(disk::parent(path))) } else { String::new() }
+        if source.problem.is_corruption() { format!(". {}", what_to_do(disk::parent(path))) } else { String::new() }
     )]
     Record {
         /// The file.
         path: PathBuf,
         /// What is wrong.
-        source: SealError,
+        source: DecodeRecordError,
     },
     /// A value that every data directory has is not there.
     #[error(
@@ -93,17 +93,17 @@ pub enum MetadataError {
 
 impl MetadataError {
     /// Describes this error as a corruption of the metadata in `file`.
-    pub(crate) fn damage_in(self, file: &Path) -> Corruption {
+    pub(crate) fn damage_in(self, file: &Path) -> StorageFault {
         match self {
             Self::Record { source, .. } => {
-                let place = Place::row("metadata", source.what.as_bytes());
-                Corruption::of_record(file, place, &source.problem)
+                let place = FaultLocation::row("metadata", source.what.as_bytes());
+                StorageFault::of_record(file, place, &source.problem)
             }
             Self::Missing { key, .. } => {
-                Corruption::new(file, Place::row("metadata", key.as_bytes()), "it is missing")
+                StorageFault::new(file, FaultLocation::row("metadata", key.as_bytes()), "it is missing")
             }
-            Self::Database(error) => Corruption::of_opening(file, Place::File, error),
-            other => Corruption::new(file, Place::File, other),
+            Self::Database(error) => StorageFault::of_opening(file, FaultLocation::File, error),
+            other => StorageFault::new(file, FaultLocation::File, other),
         }
     }
 }

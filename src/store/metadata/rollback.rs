@@ -15,14 +15,14 @@ use crate::types::{LogId, Vote};
 
 /// The durable position of a node's log and vote.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Reached {
+pub struct DurablePosition {
     /// An entry of the log, which has all entries before it as well.
     pub log: Option<LogId>,
     /// The last vote.
     pub vote: Option<Vote>,
 }
 
-impl Reached {
+impl DurablePosition {
     /// Returns the current position `now`, but keeps this position's log entry if that entry is further.
     #[must_use]
     pub fn or_further(self, now: Self) -> Self {
@@ -57,7 +57,7 @@ pub struct Process {
     /// The newest cluster version that the process's build supports.
     pub supports: ClusterVersion,
     /// The node's durable position. In another member's record, it is the furthest position that the process has reported.
-    pub reached: Reached,
+    pub reached: DurablePosition,
 }
 
 #[cfg(test)]
@@ -67,8 +67,11 @@ mod tests {
     use super::*;
     use crate::types::TypeConfig;
 
-    fn reached(term: u64, index: u64) -> Reached {
-        Reached { log: Some(openraft::testing::log_id::<TypeConfig>(term, NodeId(1), index)), vote: None }
+    fn reached(term: u64, index: u64) -> DurablePosition {
+        DurablePosition {
+            log: Some(openraft::testing::log_id::<TypeConfig>(term, NodeId(1), index)),
+            vote: None,
+        }
     }
 
     #[test]

@@ -126,7 +126,7 @@ fn tamper(dir: &Path, change: impl FnOnce(&mut Table<'_, &'static str, &'static 
 fn a_newer_format_is_refused_before_anything_else_is_read() {
     let dir = TempDir::new().unwrap();
     tamper(dir.path(), |table| {
-        table.insert(FORMAT_KEY, record::seal(&(FORMAT + 1)).as_slice()).unwrap();
+        table.insert(FORMAT_KEY, record::encode_checksummed(&(FORMAT + 1)).as_slice()).unwrap();
         table.insert(NODE_ID, &b"of the future"[..]).unwrap();
     });
     let text = Metadata::open(dir.path(), None, KEY).unwrap_err().to_string();
@@ -152,7 +152,10 @@ fn a_damaged_or_missing_value_is_refused_by_name() {
 
 /// Whether a value comes back as it was sealed.
 fn comes_back<T: Serialize + DeserializeOwned + PartialEq + Debug>(value: &T) -> Result<(), TestCaseError> {
-    prop_assert_eq!(&record::unseal::<T>("a value", &record::seal(value)).unwrap(), value);
+    prop_assert_eq!(
+        &record::verify_and_decode::<T>("a value", &record::encode_checksummed(value)).unwrap(),
+        value
+    );
     Ok(())
 }
 

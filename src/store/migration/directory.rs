@@ -20,7 +20,7 @@ use super::log::{OLD_LOG_FILE, OldLog, next_index};
 use super::progress::Progress;
 use super::state::OldState;
 use crate::StorageOptions;
-use crate::corruption::{Corruption, Place, panic_as_corruption};
+use crate::corruption::{FaultLocation, StorageFault, panic_as_corruption};
 use crate::db::read_only;
 use crate::disk::METADATA_FILE;
 use crate::disk::{self, Disk};
@@ -81,10 +81,10 @@ pub fn migrate(
 }
 
 /// Reads the metadata of a directory that has files of the old release or of a migration. Returns `None` for all others.
-pub(super) fn stage_of(disk: &dyn Disk, dir: &Path) -> Result<Option<(Stage, Metadata)>, Corruption> {
+pub(super) fn stage_of(disk: &dyn Disk, dir: &Path) -> Result<Option<(Stage, Metadata)>, StorageFault> {
     let exists = |name: &str| {
         let path = dir.join(name);
-        disk.exists(&path).map_err(|error| Corruption::of_io(&path, Place::File, &error))
+        disk.exists(&path).map_err(|error| StorageFault::of_io(&path, FaultLocation::File, &error))
     };
     let (has_old_log, has_new_state) = (exists(OLD_LOG_FILE)?, exists(MIGRATED_STATE_FILE)?);
     if !has_old_log && !has_new_state {
@@ -110,7 +110,7 @@ pub(super) fn state_ahead_of_log(
     dir: &Path,
     state: &OldState,
     log: &OldLog,
-) -> Result<Option<LogId>, Corruption> {
+) -> Result<Option<LogId>, StorageFault> {
     let applied = state.applied()?;
     let (next, first) = (next_index(applied), next_index(log.purged));
     if next < first {
@@ -151,9 +151,9 @@ fn write_new(
     new_log.finish(log.committed.filter(|_| ahead.is_none()))?;
 
     progress.begin("verifying the new state", 0)?;
-    if let Err(mut found) = verify::state::survey_on(&**disk, &path, CACHE_BYTES) {
+    if let Err(mut found) = verify::state::verify_file_on(&**disk, &path, CACHE_BYTES) {
         let found = found.swap_remove(0);
-        return Err(match found.is_damage() {
+        return Err(match found.is_corruption() {
             true => state.corrupt(format!("its rows are inconsistent ({found})")).into(),
             false => MigrationError::Write(io::Error::other(found)),
         });

@@ -4,7 +4,7 @@ use std::error::Error;
 use std::io;
 use std::path::Path;
 
-use crate::corruption::Corruption;
+use crate::corruption::StorageFault;
 use crate::mvcc::error::StateError;
 use crate::{disk, suggest};
 
@@ -25,7 +25,7 @@ pub enum MigrationError {
         "cannot migrate the data of release 0.1.0: {0}. The old data is unchanged. {advice}",
         advice = advice(.0)
     )]
-    Source(Corruption),
+    Source(StorageFault),
     /// The new files do not fit beside the old ones.
     #[error(
         "cannot migrate the data of release 0.1.0: the disk is full. The old data is unchanged. Free about twice \
@@ -49,8 +49,8 @@ pub enum MigrationError {
     Stopped,
 }
 
-impl From<Corruption> for MigrationError {
-    fn from(damage: Corruption) -> Self {
+impl From<StorageFault> for MigrationError {
+    fn from(damage: StorageFault) -> Self {
         Self::Source(damage)
     }
 }
@@ -61,7 +61,7 @@ impl From<io::Error> for MigrationError {
     }
 }
 
-/// Converts an error of the new state. Errors of the old state are [`Corruption`].
+/// Converts an error of the new state. Errors of the old state are [`StorageFault`].
 impl From<StateError> for MigrationError {
     fn from(error: StateError) -> Self {
         match error {
@@ -74,8 +74,8 @@ impl From<StateError> for MigrationError {
     }
 }
 
-fn advice(damage: &Corruption) -> String {
-    if damage.is_damage() {
+fn advice(damage: &StorageFault) -> String {
+    if damage.is_corruption() {
         if_corrupt(disk::parent(&damage.file))
     } else {
         "Check the disk and the file's permissions, then try again".to_owned()

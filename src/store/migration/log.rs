@@ -11,7 +11,7 @@ use serde::de::DeserializeOwned;
 
 use super::error::MigrationError;
 use super::progress::Progress;
-use crate::corruption::{Corruption, Place};
+use crate::corruption::{FaultLocation, StorageFault};
 use crate::db::read_only;
 use crate::disk::Disk;
 use crate::format::record;
@@ -44,7 +44,7 @@ pub(super) struct OldLog {
 }
 
 impl OldLog {
-    pub(super) fn open(disk: &dyn Disk, dir: &Path) -> Result<Self, Corruption> {
+    pub(super) fn open(disk: &dyn Disk, dir: &Path) -> Result<Self, StorageFault> {
         let path = dir.join(OLD_LOG_FILE);
         let database = read_only::open_on(disk, &path, CACHE_BYTES)?;
         let transaction = database.begin_read().map_err(|error| unreadable(&path, error))?;
@@ -63,7 +63,7 @@ impl OldLog {
         Ok(log)
     }
 
-    fn check_facts(&self) -> Result<(), Corruption> {
+    fn check_facts(&self) -> Result<(), StorageFault> {
         if let Some(committed) = self.committed.filter(|committed| Some(*committed) > self.purged)
             && self.id_at(committed.index)? != Some(committed)
         {
@@ -84,7 +84,7 @@ impl OldLog {
     }
 
     /// The id of an entry, or of the last purged one.
-    pub(super) fn id_at(&self, index: u64) -> Result<Option<LogId>, Corruption> {
+    pub(super) fn id_at(&self, index: u64) -> Result<Option<LogId>, StorageFault> {
         if let Some(purged) = self.purged.filter(|purged| purged.index >= index) {
             return Ok((purged.index == index).then_some(purged));
         }
@@ -122,8 +122,8 @@ impl OldLog {
         write(&batch)
     }
 
-    pub(super) fn corrupt(&self, problem: String) -> Corruption {
-        Corruption::new(&self.path, Place::File, problem)
+    pub(super) fn corrupt(&self, problem: String) -> StorageFault {
+        StorageFault::new(&self.path, FaultLocation::File, problem)
     }
 }
 
@@ -136,28 +136,28 @@ fn fact<T: DeserializeOwned>(
     path: &Path,
     facts: &ReadOnlyTable<&'static str, &'static [u8]>,
     name: &'static str,
-) -> Result<Option<T>, Corruption> {
+) -> Result<Option<T>, StorageFault> {
     let Some(record) = facts.get(name).map_err(|error| unreadable(path, error))? else { return Ok(None) };
-    record::unseal(name, record.value())
-        .map(Some)
-        .map_err(|error| Corruption::of_record(path, Place::row("meta", name.as_bytes()), &error.problem))
+    record::verify_and_decode(name, record.value()).map(Some).map_err(|error| {
+        StorageFault::of_record(path, FaultLocation::row("meta", name.as_bytes()), &error.problem)
+    })
 }
 
-fn decode(path: &Path, index: u64, record: &[u8]) -> Result<Entry, Corruption> {
-    let place = || Place::Part(format!("entry {index}"));
-    let entry: Entry = record::unseal("entry", record)
-        .map_err(|error| Corruption::of_record(path, place(), &error.problem))?;
+fn decode(path: &Path, index: u64, record: &[u8]) -> Result<Entry, StorageFault> {
+    let place = || FaultLocation::Part(format!("entry {index}"));
+    let entry: Entry = record::verify_and_decode("entry", record)
+        .map_err(|error| StorageFault::of_record(path, place(), &error.problem))?;
     if entry.log_id.index != index {
-        return Err(Corruption::new(path, place(), format!("it holds entry {}", entry.log_id)));
+        return Err(StorageFault::new(path, place(), format!("it holds entry {}", entry.log_id)));
     }
     match &entry.payload {
         EntryPayload::Normal(proposal) if !matches!(Command::decode(proposal), Ok(Some(_))) => {
-            Err(Corruption::new(path, place(), "it is not a valid command of release 0.1.0"))
+            Err(StorageFault::new(path, place(), "it is not a valid command of release 0.1.0"))
         }
         _ => Ok(entry),
     }
 }
 
-fn unreadable(path: &Path, error: impl Into<redb::Error>) -> Corruption {
-    Corruption::of_database(path, Place::File, &error.into())
+fn unreadable(path: &Path, error: impl Into<redb::Error>) -> StorageFault {
+    StorageFault::of_database(path, FaultLocation::File, &error.into())
 }

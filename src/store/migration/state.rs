@@ -27,14 +27,14 @@ use serde::{Deserialize, Serialize};
 
 use super::error::MigrationError;
 use super::progress::Progress;
-use crate::corruption::{Corruption, Place};
+use crate::corruption::{FaultLocation, StorageFault};
 use crate::db::read_only;
 use crate::disk::Disk;
 use crate::legacy::apply::MIGRATED_VERSION;
 use crate::legacy::command::{Totals, WriteReply};
 use crate::legacy::{history, sessions};
 use crate::mvcc::admissions::VERSION_KEY;
-use crate::mvcc::encoding::{self, Change, Changed, Live, Previous};
+use crate::mvcc::encoding::{self, ChangeHeader, ChangeId, KeyMeta, Previous};
 use crate::mvcc::head::{self, Head, Restoring, Revisions, SessionTotals};
 use crate::mvcc::sessions::{Answer, SessionRow};
 use crate::mvcc::table::Table;
@@ -68,8 +68,8 @@ struct Undo {
 #[derive(Deserialize)]
 enum Before {
     Absent,
-    Live(Live),
-    Deleted(Change),
+    Live(KeyMeta),
+    Deleted(ChangeId),
 }
 
 #[derive(Default, Deserialize)]
@@ -120,15 +120,15 @@ pub(super) struct Converted {
 
 impl OldState {
     /// Opens the state of a data directory. Returns `None` if a later release wrote it.
-    pub(super) fn open(disk: &dyn Disk, dir: &Path) -> Result<Option<Self>, Corruption> {
+    pub(super) fn open(disk: &dyn Disk, dir: &Path) -> Result<Option<Self>, StorageFault> {
         let path = dir.join(STATE_FILE);
         if disk.exists(&path).is_ok_and(|exists| !exists) {
-            return Err(Corruption::new(&path, Place::File, "it is missing"));
+            return Err(StorageFault::new(&path, FaultLocation::File, "it is missing"));
         }
         let database = read_only::open_on(disk, &path, CACHE_BYTES)?;
         let transaction = database
             .begin_read()
-            .map_err(|error| Corruption::of_database(&path, Place::File, &error.into()))?;
+            .map_err(|error| StorageFault::of_database(&path, FaultLocation::File, &error.into()))?;
         let state = Self { path, transaction, _database: database };
         let mut tables = state.transaction.list_tables().map_err(|error| state.unreadable(error))?;
         let is_later = tables.any(|table| table.name() == Table::Keys.name());
@@ -137,7 +137,7 @@ impl OldState {
     }
 
     /// The last log entry in the state.
-    pub(super) fn applied(&self) -> Result<Option<LogId>, Corruption> {
+    pub(super) fn applied(&self) -> Result<Option<LogId>, StorageFault> {
         self.fact(b"applied")
     }
 
@@ -169,28 +169,28 @@ impl OldState {
         Ok(Converted { revision, keys, rows: conversion.rows })
     }
 
-    pub(super) fn corrupt(&self, problem: String) -> Corruption {
-        Corruption::new(&self.path, Place::File, problem)
+    pub(super) fn corrupt(&self, problem: String) -> StorageFault {
+        StorageFault::new(&self.path, FaultLocation::File, problem)
     }
 
-    fn table(&self, table: OldTable) -> Result<ReadOnlyTable<Raw, Raw>, Corruption> {
+    fn table(&self, table: OldTable) -> Result<ReadOnlyTable<Raw, Raw>, StorageFault> {
         self.transaction.open_table(TableDefinition::new(table.0)).map_err(|error| self.unreadable(error))
     }
 
-    pub(super) fn fact<T: Default + DeserializeOwned>(&self, name: &[u8]) -> Result<T, Corruption> {
+    pub(super) fn fact<T: Default + DeserializeOwned>(&self, name: &[u8]) -> Result<T, StorageFault> {
         let Some(sealed) = self.table(META)?.get_owned(name).map_err(|error| self.unreadable(error))? else {
             return Ok(T::default());
         };
-        Ok(self.unseal(META, name, sealed.value())?.0)
+        Ok(self.verify_and_decode(META, name, sealed.value())?.0)
     }
 
     /// Verifies a row, and splits it into its header and the bytes after it.
-    fn unseal<'r, H: DeserializeOwned>(
+    fn verify_and_decode<'r, H: DeserializeOwned>(
         &self,
         table: OldTable,
         key: &[u8],
         sealed: &'r [u8],
-    ) -> Result<(H, &'r [u8]), Corruption> {
+    ) -> Result<(H, &'r [u8]), StorageFault> {
         let start = crc32c::crc32c_append(crc32c::crc32c(&[table.1]), key);
         match sealed.split_first_chunk() {
             Some((stored, content))
@@ -202,12 +202,12 @@ impl OldState {
         }
     }
 
-    fn corrupt_row(&self, table: OldTable, key: &[u8], problem: impl std::fmt::Display) -> Corruption {
-        Corruption::new(&self.path, Place::row(table.0, key), problem)
+    fn corrupt_row(&self, table: OldTable, key: &[u8], problem: impl std::fmt::Display) -> StorageFault {
+        StorageFault::new(&self.path, FaultLocation::row(table.0, key), problem)
     }
 
-    fn unreadable(&self, error: impl Into<redb::Error>) -> Corruption {
-        Corruption::of_database(&self.path, Place::File, &error.into())
+    fn unreadable(&self, error: impl Into<redb::Error>) -> StorageFault {
+        StorageFault::of_database(&self.path, FaultLocation::File, &error.into())
     }
 }
 
@@ -226,12 +226,12 @@ struct Conversion<'c, 'p, 's> {
 impl Conversion<'_, '_, '_> {
     /// Converts live and deleted keys. Returns the number of live ones.
     fn keys(&mut self) -> Result<u64, MigrationError> {
-        let keys = self.each(DATA, "converting keys", |this, key, live: Live, value| {
+        let keys = self.each(DATA, "converting keys", |this, key, live: KeyMeta, value| {
             let live = without_lease(live);
             this.put(Table::Keys, key, &live, &[])?;
             this.change(live.changed, key, Some(live), value)
         })?;
-        self.each(TOMBSTONES, "converting deleted keys", |this, key, deleted: Change, _| {
+        self.each(TOMBSTONES, "converting deleted keys", |this, key, deleted: ChangeId, _| {
             this.put(Table::Tombstones, key, &deleted, &[])?;
             this.change(deleted, key, None, &[])
         })?;
@@ -242,7 +242,7 @@ impl Conversion<'_, '_, '_> {
     fn history(&mut self, compacted: Revision) -> Result<(), MigrationError> {
         let mut oldest = None;
         let records = self.each(HISTORY, "converting the history", |this, row, undo: Undo, value| {
-            let at = Change::from_key(row).map_err(|error| this.old.corrupt_row(HISTORY, row, error))?;
+            let at = ChangeId::from_key(row).map_err(|error| this.old.corrupt_row(HISTORY, row, error))?;
             oldest.get_or_insert(at);
             match undo.before {
                 Before::Absent => Ok(()),
@@ -263,9 +263,9 @@ impl Conversion<'_, '_, '_> {
     /// Writes the row of a change. A deletion that is compacted has none.
     fn change(
         &mut self,
-        at: Change,
+        at: ChangeId,
         key: &[u8],
-        live: Option<Live>,
+        live: Option<KeyMeta>,
         value: &[u8],
     ) -> Result<(), MigrationError> {
         let row = at.to_key();
@@ -273,7 +273,7 @@ impl Conversion<'_, '_, '_> {
             None if live.is_none() => return Ok(()),
             None => Previous::None,
             Some(sealed) => {
-                let (undo, _): (Undo, _) = self.old.unseal(HISTORY, &row, sealed.value())?;
+                let (undo, _): (Undo, _) = self.old.verify_and_decode(HISTORY, &row, sealed.value())?;
                 if undo.key != key {
                     return Err(self.old.corrupt_row(HISTORY, &row, "it belongs to another key").into());
                 }
@@ -285,7 +285,7 @@ impl Conversion<'_, '_, '_> {
                 }
             }
         };
-        self.put(Table::Changes, &row, &Changed { key, live, is_compressed: false, previous }, value)
+        self.put(Table::Changes, &row, &ChangeHeader { key, live, is_compressed: false, previous }, value)
     }
 
     /// The order of use is rebuilt from the sessions, which have checksums.
@@ -319,11 +319,11 @@ impl Conversion<'_, '_, '_> {
             Restoring { id, backup_revision, revision, replace, staged, staged_leases: 0, last_key };
         self.put(Table::Meta, head::RESTORING, &Some(restoring), &[])?;
         let staged =
-            self.each(STAGING, "converting the keys of a restore", |this, key, live: Live, value| {
+            self.each(STAGING, "converting the keys of a restore", |this, key, live: KeyMeta, value| {
                 let live = without_lease(live);
                 this.put(Table::StagedKeys, key, &live, &[])?;
                 let changed =
-                    Changed { key, live: Some(live), is_compressed: false, previous: Previous::None };
+                    ChangeHeader { key, live: Some(live), is_compressed: false, previous: Previous::None };
                 this.put(Table::StagedChanges, &live.changed.to_key(), &changed, value)
             });
         staged.map(drop)
@@ -377,7 +377,7 @@ impl Conversion<'_, '_, '_> {
         self.progress.begin(stage, expected)?;
         for row in rows.iter().map_err(|error| old.unreadable(error))? {
             let (key, sealed) = row.map_err(|error| old.unreadable(error))?;
-            let (header, rest) = old.unseal(table, key.value(), sealed.value())?;
+            let (header, rest) = old.verify_and_decode(table, key.value(), sealed.value())?;
             visit(self, key.value(), header, rest)?;
             found += 1;
             self.progress.advance()?;
@@ -398,11 +398,11 @@ impl Conversion<'_, '_, '_> {
         header: &impl Serialize,
         rest: &[u8],
     ) -> Result<(), MigrationError> {
-        (self.sink)(table, key, encoding::seal(table.sealed_for(), key, header, rest))
+        (self.sink)(table, key, encoding::encode_checksummed(table.sealed_for(), key, header, rest))
     }
 }
 
 /// Clears the lease field, which had no meaning in that release.
-fn without_lease(live: Live) -> Live {
-    Live { lease: 0, ..live }
+fn without_lease(live: KeyMeta) -> KeyMeta {
+    KeyMeta { lease: 0, ..live }
 }

@@ -124,7 +124,7 @@ fn edit_log(dir: &Path, fact: &str, index: u64, end: u64) {
     let database = Database::open(dir.join(OLD_LOG_FILE)).unwrap();
     let transaction = database.begin_write().unwrap();
     let mut facts = transaction.open_table(TableDefinition::<&str, &[u8]>::new("meta")).unwrap();
-    facts.insert(fact, &record::seal(&id)[..]).unwrap();
+    facts.insert(fact, &record::encode_checksummed(&id)[..]).unwrap();
     let mut entries = transaction.open_table(TableDefinition::<u64, &[u8]>::new("log")).unwrap();
     entries.retain(|index, _| index < end).unwrap();
     drop((facts, entries));
@@ -219,7 +219,7 @@ async fn a_power_cut_at_any_operation_loses_nothing() {
         disk.cut_power_at(operation);
         let outcome = run(&disk.mount(), Path::new(DIR));
         assert!(
-            !matches!(&outcome, Err(MigrationError::Source(damage)) if damage.is_damage()),
+            !matches!(&outcome, Err(MigrationError::Source(damage)) if damage.is_corruption()),
             "{outcome:?}"
         );
         disk.clear_due_fault();
@@ -318,7 +318,7 @@ fn corrupt_old_data_is_reported_and_not_migrated() {
         let Err(MigrationError::Source(damage)) = run(&real_disk(), dir.path()) else {
             panic!("fault {number} was not reported")
         };
-        assert!(damage.is_damage() && damage.file.ends_with(name), "fault {number}: {damage}");
+        assert!(damage.is_corruption() && damage.file.ends_with(name), "fault {number}: {damage}");
         assert_eq!(verify(dir.path()).unwrap().damage, [damage]);
         assert!(read() == before, "fault {number}");
     }

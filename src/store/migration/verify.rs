@@ -8,12 +8,12 @@ use super::error::{MigrationError, if_corrupt};
 use super::log::{OLD_LOG_FILE, OldLog};
 use super::progress::Progress;
 use super::state::OldState;
-use crate::corruption::{Corruption, panic_as_corruption};
+use crate::corruption::{StorageFault, panic_as_corruption};
 use crate::disk::{METADATA_FILE, RealDisk};
 use crate::offline::verify::{Outcome, Report, state};
 use crate::state::store::STATE_FILE;
 use crate::wal::LOG_DIR;
-use crate::wal::verify::LogSurvey;
+use crate::wal::verify::VerifiedLog;
 
 const METADATA: &str = "whose directory it is";
 const LOG: &str = "log and votes";
@@ -49,7 +49,7 @@ fn verify_old(dir: &Path, mut report: Report) -> Option<Report> {
             .to_owned(),
     );
 
-    let entries = log.as_ref().map_err(Corruption::clone).and_then(|log| {
+    let entries = log.as_ref().map_err(StorageFault::clone).and_then(|log| {
         reading(&dir.join(OLD_LOG_FILE), || log.copy(&mut progress, |_| Ok(())))?;
         report.committed_index = log.committed.map(|committed| committed.index);
         report.notes.extend(log.last.map(|last| format!("the last log entry is {last}")));
@@ -67,7 +67,7 @@ fn verify_old(dir: &Path, mut report: Report) -> Option<Report> {
         Ok(found.rows)
     });
     record(&mut report, STATE_FILE, STATE, rows);
-    if report.damage.iter().any(Corruption::is_damage) {
+    if report.damage.iter().any(StorageFault::is_corruption) {
         report.notes.push(if_corrupt(dir));
     }
     Some(report)
@@ -77,16 +77,16 @@ fn verify_migrated(dir: &Path, mut report: Report) -> Report {
     report
         .notes
         .push("a migration from release 0.1.0 was interrupted; the next start completes it".to_owned());
-    let first = |mut found: Vec<Corruption>| found.swap_remove(0);
-    let entries = LogSurvey::of(&dir.join(LOG_DIR)).map(|log| log.facts.entries);
+    let first = |mut found: Vec<StorageFault>| found.swap_remove(0);
+    let entries = VerifiedLog::of(&dir.join(LOG_DIR)).map(|log| log.facts.entries);
     record(&mut report, LOG_DIR, LOG, entries.map_err(first));
-    let rows = state::survey(&dir.join(MIGRATED_STATE_FILE)).map(|state| state.records);
+    let rows = state::verify_file(&dir.join(MIGRATED_STATE_FILE)).map(|state| state.records);
     record(&mut report, MIGRATED_STATE_FILE, STATE, rows.map_err(first));
     report
 }
 
 /// Runs a part of the migration that writes nothing.
-fn reading<T>(file: &Path, read: impl FnOnce() -> Result<T, MigrationError>) -> Result<T, Corruption> {
+fn reading<T>(file: &Path, read: impl FnOnce() -> Result<T, MigrationError>) -> Result<T, StorageFault> {
     panic_as_corruption(file, || match read() {
         Ok(found) => Ok(found),
         Err(MigrationError::Source(damage)) => Err(damage),
@@ -94,12 +94,12 @@ fn reading<T>(file: &Path, read: impl FnOnce() -> Result<T, MigrationError>) -> 
     })
 }
 
-fn record(report: &mut Report, name: &str, holds: &'static str, records: Result<u64, Corruption>) {
+fn record(report: &mut Report, name: &str, holds: &'static str, records: Result<u64, StorageFault>) {
     let path = report.data_dir.join(name);
     match records {
         Ok(records) => report.add(&path, holds, records, Outcome::Whole),
         Err(damage) => {
-            let outcome = if damage.is_damage() { Outcome::Damaged } else { Outcome::Unreadable };
+            let outcome = if damage.is_corruption() { Outcome::Damaged } else { Outcome::Unreadable };
             report.damage.push(damage);
             report.add(&path, holds, 0, outcome);
         }

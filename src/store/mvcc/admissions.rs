@@ -114,7 +114,7 @@ pub(crate) fn tickets(tables: &Tables) -> Result<Vec<(Vec<u8>, IssuedTicket)>, S
     let mut tickets = Vec::new();
     for row in tables.rows(Table::Admissions, (Bound::Included(&[TICKET]), Bound::Excluded(&[TICKET + 1])))? {
         let (key, sealed) = row?;
-        tickets.push((key.to_vec(), encoding::unseal_open(Table::Admissions, &key, &sealed)?.0));
+        tickets.push((key.to_vec(), encoding::verify_and_decode(Table::Admissions, &key, &sealed)?.0));
     }
     Ok(tickets)
 }
@@ -158,7 +158,7 @@ pub(crate) fn nodes(tables: &Tables) -> Result<Vec<(NodeId, Admitted)>, StateErr
     let mut nodes = Vec::new();
     for row in tables.rows(Table::Admissions, (Bound::Included(&[NODE]), Bound::Excluded(&[NODE + 1])))? {
         let (key, sealed) = row?;
-        let (admitted, _) = encoding::unseal_open(Table::Admissions, &key, &sealed)?;
+        let (admitted, _) = encoding::verify_and_decode(Table::Admissions, &key, &sealed)?;
         nodes.push((node_id(&key)?, admitted));
     }
     Ok(nodes)
@@ -169,7 +169,7 @@ pub(crate) fn former_members(tables: &Tables) -> Result<Vec<(PublicKey, FormerMe
     let mut former = Vec::new();
     for row in tables.rows(Table::Admissions, (Bound::Included(&[FORMER]), Bound::Excluded(&[FORMER + 1])))? {
         let (key, sealed) = row?;
-        let (member, _) = encoding::unseal_open::<FormerMember>(Table::Admissions, &key, &sealed)?;
+        let (member, _) = encoding::verify_and_decode::<FormerMember>(Table::Admissions, &key, &sealed)?;
         former.push((public_key(&key)?, member));
     }
     former.sort_by_key(|(public_key, member)| (member.removed_at, *public_key));
@@ -183,7 +183,7 @@ pub(crate) fn departures(tables: &Tables) -> Result<BTreeMap<NodeId, Option<Node
         tables.rows(Table::Admissions, (Bound::Included(&[DEPARTURE]), Bound::Excluded(&[DEPARTURE + 1])))?
     {
         let (key, sealed) = row?;
-        let (Departure { successor }, _) = encoding::unseal_open(Table::Admissions, &key, &sealed)?;
+        let (Departure { successor }, _) = encoding::verify_and_decode(Table::Admissions, &key, &sealed)?;
         departures.insert(node_id(&key)?, successor);
     }
     Ok(departures)
@@ -213,26 +213,26 @@ fn malformed(key: &[u8], reason: &str) -> StateError {
 pub(crate) fn check(key: &[u8], sealed: &[u8]) -> Result<(), StateError> {
     match key.first() {
         Some(&TICKET) if key.len() == 1 + size_of::<SecretHash>() => {
-            encoding::unseal_open::<IssuedTicket>(Table::Admissions, key, sealed).map(drop)
+            encoding::verify_and_decode::<IssuedTicket>(Table::Admissions, key, sealed).map(drop)
         }
         Some(&NODE) => {
             node_id(key)?;
-            encoding::unseal_open::<Admitted>(Table::Admissions, key, sealed).map(drop)
+            encoding::verify_and_decode::<Admitted>(Table::Admissions, key, sealed).map(drop)
         }
         Some(&FORMER) => {
             public_key(key)?;
-            encoding::unseal_open::<FormerMember>(Table::Admissions, key, sealed).map(drop)
+            encoding::verify_and_decode::<FormerMember>(Table::Admissions, key, sealed).map(drop)
         }
         Some(&DEPARTURE) => {
             node_id(key)?;
-            encoding::unseal_open::<Departure>(Table::Admissions, key, sealed).map(drop)
+            encoding::verify_and_decode::<Departure>(Table::Admissions, key, sealed).map(drop)
         }
         Some(&MACHINE) => {
             public_key(key)?;
-            encoding::unseal_open::<Machine>(Table::Admissions, key, sealed).map(drop)
+            encoding::verify_and_decode::<Machine>(Table::Admissions, key, sealed).map(drop)
         }
         Some(&VERSION) if key == VERSION_KEY => {
-            encoding::unseal_open::<ClusterVersion>(Table::Admissions, key, sealed).map(drop)
+            encoding::verify_and_decode::<ClusterVersion>(Table::Admissions, key, sealed).map(drop)
         }
         _ => Err(malformed(key, "the row key identifies neither a ticket nor a node")),
     }

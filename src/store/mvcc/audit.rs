@@ -9,7 +9,7 @@ use std::ops::{Bound, RangeInclusive};
 use aspen_model::AuditRecord;
 use prost::Message;
 
-use super::encoding::{seal, unseal_message};
+use super::encoding::{encode_checksummed, verify_and_decode_message};
 use super::error::StateError;
 use super::head;
 use super::table::Table;
@@ -27,11 +27,12 @@ const RECORDS: RowBounds<'static> = (Bound::Included(PREFIX), Bound::Excluded(b"
 pub(crate) fn add(tables: &mut TableWriter, record: &AuditRecord) -> Result<(), StateError> {
     let key = [PREFIX, &record.at_ms.to_be_bytes(), &record.id.to_be_bytes()].concat();
     match tables.get(Table::Meta, &key)? {
-        Some(known) if unseal_message::<AuditRecord>(Table::Meta, &key, &known)?.outcome.is_empty() => {}
+        Some(known)
+            if verify_and_decode_message::<AuditRecord>(Table::Meta, &key, &known)?.outcome.is_empty() => {}
         Some(_) => return Ok(()),
         None => make_room(tables)?,
     }
-    tables.put(Table::Meta, &key, seal(Table::Meta, &key, &(), &record.encode_to_vec()));
+    tables.put(Table::Meta, &key, encode_checksummed(Table::Meta, &key, &(), &record.encode_to_vec()));
     Ok(())
 }
 
@@ -54,7 +55,7 @@ pub(crate) fn newest(tables: &Tables, count: usize) -> Result<Vec<AuditRecord>, 
             rows.pop_front();
         }
     }
-    rows.iter().map(|(key, sealed)| unseal_message(Table::Meta, key, sealed)).collect()
+    rows.iter().map(|(key, sealed)| verify_and_decode_message(Table::Meta, key, sealed)).collect()
 }
 
 /// The time of the newest record of an action, among those whose time is in `times_ms`.
@@ -67,7 +68,7 @@ pub(crate) fn last_time_ms(
     let mut last = None;
     for row in tables.rows(Table::Meta, (Bound::Included(&first[..]), RECORDS.1))? {
         let (key, sealed) = row?;
-        let record: AuditRecord = unseal_message(Table::Meta, &key, &sealed)?;
+        let record: AuditRecord = verify_and_decode_message(Table::Meta, &key, &sealed)?;
         if record.action == action && times_ms.contains(&record.at_ms) {
             last = Some(record.at_ms);
         }

@@ -79,7 +79,7 @@ impl AuthView {
     pub fn token_key(&self) -> Result<Option<Bytes>, StateError> {
         let sealed = self.0.get(Table::Auth, TOKEN_KEY)?;
         let open =
-            |sealed: &[u8]| Ok(Bytes::copy_from_slice(encoding::unseal(Table::Auth, TOKEN_KEY, sealed)?));
+            |sealed: &[u8]| Ok(Bytes::copy_from_slice(encoding::verify(Table::Auth, TOKEN_KEY, sealed)?));
         sealed.map(|sealed| open(&sealed)).transpose()
     }
 
@@ -228,7 +228,7 @@ fn load<M: Message + Default>(tables: &Tables, key: &[u8]) -> Result<Option<M>, 
 }
 
 fn decode<M: Message + Default>(key: &[u8], sealed: &[u8]) -> Result<M, StateError> {
-    encoding::unseal_message(Table::Auth, key, sealed)
+    encoding::verify_and_decode_message(Table::Auth, key, sealed)
 }
 
 /// The names of all rows of a kind.
@@ -264,7 +264,7 @@ pub(crate) fn check(key: &[u8], sealed: &[u8]) -> Result<(), StateError> {
         Some(&USER) => decode::<User>(key, sealed).map(drop),
         Some(&CLIENT) => decode::<Client>(key, sealed).map(drop),
         Some(&ROLE) => decode::<Role>(key, sealed).map(drop),
-        _ => encoding::unseal(Table::Auth, key, sealed).map(drop),
+        _ => encoding::verify(Table::Auth, key, sealed).map(drop),
     }
 }
 

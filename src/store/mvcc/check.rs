@@ -13,7 +13,7 @@
 
 use aspen_model::Revision;
 
-use super::encoding::{self, Change, Live, Previous};
+use super::encoding::{self, ChangeId, KeyMeta, Previous};
 use super::error::StateError;
 use super::head::{Head, Revisions};
 use super::leases::{Lease, lease_id, lease_key};
@@ -81,7 +81,7 @@ pub(crate) fn check_row(
     let malformed = |reason: String| StateError::malformed(table, key, reason);
     match table {
         Table::Keys => {
-            let (live, _): (Live, _) = encoding::unseal_open(table, key, value)?;
+            let (live, _): (KeyMeta, _) = encoding::verify_and_decode(table, key, value)?;
             check_versions(table, key, live)?;
             let length = read::ValueRow::find(tables, key, &live)?.verify(key, &live)?.len();
             if read::stored_value_length(tables, key, &live)?.is_some_and(|stored| stored != length) {
@@ -95,14 +95,14 @@ pub(crate) fn check_row(
             }
         }
         Table::Tombstones => {
-            let (deleted, _): (Change, _) = encoding::unseal_open(table, key, value)?;
+            let (deleted, _): (ChangeId, _) = encoding::verify_and_decode(table, key, value)?;
             if deleted.revision > head.revisions.compacted {
                 ensure_change(tables, key, deleted, false)?;
             }
         }
         Table::Changes => check_changed(tables, head, key, value)?,
         Table::Sessions => {
-            let (session, reply): (SessionRow, _) = encoding::unseal_open(table, key, value)?;
+            let (session, reply): (SessionRow, _) = encoding::verify_and_decode(table, key, value)?;
             let (_, rest): (Answer, _) = encoding::open(table, key, reply)?;
             let ordered = tables.get(Table::SessionOrder, &session.stamp.to_be_bytes())?;
             if !rest.is_empty() || ordered.is_none_or(|id| *id != *key) {
@@ -113,24 +113,24 @@ pub(crate) fn check_row(
             let Some(sealed) = tables.get(Table::Sessions, value)? else {
                 return Err(malformed("it refers to a session that does not exist".to_owned()));
             };
-            let (session, _): (SessionRow, _) = encoding::unseal_open(Table::Sessions, value, &sealed)?;
+            let (session, _): (SessionRow, _) = encoding::verify_and_decode(Table::Sessions, value, &sealed)?;
             let stamps = head.sessions.first_stamp..head.sessions.next_stamp;
             if session.stamp.to_be_bytes() != *key || !stamps.contains(&session.stamp) {
                 return Err(malformed("it does not match the last use of its session".to_owned()));
             }
         }
         Table::StagedKeys => {
-            let (live, _): (Live, _) = encoding::unseal_open(table.sealed_for(), key, value)?;
+            let (live, _): (KeyMeta, _) = encoding::verify_and_decode(table.sealed_for(), key, value)?;
             check_versions(table, key, live)?;
         }
         Table::StagedChanges => open_change(key, value)?.1.check()?,
         Table::Admissions => admissions::check(key, value)?,
         Table::Leases | Table::StagedLeases => {
             lease_id(key)?;
-            encoding::unseal_open::<Lease>(table.sealed_for(), key, value)?;
+            encoding::verify_and_decode::<Lease>(table.sealed_for(), key, value)?;
         }
         Table::LeaseKeys => {
-            encoding::unseal(table, key, value)?;
+            encoding::verify(table, key, value)?;
             let (id, attached) = key.split_at_checked(8).unwrap_or_default();
             let is_attached = read::live(tables, attached)?.is_some_and(|live| lease_key(live.lease) == *id);
             if !is_attached || tables.get(Table::Leases, id)?.is_none() {
@@ -141,7 +141,7 @@ pub(crate) fn check_row(
         }
         Table::Auth => auth::check(key, value)?,
         Table::StagedLeaseKeys | Table::Meta => {
-            encoding::unseal(table.sealed_for(), key, value)?;
+            encoding::verify(table.sealed_for(), key, value)?;
         }
     }
     match tables.get(table, key)? {
@@ -150,7 +150,7 @@ pub(crate) fn check_row(
     }
 }
 
-fn check_versions(table: Table, row: &[u8], live: Live) -> Result<(), StateError> {
+fn check_versions(table: Table, row: &[u8], live: KeyMeta) -> Result<(), StateError> {
     if live.create_revision <= live.changed.revision && live.version > 0 {
         return Ok(());
     }
@@ -162,7 +162,7 @@ fn check_versions(table: Table, row: &[u8], live: Live) -> Result<(), StateError
 }
 
 /// Checks that the row of a change is there, and that the change set the key or deleted it.
-fn ensure_change(tables: &Tables, key: &[u8], at: Change, is_put: bool) -> Result<(), StateError> {
+fn ensure_change(tables: &Tables, key: &[u8], at: ChangeId, is_put: bool) -> Result<(), StateError> {
     match read::change(tables, key, at)? {
         (live, _) if live.is_some() == is_put => Ok(()),
         _ => Err(read::broken(key, at)),
@@ -172,7 +172,7 @@ fn ensure_change(tables: &Tables, key: &[u8], at: Change, is_put: bool) -> Resul
 fn check_changed(tables: &Tables, head: &Head, key: &[u8], value: &[u8]) -> Result<(), StateError> {
     let table = Table::Changes;
     let malformed = |reason: String| StateError::malformed(table, key, reason);
-    let at = Change::from_key(key)?;
+    let at = ChangeId::from_key(key)?;
     let (changed, stored) = open_change(key, value)?;
     stored.check()?;
     let Revisions { current, compacted } = head.revisions;

@@ -67,12 +67,12 @@ pub fn decode_request(proposal: &Proposal) -> Result<LoggedRequest, DecodeReques
 
 /// A change of one key: the revision, and the change's number inside it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub(crate) struct Change {
+pub(crate) struct ChangeId {
     pub(crate) revision: Revision,
     pub(crate) sub: u32,
 }
 
-impl Change {
+impl ChangeId {
     /// Length of a change's key.
     pub(crate) const KEY_BYTES: usize = 12;
 
@@ -105,26 +105,26 @@ pub(crate) const LARGE_VALUE_MIN_BYTES: usize = if cfg!(test) { 16 } else { 2_04
 /// From cluster version 2 on, a put of a large value adds the value's length after this header, as a postcard
 /// `u64`. It lets a reply be measured without reading its values. Any row may lack it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Live {
+pub(crate) struct KeyMeta {
     pub(crate) create_revision: Revision,
-    pub(crate) changed: Change,
+    pub(crate) changed: ChangeId,
     pub(crate) version: u64,
     pub(crate) lease: u64,
 }
 
 /// Header of a change's row. The value that the key got follows it, and is read through [`super::value`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(from = "StoredChanged<'k>", into = "StoredChanged<'k>")]
-pub(crate) struct Changed<'k> {
+#[serde(from = "StoredChangeHeader<'k>", into = "StoredChangeHeader<'k>")]
+pub(crate) struct ChangeHeader<'k> {
     pub(crate) key: &'k [u8],
     /// The key's metadata after the change, or `None` if the change deleted the key.
-    pub(crate) live: Option<Live>,
+    pub(crate) live: Option<KeyMeta>,
     pub(crate) is_compressed: bool,
     pub(crate) previous: Previous,
 }
 
 #[derive(Serialize, Deserialize)]
-struct StoredChanged<'k> {
+struct StoredChangeHeader<'k> {
     #[serde(borrow, serialize_with = "as_bytes")]
     key: &'k [u8],
     effect: Effect,
@@ -136,12 +136,12 @@ struct StoredChanged<'k> {
 #[derive(Serialize, Deserialize)]
 enum Effect {
     Deleted,
-    Put(Live),
-    PutCompressed(Live),
+    Put(KeyMeta),
+    PutCompressed(KeyMeta),
 }
 
-impl<'k> From<StoredChanged<'k>> for Changed<'k> {
-    fn from(StoredChanged { key, effect, previous }: StoredChanged<'k>) -> Self {
+impl<'k> From<StoredChangeHeader<'k>> for ChangeHeader<'k> {
+    fn from(StoredChangeHeader { key, effect, previous }: StoredChangeHeader<'k>) -> Self {
         let (live, is_compressed) = match effect {
             Effect::Deleted => (None, false),
             Effect::Put(live) => (Some(live), false),
@@ -151,8 +151,8 @@ impl<'k> From<StoredChanged<'k>> for Changed<'k> {
     }
 }
 
-impl<'k> From<Changed<'k>> for StoredChanged<'k> {
-    fn from(Changed { key, live, is_compressed, previous }: Changed<'k>) -> Self {
+impl<'k> From<ChangeHeader<'k>> for StoredChangeHeader<'k> {
+    fn from(ChangeHeader { key, live, is_compressed, previous }: ChangeHeader<'k>) -> Self {
         let effect = match live {
             None => Effect::Deleted,
             Some(live) if is_compressed => Effect::PutCompressed(live),
@@ -172,18 +172,18 @@ pub(crate) enum Previous {
     /// There was no previous change, or it was a deletion that is compacted.
     None,
     /// The previous change set the key.
-    Put(Change),
+    Put(ChangeId),
     /// The previous change deleted the key.
-    Deleted(Change),
+    Deleted(ChangeId),
 }
 
 /// Encodes and seals a value of a header and raw bytes.
-pub(crate) fn seal<H: Serialize>(table: Table, key: &[u8], header: &H, tail: &[u8]) -> Vec<u8> {
-    seal_in(Vec::new(), table, key, header, tail)
+pub(crate) fn encode_checksummed<H: Serialize>(table: Table, key: &[u8], header: &H, tail: &[u8]) -> Vec<u8> {
+    encode_checksummed_in(Vec::new(), table, key, header, tail)
 }
 
-/// [`seal`] in a buffer that is used again.
-pub(crate) fn seal_in<H: Serialize>(
+/// [`encode_checksummed`] in a buffer that is used again.
+pub(crate) fn encode_checksummed_in<H: Serialize>(
     mut sealed: Vec<u8>,
     table: Table,
     key: &[u8],
@@ -203,17 +203,17 @@ pub(crate) fn seal_in<H: Serialize>(
 }
 
 /// Checks a sealed value and decodes the protobuf message in it.
-pub(crate) fn unseal_message<M: Message + Default>(
+pub(crate) fn verify_and_decode_message<M: Message + Default>(
     table: Table,
     key: &[u8],
     sealed: &[u8],
 ) -> Result<M, StateError> {
-    M::decode(unseal(table, key, sealed)?)
+    M::decode(verify(table, key, sealed)?)
         .map_err(|error| StateError::malformed(table, key, error.to_string()))
 }
 
 /// Checks a sealed value and returns its content: header and raw bytes.
-pub(crate) fn unseal<'a>(table: Table, key: &[u8], sealed: &'a [u8]) -> Result<&'a [u8], StateError> {
+pub(crate) fn verify<'a>(table: Table, key: &[u8], sealed: &'a [u8]) -> Result<&'a [u8], StateError> {
     match sealed.split_first_chunk() {
         Some((stored, content)) if u32::from_le_bytes(*stored) == checksum(table, key, content) => {
             Ok(content)
@@ -226,7 +226,7 @@ pub(crate) fn unseal<'a>(table: Table, key: &[u8], sealed: &'a [u8]) -> Result<&
 pub(crate) fn check_row(table: Table, key: &[u8], value: &[u8]) -> Result<(), StateError> {
     match table {
         Table::SessionOrder => Ok(()),
-        _ => unseal(table.sealed_for(), key, value).map(drop),
+        _ => verify(table.sealed_for(), key, value).map(drop),
     }
 }
 
@@ -240,12 +240,12 @@ pub(crate) fn open<'a, H: Deserialize<'a>>(
 }
 
 /// Checks a sealed value and splits it.
-pub(crate) fn unseal_open<'a, H: Deserialize<'a>>(
+pub(crate) fn verify_and_decode<'a, H: Deserialize<'a>>(
     table: Table,
     key: &[u8],
     sealed: &'a [u8],
 ) -> Result<(H, &'a [u8]), StateError> {
-    open(table, key, unseal(table, key, sealed)?)
+    open(table, key, verify(table, key, sealed)?)
 }
 
 fn checksum(table: Table, key: &[u8], content: &[u8]) -> u32 {
@@ -319,11 +319,11 @@ mod tests {
 
     #[test]
     fn changes_sort_as_their_keys() {
-        let low = Change { revision: Revision(1), sub: u32::MAX };
-        let high = Change { revision: Revision(2), sub: 0 };
+        let low = ChangeId { revision: Revision(1), sub: u32::MAX };
+        let high = ChangeId { revision: Revision(2), sub: 0 };
         assert!(low.to_key() < high.to_key());
-        assert_eq!(Change::from_key(&high.to_key()).unwrap(), high);
-        assert!(Change::from_key(b"short").is_err());
+        assert_eq!(ChangeId::from_key(&high.to_key()).unwrap(), high);
+        assert!(ChangeId::from_key(b"short").is_err());
     }
 
     /// Whether a header comes back as it was sealed, with what stands behind it.
@@ -331,8 +331,8 @@ mod tests {
     where
         H: Serialize + DeserializeOwned + PartialEq + Debug,
     {
-        let sealed = seal(table, key, header, tail);
-        let (opened, rest): (H, _) = unseal_open(table, key, &sealed).unwrap();
+        let sealed = encode_checksummed(table, key, header, tail);
+        let (opened, rest): (H, _) = verify_and_decode(table, key, &sealed).unwrap();
         prop_assert_eq!(&opened, header);
         prop_assert_eq!(rest, tail);
         Ok(())
@@ -362,15 +362,15 @@ mod tests {
         fn headers_of_records_round_trip(
             created: u64, changed: (u64, u32), version: u64, lease: u64, key: Vec<u8>, value: Vec<u8>, kind in 0..3_usize,
         ) {
-            let changed = Change { revision: Revision(changed.0), sub: changed.1 };
-            prop_assert_eq!(Change::from_key(&changed.to_key()).unwrap(), changed);
-            let live = Live { create_revision: Revision(created), changed, version, lease };
+            let changed = ChangeId { revision: Revision(changed.0), sub: changed.1 };
+            prop_assert_eq!(ChangeId::from_key(&changed.to_key()).unwrap(), changed);
+            let live = KeyMeta { create_revision: Revision(created), changed, version, lease };
             comes_back(Table::Keys, &key, &live, &[])?;
             comes_back(Table::Tombstones, &key, &changed, &[])?;
             let previous = [Previous::None, Previous::Put(changed), Previous::Deleted(changed)][kind];
-            let header = Changed { key: &key, live: (kind > 0).then_some(live), is_compressed: kind > 1, previous };
-            let sealed = seal(Table::Changes, &changed.to_key(), &header, &value);
-            let opened: (Changed<'_>, _) = unseal_open(Table::Changes, &changed.to_key(), &sealed).unwrap();
+            let header = ChangeHeader { key: &key, live: (kind > 0).then_some(live), is_compressed: kind > 1, previous };
+            let sealed = encode_checksummed(Table::Changes, &changed.to_key(), &header, &value);
+            let opened: (ChangeHeader<'_>, _) = verify_and_decode(Table::Changes, &changed.to_key(), &sealed).unwrap();
             prop_assert_eq!(opened, (header, &value[..]));
         }
 
@@ -441,15 +441,15 @@ mod tests {
         fn sealed_values_round_trip_and_refuse_every_bit_flip(
             key: Vec<u8>, tail: Vec<u8>, revision: u64, bit: prop::sample::Index,
         ) {
-            let header = Change { revision: Revision(revision), sub: 7 };
-            let mut sealed = seal(Table::Keys, &key, &header, &tail);
-            let (opened, rest): (Change, _) = unseal_open(Table::Keys, &key, &sealed).unwrap();
+            let header = ChangeId { revision: Revision(revision), sub: 7 };
+            let mut sealed = encode_checksummed(Table::Keys, &key, &header, &tail);
+            let (opened, rest): (ChangeId, _) = verify_and_decode(Table::Keys, &key, &sealed).unwrap();
             prop_assert_eq!(opened, header);
             prop_assert_eq!(rest, &tail[..]);
-            prop_assert!(unseal(Table::Changes, &key, &sealed).is_err(), "another table");
+            prop_assert!(verify(Table::Changes, &key, &sealed).is_err(), "another table");
             let bit = bit.index(sealed.len() * 8);
             sealed[bit / 8] ^= 1 << (bit % 8);
-            prop_assert!(unseal(Table::Keys, &key, &sealed).is_err());
+            prop_assert!(verify(Table::Keys, &key, &sealed).is_err());
         }
     }
 }

@@ -6,7 +6,7 @@ use aspen_model::ClusterVersion;
 use bytes::Bytes;
 
 use super::table::Table;
-use crate::corruption::{Corruption, Kind, Place, is_io_failure};
+use crate::corruption::{FaultLocation, Kind, StorageFault, is_io_failure};
 use crate::db::checksummed_file::ChecksummedFile;
 use crate::format::packed::ExpandError;
 
@@ -112,22 +112,27 @@ impl StateError {
 
     /// Describes this error as a problem of the state in `file`. Returns `None` if neither the file nor its
     /// disk is at fault.
-    pub(crate) fn damage_in(&self, file: &Path) -> Option<Corruption> {
+    pub(crate) fn damage_in(&self, file: &Path) -> Option<StorageFault> {
         let (place, problem) = match self {
             Self::Request(_) | Self::ClusterVersion { .. } | Self::NotInMemory | Self::NotSpilled(_) => {
                 return None;
             }
             Self::Database(error) if matches!(**error, redb::Error::DatabaseClosed) => return None,
-            Self::Database(error) => return Some(Corruption::of_database(file, Place::File, error)),
-            Self::Checksum { table, key } => (Place::row(table, key), "checksum mismatch".to_owned()),
-            Self::Malformed { table, key, reason } => (Place::row(table, key), reason.clone()),
-            Self::NewerFormat { .. } => {
-                return Some(Corruption { kind: Kind::Newer, ..Corruption::new(file, Place::File, self) });
+            Self::Database(error) => {
+                return Some(StorageFault::of_database(file, FaultLocation::File, error));
             }
-            Self::Rows { .. } => (Place::File, self.to_string()),
-            Self::BrokenHistory { key, .. } => (Place::row(Table::Changes, key), self.to_string()),
+            Self::Checksum { table, key } => (FaultLocation::row(table, key), "checksum mismatch".to_owned()),
+            Self::Malformed { table, key, reason } => (FaultLocation::row(table, key), reason.clone()),
+            Self::NewerFormat { .. } => {
+                return Some(StorageFault {
+                    kind: Kind::Newer,
+                    ..StorageFault::new(file, FaultLocation::File, self)
+                });
+            }
+            Self::Rows { .. } => (FaultLocation::File, self.to_string()),
+            Self::BrokenHistory { key, .. } => (FaultLocation::row(Table::Changes, key), self.to_string()),
         };
-        Some(Corruption::new(file, place, problem))
+        Some(StorageFault::new(file, place, problem))
     }
 }
 

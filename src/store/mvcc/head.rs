@@ -9,7 +9,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::encoding;
-use super::encoding::Change;
+use super::encoding::ChangeId;
 use super::error::StateError;
 use super::table::Table;
 use super::tables::{TableWriter, Tables};
@@ -217,12 +217,12 @@ pub(crate) fn store_applied(tables: &mut TableWriter, applied: LogId) {
 }
 
 /// The purge position: the predecessors of all changes up to this one are deleted.
-pub(crate) fn load_purged(tables: &Tables) -> Result<Option<Change>, StateError> {
+pub(crate) fn load_purged(tables: &Tables) -> Result<Option<ChangeId>, StateError> {
     load(tables, PURGED)
 }
 
 /// Sets the purge position.
-pub(crate) fn store_purged(tables: &mut TableWriter, purged: Change) {
+pub(crate) fn store_purged(tables: &mut TableWriter, purged: ChangeId) {
     store(tables, PURGED, &Some(purged));
 }
 
@@ -253,7 +253,7 @@ pub(crate) fn snapshot_meta(tables: &Tables) -> Result<SnapshotMeta, StateError>
 
 pub(crate) fn load<T: Default + DeserializeOwned>(tables: &Tables, name: &[u8]) -> Result<T, StateError> {
     match tables.get(Table::Meta, name)? {
-        Some(sealed) => Ok(encoding::unseal_open(Table::Meta, name, &sealed)?.0),
+        Some(sealed) => Ok(encoding::verify_and_decode(Table::Meta, name, &sealed)?.0),
         None => Ok(T::default()),
     }
 }

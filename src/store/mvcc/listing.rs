@@ -21,7 +21,7 @@ use self::encoded::EncodedKeys;
 pub(crate) use self::scan::{Pause, Scan};
 pub(crate) use self::sort::Order;
 use self::sort::Sort;
-use super::encoding::{Change, Live};
+use super::encoding::{ChangeId, KeyMeta};
 use super::error::StateError;
 use super::head::{Head, Revisions};
 use super::read::{self, ValueRow};
@@ -34,21 +34,21 @@ pub(crate) const STEP_MAX_ROWS: usize = 8_192;
 pub(crate) struct Source<'t> {
     pub(crate) tables: &'t Tables,
     /// The first change that the tables do not hold.
-    pub(crate) next: Change,
+    pub(crate) next: ChangeId,
     pub(crate) compacted: Revision,
     pub(crate) censuses: Option<&'t Censuses>,
 }
 
 impl<'t> Source<'t> {
     pub(crate) fn new(tables: &'t Tables, revisions: Revisions, censuses: Option<&'t Censuses>) -> Self {
-        Self { tables, next: Change::after(revisions.current), compacted: revisions.compacted, censuses }
+        Self { tables, next: ChangeId::after(revisions.current), compacted: revisions.compacted, censuses }
     }
 
     /// The point of the history that a request reads: after the revision that it names, or else the newest.
-    pub(crate) fn point_of(&self, request: &RangeRequest) -> Result<Change, KvError> {
+    pub(crate) fn point_of(&self, request: &RangeRequest) -> Result<ChangeId, KvError> {
         let (current, compacted) = (Revision(self.next.revision.0 - 1), self.compacted);
         let Some(requested) = request.at_revision() else { return Ok(self.next) };
-        Revisions { current, compacted }.ensure_readable(requested).map(|()| Change::after(requested))
+        Revisions { current, compacted }.ensure_readable(requested).map(|()| ChangeId::after(requested))
     }
 }
 
@@ -64,7 +64,7 @@ pub(crate) struct Allowance {
 #[derive(Clone, Debug)]
 pub struct Listing {
     request: RangeRequest,
-    before: Change,
+    before: ChangeId,
     phase: Phase,
     /// Keys that the limit still allows.
     keys_left: usize,
@@ -106,7 +106,7 @@ pub struct ListingProgress {
 
 impl Listing {
     /// Lists a range as it was before a change, with its exact count.
-    pub(crate) fn new(request: RangeRequest, before: Change) -> Self {
+    pub(crate) fn new(request: RangeRequest, before: ChangeId) -> Self {
         let scan = Scan::new(request.range(), before);
         let phase = match Order::of(&request) {
             _ if request.count_only => Phase::Counting(Count::new(scan)),
@@ -129,7 +129,7 @@ impl Listing {
     }
 
     /// Lists one page of Aspen's own API, which has a count only if it is the last one.
-    pub(crate) fn page(request: RangeRequest, before: Change) -> Self {
+    pub(crate) fn page(request: RangeRequest, before: ChangeId) -> Self {
         let listing = Self::new(request, before);
         Self { keys_left: listing.keys_left.min(limits::RANGE_MAX_KEYS), counts_all: false, ..listing }
     }
@@ -152,7 +152,7 @@ impl Listing {
             count,
             needs_bytes: needs_bytes.map(|bytes| bytes as usize),
             measured_bytes: measured_bytes.map(|bytes| u32::try_from(bytes).unwrap_or(u32::MAX) as usize),
-            ..Self::new(RangeRequest::default(), Change::after(Revision(0)))
+            ..Self::new(RangeRequest::default(), ChangeId::after(Revision(0)))
         }
     }
 
@@ -341,7 +341,7 @@ impl Listing {
         &mut self,
         tables: &Tables,
         key: &[u8],
-        live: Live,
+        live: KeyMeta,
         bytes_left: &mut usize,
         output: &mut Output<'_>,
     ) -> Result<bool, StateError> {
@@ -374,7 +374,7 @@ impl Listing {
         &mut self,
         tables: &Tables,
         key: &[u8],
-        live: Live,
+        live: KeyMeta,
         stored_length: Option<usize>,
         bytes_left: &mut usize,
     ) -> Result<bool, StateError> {
@@ -399,7 +399,7 @@ impl Listing {
 }
 
 /// Whether a key's revisions are within the bounds of a request.
-pub(crate) fn is_within(request: &RangeRequest, live: &Live) -> bool {
+pub(crate) fn is_within(request: &RangeRequest, live: &KeyMeta) -> bool {
     let is_within = |revision: Revision, min: i64, max: i64| {
         let revision = i64::from(revision);
         (min <= 0 || revision >= min) && (max <= 0 || revision <= max)

@@ -7,7 +7,7 @@ use aspen_model::{KeyRange, KeyValue, limits};
 use bytes::{Bytes, BytesMut};
 use serde::de::DeserializeOwned;
 
-use super::encoding::{self, Change, Changed, Live, Previous};
+use super::encoding::{self, ChangeHeader, ChangeId, KeyMeta, Previous};
 use super::error::StateError;
 use super::table::Table;
 use super::tables::{Slice, Tables};
@@ -24,16 +24,16 @@ pub(super) fn header<H: DeserializeOwned>(
     key: &[u8],
 ) -> Result<Option<H>, StateError> {
     let Some(sealed) = tables.get(table, key)? else { return Ok(None) };
-    Ok(Some(encoding::unseal_open(table, key, &sealed)?.0))
+    Ok(Some(encoding::verify_and_decode(table, key, &sealed)?.0))
 }
 
 /// The row of a key; none if it does not exist.
-pub(crate) fn live(tables: &Tables, key: &[u8]) -> Result<Option<Live>, StateError> {
+pub(crate) fn live(tables: &Tables, key: &[u8]) -> Result<Option<KeyMeta>, StateError> {
     header(tables, Table::Keys, key)
 }
 
 /// The value of a key that is or was live.
-pub(crate) fn value(tables: &Tables, key: &[u8], live: &Live) -> Result<Bytes, StateError> {
+pub(crate) fn value(tables: &Tables, key: &[u8], live: &KeyMeta) -> Result<Bytes, StateError> {
     ValueRow::find(tables, key, live)?.open(key, live)
 }
 
@@ -41,7 +41,7 @@ pub(crate) fn value(tables: &Tables, key: &[u8], live: &Live) -> Result<Bytes, S
 pub(crate) fn stored_value_length(
     tables: &Tables,
     key: &[u8],
-    live: &Live,
+    live: &KeyMeta,
 ) -> Result<Option<usize>, StateError> {
     let Some(sealed) = tables.get(Table::Keys, key)? else { return Ok(None) };
     let (newest, length) = open_key_row(key, &sealed)?;
@@ -49,8 +49,8 @@ pub(crate) fn stored_value_length(
 }
 
 /// Verifies a key's row. Returns it with the length of the value, if it has that.
-pub(crate) fn open_key_row(key: &[u8], sealed: &[u8]) -> Result<(Live, Option<usize>), StateError> {
-    let (live, length) = encoding::unseal_open(Table::Keys, key, sealed)?;
+pub(crate) fn open_key_row(key: &[u8], sealed: &[u8]) -> Result<(KeyMeta, Option<usize>), StateError> {
+    let (live, length) = encoding::verify_and_decode(Table::Keys, key, sealed)?;
     Ok((live, if length.is_empty() { None } else { Some(encoding::open(Table::Keys, key, length)?.0) }))
 }
 
@@ -64,7 +64,7 @@ impl From<Bytes> for ValueRow {
 }
 
 impl ValueRow {
-    pub(crate) fn find(tables: &Tables, key: &[u8], live: &Live) -> Result<Self, StateError> {
+    pub(crate) fn find(tables: &Tables, key: &[u8], live: &KeyMeta) -> Result<Self, StateError> {
         let row = Self::find_in(&mut BytesMut::new(), tables, key, live)?;
         if !tables.has_disk() && row.bytes() > row.0.len() + GROWTH_IN_TASK_MAX_BYTES {
             return Err(StateError::NotInMemory);
@@ -77,7 +77,7 @@ impl ValueRow {
         buffer: &mut BytesMut,
         tables: &Tables,
         key: &[u8],
-        live: &Live,
+        live: &KeyMeta,
     ) -> Result<Self, StateError> {
         let sealed = tables.get_in(buffer, Table::Changes, &live.changed.to_key())?;
         sealed.map(Self).ok_or_else(|| broken(key, live.changed))
@@ -88,12 +88,12 @@ impl ValueRow {
         original_row_bytes(&self.0)
     }
 
-    pub(crate) fn open(&self, key: &[u8], live: &Live) -> Result<Bytes, StateError> {
+    pub(crate) fn open(&self, key: &[u8], live: &KeyMeta) -> Result<Bytes, StateError> {
         self.verify(key, live)?.to_bytes(&self.0)
     }
 
     /// The value, without a copy.
-    pub(crate) fn verify(&self, key: &[u8], live: &Live) -> Result<StoredValue<'_>, StateError> {
+    pub(crate) fn verify(&self, key: &[u8], live: &KeyMeta) -> Result<StoredValue<'_>, StateError> {
         let change = live.changed.to_key();
         let (changed, value) = open_change(&change, &self.0)?;
         if changed.key != key || changed.live != Some(*live) {
@@ -107,16 +107,16 @@ impl ValueRow {
 pub(crate) fn change(
     tables: &Tables,
     key: &[u8],
-    at: Change,
-) -> Result<(Option<Live>, Previous), StateError> {
+    at: ChangeId,
+) -> Result<(Option<KeyMeta>, Previous), StateError> {
     let change = at.to_key();
     let sealed = tables.get(Table::Changes, &change)?.ok_or_else(|| broken(key, at))?;
-    let (changed, _): (Changed<'_>, _) = encoding::unseal_open(Table::Changes, &change, &sealed)?;
+    let (changed, _): (ChangeHeader<'_>, _) = encoding::verify_and_decode(Table::Changes, &change, &sealed)?;
     if changed.key == key { Ok((changed.live, changed.previous)) } else { Err(broken(key, at)) }
 }
 
-pub(crate) fn broken(key: &[u8], change: Change) -> StateError {
-    let Change { revision, sub } = change;
+pub(crate) fn broken(key: &[u8], change: ChangeId) -> StateError {
+    let ChangeId { revision, sub } = change;
     StateError::BrokenHistory { key: Bytes::copy_from_slice(key), revision: revision.0, sub }
 }
 
@@ -124,7 +124,7 @@ pub(crate) fn broken(key: &[u8], change: Change) -> StateError {
 pub(crate) fn visit_live<E: From<StateError>>(
     tables: &Tables,
     range: &KeyRange,
-    mut visit: impl FnMut(&[u8], Live) -> Result<bool, E>,
+    mut visit: impl FnMut(&[u8], KeyMeta) -> Result<bool, E>,
 ) -> Result<(), E> {
     if range.is_key() {
         return live(tables, &range.key)?.map_or(Ok(()), |live| visit(&range.key, live).map(drop));
@@ -134,7 +134,7 @@ pub(crate) fn visit_live<E: From<StateError>>(
     }
     for row in tables.rows(Table::Keys, range.bounds())? {
         let (key, sealed) = row?;
-        let (live, _) = encoding::unseal_open(Table::Keys, &key, &sealed)?;
+        let (live, _) = encoding::verify_and_decode(Table::Keys, &key, &sealed)?;
         if !visit(&key, live)? {
             break;
         }
@@ -148,7 +148,7 @@ pub(crate) fn cost(kv: &KeyValue) -> usize {
 }
 
 /// Builds the `KeyValue` that clients receive.
-pub(crate) fn key_value(key: &[u8], live: Live, value: Bytes) -> KeyValue {
+pub(crate) fn key_value(key: &[u8], live: KeyMeta, value: Bytes) -> KeyValue {
     KeyValue {
         key: Bytes::copy_from_slice(key),
         create_revision: live.create_revision.into(),

@@ -33,7 +33,7 @@ pub const RELEASES_MAX_COUNT: usize = 256;
 
 /// The leader's removal of a node ID, which does not bar its key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Release {
+pub struct AutomaticRemoval {
     /// The removed ID.
     pub node_id: NodeId,
     /// See [`Machine::returns_to_vote`].
@@ -43,7 +43,7 @@ pub struct Release {
     key_prefix: [u8; 8],
 }
 
-impl Release {
+impl AutomaticRemoval {
     /// The release of a machine's present ID.
     pub fn new(key: &PublicKey, machine: &Machine, at_ms: u64) -> Self {
         let key_prefix = *key.0.first_chunk().expect("a key has 32 bytes");
@@ -101,11 +101,11 @@ impl Release {
 }
 
 /// The releases that have not expired, the oldest first.
-pub(crate) fn all(tables: &Tables, now_ms: u64) -> Result<Vec<Release>, StateError> {
+pub(crate) fn all(tables: &Tables, now_ms: u64) -> Result<Vec<AutomaticRemoval>, StateError> {
     let mut releases = Vec::new();
     for (key, ticket) in admissions::tickets(tables)? {
         if ticket.uses_left == 0 && ticket.expires_at_ms > now_ms {
-            releases.extend(Release::decode(&admissions::ticket_hash(&key)?));
+            releases.extend(AutomaticRemoval::decode(&admissions::ticket_hash(&key)?));
         }
     }
     releases.sort_by_key(|release| release.at_ms);
@@ -115,11 +115,11 @@ pub(crate) fn all(tables: &Tables, now_ms: u64) -> Result<Vec<Release>, StateErr
 /// The machine with a key: its row, or else what its last release says.
 pub(crate) fn machine(
     tables: &Tables,
-    releases: &[Release],
+    releases: &[AutomaticRemoval],
     key: &PublicKey,
 ) -> Result<Option<Machine>, StateError> {
     let last = || releases.iter().rfind(|release| release.is_of(key));
-    Ok(admissions::machine(tables, key)?.or_else(|| last().map(Release::machine)))
+    Ok(admissions::machine(tables, key)?.or_else(|| last().map(AutomaticRemoval::machine)))
 }
 
 /// The machines of members and former members whose last ID the leader has removed by itself, or has begun to.
@@ -140,8 +140,12 @@ mod tests {
 
     const KEY: PublicKey = PublicKey([9; 32]);
 
-    fn release(returns_to_vote: Option<bool>, at_ms: u64) -> Release {
-        Release::new(&KEY, &Machine { node_id: NodeId(3), returns_to_vote, ..Machine::default() }, at_ms)
+    fn release(returns_to_vote: Option<bool>, at_ms: u64) -> AutomaticRemoval {
+        AutomaticRemoval::new(
+            &KEY,
+            &Machine { node_id: NodeId(3), returns_to_vote, ..Machine::default() },
+            at_ms,
+        )
     }
 
     #[test]
@@ -149,10 +153,10 @@ mod tests {
         let bytes = b"\0\0\0\0\0\0\0\x03releasev\0\0\0\0\0\0\0\x07\t\t\t\t\t\t\t\t";
         assert_eq!(&release(Some(true), 7).encode().0, bytes);
         for kind in [Some(true), Some(false), None] {
-            assert_eq!(Release::decode(&release(kind, 7).encode()), Some(release(kind, 7)));
+            assert_eq!(AutomaticRemoval::decode(&release(kind, 7).encode()), Some(release(kind, 7)));
             assert_eq!(release(kind, 8).revoke(), release(None, 7).revoke());
         }
-        assert_eq!(Release::decode(&SecretHash([b'v'; 32])), None);
+        assert_eq!(AutomaticRemoval::decode(&SecretHash([b'v'; 32])), None);
     }
 
     #[test]

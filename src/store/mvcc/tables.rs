@@ -84,13 +84,13 @@ pub(crate) struct Tables {
     /// The number of the last write that is seen. Writes are counted from the opening of the store.
     at: u64,
     /// The layers in memory, the newest first.
-    layers: Arc<[Stacked]>,
+    layers: Arc<[StackedLayer]>,
     disk: OnDisk,
 }
 
 /// A layer, and how its tables map to those below it.
 #[derive(Clone)]
-pub(crate) struct Stacked {
+pub(crate) struct StackedLayer {
     layer: Arc<Layer>,
     /// The changes of the layer's first write that were moved to a temporary file.
     spilled: Option<Spilled>,
@@ -101,7 +101,7 @@ pub(crate) struct Stacked {
     is_oversized: bool,
 }
 
-impl Stacked {
+impl StackedLayer {
     /// The memory that its changes take.
     fn memory_bytes(&self) -> usize {
         self.layer.bytes() + self.spilled.as_ref().map_or(0, |spilled| spilled.file.cache_bytes)
@@ -186,7 +186,7 @@ impl Tables {
         key: &[u8],
     ) -> Result<Option<Slice>, StateError> {
         let mut table = table;
-        for Stacked { layer, spilled, below, .. } in &*self.layers {
+        for StackedLayer { layer, spilled, below, .. } in &*self.layers {
             if let Some(found) = layer.get(table, key, self.at) {
                 return Ok(found.map(Slice::Memory));
             }
@@ -209,7 +209,7 @@ impl Tables {
     pub(crate) fn rows(&self, table: Table, bounds: RowBounds<'_>) -> Result<Rows, StateError> {
         let mut layers = Vec::with_capacity(self.layers.len());
         let mut table = Some(table);
-        for Stacked { layer, spilled, below, .. } in &*self.layers {
+        for StackedLayer { layer, spilled, below, .. } in &*self.layers {
             let Some(here) = table else { break };
             layers.push(Scan::new(layer, here, bounds, self.at));
             if let Some(spilled) = spilled {
@@ -303,12 +303,12 @@ pub(crate) fn dump(tables: &Tables) -> Vec<Row> {
 
 /// Frozen changes that wait for a checkpoint.
 #[derive(Clone)]
-pub(crate) struct Unsaved {
+pub(crate) struct FrozenChanges {
     /// The frozen layers, the oldest first.
-    pub(crate) layers: Vec<Stacked>,
+    pub(crate) layers: Vec<StackedLayer>,
 }
 
-impl Unsaved {
+impl FrozenChanges {
     /// The size of the changes, including spilled ones.
     pub(crate) fn bytes(&self) -> usize {
         let spilled = self.layers.iter().filter_map(|stacked| Some(stacked.spilled.as_ref()?.bytes));

@@ -182,7 +182,7 @@ impl<'t> Times<'t> {
         let mut rows = self.tables.rows(Table::Meta, (Bound::Included(&start[..]), Bound::Excluded(END)))?;
         while from <= to && spans.len() < max_count {
             let (first, last, time_ms): (u64, u64, u64) = match rows.next().transpose()? {
-                Some((key, sealed)) => encoding::unseal_open(Table::Meta, &key, &sealed)?.0,
+                Some((key, sealed)) => encoding::verify_and_decode(Table::Meta, &key, &sealed)?.0,
                 None => (newest.first.0, to.0, newest.time_ms),
             };
             let last = last.min(to.0);

@@ -5,7 +5,7 @@
 
 use bytes::Bytes;
 
-use super::encoding::{self, CHECKSUM_BYTES, Change, Changed, Live, Previous};
+use super::encoding::{self, CHECKSUM_BYTES, ChangeHeader, ChangeId, KeyMeta, Previous};
 use super::error::StateError;
 use super::table::Table;
 use super::tables::Slice;
@@ -14,7 +14,7 @@ use crate::format::packed::{ExpandError, Value};
 /// A value whose row has passed its checksum. It is expanded only when its bytes are needed.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct StoredValue<'a> {
-    at: Change,
+    at: ChangeId,
     pub(crate) form: Value<'a>,
 }
 
@@ -51,27 +51,28 @@ impl StoredValue<'_> {
     }
 }
 
-fn corrupt(at: Change, error: &ExpandError) -> StateError {
+fn corrupt(at: ChangeId, error: &ExpandError) -> StateError {
     StateError::malformed(Table::Changes, &at.to_key(), error.to_string())
 }
 
 /// The row of the change that sets a key.
-pub(crate) fn seal_change(key: &[u8], live: Live, previous: Previous, value: Value<'_>) -> Vec<u8> {
+pub(crate) fn encode_change_row(key: &[u8], live: KeyMeta, previous: Previous, value: Value<'_>) -> Vec<u8> {
     let (is_compressed, tail) = match value {
         Value::Plain(plain) => (false, plain),
         Value::Compressed(_, packed) => (true, packed),
     };
-    let changed = Changed { key, live: Some(live), is_compressed, previous };
-    encoding::seal(Table::Changes, &live.changed.to_key(), &changed, tail)
+    let changed = ChangeHeader { key, live: Some(live), is_compressed, previous };
+    encoding::encode_checksummed(Table::Changes, &live.changed.to_key(), &changed, tail)
 }
 
 /// Verifies the row of a change, and splits it into its header and its value.
 pub(crate) fn open_change<'a>(
     row_key: &[u8],
     sealed: &'a [u8],
-) -> Result<(Changed<'a>, StoredValue<'a>), StateError> {
-    let (changed, tail): (Changed<'_>, _) = encoding::unseal_open(Table::Changes, row_key, sealed)?;
-    let at = Change::from_key(row_key)?;
+) -> Result<(ChangeHeader<'a>, StoredValue<'a>), StateError> {
+    let (changed, tail): (ChangeHeader<'_>, _) =
+        encoding::verify_and_decode(Table::Changes, row_key, sealed)?;
+    let at = ChangeId::from_key(row_key)?;
     let form = if changed.is_compressed {
         Value::unpack(tail).map_err(|error| corrupt(at, &error))?
     } else {
@@ -84,7 +85,7 @@ pub(crate) fn open_change<'a>(
 /// claims no more than a log entry can hold.
 pub(crate) fn original_row_bytes(sealed: &[u8]) -> usize {
     match postcard::take_from_bytes(sealed.get(CHECKSUM_BYTES..).unwrap_or_default()) {
-        Ok((Changed { is_compressed: true, .. }, tail)) => {
+        Ok((ChangeHeader { is_compressed: true, .. }, tail)) => {
             sealed.len() - tail.len() + Value::unpack(tail).map_or(tail.len(), Value::len)
         }
         _ => sealed.len(),

@@ -17,14 +17,14 @@ use aspen_model::{
 };
 use openraft::EntryPayload;
 
-use super::verify::{self, Report, Survey, VerifyError, state};
-use crate::corruption::Corruption;
+use super::verify::{self, Report, Verification, VerifyError, state};
+use crate::corruption::StorageFault;
 use crate::metadata::{Metadata, MetadataError, Recovery};
 use crate::mvcc::encoding::encode_request;
 use crate::state::store::{SNAPSHOT_DIR, STATE_FILE};
 use crate::types::{LogId, Proposal, StoredMembership};
 use crate::wal::force_new_cluster::{Ends, append_sole_member};
-use crate::wal::verify::{LogFacts, LogSurvey};
+use crate::wal::verify::{LogSummary, VerifiedLog};
 use crate::wal::{LOG_DIR, OpenLogError};
 use crate::{disk, suggest};
 
@@ -36,7 +36,7 @@ pub enum RecoverError {
     Verify(#[from] VerifyError),
     /// Something in the directory is corrupt, or cannot be read.
     #[error("{}. Recovery needs an intact data directory: {}", .0, advice(.0))]
-    Damaged(Corruption),
+    Damaged(StorageFault),
     /// The node belongs to no cluster.
     #[error(
         "the node does not belong to a cluster, so there is nothing to recover: start it, and run `aspen init`"
@@ -55,8 +55,8 @@ pub enum RecoverError {
     Log(#[from] OpenLogError),
 }
 
-fn advice(damage: &Corruption) -> String {
-    if !damage.is_damage() {
+fn advice(damage: &StorageFault) -> String {
+    if !damage.is_corruption() {
         return "check the disk and the file's permissions, then run this command again".to_owned();
     }
     // The file is in the data directory, or in the directory of the log or of the snapshots.
@@ -114,7 +114,7 @@ pub struct RecoveryPlan {
     to: Option<ClusterId>,
     public_key: PublicKey,
     /// A summary of the log. The log itself must be closed before the recovery changes it.
-    log: LogFacts,
+    log: LogSummary,
 }
 
 /// The result of a recovery.
@@ -131,7 +131,8 @@ pub struct Recovered {
 /// # Errors
 /// If the directory is corrupt or unreadable, belongs to no cluster, or has a snapshot to install.
 pub fn plan(dir: &Path) -> Result<RecoveryPlan, RecoverError> {
-    let Survey { report, log, state: facts, snapshots, public_key, recovery, .. } = verify::survey(dir)?;
+    let Verification { report, log, state: facts, snapshots, public_key, recovery, .. } =
+        verify::verify_files(dir)?;
     if let Some(damage) = report.damage.first() {
         return Err(RecoverError::Damaged(damage.clone()));
     }
@@ -177,7 +178,7 @@ pub fn plan(dir: &Path) -> Result<RecoveryPlan, RecoverError> {
 }
 
 /// The last membership in the log, or that of the state if the log has none.
-fn last_membership(log: &LogSurvey, of_state: StoredMembership) -> Result<StoredMembership, Corruption> {
+fn last_membership(log: &VerifiedLog, of_state: StoredMembership) -> Result<StoredMembership, StorageFault> {
     let mut found = of_state;
     // The state already reflects all earlier memberships.
     let first = (*found.log_id()).max(log.facts.purged);

@@ -15,10 +15,10 @@ use std::path::{Path, PathBuf};
 
 use aspen_model::Peer;
 
-use super::verify::snapshots::SnapshotFacts;
-use super::verify::state::StateFacts;
-use super::verify::{self, Check, Outcome, Report, Survey, VerifyError, state};
-use crate::corruption::Corruption;
+use super::verify::snapshots::SnapshotSummary;
+use super::verify::state::StateFileSummary;
+use super::verify::{self, Check, Outcome, Report, Verification, VerifyError, state};
+use crate::corruption::StorageFault;
 use crate::disk::METADATA_FILE;
 use crate::disk::{self, Disk, RealDisk};
 use crate::history::Position;
@@ -29,7 +29,7 @@ use crate::snapshot::files::open_finished;
 use crate::state::store::{NEW_STATE_FILE, Rebuild, STATE_FILE};
 use crate::types::{LogId, SnapshotMeta};
 use crate::wal::LOG_DIR;
-use crate::wal::verify::LogSurvey;
+use crate::wal::verify::VerifiedLog;
 
 /// The most corrupt copies that are kept beside a repaired file.
 const REPAIR_KEPT_MAX_COUNT: u32 = 1_000;
@@ -55,7 +55,7 @@ pub enum RepairError {
     Apply(#[from] StateError),
     /// The log has become corrupt since it was verified, or the new state fails its verification.
     #[error("{0}. Nothing was replaced")]
-    Corruption(Corruption),
+    StorageFault(StorageFault),
     /// Too many corrupt copies are already kept.
     #[error("there are already {} corrupt copies next to {}. Move some of them elsewhere", REPAIR_KEPT_MAX_COUNT, path.display())]
     TooManyKept {
@@ -74,8 +74,8 @@ pub struct Plan {
     pub committed: Option<Position>,
     /// The members in the state, if that is intact.
     pub members: Vec<Peer>,
-    log: Option<LogSurvey>,
-    base: Option<SnapshotFacts>,
+    log: Option<VerifiedLog>,
+    base: Option<SnapshotSummary>,
 }
 
 /// The repair that a data directory needs.
@@ -125,19 +125,19 @@ pub struct Repaired {
 /// # Errors
 /// [`VerifyError`], if the directory cannot be verified.
 pub fn plan(dir: &Path) -> Result<Plan, VerifyError> {
-    let survey = verify::survey(dir)?;
-    let (action, base) = decide(&survey);
-    let (state, log) = (survey.state.as_ref(), survey.log.as_ref());
+    let verification = verify::verify_files(dir)?;
+    let (action, base) = decide(&verification);
+    let (state, log) = (verification.state.as_ref(), verification.log.as_ref());
     let committed = state.and_then(|state| state.applied).max(log.and_then(|log| log.facts.committed));
     let committed =
         committed.map(|log_id| state.and_then(|state| position(state, log, log_id)).unwrap_or(log_id.into()));
     let members = state.into_iter().flat_map(|state| state.membership.nodes());
     let members = members.map(|(node_id, info)| Peer { node_id: *node_id, info: info.clone() }).collect();
-    Ok(Plan { report: survey.report, action, committed, members, log: survey.log, base })
+    Ok(Plan { report: verification.report, action, committed, members, log: verification.log, base })
 }
 
 /// The position of an entry with its lineage, if the state has one and the log leads from the state to that entry.
-fn position(state: &StateFacts, log: Option<&LogSurvey>, log_id: LogId) -> Option<Position> {
+fn position(state: &StateFileSummary, log: Option<&VerifiedLog>, log_id: LogId) -> Option<Position> {
     let (mut last, mut lineage) = state.applied.zip(state.lineage)?;
     while last.index < log_id.index {
         let entries = log?.entries(last.index + 1..log_id.index + 1).ok()?;
@@ -156,8 +156,8 @@ fn is_lost(check: &Check) -> bool {
     matches!(check.outcome, Outcome::Damaged | Outcome::Unreadable)
 }
 
-fn decide(survey: &Survey) -> (Action, Option<SnapshotFacts>) {
-    let report = &survey.report;
+fn decide(verification: &Verification) -> (Action, Option<SnapshotSummary>) {
+    let report = &verification.report;
     let damaged_snapshots: Vec<PathBuf> = (report.checks.iter())
         .filter(|check| check.holds == verify::SNAPSHOT && is_lost(check))
         .map(|check| report.data_dir.join(&check.file))
@@ -171,31 +171,31 @@ fn decide(survey: &Survey) -> (Action, Option<SnapshotFacts>) {
         .map(|check| check.file.as_path())
         .collect();
     let is_lost_for_good = |is_whole: bool, name: &str| !is_whole && !unreadable.contains(&Path::new(name));
-    if is_lost_for_good(survey.metadata_is_whole, METADATA_FILE) {
+    if is_lost_for_good(verification.metadata_is_whole, METADATA_FILE) {
         return rejoin(
             "the metadata is corrupt or missing, so it is unknown which node the log and the vote belong to",
         );
     }
-    if is_lost_for_good(survey.log_is_whole, LOG_DIR) {
+    if is_lost_for_good(verification.log_is_whole, LOG_DIR) {
         return rejoin(
             "the log is corrupt or missing, so entries that this node acknowledged, or votes that it cast, may be lost",
         );
     }
-    if !(survey.metadata_is_whole && survey.log_is_whole) {
-        let is_in = |damage: &&Corruption, name| damage.file.starts_with(report.data_dir.join(name));
+    if !(verification.metadata_is_whole && verification.log_is_whole) {
+        let is_in = |damage: &&StorageFault, name| damage.file.starts_with(report.data_dir.join(name));
         let mut findings = report.damage.iter();
         let first =
             findings.find(|damage| [METADATA_FILE, LOG_DIR].into_iter().any(|name| is_in(damage, name)));
         let reason = first.expect("a file that is not whole has a finding").to_string();
         return (Action::Wait { reason }, None);
     }
-    if survey.state.is_some() {
+    if verification.state.is_some() {
         return (Action::SetSnapshotsAside { files: damaged_snapshots }, None);
     }
-    let Some(log) = &survey.log else {
+    let Some(log) = &verification.log else {
         return rejoin("there is no log to rebuild the state from");
     };
-    match base(log, &survey.snapshots) {
+    match base(log, &verification.snapshots) {
         Ok(base) => {
             let from = base.as_ref().and_then(|base| base.meta.last_log_id).map_or(0, |last| last.index + 1);
             let to = log.facts.committed.map_or(0, |committed| committed.index + 1).max(from);
@@ -207,7 +207,7 @@ fn decide(survey: &Survey) -> (Action, Option<SnapshotFacts>) {
 }
 
 /// The newest snapshot that the log continues; none if the log goes back to the beginning.
-fn base(log: &LogSurvey, snapshots: &[SnapshotFacts]) -> Result<Option<SnapshotFacts>, String> {
+fn base(log: &VerifiedLog, snapshots: &[SnapshotSummary]) -> Result<Option<SnapshotSummary>, String> {
     let purged = log.facts.purged;
     let newest = snapshots.iter().max_by_key(|snapshot| snapshot.meta.last_log_id);
     let Some(newest) = newest.filter(|snapshot| snapshot.meta.last_log_id >= purged) else {
@@ -252,8 +252,8 @@ impl Plan {
             }
             Action::RebuildState { from, to, damaged_snapshots, .. } => {
                 let new = self.rebuild(*from, *to, progress)?;
-                let state = state::survey(&new)
-                    .map_err(|mut damage| RepairError::Corruption(damage.swap_remove(0)))?;
+                let state = state::verify_file(&new)
+                    .map_err(|mut damage| RepairError::StorageFault(damage.swap_remove(0)))?;
                 let dir = &self.report.data_dir;
                 let path = dir.join(STATE_FILE);
                 if path.exists() {
@@ -285,7 +285,7 @@ impl Plan {
         while next < to {
             progress(next - from, to - from);
             let log = self.log.as_ref().expect("a state is made anew from a log that is whole");
-            let entries = log.entries(next..to).map_err(RepairError::Corruption)?;
+            let entries = log.entries(next..to).map_err(RepairError::StorageFault)?;
             let last: Option<LogId> = entries.last().map(|entry| entry.log_id);
             next = last.expect("the log has no hole up to its committed entry").index + 1;
             rebuild.apply(entries)?;
@@ -295,7 +295,7 @@ impl Plan {
     }
 }
 
-fn open_base(base: &SnapshotFacts) -> Result<(SnapshotMeta, SnapshotData), RepairError> {
+fn open_base(base: &SnapshotSummary) -> Result<(SnapshotMeta, SnapshotData), RepairError> {
     open_finished(&RealDisk, &base.path).map_err(|error| RepairError::Io {
         action: "read",
         path: base.path.clone(),
@@ -329,7 +329,7 @@ mod tests {
     use openraft::storage::{RaftLogStorage, RaftLogStorageExt, RaftStateMachine};
 
     use super::*;
-    use crate::history::History;
+    use crate::history::LogLineage;
     use crate::mvcc::encoding::encode_request;
     use crate::offline::verify::tests::store::{Open, id, run};
     use crate::types::{Entry, Vote};
@@ -351,8 +351,8 @@ mod tests {
             open.log.blocking_append(entries.clone()).await.unwrap();
             let applied = entries.into_iter().take(2).map(|entry| Ok((entry, None)));
             open.state.apply(futures::stream::iter(applied)).await.unwrap();
-            assert!(open.state.reader().save().unwrap());
-            let history = History::new(open.log.reader(), open.state.reader());
+            assert!(open.state.reader().checkpoint().unwrap());
+            let history = LogLineage::new(open.log.reader(), open.state.reader());
             (history.position(id(1)).await.unwrap(), history.position(id(3)).await.unwrap())
         });
         drop(open);

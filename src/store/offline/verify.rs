@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use aspen_model::{ClusterId, NodeId, PublicKey, Revision};
 use serde::Serialize;
 
-use crate::corruption::{Corruption, Kind, Place};
+use crate::corruption::{FaultLocation, Kind, StorageFault};
 use crate::db::{self, read_only};
 use crate::disk::{METADATA_FILE, RealDisk};
 use crate::integrity::foreign_state::KnownKeys;
@@ -19,7 +19,7 @@ use crate::metadata::{Metadata, MetadataError, Recovery};
 use crate::state::store::{NEW_STATE_FILE, SHRUNK_STATE_FILE, SNAPSHOT_DIR, STATE_FILE};
 use crate::suggest;
 use crate::types::LogId;
-use crate::wal::verify::LogSurvey;
+use crate::wal::verify::VerifiedLog;
 use crate::wal::{self, LOG_DIR};
 
 pub(crate) mod snapshots;
@@ -27,8 +27,8 @@ pub(crate) mod state;
 #[cfg(test)]
 pub(crate) mod tests;
 
-use snapshots::SnapshotFacts;
-use state::StateFacts;
+use snapshots::SnapshotSummary;
+use state::StateFileSummary;
 
 /// Why a directory was not checked.
 #[derive(Debug, thiserror::Error)]
@@ -38,7 +38,7 @@ pub enum VerifyError {
     NewerFormat(MetadataError),
     /// A newer Aspen wrote a file or a record in the directory.
     #[error("{0}. The check stopped there, and nothing was changed")]
-    NewerRecord(Corruption),
+    NewerRecord(StorageFault),
     /// There is nothing to check.
     #[error(
         "not an Aspen data directory: it has none of metadata.redb, raft-log and state.redb. Set --data-dir to the data directory of a node"
@@ -77,7 +77,7 @@ pub struct Report {
     /// What was checked, file by file.
     pub checks: Vec<Check>,
     /// The findings of corrupt or unreadable data. It is empty if the directory is intact.
-    pub damage: Vec<Corruption>,
+    pub damage: Vec<StorageFault>,
     /// Remarks for the operator that do not indicate corruption.
     pub notes: Vec<String>,
 }
@@ -114,12 +114,12 @@ pub enum Outcome {
 }
 
 /// All that is known of a data directory.
-pub(crate) struct Survey {
+pub(crate) struct Verification {
     pub(crate) report: Report,
-    pub(crate) log: Option<LogSurvey>,
-    pub(crate) state: Option<StateFacts>,
+    pub(crate) log: Option<VerifiedLog>,
+    pub(crate) state: Option<StateFileSummary>,
     /// The intact snapshots, the newest last.
-    pub(crate) snapshots: Vec<SnapshotFacts>,
+    pub(crate) snapshots: Vec<SnapshotSummary>,
     pub(crate) metadata_is_whole: bool,
     pub(crate) public_key: Option<PublicKey>,
     pub(crate) recovery: Option<Recovery>,
@@ -132,21 +132,21 @@ pub(crate) struct Survey {
 /// # Errors
 /// [`VerifyError`], if the check could not be done. Corruption is not an error, but a part of the report.
 pub fn verify(dir: &Path) -> Result<Report, VerifyError> {
-    Ok(survey(dir)?.report)
+    Ok(verify_files(dir)?.report)
 }
 
 /// Verifies all files, and returns the report together with what a repair or a recovery needs.
-pub(crate) fn survey(dir: &Path) -> Result<Survey, VerifyError> {
-    let mut survey = Survey::new(dir)?;
-    survey.metadata(dir)?;
-    survey.log(dir);
-    survey.state(dir);
-    survey.snapshots(dir)?;
-    if let Some(newer) = survey.report.damage.iter().find(|damage| damage.kind == Kind::Newer) {
+pub(crate) fn verify_files(dir: &Path) -> Result<Verification, VerifyError> {
+    let mut verification = Verification::new(dir)?;
+    verification.metadata(dir)?;
+    verification.log(dir);
+    verification.state(dir);
+    verification.snapshots(dir)?;
+    if let Some(newer) = verification.report.damage.iter().find(|damage| damage.kind == Kind::Newer) {
         return Err(VerifyError::NewerRecord(newer.clone()));
     }
-    survey.state_against_log(dir);
-    Ok(survey)
+    verification.state_against_log(dir);
+    Ok(verification)
 }
 
 impl Report {
@@ -176,7 +176,7 @@ impl Report {
     }
 }
 
-impl Survey {
+impl Verification {
     fn new(dir: &Path) -> Result<Self, VerifyError> {
         let is_there = |name: &&str| dir.join(name).exists();
         if ![METADATA_FILE, LOG_DIR, STATE_FILE].iter().any(is_there) {
@@ -201,7 +201,7 @@ impl Survey {
         self.report.cluster_id.is_some() || self.log.as_ref().is_some_and(|log| log.facts.vote.is_some())
     }
 
-    fn add_faulty(&mut self, path: &Path, holds: &'static str, mut damage: Vec<Corruption>) {
+    fn add_faulty(&mut self, path: &Path, holds: &'static str, mut damage: Vec<StorageFault>) {
         damage.truncate(VERIFY_FINDINGS_MAX_COUNT);
         let outcome = if damage.iter().all(|damage| damage.kind == Kind::Failed) {
             Outcome::Unreadable
@@ -214,7 +214,7 @@ impl Survey {
 
     fn add_missing(&mut self, path: &Path, holds: &'static str, is_needed: bool) {
         if is_needed {
-            self.report.damage.push(Corruption::new(path, Place::File, "it is missing"));
+            self.report.damage.push(StorageFault::new(path, FaultLocation::File, "it is missing"));
         }
         self.report.add(path, holds, 0, if is_needed { Outcome::Missing } else { Outcome::Absent });
     }
@@ -254,14 +254,14 @@ impl Survey {
     fn log(&mut self, dir: &Path) {
         const HOLDS: &str = "log and votes";
         let path = dir.join(LOG_DIR);
-        if wal::is_there(&RealDisk, &path).is_ok_and(|is_there| !is_there) {
+        if wal::exists(&RealDisk, &path).is_ok_and(|is_there| !is_there) {
             // If a state exists, there must have been a log too.
             let is_needed = self.is_member() || dir.join(STATE_FILE).exists();
             self.add_missing(&path, HOLDS, is_needed);
             self.log_is_whole = !is_needed;
             return;
         }
-        match LogSurvey::of(&path) {
+        match VerifiedLog::of(&path) {
             Ok(log) => {
                 self.report.committed_index = log.facts.committed.map(|committed| committed.index);
                 self.report.add(&path, HOLDS, log.facts.entries, Outcome::Whole);
@@ -280,7 +280,7 @@ impl Survey {
             self.add_missing(&path, HOLDS, self.is_member() || !self.log_is_whole);
             return;
         }
-        match state::survey(&path) {
+        match state::verify_file(&path) {
             Ok(state) => {
                 self.report.applied_index = state.applied.map(|applied| applied.index);
                 self.report.revision = Some(state.revision);
@@ -297,7 +297,7 @@ impl Survey {
         let path = dir.join(SNAPSHOT_DIR);
         let found = snapshots::list(&path).map_err(|source| VerifyError::Io { path, source })?;
         for path in found.finished {
-            match snapshots::survey(&path) {
+            match snapshots::verify_file(&path) {
                 Ok(facts) => {
                     self.report.add(&path, HOLDS, facts.records, Outcome::Whole);
                     self.snapshots.push(facts);
@@ -319,7 +319,7 @@ impl Survey {
         Ok(())
     }
 
-    fn is_foreign(&self, state: &StateFacts, log: &LogSurvey) -> bool {
+    fn is_foreign(&self, state: &StateFileSummary, log: &VerifiedLog) -> bool {
         let index = state.membership.log_id().map_or(0, |id| id.index);
         let logged = log.entries(index..index + 1).unwrap_or_default();
         let snapshot = self.snapshots.last().map(|snapshot| &snapshot.meta);
@@ -362,7 +362,7 @@ impl Survey {
             self.report.notes.push(sentence);
         }
         if let Some(problem) = problem {
-            self.mark_damaged(dir, STATE_FILE, Place::row("meta", b"applied"), problem);
+            self.mark_damaged(dir, STATE_FILE, FaultLocation::row("meta", b"applied"), problem);
             self.state = None;
         }
     }
@@ -381,13 +381,13 @@ impl Survey {
         if can_start {
             problem += ". If this is the cluster's only node, it needs no backup: start it, and it keeps the later writes";
         }
-        self.mark_damaged(dir, LOG_DIR, Place::File, problem);
+        self.mark_damaged(dir, LOG_DIR, FaultLocation::File, problem);
         self.log_is_whole = false;
     }
 
     /// Marks a file as corrupt that is intact by itself, but contradicts another file.
-    fn mark_damaged(&mut self, dir: &Path, name: &str, place: Place, problem: String) {
-        self.report.damage.push(Corruption::new(&dir.join(name), place, problem));
+    fn mark_damaged(&mut self, dir: &Path, name: &str, place: FaultLocation, problem: String) {
+        self.report.damage.push(StorageFault::new(&dir.join(name), place, problem));
         for check in self.report.checks.iter_mut().filter(|check| check.file == Path::new(name)) {
             check.outcome = Outcome::Damaged;
         }

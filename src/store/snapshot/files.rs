@@ -196,7 +196,7 @@ impl SnapshotDir {
 
     /// Makes a snapshot the current one, unless there is a newer one, and returns the current one. The
     /// snapshot must be complete and durable.
-    pub(crate) fn keep(
+    pub(crate) fn make_current(
         &self,
         meta: SnapshotMeta,
         data: &SnapshotData,

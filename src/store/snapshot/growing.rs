@@ -30,7 +30,7 @@ struct Written {
 }
 
 /// The writing side of a growing file, which reports its progress to the readers.
-pub(crate) struct Published<W> {
+pub(crate) struct GrowingWriter<W> {
     file: W,
     sender: watch::Sender<Written>,
 }
@@ -42,7 +42,7 @@ pub(crate) struct GrowingFile {
     written: watch::Receiver<Written>,
 }
 
-impl<W> Published<W> {
+impl<W> GrowingWriter<W> {
     /// Says how writing ended. Without it the readers assume a failure.
     pub(crate) fn end(self, result: Result<(), impl ToString>) {
         let ended = Some(result.map_err(|error| error.to_string().into()));
@@ -50,7 +50,7 @@ impl<W> Published<W> {
     }
 }
 
-impl<W: Write> Write for Published<W> {
+impl<W: Write> Write for GrowingWriter<W> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         if self.sender.is_closed() {
             // The kind must not be `Interrupted`, which `write_all` would retry.
@@ -68,9 +68,9 @@ impl<W: Write> Write for Published<W> {
 
 impl GrowingFile {
     /// Returns the writing and the reading side of an empty `file` that `writer` writes to.
-    pub(crate) fn begin<W: Write>(file: Arc<dyn DiskFile>, writer: W) -> (Published<W>, Self) {
+    pub(crate) fn begin<W: Write>(file: Arc<dyn DiskFile>, writer: W) -> (GrowingWriter<W>, Self) {
         let (sender, written) = watch::channel(Written::default());
-        (Published { file: writer, sender }, Self { file, written })
+        (GrowingWriter { file: writer, sender }, Self { file, written })
     }
 
     /// A file that has stopped growing.
@@ -104,30 +104,30 @@ impl GrowingFile {
     }
 
     /// The bytes from an offset on. Each piece is read when it is asked for, off the async threads.
-    pub(crate) fn pieces_from(self, offset: u64) -> impl Stream<Item = io::Result<Bytes>> + Send + 'static {
+    pub(crate) fn chunks_from(self, offset: u64) -> impl Stream<Item = io::Result<Bytes>> + Send + 'static {
         futures::stream::try_unfold((self, offset), |(mut growing, offset)| async move {
             let length = growing.bytes_after(offset).await?.min(SNAPSHOT_PIECE_BYTES as u64);
             if length == 0 {
                 return Ok(None);
             }
             let file = growing.file.clone();
-            let piece = runtime::blocking(move || read_piece(&*file, offset, length)).await??;
-            Ok(Some((piece, (growing, offset + length))))
+            let chunk = runtime::blocking(move || read_chunk(&*file, offset, length)).await??;
+            Ok(Some((chunk, (growing, offset + length))))
         })
     }
 }
 
-fn read_piece(file: &dyn DiskFile, offset: u64, length: u64) -> io::Result<Bytes> {
-    let mut piece = BytesMut::zeroed(usize::try_from(length).expect("a piece fits into memory"));
-    file.read_exact_at(offset, &mut piece)?;
+fn read_chunk(file: &dyn DiskFile, offset: u64, length: u64) -> io::Result<Bytes> {
+    let mut chunk = BytesMut::zeroed(usize::try_from(length).expect("a piece fits into memory"));
+    file.read_exact_at(offset, &mut chunk)?;
     evict_behind(file, offset, length);
-    Ok(piece.freeze())
+    Ok(chunk.freeze())
 }
 
 /// Removes what precedes a read from the page cache. The file is read once, and would push the state out of that cache.
 pub(crate) fn evict_behind(file: &dyn DiskFile, offset: u64, length: u64) {
     let [from, to] = [offset, offset + length].map(|at| (at / EVICT_BYTES).saturating_sub(1) * EVICT_BYTES);
     if from < to {
-        file.forget_cached(from, to - from);
+        file.evict_cached(from, to - from);
     }
 }

@@ -21,7 +21,7 @@ use crate::types::TypeConfig;
 fn tables(rows: impl IntoIterator<Item = (Table, Vec<u8>, Vec<u8>)>) -> TableWriter {
     let mut tables = TableWriter::default();
     for (table, key, value) in rows {
-        tables.put(table, &key, encoding::seal(table.sealed_for(), &key, &(), &value));
+        tables.put(table, &key, encoding::encode_checksummed(table.sealed_for(), &key, &(), &value));
     }
     tables
 }
@@ -132,7 +132,7 @@ async fn pieces_are_the_whole_and_no_piece_is_empty() {
     let sent: Bytes = (0..SNAPSHOT_PIECE_BYTES * 2 + 17).map(|at| u8::try_from(at % 251).unwrap()).collect();
     let data = received(&inbox, &sent).await;
     assert_eq!(data.len(), sent.len() as u64);
-    let pieces: Vec<Bytes> = data.pieces().try_collect().await.unwrap();
+    let pieces: Vec<Bytes> = data.chunks().try_collect().await.unwrap();
     assert_eq!(pieces.len(), 3);
     assert_eq!(pieces.concat(), sent);
 }

@@ -8,10 +8,10 @@ use tokio::sync::OwnedMutexGuard;
 
 use super::StateReader;
 use crate::disk_space::{
-    DISK_BYTES_PER_REQUEST_BYTE, DISK_LOOK_WAIT_MS, Fullness, Growth, NoRoom, ReservedSpace, Space,
+    DISK_BYTES_PER_REQUEST_BYTE, DISK_PROBE_WAIT_MS, Fullness, Growth, NoSpace, ReservedSpace, Space,
 };
-use crate::durability::fsync_monitor::{HEARTBEAT_GAP_MAX_MS, SYNC_SLOW_MS, SYNC_STALLED_MS, Syncs};
-use crate::durability::watermarks::Progress;
+use crate::durability::fsync_monitor::{HEARTBEAT_GAP_MAX_MS, SYNC_SLOW_MS, SYNC_STALLED_MS, SyncMonitor};
+use crate::durability::watermarks::Watermarks;
 use crate::runtime;
 
 /// Pause between two periodic reads of the free disk space. In between, writes are counted.
@@ -25,26 +25,26 @@ const DISK_APPEND_WAIT_MS: u64 = 2_000;
 /// it again much sooner.
 const REFUSAL_VALID: Duration = Duration::from_secs(60);
 
-const _: () = assert!(DISK_WATCH_INTERVAL_MS + DISK_LOOK_WAIT_MS < HEARTBEAT_GAP_MAX_MS);
+const _: () = assert!(DISK_WATCH_INTERVAL_MS + DISK_PROBE_WAIT_MS < HEARTBEAT_GAP_MAX_MS);
 const _: () = assert!(SYNC_STALLED_MS + DISK_WATCH_INTERVAL_MS < limits::REQUEST_TIMEOUT_MS);
 
 /// The disk of one data directory.
 pub struct DiskHealth {
     space: Arc<Space>,
-    progress: Arc<Progress>,
+    watermarks: Arc<Watermarks>,
     state: StateReader,
     /// Held by the thread that writes a checkpoint, even after its caller has given up, because the disk may
     /// hang. Other callers wait for the lock, and then usually need no checkpoint of their own.
     saving: Arc<tokio::sync::Mutex<()>>,
     /// The first of the refusals since this node last took the leader's data, and the time of the last one.
-    refused: Mutex<Option<(NoRoom, Instant)>>,
+    refused: Mutex<Option<(NoSpace, Instant)>>,
     medium: &'static str,
 }
 
 impl DiskHealth {
     /// Monitors the free space and the syncs. `state` is used to write a checkpoint when space is short.
-    pub fn new(space: Arc<Space>, progress: Arc<Progress>, state: StateReader) -> Self {
-        Self { space, progress, state, saving: Arc::default(), refused: Mutex::default(), medium: "disk" }
+    pub fn new(space: Arc<Space>, watermarks: Arc<Watermarks>, state: StateReader) -> Self {
+        Self { space, watermarks, state, saving: Arc::default(), refused: Mutex::default(), medium: "disk" }
     }
 
     /// Makes messages say "in-memory storage" instead of "disk".
@@ -62,32 +62,32 @@ impl DiskHealth {
     /// estimate for changes in memory, a checkpoint is written first.
     ///
     /// # Errors
-    /// [`NoRoom`].
-    pub async fn reserve(&self, growth: Growth, needed_bytes: u64) -> Result<ReservedSpace, NoRoom> {
+    /// [`NoSpace`].
+    pub async fn reserve(&self, growth: Growth, needed_bytes: u64) -> Result<ReservedSpace, NoSpace> {
         self.space.refresh_for(growth, needed_bytes).await;
         let refused = self.space.reserve(growth, needed_bytes);
-        if refused.is_ok() || !self.space.would_a_save_help(growth) {
+        if refused.is_ok() || !self.space.would_checkpoint_help(growth) {
             return refused;
         }
         let saving = self.saving.clone().lock_owned().await;
         let refused = self.space.reserve(growth, needed_bytes);
-        if refused.is_ok() || !self.space.would_a_save_help(growth) {
+        if refused.is_ok() || !self.space.would_checkpoint_help(growth) {
             return refused;
         }
-        self.save(saving).await;
+        self.checkpoint(saving).await;
         self.space.reserve(growth, needed_bytes)
     }
 
     /// Writes a checkpoint and measures the free space, which replaces the estimate for changes in memory. A
     /// failure is only logged here, because the store raises its own alarm.
-    async fn save(&self, saving: OwnedMutexGuard<()>) {
+    async fn checkpoint(&self, saving: OwnedMutexGuard<()>) {
         let (state, space) = (self.state.clone(), self.space.clone());
         let saved = runtime::blocking(move || {
             let _saving = saving;
             // Writes that finish during a checkpoint do not count as covered by it, so a second checkpoint
             // follows. That one has little or nothing to write.
-            let saved = state.save().and_then(|_| state.save());
-            space.look();
+            let saved = state.checkpoint().and_then(|_| state.checkpoint());
+            space.measure();
             saved
         });
         match saved.await {
@@ -105,15 +105,15 @@ impl DiskHealth {
     }
 
     /// The monitor of the disk's syncs.
-    pub fn syncs(&self) -> &Syncs {
-        self.progress.syncs()
+    pub fn syncs(&self) -> &SyncMonitor {
+        self.watermarks.syncs()
     }
 
     /// The disk's status, from the last measurement of its free space.
     pub fn status(&self, now: Instant) -> DiskStatus {
-        let found = self.space.found();
-        let sync = self.progress.syncs().under_way(now).map_or(Duration::ZERO, |(_, time)| time);
-        let state = if self.progress.syncs().is_stalled(now) {
+        let found = self.space.last_measurement();
+        let sync = self.watermarks.syncs().in_progress(now).map_or(Duration::ZERO, |(_, time)| time);
+        let state = if self.watermarks.syncs().is_stalled(now) {
             DiskState::Stalled
         } else {
             match found.map(|found| found.fullness) {
@@ -134,7 +134,7 @@ impl DiskHealth {
     /// How long the current sync has taken, if it is stalled. Nothing can be made durable meanwhile.
     pub fn hanging(&self, now: Instant) -> Option<Duration> {
         let stalled = Duration::from_millis(SYNC_STALLED_MS);
-        let (_, time) = self.progress.syncs().under_way(now)?;
+        let (_, time) = self.watermarks.syncs().in_progress(now)?;
         (time >= stalled).then_some(time)
     }
 
@@ -154,8 +154,8 @@ impl DiskHealth {
     /// Measures the free space, and checks that a leader's snapshot of at most `needed_bytes` fits.
     ///
     /// # Errors
-    /// [`NoRoom`].
-    pub async fn room_for_snapshot(&self, needed_bytes: u64) -> Result<(), NoRoom> {
+    /// [`NoSpace`].
+    pub async fn room_for_snapshot(&self, needed_bytes: u64) -> Result<(), NoSpace> {
         // The last measurement may still include the database of an interrupted transfer.
         self.space.refresh().await;
         let fits = self.space.fits(needed_bytes);
@@ -164,7 +164,7 @@ impl DiskHealth {
     }
 
     /// Why this node refuses the leader's entries or snapshot, if it does. It stays the same while the refusal lasts.
-    pub fn refusal(&self, now: Instant) -> Option<NoRoom> {
+    pub fn refusal(&self, now: Instant) -> Option<NoSpace> {
         let mut refused = self.refused();
         refused.take_if(|(first, last)| {
             now.saturating_duration_since(*last) >= REFUSAL_VALID
@@ -173,20 +173,20 @@ impl DiskHealth {
         refused.map(|(first, _)| first)
     }
 
-    fn note_refusal(&self, no_room: Option<NoRoom>) {
+    fn note_refusal(&self, no_room: Option<NoSpace>) {
         let mut refused = self.refused();
         *refused = no_room.map(|no_room| (refused.map_or(no_room, |(first, _)| first), Instant::now()));
     }
 
-    fn refused(&self) -> MutexGuard<'_, Option<(NoRoom, Instant)>> {
+    fn refused(&self) -> MutexGuard<'_, Option<(NoSpace, Instant)>> {
         self.refused.lock().expect("no code panics while it holds this lock")
     }
 
     async fn take_once_there_is_room(&self, needed_bytes: u64) {
         loop {
-            if self.space.would_a_save_help(Growth::Frees) {
+            if self.space.would_checkpoint_help(Growth::Frees) {
                 let saving = self.saving.clone().lock_owned().await;
-                self.save(saving).await;
+                self.checkpoint(saving).await;
             }
             if self.space.take_entries(needed_bytes) {
                 return;

@@ -8,9 +8,9 @@ use std::ops::Bound;
 use aspen_model::Revision;
 
 use super::StateReader;
-use super::store::Turn;
+use super::store::ReadPriority;
 use crate::apply::COMPACT_STEP_MAX_RECORDS;
-use crate::mvcc::encoding::{self, Change, Changed, Previous};
+use crate::mvcc::encoding::{self, ChangeHeader, ChangeId, Previous};
 use crate::mvcc::error::StateError;
 use crate::mvcc::head::{self, Head};
 use crate::mvcc::listing::sizes::SizeScan;
@@ -28,12 +28,12 @@ const PURGE_TOGETHER_MAX_BYTES: usize = 16 * 1024 * 1024;
 
 /// A position between two changes of the history.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct HistoryCursor(Change);
+pub struct HistoryCursor(ChangeId);
 
 impl HistoryCursor {
     /// The position after all changes of a revision.
     pub fn after(revision: Revision) -> Self {
-        Self(Change { revision, sub: u32::MAX })
+        Self(ChangeId { revision, sub: u32::MAX })
     }
 
     /// The revision of the last change before this position.
@@ -53,7 +53,7 @@ impl StateReader {
         from: HistoryCursor,
         up_to: Revision,
     ) -> Result<(HistoryCursor, u64), StateError> {
-        self.state.read_on_pool(Turn::Last, move |tables, _| measure(tables, from, up_to)).await
+        self.state.read_on_pool(ReadPriority::Last, move |tables, _| measure(tables, from, up_to)).await
     }
 
     /// Runs one step of a measurement of keys and their history.
@@ -61,7 +61,7 @@ impl StateReader {
     /// # Errors
     /// If the state cannot be read.
     pub async fn measure_sizes(&self, scan: SizeScan) -> Result<SizeScan, StateError> {
-        self.state.read_on_pool(Turn::Last, move |tables, _| scan.step(tables)).await
+        self.state.read_on_pool(ReadPriority::Last, move |tables, _| scan.step(tables)).await
     }
 
     /// Whether this node has deleted all compacted history.
@@ -69,7 +69,7 @@ impl StateReader {
     /// # Errors
     /// If the state cannot be read.
     pub async fn is_purged(&self) -> Result<bool, StateError> {
-        self.state.read_on_pool(Turn::Last, |tables, _| Ok(!has_small_unpurged(tables, 0)?)).await
+        self.state.read_on_pool(ReadPriority::Last, |tables, _| Ok(!has_small_unpurged(tables, 0)?)).await
     }
 
     /// Whether more than `steps` purge steps are left, and their rows are small enough to be purged together.
@@ -78,7 +78,7 @@ impl StateReader {
     /// If the state cannot be read.
     pub async fn has_purge_backlog(&self, steps: usize) -> Result<bool, StateError> {
         let count = steps * COMPACT_STEP_MAX_RECORDS;
-        self.state.read_on_pool(Turn::Last, move |tables, _| has_small_unpurged(tables, count)).await
+        self.state.read_on_pool(ReadPriority::Last, move |tables, _| has_small_unpurged(tables, count)).await
     }
 }
 
@@ -97,18 +97,18 @@ fn measure(
         (1..).zip(tables.rows(Table::Changes, (Bound::Excluded(&first), Bound::Included(&last)))?)
     {
         let (key, sealed) = row?;
-        let (changed, _): (Changed<'_>, _) = encoding::unseal_open(Table::Changes, &key, &sealed)?;
+        let (changed, _): (ChangeHeader<'_>, _) = encoding::verify_and_decode(Table::Changes, &key, &sealed)?;
         read_bytes += sealed.len() as u64;
         if let Previous::Put(superseded) = changed.previous {
             let superseded = tables.get(Table::Changes, &superseded.to_key())?;
-            freed_bytes += superseded.map_or(0, |row| Change::KEY_BYTES + row.len()) as u64;
+            freed_bytes += superseded.map_or(0, |row| ChangeId::KEY_BYTES + row.len()) as u64;
         }
         if changed.live.is_none() {
             // A deletion has a row of its own, and a tombstone of about the same size.
-            freed_bytes += 2 * (Change::KEY_BYTES + sealed.len()) as u64;
+            freed_bytes += 2 * (ChangeId::KEY_BYTES + sealed.len()) as u64;
         }
         if count == MEASURE_MAX_COUNT || read_bytes.max(freed_bytes) >= MEASURE_MAX_BYTES {
-            return Ok((HistoryCursor(Change::from_key(&key)?), freed_bytes));
+            return Ok((HistoryCursor(ChangeId::from_key(&key)?), freed_bytes));
         }
     }
     Ok((end, freed_bytes))
@@ -123,7 +123,7 @@ fn has_small_unpurged(tables: &Tables, count: usize) -> Result<bool, StateError>
     if purged.is_some_and(|purged| purged == finished || purged >= end) {
         return Ok(false);
     }
-    let (purged, last) = (purged.map(Change::to_key), end.to_key());
+    let (purged, last) = (purged.map(ChangeId::to_key), end.to_key());
     let from = purged.as_ref().map_or(Bound::Unbounded, |purged| Bound::Excluded(&purged[..]));
     let mut bytes = 0;
     for (seen, row) in tables.rows(Table::Changes, (from, Bound::Included(&last)))?.enumerate() {

@@ -10,8 +10,8 @@ use aspen_model::{KeyValue, KvError, Revision, limits};
 use bytes::Bytes;
 
 use super::StateReader;
-use super::store::Turn;
-use crate::mvcc::encoding::{Change, Changed};
+use super::store::ReadPriority;
+use crate::mvcc::encoding::{ChangeHeader, ChangeId};
 use crate::mvcc::error::StateError;
 use crate::mvcc::head::Revisions;
 use crate::mvcc::read;
@@ -56,7 +56,7 @@ impl StateReader {
     /// # Errors
     /// If the state cannot be read. The inner error is [`KvError::Compacted`].
     pub async fn history(&self, query: HistoryQuery) -> Result<Result<HistoryPage, KvError>, StateError> {
-        self.state.read_on_pool(Turn::Last, move |tables, _| page(tables, &query)).await
+        self.state.read_on_pool(ReadPriority::Last, move |tables, _| page(tables, &query)).await
     }
 
     /// The newest revision, and the first `max_count` spans of a range of revisions. The caller limits the time.
@@ -69,7 +69,7 @@ impl StateReader {
         to: Revision,
         max_count: usize,
     ) -> Result<(Revision, Vec<TimeSpan>), StateError> {
-        let spans = self.state.read_on_pool(Turn::Last, move |tables, _| {
+        let spans = self.state.read_on_pool(ReadPriority::Last, move |tables, _| {
             let times = Times::of(tables)?;
             Ok((times.revisions.current, times.spans(from, to, max_count)?))
         });
@@ -83,7 +83,7 @@ impl StateReader {
     pub async fn revision_at(&self, at_ms: u64) -> Result<Result<Revision, NoRevision>, StateError> {
         let now_ms = self.clock().now_ms();
         self.state
-            .read_on_pool(Turn::Last, move |tables, _| Times::of(tables)?.revision_at(at_ms, now_ms))
+            .read_on_pool(ReadPriority::Last, move |tables, _| Times::of(tables)?.revision_at(at_ms, now_ms))
             .await
     }
 }
@@ -97,12 +97,12 @@ fn page(tables: &Tables, query: &HistoryQuery) -> Result<Result<HistoryPage, KvE
         return Ok(Err(KvError::Compacted { requested, compacted }));
     }
     let mut page = HistoryPage { revision: current, compacted, changes: Vec::new(), next: None, bytes: 0 };
-    let (first, mut visited_bytes) = (Change { revision, sub }.to_key(), 0);
+    let (first, mut visited_bytes) = (ChangeId { revision, sub }.to_key(), 0);
     for (visited, row) in
         tables.rows(Table::Changes, (Bound::Included(&first[..]), Bound::Unbounded))?.enumerate()
     {
         let (row, sealed) = row?;
-        let Change { revision, sub } = Change::from_key(&row)?;
+        let ChangeId { revision, sub } = ChangeId::from_key(&row)?;
         if revision > query.to {
             break;
         }
@@ -113,7 +113,7 @@ fn page(tables: &Tables, query: &HistoryQuery) -> Result<Result<HistoryPage, KvE
             break;
         }
         visited_bytes += sealed.len();
-        let (Changed { key, live, .. }, value) = open_change(&row, &sealed)?;
+        let (ChangeHeader { key, live, .. }, value) = open_change(&row, &sealed)?;
         if !query.range.contains(key) {
             continue;
         }

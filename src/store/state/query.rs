@@ -11,7 +11,7 @@ use aspen_model::{
 };
 
 use crate::apply::{self, Failure};
-use crate::mvcc::encoding::Change;
+use crate::mvcc::encoding::ChangeId;
 use crate::mvcc::error::StateError;
 use crate::mvcc::listing::{Allowance, Listing, STEP_MAX_ROWS, Source};
 
@@ -33,7 +33,7 @@ pub enum Query {
 
 /// A response, and what it still lacks.
 #[derive(Debug)]
-pub struct Found {
+pub struct PartialResponse {
     /// The newest revision of the state that was read.
     pub revision: Revision,
     pub response: Response,
@@ -70,7 +70,7 @@ impl Query {
         &self,
         source: &Source<'_>,
         is_wanted: &dyn Fn() -> bool,
-    ) -> Result<Result<Found, KvError>, StateError> {
+    ) -> Result<Result<PartialResponse, KvError>, StateError> {
         self.run_within(source, Allowance { bytes: FIRST_STEP_MAX_BYTES, rows: STEP_MAX_ROWS }, is_wanted)
     }
 
@@ -79,7 +79,7 @@ impl Query {
         source: &Source<'_>,
         allowance: Allowance,
         is_wanted: &dyn Fn() -> bool,
-    ) -> Result<Result<Found, KvError>, StateError> {
+    ) -> Result<Result<PartialResponse, KvError>, StateError> {
         match self.begin(source, allowance, is_wanted) {
             Ok(found) => Ok(Ok(found)),
             Err(Failure::Refused(error)) => Ok(Err(error)),
@@ -92,7 +92,7 @@ impl Query {
         source: &Source<'_>,
         allowance: Allowance,
         is_wanted: &dyn Fn() -> bool,
-    ) -> Result<Found, Failure> {
+    ) -> Result<PartialResponse, Failure> {
         let mut step = FirstStep { source, allowance, operations: 0, missing: Vec::new() };
         let response = match self {
             Self::Range(range) => step.range(Listing::new(range.clone(), source.point_of(range)?))?,
@@ -106,7 +106,11 @@ impl Query {
                 response
             }
         };
-        Ok(Found { revision: Revision(source.next.revision.0 - 1), response, missing: step.missing })
+        Ok(PartialResponse {
+            revision: Revision(source.next.revision.0 - 1),
+            response,
+            missing: step.missing,
+        })
     }
 }
 
@@ -186,8 +190,8 @@ impl FirstStep<'_> {
             _ => panic!("an operation has the response of another kind"),
         };
         if let Some(header) = header {
-            let within_write = Change { sub: *changes, ..Change::after(header.revision.into()) };
-            let before = range.at_revision().map_or(within_write, Change::after);
+            let within_write = ChangeId { sub: *changes, ..ChangeId::after(header.revision.into()) };
+            let before = range.at_revision().map_or(within_write, ChangeId::after);
             let listing = Listing::new(range, before);
             let (requested, compacted) = (listing.oldest_revision(), self.source.compacted);
             if requested < compacted {

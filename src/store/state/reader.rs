@@ -13,14 +13,14 @@ use aspen_model::{
 use bytes::Bytes;
 
 use super::newer_auth::{AuthCopy, NewerAuth};
-use super::query::{Found, Query};
-use super::store::{OpenStore, ShrinkError, Shrunk, Turn, View};
+use super::query::{PartialResponse, Query};
+use super::store::{DefragError, Defragmented, OpenStore, ReadPriority, View};
 use super::watch::{WatchStream, WatchedState};
 use crate::apply;
 use crate::apply::lease_clock::LeaseClock;
 use crate::awaited_writes::AwaitedWrites;
-use crate::backup::{BackupPieces, BackupPlan};
-use crate::batch::PublishedMarks;
+use crate::backup::{BackupPlan, GrowingBackup};
+use crate::batch::PublishedSummary;
 use crate::cluster_clock::ClusterClock;
 use crate::disk_space::Space;
 use crate::etcd_snapshot::Export;
@@ -30,7 +30,7 @@ use crate::mvcc::head::{self, AuthMark, Revisions};
 use crate::mvcc::lineage::{self, Lineage};
 use crate::mvcc::listing::Listing;
 use crate::mvcc::machine::Machine;
-use crate::mvcc::release::{self, Release};
+use crate::mvcc::release::{self, AutomaticRemoval};
 use crate::mvcc::{admissions, audit, read};
 use crate::runtime;
 
@@ -72,7 +72,7 @@ impl StateReader {
     pub async fn find(
         &self,
         query: impl Borrow<Query> + Send + 'static,
-    ) -> Result<(Found, Option<View>), KvError> {
+    ) -> Result<(PartialResponse, Option<View>), KvError> {
         self.state.find(query).await.map_err(|error| unreadable(&error))?
     }
 
@@ -157,7 +157,7 @@ impl StateReader {
         Ok(former.into_iter().map(|(key, member)| (key, member.node_id)).collect())
     }
 
-    /// The machine with a key, as of the newest applied state. Below cluster version 4 only its [`Release`] is known. It never
+    /// The machine with a key, as of the newest applied state. Below cluster version 4 only its [`AutomaticRemoval`] is known. It never
     /// waits for the disk.
     ///
     /// # Errors
@@ -171,7 +171,7 @@ impl StateReader {
     ///
     /// # Errors
     /// If a row is corrupt.
-    pub fn releases(&self) -> Result<Vec<Release>, StateError> {
+    pub fn releases(&self) -> Result<Vec<AutomaticRemoval>, StateError> {
         release::all(&self.state.admissions(), self.clock().now_ms())
     }
 
@@ -210,14 +210,14 @@ impl StateReader {
 
     /// Users and roles, as of the newest applied state, or of a newer one that was adopted.
     pub fn auth(&self) -> AuthView {
-        let newer = self.newer_auth.after(self.marks().auth());
+        let newer = self.newer_auth.after(self.summary().auth());
         AuthView::of(newer.map_or_else(|| self.state.admissions(), |(_, tables)| tables))
     }
 
     /// Whether authentication is on, and how often users and roles were changed, as of the state that
     /// [`Self::auth`] reads.
     pub fn auth_mark(&self) -> AuthMark {
-        let own = self.marks().auth();
+        let own = self.summary().auth();
         self.newer_auth.after(own).map_or(own, |(mark, _)| mark)
     }
 
@@ -227,7 +227,7 @@ impl StateReader {
     /// # Errors
     /// If the state cannot be read.
     pub fn auth_after(&self, revision: u64) -> Result<Option<AuthCopy>, StateError> {
-        let mark = self.marks().auth();
+        let mark = self.summary().auth();
         (mark.revision > revision).then(|| AuthCopy::of(mark, &self.state.admissions())).transpose()
     }
 
@@ -255,7 +255,7 @@ impl StateReader {
     /// # Errors
     /// If the state cannot be read.
     pub async fn keys_of_lease(&self, id: i64, max_bytes: usize) -> Result<(Vec<Bytes>, bool), StateError> {
-        let keys = self.state.read_on_pool(Turn::Last, move |tables, _| {
+        let keys = self.state.read_on_pool(ReadPriority::Last, move |tables, _| {
             crate::mvcc::leases::keys_of_lease(
                 tables,
                 id.cast_unsigned(),
@@ -272,7 +272,7 @@ impl StateReader {
     /// # Errors
     /// If the state cannot be read.
     pub async fn key_bytes(&self, ranges: Vec<KeyRange>) -> Result<usize, StateError> {
-        let bytes = self.state.read_on_pool(Turn::Last, move |tables, is_wanted| {
+        let bytes = self.state.read_on_pool(ReadPriority::Last, move |tables, is_wanted| {
             let (mut keys, mut bytes) = (0, 0);
             for range in &ranges {
                 read::visit_live(tables, range, |key, _| {
@@ -292,7 +292,7 @@ impl StateReader {
     /// If the state cannot be read.
     pub async fn lease_key_bytes(&self, id: i64) -> Result<usize, StateError> {
         let (max_count, max_bytes) = (limits::DELETE_CEILING_KEYS, apply::DELETE_CEILING_BYTES);
-        let bytes = self.state.read_on_pool(Turn::Last, move |tables, _| {
+        let bytes = self.state.read_on_pool(ReadPriority::Last, move |tables, _| {
             let mut bytes = 0;
             crate::mvcc::leases::visit_keys_of_lease(
                 tables,
@@ -316,7 +316,7 @@ impl StateReader {
     /// If the state cannot be read.
     pub async fn sample_lease(&self, id: i64, ranges: Vec<KeyRange>) -> Result<Vec<Bytes>, StateError> {
         self.state
-            .read_on_pool(Turn::First, move |tables, _| {
+            .read_on_pool(ReadPriority::First, move |tables, _| {
                 crate::mvcc::leases::sample_lease(tables, id.cast_unsigned(), &ranges)
             })
             .await
@@ -327,7 +327,7 @@ impl StateReader {
     /// # Errors
     /// If the state cannot be read.
     pub fn audit(&self, count: usize) -> Result<Vec<AuditRecord>, StateError> {
-        self.state.look(|tables| audit::newest(tables, count))
+        self.state.read_tables(|tables| audit::newest(tables, count))
     }
 
     /// The time of the newest audit record of an action, among those whose time is in `times_ms`.
@@ -340,12 +340,12 @@ impl StateReader {
         times_ms: std::ops::RangeInclusive<u64>,
     ) -> Result<Option<u64>, StateError> {
         let read = move |tables: &_, _: &dyn Fn() -> bool| audit::last_time_ms(tables, action, times_ms);
-        self.state.read_on_pool(Turn::Last, read).await
+        self.state.read_on_pool(ReadPriority::Last, read).await
     }
 
     /// The last applied entry, with the lineage up to it.
     pub(crate) async fn lineage(&self) -> Result<lineage::Applied, StateError> {
-        let read = self.state.read_on_pool(Turn::First, |tables, _| {
+        let read = self.state.read_on_pool(ReadPriority::First, |tables, _| {
             let (lineage, anchors) = (Lineage::load(tables)?, lineage::anchors(tables)?);
             Ok(lineage::Applied { last: head::load_applied(tables)?, lineage, anchors })
         });
@@ -357,7 +357,9 @@ impl StateReader {
     /// # Errors
     /// If the state cannot be read.
     pub async fn catalog(&self, known: Option<u32>) -> Result<CatalogForm, StateError> {
-        self.state.read_on_pool(Turn::Last, move |tables, _| crate::backup::catalog_form(tables, known)).await
+        self.state
+            .read_on_pool(ReadPriority::Last, move |tables, _| crate::backup::catalog_form(tables, known))
+            .await
     }
 
     /// Opens a watch stream without any watches.
@@ -377,32 +379,32 @@ impl StateReader {
 
     /// The number of live keys.
     pub fn key_count(&self) -> u64 {
-        self.marks().keys()
+        self.summary().keys()
     }
 
     /// The number of leases that have not ended.
     pub fn lease_count(&self) -> u64 {
-        self.marks().leases()
+        self.summary().leases()
     }
 
     /// The newest applied revision.
     pub fn revision(&self) -> Revision {
-        self.marks().revision()
+        self.summary().revision()
     }
 
     /// The oldest revision that can be read.
     pub fn compacted_revision(&self) -> Revision {
-        self.marks().compacted()
+        self.summary().compacted()
     }
 
     /// The last applied log index.
     pub fn applied_index(&self) -> Option<u64> {
-        self.marks().applied_index()
+        self.summary().applied_index()
     }
 
     /// Waits until a log index is applied.
     pub async fn applied(&self, index: u64) {
-        self.marks().applied(index).await;
+        self.summary().applied(index).await;
     }
 
     /// Bytes of requests applied since the state was opened.
@@ -428,7 +430,7 @@ impl StateReader {
     ///
     /// # Errors
     /// If the state cannot be read, or the temporary file cannot be created.
-    pub async fn backup(&self, plan: BackupPlan) -> io::Result<BackupPieces> {
+    pub async fn backup(&self, plan: BackupPlan) -> io::Result<GrowingBackup> {
         let (state, space) = (self.state.clone(), self.space.clone());
         let (write, pieces) = runtime::blocking(move || state.begin_backup(space, plan)).await??;
         // The task is not awaited, because its result reaches the reader through the stream.
@@ -456,7 +458,7 @@ impl StateReader {
     ///
     /// # Errors
     /// Those of [`Self::backup`].
-    pub async fn export(&self, export: Export) -> io::Result<BackupPieces> {
+    pub async fn export(&self, export: Export) -> io::Result<GrowingBackup> {
         let (state, space) = (self.state.clone(), self.space.clone());
         let (write, pieces) = runtime::blocking(move || state.begin_export(space, export)).await??;
         tokio::spawn(runtime::blocking(write));
@@ -481,7 +483,7 @@ impl StateReader {
     ///
     /// # Errors
     /// Those of the storage engine.
-    pub fn save(&self) -> Result<bool, StateError> {
+    pub fn checkpoint(&self) -> Result<bool, StateError> {
         self.state.checkpoint()
     }
 
@@ -489,18 +491,18 @@ impl StateReader {
     /// call blocks, but reads and writes continue.
     ///
     /// # Errors
-    /// [`ShrinkError`], which describes when the old file stays in use.
-    pub fn shrink(&self) -> Result<Option<Shrunk>, ShrinkError> {
-        self.state.shrink_within(&self.space, 0)
+    /// [`DefragError`], which describes when the old file stays in use.
+    pub fn defragment(&self) -> Result<Option<Defragmented>, DefragError> {
+        self.state.defragment_within(&self.space, 0)
     }
 
-    /// Like [`Self::shrink`], but returns `None` without copying if too little space would be freed. It is
+    /// Like [`Self::defragment`], but returns `None` without copying if too little space would be freed. It is
     /// meant for a full disk.
     ///
     /// # Errors
-    /// See [`Self::shrink`].
-    pub fn give_back(&self) -> Result<Option<Shrunk>, ShrinkError> {
-        self.state.shrink_within(&self.space, ROOM_GAIN_MIN_BYTES)
+    /// See [`Self::defragment`].
+    pub fn defragment_if_worthwhile(&self) -> Result<Option<Defragmented>, DefragError> {
+        self.state.defragment_within(&self.space, ROOM_GAIN_MIN_BYTES)
     }
 
     /// Computes a digest of the whole newest applied state.
@@ -512,8 +514,8 @@ impl StateReader {
         self.state.digest()
     }
 
-    pub(super) fn marks(&self) -> &PublishedMarks {
-        self.state.marks()
+    pub(super) fn summary(&self) -> &PublishedSummary {
+        self.state.summary()
     }
 }
 

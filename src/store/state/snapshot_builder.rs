@@ -18,7 +18,7 @@ use tracing::{error, info, warn};
 
 use super::Snapshot;
 use super::store::{OpenStore, keeps_snapshot_for_repair};
-use crate::disk_space::{NoRoom, Space};
+use crate::disk_space::{NoSpace, Space};
 use crate::memory::UNSAVED_MAX_BYTES;
 use crate::runtime;
 use crate::snapshot::{SNAPSHOT_MEASURE_MAX_BYTES, SnapshotData, SnapshotError};
@@ -34,12 +34,12 @@ const UNSAVED_ROOM_BYTES: u64 = 3 * UNSAVED_MAX_BYTES as u64;
 pub struct SnapshotBuilder {
     state: Arc<OpenStore>,
     space: Arc<Space>,
-    form: Form,
+    kind: SnapshotKind,
 }
 
 /// What Raft gets for a snapshot.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Form {
+pub(super) enum SnapshotKind {
     File,
     Checkpoint,
     /// The checkpoint that is on disk already. It covers all purged entries, and takes no write.
@@ -47,8 +47,8 @@ pub(super) enum Form {
 }
 
 impl SnapshotBuilder {
-    pub(super) fn new(state: Arc<OpenStore>, space: Arc<Space>, form: Form) -> Self {
-        Self { state, space, form }
+    pub(super) fn new(state: Arc<OpenStore>, space: Arc<Space>, kind: SnapshotKind) -> Self {
+        Self { state, space, kind }
     }
 }
 
@@ -57,9 +57,9 @@ impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
 
     /// If the disk fills up during the build, the build starts again once there is enough space.
     async fn build_snapshot(&mut self) -> io::Result<Snapshot> {
-        if self.form != Form::File {
-            let (meta, snapshot) = match self.form {
-                Form::LastCheckpoint => {
+        if self.kind != SnapshotKind::File {
+            let (meta, snapshot) = match self.kind {
+                SnapshotKind::LastCheckpoint => {
                     on_saved_log(&self.state, |state| state.last_checkpoint_as_snapshot()).await?
                 }
                 _ => on_saved_log(&self.state, |state| state.checkpoint_as_snapshot()).await?,
@@ -98,11 +98,15 @@ pub(super) async fn write_if_missing(state: &Arc<OpenStore>, space: &Arc<Space>)
 ///
 /// # Errors
 /// If a snapshot would not fit onto the disk.
-pub(super) async fn form_for_purge(state: &Arc<OpenStore>, space: &Arc<Space>) -> io::Result<Form> {
+pub(super) async fn form_for_purge(state: &Arc<OpenStore>, space: &Arc<Space>) -> io::Result<SnapshotKind> {
     let (state, space) = (state.clone(), space.clone());
     runtime::blocking(move || {
         fits_on_disk(&state, &space)?;
-        Ok(if keeps_snapshot_for_repair(&state.position()?.1) { Form::File } else { Form::Checkpoint })
+        Ok(if keeps_snapshot_for_repair(&state.position()?.1) {
+            SnapshotKind::File
+        } else {
+            SnapshotKind::Checkpoint
+        })
     })
     .await?
 }
@@ -145,7 +149,7 @@ fn fits_on_disk(state: &OpenStore, space: &Space) -> io::Result<()> {
     // The file may be mostly empty after deletes. Measuring the rows reads them all, so only a small file is
     // measured.
     let bytes = if most <= SNAPSHOT_MEASURE_MAX_BYTES { state.measure_snapshot()? } else { most };
-    space.fits_now(bytes).map_err(NoRoom::into_error)
+    space.fits_now(bytes).map_err(NoSpace::into_error)
 }
 
 /// Rebuilds a corrupt snapshot, unless a newer one has replaced it. It blocks until the snapshot is written.

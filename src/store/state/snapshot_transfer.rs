@@ -69,16 +69,20 @@ impl StateReader {
 
     /// Streams a snapshot from `offset` on, with pauses that let this node's log sync. The pauses also
     /// throttle the receiver, which may share this node's disk.
-    pub fn paced_pieces(&self, snapshot: SnapshotData, offset: u64) -> BoxStream<'static, io::Result<Bytes>> {
-        let begin = (snapshot.pieces_from(offset).boxed(), self.state.pace());
-        let paced = futures::stream::try_unfold(begin, |(mut pieces, mut pace)| async move {
-            let Some(piece) = pieces.try_next().await? else { return Ok(None) };
-            if pace.count(piece.len()) {
-                pace.end_step_in_task().await;
+    pub fn throttled_chunks(
+        &self,
+        snapshot: SnapshotData,
+        offset: u64,
+    ) -> BoxStream<'static, io::Result<Bytes>> {
+        let begin = (snapshot.chunks_from(offset).boxed(), self.state.throttle());
+        let throttled = futures::stream::try_unfold(begin, |(mut chunks, mut throttle)| async move {
+            let Some(chunk) = chunks.try_next().await? else { return Ok(None) };
+            if throttle.count(chunk.len()) {
+                throttle.end_step_in_task().await;
             }
-            Ok(Some((piece, (pieces, pace))))
+            Ok(Some((chunk, (chunks, throttle))))
         });
-        paced.boxed()
+        throttled.boxed()
     }
 
     /// Begins to prepare the installation of a snapshot that is arriving.

@@ -3,7 +3,7 @@
 use aspen_model::RestoreId;
 
 use super::reader::StateReader;
-use super::store::Turn;
+use super::store::ReadPriority;
 use crate::mvcc::error::StateError;
 use crate::mvcc::head;
 
@@ -24,7 +24,8 @@ impl StateReader {
     /// # Errors
     /// If the state cannot be read.
     pub async fn staged_restore(&self) -> Result<Option<StagedRestore>, StateError> {
-        let found = self.state.read_on_pool(Turn::Last, |tables, _| head::load_restoring(tables)).await?;
+        let found =
+            self.state.read_on_pool(ReadPriority::Last, |tables, _| head::load_restoring(tables)).await?;
         Ok(found.map(|found| StagedRestore {
             id: found.id,
             keys: found.staged.keys,

@@ -39,26 +39,26 @@ use tracing::{error, warn};
 pub use views::View;
 use views::Views;
 
-use self::checkpoint::{SAVE_LOG_WAIT_MS, Saving};
+use self::checkpoint::{Checkpointer, SAVE_LOG_WAIT_MS};
 pub(crate) use self::defrag::SHRUNK_STATE_FILE;
-pub use self::defrag::{ShrinkError, Shrunk};
-use self::file::{Handle, content, create_empty, open_existing, remove_leftover};
+pub use self::defrag::{DefragError, Defragmented};
+use self::file::{Handle, content_error, create_empty, open_existing, remove_leftover};
 pub use self::install::Preparation;
 use self::new_database::NewDatabase;
+pub(crate) use self::read_pool::ReadPriority;
 use self::read_pool::Reads;
-pub(crate) use self::read_pool::Turn;
 pub use self::snapshots::keeps_snapshot_for_repair;
 use super::StateMachine;
 use crate::apply::lease_clock::LeaseClock;
 use crate::background::periodic::{PeriodicWork, Trigger};
-use crate::background::throttle::{Pace, Sizes};
-use crate::batch::{self, AppliedBatch, BatchEntry, Marks, PublishedMarks};
+use crate::background::throttle::{Sizes, Throttle};
+use crate::batch::{self, AppliedBatch, BatchEntry, PublishedSummary, StateSummary};
 use crate::cluster_clock::ClusterClock;
-use crate::corruption::{Corruption, CorruptionAlarm, Place, panic_message};
+use crate::corruption::{CorruptionAlarm, FaultLocation, StorageFault, panic_message};
 use crate::disk::{self, Disk, RealDisk};
 use crate::disk_space::Space;
 use crate::durability::fsync_monitor::SyncedFile;
-use crate::durability::watermarks::Progress;
+use crate::durability::watermarks::Watermarks;
 use crate::mvcc::error::StateError;
 use crate::mvcc::listing::Censuses;
 use crate::mvcc::tables::{TableWriter, Tables};
@@ -95,9 +95,9 @@ pub const SNAPSHOT_DIR: &str = "snapshots";
 pub fn open(
     dir: &Path,
     options: StorageOptions,
-    progress: Arc<Progress>,
+    watermarks: Arc<Watermarks>,
 ) -> Result<StateMachine, StorageError> {
-    open_on(Arc::new(RealDisk), dir, options, progress)
+    open_on(Arc::new(RealDisk), dir, options, watermarks)
 }
 
 /// Like [`open`], but on the given disk.
@@ -108,17 +108,17 @@ pub fn open_on(
     disk: Arc<dyn Disk>,
     dir: &Path,
     options: StorageOptions,
-    progress: Arc<Progress>,
+    watermarks: Arc<Watermarks>,
 ) -> Result<StateMachine, StorageError> {
-    OpenStore::open(disk, dir, options, progress, STATE_CHECK_AT_OPEN_MAX_BYTES).map(StateMachine::new)
+    OpenStore::open(disk, dir, options, watermarks, STATE_CHECK_AT_OPEN_MAX_BYTES).map(StateMachine::new)
 }
 
 /// An empty state on a simulated disk, which is dropped with the state.
 #[cfg(any(test, feature = "simulated-disk"))]
-pub fn in_memory(progress: Arc<Progress>) -> StateMachine {
+pub fn in_memory(watermarks: Arc<Watermarks>) -> StateMachine {
     let dir = Path::new("/node");
     let disk = crate::disk::SimulatedDisk::new(dir, 0);
-    open_on(disk.mount(), dir, StorageOptions::default(), progress).expect("the disk is empty and works")
+    open_on(disk.mount(), dir, StorageOptions::default(), watermarks).expect("the disk is empty and works")
 }
 
 /// Opens a state as if it were too large to be verified completely at the open.
@@ -126,9 +126,9 @@ pub fn in_memory(progress: Arc<Progress>) -> StateMachine {
 pub(crate) fn open_unchecked(
     dir: &Path,
     options: StorageOptions,
-    progress: Arc<Progress>,
+    watermarks: Arc<Watermarks>,
 ) -> Result<StateMachine, StorageError> {
-    OpenStore::open(Arc::new(RealDisk), dir, options, progress, 0).map(StateMachine::new)
+    OpenStore::open(Arc::new(RealDisk), dir, options, watermarks, 0).map(StateMachine::new)
 }
 
 /// The store with the threads that work on it. Dropping it ends them and closes the store.
@@ -136,7 +136,7 @@ pub(crate) fn open_unchecked(
 pub(crate) struct OpenStore {
     // The threads for checkpoints and defragmentation. Both stop before the store is closed.
     saver: Option<PeriodicWork>,
-    shrinker: Option<PeriodicWork>,
+    defragmenter: Option<PeriodicWork>,
     #[deref]
     store: Arc<Store>,
     reads: Reads,
@@ -147,10 +147,10 @@ pub(crate) struct Store {
     disk: Arc<dyn Disk>,
     path: PathBuf,
     pub(super) options: StorageOptions,
-    progress: Arc<Progress>,
+    watermarks: Arc<Watermarks>,
     alarm: CorruptionAlarm,
     snapshots: Arc<SnapshotDir>,
-    marks: PublishedMarks,
+    summary: PublishedSummary,
     leases: Arc<LeaseClock>,
     pub(super) clock: ClusterClock,
     /// Admissions, users and roles, copied into memory: handshakes and authorization must not wait for the disk.
@@ -168,14 +168,14 @@ pub(crate) struct Store {
     /// Held while entries are applied. The published marks and tables change only under this lock.
     writer: Mutex<TableWriter>,
     /// Held while the file is written or replaced; taken before `writer`.
-    saving: Mutex<Saving>,
-    /// Held while a snapshot is written, and while a checkpoint takes its place; taken before `saving`.
+    checkpointer: Mutex<Checkpointer>,
+    /// Held while a snapshot is written, and while a checkpoint takes its place; taken before `checkpointer`.
     snapshotting: Mutex<()>,
-    /// The database that is being built from a snapshot. Held while its file is changed or renamed; taken before `saving`.
+    /// The database that is being built from a snapshot. Held while its file is changed or renamed; taken before `checkpointer`.
     installing: Mutex<Option<NewDatabase>>,
     /// Held while the state is copied into a smaller file.
     shrinking: Mutex<()>,
-    shrink_check: Mutex<defrag::LastCheck>,
+    defrag_check: Mutex<defrag::LastCheck>,
     /// Set when the store is about to be closed.
     closing: AtomicBool,
 }
@@ -186,41 +186,42 @@ impl OpenStore {
         disk: Arc<dyn Disk>,
         dir: &Path,
         options: StorageOptions,
-        progress: Arc<Progress>,
+        watermarks: Arc<Watermarks>,
         whole_check_max_bytes: u64,
     ) -> Result<Self, StorageError> {
-        let store = Arc::new(Store::open(disk, dir, options, progress, whole_check_max_bytes)?);
+        let store = Arc::new(Store::open(disk, dir, options, watermarks, whole_check_max_bytes)?);
         store.file_bytes().map_err(StorageError::io("get the size of", &store.path))?;
-        store.keep_spare_room();
+        store.allocate_emergency_reserve();
         catch_panic(|| store.sweep_if_due())
-            .map_err(|error| content(&store.path, &store.handle().file, error))?;
+            .map_err(|error| content_error(&store.path, &store.handle().file, error))?;
         let save = |store: &Store| {
-            match store.save(Duration::from_millis(SAVE_LOG_WAIT_MS)) {
+            match store.checkpoint_within(Duration::from_millis(SAVE_LOG_WAIT_MS)) {
                 Ok(true) => {}
                 Ok(false) => warn!("checkpoint deferred: the log is not yet synced up to the applied index"),
                 // The alarm, which stops the node, is raised already.
                 Err(error) => error!(%error, "checkpoint failed"),
             }
-            store.keep_spare_room();
+            store.allocate_emergency_reserve();
             store.sweep();
         };
         let interval = options.checkpoint_interval;
         let saver = start_periodic(&store, "state-save", store.trigger.clone(), interval, save)
             .map_err(StorageError::io("start the checkpoint thread for", &store.path))?;
         let interval = Duration::from_millis(SHRINK_CHECK_INTERVAL_MS);
-        let shrinker = start_periodic(&store, "state-shrink", Arc::default(), interval, Store::shrink_if_due)
-            .map_err(StorageError::io("start the defragmentation thread for", &store.path))?;
-        Ok(Self { saver: Some(saver), shrinker: Some(shrinker), store, reads: Reads::default() })
+        let defragmenter =
+            start_periodic(&store, "state-shrink", Arc::default(), interval, Store::defragment_if_due)
+                .map_err(StorageError::io("start the defragmentation thread for", &store.path))?;
+        Ok(Self { saver: Some(saver), defragmenter: Some(defragmenter), store, reads: Reads::default() })
     }
 }
 
 impl Drop for OpenStore {
     fn drop(&mut self) {
         self.store.closing.store(true, Ordering::Relaxed);
-        drop(self.shrinker.take());
+        drop(self.defragmenter.take());
         drop(self.saver.take());
         // A final checkpoint leaves fewer entries to replay at the next start.
-        if let Err(error) = self.store.save(Duration::ZERO) {
+        if let Err(error) = self.store.checkpoint_within(Duration::ZERO) {
             warn!(%error, "the final checkpoint failed; the next start replays the missing entries from the log");
         }
     }
@@ -231,7 +232,7 @@ impl Store {
         disk: Arc<dyn Disk>,
         dir: &Path,
         options: StorageOptions,
-        progress: Arc<Progress>,
+        watermarks: Arc<Watermarks>,
         whole_check_max_bytes: u64,
     ) -> Result<Self, StorageError> {
         disk.create_dir_all(dir).map_err(StorageError::io("create the data directory", dir))?;
@@ -252,39 +253,39 @@ impl Store {
             head::load_membership(&tables)?;
             let leases = LeaseClock::default();
             leases.replace(&tables)?;
-            Ok((handle.tables()?, Marks::load(&tables)?, admissions::copy(&tables)?, Arc::new(leases)))
+            Ok((handle.tables()?, StateSummary::load(&tables)?, admissions::copy(&tables)?, Arc::new(leases)))
         };
-        let (tables, marks, admissions, leases) =
-            catch_panic(read).map_err(|source| content(&path, &handle.file, source))?;
-        let published = PublishedMarks::default();
-        published.set(marks);
-        progress.set_durable(marks.applied_index);
-        handle.file.time_as(SyncedFile::State, progress.clone());
+        let (tables, summary, admissions, leases) =
+            catch_panic(read).map_err(|source| content_error(&path, &handle.file, source))?;
+        let published = PublishedSummary::default();
+        published.set(summary);
+        watermarks.set_checkpointed(summary.applied_index);
+        handle.file.time_as(SyncedFile::State, watermarks.clone());
         let writer = TableWriter::on(tables).spilling_to(snapshots.spill_area(options.spill_threshold_bytes));
         Ok(Self {
             disk,
             path,
             options,
-            progress,
+            watermarks,
             alarm,
             snapshots,
-            marks: published,
+            summary: published,
             clock: ClusterClock::default(),
             leases,
             admissions: RwLock::new(admissions),
             sizes: Arc::default(),
-            space: RwLock::new(Arc::new(Space::endless())),
+            space: RwLock::new(Arc::new(Space::unlimited())),
             trigger: Arc::default(),
             handle: RwLock::new(handle),
             tables: RwLock::new(Tables::from(&writer)),
             views: Views::default(),
             censuses: Censuses::default(),
             writer: Mutex::new(writer),
-            saving: Mutex::default(),
+            checkpointer: Mutex::default(),
             snapshotting: Mutex::default(),
             installing: Mutex::default(),
             shrinking: Mutex::default(),
-            shrink_check: Mutex::default(),
+            defrag_check: Mutex::default(),
             closing: AtomicBool::default(),
         })
     }
@@ -294,14 +295,14 @@ impl Store {
     }
 
     /// A throttle for background work that begins now.
-    pub(crate) fn pace(&self) -> Pace {
-        Pace::begin(self.progress.clone(), self.sizes.clone()).within(self.space().spare_bytes())
+    pub(crate) fn throttle(&self) -> Throttle {
+        Throttle::begin(self.watermarks.clone(), self.sizes.clone()).within(self.space().spare_bytes())
     }
 
     /// A throttle for background work that writes a copy of the state, which leaves less disk space for
     /// growth.
-    fn pace_of_copy(&self) -> Pace {
-        self.pace().within(self.space().spare_bytes().saturating_sub(self.last_file_bytes()))
+    fn throttle_of_copy(&self) -> Throttle {
+        self.throttle().within(self.space().spare_bytes().saturating_sub(self.last_file_bytes()))
     }
 
     /// Sets the disk space that limits background work.
@@ -313,8 +314,8 @@ impl Store {
         self.space.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    pub(crate) fn marks(&self) -> &PublishedMarks {
-        &self.marks
+    pub(crate) fn summary(&self) -> &PublishedSummary {
+        &self.summary
     }
 
     pub(crate) fn position(&self) -> Result<(Option<LogId>, StoredMembership), StateError> {
@@ -325,7 +326,7 @@ impl Store {
     }
 
     /// Runs `read` on the newest tables. It may block on the disk.
-    pub(crate) fn look<T>(
+    pub(crate) fn read_tables<T>(
         &self,
         read: impl FnOnce(&Tables) -> Result<T, StateError>,
     ) -> Result<T, StateError> {
@@ -374,13 +375,13 @@ impl Store {
         entries: &[BatchEntry],
         applied: AppliedBatch,
     ) -> Result<Vec<Applied>, StateError> {
-        let may_admit = entries[..applied.results.len()].iter().any(BatchEntry::may_admit);
+        let may_change_access = entries[..applied.results.len()].iter().any(BatchEntry::may_change_access);
         let admissions = writer.batch(|writer| {
-            let admissions = may_admit.then(|| admissions::copy(writer)).transpose()?;
+            let admissions = may_change_access.then(|| admissions::copy(writer)).transpose()?;
             self.leases.follow(&applied.leases, writer)?;
             Ok(admissions)
         })?;
-        self.publish(writer, applied.marks, admissions);
+        self.publish(writer, applied.summary, admissions);
         Ok(applied.results)
     }
 
@@ -389,7 +390,7 @@ impl Store {
         let Ok(mut writer) = self.writer.try_lock() else { return Ok(Vec::new()) };
         let is_long =
             entries.len() > IN_TASK_MAX_ENTRIES || writer.backlog_bytes() >= self.options.unsaved_max_bytes;
-        if is_long || entries.iter().any(BatchEntry::may_admit) {
+        if is_long || entries.iter().any(BatchEntry::may_change_access) {
             return Ok(Vec::new());
         }
         self.with_alarm(|| match writer.without_disk(|writer| batch::apply(writer, entries)) {
@@ -403,7 +404,7 @@ impl Store {
         &self,
         request: &RangeRequest,
     ) -> Result<Result<(Revision, RangeResponse), KvError>, StateError> {
-        self.look(|tables| crate::mvcc::listing::read(tables, request))
+        self.read_tables(|tables| crate::mvcc::listing::read(tables, request))
     }
 
     /// The in-memory copy of the admissions, users and roles.
@@ -414,7 +415,7 @@ impl Store {
     /// Writes a checkpoint, if the log is flushed up to the applied index. Returns whether the applied state
     /// is now on disk.
     pub(crate) fn checkpoint(&self) -> Result<bool, StateError> {
-        self.save(Duration::from_millis(SAVE_LOG_WAIT_MS))
+        self.checkpoint_within(Duration::from_millis(SAVE_LOG_WAIT_MS))
     }
 
     /// The size of the state's file at its last measurement.
@@ -448,7 +449,7 @@ impl Store {
     /// Stops all checkpoints, so that the disk stays as a crash would leave it.
     #[cfg(test)]
     pub(crate) fn cut_power(&self) {
-        self.saving().ends();
+        self.checkpointer().stop();
     }
 
     /// Runs `work`, and raises the alarm if it finds corruption or a disk failure. A panic counts as
@@ -495,19 +496,19 @@ impl Store {
         self.writer.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn saving(&self) -> MutexGuard<'_, Saving> {
-        self.saving.lock().unwrap_or_else(PoisonError::into_inner)
+    fn checkpointer(&self) -> MutexGuard<'_, Checkpointer> {
+        self.checkpointer.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Shows readers what was applied.
-    fn publish(&self, writer: &TableWriter, marks: Marks, admissions: Option<Tables>) {
+    fn publish(&self, writer: &TableWriter, summary: StateSummary, admissions: Option<Tables>) {
         self.publish_tables(writer);
         // The admissions are published before the marks, because a task that waits for an applied index reads
         // them next.
         if let Some(admissions) = admissions {
             *self.admissions.write().unwrap_or_else(PoisonError::into_inner) = admissions;
         }
-        self.marks.set(marks);
+        self.summary.set(summary);
         if writer.unsaved_bytes() >= self.options.unsaved_wanted_bytes() {
             self.trigger.fire();
         }
@@ -529,7 +530,7 @@ impl Store {
 
     /// Switches to a file that was renamed over the old state file.
     fn replace_handle(&self, handle: Arc<Handle>) {
-        handle.file.time_as(SyncedFile::State, self.progress.clone());
+        handle.file.time_as(SyncedFile::State, self.watermarks.clone());
         *self.handle.write().unwrap_or_else(PoisonError::into_inner) = handle;
     }
 
@@ -539,9 +540,9 @@ impl Store {
         self.disk.sync_dir(disk::parent(&self.path)).inspect_err(|_| std::mem::forget(old))
     }
 
-    fn keep_spare_room(&self) {
+    fn allocate_emergency_reserve(&self) {
         let dir = disk::parent(&self.path);
-        if let Err(error) = self.disk.keep_spare_room(dir) {
+        if let Err(error) = self.disk.allocate_emergency_reserve(dir) {
             warn!(dir = %dir.display(), %error, "cannot allocate the emergency reserve for a full disk");
         }
     }
@@ -556,7 +557,8 @@ fn start_periodic(
     work: impl Fn(&Store) + Send + 'static,
 ) -> io::Result<PeriodicWork> {
     let (store, of_panic) = (store.clone(), store.clone());
-    let panicked = move |message| of_panic.alarm.raise(Corruption::new(&of_panic.path, Place::File, message));
+    let panicked =
+        move |message| of_panic.alarm.raise(StorageFault::new(&of_panic.path, FaultLocation::File, message));
     PeriodicWork::start(name, trigger, interval, move || work(&store), panicked)
 }
 

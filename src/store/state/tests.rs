@@ -19,8 +19,8 @@ use super::store;
 use super::*;
 use crate::apply::tests::{key, put, requests, restore_steps};
 use crate::backup::{BackupDecoder, Decoded};
-use crate::disk::SPARE_ROOM_FILE;
-use crate::durability::watermarks::Progress;
+use crate::disk::EMERGENCY_RESERVE_FILE;
+use crate::durability::watermarks::Watermarks;
 use crate::mvcc::encoding::encode_request;
 use crate::mvcc::tables::Row;
 use crate::types::{Entry, LogId};
@@ -48,14 +48,14 @@ impl StateMachine {
 /// A state on disk whose checkpoints are made by the test alone.
 struct Disk {
     dir: TempDir,
-    progress: Arc<Progress>,
+    watermarks: Arc<Watermarks>,
 }
 
 impl Disk {
     fn new() -> Self {
-        let progress = Arc::new(Progress::default());
-        progress.set_flushed(Some(u64::MAX - 1));
-        Self { dir: tempfile::tempdir().unwrap(), progress }
+        let watermarks = Arc::new(Watermarks::default());
+        watermarks.set_flushed(Some(u64::MAX - 1));
+        Self { dir: tempfile::tempdir().unwrap(), watermarks }
     }
 
     fn open(&self) -> StateMachine {
@@ -66,7 +66,7 @@ impl Disk {
         let checkpoint_interval = Duration::from_secs(3_600);
         let options = StorageOptions { checkpoint_interval, ..StorageOptions::default() };
         // Some tests raise the cluster's version as it comes.
-        let state = store::open(self.dir.path(), options, self.progress.clone())?;
+        let state = store::open(self.dir.path(), options, self.watermarks.clone())?;
         Ok(state.supporting(ClusterVersion(u32::MAX)))
     }
 
@@ -106,7 +106,7 @@ async fn snapshot(state: &mut StateMachine) -> Snapshot {
 
 /// Sends a snapshot to another state as the network does.
 async fn received(from: &Snapshot, by: &StateMachine) -> SnapshotData {
-    let pieces: Vec<bytes::Bytes> = from.snapshot.clone().pieces().try_collect().await.unwrap();
+    let pieces: Vec<bytes::Bytes> = from.snapshot.clone().chunks().try_collect().await.unwrap();
     received_bytes(pieces.concat(), by).await
 }
 
@@ -149,7 +149,7 @@ async fn time_that_applying_takes_is_not_taken_for_the_disks() {
     });
     let mut longest = Duration::ZERO;
     while !applying.is_finished() {
-        let write = disk.progress.syncs().under_way(Instant::now());
+        let write = disk.watermarks.syncs().in_progress(Instant::now());
         longest = longest.max(write.map_or(Duration::ZERO, |(_, time)| time));
         tokio::time::sleep(Duration::from_millis(1)).await;
     }
@@ -186,32 +186,32 @@ async fn crash_goes_back_to_the_last_checkpoint_and_not_further() {
     let disk = Disk::new();
     let mut state = disk.open();
     puts(&mut state, 1, 4).await;
-    assert!(state.reader().save().unwrap());
-    assert_eq!(disk.progress.durable(), Some(3));
+    assert!(state.reader().checkpoint().unwrap());
+    assert_eq!(disk.watermarks.checkpointed(), Some(3));
     puts(&mut state, 4, 7).await;
     state.cut_power();
     drop(state);
     let state = disk.open();
     assert_eq!(state.reader().applied_index(), Some(3));
     assert_eq!(value_of(&state, "k").as_deref(), Some("3"));
-    assert_eq!(disk.progress.durable(), Some(3));
+    assert_eq!(disk.watermarks.checkpointed(), Some(3));
 }
 
 #[tokio::test]
 async fn state_ahead_of_the_flushed_log_is_made_durable_neither_by_a_checkpoint_nor_on_close() {
     let disk = Disk::new();
-    disk.progress.set_flushed(Some(3));
+    disk.watermarks.set_flushed(Some(3));
     let mut state = disk.open();
     puts(&mut state, 1, 4).await;
-    assert!(state.reader().save().unwrap());
+    assert!(state.reader().checkpoint().unwrap());
     puts(&mut state, 4, 6).await;
-    assert!(!state.reader().save().unwrap());
-    assert_eq!(disk.progress.durable(), Some(3));
+    assert!(!state.reader().checkpoint().unwrap());
+    assert_eq!(disk.watermarks.checkpointed(), Some(3));
     drop(state);
     let mut state = disk.open();
     assert_eq!(state.reader().applied_index(), Some(3));
     puts(&mut state, 4, 6).await;
-    disk.progress.set_flushed(Some(5));
+    disk.watermarks.set_flushed(Some(5));
     drop(state);
     assert_eq!(disk.open().reader().applied_index(), Some(5), "closed with the log on disk");
 }
@@ -221,10 +221,10 @@ async fn checkpoint_comes_by_itself_and_the_thread_ends_with_the_store() {
     let disk = Disk::new();
     let checkpoint_interval = Duration::from_millis(5);
     let options = StorageOptions { checkpoint_interval, ..StorageOptions::default() };
-    let mut state = store::open(disk.dir.path(), options, disk.progress.clone()).unwrap();
+    let mut state = store::open(disk.dir.path(), options, disk.watermarks.clone()).unwrap();
     puts(&mut state, 1, 4).await;
     let deadline = std::time::Instant::now() + Duration::from_secs(10);
-    while disk.progress.durable() != Some(3) {
+    while disk.watermarks.checkpointed() != Some(3) {
         assert!(std::time::Instant::now() < deadline, "no checkpoint within 10 s");
         tokio::task::yield_now().await;
     }
@@ -242,7 +242,7 @@ async fn snapshot_survives_a_restart_and_replaces_older_ones() {
     snapshot(&mut state).await;
     puts(&mut state, 4, 6).await;
     let built = snapshot(&mut state).await;
-    assert_eq!(disk.progress.durable(), Some(5), "the log may be purged up to the snapshot");
+    assert_eq!(disk.watermarks.checkpointed(), Some(5), "the log may be purged up to the snapshot");
     assert_eq!(files(&disk.dir.path().join("snapshots")), ["00000000000000000006.snapshot"]);
     state.cut_power();
     drop(state);
@@ -269,7 +269,7 @@ async fn received_snapshot_replaces_the_state_and_survives_a_crash() {
     follower.install_snapshot(&sent.meta, data).await.unwrap();
     assert_eq!(follower.dump(), leader.dump());
     assert_eq!(reader.applied_index(), Some(7));
-    assert_eq!(disk.progress.durable(), Some(7));
+    assert_eq!(disk.watermarks.checkpointed(), Some(7));
     assert_eq!(follower.get_current_snapshot().await.unwrap().unwrap().meta, sent.meta);
 
     puts(&mut follower, 8, 9).await;
@@ -277,7 +277,7 @@ async fn received_snapshot_replaces_the_state_and_survives_a_crash() {
     drop((follower, reader));
     let follower = disk.open();
     assert_eq!(value_of(&follower, "k").as_deref(), Some("7"));
-    assert_eq!(files(disk.dir.path()), ["snapshots", SPARE_ROOM_FILE, "state.redb"]);
+    assert_eq!(files(disk.dir.path()), ["snapshots", EMERGENCY_RESERVE_FILE, "state.redb"]);
 }
 
 #[tokio::test]
@@ -286,7 +286,7 @@ async fn damaged_or_announced_wrongly_a_snapshot_leaves_the_state_alone() {
     let mut leader = leader_disk.open();
     puts(&mut leader, 1, 8).await;
     let sent = snapshot(&mut leader).await;
-    let whole: Vec<bytes::Bytes> = sent.snapshot.clone().pieces().try_collect().await.unwrap();
+    let whole: Vec<bytes::Bytes> = sent.snapshot.clone().chunks().try_collect().await.unwrap();
     let whole = whole.concat();
     let mut flipped = whole.clone();
     flipped[whole.len() / 2] ^= 4;
@@ -303,7 +303,7 @@ async fn damaged_or_announced_wrongly_a_snapshot_leaves_the_state_alone() {
         assert_eq!(state.dump(), stands);
     }
     assert!(state.get_current_snapshot().await.unwrap().is_none());
-    assert_eq!(files(disk.dir.path()), ["snapshots", SPARE_ROOM_FILE, "state.redb"]);
+    assert_eq!(files(disk.dir.path()), ["snapshots", EMERGENCY_RESERVE_FILE, "state.redb"]);
 }
 
 #[tokio::test]
@@ -331,7 +331,7 @@ async fn leftovers_of_a_crash_are_removed() {
     fs::write(disk.dir.path().join("snapshots/17.tmp"), b"half a snapshot").unwrap();
     let state = disk.open();
     assert_eq!(state.reader().applied_index(), Some(2));
-    assert_eq!(files(disk.dir.path()), ["snapshots", SPARE_ROOM_FILE, "state.redb"]);
+    assert_eq!(files(disk.dir.path()), ["snapshots", EMERGENCY_RESERVE_FILE, "state.redb"]);
     assert!(files(&disk.dir.path().join("snapshots")).is_empty());
 }
 
@@ -353,7 +353,7 @@ async fn what_a_restore_replaces_is_removed_in_the_background_also_after_a_crash
         let steps = (2_000..).zip(restore()).map(|(index, step)| entry(index, &step));
         apply(state, steps.collect()).await;
     }
-    assert!(state.reader().save().unwrap());
+    assert!(state.reader().checkpoint().unwrap());
     state.cut_power();
     drop(state);
     let state = disk.open();

@@ -186,7 +186,7 @@ pub(crate) fn tell(state: &Arc<WatchedState>) {
                 Err(_) => return,
             }
             // A write that was applied while `is_telling` was set has started no thread, so this thread checks once more.
-            let is_done = watches.has_told(state.marks().revision());
+            let is_done = watches.has_told(state.summary().revision());
             if is_done || watches.is_telling.swap(true, Ordering::AcqRel) {
                 return;
             }
@@ -202,7 +202,7 @@ impl Watches {
     /// Delivers the next changes to the inboxes. Returns whether there may be more.
     fn tell_some(&self, state: &WatchedState) -> Result<bool, StateError> {
         // The marks are updated after the tables, so the tables have this revision.
-        let newest = state.marks().revision();
+        let newest = state.summary().revision();
         let from = {
             let mut registry = self.registry();
             if registry.watchers.is_empty() || registry.seen >= newest {
@@ -215,22 +215,23 @@ impl Watches {
         let interest = |change: Candidate<'_>| {
             if self.registry().wants_previous(change) { Interest::EventAndPrevious } else { Interest::Event }
         };
-        let filled =
-            match state.look(|tables| self.history(tables).next(from, newest, PIECE_MAX_BYTES, interest))? {
-                Next::Revisions { changes, up_to } => {
-                    self.registry().deliver(&changes, up_to, self.inboxes.max_bytes)
+        let filled = match state
+            .read_tables(|tables| self.history(tables).next(from, newest, PIECE_MAX_BYTES, interest))?
+        {
+            Next::Revisions { changes, up_to } => {
+                self.registry().deliver(&changes, up_to, self.inboxes.max_bytes)
+            }
+            Next::Large => {
+                let watches =
+                    self.registry().watchers.values().map(|watcher| watcher.watched.clone()).collect();
+                let retained = Retained::new(state, from);
+                match Spans::find(state, from, &retained, watches)? {
+                    Some(spans) => self.registry().deliver_large(from, &spans, &retained),
+                    None => self.registry().leave_behind(),
                 }
-                Next::Large => {
-                    let watches =
-                        self.registry().watchers.values().map(|watcher| watcher.watched.clone()).collect();
-                    let retained = Retained::new(state, from);
-                    match Spans::find(state, from, &retained, watches)? {
-                        Some(spans) => self.registry().deliver_large(from, &spans, &retained),
-                        None => self.registry().leave_behind(),
-                    }
-                }
-                Next::Compacted => self.registry().leave_behind(),
-            };
+            }
+            Next::Compacted => self.registry().leave_behind(),
+        };
         #[cfg(madsim)]
         let filled = planted::lost_by(Bug::WatchNotWoken, filled);
         // A task wakes all streams before any of them runs, so that a connection sends their events together.

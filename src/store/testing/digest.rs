@@ -8,8 +8,8 @@ use std::ops::Bound;
 
 use aspen_model::Revision;
 
-use crate::batch::Marks;
-use crate::mvcc::encoding::Change;
+use crate::batch::StateSummary;
+use crate::mvcc::encoding::ChangeId;
 use crate::mvcc::error::StateError;
 use crate::mvcc::head;
 use crate::mvcc::table::Table;
@@ -37,10 +37,10 @@ pub struct StateDigest {
 
 /// Reads all of a state.
 pub(crate) fn digest(tables: &Tables) -> Result<StateDigest, StateError> {
-    let marks = Marks::load(tables)?;
+    let summary = StateSummary::load(tables)?;
     // Its keys are fixed: the same rows give the same hash in every process.
     let mut hasher = DefaultHasher::new();
-    let (mut rows, mut revisions_in_history, mut last) = (0, 0, marks.compacted);
+    let (mut rows, mut revisions_in_history, mut last) = (0, 0, summary.compacted);
     for table in Table::ALL {
         for row in tables.rows(table, (Bound::Unbounded, Bound::Unbounded))? {
             let (key, value) = row?;
@@ -51,7 +51,7 @@ pub(crate) fn digest(tables: &Tables) -> Result<StateDigest, StateError> {
                 hasher.write(bytes);
             }
             if table == Table::Changes {
-                let revision = Change::from_key(&key)?.revision;
+                let revision = ChangeId::from_key(&key)?.revision;
                 if revision > last {
                     (last, revisions_in_history) = (revision, revisions_in_history + 1);
                 }
@@ -61,8 +61,8 @@ pub(crate) fn digest(tables: &Tables) -> Result<StateDigest, StateError> {
     Ok(StateDigest {
         applied: head::load_applied(tables)?,
         membership: head::load_membership(tables)?,
-        revision: marks.revision,
-        compacted: marks.compacted,
+        revision: summary.revision,
+        compacted: summary.compacted,
         revisions_in_history,
         rows,
         hash: hasher.finish(),

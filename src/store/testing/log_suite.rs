@@ -14,7 +14,7 @@ use tempfile::TempDir;
 use super::disk::Disorder;
 use crate::StorageOptions;
 use crate::disk::{Disk, RealDisk, SimulatedDisk};
-use crate::durability::watermarks::Progress;
+use crate::durability::watermarks::Watermarks;
 use crate::snapshot::SnapshotData;
 use crate::state::{SnapshotBuilder, StateMachine, store};
 use crate::types::{LogId, SnapshotMeta, StoredMembership, TypeConfig};
@@ -23,7 +23,7 @@ use crate::wal::{DiskLog, LOG_DIR};
 type StorageError = openraft::StorageError<TypeConfig>;
 
 fn open(disk: &Arc<dyn Disk>, dir: &Path) -> (DiskLog, WithFiles) {
-    let (seen_by_log, seen_by_state) = (Arc::new(Progress::default()), Arc::new(Progress::default()));
+    let (seen_by_log, seen_by_state) = (Arc::new(Watermarks::default()), Arc::new(Watermarks::default()));
     let log = DiskLog::open_on(disk.clone(), &dir.join(LOG_DIR), seen_by_log.clone()).unwrap();
     let options = StorageOptions {
         cache_bytes: 1 << 20,
@@ -34,7 +34,7 @@ fn open(disk: &Arc<dyn Disk>, dir: &Path) -> (DiskLog, WithFiles) {
     // The suite applies what it never appends and purges what it never applies, which no node does:
     // each side is told that the other is far ahead.
     seen_by_state.set_flushed(Some(u64::MAX - 1));
-    seen_by_log.set_durable(Some(u64::MAX - 1));
+    seen_by_log.set_checkpointed(Some(u64::MAX - 1));
     (log, WithFiles(state))
 }
 

@@ -12,7 +12,7 @@ use aspen_model::limits;
 use openraft::OptionalSend;
 use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
 
-use crate::durability::watermarks::Progress;
+use crate::durability::watermarks::Watermarks;
 use crate::types::{Entry, LogId, TypeConfig, Vote};
 use crate::wal::view::{LogError, LogView, half_open};
 
@@ -20,7 +20,7 @@ use crate::wal::view::{LogError, LogView, half_open};
 #[derive(Clone, Debug)]
 pub struct MemoryLog {
     view: Arc<Mutex<LogView>>,
-    progress: Arc<Progress>,
+    watermarks: Arc<Watermarks>,
     on_read: Arc<OnceLock<OnRead>>,
 }
 
@@ -36,8 +36,8 @@ impl Debug for OnRead {
 
 impl MemoryLog {
     /// An empty log.
-    pub fn new(progress: Arc<Progress>) -> Self {
-        Self { view: Arc::default(), progress, on_read: Arc::default() }
+    pub fn new(watermarks: Arc<Watermarks>) -> Self {
+        Self { view: Arc::default(), watermarks, on_read: Arc::default() }
     }
 
     /// Shows the entries of every later read to a test. Only the first call counts.
@@ -59,7 +59,7 @@ impl MemoryLog {
     /// Publishes that all there is counts as flushed.
     fn publish(&self, view: &mut LogView) {
         view.set_flushed(view.position());
-        self.progress.set_flushed(view.flushed());
+        self.watermarks.set_flushed(view.flushed());
     }
 }
 

@@ -49,7 +49,7 @@ enum Step {
     Build,
     Install,
     Lag,
-    Shrink,
+    Defragment,
 }
 
 /// Each step as often as it is drawn.
@@ -83,7 +83,7 @@ struct Life {
     planted: Option<Planted>,
     tally: Tally,
     /// Whether the power failed while the state was copied.
-    is_shrinking: bool,
+    is_defragmenting: bool,
 }
 
 impl Life {
@@ -98,7 +98,7 @@ impl Life {
             mix,
             planted,
             tally: Tally::new(),
-            is_shrinking: false,
+            is_defragmenting: false,
         }
     }
 
@@ -143,10 +143,10 @@ impl Life {
                 match step {
                     Install => self.count("in an install"),
                     Build => self.count("in a snapshot build"),
-                    Shrink => self.count("in a shrink"),
+                    Defragment => self.count("in a shrink"),
                     _ => {}
                 }
-                self.is_shrinking = step == Shrink;
+                self.is_defragmenting = step == Defragment;
             }
             return Err((done.err().unwrap_or(Stop::PowerCut), step));
         }
@@ -156,12 +156,12 @@ impl Life {
     /// Has the power fail in one of the operations of a step, if it has as many.
     fn set_cut(&mut self, step: Step) {
         // A copy is mostly writes. Half of the cuts come where the files are exchanged, at its end.
-        if step == Shrink && self.rng.random_bool(0.5) {
+        if step == Defragment && self.rng.random_bool(0.5) {
             let exchange = if self.rng.random_bool(0.5) { Operation::Rename } else { Operation::SyncDir };
             return self.disk.cut_power_in(exchange);
         }
         let operations = match step {
-            Install | Build | Shrink => 70,
+            Install | Build | Defragment => 70,
             _ => 20,
         };
         self.disk.cut_power_at(self.rng.random_range(1..operations));
@@ -252,7 +252,7 @@ impl Life {
 
     fn tally_cut(&mut self, cut: &PowerCut) {
         self.count("in all");
-        let is_shrinking = std::mem::take(&mut self.is_shrinking);
+        let is_defragmenting = std::mem::take(&mut self.is_defragmenting);
         let Some((operation, path)) = &cut.during else {
             self.count("between operations");
             return;
@@ -265,9 +265,9 @@ impl Life {
             _ => {}
         }
         match operation {
-            Operation::Rename if is_shrinking => self.count("in the rename of a shrink"),
-            Operation::SyncDir if is_shrinking => self.count("in the sync of a shrink's rename"),
-            _ if is_shrinking => self.count("before the rename of a shrink"),
+            Operation::Rename if is_defragmenting => self.count("in the rename of a shrink"),
+            Operation::SyncDir if is_defragmenting => self.count("in the sync of a shrink's rename"),
+            _ if is_defragmenting => self.count("before the rename of a shrink"),
             _ => {}
         }
         if cut.sectors.kept > 0 && cut.sectors.lost > 0 {
@@ -326,7 +326,7 @@ fn number(variable: &str) -> Option<u64> {
     Some(value.parse().unwrap_or_else(|_| panic!("{variable}={value} is no number")))
 }
 
-use Step::{Append, Apply, Build, Checkpoint, Commit, Install, Lag, Purge, Shrink, Truncate, Vote};
+use Step::{Append, Apply, Build, Checkpoint, Commit, Defragment, Install, Lag, Purge, Truncate, Vote};
 
 #[test]
 fn acknowledged_entries_survive_power_cuts() {
@@ -376,7 +376,7 @@ fn revision_never_goes_backwards() {
         (Purge, 2),
         (Build, 1),
         (Install, 1),
-        (Shrink, 3),
+        (Defragment, 3),
     ];
     let met =
         ["before the rename of a shrink", "in the rename of a shrink", "in the sync of a shrink's rename"];

@@ -3,7 +3,7 @@
 use std::io;
 use std::path::PathBuf;
 
-use crate::corruption::{self, Corruption};
+use crate::corruption::{self, StorageFault};
 use crate::disk;
 
 /// Why a log could not be opened.
@@ -25,14 +25,14 @@ pub enum OpenLogError {
     },
     /// The log is corrupt or unreadable, or a newer Aspen wrote it.
     #[error("{}{}", .0, what_to_do(.0))]
-    Disk(Corruption),
+    Disk(StorageFault),
     /// The writer thread could not be started.
     #[error("cannot start the thread that writes the log: {0}. Check the limits on processes and memory")]
     Thread(io::Error),
 }
 
-fn what_to_do(damage: &Corruption) -> String {
-    if !damage.is_damage() {
+fn what_to_do(damage: &StorageFault) -> String {
+    if !damage.is_corruption() {
         return String::new();
     }
     // The file is a segment, or the log's directory itself, which has no extension.

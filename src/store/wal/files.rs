@@ -20,13 +20,13 @@ use tracing::{info, warn};
 
 use super::error::OpenLogError;
 use super::format::{Header, RecordKind, SECTOR_BYTES, Start, WriteBuffer, as_len};
-use super::index::Catalog;
+use super::index::LogCatalog;
 use super::replay::{LastWrite, Replayed, replay};
 use super::segment::Segment;
-use crate::corruption::Corruption;
+use crate::corruption::StorageFault;
 use crate::disk::{self, DirLock, Disk, DiskFile};
 use crate::durability::fsync_monitor::SyncedFile;
-use crate::durability::watermarks::Progress;
+use crate::durability::watermarks::Watermarks;
 use crate::types::LogId;
 
 /// Segments are small in tests and simulations, which go through many of them.
@@ -97,12 +97,12 @@ pub(super) struct Files {
 /// Reports each sync to the sync monitor while a segment is prepared, so that several syncs are not mistaken
 /// for one stalled sync.
 #[derive(Default)]
-struct SyncReporter(Option<Arc<Progress>>);
+struct SyncReporter(Option<Arc<Watermarks>>);
 
 impl SyncReporter {
     fn note_progress(&self) {
-        if let Some(progress) = &self.0 {
-            progress.syncs().note_progress(SyncedFile::Log, Instant::now());
+        if let Some(watermarks) = &self.0 {
+            watermarks.syncs().note_progress(SyncedFile::Log, Instant::now());
         }
     }
 }
@@ -137,7 +137,7 @@ fn number_in(path: &Path) -> u64 {
 
 impl Files {
     /// Opens the log in a directory, or makes one.
-    pub(super) fn open(disk: &Arc<dyn Disk>, dir: &Path) -> Result<(Self, Catalog), OpenLogError> {
+    pub(super) fn open(disk: &Arc<dyn Disk>, dir: &Path) -> Result<(Self, LogCatalog), OpenLogError> {
         let failed = |source| OpenLogError::Io { path: dir.to_owned(), source };
         disk.create_dir_all(dir).map_err(failed)?;
         let lock = disk.lock_dir(dir).map_err(|error| match error.kind() {
@@ -157,7 +157,7 @@ impl Files {
         let last_file_number = segments.iter().map(|path| number_in(path)).max().unwrap_or(0);
         let open = |path: &PathBuf| match disk.open_to_write(path) {
             Ok(file) => Segment::open(path, file),
-            Err(error) => Err(Corruption::of_io(path, crate::corruption::Place::File, &error)),
+            Err(error) => Err(StorageFault::of_io(path, crate::corruption::FaultLocation::File, &error)),
         };
         let replayed = replay(dir, segments.iter().map(open).collect());
         let Replayed { mut catalog, last, next, left_over, invalid_files, unmarked_end } =
@@ -198,20 +198,20 @@ impl Files {
     }
 
     /// Reports the steps of long writes to the monitor of syncs.
-    pub(super) fn watched_by(self, progress: Arc<Progress>) -> Self {
-        Self { sync_reporter: SyncReporter(Some(progress)), ..self }
+    pub(super) fn watched_by(self, watermarks: Arc<Watermarks>) -> Self {
+        Self { sync_reporter: SyncReporter(Some(watermarks)), ..self }
     }
 
     /// Rewrites the last write from its verified bytes, and adds a commit marker. The previous process may
     /// have died before its sync, or because the sync failed. After a failed sync, the page cache may hold
     /// bytes that never reach the disk.
-    fn rewrite_last_write(&mut self, catalog: &Catalog, last: &LastWrite) -> io::Result<()> {
+    fn rewrite_last_write(&mut self, catalog: &LogCatalog, last: &LastWrite) -> io::Result<()> {
         in_place(&*self.disk, &self.dir, || last.segment.file.write_all_at(last.begins, &last.bytes))?;
         last.segment.file.sync_data()?;
         if last.closes {
             self.write(&catalog.start, catalog.committed, Durability::Synced, &mut |_| {})?;
         }
-        self.mark(catalog.committed, Durability::Synced)
+        self.write_commit_marker(catalog.committed, Durability::Synced)
     }
 
     /// Writes the records that `fill` adds, in one write. `fill` is called again if they do not fit into the current
@@ -281,7 +281,11 @@ impl Files {
 
     /// Writes a commit marker after the last write. The marker records that the write is on disk, and that
     /// the log is committed up to `committed`. The next write replaces the marker.
-    pub(super) fn mark(&mut self, committed: Option<LogId>, durability: Durability) -> io::Result<()> {
+    pub(super) fn write_commit_marker(
+        &mut self,
+        committed: Option<LogId>,
+        durability: Durability,
+    ) -> io::Result<()> {
         self.buffer.begin(self.current.seed, self.at, self.process, committed);
         self.buffer.finish();
         self.put(self.at, durability)?;
@@ -351,7 +355,11 @@ impl Files {
         let can_be_shorter = self.next_max_bytes > SEGMENT_MIN_BYTES;
         self.next_max_bytes = SEGMENT_MIN_BYTES;
         let has_other = !self.spares.is_empty() || can_be_shorter;
-        if has_other || self.disk.take_spare_room(disk::parent(&self.dir)) { Ok(()) } else { Err(full) }
+        if has_other || self.disk.free_emergency_reserve(disk::parent(&self.dir)) {
+            Ok(())
+        } else {
+            Err(full)
+        }
     }
 
     fn step(&mut self, least_bytes: u64, need: Need) -> io::Result<()> {
@@ -418,7 +426,7 @@ pub(super) enum Need {
 
 /// Replaces bytes of a segment. A file system that never writes in place needs space for that, too.
 fn in_place(disk: &dyn Disk, dir: &Path, write: impl Fn() -> io::Result<()>) -> io::Result<()> {
-    disk::with_room(write, || disk.take_spare_room(disk::parent(dir)))
+    disk::with_room(write, || disk.free_emergency_reserve(disk::parent(dir)))
 }
 
 /// Makes the first segment, which begins with an empty log.

@@ -12,7 +12,7 @@ use openraft::{EntryPayload, Membership};
 use super::OpenLogError;
 use super::files::{Durability, Files};
 use super::format::RecordKind;
-use super::verify::LogFacts;
+use super::verify::LogSummary;
 use crate::disk::{Disk, RealDisk};
 use crate::types::{Entry, LogId, Proposal, TypeConfig, Vote};
 
@@ -20,7 +20,7 @@ type LeaderId = openraft::alias::LeaderIdOf<TypeConfig>;
 
 /// Where log and state end.
 pub(crate) struct Ends<'s> {
-    pub(crate) log: &'s LogFacts,
+    pub(crate) log: &'s LogSummary,
     pub(crate) applied: Option<LogId>,
 }
 
@@ -61,7 +61,7 @@ pub(crate) fn append_sole_member(
             write.put(RecordKind::Entry, entry);
         }
     });
-    let marked = written.and_then(|()| files.mark(catalog.committed, Durability::Synced));
+    let marked = written.and_then(|()| files.write_commit_marker(catalog.committed, Durability::Synced));
     marked.map_err(|source| OpenLogError::Io { path: path.to_owned(), source })?;
     Ok(id(index))
 }

@@ -31,7 +31,7 @@ use std::ops::Range;
 
 use serde::{Deserialize, Serialize};
 
-use crate::format::record::{self, SealProblem};
+use crate::format::record::{self, DecodeProblem};
 use crate::types::{Entry, LogId, Vote};
 
 /// The unit that a disk writes atomically.
@@ -288,9 +288,9 @@ pub(super) fn entry_at(location: Location, bytes: &[u8]) -> Result<Entry, Record
     let (kind, content) = framed(bytes, location.seed, u64::from(location.offset))?;
     match decode(kind, content)? {
         Record::Entry(entry) => Ok(entry),
-        _ => {
-            Err(RecordProblem::Content(SealProblem::Misplaced("a record that is not a log entry".to_owned())))
-        }
+        _ => Err(RecordProblem::Content(DecodeProblem::Misplaced(
+            "a record that is not a log entry".to_owned(),
+        ))),
     }
 }
 
@@ -304,7 +304,7 @@ pub(super) enum RecordProblem {
     )]
     Newer(u8),
     #[error(transparent)]
-    Content(#[from] SealProblem),
+    Content(#[from] DecodeProblem),
 }
 
 /// A record's kind and content, if the checksum is right.

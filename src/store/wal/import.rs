@@ -53,6 +53,6 @@ impl LogImport {
 
     /// Records how far the log is committed. The whole log is durable when this returns.
     pub(crate) fn finish(mut self, committed: Option<LogId>) -> io::Result<()> {
-        self.files.mark(committed, Durability::Synced)
+        self.files.write_commit_marker(committed, Durability::Synced)
     }
 }

@@ -6,12 +6,12 @@ use std::sync::Arc;
 
 use super::format::{Location, Start, as_len};
 use super::segment::Segment;
-use crate::corruption::Corruption;
+use crate::corruption::StorageFault;
 use crate::types::{Entry, LogId};
 
 /// Maps each entry to its segment and offset.
 #[derive(Debug, Default)]
-pub(super) struct Catalog {
+pub(super) struct LogCatalog {
     /// The log's current vote and bounds, which become the `Start` record of the next segment.
     pub(super) start: Start,
     pub(super) committed: Option<LogId>,
@@ -32,7 +32,7 @@ struct Stored {
 /// A segment, and the locations of consecutive entries in it.
 pub(super) type Run = (Arc<Segment>, Vec<Location>);
 
-impl Catalog {
+impl LogCatalog {
     /// Adds the segment in which the log goes on.
     pub(super) fn begin(&mut self, segment: Arc<Segment>) {
         let follows = self.segments.back().is_none_or(|last| last.number + 1 == segment.number);
@@ -103,7 +103,7 @@ impl Catalog {
     }
 
     /// Reads entries of a range, as many as fit into `max_bytes`, but at least one.
-    pub(super) fn read(&self, range: &Range<u64>, max_bytes: usize) -> Result<Vec<Entry>, Corruption> {
+    pub(super) fn read(&self, range: &Range<u64>, max_bytes: usize) -> Result<Vec<Entry>, StorageFault> {
         read(&self.locations(range, max_bytes))
     }
 
@@ -127,7 +127,7 @@ impl Catalog {
 }
 
 /// Reads entries from disk, and verifies their checksums.
-pub(super) fn read(runs: &[Run]) -> Result<Vec<Entry>, Corruption> {
+pub(super) fn read(runs: &[Run]) -> Result<Vec<Entry>, StorageFault> {
     let mut entries = Vec::with_capacity(runs.iter().map(|(_, locations)| locations.len()).sum());
     runs.iter().try_for_each(|(segment, locations)| segment.entries(locations, &mut entries))?;
     Ok(entries)

@@ -7,9 +7,9 @@ use std::path::{Path, PathBuf};
 
 use super::error::OpenLogError;
 use super::files;
-use super::index::Catalog;
+use super::index::LogCatalog;
 use super::view::LogView;
-use crate::corruption::Corruption;
+use crate::corruption::StorageFault;
 use crate::disk::Disk;
 use crate::types::LogId;
 
@@ -17,7 +17,7 @@ use crate::types::LogId;
 ///
 /// # Errors
 /// If the directory cannot be read.
-pub fn is_there(disk: &dyn Disk, path: &Path) -> io::Result<bool> {
+pub fn exists(disk: &dyn Disk, path: &Path) -> io::Result<bool> {
     Ok(disk.exists(path)? && !files::list(disk, path)?.0.is_empty())
 }
 
@@ -27,7 +27,7 @@ pub(crate) fn unfinished(disk: &dyn Disk, path: &Path) -> Vec<PathBuf> {
 }
 
 /// Builds the view of a log that was just opened.
-pub(super) fn view_of(catalog: &Catalog) -> Result<LogView, OpenLogError> {
+pub(super) fn view_of(catalog: &LogCatalog) -> Result<LogView, OpenLogError> {
     let mut view = LogView::on_disk(catalog.start.purged, last_id(catalog).map_err(OpenLogError::Disk)?);
     view.vote = catalog.start.vote;
     (view.committed, view.saved_committed) = (catalog.committed, catalog.committed);
@@ -35,7 +35,7 @@ pub(super) fn view_of(catalog: &Catalog) -> Result<LogView, OpenLogError> {
 }
 
 /// The ID of the last entry, or of the last purged entry if the log is empty.
-pub(super) fn last_id(catalog: &Catalog) -> Result<Option<LogId>, Corruption> {
+pub(super) fn last_id(catalog: &LogCatalog) -> Result<Option<LogId>, StorageFault> {
     let next = catalog.start.next;
     if catalog.first() == next {
         return Ok(catalog.start.purged);

@@ -7,7 +7,7 @@ use tokio::sync::oneshot;
 
 use super::BATCH_MAX_BYTES;
 use super::format::{Location, RecordKind, WriteBuffer};
-use super::index::Catalog;
+use super::index::LogCatalog;
 use super::view::{LogError, Position};
 use crate::types::{Entry, LogId, TypeConfig, Vote};
 
@@ -185,7 +185,7 @@ impl LogChange {
     }
 
     /// Applies the change to the catalog. `locations` yields the location of each appended entry.
-    pub(crate) fn apply(&self, catalog: &mut Catalog, locations: &mut impl Iterator<Item = Location>) {
+    pub(crate) fn apply(&self, catalog: &mut LogCatalog, locations: &mut impl Iterator<Item = Location>) {
         match self {
             Self::Append { entries, .. } => {
                 for (entry, location) in entries.iter().zip(locations) {

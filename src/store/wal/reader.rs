@@ -15,8 +15,8 @@ use openraft::storage::RaftLogReader;
 
 use super::view::{LogError, half_open};
 use super::{Shared, index};
-use crate::corruption::{Corruption, Place};
-use crate::metadata::rollback::Reached;
+use crate::corruption::{FaultLocation, StorageFault};
+use crate::metadata::rollback::DurablePosition;
 use crate::runtime;
 use crate::types::{Entry, LogId, TypeConfig, Vote};
 
@@ -43,15 +43,15 @@ impl DiskLogReader {
     }
 
     /// The newest committed id that is on disk, and the vote.
-    pub fn reached(&self) -> Reached {
+    pub fn reached(&self) -> DurablePosition {
         let state = self.shared.lock();
-        Reached { log: state.view.saved_committed, vote: state.view.vote }
+        DurablePosition { log: state.view.saved_committed, vote: state.view.vote }
     }
 
     /// The end of the log, whether it is committed or not, and the vote.
-    pub fn end(&self) -> Reached {
+    pub fn end(&self) -> DurablePosition {
         let state = self.shared.lock();
-        Reached { log: state.view.last().max(state.view.saved_committed), vote: state.view.vote }
+        DurablePosition { log: state.view.last().max(state.view.saved_committed), vote: state.view.vote }
     }
 
     /// The last entry that is known to be committed, even if its ID is not yet stored as committed.
@@ -103,7 +103,9 @@ impl DiskLogReader {
         }
         // These entries stay readable even if they are purged meanwhile: no file is used again while a reader holds it.
         let read = runtime::blocking(move || index::read(&on_disk)).await;
-        let read = read.map_err(|error| Corruption::of_io(&self.shared.path, Place::File, &error)).flatten();
+        let read = read
+            .map_err(|error| StorageFault::of_io(&self.shared.path, FaultLocation::File, &error))
+            .flatten();
         let mut entries = read.map_err(|damage| {
             self.shared.alarm.raise(damage.clone());
             LogError::Disk(damage)

@@ -13,21 +13,21 @@ use std::path::Path;
 use std::sync::Arc;
 
 use super::format::{Header, Location, Record, SECTOR_BYTES};
-use super::index::Catalog;
+use super::index::LogCatalog;
 use super::segment::{NoWrite, Segment, Write};
-use crate::corruption::{Corruption, Kind, Place};
+use crate::corruption::{FaultLocation, Kind, StorageFault};
 use crate::limits::VERIFY_FINDINGS_MAX_COUNT;
 
 /// A log that was read.
 pub(super) struct Replayed {
-    pub(super) catalog: Catalog,
+    pub(super) catalog: LogCatalog,
     pub(super) last: LastWrite,
     /// The next segment, if it was already prepared.
     pub(super) next: Option<Arc<Segment>>,
     /// Files of purged segments.
     pub(super) left_over: Vec<Arc<Segment>>,
     /// Files that are not valid segments, and that the log does not need.
-    pub(super) invalid_files: Vec<Corruption>,
+    pub(super) invalid_files: Vec<StorageFault>,
     pub(super) unmarked_end: Option<UnmarkedEnd>,
 }
 
@@ -50,18 +50,18 @@ pub(super) struct LastWrite {
 
 struct Replay<'d> {
     dir: &'d Path,
-    catalog: Catalog,
+    catalog: LogCatalog,
     last: Option<LastWrite>,
-    damage: Vec<Corruption>,
+    damage: Vec<StorageFault>,
     is_marked: bool,
-    invalid_files: Vec<Corruption>,
+    invalid_files: Vec<StorageFault>,
 }
 
 /// Replays the log in `dir`. Each item of `files` is an open segment, or the error from opening it.
 pub(super) fn replay(
     dir: &Path,
-    files: Vec<Result<Segment, Corruption>>,
-) -> Result<Replayed, Vec<Corruption>> {
+    files: Vec<Result<Segment, StorageFault>>,
+) -> Result<Replayed, Vec<StorageFault>> {
     let (mut segments, mut left_over, mut invalid_files) = (BTreeMap::new(), Vec::new(), Vec::new());
     for file in files {
         match file {
@@ -70,7 +70,7 @@ pub(super) fn replay(
                 if let Some(twin) = segments.insert(segment.number, Arc::new(segment)) {
                     let problem =
                         format!("another file also claims to be segment {} of the log", twin.number);
-                    return Err(vec![Corruption::new(&twin.path, Place::File, problem)]);
+                    return Err(vec![StorageFault::new(&twin.path, FaultLocation::File, problem)]);
                 }
             }
             Err(damage) if damage.kind == Kind::Damaged => invalid_files.push(damage),
@@ -89,7 +89,7 @@ pub(super) fn replay(
     left_over.extend(segments.into_values());
     let mut replay = Replay {
         dir,
-        catalog: Catalog::default(),
+        catalog: LogCatalog::default(),
         last: None,
         damage: Vec::new(),
         is_marked: false,
@@ -119,7 +119,7 @@ pub(super) fn replay(
 
 impl Replay<'_> {
     /// Reads the segments, and returns the prepared segment that follows the end of the log, if there is one.
-    fn read(&mut self, run: Vec<Arc<Segment>>) -> Result<Option<Arc<Segment>>, Corruption> {
+    fn read(&mut self, run: Vec<Arc<Segment>>) -> Result<Option<Arc<Segment>>, StorageFault> {
         let mut run = run.into_iter().peekable();
         while let Some(segment) = run.next() {
             if self.damage.is_empty() {
@@ -141,10 +141,10 @@ impl Replay<'_> {
         &mut self,
         segment: &Arc<Segment>,
         next: Option<&Arc<Segment>>,
-    ) -> Result<bool, Corruption> {
+    ) -> Result<bool, StorageFault> {
         let mut at = SECTOR_BYTES;
         while self.damage.len() < VERIFY_FINDINGS_MAX_COUNT {
-            let torn = match segment.write_at(at)? {
+            let torn = match segment.read_write_at(at)? {
                 Ok(write) if !write.records.is_empty() => {
                     let end = write.end;
                     if self.apply(segment, at, write) {
@@ -160,7 +160,7 @@ impl Replay<'_> {
                 Err(torn) => Some(torn),
             };
             let behind = segment.next_write_after(at)?;
-            let is_used = |next: &Arc<Segment>| Ok(next.write_at(SECTOR_BYTES)?.is_ok());
+            let is_used = |next: &Arc<Segment>| Ok(next.read_write_at(SECTOR_BYTES)?.is_ok());
             let goes_on = behind.is_some() || next.map_or(Ok(false), is_used)?;
             if !goes_on && torn.as_ref().is_none_or(NoWrite::may_be_torn) {
                 (self.catalog.end, self.is_marked) = (at, torn.is_none());
@@ -201,9 +201,9 @@ impl Replay<'_> {
                 let (index, next) = (entry.log_id.index, catalog.start.next);
                 if !catalog.append(index, location) {
                     let problem = format!("found entry {index} where entry {next} was expected");
-                    self.damage.push(Corruption::new(
+                    self.damage.push(StorageFault::new(
                         &segment.path,
-                        Place::Offset(location.range().start),
+                        FaultLocation::Offset(location.range().start),
                         problem,
                     ));
                 }
@@ -217,7 +217,7 @@ impl Replay<'_> {
         if !self.damage.is_empty() {
             return;
         }
-        let Catalog { start, committed, .. } = &self.catalog;
+        let LogCatalog { start, committed, .. } = &self.catalog;
         let (first, expected) = (self.catalog.first(), start.purged.map_or(0, |purged| purged.index + 1));
         if self.last.is_none() {
             self.report_missing("the log's first segment is missing");
@@ -228,7 +228,7 @@ impl Replay<'_> {
                 "entry {} is committed, but the log ends before entry {}",
                 committed.index, start.next
             );
-            self.damage.push(Corruption::new(self.dir, Place::File, problem));
+            self.damage.push(StorageFault::new(self.dir, FaultLocation::File, problem));
         }
     }
 
@@ -236,7 +236,7 @@ impl Replay<'_> {
     /// cause instead.
     fn report_missing(&mut self, problem: &str) {
         if self.invalid_files.is_empty() {
-            self.damage.push(Corruption::new(self.dir, Place::File, problem));
+            self.damage.push(StorageFault::new(self.dir, FaultLocation::File, problem));
         }
         self.damage.append(&mut self.invalid_files);
     }

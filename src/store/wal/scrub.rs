@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use super::Shared;
 use super::format::{Record, SECTOR_BYTES};
-use crate::corruption::{Corruption, CorruptionAlarm};
+use crate::corruption::{CorruptionAlarm, StorageFault};
 use crate::limits::{SCRUB_STEP_MAX_BYTES, SCRUB_STEP_MAX_MS};
 
 /// Reads the log from the disk again.
@@ -48,21 +48,21 @@ impl LogScrub {
     }
 
     /// Verifies one step of writes, starting at `from`. Corruption raises the alarm.
-    pub(crate) fn writes(&self, from: ScrubPosition) -> Result<ScrubbedWrites, Corruption> {
+    pub(crate) fn writes(&self, from: ScrubPosition) -> Result<ScrubbedWrites, StorageFault> {
         self.check(from).inspect_err(|damage| self.shared.alarm.raise(damage.clone()))
     }
 
-    fn check(&self, from: ScrubPosition) -> Result<ScrubbedWrites, Corruption> {
+    fn check(&self, from: ScrubPosition) -> Result<ScrubbedWrites, StorageFault> {
         let mut done = ScrubbedWrites::default();
         let Some((segment, end)) = self.shared.lock().catalog.segment_from(from.segment) else {
             return Ok(done);
         };
         // A segment may have been purged since the last step.
         let mut at = if segment.number == from.segment { from.offset } else { SECTOR_BYTES };
-        segment.file.forget_cached(at, SCRUB_STEP_MAX_BYTES as u64);
+        segment.file.evict_cached(at, SCRUB_STEP_MAX_BYTES as u64);
         let until = Instant::now() + Duration::from_millis(SCRUB_STEP_MAX_MS);
         while at < end {
-            let write = segment.write_at(at)?.map_err(|no_write| segment.damage_of(&no_write))?;
+            let write = segment.read_write_at(at)?.map_err(|no_write| segment.damage_of(&no_write))?;
             done.entries +=
                 write.records.iter().filter(|(_, record)| matches!(record, Record::Entry(_))).count() as u64;
             done.bytes += write.end - at;

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use super::format::{
     self, Head, Header, HeaderProblem, Location, Record, RecordProblem, SECTOR_BYTES, as_len,
 };
-use crate::corruption::{Corruption, Kind, Place};
+use crate::corruption::{FaultLocation, Kind, StorageFault};
 use crate::disk::DiskFile;
 use crate::types::Entry;
 
@@ -51,14 +51,14 @@ pub(super) struct NoWrite {
 
 impl Segment {
     /// Opens a file that should be a segment.
-    pub(super) fn open(path: &Path, file: Arc<dyn DiskFile>) -> Result<Self, Corruption> {
-        let unreadable = |error| Corruption::of_io(path, Place::File, &error);
+    pub(super) fn open(path: &Path, file: Arc<dyn DiskFile>) -> Result<Self, StorageFault> {
+        let unreadable = |error| StorageFault::of_io(path, FaultLocation::File, &error);
         let length = file.len().map_err(unreadable)?;
         let mut sector = vec![0; as_len(length.min(SECTOR_BYTES))];
         file.read_exact_at(0, &mut sector).map_err(unreadable)?;
         let header = Header::decode(&sector, length).map_err(|problem| {
             let kind = if matches!(problem, HeaderProblem::Newer(_)) { Kind::Newer } else { Kind::Damaged };
-            Corruption { kind, ..Corruption::new(path, Place::Offset(0), problem) }
+            StorageFault { kind, ..StorageFault::new(path, FaultLocation::Offset(0), problem) }
         })?;
         Ok(Self { number: header.number, length, seed: header.seed(), path: path.to_owned(), file })
     }
@@ -70,7 +70,7 @@ impl Segment {
     }
 
     /// Reads the write that begins at `at`.
-    pub(super) fn write_at(&self, at: u64) -> Result<Result<Write, NoWrite>, Corruption> {
+    pub(super) fn read_write_at(&self, at: u64) -> Result<Result<Write, NoWrite>, StorageFault> {
         if at + SECTOR_BYTES > self.length {
             return Ok(Err(NoWrite::at(at)));
         }
@@ -102,7 +102,7 @@ impl Segment {
 
     /// The offset of the first write that begins after `at`. If there is one, the write at `at` had been
     /// synced.
-    pub(super) fn next_write_after(&self, at: u64) -> Result<Option<u64>, Corruption> {
+    pub(super) fn next_write_after(&self, at: u64) -> Result<Option<u64>, StorageFault> {
         let mut from = at + SECTOR_BYTES;
         while from < self.length {
             let bytes = self.read(from, READ_MAX_BYTES.min(self.length - from))?;
@@ -118,7 +118,11 @@ impl Segment {
     }
 
     /// Reads the entries at `locations`, which are in ascending order, and appends them to `entries`.
-    pub(super) fn entries(&self, locations: &[Location], entries: &mut Vec<Entry>) -> Result<(), Corruption> {
+    pub(super) fn entries(
+        &self,
+        locations: &[Location],
+        entries: &mut Vec<Entry>,
+    ) -> Result<(), StorageFault> {
         let mut rest = locations;
         while let Some(first) = rest.first() {
             let start = first.range().start;
@@ -138,19 +142,19 @@ impl Segment {
     }
 
     /// The error for an invalid record that a torn write cannot explain.
-    pub(super) fn damage(&self, offset: u64, problem: &RecordProblem) -> Corruption {
+    pub(super) fn damage(&self, offset: u64, problem: &RecordProblem) -> StorageFault {
         let kind = if matches!(problem, RecordProblem::Newer(_)) { Kind::Newer } else { Kind::Damaged };
-        Corruption { kind, ..Corruption::new(&self.path, Place::Offset(offset), problem) }
+        StorageFault { kind, ..StorageFault::new(&self.path, FaultLocation::Offset(offset), problem) }
     }
 
-    pub(super) fn damage_of(&self, no_write: &NoWrite) -> Corruption {
+    pub(super) fn damage_of(&self, no_write: &NoWrite) -> StorageFault {
         self.damage(no_write.offset, &no_write.problem)
     }
 
-    fn read(&self, offset: u64, length: u64) -> Result<Vec<u8>, Corruption> {
+    fn read(&self, offset: u64, length: u64) -> Result<Vec<u8>, StorageFault> {
         let mut bytes = vec![0; as_len(length)];
         let read = self.file.read_exact_at(offset, &mut bytes);
-        read.map_err(|error| Corruption::of_io(&self.path, Place::Offset(offset), &error))?;
+        read.map_err(|error| StorageFault::of_io(&self.path, FaultLocation::Offset(offset), &error))?;
         Ok(bytes)
     }
 }

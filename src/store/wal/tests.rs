@@ -92,23 +92,23 @@ impl Dir {
         self.0.path().join("raft-log")
     }
 
-    fn open(&self) -> (DiskLog, Arc<Progress>) {
-        let progress = Arc::new(Progress::default());
-        (open_at(&self.path(), Arc::clone(&progress)).unwrap(), progress)
+    fn open(&self) -> (DiskLog, Arc<Watermarks>) {
+        let watermarks = Arc::new(Watermarks::default());
+        (open_at(&self.path(), Arc::clone(&watermarks)).unwrap(), watermarks)
     }
 }
 
-fn open_at(path: &Path, progress: Arc<Progress>) -> Result<DiskLog, OpenLogError> {
-    DiskLog::open(path, progress)
+fn open_at(path: &Path, watermarks: Arc<Watermarks>) -> Result<DiskLog, OpenLogError> {
+    DiskLog::open(path, watermarks)
 }
 
 fn simulated_disk() -> SimulatedDisk {
     SimulatedDisk::new("/node", 1)
 }
 
-fn open_simulated(disk: &SimulatedDisk, progress: Arc<Progress>) -> DiskLog {
+fn open_simulated(disk: &SimulatedDisk, watermarks: Arc<Watermarks>) -> DiskLog {
     let path = Path::new("/node").join(LOG_DIR);
-    DiskLog::open_on(disk.mount(), &path, progress).unwrap()
+    DiskLog::open_on(disk.mount(), &path, watermarks).unwrap()
 }
 
 async fn indexes(log: &DiskLog) -> Vec<u64> {
@@ -126,27 +126,27 @@ fn drop_tail(log: &DiskLog) {
 #[tokio::test]
 async fn vote_entries_and_committed_survive_a_clean_restart() {
     let dir = Dir::new();
-    let (mut log, progress) = dir.open();
+    let (mut log, watermarks) = dir.open();
     let vote = Vote::new_committed(3, NodeId(1));
     log.save_vote(&vote).await.unwrap();
     log.blocking_append(entries(3, 0..20)).await.unwrap();
     log.save_committed(Some(id(3, 17))).await.unwrap();
-    assert_eq!(progress.flushed(), Some(19));
+    assert_eq!(watermarks.flushed(), Some(19));
     drop(log);
 
-    let (mut log, progress) = dir.open();
+    let (mut log, watermarks) = dir.open();
     assert_eq!(log.reader().read_vote().await.unwrap(), Some(vote));
     assert_eq!(log.read_committed().await.unwrap(), Some(id(3, 17)));
     assert_eq!(log.get_log_state().await.unwrap().last_log_id, Some(id(3, 19)));
     assert_eq!(log.reader().try_get_log_entries(..).await.unwrap(), entries(3, 0..20));
-    assert_eq!(progress.flushed(), Some(19));
+    assert_eq!(watermarks.flushed(), Some(19));
 }
 
 #[tokio::test]
 async fn entries_are_readable_before_and_reported_only_after_they_are_on_disk() {
     let disk = simulated_disk();
-    let progress = Arc::new(Progress::default());
-    let mut log = open_simulated(&disk, Arc::clone(&progress));
+    let watermarks = Arc::new(Watermarks::default());
+    let mut log = open_simulated(&disk, Arc::clone(&watermarks));
     disk.hold_syncs(LOG_DIR);
     let (flushed, mut on_flush) = TypeConfig::oneshot();
     log.append(entries(1, 0..3), IOFlushed::signal(flushed)).await.unwrap();
@@ -154,11 +154,11 @@ async fn entries_are_readable_before_and_reported_only_after_they_are_on_disk() 
 
     assert!(disk.wait_for_held_sync());
     assert!(on_flush.try_recv().is_err(), "the disk has not answered yet");
-    assert_eq!(progress.flushed(), None);
+    assert_eq!(watermarks.flushed(), None);
 
     disk.release_syncs();
     on_flush.await.unwrap().unwrap();
-    assert_eq!(progress.flushed(), Some(2));
+    assert_eq!(watermarks.flushed(), Some(2));
     let copy = open_simulated(&disk.after_power_cut(), Arc::default());
     assert_eq!(indexes(&copy).await, [0, 1, 2]);
 }
@@ -195,8 +195,8 @@ async fn appends_that_gather_share_a_sync() {
 #[tokio::test]
 async fn a_failed_write_reaches_all_who_wait_and_all_who_come() {
     let disk = simulated_disk();
-    let progress = Arc::new(Progress::default());
-    let mut log = open_simulated(&disk, Arc::clone(&progress));
+    let watermarks = Arc::new(Watermarks::default());
+    let mut log = open_simulated(&disk, Arc::clone(&watermarks));
     log.blocking_append(entries(1, 0..3)).await.unwrap();
     disk.hold_syncs(LOG_DIR);
     let mut waiting = Vec::new();
@@ -219,7 +219,7 @@ async fn a_failed_write_reaches_all_who_wait_and_all_who_come() {
     assert!(log.purge(id(1, 2)).await.is_err());
     assert!(log.save_committed(Some(id(1, 2))).await.is_err());
     assert!(log.reader().try_get_log_entries(..).await.is_err());
-    assert_eq!(progress.flushed(), Some(2));
+    assert_eq!(watermarks.flushed(), Some(2));
 }
 
 /// An append may be larger than a transaction, and then the disk holds its pieces one after the other.
@@ -230,8 +230,8 @@ async fn an_append_in_pieces_counts_as_flushed_piece_by_piece() {
     let mut syncs_seen = Vec::new();
     for cut_after in 1.. {
         let disk = simulated_disk();
-        let progress = Arc::new(Progress::default());
-        let mut log = open_simulated(&disk, Arc::clone(&progress));
+        let watermarks = Arc::new(Watermarks::default());
+        let mut log = open_simulated(&disk, Arc::clone(&watermarks));
         log.blocking_append(entries(1, 0..1)).await.unwrap();
         log.settle().await;
         let syncs = log.syncs();
@@ -242,7 +242,7 @@ async fn an_append_in_pieces_counts_as_flushed_piece_by_piece() {
         // A quorum has it all before this disk does.
         log.save_committed(Some(id(1, PIECES))).await.ok();
         let all_of_it = on_flush.await.unwrap();
-        let (flushed, syncs) = (progress.flushed(), log.syncs() - syncs);
+        let (flushed, syncs) = (watermarks.flushed(), log.syncs() - syncs);
         drop(log);
 
         disk.restore_power();
@@ -311,15 +311,15 @@ async fn committed_is_written_when_nothing_else_is() {
 #[tokio::test]
 async fn what_was_cut_off_is_not_read_back_while_the_disk_lags() {
     let disk = simulated_disk();
-    let progress = Arc::new(Progress::default());
-    let mut log = open_simulated(&disk, Arc::clone(&progress));
+    let watermarks = Arc::new(Watermarks::default());
+    let mut log = open_simulated(&disk, Arc::clone(&watermarks));
     log.blocking_append(entries(1, 0..10)).await.unwrap();
     drop_tail(&log);
     disk.hold_syncs(LOG_DIR);
     {
         let mut truncation = std::pin::pin!(log.truncate_after(Some(id(1, 4))));
         assert!(futures::poll!(&mut truncation).is_pending());
-        assert_eq!(progress.flushed(), Some(4), "lowered before the disk is asked");
+        assert_eq!(watermarks.flushed(), Some(4), "lowered before the disk is asked");
     }
     assert!(disk.wait_for_held_sync());
     assert_eq!(indexes(&log).await, [0, 1, 2, 3, 4]);
@@ -328,25 +328,25 @@ async fn what_was_cut_off_is_not_read_back_while_the_disk_lags() {
     assert_eq!(read, [entries(1, 3..5), entries(2, 5..7)].concat());
     disk.release_syncs();
     log.save_vote(&Vote::new(2, NodeId(1))).await.unwrap();
-    assert_eq!(progress.flushed(), Some(6));
+    assert_eq!(watermarks.flushed(), Some(6));
 }
 
 #[tokio::test]
 async fn a_purge_goes_no_further_than_the_state_on_disk() {
     let dir = Dir::new();
-    let (mut log, progress) = dir.open();
+    let (mut log, watermarks) = dir.open();
     log.blocking_append(entries(1, 0..10)).await.unwrap();
     log.purge(id(1, 5)).await.unwrap();
     assert_eq!(indexes(&log).await.len(), 10, "no state is on disk");
-    progress.set_durable(Some(3));
+    watermarks.set_checkpointed(Some(3));
     log.purge(id(1, 5)).await.unwrap();
     assert_eq!(log.get_log_state().await.unwrap().last_purged_log_id, Some(id(1, 3)));
     assert!(log.purge(id(2, 30)).await.is_err(), "the log would begin past the state");
 
-    progress.set_durable(Some(30));
+    watermarks.set_checkpointed(Some(30));
     log.purge(id(2, 30)).await.unwrap();
     log.settle().await;
-    assert_eq!(progress.flushed(), Some(30));
+    assert_eq!(watermarks.flushed(), Some(30));
     log.blocking_append(entries(2, 31..33)).await.unwrap();
     drop(log);
     let (log, _) = dir.open();
@@ -356,10 +356,10 @@ async fn a_purge_goes_no_further_than_the_state_on_disk() {
 #[tokio::test]
 async fn a_purge_does_not_wait_for_the_disk() {
     let disk = simulated_disk();
-    let progress = Arc::new(Progress::default());
-    let mut log = open_simulated(&disk, Arc::clone(&progress));
+    let watermarks = Arc::new(Watermarks::default());
+    let mut log = open_simulated(&disk, Arc::clone(&watermarks));
     log.blocking_append(entries(1, 0..10)).await.unwrap();
-    progress.set_durable(Some(9));
+    watermarks.set_checkpointed(Some(9));
     disk.hold_syncs(LOG_DIR);
     log.append(entries(1, 10..12), IOFlushed::noop()).await.unwrap();
     assert!(disk.wait_for_held_sync());
@@ -376,15 +376,15 @@ async fn a_purge_does_not_wait_for_the_disk() {
 #[tokio::test]
 async fn a_removal_that_hangs_is_seen_as_a_disk_that_hangs() {
     let disk = simulated_disk();
-    let progress = Arc::new(Progress::default());
-    let mut log = open_simulated(&disk, Arc::clone(&progress));
+    let watermarks = Arc::new(Watermarks::default());
+    let mut log = open_simulated(&disk, Arc::clone(&watermarks));
     log.blocking_append((0..600).map(|index| entry(1, index, 300))).await.unwrap();
-    progress.set_durable(Some(599));
+    watermarks.set_checkpointed(Some(599));
     log.settle().await;
     disk.hold_removals();
     log.purge(id(1, 599)).await.unwrap();
     assert!(disk.wait_for_held_sync());
-    let hangs = progress.syncs().under_way(std::time::Instant::now());
+    let hangs = watermarks.syncs().in_progress(std::time::Instant::now());
     assert_eq!(hangs.map(|(file, _)| file), Some(SyncedFile::Log));
     disk.release_syncs();
 }
@@ -411,8 +411,8 @@ fn segments(dir: &Path) -> Vec<u64> {
 async fn purged_segments_are_used_again_and_the_log_does_not_grow() {
     const ROUND: u64 = 500;
     let dir = Dir::new();
-    let (mut log, progress) = dir.open();
-    progress.set_durable(Some(u64::MAX - 1));
+    let (mut log, watermarks) = dir.open();
+    watermarks.set_checkpointed(Some(u64::MAX - 1));
     let mut lengths = Vec::new();
     for from in (0..20 * ROUND).step_by(500) {
         log.blocking_append((from..from + ROUND).map(|index| entry(1, index, 300))).await.unwrap();
@@ -446,8 +446,8 @@ async fn entry_that_is_longer_than_a_segment_gets_one_of_its_own() {
 #[tokio::test]
 async fn reader_is_not_disturbed_by_a_purge_and_what_is_written_behind_it() {
     let dir = Dir::new();
-    let (mut log, progress) = dir.open();
-    progress.set_durable(Some(u64::MAX - 1));
+    let (mut log, watermarks) = dir.open();
+    watermarks.set_checkpointed(Some(u64::MAX - 1));
     let written: Vec<Entry> = (0..400).map(|index| entry(1, index, 300)).collect();
     log.blocking_append(written.clone()).await.unwrap();
     let held = log.shared.lock().catalog.locations(&(0..400), usize::MAX);
@@ -462,9 +462,9 @@ async fn reader_is_not_disturbed_by_a_purge_and_what_is_written_behind_it() {
 #[tokio::test]
 async fn a_limited_read_of_what_was_purged_is_refused() {
     let dir = Dir::new();
-    let (mut log, progress) = dir.open();
+    let (mut log, watermarks) = dir.open();
     log.blocking_append(entries(1, 0..20)).await.unwrap();
-    progress.set_durable(Some(19));
+    watermarks.set_checkpointed(Some(19));
     log.purge(id(1, 9)).await.unwrap();
     let mut reader = log.reader();
     for (start, end) in [(5, 15), (5, 10), (0, 3)] {

@@ -5,27 +5,27 @@ use std::path::{Path, PathBuf};
 
 use openraft::vote::RaftLeaderId;
 
-use super::index::Catalog;
+use super::index::LogCatalog;
 use super::replay::{Replayed, UnmarkedEnd, replay};
 use super::segment::Segment;
 use super::{files, open};
 use crate::batch::{APPLY_BATCH_MAX_BYTES, APPLY_BATCH_MAX_ENTRIES};
-use crate::corruption::{Corruption, Place};
+use crate::corruption::{FaultLocation, StorageFault};
 use crate::disk::{Disk, RealDisk};
 use crate::limits::VERIFY_FINDINGS_MAX_COUNT;
 use crate::types::{Entry, LogId, Vote};
 
 /// A log that was checked, and can be read.
-pub(crate) struct LogSurvey {
+pub(crate) struct VerifiedLog {
     path: PathBuf,
-    catalog: Catalog,
-    pub(crate) facts: LogFacts,
+    catalog: LogCatalog,
+    pub(crate) facts: LogSummary,
     pub(crate) unmarked_end: Option<UnmarkedEnd>,
 }
 
 /// What is in the log.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct LogFacts {
+pub(crate) struct LogSummary {
     pub(crate) vote: Option<Vote>,
     pub(crate) committed: Option<LogId>,
     pub(crate) purged: Option<LogId>,
@@ -34,31 +34,31 @@ pub(crate) struct LogFacts {
     pub(crate) entries: u64,
 }
 
-impl LogSurvey {
+impl VerifiedLog {
     /// Reads all of a log, and changes nothing.
-    pub(crate) fn of(path: &Path) -> Result<Self, Vec<Corruption>> {
-        let unreadable = |error| vec![Corruption::of_io(path, Place::File, &error)];
+    pub(crate) fn of(path: &Path) -> Result<Self, Vec<StorageFault>> {
+        let unreadable = |error| vec![StorageFault::of_io(path, FaultLocation::File, &error)];
         let (segments, _) = files::list(&RealDisk, path).map_err(unreadable)?;
         let open = |path: &PathBuf| match RealDisk.open(path) {
             Ok(file) => Segment::open(path, file),
-            Err(error) => Err(Corruption::of_io(path, Place::File, &error)),
+            Err(error) => Err(StorageFault::of_io(path, FaultLocation::File, &error)),
         };
         let Replayed { catalog, unmarked_end, .. } = replay(path, segments.iter().map(open).collect())?;
         let last = open::last_id(&catalog).map_err(|damage| vec![damage])?;
-        let facts = LogFacts {
+        let facts = LogSummary {
             vote: catalog.start.vote,
             committed: catalog.committed,
             purged: catalog.start.purged,
             last,
             entries: catalog.start.next - catalog.first(),
         };
-        let survey = Self { path: path.to_owned(), catalog, facts, unmarked_end };
-        let damage = survey.check_consistency().map_err(|damage| vec![damage])?;
-        if damage.is_empty() { Ok(survey) } else { Err(damage) }
+        let verified = Self { path: path.to_owned(), catalog, facts, unmarked_end };
+        let damage = verified.check_consistency().map_err(|damage| vec![damage])?;
+        if damage.is_empty() { Ok(verified) } else { Err(damage) }
     }
 
     /// Entries of a range, as many as go into one batch, one at least.
-    pub(crate) fn entries(&self, range: Range<u64>) -> Result<Vec<Entry>, Corruption> {
+    pub(crate) fn entries(&self, range: Range<u64>) -> Result<Vec<Entry>, StorageFault> {
         let (first, next) = (self.catalog.first(), self.catalog.start.next);
         let start = range.start.clamp(first, next);
         let most = start.saturating_add(APPLY_BATCH_MAX_ENTRIES as u64);
@@ -66,7 +66,7 @@ impl LogSurvey {
     }
 
     /// The id of an entry in the log.
-    pub(crate) fn id_at(&self, index: u64) -> Result<Option<LogId>, Corruption> {
+    pub(crate) fn id_at(&self, index: u64) -> Result<Option<LogId>, StorageFault> {
         if let Some(purged) = self.facts.purged.filter(|purged| purged.index == index) {
             return Ok(Some(purged));
         }
@@ -75,8 +75,8 @@ impl LogSurvey {
 
     /// Checks that the entries, the committed ID and the vote are consistent. The replay has already verified
     /// the checksums.
-    fn check_consistency(&self) -> Result<Vec<Corruption>, Corruption> {
-        let LogFacts { vote, committed, purged, last, .. } = self.facts;
+    fn check_consistency(&self) -> Result<Vec<StorageFault>, StorageFault> {
+        let LogSummary { vote, committed, purged, last, .. } = self.facts;
         let mut problems = Vec::new();
         let mut before = purged;
         let mut next = self.catalog.first();
@@ -102,6 +102,9 @@ impl LogSurvey {
                 .push(format!("the stored vote has term {term}, which is older than the last entry {last}"));
         }
         problems.truncate(VERIFY_FINDINGS_MAX_COUNT);
-        Ok(problems.into_iter().map(|problem| Corruption::new(&self.path, Place::File, problem)).collect())
+        Ok(problems
+            .into_iter()
+            .map(|problem| StorageFault::new(&self.path, FaultLocation::File, problem))
+            .collect())
     }
 }

@@ -14,7 +14,7 @@ use std::sync::Arc;
 
 use openraft::EntryPayload;
 
-use crate::corruption::Corruption;
+use crate::corruption::StorageFault;
 use crate::types::{Entry, LogId, Vote};
 
 /// Why a call to the log failed.
@@ -59,7 +59,7 @@ pub enum LogError {
     },
     /// An entry is unreadable or corrupt.
     #[error(transparent)]
-    Disk(#[from] Corruption),
+    Disk(#[from] StorageFault),
     /// An earlier write failed. Since then it is unknown what is on disk, so nothing is written any more.
     #[error(
         "the log accepts no more writes after a failed one: {0}. Fix the storage problem, then restart the node"

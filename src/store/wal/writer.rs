@@ -82,8 +82,9 @@ impl Writer {
         {
             self.handled += batch.len() as u64;
         }
-        let progress = Arc::clone(&self.shared.progress);
-        let watch = |work: &mut dyn FnMut() -> io::Result<()>| progress.syncs().watch(SyncedFile::Log, work);
+        let watermarks = Arc::clone(&self.shared.watermarks);
+        let watch =
+            |work: &mut dyn FnMut() -> io::Result<()>| watermarks.syncs().watch(SyncedFile::Log, work);
         let worked = match &batch[..] {
             [] if is_last => watch(&mut || self.save_committed()),
             [] => watch(&mut || self.chore()),
@@ -99,7 +100,7 @@ impl Writer {
             queued.change.answer(Ok(()));
         }
         let unneeded = std::mem::take(&mut self.unneeded);
-        progress.syncs().watch(SyncedFile::Log, || self.files.recycle(unneeded));
+        watermarks.syncs().watch(SyncedFile::Log, || self.files.recycle(unneeded));
         if self.files.is_next_late()
             && let Err(error) = watch(&mut || self.files.prepare(0, Need::Later))
         {
@@ -123,8 +124,8 @@ impl Writer {
         assert!(batch.len() == 1 || bytes <= BATCH_MAX_BYTES, "only a single change exceeds a write's limit");
         let start = self.shared.lock().catalog.start;
         let (durability, mut locations) = (durability(batch), Vec::new());
-        let progress = Arc::clone(&self.shared.progress);
-        progress.syncs().time(SyncedFile::Log, || {
+        let watermarks = Arc::clone(&self.shared.watermarks);
+        watermarks.syncs().time(SyncedFile::Log, || {
             self.files.write(&start, committed, durability, &mut |write| {
                 locations.clear();
                 batch.iter().for_each(|queued| queued.change.put(write, &mut locations));
@@ -154,7 +155,7 @@ impl Writer {
         view.saved_committed = self.committed;
         view.set_flushed(self.position);
         view.shrink_tail(memory.log_tail_bytes);
-        self.shared.progress.set_flushed(view.flushed());
+        self.shared.watermarks.set_flushed(view.flushed());
         #[cfg(test)]
         state.observed.count_sync();
         drop(state);
@@ -165,7 +166,7 @@ impl Writer {
     /// committed ID.
     fn chore(&mut self) -> io::Result<()> {
         if self.files.is_unmarked() {
-            return self.files.mark(self.newest_committed(), Durability::Unsynced);
+            return self.files.write_commit_marker(self.newest_committed(), Durability::Unsynced);
         }
         if self.files.wants_next() {
             return self.files.prepare(0, Need::Later);
@@ -180,8 +181,10 @@ impl Writer {
         if committed == self.committed && !self.files.is_mark_unsynced() {
             return Ok(());
         }
-        let progress = Arc::clone(&self.shared.progress);
-        progress.syncs().time(SyncedFile::Log, || self.files.mark(committed, Durability::Synced))?;
+        let watermarks = Arc::clone(&self.shared.watermarks);
+        watermarks
+            .syncs()
+            .time(SyncedFile::Log, || self.files.write_commit_marker(committed, Durability::Synced))?;
         self.committed = committed;
         let mut state = self.shared.lock();
         state.view.saved_committed = committed;

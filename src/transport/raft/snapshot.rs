@@ -218,7 +218,7 @@ impl Transfer<'_> {
     ) -> Result<(), String> {
         let (target, data, bytes) = (self.target, &self.snapshot.snapshot, length.max_bytes());
         tracing::info!(peer = %target, offset, bytes, "sending a snapshot of {length} to node {target}");
-        let mut file = self.reader().paced_pieces(data.clone(), offset);
+        let mut file = self.reader().throttled_chunks(data.clone(), offset);
         let unreadable = |reason| format!("{UNREADABLE}: {reason}");
         while let Some(piece) = in_piece_time(file.try_next()).await.map_err(unreadable)? {
             // The log after a replaced snapshot is purged, so the receiver would need the newer one too.

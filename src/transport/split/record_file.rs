@@ -6,7 +6,7 @@ use std::path::Path;
 
 use aspen_membership::recovery::record::Record;
 use aspen_store::disk::{self, RealDisk};
-use aspen_store::format::record::{seal, unseal};
+use aspen_store::format::record::{encode_checksummed, verify_and_decode};
 
 /// Its name in the data directory. Must stay stable.
 pub const RECORD_FILE: &str = "quorum-history";
@@ -18,7 +18,7 @@ pub const RECORD_FILE: &str = "quorum-history";
 pub fn load(dir: &Path) -> io::Result<Record> {
     match fs::read(dir.join(RECORD_FILE)) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Record::default()),
-        read => unseal(RECORD_FILE, &read?).map_err(io::Error::other),
+        read => verify_and_decode(RECORD_FILE, &read?).map_err(io::Error::other),
     }
 }
 
@@ -27,5 +27,5 @@ pub fn load(dir: &Path) -> io::Result<Record> {
 /// # Errors
 /// Those of the disk.
 pub fn save(record: &Record, dir: &Path) -> io::Result<()> {
-    disk::replace_public_file(&RealDisk, &dir.join(RECORD_FILE), &seal(record))
+    disk::replace_public_file(&RealDisk, &dir.join(RECORD_FILE), &encode_checksummed(record))
 }

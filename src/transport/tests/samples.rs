@@ -10,7 +10,7 @@ use aspen_membership::members::Members;
 use aspen_model::{ClusterId, Founding, LeaderView, NodeId, NodeInfo, Peer, PublicKey};
 use aspen_raft::forward::ForwardRequest;
 use aspen_store::history::{Anchor, Position, Relation};
-use aspen_store::metadata::rollback::Reached;
+use aspen_store::metadata::rollback::DurablePosition;
 use aspen_store::metadata::vouchers::Voucher;
 use aspen_store::types::{Entry, LogId, Proposal, SnapshotMeta, StoredMembership, TypeConfig, Vote};
 use bytes::Bytes;
@@ -155,7 +155,7 @@ fn snapshots() -> Vec<String> {
 
 fn other_requests() -> Vec<String> {
     let members = Members { log_id: Some(log_id(4)), nodes: [(NodeId(1), info(1))].into() };
-    let reached = Reached { log: Some(log_id(9)), vote: Some(leader()) };
+    let reached = DurablePosition { log: Some(log_id(9)), vote: Some(leader()) };
     let position =
         Position { log_id: log_id(9), lineage: Some((77, Anchor { log_id: log_id(1), hash: 78 })) };
     let question = Question { committed: position, tail: vec![log_id(10).into()] };

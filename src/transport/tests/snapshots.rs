@@ -43,7 +43,7 @@ async fn snapshot_of(node: &TestNode) -> (Snapshot, Bytes) {
     node.raft.trigger().snapshot().await.unwrap();
     node.wait("a snapshot", |metrics| metrics.snapshot.is_some()).await;
     let snapshot = node.raft.get_snapshot().await.unwrap().unwrap();
-    let pieces: Vec<Bytes> = snapshot.snapshot.clone().pieces().try_collect().await.unwrap();
+    let pieces: Vec<Bytes> = snapshot.snapshot.clone().chunks().try_collect().await.unwrap();
     (snapshot, pieces.concat().into())
 }
 
@@ -293,7 +293,7 @@ async fn snapshot_is_sent_before_it_is_complete_unless_the_follower_drops_that_o
         let (sent, (received, _)) = ended.unwrap();
         assert_eq!(sent.unwrap().vote, vote());
         assert_eq!(received.last().unwrap().is_empty(), !is_dropped);
-        assert_eq!(received.concat(), data.pieces().try_collect::<Vec<_>>().await.unwrap().concat());
+        assert_eq!(received.concat(), data.chunks().try_collect::<Vec<_>>().await.unwrap().concat());
     }
 }
 

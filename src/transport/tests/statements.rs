@@ -6,7 +6,7 @@ use aspen_membership::history::testimony::Introduction;
 use aspen_membership::recovery::notices::Notices;
 use aspen_membership::recovery::record::Record;
 use aspen_model::{ClusterId, ClusterVersion, NodeId};
-use aspen_store::metadata::rollback::{Process, Reached};
+use aspen_store::metadata::rollback::{DurablePosition, Process};
 use aspen_store::types::Vote;
 use iroh::EndpointAddr;
 
@@ -34,7 +34,7 @@ async fn a_statement_that_was_overtaken_during_its_handshake_proves_no_rollback(
     metadata.adopt_cluster_id(cluster_id).unwrap();
     node.transport.book().declare(caller.peer()).unwrap();
     let (split, key) = (node.split_watch(), caller.peer().info.public_key);
-    let voted = |term| Reached { log: None, vote: Some(Vote::new(term, NodeId(1))) };
+    let voted = |term| DurablePosition { log: None, vote: Some(Vote::new(term, NodeId(1))) };
     let introduction = Introduction {
         node_id: NodeId(2),
         cluster_id: Some(cluster_id),

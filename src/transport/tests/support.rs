@@ -21,10 +21,10 @@ use aspen_raft::consensus::timings::RaftTimings;
 use aspen_raft::forward::{ForwardHandler, ForwardReply, ForwardRequest};
 use aspen_store::disk::SimulatedDisk;
 use aspen_store::disk_space::Space;
-use aspen_store::durability::watermarks::Progress;
+use aspen_store::durability::watermarks::Watermarks;
 use aspen_store::metadata::Metadata;
+use aspen_store::metadata::rollback::DurablePosition;
 use aspen_store::metadata::rollback::Process;
-use aspen_store::metadata::rollback::Reached;
 use aspen_store::state::disk_health::DiskHealth;
 use aspen_store::state::{StateReader, store};
 use aspen_store::types::Proposal;
@@ -189,13 +189,15 @@ impl TestNode {
         let book = AddressBook::new(identity.node_id, key);
         let endpoint = NodeEndpoint::bind(settings, metadata.clone(), book).await.unwrap();
 
-        let progress = Arc::new(Progress::default());
+        let watermarks = Arc::new(Watermarks::default());
         let dir = std::path::Path::new("/node");
         let state_disk = SimulatedDisk::new(dir, 0);
-        let state = store::open_on(state_disk.mount(), dir, Default::default(), progress.clone()).unwrap();
+        let state = store::open_on(state_disk.mount(), dir, Default::default(), watermarks.clone()).unwrap();
         let (reader, inbox) = (state.reader(), state.inbox());
-        let log = DiskLog::open_on(SimulatedDisk::new(dir, 0).mount(), &dir.join(LOG_DIR), progress).unwrap();
-        let storage = OpenedStorage { reader: reader.clone(), found: Reached::default(), log: log.reader() };
+        let log =
+            DiskLog::open_on(SimulatedDisk::new(dir, 0).mount(), &dir.join(LOG_DIR), watermarks).unwrap();
+        let storage =
+            OpenedStorage { reader: reader.clone(), found: DurablePosition::default(), log: log.reader() };
         let transport = Dialer::new(endpoint, storage);
         let Started { raft, consensus, .. } =
             start_raft(&raft_settings(identity.node_id), transport.clone(), log, state).await.unwrap();
@@ -208,7 +210,7 @@ impl TestNode {
             tunnels: None,
             consensus: consensus.clone(),
             reader: reader.clone(),
-            disk: Arc::new(DiskHealth::new(Arc::new(Space::endless()), Arc::default(), reader.clone())),
+            disk: Arc::new(DiskHealth::new(Arc::new(Space::unlimited()), Arc::default(), reader.clone())),
             control: queue,
         };
         let stop = CancellationToken::new();

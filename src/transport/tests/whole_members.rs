@@ -17,9 +17,9 @@ use aspen_raft::service::membership::RaftCluster;
 use aspen_raft::service::{ServiceParts, Services};
 use aspen_store::disk::SimulatedDisk;
 use aspen_store::disk_space::Space;
-use aspen_store::durability::watermarks::Progress;
+use aspen_store::durability::watermarks::Watermarks;
 use aspen_store::metadata::Metadata;
-use aspen_store::metadata::rollback::Reached;
+use aspen_store::metadata::rollback::DurablePosition;
 use aspen_store::state::disk_health::DiskHealth;
 use aspen_store::state::store;
 use aspen_store::wal::{DiskLog, LOG_DIR};
@@ -71,14 +71,15 @@ impl Member {
         let endpoint =
             NodeEndpoint::bind(settings, metadata.clone(), AddressBook::new(node_id, key)).await.unwrap();
 
-        let progress = Arc::new(Progress::default());
+        let watermarks = Arc::new(Watermarks::default());
         let disk = SimulatedDisk::new("/disk", id);
         let path = Path::new("/disk").join(LOG_DIR);
-        let log = DiskLog::open_on(disk.mount(), &path, progress.clone()).unwrap();
-        let state = store::in_memory(progress.clone());
+        let log = DiskLog::open_on(disk.mount(), &path, watermarks.clone()).unwrap();
+        let state = store::in_memory(watermarks.clone());
         let (reader, inbox) = (state.reader(), state.inbox());
-        let pressure = Arc::new(DiskHealth::new(Arc::new(Space::endless()), progress, reader.clone()));
-        let storage = OpenedStorage { reader: reader.clone(), found: Reached::default(), log: log.reader() };
+        let pressure = Arc::new(DiskHealth::new(Arc::new(Space::unlimited()), watermarks, reader.clone()));
+        let storage =
+            OpenedStorage { reader: reader.clone(), found: DurablePosition::default(), log: log.reader() };
         let transport = Dialer::new(endpoint, storage);
         let settings = raft_settings(node_id);
         let Started { raft, consensus, read_quorum } =

@@ -9,7 +9,7 @@ use aspen_membership::history::testimony::Testimony;
 use aspen_membership::members::Members;
 use aspen_model::{ClusterError, ClusterId, ClusterVersion, Founding, LeaderView, NodeId, NodeInfo, Peer};
 use aspen_raft::forward::{ForwardReply, ForwardRequest};
-use aspen_store::metadata::rollback::{Process, Reached};
+use aspen_store::metadata::rollback::{DurablePosition, Process};
 use aspen_store::metadata::vouchers::Voucher;
 use aspen_store::types::{SnapshotMeta, Vote};
 use bytes::Bytes;
@@ -195,7 +195,7 @@ pub(crate) enum RaftRpcProtocol {
     #[rpc(tx = oneshot::Sender<()>)]
     TellMembers(TellMembers),
     /// How far a member has got on disk. The answer is the furthest that it has said.
-    #[rpc(tx = oneshot::Sender<Reached>)]
+    #[rpc(tx = oneshot::Sender<DurablePosition>)]
     TellReached(TellReached),
     /// The address under which the caller sees the callee.
     #[rpc(tx = oneshot::Sender<()>)]
@@ -279,7 +279,7 @@ pub(crate) struct TellReached {
     /// The process that says so.
     pub boot: u64,
     /// Its last committed entry and its vote.
-    pub reached: Reached,
+    pub reached: DurablePosition,
 }
 
 /// The address under which the caller sees the callee.

@@ -99,7 +99,7 @@ impl AspenRouter {
         let current = self.raft(from).get_snapshot().await.expect("Raft runs");
         let Snapshot { meta, snapshot } = current.expect("the node has a snapshot");
         let mut incoming = self.node(to).inbox.begin().await.expect("there is room for a snapshot");
-        let mut pieces = std::pin::pin!(snapshot.pieces());
+        let mut pieces = std::pin::pin!(snapshot.chunks());
         while let Some(piece) = pieces.next().await {
             incoming.write(piece.expect("it can be read")).await.expect("it can be written");
         }

@@ -190,7 +190,7 @@ impl Wire {
         let door = self.fabric.connect(self.to)?;
         self.fabric.admit(&door, &rpc)?;
         let mut incoming = door.inbox.begin().await.map_err(unreachable)?;
-        let mut pieces = std::pin::pin!(data.pieces());
+        let mut pieces = std::pin::pin!(data.chunks());
         while let Some(piece) = pieces.next().await {
             self.fabric.faults().take_snapshot_piece(self.from, self.to)?;
             incoming.write(piece.map_err(unreachable)?).await.map_err(unreachable)?;

@@ -56,7 +56,7 @@ impl Served {
             peers: Arc::new(FabricForwarder { fabric: fabric.clone(), own: node_id }),
             consensus: door.consensus,
             read_quorum: read_quorum.clone(),
-            disk: Arc::new(DiskHealth::new(Arc::new(Space::endless()), Arc::default(), reader.clone())),
+            disk: Arc::new(DiskHealth::new(Arc::new(Space::unlimited()), Arc::default(), reader.clone())),
             limits: Default::default(),
             compresses_values: true,
             memory: Default::default(),

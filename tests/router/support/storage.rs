@@ -9,7 +9,7 @@ use aspen_raft::consensus::read_quorum::ReadQuorum;
 use aspen_raft::consensus::staleness::ConsensusState;
 use aspen_raft::consensus::start::{self, RaftSettings, Started};
 use aspen_store::StorageOptions;
-use aspen_store::durability::watermarks::Progress;
+use aspen_store::durability::watermarks::Watermarks;
 use aspen_store::memory::MemorySizes;
 use aspen_store::snapshot::SnapshotInbox;
 use aspen_store::state::{StateMachine, StateReader, store};
@@ -86,9 +86,9 @@ impl Disk {
             Self::Memory { used } => {
                 assert!(!*used, "a node in memory comes back under another id");
                 *used = true;
-                let progress = Arc::new(Progress::default());
-                let log = MemoryLog::new(progress.clone());
-                let state = store::in_memory(progress).supporting(supports);
+                let watermarks = Arc::new(Watermarks::default());
+                let log = MemoryLog::new(watermarks.clone());
+                let state = store::in_memory(watermarks).supporting(supports);
                 let (reader, inbox, log_reader) =
                     (state.reader(), state.inbox(), LogReader::Memory(log.clone()));
                 let started = start::start(settings, network, log, state).await;
@@ -120,9 +120,9 @@ async fn open_redb(dir: &TempDir) -> (DiskLog, StateMachine) {
 }
 
 fn try_open_redb(dir: &TempDir) -> anyhow::Result<(DiskLog, StateMachine)> {
-    let progress = Arc::new(Progress::default());
-    let log = DiskLog::open(&dir.path().join(LOG_DIR), progress.clone())?;
-    let state = store::open(dir.path(), OPTIONS, progress)?;
+    let watermarks = Arc::new(Watermarks::default());
+    let log = DiskLog::open(&dir.path().join(LOG_DIR), watermarks.clone())?;
+    let state = store::open(dir.path(), OPTIONS, watermarks)?;
     Ok((log, state))
 }
 

@@ -21,9 +21,9 @@ use aspen_raft::consensus::staleness::ConsensusState;
 use aspen_raft::service::Services;
 use aspen_raft::service::membership::RaftCluster;
 use aspen_store::disk::SimulatedDisk;
-use aspen_store::durability::watermarks::Progress;
+use aspen_store::durability::watermarks::Watermarks;
 use aspen_store::metadata::Metadata;
-use aspen_store::metadata::rollback::Reached;
+use aspen_store::metadata::rollback::DurablePosition;
 use aspen_store::state::StateReader;
 use aspen_store::wal::DiskLogReader;
 use madsim::runtime::{Handle, NodeHandle};
@@ -94,7 +94,7 @@ struct State {
     /// The peers and the past members of the last process. A host has them on its disk instead.
     known: (Vec<Peer>, Vec<PublicKey>),
     /// How far the last process was on disk, as it would have told the others.
-    reached: Reached,
+    reached: DurablePosition,
     past: Past,
     corruption: Option<Corruption>,
     /// The free space that its disk reports, if that is small.
@@ -128,7 +128,7 @@ pub struct Running {
     /// What its data directory knows about itself.
     pub metadata: Metadata,
     consensus: Arc<ConsensusState>,
-    progress: Arc<Progress>,
+    watermarks: Arc<Watermarks>,
     log: DiskLogReader,
 }
 
@@ -272,10 +272,10 @@ impl Machine {
             End::Kill => self.disk().kill_process(),
             End::PowerCut => self.disk().cut_power(),
         }
-        if let Some(Running { station, progress, .. }) = running {
+        if let Some(Running { station, watermarks, .. }) = running {
             let known = station.book.known().clone();
             lock(&self.state).known = (known.to_store(), known.past_members().to_vec());
-            let (flushed, durable) = (progress.flushed(), progress.durable());
+            let (flushed, durable) = (watermarks.flushed(), watermarks.checkpointed());
             station.world.saw(&Event::Ended { node: station.id, flushed, durable });
         }
         self.site.network.disconnect_station(self.address);
@@ -352,8 +352,8 @@ impl Machine {
             announced: running.consensus.announced.index_under(metrics.vote.leader_id()),
             applied: metrics.last_applied,
             revision: running.reader.revision(),
-            flushed: running.progress.flushed(),
-            durable: running.progress.durable(),
+            flushed: running.watermarks.flushed(),
+            durable: running.watermarks.checkpointed(),
             purged: metrics.purged,
             membership: metrics.membership_config.clone(),
             settled: metrics.committed_membership_config.clone(),

@@ -7,12 +7,12 @@ use super::*;
 use crate::history::participation::tests::{entry, introduction};
 use crate::history::testimony::{Stage, Testimony};
 
-fn reached(term: u64, index: u64, voted_in: u64) -> Reached {
-    Reached { log: Some(entry(term, index)), vote: Some(Vote::new(voted_in, NodeId(1))) }
+fn reached(term: u64, index: u64, voted_in: u64) -> DurablePosition {
+    DurablePosition { log: Some(entry(term, index)), vote: Some(Vote::new(voted_in, NodeId(1))) }
 }
 
 /// A process of a release without testimony, whose start number N drew the number 100 + N.
-fn started(starts: u64, reached: Reached) -> Introduction {
+fn started(starts: u64, reached: DurablePosition) -> Introduction {
     let process = Process { incarnation: 1, starts, boot: 100 + starts, reached, ..Process::default() };
     Introduction {
         process,
@@ -44,7 +44,7 @@ fn a_restart_is_believed_whatever_happened_to_uncommitted_entries() {
 
 #[test]
 fn a_lost_start_entry_or_vote_is_recognized() {
-    for lost in [reached(2, 9, 2), reached(1, 50, 2), reached(2, 10, 1), Reached::default()] {
+    for lost in [reached(2, 9, 2), reached(1, 50, 2), reached(2, 10, 1), DurablePosition::default()] {
         assert!(is_behind(&remembered(), &started(4, lost), None), "{lost:?}");
         assert!(
             is_behind(&remembered(), &started(3, lost), None),

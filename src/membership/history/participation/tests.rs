@@ -33,7 +33,7 @@ fn cluster(number: u8) -> ClusterId {
 /// A member that has committed its whole log, up to this index of term 2.
 pub(crate) fn introduction(node: u64, index: u64) -> Introduction {
     let end = Some(entry(2, index));
-    let reached = Reached { log: end, vote: Some(Vote::new_committed(2, NodeId(1))) };
+    let reached = DurablePosition { log: end, vote: Some(Vote::new_committed(2, NodeId(1))) };
     let process =
         Process { incarnation: node, starts: 1, boot: node, supports: ClusterVersion::NEWEST, reached };
     let testimony = Testimony {

@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 use aspen_model::KvError;
 use aspen_store::runtime;
 use aspen_store::state::disk_health::DISK_WATCH_INTERVAL_MS;
-use aspen_store::state::store::ShrinkError;
+use aspen_store::state::store::DefragError;
 use futures::future::BoxFuture;
 
 use crate::consensus::observe::{self, Metrics};
@@ -50,7 +50,7 @@ pub enum DefragmentError {
     Purge(KvError),
     /// No smaller file was made.
     #[error("state.redb was not defragmented: {0}")]
-    Shrink(#[from] ShrinkError),
+    Shrink(#[from] DefragError),
     /// The state's file is smaller, but the log and the snapshot are not.
     #[error(
         "state.redb was defragmented, but the log was not shortened, because no snapshot could be made: {0}"
@@ -115,13 +115,13 @@ impl Defragmenter {
         }
     }
 
-    async fn shrink_state(&self) -> Result<(), ShrinkError> {
+    async fn shrink_state(&self) -> Result<(), DefragError> {
         loop {
             let reader = self.replica.reader().clone();
-            match runtime::blocking(move || reader.shrink()).await? {
+            match runtime::blocking(move || reader.defragment()).await? {
                 // Another copy of the state is in progress. It may have begun before the purge, so this call
                 // still needs its own.
-                Err(ShrinkError::Busy) => tokio::time::sleep(Duration::from_millis(BUSY_RETRY_MS)).await,
+                Err(DefragError::Busy) => tokio::time::sleep(Duration::from_millis(BUSY_RETRY_MS)).await,
                 ended => return ended.map(drop),
             }
         }

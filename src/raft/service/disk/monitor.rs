@@ -11,7 +11,7 @@
 use std::time::{Duration, Instant};
 
 use aspen_model::{DiskState, DiskStatus, NodeId};
-use aspen_store::durability::fsync_monitor::{SYNC_STALLED_MS, Syncs};
+use aspen_store::durability::fsync_monitor::{SYNC_STALLED_MS, SyncMonitor};
 use aspen_store::state::disk_health::DISK_WATCH_INTERVAL_MS;
 use bytesize::ByteSize;
 use futures::future::BoxFuture;
@@ -38,7 +38,7 @@ pub fn watch(services: Services) -> BoxFuture<'static, ()> {
             // until it gets the report.
             tokio::select! {
                 biased;
-                () = services.replica.disk.space().turned() => {}
+                () = services.replica.disk.space().refusal_changed() => {}
                 _ = ticks.tick() => {}
             }
             services.replica.disk.space().refresh().await;
@@ -49,9 +49,9 @@ pub fn watch(services: Services) -> BoxFuture<'static, ()> {
     })
 }
 
-/// Tells `Syncs` that the monitor's heartbeats have ended when it is dropped, so that a disk that hangs while
+/// Tells `SyncMonitor` that the monitor's heartbeats have ended when it is dropped, so that a disk that hangs while
 /// the node stops is still noticed.
-struct Heartbeats<'a>(&'a Syncs);
+struct Heartbeats<'a>(&'a SyncMonitor);
 
 impl Drop for Heartbeats<'_> {
     fn drop(&mut self) {

@@ -35,7 +35,7 @@ pub fn free_space_when_full(replica: Arc<Replica>) -> BoxFuture<'static, ()> {
         let mut tried = None;
         loop {
             ticks.tick().await;
-            if replica.disk.space().found().is_none_or(|found| found.fullness == Fullness::Roomy) {
+            if replica.disk.space().last_measurement().is_none_or(|found| found.fullness == Fullness::Ok) {
                 tried = None;
                 continue;
             }
@@ -60,7 +60,7 @@ pub fn free_space_when_full(replica: Arc<Replica>) -> BoxFuture<'static, ()> {
 async fn free_space(replica: &Replica) {
     purge_log(replica).await;
     let reader = replica.reader.clone();
-    match runtime::blocking(move || reader.give_back()).await {
+    match runtime::blocking(move || reader.defragment_if_worthwhile()).await {
         Ok(Ok(_)) => {}
         Ok(Err(error)) => tracing::warn!("state.redb could not be defragmented to free disk space: {error}"),
         Err(error) => tracing::error!("the defragmentation of state.redb was aborted: {error}"),

@@ -14,7 +14,7 @@ use aspen_model::restore_step::Step;
 use aspen_model::{DiskState, DiskStatus, KeyRange, KvError, NodeId, Reply, Request, RequestOp, limits};
 use aspen_store::apply::COPY_CEILING_BYTES;
 use aspen_store::disk_space::{
-    DISK_BYTES_PER_DELETED_BYTE, DISK_BYTES_PER_REQUEST_BYTE, DISK_LAST_RESERVE_DIVISOR, Growth, NoRoom,
+    DISK_BYTES_PER_DELETED_BYTE, DISK_BYTES_PER_REQUEST_BYTE, DISK_LAST_RESERVE_DIVISOR, Growth, NoSpace,
     ReservedSpace,
 };
 use aspen_store::mvcc::encoding::decode_request;
@@ -140,7 +140,7 @@ impl DiskAdmission {
 
     /// The outcome of a write for which this leader lacks disk space. The write is retried if a healthy voter
     /// is about to take over, and fails otherwise.
-    fn refusal<T>(&self, no_room: NoRoom, growth: Growth, unhealthy: &UnhealthyDisks) -> Attempt<T> {
+    fn refusal<T>(&self, no_room: NoSpace, growth: Growth, unhealthy: &UnhealthyDisks) -> Attempt<T> {
         let error = self.replica.disk_full(no_room);
         // A busy follower may answer late, and still take over within the time that a write waits.
         let answered_within = Duration::from_millis(self.replica.timings.quorum_lost_after_ms());

@@ -110,7 +110,7 @@ pub fn carry_out<S: DeserializeOwned>(
     let metadata = Metadata::open_unnamed_on(&**disk, dir, key)?;
     // The empty log is created first, because a missing log counts as data loss once the directory belongs to
     // a cluster.
-    if !wal::is_there(&**disk, &dir.join(LOG_DIR)).map_err(at(dir))? {
+    if !wal::exists(&**disk, &dir.join(LOG_DIR)).map_err(at(dir))? {
         drop(DiskLog::open_on(disk.clone(), &dir.join(LOG_DIR), Arc::default())?);
     }
     let (cluster_id, members) = (ticket.cluster_id, ticket.members.clone());

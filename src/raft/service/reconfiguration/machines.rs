@@ -9,7 +9,7 @@ use std::sync::MutexGuard;
 
 use aspen_model::{Admission, ClusterError, ClusterVersion, KvError, NodeId, PublicKey, limits};
 use aspen_store::mvcc::machine::Machine;
-use aspen_store::mvcc::release::{RELEASES_MAX_COUNT, Release};
+use aspen_store::mvcc::release::{AutomaticRemoval, RELEASES_MAX_COUNT};
 
 use super::join::Admissions;
 use crate::consensus::observe;
@@ -49,7 +49,7 @@ impl Admissions {
             // leader's clock was ahead.
             let last = earlier.iter().rfind(|it| it.node_id == machine.node_id);
             let at_ms = reader.clock().now_ms().max(last.map_or(0, |last| last.at_ms.saturating_add(1)));
-            self.log(Release::new(key, machine, at_ms).record()).await?;
+            self.log(AutomaticRemoval::new(key, machine, at_ms).record()).await?;
         }
         self.record_machines(machines).await
     }

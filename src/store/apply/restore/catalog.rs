@@ -50,7 +50,7 @@ impl Applier<'_> {
             restoring.staged_leases += u64::from(self.stage_lease(lease.id.cast_unsigned(), ttl_s)?);
         }
         if restoring.staged_leases > limits::LEASES_MAX_COUNT {
-            self.tables.take_back(savepoint);
+            self.tables.roll_back(savepoint);
             return Ok(Err(KvError::TooManyLeases { max_count: limits::LEASES_MAX_COUNT }));
         }
         self.stage_auth(part);
@@ -83,7 +83,7 @@ impl Applier<'_> {
         let clients = part.clients.iter().map(|client| (client_key(&client.name), client.encode_to_vec()));
         for (key, row) in users.chain(roles).chain(clients) {
             let key = [STAGED, &key].concat();
-            self.tables.put(Table::Meta, &key, encoding::seal(Table::Meta, &key, &(), &row));
+            self.tables.put(Table::Meta, &key, encoding::encode_checksummed(Table::Meta, &key, &(), &row));
         }
     }
 
@@ -93,7 +93,7 @@ impl Applier<'_> {
         for row in self.tables.rows(Table::Meta, ALL_STAGED)? {
             let (key, sealed) = row?;
             staged
-                .push((key[STAGED.len()..].to_vec(), encoding::unseal(Table::Meta, &key, &sealed)?.to_vec()));
+                .push((key[STAGED.len()..].to_vec(), encoding::verify(Table::Meta, &key, &sealed)?.to_vec()));
         }
         for (key, _) in &staged {
             self.tables.remove(Table::Meta, &[STAGED, key].concat());
@@ -146,9 +146,9 @@ impl Applier<'_> {
         for (key, mut row) in self.take_staged_auth()? {
             let (what, name) = auth::name_in(&key).expect("only users, roles and clients are staged");
             let is_added = match self.tables.get(Table::Auth, &key)? {
-                Some(own) if *encoding::unseal(Table::Auth, &key, &own)? == *row => continue,
+                Some(own) if *encoding::verify(Table::Auth, &key, &own)? == *row => continue,
                 Some(own) if what == AuthNoun::User => {
-                    let completed = with_password(encoding::unseal(Table::Auth, &key, &own)?, &row);
+                    let completed = with_password(encoding::verify(Table::Auth, &key, &own)?, &row);
                     completed.map(|completed| row = completed).is_some()
                 }
                 Some(_) => false,

@@ -17,9 +17,9 @@ use aspen_model::{
 };
 
 use super::{Outcome, beyond};
-use crate::apply::{Applier, Failure, Run};
+use crate::apply::{Applier, Failure, WriteContext};
 use crate::backup::BackupRow;
-use crate::mvcc::encoding::{self, Change, Live};
+use crate::mvcc::encoding::{self, ChangeId, KeyMeta};
 use crate::mvcc::error::StateError;
 use crate::mvcc::head::{self, Import, RestoredCatalog, Restoring, StagedCatalog};
 use crate::mvcc::read;
@@ -45,7 +45,7 @@ impl Applier<'_> {
             return Ok(false);
         }
         let Some(sealed) = self.tables.get(Table::Tombstones, row.key)? else { return Ok(true) };
-        let (deleted, _): (Change, _) = encoding::unseal_open(Table::Tombstones, row.key, &sealed)?;
+        let (deleted, _): (ChangeId, _) = encoding::verify_and_decode(Table::Tombstones, row.key, &sealed)?;
         Ok(deleted.revision < row.mod_revision)
     }
 
@@ -98,7 +98,7 @@ impl Applier<'_> {
             }
             let is_changed_here = seen.insert(&kv.key)
                 && match read::live(self.tables, &kv.key)? {
-                    Some(Live { changed, .. }) => {
+                    Some(KeyMeta { changed, .. }) => {
                         changed.revision > import.committed_at && changed.sub < FIRST_MIRRORED_SUB
                     }
                     // The source has updated a key that is missing here. So a client deleted it here, unless
@@ -118,22 +118,22 @@ impl Applier<'_> {
         events: &[Event],
         request: &Request,
     ) -> Result<(), StateError> {
-        let mut run = Run::new(self.head.revisions.current, request);
-        run.next = Change { revision, sub: FIRST_MIRRORED_SUB };
+        let mut context = WriteContext::new(self.head.revisions.current, request);
+        context.next = ChangeId { revision, sub: FIRST_MIRRORED_SUB };
         for event in events {
             let KeyValue { key, create_revision, version, lease, value, .. } = kv(event);
             match (event.r#type(), read::live(self.tables, key)?) {
                 (EventType::Put, before) => {
                     let (version, lease) = (version.cast_unsigned(), lease.cast_unsigned());
-                    let live = Live {
+                    let live = KeyMeta {
                         create_revision: (*create_revision).into(),
-                        changed: run.next,
+                        changed: context.next,
                         version,
                         lease,
                     };
-                    self.set_key(key, before, live, self.value(value)?, &mut run)?;
+                    self.set_key(key, before, live, self.value(value)?, &mut context)?;
                 }
-                (EventType::Delete, Some(before)) => self.delete_key(key, before, &mut run),
+                (EventType::Delete, Some(before)) => self.delete_key(key, before, &mut context),
                 (EventType::Delete, None) => {}
             }
         }

@@ -81,7 +81,7 @@ fn whoever_counts_the_time_is_told_what_has_become_of_leases() {
     }
     let before = applier.before();
     applier.apply(&revoke(2)).unwrap().unwrap();
-    applier.take_back(&before);
+    applier.roll_back(&before);
     let granted = |id| LeaseChange::Granted { id, ttl_s: 60 };
     assert_eq!(applier.finish().1, [granted(1), granted(2), LeaseChange::Ended { id: 1 }]);
 }

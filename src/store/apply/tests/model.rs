@@ -11,7 +11,7 @@ use bytes::Bytes;
 
 use super::*;
 use crate::mvcc::listing::{Allowance, Censuses};
-use crate::state::query::{self, Found, Query};
+use crate::state::query::{self, PartialResponse, Query};
 
 type Keys = BTreeMap<Bytes, KeyValue>;
 
@@ -248,7 +248,7 @@ pub(super) fn txn() -> impl Strategy<Value = TxnRequest> {
 }
 
 /// Reads the missing keys of a response in the smallest steps, from tables that may have later writes.
-fn with_all_keys(tables: &Tables, censuses: &Censuses, mut found: Found) -> Response {
+fn with_all_keys(tables: &Tables, censuses: &Censuses, mut found: PartialResponse) -> Response {
     let source = Source::new(tables, Head::load(tables).unwrap().revisions, Some(censuses));
     let mut operations = query::operations(&mut found.response);
     for (operation, mut listing) in found.missing {

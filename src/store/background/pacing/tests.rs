@@ -52,12 +52,12 @@ impl Machine {
 
     fn copy_state(self) -> Run {
         let mut rng = Xoshiro256PlusPlus::seed_from_u64(self.seed);
-        let mut pacing = Pacing::new(self.state_bytes, USUAL_SYNC);
+        let mut policy = ThrottlePolicy::new(self.state_bytes, USUAL_SYNC);
         let (mut run, mut pause, mut copied) = (Run::default(), Duration::ZERO, 0);
         while copied < self.state_bytes {
-            assert!((STEP_MIN_BYTES..=STEP_MAX_BYTES).contains(&pacing.step_bytes), "{self:?}");
-            copied += pacing.step_bytes as u64;
-            let seconds = pacing.step_bytes as f64 / self.work_bytes_per_s as f64;
+            assert!((STEP_MIN_BYTES..=STEP_MAX_BYTES).contains(&policy.step_bytes), "{self:?}");
+            copied += policy.step_bytes as u64;
+            let seconds = policy.step_bytes as f64 / self.work_bytes_per_s as f64;
             let took = Duration::from_secs_f64(seconds * rng.random_range(0.8..1.2));
             run.worked += took;
             let now = run.worked + run.paused;
@@ -69,13 +69,13 @@ impl Machine {
                 step.log_sync_time = USUAL_SYNC * step.log_syncs + delay;
                 run.log_delay += delay;
             }
-            (pacing, pause) = pacing.after(step);
+            (policy, pause) = policy.after(step);
             run.paused += pause;
             if !pause.is_zero() {
                 run.last_pause_at = now;
             }
         }
-        Run { last_step_bytes: pacing.step_bytes, ..run }
+        Run { last_step_bytes: policy.step_bytes, ..run }
     }
 }
 
@@ -124,14 +124,15 @@ fn pauses_add_no_more_than_the_allowance_to_the_growth_of_the_state() {
 #[test]
 fn pauses_end_before_the_spare_disk_space_does() {
     let step = Step { took: STEP_TARGET, log_syncs: 1, grown_bytes: 30 * MIB, ..Step::default() };
-    let pauses = |mib: u64| !Pacing::new(4_000 * MIB, USUAL_SYNC).within(mib * MIB).after(step).1.is_zero();
+    let pauses =
+        |mib: u64| !ThrottlePolicy::new(4_000 * MIB, USUAL_SYNC).within(mib * MIB).after(step).1.is_zero();
     assert_eq!([0, 100, 1_000].map(pauses), [false, false, true]);
 }
 
 #[test]
 fn unhurried_work_takes_a_tenth_of_the_time_however_much_is_written() {
-    let pacing = Pacing::new(MIB, USUAL_SYNC).unhurried();
+    let policy = ThrottlePolicy::new(MIB, USUAL_SYNC).unhurried();
     let idle = Step { took: STEP_TARGET, elapsed: STEP_TARGET, grown_bytes: 10_000 * MIB, ..Step::default() };
-    assert_eq!(pacing.after(idle).1, Duration::ZERO);
-    assert_eq!(pacing.after(Step { log_syncs: 1, log_sync_time: USUAL_SYNC, ..idle }).1, 9 * STEP_TARGET);
+    assert_eq!(policy.after(idle).1, Duration::ZERO);
+    assert_eq!(policy.after(Step { log_syncs: 1, log_sync_time: USUAL_SYNC, ..idle }).1, 9 * STEP_TARGET);
 }

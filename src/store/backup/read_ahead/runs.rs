@@ -9,7 +9,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use crate::disk::DiskFile;
-use crate::mvcc::encoding::Change;
+use crate::mvcc::encoding::ChangeId;
 use crate::snapshot::files::TemporaryFile;
 use crate::snapshot::growing::evict_behind;
 
@@ -26,7 +26,7 @@ pub(super) struct Runs {
     writer: Box<dyn Write + Send>,
     written_bytes: u64,
     /// The first change of the run that still takes rows.
-    open_from: Option<Change>,
+    open_from: Option<ChangeId>,
     /// The rows of the open run, or of the run that is being written.
     rows: Vec<u8>,
     /// The rank and the place of each row that is not written yet.
@@ -35,7 +35,7 @@ pub(super) struct Runs {
 }
 
 struct Run {
-    first: Change,
+    first: ChangeId,
     place: Range<u64>,
     reader: Option<BufReader<Section>>,
     /// The rank of the next row, if that was read already.
@@ -64,7 +64,7 @@ impl Runs {
     }
 
     /// Adds the row of a change, which must be later than the last one.
-    pub(super) fn push(&mut self, change: Change, rank: u32, row: &[u8]) {
+    pub(super) fn push(&mut self, change: ChangeId, rank: u32, row: &[u8]) {
         assert!(!self.is_writing(), "a run is written before the next one begins");
         if row.len() > ROW_MAX_BYTES {
             return;
@@ -114,7 +114,7 @@ impl Runs {
     /// The row of a change, unless it was left out. Ranks must ascend. All runs share `memory_bytes` for their buffers.
     pub(super) fn take(
         &mut self,
-        change: Change,
+        change: ChangeId,
         rank: u32,
         memory_bytes: usize,
     ) -> io::Result<Option<Bytes>> {
@@ -163,7 +163,7 @@ impl Read for Section {
         let length = usize::try_from(self.rest.end - self.rest.start).unwrap_or(usize::MAX).min(buffer.len());
         let count = self.file.read_at(self.rest.start, &mut buffer[..length])?;
         self.rest.start += count as u64;
-        self.file.forget_cached(self.start, self.rest.start - self.start);
+        self.file.evict_cached(self.start, self.rest.start - self.start);
         Ok(count)
     }
 }

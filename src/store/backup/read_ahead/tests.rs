@@ -57,7 +57,7 @@ fn backup(tables: &Tables, revision: Option<Revision>, ahead: Option<ReadAhead>)
 /// Returns the number of keys whose rows were not read ahead. A slice is due at every key.
 fn misses(tables: &Tables, revision: Revision, mut ahead: ReadAhead) -> usize {
     let (mut count, mut rows_left) = (0, usize::MAX);
-    let next = Change::after(Head::load(tables).unwrap().revisions.current);
+    let next = ChangeId::after(Head::load(tables).unwrap().revisions.current);
     let visit = |key: &[u8], live| {
         ahead.count_written(BETWEEN_SLICES_BYTES);
         match ahead.next(tables, revision, key, &live).unwrap() {
@@ -66,7 +66,7 @@ fn misses(tables: &Tables, revision: Revision, mut ahead: ReadAhead) -> usize {
         }
         Ok(true)
     };
-    Scan::new(KeyRange::all(), Change::after(revision)).run(tables, next, &mut rows_left, visit).unwrap();
+    Scan::new(KeyRange::all(), ChangeId::after(revision)).run(tables, next, &mut rows_left, visit).unwrap();
     count
 }
 
@@ -89,7 +89,7 @@ fn sorting_that_takes_long_leaves_keys_to_the_state() {
 fn rows_that_the_state_has_supplied_meanwhile_are_skipped() {
     let dir = tempfile::tempdir().unwrap();
     let mut runs = ahead_in(&dir, 0, Duration::ZERO, |file| file).runs;
-    let change = |sub| Change { revision: EARLIER, sub };
+    let change = |sub| ChangeId { revision: EARLIER, sub };
     for (sub, rank) in (0..).zip([2, 0, 1]) {
         runs.push(change(sub), rank, format!("row {rank}").as_bytes());
     }

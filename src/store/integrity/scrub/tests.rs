@@ -11,9 +11,9 @@ use futures::FutureExt;
 use openraft::storage::{RaftLogReader, RaftLogStorage, RaftStateMachine};
 
 use super::*;
-use crate::corruption::Place;
+use crate::corruption::FaultLocation;
 use crate::db::checksummed_file::BLOCK_BYTES;
-use crate::disk::Room;
+use crate::disk::Capacity;
 use crate::offline::verify::tests::store::{Closed, LOG, Open, Store, run};
 
 mod unchecked;
@@ -23,7 +23,7 @@ fn scrubber(open: &Open) -> Scrubber {
 }
 
 /// Runs a pass to its end.
-fn pass(scrubber: &Scrubber) -> Result<Tally, Corruption> {
+fn pass(scrubber: &Scrubber) -> Result<Tally, StorageFault> {
     let mut pass = scrubber.begin();
     while scrubber.step(&mut pass)?.is_some() {}
     Ok(pass.tally())
@@ -63,7 +63,7 @@ fn a_block_that_changes_on_disk_is_found_although_the_cache_is_right() {
         flip_everywhere(&store.dir().join(file));
         let damage = pass(&scrubber).unwrap_err();
         assert!(damage.file.ends_with(file), "{damage}");
-        assert!(matches!(damage.place, Place::Offset(at) if at > 0), "{damage}");
+        assert!(matches!(damage.place, FaultLocation::Offset(at) if at > 0), "{damage}");
         assert_eq!(scrubber.damage().now_or_never(), Some(damage));
     }
 }
@@ -99,7 +99,7 @@ fn a_record_that_is_wrong_in_a_page_that_is_right_is_found_by_its_key() {
     store.flip_record_of_state(b"key-3");
     let open = Open::at(store.dir()).unwrap();
     let damage = pass(&scrubber(&open)).unwrap_err();
-    assert_eq!(damage.place, Place::row(Table::Keys, b"key-3"), "{damage}");
+    assert_eq!(damage.place, FaultLocation::row(Table::Keys, b"key-3"), "{damage}");
 }
 
 #[test]
@@ -124,7 +124,7 @@ fn a_damaged_snapshot_stays_the_current_one_until_there_is_room_for_another() {
     let open = Open::at(store.dir()).unwrap();
     let free = Arc::new(AtomicU64::new(0));
     let asked = free.clone();
-    let probe = move || Ok(Room { total_bytes: 1 << 30, free_bytes: asked.load(Ordering::Relaxed) });
+    let probe = move || Ok(Capacity { total_bytes: 1 << 30, free_bytes: asked.load(Ordering::Relaxed) });
     let space = Space::watch(Box::new(probe), None, Arc::default()).unwrap();
     let mut state = open.state.within(Arc::new(space));
     let scrubber = Scrubber::new(&open.log, &state);

@@ -1,7 +1,7 @@
 //! Rows that a scan meets in the wrong order, and rows that nobody finds by their key.
 
 use super::*;
-use crate::mvcc::encoding::seal;
+use crate::mvcc::encoding::encode_checksummed;
 use crate::mvcc::tables::TableWriter;
 
 #[test]
@@ -18,8 +18,8 @@ fn a_page_in_the_wrong_place_is_noticed_by_the_order_of_its_rows() {
 
 #[test]
 fn a_row_that_a_look_up_does_not_find_is_damage() {
-    let (mut tables, deleted) = (TableWriter::default(), Change { revision: Revision(1), sub: 0 });
-    let row = seal(Table::Tombstones, b"key", &deleted, b"");
+    let (mut tables, deleted) = (TableWriter::default(), ChangeId { revision: Revision(1), sub: 0 });
+    let row = encode_checksummed(Table::Tombstones, b"key", &deleted, b"");
     let head =
         Head { revisions: Revisions { current: Revision(2), compacted: Revision(2) }, ..Head::default() };
     let error = check_row(&tables, &head, Table::Tombstones, b"key", &row).unwrap_err().to_string();

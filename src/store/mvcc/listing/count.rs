@@ -20,7 +20,7 @@ use bytes::Bytes;
 
 use super::Source;
 use super::scan::{Pause, Scan};
-use crate::mvcc::encoding::{self, Change, Changed, Previous};
+use crate::mvcc::encoding::{self, ChangeHeader, ChangeId, Previous};
 use crate::mvcc::error::StateError;
 use crate::mvcc::table::Table;
 
@@ -158,14 +158,16 @@ impl Spans {
         (from, to): (Revision, Revision),
         mut rows_left: u64,
     ) -> Result<bool, StateError> {
-        let [first, end] = [from.min(to), from.max(to)].map(|revision| Change { revision, sub: 0 }.to_key());
+        let [first, end] =
+            [from.min(to), from.max(to)].map(|revision| ChangeId { revision, sub: 0 }.to_key());
         for row in source.tables.rows(Table::Changes, (Included(&first), Excluded(&end)))? {
             let (at, sealed) = row?;
             let Some(left) = rows_left.checked_sub(1 + (sealed.len() / ROW_BYTES) as u64) else {
                 return Ok(false);
             };
             rows_left = left;
-            let (changed, _): (Changed<'_>, _) = encoding::unseal_open(Table::Changes, &at, &sealed)?;
+            let (changed, _): (ChangeHeader<'_>, _) =
+                encoding::verify_and_decode(Table::Changes, &at, &sealed)?;
             let added =
                 i64::from(changed.live.is_some()) - i64::from(matches!(changed.previous, Previous::Put(_)));
             if let Some((_, span)) =

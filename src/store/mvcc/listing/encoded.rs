@@ -7,7 +7,7 @@ use aspen_model::limits;
 use bytes::BytesMut;
 use prost::encoding::{WireType, encode_key, encode_varint, encoded_len_varint};
 
-use crate::mvcc::encoding::Live;
+use crate::mvcc::encoding::KeyMeta;
 use crate::mvcc::error::StateError;
 use crate::mvcc::read::ValueRow;
 use crate::mvcc::tables::Tables;
@@ -39,7 +39,12 @@ impl EncodedKeys {
         Self { field, bytes: Vec::with_capacity(max_bytes), row_buffer: BytesMut::new() }
     }
 
-    pub(super) fn find(&mut self, tables: &Tables, key: &[u8], live: &Live) -> Result<ValueRow, StateError> {
+    pub(super) fn find(
+        &mut self,
+        tables: &Tables,
+        key: &[u8],
+        live: &KeyMeta,
+    ) -> Result<ValueRow, StateError> {
         ValueRow::find_in(&mut self.row_buffer, tables, key, live)
     }
 
@@ -47,7 +52,7 @@ impl EncodedKeys {
     pub(super) fn push(
         &mut self,
         key: &[u8],
-        live: &Live,
+        live: &KeyMeta,
         row: Option<&ValueRow>,
     ) -> Result<usize, StateError> {
         let value = row.map(|row| row.verify(key, live)).transpose()?;
@@ -83,13 +88,13 @@ impl EncodedKeys {
 }
 
 /// The length of a key in a repeated field whose number is below 16.
-pub(super) fn field_bytes(key: &[u8], live: &Live, value_bytes: usize) -> usize {
+pub(super) fn field_bytes(key: &[u8], live: &KeyMeta, value_bytes: usize) -> usize {
     let bytes = message_bytes(key, live, value_bytes);
     head_bytes(bytes as u64) + bytes
 }
 
-fn message_bytes(key: &[u8], live: &Live, value_bytes: usize) -> usize {
-    let Live { create_revision, changed, version, lease } = *live;
+fn message_bytes(key: &[u8], live: &KeyMeta, value_bytes: usize) -> usize {
+    let KeyMeta { create_revision, changed, version, lease } = *live;
     let heads = [key.len() as u64, create_revision.0, changed.revision.0, version, value_bytes as u64, lease];
     heads.into_iter().map(head_bytes).sum::<usize>() + key.len() + value_bytes
 }

@@ -13,7 +13,7 @@ use std::iter::Peekable;
 use aspen_model::KeyRange;
 use bytes::Bytes;
 
-use crate::mvcc::encoding::{self, Change, Live, Previous};
+use crate::mvcc::encoding::{self, ChangeId, KeyMeta, Previous};
 use crate::mvcc::error::StateError;
 use crate::mvcc::read;
 use crate::mvcc::table::Table;
@@ -24,7 +24,7 @@ use crate::mvcc::tables::{Rows, Slice, Tables};
 pub(crate) struct Scan {
     rest: KeyRange,
     /// The scan sees the changes before this one.
-    before: Change,
+    before: ChangeId,
     /// How far back the history of the first key of `rest` was followed.
     followed: Option<Previous>,
 }
@@ -39,10 +39,10 @@ pub(crate) enum Pause {
 }
 
 /// A key, its metadata and stored value length if it is live, and its last change.
-type Entry = (Slice, Option<(Live, Option<usize>)>, Previous);
+type Entry = (Slice, Option<(KeyMeta, Option<usize>)>, Previous);
 
 impl Scan {
-    pub(crate) fn new(range: KeyRange, before: Change) -> Self {
+    pub(crate) fn new(range: KeyRange, before: ChangeId) -> Self {
         Self { rest: range, before, followed: None }
     }
 
@@ -50,7 +50,7 @@ impl Scan {
         &self.rest
     }
 
-    pub(super) fn before(&self) -> Change {
+    pub(super) fn before(&self) -> ChangeId {
         self.before
     }
 
@@ -64,9 +64,9 @@ impl Scan {
     pub(crate) fn run(
         &mut self,
         tables: &Tables,
-        next: Change,
+        next: ChangeId,
         rows_left: &mut usize,
-        mut visit: impl FnMut(&[u8], Live) -> Result<bool, StateError>,
+        mut visit: impl FnMut(&[u8], KeyMeta) -> Result<bool, StateError>,
     ) -> Result<Pause, StateError> {
         self.run_with_lengths(tables, next, rows_left, |key, live, _| visit(key, live))
     }
@@ -75,9 +75,9 @@ impl Scan {
     pub(crate) fn run_with_lengths(
         &mut self,
         tables: &Tables,
-        next: Change,
+        next: ChangeId,
         rows_left: &mut usize,
-        mut visit: impl FnMut(&[u8], Live, Option<usize>) -> Result<bool, StateError>,
+        mut visit: impl FnMut(&[u8], KeyMeta, Option<usize>) -> Result<bool, StateError>,
     ) -> Result<Pause, StateError> {
         let mut entries = Entries::new(tables, &self.rest, self.before < next)?;
         while let Some((key, now, last)) = entries.next()? {
@@ -194,6 +194,6 @@ fn live(key: Slice, sealed: &[u8]) -> Result<Entry, StateError> {
 }
 
 fn deleted(key: Slice, sealed: &[u8]) -> Result<Entry, StateError> {
-    let (at, _) = encoding::unseal_open(Table::Tombstones, &key, sealed)?;
+    let (at, _) = encoding::verify_and_decode(Table::Tombstones, &key, sealed)?;
     Ok((key, None, Previous::Deleted(at)))
 }

@@ -10,7 +10,7 @@ use bytes::Bytes;
 
 use super::scan::{Pause, Scan};
 use super::{Source, is_within};
-use crate::mvcc::encoding::Live;
+use crate::mvcc::encoding::KeyMeta;
 use crate::mvcc::error::StateError;
 use crate::mvcc::read;
 
@@ -28,7 +28,7 @@ const ENTRY_BYTES: usize = size_of::<Entry>() + 32;
 const ROW_BYTES: usize = 512;
 
 /// A key, with its value only if that decides the order.
-pub(super) type Entry = (KeyValue, Live);
+pub(super) type Entry = (KeyValue, KeyMeta);
 
 /// An order other than that of the table.
 #[derive(Clone, Copy, Debug)]

@@ -198,8 +198,8 @@ proptest! {
     #[test]
     fn key_with_any_numbers_is_encoded_as_by_prost(key: Vec<u8>, numbers: [u64; 4], shift in 0..64) {
         let [created, changed, version, lease] = numbers.map(|number| number >> shift);
-        let changed = Change::after(Revision(changed / 4));
-        let live = Live { create_revision: Revision(created / 4), changed, version, lease };
+        let changed = ChangeId::after(Revision(changed / 4));
+        let live = KeyMeta { create_revision: Revision(created / 4), changed, version, lease };
         let kvs = vec![read::key_value(&key, live, Bytes::new())];
         let expected = RangeResponse { kvs, ..RangeResponse::default() }.encode_to_vec();
         let mut keys = EncodedKeys::new(2, 0);

@@ -9,7 +9,7 @@ use redb::WriteTransaction;
 use serde::{Deserialize, Serialize};
 
 use super::on_disk::OpenTable;
-use super::{SAME_BELOW, Stacked, Unsaved, schema};
+use super::{FrozenChanges, SAME_BELOW, StackedLayer, schema};
 use crate::format::blocks::{SNAPSHOT_CHUNK_MAX_BYTES, write_block};
 use crate::mvcc::error::StateError;
 use crate::mvcc::table::Table;
@@ -23,12 +23,12 @@ enum Block {
 }
 
 /// Appends the blocks of one checkpoint.
-pub(crate) fn encode_changes(changes: &Unsaved, out: &mut impl Write) -> io::Result<()> {
+pub(crate) fn encode_changes(changes: &FrozenChanges, out: &mut impl Write) -> io::Result<()> {
     let mut write = |block: Block| {
         write_block(out, &postcard::to_allocvec(&block).expect("a block has only numbers and bytes"))
             .map(drop)
     };
-    for stacked @ Stacked { layer, below, .. } in &changes.layers {
+    for stacked @ StackedLayer { layer, below, .. } in &changes.layers {
         if *below != SAME_BELOW {
             write(Block::Moves(below.map(|table| table.map(Table::id))))?;
         }

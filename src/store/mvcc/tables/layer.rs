@@ -45,7 +45,7 @@ impl Layer {
     }
 
     /// Takes back what the newest write did to a row.
-    pub(super) fn take_back(&self, table: Table, key: &Bytes, at: u64) {
+    pub(super) fn roll_back(&self, table: Table, key: &Bytes, at: u64) {
         let mut tables = self.write();
         let changes = &mut tables[table.index()];
         let Some(versions) = changes.get_mut(key) else { return };

@@ -11,7 +11,7 @@ use redb::{
 
 use super::schema::{self, Raw, named};
 use super::split_rows::{self, bodies_of};
-use super::{RowBounds, Unsaved};
+use super::{FrozenChanges, RowBounds};
 use crate::mvcc::encoding;
 use crate::mvcc::error::StateError;
 use crate::mvcc::table::Table;
@@ -211,7 +211,10 @@ impl<'t> OpenTable<'t> {
 }
 
 /// Writes frozen changes, the oldest layer first.
-pub(crate) fn write_changes(transaction: &WriteTransaction, changes: &Unsaved) -> Result<(), StateError> {
+pub(crate) fn write_changes(
+    transaction: &WriteTransaction,
+    changes: &FrozenChanges,
+) -> Result<(), StateError> {
     for stacked in &changes.layers {
         schema::move_tables(transaction, &stacked.below)?;
         for table in Table::ALL {

@@ -149,7 +149,7 @@ mod tests {
         drop(database);
 
         let error = store::open(store.dir(), StorageOptions::default(), Arc::default()).err().unwrap();
-        assert!(!error.is_damage() && error.to_string().contains("has format 4"), "{error}");
+        assert!(!error.is_corruption() && error.to_string().contains("has format 4"), "{error}");
         assert!(matches!(verify(store.dir()), Err(VerifyError::NewerRecord(_))));
     }
 }

@@ -9,7 +9,7 @@
 
 use bytes::{Bytes, BytesMut};
 
-use crate::mvcc::encoding::Change;
+use crate::mvcc::encoding::ChangeId;
 use crate::mvcc::table::Table;
 
 /// The start of a row that has a body. No sealed row begins with these bytes, because they are not a valid
@@ -20,7 +20,7 @@ const MARKER: [u8; 16] = [0xff; 16];
 const PAGE_BYTES: usize = 4096;
 
 /// What a page takes beside the value of its only row: its header, two lengths and the key.
-const PAGE_OVERHEAD_BYTES: usize = 12 + Change::KEY_BYTES;
+const PAGE_OVERHEAD_BYTES: usize = 12 + ChangeId::KEY_BYTES;
 
 /// The name of the table with the bodies of a table's rows. Must stay stable.
 pub(super) const fn bodies_of(table: Table) -> Option<&'static str> {

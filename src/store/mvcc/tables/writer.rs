@@ -6,7 +6,7 @@ use bytes::{Bytes, BytesMut};
 use serde::Serialize;
 
 use super::layer::Layer;
-use super::{DiskTables, OnDisk, SAME_BELOW, SpillArea, Stacked, Tables, Unsaved};
+use super::{DiskTables, FrozenChanges, OnDisk, SAME_BELOW, SpillArea, StackedLayer, Tables};
 use crate::mvcc::encoding;
 use crate::mvcc::error::StateError;
 use crate::mvcc::table::Table;
@@ -100,7 +100,7 @@ impl TableWriter {
     /// After an error, the caller must take the request back.
     pub(crate) fn spill_if_full(&mut self) -> Result<(), StateError> {
         let Some(area) = self.spill_area.as_ref().filter(|_| !self.stays_in_memory) else { return Ok(()) };
-        let Stacked { layer, spilled, .. } = &self.tables.layers[0];
+        let StackedLayer { layer, spilled, .. } = &self.tables.layers[0];
         match self.placement {
             Placement::Shared { earlier_bytes } if layer.bytes() > earlier_bytes + area.threshold_bytes => {
                 if !self.has_disk() {
@@ -112,7 +112,7 @@ impl TableWriter {
             Placement::OwnLayer if layer.bytes() > area.threshold_bytes => {
                 let spilled = area.spill(layer, spilled.as_ref()).map_err(StateError::NotSpilled)?;
                 Arc::make_mut(&mut self.tables.layers)[0] =
-                    Stacked { spilled: Some(spilled), ..empty_layer() };
+                    StackedLayer { spilled: Some(spilled), ..empty_layer() };
             }
             _ => {}
         }
@@ -176,7 +176,7 @@ impl TableWriter {
     }
 
     /// Takes back all that was written since a savepoint of this request.
-    pub(crate) fn take_back(&mut self, savepoint: Savepoint) {
+    pub(crate) fn roll_back(&mut self, savepoint: Savepoint) {
         let own_layers_count = self.tables.layers.len() - savepoint.layers_count;
         if own_layers_count > 0 {
             self.tables.layers = self.tables.layers[own_layers_count..].into();
@@ -189,7 +189,7 @@ impl TableWriter {
         }
         for (table, key, at) in self.written.drain(savepoint.written..).rev() {
             assert!(at > savepoint.at, "writes are counted");
-            newest.take_back(table, &key, at);
+            newest.roll_back(table, &key, at);
         }
     }
 
@@ -200,7 +200,7 @@ impl TableWriter {
 
     /// Sets a row that is a header alone.
     pub(crate) fn put_header(&mut self, table: Table, key: &[u8], header: &impl Serialize) {
-        self.row = encoding::seal_in(std::mem::take(&mut self.row), table, key, header, &[]);
+        self.row = encoding::encode_checksummed_in(std::mem::take(&mut self.row), table, key, header, &[]);
         let row = cut(&mut self.block, &self.row);
         self.set(table, key, Some(row));
     }
@@ -230,24 +230,24 @@ impl TableWriter {
             }
         }
         self.written.clear();
-        self.push(Stacked { below, ..empty_layer() });
+        self.push(StackedLayer { below, ..empty_layer() });
     }
 
-    fn push(&mut self, newest: Stacked) {
+    fn push(&mut self, newest: StackedLayer) {
         self.tables.layers = std::iter::once(newest).chain(self.tables.layers.iter().cloned()).collect();
     }
 
     /// The memory of the changes that no checkpoint has written yet.
     pub(crate) fn unsaved_bytes(&self) -> usize {
         let unsaved = self.tables.layers.iter().filter(|stacked| !stacked.is_saved);
-        unsaved.map(Stacked::memory_bytes).sum()
+        unsaved.map(StackedLayer::memory_bytes).sum()
     }
 
     /// Like [`Self::unsaved_bytes`], but without the oldest oversized layer. Its checkpoint takes seconds,
     /// and other writes must continue meanwhile.
     pub(crate) fn backlog_bytes(&self) -> usize {
         let oversized = self.tables.layers.iter().rev().find(|stacked| stacked.is_oversized);
-        self.unsaved_bytes() - oversized.map_or(0, Stacked::memory_bytes)
+        self.unsaved_bytes() - oversized.map_or(0, StackedLayer::memory_bytes)
     }
 
     /// Marks the newest layer as oversized, and starts a new one. It is called after one batch alone has
@@ -262,9 +262,9 @@ impl TableWriter {
 
     /// Freezes the changes that are not on disk, and starts a new layer for later writes. Returns `None` if
     /// there are no such changes.
-    pub(crate) fn freeze(&mut self) -> Option<Unsaved> {
+    pub(crate) fn freeze(&mut self) -> Option<FrozenChanges> {
         assert!(!self.is_partial, "a checkpoint holds only complete batches");
-        let layers: Vec<Stacked> =
+        let layers: Vec<StackedLayer> =
             self.tables.layers.iter().filter(|stacked| !stacked.is_saved).rev().cloned().collect();
         if layers.iter().all(|stacked| {
             stacked.layer.is_empty() && stacked.spilled.is_none() && stacked.below == SAME_BELOW
@@ -273,17 +273,22 @@ impl TableWriter {
         }
         self.written.clear();
         self.push(empty_layer());
-        Some(Unsaved { layers })
+        Some(FrozenChanges { layers })
     }
 
     /// Switches to `disk`, to which a checkpoint has written the frozen changes `saved`. Their newest layer
     /// stays in memory as a read cache.
-    pub(crate) fn saved(&mut self, saved: &Unsaved, disk: Arc<DiskTables>) {
+    pub(crate) fn saved(&mut self, saved: &FrozenChanges, disk: Arc<DiskTables>) {
         let newest = saved.layers.last().expect("it has at least one layer");
         let mut layers = Vec::new();
         for stacked in &*self.tables.layers {
             if Arc::ptr_eq(&stacked.layer, &newest.layer) {
-                layers.push(Stacked { below: SAME_BELOW, spilled: None, is_saved: true, ..newest.clone() });
+                layers.push(StackedLayer {
+                    below: SAME_BELOW,
+                    spilled: None,
+                    is_saved: true,
+                    ..newest.clone()
+                });
                 break;
             }
             layers.push(stacked.clone());
@@ -309,8 +314,8 @@ fn cut(block: &mut BytesMut, bytes: &[u8]) -> Bytes {
     block.split().freeze()
 }
 
-fn empty_layer() -> Stacked {
-    Stacked {
+fn empty_layer() -> StackedLayer {
+    StackedLayer {
         layer: Arc::new(Layer::default()),
         spilled: None,
         below: SAME_BELOW,

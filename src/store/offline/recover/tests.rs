@@ -60,7 +60,7 @@ fn survivor_keeps_all_that_it_holds_and_is_the_only_member_of_another_cluster() 
 fn recovery_deletes_all_departures_including_that_of_the_survivor() {
     let store = Store::written(Closed::Cleanly);
     let departures = || {
-        let Survey { log, state: facts, .. } = verify::survey(store.dir()).unwrap();
+        let Verification { log, state: facts, .. } = verify::verify_files(store.dir()).unwrap();
         let path = store.dir().join(STATE_FILE);
         state::after_replay(&path, facts.unwrap().applied, &log.unwrap()).unwrap().departures
     };

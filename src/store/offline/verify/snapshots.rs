@@ -4,7 +4,7 @@ use std::fs::{self, File};
 use std::io::BufReader;
 use std::path::{Path, PathBuf};
 
-use crate::corruption::{Corruption, Place};
+use crate::corruption::{FaultLocation, StorageFault};
 use crate::format::blocks::BlockError;
 use crate::mvcc::encoding;
 use crate::mvcc::error::StateError;
@@ -15,7 +15,7 @@ use crate::types::SnapshotMeta;
 
 /// What is in a snapshot.
 #[derive(Clone, Debug)]
-pub(crate) struct SnapshotFacts {
+pub(crate) struct SnapshotSummary {
     pub(crate) path: PathBuf,
     pub(crate) meta: SnapshotMeta,
     pub(crate) records: u64,
@@ -50,27 +50,27 @@ pub(crate) fn list(dir: &Path) -> std::io::Result<Snapshots> {
 }
 
 /// Reads a snapshot to its end.
-pub(crate) fn survey(path: &Path) -> Result<SnapshotFacts, Corruption> {
+pub(crate) fn verify_file(path: &Path) -> Result<SnapshotSummary, StorageFault> {
     read(path).map_err(|error| {
         if let SnapshotError::Blocks(BlockError::Io(error)) = &error {
-            return Corruption::of_io(path, Place::File, error);
+            return StorageFault::of_io(path, FaultLocation::File, error);
         }
         let place = match &error {
             SnapshotError::Blocks(BlockError::Checksum(part) | BlockError::Malformed(part, _)) => {
-                Place::Part(part.to_string())
+                FaultLocation::Part(part.to_string())
             }
             SnapshotError::State(
                 StateError::Checksum { table, key } | StateError::Malformed { table, key, .. },
-            ) => Place::row(table, key),
-            _ => Place::File,
+            ) => FaultLocation::row(table, key),
+            _ => FaultLocation::File,
         };
-        Corruption::new(path, place, error)
+        StorageFault::new(path, place, error)
     })
 }
 
-fn read(path: &Path) -> Result<SnapshotFacts, SnapshotError> {
+fn read(path: &Path) -> Result<SnapshotSummary, SnapshotError> {
     let file = File::open(path).map_err(BlockError::Io)?;
     let mut check = SnapshotCheck::begin(BufReader::new(file))?;
     while check.next_chunk(encoding::check_row)?.is_some() {}
-    Ok(SnapshotFacts { path: path.to_owned(), meta: check.meta().clone(), records: check.rows() })
+    Ok(SnapshotSummary { path: path.to_owned(), meta: check.meta().clone(), records: check.rows() })
 }

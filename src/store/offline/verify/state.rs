@@ -7,7 +7,7 @@ use std::sync::Arc;
 use aspen_model::{NodeId, Revision};
 
 use crate::batch;
-use crate::corruption::{Corruption, Place};
+use crate::corruption::{FaultLocation, StorageFault};
 use crate::db::read_only;
 use crate::disk::{Disk, RealDisk};
 use crate::limits::VERIFY_FINDINGS_MAX_COUNT;
@@ -19,11 +19,11 @@ use crate::mvcc::lineage::Lineage;
 use crate::mvcc::table::Table;
 use crate::mvcc::tables::{DiskTables, TableWriter, Tables};
 use crate::types::{LogId, StoredMembership};
-use crate::wal::verify::LogSurvey;
+use crate::wal::verify::VerifiedLog;
 
 /// What is in the state.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct StateFacts {
+pub(crate) struct StateFileSummary {
     pub(crate) applied: Option<LogId>,
     pub(crate) lineage: Option<Lineage>,
     pub(crate) revision: Revision,
@@ -34,16 +34,16 @@ pub(crate) struct StateFacts {
 }
 
 /// Opens a state without changing its file, and checks all of it.
-pub(crate) fn survey(path: &Path) -> Result<StateFacts, Vec<Corruption>> {
-    survey_on(&RealDisk, path, 0)
+pub(crate) fn verify_file(path: &Path) -> Result<StateFileSummary, Vec<StorageFault>> {
+    verify_file_on(&RealDisk, path, 0)
 }
 
-/// Like [`survey`], but on the given disk and with a page cache.
-pub(crate) fn survey_on(
+/// Like [`verify_file`], but on the given disk and with a page cache.
+pub(crate) fn verify_file_on(
     disk: &dyn Disk,
     path: &Path,
     cache_bytes: usize,
-) -> Result<StateFacts, Vec<Corruption>> {
+) -> Result<StateFileSummary, Vec<StorageFault>> {
     let tables = open(disk, path, cache_bytes).map_err(|damage| vec![damage])?;
     let mut damage = Vec::new();
     match check_tables(path, &Tables::on(tables), &mut damage) {
@@ -65,8 +65,8 @@ pub(crate) struct Replayed {
 pub(crate) fn after_replay(
     path: &Path,
     applied: Option<LogId>,
-    log: &LogSurvey,
-) -> Result<Replayed, Corruption> {
+    log: &VerifiedLog,
+) -> Result<Replayed, StorageFault> {
     let failed = |error: StateError| as_damage(path, &error);
     let mut tables = TableWriter::on(open(&RealDisk, path, 0)?);
     let mut next = applied.map_or(0, |applied| applied.index + 1);
@@ -80,29 +80,29 @@ pub(crate) fn after_replay(
     Ok(Replayed { revision: head.revisions.current, keys: head.keys, departures })
 }
 
-fn open(disk: &dyn Disk, path: &Path, cache_bytes: usize) -> Result<Arc<DiskTables>, Corruption> {
+fn open(disk: &dyn Disk, path: &Path, cache_bytes: usize) -> Result<Arc<DiskTables>, StorageFault> {
     let database = Arc::new(read_only::open_on(disk, path, cache_bytes)?);
     DiskTables::open(&database, database.clone()).map_err(|error| as_damage(path, &error))
 }
 
-fn as_damage(path: &Path, error: &StateError) -> Corruption {
-    error.damage_in(path).unwrap_or_else(|| Corruption::new(path, Place::File, error))
+fn as_damage(path: &Path, error: &StateError) -> StorageFault {
+    error.damage_in(path).unwrap_or_else(|| StorageFault::new(path, FaultLocation::File, error))
 }
 
 fn check_tables(
     path: &Path,
     tables: &Tables,
-    damage: &mut Vec<Corruption>,
-) -> Result<StateFacts, StateError> {
+    damage: &mut Vec<StorageFault>,
+) -> Result<StateFileSummary, StateError> {
     let membership = head::load_membership(tables)?;
     let head = Head::load(tables)?;
-    let mut facts = StateFacts {
+    let mut facts = StateFileSummary {
         applied: head::load_applied(tables)?,
         lineage: Lineage::load(tables)?,
         revision: head.revisions.current,
         compacted: head.revisions.compacted,
         membership,
-        ..StateFacts::default()
+        ..StateFileSummary::default()
     };
     let restoring = head::load_restoring(tables)?;
     let (mut sessions, mut staged, mut leases) = ([0_u64; 2], [0_u64; 2], 0);
@@ -129,31 +129,31 @@ fn check_tables(
     }
     if facts.keys != head.keys {
         let problem = format!("the key count is {}, but {} keys are stored", head.keys, facts.keys);
-        damage.push(Corruption::new(path, Place::row(Table::Meta, b"head"), problem));
+        damage.push(StorageFault::new(path, FaultLocation::row(Table::Meta, b"head"), problem));
     }
     if leases != head.leases {
         let problem = format!("the lease count is {}, but {leases} leases are stored", head.leases);
-        damage.push(Corruption::new(path, Place::row(Table::Meta, b"head"), problem));
+        damage.push(StorageFault::new(path, FaultLocation::row(Table::Meta, b"head"), problem));
     }
     if sessions != [head.sessions.count; 2] {
         let problem = format!(
             "the session count is {}, but {} sessions are stored and {} are in the session order",
             head.sessions.count, sessions[0], sessions[1]
         );
-        damage.push(Corruption::new(path, Place::row(Table::Meta, b"head"), problem));
+        damage.push(StorageFault::new(path, FaultLocation::row(Table::Meta, b"head"), problem));
     }
     let counted = restoring.map_or(0, |restoring| restoring.staged.keys);
     if staged != [counted; 2] {
         let problem =
             format!("the restore's key count is {counted}, but {} keys are staged", staged[0].min(staged[1]));
-        damage.push(Corruption::new(path, Place::row(Table::Meta, b"restoring"), problem));
+        damage.push(StorageFault::new(path, FaultLocation::row(Table::Meta, b"restoring"), problem));
     }
     if facts.compacted > facts.revision {
         let problem = format!(
             "the compacted revision {} is above the current revision {}",
             facts.compacted, facts.revision
         );
-        damage.push(Corruption::new(path, Place::row(Table::Meta, b"head"), problem));
+        damage.push(StorageFault::new(path, FaultLocation::row(Table::Meta, b"head"), problem));
     }
     Ok(facts)
 }

@@ -69,7 +69,7 @@ fn a_flipped_page_is_found_with_its_offset() {
         let (at, block) = store.flip_in_a_record(file);
         let report = verify(store.dir()).unwrap();
         let [damage] = &report.damage[..] else { panic!("{file}: {:?}", report.damage) };
-        let Place::Offset(found) = damage.place else { panic!("{damage}") };
+        let FaultLocation::Offset(found) = damage.place else { panic!("{damage}") };
         // A record of the log begins anywhere.
         let is_there = if file == LOG { (block..at).contains(&found) } else { found == block };
         assert!(damage.file == path && is_there, "a bit at {at}: {damage}");
@@ -115,7 +115,7 @@ fn what_the_disk_does_not_give_is_told_apart_from_damage() {
             reason.contains(file) && reason.contains("cannot be read or written: Is a directory"),
             "{reason}"
         );
-        assert!(plan.report.damage.iter().all(|damage| !damage.is_damage()), "{:?}", plan.report.damage);
+        assert!(plan.report.damage.iter().all(|damage| !damage.is_corruption()), "{:?}", plan.report.damage);
     }
     // What is damaged besides is not called whole.
     let store = Store::written(Closed::Cleanly);
@@ -244,7 +244,7 @@ fn a_damaged_snapshot_alone_is_set_aside() {
     let snapshot = store.snapshot();
     store.flip(&snapshot, fs::metadata(&snapshot).unwrap().len() / 2);
     let plan = repair::plan(store.dir()).unwrap();
-    assert!(matches!(plan.report.damage[0].place, Place::Part(_)), "{:?}", plan.report.damage);
+    assert!(matches!(plan.report.damage[0].place, FaultLocation::Part(_)), "{:?}", plan.report.damage);
     assert_eq!(plan.action, Action::SetSnapshotsAside { files: vec![snapshot.clone()] });
     let repaired = plan.carry_out(|_, _| {}).unwrap();
     assert!(repaired.kept[0].exists() && !snapshot.exists());

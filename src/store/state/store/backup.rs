@@ -6,10 +6,10 @@ use std::sync::Arc;
 use super::Store;
 use super::snapshots::Counted;
 use super::within_space::{MEASURE_TIMEOUT, WithinSpace, measure_within};
-use crate::background::throttle::{PacedWriter, SharedPace};
+use crate::background::throttle::{SharedThrottle, ThrottledWriter};
 use crate::backup::growing;
 use crate::backup::read_ahead::{self, ReadAhead};
-use crate::backup::{BackupPieces, BackupPlan};
+use crate::backup::{BackupPlan, GrowingBackup};
 use crate::disk_space::Space;
 use crate::etcd_snapshot::Export;
 use crate::mvcc::head::Head;
@@ -23,12 +23,12 @@ impl Store {
         self: &Arc<Self>,
         space: Arc<Space>,
         plan: BackupPlan,
-    ) -> io::Result<(impl FnOnce() + Send + use<>, BackupPieces)> {
-        let pace = SharedPace::from(self.pace_of_copy());
-        let ahead = self.read_ahead(&space, &pace)?;
+    ) -> io::Result<(impl FnOnce() + Send + use<>, GrowingBackup)> {
+        let throttle = SharedThrottle::from(self.throttle_of_copy());
+        let ahead = self.read_ahead(&space, &throttle)?;
         self.begin_copy(
             space,
-            pace,
+            throttle,
             move |tables, out| plan.write(tables, ahead, out),
             move |tables| measure_within(MEASURE_TIMEOUT, |out| plan.write(tables, None, out)),
         )
@@ -36,7 +36,7 @@ impl Store {
 
     /// Prepares a read-ahead if it speeds up the backup, and if its temporary file fits onto the disk beside
     /// the backup.
-    fn read_ahead(&self, space: &Arc<Space>, pace: &SharedPace) -> io::Result<Option<ReadAhead>> {
+    fn read_ahead(&self, space: &Arc<Space>, throttle: &SharedThrottle) -> io::Result<Option<ReadAhead>> {
         let (file_bytes, keys) =
             (self.file_bytes()?, self.with_alarm_io(|| Ok(Head::load(&self.tables())?.keys))?);
         let memory_bytes = read_ahead::memory_bytes_for(file_bytes, keys, self.options.cache());
@@ -44,7 +44,7 @@ impl Store {
             return Ok(None);
         };
         let file = self.snapshots.create_temporary()?;
-        let writer = paced(&file, pace.clone());
+        let writer = throttled(&file, throttle.clone());
         let space = space.clone();
         Ok(Some(ReadAhead::new(file, writer, move |bytes| space.fits_beside_writes(bytes), memory_bytes)))
     }
@@ -54,12 +54,12 @@ impl Store {
         self: &Arc<Self>,
         space: Arc<Space>,
         export: Export,
-    ) -> io::Result<(impl FnOnce() + Send + use<>, BackupPieces)> {
+    ) -> io::Result<(impl FnOnce() + Send + use<>, GrowingBackup)> {
         // Measuring needs no timeout here: the client has already waited for the same scan before the first byte.
         let measured = export.clone();
         self.begin_copy(
             space,
-            self.pace_of_copy().into(),
+            self.throttle_of_copy().into(),
             move |tables, out| export.write(tables, out),
             move |tables| measured.measure(tables),
         )
@@ -71,16 +71,16 @@ impl Store {
     >(
         self: &Arc<Self>,
         space: Arc<Space>,
-        pace: SharedPace,
+        throttle: SharedThrottle,
         copy: C,
         measure: M,
-    ) -> io::Result<(impl FnOnce() + Send + use<C, M>, BackupPieces)> {
+    ) -> io::Result<(impl FnOnce() + Send + use<C, M>, GrowingBackup)> {
         let (store, tables) = (self.clone(), self.tables());
         let temporary = self.snapshots.create_temporary()?;
-        let paced = paced(&temporary, pace);
+        let throttled = throttled(&temporary, throttle);
         let same_tables = tables.clone();
         let measure = move || measure(&same_tables);
-        let (published, pieces) = growing(temporary, WithinSpace::new(paced, space, measure));
+        let (published, pieces) = growing(temporary, WithinSpace::new(throttled, space, measure));
         let write = move || {
             let mut out = BufWriter::new(published);
             let written = store.with_alarm_io(|| copy(&tables, &mut out).and_then(|()| out.flush()));
@@ -105,7 +105,7 @@ impl Store {
     }
 }
 
-fn paced(temporary: &TemporaryFile, pace: SharedPace) -> impl Write + Send + use<> {
+fn throttled(temporary: &TemporaryFile, throttle: SharedThrottle) -> impl Write + Send + use<> {
     let file = temporary.reader();
-    PacedWriter::new(pace, temporary.writer(), move || file.write_behind())
+    ThrottledWriter::new(throttle, temporary.writer(), move || file.write_behind())
 }

@@ -8,13 +8,13 @@ use std::sync::Arc;
 
 use super::Store;
 use crate::disk::{Appender, DiskFile};
-use crate::disk_space::NoRoom;
-use crate::mvcc::tables::{Unsaved, encode_changes};
+use crate::disk_space::NoSpace;
+use crate::mvcc::tables::{FrozenChanges, encode_changes};
 use crate::snapshot::files::TemporaryFile;
 
 /// The changes that were checkpointed since the defragmentation began, the oldest first.
 #[derive(Default)]
-pub(super) struct Behind {
+pub(super) struct BacklogFile {
     /// The temporary file, which is created for the first change.
     file: Option<(TemporaryFile, Appender)>,
     bytes: u64,
@@ -28,15 +28,15 @@ pub(super) struct Backlog {
     pub(super) end: u64,
 }
 
-impl Behind {
-    pub(super) fn push(&mut self, store: &Store, changes: &Unsaved) {
+impl BacklogFile {
+    pub(super) fn push(&mut self, store: &Store, changes: &FrozenChanges) {
         if self.failure.is_none() {
             self.failure = self.append(store, changes).err().map(Arc::new);
         }
     }
 
-    fn append(&mut self, store: &Store, changes: &Unsaved) -> io::Result<()> {
-        store.space().admit_temporary(changes.bytes() as u64).map_err(NoRoom::into_error)?;
+    fn append(&mut self, store: &Store, changes: &FrozenChanges) -> io::Result<()> {
+        store.space().admit_temporary(changes.bytes() as u64).map_err(NoSpace::into_error)?;
         let (temporary, writer) = if let Some(file) = &mut self.file {
             file
         } else {

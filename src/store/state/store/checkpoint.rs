@@ -12,13 +12,13 @@ use aspen_model::ClusterVersion;
 use redb::WriteTransaction;
 use tracing::{error, warn};
 
-use super::behind::Behind;
+use super::behind::BacklogFile;
 use super::{Store, views};
 use crate::durability::watermarks::FLUSH_POLL_INTERVAL_MS;
 use crate::mvcc::admissions;
 use crate::mvcc::error::StateError;
 use crate::mvcc::head::Head;
-use crate::mvcc::tables::{DiskTables, Tables, Unsaved, raise_format, sweep, write_changes};
+use crate::mvcc::tables::{DiskTables, FrozenChanges, Tables, raise_format, sweep, write_changes};
 
 /// Time that a checkpoint waits for the log to be flushed up to the applied index. After that, the checkpoint
 /// is deferred.
@@ -33,89 +33,94 @@ const SWEEP_STEP_MAX_ROWS: usize = 4_000;
 
 /// The state of the checkpoint writer.
 #[derive(Default)]
-pub(super) struct Saving {
+pub(super) struct Checkpointer {
     /// The frozen changes that wait to be written, and the index of their last entry.
-    frozen: Option<(Unsaved, Option<u64>)>,
+    frozen: Option<(FrozenChanges, Option<u64>)>,
     /// The changes that were checkpointed since the running defragmentation began, if there is one.
-    pub(super) behind: Option<Behind>,
-    has_ended: bool,
+    pub(super) backlog_file: Option<BacklogFile>,
+    has_stopped: bool,
 }
 
-impl Saving {
+impl Checkpointer {
     /// Stops all further checkpoints.
-    pub(super) fn ends(&mut self) {
-        self.has_ended = true;
+    pub(super) fn stop(&mut self) {
+        self.has_stopped = true;
     }
 }
 
 impl Store {
     /// Checkpoints all entries that were applied before this call. Returns false if the log was not flushed
     /// that far within `log_wait`, or if checkpoints have stopped.
-    pub(super) fn save(&self, log_wait: Duration) -> Result<bool, StateError> {
-        self.with_alarm(|| self.save_in(&mut self.saving(), log_wait))
+    pub(super) fn checkpoint_within(&self, log_wait: Duration) -> Result<bool, StateError> {
+        self.with_alarm(|| self.checkpoint_locked(&mut self.checkpointer(), log_wait))
     }
 
     /// Writes a checkpoint if the changes in memory have reached their limit, and blocks until it is done.
     pub(super) fn make_room(&self) -> Result<(), StateError> {
         let is_full = || self.writer().backlog_bytes() >= self.options.unsaved_max_bytes;
         while is_full() {
-            let mut saving = self.saving();
+            let mut checkpointer = self.checkpointer();
             // The checkpoint that held the lock may have freed enough memory.
             if !is_full() {
                 break;
             }
-            let is_saved = self.save_in(&mut saving, Duration::from_millis(SAVE_LOG_WAIT_MS))?;
+            let is_saved =
+                self.checkpoint_locked(&mut checkpointer, Duration::from_millis(SAVE_LOG_WAIT_MS))?;
             // In the simulation nothing changes while this waits.
-            if is_saved || saving.has_ended || self.closing.load(Ordering::Relaxed) || cfg!(madsim) {
+            if is_saved || checkpointer.has_stopped || self.closing.load(Ordering::Relaxed) || cfg!(madsim) {
                 break;
             }
         }
         Ok(())
     }
 
-    pub(super) fn save_in(&self, saving: &mut Saving, log_wait: Duration) -> Result<bool, StateError> {
+    pub(super) fn checkpoint_locked(
+        &self,
+        checkpointer: &mut Checkpointer,
+        log_wait: Duration,
+    ) -> Result<bool, StateError> {
         loop {
-            if saving.has_ended {
+            if checkpointer.has_stopped {
                 return Ok(false);
             }
             // An earlier checkpoint leaves its frozen changes here if its wait for the log times out.
-            let is_leftover = saving.frozen.is_some();
+            let is_leftover = checkpointer.frozen.is_some();
             if !is_leftover {
                 let mut writer = self.writer();
                 if writer.is_partial() {
-                    saving.ends();
+                    checkpointer.stop();
                     return Ok(false);
                 }
-                saving.frozen = writer.freeze().map(|changes| (changes, self.marks.applied_index()));
+                checkpointer.frozen = writer.freeze().map(|changes| (changes, self.summary.applied_index()));
             }
-            let Some((changes, last)) = &saving.frozen else { break };
+            let Some((changes, last)) = &checkpointer.frozen else { break };
             if !self.log_reaches(*last, log_wait) {
                 return Ok(false);
             }
             let handle = self.handle();
             // Committed changes must not be written again after an error or a panic below: a restore would replace its
             // tables a second time, by empty ones.
-            saving.has_ended = true;
+            checkpointer.has_stopped = true;
             if let Err(error) = handle.commit(|transaction| {
                 self.update_format(transaction)?;
                 write_changes(transaction, changes)
             }) {
-                saving.has_ended = false;
+                checkpointer.has_stopped = false;
                 return Err(error);
             }
-            self.progress.set_durable(*last);
+            self.watermarks.set_checkpointed(*last);
             self.publish_checkpoint(changes, handle.tables()?);
-            let (changes, _) = saving.frozen.take().expect("it was just written");
-            if let Some(behind) = &mut saving.behind {
-                behind.push(self, &changes);
+            let (changes, _) = checkpointer.frozen.take().expect("it was just written");
+            if let Some(backlog_file) = &mut checkpointer.backlog_file {
+                backlog_file.push(self, &changes);
             }
-            saving.has_ended = false;
+            checkpointer.has_stopped = false;
             self.sweep_if_due()?;
             if !is_leftover {
                 break;
             }
         }
-        self.progress.count_save();
+        self.watermarks.count_checkpoint();
         self.move_views()?;
         if let Err(error) = self.file_bytes() {
             warn!(%error, "cannot determine the size of state.redb");
@@ -142,7 +147,7 @@ impl Store {
     }
 
     /// Publishes tables that read the checkpointed changes from the new `tables` on disk.
-    fn publish_checkpoint(&self, written: &Unsaved, tables: Arc<DiskTables>) {
+    fn publish_checkpoint(&self, written: &FrozenChanges, tables: Arc<DiskTables>) {
         let mut writer = self.writer();
         writer.saved(written, tables);
         self.publish_tables(&writer);
@@ -152,7 +157,7 @@ impl Store {
     pub(super) fn log_reaches(&self, index: Option<u64>, wait: Duration) -> bool {
         let deadline = Instant::now() + blocking(wait);
         // A snapshot from a peer is durable without the log that led to it.
-        while index > self.progress.flushed().max(self.progress.durable()) {
+        while index > self.watermarks.flushed().max(self.watermarks.checkpointed()) {
             if Instant::now() >= deadline {
                 return false;
             }
@@ -164,7 +169,7 @@ impl Store {
     #[cfg(madsim)]
     pub(crate) async fn log_catches_up(&self) {
         let deadline = Instant::now() + Duration::from_millis(SNAPSHOT_LOG_WAIT_MS);
-        while !self.log_reaches(self.marks.applied_index(), Duration::ZERO) && Instant::now() < deadline {
+        while !self.log_reaches(self.summary.applied_index(), Duration::ZERO) && Instant::now() < deadline {
             tokio::time::sleep(Duration::from_millis(FLUSH_POLL_INTERVAL_MS)).await;
         }
     }
@@ -175,25 +180,25 @@ impl Store {
         if crate::testing::planted::has(crate::testing::planted::Bug::PurgePastCheckpoint) {
             return Ok(self.tables());
         }
-        self.save_to(|_| {})
+        self.checkpoint_then(|_| {})
     }
 
     /// Like [`Self::saved_tables`], but also calls `begin` before any later checkpoint can start.
-    pub(super) fn save_to(&self, begin: impl FnOnce(&mut Saving)) -> io::Result<Tables> {
+    pub(super) fn checkpoint_then(&self, begin: impl FnOnce(&mut Checkpointer)) -> io::Result<Tables> {
         let deadline = Instant::now() + blocking(Duration::from_millis(SNAPSHOT_LOG_WAIT_MS));
         loop {
             if self.closing.load(Ordering::Relaxed) {
                 return Err(io::Error::new(io::ErrorKind::Interrupted, "the state is being closed"));
             }
-            let mut saving = self.saving();
-            if self.save_in(&mut saving, Duration::from_millis(SAVE_LOG_WAIT_MS))? {
-                begin(&mut saving);
+            let mut checkpointer = self.checkpointer();
+            if self.checkpoint_locked(&mut checkpointer, Duration::from_millis(SAVE_LOG_WAIT_MS))? {
+                begin(&mut checkpointer);
                 return Ok(Tables::on(self.handle().tables()?));
             }
-            if saving.has_ended {
+            if checkpointer.has_stopped {
                 return Err(io::Error::other("the state no longer accepts writes: see the errors above"));
             }
-            drop(saving);
+            drop(checkpointer);
             if Instant::now() >= deadline {
                 return Err(io::Error::new(
                     io::ErrorKind::TimedOut,
@@ -215,24 +220,25 @@ impl Store {
 
     /// Removes the rows of tables that a restore has replaced. Checkpoints can run between its steps.
     pub(super) fn sweep(&self) {
-        let mut pace = self.pace();
+        let mut throttle = self.throttle();
         let mut saved_at = Instant::now();
         while !self.closing.load(Ordering::Relaxed) {
             if self.writer().unsaved_bytes() >= self.options.unsaved_wanted_bytes()
                 || saved_at.elapsed() >= self.options.checkpoint_interval
             {
-                let Ok(_) = self.save(Duration::from_millis(SAVE_LOG_WAIT_MS)) else { return };
+                let Ok(_) = self.checkpoint_within(Duration::from_millis(SAVE_LOG_WAIT_MS)) else { return };
                 saved_at = Instant::now();
             }
-            let saving = self.saving();
-            let swept = self.with_alarm(|| match saving.has_ended || !self.handle().has_discarded()? {
-                true => Ok(false),
-                false => self.handle().commit(|transaction| sweep(transaction, SWEEP_STEP_MAX_ROWS)),
-            });
+            let checkpointer = self.checkpointer();
+            let swept =
+                self.with_alarm(|| match checkpointer.has_stopped || !self.handle().has_discarded()? {
+                    true => Ok(false),
+                    false => self.handle().commit(|transaction| sweep(transaction, SWEEP_STEP_MAX_ROWS)),
+                });
             match swept {
                 Ok(true) => {
-                    drop(saving);
-                    pace.end_step();
+                    drop(checkpointer);
+                    throttle.end_step();
                 }
                 Ok(false) => return,
                 // The alarm, which stops the node, is raised already.
@@ -255,16 +261,16 @@ mod tests {
     use super::*;
     use crate::apply::tests::restore_steps;
     use crate::batch::{BatchEntry, BatchPayload};
-    use crate::durability::watermarks::Progress;
+    use crate::durability::watermarks::Watermarks;
     use crate::mvcc::table::Table;
     use crate::offline::verify::tests::store::id;
     use crate::state::store::in_memory;
 
     #[test]
     fn a_batch_that_fails_after_its_entries_are_applied_is_never_checkpointed() {
-        let progress = Arc::new(Progress::default());
-        progress.set_flushed(Some(1));
-        let state = in_memory(progress);
+        let watermarks = Arc::new(Watermarks::default());
+        watermarks.set_flushed(Some(1));
+        let state = in_memory(watermarks);
         let store = &state.state;
         let apply = |index, request: Request| {
             store.apply(&[BatchEntry::awaited(id(index), BatchPayload::Request(request.into()))])

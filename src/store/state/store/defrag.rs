@@ -21,16 +21,16 @@ use std::time::Instant;
 use bytesize::ByteSize;
 use tracing::{debug, error, info, warn};
 
-use super::behind::{Backlog, Behind};
-use super::checkpoint::Saving;
+use super::behind::{Backlog, BacklogFile};
+use super::checkpoint::Checkpointer;
 use super::file::{Handle, create_database, remove_leftover};
 use super::snapshots::Counted;
 use super::{Store, catch_panic};
-use crate::background::throttle::{PacedWriter, STEP_MAX_BYTES};
-use crate::corruption::{Corruption, Place};
+use crate::background::throttle::{STEP_MAX_BYTES, ThrottledWriter};
+use crate::corruption::{FaultLocation, StorageFault};
 use crate::disk_space::Space;
 use crate::format::blocks::{BlockError, Part, read_block};
-use crate::mvcc::encoding::Change;
+use crate::mvcc::encoding::ChangeId;
 use crate::mvcc::error::StateError;
 use crate::mvcc::head;
 use crate::mvcc::table::Table;
@@ -56,7 +56,7 @@ pub(crate) const SHRUNK_STATE_FILE: &str = "state.redb.shrunk";
 
 /// The result of a defragmentation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Shrunk {
+pub struct Defragmented {
     /// The file's size before the defragmentation.
     pub before_bytes: u64,
     /// The file's size after the defragmentation.
@@ -66,7 +66,7 @@ pub struct Shrunk {
 /// Why a defragmentation failed. The node continues with the old file, unless the error is
 /// [`Self::NotDurable`], the state is corrupt, or its disk has failed.
 #[derive(Debug, thiserror::Error)]
-pub enum ShrinkError {
+pub enum DefragError {
     /// Another defragmentation is in progress.
     #[error("defragmentation is already in progress")]
     Busy,
@@ -76,7 +76,7 @@ pub enum ShrinkError {
         ByteSize(*needed_bytes),
         ByteSize(*free_bytes)
     )]
-    NoRoom {
+    NoSpace {
         /// The free disk space that the copy requires.
         needed_bytes: u64,
         /// The disk space that is free.
@@ -111,24 +111,24 @@ pub enum ShrinkError {
 pub(super) struct LastCheck {
     snapshot: Option<LogId>,
     /// How far history was purged, the number of staged keys and the file's size when the rows were last measured.
-    measured_at: Option<(Option<Change>, Option<u64>, u64)>,
+    measured_at: Option<(Option<ChangeId>, Option<u64>, u64)>,
     rows_bytes: u64,
 }
 
 impl Store {
     /// Defragments the state, if that frees at least `gain_min_bytes`. Fails if the copy would use the disk's
     /// last reserve. It first reads all of the state to estimate the copy's size.
-    pub(crate) fn shrink_within(
+    pub(crate) fn defragment_within(
         &self,
         space: &Space,
         gain_min_bytes: u64,
-    ) -> Result<Option<Shrunk>, ShrinkError> {
+    ) -> Result<Option<Defragmented>, DefragError> {
         let copy_bytes = copy_bytes(self.with_alarm_io(|| self.measure_with_pauses(&self.tables()))?);
         if gain_min_bytes > 0 && self.file_bytes()? < copy_bytes + gain_min_bytes {
             return Ok(None);
         }
         ensure_fits(space, copy_bytes)?;
-        self.shrink().map(Some)
+        self.defragment().map(Some)
     }
 
     /// Measures the disk space that the state's file takes.
@@ -139,7 +139,7 @@ impl Store {
     }
 
     /// Shrinks the file if it is far larger than the rows in it.
-    pub(super) fn shrink_if_due(&self) {
+    pub(super) fn defragment_if_due(&self) {
         let rows_bytes = match self.with_alarm_io(|| self.rows_bytes_if_due()) {
             Ok(Some(bytes)) => bytes,
             Ok(None) => return,
@@ -148,9 +148,9 @@ impl Store {
                 return warn!(%error, "cannot measure the fragmentation of state.redb; will retry later");
             }
         };
-        match self.ensure_room(rows_bytes).and_then(|()| self.shrink()) {
+        match self.ensure_room(rows_bytes).and_then(|()| self.defragment()) {
             Ok(_) => {}
-            Err(error @ (ShrinkError::Superseded | ShrinkError::Busy)) => {
+            Err(error @ (DefragError::Superseded | DefragError::Busy)) => {
                 debug!(%error, "skipped defragmentation");
             }
             Err(error) if self.alarm.get().is_some() => {
@@ -163,7 +163,7 @@ impl Store {
     /// The size of the rows, if the file is far larger. It reads all rows, unless a new snapshot shows that the file is full
     /// enough, or the last measurement still holds.
     fn rows_bytes_if_due(&self) -> io::Result<Option<u64>> {
-        let mut last = self.shrink_check.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut last = self.defrag_check.lock().unwrap_or_else(PoisonError::into_inner);
         let (file_bytes, tables) = (self.file_bytes()?, self.tables());
         let mut known_bytes = 0;
         if let Some((meta, snapshot)) = self.snapshots.current()
@@ -188,22 +188,22 @@ impl Store {
             true => Err(io::Error::other("the state is being closed")),
             false => Ok(()),
         };
-        format::write(tables, &mut PacedWriter::new(self.pace(), &mut rows, go_on))?;
+        format::write(tables, &mut ThrottledWriter::new(self.throttle(), &mut rows, go_on))?;
         Ok(rows.0)
     }
 
     /// Copies the state into a new file, which takes the old one's place. It blocks until then.
-    pub(super) fn shrink(&self) -> Result<Shrunk, ShrinkError> {
-        let Ok(_one) = self.shrinking.try_lock() else { return Err(ShrinkError::Busy) };
+    pub(super) fn defragment(&self) -> Result<Defragmented, DefragError> {
+        let Ok(_one) = self.shrinking.try_lock() else { return Err(DefragError::Busy) };
         let path = self.path.with_file_name(SHRUNK_STATE_FILE);
         let started = Instant::now();
         let before_bytes = self.file_bytes()?;
         let copied =
             catch_panic(|| self.copy_and_replace(&path)).map_err(|error| self.raise_alarm_for_copy(error));
-        let behind = self.saving().behind.take();
+        let backlog_file = self.checkpointer().backlog_file.take();
         // The backlog is dropped outside the lock, because deleting its file is slow and would delay
         // checkpoints.
-        drop(behind);
+        drop(backlog_file);
         if let Err(error) = copied {
             remove_leftover(&*self.disk, &path)?;
             return Err(error);
@@ -211,21 +211,22 @@ impl Store {
         let after_bytes = self.file_bytes()?;
         metrics::counter!("aspen_state_shrinks_total").increment(1);
         info!(before_bytes, after_bytes, took_ms = started.elapsed().as_millis(), "defragmented state.redb");
-        Ok(Shrunk { before_bytes, after_bytes })
+        Ok(Defragmented { before_bytes, after_bytes })
     }
 
-    fn ensure_room(&self, rows_bytes: u64) -> Result<(), ShrinkError> {
+    fn ensure_room(&self, rows_bytes: u64) -> Result<(), DefragError> {
         let needed_bytes = copy_bytes(rows_bytes) + SHRINK_FREE_MIN_BYTES;
         let free_bytes = self.disk.free_bytes(&self.path)?;
         if free_bytes < needed_bytes {
-            return Err(ShrinkError::NoRoom { needed_bytes, free_bytes });
+            return Err(DefragError::NoSpace { needed_bytes, free_bytes });
         }
         Ok(())
     }
 
-    fn copy_and_replace(&self, path: &Path) -> Result<(), ShrinkError> {
+    fn copy_and_replace(&self, path: &Path) -> Result<(), DefragError> {
         remove_leftover(&*self.disk, path)?;
-        let tables = self.save_to(|saving| saving.behind = Some(Behind::default()))?;
+        let tables =
+            self.checkpoint_then(|checkpointer| checkpointer.backlog_file = Some(BacklogFile::default()))?;
         let handle = create_database(&self.disk, path, self.options, &self.alarm)?;
         handle.commit(|transaction| self.update_format(transaction))?;
         let mut copy = Copy { store: self, path: path.to_owned(), handle, caught_up: 0 };
@@ -237,18 +238,18 @@ impl Store {
 
     /// Raises the alarm if the state is corrupt or its disk fails. An I/O error of the copy alone, such as a
     /// full disk, only ends the defragmentation.
-    fn raise_alarm_for_copy(&self, error: ShrinkError) -> ShrinkError {
+    fn raise_alarm_for_copy(&self, error: DefragError) -> DefragError {
         let error = match error {
-            ShrinkError::State(error) => error,
-            ShrinkError::Io(error) => match error.downcast::<StateError>() {
+            DefragError::State(error) => error,
+            DefragError::Io(error) => match error.downcast::<StateError>() {
                 Ok(error) => error,
-                Err(error) => return ShrinkError::Io(error),
+                Err(error) => return DefragError::Io(error),
             },
             other => return other,
         };
         match error.is_io_failure() && !self.handle().file.has_failed() {
-            true => ShrinkError::State(error),
-            false => ShrinkError::State(self.raise_alarm_for(error)),
+            true => DefragError::State(error),
+            false => DefragError::State(self.raise_alarm_for(error)),
         }
     }
 }
@@ -259,8 +260,8 @@ fn copy_bytes(rows_bytes: u64) -> u64 {
     rows_bytes * 2
 }
 
-fn ensure_fits(space: &Space, bytes: u64) -> Result<(), ShrinkError> {
-    space.admit_temporary(bytes).map_err(|no_room| ShrinkError::NoRoom {
+fn ensure_fits(space: &Space, bytes: u64) -> Result<(), DefragError> {
+    space.admit_temporary(bytes).map_err(|no_room| DefragError::NoSpace {
         needed_bytes: bytes + no_room.kept_bytes,
         free_bytes: no_room.free_bytes,
     })
@@ -270,7 +271,7 @@ fn is_due(file_bytes: u64, rows_bytes: u64) -> bool {
     file_bytes >= SHRINK_MIN_BYTES && file_bytes > rows_bytes * SHRINK_MIN_RATIO
 }
 
-/// A copy in progress. If it fails, `Store::shrink` removes its file.
+/// A copy in progress. If it fails, `Store::defragment` removes its file.
 struct Copy<'s> {
     store: &'s Store,
     path: PathBuf,
@@ -280,22 +281,22 @@ struct Copy<'s> {
 }
 
 impl Copy<'_> {
-    fn copy_rows(&self, from: &Tables) -> Result<(), ShrinkError> {
-        let mut pace = self.store.pace_of_copy();
+    fn copy_rows(&self, from: &Tables) -> Result<(), DefragError> {
+        let mut throttle = self.store.throttle_of_copy();
         for table in Table::ALL {
             let mut rows = from.all_rows(table)?;
             let (mut found, mut more) = (0, true);
             while more {
-                if self.backlog(&self.store.saving())?.end > 0 {
+                if self.backlog(&self.store.checkpointer())?.end > 0 {
                     // Writes have taken some of the space that the copy began with.
                     ensure_fits(&self.store.space(), 0)?;
                 }
-                let step_bytes = pace.left_bytes();
+                let step_bytes = throttle.left_bytes();
                 let (count, more_rows) = self
                     .handle
                     .commit_step(|transaction| append_rows(transaction, table, &mut rows, step_bytes))?;
                 (found, more) = (found + count, more_rows);
-                pace.end_step();
+                throttle.end_step();
             }
             if let Some(expected) = from.count_on_disk(table)?.filter(|expected| *expected != found) {
                 return Err(StateError::Rows { table, expected, found }.into());
@@ -306,28 +307,29 @@ impl Copy<'_> {
 
     /// The changes that were checkpointed since the copy began. Fails if the state was replaced or is being
     /// closed.
-    fn backlog(&self, saving: &Saving) -> Result<Backlog, ShrinkError> {
-        let behind = saving.behind.as_ref().filter(|_| !self.store.closing.load(Ordering::Relaxed));
-        behind.ok_or(ShrinkError::Superseded)?.backlog().map_err(ShrinkError::Backlog)
+    fn backlog(&self, checkpointer: &Checkpointer) -> Result<Backlog, DefragError> {
+        let backlog_file =
+            checkpointer.backlog_file.as_ref().filter(|_| !self.store.closing.load(Ordering::Relaxed));
+        backlog_file.ok_or(DefragError::Superseded)?.backlog().map_err(DefragError::Backlog)
     }
 
     /// Writes the backlog until little is left. Each round shortens it by half of the round's size or more.
-    fn catch_up(&mut self) -> Result<(), ShrinkError> {
+    fn catch_up(&mut self) -> Result<(), DefragError> {
         let store = self.store;
         let round_bytes = store.options.unsaved_wanted_bytes() as u64;
-        let mut backlog = self.backlog(&store.saving())?;
+        let mut backlog = self.backlog(&store.checkpointer())?;
         while backlog.end - self.caught_up > round_bytes {
             let left_max_bytes = backlog.end - self.caught_up - round_bytes / 2;
             self.write(&backlog, self.caught_up + round_bytes)?;
-            let saving = store.saving();
-            backlog = self.backlog(&saving)?;
+            let checkpointer = store.checkpointer();
+            backlog = self.backlog(&checkpointer)?;
             self.write(&backlog, backlog.end - left_max_bytes)?;
         }
         self.write(&backlog, backlog.end)
     }
 
     /// Writes the blocks of the backlog that begin before an offset.
-    fn write(&mut self, backlog: &Backlog, until: u64) -> Result<(), ShrinkError> {
+    fn write(&mut self, backlog: &Backlog, until: u64) -> Result<(), DefragError> {
         let mut blocks = SnapshotBytes::at(backlog.file.clone(), self.caught_up);
         while self.caught_up < until {
             let step_end = until.min(self.caught_up + STEP_MAX_BYTES as u64);
@@ -336,17 +338,17 @@ impl Copy<'_> {
                 while blocks.offset() < step_end {
                     write_change_block(transaction, &next_block(&mut blocks)?)?;
                 }
-                Ok::<_, ShrinkError>(blocks.offset())
+                Ok::<_, DefragError>(blocks.offset())
             })?;
         }
         Ok(())
     }
 
     /// Writes the rest of the backlog and renames the copy over the state's file. Checkpoints wait meanwhile.
-    fn replace(mut self) -> Result<(), ShrinkError> {
+    fn replace(mut self) -> Result<(), DefragError> {
         let store = self.store;
-        let mut saving = store.saving();
-        let backlog = self.backlog(&saving)?;
+        let mut checkpointer = store.checkpointer();
+        let backlog = self.backlog(&checkpointer)?;
         self.write(&backlog, backlog.end)?;
         self.handle.commit(|_| Ok::<_, StateError>(()))?;
         let tables = self.handle.tables()?;
@@ -368,18 +370,18 @@ impl Copy<'_> {
         // is not purged past the old file's checkpoint.
         let dir = disk::parent(&store.path);
         store.sync_replacement(old).map_err(|error| {
-            saving.ends();
-            store.alarm.raise(Corruption::failure(dir, Place::File, &error));
-            ShrinkError::NotDurable(error)
+            checkpointer.stop();
+            store.alarm.raise(StorageFault::failure(dir, FaultLocation::File, &error));
+            DefragError::NotDurable(error)
         })
     }
 }
 
-fn next_block(blocks: &mut SnapshotBytes) -> Result<Vec<u8>, ShrinkError> {
+fn next_block(blocks: &mut SnapshotBytes) -> Result<Vec<u8>, DefragError> {
     match read_block(blocks, Part::Chunk(0)) {
         Ok(Some((_, block))) => Ok(block),
-        Err(BlockError::Io(error)) => Err(ShrinkError::Backlog(error.into())),
-        _ => Err(ShrinkError::Backlog(io::Error::other("it is corrupt").into())),
+        Err(BlockError::Io(error)) => Err(DefragError::Backlog(error.into())),
+        _ => Err(DefragError::Backlog(io::Error::other("it is corrupt").into())),
     }
 }
 

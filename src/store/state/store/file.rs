@@ -93,7 +93,7 @@ pub(super) fn create_database(
     let final_path = path.with_file_name(STATE_FILE);
     let (database, file) = db::create_checked(disk, path, &final_path, options.cache(), alarm)?;
     let handle = Handle { database, file };
-    handle.commit(create_all).map_err(|source| content(path, &handle.file, source))?;
+    handle.commit(create_all).map_err(|source| content_error(path, &handle.file, source))?;
     Ok(Arc::new(handle))
 }
 
@@ -109,7 +109,7 @@ pub(super) fn open_existing(
 }
 
 /// Converts an error from reading the file's content into an error of opening the storage.
-pub(super) fn content(path: &Path, file: &ChecksummedFile, source: StateError) -> StorageError {
+pub(super) fn content_error(path: &Path, file: &ChecksummedFile, source: StateError) -> StorageError {
     match source.with_cause(file) {
         StateError::Database(error) if crate::corruption::is_io_failure(&error) => {
             db::explain(path, *error).into()

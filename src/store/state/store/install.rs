@@ -13,11 +13,11 @@ use std::sync::{Arc, MutexGuard, PoisonError};
 
 use futures::future::BoxFuture;
 
-use super::checkpoint::Saving;
+use super::checkpoint::Checkpointer;
 use super::file::remove_leftover;
 use super::new_database::NewDatabase;
 use super::{NEW_STATE_FILE, OpenStore, Store};
-use crate::batch::Marks;
+use crate::batch::StateSummary;
 use crate::mvcc::admissions;
 use crate::mvcc::tables::TableWriter;
 use crate::runtime;
@@ -82,18 +82,18 @@ impl Store {
         *installing = None;
         let new = TableWriter::on(handle.tables()?)
             .spilling_to(self.snapshots.spill_area(self.options.spill_threshold_bytes));
-        let (marks, admissions) = (Marks::load(&new)?, admissions::copy(&new)?);
+        let (summary, admissions) = (StateSummary::load(&new)?, admissions::copy(&new)?);
 
-        let (mut saving, mut writer) = (self.saving(), self.writer());
-        self.snapshots.keep(meta.clone(), data)?;
+        let (mut checkpointer, mut writer) = (self.checkpointer(), self.writer());
+        self.snapshots.make_current(meta.clone(), data)?;
         self.disk.rename(&self.new_path(), &self.path)?;
         self.sync_replacement(self.handle())?;
         self.replace_handle(handle);
         self.leases.replace(&new)?;
         *writer = new;
-        *saving = Saving::default();
-        self.publish(&writer, marks, Some(admissions));
-        self.progress.set_durable(marks.applied_index);
+        *checkpointer = Checkpointer::default();
+        self.publish(&writer, summary, Some(admissions));
+        self.watermarks.set_checkpointed(summary.applied_index);
         Ok(())
     }
 

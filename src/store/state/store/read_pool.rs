@@ -23,7 +23,7 @@ use crate::mvcc::head::Head;
 use crate::mvcc::listing::{Allowance, Listing, STEP_MAX_ROWS, Source};
 use crate::mvcc::tables::Tables;
 use crate::runtime;
-use crate::state::query::{Found, Query};
+use crate::state::query::{PartialResponse, Query};
 
 /// Time after which a read that waits for the disk gets a thread of its own. A read from memory takes some
 /// microseconds, and one from a good disk less than a millisecond.
@@ -48,7 +48,7 @@ struct Queue {
 
 /// Where a read joins the queue.
 #[derive(Clone, Copy)]
-pub(crate) enum Turn {
+pub(crate) enum ReadPriority {
     /// A short read on which the renewal of a lease depends.
     First,
     Last,
@@ -72,7 +72,7 @@ impl OpenStore {
     pub(crate) async fn find(
         self: &Arc<Self>,
         query: impl Borrow<Query> + Send + 'static,
-    ) -> Result<Result<(Found, Option<View>), KvError>, StateError> {
+    ) -> Result<Result<(PartialResponse, Option<View>), KvError>, StateError> {
         if query.borrow().is_of_one_key() {
             let in_memory = self.store.tables_in_memory();
             match self.store.with_alarm(|| query.borrow().run(&self.store.source(&in_memory)?, &|| true)) {
@@ -82,7 +82,7 @@ impl OpenStore {
             }
         }
         let store = self.store.clone();
-        self.read_on_pool(Turn::Last, move |tables, is_wanted| {
+        self.read_on_pool(ReadPriority::Last, move |tables, is_wanted| {
             Ok(query.borrow().run(&store.source(tables)?, is_wanted)?.map(|found| {
                 let oldest = found.missing.iter().map(|(_, listing)| listing.oldest_revision()).min();
                 (found, oldest.map(|oldest| store.views.open(tables.clone(), oldest)))
@@ -100,7 +100,7 @@ impl OpenStore {
         step: impl FnOnce(&mut Listing, &Source<'_>, &mut Allowance) -> Result<T, StateError> + Send + 'static,
     ) -> Result<(Box<Listing>, T), StateError> {
         let store = self.store.clone();
-        self.read_on_pool(Turn::Last, move |_, _| {
+        self.read_on_pool(ReadPriority::Last, move |_, _| {
             let mut allowance = Allowance { bytes: max_bytes, rows: STEP_MAX_ROWS };
             let keys = step(&mut listing, &store.source(&view.tables())?, &mut allowance)?;
             Ok((listing, keys))
@@ -108,22 +108,22 @@ impl OpenStore {
         .await
     }
 
-    /// [`Store::look`] for a task. `read` can ask whether the task still waits.
+    /// [`Store::read_tables`] for a task. `read` can ask whether the task still waits.
     pub(crate) async fn read_on_pool<T: Send + 'static>(
         self: &Arc<Self>,
-        turn: Turn,
+        priority: ReadPriority,
         read: impl FnOnce(&Tables, &dyn Fn() -> bool) -> Result<T, StateError> + Send + 'static,
     ) -> Result<T, StateError> {
         const ANSWERED: &str = "each read that is waited for is answered";
         let (task, (sender, mut answered)) = (Arc::new(()), oneshot::channel());
         let answer = Box::new(move |state: &Self| {
-            let found = state.look(|tables| read(tables, &|| !sender.is_closed()));
+            let found = state.read_tables(|tables| read(tables, &|| !sender.is_closed()));
             sender.send(found).ok();
         });
         let read = Read { task: Arc::downgrade(&task), answer };
-        match turn {
-            Turn::First => self.reads.lock().waiting.push_front(read),
-            Turn::Last => self.reads.lock().waiting.push_back(read),
+        match priority {
+            ReadPriority::First => self.reads.lock().waiting.push_front(read),
+            ReadPriority::Last => self.reads.lock().waiting.push_back(read),
         }
         self.start_reading(1);
         let help_after = Duration::from_millis(READ_HELP_AFTER_MS);

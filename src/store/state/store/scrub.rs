@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use super::Store;
-use crate::corruption::{Corruption, CorruptionAlarm, panic_as_corruption};
+use crate::corruption::{CorruptionAlarm, StorageFault, panic_as_corruption};
 use crate::db::checksummed_file::ChecksummedFile;
 use crate::limits::{SCRUB_STEP_MAX_BYTES, SCRUB_STEP_MAX_MS};
 use crate::mvcc::check::{RowOrder, check_row};
@@ -78,7 +78,7 @@ impl Store {
     }
 
     /// Checks the next rows of a table.
-    pub(crate) fn scrub_rows(&self, scrub: TableScrub) -> Result<ScrubbedRows, Corruption> {
+    pub(crate) fn scrub_rows(&self, scrub: TableScrub) -> Result<ScrubbedRows, StorageFault> {
         let path = &self.path;
         let checked = panic_as_corruption(path, || {
             let checked = self.handle().tables().and_then(|tables| check_rows(&tables, scrub));

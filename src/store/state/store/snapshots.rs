@@ -5,7 +5,7 @@ use std::sync::{MutexGuard, PoisonError};
 
 use super::within_space::snapshot_within;
 use super::{Store, catch_panic};
-use crate::background::throttle::PacedWriter;
+use crate::background::throttle::ThrottledWriter;
 use crate::mvcc::head;
 use crate::mvcc::tables::Tables;
 use crate::snapshot::growing::GrowingFile;
@@ -29,7 +29,7 @@ impl Store {
             let kept = self.snapshots.keep_checkpoint(head::snapshot_meta(&self.saved_tables()?)?);
             // `kept` may be a newer snapshot that is still being installed. Raft will purge the log up to it,
             // so wait until the installation releases the lock.
-            drop(self.saving());
+            drop(self.checkpointer());
             Ok(kept)
         })
     }
@@ -65,22 +65,23 @@ impl Store {
             let tables = self.saved_tables()?;
             let temporary = self.snapshots.create_temporary()?;
             let file = temporary.reader();
-            let paced = PacedWriter::new(self.pace_of_copy(), temporary.writer(), || file.write_behind());
+            let throttled =
+                ThrottledWriter::new(self.throttle_of_copy(), temporary.writer(), || file.write_behind());
             let (mut published, growing) =
-                GrowingFile::begin(file.clone(), snapshot_within(paced, self.space()));
+                GrowingFile::begin(file.clone(), snapshot_within(throttled, self.space()));
             let meta = head::snapshot_meta(&tables)?;
             let write = || {
                 let mut out = BufWriter::new(&mut published);
                 let meta = format::write(&tables, &mut out)?;
                 out.flush()?;
-                self.snapshots.keep(meta, &temporary.finish()?)
+                self.snapshots.make_current(meta, &temporary.finish()?)
             };
             let kept = self.snapshots.while_growing(meta, growing, || catch_panic(write));
             published.end(kept.as_ref().map(|_| ()));
             let kept = kept?;
             // `kept` may be a newer snapshot that is still being installed. Raft will purge the log up to it,
             // so wait until the installation releases the lock.
-            drop(self.saving());
+            drop(self.checkpointer());
             Ok(kept)
         })
     }

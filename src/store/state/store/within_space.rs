@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use bytesize::ByteSize;
 
-use crate::disk_space::{NoRoom, Space};
+use crate::disk_space::{NoSpace, Space};
 
 /// Bytes that are written between two checks of the free space. It is a small part of the smallest reserve.
 const CHECK_INTERVAL_BYTES: usize = 256 * 1024;
@@ -26,12 +26,12 @@ pub(crate) struct WithinSpace<W, M> {
     unchecked_bytes: usize,
     /// Returns the whole length, or a lower bound. It reads all of the state, and so is called at most once.
     measure: Option<M>,
-    full: fn(NoRoom) -> io::Error,
+    full: fn(NoSpace) -> io::Error,
 }
 
 /// Wraps a snapshot's file. The snapshot is not measured, because its size was checked before it began.
 pub(super) fn snapshot_within(file: impl Write, space: Arc<Space>) -> impl Write {
-    let full = |no_room: NoRoom| {
+    let full = |no_room: NoSpace| {
         let [free, kept] = [no_room.free_bytes, no_room.kept_bytes].map(ByteSize);
         let reason = format!("the disk filled up while it was written, with {free} free and {kept} reserved");
         io::Error::new(io::ErrorKind::StorageFull, reason)
@@ -102,7 +102,7 @@ impl Write for TimedCount {
     }
 }
 
-fn full(NoRoom { free_bytes, kept_bytes, needed_bytes }: NoRoom) -> io::Error {
+fn full(NoSpace { free_bytes, kept_bytes, needed_bytes }: NoSpace) -> io::Error {
     let [free, kept, needed] = [free_bytes, kept_bytes, needed_bytes].map(ByteSize);
     let reason = format!(
         "the backup was stopped, because it needs at least {needed} more, but the node's disk has {free} free and must keep {kept}. Free or add space, or take the backup from another member"
@@ -115,7 +115,7 @@ mod tests {
     use std::sync::atomic::{AtomicU64, Ordering};
 
     use super::*;
-    use crate::disk::Room;
+    use crate::disk::Capacity;
     use crate::disk_space::Fullness;
 
     const MIB: u64 = 1024 * 1024;
@@ -129,7 +129,7 @@ mod tests {
         let free = Arc::new(AtomicU64::new(free_mib));
         let asked = free.clone();
         let probe =
-            move || Ok(Room { total_bytes: 64 * MIB, free_bytes: asked.load(Ordering::Relaxed) * MIB });
+            move || Ok(Capacity { total_bytes: 64 * MIB, free_bytes: asked.load(Ordering::Relaxed) * MIB });
         let space = Arc::new(Space::watch(Box::new(probe), None, Arc::default()).unwrap());
         let mut file = WithinSpace::new(io::sink(), space.clone(), || Ok(backup_mib * MIB));
         while file.written_bytes < backup_mib * MIB && file.write_all(&vec![0; 1 << 20]).is_ok() {
@@ -143,7 +143,7 @@ mod tests {
         let (free, space) = back_up(18, 10);
         let accepts_writes_with = |free_mib| {
             free.store(free_mib, Ordering::Relaxed);
-            space.look().unwrap().fullness == Fullness::Roomy
+            space.measure().unwrap().fullness == Fullness::Ok
         };
         assert_eq!([8, 18].map(accepts_writes_with), [false, true]);
         assert_eq!(

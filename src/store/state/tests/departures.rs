@@ -68,7 +68,7 @@ async fn departures_travel_in_snapshots_and_pass_scrub_and_verify() {
     let scrubbed = state.state.scrub_rows(store::TableScrub::begin(Table::Admissions)).unwrap();
     assert_eq!(scrubbed.records, 1);
     drop(state);
-    verify::state::survey(&disk.state_file()).unwrap();
+    verify::state::verify_file(&disk.state_file()).unwrap();
     assert_eq!(departures(&disk.open()), [(2, Some(3))]);
 }
 

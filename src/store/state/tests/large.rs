@@ -26,7 +26,7 @@ async fn long_reply_outlives_checkpoints_and_the_compaction_of_its_revision() {
             index += 1;
             apply(&mut state, vec![entry(index, &request)]).await;
         }
-        assert!(reader.save().unwrap());
+        assert!(reader.checkpoint().unwrap());
         let kvs;
         (listing, kvs) = reader.step(view.clone(), listing, 50_000, |kvs| kvs).await.unwrap();
         assert!(kvs.len() == 1 && kvs[0].key == expected && kvs[0].value == value, "{expected}");

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use aspen_model::{HistoryPurge, KeyRange, Request, Revision};
 
 use super::*;
-use crate::disk::{Room, SimulatedDisk};
+use crate::disk::{Capacity, SimulatedDisk};
 use crate::state::snapshot_builder::SNAPSHOT_ROOM_CHECK_INTERVAL_MS;
 
 const MIB: u64 = 1024 * 1024;
@@ -14,7 +14,7 @@ const MIB: u64 = 1024 * 1024;
 async fn snapshot_is_put_off_until_it_fits_beside_the_last_reserve() {
     let (disk, free) = (Disk::new(), Arc::new(AtomicU64::new(0)));
     let asked = free.clone();
-    let probe = move || Ok(Room { total_bytes: 64 * MIB, free_bytes: asked.load(Ordering::Relaxed) });
+    let probe = move || Ok(Capacity { total_bytes: 64 * MIB, free_bytes: asked.load(Ordering::Relaxed) });
     let space = Arc::new(Space::watch(Box::new(probe), None, Arc::default()).unwrap());
     let mut state = disk.open().within(space);
     let large = "x".repeat(500_000);
@@ -42,11 +42,11 @@ async fn snapshot_is_put_off_until_it_fits_beside_the_last_reserve() {
 async fn a_snapshot_that_runs_out_of_room_begins_again_once_there_is_some() {
     let dir = Path::new("/simulated");
     let disk = SimulatedDisk::new(dir, 1);
-    let progress = Arc::new(Progress::default());
-    progress.set_flushed(Some(u64::MAX - 1));
+    let watermarks = Arc::new(Watermarks::default());
+    watermarks.set_flushed(Some(u64::MAX - 1));
     let options =
         StorageOptions { checkpoint_interval: Duration::from_secs(3_600), ..StorageOptions::default() };
-    let mut state = store::open_on(disk.mount(), dir, options, progress).unwrap();
+    let mut state = store::open_on(disk.mount(), dir, options, watermarks).unwrap();
     let large = "v".repeat(256 * 1024);
     for index in 1..=8 {
         apply(&mut state, vec![entry(index, &put(&format!("k{index}"), &large))]).await;
@@ -71,13 +71,13 @@ async fn a_snapshot_that_runs_out_of_room_begins_again_once_there_is_some() {
 #[tokio::test]
 async fn a_checkpoint_needs_no_room_for_a_snapshot_and_a_member_is_told_of_the_room() {
     let disk = Disk::new();
-    let probe = || Ok(Room { total_bytes: 64 * MIB, free_bytes: 0 });
+    let probe = || Ok(Capacity { total_bytes: 64 * MIB, free_bytes: 0 });
     let space = Arc::new(Space::watch(Box::new(probe), None, Arc::default()).unwrap());
     let mut state = disk.open().within(space);
     puts(&mut state, 0, 10).await;
     let built = state.checkpoint_builder().build_snapshot().await.unwrap();
     assert_eq!((built.meta.last_log_id, built.snapshot.has_file()), (Some(log_id(9)), false));
-    assert_eq!(disk.progress.durable(), Some(9));
+    assert_eq!(disk.watermarks.checkpointed(), Some(9));
     let error = state.reader().write_snapshot_if_missing().await.unwrap_err();
     assert_eq!(error.kind(), io::ErrorKind::StorageFull);
     assert!(error.to_string().contains("with 0 B free"));
@@ -88,11 +88,11 @@ async fn a_forced_snapshot_is_the_last_checkpoint_and_takes_no_write() {
     let disk = Disk::new();
     let mut state = disk.open();
     puts(&mut state, 0, 10).await;
-    assert!(state.reader().save().unwrap());
+    assert!(state.reader().checkpoint().unwrap());
     puts(&mut state, 10, 15).await;
     let built = state.try_create_snapshot_builder(true).await.unwrap().build_snapshot().await.unwrap();
     assert_eq!((built.meta.last_log_id, built.snapshot.has_file()), (Some(log_id(9)), false));
-    assert_eq!(disk.progress.durable(), Some(9));
+    assert_eq!(disk.watermarks.checkpointed(), Some(9));
 }
 
 #[tokio::test]
@@ -101,9 +101,9 @@ async fn applying_waits_for_no_checkpoint_when_a_snapshot_begins_on_a_roomy_disk
     let mut state = disk.open();
     puts(&mut state, 0, 10).await;
     let mut builder = state.try_create_snapshot_builder(false).await.unwrap();
-    assert_eq!(disk.progress.durable(), None);
+    assert_eq!(disk.watermarks.checkpointed(), None);
     builder.build_snapshot().await.unwrap();
-    assert_eq!(disk.progress.durable(), Some(9));
+    assert_eq!(disk.watermarks.checkpointed(), Some(9));
 }
 
 #[tokio::test]
@@ -112,7 +112,7 @@ async fn backup_copies_compressed_values_and_ends_before_it_fills_the_disk() {
 
     let disk = Disk::new();
     // The last reserve is 4 MiB.
-    let probe = || Ok(Room { total_bytes: 64 * MIB, free_bytes: 4 * MIB + MIB / 2 });
+    let probe = || Ok(Capacity { total_bytes: 64 * MIB, free_bytes: 4 * MIB + MIB / 2 });
     let space = Arc::new(Space::watch(Box::new(probe), None, Arc::default()).unwrap());
     let mut state = disk.open().within(space);
     let proposal = crate::compression::encode_compressed(&put("k", &"x".repeat(1_000_000))).unwrap();
@@ -132,7 +132,7 @@ async fn backup_copies_compressed_values_and_ends_before_it_fills_the_disk() {
 async fn large_backup_sorts_in_a_second_file_only_if_both_fit() {
     let (disk, (space, free)) = (Disk::new(), full_disk());
     let options = StorageOptions { cache_bytes: MIB / 4, ..StorageOptions::default() };
-    let mut state = store::open(disk.dir.path(), options, disk.progress.clone()).unwrap();
+    let mut state = store::open(disk.dir.path(), options, disk.watermarks.clone()).unwrap();
     let scattered = |index| entry(index, &put(&format!("k{}", index * 7 % 1_000), &format!("{index:1500}")));
     apply(&mut state, (0..1_000).map(scattered).collect()).await;
     state.state.checkpoint().unwrap();
@@ -162,7 +162,7 @@ async fn large_backup_sorts_in_a_second_file_only_if_both_fit() {
 fn full_disk() -> (Arc<Space>, Arc<AtomicU64>) {
     let free = Arc::new(AtomicU64::new(4 * MIB));
     let asked = free.clone();
-    let probe = move || Ok(Room { total_bytes: 64 * MIB, free_bytes: asked.load(Ordering::Relaxed) });
+    let probe = move || Ok(Capacity { total_bytes: 64 * MIB, free_bytes: asked.load(Ordering::Relaxed) });
     (Arc::new(Space::watch(Box::new(probe), None, Arc::default()).unwrap()), free)
 }
 

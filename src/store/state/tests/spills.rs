@@ -18,17 +18,17 @@ const THRESHOLD_BYTES: usize = 6_000;
 /// A state that spills, and tables that keep the same writes in memory.
 struct Pair {
     disk: SimulatedDisk,
-    progress: Arc<Progress>,
+    watermarks: Arc<Watermarks>,
     state: StateMachine,
     model: TableWriter,
     index: u64,
 }
 
-fn open(disk: &SimulatedDisk, spill_threshold_bytes: usize, progress: Arc<Progress>) -> StateMachine {
+fn open(disk: &SimulatedDisk, spill_threshold_bytes: usize, watermarks: Arc<Watermarks>) -> StateMachine {
     let checkpoint_interval = Duration::from_secs(3_600);
     let options = StorageOptions { spill_threshold_bytes, checkpoint_interval, ..StorageOptions::default() };
-    progress.set_flushed(Some(u64::MAX - 1));
-    store::open_on(disk.mount(), Path::new(ROOT), options, progress).unwrap()
+    watermarks.set_flushed(Some(u64::MAX - 1));
+    store::open_on(disk.mount(), Path::new(ROOT), options, watermarks).unwrap()
 }
 
 fn temporary_files_count(disk: &SimulatedDisk) -> usize {
@@ -38,9 +38,9 @@ fn temporary_files_count(disk: &SimulatedDisk) -> usize {
 
 impl Pair {
     fn new(threshold_bytes: usize, seed: u64) -> Self {
-        let (disk, progress) = (SimulatedDisk::new(ROOT, seed), Arc::<Progress>::default());
-        let state = open(&disk, threshold_bytes, progress.clone());
-        Self { disk, progress, state, model: TableWriter::default(), index: 0 }
+        let (disk, watermarks) = (SimulatedDisk::new(ROOT, seed), Arc::<Watermarks>::default());
+        let state = open(&disk, threshold_bytes, watermarks.clone());
+        Self { disk, watermarks, state, model: TableWriter::default(), index: 0 }
     }
 
     /// All keys have lease 1, and are in the last checkpoint.
@@ -137,11 +137,11 @@ fn a_transaction_that_is_refused_after_its_spilled_delete_leaves_no_trace() {
 fn spilled_changes_reach_the_state_only_once_their_entry_is_durable() {
     let mut pair = Pair::filled(0);
     let before = pair.state.dump();
-    pair.progress.set_flushed(Some(pair.index));
+    pair.watermarks.set_flushed(Some(pair.index));
     pair.write(Request::delete(KeyRange::all())).unwrap();
     assert!(!pair.state.state.checkpoint().unwrap());
     assert!(pair.rows_after_power_cut() == before);
-    pair.progress.set_flushed(Some(pair.index));
+    pair.watermarks.set_flushed(Some(pair.index));
     pair.assert_checkpoint_has_all();
 }
 

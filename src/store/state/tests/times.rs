@@ -22,7 +22,7 @@ async fn times_come_with_refused_requests_too_and_travel_in_snapshots() {
     let data = received(&sent, &state).await;
     state.install_snapshot(&sent.meta, data).await.unwrap();
     drop(state);
-    verify::state::survey(&disk.state_file()).unwrap();
+    verify::state::verify_file(&disk.state_file()).unwrap();
 
     let (_, spans) = disk.open().reader().time_spans(Revision(0), Revision(9), 9).await.unwrap();
     let spans: Vec<_> = spans.iter().map(|span| (span.first, span.last, span.time_ms)).collect();

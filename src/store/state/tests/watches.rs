@@ -236,7 +236,7 @@ async fn watches_share_long_values_from_the_disk_and_outlive_a_compaction_for_so
     let index = fill(&mut state, 6, &"x".repeat(400_000)).await;
     apply(&mut state, vec![entry(index, &Request::delete(KeyRange::all()))]).await;
     let revision = state.reader().revision();
-    assert!(state.reader().save().unwrap());
+    assert!(state.reader().checkpoint().unwrap());
     drop(state);
 
     let mut state = disk.open();
@@ -253,7 +253,7 @@ async fn watches_share_long_values_from_the_disk_and_outlive_a_compaction_for_so
         [put("k", "v"), Request::compact(revision.next()), Request::new(aspen_model::HistoryPurge {})];
     apply(&mut state, (index + 1..).zip(&requests).map(|(index, request)| entry(index, request)).collect())
         .await;
-    assert!(state.reader().save().unwrap());
+    assert!(state.reader().checkpoint().unwrap());
     assert_eq!(value(one.next().await.unwrap().unwrap()).len(), 400_000);
 
     tokio::time::pause();
@@ -264,7 +264,7 @@ async fn watches_share_long_values_from_the_disk_and_outlive_a_compaction_for_so
 /// A state whose event memory holds one long value. Revision 2 has a short value, and revisions 3 and 4 have long ones.
 async fn with_long_values(disk: &Disk) -> StateMachine {
     let options = StorageOptions { watch_events_bytes: 3 << 20, ..StorageOptions::default() };
-    let mut state = store::open(disk.dir.path(), options, disk.progress.clone()).unwrap();
+    let mut state = store::open(disk.dir.path(), options, disk.watermarks.clone()).unwrap();
     for (index, bytes) in [(1, 5_000), (2, 1_000_000), (3, 1_000_000)] {
         apply(&mut state, vec![entry(index, &put(&format!("k{index}"), &"x".repeat(bytes)))]).await;
     }

@@ -6,7 +6,7 @@ use aspen_model::{Event, EventType, KeyValue, Revision};
 use bytes::Bytes;
 
 use super::shared::{SHARED_MIN_BYTES, SharedBytes};
-use crate::mvcc::encoding::{Change, Live, Previous};
+use crate::mvcc::encoding::{ChangeId, KeyMeta, Previous};
 use crate::mvcc::error::StateError;
 use crate::mvcc::head::{self, Head};
 use crate::mvcc::read;
@@ -26,21 +26,21 @@ const REVISION_MAX_COUNT: usize = 512;
 /// The changes from `first` to `last`, both included.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Span {
-    pub(super) first: Change,
-    pub(super) last: Change,
+    pub(super) first: ChangeId,
+    pub(super) last: ChangeId,
 }
 
 impl Span {
     /// All changes of these revisions.
     pub(super) fn of_revisions(first: Revision, last: Revision) -> Self {
-        Self { first: Change { revision: first, sub: 0 }, last: Change { revision: last, sub: u32::MAX } }
+        Self { first: ChangeId { revision: first, sub: 0 }, last: ChangeId { revision: last, sub: u32::MAX } }
     }
 }
 
 /// A change before its values are read.
 #[derive(Clone, Copy)]
 pub(super) struct Candidate<'k> {
-    pub(super) at: Change,
+    pub(super) at: ChangeId,
     pub(super) key: &'k [u8],
     pub(super) is_put: bool,
 }
@@ -55,9 +55,9 @@ pub(super) enum Interest {
 
 /// A change of one key.
 pub(super) struct Changed {
-    pub(super) at: Change,
+    pub(super) at: ChangeId,
     key: Bytes,
-    live: Option<Live>,
+    live: Option<KeyMeta>,
     value: Bytes,
     /// The key's previous state, if it was wanted and is not compacted.
     previous: Option<KeyValue>,
@@ -95,7 +95,7 @@ impl Changed {
     }
 }
 
-fn key_value(key: &Bytes, live: Live, value: Bytes) -> KeyValue {
+fn key_value(key: &Bytes, live: KeyMeta, value: Bytes) -> KeyValue {
     KeyValue { key: key.clone(), ..read::key_value(&[], live, value) }
 }
 
@@ -174,7 +174,7 @@ impl History<'_> {
         let (mut changes, mut bytes) = (Vec::<Changed>::new(), 0);
         for (row_count, row) in rows.enumerate() {
             let (row, sealed) = row?;
-            let at = Change::from_key(&row)?;
+            let at = ChangeId::from_key(&row)?;
             let earlier =
                 changes.len().checked_sub(REVISION_MAX_COUNT).map(|index| changes[index].at.revision);
             if row_count >= PIECE_MAX_ROWS || bytes >= max_bytes || earlier == Some(at.revision) {
@@ -209,7 +209,7 @@ impl History<'_> {
     }
 
     /// The state that an earlier put gave a key.
-    fn put_at(&self, at: Change, key: &Bytes) -> Result<KeyValue, StateError> {
+    fn put_at(&self, at: ChangeId, key: &Bytes) -> Result<KeyValue, StateError> {
         let row = at.to_key();
         let sealed = self.tables.get(Table::Changes, &row)?.ok_or_else(|| read::broken(key, at))?;
         let (changed, value) = open_change(&row, &sealed)?;

@@ -93,7 +93,7 @@ impl Chunks {
                 piece.as_ref().map_or(&[], |piece| &piece.changes)
             });
             let (Some(Piece { changes, rest }), memory) = piece.await? else {
-                return Err(ChunkError::Compacted { oldest: self.state.marks().compacted() });
+                return Err(ChunkError::Compacted { oldest: self.state.summary().compacted() });
             };
             (self.rest, self.memory) = (rest, memory);
             if !changes.is_empty() {
@@ -155,7 +155,7 @@ impl Spans {
         }
         let mut rest = Some(whole);
         while let Some(span) = rest {
-            let piece = state.look(|newest| {
+            let piece = state.read_tables(|newest| {
                 let tables = retained.tables();
                 let tables = tables.as_ref().unwrap_or(newest);
                 state.watches().history(tables).piece(span, CHUNK_MAX_BYTES, |change| {

@@ -18,7 +18,7 @@ use tokio::time::Instant;
 use super::UNCOUNTED_EVENTS_MAX_BYTES;
 use super::history::Changed;
 use crate::memory::fair_queue::{FairQueue, Flow};
-use crate::mvcc::encoding::Change;
+use crate::mvcc::encoding::ChangeId;
 
 /// Time after which a watch that gets no memory reads again, and so learns of a compaction.
 const MEMORY_WAIT_MS: u64 = 30_000;
@@ -34,7 +34,7 @@ pub(super) type Reservation = Shared<Grant>;
 
 /// The shared reservations by their change and its shared bytes, which are more for watches that want the previous value.
 #[derive(Default)]
-pub(super) struct Reservations(Mutex<BTreeMap<(Change, usize), WeakShared<Grant>>>);
+pub(super) struct Reservations(Mutex<BTreeMap<(ChangeId, usize), WeakShared<Grant>>>);
 
 impl Reservations {
     /// Begins or joins the reservation for these changes. Returns `None` if they are too small to need one.

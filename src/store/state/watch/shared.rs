@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, Weak};
 
 use bytes::Bytes;
 
-use crate::mvcc::encoding::Change;
+use crate::mvcc::encoding::ChangeId;
 use crate::mvcc::error::StateError;
 use crate::mvcc::tables::Slice;
 use crate::mvcc::value::StoredValue;
@@ -16,8 +16,8 @@ pub(super) const SHARED_MIN_BYTES: usize = 64 * 1024;
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Name {
-    KeyOf(Change),
-    ValueOf(Change),
+    KeyOf(ChangeId),
+    ValueOf(ChangeId),
 }
 
 #[derive(Default)]
@@ -33,12 +33,17 @@ impl AsRef<[u8]> for Owner {
 
 impl SharedBytes {
     /// The key in the row of a change.
-    pub(super) fn key(&self, at: Change, row: &Slice, key: &[u8]) -> Bytes {
+    pub(super) fn key(&self, at: ChangeId, row: &Slice, key: &[u8]) -> Bytes {
         if key.len() < SHARED_MIN_BYTES { row.part(key) } else { self.share(Name::KeyOf(at), key.into()) }
     }
 
     /// The original bytes of the value in the row of a change.
-    pub(super) fn value(&self, at: Change, row: &Slice, value: StoredValue<'_>) -> Result<Bytes, StateError> {
+    pub(super) fn value(
+        &self,
+        at: ChangeId,
+        row: &Slice,
+        value: StoredValue<'_>,
+    ) -> Result<Bytes, StateError> {
         match value.plain() {
             _ if value.len() < SHARED_MIN_BYTES => value.to_bytes(row),
             Some(plain) => Ok(self.share(Name::ValueOf(at), plain.into())),

@@ -77,7 +77,7 @@ impl WatchStream {
 
     /// Begins a watch at a revision, or with the next change. Returns the newest revision.
     pub fn add(&mut self, id: i64, watched: Watched, from: Option<Revision>) -> Revision {
-        let newest = self.state.marks().revision();
+        let newest = self.state.summary().revision();
         #[cfg(madsim)]
         let from = if planted::has(Bug::WatchResumesLate) { from.map(Revision::next) } else { from };
         let (from, open) = (from.unwrap_or(newest.next()), self.state.watches().open.clone());
@@ -117,7 +117,7 @@ impl WatchStream {
     /// Makes [`Self::next`] report progress once all watches have reported what was applied before this call. If a watch begins at a
     /// revision that this node has not reached, the answer waits for that.
     pub fn ask_progress(&mut self) {
-        self.progress_of = self.progress_of.max(Some(self.state.marks().revision()));
+        self.progress_of = self.progress_of.max(Some(self.state.summary().revision()));
     }
 
     /// The progress of each of these watches that has reported all its events and has reached its start.
@@ -210,7 +210,7 @@ impl WatchStream {
             }
             Read::Compacted => {
                 // After an import, a watch cannot begin at the compacted revision either.
-                let oldest = self.state.marks().compacted().max(self.known[&id].from.next());
+                let oldest = self.state.summary().compacted().max(self.known[&id].from.next());
                 self.remove(id);
                 return Some(News::Compacted { id, oldest });
             }
@@ -227,7 +227,7 @@ impl WatchStream {
         let watcher = Watcher { id, watched: known.watched.clone(), from, inbox: self.inbox.clone() };
         let mut registry = self.state.watches().registry();
         // The newest revision is read under the lock, so every later write is delivered to this watch.
-        (known.number, known.from) = (registry.add(watcher, self.state.marks().revision()), from);
+        (known.number, known.from) = (registry.add(watcher, self.state.summary().revision()), from);
         drop(registry);
         if known.number.is_none() {
             self.behind.push_back(id);
@@ -238,7 +238,7 @@ impl WatchStream {
     fn progress(&self) -> Option<Revision> {
         let asked = self.progress_of?;
         if self.known.is_empty() {
-            return Some(self.state.marks().revision());
+            return Some(self.state.summary().revision());
         }
         // `seen` is read before the inbox, so all deliveries up to `seen` have reached the inbox.
         let seen = self.state.watches().registry().seen;
@@ -264,7 +264,7 @@ async fn read_from(
     from: Revision,
 ) -> Result<Read, StateError> {
     // The marks are set after the tables, so the view has this revision.
-    let (newest, wanted) = (state.marks().revision(), watched.clone());
+    let (newest, wanted) = (state.summary().revision(), watched.clone());
     let max_bytes = PIECE_MAX_BYTES.min(state.watches().history_memory.usage().capacity / PIECES_MIN_COUNT);
     let read =
         move |history: &History<'_>| history.next(from, newest, max_bytes, |change| wanted.interest(change));

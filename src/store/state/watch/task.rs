@@ -52,7 +52,7 @@ pub(super) async fn read_history<T: Send + 'static>(
             let turn = watches.readers.clone().acquire_owned().await.expect("nobody closes the semaphore");
             let (state, read) = (state.clone(), read.clone());
             let reading = runtime::blocking(move || {
-                (state.look(|tables| read(&state.watches().history(tables))), turn)
+                (state.read_tables(|tables| read(&state.watches().history(tables))), turn)
             });
             // The turn is held until the result is charged or dropped, which limits the number of uncharged results.
             let (result, turn) = reading.await.map_err(ended)?;

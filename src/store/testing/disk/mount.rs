@@ -91,7 +91,7 @@ impl Disk for Mount {
         Ok(Box::new(LockedDir { disk: self.disk.clone(), life: self.life, path: dir.to_owned() }))
     }
 
-    fn forget_cached(&self, _path: &Path, _offset: u64, _length: u64) {}
+    fn evict_cached(&self, _path: &Path, _offset: u64, _length: u64) {}
 
     fn allocated_bytes(&self, path: &Path) -> io::Result<u64> {
         let state = self.disk.enter(self.life)?;
@@ -104,11 +104,11 @@ impl Disk for Mount {
         Ok(state.faults.capacity_bytes.map_or(u64::MAX, |all| all.saturating_sub(state.allocated_bytes())))
     }
 
-    fn keep_spare_room(&self, _dir: &Path) -> io::Result<()> {
+    fn allocate_emergency_reserve(&self, _dir: &Path) -> io::Result<()> {
         Ok(())
     }
 
-    fn take_spare_room(&self, _dir: &Path) -> bool {
+    fn free_emergency_reserve(&self, _dir: &Path) -> bool {
         false
     }
 
@@ -202,7 +202,7 @@ impl Drop for OpenFile {
 }
 
 impl DiskFile for OpenFile {
-    fn forget_cached(&self, _offset: u64, _length: u64) {}
+    fn evict_cached(&self, _offset: u64, _length: u64) {}
 
     fn len(&self) -> io::Result<u64> {
         Ok(self.disk.enter(self.life)?.file(self.id).image.bytes().len() as u64)

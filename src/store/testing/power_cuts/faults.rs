@@ -17,7 +17,7 @@ use super::store::{Store, dir};
 use crate::disk::SimulatedDisk;
 use crate::memory::LOG_QUEUE_MAX_BYTES;
 use crate::mvcc::encoding::encode_request;
-use crate::state::store::{STATE_FILE, ShrinkError};
+use crate::state::store::{DefragError, STATE_FILE};
 use crate::types::{Entry, SnapshotMeta, TypeConfig, Vote};
 use crate::wal::LOG_DIR;
 
@@ -59,7 +59,7 @@ async fn log_whose_sync_failed_never_writes_again_though_later_syncs_would_work(
     assert!(store.log.blocking_append([entry(2, 0)]).await.is_err());
     assert!(store.log.save_vote(&Vote::new(2, NodeId(1))).await.is_err());
     assert_eq!(disk.operations(), operations, "the disk is left alone");
-    assert_eq!(store.progress.flushed(), Some(0));
+    assert_eq!(store.watermarks.flushed(), Some(0));
 
     disk.cut_power();
     drop(store);
@@ -75,10 +75,10 @@ async fn state_whose_sync_failed_is_never_durable_and_comes_back_from_the_log() 
     store.log.blocking_append((0..10).map(|index| entry(index, 0))).await.unwrap();
     apply(&mut store, (0..10).map(|index| entry(index, 0))).await.unwrap();
     disk.fail_syncs(STATE_FILE);
-    assert!(store.state.reader().save().is_err());
+    assert!(store.state.reader().checkpoint().is_err());
     disk.release_syncs();
-    assert!(store.state.reader().save().is_err(), "the sync that failed lost its writes");
-    assert_eq!(store.progress.durable(), None);
+    assert!(store.state.reader().checkpoint().is_err(), "the sync that failed lost its writes");
+    assert_eq!(store.watermarks.checkpointed(), None);
     assert!(store.log.purge(log_id::<TypeConfig>(1, NodeId(1), 9)).await.is_ok());
     assert_eq!(log_len(&store).await, 10, "nothing is purged that is only in the state");
     drop(store);
@@ -114,7 +114,7 @@ async fn hanging_sync_acknowledges_nothing_and_appends_wait_at_the_bound_of_the_
     let queued = waiting.len() * ENTRY_BYTES;
     assert!(queued <= LOG_QUEUE_MAX_BYTES + 2 * ENTRY_BYTES, "{queued} bytes wait for the disk");
     assert!(disk.wait_for_held_sync());
-    assert_eq!(store.progress.flushed(), None);
+    assert_eq!(store.watermarks.flushed(), None);
     assert!(waiting.iter_mut().all(|on_flush| on_flush.try_recv().is_err()), "nobody is answered");
 
     let count = waiting.len() as u64;
@@ -123,7 +123,7 @@ async fn hanging_sync_acknowledges_nothing_and_appends_wait_at_the_bound_of_the_
         on_flush.await.unwrap().unwrap();
     }
     // The append that had to wait was given up with its future, so the log ends before it.
-    assert_eq!(store.progress.flushed(), Some(count - 1));
+    assert_eq!(store.watermarks.flushed(), Some(count - 1));
 }
 
 // A worker for each task, so that the clock goes on while all of them wait for a lock.
@@ -170,7 +170,7 @@ async fn hanging_sync_of_the_state_holds_up_neither_reads_nor_writes() {
     apply(&mut store, (0..24).map(|index| entry(index, 900_000))).await.unwrap();
     disk.hold_syncs(STATE_FILE);
     let saver = reader.clone();
-    let saved = tokio::task::spawn_blocking(move || saver.save());
+    let saved = tokio::task::spawn_blocking(move || saver.checkpoint());
     let held = disk.clone();
     assert!(tokio::task::spawn_blocking(move || held.wait_for_held_sync()).await.unwrap());
     let work = async {
@@ -195,7 +195,7 @@ async fn fill(store: &mut Store, from: u64, to: u64) -> (u64, Option<String>) {
             return (index, Some(error.to_string()));
         }
         let applied = apply(store, [entry(index, 6_000)]).await.map_err(|error| error.to_string());
-        let checkpoint = || store.state.reader().save().map_err(|error| error.to_string());
+        let checkpoint = || store.state.reader().checkpoint().map_err(|error| error.to_string());
         let checkpointed = if index % 4 == 3 { checkpoint().map(drop) } else { Ok(()) };
         if let Err(error) = applied.and(checkpointed) {
             return (index + 1, Some(error));
@@ -235,7 +235,7 @@ async fn full_disk_is_an_error_at_any_point_and_loses_nothing_that_was_acknowled
         let state = store.state.on_disk();
         if let Some(last_line) = state.alarm().get() {
             told += 1;
-            assert!(!last_line.is_damage(), "{last_line}");
+            assert!(!last_line.is_corruption(), "{last_line}");
             assert!(last_line.to_string().contains("cannot be read or written"), "{last_line}");
             assert!(last_line.to_string().contains("no storage space"), "{last_line}");
             if let Err(again) = state.checkpoint() {
@@ -265,26 +265,26 @@ async fn failure_anywhere_in_a_copy_of_the_state_leaves_a_store_that_goes_on_or_
         // Operations of the log would be counted with those of the copy.
         store.log.settle().await;
         disk.fail_at(n);
-        let shrunk = store.state.reader().shrink();
+        let defragmented = store.state.reader().defragment();
         let came = !disk.is_fault_due();
         disk.clear_due_fault();
         let state = store.state.on_disk();
         let told = state.alarm().get().cloned();
-        match (&shrunk, told) {
+        match (&defragmented, told) {
             (Ok(_), None) => {}
-            (Err(ShrinkError::NotDurable(_)), Some(told)) if !told.is_damage() => {
+            (Err(DefragError::NotDurable(_)), Some(told)) if !told.is_corruption() => {
                 not_durable += 1;
                 assert!(told.to_string().contains("input/output error"), "{told}");
                 acknowledged = fill(&mut store, 6, 12).await.0;
-                let saved = store.state.reader().save();
+                let saved = store.state.reader().checkpoint();
                 assert!(!saved.unwrap_or_default(), "something is saved that a power cut may take back");
             }
             (Err(_), Some(told)) => {
-                assert!(!told.is_damage() && told.to_string().contains("state.redb cannot be"), "{told}");
+                assert!(!told.is_corruption() && told.to_string().contains("state.redb cannot be"), "{told}");
             }
             (Err(_), None) => {
                 given_up += 1;
-                assert_eq!(fill(&mut store, 6, 12).await, (12, None), "operation {n}: {shrunk:?}");
+                assert_eq!(fill(&mut store, 6, 12).await, (12, None), "operation {n}: {defragmented:?}");
                 acknowledged = 12;
             }
             (Ok(_), Some(told)) => panic!("operation {n}: {told}"),
@@ -356,7 +356,7 @@ async fn state_that_the_next_process_finds_outlives_a_power_cut_though_its_insta
 
         disk.restore_power();
         let store = Store::open(&disk).unwrap();
-        let (found, durable) = (store.state.reader().applied_index(), store.progress.durable());
+        let (found, durable) = (store.state.reader().applied_index(), store.watermarks.checkpointed());
         assert_eq!(found, durable, "what is found counts as being on disk");
         found_after_failure += u32::from(failure.is_some() && found.is_some());
         disk.cut_power();

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use crate::StorageOptions;
 use crate::disk::SimulatedDisk;
-use crate::durability::watermarks::Progress;
+use crate::durability::watermarks::Watermarks;
 use crate::state::{StateMachine, store};
 use crate::wal::{DiskLog, LOG_DIR};
 
@@ -16,7 +16,7 @@ const CACHE_BYTES: u64 = 256 * 1024;
 pub(super) struct Store {
     pub(super) log: DiskLog,
     pub(super) state: StateMachine,
-    pub(super) progress: Arc<Progress>,
+    pub(super) watermarks: Arc<Watermarks>,
 }
 
 pub(super) fn dir() -> PathBuf {
@@ -30,9 +30,9 @@ pub(super) fn snapshot_dir() -> PathBuf {
 impl Store {
     /// Opens both files. Checkpoints are made by the caller alone.
     pub(super) fn open(disk: &SimulatedDisk) -> Result<Self, String> {
-        let progress = Arc::new(Progress::default());
+        let watermarks = Arc::new(Watermarks::default());
         let mount = disk.mount();
-        let log = DiskLog::open_on(mount.clone(), &dir().join(LOG_DIR), progress.clone())
+        let log = DiskLog::open_on(mount.clone(), &dir().join(LOG_DIR), watermarks.clone())
             .map_err(|error| error.to_string())?;
         // What comes next must not depend on how far the log's thread is.
         futures::executor::block_on(log.settle());
@@ -42,7 +42,7 @@ impl Store {
             ..StorageOptions::default()
         };
         let state =
-            store::open_on(mount, &dir(), options, progress.clone()).map_err(|error| error.to_string())?;
-        Ok(Self { log, state, progress })
+            store::open_on(mount, &dir(), options, watermarks.clone()).map_err(|error| error.to_string())?;
+        Ok(Self { log, state, watermarks })
     }
 }

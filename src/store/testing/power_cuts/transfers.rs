@@ -37,7 +37,7 @@ impl Sent {
     async fn with_values_of(value_bytes: usize) -> Self {
         let mut store = leader(&disk(), value_bytes).await;
         let built = store.state.get_snapshot_builder().await.build_snapshot().await.unwrap();
-        let pieces: Vec<Bytes> = built.snapshot.pieces().try_collect().await.unwrap();
+        let pieces: Vec<Bytes> = built.snapshot.chunks().try_collect().await.unwrap();
         Self { meta: built.meta, bytes: pieces.concat(), rows: store.state.dump() }
     }
 
@@ -140,7 +140,7 @@ async fn a_snapshot_is_read_before_it_is_complete_and_a_power_cut_ends_the_readi
         tokio::time::timeout(Duration::from_secs(30), store.state.reader().snapshot_begun()).await.unwrap();
 
         let growing = store.state.get_current_snapshot().await.unwrap().unwrap().snapshot;
-        let mut pieces = store.state.reader().paced_pieces(growing.clone(), 0);
+        let mut pieces = store.state.reader().throttled_chunks(growing.clone(), 0);
         let first = pieces.next().await.unwrap().unwrap();
         assert!(!growing.is_complete());
         if is_cut {

@@ -68,7 +68,7 @@ impl Workload<'_> {
             Step::Build => self.build(open).await,
             Step::Install => self.install(open).await,
             Step::Lag => self.lag(store).await,
-            Step::Shrink => self.shrink(open),
+            Step::Defragment => self.defragment(open),
         };
         if let Some(open) = store {
             open.log.settle().await;
@@ -172,7 +172,7 @@ impl Workload<'_> {
     }
 
     fn checkpoint(&mut self, store: &mut Store) -> Done {
-        let made = self.end(store.state.reader().save(), "a checkpoint")?;
+        let made = self.end(store.state.reader().checkpoint(), "a checkpoint")?;
         if !made {
             return Err(Stop::Broken("no checkpoint was made although the log is on disk".to_owned()));
         }
@@ -211,7 +211,7 @@ impl Workload<'_> {
             return Ok(());
         }
         if self.planted == Some(Planted::PurgePastTheState) {
-            store.progress.set_durable(Some(u64::MAX - 1));
+            store.watermarks.set_checkpointed(Some(u64::MAX - 1));
         }
         let to = self.rng.random_range(self.model.purged + 1..=most);
         self.purge_to(store, to).await
@@ -243,9 +243,9 @@ impl Workload<'_> {
     }
 
     /// The state is copied into a new file, durably.
-    fn shrink(&mut self, store: &mut Store) -> Done {
+    fn defragment(&mut self, store: &mut Store) -> Done {
         let state = store.state.on_disk();
-        self.end(state.shrink_within(&Space::endless(), 0), "a copy of the state")?;
+        self.end(state.defragment_within(&Space::unlimited(), 0), "a copy of the state")?;
         self.model.durable = self.model.applied;
         Ok(())
     }
@@ -305,7 +305,7 @@ impl Workload<'_> {
             self.apply_to(open, to).await?;
         }
         if self.planted == Some(Planted::CheckpointPastTheLog) {
-            open.progress.set_flushed(Some(u64::MAX - 1));
+            open.watermarks.set_flushed(Some(u64::MAX - 1));
         }
         match self.rng.random_range(0..4) {
             0 => self.disk.cut_power(),

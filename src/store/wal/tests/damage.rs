@@ -4,7 +4,7 @@ use std::fs;
 
 use super::*;
 use crate::corruption::what_to_do;
-use crate::wal::verify::LogSurvey;
+use crate::wal::verify::VerifiedLog;
 
 /// Twenty entries, each in a write of its own, in one segment.
 async fn filled() -> Dir {
@@ -46,7 +46,7 @@ fn refusal(dir: &Dir) -> String {
 
 /// What a check of the stopped log finds, a line for each.
 fn findings(dir: &Dir) -> String {
-    match LogSurvey::of(&dir.path()) {
+    match VerifiedLog::of(&dir.path()) {
         Ok(_) => String::new(),
         Err(damage) => damage.iter().map(|damage| format!("{damage}\n")).collect(),
     }
@@ -74,7 +74,7 @@ async fn a_flipped_bit_is_noticed_when_an_entry_is_read() {
     assert_eq!(reader.try_get_log_entries(0..7).await.unwrap().len(), 7);
     let error = reader.try_get_log_entries(0..12).await.unwrap_err().to_string();
     assert!(error.contains(&format!("1.segment, offset {at}, is corrupt")), "{error}");
-    assert!(log.alarm().get().unwrap().is_damage());
+    assert!(log.alarm().get().unwrap().is_corruption());
     assert!(reader.limited_get_log_entries(0, 12).await.is_err());
 }
 
@@ -146,9 +146,9 @@ async fn damage_of_a_file_that_is_not_used_yet_is_harmless_and_the_file_is_kept(
 #[tokio::test]
 async fn damage_of_a_purged_segment_is_harmless() {
     let dir = Dir::new();
-    let (mut log, progress) = dir.open();
+    let (mut log, watermarks) = dir.open();
     log.blocking_append((0..600).map(|index| entry(1, index, 300))).await.unwrap();
-    progress.set_durable(Some(599));
+    watermarks.set_checkpointed(Some(599));
     log.settle().await;
     log.purge(id(1, 598)).await.unwrap();
     log.settle().await;
@@ -276,9 +276,9 @@ async fn append_and_purge(log: &mut DiskLog) -> u64 {
 async fn a_disk_that_is_full_for_a_moment_leaves_a_log_that_opens() {
     for n in 1.. {
         let disk = simulated_disk();
-        let progress = Arc::new(Progress::default());
-        progress.set_durable(Some(u64::MAX - 1));
-        let mut log = open_simulated(&disk, progress);
+        let watermarks = Arc::new(Watermarks::default());
+        watermarks.set_checkpointed(Some(u64::MAX - 1));
+        let mut log = open_simulated(&disk, watermarks);
         disk.fail_as_full_at(n);
         let acknowledged = append_and_purge(&mut log).await;
         let came = !disk.is_fault_due();
@@ -331,8 +331,8 @@ async fn bytes_of_a_value_are_never_taken_for_records() {
     let mut next = 0;
     // The values fill the files, which are used again.
     for _ in 0..12 {
-        let (mut log, progress) = dir.open();
-        progress.set_durable(Some(u64::MAX - 1));
+        let (mut log, watermarks) = dir.open();
+        watermarks.set_checkpointed(Some(u64::MAX - 1));
         let value = Proposal(Bytes::copy_from_slice(&sectors[512..13_000]));
         let forged = (next..next + 4).map(|index| Entry::new_normal(id(1, index), value.clone()));
         log.blocking_append(forged).await.unwrap();

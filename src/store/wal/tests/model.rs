@@ -65,7 +65,7 @@ fn share(of: u64, part: u8) -> u64 {
     of * u64::from(part) / 256
 }
 
-async fn take(step: &Step, log: &mut DiskLog, progress: &Progress, model: &mut Model) {
+async fn take(step: &Step, log: &mut DiskLog, watermarks: &Watermarks, model: &mut Model) {
     match step {
         Step::Append(count) => {
             let more = entries(model.term, model.next()..model.next() + count);
@@ -84,7 +84,7 @@ async fn take(step: &Step, log: &mut DiskLog, progress: &Progress, model: &mut M
             let count = share((committed.index + 1).saturating_sub(model.first()), *part);
             let Some(last) = (model.first() + count).checked_sub(1).filter(|_| count > 0) else { return };
             let last = model.id(last).unwrap();
-            progress.set_durable(Some(last.index));
+            watermarks.set_checkpointed(Some(last.index));
             log.purge(last).await.unwrap();
             model.entries.drain(..usize::try_from(count).unwrap());
             model.purged = Some(last);
@@ -124,17 +124,17 @@ proptest! {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         runtime.block_on(async {
             let dir = Dir::new();
-            let (mut log, mut progress) = dir.open();
+            let (mut log, mut watermarks) = dir.open();
             let mut model = Model::default();
             for step in &steps {
                 if matches!(step, Step::Restart) {
                     drop(log);
-                    (log, progress) = dir.open();
+                    (log, watermarks) = dir.open();
                 } else {
-                    take(step, &mut log, &progress, &mut model).await;
+                    take(step, &mut log, &watermarks, &mut model).await;
                 }
                 check(&mut log, &model).await;
-                assert_eq!(progress.flushed(), model.next().checked_sub(1));
+                assert_eq!(watermarks.flushed(), model.next().checked_sub(1));
             }
         });
     }

@@ -15,7 +15,7 @@ use aspen_model::{Founders, SecretHash};
 use aspen_raft::guard::Guard;
 use aspen_raft::service::membership::{applicant, facts, markers, stored_admission};
 use aspen_store::disk::{Disk, METADATA_FILE};
-use aspen_store::history::{History, Position};
+use aspen_store::history::{LogLineage, Position};
 use aspen_store::metadata::roster::Roster;
 use aspen_store::metadata::{Metadata, MetadataError};
 use aspen_store::state::store;
@@ -200,10 +200,10 @@ impl Driver {
 
     /// What the intact files show to be committed. Only the state has a running hash.
     async fn last_committed(&self, corruption: Option<Corruption>) -> anyhow::Result<Option<Position>> {
-        let (log, progress) = (self.open_log()?, Arc::default());
-        let mut state = store::open_on(self.disk.clone(), dir(), self.machine.storage_options(), progress)?;
+        let (log, watermarks) = (self.open_log()?, Arc::default());
+        let mut state = store::open_on(self.disk.clone(), dir(), self.machine.storage_options(), watermarks)?;
         let (history, (applied, _)) =
-            (History::new(log.reader(), state.reader()), state.applied_state().await?);
+            (LogLineage::new(log.reader(), state.reader()), state.applied_state().await?);
         let committed =
             if corruption == Some(Corruption::Log) { applied } else { history.committed(applied) };
         Ok(match committed {

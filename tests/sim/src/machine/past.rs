@@ -11,7 +11,7 @@ use aspen_raft::guard::{Guard, GuardParts, OpenedStorage};
 use aspen_raft::service::Services;
 use aspen_store::disk::SimulatedDisk;
 use aspen_store::metadata::Metadata;
-use aspen_store::metadata::rollback::Reached;
+use aspen_store::metadata::rollback::DurablePosition;
 use aspen_store::types::LogId;
 
 use super::{DATA_DIR, End, Machine, empty_disk};
@@ -179,13 +179,13 @@ impl Machine {
     }
 
     /// A disk that only lost its power never looks as if it had been rolled back: members would shut the node out.
-    pub(super) fn check_progress(&self, found: &Reached) {
+    pub(super) fn check_progress(&self, found: &DurablePosition) {
         if !self.is_observed() || matches!(lock(&self.state).past, Past::RolledBack | Past::Outgrown) {
             return;
         }
         let said = lock(&self.state).reached;
         let acknowledged = self.site.network.acknowledged_by(self.id()).into_iter();
-        let acknowledged = acknowledged.map(|log_id| Reached { log: Some(log_id), vote: None });
+        let acknowledged = acknowledged.map(|log_id| DurablePosition { log: Some(log_id), vote: None });
         for before in acknowledged.chain([said]).filter(|before| found.lacks(before)) {
             let what = format!("node {} comes back with less than others know it to have had", self.id());
             let (expected, found) = (format!("{before:?}"), format!("{found:?}"));

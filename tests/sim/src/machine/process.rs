@@ -18,11 +18,11 @@ use aspen_raft::service::membership::reconciler::{self, Poll, Reconciler, Report
 use aspen_raft::service::replica::Replica;
 use aspen_raft::service::{ServiceParts, Services, compactor, timers};
 use aspen_store::StorageOptions;
-use aspen_store::disk::{Disk, METADATA_FILE, Room};
+use aspen_store::disk::{Capacity, Disk, METADATA_FILE};
 use aspen_store::disk_space::Space;
-use aspen_store::durability::watermarks::Progress;
+use aspen_store::durability::watermarks::Watermarks;
 use aspen_store::metadata::Metadata;
-use aspen_store::metadata::rollback::Reached;
+use aspen_store::metadata::rollback::DurablePosition;
 use aspen_store::state::disk_health::DiskHealth;
 use aspen_store::state::{StateReader, store};
 use aspen_store::types::StoredMembership;
@@ -115,10 +115,10 @@ impl Machine {
     ) -> anyhow::Result<Arc<Station>> {
         let (station, dir, Site { network, settings, .. }) =
             (self.connect(life, &metadata)?, Path::new(DATA_DIR), &self.site);
-        let (id, world, progress) = (station.id, &station.world, Arc::new(Progress::default()));
-        let mut log = DiskLog::open_on(disk.clone(), &dir.join(LOG_DIR), progress.clone())?;
-        let mut state = store::open_on(disk.clone(), dir, self.storage_options(), progress.clone())?;
-        let reached = Reached::found_in(&log, &mut state).await?;
+        let (id, world, watermarks) = (station.id, &station.world, Arc::new(Watermarks::default()));
+        let mut log = DiskLog::open_on(disk.clone(), &dir.join(LOG_DIR), watermarks.clone())?;
+        let mut state = store::open_on(disk.clone(), dir, self.storage_options(), watermarks.clone())?;
+        let reached = DurablePosition::found_in(&log, &mut state).await?;
         self.check_progress(&reached);
         let (reader, inbox) = (state.reader(), state.inbox());
         let found = found(&mut log, &reader).await?;
@@ -145,7 +145,7 @@ impl Machine {
             station.set_guard(guard);
         }
         let disk =
-            Arc::new(DiskHealth::new(Arc::new(self.space(&progress)?), progress.clone(), reader.clone()));
+            Arc::new(DiskHealth::new(Arc::new(self.space(&watermarks)?), watermarks.clone(), reader.clone()));
         let services = Services::start(ServiceParts {
             raft: raft.clone(),
             operations: Operations::on(raft.clone()),
@@ -184,7 +184,7 @@ impl Machine {
         });
         let (station, log) = (station.clone(), log_reader);
         let running =
-            Running { life, station, raft, cluster, services, reader, metadata, consensus, progress, log };
+            Running { life, station, raft, cluster, services, reader, metadata, consensus, watermarks, log };
         self.start_tasks(&running);
         Ok(lock(&self.state).running.insert(running).station.clone())
     }
@@ -208,16 +208,16 @@ impl Machine {
     }
 
     /// Only a disk that is small at the start is measured.
-    fn space(self: &Arc<Self>, progress: &Arc<Progress>) -> std::io::Result<Space> {
+    fn space(self: &Arc<Self>, watermarks: &Arc<Watermarks>) -> std::io::Result<Space> {
         if lock(&self.state).free_bytes.is_none() {
-            return Ok(Space::endless());
+            return Ok(Space::unlimited());
         }
         let (machine, total_bytes) = (Arc::downgrade(self), 1 << 40);
         let probe = move || {
             let free_bytes = machine.upgrade().and_then(|it| lock(&it.state).free_bytes);
-            Ok(Room { total_bytes, free_bytes: free_bytes.unwrap_or(total_bytes) })
+            Ok(Capacity { total_bytes, free_bytes: free_bytes.unwrap_or(total_bytes) })
         };
-        Space::watch(Box::new(probe), Some(RESERVE_BYTES), progress.clone())
+        Space::watch(Box::new(probe), Some(RESERVE_BYTES), watermarks.clone())
     }
 
     fn start_tasks(self: &Arc<Self>, Running { station, services, metadata, .. }: &Running) {

@@ -16,7 +16,7 @@ use aspen_membership::members::Members;
 use aspen_model::{NodeId, PublicKey};
 use aspen_raft::consensus::observe;
 use aspen_raft::guard::{Caller, Guard, LeaderCheck, Wire};
-use aspen_store::metadata::rollback::Reached;
+use aspen_store::metadata::rollback::DurablePosition;
 use aspen_store::testing::planted::{self, Bug};
 use aspen_store::types::{TypeConfig, Vote};
 use async_trait::async_trait;
@@ -92,7 +92,7 @@ impl Wire for Witnesses {
         self.network.station(self.own).is_some_and(|own| own.admitted(key).is_some())
     }
 
-    async fn tell(&self, member: NodeId, boot: u64, reached: Reached) -> Option<Reached> {
+    async fn tell(&self, member: NodeId, boot: u64, reached: DurablePosition) -> Option<DurablePosition> {
         let (way, limit, told) =
             ((self.own, member, Lane::Control), self.network.0.timeouts.rpc, (boot, reached));
         let answer = self.network.call(way, "reached", &told, limit, |handlers, (boot, reached)| {

@@ -54,7 +54,7 @@ impl Network {
         to.node().spawn(async move {
             answer.send(receive(&world, own, &handlers, header, arriving, idle).await).ok();
         });
-        let mut pieces = std::pin::pin!(snapshot.snapshot.pieces());
+        let mut pieces = std::pin::pin!(snapshot.snapshot.chunks());
         while let Some(piece) = pieces.next().await {
             let mut piece = piece.map_err(|error| format!("the snapshot cannot be read: {error}"))?;
             while !piece.is_empty() {

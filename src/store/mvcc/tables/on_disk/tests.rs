@@ -22,7 +22,7 @@ impl Twins {
     /// Sets rows of these lengths, or removes them for 0.
     fn set(&mut self, table: Table, rows: impl IntoIterator<Item = (u8, usize)>) {
         for (number, bytes) in rows {
-            let key = [number; encoding::Change::KEY_BYTES];
+            let key = [number; encoding::ChangeId::KEY_BYTES];
             let row: Vec<u8> = (0..=number.max(6)).cycle().take(bytes).collect();
             for tables in [&mut self.on_disk, &mut self.in_memory] {
                 match bytes {

@@ -21,14 +21,14 @@ use tempfile::TempDir;
 
 use crate::compression::encode_compressed;
 use crate::db::checksummed_file::BLOCK_BYTES;
-use crate::durability::watermarks::Progress;
+use crate::durability::watermarks::Watermarks;
 use crate::format::record;
 use crate::metadata::Metadata;
 use crate::mvcc::table::Table;
 use crate::snapshot::format;
 use crate::state::{StateMachine, store};
 use crate::types::{Entry, LogId, SnapshotMeta, TypeConfig, Vote};
-use crate::wal::verify::LogSurvey;
+use crate::wal::verify::VerifiedLog;
 use crate::wal::{DiskLog, LOG_DIR, claim_newer};
 use crate::{StorageError, StorageOptions};
 
@@ -143,19 +143,19 @@ impl Open {
     }
 
     fn opened_by(
-        open_state: impl FnOnce(&Path, StorageOptions, Arc<Progress>) -> Result<StateMachine, StorageError>,
+        open_state: impl FnOnce(&Path, StorageOptions, Arc<Watermarks>) -> Result<StateMachine, StorageError>,
         dir: &Path,
         cache_bytes: u64,
     ) -> Result<Self, Box<dyn std::error::Error>> {
         let metadata = Metadata::open(dir, None, KEY)?;
-        let progress = Arc::new(Progress::default());
+        let watermarks = Arc::new(Watermarks::default());
         let options = StorageOptions {
             cache_bytes,
             checkpoint_interval: Duration::from_secs(3_600),
             ..StorageOptions::default()
         };
-        let log = DiskLog::open(&dir.join(LOG_DIR), progress.clone())?;
-        let state = open_state(dir, options, progress)?;
+        let log = DiskLog::open(&dir.join(LOG_DIR), watermarks.clone())?;
+        let state = open_state(dir, options, watermarks)?;
         Ok(Self { metadata, log, state })
     }
 
@@ -178,7 +178,7 @@ impl Open {
         self.log.blocking_append(range.clone().map(entry)).await.unwrap();
         let entries = range.map(|index| Ok((entry(index), None)));
         self.state.apply(stream::iter(entries)).await.unwrap();
-        assert!(self.state.reader().save().unwrap());
+        assert!(self.state.reader().checkpoint().unwrap());
     }
 
     async fn fill(&mut self) {
@@ -331,7 +331,7 @@ impl Store {
                 let table = database.begin_read().unwrap().open_table(table).unwrap();
                 table.get(&b"key-3"[..]).unwrap().unwrap().value().to_vec()
             }
-            _ => record::seal(&KEY),
+            _ => record::encode_checksummed(&KEY),
         };
         let bytes = fs::read(&path).unwrap();
         // Older copies may lie about in free pages; the newest commit's is hit by hitting all.
@@ -348,7 +348,7 @@ impl Store {
         self.flip(path, at);
         let is_log = path.ends_with(LOG);
         let noticed = if is_log {
-            LogSurvey::of(path.parent().unwrap()).is_err()
+            VerifiedLog::of(path.parent().unwrap()).is_err()
         } else {
             crate::db::read_only::open(path).is_err()
         };
@@ -393,7 +393,11 @@ impl Store {
         let database = Database::open(self.dir().join("metadata.redb")).unwrap();
         let transaction = database.begin_write().unwrap();
         let table: TableDefinition<'_, &str, &[u8]> = TableDefinition::new("metadata");
-        transaction.open_table(table).unwrap().insert("format", record::seal(&format).as_slice()).unwrap();
+        transaction
+            .open_table(table)
+            .unwrap()
+            .insert("format", record::encode_checksummed(&format).as_slice())
+            .unwrap();
         transaction.commit().unwrap();
     }
 }

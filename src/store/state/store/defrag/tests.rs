@@ -17,9 +17,9 @@ use crate::apply::COMPACT_STEP_MAX_RECORDS;
 use crate::apply::tests::restore_steps;
 use crate::background::periodic::Trigger;
 use crate::batch::{BatchEntry, BatchPayload};
-use crate::corruption::{CorruptionAlarm, Place};
+use crate::corruption::{CorruptionAlarm, FaultLocation};
 use crate::disk::{Disk, RealDisk};
-use crate::durability::watermarks::Progress;
+use crate::durability::watermarks::Watermarks;
 use crate::mvcc::tables::{TableWriter, write_changes};
 use crate::state::store::{NEW_STATE_FILE, OpenStore, STATE_FILE, start_periodic};
 use crate::types::{LogId, TypeConfig};
@@ -29,7 +29,7 @@ const VALUE_BYTES: usize = 1_024;
 /// A store whose log is always on disk, and the index of its next entry.
 struct Store {
     state: Option<OpenStore>,
-    progress: Arc<Progress>,
+    watermarks: Arc<Watermarks>,
     next: u64,
     options: StorageOptions,
     dir: TempDir,
@@ -37,11 +37,11 @@ struct Store {
 
 impl Store {
     fn new() -> Self {
-        let progress = Arc::new(Progress::default());
-        progress.set_flushed(Some(u64::MAX - 1));
+        let watermarks = Arc::new(Watermarks::default());
+        watermarks.set_flushed(Some(u64::MAX - 1));
         let mut store = Self {
             state: None,
-            progress,
+            watermarks,
             next: 0,
             options: StorageOptions::default(),
             dir: tempfile::tempdir().unwrap(),
@@ -57,9 +57,10 @@ impl Store {
     fn open_checking(&mut self, whole_check_max_bytes: u64) {
         let checkpoint_interval = Duration::from_secs(3_600);
         let options = StorageOptions { checkpoint_interval, ..self.options };
-        let (disk, progress) = (Arc::new(RealDisk), self.progress.clone());
-        let state = OpenStore::open(disk, self.dir.path(), options, progress, whole_check_max_bytes).unwrap();
-        self.next = state.marks().applied_index().map_or(0, |index| index + 1);
+        let (disk, watermarks) = (Arc::new(RealDisk), self.watermarks.clone());
+        let state =
+            OpenStore::open(disk, self.dir.path(), options, watermarks, whole_check_max_bytes).unwrap();
+        self.next = state.summary().applied_index().map_or(0, |index| index + 1);
         self.state = Some(state);
     }
 
@@ -86,11 +87,11 @@ impl Store {
         }
         let span = KeyRange::span(name(kept), None);
         self.apply(vec![Request::delete(span)]);
-        let revision = self.state().marks().revision();
+        let revision = self.state().summary().revision();
         let steps = usize::try_from(keys).unwrap() / COMPACT_STEP_MAX_RECORDS * 2 + 1;
         let purges = std::iter::repeat_n(Request::new(HistoryPurge {}), steps);
         self.apply([Request::compact(revision)].into_iter().chain(purges).collect());
-        assert_eq!(self.state().marks().compacted(), revision);
+        assert_eq!(self.state().summary().compacted(), revision);
         assert!(self.state().checkpoint().unwrap());
     }
 
@@ -138,15 +139,17 @@ fn an_old_snapshot_neither_causes_nor_prevents_a_copy() {
     assert_eq!(store.state().store.rows_bytes_if_due().unwrap(), None, "the file is full");
 
     store.state().build_snapshot().unwrap();
-    store.state().store.shrink_if_due();
+    store.state().store.defragment_if_due();
     store.put_and_delete(1, 1);
-    store.state().store.shrink_if_due();
+    store.state().store.defragment_if_due();
     assert!(store.state().file_bytes().unwrap() < SHRINK_MIN_BYTES / 8);
 }
 
 /// A copy of the rows as they are now.
 fn begin_copy(store: &crate::state::store::Store) -> Copy<'_> {
-    let tables = store.save_to(|saving| saving.behind = Some(Behind::default())).unwrap();
+    let tables = store
+        .checkpoint_then(|checkpointer| checkpointer.backlog_file = Some(BacklogFile::default()))
+        .unwrap();
     let path = store.path.with_file_name(SHRUNK_STATE_FILE);
     let handle = create_database(&store.disk, &path, store.options, &store.alarm).unwrap();
     let copy = Copy { store, path, handle, caught_up: 0 };
@@ -180,11 +183,11 @@ fn a_backlog_without_space_ends_the_copy_and_not_the_checkpoint() {
     let mut store = Store::new();
     let inner = store.state().store.clone();
     let copy = begin_copy(&inner);
-    let probe = || Ok(disk::Room { total_bytes: 1 << 30, free_bytes: 0 });
+    let probe = || Ok(disk::Capacity { total_bytes: 1 << 30, free_bytes: 0 });
     inner.keep_within(Arc::new(Space::watch(Box::new(probe), None, Arc::default()).unwrap()));
     store.put(0..10);
     assert!(store.state().checkpoint().unwrap());
-    assert!(matches!(copy.replace(), Err(ShrinkError::Backlog(_))));
+    assert!(matches!(copy.replace(), Err(DefragError::Backlog(_))));
 }
 
 #[test]
@@ -193,12 +196,12 @@ fn writes_that_a_copy_has_stopped_resume_when_its_file_is_gone() {
     let free_mib = Arc::new(std::sync::atomic::AtomicU64::new(18));
     let asked = free_mib.clone();
     let probe =
-        move || Ok(disk::Room { total_bytes: 64 << 20, free_bytes: asked.load(Ordering::Relaxed) << 20 });
+        move || Ok(disk::Capacity { total_bytes: 64 << 20, free_bytes: asked.load(Ordering::Relaxed) << 20 });
     let space = Space::watch(Box::new(probe), None, Arc::default()).unwrap();
     ensure_fits(&space, 10 << 20).unwrap();
     let accepts_writes_with = |mib| {
         free_mib.store(mib, Ordering::Relaxed);
-        space.look().unwrap().fullness == crate::disk_space::Fullness::Roomy
+        space.measure().unwrap().fullness == crate::disk_space::Fullness::Ok
     };
     assert_eq!([8, 18].map(accepts_writes_with), [false, true]);
 }
@@ -208,9 +211,9 @@ fn the_space_of_deleted_keys_is_given_back_and_every_row_stays() {
     let mut store = Store::new();
     store.put_and_delete(8_000, 100);
     let before = store.state().dump();
-    let shrunk = store.state().store.shrink().unwrap();
-    assert!(shrunk.after_bytes * 4 < shrunk.before_bytes, "{shrunk:?}");
-    assert_eq!(RealDisk.allocated_bytes(&store.path(STATE_FILE)).unwrap(), shrunk.after_bytes);
+    let defragmented = store.state().store.defragment().unwrap();
+    assert!(defragmented.after_bytes * 4 < defragmented.before_bytes, "{defragmented:?}");
+    assert_eq!(RealDisk.allocated_bytes(&store.path(STATE_FILE)).unwrap(), defragmented.after_bytes);
     assert!(!store.path(SHRUNK_STATE_FILE).exists());
     assert_eq!(store.state().dump(), before);
 
@@ -237,15 +240,15 @@ fn reads_and_writes_go_on_while_the_state_is_copied() {
             while written < 20 || !done.load(Ordering::Relaxed) {
                 apply(state, first + written, vec![put(written % 5_000)]);
                 let (revision, _) = state.read(&RangeRequest::get(Bytes::from(name(1)))).unwrap().unwrap();
-                assert_eq!(revision, state.marks().revision());
+                assert_eq!(revision, state.summary().revision());
                 written += 1;
             }
             written
         });
-        let shrunk = state.store.shrink();
+        let defragmented = state.store.defragment();
         done.store(true, Ordering::Relaxed);
         let written = writer.join().unwrap();
-        shrunk.unwrap();
+        defragmented.unwrap();
         written
     });
     assert_eq!(began_read().1.kvs.len(), 3_000, "a read that had begun ends on the old file");
@@ -269,7 +272,7 @@ fn a_crash_before_the_exchange_leaves_the_old_file_and_after_it_the_new_one() {
     assert!(!store.path(SHRUNK_STATE_FILE).exists());
     assert_eq!(store.state().dump(), rows);
 
-    store.state().store.shrink().unwrap();
+    store.state().store.defragment().unwrap();
     store.put(0..10);
     store.state().cut_power();
     drop(store.state.take());
@@ -283,7 +286,9 @@ fn a_copy_is_given_up_when_the_state_is_replaced() {
     store.put(0..100);
     let (meta, data) = store.state().build_snapshot().unwrap();
     let inner = &store.state().store;
-    let tables = inner.save_to(|saving| saving.behind = Some(Behind::default())).unwrap();
+    let tables = inner
+        .checkpoint_then(|checkpointer| checkpointer.backlog_file = Some(BacklogFile::default()))
+        .unwrap();
     let path = store.path(SHRUNK_STATE_FILE);
     let copy = || Copy {
         store: inner,
@@ -294,9 +299,9 @@ fn a_copy_is_given_up_when_the_state_is_replaced() {
     };
     let replaced = copy();
     store.state().install_snapshot(&meta, &data).unwrap();
-    assert!(matches!(replaced.copy_rows(&tables), Err(ShrinkError::Superseded)));
-    assert!(matches!(replaced.replace(), Err(ShrinkError::Superseded)));
-    assert_eq!(store.state().marks().revision(), Revision(101));
+    assert!(matches!(replaced.copy_rows(&tables), Err(DefragError::Superseded)));
+    assert!(matches!(replaced.replace(), Err(DefragError::Superseded)));
+    assert_eq!(store.state().summary().revision(), Revision(101));
 }
 
 /// A store with a row that is not what was written.
@@ -317,15 +322,15 @@ fn damaged() -> Store {
 #[test]
 fn damage_is_not_copied_and_raises_the_alarm() {
     let store = damaged();
-    let error = store.state().store.shrink().unwrap_err();
-    assert!(matches!(error, ShrinkError::State(StateError::Checksum { .. })), "{error}");
+    let error = store.state().store.defragment().unwrap_err();
+    assert!(matches!(error, DefragError::State(StateError::Checksum { .. })), "{error}");
     assert!(!store.path(SHRUNK_STATE_FILE).exists());
-    assert_eq!(alarmed(&store), Place::row(Table::Keys, &name(3)));
+    assert_eq!(alarmed(&store), FaultLocation::row(Table::Keys, &name(3)));
 }
 
-fn alarmed(store: &Store) -> Place {
+fn alarmed(store: &Store) -> FaultLocation {
     let damage = store.state().alarm().get().expect("the alarm was raised");
-    assert!(damage.is_damage(), "{damage}");
+    assert!(damage.is_corruption(), "{damage}");
     damage.place.clone()
 }
 
@@ -338,7 +343,7 @@ fn damage_that_a_snapshot_or_a_backup_meets_raises_the_alarm() {
         ("the length of a snapshot", |state, _| state.measure_snapshot().is_err()),
         ("the length of a backup", |state, origin| state.measure_backup(origin.into()).is_err()),
         ("a backup", |state, origin| {
-            let (write, _pieces) = state.begin_backup(Arc::new(Space::endless()), origin.into()).unwrap();
+            let (write, _pieces) = state.begin_backup(Arc::new(Space::unlimited()), origin.into()).unwrap();
             write();
             true
         }),
@@ -346,7 +351,7 @@ fn damage_that_a_snapshot_or_a_backup_meets_raises_the_alarm() {
     for (what, work) in works {
         let store = damaged();
         assert!(work(store.state(), origin), "{what}");
-        assert_eq!(alarmed(&store), Place::row(Table::Keys, &name(3)), "{what}");
+        assert_eq!(alarmed(&store), FaultLocation::row(Table::Keys, &name(3)), "{what}");
     }
 }
 
@@ -356,7 +361,7 @@ fn a_table_that_has_not_the_rows_that_it_says_raises_the_alarm() {
     let rows = StateError::Rows { table: Table::Keys, expected: 10, found: 9 };
     let error = store.state().store.raise_alarm_for_copy(rows.into());
     assert!(error.to_string().contains("has 9 rows, expected 10"), "{error}");
-    assert_eq!(alarmed(&store), Place::File);
+    assert_eq!(alarmed(&store), FaultLocation::File);
 }
 
 #[test]
