@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use aspen_model::NodeId;
 use aspen_raft::backend::ClusterController;
-use aspen_raft::service::Services;
+use aspen_service::Services;
 use aspen_store::disk::{RealDisk, replace_public_file};
 use futures::future::BoxFuture;
 

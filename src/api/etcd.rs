@@ -38,7 +38,7 @@ use aspen_model::messages::etcdserverpb::{
     LeaseTimeToLiveResponse, RangeStreamResponse, ResponseHeader, WatchResponse,
 };
 use aspen_model::{DeleteRangeResponse, KvError, PutResponse, RangeResponse, Revision, TxnResponse};
-use aspen_raft::service::Services;
+use aspen_service::Services;
 use futures::TryFutureExt;
 use tokio::time::Instant;
 

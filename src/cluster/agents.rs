@@ -15,10 +15,10 @@ use aspen_model::{
 };
 use aspen_raft::backend::{ClusterController, NodeAgents};
 use aspen_raft::clock_offset::ClockOffset;
-use aspen_raft::doctor;
-use aspen_raft::service::membership::reconciler::{Poll, Report};
-use aspen_raft::service::replica::Replica;
-use aspen_raft::service::reports::{Answer, CLOCKS_WAIT_MS, Call};
+use aspen_service::doctor;
+use aspen_service::members::reconciler::{Poll, Report};
+use aspen_service::replica::Replica;
+use aspen_service::replica::reports::{Answer, CLOCKS_WAIT_MS, Call};
 use async_trait::async_trait;
 use futures::StreamExt;
 use futures::future::{BoxFuture, join_all};

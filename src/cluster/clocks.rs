@@ -6,7 +6,7 @@
 use std::ops::RangeInclusive;
 
 use aspen_model::{ClusterStatus, NodeId, Role};
-use aspen_raft::service::reports::Reports;
+use aspen_service::replica::reports::Reports;
 
 /// Difference from the median that is not corrected. A reading is late by the time that its report travels.
 const TOLERANCE_MS: u64 = 1_000;

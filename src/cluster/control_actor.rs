@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 use aspen_model::json::{TopForm, TopReplyForm};
 use aspen_model::{AgentError, AgentRequest, ClusterError, ClusterStatus, KvError, NodeId, TicketId};
 use aspen_raft::forward::{ForwardError, ForwardRequest};
-use aspen_raft::service::chain_progress::ChainReport;
+use aspen_service::replica::chain_progress::ChainReport;
 use async_trait::async_trait;
 use bytesize::ByteSize;
 use futures::FutureExt;

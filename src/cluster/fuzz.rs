@@ -3,7 +3,7 @@
 use aspen_model::json::{TopForm, TopReplyForm};
 use aspen_model::{AgentError, AgentRequest, ClusterError, NodeId};
 use aspen_raft::forward::ForwardRequest;
-use aspen_raft::service::chain_progress::ChainReport;
+use aspen_service::replica::chain_progress::ChainReport;
 use aspen_store::fuzz::Seeds;
 use ractor::BytesConvertable;
 use serde::Serialize;

@@ -9,8 +9,8 @@ use aspen_model::json::{TopForm, TopReplyForm};
 use aspen_model::{AgentReply, AgentRequest, ClusterError, ClusterStatus, limits};
 use aspen_raft::backend::ClusterController;
 use aspen_raft::forward::{ForwardHandler, ForwardRequest};
-use aspen_raft::service::chain_progress::ChainReport;
-use aspen_raft::service::reports::POLLER_TIMEOUT_MS;
+use aspen_service::replica::chain_progress::ChainReport;
+use aspen_service::replica::reports::POLLER_TIMEOUT_MS;
 use async_trait::async_trait;
 
 use super::agent::Agent;

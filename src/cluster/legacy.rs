@@ -13,7 +13,7 @@ use aspen_model::{
     AgentError, AgentRequest, ClusterError, ClusterVersion, JoinCall, KvError, NodeId, limits,
 };
 use aspen_raft::forward::{ForwardError, ForwardHandler, ForwardRequest, Forwarder};
-use aspen_raft::service::forwarded::ForwardedRequests;
+use aspen_service::forwarded::ForwardedRequests;
 use async_trait::async_trait;
 use bytesize::ByteSize;
 use iroh::endpoint::{Connection, ReadToEndError, RecvStream, SendStream};

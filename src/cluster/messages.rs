@@ -6,7 +6,7 @@
 use aspen_model::json::{TopForm, TopReplyForm};
 use aspen_model::{AgentError, AgentReply, AgentRequest, ClusterError, ClusterStatus, NodeId};
 use aspen_raft::forward::{ForwardReply, ForwardRequest};
-use aspen_raft::service::chain_progress::ChainReport;
+use aspen_service::replica::chain_progress::ChainReport;
 use ractor::{BytesConvertable, RpcReplyPort};
 use ractor_cluster::RactorClusterMessage;
 use serde::de::DeserializeOwned;

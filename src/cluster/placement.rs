@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 use aspen_model::NodeId;
 use aspen_raft::RaftHandle;
 use aspen_raft::consensus::observe;
-use aspen_raft::service::Services;
+use aspen_service::Services;
 use futures::future::BoxFuture;
 
 use self::policy::{Policy, Poll};

@@ -3,7 +3,7 @@
 use aspen_model::clock::now_ms;
 use aspen_model::{NodeReport, NodeVitals, PathType, Peer, PeerPath};
 use aspen_raft::backend::ClusterController;
-use aspen_raft::doctor;
+use aspen_service::doctor;
 
 use super::agent::Agent;
 use aspen_transport::{Dialer, PeerConnection};

@@ -11,7 +11,7 @@ use std::time::Duration;
 use aspen_model::json::{TopForm, TopReplyForm};
 use aspen_model::{AgentError, AgentReply, AgentRequest, ClusterError, ClusterStatus, Election, NodeId};
 use aspen_raft::forward::{ForwardError, ForwardReply, ForwardRequest};
-use aspen_raft::service::chain_progress::ChainReport;
+use aspen_service::replica::chain_progress::ChainReport;
 use async_trait::async_trait;
 use iroh::endpoint::{PortmapperConfig, presets};
 use iroh::{Endpoint, EndpointAddr, RelayMode};

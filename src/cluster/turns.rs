@@ -15,7 +15,7 @@ use std::time::Duration;
 use aspen_model::clock::now_ms;
 use aspen_model::{NodeState, RestartTurn, Role};
 use aspen_raft::backend::{ClusterController, NodeAgents};
-use aspen_raft::service::own_findings::{OwnFindings, RELOAD_REFUSED};
+use aspen_service::replica::own_findings::{OwnFindings, RELOAD_REFUSED};
 use futures::future::BoxFuture;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};

@@ -16,7 +16,7 @@ use aspen_model::{
     Staleness, TxnRequest, TxnResponse, WriteReply, limits,
 };
 use aspen_raft::backend::{BackupStream, KeyValueStore};
-use aspen_raft::service::reply_memory::ReplyMemory;
+use aspen_service::read::reply_memory::ReplyMemory;
 use async_trait::async_trait;
 use prost::Message;
 use tokio::time::Instant;

@@ -3,7 +3,7 @@
 mod initial_cluster;
 
 use aspen_model::{ClusterVersion, Declaration, Listed, Peer, PublicKey, RollbackTerms};
-use aspen_raft::service::replica::Replica;
+use aspen_service::replica::Replica;
 use aspen_store::metadata::Metadata;
 
 pub(crate) use self::initial_cluster::InitialCluster;

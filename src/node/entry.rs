@@ -16,7 +16,7 @@ use aspen_membership::entry::{
     self, Action, Entry, Event, Failure, Level, Marker, Record, Secret, Settings, State, Ticket,
 };
 use aspen_model::{ClusterId, PublicKey};
-use aspen_raft::service::membership::{facts, markers, stored_admission};
+use aspen_service::members::{facts, markers, stored_admission};
 use aspen_store::disk::{Disk, RealDisk};
 use aspen_store::metadata::Metadata;
 use aspen_transport::address_book::host_names::HostName;

@@ -43,7 +43,7 @@ use aspen_model::{RestartTurn, limits};
 use aspen_raft::RaftHandle;
 use aspen_raft::backend::ClusterController;
 use aspen_raft::consensus::start::RaftStartError;
-use aspen_raft::service::membership::RaftCluster;
+use aspen_service::members::RaftCluster;
 use aspen_store::disk::METADATA_FILE;
 use aspen_store::integrity::scrub::Scrubber;
 use aspen_store::metadata::Metadata;

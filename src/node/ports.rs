@@ -6,7 +6,7 @@ use aspen_access::tunneled::Tunneled;
 use aspen_api::ApiState;
 use aspen_cluster::connections::Connections;
 use aspen_cluster::legacy::Forwarded;
-use aspen_raft::service::membership::name_ticket::NameTickets;
+use aspen_service::members::name_ticket::NameTickets;
 use aspen_transport::bootstrap::static_cluster::StaticBootstrap;
 use aspen_transport::handlers::Handlers;
 use aspen_transport::relay::RelayServer;

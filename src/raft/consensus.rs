@@ -2,15 +2,15 @@
 
 pub mod apply_from_log;
 mod ballots;
-pub(crate) mod carried_view;
-pub(crate) mod catching_up;
-pub(crate) mod check_quorum;
-pub(crate) mod commit_notify;
+pub mod carried_view;
+pub mod catching_up;
+pub mod check_quorum;
+pub mod commit_notify;
 pub mod disk_reports;
-pub(crate) mod elections;
+pub mod elections;
 pub mod follower_commit;
 mod follower_replies;
-pub(crate) mod gate;
+pub mod gate;
 mod heartbeat_gaps;
 pub mod inbound;
 pub mod membership;

@@ -3,6 +3,8 @@
 //! The service sends the requests of reads, writes and leases through [`Forwarder`], and control calls through
 //! [`ControlPlane`]. It serves both as a [`ForwardHandler`].
 
+pub mod read_messages;
+
 use aspen_membership::application::{ApplyCall, Decision};
 use aspen_model::json::FinalizedForm;
 use aspen_model::{
@@ -14,7 +16,7 @@ use aspen_store::types::{LogId, Proposal, Vote};
 use async_trait::async_trait;
 use serde::{Deserialize, Serialize};
 
-use crate::leader_read::{LeaderRead, LeaderReadReply};
+use self::read_messages::{LeaderRead, LeaderReadReply};
 
 /// Longest write that counts as small, which covers locks, leader records and most objects of Kubernetes. Small writes
 /// do not wait behind larger ones on their way to the leader.

@@ -342,12 +342,12 @@ impl Guard {
     }
 
     /// Stores whether the members reject this node as a removed one.
-    pub(crate) async fn note_removed(&self, is_removed: bool) {
+    pub async fn note_removed(&self, is_removed: bool) {
         self.step(Event::Removed(is_removed)).await;
     }
 
     /// Whether the members rejected this node as removed before this process started, and no hello has succeeded since.
-    pub(crate) fn was_removed(&self) -> bool {
+    pub fn was_removed(&self) -> bool {
         self.hellos.load(Ordering::Acquire) == 0 && self.lock().proofs().is_removed
     }
 

@@ -16,9 +16,9 @@ use aspen_model::{
     ClusterError, ClusterVersion, KeyRange, KvError, LeaderHint, NodeId, NodeInfo, Peer, PublicKey,
     RangeRequest, Reply, Request, TicketId,
 };
+use aspen_raft::forward::read_messages::LeaderRead;
 use aspen_raft::forward::{ForwardReply, ForwardRequest};
 use aspen_raft::fuzz as requests;
-use aspen_raft::leader_read::LeaderRead;
 use aspen_store::fuzz::{self, Seeds, a_cluster, comes_back, decoded, log_id, put};
 use aspen_store::metadata::rollback::{DurablePosition, Process};
 use aspen_store::metadata::vouchers::Voucher;

@@ -9,8 +9,8 @@ use std::sync::Arc;
 
 use aspen_model::{KvError, MembershipChange, NodeId, Peer, RangeRequest, Request};
 use aspen_raft::backend::KeyValueStore;
-use aspen_raft::service::Services;
-use aspen_raft::service::membership::RaftCluster;
+use aspen_service::Services;
+use aspen_service::members::RaftCluster;
 use aspen_store::metadata::Metadata;
 use bytes::Bytes;
 

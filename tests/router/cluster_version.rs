@@ -6,7 +6,7 @@ use std::sync::Arc;
 use aspen_model::{Admission, Admitted, ClusterVersion, NodeId, Peer, Request};
 use aspen_raft::backend::ClusterController;
 use aspen_raft::consensus::observe::Metrics;
-use aspen_raft::service::membership::{RaftCluster, reconciler};
+use aspen_service::members::{RaftCluster, reconciler};
 use aspen_store::metadata::Metadata;
 use aspen_store::mvcc::encoding::encode_request;
 use tokio_util::task::AbortOnDropHandle;

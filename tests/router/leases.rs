@@ -5,7 +5,7 @@ use std::time::Duration;
 use aspen_model::reply::Outcome;
 use aspen_model::{LeaseGrantRequest, LeaseRevocation, LeaseRevokeRequest, PutRequest, Request, limits};
 use aspen_raft::backend::KeyValueStore;
-use aspen_raft::service::Services;
+use aspen_service::Services;
 use aspen_store::apply::lease_clock::IdleLeases;
 use futures::future::try_join_all;
 use tokio_util::task::AbortOnDropHandle;

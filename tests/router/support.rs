@@ -31,7 +31,7 @@ use aspen_raft::consensus::read_quorum::ReadQuorum;
 use aspen_raft::consensus::start::RaftSettings;
 use aspen_raft::consensus::timings::RaftTimings;
 use aspen_raft::forward::ForwardHandler;
-use aspen_raft::service::Services;
+use aspen_service::Services;
 use aspen_store::snapshot::{SnapshotData, SnapshotInbox};
 use aspen_store::state::StateReader;
 use aspen_store::types::{Entry, LogId, TypeConfig};

@@ -4,8 +4,8 @@
 //! function that a rule knows decides: what a library does on its own account is the library's, and what it
 //! calls of ours is ours.
 
-use std::collections::BTreeMap;
-use std::io::BufRead;
+use std::collections::{BTreeMap};
+use std::io::{BufRead};
 
 /// A part of a node, as the table calls it.
 pub type Component = &'static str;
@@ -36,7 +36,7 @@ const RULES: [(&str, Component); 30] = [
     ("aspen_transport", "network: frames"),
     ("openraft", "raft"),
     ("aspen_store::wal", LOG),
-    ("aspen_raft::service", "service"),
+    ("aspen_service", "service"),
     ("aspen_raft", "raft"),
     ("aspen_model::json", "HTTP: JSON"),
     ("serde_json", "HTTP: JSON"),

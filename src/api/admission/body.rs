@@ -12,7 +12,7 @@ use std::time::Duration;
 use aspen_client::text;
 use aspen_model::KvError;
 use aspen_model::limits::{self, RequestLimits};
-use aspen_raft::service::reply_memory::FEW_OPERATIONS_MAX_COUNT;
+use aspen_service::read::reply_memory::FEW_OPERATIONS_MAX_COUNT;
 use axum::body::{Body, Bytes, HttpBody};
 use axum::extract::{FromRequest, MatchedPath, Request};
 use axum::http::{HeaderMap, Version, header};

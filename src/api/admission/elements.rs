@@ -10,7 +10,7 @@ use std::sync::LazyLock;
 
 use aspen_model::messages::DESCRIPTORS;
 use aspen_model::{KvError, limits};
-use aspen_raft::service::reply_memory::{OPERATION_BYTES, UNCOUNTED_OPERATIONS_MAX_COUNT};
+use aspen_service::read::reply_memory::{OPERATION_BYTES, UNCOUNTED_OPERATIONS_MAX_COUNT};
 use aspen_store::memory::fair_queue::Permit;
 use prost::encoding::{WireType, decode_key, decode_varint};
 use prost_reflect::{DescriptorPool, MessageDescriptor};

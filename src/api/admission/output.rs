@@ -1,6 +1,6 @@
 //! Ties a reply to its reserved memory, which is the last thing that a request may wait for.
 //!
-//! The service reserves that memory while it reads ([`ReplyMemory`](aspen_raft::service::reply_memory::ReplyMemory)). A handler puts the
+//! The service reserves that memory while it reads ([`ReplyMemory`](aspen_service::read::reply_memory::ReplyMemory)). A handler puts the
 //! [`ReplyShare`] among the extensions of its response, and [`sending`](super::sending) holds it until the reply is sent.
 
 use aspen_model::{KvError, ReplyShare};

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use aspen_model::KvError;
 use aspen_model::auth_change::Change;
 use aspen_model::json::ClientForm;
-use aspen_raft::service::Services;
+use aspen_service::Services;
 use axum::extract::FromRequestParts;
 use axum::http::request::Parts;
 

@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use aspen_model::{AuthError, KeyRange, KvError, NodeReport};
-use aspen_raft::service::Services;
+use aspen_service::Services;
 use futures::FutureExt;
 
 use super::authenticate::{Caller, Credentials, Who};

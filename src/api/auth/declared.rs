@@ -21,7 +21,7 @@ use aspen_model::request::Op;
 use aspen_model::{
     AuthChange, AuthEnabling, ClusterVersion, Finding, KvError, NodeId, Request, Severity, UsersReport,
 };
-use aspen_raft::service::{Services, audit};
+use aspen_service::{Services, audit};
 use aspen_store::mvcc::error::StateError;
 use aspen_store::runtime;
 use aspen_store::state::StateReader;

@@ -6,7 +6,7 @@ use aspen_model::{
     RangeResponse, Reply, Request, ResponseHeader, TxnRequest, request,
 };
 use aspen_raft::backend::KeyValueStore;
-use aspen_raft::service::answer::Answer;
+use aspen_service::read::answer::Answer;
 use aspen_store::mvcc::tight::Tight;
 use tonic::Status;
 

@@ -12,7 +12,7 @@ use std::io::Write;
 use aspen_model::messages::etcdserverpb::RangeStreamResponse;
 use aspen_model::response_op::Response;
 use aspen_model::{KeyValue, KvError, RangeResponse, ReplyShare, TxnResponse};
-use aspen_raft::service::answer::{Answer, Keys};
+use aspen_service::read::answer::{Answer, Keys};
 use aspen_store::runtime;
 use aspen_store::state::query;
 use bytes::Bytes;

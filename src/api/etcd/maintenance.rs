@@ -12,7 +12,7 @@ use aspen_model::{
     ClusterError, DiskState, KeyRange, KvError, NodeId, NodeState, RangeRequest, Revision, Role, next_key,
 };
 use aspen_raft::backend::KeyValueStore;
-use aspen_raft::service::disk::defragment::DefragmentError;
+use aspen_service::maintenance::disk::defragment::DefragmentError;
 use aspen_store::state::store::DefragError;
 use prost::Message;
 use tonic::{Code, Status};

@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use aspen_model::{KvError, ReplyShare, response_op};
-use aspen_raft::service::answer::Answer;
+use aspen_service::read::answer::Answer;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt, TryStreamExt};

@@ -5,7 +5,7 @@ use aspen_model::{
     PublicKey, Role, Severity,
 };
 use aspen_raft::clock_offset::ClockOffset;
-use aspen_raft::doctor::diagnose;
+use aspen_service::doctor::diagnose;
 
 use crate::test_reports::{healthy, report, vitals};
 

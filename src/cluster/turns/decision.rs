@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use aspen_model::{NodeId, NodeReport, NodeState, NodeView, RestartTurn};
-use aspen_raft::service::own_findings::RELOAD_REFUSED;
+use aspen_service::replica::own_findings::RELOAD_REFUSED;
 
 /// Time for a voter to restart and catch up. After it, the voter is awaited only if the quorum needs it and it has
 /// answered during this wait.

@@ -7,8 +7,8 @@ use aspen_model::limits::{
 };
 use aspen_raft::consensus::snapshot_policy::SNAPSHOT_EVERY_BYTES;
 use aspen_raft::consensus::start::{REPLICATION_LAG_MAX_ENTRIES, SNAPSHOT_EVERY_ENTRIES};
-use aspen_raft::service::compactor::HISTORY_MIN_AGE_S;
-use aspen_raft::service::disk::abandoned_restore::RESTORE_IDLE_TIMEOUT_S;
+use aspen_service::maintenance::compactor::HISTORY_MIN_AGE_S;
+use aspen_service::maintenance::disk::abandoned_restore::RESTORE_IDLE_TIMEOUT_S;
 use aspen_store::CHECKPOINT_INTERVAL_MS;
 
 use super::key::{DAY_S, Default, GIB, KIB, Key, Kind, MIB, TIB};

@@ -1,6 +1,6 @@
 //! Settings that are valid, but are unlikely to do what was meant. Releases have accepted them, so they are never refused.
 
-use aspen_raft::service::compactor::HISTORY_MIN_AGE_S;
+use aspen_service::maintenance::compactor::HISTORY_MIN_AGE_S;
 
 use super::{Config, home, secret_file};
 

@@ -13,9 +13,7 @@ use std::collections::BTreeSet;
 
 use tracing::level_filters::LevelFilter;
 
-/// Today's path of a module, and its other paths in the releases. Release cd91eba has today's paths. Submodules follow their
-/// parent unless they have a row. When a module moves, change its first column and add the former path to the second, or
-/// add a row with all of its released paths.
+/// The path of a module in release cd91eba, and its other paths in earlier releases. Submodules follow their parent unless they have a row.
 const MODULES: &[(&str, &[&str])] = &[
     ("aspen_access", &["aspen_node::access"]),
     ("aspen_access::open_files", &["aspen::node::open_files", "aspen_node::open_files"]),
@@ -156,6 +154,18 @@ const MODULES: &[(&str, &[&str])] = &[
     ("aspen_transport::wire::mux", &["aspen::transport::numbered", "aspen_node::transport::numbered"]),
 ];
 
+/// Today's path of a module that logs, and its path in release cd91eba. When such a module moves, change its first column or add a row.
+const MOVED_MODULES: Modules<'static> = &[
+    ("aspen_service", &["aspen_raft::service"]),
+    ("aspen_service::actor", &["aspen_raft::actor"]),
+    ("aspen_service::leader::lease_keeper", &["aspen_raft::service::lease_keeper"]),
+    ("aspen_service::leader::reconfiguration", &["aspen_raft::service::reconfiguration"]),
+    ("aspen_service::leader::transfer", &["aspen_raft::service::leader_transfer"]),
+    ("aspen_service::maintenance::compactor", &["aspen_raft::service::compactor"]),
+    ("aspen_service::maintenance::disk", &["aspen_raft::service::disk"]),
+    ("aspen_service::members", &["aspen_raft::service::membership"]),
+];
+
 type Modules<'a> = &'a [(&'a str, &'a [&'a str])];
 
 /// One directive of a filter. A bare level has the empty target.
@@ -177,7 +187,7 @@ impl<'a> Directive<'a> {
 
 /// Appends the directives that make a filter mean with today's targets what it meant with earlier ones.
 pub(super) fn translate(filter: &str) -> String {
-    translate_by(MODULES, filter)
+    translate_by(MOVED_MODULES, &translate_by(MODULES, filter))
 }
 
 fn translate_by(modules: Modules<'_>, filter: &str) -> String {
@@ -278,6 +288,25 @@ mod tests {
             ("aspen::api=error,aspen_api::tls=debug", "aspen_api::tls", Some(Level::DEBUG)),
         ] {
             assert_eq!(level(filter, target), expected, "{target} under {filter}");
+        }
+    }
+
+    #[test]
+    fn a_filter_follows_a_module_through_several_moves() {
+        for (filter, target, is_selected) in [
+            ("warn,aspen::kv::service::history=debug", "aspen_service::maintenance::compactor", true),
+            ("warn,aspen::kv::service::history=debug", "aspen_service::members", false),
+            ("warn,aspen_raft=debug", "aspen_service::leader::transfer", true),
+            ("warn,aspen_raft::service=debug", "aspen_service::actor", false),
+            (
+                "aspen_raft=debug,aspen_raft::service::disk=off",
+                "aspen_service::maintenance::disk::monitor",
+                false,
+            ),
+            ("aspen_service=debug,aspen_raft=warn", "aspen_service::members", true),
+        ] {
+            let targets: Targets = translate(filter).parse().unwrap();
+            assert_eq!(targets.would_enable(target, &Level::DEBUG), is_selected, "{target} under {filter}");
         }
     }
 

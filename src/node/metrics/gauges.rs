@@ -8,7 +8,7 @@ use aspen_model::{ClusterStatus, ClusterVersion, NodeState, Role};
 use aspen_raft::RaftHandle;
 use aspen_raft::backend::NodeAgents;
 use aspen_raft::consensus::observe;
-use aspen_raft::service::audit::AuditLog;
+use aspen_service::audit::AuditLog;
 use aspen_store::state::StateReader;
 
 /// Pause between two runs of [`publish`], well below the usual scrape intervals.

@@ -17,7 +17,7 @@ use aspen_membership::entry::STATE_LABEL;
 use aspen_model::{ClusterStatus, NodeState};
 use aspen_raft::RaftHandle;
 use aspen_raft::backend::ClusterController;
-use aspen_raft::service::membership::bootstrap_status::BootstrapStatus;
+use aspen_service::members::bootstrap_status::BootstrapStatus;
 use sd_notify::NotifyState;
 use tokio::time::{Instant, MissedTickBehavior};
 

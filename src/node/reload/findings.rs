@@ -2,7 +2,7 @@
 
 use aspen_access::declared::Declared;
 use aspen_model::{Finding, Severity};
-use aspen_raft::service::own_findings::RELOAD_REFUSED;
+use aspen_service::replica::own_findings::RELOAD_REFUSED;
 
 /// Skipped users that are reported. Each report of the node carries their findings.
 const SKIPPED_USERS_MAX_COUNT: usize = 16;

@@ -5,13 +5,12 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
 
-use aspen_access::listener;
 use aspen_access::unix_socket::SocketFile;
-use aspen_access::{AccessList, Configured};
+use aspen_access::{AccessList, Configured, listener};
 use aspen_api::{ClientListener, Tls, TlsPaths};
 use aspen_client::token::HttpToken;
 use aspen_model::Founders;
-use aspen_raft::service::membership::stored_admission;
+use aspen_service::members::stored_admission;
 use aspen_store::disk::{METADATA_FILE, RealDisk};
 use aspen_store::memory::MemorySizes;
 use aspen_store::metadata::Metadata;

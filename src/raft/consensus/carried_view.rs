@@ -14,7 +14,7 @@ use aspen_store::types::Vote;
 
 /// What a leader knew at one moment.
 #[derive(Debug)]
-pub(crate) struct OwnView {
+pub struct OwnView {
     pub vote: Vote,
     pub taken_at: Instant,
     /// When a majority last confirmed the leader.

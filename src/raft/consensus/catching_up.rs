@@ -51,7 +51,7 @@ impl CatchingUp {
 }
 
 /// Whether a member that runs lacks entries that this leader has purged.
-pub(crate) fn awaits_snapshot(metrics: &Metrics) -> bool {
+pub fn awaits_snapshot(metrics: &Metrics) -> bool {
     let purged = metrics.purged.map(|last| last.index);
     let runs = |id| observe::has_answered_within(metrics, id, Duration::from_millis(OUTAGE_MAX_MS));
     metrics.replication.iter().flatten().any(|(id, _)| matched_index(metrics, *id) < purged && runs(*id))

@@ -15,28 +15,28 @@ use tokio::sync::Notify;
 
 /// How long a commit notification is held back. It is sent sooner if a reader on a follower waits for the
 /// commit.
-pub(crate) const NOTIFICATION_DELAY: Duration = Duration::from_millis(1);
+pub const NOTIFICATION_DELAY: Duration = Duration::from_millis(1);
 
 /// Releases the commit notifications that are held back.
 #[derive(Debug, Default)]
-pub(crate) struct CommitNotify {
+pub struct CommitNotify {
     release: Notify,
     has_readers: AtomicBool,
 }
 
 impl CommitNotify {
     /// Sends the held notifications at once.
-    pub(crate) fn send(&self) {
+    pub fn send(&self) {
         self.release.notify_waiters();
     }
 
     /// Notes that a client or a watch on a follower waits for the next commit.
-    pub(crate) fn expect_reader(&self) {
+    pub fn expect_reader(&self) {
         self.has_readers.store(true, Ordering::Relaxed);
     }
 
     /// Sends the held notifications if `expect_reader` was called since the last call.
-    pub(crate) fn send_to_readers(&self) {
+    pub fn send_to_readers(&self) {
         if self.has_readers.swap(false, Ordering::Relaxed) {
             self.send();
         }

@@ -19,7 +19,7 @@ use super::membership::matched_index;
 use super::observe::{self, Metrics};
 
 /// Pause between two reports to the leader from a node whose disk is full or slow.
-pub(crate) const DISK_REPORT_INTERVAL_MS: u64 = 1_000;
+pub const DISK_REPORT_INTERVAL_MS: u64 = 1_000;
 
 /// Time for which a report counts. A few reports may be lost.
 const DISK_REPORT_VALID_MS: u64 = 4_000;

@@ -30,7 +30,7 @@ const NO_CANDIDATE: NodeId = NodeId(0);
 
 /// This node's part in the current election or transfer.
 #[derive(Debug, Default)]
-pub(crate) struct Elections(Mutex<State>);
+pub struct Elections(Mutex<State>);
 
 #[derive(Debug, Default)]
 struct State {
@@ -85,7 +85,7 @@ impl Elections {
 
     /// Logs why this node is not elected, if it has tried for a while. `last_heard` is the time since the
     /// last message from a leader.
-    pub(crate) fn log_failures(&self, timings: &RaftTimings, last_heard: Option<Duration>) {
+    pub fn log_failures(&self, timings: &RaftTimings, last_heard: Option<Duration>) {
         if self.is_in_progress() || self.lock().is_saving {
             return;
         }
@@ -115,7 +115,7 @@ impl Elections {
     ///
     /// openraft would end the transfer by a campaign of this node, after one election timeout. That is too early for a target
     /// with a slow disk, and never happens if this node must not campaign, for example because its disk is full.
-    pub(crate) async fn end_failed_transfer(&self, raft: &RaftHandle, timings: &RaftTimings) {
+    pub async fn end_failed_transfer(&self, raft: &RaftHandle, timings: &RaftTimings) {
         #[cfg(madsim)]
         if planted::has(Bug::TransferNeverEnds) {
             return;

@@ -39,7 +39,7 @@ pub struct Announced {
 }
 
 /// Counts a write towards the backlog until it is dropped.
-pub(crate) struct InBacklog<'a>(&'a Announced, usize);
+pub struct InBacklog<'a>(&'a Announced, usize);
 
 impl Drop for InBacklog<'_> {
     fn drop(&mut self) {
@@ -53,20 +53,20 @@ impl Announced {
         self.lock().filter(|announced| announced.leader_id == *leader).map(|announced| announced.index)
     }
 
-    pub(crate) fn propose(&self, bytes: usize) -> InBacklog<'_> {
+    pub fn propose(&self, bytes: usize) -> InBacklog<'_> {
         self.backlog_bytes.fetch_add(bytes, Ordering::Relaxed);
         InBacklog(self, bytes)
     }
 
     /// Whether the leader's whole log is likely to be committed within a round trip: the backlog is small,
     /// and one of `voters` has all committed entries.
-    pub(crate) fn commits_soon(&self, metrics: &Metrics, voters: &[NodeId]) -> bool {
+    pub fn commits_soon(&self, metrics: &Metrics, voters: &[NodeId]) -> bool {
         let matched = |voter| *metrics.replication.as_ref()?.get(voter)?;
         self.backlog_bytes.load(Ordering::Relaxed) <= BACKLOG_MAX_BYTES
             && voters.iter().any(|voter| matched(voter) >= metrics.local_committed)
     }
 
-    pub(crate) fn record(&self, flushed: LogId) {
+    pub fn record(&self, flushed: LogId) {
         #[cfg(madsim)]
         if planted::has(Bug::AnnouncementForgotten) {
             return;
@@ -81,13 +81,13 @@ impl Announced {
 }
 
 /// Whether followers can commit by themselves under this membership: it has three voters, and is not joint.
-pub(crate) fn is_possible(membership: &StoredMembership) -> bool {
+pub fn is_possible(membership: &StoredMembership) -> bool {
     matches!(&membership.membership().get_joint_config()[..], [voters] if voters.len() == VOTER_COUNT)
 }
 
 /// Returns the entry that this leader may announce after a flush, and the voters to notify. `state` must be
 /// newer than the flush, so that its membership is not older than the entry.
-pub(crate) fn announcement(
+pub fn announcement(
     state: &RaftState<TypeConfig>,
     flush: &FlushPoint<TypeConfig>,
 ) -> Option<(LogId, Vec<NodeId>)> {
@@ -131,7 +131,7 @@ fn flushed_on_both(announced: LogId, flush: &FlushPoint<TypeConfig>) -> Option<L
 
 /// Commits what the leader announces, as far as this node has flushed it. Returns when the channel closes or
 /// Raft stops.
-pub(crate) async fn follow(raft: RaftHandle, mut announcements: mpsc::Receiver<LogId>) {
+pub async fn follow(raft: RaftHandle, mut announcements: mpsc::Receiver<LogId>) {
     let (mut flushes, mut announced, mut committed) = (raft.watch_log_progress(), None, None);
     loop {
         let is_behind = announced > committed;

@@ -10,7 +10,7 @@ use crate::RaftHandle;
 
 /// Whether a node is suited to lead. A node that was removed, or whose disk hangs, is unfit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Fitness {
+pub enum Fitness {
     Fit,
     /// Its disk is full or slow, so it campaigns only if the others have elected no leader for a while.
     LastResort,
@@ -20,7 +20,7 @@ pub(crate) enum Fitness {
 /// Lets this node campaign only while it is a member and fit to lead. Without a
 /// [`Guard`](crate::guard::Guard), the node is a member.
 #[derive(Debug)]
-pub(crate) struct ElectionGate {
+pub struct ElectionGate {
     state: Mutex<(Stage, Fitness)>,
     /// A copy of `Stage::is_excluded`, so that each request can read it without the lock.
     is_excluded: AtomicBool,
@@ -33,11 +33,11 @@ impl Default for ElectionGate {
 }
 
 impl ElectionGate {
-    pub(crate) fn stage(&self) -> Stage {
+    pub fn stage(&self) -> Stage {
         self.lock().0
     }
 
-    pub(crate) fn is_excluded(&self) -> bool {
+    pub fn is_excluded(&self) -> bool {
         self.is_excluded.load(Ordering::Acquire)
     }
 
@@ -47,7 +47,7 @@ impl ElectionGate {
         self.lock().1 != Fitness::Unfit
     }
 
-    pub(crate) fn may_campaign(&self) -> bool {
+    pub fn may_campaign(&self) -> bool {
         *self.lock() == (Stage::Member, Fitness::Fit)
     }
 
@@ -56,7 +56,7 @@ impl ElectionGate {
         self.change(raft, |state| state.0 = stage);
     }
 
-    pub(crate) fn set_fitness(&self, raft: &RaftHandle, fitness: Fitness) {
+    pub fn set_fitness(&self, raft: &RaftHandle, fitness: Fitness) {
         self.change(raft, |state| state.1 = fitness);
     }
 

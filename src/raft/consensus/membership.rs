@@ -128,7 +128,7 @@ pub async fn finish_joint(raft: &RaftHandle) -> Result<MembershipChanged, Cluste
 }
 
 /// The voters, or the new ones of a joint membership.
-pub(crate) fn newest_voters(metrics: &Metrics) -> BTreeSet<NodeId> {
+pub fn newest_voters(metrics: &Metrics) -> BTreeSet<NodeId> {
     metrics.membership_config.get_joint_config().last().cloned().unwrap_or_default()
 }
 

@@ -54,7 +54,7 @@ pub type OperationReply = oneshot::Sender<OperationResult>;
 impl Operation {
     /// Whether a caller requested this operation. The leader starts the other kinds by itself, and retries
     /// them until they succeed.
-    pub(crate) fn is_requested(&self) -> bool {
+    pub fn is_requested(&self) -> bool {
         !matches!(self, Self::NoteAddresses(_) | Self::FinishJoint)
     }
 
@@ -121,7 +121,7 @@ impl Operations {
     }
 
     /// Submits through a function, which must not wait.
-    pub(crate) fn through(submit: impl Fn(Operation, OperationReply) + Send + Sync + 'static) -> Self {
+    pub fn through(submit: impl Fn(Operation, OperationReply) + Send + Sync + 'static) -> Self {
         Self(Arc::new(submit))
     }
 

@@ -74,7 +74,7 @@ impl QuorumClock {
     }
 
     /// Whether a node has lately accepted a request.
-    pub(crate) fn is_responsive(&self, node: NodeId) -> bool {
+    pub fn is_responsive(&self, node: NodeId) -> bool {
         self.has_answered_within(node, UNRESPONSIVE_AFTER)
     }
 

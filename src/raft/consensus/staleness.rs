@@ -30,16 +30,16 @@ pub struct ConsensusState {
     /// When a majority last followed this node.
     pub quorum: Arc<QuorumClock>,
     /// Releases the commit notifications that this node holds back while it leads.
-    pub(crate) commit_notifier: Arc<CommitNotify>,
+    pub commit_notifier: Arc<CommitNotify>,
     /// This node's part in the current election or transfer.
-    pub(crate) elections: Arc<Elections>,
+    pub elections: Arc<Elections>,
     /// Whether this node may campaign.
-    pub(crate) gate: ElectionGate,
+    pub gate: ElectionGate,
     /// How far this leader's followers may have committed by themselves.
     pub announced: Announced,
     heard: Mutex<Heard>,
     /// Notified at the first message from a new leader, and when Raft's vote, role, leader or members change.
-    pub(crate) roles_changed: Notify,
+    pub roles_changed: Notify,
 }
 
 #[derive(Debug, Default)]
@@ -113,7 +113,7 @@ impl ConsensusState {
     }
 
     /// Stores a leader's view, whose ages count from `origin` or a later moment.
-    pub(crate) fn note_view(&self, origin: Instant, view: LeaderView, applied_index: Option<u64>) {
+    pub fn note_view(&self, origin: Instant, view: LeaderView, applied_index: Option<u64>) {
         if let Some(moment) = origin.checked_sub(view.confirmed_ago) {
             self.confirmed(view.applied_index, moment, applied_index);
         }
@@ -124,13 +124,13 @@ impl ConsensusState {
     }
 
     /// A member's progress in the leader's newest view, and the age of that view.
-    pub(crate) fn progress_of(&self, node_id: NodeId) -> Option<(MemberProgress, Duration)> {
+    pub fn progress_of(&self, node_id: NodeId) -> Option<(MemberProgress, Duration)> {
         let heard = self.lock();
         let (origin, members) = heard.members.as_ref()?;
         Some((members.iter().find(|member| member.node_id == node_id)?.clone(), origin.elapsed()))
     }
 
-    pub(crate) fn offer(&self, view: OwnView) {
+    pub fn offer(&self, view: OwnView) {
         self.lock().offered = Some(view);
     }
 
@@ -164,7 +164,7 @@ impl ConsensusState {
     }
 
     /// Time since a heartbeat carried a view; absent if none did.
-    pub(crate) fn last_carried(&self) -> Option<Duration> {
+    pub fn last_carried(&self) -> Option<Duration> {
         self.lock().carried_at.map(|at| at.elapsed())
     }
 
@@ -243,7 +243,7 @@ impl ConsensusState {
     }
 
     /// When the last message from a leader arrived, if any has.
-    pub(crate) fn heard_at(&self) -> Option<Instant> {
+    pub fn heard_at(&self) -> Option<Instant> {
         self.lock().heard_at
     }
 

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use aspen_membership::application::{Answer, Application, ApplyCall, Decision};
 use aspen_model::{ClusterId, NodeInfo, PublicKey, limits};
-use aspen_raft::service::membership::answers::{self, Machine};
+use aspen_service::members::answers::{self, Machine};
 use aspen_store::history::Position;
 use futures::future::BoxFuture;
 use iroh::endpoint::{Connection, VarInt};

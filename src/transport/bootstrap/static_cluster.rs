@@ -4,11 +4,10 @@
 use std::time::Duration;
 
 use aspen_membership::bootstrap::founding::{FoundingRefusal, FoundingView, may_vote_without_log};
-use aspen_model::Founders;
-use aspen_model::{Founding, NodeId, Peer};
+use aspen_model::{Founders, Founding, NodeId, Peer};
 use aspen_raft::RaftHandle;
 use aspen_raft::consensus::observe;
-use aspen_raft::service::membership::answers;
+use aspen_service::members::answers;
 use futures::future::BoxFuture;
 use iroh::endpoint::Connection;
 

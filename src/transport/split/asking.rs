@@ -16,7 +16,7 @@ use aspen_membership::recovery::watch::Event;
 use aspen_model::clock::now_ms;
 use aspen_model::{NodeId, NodeInfo, PublicKey};
 use aspen_raft::consensus::observe;
-use aspen_raft::service::membership::applicant::WAITS_TO_JOIN;
+use aspen_service::members::applicant::WAITS_TO_JOIN;
 use futures::future::join_all;
 use iroh::endpoint::{Connection, VarInt};
 use iroh::{Endpoint, SecretKey};

@@ -14,7 +14,7 @@ use aspen_raft::RaftHandle;
 use aspen_raft::consensus::observe;
 use aspen_raft::consensus::staleness::ConsensusState;
 use aspen_raft::consensus::timings::RaftTimings;
-use aspen_raft::service::replica::Replica;
+use aspen_service::replica::Replica;
 use futures::future::BoxFuture;
 use tokio::sync::Notify;
 use tokio::time::timeout;

@@ -14,7 +14,7 @@ use aspen_model::auth_change::Change;
 use aspen_model::request::Op;
 use aspen_model::{AuthChange, AuthError, Client, ClientRedemption, KvError, PublicKey, Request};
 use aspen_raft::backend::KeyValueStore;
-use aspen_raft::service::Services;
+use aspen_service::Services;
 use iroh::endpoint::{Connection, SendStream, VarInt};
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;

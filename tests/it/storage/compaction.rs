@@ -1,5 +1,5 @@
 //! Automatic compaction and defragmentation on real disks. The 15 minutes are tested with a paused clock, in
-//! `src/raft/service/compactor/retention/tests.rs`.
+//! `src/service/maintenance/compactor/retention/tests.rs`.
 
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;

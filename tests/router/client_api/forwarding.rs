@@ -10,7 +10,7 @@ use aspen_model::{
 };
 use aspen_raft::backend::{ClusterController, KeyValueStore};
 use aspen_raft::forward::{ForwardHandler, ForwardReply, ForwardRequest};
-use aspen_raft::service::abandoned::finish_abandoned;
+use aspen_service::routing::abandoned::finish_abandoned;
 use aspen_store::mvcc::encoding::{encode_request, encode_with};
 use aspen_store::mvcc::logged::Trailer;
 use aspen_store::types::{Proposal, TypeConfig};

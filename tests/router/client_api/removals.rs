@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use aspen_model::{ClusterError, KvError, NodeId, RangeRequest, limits};
 use aspen_raft::backend::{ClusterController, KeyValueStore};
-use aspen_raft::service::membership::removal;
+use aspen_service::members::removal;
 use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
 

@@ -5,7 +5,7 @@ use aspen_raft::RaftHandle;
 use aspen_raft::consensus::membership;
 use aspen_raft::consensus::observe::Metrics;
 use aspen_raft::consensus::operations::{Operation, Operations};
-use aspen_raft::service::membership::reconciler;
+use aspen_service::members::reconciler;
 use openraft::errors::ChangeMembershipError;
 use tokio_util::task::AbortOnDropHandle;
 

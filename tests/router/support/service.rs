@@ -6,12 +6,12 @@ use std::time::Duration;
 
 use aspen_model::{ClusterError, NodeId, Peer, PublicKey};
 use aspen_raft::RaftHandle;
-use aspen_raft::actor::{RaftActor, RaftMessage};
 use aspen_raft::consensus::operations::Operations;
 use aspen_raft::consensus::read_quorum::ReadQuorum;
 use aspen_raft::consensus::timings::RaftTimings;
 use aspen_raft::forward::{ForwardError, ForwardReply, ForwardRequest, Forwarder};
-use aspen_raft::service::{ServiceParts, Services};
+use aspen_service::actor::{RaftActor, RaftMessage};
+use aspen_service::{ServiceParts, Services};
 use aspen_store::disk_space::Space;
 use aspen_store::metadata::rollback::Process;
 use aspen_store::state::StateReader;

@@ -13,7 +13,7 @@ use anyhow::{Context, bail};
 use aspen_membership::entry::{Action, Entry, Event, Examination, Record, Secret, Ticket};
 use aspen_model::{Founders, SecretHash};
 use aspen_raft::guard::Guard;
-use aspen_raft::service::membership::{applicant, facts, markers, stored_admission};
+use aspen_service::members::{applicant, facts, markers, stored_admission};
 use aspen_store::disk::{Disk, METADATA_FILE};
 use aspen_store::history::{LogLineage, Position};
 use aspen_store::metadata::roster::Roster;

@@ -8,7 +8,7 @@ use aspen_membership::known::{KnownNodes, Origin, PeerList};
 use aspen_model::{
     ClusterVersion, Declaration, Founders, Listed, NodeId, Peer, PublicKey, RollbackTerms, SecretHash,
 };
-use aspen_raft::service::replica::Replica;
+use aspen_service::replica::Replica;
 use aspen_store::metadata::Metadata;
 use tokio::sync::watch;
 

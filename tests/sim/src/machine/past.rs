@@ -8,7 +8,7 @@ use aspen_model::ClusterVersion;
 use aspen_raft::RaftHandle;
 use aspen_raft::consensus::staleness::ConsensusState;
 use aspen_raft::guard::{Guard, GuardParts, OpenedStorage};
-use aspen_raft::service::Services;
+use aspen_service::Services;
 use aspen_store::disk::SimulatedDisk;
 use aspen_store::metadata::Metadata;
 use aspen_store::metadata::rollback::DurablePosition;

@@ -4,9 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use aspen_model::{ClusterError, NodeId, Peer};
+use aspen_raft::forward::read_messages::LeaderReadReply;
 use aspen_raft::forward::{ForwardError, ForwardHandler, ForwardReply, ForwardRequest, Forwarder};
 use aspen_raft::guard::Guard;
-use aspen_raft::leader_read::LeaderReadReply;
 use async_trait::async_trait;
 use futures::FutureExt;
 use futures::future::BoxFuture;

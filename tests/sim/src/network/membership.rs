@@ -12,10 +12,10 @@ use aspen_model::{
     NodeView, NodeVitals, Peer, PublicKey, Severity, limits,
 };
 use aspen_raft::backend::ClusterController;
-use aspen_raft::doctor;
 use aspen_raft::forward::ForwardHandler;
-use aspen_raft::service::membership::answers::{self, Machine};
-use aspen_raft::service::reports::Call;
+use aspen_service::doctor;
+use aspen_service::members::answers::{self, Machine};
+use aspen_service::replica::reports::Call;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use futures::stream::{FuturesUnordered, StreamExt};

@@ -5,7 +5,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 
 use aspen_membership::bootstrap::by_name::{Affiliation, Polled, Reached};
 use aspen_model::{NodeInfo, PublicKey, SecretHash};
-use aspen_raft::service::membership::name_ticket::NameTickets;
+use aspen_service::members::name_ticket::NameTickets;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use madsim::time::sleep;

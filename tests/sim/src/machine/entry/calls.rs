@@ -9,7 +9,7 @@ use aspen_membership::entry::{Action, Event, Found, OTHERS_TIMEOUT, Observation,
 use aspen_model::{
     ClusterId, ClusterVersion, Founding, JoinCall, Joiner, NodeId, NodeInfo, Peer, PublicKey, SecretHash,
 };
-use aspen_raft::service::membership::{facts, markers};
+use aspen_service::members::{facts, markers};
 use aspen_store::testing::planted::{self, Bug};
 use futures::future::join_all;
 use futures::stream::{FuturesUnordered, StreamExt};

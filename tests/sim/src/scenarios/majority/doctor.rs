@@ -2,7 +2,7 @@
 
 use aspen_model::{ClusterStatus, NodeId, NodeReport, NodeView, PathType, PeerPath};
 use aspen_raft::backend::ClusterController;
-use aspen_raft::doctor::diagnose;
+use aspen_service::doctor::diagnose;
 
 use crate::chance;
 use crate::cluster::Cluster;

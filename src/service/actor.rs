@@ -1,0 +1,130 @@
+//! The actor that owns a Raft node: its lifecycle, its reconciler, and the order of membership changes.
+//!
+//! Reads and writes never pass through its mailbox. It fails when Raft stops permanently, so that its supervisor ends the
+//! process rather than leaving a zombie.
+//!
+//! # Invariants
+//! It never waits for a change, so it can be stopped, and can refuse a second change, while one is in progress.
+
+use std::panic::AssertUnwindSafe;
+use std::time::Duration;
+
+use aspen_model::{KvError, limits};
+use aspen_raft::RaftHandle;
+use aspen_raft::consensus::operations::{Operation, OperationReply, Operations, Sequencer};
+use futures::FutureExt;
+use openraft::async_runtime::WatchReceiver;
+use ractor::{Actor, ActorProcessingErr, ActorRef, MessagingErr};
+use tokio::task::JoinSet;
+
+use crate::members::reconciler::Reconciler;
+
+/// What the actor receives.
+pub enum RaftMessage {
+    /// Change the membership.
+    Change(Box<Operation>, OperationReply),
+    /// Run the next round of the reconciler.
+    Reconcile(Box<Reconciler>),
+    /// Raft has stopped permanently, for this reason.
+    Failed(String),
+}
+
+/// These messages stay within the process: no other node can send them.
+impl ractor::Message for RaftMessage {}
+
+/// Owns a Raft node.
+pub struct RaftActor;
+
+impl RaftActor {
+    /// Submits membership changes to the actor's mailbox.
+    pub fn operations(actor: ActorRef<RaftMessage>) -> Operations {
+        Operations::through(move |operation, reply| {
+            let sent = actor.cast(RaftMessage::Change(Box::new(operation), reply));
+            if let Err(MessagingErr::SendErr(RaftMessage::Change(_, reply))) = sent {
+                let reason = "the Raft actor has stopped".to_owned();
+                reply.send(Err(KvError::Stopping { reason }.into())).ok();
+            }
+        })
+    }
+}
+
+/// The actor's state.
+pub struct RaftActorState {
+    raft: RaftHandle,
+    sequencer: Sequencer,
+    /// The task that waits for Raft to fail, and the task of the reconciler's current round. They are aborted
+    /// when the actor stops.
+    tasks: JoinSet<()>,
+}
+
+impl Actor for RaftActor {
+    type Msg = RaftMessage;
+    type State = RaftActorState;
+    type Arguments = RaftHandle;
+
+    async fn pre_start(
+        &self,
+        myself: ActorRef<RaftMessage>,
+        raft: RaftHandle,
+    ) -> Result<RaftActorState, ActorProcessingErr> {
+        let mut tasks = JoinSet::new();
+        tasks.spawn(report_failure(raft.clone(), myself));
+        Ok(RaftActorState { sequencer: Sequencer::new(raft.clone()), raft, tasks })
+    }
+
+    async fn handle(
+        &self,
+        myself: ActorRef<RaftMessage>,
+        message: RaftMessage,
+        state: &mut RaftActorState,
+    ) -> Result<(), ActorProcessingErr> {
+        match message {
+            RaftMessage::Change(operation, reply) => {
+                // Automatic operations are not logged here: the leader retries them, and logs only their
+                // success.
+                if operation.is_requested() {
+                    tracing::info!("the Raft actor takes a membership change: {operation}");
+                }
+                state.sequencer.begin(*operation, reply);
+                Ok(())
+            }
+            RaftMessage::Reconcile(mut reconciler) => {
+                while state.tasks.try_join_next().is_some() {}
+                state.tasks.spawn(async move {
+                    let next = match AssertUnwindSafe(reconciler.round()).catch_unwind().await {
+                        Ok(()) => RaftMessage::Reconcile(reconciler),
+                        Err(_) => RaftMessage::Failed("its reconciler panicked".to_owned()),
+                    };
+                    myself.cast(next).ok();
+                });
+                Ok(())
+            }
+            RaftMessage::Failed(reason) => Err(format!("Raft stopped: {reason}").into()),
+        }
+    }
+
+    async fn post_stop(
+        &self,
+        _myself: ActorRef<RaftMessage>,
+        state: &mut RaftActorState,
+    ) -> Result<(), ActorProcessingErr> {
+        state.tasks.abort_all();
+        let bound = Duration::from_millis(limits::STOP_TIMEOUT_MS);
+        if tokio::time::timeout(bound, state.raft.shutdown()).await.is_err() {
+            tracing::warn!("Raft did not stop within {} ms", limits::STOP_TIMEOUT_MS);
+        }
+        Ok(())
+    }
+}
+
+async fn report_failure(raft: RaftHandle, actor: ActorRef<RaftMessage>) {
+    // The server metrics change less often than the full metrics. Their channel closes when Raft's core task
+    // ends, and by then the full metrics hold the reason.
+    let mut alive = raft.server_metrics();
+    while alive.changed().await.is_ok() {}
+    let reason = match &raft.metrics().borrow_watched().running_state {
+        Err(fatal) => fatal.to_string(),
+        Ok(()) => "its core task ended".to_owned(),
+    };
+    actor.cast(RaftMessage::Failed(reason)).ok();
+}

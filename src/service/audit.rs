@@ -1,0 +1,176 @@
+//! Writes and reads the audit log.
+//!
+//! An operation is recorded before it begins and again with its outcome, so that it shows even if this node
+//! dies or leaves the cluster meanwhile. An operation is never refused because its record cannot be written:
+//! operators must be able to act on a cluster in trouble. The node's own log has every record.
+
+use std::collections::BTreeMap;
+use std::fmt::Display;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use aspen_model::request::Op;
+use aspen_model::{AuditRecord, KvError, Noop, Request, limits};
+use aspen_store::runtime;
+use tokio::sync::Semaphore;
+use tokio::time::Instant;
+
+pub use crate::audit_line::log;
+use crate::replica::Replica;
+use crate::routing::replicated_state::ReplicatedState;
+use crate::{deadline, unreadable};
+
+/// Time that an operation waits for one of its records.
+const RECORD_WAIT_MS: u64 = 1_000;
+
+/// How long a background task keeps trying to record an outcome. An election takes less.
+const RECORD_TIMEOUT_MS: u64 = 30_000;
+
+/// The most outcomes that background tasks record at a time.
+const PENDING_MAX_COUNT: usize = 256;
+
+/// How far a backup's time may be ahead of the cluster's time. A later time comes from a wrong clock, and would hide that
+/// backups have stopped.
+const BACKUP_AHEAD_MAX_MS: u64 = 60 * 60 * 1_000;
+
+/// A user's reads of the catalog are recorded at most once in this interval. The writer of a backup chain
+/// reads the catalog every few seconds, which would otherwise displace all other records.
+const CATALOG_RECORD_INTERVAL_S: u64 = 6 * 60 * 60;
+
+/// The cluster's audit log. Clones share it.
+#[derive(Clone)]
+pub struct AuditLog {
+    replica: Arc<Replica>,
+    state: Arc<ReplicatedState>,
+    pending: Arc<Semaphore>,
+    /// The administrators whose read of the catalog was recorded within the interval.
+    catalog_readers: Arc<Mutex<BTreeMap<String, Instant>>>,
+    /// The result of the last search for a stored backup.
+    last_backup_ms: Arc<Mutex<Option<u64>>>,
+}
+
+impl AuditLog {
+    pub(super) fn new(state: Arc<ReplicatedState>) -> Self {
+        Self {
+            replica: state.replica.clone(),
+            state,
+            pending: Arc::new(Semaphore::new(PENDING_MAX_COUNT)),
+            catalog_readers: Arc::default(),
+            last_backup_ms: Arc::default(),
+        }
+    }
+
+    /// Runs an operation and records it.
+    ///
+    /// # Errors
+    /// The operation failed.
+    pub async fn audited<T, E: Display>(
+        &self,
+        user: &str,
+        action: &str,
+        detail: &str,
+        operation: impl Future<Output = Result<T, E>>,
+    ) -> Result<T, E> {
+        let record = self.replica.audit_record(user, action, detail);
+        log(&record);
+        self.try_record(&record).await;
+        let result = operation.await;
+        let record = match &result {
+            Ok(_) => record.done(),
+            Err(error) => record.failed(error),
+        };
+        log(&record);
+        if !self.try_record(&record).await {
+            self.record_later(record);
+        }
+        result
+    }
+
+    /// Records something that has happened, without waiting.
+    pub fn note(&self, user: &str, action: &str, detail: &str) {
+        let record = self.replica.audit_record(user, action, detail).done();
+        log(&record);
+        self.record_later(record);
+    }
+
+    /// Records that a user has read the catalog, which has password hashes, unless this node has done so recently.
+    pub fn note_catalog(&self, user: &str) {
+        let mut readers = self.catalog_readers.lock().expect("no holder panics");
+        readers.retain(|_, recorded| recorded.elapsed().as_secs() < CATALOG_RECORD_INTERVAL_S);
+        if !readers.contains_key(user) {
+            readers.insert(user.to_owned(), Instant::now());
+            self.note(user, "backup catalog", "");
+        }
+    }
+
+    /// Records that a backup has reached its destination, and waits until the record is committed.
+    ///
+    /// # Errors
+    /// If the cluster cannot write.
+    pub async fn note_backup(&self, user: &str, location: &str) -> Result<(), KvError> {
+        let action = AuditRecord::BACKUP_STORED;
+        let record = self.replica.audit_record(user, action, location).done();
+        log(&record);
+        self.record(record, limits::REQUEST_TIMEOUT_MS).await
+    }
+
+    /// The time of the last stored backup, or 0 if this node's state has none. Only records after the previous result
+    /// are read. Returns `None` while the state is unreadable, or older than before a restart.
+    pub async fn last_backup_ms(&self) -> Option<u64> {
+        if !self.replica.is_recovered() {
+            return None;
+        }
+        let until_ms = self.replica.reader().clock().now_ms().saturating_add(BACKUP_AHEAD_MAX_MS);
+        let since_ms = self.known_backup_ms().filter(|known_ms| *known_ms <= until_ms).unwrap_or(0);
+        let last = self.replica.reader().last_audited_ms(AuditRecord::BACKUP_STORED, since_ms..=until_ms);
+        let last_ms = Some(last.await.ok()?.unwrap_or(since_ms));
+        *self.last_backup_ms.lock().expect("no holder panics") = last_ms;
+        last_ms
+    }
+
+    /// The last time that [`Self::last_backup_ms`] has returned.
+    pub fn known_backup_ms(&self) -> Option<u64> {
+        *self.last_backup_ms.lock().expect("no holder panics")
+    }
+
+    /// The newest records in this node's state, the oldest of them first.
+    ///
+    /// # Errors
+    /// If the disk fails or hangs.
+    pub async fn newest(&self, count: usize) -> Result<Vec<AuditRecord>, KvError> {
+        let reader = self.replica.reader().clone();
+        let read =
+            self.replica.read_in_time(deadline(), runtime::blocking(move || reader.audit(count))).await?;
+        read.map_err(unreadable)?.map_err(unreadable)
+    }
+
+    async fn try_record(&self, record: &AuditRecord) -> bool {
+        self.replica.has_leader() && self.record(record.clone(), RECORD_WAIT_MS).await.is_ok()
+    }
+
+    fn record_later(&self, record: AuditRecord) {
+        let (audit, place) = (self.clone(), self.pending.clone().try_acquire_owned());
+        tokio::spawn(async move {
+            let action = record.action.clone();
+            let recorded = match &place {
+                Ok(_) => audit.record(record, RECORD_TIMEOUT_MS).await,
+                Err(_) => Err(KvError::Overloaded { in_work: PENDING_MAX_COUNT }),
+            };
+            if let Err(error) = recorded {
+                tracing::warn!(
+                    "the outcome of '{action}' is in this log, but `aspen audit` may lack it: {error}"
+                );
+            }
+        });
+    }
+
+    fn record(
+        &self,
+        record: AuditRecord,
+        within_ms: u64,
+    ) -> futures::future::BoxFuture<'_, Result<(), KvError>> {
+        let request = Request { audit: Some(Box::new(record)), ..Request::new(Op::Noop(Noop {})) };
+        let until = Instant::now() + Duration::from_millis(within_ms);
+        Box::pin(async move { self.state.run(request, until).await.map(drop) })
+    }
+}

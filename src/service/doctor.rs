@@ -1,0 +1,124 @@
+//! Works out from the members' reports which failures the cluster survives, and what to change.
+//!
+//! `aspen doctor`, the console and the gauge all show the result of [`diagnose`], which needs no leader and calls no node.
+//! `topology` computes whether a quorum is left after a loss. `findings` lists the problems, including those that the members and
+//! the leader's reconciler report.
+
+mod advice;
+mod declarations;
+mod findings;
+mod topology;
+
+use std::collections::BTreeSet;
+
+use aspen_model::{
+    ClusterStatus, Diagnosis, Loss, Member, MemberCheck, NodeId, NodeReport, NodeView, Severity,
+};
+use aspen_raft::clock_offset::ClockOffset;
+
+use self::topology::{Node, Outage, Topology};
+
+/// Diagnoses the cluster from node `own`. A member without an answer in `answers` counts as down, unless only the leader reaches it.
+pub fn diagnose(
+    own: NodeId,
+    members: &[Member],
+    joint_voters: &[BTreeSet<NodeId>],
+    answers: &[(NodeView, Option<ClockOffset>)],
+) -> Diagnosis {
+    let topology = Topology::new(own, members, joint_voters, answers);
+    let named = topology.named(own);
+    let own_report =
+        answers.iter().find(|(view, _)| view.node_id == own).and_then(|(view, _)| view.report.as_ref());
+    if let Some(findings) = own_report.and_then(|report| findings::of_outsider(&named, report)) {
+        return Diagnosis {
+            node_id: own,
+            is_available: false,
+            is_fault_tolerant: false,
+            summary: format!("node {named} takes no part in the cluster, so it cannot check the members"),
+            losses: Vec::new(),
+            findings,
+            members: Vec::new(),
+        };
+    }
+    let findings = findings::all(&named, own_report, &topology);
+    let critical = findings.iter().find(|finding| finding.severity == Severity::Critical);
+    let is_available = topology.has_working_quorum() && topology.has_leader();
+    let of_members = members.iter().map(|member| Outage { node: Some(member.node_id), relay: None });
+    let of_relays = topology.relays().into_iter().map(|url| Outage { node: None, relay: Some(url) });
+    let losses: Vec<Loss> = of_members
+        .chain(of_relays)
+        .map(|outage| Loss {
+            node_id: outage.node,
+            relay: outage.relay.map(str::to_owned),
+            is_survived: topology.has_quorum(outage),
+        })
+        .collect();
+    Diagnosis {
+        node_id: own,
+        is_available,
+        is_fault_tolerant: is_available && critical.is_none() && losses.iter().all(|loss| loss.is_survived),
+        summary: match critical {
+            _ if !is_available => format!("the cluster is unavailable from node {named}"),
+            Some(finding) => format!("the cluster serves, but has the critical finding `{}`", finding.code),
+            None => summary(&topology, &losses),
+        },
+        losses,
+        findings,
+        members: topology.nodes.iter().map(|node| check(node, members)).collect(),
+    }
+}
+
+/// Builds a member's report from its status. Fields that the status lacks stay empty.
+pub fn report_of(status: ClusterStatus) -> NodeReport {
+    NodeReport {
+        version: env!("CARGO_PKG_VERSION").to_owned(),
+        uptime_s: 0,
+        state: status.state,
+        detail: status.detail,
+        role: status.role,
+        term: status.term,
+        leader: status.leader,
+        revision: status.revision,
+        last_log_index: status.last_log_index,
+        committed_index: status.committed_index,
+        applied_index: status.applied_index,
+        snapshot_index: status.snapshot_index,
+        lag_entries: 0,
+        disk: status.disk,
+        state_bytes: None,
+        log_filter: String::new(),
+        peers: Vec::new(),
+        client_urls: Vec::new(),
+        vitals: None,
+    }
+}
+
+fn summary(topology: &Topology<'_>, losses: &[Loss]) -> String {
+    let name = |loss: &Loss| match loss.node_id {
+        Some(node_id) if topology.nodes.len() == 1 => format!("node {node_id}"),
+        Some(node_id) => format!("node {}", topology.named(node_id)),
+        None => format!("the relay {}", loss.relay.as_deref().unwrap_or_default()),
+    };
+    let fatal: Vec<String> = losses.iter().filter(|loss| !loss.is_survived).map(name).collect();
+    if fatal.is_empty() {
+        return "the cluster survives the loss of any one member or relay".to_owned();
+    }
+    format!("the cluster does not survive the loss of {}", fatal.join(" or "))
+}
+
+fn check(node: &Node<'_>, members: &[Member]) -> MemberCheck {
+    let paths = node.report.iter().flat_map(|report| &report.peers);
+    let paths = paths.filter(|path| members.iter().any(|member| member.node_id == path.node_id));
+    MemberCheck {
+        node_id: node.id(),
+        name: node.member.name.clone(),
+        role: node.member.role,
+        is_healthy: node.fault().is_none(),
+        version: node.report.map(|report| report.version.clone()),
+        leader_priority: node.vitals().map(|vitals| vitals.leader_priority),
+        serve_relay: node.serve_relay().map(str::to_owned),
+        clock_offset_ms: node.clock.map(|clock| clock.ahead_ms),
+        fsync_us: node.vitals().and_then(|vitals| vitals.fsync_us),
+        paths: paths.cloned().collect(),
+    }
+}

@@ -1,0 +1,352 @@
+//! The members, their paths and their relays, and whether a quorum is left when one of them fails.
+//!
+//! A quorum is left if one healthy voter reaches enough other healthy voters for a majority. A direct path is assumed to survive
+//! the failure. A relayed path survives if its relay does, or if another running member serves a relay.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+
+use aspen_membership::reconciler::report::NO_DISK_SPACE;
+use aspen_model::{
+    Declaration, DiskState, Finding, Member, NodeId, NodeReport, NodeState, NodeView, NodeVitals, PathType,
+    Role,
+};
+use aspen_raft::clock_offset::ClockOffset;
+use aspen_store::durability::fsync_monitor::SYNC_STALLED_MS;
+
+use crate::members::applicant::WAITS_TO_JOIN;
+
+/// Committed entries that a healthy member may still have to apply. Reports are not taken at the same instant, so a busy
+/// cluster shows a lag of some thousands.
+const LAG_MAX_ENTRIES: u64 = 10_000;
+
+/// Time by which a healthy member may lag. If the majority needed that member, requests would wait for about as long.
+const LAG_MAX_MS: u64 = 5_000;
+
+/// A member that the leader has heard within this time is running.
+const HEARD_WITHIN_MS: u64 = 1_500;
+
+/// What is at the address of a member that has not answered.
+#[derive(Clone, Copy)]
+pub(super) enum Occupant {
+    /// The member's machine runs, and waits for a new ID.
+    Waiting,
+    /// A node with another key.
+    OtherKey,
+    /// A process with the member's key refuses this node.
+    Refusing,
+    /// The member's process has another history than this node, or one of the two runs beside a copy of itself.
+    Conflicting,
+}
+
+/// The phrases in the transport's errors that identify each occupant. A waiting machine of an older version offers no protocol.
+const OCCUPANTS: [(&str, Occupant); 9] = [
+    ("may hold committed writes", Occupant::Conflicting),
+    ("have committed different writes", Occupant::Conflicting),
+    ("one of the two is a copy", Occupant::Conflicting),
+    ("waits for a new node ID", Occupant::Waiting),
+    ("doesn't support any known protocol", Occupant::Waiting),
+    ("another key answers", Occupant::OtherKey),
+    ("it rejected this node", Occupant::Refusing),
+    ("it refused the connection", Occupant::Refusing),
+    ("data directory", Occupant::Refusing),
+];
+
+/// A member and its answer.
+pub(super) struct Node<'a> {
+    pub member: &'a Member,
+    pub report: Option<&'a NodeReport>,
+    /// Why there is no report.
+    pub reason: Option<&'a str>,
+    pub clock: Option<ClockOffset>,
+    /// Whether the member follows the leader although it has no connection to this node.
+    pub is_behind_leader: bool,
+}
+
+/// Why a member cannot be counted on for a majority.
+pub(super) enum Fault<'a> {
+    Down,
+    Stopping,
+    Disk(DiskState),
+    /// Its disk is not full, but too small for what the leader sends.
+    NoSpace,
+    /// The member does not serve. The text is its own description of its state.
+    NotServing(&'a str),
+    Lags(u64),
+    /// The member lags by this many milliseconds.
+    IsLate(u64),
+}
+
+impl<'a> Node<'a> {
+    pub fn id(&self) -> NodeId {
+        self.member.node_id
+    }
+
+    /// The member's ID and name, for a message.
+    pub fn named(&self) -> String {
+        self.id().named(self.member.name.as_deref())
+    }
+
+    pub fn declaration(&self) -> Option<&'a Declaration> {
+        self.vitals()?.declaration.as_ref()
+    }
+
+    /// The findings that the member itself has reported.
+    pub fn findings(&self) -> &'a [Finding] {
+        self.vitals().map_or(&[], |vitals| &vitals.findings)
+    }
+
+    pub fn occupant(&self) -> Option<Occupant> {
+        let reason = self.reason?;
+        OCCUPANTS.into_iter().find(|(words, _)| reason.contains(words)).map(|(_, occupant)| occupant)
+    }
+
+    pub fn is_voter(&self) -> bool {
+        self.member.role != Role::Learner
+    }
+
+    pub fn vitals(&self) -> Option<&'a NodeVitals> {
+        self.report?.vitals.as_ref()
+    }
+
+    pub fn serve_relay(&self) -> Option<&'a str> {
+        self.vitals()?.serve_relay.as_deref()
+    }
+
+    /// Whether the member acknowledges entries at this moment, even if it lags or its disk has just recovered.
+    fn is_working(&self) -> bool {
+        match self.fault() {
+            None | Some(Fault::Lags(_) | Fault::IsLate(_)) => true,
+            Some(Fault::Disk(DiskState::Stalled)) => {
+                self.report.and_then(|report| report.disk).is_some_and(|disk| disk.sync_ms < SYNC_STALLED_MS)
+            }
+            Some(_) => false,
+        }
+    }
+
+    pub fn fault(&self) -> Option<Fault<'a>> {
+        let Some(report) = self.report else { return (!self.is_behind_leader).then_some(Fault::Down) };
+        if self.vitals().is_some_and(|vitals| vitals.is_stopping) {
+            return Some(Fault::Stopping);
+        }
+        if let Some(disk) = report.disk.filter(|disk| !disk.state.may_lead()) {
+            return Some(Fault::Disk(disk.state));
+        }
+        if self.findings().iter().any(|finding| finding.code == NO_DISK_SPACE) {
+            return Some(Fault::NoSpace);
+        }
+        // A voter without a leader can still elect one.
+        if !matches!(report.state, NodeState::Serving | NodeState::NoLeader)
+            || self.findings().iter().any(|finding| finding.code == WAITS_TO_JOIN)
+        {
+            return Some(Fault::NotServing(&report.detail));
+        }
+        let late_ms = self.vitals().map(|vitals| vitals.lag_ms).filter(|ms| *ms > LAG_MAX_MS);
+        late_ms
+            .map(Fault::IsLate)
+            .or((report.lag_entries > LAG_MAX_ENTRIES).then_some(Fault::Lags(report.lag_entries)))
+    }
+}
+
+/// The member or the relay that is assumed to fail. By default, nothing fails.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Outage<'a> {
+    pub node: Option<NodeId>,
+    pub relay: Option<&'a str>,
+}
+
+/// The members, by ID.
+pub(super) struct Topology<'a> {
+    pub nodes: Vec<Node<'a>>,
+    /// The sets of voters of a joint membership, each of which needs its majority.
+    pub joint_voters: &'a [BTreeSet<NodeId>],
+}
+
+impl<'a> Topology<'a> {
+    pub fn new(
+        own: NodeId,
+        members: &'a [Member],
+        joint_voters: &'a [BTreeSet<NodeId>],
+        answers: &'a [(NodeView, Option<ClockOffset>)],
+    ) -> Self {
+        let has_path = |from: NodeId, to: NodeId| {
+            let report = answers
+                .iter()
+                .find(|(view, _)| view.node_id == from)
+                .and_then(|(view, _)| view.report.as_ref());
+            report.is_some_and(|report| {
+                report.peers.iter().any(|path| path.node_id == to && path.path_type.is_some())
+            })
+        };
+        let leader = members.iter().find(|member| member.role == Role::Leader).map(|leader| leader.node_id);
+        let node = |member: &'a Member| {
+            let answer = answers.iter().find(|(view, _)| view.node_id == member.node_id);
+            Node {
+                member,
+                report: answer.and_then(|(view, _)| view.report.as_ref()),
+                reason: answer.and_then(|(view, _)| view.reason.as_deref()),
+                clock: answer.and_then(|(_, clock)| *clock),
+                is_behind_leader: member.node_id != own
+                    && !has_path(own, member.node_id)
+                    && leader.is_some_and(|leader| has_path(leader, member.node_id))
+                    && member.last_heard_ms.is_some_and(|ms| ms <= HEARD_WITHIN_MS),
+            }
+        };
+        Self { nodes: members.iter().map(node).collect(), joint_voters }
+    }
+
+    /// A node's ID for a message, with its name if it is a member.
+    pub fn named(&self, id: NodeId) -> String {
+        self.nodes.iter().find(|node| node.id() == id).map_or_else(|| id.to_string(), Node::named)
+    }
+
+    pub fn voters(&self) -> impl Iterator<Item = &Node<'a>> {
+        self.nodes
+            .iter()
+            .filter(|node| node.is_voter() || self.joint_voters.iter().any(|set| set.contains(&node.id())))
+    }
+
+    pub fn healthy_voters(&self) -> impl Iterator<Item = &Node<'a>> {
+        self.voters().filter(|node| node.fault().is_none())
+    }
+
+    pub fn majority(&self) -> usize {
+        self.voters().count() / 2 + 1
+    }
+
+    /// Whether any member serves requests, which it does only under a leader.
+    pub fn has_leader(&self) -> bool {
+        self.nodes.iter().any(|node| node.report.is_some_and(|report| report.state == NodeState::Serving))
+    }
+
+    /// Whether enough voters work at this moment, healthy or not.
+    pub fn has_working_quorum(&self) -> bool {
+        self.has_quorum_of(Node::is_working, |a, b| relays_between(a, b).is_some())
+    }
+
+    /// Whether enough voters run, in whatever state. Such a cluster needs no recovery.
+    pub fn has_running_quorum(&self) -> bool {
+        self.has_quorum_of(|node| !matches!(node.fault(), Some(Fault::Down)), |_, _| true)
+    }
+
+    /// Whether a quorum is left after an outage.
+    pub fn has_quorum(&self, outage: Outage<'_>) -> bool {
+        self.has_quorum_without(outage.node, |one, other| self.stays_connected(one, other, outage))
+    }
+
+    /// Whether a quorum is lost in an outage only because relayed paths end with it.
+    pub fn fails_by_relay(&self, outage: Outage<'_>) -> bool {
+        !self.has_quorum(outage)
+            && self.has_quorum_without(outage.node, |a, b| relays_between(a, b).is_some())
+    }
+
+    fn has_quorum_without(
+        &self,
+        lost: Option<NodeId>,
+        reaches: impl Fn(&Node<'a>, &Node<'a>) -> bool,
+    ) -> bool {
+        self.has_quorum_of(|node| node.fault().is_none() && Some(node.id()) != lost, reaches)
+    }
+
+    fn has_quorum_of(
+        &self,
+        counts: impl Fn(&Node<'a>) -> bool,
+        reaches: impl Fn(&Node<'a>, &Node<'a>) -> bool,
+    ) -> bool {
+        let left = || self.voters().filter(|node| counts(node));
+        left().any(|leader| {
+            let reached = left().filter(|node| node.id() == leader.id() || reaches(leader, node));
+            let reached: BTreeSet<NodeId> = reached.map(Node::id).collect();
+            match self.joint_voters {
+                [] => reached.len() >= self.majority(),
+                sets => sets.iter().all(|voters| voters.intersection(&reached).count() > voters.len() / 2),
+            }
+        })
+    }
+
+    fn stays_connected(&self, one: &Node<'a>, other: &Node<'a>, outage: Outage<'_>) -> bool {
+        let Some(relays) = relays_between(one, other) else { return false };
+        let lost_server = outage.node.or_else(|| self.server_of(outage.relay?));
+        let is_lost = |url: &str| {
+            outage.relay == Some(url) || (lost_server.is_some() && self.server_of(url) == lost_server)
+        };
+        // A version without vitals knows only its configured relay, and so does a node whose relay has TLS.
+        let can_fail_over = one.vitals().is_some()
+            && other.vitals().is_some()
+            && relays.iter().all(|url| url.starts_with("http://"))
+            && self
+                .relay_servers()
+                .any(|server| Some(server.id()) != lost_server && self.is_announced(server));
+        can_fail_over || !relays.into_iter().any(is_lost)
+    }
+
+    /// Whether the members know of this server's relay. They learn of it only if the server uses it as its own home relay.
+    fn is_announced(&self, server: &Node<'a>) -> bool {
+        server.member.relay_url.as_deref().is_some_and(|url| self.server_of(plain(url)) == Some(server.id()))
+    }
+
+    /// Whether a node's relay is none of [`Self::relays`].
+    pub fn is_unused(&self, server: &Node<'a>) -> bool {
+        self.relays().into_iter().all(|url| self.server_of(url) != Some(server.id()))
+    }
+
+    pub fn relay_servers(&self) -> impl Iterator<Item = &Node<'a>> {
+        let is_running = |node: &Node<'a>| node.vitals().is_some_and(|vitals| !vitals.is_stopping);
+        self.nodes.iter().filter(move |node| node.serve_relay().is_some() && is_running(node))
+    }
+
+    /// The URLs of the relays that members are reached through, or that carry a path.
+    pub fn relays(&self) -> BTreeSet<&'a str> {
+        let answering = || self.nodes.iter().filter(|node| node.report.is_some());
+        let homes = answering().filter_map(|node| node.member.relay_url.as_deref()).map(plain);
+        let pairs = answering().flat_map(|one| answering().map(move |other| (one, other)));
+        homes.chain(pairs.filter_map(|(one, other)| relays_between(one, other)).flatten()).collect()
+    }
+
+    /// The member that a relay fails together with. A URL need not name the address that its server listens on, so weaker
+    /// evidence counts too: a needless warning is better than a missing one.
+    pub fn server_of(&self, url: &str) -> Option<NodeId> {
+        let (host, port) = host_and_port(url);
+        let ip = host.trim_matches(['[', ']']).parse::<IpAddr>().ok();
+        let servers =
+            || self.nodes.iter().filter_map(|node| Some((node, host_and_port(node.serve_relay()?))));
+        let only_member_on_host = || {
+            let is_there = |node: &&Node<'a>| node.member.addresses.iter().any(|addr| Some(addr.ip()) == ip);
+            let mut there = self.nodes.iter().filter(is_there);
+            there.next().filter(|_| there.next().is_none())
+        };
+        let by_address = servers().find(|(_, listens)| *listens == (host, port));
+        let by_home = servers().find(|(node, _)| node.member.relay_url.as_deref().map(plain) == Some(url));
+        let by_port = servers().find(|(_, (_, listens))| *listens == port);
+        by_address
+            .map(|(node, _)| node)
+            .or_else(only_member_on_host)
+            .or(by_home.or(by_port).map(|(node, _)| node))
+            .map(Node::id)
+    }
+}
+
+/// The relays that two members use for each other: none on a direct path. Returns `None` if they have no connection.
+pub(super) fn relays_between<'a>(one: &Node<'a>, other: &Node<'a>) -> Option<BTreeSet<&'a str>> {
+    let paths: Vec<_> = [(one, other), (other, one)]
+        .into_iter()
+        .filter_map(|(from, to)| from.report?.peers.iter().find(|path| path.node_id == to.id()))
+        .filter(|path| path.path_type.is_some())
+        .collect();
+    let relayed = paths.iter().copied().filter(|path| path.path_type == Some(PathType::Relay));
+    (!paths.is_empty()).then(|| relayed.filter_map(|path| path.path.as_deref()).map(plain).collect())
+}
+
+/// A URL without its final slash, which only some sources have.
+fn plain(url: &str) -> &str {
+    url.trim_end_matches('/')
+}
+
+fn host_and_port(url: &str) -> (&str, Option<&str>) {
+    let rest = url.split_once("://").map_or(url, |(_, rest)| rest);
+    let authority = rest.split_once('/').map_or(rest, |(authority, _)| authority);
+    match authority.rsplit_once(':') {
+        Some((host, port)) if !port.ends_with(']') => (host, Some(port)),
+        _ => (authority, url.starts_with("http://").then_some("80")),
+    }
+}

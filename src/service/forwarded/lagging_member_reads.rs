@@ -1,0 +1,190 @@
+//! Answers the reads of lagging members, and keeps the cursors of their long replies.
+//!
+//! # Invariants
+//! - A read is linearizable, and takes its memory from the same pools as those of this node's own clients.
+//! - There are at most `CURSORS_MAX_COUNT` cursors, and none stays unused for much longer than `CURSOR_IDLE_MS`.
+//! - A step is done only at the position that the member names.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, Weak};
+use std::time::Duration;
+
+use aspen_model::{KvError, RangeResponse, ReplyShare, ResponseOp, Revision};
+use aspen_raft::forward::read_messages::{
+    Begun, CursorId, Head, LeaderRead, LeaderReadReply, MESSAGE_MAX_BYTES, Position, SentQuery, Step,
+};
+use aspen_store::memory::fair_queue::Flow;
+use tokio::time::Instant;
+
+use crate::keys::KvService;
+use crate::read::answer::{Answer, Keys};
+use crate::routing::replicated_state::ReplicatedState;
+use crate::{deadline, left, unreadable};
+
+/// The most open cursors, for all members together. A read above the limit is refused, and its member
+/// retries.
+const CURSORS_MAX_COUNT: usize = 1_024;
+
+/// Time after which an unused cursor is dropped. Its member may be gone, and it may hold the memory of a sort.
+const CURSOR_IDLE_MS: u64 = 60_000;
+
+/// Pause between two checks for unused cursors.
+const CURSOR_CHECK_INTERVAL_MS: u64 = 10_000;
+
+/// Most bytes of users and roles that are sent along with a response. If they are larger, the read is
+/// refused, and the member waits for its own state.
+const AUTH_MAX_BYTES: usize = 3 * 1024 * 1024;
+
+/// The leader's side of reads through the leader.
+pub(crate) struct ServedReads {
+    state: Arc<ReplicatedState>,
+    kv: Arc<KvService>,
+    cursors: Mutex<BTreeMap<CursorId, Cursor>>,
+    opened: AtomicU64,
+}
+
+struct Cursor {
+    operations: BTreeMap<u32, Operation>,
+    used_at: Instant,
+    _share: ReplyShare,
+}
+
+/// The remaining keys of one operation. A member may read them again from their start.
+struct Operation {
+    start: Keys,
+    /// The number of steps so far, and the keys that remain after them. It is `None` before the first step,
+    /// and during a step.
+    rest: Option<(u64, Keys)>,
+}
+
+impl ServedReads {
+    pub(crate) fn start(state: Arc<ReplicatedState>, kv: Arc<KvService>) -> Arc<Self> {
+        let reads = Arc::new(Self { state, kv, cursors: Mutex::default(), opened: AtomicU64::new(0) });
+        tokio::spawn(drop_idle_cursors(Arc::downgrade(&reads)));
+        reads
+    }
+
+    pub(crate) async fn serve(&self, request: LeaderRead) -> Result<LeaderReadReply, KvError> {
+        let clamped = |bytes: u64, max: usize| usize::try_from(bytes).unwrap_or(max).min(max);
+        match request {
+            LeaderRead::Head { auth_revision } => {
+                self.state.await_linearizable(deadline()).await?;
+                Ok(LeaderReadReply::Head(self.head(self.state.replica.reader.revision(), auth_revision)?))
+            }
+            LeaderRead::Begin { auth_revision, query } => self.begin(*query, auth_revision).await,
+            LeaderRead::Next { at, max_bytes } => {
+                let mut keys = self.keys_at(at, Option::take)?;
+                let (kvs, share) = keys.next_within(clamped(max_bytes, MESSAGE_MAX_BYTES)).await?;
+                let progress = keys.listing().progress();
+                if let Some(operation) = operation_at(&mut self.lock(), at) {
+                    operation.rest = Some((at.steps + 1, keys));
+                }
+                let keys = RangeResponse { kvs, ..RangeResponse::default() };
+                Ok(LeaderReadReply::Step(Step { keys, progress, share }))
+            }
+            LeaderRead::Measure { at, max_bytes } => {
+                let listing =
+                    self.keys_at(at, |rest| rest.clone())?.measure(clamped(max_bytes, usize::MAX)).await?;
+                let (keys, share) = Default::default();
+                Ok(LeaderReadReply::Step(Step { keys, progress: listing.progress(), share }))
+            }
+            LeaderRead::Close(ids) => {
+                for id in ids {
+                    self.lock().remove(&id);
+                }
+                Ok(LeaderReadReply::Closed)
+            }
+        }
+    }
+
+    async fn begin(&self, query: SentQuery, auth_revision: u64) -> Result<LeaderReadReply, KvError> {
+        self.state.await_linearizable(deadline()).await?;
+        let query =
+            query.checked(self.state.replica.reader.revision()).map_err(|reason| self.refusal(reason))?;
+        // The decoded query already takes memory, so it waits for its reservation no longer than the member
+        // waits for the reply.
+        let reserved = self.kv.reply_memory().reserve_operations(Flow::current(), query.operations());
+        let reserved = tokio::time::timeout(left(deadline()), reserved).await;
+        let reserved = reserved
+            .map_err(|_| self.refusal("it has too many large transactions in flight".to_owned()))??;
+        let Answer { revision, response, share, missing, .. } = self.kv.answer_txn(query).await?;
+        let share = ReplyShare::new((share, reserved));
+        // The permissions are read last, so that they are at least as new as the keys.
+        let head = self.head(revision, auth_revision)?;
+        let number = |index: usize| u32::try_from(index).expect("a transaction has fewer operations");
+        let listings: Vec<_> =
+            missing.iter().map(|(index, keys)| (number(*index), keys.listing().progress())).collect();
+        let remaining = if missing.is_empty() {
+            None
+        } else {
+            let operations =
+                missing.into_iter().map(|(index, start)| (number(index), Operation { start, rest: None }));
+            let cursor =
+                Cursor { operations: operations.collect(), used_at: Instant::now(), _share: share.clone() };
+            Some((self.open(cursor)?, listings))
+        };
+        Ok(LeaderReadReply::Begun(
+            head,
+            Begun { response: ResponseOp { response: Some(response) }, remaining, share },
+        ))
+    }
+
+    fn head(&self, revision: Revision, auth_revision: u64) -> Result<Head, KvError> {
+        let auth = self.state.replica.reader.auth_after(auth_revision).map_err(unreadable)?;
+        if auth.as_ref().is_some_and(|auth| auth.bytes() > AUTH_MAX_BYTES) {
+            return Err(self.refusal("the users and roles do not fit into a reply".to_owned()));
+        }
+        Ok(Head { revision, auth })
+    }
+
+    fn open(&self, cursor: Cursor) -> Result<CursorId, KvError> {
+        let (_, term) = self.state.replica.member_and_term();
+        let id = CursorId { term, number: self.opened.fetch_add(1, Ordering::Relaxed) };
+        let mut cursors = self.lock();
+        if cursors.len() >= CURSORS_MAX_COUNT {
+            return Err(self.refusal("it has too many long replies in flight".to_owned()));
+        }
+        cursors.insert(id, cursor);
+        Ok(id)
+    }
+
+    /// Returns the keys that remain at a position. After the first step, `get` takes or clones them from the
+    /// cursor.
+    fn keys_at(
+        &self,
+        at: Position,
+        get: impl FnOnce(&mut Option<(u64, Keys)>) -> Option<(u64, Keys)>,
+    ) -> Result<Keys, KvError> {
+        let keys = operation_at(&mut self.lock(), at).and_then(|operation| match at.steps {
+            0 => Some(operation.start.clone()),
+            _ => get(&mut operation.rest).filter(|(steps, _)| *steps == at.steps).map(|(_, keys)| keys),
+        });
+        keys.ok_or_else(|| self.refusal("it has no such cursor".to_owned()))
+    }
+
+    /// No client sees this error: the member waits for its own state, or reports that the read timed out.
+    fn refusal(&self, reason: String) -> KvError {
+        tracing::debug!("refused the read of a lagging member: {reason}");
+        KvError::LeaderVersion { node_id: self.state.replica.node_id(), reason }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<CursorId, Cursor>> {
+        self.cursors.lock().expect("no code panics while it holds this lock")
+    }
+}
+
+/// Finds an operation, and marks its cursor as used.
+fn operation_at(cursors: &mut BTreeMap<CursorId, Cursor>, at: Position) -> Option<&mut Operation> {
+    let cursor = cursors.get_mut(&at.cursor)?;
+    cursor.used_at = Instant::now();
+    cursor.operations.get_mut(&at.operation)
+}
+
+async fn drop_idle_cursors(reads: Weak<ServedReads>) {
+    loop {
+        tokio::time::sleep(Duration::from_millis(CURSOR_CHECK_INTERVAL_MS)).await;
+        let Some(reads) = reads.upgrade() else { return };
+        reads.lock().retain(|_, cursor| cursor.used_at.elapsed() < Duration::from_millis(CURSOR_IDLE_MS));
+    }
+}

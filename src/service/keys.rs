@@ -1,0 +1,394 @@
+//! Reads and writes of keys for clients: their limits, their memory, and the rules that the cluster's version allows.
+
+use std::borrow::Borrow;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use aspen_model::json::CatalogForm;
+use aspen_model::reply::Outcome;
+use aspen_model::request::Op;
+use aspen_model::request_op::Request as OneOf;
+use aspen_model::response_op::Response;
+use aspen_model::{
+    BackupOrigin, ClusterVersion, KvError, RangeRequest, ReadReply, Reply, ReplyShare, Request, Revision,
+    Staleness, TxnRequest, WriteReply, limits,
+};
+use aspen_raft::backend::{BackupStream, KeyValueStore};
+use aspen_raft::consensus::observe;
+use aspen_raft::forward::read_messages::SentQuery;
+use aspen_store::etcd_snapshot::Export;
+use aspen_store::state::query::{self, FIRST_STEP_MAX_BYTES, Query};
+use async_trait::async_trait;
+use futures::TryFutureExt;
+use tokio::time::Instant;
+
+use crate::maintenance::backup::Backups;
+use crate::maintenance::compactor;
+use crate::members::status;
+use crate::read::answer::{Answer, Effect, Steps};
+use crate::read::reply_memory::ReplyMemory;
+use crate::read::via_leader::{LeaderReads, LeaderResult, first_of};
+use crate::replica::Replica;
+use crate::routing::replicated_state::ReplicatedState;
+use crate::{deadline, deadline_of, left, millis};
+
+/// Replies up to this length are charged to no account, because an HTTP/2 stream takes about as much memory by itself.
+const UNCOUNTED_MAX_BYTES: usize = 4 * 1024;
+
+/// Time that a stale read waits for the leader's commit index after a restart. Liveness probes use stale reads, and often allow
+/// only a second.
+const RESTART_LEADER_WAIT_MS: u64 = 500;
+
+/// Serves the reads and writes of this node's clients. The caller holds the memory for the operations of a transaction
+/// ([`ReplyMemory::reserve_operations`]).
+pub struct KvService {
+    replica: Arc<Replica>,
+    state: Arc<ReplicatedState>,
+    leader_reads: Arc<LeaderReads>,
+    replies: Arc<ReplyMemory>,
+    steps: Arc<Steps>,
+    backups: Backups,
+}
+
+impl KvService {
+    /// Begins a [backup](KeyValueStore::backup) in the format of etcd's database.
+    ///
+    /// # Errors
+    /// Those of a backup.
+    pub async fn etcd_snapshot(&self, export: Export) -> Result<BackupStream, KvError> {
+        self.backups.begin_export(export).await
+    }
+
+    /// Begins a [backup](KeyValueStore::backup) of the keys of an earlier revision.
+    ///
+    /// # Errors
+    /// Those of a backup, [`KvError::Compacted`] and [`KvError::FutureRevision`].
+    pub async fn backup_at(
+        &self,
+        origin: BackupOrigin,
+        revision: Revision,
+        format: u32,
+    ) -> Result<BackupStream, KvError> {
+        self.backups.begin(origin, Some(revision), format).await
+    }
+
+    /// Reads the leases, users, roles and clients linearizably. They are left out if they have the checksum `known`.
+    ///
+    /// # Errors
+    /// Those of a read.
+    pub fn catalog(
+        &self,
+        known: Option<u32>,
+    ) -> futures::future::BoxFuture<'_, Result<CatalogForm, KvError>> {
+        Box::pin(self.backups.catalog(known))
+    }
+
+    pub(super) fn new(
+        state: Arc<ReplicatedState>,
+        leader_reads: Arc<LeaderReads>,
+        replies: Arc<ReplyMemory>,
+    ) -> Self {
+        let replica = state.replica.clone();
+        let steps = Arc::new(Steps::new(replica.clone(), replies.clone()));
+        Self { backups: Backups::new(state.clone()), replica, state, leader_reads, replies, steps }
+    }
+
+    /// The limits of the requests that this node accepts.
+    pub fn limits(&self) -> limits::RequestLimits {
+        self.replica.limits
+    }
+
+    /// This node's memory for operations and replies.
+    pub fn reply_memory(&self) -> &Arc<ReplyMemory> {
+        &self.replies
+    }
+
+    /// Reads a range as etcd does: all that is asked for, with the exact number of keys.
+    ///
+    /// # Errors
+    /// Those of [`KeyValueStore::read`].
+    pub async fn range(&self, request: RangeRequest) -> Result<Answer, KvError> {
+        request.validate()?;
+        let (is_serializable, query, until) = (request.serializable, Query::Range(request), deadline());
+        match self.await_readable(is_serializable, &query, until).await? {
+            Some(of_leader) => Ok(of_leader),
+            None => self.answer(query, until).await,
+        }
+    }
+
+    /// Runs a put, a delete or a transaction as etcd does. A transaction that only reads does not enter the log.
+    ///
+    /// # Errors
+    /// Those of [`KeyValueStore::write`].
+    ///
+    /// # Panics
+    /// If the request is of another kind.
+    pub async fn change_keys(&self, mut request: Request) -> Result<Answer, KvError> {
+        self.check(&request)?;
+        request.ensure_distinct_keys()?;
+        if let Some(txn) = as_read(&mut request) {
+            return Box::pin(self.read_txn(std::mem::take(txn))).await;
+        }
+        let is_plain_put = matches!(request.op(), Op::Put(put) if !put.prev_kv && !put.ignore_value);
+        request.may_defer_keys = !is_plain_put && self.replica.cluster_version()? >= ClusterVersion::SECOND;
+        let (effect, until) = (Effect::Applied(Instant::now()), deadline_of(&request));
+        let (index, WriteReply { reply, share }) = match self.write_logged(&mut request).await {
+            Ok(written) => written,
+            Err(error) => return Err(self.blame_version(error, &request)),
+        };
+        let (op, response) = match (request.op, reply.outcome) {
+            (Some(Op::Put(op)), Some(Outcome::Put(put))) => {
+                (OneOf::RequestPut(op), Response::ResponsePut(put))
+            }
+            (Some(Op::DeleteRange(op)), Some(Outcome::DeleteRange(delete))) => {
+                (OneOf::RequestDeleteRange(op), Response::ResponseDeleteRange(delete))
+            }
+            (Some(Op::Txn(op)), Some(Outcome::Txn(txn))) => {
+                (OneOf::RequestTxn(op), Response::ResponseTxn(txn))
+            }
+            (_, other) => panic!("a write of keys was answered with {other:?}"),
+        };
+        let revision = reply.revision.into();
+        if !query::has_deferred_keys(&response) {
+            return Ok(Answer { revision, response, share, missing: Vec::new(), effect });
+        }
+        drop(share);
+        let answer = Box::pin(async {
+            let (query, until) = (Query::Deferred(op, response), until.max(deadline()));
+            let applied = self.replica.read_in_time(until, self.replica.reader().applied(index));
+            match first_of(applied, self.keep_asking_leader(&query, until)).await? {
+                Some(of_leader) => Ok(of_leader),
+                None => self.answer_txn(query).await,
+            }
+        });
+        Ok(Answer { revision, effect, ..answer.await.map_err(|error| effect.blame(error))? })
+    }
+
+    /// Names the cluster's version as the cause of a refusal that the next version would not give.
+    fn blame_version(&self, error: KvError, request: &Request) -> KvError {
+        let is_of_limit = matches!(
+            error,
+            KvError::DeletesTooMuch { .. }
+                | KvError::ReturnsTooMuch { .. }
+                | KvError::ReadsTooMuch { .. }
+                | KvError::HistoryTooLong { .. }
+        );
+        if is_of_limit && !request.follows_version_2 && !request.may_defer_keys {
+            self.replica.lacks_version(ClusterVersion::SECOND)
+        } else {
+            error
+        }
+    }
+
+    fn check(&self, request: &Request) -> Result<(), KvError> {
+        request.ensure_within(&self.replica.limits)?;
+        request.validate()
+    }
+
+    /// Answers a transaction that only reads.
+    async fn read_txn(&self, txn: TxnRequest) -> Result<Answer, KvError> {
+        let (is_serializable, query) = (txn.is_serializable(), Query::Txn(txn));
+        match self.await_readable(is_serializable, &query, deadline()).await? {
+            Some(of_leader) => Ok(of_leader),
+            None => self.answer_txn(query).await,
+        }
+    }
+
+    /// Writes a validated request through the log, under the newest rules of the cluster's version. Returns its log index and
+    /// reply.
+    async fn write_logged(&self, request: &mut Request) -> Result<(u64, WriteReply), KvError> {
+        let replies = &self.replies;
+        let reserved = replies.reserve_for_write(request).await?;
+        let until = deadline_of(request);
+        let (index, reply) = self.state.run_at_index(request, until).await?;
+        let bytes = prost::Message::encoded_len(&reply);
+        let reserved = match reserved {
+            _ if bytes <= UNCOUNTED_MAX_BYTES => None,
+            // The write has taken effect, so its reply is sent also if memory stays short.
+            None => replies.small.reserve(bytes).await.ok(),
+            reserved => reserved,
+        };
+        let share = reserved.map_or_else(ReplyShare::default, |reserved| reserved.into_share(bytes));
+        Ok((index, WriteReply { reply, share }))
+    }
+
+    /// Waits until this node's state may answer a query. If this node lags, it returns the leader's answer instead.
+    async fn await_readable(
+        &self,
+        is_serializable: bool,
+        query: &Query,
+        until: Instant,
+    ) -> Result<Option<Answer>, KvError> {
+        if is_serializable {
+            self.ensure_readable()?;
+            self.ensure_caught_up_since_start().await?;
+            // Revisions must not go back for a client, but a stale read must also work without a leader.
+            let Some(shown) = self.state.lag.returned_but_unapplied() else { return Ok(None) };
+            return Box::pin(async {
+                let here = tokio::time::timeout(left(until), self.state.lag.applied_or_cut_off(shown));
+                let (node_id, waited_ms) = (self.replica.node_id(), limits::REQUEST_TIMEOUT_MS);
+                let here = here.map_err(|_| KvError::ReadTimedOut { node_id, waited_ms });
+                first_of(here, self.keep_asking_leader(query, until)).await
+            })
+            .await;
+        }
+        if self.state.await_unless_lagging(until).await? {
+            return Ok(None);
+        }
+        Box::pin(first_of(self.state.await_linearizable(until), self.keep_asking_leader(query, until))).await
+    }
+
+    async fn keep_asking_leader(&self, query: &Query, until: Instant) -> Option<LeaderResult<Answer>> {
+        self.leader_reads.keep_asking(until, || self.ask_leader(query, until)).await
+    }
+
+    /// Asks the leader to run the first step of a query. Returns `None` if no usable answer arrives.
+    async fn ask_leader(&self, query: &Query, until: Instant) -> Option<LeaderResult<Answer>> {
+        // This permit is held until the response's memory is reserved, which limits the number of uncharged responses.
+        let _turn = self.leader_reads.begins.acquire().await.ok()?;
+        let found = match self.leader_reads.begin(SentQuery::of(query.clone())?, until).await? {
+            Ok(found) => found,
+            Err(refused) => return Some(Err(refused)),
+        };
+        let bytes = prost::Message::encoded_len(&found.begun.response);
+        let keys = match bytes <= UNCOUNTED_MAX_BYTES {
+            true => None,
+            false => Some(self.replies.small.reserve(bytes).await.ok()?),
+        };
+        let answer = Answer::of_leader(&self.steps, found, ReplyShare::new(keys))?;
+        query.is_answered_by(&answer.response).then_some(Ok(answer))
+    }
+
+    /// Refuses a read of this node's own state if the node is not a member, is still recovering, or has applied nothing yet.
+    fn ensure_readable(&self) -> Result<(), KvError> {
+        if !observe::with_metrics(&self.replica.raft, observe::is_initialized) {
+            return Err(KvError::NotInitialized);
+        }
+        self.replica.ensure_member()?;
+        if !self.replica.is_recovered() {
+            return Err(self.replica.with_own_cause(status::not_recovered(&self.replica)));
+        }
+        // Raft adopts the membership of a snapshot before the state has installed it.
+        let has_history = |metrics: &observe::Metrics| {
+            metrics.membership_config.log_id().as_ref().is_some_and(|log_id| log_id.index() > 0)
+                // A new cluster begins with its membership and its first leader's empty entry.
+                || metrics.last_log_index > Some(1)
+        };
+        if self.replica.reader.applied_index().is_none()
+            && observe::with_metrics(&self.replica.raft, has_history)
+        {
+            return Err(KvError::Recovering);
+        }
+        Ok(())
+    }
+
+    /// Refuses a stale read that could return less than this node returned before its restart.
+    async fn ensure_caught_up_since_start(&self) -> Result<(), KvError> {
+        if self.state.lag.has_caught_up_since_start() {
+            return Ok(());
+        }
+        let until = Instant::now() + Duration::from_millis(RESTART_LEADER_WAIT_MS);
+        match Box::pin(self.state.await_unless_lagging(until)).await {
+            Ok(true) => Ok(()),
+            Ok(false) | Err(_) => Err(self.replica.with_own_cause(status::not_recovered(&self.replica))),
+        }
+    }
+
+    /// [`Self::answer`] for a query that may have very many operations, and so must not be copied.
+    pub(super) async fn answer_txn(&self, query: Query) -> Result<Answer, KvError> {
+        self.answer(Arc::new(query), deadline()).await
+    }
+
+    /// Runs the first step of a query. If no memory is free for the result, the step is repeated after memory has been reserved.
+    async fn answer(
+        &self,
+        query: impl Borrow<Query> + Clone + Send + Sync + 'static,
+        mut until: Instant,
+    ) -> Result<Answer, KvError> {
+        let (pool, mut reserved) = (&self.replies.small, None);
+        loop {
+            let found =
+                self.replica.read_in_time(until, pin!(self.replica.reader().find(query.clone()))).await??;
+            let bytes = found.0.response.encoded_len();
+            if bytes <= UNCOUNTED_MAX_BYTES {
+                return Ok(Answer::new(&self.steps, found, ReplyShare::default()));
+            }
+            if let Some(reserved) = reserved.or_else(|| pool.0.try_acquire(bytes)) {
+                return Ok(Answer::new(&self.steps, found, reserved.into_share(bytes)));
+            }
+            drop(found);
+            reserved = Some(pool.reserve(bytes.max(FIRST_STEP_MAX_BYTES)).await?);
+            until = deadline();
+        }
+    }
+}
+
+/// The transaction of a request that need not enter the log. One with a session is logged, so that a retry gets the same reply.
+fn as_read(request: &mut Request) -> Option<&mut TxnRequest> {
+    match &mut request.op {
+        Some(Op::Txn(txn)) if request.session.is_none() && txn.only_reads() => Some(txn),
+        _ => None,
+    }
+}
+
+fn reply_of_txn(Answer { revision, response, share, .. }: Answer) -> WriteReply {
+    let Response::ResponseTxn(txn) = response else { panic!("a transaction was answered with {response:?}") };
+    let reply = Reply { revision: revision.into(), replayed: false, outcome: Some(Outcome::Txn(txn)) };
+    WriteReply { reply, share }
+}
+
+#[async_trait]
+impl KeyValueStore for KvService {
+    async fn write(&self, mut request: Request) -> Result<WriteReply, KvError> {
+        self.check(&request)?;
+        request.cuts_ranges = matches!(request.op(), Op::Txn(_))
+            && request.reads()
+            && self.replica.cluster_version()? >= ClusterVersion::SECOND;
+        if let Some(txn) = as_read(&mut request) {
+            let answer = Box::pin(self.read_txn(txn.clone())).await?;
+            match Box::pin(answer.into_whole()).await {
+                // The transaction goes through the log instead, where ranges that are too large are truncated.
+                Err(KvError::RangeTooLarge { .. }) if request.cuts_ranges => {}
+                whole => return whole.map(reply_of_txn),
+            }
+        }
+        let (_, written) = self.write_logged(&mut request).await?;
+        if matches!(request.op(), Op::Compaction(compaction) if compaction.physical) {
+            compactor::await_purge(&self.state).await;
+        }
+        Ok(written)
+    }
+
+    async fn read(&self, request: RangeRequest) -> Result<ReadReply, KvError> {
+        request.validate()?;
+        let (is_serializable, query, until) = (request.serializable, Query::Page(request), deadline());
+        let began = is_serializable.then(std::time::Instant::now);
+        let (fresh_at, mut answer) = match self.await_readable(is_serializable, &query, until).await? {
+            Some(of_leader) => (began.map(Some), of_leader),
+            None if is_serializable => {
+                let views = &self.state.router.views;
+                views.note_stale_read();
+                views.note_own_confirmation().await;
+                // What is applied after this moment can only make the answer fresher.
+                (Some(views.fresh_at()), self.answer(query, until).await?)
+            }
+            None => (None, self.answer(query, until).await?),
+        };
+        if !answer.missing.is_empty() {
+            answer = Box::pin(answer.into_page()).await?;
+        }
+        let Answer { revision, response, share, .. } = answer;
+        let Response::ResponseRange(range) = response else {
+            panic!("a range was answered with {response:?}")
+        };
+        // The age includes the time that the read itself took.
+        let age_ms = |fresh_at: Option<std::time::Instant>| fresh_at.map(|moment| millis(moment.elapsed()));
+        let staleness = fresh_at.map(|fresh_at| Staleness { age_ms: age_ms(fresh_at) });
+        Ok(ReadReply { revision, range, staleness, share })
+    }
+
+    async fn backup(&self, origin: BackupOrigin, format: u32) -> Result<BackupStream, KvError> {
+        self.backups.begin(origin, None, format).await
+    }
+}

@@ -1,0 +1,164 @@
+//! The two things that only a leader can do: append to the log, and confirm with a majority that it leads.
+
+mod disk_admission;
+mod grants;
+pub mod lease_keeper;
+mod proposals;
+pub mod reconfiguration;
+mod timestamps;
+pub mod transfer;
+pub(crate) mod view;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use aspen_model::{ClusterError, NodeId, Reply, limits};
+use aspen_raft::consensus::observe::{self, Route};
+use aspen_raft::consensus::read_quorum::ReadQuorum;
+use aspen_store::types::{Applied, Proposal, TypeConfig, Vote};
+use openraft::LinearizerOption;
+use openraft::errors::{ClientWriteError, RaftError};
+use openraft::raft::ClientWriteResult;
+use tokio::sync::OwnedRwLockReadGuard;
+use tokio::time::Instant;
+
+use self::disk_admission::DiskAdmission;
+use self::grants::Grants;
+use self::proposals::Proposals;
+use self::timestamps::Timestamps;
+use crate::replica::Replica;
+use crate::retry::Attempt;
+use crate::{REQUEST_RETRY_INTERVAL_MS, stopping};
+
+/// This node's side of requests that need the leader. A request fails harmlessly if the node does not lead.
+pub(super) struct Leader {
+    pub(super) replica: Arc<Replica>,
+    pub(super) disk_admission: DiskAdmission,
+    pub(super) grants: Grants,
+    pub(super) timestamps: Timestamps,
+    read_quorum: ReadQuorum,
+    proposals: Proposals,
+}
+
+impl Leader {
+    pub(super) fn start(replica: Arc<Replica>, read_quorum: ReadQuorum) -> Self {
+        let notifier = replica.consensus.commit_notifier.clone();
+        let proposals = Proposals::start(replica.raft.clone(), replica.reader.clone(), notifier);
+        let disk_admission = DiskAdmission { replica: replica.clone() };
+        Self {
+            replica,
+            disk_admission,
+            grants: Grants::default(),
+            timestamps: Timestamps::default(),
+            read_quorum,
+            proposals,
+        }
+    }
+
+    /// Proposes a write and waits until it is applied. Returns its log index and its reply.
+    pub(super) async fn propose(&self, proposal: Proposal) -> Attempt<(u64, Reply)> {
+        // The disk space stays reserved until the write is applied, or the caller stops waiting.
+        let _room = match self.disk_admission.reserve_space(&proposal).await {
+            Ok(room) => room,
+            Err(refused) => return refused,
+        };
+        let _in_backlog = self.replica.consensus.announced.propose(proposal.0.len());
+        let grant = self.grants.register(&proposal).await;
+        match self.write_with_time(proposal, grant).await {
+            Some(Ok(written)) => match written.data {
+                Applied::Request(result) => {
+                    let index = written.log_id.index();
+                    Attempt::Done(result.map(|reply| (index, reply)).map_err(ClusterError::from))
+                }
+                Applied::Nothing => {
+                    panic!("applying a request gave no reply; its log id is {}", written.log_id)
+                }
+            },
+            Some(Err(ClientWriteError::ForwardToLeader(_))) => {
+                Attempt::NotDelivered("the leadership changed".to_owned())
+            }
+            Some(Err(error)) => Attempt::Unknown(error.to_string()),
+            None => Attempt::Unknown("Raft has stopped".to_owned()),
+        }
+    }
+
+    /// Like [`Self::propose`], for a write with a long timeout. After the usual request timeout, it gives up
+    /// if the quorum is lost.
+    pub(super) async fn propose_long(&self, proposal: Proposal) -> Attempt<(u64, Reply)> {
+        let quorum_lost = async {
+            let usual = tokio::time::sleep(Duration::from_millis(limits::REQUEST_TIMEOUT_MS));
+            tokio::join!(usual, self.quorum_lost());
+        };
+        tokio::select! {
+            biased;
+            proposed = self.propose(proposal) => proposed,
+            () = quorum_lost => Attempt::Unknown("the leader has lost its quorum".to_owned()),
+        }
+    }
+
+    /// Proposes a write. It adds the current time, unless an applied entry already carries the current
+    /// second.
+    async fn write_with_time(
+        &self,
+        mut proposal: Proposal,
+        grant: Option<OwnedRwLockReadGuard<()>>,
+    ) -> Option<ClientWriteResult<TypeConfig>> {
+        let carried = self.timestamps.due(&self.replica.reader);
+        if let Some(noop) = carried.and_then(|time| timestamps::stamp(&mut proposal, time)) {
+            self.proposals.write_unanswered(noop).await?;
+        }
+        let written = self.proposals.write(proposal, grant).await;
+        if let (Some(time), Some(Ok(_))) = (carried, &written) {
+            self.timestamps.note_applied(time.proposed_at_ms);
+        }
+        written
+    }
+
+    /// Confirms with a majority that this node leads, and returns the log index that a read must wait for. `asker` is the
+    /// node that forwarded the read, with its vote.
+    pub(super) async fn read_index_here(&self, asker: Option<(NodeId, Vote)>) -> Attempt<u64> {
+        let (Replica { raft, timings, .. }, read_quorum) = (&*self.replica, &self.read_quorum);
+        // Raft checks that this node leads and that a majority answered within the lease. The voters then confirm it for
+        // this read.
+        let within_lease = LinearizerOption::new(None, false);
+        let read_log_id = match raft.get_read_linearizer(within_lease).await {
+            Ok(linearizer) => linearizer.read_log_id(),
+            Err(RaftError::APIError(error)) => return Attempt::NotDelivered(error.to_string()),
+            Err(RaftError::Fatal(fatal)) => return Attempt::Done(Err(stopping(&fatal.to_string()).into())),
+        };
+        let leader = *read_log_id.committed_leader_id();
+        let announced = self.replica.consensus.announced.index_under(&leader);
+        #[cfg(madsim)]
+        let announced = announced.filter(|_| {
+            !aspen_store::testing::planted::has(aspen_store::testing::planted::Bug::ReadIndexTooLow)
+        });
+        // A follower may have acknowledged writes that this node does not know to be committed yet.
+        let read_index = read_log_id.index().max(announced.unwrap_or(0));
+        let vote = Vote::new_committed(leader.term, leader.node_id);
+        let follows = asker.filter(|(_, vote)| *vote.leader_id() == leader).map(|(asker, _)| asker);
+        let followers = follows.into_iter().chain([leader.node_id]).collect();
+        let membership = observe::with_metrics(raft, |metrics| metrics.membership_config.clone());
+        let bound = Duration::from_millis(timings.election_timeout_max_ms);
+        match tokio::time::timeout(bound, read_quorum.confirm(vote, &membership, followers)).await {
+            Ok(true) => Attempt::Done(Ok(read_index)),
+            Ok(false) | Err(_) => {
+                Attempt::NotDelivered("no majority of the voters confirmed the leader in time".to_owned())
+            }
+        }
+    }
+
+    /// Returns once this node has been without a quorum for twice `quorum_lost_after_ms`: `route` needs the
+    /// first half to notice, and the majority gets the second half to come back.
+    pub(super) async fn quorum_lost(&self) {
+        let patience = Duration::from_millis(self.replica.timings.quorum_lost_after_ms());
+        let mut since = None;
+        loop {
+            match self.replica.route() {
+                Route::Local => since = None,
+                _ if since.get_or_insert_with(Instant::now).elapsed() >= patience => return,
+                _ => {}
+            }
+            tokio::time::sleep(Duration::from_millis(REQUEST_RETRY_INTERVAL_MS)).await;
+        }
+    }
+}

@@ -1,0 +1,224 @@
+//! Whether a write may be proposed, as far as disks are concerned.
+//!
+//! The leader decides before the write is in any log, because a committed entry must be applied however full
+//! the disk is. This check must never refuse a read, and never let a write wait for a disk that cannot store
+//! it.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use aspen_model::duration::human;
+use aspen_model::request::Op;
+use aspen_model::request_op::Request as OneOf;
+use aspen_model::restore_step::Step;
+use aspen_model::{DiskState, DiskStatus, KeyRange, KvError, NodeId, Reply, Request, RequestOp, limits};
+use aspen_raft::consensus::disk_reports::{self, UnhealthyDisks};
+use aspen_raft::consensus::observe::{self, Route};
+use aspen_store::apply::COPY_CEILING_BYTES;
+use aspen_store::disk_space::{
+    DISK_BYTES_PER_DELETED_BYTE, DISK_BYTES_PER_REQUEST_BYTE, DISK_LAST_RESERVE_DIVISOR, Growth, NoSpace,
+    ReservedSpace,
+};
+use aspen_store::mvcc::encoding::decode_request;
+use aspen_store::runtime::{self, DECODE_IN_TASK_MAX_BYTES};
+use aspen_store::types::Proposal;
+
+use crate::replica::Replica;
+use crate::retry::Attempt;
+use crate::unreadable;
+
+/// A delete that lacks disk space is refused as too large if its keys, with their overhead, exceed this size.
+const SMALL_DELETE_MAX_BYTES: usize = limits::DELETE_MAX_KEYS * limits::KV_OVERHEAD_BYTES;
+
+async fn decode(proposal: &Proposal) -> Result<Request, KvError> {
+    let decoded = if proposal.0.len() <= DECODE_IN_TASK_MAX_BYTES {
+        decode_request(proposal)
+    } else {
+        let proposal = proposal.clone();
+        runtime::blocking(move || decode_request(&proposal)).await.map_err(unreadable)?
+    };
+    decoded.map(|logged| logged.request).map_err(|error| KvError::Storage { reason: error.to_string() })
+}
+
+/// Reserves disk space for the leader's proposals.
+pub(crate) struct DiskAdmission {
+    pub(super) replica: Arc<Replica>,
+}
+
+impl DiskAdmission {
+    /// Reserves disk space for a proposal. The error is the outcome that the caller must return for this
+    /// attempt.
+    pub(crate) async fn reserve_space(
+        &self,
+        proposal: &Proposal,
+    ) -> Result<ReservedSpace, Attempt<(u64, Reply)>> {
+        let now = Instant::now();
+        self.refuse_if_hanging(now)?;
+        let replica = &self.replica;
+        let unhealthy = self.replica.disk_reports.unhealthy(now);
+        let encoded = proposal.0.len() as u64 * DISK_BYTES_PER_REQUEST_BYTE;
+        if unhealthy.is_empty()
+            && replica.disk.space().fits_any_request()
+            && let Ok(room) = replica.disk.space().reserve(Growth::Adds, encoded)
+        {
+            return Ok(room);
+        }
+        let request = decode(proposal).await.map_err(|error| Attempt::Done(Err(error.into())))?;
+        let (growth, deleted) =
+            Box::pin(self.growth(&request)).await.map_err(|error| Attempt::Done(Err(error.into())))?;
+        let needed_bytes = encoded + deleted * DISK_BYTES_PER_DELETED_BYTE;
+        let reserved = match self.refuse_without_quorum(&unhealthy, growth, needed_bytes) {
+            Ok(()) => {
+                let reserved = replica.disk.reserve(growth, needed_bytes).await;
+                reserved.map_err(|no_room| self.refusal(no_room, growth, &unhealthy))
+            }
+            Err(refused) => Err(refused),
+        };
+        let can_be_split =
+            request.session.is_some() && growth == Growth::Frees && deleted > SMALL_DELETE_MAX_BYTES as u64;
+        match reserved {
+            // The client library deletes in smaller parts when it gets this error, and so frees the disk.
+            Err(Attempt::Done(_)) if can_be_split => {
+                let (max_keys, max_bytes) = (limits::DELETE_MAX_KEYS, SMALL_DELETE_MAX_BYTES);
+                Err(Attempt::Done(Err(KvError::DeletesTooMuch { max_keys, max_bytes }.into())))
+            }
+            reserved => reserved,
+        }
+    }
+
+    /// Checks the disk for a membership change, which is accepted as long as deletes are.
+    pub(crate) async fn reserve_space_for_membership<T>(&self) -> Result<ReservedSpace, Attempt<T>> {
+        self.refuse_if_hanging(Instant::now())?;
+        let reserved = self.replica.disk.reserve(Growth::Frees, 0).await;
+        reserved.map_err(|no_room| self.refused(self.replica.disk_full(no_room)))
+    }
+
+    /// Refuses a proposal while this node's disk hangs. The other voters might commit it, but this node could
+    /// not reply to the client.
+    fn refuse_if_hanging<T>(&self, now: Instant) -> Result<(), Attempt<T>> {
+        match self.replica.disk.hanging(now) {
+            None => Ok(()),
+            Some(time) => Err(Attempt::NotDelivered(format!(
+                "node {} leads, but its disk has not finished a write for {}",
+                self.replica.node_id(),
+                human(time)
+            ))),
+        }
+    }
+
+    /// Refuses a write unless a majority of the voters has disk space for it. It would otherwise wait in the
+    /// log, neither committed nor refused.
+    fn refuse_without_quorum<T>(
+        &self,
+        unhealthy: &UnhealthyDisks,
+        growth: Growth,
+        needed_bytes: u64,
+    ) -> Result<(), Attempt<T>> {
+        let lacks_room = |status: &DiskStatus| match growth {
+            Growth::Adds => matches!(status.state, DiskState::Full | DiskState::Exhausted),
+            Growth::Frees => status.state == DiskState::Exhausted,
+        };
+        let takes = |node_id: NodeId| !unhealthy.get(&node_id).is_some_and(&lacks_room);
+        let blocking = observe::with_metrics(&self.replica.raft, |metrics| {
+            let mut sets = metrics.membership_config.get_joint_config().iter();
+            sets.find(|set| set.iter().filter(|voter| takes(**voter)).count() <= set.len() / 2).cloned()
+        });
+        let Some(voters) = blocking else { return Ok(()) };
+        let (node_id, status) = unhealthy
+            .iter()
+            .filter(|(node_id, status)| voters.contains(*node_id) && lacks_room(status))
+            .min_by_key(|(_, status)| status.free_bytes)
+            .expect("voters without room are missing in the majority");
+        let reserve = status.reserve_bytes.unwrap_or(0);
+        let kept_bytes = match growth {
+            Growth::Adds => reserve,
+            Growth::Frees => reserve / DISK_LAST_RESERVE_DIVISOR,
+        };
+        let free_bytes = status.free_bytes.unwrap_or(0);
+        Err(self.refused(KvError::DiskFull { node_id: *node_id, free_bytes, kept_bytes, needed_bytes }))
+    }
+
+    /// The outcome of a write for which this leader lacks disk space. The write is retried if a healthy voter
+    /// is about to take over, and fails otherwise.
+    fn refusal<T>(&self, no_room: NoSpace, growth: Growth, unhealthy: &UnhealthyDisks) -> Attempt<T> {
+        let error = self.replica.disk_full(no_room);
+        // A busy follower may answer late, and still take over within the time that a write waits.
+        let answered_within = Duration::from_millis(self.replica.timings.quorum_lost_after_ms());
+        let has_successor = || {
+            observe::with_metrics(&self.replica.raft, |metrics| {
+                disk_reports::successor(metrics, unhealthy, answered_within).is_some()
+            })
+        };
+        if growth == Growth::Adds && !self.replica.is_disk_healthy() && has_successor() {
+            return Attempt::NotDelivered(format!("{error}; it is transferring the leadership"));
+        }
+        self.refused(error)
+    }
+
+    /// Fails a write for lack of disk space, unless this node has lost the leadership since it took the
+    /// write: another leader may have space.
+    fn refused<T>(&self, error: KvError) -> Attempt<T> {
+        match self.replica.route() {
+            Route::Local => Attempt::Done(Err(error.into())),
+            _ => Attempt::NotDelivered(format!("{error}; it is no longer the leader")),
+        }
+    }
+
+    /// Returns whether a request adds or frees data, and how many bytes it may write beyond its own size: for
+    /// the keys that it deletes, and the values that it copies.
+    async fn growth(&self, request: &Request) -> Result<(Growth, u64), KvError> {
+        let (adds, lists) = match request.op() {
+            Op::Compaction(_) | Op::HistoryPurge(_) | Op::Admission(_) | Op::Auth(_) | Op::Noop(_) => {
+                return Ok((Growth::Frees, 0));
+            }
+            Op::LeaseGrant(_) => return Ok((Growth::Adds, 0)),
+            Op::LeaseRevoke(revoke) => {
+                let bytes = self.replica.lease_key_bytes(revoke.id).await?;
+                return Ok((Growth::Frees, bytes as u64));
+            }
+            Op::Restore(step) => {
+                let adds = matches!(
+                    step.step,
+                    Some(Step::Begin(_) | Step::Catalog(_) | Step::Chunk(_) | Step::Mirror(_))
+                );
+                return Ok((if adds { Growth::Adds } else { Growth::Frees }, 0));
+            }
+            Op::Put(put) => return Ok((Growth::Adds, self.copied_bytes(put.ignore_value.into()))),
+            Op::DeleteRange(delete) => (false, vec![vec![delete.range()]]),
+            Op::Txn(txn) => (txn.puts(), vec![deleted(&txn.success), deleted(&txn.failure)]),
+        };
+        let copies =
+            if let Op::Txn(txn) = request.op() { copies(&txn.success).max(copies(&txn.failure)) } else { 0 };
+        // Only one branch of a transaction runs, so the larger one counts.
+        let mut most = 0;
+        for ranges in lists.into_iter().filter(|ranges| !ranges.is_empty()) {
+            most = most.max(self.replica.reader.key_bytes(ranges).await.map_err(unreadable)?);
+        }
+        Ok((if adds { Growth::Adds } else { Growth::Frees }, most as u64 + self.copied_bytes(copies)))
+    }
+
+    /// The most bytes that this number of copied values is expected to take.
+    fn copied_bytes(&self, copies: usize) -> u64 {
+        copies.saturating_mul(self.replica.limits.request_max_bytes).min(COPY_CEILING_BYTES) as u64
+    }
+}
+
+/// The ranges that operations may delete, those of nested transactions too.
+fn deleted(ops: &[RequestOp]) -> Vec<KeyRange> {
+    let by = |op: &RequestOp| match &op.request {
+        Some(OneOf::RequestDeleteRange(delete)) => vec![delete.range()],
+        Some(OneOf::RequestTxn(txn)) => [deleted(&txn.success), deleted(&txn.failure)].concat(),
+        Some(OneOf::RequestPut(_) | OneOf::RequestRange(_)) | None => Vec::new(),
+    };
+    ops.iter().flat_map(by).collect()
+}
+
+/// How many puts with `ignore_value` may copy an existing value.
+fn copies(ops: &[RequestOp]) -> usize {
+    let by = |op: &RequestOp| match &op.request {
+        Some(OneOf::RequestPut(put)) => put.ignore_value.into(),
+        Some(OneOf::RequestTxn(txn)) => copies(&txn.success).max(copies(&txn.failure)),
+        _ => 0,
+    };
+    ops.iter().map(by).sum()
+}

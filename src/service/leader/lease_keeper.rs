@@ -1,0 +1,218 @@
+//! Leases: the leader counts their time, renews them, and revokes those that have expired.
+//!
+//! A renewal counts from a moment at which a majority still followed the leader. A later leader restarts the
+//! time of every lease that may have been renewed (`store/apply/lease_clock.rs`), so no leader revokes a
+//! lease before the time that another one granted is over.
+//!
+//! # Invariants
+//! - A lease is revoked only in the term in which it was found expired: another leader may have renewed it since.
+//! - The revocation never ends a later lease with the same ID (`leader/grants.rs`).
+//! - The renewal of an idle lease is acknowledged only once it is committed.
+
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+
+use aspen_model::request::Op;
+use aspen_model::{KvError, LeaseRevokeRequest, NodeId, Noop, Request};
+use aspen_raft::consensus::observe;
+use aspen_raft::forward::ForwardReply;
+use aspen_store::disk_space::ReservedSpace;
+use aspen_store::mvcc::encoding::encode_with;
+use aspen_store::types::{Applied, LogId, Proposal, Vote};
+use futures::future::{BoxFuture, join_all};
+use openraft::ServerState;
+use openraft::impls::ProgressResponder;
+
+use super::Leader;
+use crate::coalesce::Rounds;
+use crate::kv_error;
+use crate::replica::Replica;
+use crate::retry::Attempt;
+
+/// Pause between two checks for expired leases. A lease is revoked late by at most this pause plus the time
+/// of a write.
+const EXPIRY_CHECK_INTERVAL_MS: u64 = 200;
+
+/// The most leases that are revoked in one batch.
+const REVOCATIONS_MAX_COUNT: usize = 256;
+
+/// Counts the time of leases while this node leads.
+pub struct LeaseKeeper {
+    replica: Arc<Replica>,
+    leader: Arc<Leader>,
+    /// Confirms with a majority that this node leads.
+    leadership: Rounds<(), u64>,
+    /// The term in which this node last restarted the time of leases.
+    term: Mutex<u64>,
+}
+
+impl LeaseKeeper {
+    pub(crate) fn start(leader: Arc<Leader>) -> Self {
+        let confirming = leader.clone();
+        let leadership = Rounds::start(move |asked: Vec<()>| {
+            let leader = confirming.clone();
+            async move { confirm(&leader, None).await.map(|index| vec![index; asked.len()]) }
+        });
+        Self { replica: leader.replica.clone(), leader, leadership, term: Mutex::default() }
+    }
+
+    /// Revokes leases that expire while this node leads. Runs until it is dropped.
+    pub fn expire(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            let mut ticks = aspen_raft::ticks::every(Duration::from_millis(EXPIRY_CHECK_INTERVAL_MS));
+            loop {
+                ticks.tick().await;
+                let Some(last_applied) = self.last_applied_as_leader() else { continue };
+                let expired = self.replica.reader.leases().expired();
+                #[cfg(madsim)]
+                let expired = aspen_store::testing::planted::lost_by(
+                    aspen_store::testing::planted::Bug::LeaseNeverExpires,
+                    expired,
+                );
+                for ids in expired.chunks(REVOCATIONS_MAX_COUNT) {
+                    self.revoke(ids, last_applied).await;
+                }
+            }
+        })
+    }
+
+    /// The last applied entry, if this node leads and has applied all that earlier leaders committed. The
+    /// first such call in a term restarts the leases' timers.
+    fn last_applied_as_leader(&self) -> Option<LogId> {
+        let (applied, term) = observe::with_metrics(&self.replica.raft, |metrics| {
+            let applied = metrics.last_applied?;
+            let leads =
+                metrics.state == ServerState::Leader && applied.leader_id == *metrics.vote.leader_id();
+            leads.then_some((applied, metrics.current_term))
+        })?;
+        let mut begun = self.term.lock().expect("no code panics while it holds this lock");
+        if *begun != term {
+            self.replica.reader.leases().restart_after_election();
+            *begun = term;
+        }
+        Some(applied)
+    }
+
+    pub(crate) async fn renew_here(
+        &self,
+        ids: &[i64],
+        asker: Option<(NodeId, Vote)>,
+    ) -> Attempt<ForwardReply> {
+        let (renewed_at, clock) = (Instant::now(), self.replica.reader.leases());
+        let renew = |id: &i64| clock.renew(*id, renewed_at).map_or(0, |ttl| ttl.as_secs());
+        // Renew at once, so that no lease expires during the waits below, which another lease of the batch
+        // may cause.
+        ids.iter().for_each(|id| _ = renew(id));
+        let last_applied = match self.confirm_for(ids, asker).await {
+            Ok(last_applied) => last_applied,
+            Err(refused) => return refused,
+        };
+        let idle = clock.idle_among(ids);
+        if !idle.is_empty() {
+            let request = Request { renewed_leases: idle, ..Request::new(Op::Noop(Noop {})) };
+            let logged =
+                async { self.propose_in_term(self.admit(request).await?, last_applied).await?.await };
+            if let Err(reason) = Box::pin(logged).await {
+                return Attempt::NotDelivered(reason);
+            }
+        }
+        // The reply is computed after the last wait, because a lease may have been revoked meanwhile.
+        Attempt::Done(Ok(ForwardReply::LeasesRenewed(ids.iter().map(renew).collect())))
+    }
+
+    pub(crate) async fn lease_time_here(&self, id: i64) -> Attempt<ForwardReply> {
+        match self.confirm_for(&[id], None).await {
+            Ok(_) => Attempt::Done(Ok(ForwardReply::LeaseTime(self.replica.reader.leases().time_of(id)))),
+            Err(refused) => refused,
+        }
+    }
+
+    /// Waits until a majority has confirmed this leader, and it has applied any acknowledged grant of these
+    /// leases. Returns the last applied entry.
+    async fn confirm_for(
+        &self,
+        ids: &[i64],
+        asker: Option<(NodeId, Vote)>,
+    ) -> Result<LogId, Attempt<ForwardReply>> {
+        let not_ready = || Attempt::NotDelivered("the leader was elected just now".to_owned());
+        let before = self.last_applied_as_leader().ok_or_else(not_ready)?;
+        let confirmed = match asker {
+            // The follower has batched its clients' requests already.
+            Some(_) => confirm(&self.leader, asker).await,
+            None => self.leadership.ask(()).await,
+        };
+        let read_index = confirmed.map_err(|error| match error {
+            KvError::Stopping { .. } => Attempt::Done(Err(error.into())),
+            error => Attempt::NotDelivered(error.to_string()),
+        })?;
+        let Replica { reader, timings, .. } = &*self.replica;
+        // A follower may have acknowledged a grant that this node has not applied yet.
+        if ids.iter().any(|id| reader.leases().time_of(*id).is_none()) {
+            let bound = Duration::from_millis(timings.election_timeout_max_ms);
+            let applied = tokio::time::timeout(bound, reader.applied(read_index)).await;
+            applied
+                .map_err(|_| Attempt::NotDelivered("the leader has not applied its log yet".to_owned()))?;
+        }
+        self.last_applied_as_leader().filter(|now| now.leader_id == before.leader_id).ok_or_else(not_ready)
+    }
+
+    /// Revokes expired leases, if this node still leads in the term of the entry `of_leader`. The next check
+    /// finds a lease again if its revocation fails or leaves keys.
+    async fn revoke(&self, ids: &[i64], of_leader: LogId) {
+        let admitted =
+            join_all(ids.iter().map(|&id| self.admit(Request::new(LeaseRevokeRequest { id })))).await;
+        let mut proposed = Vec::new();
+        let paused = self.leader.grants.pause().await;
+        for (&id, admitted) in ids.iter().zip(admitted) {
+            if self.replica.reader.leases().awaits_revocation(id) {
+                proposed.push((id, async { self.propose_in_term(admitted?, of_leader).await }.await));
+            }
+        }
+        drop(paused);
+        for (id, applied) in proposed {
+            let reason = match async { applied?.await }.await {
+                Ok(Applied::Request(Ok(_) | Err(KvError::LeaseNotFound))) => continue,
+                Ok(other) => format!("{other:?}"),
+                Err(reason) => reason,
+            };
+            tracing::debug!("lease {id:x} has expired, and was not revoked yet: {reason}");
+        }
+    }
+
+    /// Encodes a request, and reserves disk space for it.
+    async fn admit(&self, mut request: Request) -> Result<(Proposal, ReservedSpace), String> {
+        self.replica.choose_rules(&mut request).map_err(|error| error.to_string())?;
+        let trailer = self.leader.timestamps.due(&self.replica.reader).unwrap_or_default();
+        let proposal = encode_with(&request, trailer).map_err(|error| error.to_string())?;
+        let room = self.leader.disk_admission.reserve_space(&proposal).await;
+        Ok((proposal, room.map_err(|refused| format!("{refused:?}"))?))
+    }
+
+    /// Hands a proposal to Raft, which logs it ahead of all later ones if this node still leads in the term
+    /// of the entry `of_leader`. The returned future waits until it is applied.
+    async fn propose_in_term(
+        &self,
+        (proposal, room): (Proposal, ReservedSpace),
+        of_leader: LogId,
+    ) -> Result<impl Future<Output = Result<Applied, String>> + use<>, String> {
+        let (responder, completed) = ProgressResponder::complete_only();
+        let write = self.replica.raft.write(proposal).with_leader(of_leader.leader_id).responder(responder);
+        write.await.map_err(|fatal| fatal.to_string())?;
+        Ok(async move {
+            let _room = room;
+            let written = completed.await.map_err(|_| "the leadership was lost".to_owned())?;
+            Ok(written.map_err(|error| error.to_string())?.data)
+        })
+    }
+}
+
+/// Confirms with a majority that this node leads, and returns the read index.
+async fn confirm(leader: &Leader, asker: Option<(NodeId, Vote)>) -> Result<u64, KvError> {
+    match leader.read_index_here(asker).await {
+        Attempt::Done(Ok(index)) => Ok(index),
+        Attempt::Done(Err(error)) => Err(kv_error(error)),
+        Attempt::NotDelivered(reason) | Attempt::Unknown(reason) => {
+            Err(KvError::NoQuorum { waited_ms: 0, reason })
+        }
+    }
+}

@@ -1,0 +1,121 @@
+//! The leader's side of the membership: it serves the calls that change members, tickets or the leader.
+
+mod addresses;
+pub(crate) mod applications;
+mod changes;
+mod departures;
+pub(crate) mod join;
+mod machines;
+pub(crate) mod promotion;
+pub(crate) mod version;
+pub mod window;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use aspen_model::{ClusterError, MembershipChange, Peer};
+use aspen_raft::consensus::operations::Operations;
+use aspen_raft::forward::{ForwardReply, ForwardRequest};
+use futures::future::BoxFuture;
+
+use self::applications::Applications;
+use self::changes::Changes;
+use self::join::Admissions;
+use super::Leader;
+use super::transfer::LeaderTransfer;
+use crate::retry::Attempt;
+
+/// Serves control calls while this node leads.
+pub struct Reconfiguration {
+    pub(crate) changes: Arc<Changes>,
+    pub(crate) admissions: Admissions,
+    pub(crate) applications: Applications,
+    transfer: LeaderTransfer,
+}
+
+impl Reconfiguration {
+    pub(crate) fn new(leader: Arc<Leader>, operations: Operations, transfer: LeaderTransfer) -> Self {
+        let replica = leader.replica.clone();
+        let changes =
+            Arc::new(Changes { replica: replica.clone(), leader, operations, turn: Default::default() });
+        let admissions = Admissions {
+            replica,
+            changes: changes.clone(),
+            unlogged: Default::default(),
+            version_lock: Default::default(),
+        };
+        Self { admissions, changes, applications: Applications::default(), transfer }
+    }
+
+    /// Writes the members' new addresses to the membership while this node leads. Runs until it is dropped.
+    pub fn record_addresses(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            addresses::keep_up_to_date(&self.changes).await;
+        })
+    }
+
+    /// Serves a request for which [`ForwardRequest::is_control_call`] holds.
+    pub(crate) async fn serve(&self, request: ForwardRequest, bound: Duration) -> Attempt<ForwardReply> {
+        let Self { admissions, transfer, .. } = self;
+        match request {
+            ForwardRequest::AddLearner(peer) => departures::add(admissions, peer, None, bound).await,
+            ForwardRequest::AddSuccessor { old, new } => match admissions.bar(&[old].into()).await {
+                Ok(()) => departures::add(admissions, new, Some(old), bound).await,
+                Err(error) => Attempt::of_refusal(error),
+            },
+            ForwardRequest::IssueTicket { hash, ttl_ms, uses } => {
+                admissions.issue_ticket(hash, ttl_ms, uses).await
+            }
+            ForwardRequest::Join(call) => {
+                let redeemed = admissions.redeem(&call).await;
+                let joined = match (redeemed, call.info) {
+                    // A call with addresses comes from a node that is running, so the node can be added as a
+                    // learner.
+                    (Attempt::Done(Ok(node_id)), Some(info)) => {
+                        let peer = Peer { node_id, info };
+                        admissions.replica.peers.forget_conflicting(&peer);
+                        departures::add(admissions, peer, None, bound).await.map(|_| node_id)
+                    }
+                    (redeemed, _) => redeemed,
+                };
+                joined.map(|node_id| ForwardReply::Joined { node_id })
+            }
+            ForwardRequest::RevokeTicket { id } => admissions.revoke_ticket(id).await,
+            ForwardRequest::TransferLeader(to) => {
+                Attempt::Done(transfer.transfer(to).await.map(|node_id| ForwardReply::Leads { node_id }))
+            }
+            ForwardRequest::Apply(call) => self.applications.decide(*call).await.map(ForwardReply::Decided),
+            ForwardRequest::ChangeMembership(change) => match self.prepare(&change).await {
+                Ok(()) => self.change(change, bound).await,
+                Err(error) => Attempt::of_refusal(error),
+            },
+            ForwardRequest::Reconcile(change) => self.change(change, bound).await,
+            ForwardRequest::FinalizeUpgrade => match version::finalize(admissions).await {
+                Ok(finalized) => Attempt::Done(Ok(ForwardReply::Finalized(finalized))),
+                Err(error) => Attempt::of_refusal(error),
+            },
+            other => panic!("{other:?} is no control call"),
+        }
+    }
+
+    /// Checks that the new voters have caught up, and bars the keys of the members to remove. Only an
+    /// operator's changes need this, not the reconciler's.
+    async fn prepare(&self, change: &MembershipChange) -> Result<(), ClusterError> {
+        promotion::ensure_caught_up(&self.admissions, change).await?;
+        self.admissions.bar(&change.remove).await
+    }
+
+    async fn change(&self, change: MembershipChange, bound: Duration) -> Attempt<ForwardReply> {
+        match self.transfer.transfer_before_demotion(&change).await {
+            Err(refusal) => Attempt::of_refusal(refusal),
+            Ok(true) => Attempt::NotDelivered(
+                "the leader is transferring the leadership before it is removed as a voter".to_owned(),
+            ),
+            Ok(false) => {
+                // A vote belongs to one data directory, which must be recorded first.
+                self.admissions.note_members().await;
+                departures::change(&self.admissions, change, bound).await
+            }
+        }
+    }
+}

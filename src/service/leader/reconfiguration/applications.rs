@@ -1,0 +1,45 @@
+//! The applications that wait for the reconciler's next round. The control actor bounds their number.
+
+use std::sync::{Mutex, MutexGuard};
+
+use aspen_membership::application::{ApplyCall, Decision};
+use aspen_model::ClusterError;
+use tokio::sync::{Notify, oneshot};
+
+use crate::retry::Attempt;
+
+/// An application, and the channel for the decision on it.
+pub(crate) type Pending = (ApplyCall, oneshot::Sender<Result<Decision, ClusterError>>);
+
+#[derive(Default)]
+pub(crate) struct Applications {
+    pending: Mutex<Vec<Pending>>,
+    pub(crate) arrived: Notify,
+}
+
+impl Applications {
+    pub(super) async fn decide(&self, call: ApplyCall) -> Attempt<Decision> {
+        let (reply, decision) = oneshot::channel();
+        self.push((call, reply));
+        self.arrived.notify_one();
+        match decision.await {
+            Ok(decided) => Attempt::Done(decided),
+            Err(_) => Attempt::NotDelivered("the leader could not decide yet".to_owned()),
+        }
+    }
+
+    pub(crate) fn push(&self, pending: Pending) {
+        self.open().push(pending);
+    }
+
+    pub(crate) fn take(&self) -> Vec<Pending> {
+        std::mem::take(&mut self.open())
+    }
+
+    /// Locks the queue, and drops the applications whose callers no longer wait.
+    fn open(&self) -> MutexGuard<'_, Vec<Pending>> {
+        let mut pending = self.pending.lock().expect("no code panics while it holds this lock");
+        pending.retain(|(_, reply)| !reply.is_closed());
+        pending
+    }
+}

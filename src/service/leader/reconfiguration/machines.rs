@@ -1,0 +1,83 @@
+//! The leader's records of machines.
+//!
+//! From cluster version 4 on they are in the state. Below it the leader keeps them in memory, and the state
+//! has only their releases. A release lets a removed machine join again with its key, which is otherwise
+//! barred.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::MutexGuard;
+
+use aspen_model::{Admission, ClusterError, ClusterVersion, KvError, NodeId, PublicKey, limits};
+use aspen_raft::consensus::observe;
+use aspen_store::mvcc::machine::Machine;
+use aspen_store::mvcc::release::{AutomaticRemoval, RELEASES_MAX_COUNT};
+
+use super::join::Admissions;
+use crate::unreadable;
+
+impl Admissions {
+    pub(crate) fn machine(&self, key: &PublicKey) -> Result<Option<Machine>, KvError> {
+        if self.replica.cluster_version()? < ClusterVersion::FOURTH
+            && let Some(machine) = self.unlogged().get(key)
+        {
+            return Ok(Some(machine.clone()));
+        }
+        self.replica.reader.machine(key).map_err(unreadable)
+    }
+
+    pub(crate) async fn record_machines(
+        &self,
+        machines: Vec<(PublicKey, Machine)>,
+    ) -> Result<(), ClusterError> {
+        if machines.is_empty() || self.replica.cluster_version()? < ClusterVersion::FOURTH {
+            self.unlogged().extend(machines);
+            return Ok(());
+        }
+        self.log(Machine::record(machines)).await
+    }
+
+    /// Records machines before a step of the reconciler, so that every member knows which of them it releases.
+    pub(crate) async fn release(&self, machines: Vec<(PublicKey, Machine)>) -> Result<(), ClusterError> {
+        let (reader, has_rows) =
+            (&self.replica.reader, self.replica.cluster_version()? >= ClusterVersion::FOURTH);
+        for (key, machine) in machines.iter().filter(|(_, machine)| machine.is_released && !has_rows) {
+            let earlier = reader.releases().map_err(unreadable)?;
+            if earlier.len() >= RELEASES_MAX_COUNT {
+                self.log(earlier[0].revoke()).await?;
+            }
+            // The new release must be later than all earlier releases of this node ID, even if a previous
+            // leader's clock was ahead.
+            let last = earlier.iter().rfind(|it| it.node_id == machine.node_id);
+            let at_ms = reader.clock().now_ms().max(last.map_or(0, |last| last.at_ms.saturating_add(1)));
+            self.log(AutomaticRemoval::new(key, machine, at_ms).record()).await?;
+        }
+        self.record_machines(machines).await
+    }
+
+    /// Revokes these members' releases, so that an operator's removal bars their keys even if the reconciler
+    /// had begun to remove them, and so that the reconciler does not undo an operator's demotion.
+    pub(super) async fn bar(&self, members: &BTreeSet<NodeId>) -> Result<(), ClusterError> {
+        let membership =
+            observe::with_metrics(&self.replica.raft, |metrics| metrics.membership_config.clone());
+        let releases = self.replica.reader.releases().map_err(unreadable)?;
+        let mut barred = Vec::new();
+        for key in members.iter().filter_map(|id| membership.get_node(id)).map(|info| info.public_key) {
+            let released = self.machine(&key)?.filter(|machine| machine.is_released);
+            barred.extend(
+                released.map(|it| (key, Machine { is_released: false, returns_to_vote: None, ..it })),
+            );
+            for release in releases.iter().filter(|release| release.is_of(&key)) {
+                self.log(release.revoke()).await?;
+            }
+        }
+        self.record_machines(barred).await
+    }
+
+    async fn log(&self, admission: Admission) -> Result<(), ClusterError> {
+        self.propose(admission).await.into_result(limits::REQUEST_TIMEOUT_MS).map(drop)
+    }
+
+    pub(crate) fn unlogged(&self) -> MutexGuard<'_, BTreeMap<PublicKey, Machine>> {
+        self.unlogged.lock().expect("no code panics while it holds this lock")
+    }
+}

@@ -1,0 +1,60 @@
+//! Checks by their reports that the learners which an operator promotes have applied the data, and have disk space.
+//!
+//! The membership change itself checks the learners' logs. That is the only check for a learner that sends no
+//! report.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use aspen_membership::reconciler::report::{Condition, Report};
+use aspen_model::{ClusterError, KvError, MembershipChange, NodeId, limits};
+use aspen_raft::consensus::{membership, observe};
+use tokio::time::{Instant, sleep};
+
+use super::join::Admissions;
+use super::version::poll_members;
+use crate::replica::Replica;
+
+/// Pause between two polls of a learner that is behind. One that keeps up needs a single pause at most.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// A member's condition according to its polled report. If that report has no disk status, the member's last
+/// disk report is used.
+pub(crate) fn condition(replica: &Replica, reports: &BTreeMap<NodeId, Report>, id: NodeId) -> Condition {
+    let polled = reports.get(&id).map(|report| report.condition).unwrap_or_default();
+    let disk = polled.disk.or_else(|| replica.disk_reports.unhealthy(std::time::Instant::now()).remove(&id));
+    Condition { disk, ..polled }
+}
+
+/// Waits until the new voters have applied what is committed now, unless the change is forced.
+pub(super) async fn ensure_caught_up(
+    admissions: &Admissions,
+    change: &MembershipChange,
+) -> Result<(), ClusterError> {
+    let (replica, waited_ms) = (&admissions.replica, limits::REQUEST_TIMEOUT_MS);
+    let (voters, committed) =
+        observe::with_metrics(&replica.raft, |it| (membership::newest_voters(it), it.local_committed));
+    let needed = committed.map_or(0, |committed| committed.index);
+    let until = Instant::now() + Duration::from_millis(waited_ms);
+    for &node_id in change.voters_after(&voters).difference(&voters).filter(|_| !change.force) {
+        loop {
+            let reports = poll_members(replica).await;
+            let reported = condition(replica, &reports, node_id);
+            if reported.lacks_space(&replica.disk.status(std::time::Instant::now())) {
+                let free_bytes = reported.disk.and_then(|disk| disk.free_bytes).unwrap_or(0);
+                let kept_bytes = reported.disk.and_then(|disk| disk.reserve_bytes).unwrap_or(0);
+                let needed_bytes = replica.reader.last_file_bytes();
+                return Err(KvError::DiskFull { node_id, free_bytes, kept_bytes, needed_bytes }.into());
+            }
+            if !reported.is_behind(needed) {
+                break;
+            }
+            if Instant::now() >= until {
+                let matched = reported.applied_index.unwrap_or(0);
+                return Err(ClusterError::CatchingUp { node_id, matched, needed, waited_ms });
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+    Ok(())
+}

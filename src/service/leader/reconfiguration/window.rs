@@ -1,0 +1,96 @@
+//! Runs this member's timer of the downgrade window (ADR 0031).
+//!
+//! # Invariants
+//! The timer adds only time of the monotonic clock in which all members were recorded as upgraded. It never reads the
+//! time of day, so it can be late but not early.
+
+use std::time::Duration;
+
+use aspen_model::{ClusterVersion, KvError, WindowTimer};
+use aspen_store::metadata::Metadata;
+use aspen_store::runtime;
+use futures::future::BoxFuture;
+use tokio::time::{Instant, sleep};
+
+use super::version;
+use crate::upgrade::Upgrade;
+use crate::{Services, deadline};
+
+/// The pause between two polls grows from this minimum to the maximum below, because a new cluster waits for
+/// the first answers.
+const POLL_MIN_INTERVAL: Duration = Duration::from_millis(25);
+const POLL_MAX_INTERVAL: Duration = Duration::from_secs(5);
+
+/// The pause between two saves grows from this minimum to the maximum below, so that a node that keeps
+/// restarting loses little of the counted time.
+const SAVE_MIN_INTERVAL: Duration = Duration::from_millis(250);
+const SAVE_MAX_INTERVAL: Duration = Duration::from_secs(60);
+
+/// The most that one tick adds. The monotonic clock of a virtual machine can jump when it is resumed.
+const TICK_MAX_MS: u64 = 10_000;
+
+/// Advances and saves the timer until the cluster has the newest version of this build.
+pub fn keep_time(services: Services, metadata: Metadata) -> BoxFuture<'static, ()> {
+    Box::pin(async move {
+        let replica = &services.replica;
+        let wait = replica.raft.wait(None);
+        if wait.metrics(|metrics| metrics.current_leader.is_some(), "a leader is known").await.is_err() {
+            return;
+        }
+        if let Some(after_ms) = replica.timings.version_raised_after_ms
+            && !metadata.window_timer().old_starts.is_empty()
+            && replica.cluster_version() != Ok(ClusterVersion::NEWEST)
+        {
+            tracing::warn!(
+                "raft.version_raised_after_ms is set, so while this node leads, the upgrade becomes final {after_ms} ms after the last start of a member. Remove that setting to get rollback_window_s"
+            );
+        }
+        let began = Instant::now();
+        let (mut counted_at, mut saved_at) = (None, began);
+        while replica.cluster_version().is_ok_and(|version| version < ClusterVersion::NEWEST) {
+            let pause = began.elapsed() / 8;
+            let is_save_due = saved_at.elapsed() >= pause.clamp(SAVE_MIN_INTERVAL, SAVE_MAX_INTERVAL);
+            match tick(&services, &mut counted_at).await {
+                Ok(timer) if is_save_due && timer != metadata.window_timer() => {
+                    let metadata = metadata.clone();
+                    if let Ok(Err(error)) = runtime::blocking(move || metadata.save_window_timer(timer)).await
+                    {
+                        tracing::warn!(
+                            "cannot save the downgrade window, so a restart may extend it: {error}"
+                        );
+                    }
+                    saved_at = Instant::now();
+                }
+                Ok(_) => {}
+                Err(error) => tracing::debug!("the downgrade window is paused: {error}"),
+            }
+            if replica.is_leader() {
+                version::raise(&services.reconfiguration.admissions).await;
+            }
+            sleep(pause.clamp(POLL_MIN_INTERVAL, POLL_MAX_INTERVAL)).await;
+        }
+    })
+}
+
+/// Advances the timer, merges the other members' timers into it, and publishes it in this node's reports.
+async fn tick(services: &Services, counted_at: &mut Option<Instant>) -> Result<WindowTimer, KvError> {
+    let Services { replica, state, .. } = services;
+    let before = counted_at.take();
+    replica.reports.views(POLL_MIN_INTERVAL).await;
+    let mut upgrade = Upgrade::of(replica)?;
+    if !upgrade.outdated().is_empty() {
+        // Catch up first: a member that replays its log must not mistake old records of builds for a
+        // downgrade.
+        state.await_linearizable(deadline()).await?;
+        upgrade = Upgrade::of(replica)?;
+    }
+    let mut timer = replica.declarations.own().rollback.unwrap_or_default().timer;
+    *counted_at = upgrade.is_timer_running().then(Instant::now);
+    if let (Some(before), Some(now)) = (before, *counted_at) {
+        let passed_ms = u64::try_from(now.saturating_duration_since(before).as_millis()).unwrap_or(u64::MAX);
+        timer.elapsed_ms = timer.elapsed_ms.saturating_add(passed_ms.min(TICK_MAX_MS));
+    }
+    let timer = timer.merge(&upgrade.timer());
+    replica.declarations.change(|own| own.rollback.get_or_insert_default().timer.clone_from(&timer));
+    Ok(timer)
+}

@@ -1,0 +1,160 @@
+//! Shares the leader's view with all members. It tells them how old their states may be, and how far each
+//! member has replicated the log.
+//!
+//! A follower that polls its leader counts the age of its state from the moment before it asked, so that a delayed answer
+//! makes the state look older, and never younger. Heartbeats carry the same view (`consensus/carried_view.rs`).
+//!
+//! # Invariants
+//! One poll is in flight at a time, and after each there is a pause of at least about one heartbeat interval (`poll_pace.rs`).
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::{Duration, Instant};
+
+use aspen_model::{KvError, LeaderView, MemberProgress, NodeId};
+use aspen_raft::consensus::carried_view::OwnView;
+use aspen_raft::consensus::membership;
+use aspen_raft::consensus::observe::{self, Metrics};
+use aspen_raft::consensus::staleness::ConsensusState;
+use aspen_store::types::{TypeConfig, Vote};
+use openraft::{RaftState, ServerState};
+
+use crate::millis;
+use crate::replica::Replica;
+
+/// Least time between two confirmations that a leader notes for itself, so that few of its stale reads ask Raft.
+const OWN_CONFIRMATION_INTERVAL_MS: u64 = 5;
+
+/// Time that a stale read on the leader waits for the commit index. Raft does not answer while it waits for a disk.
+const OWN_CONFIRMATION_TIMEOUT_MS: u64 = 50;
+
+/// This node's own view while it leads, and otherwise the last one that it got from a leader.
+pub(crate) struct LeaderViews {
+    replica: Arc<Replica>,
+    stale_read_count: AtomicU64,
+}
+
+impl LeaderViews {
+    pub(crate) fn new(replica: Arc<Replica>) -> Self {
+        Self { replica, stale_read_count: AtomicU64::new(0) }
+    }
+
+    /// Notes that a client is told the age of the state.
+    pub(crate) fn note_stale_read(&self) {
+        self.stale_read_count.fetch_add(1, Ordering::Relaxed);
+    }
+
+    pub(crate) fn stale_read_count(&self) -> u64 {
+        self.stale_read_count.load(Ordering::Relaxed)
+    }
+
+    /// Returns this leader's view, for a follower that polls.
+    pub(crate) async fn leader_view(&self) -> Result<LeaderView, KvError> {
+        let unconfirmed = || KvError::NoQuorum {
+            waited_ms: 0,
+            reason: "no majority of the voters has confirmed the leader yet".to_owned(),
+        };
+        let (vote, confirmed_at) = confirmation(&self.replica).ok_or_else(unconfirmed)?;
+        let applied_index = self.visible_index(vote).await.ok_or_else(unconfirmed)?;
+        let members = observe::with_metrics(&self.replica.raft, members);
+        Ok(LeaderView { applied_index, confirmed_ago: confirmed_at.elapsed(), members })
+    }
+
+    /// Returns a moment such that this node's state holds every write that was acknowledged before it, or
+    /// `None` if no such moment is known.
+    pub(crate) fn fresh_at(&self) -> Option<Instant> {
+        let replica = &self.replica;
+        replica.consensus.fresh_at(replica.reader.applied_index())
+    }
+
+    /// A member's replication progress, from this node's metrics if it leads, and otherwise from the leader's
+    /// last view.
+    pub(crate) fn progress_of(&self, metrics: &Metrics, node_id: NodeId) -> MemberProgress {
+        if metrics.state == ServerState::Leader {
+            return progress(metrics, node_id);
+        }
+        let unknown = MemberProgress { node_id, matched_index: None, last_heard_ms: None };
+        let Some((known, age)) = self.replica.consensus.progress_of(node_id) else { return unknown };
+        let ago_ms = millis(age);
+        if ago_ms > self.replica.timings.quorum_lost_after_ms() {
+            return unknown;
+        }
+        MemberProgress { last_heard_ms: known.last_heard_ms.map(|ms| ms.saturating_add(ago_ms)), ..known }
+    }
+
+    /// Brings [`Self::fresh_at`] up to date if this node leads.
+    pub(crate) async fn note_own_confirmation(&self) {
+        let Replica { consensus, reader, .. } = &*self.replica;
+        let Some((vote, moment)) = confirmation(&self.replica) else { return };
+        let interval = Duration::from_millis(OWN_CONFIRMATION_INTERVAL_MS);
+        if consensus.last_confirmed().is_some_and(|noted_ago| noted_ago < moment.elapsed() + interval) {
+            return;
+        }
+        let timeout = Duration::from_millis(OWN_CONFIRMATION_TIMEOUT_MS);
+        if let Ok(Some(index)) = Box::pin(tokio::time::timeout(timeout, self.visible_index(vote))).await {
+            consensus.confirmed(index, moment, reader.applied_index());
+        }
+    }
+
+    async fn visible_index(&self, vote: Vote) -> Option<u64> {
+        let consensus = self.replica.consensus.clone();
+        self.replica.raft.with_raft_state(move |state| visible_index(state, &consensus, vote)).await.ok()?
+    }
+}
+
+/// Renews a leader's view, for itself and for its next heartbeats. It does not wait for Raft, so it delays no
+/// heartbeat.
+pub(crate) async fn renew(replica: &Replica) {
+    let Some((vote, confirmed_at)) = confirmation(replica) else { return };
+    let (taken_at, members) = (Instant::now(), observe::with_metrics(&replica.raft, members));
+    let (consensus, applied_index) = (replica.consensus.clone(), replica.reader.applied_index());
+    let queued = replica.raft.external_request(move |state| {
+        if let Some(visible_index) = visible_index(state, &consensus, vote) {
+            consensus.confirmed(visible_index, confirmed_at, applied_index);
+            consensus.offer(OwnView { vote, taken_at, confirmed_at, visible_index, members });
+        }
+    });
+    // If Raft has stopped, its actor reports that.
+    queued.await.ok();
+}
+
+/// If this node leads: its vote, and the last moment at which a majority followed it.
+fn confirmation(replica: &Replica) -> Option<(Vote, Instant)> {
+    let (confirmed_at, vote) = observe::with_metrics(&replica.raft, |metrics| {
+        // Once an entry of this leader is applied, so are all entries that earlier leaders committed.
+        let is_caught_up =
+            metrics.last_applied.is_some_and(|applied| applied.leader_id == *metrics.vote.leader_id());
+        if metrics.state != ServerState::Leader || !is_caught_up {
+            return None;
+        }
+        Some((replica.consensus.quorum.confirmed_at(metrics)?, metrics.vote))
+    })?;
+    #[cfg(madsim)]
+    if aspen_store::testing::planted::has(aspen_store::testing::planted::Bug::UnconfirmedTakenForFresh) {
+        return Some((vote, Instant::now()));
+    }
+    Some((vote, confirmed_at))
+}
+
+/// The last log index that any member may have applied under this node's vote; absent if the vote has changed. A
+/// follower can apply an entry, and answer its clients, before the leader does, and before Raft's metrics show its commit.
+fn visible_index(state: &RaftState<TypeConfig>, consensus: &ConsensusState, vote: Vote) -> Option<u64> {
+    let committed = state.local_committed().filter(|_| *state.vote_ref() == vote)?;
+    Some(committed.index).max(consensus.announced.index_under(vote.leader_id()))
+}
+
+fn members(metrics: &Metrics) -> Vec<MemberProgress> {
+    metrics.membership_config.nodes().map(|(node_id, _)| progress(metrics, *node_id)).collect()
+}
+
+/// A member's replication progress according to this leader's metrics.
+fn progress(metrics: &Metrics, node_id: NodeId) -> MemberProgress {
+    // A leader does not hear from itself.
+    let heard = metrics.heartbeat.as_ref().filter(|_| node_id != metrics.id);
+    let heard = heard.and_then(|heard| heard.get(&node_id)?.as_ref());
+    MemberProgress {
+        node_id,
+        matched_index: membership::matched_index(metrics, node_id),
+        last_heard_ms: heard.map(|heard| millis(openraft::Instant::elapsed(&**heard))),
+    }
+}

@@ -1,0 +1,175 @@
+//! Leases as clients see them at any member: renewals, the time that is left, and the attached keys.
+
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use aspen_model::{ClusterVersion, KeyRange, KvError, ReplyShare, Revision, limits};
+use aspen_raft::forward::{ForwardReply, ForwardRequest};
+use aspen_store::apply::lease_clock::LeaseTime;
+use aspen_store::state::query::FIRST_STEP_MAX_BYTES;
+use bytes::Bytes;
+
+use crate::coalesce::Rounds;
+use crate::read::reply_memory::ReplyMemory;
+use crate::replica::Replica;
+use crate::routing::replicated_state::ReplicatedState;
+use crate::routing::router::Router;
+use crate::{deadline, kv_error, left, millis, unreadable};
+
+/// Time for the leader to delete the keys that the first step of a revocation has left, about a million in each step.
+const REVOCATION_TIMEOUT_MS: u64 = 4 * limits::LARGE_DELETE_TIMEOUT_MS;
+
+/// The details of a lease that a client receives.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct LeaseView {
+    pub time: LeaseTime,
+    /// The keys that are attached to it, if they were asked for.
+    pub keys: Vec<Bytes>,
+    /// The memory of these keys.
+    pub share: ReplyShare,
+}
+
+/// Serves the lease calls of this node's clients.
+pub struct Leases {
+    replica: Arc<Replica>,
+    state: Arc<ReplicatedState>,
+    replies: Arc<ReplyMemory>,
+    /// The answer is the time to live in seconds, or 0 if the lease does not exist.
+    renewals: Rounds<i64, u64>,
+}
+
+/// Renews a batch of leases with one call to the leader.
+async fn renew(router: Arc<Router>, ids: Vec<i64>) -> Result<Vec<u64>, KvError> {
+    let is_understood = router.replica.cluster_version()? >= ClusterVersion::SECOND;
+    let request = match router.replica.vote_as_follower().await?.filter(|_| is_understood) {
+        Some(asker) => ForwardRequest::RenewLeasesWithVote(ids, asker),
+        None => ForwardRequest::RenewLeases(ids),
+    };
+    match router.lead_or_forward(request, true, limits::REQUEST_TIMEOUT_MS).await {
+        Ok(ForwardReply::LeasesRenewed(times)) => Ok(times),
+        Ok(other) => panic!("a renewal of leases was answered with {other:?}"),
+        Err(error) => Err(kv_error(error)),
+    }
+}
+
+/// Asks the leader how long leases have been idle whenever this node has loaded them from its disk or from a snapshot.
+/// Otherwise members that restart in turn would keep an abandoned lease alive. It ends when the router is dropped.
+pub(super) async fn learn_idle_times(router: Weak<Router>) {
+    while let Some(router) = router.upgrade() {
+        let replica = &router.replica;
+        let Replica { reader, timings, .. } = &**replica;
+        let asks = reader.leases().lacks_idle_times()
+            && replica.is_recovered()
+            && replica.cluster_version().is_ok_and(|version| version >= ClusterVersion::THIRD);
+        if asks
+            && let Ok(ForwardReply::IdleLeases(idle)) =
+                router.lead_or_forward(ForwardRequest::IdleLeases, true, limits::REQUEST_TIMEOUT_MS).await
+            && tokio::time::timeout(left(deadline()), reader.applied(idle.applied_index)).await.is_ok()
+        {
+            reader.leases().learn(&idle);
+        }
+        let pause = Duration::from_millis(timings.heartbeat_interval_ms);
+        drop(router);
+        aspen_raft::ticks::pause(pause).await;
+    }
+}
+
+impl Leases {
+    pub(super) fn start(state: Arc<ReplicatedState>, replies: Arc<ReplyMemory>) -> Self {
+        let router = state.router.clone();
+        let renewals = Rounds::start(move |ids| renew(router.clone(), ids));
+        Self { replica: state.replica.clone(), state, replies, renewals }
+    }
+
+    /// Renews a lease. Returns its time to live in seconds, or 0 if it does not exist.
+    ///
+    /// # Errors
+    /// [`KvError`], if no leader confirms the renewal.
+    pub async fn keep_alive(&self, id: i64) -> Result<u64, KvError> {
+        let bound = Duration::from_millis(limits::REQUEST_TIMEOUT_MS);
+        let applied = self.replica.reader.applied_index();
+        let renewed = tokio::time::timeout(bound, self.renewals.ask(id)).await;
+        let renewed = renewed.unwrap_or_else(|_| {
+            let reason = "no leader renewed the lease".to_owned();
+            Err(KvError::NoQuorum { waited_ms: limits::REQUEST_TIMEOUT_MS, reason })
+        });
+        match renewed {
+            Err(KvError::NoQuorum { waited_ms, .. }) if self.replica.has_quorum_since(applied) => {
+                Err(KvError::OutcomeUnknown { waited_ms })
+            }
+            renewed => renewed,
+        }
+    }
+
+    /// Returns the remaining time of a lease, or `None` if the lease does not exist.
+    ///
+    /// # Errors
+    /// [`KvError`], if no leader confirms the request.
+    pub async fn get(&self, id: i64, with_keys: bool) -> Result<Option<LeaseView>, KvError> {
+        let until = deadline();
+        let (request, applied) = (ForwardRequest::LeaseTime(id), self.replica.reader.applied_index());
+        let time = match self.state.router.lead_or_forward(request, true, millis(left(until))).await {
+            Ok(ForwardReply::LeaseTime(time)) => time,
+            Ok(other) => panic!("the time of a lease was answered with {other:?}"),
+            Err(error) => return Err(self.replica.read_error(kv_error(error), applied)),
+        };
+        let Some(time) = time else { return Ok(None) };
+        if !with_keys {
+            return Ok(Some(LeaseView { time, keys: Vec::new(), share: ReplyShare::default() }));
+        }
+        self.state.await_linearizable(until).await?;
+        let ReplyMemory { small, workspaces, whole_max_bytes, .. } = &*self.replies;
+        for (pool, max_bytes) in [(small, FIRST_STEP_MAX_BYTES), (workspaces, *whole_max_bytes)] {
+            // The list of the keys can take as much memory as their bytes.
+            let reserved = pool.reserve(2 * max_bytes).await?;
+            if let (keys, false) = self.replica.keys_of_lease(id, max_bytes).await? {
+                let share =
+                    reserved.into_share(size_of_val(&*keys) + keys.iter().map(Bytes::len).sum::<usize>());
+                return Ok(Some(LeaseView { time, keys, share }));
+            }
+        }
+        Err(KvError::RangeTooLarge { max_bytes: *whole_max_bytes })
+    }
+
+    /// Returns enough of a lease's keys to decide whether permissions for `ranges` cover all of them. It reads this node's state,
+    /// which may lag.
+    ///
+    /// # Errors
+    /// [`KvError`], if the disk fails or hangs.
+    pub async fn sample_keys(&self, id: i64, ranges: Vec<KeyRange>) -> Result<Vec<Bytes>, KvError> {
+        self.replica
+            .read_in_time(deadline(), self.replica.reader.sample_lease(id, ranges))
+            .await?
+            .map_err(unreadable)
+    }
+
+    /// Waits until the leader has deleted the keys that a revocation left at `revoked_at`, and returns a revision without
+    /// them. A second revocation by the caller could end a new lease with the same ID.
+    ///
+    /// # Errors
+    /// [`KvError::OutcomeUnknown`], if this node has not applied the end of the lease in time.
+    pub async fn await_end(&self, id: i64, revoked_at: Revision) -> Result<Revision, KvError> {
+        let Replica { reader, timings, .. } = &*self.replica;
+        let ended = async {
+            while reader.revision() < revoked_at || reader.leases().is_ending(id) {
+                tokio::time::sleep(Duration::from_millis(timings.heartbeat_interval_ms)).await;
+            }
+            // The lease clock sees an applied entry a moment before readers do.
+            self.state.catch_up().await
+        };
+        match tokio::time::timeout(Duration::from_millis(REVOCATION_TIMEOUT_MS), ended).await {
+            Ok(Ok(())) => Ok(reader.revision()),
+            Ok(Err(_)) => Err(KvError::OutcomeUnknown { waited_ms: limits::REQUEST_TIMEOUT_MS }),
+            Err(_) => Err(KvError::OutcomeUnknown { waited_ms: REVOCATION_TIMEOUT_MS }),
+        }
+    }
+
+    /// The IDs of all leases.
+    ///
+    /// # Errors
+    /// [`KvError`], if no leader confirms the request.
+    pub async fn list(&self) -> Result<Vec<i64>, KvError> {
+        self.state.await_linearizable(deadline()).await?;
+        Ok(self.replica.reader.leases().ids())
+    }
+}

@@ -1,0 +1,266 @@
+//! The services of a member on top of Raft. [`Services::start`] builds each from those below it.
+//!
+//! Every member takes every request. A request that needs the leader is forwarded to it, and sent again while
+//! that is certain to be harmless. The services must never send a write twice that could take effect twice,
+//! and never answer a linearizable read from a state that may lack committed writes.
+//!
+//! # Invariants
+//! - A request ends within [`limits::REQUEST_TIMEOUT_MS`], a membership change within
+//!   [`limits::MEMBERSHIP_TIMEOUT_MS`], and one that may delete many keys within
+//!   [`limits::LARGE_DELETE_TIMEOUT_MS`]. A wait for memory, and the steps of a long reply, have their own
+//!   limits.
+//! - A write without a session is delivered at most once.
+//! - A forwarded request is never forwarded again.
+
+#[cfg(not(madsim))]
+pub mod actor;
+pub mod audit;
+mod audit_line;
+mod coalesce;
+pub mod doctor;
+pub mod forwarded;
+pub mod keys;
+pub mod leader;
+pub mod leases;
+pub mod maintenance;
+pub mod members;
+pub mod offload;
+pub mod read;
+pub mod replica;
+mod retry;
+pub mod routing;
+pub mod timers;
+mod upgrade;
+
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::time::Duration;
+
+use aspen_model::{ClusterError, KvError, Request, limits};
+use aspen_raft::RaftHandle;
+use aspen_raft::consensus::disk_reports::DiskReports;
+use aspen_raft::consensus::observe;
+use aspen_raft::consensus::operations::Operations;
+use aspen_raft::consensus::read_quorum::ReadQuorum;
+use aspen_raft::consensus::staleness::ConsensusState;
+use aspen_raft::consensus::timings::RaftTimings;
+use aspen_raft::forward::{ControlPlane, Forwarder};
+use aspen_raft::peers::Peers;
+use aspen_store::memory::MemorySizes;
+use aspen_store::state::StateReader;
+use aspen_store::state::disk_health::DiskHealth;
+use tokio::time::Instant;
+
+use self::audit::AuditLog;
+use self::forwarded::ForwardedRequests;
+use self::forwarded::lagging_member_reads::ServedReads;
+use self::keys::KvService;
+use self::leader::Leader;
+use self::leader::lease_keeper::LeaseKeeper;
+use self::leader::reconfiguration::Reconfiguration;
+use self::leader::transfer::LeaderTransfer;
+use self::leader::view::LeaderViews;
+use self::leases::Leases;
+use self::maintenance::disk::defragment::Defragmenter;
+use self::read::reply_memory::ReplyMemory;
+use self::read::via_leader::LeaderReads;
+use self::replica::Replica;
+use self::replica::reports::Reports;
+use self::routing::distant_writes::DistantWrites;
+use self::routing::replicated_state::ReplicatedState;
+use self::routing::router::Router;
+
+/// Pause before a request is tried again while there is no leader.
+const REQUEST_RETRY_INTERVAL_MS: u64 = 20;
+
+/// What the services are built from.
+pub struct ServiceParts {
+    /// The running Raft node.
+    pub raft: RaftHandle,
+    /// The operations on its membership.
+    pub operations: Operations,
+    /// Read access to its state.
+    pub reader: StateReader,
+    /// Its timings, which say when a leader has lost its quorum.
+    pub timings: RaftTimings,
+    /// Sends requests to other members.
+    pub forwarder: Arc<dyn Forwarder>,
+    /// What the network knows about other nodes.
+    pub peers: Arc<dyn Peers>,
+    /// Sends control calls to the members' control actors. Without one, as in the simulation, control calls
+    /// are served directly or forwarded.
+    pub control: Option<Arc<dyn ControlPlane>>,
+    /// How old the applied state may be.
+    pub consensus: Arc<ConsensusState>,
+    /// Confirms this node's leadership for each round of reads.
+    pub read_quorum: ReadQuorum,
+    /// The health of this node's disk.
+    pub disk: Arc<DiskHealth>,
+    /// The limits of the requests that this node accepts from clients.
+    pub limits: limits::RequestLimits,
+    /// Whether this node compresses the values of those requests.
+    pub compresses_values: bool,
+    /// The sizes of the pools for replies.
+    pub memory: MemorySizes,
+}
+
+/// The services of one member, from the lowest to the highest. Clones share them.
+#[derive(Clone)]
+pub struct Services {
+    /// This member's Raft node, state and disk.
+    pub replica: Arc<Replica>,
+    /// Transfers the leadership.
+    pub transfer: LeaderTransfer,
+    /// The leader's side of leases.
+    pub lease_keeper: Arc<LeaseKeeper>,
+    /// The leader's side of the membership.
+    pub reconfiguration: Arc<Reconfiguration>,
+    /// Runs requests, and makes reads linearizable.
+    pub state: Arc<ReplicatedState>,
+    /// Reads through the leader while this member lags.
+    pub leader_reads: Arc<LeaderReads>,
+    /// Keys, for clients.
+    pub kv: Arc<KvService>,
+    /// Past changes and their times, for clients.
+    pub past: read::history::RevisionHistory,
+    /// Leases, for clients.
+    pub leases: Arc<Leases>,
+    /// The audit log.
+    pub audit: AuditLog,
+    /// Returns unused disk space.
+    pub defragmenter: Defragmenter,
+    /// Serves what other members forward.
+    pub forwarded: Arc<ForwardedRequests>,
+}
+
+impl Services {
+    /// Starts the services. It must be called inside a Tokio runtime.
+    pub fn start(parts: ServiceParts) -> Self {
+        let ServiceParts {
+            raft,
+            operations,
+            reader,
+            timings,
+            forwarder,
+            peers,
+            control,
+            consensus,
+            read_quorum,
+            disk,
+            limits,
+            compresses_values,
+            memory,
+        } = parts;
+        let of_members = raft.clone();
+        let reports = Reports::new(move || {
+            observe::with_metrics(&of_members, |metrics| {
+                metrics.membership_config.nodes().map(|(id, _)| *id).collect()
+            })
+        });
+        let replica = Arc::new(Replica {
+            raft,
+            reader,
+            timings,
+            consensus,
+            disk,
+            peers,
+            limits,
+            compresses_values,
+            disk_reports: DiskReports::default(),
+            started_at: std::time::Instant::now(),
+            recovered: AtomicBool::new(false),
+            removed: AtomicBool::new(false),
+            is_told_removed: AtomicBool::new(false),
+            declarations: Default::default(),
+            reports,
+            starts: Default::default(),
+            entry: Default::default(),
+            findings: Default::default(),
+            chain: Default::default(),
+            replaced: AtomicBool::new(false),
+        });
+        tokio::spawn(timers::send_heartbeats(Arc::downgrade(&replica)));
+        let transfer = LeaderTransfer { replica: replica.clone() };
+        let leader = Arc::new(Leader::start(replica.clone(), read_quorum));
+        let lease_keeper = Arc::new(LeaseKeeper::start(leader.clone()));
+        let reconfiguration = Arc::new(Reconfiguration::new(leader.clone(), operations, transfer.clone()));
+        let router = Arc::new(Router {
+            replica: replica.clone(),
+            leader,
+            lease_keeper: lease_keeper.clone(),
+            reconfiguration: reconfiguration.clone(),
+            views: LeaderViews::new(replica.clone()),
+            distant_writes: DistantWrites::start(replica.clone(), forwarder.clone()),
+            forwarder,
+            control,
+        });
+        tokio::spawn(routing::router::follow_leader(Arc::downgrade(&router)));
+        tokio::spawn(leases::learn_idle_times(Arc::downgrade(&router)));
+        let state = Arc::new(ReplicatedState::start(router));
+        let (replies, audit) = (Arc::new(ReplyMemory::new(&memory)), AuditLog::new(state.clone()));
+        let leader_reads = LeaderReads::start(state.clone());
+        let kv = Arc::new(KvService::new(state.clone(), leader_reads.clone(), replies.clone()));
+        let past = read::history::RevisionHistory { state: state.clone(), replies: replies.clone() };
+        let reads = ServedReads::start(state.clone(), kv.clone());
+        let forwarded = ForwardedRequests {
+            replica: replica.clone(),
+            state: state.clone(),
+            audit: audit.clone(),
+            offload: Default::default(),
+            reads,
+        };
+        Self {
+            past,
+            leader_reads,
+            kv,
+            leases: Arc::new(Leases::start(state.clone(), replies)),
+            defragmenter: Defragmenter { replica: replica.clone(), state: state.clone() },
+            forwarded: Arc::new(forwarded),
+            replica,
+            transfer,
+            lease_keeper,
+            reconfiguration,
+            state,
+            audit,
+        }
+    }
+}
+
+/// The deadline of a read or a write that begins now.
+fn deadline() -> Instant {
+    Instant::now() + Duration::from_millis(limits::REQUEST_TIMEOUT_MS)
+}
+
+/// The deadline of a write that begins now. It is later for a write that may delete many keys, which can take
+/// seconds.
+fn deadline_of(request: &Request) -> Instant {
+    let bound_ms =
+        if request.may_delete_many() { limits::LARGE_DELETE_TIMEOUT_MS } else { limits::REQUEST_TIMEOUT_MS };
+    Instant::now() + Duration::from_millis(bound_ms)
+}
+
+fn left(until: Instant) -> Duration {
+    until.saturating_duration_since(Instant::now())
+}
+
+fn unreadable(error: impl ToString) -> KvError {
+    KvError::Storage { reason: error.to_string() }
+}
+
+fn stopping(reason: &str) -> KvError {
+    KvError::Stopping { reason: reason.to_owned() }
+}
+
+/// Converts the leader's error for a read or a write. Only a `KvError` is expected, but a leader with a newer
+/// build may return another kind, which becomes `NoQuorum`.
+fn kv_error(error: ClusterError) -> KvError {
+    match error {
+        ClusterError::Kv(error) => error,
+        other => KvError::NoQuorum { waited_ms: 0, reason: other.to_string() },
+    }
+}
+
+/// Converts a duration to milliseconds. It rounds up, so that a reported age is never too low.
+fn millis(time: Duration) -> u64 {
+    u64::try_from(time.as_nanos().div_ceil(1_000_000)).unwrap_or(u64::MAX)
+}

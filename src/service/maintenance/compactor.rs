@@ -1,0 +1,174 @@
+//! Limits the history of revisions. The leader compacts old revisions, and purges (deletes) compacted
+//! history, including what clients have compacted.
+
+mod retention;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use aspen_model::reply::Outcome;
+use aspen_model::{DiskState, HistoryPurge, HistoryPurgeReply, KvError, Request, Revision, limits};
+use aspen_raft::consensus::observe::Route;
+use bytesize::ByteSize;
+use futures::future::{BoxFuture, try_join_all};
+
+use self::retention::{Extent, Retention, over_count};
+use crate::routing::replicated_state::ReplicatedState;
+use crate::{deadline, unreadable};
+
+/// Time that a compaction waits until the history is deleted. The leader deletes the rest in the background.
+pub const COMPACT_WAIT_MS: u64 = 20_000;
+
+const _: () = assert!(COMPACT_WAIT_MS + limits::REQUEST_TIMEOUT_MS < limits::HTTP_REQUEST_TIMEOUT_MS);
+
+/// Age below which history is kept by default. Kubernetes compacts every 5 minutes, and counts on the 5 minutes before that.
+pub const HISTORY_MIN_AGE_S: u64 = 15 * 60;
+
+const CHECK_INTERVAL_MS: u64 = 1_000;
+
+/// Purge steps in flight while a long backlog of small rows is left. One step for each round trip deletes only 10,000
+/// rows a second between distant sites. Writes wait some tens of milliseconds for so many steps.
+const PURGE_IN_FLIGHT_COUNT: usize = 8;
+
+/// A backlog counts as long if it needs this many purge steps. The margin allows for a second node that
+/// purges at the same time, because a surplus step would start over with the changes of the compacted
+/// revision.
+const PURGE_BACKLOG_STEPS: usize = 2 * PURGE_IN_FLIGHT_COUNT;
+
+/// Compacts whenever the history is more than a tenth over `keep_revisions`, whatever its age and size. Runs until it
+/// is dropped.
+pub fn keep_bounded(state: Arc<ReplicatedState>, keep_revisions: u64) -> BoxFuture<'static, ()> {
+    Box::pin(async move {
+        let mut checks = Checks::new(&state);
+        loop {
+            let extent = checks.next().await;
+            if checks.leads() {
+                checks.compact_and_purge(over_count(extent, keep_revisions)).await;
+            }
+        }
+    })
+}
+
+/// Keeps the history of the last `min_age` unless a disk needs the space, and bounds the rest in revisions and in bytes.
+/// Runs until it is dropped.
+pub fn keep_recent(state: Arc<ReplicatedState>, min_age: Duration) -> BoxFuture<'static, ()> {
+    Box::pin(async move {
+        let (mut checks, mut retention) = (Checks::new(&state), Retention::new(min_age));
+        let mut has_warned = false;
+        loop {
+            let extent = checks.next().await;
+            // Followers note the time too, so that a new leader knows the age of the history.
+            retention.note(extent.newest);
+            if !checks.leads() {
+                continue;
+            }
+            let short = reserve_of_short_disk(&state);
+            let measure = |from, up_to| state.replica.reader().measure_history(from, up_to);
+            let due = retention.due(extent, short, measure).await.unwrap_or_else(|error| {
+                tracing::warn!("the size of the history could not be measured: {error}");
+                None
+            });
+            has_warned &= short.is_some();
+            if let Some((revision, reserve)) =
+                due.zip(short).filter(|(due, _)| !has_warned && retention.is_recent(*due))
+            {
+                has_warned = true;
+                tracing::warn!(
+                    "disk space is low on a member: compacting history newer than {} minutes, up to revision {revision}; about {} of history is kept. Watchers that lag further must list again; add disk space",
+                    min_age.as_secs().div_ceil(60),
+                    ByteSize(retention::max_bytes(Some(reserve)))
+                );
+            }
+            checks.compact_and_purge(due).await;
+        }
+    })
+}
+
+/// The smallest reserve among the disks that are short of space, if any is.
+fn reserve_of_short_disk(state: &ReplicatedState) -> Option<u64> {
+    // The leader acts before writes are refused, and while the next snapshot still fits.
+    let state_bytes = state.replica.reader().last_file_bytes();
+    let own = state.replica.disk.space().last_measurement();
+    let own = own.filter(|own| own.free_bytes < 2 * own.reserve_bytes + state_bytes);
+    // Other members report their disks only once they are full.
+    let others = state.replica.disk_reports.unhealthy(std::time::Instant::now()).into_values();
+    let full = others.filter(|disk| matches!(disk.state, DiskState::Full | DiskState::Exhausted));
+    full.filter_map(|disk| disk.reserve_bytes).chain(own.map(|own| own.reserve_bytes)).min()
+}
+
+/// The periodic checks of the history.
+struct Checks<'s> {
+    state: &'s ReplicatedState,
+    ticks: tokio::time::Interval,
+    /// The compacted revision up to which this leader has purged the history.
+    purged: Option<Revision>,
+}
+
+impl<'s> Checks<'s> {
+    fn new(state: &'s ReplicatedState) -> Self {
+        let ticks = aspen_raft::ticks::every(Duration::from_millis(CHECK_INTERVAL_MS));
+        Self { state, ticks, purged: None }
+    }
+
+    async fn next(&mut self) -> Extent {
+        self.ticks.tick().await;
+        let reader = self.state.replica.reader();
+        Extent { newest: reader.revision(), compacted: reader.compacted_revision() }
+    }
+
+    fn leads(&mut self) -> bool {
+        let leads = self.state.replica.route() == Route::Local;
+        self.purged = self.purged.filter(|_| leads);
+        leads
+    }
+
+    async fn compact_and_purge(&mut self, due: Option<Revision>) {
+        if let Some(revision) = due
+            && let Err(error) = self.state.run(Request::compact(revision), deadline()).await
+        {
+            tracing::warn!("the history up to revision {revision} was not compacted: {error}");
+        }
+        let compacted = self.state.replica.reader().compacted_revision();
+        if self.purged != Some(compacted) {
+            match purge_history(self.state).await {
+                Ok(()) => self.purged = Some(compacted),
+                Err(error) => {
+                    tracing::warn!("the deletion of compacted history failed and will be retried: {error}");
+                }
+            }
+        }
+    }
+}
+
+/// Proposes purge steps until all compacted history is deleted.
+pub(crate) async fn purge_history(state: &ReplicatedState) -> Result<(), KvError> {
+    loop {
+        for _ in 0..PURGE_BACKLOG_STEPS {
+            if !purge_step(state).await? {
+                return Ok(());
+            }
+        }
+        while state.replica.reader().has_purge_backlog(PURGE_BACKLOG_STEPS).await.map_err(unreadable)? {
+            let more = try_join_all((0..PURGE_IN_FLIGHT_COUNT).map(|_| purge_step(state))).await?;
+            // A node that lags sees a backlog that is gone already.
+            if more.contains(&false) {
+                break;
+            }
+        }
+    }
+}
+
+/// Proposes one purge step, and returns whether more compacted history remains.
+async fn purge_step(state: &ReplicatedState) -> Result<bool, KvError> {
+    let reply = state.run(Request::new(HistoryPurge {}), deadline()).await?;
+    Ok(matches!(reply.outcome, Some(Outcome::HistoryPurge(HistoryPurgeReply { more: true }))))
+}
+
+/// Purges compacted history for at most `COMPACT_WAIT_MS`. The leader deletes any remainder in the
+/// background.
+pub(crate) async fn await_purge(state: &ReplicatedState) {
+    let bound = Duration::from_millis(COMPACT_WAIT_MS);
+    if !matches!(tokio::time::timeout(bound, purge_history(state)).await, Ok(Ok(()))) {
+        tracing::debug!("compacted history is deleted in the background");
+    }
+}

@@ -1,0 +1,99 @@
+//! Aborts a restore or an import whose caller is gone, so that its staged keys do not occupy every member's disk.
+//!
+//! # Invariants
+//! - Every member measures the idle time, so a change of leader does not restart it.
+//! - Time without a leader does not count, because the caller cannot send anything then.
+//! - The abort names its restore, so it has no effect on one that was committed or begun meanwhile.
+
+use std::time::Duration;
+
+use aspen_model::{KvError, Request, RestoreStep, key_count};
+use aspen_store::state::StagedRestore;
+use futures::future::BoxFuture;
+
+use crate::{Services, deadline, unreadable};
+
+/// Time without new data after which a restore is aborted, by default. A running caller sends a chunk within seconds, and
+/// this leaves time for steps that are sent by hand.
+pub const RESTORE_IDLE_TIMEOUT_S: u64 = 600;
+
+/// Pause between two checks, each of which reads one row. It is the unit of the timeout.
+const RESTORE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Aborts each restore that stages nothing for `timeout`, while this node leads. Runs until it is dropped.
+pub fn abort_when_idle(services: Services, timeout: Duration) -> BoxFuture<'static, ()> {
+    Box::pin(async move {
+        let (replica, mut idle) = (&services.replica, Idle::default());
+        loop {
+            aspen_raft::ticks::pause(RESTORE_CHECK_INTERVAL).await;
+            if !replica.has_leader() {
+                continue;
+            }
+            // The storage reports its own failures.
+            let Ok(Some(staged)) = replica.reader.staged_restore().await else { continue };
+            if idle.check(staged) >= timeout
+                && replica.is_leader()
+                && let Err(error) = abort(&services, staged, timeout).await
+            {
+                tracing::warn!(
+                    "the abort of the idle restore {} failed and will be retried: {error}",
+                    staged.id
+                );
+            }
+        }
+    })
+}
+
+async fn abort(services: &Services, idle: StagedRestore, timeout: Duration) -> Result<(), KvError> {
+    let Services { replica, state, audit, .. } = services;
+    // A new leader may not have applied the latest chunks yet.
+    state.catch_up().await?;
+    if replica.reader.staged_restore().await.map_err(unreadable)? != Some(idle) {
+        return Ok(());
+    }
+    if !state.run(Request::new(RestoreStep::abort(Some(idle.id))), deadline()).await?.replayed {
+        let timeout_s = timeout.as_secs();
+        tracing::warn!(
+            "aborted restore {}, which sent no data for {timeout_s} s (kv.restore_idle_timeout_s), and discarded its upload of {}. The cluster's keys are unchanged; run the restore or the import again",
+            idle.id,
+            key_count(idle.keys)
+        );
+        audit.note("leader", "restore abort", &format!("no data for {timeout_s} s"));
+    }
+    Ok(())
+}
+
+/// How long a restore has been unchanged.
+#[derive(Default)]
+struct Idle {
+    seen: Option<StagedRestore>,
+    time: Duration,
+}
+
+impl Idle {
+    /// Counts one check, and returns the idle time.
+    fn check(&mut self, staged: StagedRestore) -> Duration {
+        let is_unchanged = self.seen.replace(staged) == Some(staged);
+        self.time = if is_unchanged { self.time + RESTORE_CHECK_INTERVAL } else { Duration::ZERO };
+        self.time
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use aspen_model::RestoreId;
+
+    use super::*;
+
+    #[test]
+    fn new_data_and_another_restore_restart_the_idle_time() {
+        let begun = StagedRestore { id: RestoreId::random(), keys: 0, leases: 0 };
+        let with_leases = StagedRestore { leases: 1, ..begun };
+        let with_keys = StagedRestore { keys: 1, ..with_leases };
+        let mut idle = Idle::default();
+        for staged in [begun, with_leases, with_keys, StagedRestore { id: RestoreId::random(), ..with_keys }]
+        {
+            assert_eq!([staged; 3].map(|staged| idle.check(staged).as_secs()), [0, 1, 2]);
+        }
+    }
+}

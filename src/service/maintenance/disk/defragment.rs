@@ -1,0 +1,166 @@
+//! Returns this node's unused disk space on request: compacted history, free pages of the state's file, the previous
+//! snapshot, and the log that the new one covers. Reads and writes go on meanwhile.
+//!
+//! # Invariants
+//! - It succeeds only after the smaller file has replaced the old one.
+//! - A leader keeps the log entries that a member still lacks.
+//! - It takes as long as the data needs, and fails once a write to the disk hangs.
+
+use std::io;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use aspen_model::KvError;
+use aspen_raft::consensus::observe::{self, Metrics};
+use aspen_raft::consensus::snapshot_policy::snapshot_up_to;
+use aspen_store::runtime;
+use aspen_store::state::disk_health::DISK_WATCH_INTERVAL_MS;
+use aspen_store::state::store::DefragError;
+use futures::future::BoxFuture;
+
+use crate::maintenance::compactor;
+use crate::replica::Replica;
+use crate::routing::replicated_state::ReplicatedState;
+use crate::{millis, stopping, unreadable};
+
+/// The most attempts at the purge. A step that deletes large values can time out and still be applied.
+const PURGE_ATTEMPTS_MAX_COUNT: usize = 20;
+
+/// Pause between two checks whether another copy of the state has ended.
+const BUSY_RETRY_MS: u64 = 1_000;
+
+/// Time for a snapshot of an empty state. Raft defers a snapshot that finds no disk space without saying so.
+const SNAPSHOT_MIN_TIMEOUT_MS: u64 = 60_000;
+
+/// The snapshot's timeout grows by a millisecond for this many bytes of state. That is 1 MB a second, which
+/// is slower than any working disk.
+const SNAPSHOT_BYTES_PER_MS: u64 = 1_000;
+
+/// Time for Raft to purge the log. It defers that while it sends those entries to a follower.
+const LOG_PURGE_WAIT_MS: u64 = 5_000;
+
+/// Why disk space was not returned, or not all of it.
+#[derive(Debug, thiserror::Error)]
+pub enum DefragmentError {
+    /// The node stops, or its disk hangs.
+    #[error(transparent)]
+    Node(#[from] KvError),
+    /// The compacted history could not be deleted, which needs a quorum.
+    #[error("nothing was defragmented, because the compacted history could not be deleted first: {0}")]
+    Purge(KvError),
+    /// No smaller file was made.
+    #[error("state.redb was not defragmented: {0}")]
+    Shrink(#[from] DefragError),
+    /// The state's file is smaller, but the log and the snapshot are not.
+    #[error(
+        "state.redb was defragmented, but the log was not shortened, because no snapshot could be made: {0}"
+    )]
+    Snapshot(io::Error),
+}
+
+/// Defragments this node's files.
+#[derive(Clone)]
+pub struct Defragmenter {
+    pub(crate) replica: Arc<Replica>,
+    pub(crate) state: Arc<ReplicatedState>,
+}
+
+impl Defragmenter {
+    /// Returns this node's unused disk space.
+    ///
+    /// # Errors
+    /// [`DefragmentError`], which says how far it got.
+    pub fn run(&self) -> BoxFuture<'_, Result<(), DefragmentError>> {
+        Box::pin(async move {
+            let steps = async {
+                self.purge_here().await.map_err(DefragmentError::Purge)?;
+                // This needs no disk space, and frees some for the copy.
+                self.purge_covered_log().await?;
+                self.shrink_state().await?;
+                self.renew_snapshot().await.map_err(DefragmentError::Snapshot)?;
+                Ok(self.purge_covered_log().await?)
+            };
+            tokio::select! {
+                ended = steps => ended,
+                stalled = self.disk_hangs() => Err(stalled.into()),
+            }
+        })
+    }
+
+    async fn disk_hangs(&self) -> KvError {
+        loop {
+            if let Some(time) = self.replica.disk.hanging(Instant::now()) {
+                return KvError::DiskStalled { node_id: self.replica.node_id(), waited_ms: millis(time) };
+            }
+            tokio::time::sleep(Duration::from_millis(DISK_WATCH_INTERVAL_MS)).await;
+        }
+    }
+
+    /// Waits until this node has deleted the compacted history. It needs no quorum if nothing is left to delete.
+    async fn purge_here(&self) -> Result<(), KvError> {
+        // Another member may have acknowledged a compaction a moment ago.
+        if self.replica.has_leader() {
+            self.state.catch_up().await.ok();
+        }
+        if self.replica.reader().is_purged().await.map_err(unreadable)? {
+            return Ok(());
+        }
+        let mut attempts = 1;
+        loop {
+            match compactor::purge_history(&self.state).await {
+                Ok(()) => return self.state.catch_up().await,
+                Err(KvError::OutcomeUnknown { .. }) if attempts < PURGE_ATTEMPTS_MAX_COUNT => attempts += 1,
+                Err(error) => return Err(error),
+            }
+        }
+    }
+
+    async fn shrink_state(&self) -> Result<(), DefragError> {
+        loop {
+            let reader = self.replica.reader().clone();
+            match runtime::blocking(move || reader.defragment()).await? {
+                // Another copy of the state is in progress. It may have begun before the purge, so this call
+                // still needs its own.
+                Err(DefragError::Busy) => tokio::time::sleep(Duration::from_millis(BUSY_RETRY_MS)).await,
+                ended => return ended.map(drop),
+            }
+        }
+    }
+
+    async fn renew_snapshot(&self) -> io::Result<()> {
+        let (raft, applied) = (&self.replica.raft, self.replica.reader().applied_index());
+        if observe::with_metrics(raft, snapshot_index) >= applied {
+            return Ok(());
+        }
+        self.replica.reader().ensure_room_for_snapshot().await?;
+        let timeout_ms =
+            SNAPSHOT_MIN_TIMEOUT_MS + self.replica.reader().last_file_bytes() / SNAPSHOT_BYTES_PER_MS;
+        match tokio::time::timeout(Duration::from_millis(timeout_ms), snapshot_up_to(raft, applied)).await {
+            Ok(made) => made.map(drop).map_err(io::Error::other),
+            Err(_) => {
+                Err(io::Error::other(format!("it was not done after {timeout_ms} ms; see the node's log")))
+            }
+        }
+    }
+
+    async fn purge_covered_log(&self) -> Result<(), KvError> {
+        let raft = &self.replica.raft;
+        let Some(up_to) = observe::with_metrics(raft, purgeable_index) else { return Ok(()) };
+        raft.trigger().purge_log(up_to).await.map_err(|fatal| stopping(&fatal.to_string()))?;
+        let is_purged = |metrics: &Metrics| metrics.purged.as_ref().is_some_and(|last| last.index() >= up_to);
+        let wait = raft.wait(Some(Duration::from_millis(LOG_PURGE_WAIT_MS)));
+        // Entries that are being sent are still needed, so it is no failure if they stay.
+        wait.metrics(is_purged, "the log is purged").await.ok();
+        Ok(())
+    }
+}
+
+fn snapshot_index(metrics: &Metrics) -> Option<u64> {
+    metrics.snapshot.as_ref().map(|last| last.index())
+}
+
+/// The last entry that the snapshot covers and that, if this node leads, all members have.
+fn purgeable_index(metrics: &Metrics) -> Option<u64> {
+    let matched = metrics.replication.iter().flat_map(|members| members.values());
+    matched.map(|last| last.as_ref().map(|last| last.index())).fold(snapshot_index(metrics), Ord::min)
+}

@@ -1,0 +1,244 @@
+//! Monitors this node's disk, and keeps the node from leading while the disk is unhealthy.
+//!
+//! With an unhealthy disk, a leader transfers the leadership if the healthy voters are a majority, and a
+//! follower reports to the leader. Such a node campaigns only after the cluster has had no leader for a
+//! while, because a cluster whose disks are all full must still accept deletes.
+//!
+//! # Invariants
+//! - Each change of the disk's state is logged once.
+//! - A node with a healthy disk sends no reports.
+
+use std::time::{Duration, Instant};
+
+use aspen_model::{DiskState, DiskStatus, NodeId};
+use aspen_raft::consensus::disk_reports::DISK_REPORT_INTERVAL_MS;
+use aspen_raft::consensus::gate::Fitness;
+use aspen_raft::consensus::observe::Route;
+use aspen_raft::forward::ForwardRequest;
+use aspen_store::durability::fsync_monitor::{SYNC_STALLED_MS, SyncMonitor};
+use aspen_store::state::disk_health::DISK_WATCH_INTERVAL_MS;
+use bytesize::ByteSize;
+use futures::future::BoxFuture;
+use tokio::task::JoinHandle;
+
+use crate::Services;
+
+/// Time without a slow sync after which the log calls a disk healthy again. A slow disk looks healthy between
+/// any two syncs.
+const SLOW_REMEMBERED: Duration = Duration::from_secs(30);
+
+/// Checks the disk periodically. Runs until it is dropped.
+pub fn watch(services: Services) -> BoxFuture<'static, ()> {
+    Box::pin(async move {
+        let mut watch = Watch::new(Instant::now());
+        let heartbeats = Heartbeats(services.replica.disk.syncs());
+        let mut ticks = aspen_raft::ticks::every(Duration::from_millis(DISK_WATCH_INTERVAL_MS));
+        loop {
+            // A change of the disk's fullness is handled at once, because the leader keeps sending entries
+            // until it gets the report.
+            tokio::select! {
+                biased;
+                () = services.replica.disk.space().refusal_changed() => {}
+                _ = ticks.tick() => {}
+            }
+            services.replica.disk.space().refresh().await;
+            let now = Instant::now();
+            heartbeats.0.heartbeat(now);
+            watch.look(&services, now).await;
+        }
+    })
+}
+
+/// Tells `SyncMonitor` that the monitor's heartbeats have ended when it is dropped, so that a disk that hangs while
+/// the node stops is still noticed.
+struct Heartbeats<'a>(&'a SyncMonitor);
+
+impl Drop for Heartbeats<'_> {
+    fn drop(&mut self) {
+        self.0.end_heartbeats(Instant::now());
+    }
+}
+
+struct Watch {
+    started: Instant,
+    last: DiskState,
+    last_seen: Instant,
+    handed_over: Option<Instant>,
+    reported: Option<Instant>,
+    report: Option<JoinHandle<()>>,
+}
+
+impl Drop for Watch {
+    fn drop(&mut self) {
+        if let Some(report) = &self.report {
+            report.abort();
+        }
+    }
+}
+
+impl Watch {
+    fn new(started: Instant) -> Self {
+        Self {
+            started,
+            last: DiskState::Well,
+            last_seen: started,
+            handed_over: None,
+            reported: None,
+            report: None,
+        }
+    }
+
+    async fn look(&mut self, services: &Services, now: Instant) {
+        let disk = &services.replica.disk;
+        let status = disk.status(now);
+        publish(&status, services.replica.reader().last_file_bytes());
+        if let Some(before) = self.note(status.state, now) {
+            log_state_change(services.replica.node_id(), disk.medium(), before, &status);
+            self.reported = None;
+        }
+        services
+            .replica
+            .consensus
+            .gate
+            .set_fitness(&services.replica.raft, self.fitness(services, &status, now));
+        if !status.state.may_lead() {
+            match services.replica.route() {
+                Route::Remote(leader) => self.report(services, leader, status, now),
+                _ => self.hand_over(services, now).await,
+            }
+        }
+    }
+
+    /// Records the disk's state. Returns the previous state if it has changed.
+    fn note(&mut self, state: DiskState, now: Instant) -> Option<DiskState> {
+        if (self.last, state) == (DiskState::Slow, DiskState::Well) && now - self.last_seen < SLOW_REMEMBERED
+        {
+            return None;
+        }
+        self.last_seen = now;
+        Some(std::mem::replace(&mut self.last, state)).filter(|before| *before != state)
+    }
+
+    /// Whether this node may stand for election.
+    fn fitness(&self, services: &Services, status: &DiskStatus, now: Instant) -> Fitness {
+        let replica = &services.replica;
+        let leaderless = replica.consensus.last_heard().unwrap_or(now - self.started);
+        let last_resort_after = Duration::from_millis(replica.timings.quorum_lost_after_ms()) * 2;
+        let is_healthy = status.state.may_lead();
+        if replica.is_removed() || (!is_healthy && replica.disk.hanging(now).is_some()) {
+            Fitness::Unfit
+        } else if is_healthy || leaderless >= last_resort_after {
+            Fitness::Fit
+        } else {
+            Fitness::LastResort
+        }
+    }
+
+    async fn hand_over(&mut self, services: &Services, now: Instant) {
+        let again_after = Duration::from_millis(services.replica.timings.quorum_lost_after_ms());
+        if self.handed_over.is_some_and(|at| now - at < again_after) {
+            return;
+        }
+        let unhealthy = services.replica.disk_reports.unhealthy(now);
+        let Some(best) = services.replica.successor(&unhealthy) else { return };
+        let successor = services.transfer.reachable_successor(best, unhealthy.into_keys().collect()).await;
+        self.handed_over = Some(now);
+        let own = services.replica.node_id();
+        tracing::warn!(
+            "node {own} transfers the leadership to node {successor}, because its {} is {}",
+            services.replica.disk.medium(),
+            self.last.as_str()
+        );
+        metrics::counter!("aspen_disk_handovers_total").increment(1);
+        let trigger = services.replica.raft.trigger();
+        let bound = Duration::from_millis(DISK_WATCH_INTERVAL_MS);
+        match tokio::time::timeout(bound, trigger.transfer_leader(successor)).await {
+            Ok(Ok(())) => {}
+            // Raft has stopped, and its actor reports why.
+            Ok(Err(fatal)) => tracing::debug!("the leadership transfer failed: {fatal}"),
+            Err(_) => {
+                tracing::warn!("Raft did not accept the leadership transfer within {} ms", bound.as_millis());
+            }
+        }
+    }
+
+    /// Reports the disk's status to the leader in a separate task, so that a slow leader does not delay the
+    /// monitor.
+    fn report(&mut self, services: &Services, leader: NodeId, status: DiskStatus, now: Instant) {
+        let interval = Duration::from_millis(DISK_REPORT_INTERVAL_MS);
+        if self.reported.is_some_and(|at| now - at < interval) {
+            return;
+        }
+        self.reported = Some(now);
+        let forwarder = services.state.router.forwarder.clone();
+        let request = ForwardRequest::ReportDisk { node_id: services.replica.node_id(), status };
+        let report = tokio::spawn(async move {
+            let sent = forwarder.forward(leader, request, DISK_REPORT_INTERVAL_MS).await;
+            if let Err(error) = sent {
+                tracing::debug!("the disk report did not reach the leader: {error}");
+            }
+        });
+        // A report that is still on its way is out of date.
+        if let Some(older) = self.report.replace(report) {
+            older.abort();
+        }
+    }
+}
+
+fn publish(status: &DiskStatus, state_bytes: u64) {
+    let flag = |is: bool| f64::from(u8::from(is));
+    metrics::gauge!("aspen_disk_free_bytes").set(status.free_bytes.unwrap_or(0) as f64);
+    metrics::gauge!("aspen_disk_reserve_bytes").set(status.reserve_bytes.unwrap_or(0) as f64);
+    let refusing = matches!(status.state, DiskState::Full | DiskState::Exhausted);
+    metrics::gauge!("aspen_disk_is_refusing").set(flag(refusing));
+    metrics::gauge!("aspen_disk_is_stalled").set(flag(status.state == DiskState::Stalled));
+    metrics::gauge!("aspen_storage_fsync_under_way_seconds").set(status.sync_ms as f64 / 1_000.0);
+    if let Some((free, reserve)) = status.free_bytes.zip(status.reserve_bytes) {
+        // A full disk keeps refusing writes until clearly more than the reserve is free.
+        let usable = if refusing { 0 } else { free.saturating_sub(reserve) };
+        metrics::gauge!("etcd_server_quota_backend_bytes").set(state_bytes.saturating_add(usable) as f64);
+    }
+}
+
+fn log_state_change(own: NodeId, medium: &str, before: DiskState, status: &DiskStatus) {
+    let (free, reserve) =
+        (ByteSize(status.free_bytes.unwrap_or(0)), ByteSize(status.reserve_bytes.unwrap_or(0)));
+    let sync_ms = status.sync_ms;
+    match status.state {
+        DiskState::Well => {
+            tracing::info!("the {medium} of node {own} is healthy again, after it was {}", before.as_str());
+        }
+        DiskState::Slow => tracing::warn!(
+            "slow disk on node {own}: an fsync has been in progress for {sync_ms} ms. Check the disk's health and what else uses it"
+        ),
+        // The sync ended between two checks.
+        DiskState::Stalled if sync_ms < SYNC_STALLED_MS => tracing::error!(
+            "the disk of node {own} is stalled (an fsync took more than {SYNC_STALLED_MS} ms): the node avoids the leadership for a while. Check the disk's health"
+        ),
+        DiskState::Stalled => tracing::error!(
+            "the disk of node {own} is stalled (an fsync has been in progress for {sync_ms} ms): the node avoids the leadership. Check the disk's health; if it does not recover, restart the node on another disk"
+        ),
+        DiskState::Full => tracing::warn!(
+            "{medium} full on node {own}: {free} free, {reserve} reserved for deletes and compaction. Writes that add data are refused until space is freed; reads continue"
+        ),
+        DiskState::Exhausted => tracing::error!(
+            "{medium} exhausted on node {own}: {free} free of a reserve of {reserve}. Free some space: the node accepts neither deletes nor log entries from the leader"
+        ),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use DiskState::{Slow, Well};
+
+    use super::*;
+
+    #[test]
+    fn a_slow_disk_is_not_called_healthy_between_two_syncs() {
+        let began = Instant::now();
+        let mut watch = Watch::new(began);
+        let left = [(1, Slow), (2, Well), (20, Slow), (49, Well), (50, Well), (51, Well)]
+            .map(|(second, state)| watch.note(state, began + Duration::from_secs(second)));
+        assert_eq!(left, [Some(Well), None, None, None, Some(Slow), None]);
+    }
+}

@@ -1,0 +1,93 @@
+//! Frees space automatically while this node's disk is too full for new data.
+//!
+//! Deleted and compacted keys leave free pages in the state's file, and entries that a snapshot covers stay
+//! in the log for a while. This module frees both, so that writes resume without an operator.
+//!
+//! # Invariants
+//! - Nothing is done while the disk has space for data.
+//! - One attempt is made when the disk becomes full, up to two for each later compaction, and one when a
+//!   restore ends. The pause after an attempt is `ROOM_PAUSE_FACTOR` times as long as the attempt.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use aspen_raft::consensus::snapshot_policy::snapshot_up_to;
+use aspen_raft::consensus::{catching_up, observe};
+use aspen_store::disk_space::Fullness;
+use aspen_store::runtime;
+use aspen_store::state::disk_health::DISK_WATCH_INTERVAL_MS;
+use futures::future::BoxFuture;
+
+use crate::replica::Replica;
+
+/// Time for a snapshot that is made so that the log on a full disk can be purged. A snapshot that takes
+/// longer serves the next attempt.
+const ROOM_SNAPSHOT_WAIT_MS: u64 = 10_000;
+
+/// Pause after an attempt to free space, as a multiple of the time that the attempt took. An attempt reads
+/// all of the state, and other requests need the disk.
+const ROOM_PAUSE_FACTOR: u32 = 4;
+
+/// Frees space whenever the disk is full. Runs until it is dropped.
+pub fn free_space_when_full(replica: Arc<Replica>) -> BoxFuture<'static, ()> {
+    Box::pin(async move {
+        let mut ticks = aspen_raft::ticks::every(Duration::from_millis(DISK_WATCH_INTERVAL_MS));
+        let mut tried = None;
+        loop {
+            ticks.tick().await;
+            if replica.disk.space().last_measurement().is_none_or(|found| found.fullness == Fullness::Ok) {
+                tried = None;
+                continue;
+            }
+            // A compaction frees its space only once the history is purged.
+            let compacted =
+                (replica.reader.compacted_revision(), replica.reader.is_purged().await.unwrap_or(false));
+            // An aborted restore frees the space of its staged keys.
+            let restore = replica.reader.staged_restore().await.ok().flatten().map(|staged| staged.id);
+            if tried == Some((compacted, restore)) {
+                continue;
+            }
+            tried = Some((compacted, restore));
+            let began = Instant::now();
+            free_space(&replica).await;
+            tokio::time::sleep(began.elapsed() * ROOM_PAUSE_FACTOR).await;
+        }
+    })
+}
+
+/// Purges the log, defragments the state, and makes a snapshot so that more log can be purged. The first
+/// purge needs no free space, and frees some for the other steps.
+async fn free_space(replica: &Replica) {
+    purge_log(replica).await;
+    let reader = replica.reader.clone();
+    match runtime::blocking(move || reader.defragment_if_worthwhile()).await {
+        Ok(Ok(_)) => {}
+        Ok(Err(error)) => tracing::warn!("state.redb could not be defragmented to free disk space: {error}"),
+        Err(error) => tracing::error!("the defragmentation of state.redb was aborted: {error}"),
+    }
+    // A new snapshot would replace the snapshot that a member is receiving.
+    if replica.reader.snapshot_bytes().is_some()
+        && observe::with_metrics(&replica.raft, catching_up::awaits_snapshot)
+    {
+        return;
+    }
+    // A snapshot that does not fit on the disk would be deferred, so waiting for it is pointless.
+    if let Err(reason) = replica.reader.ensure_room_for_snapshot().await {
+        tracing::debug!("no snapshot is made to shorten the log: {reason}");
+        return;
+    }
+    let made = snapshot_up_to(&replica.raft, replica.reader.applied_index());
+    // If Raft has ended, its actor says why.
+    if let Ok(Ok(_)) = tokio::time::timeout(Duration::from_millis(ROOM_SNAPSHOT_WAIT_MS), made).await {
+        purge_log(replica).await;
+    }
+}
+
+/// Removes all entries from the log that the current snapshot covers.
+async fn purge_log(replica: &Replica) {
+    let covered =
+        observe::with_metrics(&replica.raft, |metrics| metrics.snapshot.as_ref().map(|last| last.index()));
+    if let Some(covered) = covered {
+        replica.raft.trigger().purge_log(covered).await.ok();
+    }
+}

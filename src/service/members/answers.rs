@@ -1,0 +1,103 @@
+//! What a running node answers to the other initial members, and to machines that apply.
+//!
+//! # Invariants
+//! An application reaches the leader only if this member knows the applicant's key or ticket.
+
+use aspen_membership::application::{Answer, ApplyCall, Decision};
+use aspen_membership::bootstrap::founding::{FoundingRefusal, FoundingView, ensure_agrees};
+use aspen_model::{ClusterId, Founders, Founding, JoinRefusal, NodeId, PublicKey};
+use aspen_raft::RaftHandle;
+use aspen_raft::consensus::observe;
+use aspen_store::metadata::Metadata;
+use aspen_store::runtime;
+use futures::future::BoxFuture;
+
+use super::facts::has_log;
+use crate::Services;
+
+/// This node's view of a bootstrap. `founders` are its initial members, if it has any.
+pub async fn founding_view(
+    raft: &RaftHandle,
+    metadata: &Metadata,
+    founders: Option<Founders>,
+) -> FoundingView {
+    FoundingView {
+        founders,
+        cluster_id: metadata.cluster_id(),
+        agreed: metadata.founding().map(|founding| founding.cluster_id),
+        has_log: has_log(raft).await,
+        incarnation: metadata.incarnation(),
+    }
+}
+
+/// Agrees durably to a bootstrap that the node `caller` proposes.
+///
+/// # Errors
+/// The reason why this node refuses, or could not store its agreement.
+pub async fn agree(
+    own: &FoundingView,
+    metadata: Metadata,
+    caller: Option<NodeId>,
+    founding: Founding,
+) -> Result<(), FoundingRefusal> {
+    ensure_agrees(own, metadata.node_id(), caller, &founding)?;
+    let agreed = runtime::blocking(move || metadata.agree_to(&founding)).await;
+    let agreed = agreed.map_err(|error| FoundingRefusal::NotNoted(error.to_string()))?;
+    agreed.map_err(|error| FoundingRefusal::NotNoted(error.to_string()))
+}
+
+/// What the transport knows about a machine that calls.
+#[derive(Clone, Copy, Debug)]
+pub struct Machine {
+    /// The public key with which the machine has authenticated.
+    pub key: PublicKey,
+    /// Whether this node has ever known that key as a member's.
+    pub was_member: bool,
+    /// Whether this node's settings declare that key.
+    pub is_listed: bool,
+}
+
+/// Answers a machine that asks for this node's cluster.
+pub fn cluster(services: &Services, metadata: &Metadata, caller: Machine) -> Answer {
+    let replica = &services.replica;
+    let Some(cluster_id) =
+        metadata.cluster_id().filter(|_| observe::with_metrics(&replica.raft, observe::is_initialized))
+    else {
+        return Answer::NoCluster;
+    };
+    let knows_caller = caller.was_member
+        || replica
+            .reader
+            .admitted()
+            .is_ok_and(|all| all.iter().any(|(_, node)| node.public_key == caller.key));
+    Answer::Cluster { cluster_id, has_leader: replica.has_leader(), knows_caller }
+}
+
+/// Answers an application to the cluster `given`. If the machine is admitted, the transport adds the list of
+/// members to the answer.
+pub fn application<'a>(
+    services: &'a Services,
+    metadata: &'a Metadata,
+    caller: Machine,
+    given: ClusterId,
+    mut call: ApplyCall,
+) -> BoxFuture<'a, Answer> {
+    Box::pin(async move {
+        let Answer::Cluster { cluster_id, knows_caller, .. } = cluster(services, metadata, caller) else {
+            return Answer::NoCluster;
+        };
+        if given != cluster_id {
+            return Answer::Failed(JoinRefusal::OtherCluster { given, own: Some(cluster_id) }.into());
+        }
+        call.application.joiner.public_key = caller.key;
+        call.ticket = call.ticket.filter(|hash| services.replica.reader.knows_ticket(hash).unwrap_or(false));
+        if !knows_caller && !caller.is_listed && call.ticket.is_none() {
+            return Answer::Decided(Decision::NotDeclared(None), Vec::new());
+        }
+        services
+            .forwarded
+            .apply(call)
+            .await
+            .map_or_else(Answer::Failed, |decision| Answer::Decided(decision, Vec::new()))
+    })
+}

@@ -1,0 +1,76 @@
+//! Decides when a running node applies for a new ID, and reports the leader's decision to the operator.
+
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use aspen_membership::application::{Application, Cause, Decision, Held};
+use aspen_membership::entry::{State, obstacle};
+use aspen_membership::history::testimony::Stage;
+use aspen_model::{ClusterVersion, Finding, Joiner, Severity};
+use aspen_raft::consensus::observe;
+use aspen_store::metadata::Metadata;
+
+use crate::replica::Replica;
+
+/// The source and the code of the finding that says why this node takes no part in its cluster.
+pub const WAITS_TO_JOIN: &str = "waits_to_join";
+
+/// Time without a leader after which a node asks whether it is still a member. An election takes less.
+const NO_LEADER_AFTER: Duration = Duration::from_secs(3);
+
+/// Builds a running node's application for a new ID, or returns `None` if the node has no reason to apply.
+/// `fresh` is a random incarnation for a new data directory.
+pub async fn application(
+    replica: &Replica,
+    metadata: &Metadata,
+    fresh: u64,
+    wants_vote: bool,
+) -> Option<Application> {
+    let is_refused = replica.peers.refusal().is_some();
+    let unheard = replica.consensus.last_heard().unwrap_or(replica.started_at.elapsed());
+    // After a quick restart, a member that was paused may still read messages of the last process. That is no rollback.
+    let may_be_copy = replica.peers.guard().is_some_and(|guard| guard.is_taken_for_copy());
+    if replica.is_replaced() || !is_refused && replica.has_leader() {
+        return None;
+    }
+    let stage = replica.consensus.gate.stage();
+    let cause = match replica.raft.is_initialized().await.ok()? {
+        true if may_be_copy && is_refused && stage == Stage::Disputed => Cause::Disputed,
+        _ if may_be_copy => return None,
+        false => Cause::Empty,
+        true if stage == Stage::Diverged => Cause::NoLeader,
+        true if is_refused => Cause::RolledBack,
+        true if unheard >= NO_LEADER_AFTER => Cause::NoLeader,
+        true => return None,
+    };
+    let (public_key, own) = (metadata.public_key(), metadata.incarnation());
+    let incarnation = if cause == Cause::Empty && !is_refused { own } else { fresh };
+    let committed =
+        observe::with_metrics(&replica.raft, |metrics| metrics.local_committed.max(metrics.last_applied));
+    let held = Held { owner: Some((metadata.node_id(), own)), committed };
+    Some(Application {
+        joiner: Joiner { public_key, incarnation, wants_vote, supports: ClusterVersion::NEWEST },
+        cause,
+        held,
+        refused_boot: replica
+            .peers
+            .process_of(&public_key)
+            .filter(|_| is_refused)
+            .map(|process| process.boot),
+        forbids_healing: replica.declarations.own().forbids_healing,
+    })
+}
+
+/// Shows the last decision in this node's status, report and log.
+pub fn note(replica: &Replica, decision: &Decision) {
+    // A node without a log has its ID only from its settings, so it is not the member that was removed.
+    let has_log = observe::with_metrics(&replica.raft, observe::is_initialized);
+    let is_removed = matches!(decision, Decision::Barred(_) | Decision::NotDeclared(Some(_)));
+    replica.is_told_removed.store(has_log && is_removed, Ordering::Release);
+    let finding = obstacle(decision)
+        .map(|(message, action)| Finding::new(Severity::Critical, WAITS_TO_JOIN, message, action));
+    for Finding { message, action, .. } in replica.findings.set(WAITS_TO_JOIN, finding.into_iter().collect())
+    {
+        tracing::warn!("{}", State::Applying.label(&format!("waiting for its cluster: {message}; {action}")));
+    }
+}

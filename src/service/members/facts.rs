@@ -1,0 +1,91 @@
+//! Gathers what the state machine of [`aspen_membership::entry`] knows about this node.
+
+use std::collections::BTreeMap;
+
+use aspen_membership::entry::{Directory, Observation, Settings, State};
+use aspen_raft::RaftHandle;
+use aspen_raft::consensus::observe;
+use aspen_store::metadata::Metadata;
+use futures::future::BoxFuture;
+
+use super::applicant::{WAITS_TO_JOIN, application};
+use crate::replica::Replica;
+
+/// Describes the data directory from its metadata, leaving out the secret.
+pub fn directory(metadata: &Metadata) -> Directory {
+    let roster = metadata.roster();
+    Directory {
+        key: metadata.public_key(),
+        node_id: metadata.is_named().then(|| metadata.node_id()),
+        incarnation: metadata.incarnation(),
+        cluster_id: metadata.cluster_id(),
+        came_in: metadata.came_in(),
+        peers: metadata.peers(),
+        past_members: metadata.once_members(),
+        founding: metadata.founding(),
+        initial: roster.founders(),
+        keys: roster.keys,
+        proofs: metadata.proofs(),
+    }
+}
+
+/// Observes a running node. The caller fills in the field `connected`. `fresh` is a random incarnation for a
+/// new data directory.
+pub fn observation<'a>(
+    replica: &'a Replica,
+    metadata: &'a Metadata,
+    settings: &'a Settings,
+    fresh: u64,
+) -> BoxFuture<'a, Observation> {
+    Box::pin(async move {
+        let application = match settings.is_on_disk {
+            true => application(replica, metadata, fresh, settings.wants_vote).await,
+            false => None,
+        };
+        let has_log = has_log(&replica.raft).await;
+        let (is_member, members) = observe::with_metrics(&replica.raft, |metrics| {
+            let members =
+                metrics.membership_config.nodes().map(|(node_id, info)| (info.public_key, *node_id));
+            (metrics.committed_membership_config.get_node(&metrics.id).is_some(), members.collect())
+        });
+        let was_member = || {
+            replica
+                .reader
+                .former_ids()
+                .is_ok_and(|former| former.get(&settings.key) == Some(&metadata.node_id()))
+        };
+        // An exclusion counts even if the disk has not taken it.
+        let proofs = replica.peers.guard().map(|guard| guard.proofs()).unwrap_or_default();
+        Observation {
+            directory: Directory { proofs, ..directory(metadata) },
+            has_log,
+            has_joined: is_member || was_member(),
+            is_kept_out: replica.findings.first_of(WAITS_TO_JOIN).is_some(),
+            is_replaced: replica.is_replaced(),
+            has_caught_up: application.is_none()
+                && replica.has_leader()
+                && (replica.is_leader()
+                    || replica.consensus.fresh_at(replica.reader.applied_index()).is_some()),
+            application,
+            members,
+            connected: BTreeMap::new(),
+        }
+    })
+}
+
+/// Whether this node has a Raft log. Raft is asked directly, because its metrics may not show the log right
+/// after a start. A node whose Raft has stopped must not pass for a new one.
+pub(super) async fn has_log(raft: &RaftHandle) -> bool {
+    observe::with_metrics(raft, observe::is_initialized) || raft.is_initialized().await.unwrap_or(true)
+}
+
+impl Replica {
+    /// Sets the join state that is appended to this node's status message.
+    pub fn show_entry_state(&self, state: State) {
+        *self.entry.lock().expect("no code panics while it holds this lock") = state;
+    }
+
+    pub(super) fn entry_state(&self) -> State {
+        *self.entry.lock().expect("no code panics while it holds this lock")
+    }
+}

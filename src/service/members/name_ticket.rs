@@ -1,0 +1,111 @@
+//! Serves nodes that join by host name. A member issues a ticket to a node that has proved that it knows the
+//! cluster secret.
+//!
+//! If another member had that name before, the reconciler replaces it with the new node.
+
+use std::sync::Arc;
+
+use aspen_membership::bootstrap::by_name::Affiliation;
+use aspen_membership::entry::names::{self, Claim, NameRefusal};
+use aspen_membership::entry::{Keys, Settings};
+use aspen_model::{PublicKey, SecretHash};
+use aspen_raft::backend::ClusterController;
+use aspen_store::metadata::Metadata;
+use aspen_store::mvcc::error::StateError;
+use aspen_store::runtime;
+use futures::future::BoxFuture;
+
+use super::{RaftCluster, facts};
+use crate::Services;
+
+/// Lifetime of a ticket. The node redeems it at once, and retries for a minute.
+const TICKET_TTL_MS: u64 = 5 * 60 * 1_000;
+
+/// The user that the audit log names.
+const AUDIT_USER: &str = "cluster secret";
+
+/// Issues tickets to nodes that join by host name, and records the key of each name.
+#[derive(Clone)]
+pub struct NameTickets {
+    /// Issues the tickets.
+    pub cluster: Arc<RaftCluster>,
+    /// The node's services.
+    pub services: Services,
+    /// Records the names.
+    pub metadata: Metadata,
+}
+
+impl NameTickets {
+    /// Returns this node's bootstrap status, for a caller that has found it by name.
+    ///
+    /// # Errors
+    /// The reason why this node refuses to answer, for example that a recovery has replaced its cluster.
+    pub async fn affiliation(&self, settings: &Settings) -> Result<Affiliation, NameRefusal> {
+        self.ensure_serving()?;
+        let has_log = facts::has_log(&self.services.replica.raft).await;
+        names::affiliation(settings, facts::directory(&self.metadata), has_log)
+    }
+
+    /// Issues a ticket with this `hash` to the owner of `key`. `holders` are the keys that members have
+    /// recorded under its name, as far as the caller has found them.
+    ///
+    /// # Errors
+    /// The reason why the caller gets no ticket.
+    pub fn issue<'a>(
+        &'a self,
+        settings: &'a Settings,
+        (name, key): (String, PublicKey),
+        mut holders: Vec<PublicKey>,
+        hash: SecretHash,
+    ) -> BoxFuture<'a, Result<(), NameRefusal>> {
+        Box::pin(async move {
+            self.ensure_serving()?;
+            if !settings.names.contains(&name) {
+                return Err(NameRefusal::NotListed(name));
+            }
+            holders.extend(self.metadata.roster().keys.get(&name));
+            // This read is linearizable, so the membership and the removed keys below are current.
+            self.cluster.tickets().await?;
+            let is_barred = self.is_barred(key).map_err(failed)?;
+            // The replicated state is checked too, because the local roster shows a replacement only after
+            // its next poll.
+            let is_recorded = |key: &PublicKey| {
+                let machine = self.services.replica.reader().machine(key).ok().flatten();
+                machine.is_some_and(|machine| machine.entry.as_ref() == Some(&name))
+            };
+            let members = self.cluster.status().members;
+            holders.extend(members.iter().filter_map(|member| member.public_key).filter(is_recorded));
+            let claim = Claim { key, name: &name, holders: &holders, is_barred };
+            names::ensure_may_issue(&claim, self.metadata.node_id(), &members)?;
+            self.cluster.issue_ticket(hash, TICKET_TTL_MS, 1).await?;
+            self.services.audit.note(AUDIT_USER, "ticket new", &format!("for {name} ({key})"));
+            self.record(settings, [(name, key)].into()).await
+        })
+    }
+
+    /// Updates the stored key of each name from `leads`, the keys that were found under some of the names.
+    ///
+    /// # Errors
+    /// The metadata cannot be written.
+    pub async fn record(&self, settings: &Settings, leads: Keys) -> Result<(), NameRefusal> {
+        let members = self.cluster.status().members.into_iter().filter_map(|it| it.public_key);
+        let members: Vec<PublicKey> = members.chain([settings.key]).collect();
+        let (metadata, listed) = (self.metadata.clone(), settings.names.clone());
+        let change = move || {
+            metadata.change_roster(|roster| names::assign(&mut roster.keys, &listed, &members, &leads))
+        };
+        runtime::blocking(change).await.map_err(failed)?.map_err(failed)
+    }
+
+    fn ensure_serving(&self) -> Result<(), NameRefusal> {
+        if self.services.replica.is_replaced() { Err(NameRefusal::Replaced) } else { Ok(()) }
+    }
+
+    fn is_barred(&self, key: PublicKey) -> Result<bool, StateError> {
+        self.services.replica.is_barred(key)
+    }
+}
+
+fn failed(error: impl std::error::Error) -> NameRefusal {
+    NameRefusal::Failed(error.to_string())
+}

@@ -1,0 +1,103 @@
+//! Detects that this node was removed, from the fact that the other voters reject its connections.
+//!
+//! A removed node receives no more entries, so its own log may never show the removal. The node must stop
+//! campaigning, and tell its operator why.
+//!
+//! # Invariants
+//! - The members that rejected this node are asked once more before it considers itself removed.
+//! - The start and the end of the rejection are each logged once, however many connections are rejected.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use aspen_model::NodeId;
+use aspen_raft::consensus::observe;
+use futures::future::BoxFuture;
+use openraft::ServerState;
+
+use crate::replica::Replica;
+
+/// Pause between two checks whether the other members still admit this node.
+const REMOVAL_CHECK_INTERVAL_MS: u64 = 500;
+
+/// Time after which the members that refused this node are asked once more. A node that has just joined may
+/// know of its membership earlier than they do.
+const REMOVAL_ASK_AGAIN_AFTER_MS: u64 = 2_000;
+
+/// Checks periodically whether the other voters still admit this node. Runs until it is dropped.
+pub fn watch(replica: Arc<Replica>) -> BoxFuture<'static, ()> {
+    Box::pin(async move {
+        let mut ticks = aspen_raft::ticks::every(Duration::from_millis(REMOVAL_CHECK_INTERVAL_MS));
+        let mut is_first = true;
+        loop {
+            ticks.tick().await;
+            greet_voters_if_leaderless(&replica).await;
+            let before = replica.removed.load(Ordering::Acquire);
+            let by = match rejected_by(&replica) {
+                Some(by) if !before => ask_again(&replica, by).await,
+                by => by,
+            };
+            let guard = replica.peers.guard();
+            // The guard's stored record counts too. Relays refuse a removed node, so after a restart it may
+            // reach no member that could reject it again.
+            let is_removed = by.is_some() || guard.as_ref().is_some_and(|guard| guard.was_removed());
+            replica.removed.store(is_removed, Ordering::Release);
+            if let Some(guard) = guard.filter(|_| is_removed != before || is_first) {
+                guard.note_removed(is_removed).await;
+            }
+            is_first = false;
+            match by {
+                Some(by) if !before => tracing::error!(
+                    "this node ({}) was removed from its cluster: {} reject it. It no longer campaigns or serves requests. `aspen status` on it says how the machine can return",
+                    replica.node_id(),
+                    join(&by)
+                ),
+                None if before && !is_removed => tracing::info!("the other members accept this node again"),
+                _ => {}
+            }
+        }
+    })
+}
+
+fn join(nodes: &BTreeSet<NodeId>) -> String {
+    format!("nodes {}", observe::format_ids(nodes.iter().copied()))
+}
+
+/// Connects to the voters if this node is a learner and hears no leader. A learner never campaigns, so it
+/// would otherwise make no connection that the voters could reject.
+async fn greet_voters_if_leaderless(replica: &Replica) {
+    let silent_after = Duration::from_millis(replica.timings.quorum_lost_after_ms());
+    let voters: Vec<NodeId> = observe::with_metrics(&replica.raft, |metrics| {
+        let others = metrics.membership_config.voter_ids().filter(|voter| *voter != metrics.id);
+        others.filter(|_| metrics.state == ServerState::Learner).collect()
+    });
+    if replica.consensus.last_heard().is_none_or(|silent| silent > silent_after) {
+        futures::future::join_all(voters.into_iter().map(|voter| replica.peers.connect(voter))).await;
+    }
+}
+
+/// Asks the rejecting members again after a pause, because they may not have known yet that this node had
+/// joined. Returns them if a majority still rejects it.
+async fn ask_again(replica: &Replica, by: BTreeSet<NodeId>) -> Option<BTreeSet<NodeId>> {
+    tokio::time::sleep(Duration::from_millis(REMOVAL_ASK_AGAIN_AFTER_MS)).await;
+    let peers = &replica.peers;
+    futures::future::join_all(by.into_iter().map(|node_id| peers.connect(node_id))).await;
+    rejected_by(replica)
+}
+
+/// The members that reject this node, if they are a majority of the other voters.
+fn rejected_by(replica: &Replica) -> Option<BTreeSet<NodeId>> {
+    let by = replica.peers.rejected_by();
+    if by.is_empty() {
+        return None;
+    }
+    let (others, against) = observe::with_metrics(&replica.raft, |metrics| {
+        let others = metrics.membership_config.voter_ids().filter(|voter| *voter != metrics.id);
+        let others: BTreeSet<NodeId> = others.collect();
+        let against = others.intersection(&by).count();
+        (others.len(), against)
+    });
+    (against * 2 > others).then_some(by)
+}

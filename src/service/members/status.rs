@@ -1,0 +1,318 @@
+//! Builds the cluster's status as this node sees it, including the message that explains the node's state.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use aspen_membership::history::findings::{NODE_DIVERGED, NODE_ROLLED_BACK, TOO_MANY_ROLLED_BACK};
+use aspen_membership::history::testimony::Stage;
+use aspen_membership::recovery::watch::CLUSTER_REPLACED;
+use aspen_model::duration::human;
+use aspen_model::{
+    ClusterStatus, DiskState, DiskStatus, Finding, KvError, Member, NodeId, NodeInfo, NodeState, Role,
+};
+use aspen_raft::consensus::observe::{self, Metrics, Route};
+use aspen_store::metadata::Metadata;
+use aspen_store::snapshot::Receiving;
+use bytesize::ByteSize;
+
+use super::applicant::WAITS_TO_JOIN;
+use super::bootstrap_status::BootstrapStatus;
+use crate::leader::view::LeaderViews;
+use crate::replica::Replica;
+use crate::upgrade::Upgrade;
+
+pub(super) fn status(
+    replica: &Replica,
+    views: &LeaderViews,
+    metadata: &Metadata,
+    founding: Option<&BootstrapStatus>,
+) -> ClusterStatus {
+    let metrics = observe::metrics(&replica.raft);
+    let now = std::time::Instant::now();
+    let disk = replica.disk.status(now);
+    let (mut state, mut detail) = state(replica, &metrics);
+    if replica.is_removed() && state != NodeState::Stopping {
+        state = NodeState::Removed;
+        detail = format!(
+            "node {} was removed from the cluster: stop it, and join the machine again with an empty data directory",
+            metrics.id
+        );
+    }
+    if state == NodeState::WaitingForInit {
+        detail = match founding {
+            Some(progress) => progress.message(),
+            None => {
+                format!("{detail}: {}", how_to_get_into_a_cluster(metrics.id, !metadata.peers().is_empty()))
+            }
+        };
+    }
+    let (findings, stage) = (replica.findings.all(), replica.consensus.gate.stage());
+    if stage.is_excluded() && matches!(state, NodeState::Serving | NodeState::Recovering) {
+        state = NodeState::NoLeader;
+    }
+    let codes = [CLUSTER_REPLACED, NODE_DIVERGED, TOO_MANY_ROLLED_BACK, WAITS_TO_JOIN, NODE_ROLLED_BACK];
+    let waits = codes.into_iter().find_map(|code| findings.iter().find(|finding| finding.code == code));
+    let waits = waits.filter(|_| state != NodeState::Stopping);
+    if let Some(Finding { message, action, .. }) = &waits {
+        detail = format!("{message}; {action}");
+    }
+    if let Some(Receiving { received_bytes, total_bytes }) = replica.reader.receiving_snapshot() {
+        let (received, total) = (ByteSize(received_bytes), ByteSize(total_bytes));
+        let transfer = format!("has received {received} of the leader's snapshot of up to {total}");
+        detail = match state {
+            NodeState::WaitingForInit => format!("node {} is joining, and {transfer}", metrics.id),
+            _ => format!("{detail}; it {transfer}"),
+        };
+    }
+    if let Some(time) = replica.disk.hanging(now)
+        && matches!(state, NodeState::Serving | NodeState::NoLeader | NodeState::Recovering)
+    {
+        state = NodeState::DiskStalled;
+        detail = format!("{detail}, but its disk has not finished a write for {}", human(time));
+    }
+    if matches!(disk.state, DiskState::Full | DiskState::Exhausted) {
+        detail.push_str(&full(replica.disk.medium(), &disk));
+    }
+    if let Some(trouble) = replica.peers.refusal().or_else(|| replica.peers.isolation_cause())
+        && !matches!(state, NodeState::Removed | NodeState::Stopping)
+        && waits.is_none()
+        && !detail.contains(&trouble)
+    {
+        detail = format!("{detail}; {trouble}");
+    }
+    if let Some(joint) = observe::describe_joint(observe::joint_voters(&metrics))
+        && matches!(state, NodeState::Serving | NodeState::NoLeader)
+    {
+        detail = format!("{detail}; {joint}");
+    }
+    for (old, new) in replica.reader.departures().into_iter().flatten() {
+        let is_learner =
+            |new: &NodeId| metrics.membership_config.membership().non_write_voter_ids().any(|id| id == *new);
+        if let Some(new) = new.filter(is_learner) {
+            detail = format!(
+                "{detail}; node {new} replaces node {old} once it has caught up, unless you remove node {new}"
+            );
+        }
+    }
+    if state == NodeState::Serving && awaits_vote(replica) {
+        detail.push_str("; it is not ready until it has been promoted to voter");
+    }
+    // A follower with an exhausted disk accepts no entries, so its state cannot become recent enough for a
+    // linearizable read.
+    if disk.state == DiskState::Exhausted
+        && state == NodeState::Serving
+        && observe::role(&metrics) != Role::Leader
+    {
+        state = NodeState::DiskExhausted;
+    }
+    if stage != Stage::Member && state != NodeState::Stopping {
+        detail = format!("{detail} (state: {})", stage.name());
+    } else if state != NodeState::Serving || waits.is_some() {
+        detail = replica.entry_state().label(&detail);
+    }
+    let applied_index = replica.reader.applied_index();
+    ClusterStatus {
+        node_id: metrics.id,
+        cluster_id: metadata.cluster_id(),
+        cluster_version: replica.reader.cluster_version().ok(),
+        upgrade: Upgrade::of(replica)
+            .ok()
+            .and_then(|upgrade| upgrade.pending(replica.reader().clock().now_ms()))
+            .map(Box::new),
+        state,
+        detail,
+        role: observe::role(&metrics),
+        term: metrics.current_term,
+        leader: metrics.current_leader,
+        revision: replica.reader.revision(),
+        compacted_revision: replica.reader.compacted_revision(),
+        // openraft reports its indexes a moment later than an entry is applied.
+        last_log_index: metrics.last_log_index.max(applied_index),
+        committed_index: metrics.cluster_committed.as_ref().map(|log_id| log_id.index()).max(applied_index),
+        applied_index,
+        snapshot_index: metrics.snapshot.as_ref().map(|log_id| log_id.index()),
+        purged_index: metrics.purged.as_ref().map(|log_id| log_id.index()),
+        disk: Some(disk),
+        members: members(replica, views, &metrics),
+    }
+}
+
+/// Whether this node is to become a voter, and no committed membership has made it one.
+pub(super) fn awaits_vote(replica: &Replica) -> bool {
+    let (own, committed, applied) = observe::with_metrics(&replica.raft, |metrics| {
+        (metrics.id, metrics.committed_membership_config.clone(), metrics.last_applied)
+    });
+    let Some(voters) = committed.get_joint_config().first() else { return true };
+    if voters.contains(&own) {
+        return false;
+    }
+    // A learner knows whether it is to become a voter once it has applied the entry that added it.
+    let is_recorded =
+        || replica.reader.admitted().is_ok_and(|all| all.iter().any(|(id, it)| *id == own && it.is_member));
+    let knows = committed.get_node(&own).is_some() && (applied >= *committed.log_id() || is_recorded());
+    // The membership is read last, because the record of a pending promotion is cleared when a joint
+    // membership is applied.
+    !knows
+        || replica.reader.admitted().is_ok_and(|all| all.iter().any(|(id, it)| *id == own && it.wants_vote))
+        || replica
+            .reader
+            .departures()
+            .is_ok_and(|all| voters.iter().any(|old| all.get(old) == Some(&Some(own))))
+        || observe::with_metrics(&replica.raft, |metrics| {
+            metrics.membership_config.voter_ids().any(|voter| voter == own)
+        })
+}
+
+fn how_to_get_into_a_cluster(id: NodeId, has_peers: bool) -> String {
+    let first = if has_peers {
+        "run `aspen member add-learner TICKET` with this node's ticket on a member. If its peers have no cluster either, run `aspen init` on exactly one node"
+    } else {
+        "run `aspen init` here to start one, or `aspen member add-learner TICKET` with this node's ticket on a member"
+    };
+    format!(
+        "{first}. A former member must not be added again: remove it on another member (`aspen member remove {id}`), then join it again with an empty data directory (`aspen ticket new`, then `aspen-node --join TICKET`)"
+    )
+}
+
+fn full(medium: &str, disk: &DiskStatus) -> String {
+    let advice = match disk.state {
+        DiskState::Exhausted => "refuses all writes, including deletes: free some space",
+        _ => "refuses writes that add data: free some space, or delete keys and compact the history",
+    };
+    format!(
+        "; its {medium} is full ({} free, {} reserved), so it {advice}",
+        ByteSize(disk.free_bytes.unwrap_or(0)),
+        ByteSize(disk.reserve_bytes.unwrap_or(0))
+    )
+}
+
+fn state(replica: &Replica, metrics: &Metrics) -> (NodeState, String) {
+    let timings = &replica.timings;
+    match observe::route(metrics, timings) {
+        Route::Stopped(reason) => (NodeState::Stopping, format!("Raft has stopped: {reason}")),
+        Route::NotInitialized => {
+            (NodeState::WaitingForInit, format!("node {} belongs to no cluster yet", metrics.id))
+        }
+        Route::NoLeader(_) if metrics.membership_config.voter_ids().eq([metrics.id]) => (
+            NodeState::NoLeader,
+            format!("node {} is the only voter, and is about to become the leader", metrics.id),
+        ),
+        Route::NoLeader(reason) => (
+            NodeState::NoLeader,
+            format!("{reason}; waiting for a majority of the voters to reach each other"),
+        ),
+        Route::Local if !replica.is_recovered() => recovering(),
+        Route::Local => {
+            (NodeState::Serving, format!("node {} leads in term {}", metrics.id, metrics.current_term))
+        }
+        Route::Remote(leader) => {
+            let (state, detail) = following(replica, metrics, leader);
+            // A node without a leader reports that instead of its replay. Just after the start, the leader's
+            // first message may still be on its way.
+            let may_have_leader =
+                state == NodeState::Serving || replica.started_at.elapsed() < silent_after(replica);
+            if may_have_leader && !replica.is_recovered() { recovering() } else { (state, detail) }
+        }
+    }
+}
+
+fn recovering() -> (NodeState, String) {
+    (NodeState::Recovering, "the node is replaying its log after startup".to_owned())
+}
+
+/// Why this node serves no reads of its own state yet: it has not caught up with its log.
+pub(crate) fn not_recovered(replica: &Replica) -> KvError {
+    let (state, reason) = observe::with_metrics(&replica.raft, |metrics| state(replica, metrics));
+    if state != NodeState::NoLeader {
+        return KvError::Recovering;
+    }
+    let silent = replica.consensus.last_heard().unwrap_or(replica.started_at.elapsed());
+    KvError::NoQuorum {
+        waited_ms: u64::try_from(silent.as_millis()).unwrap_or(u64::MAX),
+        reason: format!(
+            "{reason}. This node was restarted, and needs a leader to learn which of its log entries are committed"
+        ),
+    }
+}
+
+/// Time without a message from the leader after which the status reports no leader.
+fn silent_after(replica: &Replica) -> Duration {
+    Duration::from_millis(replica.timings.quorum_lost_after_ms())
+}
+
+/// The state and the status message of a follower. Raft names the last leader until there is a new one, and a
+/// leader without a majority may still send heartbeats. So what counts is when the leader was last heard, and
+/// last confirmed by a majority.
+fn following(replica: &Replica, metrics: &Metrics, leader: NodeId) -> (NodeState, String) {
+    let silent_after = silent_after(replica);
+    let consensus = &replica.consensus;
+    let Some(silent) = consensus.last_heard() else {
+        let detail = format!("node {} has not heard from leader {leader} since it was started", metrics.id);
+        return (NodeState::NoLeader, detail);
+    };
+    if silent > silent_after {
+        let detail = format!("leader {leader} has been unresponsive for {}", human(silent));
+        return (NodeState::NoLeader, detail);
+    }
+    match consensus.last_confirmed() {
+        Some(unconfirmed) if unconfirmed <= silent_after => (
+            NodeState::Serving,
+            format!("node {} follows {leader} in term {}", metrics.id, metrics.current_term),
+        ),
+        Some(unconfirmed) => (
+            NodeState::NoLeader,
+            format!("leader {leader} sends heartbeats, but has had no quorum for {}", human(unconfirmed)),
+        ),
+        None => (
+            NodeState::NoLeader,
+            format!("leader {leader} sends heartbeats, but has not confirmed its quorum yet"),
+        ),
+    }
+}
+
+fn members(replica: &Replica, views: &LeaderViews, metrics: &Metrics) -> Vec<Member> {
+    let voters: Vec<NodeId> = metrics.membership_config.voter_ids().collect();
+    let recorded: BTreeMap<_, _> = replica.recorded_members().into_iter().flatten().collect();
+    let mut members: Vec<Member> = metrics
+        .membership_config
+        .nodes()
+        .map(|(node_id, info)| Member {
+            supports_version: recorded.get(node_id).copied().flatten().map(|known| known.supports),
+            name: replica.name_of(*node_id),
+            ..member(views, metrics, &voters, *node_id, info)
+        })
+        .collect();
+    members.sort_by_key(|member| member.node_id);
+    members
+}
+
+fn member(
+    views: &LeaderViews,
+    metrics: &Metrics,
+    voters: &[NodeId],
+    node_id: NodeId,
+    info: &NodeInfo,
+) -> Member {
+    let role = if metrics.current_leader == Some(node_id) {
+        Role::Leader
+    } else if voters.contains(&node_id) {
+        Role::Follower
+    } else {
+        Role::Learner
+    };
+    let progress = views.progress_of(metrics, node_id);
+    let NodeInfo { public_key, addresses, relay_url, http_addr } = info.clone();
+    Member {
+        node_id,
+        role,
+        public_key: Some(public_key),
+        addresses,
+        relay_url,
+        http_addr,
+        backend: None,
+        matched_index: progress.matched_index,
+        last_heard_ms: progress.last_heard_ms,
+        supports_version: None,
+        name: None,
+    }
+}

@@ -1,0 +1,373 @@
+//! Answers of any size: a response, and the keys that are yet to be read while it is sent.
+//!
+//! # Invariants
+//! - All keys of an answer are those of one point of the history, whatever is written or compacted meanwhile.
+//! - Each step of reading ends within [`limits::REQUEST_TIMEOUT_MS`], and holds memory for the bytes that it has read.
+
+use std::sync::Arc;
+
+use aspen_model::response_op::Response;
+use aspen_model::{KeyValue, KvError, ReplyShare, Revision, limits};
+use aspen_raft::forward::read_messages::{LeaderRead, Position};
+use aspen_store::memory::fair_queue::Permit;
+use aspen_store::mvcc::listing::Listing;
+use aspen_store::runtime;
+use aspen_store::state::query::{self, PartialResponse};
+use aspen_store::state::store::View;
+use prost::encoding::message;
+use tokio::sync::Semaphore;
+use tokio::time::Instant;
+
+use super::reply_memory::ReplyMemory;
+use super::via_leader::{self, Cursor};
+use crate::replica::Replica;
+use crate::{deadline, millis, unreadable};
+
+/// The size limit of a chunk, which only a single large key may exceed. Reading a chunk takes a fraction of a millisecond.
+const CHUNK_BYTES: usize = 256 * 1024;
+
+/// Steps of long replies that run at a time. The other threads that read, and the cores, are left to small requests.
+const LONG_STEPS_MAX_COUNT: usize = 4;
+
+/// The size limit of an answer that must be in memory all at once. Its JSON must fit the client library's limit.
+const WHOLE_MAX_BYTES: usize = 32 * 1024 * 1024;
+
+/// What the steps of all long replies share.
+pub(crate) struct Steps {
+    replica: Arc<Replica>,
+    replies: Arc<ReplyMemory>,
+    turns: Semaphore,
+}
+
+impl Steps {
+    pub(crate) fn new(replica: Arc<Replica>, replies: Arc<ReplyMemory>) -> Self {
+        Self { replica, replies, turns: Semaphore::new(LONG_STEPS_MAX_COUNT) }
+    }
+}
+
+/// The answer to a read or a write of keys.
+pub struct Answer {
+    /// The revision of the write, or the newest one of the state that was read.
+    pub revision: Revision,
+    pub response: Response,
+    /// The memory of the keys in `response`.
+    pub share: ReplyShare,
+    /// The keys that `response` lacks, for each operation by its index among [`query::operations`].
+    pub missing: Vec<(usize, Keys)>,
+    pub effect: Effect,
+}
+
+/// Whether the request of an answer has changed anything.
+#[derive(Clone, Copy, Debug)]
+pub enum Effect {
+    None,
+    /// The request is a write that was applied. It began at this moment.
+    Applied(Instant),
+}
+
+impl Effect {
+    /// The error for a client whose reply cannot be completed. After a write, no error may say that it was refused.
+    pub fn blame(self, error: KvError) -> KvError {
+        let Self::Applied(began) = self else { return error };
+        tracing::warn!("a write took effect, but its reply could not be completed: {error}");
+        KvError::OutcomeUnknown { waited_ms: millis(began.elapsed()) }
+    }
+}
+
+/// The keys of one operation that are yet to be read. A clone reads the same ones again.
+#[derive(Clone)]
+pub struct Keys {
+    steps: Arc<Steps>,
+    origin: Origin,
+    /// Absent during a step, and after one has failed.
+    listing: Option<Box<Listing>>,
+    workspace: Option<Arc<Permit>>,
+}
+
+/// Where keys are read.
+#[derive(Clone)]
+enum Origin {
+    Here(View),
+    Leader(Arc<Cursor>, Position),
+}
+
+impl Answer {
+    /// Builds an answer from the leader's first step. Returns `None` if the leader's listings do not match its response.
+    pub(crate) fn of_leader(
+        steps: &Arc<Steps>,
+        found: via_leader::FirstStep,
+        share: ReplyShare,
+    ) -> Option<Self> {
+        let via_leader::FirstStep { revision, begun, cursor } = found;
+        let mut response = begun.response.response?;
+        let (count, mut missing) = (query::operations(&mut response).len(), Vec::new());
+        for (operation, progress) in begun.remaining.into_iter().flat_map(|(_, listings)| listings) {
+            let cursor = cursor.clone().filter(|_| (operation as usize) < count)?;
+            let at = Position { cursor: cursor.id, operation, steps: 0 };
+            let (origin, listing) = (Origin::Leader(cursor, at), Some(Box::new(Listing::mirror(progress))));
+            missing
+                .push((operation as usize, Keys { steps: steps.clone(), origin, listing, workspace: None }));
+        }
+        Some(Self { revision, response, share, missing, effect: Effect::None })
+    }
+
+    pub(crate) fn new(
+        steps: &Arc<Steps>,
+        (found, view): (PartialResponse, Option<View>),
+        share: ReplyShare,
+    ) -> Self {
+        let keys = |(operation, listing)| {
+            let origin = Origin::Here(view.clone().expect("missing keys come with a view"));
+            (operation, Keys { steps: steps.clone(), origin, listing: Some(listing), workspace: None })
+        };
+        let missing = found.missing.into_iter().map(keys).collect();
+        Self { revision: found.revision, response: found.response, share, missing, effect: Effect::None }
+    }
+
+    /// Reads all missing keys into the response.
+    ///
+    /// # Errors
+    /// [`KvError::RangeTooLarge`] above 32 MiB, or less on a small node, and those of [`Keys::next`].
+    pub async fn into_whole(self) -> Result<Self, KvError> {
+        let effect = self.effect;
+        self.read_missing().await.map_err(|error| effect.blame(error))
+    }
+
+    async fn read_missing(mut self) -> Result<Self, KvError> {
+        let Some((_, first)) = self.missing.first() else { return Ok(self) };
+        let (steps, mut bytes) = (first.steps.clone(), 0);
+        let max_bytes = WHOLE_MAX_BYTES.min(steps.replies.whole_max_bytes);
+        for (_, keys) in &self.missing {
+            bytes += keys.clone().memory_bytes(max_bytes - bytes).await?;
+            if bytes > max_bytes {
+                return Err(KvError::RangeTooLarge { max_bytes });
+            }
+        }
+        let mut reserved = steps.replies.large.reserve(bytes).await?;
+        let mut operations = query::operations(&mut self.response);
+        for (operation, mut keys) in self.missing.drain(..) {
+            let mut kvs = Vec::new();
+            while !keys.listing().is_done() {
+                reserved = keys.reserve_workspace_before(reserved, bytes).await?;
+                kvs.append(&mut keys.step(keys.chunk_bytes(), |kvs| kvs).await?);
+            }
+            query::complete(operations[operation], kvs, keys.listing());
+        }
+        Ok(Self { share: ReplyShare::new((self.share, reserved)), ..self })
+    }
+
+    /// Reads the missing keys of a page, at least one. They take up to [`limits::RANGE_MAX_BYTES`], or less on a small node.
+    pub(crate) async fn into_page(mut self) -> Result<Self, KvError> {
+        let Some((_, mut keys)) = self.missing.pop() else { return Ok(self) };
+        let steps = keys.steps.clone();
+        let mut max_bytes = limits::RANGE_MAX_BYTES.min(steps.replies.whole_max_bytes);
+        let mut reserved = steps.replies.large.reserve(max_bytes).await?;
+        let mut kvs = Vec::new();
+        while !keys.listing().is_done() {
+            reserved = keys.reserve_workspace_before(reserved, max_bytes).await?;
+            kvs.append(&mut keys.step(max_bytes - held_bytes(&kvs), |kvs| kvs).await?);
+            match keys.listing().needs_bytes() {
+                Some(bytes) if kvs.is_empty() => {
+                    drop(reserved);
+                    (reserved, max_bytes) = (steps.replies.large.reserve(bytes).await?, bytes);
+                }
+                Some(_) => keys.listing_mut().end_page(),
+                None => {}
+            }
+        }
+        self.share = reserved.into_share(held_bytes(&kvs));
+        query::complete(&mut self.response, kvs, keys.listing());
+        Ok(self)
+    }
+}
+
+impl Keys {
+    /// The progress of the read, which includes the count of the keys once all are read.
+    pub fn listing(&self) -> &Listing {
+        self.listing.as_ref().expect("no keys are read after a step has failed")
+    }
+
+    fn listing_mut(&mut self) -> &mut Listing {
+        self.listing.as_mut().expect("no keys are read after a step has failed")
+    }
+
+    /// Reads the next chunk, which may be empty, and passes it to `map` on a thread that may block. The share is the
+    /// chunk's memory.
+    ///
+    /// # Errors
+    /// [`KvError::RepliesFull`] if memory stays short, and those of a disk that fails or hangs.
+    pub async fn next<T: Send + 'static>(
+        &mut self,
+        map: impl FnOnce(Vec<KeyValue>) -> T + Send + 'static,
+    ) -> Result<(T, ReplyShare), KvError> {
+        self.reserve_workspace().await?;
+        let reserved = self.steps.replies.large.reserve(self.chunk_bytes()).await?;
+        let (bytes, mapped) = self.step(self.chunk_bytes(), |kvs| (held_bytes(&kvs), map(kvs))).await?;
+        Ok((mapped, reserved.into_share(bytes)))
+    }
+
+    /// The next keys up to `max_bytes`, for a member that reads through this node.
+    pub(crate) async fn next_within(
+        &mut self,
+        max_bytes: usize,
+    ) -> Result<(Vec<KeyValue>, ReplyShare), KvError> {
+        self.reserve_workspace().await?;
+        let reserved = self.steps.replies.large.reserve(max_bytes).await?;
+        let kvs = self.step(max_bytes, |kvs| kvs).await?;
+        let share = reserved.into_share(held_bytes(&kvs));
+        Ok((kvs, share))
+    }
+
+    /// Reads the next chunk as the repeated protobuf field with this number, which is below 16.
+    ///
+    /// # Errors
+    /// Those of [`Self::next`].
+    pub async fn next_encoded(&mut self, field: u32) -> Result<(Vec<u8>, ReplyShare), KvError> {
+        self.reserve_workspace().await?;
+        let reserved = self.steps.replies.large.reserve(self.chunk_bytes()).await?;
+        self.encode_in(reserved, field).await
+    }
+
+    /// Like [`Self::next_encoded`], for a chunk that is kept while others are read. Returns `None` instead of waiting for memory.
+    ///
+    /// # Errors
+    /// The disk fails or hangs.
+    pub async fn next_to_keep(&mut self, field: u32) -> Result<Option<(Vec<u8>, ReplyShare)>, KvError> {
+        match self.steps.replies.spare.try_acquire(self.chunk_bytes()) {
+            Some(reserved) if !self.listing().needs_sort_memory() => {
+                self.encode_in(reserved, field).await.map(Some)
+            }
+            _ => Ok(None),
+        }
+    }
+
+    /// Measures the protobuf length of the unread keys, and returns the listing with that length. It stops early above `max_bytes`.
+    ///
+    /// # Errors
+    /// Those of [`Self::next`].
+    pub async fn measure(mut self, max_bytes: usize) -> Result<Listing, KvError> {
+        self.listing_mut().begin_measuring();
+        if let (Origin::Leader(cursor, at), false) = (&self.origin, self.listing().is_done()) {
+            let step = cursor.step(LeaderRead::Measure { at: *at, max_bytes: max_bytes as u64 }).await?;
+            return Ok(Listing::mirror(step.progress));
+        }
+        while !self.listing().is_done() && self.listing().measured_bytes() <= max_bytes {
+            self.reserve_workspace().await?;
+            self.step(CHUNK_BYTES, drop).await?;
+        }
+        Ok(*self.listing.expect("no step has failed"))
+    }
+
+    /// The memory that the keys would take. It stops early above `max_bytes`.
+    async fn memory_bytes(mut self, max_bytes: usize) -> Result<usize, KvError> {
+        if let Origin::Here(_) = self.origin {
+            return Ok(self.measure(max_bytes).await?.measured_memory_bytes());
+        }
+        // The leader reports only the encoded length.
+        let mut bytes = 0;
+        while !self.listing().is_done() && bytes <= max_bytes {
+            bytes += self.next(|kvs| held_bytes(&kvs)).await?.0;
+        }
+        Ok(bytes)
+    }
+
+    fn chunk_bytes(&self) -> usize {
+        self.listing().needs_bytes().unwrap_or(0).max(CHUNK_BYTES)
+    }
+
+    async fn reserve_workspace(&mut self) -> Result<(), KvError> {
+        if self.listing().needs_sort_memory() {
+            let bytes = self.steps.replies.workspace_bytes;
+            self.workspace = Some(Arc::new(self.steps.replies.workspaces.reserve(bytes).await?));
+            self.listing_mut().grant_sort_memory(bytes);
+        }
+        Ok(())
+    }
+
+    /// Reserves a workspace if the listing needs one. The `bytes` that `reserved` holds for a large reply are released
+    /// meanwhile, because the holders of workspaces may be waiting for them.
+    async fn reserve_workspace_before(&mut self, reserved: Permit, bytes: usize) -> Result<Permit, KvError> {
+        if !self.listing().needs_sort_memory() {
+            return Ok(reserved);
+        }
+        drop(reserved);
+        self.reserve_workspace().await?;
+        self.steps.replies.large.reserve(bytes).await
+    }
+
+    async fn encode_in(&mut self, reserved: Permit, field: u32) -> Result<(Vec<u8>, ReplyShare), KvError> {
+        let max_bytes = self.chunk_bytes();
+        let chunk = match &self.origin {
+            Origin::Here(view) => {
+                let (view, replica) = (view.clone(), self.steps.replica.clone());
+                self.step_here(|listing| replica.reader.step_encoded(view, listing, max_bytes, field)).await?
+            }
+            Origin::Leader(..) => self.step(max_bytes, move |kvs| encode(field, &kvs)).await?,
+        };
+        let share = reserved.into_share(chunk.capacity());
+        Ok((chunk, share))
+    }
+
+    async fn step<T: Send + 'static>(
+        &mut self,
+        max_bytes: usize,
+        map: impl FnOnce(Vec<KeyValue>) -> T + Send + 'static,
+    ) -> Result<T, KvError> {
+        let view = match &mut self.origin {
+            Origin::Here(view) => view.clone(),
+            Origin::Leader(cursor, at) => {
+                self.listing = None;
+                let step =
+                    Box::pin(cursor.step(LeaderRead::Next { at: *at, max_bytes: max_bytes as u64 })).await?;
+                if held_bytes(&step.keys.kvs) > max_bytes {
+                    return Err(unreadable("the leader sent more keys than were asked for"));
+                }
+                at.steps += 1;
+                self.listing = Some(Box::new(Listing::mirror(step.progress)));
+                return runtime::blocking(move || map(step.keys.kvs)).await.map_err(unreadable);
+            }
+        };
+        let replica = self.steps.replica.clone();
+        self.step_here(|listing| replica.reader.step(view, listing, max_bytes, map)).await
+    }
+
+    /// Runs a step on this node's state, in its turn and within the time limit.
+    async fn step_here<T, F>(&mut self, step: impl FnOnce(Box<Listing>) -> F) -> Result<T, KvError>
+    where
+        F: Future<Output = Result<(Box<Listing>, T), KvError>>,
+    {
+        let Steps { replica, turns, .. } = &*self.steps;
+        // This wait needs no timeout, because each earlier step has its own.
+        let _turn = turns.acquire().await.expect("the semaphore is never closed");
+        let listing = self.listing.take().expect("no keys are read after a step has failed");
+        let (listing, mapped) = replica.read_in_time(deadline(), step(listing)).await??;
+        if listing.is_done() {
+            self.workspace = None;
+        }
+        self.listing = Some(listing);
+        Ok(mapped)
+    }
+}
+
+fn encode(field: u32, kvs: &[KeyValue]) -> Vec<u8> {
+    let mut bytes = Vec::with_capacity(message::encoded_len_repeated(field, kvs));
+    message::encode_repeated(field, kvs, &mut bytes);
+    bytes
+}
+
+/// What keys take up in memory.
+fn held_bytes(kvs: &[KeyValue]) -> usize {
+    kvs.iter().map(|kv| kv.key.len() + kv.value.len() + limits::KV_OVERHEAD_BYTES).sum()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn failed_reply_to_an_applied_write_is_no_refusal() {
+        let short = KvError::RepliesFull { max_bytes: 1 };
+        assert_eq!(Effect::None.blame(short.clone()), short);
+        assert_eq!(Effect::Applied(Instant::now()).blame(short).code(), "outcome_unknown");
+    }
+}

@@ -1,0 +1,118 @@
+//! Past changes and the times of revisions, for clients. Every answer is linearizable, and comes from this node's state.
+
+use std::sync::Arc;
+
+use aspen_model::clock::whole_second_ms;
+use aspen_model::json::{DuReplyForm, HistoryQuery, KeyName, RevisionAtForm, RevisionTimesForm};
+use aspen_model::{ClusterVersion, KvError, ReplyShare, Revision};
+use aspen_store::mvcc::error::StateError;
+use aspen_store::mvcc::listing::sizes::SizeScan;
+use aspen_store::mvcc::times::NoRevision;
+use aspen_store::state::HistoryPage;
+use tokio::time::Instant;
+
+use super::reply_memory::ReplyMemory;
+use crate::routing::replicated_state::ReplicatedState;
+use crate::{deadline, millis, unreadable, upgrade};
+
+/// Spans in one reply: almost three hours of constant writes.
+const SPANS_MAX_COUNT: usize = 10_000;
+
+/// Memory of a span as JSON.
+const SPAN_BYTES: usize = 80;
+
+/// How far a client's clock may be ahead when it asks for the present. A later time is a mistake, such as a wrong zone.
+const CLIENT_AHEAD_MAX_MS: u64 = 5_000;
+
+/// Serves clients' queries about past revisions.
+#[derive(Clone)]
+pub struct RevisionHistory {
+    pub(crate) state: Arc<ReplicatedState>,
+    pub(crate) replies: Arc<ReplyMemory>,
+}
+
+impl RevisionHistory {
+    /// The cluster's time at the start of the call, in milliseconds since 1970. A node that has just started first waits
+    /// briefly for the other voters' clocks, because its own may be wrong.
+    ///
+    /// # Errors
+    /// On a node that has just started, the errors of a linearizable read.
+    pub async fn now_ms(&self) -> Result<u64, KvError> {
+        let (replica, began) = (&self.state.replica, Instant::now());
+        if replica.reports.is_time_known() {
+            return Ok(replica.reader.clock().now_ms());
+        }
+        self.state.catch_up().await?;
+        replica.reports.await_time().await;
+        Ok(replica.reader.clock().now_ms().saturating_sub(millis(began.elapsed())))
+    }
+
+    /// The revision that was current at `at_ms`, rounded down to a whole second.
+    ///
+    /// # Errors
+    /// [`KvError::ClusterVersion`] below version 4, and the errors of a linearizable read.
+    pub async fn revision_at(&self, at_ms: u64) -> Result<Result<RevisionAtForm, NoRevision>, KvError> {
+        let (replica, now_ms, time_ms) = (&self.state.replica, self.now_ms().await?, whole_second_ms(at_ms));
+        self.state.catch_up().await?;
+        upgrade::await_first_version(replica).await;
+        if replica.cluster_version()? < ClusterVersion::FOURTH {
+            return Err(replica.lacks_version(ClusterVersion::FOURTH));
+        }
+        if time_ms.saturating_sub(now_ms) > CLIENT_AHEAD_MAX_MS {
+            return Ok(Err(NoRevision::Future { now_ms }));
+        }
+        let found = self.in_time(replica.reader.revision_at(time_ms)).await?;
+        Ok(found.map(|Revision(revision)| RevisionAtForm { revision, time_ms }))
+    }
+
+    /// Returns the first page of timestamps for a range of revisions, and the reservation of its memory.
+    ///
+    /// # Errors
+    /// The errors of a linearizable read.
+    pub async fn times(
+        &self,
+        from: Revision,
+        to: Revision,
+    ) -> Result<(RevisionTimesForm, ReplyShare), KvError> {
+        let now_ms = self.now_ms().await?;
+        self.state.catch_up().await?;
+        let reserved = self.replies.large.reserve(SPANS_MAX_COUNT * SPAN_BYTES).await?;
+        let read = self.state.replica.reader.time_spans(from, to, SPANS_MAX_COUNT);
+        let (Revision(revision), spans) = self.in_time(read).await?;
+        let more = spans.last().is_some_and(|span| span.last < to.0.min(revision));
+        let share = reserved.into_share(spans.len() * SPAN_BYTES);
+        Ok((RevisionTimesForm { spans, more, revision, now_ms }, share))
+    }
+
+    /// Returns one page of changes, and the reservation of its memory.
+    ///
+    /// # Errors
+    /// [`KvError::Compacted`], and the errors of a linearizable read.
+    pub async fn history(&self, query: HistoryQuery) -> Result<(HistoryPage, ReplyShare), KvError> {
+        self.state.catch_up().await?;
+        let reserved = self.replies.large.reserve(HistoryPage::MAX_BYTES).await?;
+        let page = self.in_time(self.state.replica.reader.history(query)).await??;
+        let share = reserved.into_share(page.bytes);
+        Ok((page, share))
+    }
+
+    /// The sizes of the keys of a prefix and of their history, as far as they can be read until a deadline. They include
+    /// all earlier writes, but are not those of one revision.
+    ///
+    /// # Errors
+    /// The errors of a linearizable read.
+    pub async fn sizes(&self, prefix: &KeyName, until: Instant) -> Result<DuReplyForm, KvError> {
+        self.state.catch_up().await?;
+        let mut scan = SizeScan::new(prefix);
+        loop {
+            scan = self.in_time(Box::pin(self.state.replica.reader.measure_sizes(scan))).await?;
+            if scan.is_done() || Instant::now() >= until {
+                return Ok(scan.finish());
+            }
+        }
+    }
+
+    async fn in_time<T>(&self, read: impl Future<Output = Result<T, StateError>>) -> Result<T, KvError> {
+        self.state.replica.read_in_time(deadline(), read).await?.map_err(unreadable)
+    }
+}

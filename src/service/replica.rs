@@ -1,0 +1,418 @@
+//! This member's Raft node, state and disk, and what it knows without asking another member.
+
+pub mod chain_progress;
+pub mod declarations;
+pub mod own_findings;
+pub mod reports;
+
+use std::collections::BTreeMap;
+use std::pin::pin;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use aspen_membership::recovery::watch::CLUSTER_REPLACED;
+use aspen_model::request::Op;
+use aspen_model::{
+    Admitted, AuditRecord, ClusterVersion, Finding, KvError, NodeId, PublicKey, Request, limits,
+};
+use aspen_raft::RaftHandle;
+use aspen_raft::consensus::disk_reports::{self, DiskReports, UnhealthyDisks};
+use aspen_raft::consensus::observe::{self, Route};
+use aspen_raft::consensus::staleness::ConsensusState;
+use aspen_raft::consensus::timings::RaftTimings;
+use aspen_raft::peers::Peers;
+use aspen_store::disk_space::NoSpace;
+use aspen_store::mvcc::error::StateError;
+use aspen_store::state::StateReader;
+use aspen_store::state::disk_health::{DISK_WATCH_INTERVAL_MS, DiskHealth};
+use aspen_store::types::Vote;
+use bytes::Bytes;
+use futures::future::BoxFuture;
+
+use self::chain_progress::ChainProgress;
+use self::declarations::Declarations;
+use self::own_findings::OwnFindings;
+use self::reports::Reports;
+use crate::{deadline, millis, stopping, unreadable};
+
+/// How long a request to the leader waits for this node's vote.
+const OWN_VOTE_TIMEOUT: Duration = Duration::from_millis(50);
+
+/// The source of the findings about rollbacks and other histories.
+pub(crate) const HISTORY_FINDINGS: &str = "history";
+
+/// The local member. Every service is built on it.
+pub struct Replica {
+    pub(super) raft: RaftHandle,
+    pub(super) reader: StateReader,
+    pub(super) timings: RaftTimings,
+    pub(super) consensus: Arc<ConsensusState>,
+    pub(super) disk: Arc<DiskHealth>,
+    pub(super) peers: Arc<dyn Peers>,
+    pub(super) limits: limits::RequestLimits,
+    pub(super) compresses_values: bool,
+    /// What other members have reported about their disks while this node led.
+    pub(super) disk_reports: DiskReports,
+    pub(super) started_at: std::time::Instant,
+    /// Set once the state includes all that was applied before the last stop.
+    pub(super) recovered: AtomicBool,
+    /// Set while the other members reject this node.
+    pub(super) removed: AtomicBool,
+    /// Set once a leader has answered that this node's ID was removed.
+    pub(super) is_told_removed: AtomicBool,
+    /// Set while this node has the finding [`CLUSTER_REPLACED`].
+    pub(super) replaced: AtomicBool,
+    /// The last recorded start of each member, and when this node first saw it.
+    pub(super) starts: Mutex<BTreeMap<NodeId, (u64, tokio::time::Instant)>>,
+    /// How far this machine has got in joining its cluster.
+    pub(super) entry: Mutex<aspen_membership::entry::State>,
+    /// What the settings of this node declare.
+    pub declarations: Declarations,
+    /// What the members have reported.
+    pub reports: Reports,
+    /// The problems that only this node can see.
+    pub findings: OwnFindings,
+    /// How far a backup chain is restorable.
+    pub chain: ChainProgress,
+}
+
+impl aspen_raft::guard::Report for Replica {
+    fn has_list(&self) -> bool {
+        self.declarations.own().list.is_some()
+    }
+
+    fn show(&self, findings: Vec<Finding>) -> Vec<Finding> {
+        self.findings.set(HISTORY_FINDINGS, findings)
+    }
+}
+
+impl Replica {
+    /// Waits until the state includes all that was applied before the last stop, however long that
+    /// takes; local reads are refused until then.
+    pub fn recover(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            let raft = &self.raft;
+            let last_at_start = observe::metrics(raft).last_log_index;
+            let wait = raft.wait(None);
+            let caught_up = wait.metrics(
+                |metrics| {
+                    // Entries that the leader lacks are truncated, so the last index at startup may never be
+                    // applied.
+                    let target = last_at_start.min(metrics.last_log_index);
+                    metrics.cluster_committed.as_ref().map(|log_id| log_id.index()) >= target
+                        && metrics.last_applied.as_ref().map(|log_id| log_id.index()) >= target
+                },
+                "the state catches up with the log",
+            );
+            if caught_up.await.is_ok() {
+                self.recovered.store(true, Ordering::Release);
+            }
+        })
+    }
+
+    pub(crate) fn is_recovered(&self) -> bool {
+        self.recovered.load(Ordering::Acquire)
+    }
+
+    pub(crate) fn route(&self) -> Route {
+        // An excluded node that is the only voter may still be the leader in Raft's metrics.
+        if self.consensus.gate.is_excluded() {
+            return Route::NoLeader("this node takes no part in its cluster".to_owned());
+        }
+        observe::with_metrics(&self.raft, |metrics| {
+            // A deposed leader whose disk hangs cannot note the new term, and goes on calling itself leader.
+            match self.consensus.leader_after(metrics.current_term) {
+                Some(leader) if leader != metrics.id => Route::Remote(leader),
+                _ => observe::route(metrics, &self.timings),
+            }
+        })
+    }
+
+    /// Read access to this node's state.
+    pub fn reader(&self) -> &StateReader {
+        &self.reader
+    }
+
+    /// This node's disk.
+    pub fn disk(&self) -> &DiskHealth {
+        &self.disk
+    }
+
+    /// How much older this node's state is than the leader's last known confirmation by a majority.
+    pub fn lag(&self) -> std::time::Duration {
+        self.consensus.lag(self.reader.applied_index())
+    }
+
+    /// This node's id, and the term that it is in.
+    pub fn member_and_term(&self) -> (u64, u64) {
+        observe::with_metrics(&self.raft, |metrics| (metrics.id.0, metrics.current_term))
+    }
+
+    pub(crate) fn term(&self) -> u64 {
+        self.member_and_term().1
+    }
+
+    /// Whether this node leads, and a majority has lately followed it.
+    pub fn is_leader(&self) -> bool {
+        self.route() == Route::Local
+    }
+
+    /// Whether this node leads, or has lately heard a leader that a majority follows.
+    pub fn has_leader(&self) -> bool {
+        match self.route() {
+            Route::Local => true,
+            Route::Remote(_) => {
+                let heard = self.consensus.last_heard();
+                heard.is_some_and(|silent| millis(silent) <= self.timings.quorum_lost_after_ms())
+            }
+            Route::NoLeader(_) | Route::NotInitialized | Route::Stopped(_) => false,
+        }
+    }
+
+    /// Whether the cluster had a quorum during a request that has timed out. `applied_index` is this node's
+    /// applied index when the request began.
+    pub(crate) fn has_quorum_since(&self, applied_index: Option<u64>) -> bool {
+        if self.is_leader() {
+            let confirmed_at =
+                observe::with_metrics(&self.raft, |metrics| self.consensus.quorum.confirmed_at(metrics));
+            // A majority has answered in the second half of the request.
+            return confirmed_at.is_some_and(|at| millis(at.elapsed()) < limits::REQUEST_TIMEOUT_MS / 2);
+        }
+        // A leader's heartbeats alone prove no quorum.
+        let is_recent = |silent| millis(silent) < self.timings.election_timeout_min_ms;
+        self.reader.applied_index() > applied_index && self.consensus.last_heard().is_some_and(is_recent)
+    }
+
+    /// Turns a read's `NoQuorum` into `ReadTimedOut` if the cluster did have a quorum. `applied_index` is
+    /// this node's applied index when the read began.
+    pub(crate) fn read_error(&self, error: KvError, applied_index: Option<u64>) -> KvError {
+        match error {
+            KvError::NoQuorum { waited_ms, .. } if self.has_quorum_since(applied_index) => {
+                KvError::ReadTimedOut { node_id: self.node_id(), waited_ms }
+            }
+            error => error,
+        }
+    }
+
+    /// This node's ID and current vote, if it follows another node. With them, the node counts towards the
+    /// majority that confirms the leader for the requests that began before this call.
+    pub(crate) async fn vote_as_follower(&self) -> Result<Option<(NodeId, Vote)>, KvError> {
+        // Until the guard has checked with the other members, this node's disk may be rolled back, and its
+        // stored vote outdated.
+        if !matches!(self.route(), Route::Remote(_)) || self.consensus.gate.stage().waits() {
+            return Ok(None);
+        }
+        // Raft gives no answer while it waits for a disk.
+        match tokio::time::timeout(OWN_VOTE_TIMEOUT, self.raft.with_raft_state(|state| *state.vote_ref()))
+            .await
+        {
+            Ok(Ok(vote)) => Ok(Some((self.node_id(), vote))),
+            Ok(Err(fatal)) => Err(stopping(&fatal.to_string())),
+            Err(_) => Ok(None),
+        }
+    }
+
+    pub(crate) fn node_id(&self) -> NodeId {
+        observe::with_metrics(&self.raft, |metrics| metrics.id)
+    }
+
+    /// The name of a member. Below cluster version 4 the state has none, so reports and this node's list count too.
+    pub fn name_of(&self, node_id: NodeId) -> Option<String> {
+        let own = self.declarations.own();
+        let key = observe::with_metrics(&self.raft, |it| {
+            it.membership_config.get_node(&node_id).map(|it| it.public_key)
+        });
+        let names = [
+            (node_id == self.node_id()).then(|| own.name.clone()),
+            key.and_then(|key| self.reader.machine(&key).ok()?).map(|machine| machine.name),
+            key.and_then(|_| self.reports.last(node_id)).map(|reported| reported.name),
+            key.and_then(|key| own.listing(key)?.name.clone()),
+        ];
+        names.into_iter().flatten().find(|name| !name.is_empty())
+    }
+
+    /// Whether an operator has removed a key, and has not admitted it again, as of this node's state.
+    ///
+    /// # Errors
+    /// If a row is corrupt.
+    pub fn is_barred(&self, key: PublicKey) -> Result<bool, StateError> {
+        let Some(former) = self.reader.former_ids()?.remove(&key) else { return Ok(false) };
+        let is_released = self.reader.machine(&key)?.is_some_and(|machine| machine.has_released(former));
+        let is_joining = self.reader.admitted()?.iter().any(|(_, node)| node.public_key == key);
+        Ok(!is_released && !is_joining && !self.declarations.own().lost.contains(&former))
+    }
+
+    /// Corrects a report of a missing quorum if the cause lies in this node.
+    pub(crate) fn with_own_cause(&self, error: KvError) -> KvError {
+        let KvError::NoQuorum { waited_ms, reason } = error else { return error };
+        let peers = &self.peers;
+        // `NoQuorum` advises `recover`, which would make a second cluster of this node's old data.
+        if let Some(reason) = peers.refusal() {
+            return KvError::MemberRefused { node_id: self.node_id(), reason };
+        }
+        let reason =
+            peers.isolation_cause().map_or_else(|| reason.clone(), |trouble| format!("{reason}; {trouble}"));
+        KvError::NoQuorum { waited_ms, reason }
+    }
+
+    /// Sets `follows_version_2` on a request whose effect depends on it, if the cluster has version 2 or the
+    /// request needs that version anyway.
+    pub(crate) fn choose_rules(&self, request: &mut Request) -> Result<(), KvError> {
+        let do_matter =
+            !matches!(request.op(), Op::LeaseGrant(_) | Op::Auth(_) | Op::Admission(_) | Op::Noop(_));
+        request.follows_version_2 = do_matter
+            && (self.cluster_version()? >= ClusterVersion::SECOND
+                || request.needs() >= ClusterVersion::SECOND);
+        Ok(())
+    }
+
+    /// Whether this node was removed, as far as it knows.
+    pub(crate) fn is_removed(&self) -> bool {
+        self.removed.load(Ordering::Acquire)
+            || self.is_told_removed.load(Ordering::Acquire)
+            || self.is_replaced()
+    }
+
+    /// Whether this node has stopped serving, because a recovery has replaced its cluster.
+    pub fn is_replaced(&self) -> bool {
+        self.replaced.load(Ordering::Acquire)
+    }
+
+    /// Stops serving if `finding` says that a recovery has replaced the cluster, and serves again if it is
+    /// `None`. Returns the finding if it is new.
+    pub fn set_replaced(&self, finding: Option<Finding>) -> Vec<Finding> {
+        let is_replaced = finding.is_some();
+        let new = self.findings.set(CLUSTER_REPLACED, finding.into_iter().collect());
+        self.replaced.store(is_replaced, Ordering::Release);
+        new
+    }
+
+    /// Fails if this node was removed or excluded, or its cluster was replaced. Its state no longer advances
+    /// then, so even stale reads are refused.
+    pub(crate) fn ensure_member(&self) -> Result<(), KvError> {
+        if self.is_replaced() {
+            let reason =
+                "`aspen-node recover` has replaced its cluster, and `aspen status` on it says what to do";
+            return Err(KvError::MemberRefused { node_id: self.node_id(), reason: reason.to_owned() });
+        }
+        if self.consensus.gate.is_excluded() {
+            let reason = self.peers.refusal().unwrap_or_default();
+            return Err(KvError::MemberRefused { node_id: self.node_id(), reason });
+        }
+        if self.is_removed() { Err(KvError::Removed { node_id: self.node_id() }) } else { Ok(()) }
+    }
+
+    /// Waits for a step of a read until the request's deadline. It fails sooner if a write to the disk is known to hang.
+    pub(crate) async fn read_in_time<T>(
+        &self,
+        until: tokio::time::Instant,
+        work: impl Future<Output = T>,
+    ) -> Result<T, KvError> {
+        let mut work = pin!(work);
+        loop {
+            let now = tokio::time::Instant::now();
+            let wait =
+                until.saturating_duration_since(now).min(Duration::from_millis(DISK_WATCH_INTERVAL_MS));
+            if let Ok(done) = tokio::time::timeout(wait, &mut work).await {
+                return Ok(done);
+            }
+            if let Some(time) = self.disk.hanging(std::time::Instant::now()) {
+                return Err(KvError::DiskStalled { node_id: self.node_id(), waited_ms: millis(time) });
+            }
+            if now + wait >= until {
+                let waited_ms = limits::REQUEST_TIMEOUT_MS;
+                return Err(KvError::ReadTimedOut { node_id: self.node_id(), waited_ms });
+            }
+        }
+    }
+
+    /// Whether this node's disk lets it lead.
+    pub(crate) fn is_disk_healthy(&self) -> bool {
+        self.disk.status(std::time::Instant::now()).state.may_lead()
+    }
+
+    /// The voter to which this leader should transfer the leadership if its own disk is unhealthy.
+    pub(crate) fn successor(&self, unhealthy: &UnhealthyDisks) -> Option<NodeId> {
+        let answered_within = Duration::from_millis(self.timings.election_timeout_max_ms);
+        disk_reports::successor(&observe::metrics(&self.raft), unhealthy, answered_within)
+    }
+
+    pub(crate) fn disk_full(&self, no_room: NoSpace) -> KvError {
+        let NoSpace { free_bytes, kept_bytes, needed_bytes } = no_room;
+        KvError::DiskFull { node_id: self.node_id(), free_bytes, kept_bytes, needed_bytes }
+    }
+
+    /// Lists the members, each with its admission record from the state, if it has one yet.
+    pub(crate) fn recorded_members(&self) -> Result<Vec<(NodeId, Option<Admitted>)>, StateError> {
+        let known = self.reader.admitted()?;
+        Ok(observe::with_metrics(&self.raft, |metrics| {
+            let members = metrics.membership_config.nodes().map(|(node_id, info)| {
+                let known =
+                    known.iter().find(|(id, known)| (id, known.public_key) == (node_id, info.public_key));
+                (*node_id, known.map(|(_, known)| *known))
+            });
+            members.collect()
+        }))
+    }
+
+    /// Returns the time since this node last saw a member's start count change in the state. Followers do
+    /// that too, so that a change of leader does not restart `raft.version_raised_after_ms`.
+    pub(crate) fn observe_starts(&self) -> Duration {
+        let mut seen = self.starts.lock().expect("no code panics while it holds this lock");
+        let now = tokio::time::Instant::now();
+        let start = |(node_id, known): (NodeId, Option<Admitted>)| {
+            let starts = known?.starts;
+            let before = seen.get(&node_id).filter(|(before, _)| *before == starts);
+            Some((node_id, before.copied().unwrap_or((starts, now))))
+        };
+        *seen = self.recorded_members().into_iter().flatten().filter_map(start).collect();
+        seen.values().map(|(_, seen_at)| now.saturating_duration_since(*seen_at)).min().unwrap_or_default()
+    }
+
+    /// Refuses a request that needs a newer cluster version than this node has applied.
+    pub(crate) fn ensure_version(&self, needed: ClusterVersion) -> Result<(), KvError> {
+        if needed == ClusterVersion::FIRST || needed <= self.cluster_version()? {
+            return Ok(());
+        }
+        Err(self.lacks_version(needed))
+    }
+
+    /// The error for a request that needs a version which the cluster does not have.
+    pub(crate) fn lacks_version(&self, needed: ClusterVersion) -> KvError {
+        let (version, members) = match (self.cluster_version(), self.recorded_members()) {
+            (Ok(version), Ok(members)) => (version, members.into_iter()),
+            (Err(error), _) => return error,
+            (_, Err(error)) => return unreadable(error),
+        };
+        let is_outdated = |known: &Option<Admitted>| known.is_none_or(|known| known.supports < needed);
+        let outdated = members.filter(|(_, known)| is_outdated(known)).map(|(node_id, _)| node_id).collect();
+        KvError::ClusterVersion { needed, version, outdated }
+    }
+
+    pub(crate) fn cluster_version(&self) -> Result<ClusterVersion, KvError> {
+        self.reader.cluster_version().map_err(unreadable)
+    }
+
+    /// The first keys that are attached to a lease in this node's state, and whether there are more.
+    pub(crate) async fn keys_of_lease(
+        &self,
+        id: i64,
+        max_bytes: usize,
+    ) -> Result<(Vec<Bytes>, bool), KvError> {
+        self.read_in_time(deadline(), self.reader.keys_of_lease(id, max_bytes)).await?.map_err(unreadable)
+    }
+
+    /// The estimated size on disk of the keys that revoking the lease would delete.
+    pub(crate) async fn lease_key_bytes(&self, id: i64) -> Result<usize, KvError> {
+        self.read_in_time(deadline(), self.reader.lease_key_bytes(id)).await?.map_err(unreadable)
+    }
+
+    /// The audit record of an operation that begins now. It has the cluster's time, by which the audit log is ordered.
+    pub fn audit_record(&self, user: &str, action: &str, detail: &str) -> AuditRecord {
+        AuditRecord {
+            at_ms: self.reader.clock().now_ms(),
+            ..AuditRecord::begin(self.node_id(), user, action, detail)
+        }
+    }
+}

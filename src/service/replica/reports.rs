@@ -1,0 +1,263 @@
+//! The table of the members' reports, with a row for each member.
+//!
+//! A reader says how old a row may be, and waits for a call to each member whose row is older. One task, the poller in the
+//! crate `cluster`, makes all calls. Services that run without actors have no poller, and must not wait for the table.
+//!
+//! # Invariants
+//! - The age of a row counts from the start of its call. With an age of zero, a reader gets only calls that began after it asked.
+//! - A call never waits for another, so an unresponsive member delays a reader by one timeout at most.
+//! - The outcome of a call never replaces that of a later one.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use aspen_model::{NodeId, NodeReport, NodeView, RollbackTerms, limits};
+use aspen_raft::clock_offset::ClockOffset;
+use tokio::sync::{Notify, watch};
+use tokio::time::{Instant, timeout};
+
+/// Age at which a row is renewed although no reader asks for it. The cluster's time follows a changed clock
+/// within this time.
+const IDLE_MAX_AGE: Duration = Duration::from_secs(10);
+
+/// Time for which the row of a removed member is kept, unless its machine returns. A machine that heals
+/// returns within this time.
+const DEPARTED_KEPT: Duration = Duration::from_secs(60 * 60);
+
+/// Longest wait of a reader. Calls end much sooner, so this timeout expires only if the poller is not
+/// running.
+pub const POLLER_TIMEOUT_MS: u64 = 2_000;
+
+/// Time after which a node that serves no longer expects a voter's first report. A member redials within a second.
+pub const CLOCKS_WAIT_MS: u64 = 1_500;
+
+const _: () = assert!(limits::REQUEST_TIMEOUT_MS + CLOCKS_WAIT_MS < limits::CLIENT_ATTEMPT_TIMEOUT_MS);
+
+/// The outcome of a call, with the offset of the member's clock if it has answered.
+pub type Answer = (NodeView, Option<ClockOffset>);
+
+/// What the members have reported to this process.
+pub struct Reports {
+    members: Box<dyn Fn() -> Vec<NodeId> + Send + Sync>,
+    rows: watch::Sender<BTreeMap<NodeId, Row>>,
+    demanded: Notify,
+    /// Whether the cluster's time rests on the clocks of all voters that can be reached.
+    is_time_known: watch::Sender<bool>,
+}
+
+/// What is kept of a member's last report while it does not answer, and after it has left.
+#[derive(Clone, Default)]
+pub struct Reported {
+    /// Whether the node is a member, and has answered the last call.
+    pub answers: bool,
+    /// Its declared name, which may be empty.
+    pub name: String,
+    /// The member's conditions for raising the cluster version.
+    pub downgrade: Option<RollbackTerms>,
+    /// The client URLs that it advertises.
+    pub client_urls: Vec<String>,
+    /// When the report arrived, and the member's clock in the report, in milliseconds since 1970. The reports
+    /// of early releases have none.
+    pub clock: Option<(Instant, u64)>,
+}
+
+/// A call that the poller is to make.
+#[derive(Clone, Copy)]
+pub struct Call {
+    /// The member to ask.
+    pub node_id: NodeId,
+    /// The calls to each member are numbered from 1.
+    number: u64,
+}
+
+#[derive(Default)]
+struct Row {
+    is_due: bool,
+    /// The number of the last call that has begun, and when it did.
+    begun: u64,
+    begun_at: Option<Instant>,
+    /// The highest number of a call that has ended, and its outcome.
+    ended: u64,
+    answer: Option<Answer>,
+    last: Option<Reported>,
+    /// When the node was first seen to be no longer a member.
+    left_at: Option<Instant>,
+}
+
+impl Row {
+    fn is_older_than(&self, age: Duration) -> bool {
+        self.begun_at.is_none_or(|at| at.elapsed() >= age)
+    }
+
+    fn has_failed(&self) -> bool {
+        self.answer.as_ref().is_some_and(|(view, _)| view.report.is_none())
+    }
+
+    /// Returns the number of the call that a reader must wait for. If the last call is older than `max_age`,
+    /// it schedules a new one.
+    fn demand(&mut self, max_age: Duration) -> u64 {
+        let is_outdated = self.is_older_than(max_age);
+        self.is_due |= is_outdated;
+        self.begun + u64::from(is_outdated)
+    }
+}
+
+impl Reported {
+    fn of(report: &NodeReport) -> Self {
+        let vitals = report.vitals.as_ref();
+        let declaration = vitals.and_then(|vitals| vitals.declaration.as_ref());
+        Self {
+            answers: true,
+            name: declaration.map(|it| it.name.clone()).unwrap_or_default(),
+            downgrade: declaration.and_then(|it| it.rollback.clone()),
+            client_urls: report.client_urls.clone(),
+            clock: vitals.map(|vitals| (Instant::now(), vitals.clock_ms)),
+        }
+    }
+}
+
+impl Reports {
+    /// An empty table. `members` returns the IDs of the current members.
+    pub(crate) fn new(members: impl Fn() -> Vec<NodeId> + Send + Sync + 'static) -> Self {
+        Self {
+            members: Box::new(members),
+            rows: watch::channel(BTreeMap::new()).0,
+            demanded: Notify::new(),
+            is_time_known: watch::channel(false).0,
+        }
+    }
+
+    /// Returns a view of each member, from a call that began less than `max_age` ago.
+    pub async fn views(&self, max_age: Duration) -> Vec<NodeView> {
+        self.answers(max_age).await.into_iter().map(|(view, _)| view).collect()
+    }
+
+    /// Like [`Self::views`], with the offset of each member's clock.
+    pub async fn answers(&self, max_age: Duration) -> Vec<Answer> {
+        let calls = self.demand(|row| Some(row.demand(max_age)));
+        self.await_ends(&calls).await;
+        let rows = self.rows.borrow();
+        calls.iter().filter_map(|call| rows.get(&call.node_id)?.answer.clone()).collect()
+    }
+
+    /// Renews the rows that are older than `max_age`, but waits for no member whose last call has failed.
+    pub async fn renew_responsive(&self, max_age: Duration) {
+        self.await_ends(&self.demand(|row| (!row.has_failed()).then(|| row.demand(max_age)))).await;
+    }
+
+    /// The last report of a node, of any age.
+    pub fn last(&self, node_id: NodeId) -> Option<Reported> {
+        let rows = self.rows.borrow();
+        let row = rows.get(&node_id)?;
+        Some(Reported { answers: !row.has_failed() && row.left_at.is_none(), ..row.last.clone()? })
+    }
+
+    /// Notes that the poller has set the cluster's time from all clocks that it can read.
+    pub fn note_time_known(&self) {
+        self.is_time_known.send_replace(true);
+    }
+
+    pub(crate) fn is_time_known(&self) -> bool {
+        *self.is_time_known.borrow()
+    }
+
+    /// Waits for [`Self::note_time_known`], for at most [`CLOCKS_WAIT_MS`].
+    pub(crate) async fn await_time(&self) {
+        let mut is_known = self.is_time_known.subscribe();
+        timeout(Duration::from_millis(CLOCKS_WAIT_MS), is_known.wait_for(|is_known| *is_known)).await.ok();
+    }
+
+    /// The downgrade terms of the nodes that have lately been removed.
+    pub(crate) fn departed(&self, is_member: impl Fn(NodeId) -> bool) -> Vec<RollbackTerms> {
+        let rows = self.rows.borrow();
+        let departed = rows.iter().filter(|(node_id, _)| !is_member(**node_id));
+        departed.filter_map(|(_, row)| row.last.as_ref()?.downgrade.clone()).collect()
+    }
+
+    /// Schedules the calls that are made even if no reader asks: to members that are new, have not answered,
+    /// or have an old row.
+    pub fn schedule(&self) {
+        self.demand(|row| {
+            let is_retry_due = row.has_failed() && row.ended >= row.begun;
+            Some(row.demand(if is_retry_due { Duration::ZERO } else { IDLE_MAX_AGE }))
+        });
+    }
+
+    /// Waits until calls are due. The poller must begin them at once, and pass each outcome to [`Self::note`].
+    pub async fn due_calls(&self) -> Vec<Call> {
+        self.demanded.notified().await;
+        let mut calls = Vec::new();
+        self.rows.send_modify(|rows| {
+            for (node_id, row) in rows.iter_mut().filter(|(_, row)| row.is_due) {
+                (row.is_due, row.begun, row.begun_at) = (false, row.begun + 1, Some(Instant::now()));
+                calls.push(Call { node_id: *node_id, number: row.begun });
+            }
+        });
+        calls
+    }
+
+    /// Notes the outcome of a call.
+    pub fn note(&self, call: Call, answer: Answer) {
+        self.rows.send_modify(|rows| {
+            let Some(row) = rows.get_mut(&call.node_id).filter(|row| row.ended <= call.number) else {
+                return;
+            };
+            let reported = answer.0.report.as_ref().map(Reported::of);
+            (row.ended, row.answer) = (call.number, Some(answer));
+            let Some(reported) = reported else { return };
+            let member_name = row.left_at.is_none().then(|| reported.name.clone());
+            row.last = Some(reported);
+            // A machine that has returned under a new ID declares its downgrade terms again, so the report of
+            // its old ID is dropped.
+            for departed in rows.values_mut().filter(|row| row.left_at.is_some()) {
+                departed.last.take_if(|last| Some(&last.name) == member_name.as_ref());
+            }
+        });
+    }
+
+    /// Brings the rows in line with the membership, and returns the calls that `call_of` chooses for the members.
+    fn demand(&self, call_of: impl Fn(&mut Row) -> Option<u64>) -> Vec<Call> {
+        let (members, mut calls) = ((self.members)(), Vec::new());
+        self.rows.send_modify(|rows| {
+            rows.retain(|node_id, row| {
+                members.contains(node_id)
+                    || row.left_at.get_or_insert_with(Instant::now).elapsed() < DEPARTED_KEPT
+            });
+            for node_id in members {
+                let row = rows.entry(node_id).or_default();
+                row.left_at = None;
+                calls.extend(call_of(row).map(|number| Call { node_id, number }));
+                if row.is_due {
+                    self.demanded.notify_one();
+                }
+            }
+        });
+        calls
+    }
+
+    async fn await_ends(&self, calls: &[Call]) {
+        let is_open = |rows: &BTreeMap<NodeId, Row>, call: &Call| {
+            rows.get(&call.node_id).is_some_and(|row| row.ended < call.number)
+        };
+        let mut rows = self.rows.subscribe();
+        let ends = rows.wait_for(|rows| !calls.iter().any(|call| is_open(rows, call)));
+        if timeout(Duration::from_millis(POLLER_TIMEOUT_MS), ends).await.is_ok() {
+            return;
+        }
+        // The reader must not take an old report for a new one.
+        for call in calls.iter().filter(|call| is_open(&self.rows.borrow(), call)) {
+            let reason = Some(format!("this node could not ask it within {POLLER_TIMEOUT_MS} ms"));
+            let view = NodeView {
+                node_id: call.node_id,
+                reachable: true,
+                unreachable_since_ms: None,
+                reason,
+                report: None,
+            };
+            self.note(*call, (view, None));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

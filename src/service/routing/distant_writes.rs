@@ -1,0 +1,142 @@
+//! Writes at a distant follower, which take one round trip to the leader instead of two.
+//!
+//! The follower gives the write a nonce. While the leader has such a write in flight, it announces its
+//! flushes, so that the follower commits and applies the write by itself (`consensus/follower_commit.rs`).
+//! The leader's reply still comes, and is used if it comes first.
+
+use std::collections::VecDeque;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
+
+use aspen_model::request::Op;
+use aspen_model::{ClusterVersion, Request};
+use aspen_raft::RaftHandle;
+use aspen_raft::consensus::staleness::ConsensusState;
+use aspen_raft::consensus::{follower_commit, observe};
+use aspen_raft::forward::{ForwardRequest, Forwarder};
+use aspen_store::awaited_writes::AwaitedWrite;
+use aspen_store::types::LogId;
+use tokio::sync::mpsc;
+
+use crate::replica::Replica;
+
+/// Counts the writes that a follower has answered from its own state.
+pub(crate) const ANSWERED_TOTAL: &str = "aspen_raft_follower_answered_writes_total";
+
+/// A follower counts as distant if its round trip to the leader takes at least this long. On one network,
+/// announcements would cost more than they save.
+const DISTANT_FROM: Duration = Duration::from_millis(5);
+
+/// The number of recent round trips that are kept. Only the shortest is used, because the others may have
+/// waited behind writes.
+const ROUND_TRIPS_KEPT_COUNT: usize = 16;
+
+/// Announcements that wait at a follower. Further ones are dropped, which only delays a commit.
+const ANNOUNCEMENTS_MAX_COUNT: usize = 256;
+
+/// The timeout for sending an announcement. A later one would arrive no sooner than the leader's commit
+/// notification.
+const ANNOUNCEMENT_TIMEOUT_MS: u64 = 200;
+
+/// The follower's and the leader's side of writes at a distant follower.
+pub(crate) struct DistantWrites {
+    replica: Arc<Replica>,
+    /// The last round trips to the leader.
+    round_trips: Mutex<VecDeque<Duration>>,
+    announcements: mpsc::Sender<LogId>,
+    /// The number of writes with a nonce that this leader has in flight.
+    held: Arc<AtomicUsize>,
+    wake_announcer: mpsc::Sender<()>,
+}
+
+/// Keeps the leader announcing its flushes.
+pub(crate) struct Announcing<'a>(&'a AtomicUsize);
+
+impl Drop for Announcing<'_> {
+    fn drop(&mut self) {
+        self.0.fetch_sub(1, Ordering::Relaxed);
+    }
+}
+
+impl DistantWrites {
+    /// Starts a task for each side. They end when this is dropped.
+    pub(crate) fn start(replica: Arc<Replica>, forwarder: Arc<dyn Forwarder>) -> Self {
+        metrics::counter!(ANSWERED_TOTAL).increment(0);
+        let (announcements, heard) = mpsc::channel(ANNOUNCEMENTS_MAX_COUNT);
+        tokio::spawn(follower_commit::follow(replica.raft.clone(), heard));
+        let ((wake_announcer, woken), held) = (mpsc::channel(1), Arc::<AtomicUsize>::default());
+        let (raft, consensus) = (replica.raft.clone(), replica.consensus.clone());
+        tokio::spawn(announce(raft, consensus, forwarder, held.clone(), woken));
+        Self { replica, round_trips: Mutex::default(), announcements, held, wake_announcer }
+    }
+
+    pub(crate) fn note_round_trip(&self, round_trip: Duration) {
+        let mut round_trips = self.round_trips();
+        round_trips.push_front(round_trip);
+        round_trips.truncate(ROUND_TRIPS_KEPT_COUNT);
+    }
+
+    /// Registers a write if this node is a distant follower that can commit. Writes that change the basis of
+    /// the leader's decisions, such as permission changes and lease revocations, are answered only by the
+    /// leader.
+    pub(crate) fn register(&self, request: &Request) -> Option<AwaitedWrite<'_>> {
+        let Replica { raft, reader, .. } = &*self.replica;
+        let is_eligible =
+            matches!(request.op(), Op::Put(_) | Op::DeleteRange(_) | Op::Txn(_) | Op::LeaseGrant(_))
+                && self.round_trips().iter().min().is_some_and(|shortest| *shortest >= DISTANT_FROM)
+                && observe::with_metrics(raft, |metrics| {
+                    metrics.state == openraft::ServerState::Follower
+                        && follower_commit::is_possible(&metrics.membership_config)
+                })
+                && self.replica.cluster_version().is_ok_and(|version| version >= ClusterVersion::THIRD);
+        is_eligible.then(|| reader.awaited_writes().register())
+    }
+
+    /// Announces this leader's flushes until the result is dropped.
+    pub(crate) fn announce(&self) -> Announcing<'_> {
+        self.held.fetch_add(1, Ordering::Relaxed);
+        // If the channel is full, the task will wake anyway.
+        self.wake_announcer.try_send(()).ok();
+        Announcing(&self.held)
+    }
+
+    /// Passes the leader's announcement to the task that commits on this follower.
+    pub(crate) fn leader_flushed(&self, entry: LogId) {
+        self.announcements.try_send(entry).ok();
+    }
+
+    fn round_trips(&self) -> MutexGuard<'_, VecDeque<Duration>> {
+        self.round_trips.lock().expect("no code panics while it holds this lock")
+    }
+}
+
+/// Announces each flush to both other voters while distant writes are in flight. The voter that did not
+/// forward the writes needs the announcements too, because its reads wait for every announced entry.
+async fn announce(
+    raft: RaftHandle,
+    consensus: Arc<ConsensusState>,
+    forwarder: Arc<dyn Forwarder>,
+    held: Arc<AtomicUsize>,
+    mut woken: mpsc::Receiver<()>,
+) {
+    let mut flushes = raft.watch_log_progress();
+    while woken.recv().await.is_some() {
+        while held.load(Ordering::Relaxed) > 0 {
+            let Ok(flush) = flushes.next().await else { return };
+            let decided = raft.with_raft_state(move |state| follower_commit::announcement(state, &flush?));
+            let Ok(Some((flushed, mut voters))) = decided.await else { continue };
+            voters.retain(|voter| consensus.quorum.is_responsive(*voter));
+            if !observe::with_metrics(&raft, |metrics| consensus.announced.commits_soon(metrics, &voters)) {
+                continue;
+            }
+            consensus.announced.record(flushed);
+            for voter in voters {
+                let (forwarder, request) = (forwarder.clone(), ForwardRequest::LeaderFlushed(flushed));
+                tokio::spawn(
+                    async move { forwarder.forward(voter, request, ANNOUNCEMENT_TIMEOUT_MS).await.ok() },
+                );
+            }
+        }
+    }
+}

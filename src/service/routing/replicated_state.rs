@@ -1,0 +1,219 @@
+//! The replicated state machine, from any member: running a request, and waiting until a read is linearizable.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use aspen_model::{ClusterError, ClusterVersion, KvError, Reply, Request, limits};
+use aspen_raft::forward::{ForwardReply, ForwardRequest};
+use aspen_store::awaited_writes::AwaitedWrite;
+use aspen_store::compression::Values;
+use aspen_store::mvcc::encoding::encode_request;
+use aspen_store::types::Proposal;
+use tokio::time::Instant;
+
+use super::distant_writes::ANSWERED_TOTAL;
+use super::lag::Lag;
+use super::router::Router;
+use crate::coalesce::Rounds;
+use crate::offload::Offload;
+use crate::replica::Replica;
+use crate::{deadline, kv_error, left, millis, upgrade};
+
+/// How long the answer to a write waits for this node to apply it, once the leader has applied the write.
+const OWN_APPLY_TIMEOUT_MS: u64 = 1_000;
+
+/// Bytes of values that a task compresses itself, in less than a millisecond.
+const COMPRESS_IN_TASK_MAX_BYTES: usize = 128 * 1024;
+
+/// Orders this node's requests with those of all other members.
+pub struct ReplicatedState {
+    pub(crate) replica: Arc<Replica>,
+    pub(crate) router: Arc<Router>,
+    pub(crate) lag: Lag,
+    /// The log index that a read which begins now must wait for.
+    read_index: Rounds<(), u64>,
+    /// Compresses long values.
+    offload: Offload,
+}
+
+impl ReplicatedState {
+    pub(crate) fn start(router: Arc<Router>) -> Self {
+        let confirming = router.clone();
+        let read_index = Rounds::start(move |reads| confirm_read_index(confirming.clone(), reads));
+        Self {
+            replica: router.replica.clone(),
+            lag: Lag::new(router.replica.clone()),
+            router,
+            read_index,
+            offload: Offload::default(),
+        }
+    }
+
+    /// Waits until this node has applied all that was committed when the call began.
+    ///
+    /// # Errors
+    /// [`KvError`] if no leader confirms the commit index, or this node does not apply it in time.
+    pub async fn catch_up(&self) -> Result<(), KvError> {
+        self.await_linearizable(deadline()).await
+    }
+
+    /// Sends a validated request to the leader, on this node or another, and returns the reply. Unless this
+    /// node lags, it first applies the write too, so that its own reads and watches show what its clients
+    /// have written.
+    pub(crate) async fn run(&self, mut request: Request, until: Instant) -> Result<Reply, KvError> {
+        Ok(self.run_at_index(&mut request, until).await?.1)
+    }
+
+    /// Like [`Self::run`], and also returns the log index. Afterwards `request` has the fields with which it
+    /// was logged, but its values are not compressed.
+    pub(crate) async fn run_at_index(
+        &self,
+        request: &mut Request,
+        until: Instant,
+    ) -> Result<(u64, Reply), KvError> {
+        let repeatable = request.session.is_some() || request.is_idempotent();
+        request.accepted_at_ms = self.replica.reader.clock().now_ms();
+        self.replica.choose_rules(request)?;
+        self.ensure_version(request.needs(), until).await?;
+        let awaited = self.router.distant_writes.register(request);
+        request.nonce = awaited.as_ref().map_or(0, AwaitedWrite::nonce);
+        let proposed = ForwardRequest::Propose(self.encode(request).await?);
+        let answer = tokio::select! {
+            biased;
+            Some(written) = async { awaited?.applied().await } => {
+                metrics::counter!(ANSWERED_TOTAL).increment(1);
+                return Ok(written);
+            }
+            answer = self.router.lead_or_forward(proposed, repeatable, millis(left(until))) => answer,
+        };
+        match answer {
+            Ok(ForwardReply::Proposed { index, reply }) => {
+                let bound = left(until).min(Duration::from_millis(OWN_APPLY_TIMEOUT_MS));
+                // The write has succeeded even if this node does not apply it in time.
+                if self.lag.applies_within(index, bound).await {
+                    self.note_caught_up();
+                } else {
+                    self.lag.note_returned(reply.revision.into());
+                }
+                Ok((index, reply))
+            }
+            Ok(other) => panic!("a proposal was answered with {other:?}"),
+            Err(error) => Err(kv_error(error)),
+        }
+    }
+
+    /// Encodes a request for the log, with compressed values if all members can read them.
+    async fn encode(&self, request: &mut Request) -> Result<Proposal, KvError> {
+        let values = if self.replica.compresses_values { Values::of(request) } else { None };
+        let packed = match values {
+            None => None,
+            Some(_) if self.replica.cluster_version()? < ClusterVersion::FOURTH => None,
+            Some(values) if values.bytes() <= COMPRESS_IN_TASK_MAX_BYTES => values.compress(),
+            Some(values) => self.offload.run(async move { values.compress() }).await?,
+        };
+        match packed {
+            Some(packed) => packed.encode(request),
+            None => encode_request(request),
+        }
+    }
+
+    /// Waits until this node has applied all that was committed when the call began.
+    pub(crate) async fn await_linearizable(&self, until: Instant) -> Result<(), KvError> {
+        if skips_confirmation() {
+            return Ok(());
+        }
+        let replica = &self.replica;
+        loop {
+            let (term, index) = (replica.term(), self.confirmed_index(until).await?);
+            // The index may be that of an announced entry, which can be lost with its leader. So a new term
+            // needs a new read index.
+            let applied = async {
+                let pause = Duration::from_millis(replica.timings.heartbeat_interval_ms);
+                while tokio::time::timeout(pause, replica.reader.applied(index)).await.is_err() {
+                    if replica.term() != term {
+                        return false;
+                    }
+                }
+                true
+            };
+            if replica.read_in_time(until, applied).await? {
+                break;
+            }
+        }
+        self.note_caught_up();
+        Ok(())
+    }
+
+    /// Like [`Self::await_linearizable`], but gives up soon if this node lags. Returns whether this node has
+    /// caught up.
+    pub(crate) async fn await_unless_lagging(&self, until: Instant) -> Result<bool, KvError> {
+        if skips_confirmation() {
+            return Ok(true);
+        }
+        let has_caught_up =
+            !self.lag.is_behind() && self.lag.applies_soon(self.confirmed_index(until).await?).await;
+        if has_caught_up {
+            self.note_caught_up();
+        }
+        Ok(has_caught_up)
+    }
+
+    fn note_caught_up(&self) {
+        self.lag.note_caught_up();
+        // This node has caught up with the commit index, so it also has every entry that it had applied
+        // before its last stop.
+        if !self.replica.is_recovered() {
+            self.replica.recovered.store(true, Ordering::Release);
+        }
+    }
+
+    /// The commit index when the call began, from a leader that a quorum has confirmed since.
+    pub(crate) async fn confirmed_index(&self, until: Instant) -> Result<u64, KvError> {
+        let applied = self.replica.reader.applied_index();
+        let confirmed = tokio::time::timeout(left(until), self.read_index.ask(())).await;
+        let confirmed = confirmed.unwrap_or_else(|_| {
+            let (waited_ms, reason) = (limits::REQUEST_TIMEOUT_MS, "no quorum confirmed a leader".to_owned());
+            Err(self.replica.with_own_cause(KvError::NoQuorum { waited_ms, reason }))
+        });
+        confirmed.map_err(|error| self.replica.read_error(error, applied))
+    }
+
+    /// Refuses a request that needs a higher version than the cluster has. The cluster version never falls,
+    /// so any later leader may log a request that passes this check.
+    pub(crate) async fn ensure_version(&self, needed: ClusterVersion, until: Instant) -> Result<(), KvError> {
+        if self.replica.ensure_version(needed).is_ok() {
+            return Ok(());
+        }
+        // This node may lag behind the one that raised the version.
+        Box::pin(self.await_linearizable(until)).await?;
+        Box::pin(upgrade::await_first_version(&self.replica)).await;
+        self.replica.ensure_version(needed)
+    }
+}
+
+/// Whether the simulation has injected the bug that answers a linearizable read like a stale one.
+fn skips_confirmation() -> bool {
+    #[cfg(madsim)]
+    if aspen_store::testing::planted::has(aspen_store::testing::planted::Bug::StaleReadAsLinearizable) {
+        return true;
+    }
+    false
+}
+
+/// Gets one read index from the leader for a batch of reads.
+async fn confirm_read_index(router: Arc<Router>, reads: Vec<()>) -> Result<Vec<u64>, KvError> {
+    let asker = router.replica.vote_as_follower().await?;
+    let request = ForwardRequest::ReadIndex(asker);
+    match router.lead_or_forward(request, true, limits::REQUEST_TIMEOUT_MS).await {
+        Ok(ForwardReply::ReadIndex(index)) => Ok(vec![index; reads.len()]),
+        Ok(other) => panic!("a read index was answered with {other:?}"),
+        // A read changes nothing, so an unknown outcome means only that the leadership was not confirmed.
+        Err(ClusterError::Kv(KvError::OutcomeUnknown { waited_ms })) => {
+            router.replica.ensure_member()?;
+            let reason = "the leader could not confirm with a majority that it still leads".to_owned();
+            Err(KvError::NoQuorum { waited_ms, reason })
+        }
+        Err(error) => Err(kv_error(error)),
+    }
+}

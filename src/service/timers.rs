@@ -1,0 +1,134 @@
+//! Heartbeats and elections, at the times that openraft's fixed settings cannot express.
+//!
+//! openraft has one setting for the interval of heartbeats and for their timeout, and campaigns only a whole election timeout
+//! after the leader's lease has ended. Here, heartbeats are sent more often than they time out, and a follower campaigns at the
+//! end of the lease if its link has been steady. On a link with long gaps it waits longer, up to openraft's own timer.
+//!
+//! # Invariants
+//! An election that this module starts begins with a pre-vote, so it succeeds only if a majority has not
+//! heard the leader for a lease.
+
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use aspen_raft::consensus::check_quorum::CheckQuorum;
+use aspen_raft::consensus::observe;
+use aspen_raft::consensus::timings::RaftTimings;
+use futures::future::BoxFuture;
+use openraft::ServerState;
+
+use crate::leader::view;
+use crate::replica::Replica;
+
+/// A leader counts as unresponsive after this multiple of the longest recent gap between its messages.
+const GAPS_UNTIL_ELECTION: u32 = 3;
+
+/// Heartbeat intervals for which a node must have observed its link before it trusts the gaps.
+const HEARTBEATS_OBSERVED_MIN_COUNT: u32 = 50;
+
+/// How often a pre-vote is tried in one heartbeat interval. Another voter refuses until its own lease of the
+/// leader has ended.
+const PRE_VOTES_PER_HEARTBEAT: u32 = 4;
+
+/// Sends heartbeats while this node leads a majority, and notices failed transfers and elections, until the replica is dropped.
+pub(super) async fn send_heartbeats(replica: Weak<Replica>) {
+    let take_over = |replica: Arc<Replica>| {
+        replica.raft.runtime_config().heartbeat(false);
+        replica.timings
+    };
+    let Some(timings) = replica.upgrade().map(take_over) else { return };
+    let mut ticks = aspen_raft::ticks::every(Duration::from_millis(timings.heartbeat_interval_ms));
+    let mut check_quorum = CheckQuorum::default();
+    loop {
+        ticks.tick().await;
+        let Some(replica) = replica.upgrade() else { return };
+        let Replica { raft, timings, consensus, .. } = &*replica;
+        let leads = observe::with_metrics(raft, |metrics| metrics.state == ServerState::Leader);
+        let beats = check_quorum.allows_heartbeat(raft, consensus, timings) && leads;
+        view::renew(&replica).await;
+        if beats {
+            // If Raft has stopped, its actor reports that.
+            raft.trigger().heartbeat().await.ok();
+        }
+        if leads {
+            consensus.elections.end_failed_transfer(raft, timings).await;
+        }
+        consensus
+            .elections
+            .log_failures(timings, if leads { Some(Duration::ZERO) } else { consensus.last_heard() });
+    }
+}
+
+/// Campaigns as soon as the leader is unresponsive. Runs until it is dropped.
+pub fn campaign(replica: Arc<Replica>) -> BoxFuture<'static, ()> {
+    Box::pin(async move {
+        let Replica { raft, timings, consensus, .. } = &*replica;
+        let interval = Duration::from_millis(timings.heartbeat_interval_ms);
+        let started_at = tokio::time::Instant::now();
+        loop {
+            let (unheard, timeout) = match consensus.last_heard() {
+                Some(unheard) => (
+                    unheard,
+                    election_timeout(
+                        timings,
+                        consensus.longest_gap(interval * HEARTBEATS_OBSERVED_MIN_COUNT),
+                    ),
+                ),
+                // openraft renews the lease of the last leader when it starts, although that leader may be dead.
+                None => (started_at.elapsed(), Duration::from_millis(timings.election_timeout_max_ms)),
+            };
+            let pause = match unheard {
+                _ if unheard < timeout => timeout - unheard,
+                _ if unheard < openraft_timeout(timings) => {
+                    // A vote that is not committed belongs to an election in progress, which another one
+                    // would abort. Raft's metrics would not show an election whose vote is still being
+                    // written.
+                    let follows = raft.with_raft_state(|state| {
+                        state.server_state == ServerState::Follower && state.vote_ref().is_committed()
+                    });
+                    let follows = follows.await.unwrap_or(false);
+                    if follows && consensus.gate.may_campaign() {
+                        let with_pre_vote = true;
+                        raft.trigger().elect(with_pre_vote).await.ok();
+                    }
+                    interval / PRE_VOTES_PER_HEARTBEAT
+                }
+                _ => {
+                    aspen_raft::ticks::pause(interval).await;
+                    continue;
+                }
+            };
+            tokio::time::sleep(pause).await;
+        }
+    })
+}
+
+/// Time without a message from the leader after which this node campaigns.
+fn election_timeout(timings: &RaftTimings, longest_gap: Option<Duration>) -> Duration {
+    let Some(longest_gap) = longest_gap else { return openraft_timeout(timings) };
+    let lease = Duration::from_millis(timings.election_timeout_max_ms);
+    (longest_gap * GAPS_UNTIL_ELECTION).clamp(lease, openraft_timeout(timings))
+}
+
+/// The least time after which openraft campaigns by itself.
+fn openraft_timeout(timings: &RaftTimings) -> Duration {
+    Duration::from_millis(timings.election_timeout_max_ms + timings.election_timeout_min_ms)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_election_timeout_follows_the_gaps_between_the_lease_and_the_timer_of_openraft() {
+        let timings = RaftTimings {
+            heartbeat_interval_ms: 200,
+            election_timeout_min_ms: 500,
+            election_timeout_max_ms: 800,
+            version_raised_after_ms: Some(0),
+        };
+        let timeout_ms = |gap_ms| election_timeout(&timings, Some(Duration::from_millis(gap_ms))).as_millis();
+        assert_eq!([0, 210, 400, 5_000].map(timeout_ms), [800, 800, 1_200, 1_300]);
+        assert_eq!(election_timeout(&timings, None).as_millis(), 1_300);
+    }
+}

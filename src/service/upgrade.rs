@@ -1,0 +1,246 @@
+//! Decides whether the cluster version may rise, and explains why not (ADR 0031).
+//!
+//! The version that each member supports is in the replicated state. The member's pin (`cluster_version_max`)
+//! and its timer of the downgrade window are in its reports, because the state may hold nothing that the
+//! previous release cannot read.
+//!
+//! # Invariants
+//! The version never rises past a pin, nor before this node has a report from each member's last recorded start.
+//! Only `finalize` raises it while a machine heals.
+
+use std::time::Duration;
+
+use aspen_membership::application::returns_to_vote;
+use aspen_model::{
+    ClusterError, ClusterVersion, KvError, NodeId, PendingUpgrade, RollbackTerms, WindowTimer,
+};
+use tokio::time::{Instant, sleep};
+
+use crate::replica::Replica;
+use crate::{REQUEST_RETRY_INTERVAL_MS, unreadable};
+
+/// What each version adds, for operators.
+const FEATURES: [(ClusterVersion, &str); 6] = [
+    (ClusterVersion::SECOND, "long keys and large deletes"),
+    (ClusterVersion::THIRD, "restores of users"),
+    (ClusterVersion::THIRD, "imports that keep revisions"),
+    (ClusterVersion::FOURTH, "removal of members by list"),
+    (ClusterVersion::FOURTH, "completion of an interrupted removal or replacement"),
+    (ClusterVersion::FIFTH, "comparison of histories by hash"),
+];
+
+/// Time for which a request waits for the version of a new cluster, whose leader must first ask for pins.
+const FIRST_VERSION_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The facts that decide whether the cluster version may rise, as this node knows them.
+pub(super) struct Upgrade {
+    pub version: ClusterVersion,
+    members: Vec<Member>,
+    /// The downgrade terms of recently removed members, because a healing machine is briefly no member. Only
+    /// `finalize` ignores them.
+    departed: Vec<RollbackTerms>,
+    /// The machines that the state shows to be healing, by their last IDs. This process may never have seen their pins.
+    healing: Vec<String>,
+    has_former_members: bool,
+    /// What is left of `raft.version_raised_after_ms`, if that is set.
+    explicit_left: Option<Duration>,
+}
+
+struct Member {
+    node_id: NodeId,
+    name: Option<String>,
+    /// The highest cluster version that the member's build supports, or the first version until that is
+    /// recorded.
+    supports: ClusterVersion,
+    /// The member's start count, as last recorded in the state.
+    starts: Option<u64>,
+    /// The downgrade terms that the member has reported since that start.
+    terms: Option<RollbackTerms>,
+    answers: bool,
+}
+
+impl Member {
+    /// The highest version that the member allows, as far as this node knows.
+    fn allows(&self) -> ClusterVersion {
+        self.terms
+            .as_ref()
+            .and_then(|terms| terms.version_max)
+            .map_or(self.supports, |pin| pin.min(self.supports))
+    }
+
+    /// The reason why this member keeps the cluster below `version`, if it does.
+    fn blocking_reason(&self, version: ClusterVersion) -> Option<String> {
+        let node = format!("node {}", self.node_id.named(self.name.as_deref()));
+        if self.starts.is_none() {
+            Some(format!("{node} has not reported its build yet"))
+        } else if self.supports < version {
+            Some(format!("{node} is not upgraded yet"))
+        } else if self.allows() < version {
+            Some(format!("{node} pins the version with cluster_version_max = {}", self.allows()))
+        } else {
+            (!self.answers).then(|| format!("{node} does not answer, and may have a pin or an older build"))
+        }
+    }
+}
+
+impl Upgrade {
+    pub fn of(replica: &Replica) -> Result<Self, KvError> {
+        let (own_id, own) = (replica.node_id(), replica.declarations.own().rollback);
+        let recorded = replica.recorded_members().map_err(unreadable)?;
+        let members = recorded.into_iter().map(|(node_id, known)| {
+            let supports = known.map_or(ClusterVersion::FIRST, |known| known.supports);
+            let starts = known.map(|known| known.starts);
+            // Older builds declare no downgrade terms, and neither do services without a node, as in the
+            // simulation.
+            let is_older = known.is_some() && supports < ClusterVersion::FOURTH;
+            let (terms, answers) = if own.is_some() && node_id == own_id {
+                (own.clone(), true)
+            } else if own.is_none() || is_older {
+                (Some(RollbackTerms::default()), true)
+            } else {
+                let reported = replica.reports.last(node_id).unwrap_or_default();
+                let terms = reported.downgrade.filter(|terms| Some(terms.starts) >= starts);
+                let answers = reported.answers && terms.is_some();
+                (terms, answers)
+            };
+            Member { node_id, name: replica.name_of(node_id), supports, starts, terms, answers }
+        });
+        let (members, version) = (members.collect::<Vec<_>>(), replica.cluster_version()?);
+        let departed = replica.reports.departed(|id| members.iter().any(|member| member.node_id == id));
+        // Only a cluster at the first version can be new.
+        let has_former_members = version == ClusterVersion::FIRST
+            && !replica.reader.former_members().map_err(unreadable)?.is_empty();
+        let explicit = replica.timings.version_raised_after_ms.map(Duration::from_millis);
+        let explicit_left = explicit.map(|wait| wait.saturating_sub(replica.observe_starts()));
+        let healing = if version < ClusterVersion::NEWEST { healing(replica, &members)? } else { Vec::new() };
+        Ok(Self { version, members, departed, healing, has_former_members, explicit_left })
+    }
+
+    /// The version to which the cluster rises now without an operator.
+    pub fn due(&self) -> Option<ClusterVersion> {
+        let all_reported =
+            self.healing.is_empty() && self.members.iter().all(|member| member.terms.is_some());
+        let has_ended = self.left().is_zero() && (self.explicit_left.is_some() || self.all_answer());
+        let is_pinned = |to| self.departed.iter().filter_map(|terms| terms.version_max).any(|pin| pin < to);
+        self.allowed().filter(|to| !is_pinned(*to) && all_reported && (self.is_new() || has_ended))
+    }
+
+    /// The version that the cluster has after `aspen upgrade finalize`.
+    pub fn finalized(&self) -> Result<ClusterVersion, ClusterError> {
+        if self.newest() <= self.version {
+            return Ok(self.version);
+        }
+        let all_upgraded = self.members.iter().all(|member| member.supports == self.newest());
+        self.allowed().filter(|_| all_upgraded && self.all_answer()).ok_or_else(|| self.refusal())
+    }
+
+    pub fn refusal(&self) -> ClusterError {
+        ClusterError::UpgradeHeld { version: self.version, reason: self.blocking_reasons().join("; ") }
+    }
+
+    /// Describes the pending upgrade for the status. Returns `None` if no member supports a higher version
+    /// than the cluster has.
+    pub fn pending(&self, now_ms: u64) -> Option<PendingUpgrade> {
+        let version = Some(self.newest()).filter(|newest| *newest > self.version)?;
+        let left_ms =
+            if self.is_new() { 0 } else { u64::try_from(self.left().as_millis()).unwrap_or(u64::MAX) };
+        let is_counting =
+            self.allowed().is_some() && (self.explicit_left.is_some() || self.outdated().is_empty());
+        let waiting = FEATURES.iter().filter(|(needs, _)| self.version < *needs && *needs <= version);
+        let healing = self.healing.iter().map(|node| {
+            format!("the machine of node {node} is healing, and may have a pin. It is awaited for up to a day, except by `aspen upgrade finalize`")
+        });
+        Some(PendingUpgrade {
+            version,
+            rollback_until_ms: (is_counting && (left_ms > 0 || self.due().is_some()))
+                .then(|| now_ms.saturating_add(left_ms)),
+            held_by: self.blocking_reasons().into_iter().chain(healing).collect(),
+            waiting: waiting.map(|(_, feature)| (*feature).to_owned()).collect(),
+        })
+    }
+
+    /// Whether the cluster is still at the first version, has never lost a member, and has no member that has
+    /// ever run another build.
+    pub fn is_new(&self) -> bool {
+        let has_run_one_build = |member: &Member| match &member.terms {
+            Some(terms) if terms.starts > 0 => terms.starts == 1 || terms.timer.old_starts.is_empty(),
+            _ => member.starts <= Some(1),
+        };
+        self.version == ClusterVersion::FIRST
+            && !self.has_former_members
+            && self.members.iter().all(has_run_one_build)
+    }
+
+    /// Whether time counts towards the window: all members are upgraded, and none pins the present version.
+    pub fn is_timer_running(&self) -> bool {
+        self.allowed().is_some() && self.outdated().is_empty()
+    }
+
+    pub fn all_answer(&self) -> bool {
+        self.members.iter().all(|member| member.answers)
+    }
+
+    /// The members that are recorded with an older build than this one, each with its last start.
+    pub fn outdated(&self) -> Vec<(NodeId, u64)> {
+        let outdated = self.members.iter().filter(|member| member.supports < ClusterVersion::NEWEST);
+        outdated.filter_map(|member| Some((member.node_id, member.starts?))).collect()
+    }
+
+    /// The timers of all members, merged.
+    pub fn timer(&self) -> WindowTimer {
+        self.terms().map(|terms| &terms.timer).fold(WindowTimer::after(self.outdated()), WindowTimer::merge)
+    }
+
+    fn left(&self) -> Duration {
+        self.explicit_left.unwrap_or_else(|| {
+            let window = Duration::from_secs(
+                self.terms().chain(&self.departed).map(|terms| terms.window_s).max().unwrap_or(u64::MAX),
+            );
+            window.saturating_sub(Duration::from_millis(self.timer().elapsed_ms))
+        })
+    }
+
+    /// The highest version that all members allow, if the cluster is below it.
+    fn allowed(&self) -> Option<ClusterVersion> {
+        self.members.iter().map(Member::allows).min().filter(|allowed| *allowed > self.version)
+    }
+
+    fn newest(&self) -> ClusterVersion {
+        self.members.iter().map(|member| member.supports).max().unwrap_or_default()
+    }
+
+    fn blocking_reasons(&self) -> Vec<String> {
+        let version = self.newest().max(ClusterVersion::NEWEST);
+        self.members.iter().filter_map(|member| member.blocking_reason(version)).collect()
+    }
+
+    fn terms(&self) -> impl Iterator<Item = &RollbackTerms> {
+        self.members.iter().filter_map(|member| member.terms.as_ref())
+    }
+}
+
+/// The machines that were removed at their own request, and may still return by their keys.
+fn healing(replica: &Replica, members: &[Member]) -> Result<Vec<String>, KvError> {
+    let now_ms = replica.reader.clock().now_ms();
+    let mut machines = replica.reader.released_machines().map_err(unreadable)?;
+    machines.retain(|machine| members.iter().all(|member| member.node_id != machine.node_id));
+    machines.retain(|machine| returns_to_vote(machine, now_ms).is_some());
+    Ok(machines.iter().map(|machine| machine.node_id.named(Some(&machine.name))).collect())
+}
+
+/// Waits a moment if the cluster is new, and about to get its version.
+pub(super) async fn await_first_version(replica: &Replica) {
+    let until = Instant::now() + FIRST_VERSION_TIMEOUT;
+    let is_expected = || {
+        let Some(own) = replica.declarations.own().rollback else { return false };
+        own.timer.old_starts.is_empty()
+            && own.version_max != Some(ClusterVersion::FIRST)
+            && replica.cluster_version() == Ok(ClusterVersion::FIRST)
+    };
+    while is_expected() && Instant::now() < until {
+        sleep(Duration::from_millis(REQUEST_RETRY_INTERVAL_MS)).await;
+    }
+}
+
+#[cfg(test)]
+mod tests;
