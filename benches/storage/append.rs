@@ -10,8 +10,8 @@ use std::time::{Duration, Instant};
 
 use aspen_model::Request;
 use aspen_raft::consensus::start::{LOG_KEPT_BEHIND_SNAPSHOT_ENTRIES, SNAPSHOT_EVERY_ENTRIES};
-use aspen_store::durability::watermarks::Watermarks;
-use aspen_store::format::record;
+use aspen_store::files::durability::watermarks::Watermarks;
+use aspen_store::files::format::record;
 use aspen_store::types::Entry;
 use aspen_store::wal::DiskLog;
 use bytes::Bytes;

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use aspen_store::durability::watermarks::Watermarks;
+use aspen_store::files::durability::watermarks::Watermarks;
 use aspen_store::state::{SnapshotBuilder, StateMachine};
 use aspen_store::wal::DiskLog;
 use criterion::Criterion;

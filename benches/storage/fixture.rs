@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use aspen_model::{NodeId, Request};
 use aspen_store::StorageOptions;
-use aspen_store::durability::watermarks::Watermarks;
+use aspen_store::files::durability::watermarks::Watermarks;
 use aspen_store::mvcc::encoding::encode_request;
 use aspen_store::state::{StateMachine, store};
 use aspen_store::types::{Entry, LogId, TypeConfig};

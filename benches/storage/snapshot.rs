@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use aspen_store::snapshot::SnapshotData;
+use aspen_store::copies::snapshot::SnapshotData;
 use aspen_store::state::StateMachine;
 use aspen_store::types::TypeConfig;
 use criterion::Criterion;

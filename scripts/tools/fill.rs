@@ -21,7 +21,7 @@ use aspen_model::{HistoryPurge, Request, Revision, limits};
 use aspen_raft::consensus::start::LOG_KEPT_BEHIND_SNAPSHOT_ENTRIES;
 use aspen_store::StorageOptions;
 use aspen_store::apply::COMPACT_STEP_MAX_RECORDS;
-use aspen_store::durability::watermarks::Watermarks;
+use aspen_store::files::durability::watermarks::Watermarks;
 use aspen_store::mvcc::encoding::encode_request;
 use aspen_store::state::{StateMachine, store};
 use aspen_store::types::{Entry, LogId, TypeConfig};

@@ -15,7 +15,7 @@ use std::time::Duration;
 use aspen_model::NodeId;
 use aspen_raft::backend::ClusterController;
 use aspen_service::Services;
-use aspen_store::disk::{RealDisk, replace_public_file};
+use aspen_store::files::disk::{RealDisk, replace_public_file};
 use futures::future::BoxFuture;
 
 /// The file in the data directory. It exists only if a member advertises URLs.

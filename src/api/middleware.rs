@@ -306,7 +306,7 @@ pub(crate) fn is_grpc(headers: &HeaderMap) -> bool {
 
 /// The answer for a handler that panicked.
 fn panicked(panic: &(dyn Any + Send)) -> ApiError {
-    let message = aspen_store::corruption::panic_message(panic);
+    let message = aspen_store::files::corruption::panic_message(panic);
     tracing::error!(message, "an HTTP handler panicked");
     ApiError::Panicked
 }

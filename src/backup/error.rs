@@ -10,7 +10,7 @@ use std::path::PathBuf;
 use aspen_client::{Address, ClientError};
 use aspen_model::Revision;
 use aspen_model::json::ErrorBody;
-use aspen_store::backup::BackupError;
+use aspen_store::copies::backup::BackupError;
 
 use self::chain::{ChainError, Fault};
 use self::export::ExportError;
@@ -31,7 +31,7 @@ pub enum Error {
     #[error("{}: {source}", path.display())]
     BadBackup { path: PathBuf, source: BackupError },
     #[error("{}: {source}", path.display())]
-    BadEtcdSnapshot { path: PathBuf, source: aspen_store::etcd_snapshot::ReadError },
+    BadEtcdSnapshot { path: PathBuf, source: aspen_store::copies::etcd_snapshot::ReadError },
     #[error("cannot write a temporary file in {}: {source}", directory.display())]
     TemporaryFile { directory: PathBuf, source: io::Error },
     #[error("the backup received from {address} is invalid and was discarded: {source}")]

@@ -24,7 +24,7 @@ use std::hash::{BuildHasher, RandomState};
 use std::time::Duration;
 
 use aspen_model::{ClusterId, Revision};
-use aspen_store::backup::ChainId;
+use aspen_store::copies::backup::ChainId;
 use futures::future::LocalBoxFuture;
 use tokio::signal::unix::Signal;
 use tokio::time::{Instant, sleep};

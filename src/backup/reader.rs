@@ -4,7 +4,7 @@ use std::io::Read;
 use std::path::{Path, PathBuf};
 
 use aspen_model::{BackupTotals, key_count};
-use aspen_store::backup::{BackupDecoder, BackupError, BackupHeader, Decoded};
+use aspen_store::copies::backup::{BackupDecoder, BackupError, BackupHeader, Decoded};
 use bytesize::ByteSize;
 use indicatif::ProgressBar;
 

@@ -12,7 +12,7 @@ use std::io::Read;
 use std::path::Path;
 
 use aspen_model::ClusterId;
-use aspen_store::backup::{BackupDecoder, Decoded};
+use aspen_store::copies::backup::{BackupDecoder, Decoded};
 use chrono::{DateTime, NaiveDateTime};
 use futures::{StreamExt, stream};
 

@@ -1,7 +1,7 @@
 //! Writes a source, such as a merged chain, as an ordinary backup.
 
 use aspen_model::BackupCatalog;
-use aspen_store::backup::{BackupHeader, BackupWriter, Decoded, rows_of};
+use aspen_store::copies::backup::{BackupHeader, BackupWriter, Decoded, rows_of};
 
 use crate::destination::Output;
 use crate::encryption::{Encryption, Recipients};

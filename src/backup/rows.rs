@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 
 use aspen_client::KvClient;
 use aspen_model::{ClusterId, KeyRange, KeyValue, RangeRequest, Revision, next_key, signed};
-use aspen_store::backup::{BackupRow, Decoded, rows_of};
+use aspen_store::copies::backup::{BackupRow, Decoded, rows_of};
 use bytes::Bytes;
 use indicatif::ProgressBar;
 

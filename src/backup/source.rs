@@ -13,8 +13,8 @@ use std::io::{self, BufReader, IsTerminal, Read, Seek};
 use std::os::fd::AsFd;
 use std::path::{Path, PathBuf};
 
-use aspen_store::backup::BackupDecoder;
-use aspen_store::etcd_snapshot::is_snapshot;
+use aspen_store::copies::backup::BackupDecoder;
+use aspen_store::copies::etcd_snapshot::is_snapshot;
 use indicatif::ProgressBar;
 
 use self::etcd_snapshot::Converted;

@@ -21,7 +21,7 @@ use aspen_backup::retention::{self, Name};
 use aspen_client::{BackupBody, BackupFormat, ClientError, KvClient};
 use aspen_model::clock::now_ms;
 use aspen_model::{ClusterId, Revision};
-use aspen_store::backup::BackupHeader;
+use aspen_store::copies::backup::BackupHeader;
 use serde::Serialize;
 
 pub(super) use self::check::check;

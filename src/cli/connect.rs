@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use aspen_access::listener;
 use aspen_model::TicketId;
-use aspen_store::disk::{RealDisk, replace_public_file};
+use aspen_store::files::disk::{RealDisk, replace_public_file};
 use aspen_transport::identity::Identity;
 use aspen_transport::tunnel::{ClientTicket, Tunnel, TunnelEvent};
 

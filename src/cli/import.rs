@@ -27,7 +27,7 @@ use aspen_model::{
     BackupCatalog, BackupLease, ClusterId, KeyRange, RangeRequest, RestoreId, RestoreStep, Revision,
     key_count,
 };
-use aspen_store::backup::{BackupRow, ChunkSteps};
+use aspen_store::copies::backup::{BackupRow, ChunkSteps};
 
 use self::follow::{Follower, Target};
 use self::leases::{Leases, TTL_MIN_S};

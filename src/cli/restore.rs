@@ -18,7 +18,7 @@ use aspen_backup::source::Source;
 use aspen_client::{ClientError, KvClient};
 use aspen_model::json::RestoreReplyForm;
 use aspen_model::{RestoreId, RestoreStep, key_count};
-use aspen_store::backup::{BackupHeader, Decoded};
+use aspen_store::copies::backup::{BackupHeader, Decoded};
 
 use self::plan::Plan;
 pub(super) use self::undo::import;

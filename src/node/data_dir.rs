@@ -9,7 +9,7 @@ use std::os::fd::IntoRawFd;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
-use aspen_store::disk::{self, Disk, EMERGENCY_RESERVE_FILE, RealDisk};
+use aspen_store::files::disk::{self, Disk, EMERGENCY_RESERVE_FILE, RealDisk};
 use rustix::fs::{Access, Mode, OFlags};
 use rustix::io::Errno;
 

@@ -17,7 +17,7 @@ use aspen_membership::entry::{
 };
 use aspen_model::{ClusterId, PublicKey};
 use aspen_service::members::{facts, markers, stored_admission};
-use aspen_store::disk::{Disk, RealDisk};
+use aspen_store::files::disk::{Disk, RealDisk};
 use aspen_store::metadata::Metadata;
 use aspen_transport::address_book::host_names::HostName;
 use aspen_transport::bootstrap::by_name::caller::PolledName;

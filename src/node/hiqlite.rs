@@ -19,7 +19,7 @@ use aspen_model::{
     AgentError, AgentReply, AgentRequest, NodeId, NodeInfo, NodeView, Peer, SecretHash, limits,
 };
 use aspen_raft::backend::{ClusterController, NodeAgents};
-use aspen_store::disk::METADATA_FILE;
+use aspen_store::files::disk::METADATA_FILE;
 use aspen_store::state::store::STATE_FILE;
 use aspen_store::wal::LOG_DIR;
 use async_trait::async_trait;

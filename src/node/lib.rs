@@ -44,7 +44,7 @@ use aspen_raft::RaftHandle;
 use aspen_raft::backend::ClusterController;
 use aspen_raft::consensus::start::RaftStartError;
 use aspen_service::members::RaftCluster;
-use aspen_store::disk::METADATA_FILE;
+use aspen_store::files::disk::METADATA_FILE;
 use aspen_store::integrity::scrub::Scrubber;
 use aspen_store::metadata::Metadata;
 pub use aspen_transport::identity;

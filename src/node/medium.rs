@@ -15,9 +15,9 @@ use std::time::Duration;
 
 use aspen_model::NodeId;
 use aspen_raft::RaftHandle;
-use aspen_store::disk::{Disk, METADATA_FILE, MemoryDisk, RealDisk};
-use aspen_store::disk_space::Probe;
+use aspen_store::files::disk::{Disk, METADATA_FILE, MemoryDisk, RealDisk};
 use aspen_store::metadata::{Metadata, MetadataError};
+use aspen_store::state::disk_space::Probe;
 use bytesize::ByteSize;
 use openraft::async_runtime::WatchReceiver;
 use tokio_util::sync::CancellationToken;

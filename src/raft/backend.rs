@@ -117,7 +117,7 @@ pub trait KeyValueStore: Send + Sync + 'static {
     /// Begins a backup of a state that has every write that was acknowledged before the call. The stream ends
     /// early if the caller does not read the next chunk within
     /// [`aspen_model::limits::BACKUP_PIECE_TIMEOUT_MS`]. `format` is from 1 to
-    /// [`aspen_store::backup::VERSION`].
+    /// [`aspen_store::copies::backup::VERSION`].
     ///
     /// # Errors
     /// [`KvError`] if no quorum confirms the leader, or too many backups are in progress.

@@ -10,7 +10,7 @@ use aspen_model::{ClusterError, JoinCall, KvError, LeaderHint, NodeId, TicketId,
 use aspen_raft::consensus::observe::{self, Route};
 use aspen_raft::forward::read_messages::{LeaderRead, LeaderReadReply};
 use aspen_raft::forward::{ForwardHandler, ForwardReply, ForwardRequest};
-use aspen_store::compression;
+use aspen_store::apply::compression;
 use aspen_store::mvcc::encoding::decode_request;
 use aspen_store::runtime::DECODE_IN_TASK_MAX_BYTES;
 use aspen_store::types::Proposal;

@@ -17,7 +17,7 @@ use aspen_model::{
 use aspen_raft::backend::{BackupStream, KeyValueStore};
 use aspen_raft::consensus::observe;
 use aspen_raft::forward::read_messages::SentQuery;
-use aspen_store::etcd_snapshot::Export;
+use aspen_store::copies::etcd_snapshot::Export;
 use aspen_store::state::query::{self, FIRST_STEP_MAX_BYTES, Query};
 use async_trait::async_trait;
 use futures::TryFutureExt;

@@ -25,13 +25,17 @@ use crate::mvcc::tables::{Savepoint, TableWriter};
 use crate::mvcc::{audit, times};
 
 mod auth;
+pub mod awaited_writes;
+pub(crate) mod batch;
 mod budget;
 mod clients;
 mod compaction;
 mod comparison;
+pub mod compression;
 mod keys;
 pub mod lease_clock;
 mod leases;
+pub(crate) mod legacy;
 mod members;
 mod restore;
 mod sessions;

@@ -10,32 +10,18 @@ use std::time::Duration;
 use self::memory::MemorySizes;
 
 pub mod apply;
-pub mod awaited_writes;
-mod background;
-pub mod backup;
-mod batch;
-pub mod cluster_clock;
-pub mod compression;
-pub mod corruption;
-pub mod db;
-pub mod disk;
-pub mod disk_space;
-pub mod durability;
-pub mod etcd_snapshot;
-pub mod format;
+pub mod copies;
+pub mod files;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzz;
 pub mod history;
 pub mod integrity;
-mod legacy;
 pub mod limits;
 pub mod memory;
 pub mod metadata;
-pub mod migration;
 pub mod mvcc;
 pub mod offline;
 pub mod runtime;
-pub mod snapshot;
 pub mod state;
 pub mod suggest;
 #[cfg(any(test, madsim, feature = "simulated-disk"))]
@@ -101,7 +87,7 @@ pub enum StorageError {
     },
     /// The database file cannot be opened.
     #[error(transparent)]
-    Database(#[from] db::OpenDatabaseError),
+    Database(#[from] files::db::OpenDatabaseError),
     /// A newer Aspen wrote the state.
     #[error("{}: {source}", path.display())]
     Newer {
@@ -113,7 +99,7 @@ pub enum StorageError {
     /// The file is a database, but its content is corrupt or not an Aspen state.
     #[error(
         "the database {} does not hold a valid Aspen state: {source}. {}",
-        path.display(), corruption::what_to_do(disk::parent(path))
+        path.display(), files::corruption::what_to_do(files::disk::parent(path))
     )]
     Content {
         /// The file.
@@ -126,7 +112,7 @@ pub enum StorageError {
 impl StorageError {
     /// Whether the stored data is corrupt, as opposed to inaccessible.
     pub fn is_corruption(&self) -> bool {
-        use self::db::OpenDatabaseError::Damaged;
+        use self::files::db::OpenDatabaseError::Damaged;
         matches!(self, Self::Database(Damaged { .. }) | Self::Content { .. })
     }
 

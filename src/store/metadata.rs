@@ -32,11 +32,10 @@ use self::proofs::Proofs;
 use self::rollback::Process;
 use self::roster::Roster;
 use self::vouchers::Voucher;
-use super::disk::{Disk, RealDisk};
-use crate::corruption::Kind;
-use crate::db::{self, OpenDatabaseError, guarded};
-use crate::disk::METADATA_FILE;
-use crate::format::record;
+use crate::files::corruption::Kind;
+use crate::files::db::{self, OpenDatabaseError, guarded};
+use crate::files::disk::{Disk, METADATA_FILE, RealDisk};
+use crate::files::format::record;
 
 /// Page cache of a database that fits into a few pages.
 pub const METADATA_CACHE_BYTES: usize = 1024 * 1024;
@@ -49,7 +48,7 @@ const BOOTS_MAX_COUNT: usize = 256;
 
 /// The format of a data directory that this build creates or migrates.
 ///
-/// Both releases 9a7cb37 and 7a7473f wrote 1. A directory of the first is migrated ([`crate::legacy`]). One of the second
+/// Both releases 9a7cb37 and 7a7473f wrote 1. A directory of the first is migrated ([`crate::apply::legacy`]). One of the second
 /// keeps its number, so that a downgrade stays possible until the cluster's version rises.
 const FORMAT: u32 = 2;
 
@@ -223,7 +222,7 @@ impl Metadata {
         if !path.exists() {
             return Ok(None);
         }
-        let database = crate::db::read_only::open(&path).map_err(|found| match found.kind {
+        let database = crate::files::db::read_only::open(&path).map_err(|found| match found.kind {
             Kind::Newer => OpenDatabaseError::UnknownFormat(Box::new(found)),
             _ => OpenDatabaseError::Damaged { path: path.clone(), problem: found.to_string() },
         })?;
@@ -311,7 +310,7 @@ impl Metadata {
     #[cfg(any(test, feature = "simulated-disk"))]
     pub fn in_memory(node_id: NodeId, public_key: PublicKey) -> Self {
         let dir = Path::new("/metadata");
-        let disk = super::disk::SimulatedDisk::new(dir, 0);
+        let disk = crate::files::disk::SimulatedDisk::new(dir, 0);
         Self::open_on(&*disk.mount(), dir, Some(node_id), public_key).expect("the disk is empty and works")
     }
 

@@ -15,17 +15,19 @@ use futures::Stream;
 use openraft::alias::SnapshotOf;
 use openraft::storage::{EntryResponder, RaftStateMachine};
 
+use self::disk_space::Space;
 use self::store::OpenStore;
 use self::watch::WatchedState;
-use super::batch::{Batch, IN_TASK_MAX_OPERATIONS};
-use super::snapshot::{SnapshotData, SnapshotInbox};
-use crate::awaited_writes::AwaitedWrites;
-use crate::disk_space::Space;
+use crate::apply::awaited_writes::AwaitedWrites;
+use crate::apply::batch::{Batch, IN_TASK_MAX_OPERATIONS};
+use crate::copies::snapshot::{SnapshotData, SnapshotInbox};
 use crate::mvcc::error::StateError;
 use crate::runtime;
 use crate::types::{LogId, SnapshotMeta, StoredMembership, TypeConfig};
 
+pub mod cluster_clock;
 pub mod disk_health;
+pub mod disk_space;
 mod history;
 mod newer_auth;
 mod past;

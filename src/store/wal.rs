@@ -59,9 +59,9 @@ use self::queue::{LogChange, Queued};
 use self::thread::Running;
 use self::view::{LogError, LogView, entry_bytes};
 use self::writer::Writer;
-use super::disk::{Disk, RealDisk};
-use crate::corruption::CorruptionAlarm;
-use crate::durability::watermarks::Watermarks;
+use crate::files::corruption::CorruptionAlarm;
+use crate::files::disk::{Disk, RealDisk};
+use crate::files::durability::watermarks::Watermarks;
 use crate::memory::MemorySizes;
 #[cfg(madsim)]
 use crate::testing::planted::{self, Bug};

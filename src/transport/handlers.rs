@@ -5,7 +5,7 @@ use std::sync::Arc;
 use aspen_raft::RaftHandle;
 use aspen_raft::consensus::staleness::ConsensusState;
 use aspen_raft::forward::ForwardHandler;
-use aspen_store::snapshot::SnapshotInbox;
+use aspen_store::copies::snapshot::SnapshotInbox;
 use aspen_store::state::StateReader;
 use aspen_store::state::disk_health::DiskHealth;
 

@@ -11,7 +11,7 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
 use aspen_model::PublicKey;
-use aspen_store::disk::{self, Disk, RealDisk};
+use aspen_store::files::disk::{self, Disk, RealDisk};
 use data_encoding::HEXLOWER;
 use iroh::SecretKey;
 

@@ -32,7 +32,7 @@ use aspen_raft::consensus::start::RaftSettings;
 use aspen_raft::consensus::timings::RaftTimings;
 use aspen_raft::forward::ForwardHandler;
 use aspen_service::Services;
-use aspen_store::snapshot::{SnapshotData, SnapshotInbox};
+use aspen_store::copies::snapshot::{SnapshotData, SnapshotInbox};
 use aspen_store::state::StateReader;
 use aspen_store::types::{Entry, LogId, TypeConfig};
 use openraft::alias::SnapshotOf;

@@ -183,7 +183,7 @@ aspen
         for (thread, innermost, component) in [
             ("aspen-log", "ext4_sync_file", FSYNC),
             ("state-save", "ext4_sync_file", CHECKPOINT),
-            ("tokio-rt-worker", "aspen_store::snapshot", CHECKPOINT),
+            ("tokio-rt-worker", "aspen_store::copies::snapshot", CHECKPOINT),
         ] {
             let profile = Profile::read(stack(thread, innermost).as_bytes()).unwrap();
             assert!((profile.share(component) - 1.0).abs() < 1e-9, "{thread}: {profile:?}");

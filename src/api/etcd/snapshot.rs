@@ -2,7 +2,7 @@
 
 use aspen_model::BackupOrigin;
 use aspen_model::messages::etcdserverpb::{SnapshotRequest, SnapshotResponse};
-use aspen_store::etcd_snapshot::Export;
+use aspen_store::copies::etcd_snapshot::Export;
 use bytes::Bytes;
 use futures::{StreamExt, stream};
 use sha2::{Digest, Sha256};

@@ -13,7 +13,7 @@ use aspen_model::{
     Revision, WriteReply, key_count, limits,
 };
 use aspen_raft::backend::BackupStream;
-use aspen_store::backup::{PLAIN_VERSION, VERSION, is_old_chunk};
+use aspen_store::copies::backup::{PLAIN_VERSION, VERSION, is_old_chunk};
 use aspen_store::memory::fair_queue::Flow;
 use axum::body::Body;
 use axum::extract::State;

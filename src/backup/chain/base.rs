@@ -4,7 +4,9 @@ use std::io::Read;
 use std::path::{Path, PathBuf};
 
 use aspen_model::BackupCatalog;
-use aspen_store::backup::{BackupHeader, BackupRow, ChainId, ChangeError, ChangeReader, Decoded, rows_of};
+use aspen_store::copies::backup::{
+    BackupHeader, BackupRow, ChainId, ChangeError, ChangeReader, Decoded, rows_of,
+};
 use indicatif::ProgressBar;
 
 use super::directory::Directory;

@@ -8,7 +8,7 @@ use std::ops::ControlFlow;
 use std::path::Path;
 
 use aspen_model::Revision;
-use aspen_store::backup::BackupRow;
+use aspen_store::copies::backup::BackupRow;
 
 use super::base::BaseReader;
 use super::directory::Directory;
@@ -94,7 +94,7 @@ struct Listing<'q, 'v> {
     reached: Revision,
     /// The revision and the number of the last listed change. If its file proves corrupt, another file repeats the changes.
     last_listed: (Revision, u64),
-    fault: Option<(Fault, Option<aspen_store::backup::Position>)>,
+    fault: Option<(Fault, Option<aspen_store::copies::backup::Position>)>,
 }
 
 impl Listing<'_, '_> {

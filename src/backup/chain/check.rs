@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use aspen_store::backup::Position;
+use aspen_store::copies::backup::Position;
 
 use super::base::BaseReader;
 use super::directory::Directory;

@@ -8,7 +8,7 @@
 use std::path::Path;
 use std::rc::Rc;
 
-use aspen_store::backup::{Position, UNRECORDED_LEASE_TTL_S};
+use aspen_store::copies::backup::{Position, UNRECORDED_LEASE_TTL_S};
 use indicatif::ProgressBar;
 
 use super::base::BaseReader;

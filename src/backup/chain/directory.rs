@@ -5,7 +5,7 @@ use std::fs::File;
 use std::io::{BufRead, BufReader, Cursor, Read};
 use std::path::{Path, PathBuf};
 
-use aspen_store::backup::ChainId;
+use aspen_store::copies::backup::ChainId;
 use futures::{StreamExt, stream};
 use indicatif::ProgressBar;
 

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use aspen_store::backup::{ChainId, Position};
+use aspen_store::copies::backup::{ChainId, Position};
 
 use super::mark::Kind;
 use super::name::{self, Base, ChangeFile, Entry, PREFIX};

@@ -8,7 +8,9 @@ use std::io::{self, Read};
 use std::rc::Rc;
 
 use aspen_model::{BackupCatalog, BackupLease, BackupOrigin, limits};
-use aspen_store::backup::{BackupHeader, BackupRow, BackupWriter, Position, UNRECORDED_LEASE_TTL_S, rows_of};
+use aspen_store::copies::backup::{
+    BackupHeader, BackupRow, BackupWriter, Position, UNRECORDED_LEASE_TTL_S, rows_of,
+};
 use indicatif::ProgressBar;
 
 use super::base::{BaseReader, open_changes};

@@ -9,7 +9,7 @@
 //! hexadecimal. An encrypted file has `.age` after its name. All of this must stay stable.
 
 use aspen_model::{ClusterId, Revision};
-use aspen_store::backup::{ChainId, Position};
+use aspen_store::copies::backup::{ChainId, Position};
 use chrono::{DateTime, NaiveDateTime};
 
 use super::mark::{Kind, Mark};

@@ -11,7 +11,7 @@ use std::io::Read;
 use std::path::Path;
 
 use aspen_model::Revision;
-use aspen_store::backup::{BackupRow, ChangeReader, ChangeRow, Position};
+use aspen_store::copies::backup::{BackupRow, ChangeReader, ChangeRow, Position};
 use indicatif::ProgressBar;
 
 use super::base::{BaseReader, change_error, fault_of, misnamed, open_changes};

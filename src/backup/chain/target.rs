@@ -1,7 +1,7 @@
 //! How far a chain is read.
 
 use aspen_model::Revision;
-use aspen_store::backup::Position;
+use aspen_store::copies::backup::Position;
 
 use super::listing::Chain;
 use super::name::ChangeFile;

@@ -6,7 +6,7 @@
 //!   contradicts it.
 
 use aspen_model::clock::whole_second_ms;
-use aspen_store::backup::{ChainId, Position};
+use aspen_store::copies::backup::{ChainId, Position};
 
 use super::listing::Chain;
 use super::mark::Kind;

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use aspen_model::Revision;
 use aspen_model::clock::SECOND_MS;
-use aspen_store::backup::ChangeRow;
+use aspen_store::copies::backup::ChangeRow;
 use indicatif::ProgressBar;
 
 use super::base::{change_error, fault_of, open_changes};

@@ -4,7 +4,7 @@
 //! known, and a key could come back with less protection than it had.
 
 use aspen_model::{BackupCatalog, BackupLease};
-use aspen_store::backup::Position;
+use aspen_store::copies::backup::Position;
 
 use super::mark::Users;
 use super::name::ChangeFile;

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use aspen_model::Revision;
 use aspen_model::json::ErrorBody;
-use aspen_store::backup::Position;
+use aspen_store::copies::backup::Position;
 use chrono::{DateTime, SecondsFormat};
 
 /// What is wrong with a chain's files.

@@ -4,7 +4,7 @@
 
 use aspen_client::BackupBody;
 use aspen_model::clock::SECOND_MS;
-use aspen_store::backup::{BackupDecoder, BackupHeader, ChainId, Decoded};
+use aspen_store::copies::backup::{BackupDecoder, BackupHeader, ChainId, Decoded};
 use bytes::Bytes;
 
 use super::job::{Halt, Job, Settings};

@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use aspen_model::Revision;
-use aspen_store::backup::Position;
+use aspen_store::copies::backup::Position;
 use tokio::time::Instant;
 
 /// How far two members' readings may differ. Each is within a second of the median.

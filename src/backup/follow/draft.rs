@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::io;
 
 use aspen_model::{Event, EventType};
-use aspen_store::backup::{BackupRow, ChainId, ChangeWriter, Position};
+use aspen_store::copies::backup::{BackupRow, ChainId, ChangeWriter, Position};
 use bytes::Bytes;
 
 use super::feed::Pending;

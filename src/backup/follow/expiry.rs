@@ -9,7 +9,7 @@
 use std::cmp::Reverse;
 use std::time::Duration;
 
-use aspen_store::backup::{ChainId, Position};
+use aspen_store::copies::backup::{ChainId, Position};
 
 use super::job::{Job, Settings};
 use super::scrub;

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use aspen_client::{ClientError, KvClient};
 use aspen_model::Revision;
-use aspen_store::backup::{ChainId, Position};
+use aspen_store::copies::backup::{ChainId, Position};
 use bytes::Bytes;
 use tokio::time::{Instant, sleep_until};
 

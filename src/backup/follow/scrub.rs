@@ -8,7 +8,7 @@ use std::cell::Cell;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use aspen_store::backup::{ChainId, Position};
+use aspen_store::copies::backup::{ChainId, Position};
 use rustix::io::Errno;
 use tokio::time::{Instant, sleep, sleep_until};
 

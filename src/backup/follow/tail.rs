@@ -12,7 +12,7 @@ use std::io;
 
 use aspen_model::Revision;
 use aspen_model::clock::SECOND_MS;
-use aspen_store::backup::{ChainId, Position};
+use aspen_store::copies::backup::{ChainId, Position};
 use tokio::time::Instant;
 
 use super::clock::{Clock, SKEW_MAX_MS, Trend};

@@ -8,7 +8,7 @@ mod copy;
 use std::path::Path;
 use std::time::Duration;
 
-use aspen_store::backup::{Decoded, rows_of};
+use aspen_store::copies::backup::{Decoded, rows_of};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 

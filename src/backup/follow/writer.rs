@@ -8,7 +8,7 @@ use std::pin::pin;
 use std::rc::Rc;
 use std::time::Duration;
 
-use aspen_store::backup::Position;
+use aspen_store::copies::backup::Position;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::draft::Draft;

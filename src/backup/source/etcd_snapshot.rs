@@ -6,7 +6,7 @@ use std::fs::File;
 use std::io::{self, BufWriter, Seek, Write};
 use std::path::Path;
 
-use aspen_store::etcd_snapshot::{ReadError, to_backup};
+use aspen_store::copies::etcd_snapshot::{ReadError, to_backup};
 use indicatif::{ProgressBar, ProgressStyle};
 
 use crate::error::Error;

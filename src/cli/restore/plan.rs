@@ -6,7 +6,7 @@
 use aspen_client::KvClient;
 use aspen_model::json::{AuditRecordForm, RestoreReportForm};
 use aspen_model::{BackupCatalog, BackupOrigin};
-use aspen_store::backup::BackupHeader;
+use aspen_store::copies::backup::BackupHeader;
 
 use crate::args::{RestoreArgs, RestoreUsers};
 use crate::catalog::{self, Support};

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::path::Path;
 
 use aspen_model::Peer;
-use aspen_store::disk::METADATA_FILE;
+use aspen_store::files::disk::METADATA_FILE;
 use figment::value::Value;
 
 use super::error::{ConfigError, Origin};
@@ -12,9 +12,9 @@ use super::key::{Key, Kind};
 use super::keys::KEYS;
 use super::secret_file::{self, Secret};
 use super::{
-    Config, ControlBackend, HTTP_TOKEN_CREDENTIAL, Loaded, Paths, PeerSetting, Relay, hiqlite, print, schema,
+    Config, ControlBackend, HTTP_TOKEN_CREDENTIAL, Loaded, Paths, PeerSetting, Relay, Storage,
+    client_sockets, hiqlite, initial_cluster, print, schema, users,
 };
-use super::{Storage, client_sockets, initial_cluster, users};
 use crate::logging;
 
 /// Most URLs that a node advertises. Every report of the node carries them.

@@ -9,7 +9,7 @@ use aspen_membership::bootstrap::by_name::{Polled, Reached};
 use aspen_membership::entry::{Event, Found, OTHERS_TIMEOUT, Probe, Secret, Ticket};
 use aspen_model::{ClusterVersion, NodeInfo, PublicKey};
 use aspen_service::members::markers;
-use aspen_store::disk::RealDisk;
+use aspen_store::files::disk::RealDisk;
 use aspen_transport::NodeEndpoint;
 use aspen_transport::address_book::host_names::HostName;
 use aspen_transport::bootstrap::apply::{ApplyRequest, Ask, ask};

@@ -13,8 +13,8 @@ use aspen_membership::entry::{Event, Examination, Failure, Record, Secret, State
 use aspen_model::{NodeId, NodeInfo, Peer, PublicKey};
 use aspen_service::members::bootstrap_status::BootstrapStatus;
 use aspen_service::members::{facts, stored_admission};
-use aspen_store::corruption::StorageFault;
-use aspen_store::disk::{Disk, METADATA_FILE, MemoryDisk};
+use aspen_store::files::corruption::StorageFault;
+use aspen_store::files::disk::{Disk, METADATA_FILE, MemoryDisk};
 use aspen_store::history::Position;
 use aspen_store::metadata::Metadata;
 use aspen_store::metadata::roster::Roster;

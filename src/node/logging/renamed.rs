@@ -164,6 +164,15 @@ const MOVED_MODULES: Modules<'static> = &[
     ("aspen_service::maintenance::compactor", &["aspen_raft::service::compactor"]),
     ("aspen_service::maintenance::disk", &["aspen_raft::service::disk"]),
     ("aspen_service::members", &["aspen_raft::service::membership"]),
+    ("aspen_store::copies::backup", &["aspen_store::backup"]),
+    ("aspen_store::copies::snapshot", &["aspen_store::snapshot"]),
+    ("aspen_store::files::background", &["aspen_store::background"]),
+    ("aspen_store::files::corruption", &["aspen_store::corruption"]),
+    ("aspen_store::files::db", &["aspen_store::db"]),
+    ("aspen_store::files::disk", &["aspen_store::disk"]),
+    ("aspen_store::files::durability", &["aspen_store::durability"]),
+    ("aspen_store::offline::migration", &["aspen_store::migration"]),
+    ("aspen_store::state::disk_space", &["aspen_store::disk_space"]),
 ];
 
 type Modules<'a> = &'a [(&'a str, &'a [&'a str])];

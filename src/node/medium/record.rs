@@ -5,12 +5,11 @@
 //! ```
 
 use std::collections::BTreeSet;
-use std::fs;
-use std::io;
 use std::path::Path;
+use std::{fs, io};
 
 use aspen_model::NodeId;
-use aspen_store::disk::{self, RealDisk};
+use aspen_store::files::disk::{self, RealDisk};
 use serde::{Deserialize, Serialize};
 
 use crate::data_dir::DataDirError;

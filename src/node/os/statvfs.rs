@@ -3,8 +3,8 @@
 use std::io;
 use std::path::Path;
 
-use aspen_store::disk::Capacity;
-use aspen_store::disk_space::Probe;
+use aspen_store::files::disk::Capacity;
+use aspen_store::state::disk_space::Probe;
 
 /// Asks for the room below a directory. A network file system waits for its server.
 pub(crate) fn probe(dir: &Path) -> Probe {

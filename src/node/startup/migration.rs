@@ -5,8 +5,8 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Instant;
 
-use aspen_store::disk::{Disk, RealDisk};
-use aspen_store::migration::{self, MigrationError};
+use aspen_store::files::disk::{Disk, RealDisk};
+use aspen_store::offline::migration::{self, MigrationError};
 use tokio_util::sync::CancellationToken;
 
 use crate::os::systemd;

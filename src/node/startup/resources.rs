@@ -11,7 +11,7 @@ use aspen_api::{ClientListener, Tls, TlsPaths};
 use aspen_client::token::HttpToken;
 use aspen_model::Founders;
 use aspen_service::members::stored_admission;
-use aspen_store::disk::{METADATA_FILE, RealDisk};
+use aspen_store::files::disk::{METADATA_FILE, RealDisk};
 use aspen_store::memory::MemorySizes;
 use aspen_store::metadata::Metadata;
 use aspen_store::state::store::STATE_FILE;

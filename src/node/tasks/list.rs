@@ -15,7 +15,7 @@ use aspen_service::maintenance::compactor;
 use aspen_service::maintenance::disk::{abandoned_restore, monitor, reclaim};
 use aspen_service::members::{RaftCluster, removal};
 use aspen_service::{Services, timers};
-use aspen_store::corruption::what_to_do;
+use aspen_store::files::corruption::what_to_do;
 use aspen_transport::cause_report::{CONNECTION_FAILS, report_causes};
 use aspen_transport::connection::left_on_relay::move_off_relay;
 use aspen_transport::connection::standby;

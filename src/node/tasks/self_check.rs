@@ -12,7 +12,7 @@ use aspen_model::clock::now_ms;
 use aspen_model::{DiskState, Finding, NodeId, Severity};
 use aspen_service::members::stored_admission::SET_ASIDE_DIR;
 use aspen_service::replica::Replica;
-use aspen_store::disk_space::NoSpace;
+use aspen_store::state::disk_space::NoSpace;
 use aspen_store::state::store::SNAPSHOT_DIR;
 use bytesize::ByteSize;
 

@@ -15,7 +15,7 @@ use std::io;
 use std::ops::{Range, RangeBounds};
 use std::pin::pin;
 
-use aspen_store::snapshot::SnapshotData;
+use aspen_store::copies::snapshot::SnapshotData;
 use aspen_store::state::{SnapshotBuilder, StateMachine};
 use aspen_store::types::{Entry, LogId, Proposal, SnapshotMeta, StoredMembership, TypeConfig, Vote};
 use aspen_store::wal::half_open;

@@ -12,7 +12,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use aspen_store::durability::fsync_monitor::{SYNC_STALLED_MS, SyncedFile};
+use aspen_store::files::durability::fsync_monitor::{SYNC_STALLED_MS, SyncedFile};
 use aspen_store::state::disk_health::DiskHealth;
 use aspen_store::types::{LogId, TypeConfig, Vote};
 use futures::stream::{self, BoxStream};

@@ -10,7 +10,7 @@
 use std::sync::Arc;
 
 use aspen_model::{NodeId, limits};
-use aspen_store::snapshot::SnapshotData;
+use aspen_store::copies::snapshot::SnapshotData;
 use aspen_store::state::StateMachine;
 use aspen_store::types::TypeConfig;
 use openraft::errors::RaftError;

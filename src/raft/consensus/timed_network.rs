@@ -9,8 +9,8 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use aspen_model::{NodeId, NodeInfo};
-use aspen_store::durability::fsync_monitor::SYNC_STALLED_MS;
-use aspen_store::snapshot::SnapshotData;
+use aspen_store::copies::snapshot::SnapshotData;
+use aspen_store::files::durability::fsync_monitor::SYNC_STALLED_MS;
 use aspen_store::state::StateReader;
 use aspen_store::types::{TypeConfig, Vote};
 use futures::future::{BoxFuture, Shared};

@@ -12,7 +12,7 @@ use aspen_model::{
     Role,
 };
 use aspen_raft::clock_offset::ClockOffset;
-use aspen_store::durability::fsync_monitor::SYNC_STALLED_MS;
+use aspen_store::files::durability::fsync_monitor::SYNC_STALLED_MS;
 
 use crate::members::applicant::WAITS_TO_JOIN;
 

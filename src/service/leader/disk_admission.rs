@@ -15,12 +15,12 @@ use aspen_model::{DiskState, DiskStatus, KeyRange, KvError, NodeId, Reply, Reque
 use aspen_raft::consensus::disk_reports::{self, UnhealthyDisks};
 use aspen_raft::consensus::observe::{self, Route};
 use aspen_store::apply::COPY_CEILING_BYTES;
-use aspen_store::disk_space::{
+use aspen_store::mvcc::encoding::decode_request;
+use aspen_store::runtime::{self, DECODE_IN_TASK_MAX_BYTES};
+use aspen_store::state::disk_space::{
     DISK_BYTES_PER_DELETED_BYTE, DISK_BYTES_PER_REQUEST_BYTE, DISK_LAST_RESERVE_DIVISOR, Growth, NoSpace,
     ReservedSpace,
 };
-use aspen_store::mvcc::encoding::decode_request;
-use aspen_store::runtime::{self, DECODE_IN_TASK_MAX_BYTES};
 use aspen_store::types::Proposal;
 
 use crate::replica::Replica;

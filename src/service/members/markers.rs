@@ -8,7 +8,7 @@ use std::path::Path;
 
 use aspen_membership::entry::{Marker, Markers};
 use aspen_model::ClusterId;
-use aspen_store::disk::{self, Disk};
+use aspen_store::files::disk::{self, Disk};
 
 /// The names must stay stable. Releases before 0.1.5 ignore the marker of a copy.
 fn file_of(marker: Marker) -> &'static str {
@@ -68,7 +68,7 @@ pub fn remove(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
 
 #[cfg(test)]
 mod tests {
-    use aspen_store::disk::SimulatedDisk;
+    use aspen_store::files::disk::SimulatedDisk;
 
     use super::*;
 

@@ -11,8 +11,8 @@ use aspen_model::{
     ClusterStatus, DiskState, DiskStatus, Finding, KvError, Member, NodeId, NodeInfo, NodeState, Role,
 };
 use aspen_raft::consensus::observe::{self, Metrics, Route};
+use aspen_store::copies::snapshot::Receiving;
 use aspen_store::metadata::Metadata;
-use aspen_store::snapshot::Receiving;
 use bytesize::ByteSize;
 
 use super::applicant::WAITS_TO_JOIN;

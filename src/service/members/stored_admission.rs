@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use aspen_membership::entry::{Admission, Ticket};
 use aspen_model::{ClusterId, NodeId, PublicKey};
-use aspen_store::disk::{self, Disk, METADATA_FILE};
+use aspen_store::files::disk::{self, Disk, METADATA_FILE};
 use aspen_store::metadata::roster::Roster;
 use aspen_store::metadata::{Metadata, MetadataError};
 use aspen_store::state::store::{SNAPSHOT_DIR, STATE_FILE};
@@ -184,7 +184,7 @@ fn names_in(disk: &dyn Disk, dir: &Path) -> io::Result<Vec<String>> {
 #[cfg(test)]
 mod tests {
     use aspen_membership::entry::Marker;
-    use aspen_store::disk::SimulatedDisk;
+    use aspen_store::files::disk::SimulatedDisk;
 
     use super::*;
 

@@ -15,7 +15,7 @@ use aspen_raft::RaftHandle;
 use aspen_raft::consensus::staleness::ConsensusState;
 use aspen_raft::consensus::{follower_commit, observe};
 use aspen_raft::forward::{ForwardRequest, Forwarder};
-use aspen_store::awaited_writes::AwaitedWrite;
+use aspen_store::apply::awaited_writes::AwaitedWrite;
 use aspen_store::types::LogId;
 use tokio::sync::mpsc;
 

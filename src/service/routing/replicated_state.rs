@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use aspen_model::{ClusterError, ClusterVersion, KvError, Reply, Request, limits};
 use aspen_raft::forward::{ForwardReply, ForwardRequest};
-use aspen_store::awaited_writes::AwaitedWrite;
-use aspen_store::compression::Values;
+use aspen_store::apply::awaited_writes::AwaitedWrite;
+use aspen_store::apply::compression::Values;
 use aspen_store::mvcc::encoding::encode_request;
 use aspen_store::types::Proposal;
 use tokio::time::Instant;

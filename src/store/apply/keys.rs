@@ -16,7 +16,7 @@ use aspen_model::{
 
 use super::budget::Budget;
 use super::{Applier, Failure, comparison, whole_range};
-use crate::format::packed::Value;
+use crate::files::format::packed::Value;
 use crate::mvcc::encoding::{self, ChangeHeader, ChangeId, KeyMeta, Previous};
 use crate::mvcc::error::{DecodeRequestError, StateError};
 use crate::mvcc::listing::{Allowance, Listing, Source};

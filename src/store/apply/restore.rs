@@ -36,13 +36,13 @@ use aspen_model::{
 
 use bytes::Bytes;
 
+use super::compression::expand_rows;
 use super::lease_clock::LeaseChange;
 use super::{Applier, RESTORE_REVISION_GAP};
-use crate::backup::{BackupRow, RowLimits, rows_of, take_rows};
-use crate::compression::expand_rows;
-use crate::format::blocks::Totals;
-use crate::format::legacy_backup;
-use crate::format::packed::Value;
+use crate::copies::backup::{BackupRow, RowLimits, rows_of, take_rows};
+use crate::files::format::blocks::Totals;
+use crate::files::format::legacy_backup;
+use crate::files::format::packed::Value;
 use crate::mvcc::encoding::{self, ChangeId, KeyMeta, Previous};
 use crate::mvcc::error::{DecodeRequestError, StateError};
 use crate::mvcc::head::{self, Restored, Restoring};

@@ -7,8 +7,8 @@ use uuid::Uuid;
 use super::Seeds;
 use super::checksums::mend;
 use super::store::Store;
-use crate::backup::{self, BackupDecoder, Decoded};
-use crate::format::blocks::{self, START_BYTES};
+use crate::copies::backup::{self, BackupDecoder, Decoded};
+use crate::files::format::blocks::{self, START_BYTES};
 use crate::mvcc::tables::TableWriter;
 
 /// A backup file, as the command line reads it and as a cluster restores it.

@@ -4,8 +4,10 @@ use aspen_model::{BackupCatalog, BackupLease, Revision};
 
 use super::checksums::mend;
 use super::{Seeds, a_cluster};
-use crate::backup::changes::MAGIC;
-use crate::backup::{BackupRow, ChainId, ChangeError, ChangeReader, ChangeRow, ChangeWriter, Position};
+use crate::copies::backup::changes::MAGIC;
+use crate::copies::backup::{
+    BackupRow, ChainId, ChangeError, ChangeReader, ChangeRow, ChangeWriter, Position,
+};
 
 /// A change file. The writer accepts what the reader accepts, and its copy has the same content.
 pub fn change_file(input: &[u8]) -> bool {

@@ -1,6 +1,6 @@
 //! Corrects the checksums of a fuzzed file, so that its content reaches the decoders.
 
-use crate::format::blocks::{self, Magic, START_BYTES, TRAILER_BYTES, Totals};
+use crate::files::format::blocks::{self, Magic, START_BYTES, TRAILER_BYTES, Totals};
 
 /// Corrects every length, checksum and total in a file of blocks. `mend_rows` counts the rows of a chunk, and
 /// may correct them too.

@@ -4,9 +4,9 @@ use aspen_model::{BackupOrigin, NodeId, Revision};
 
 use super::Seeds;
 use super::backups::take_backup;
-use crate::backup::compressed::{EXPANDED_MAX_BYTES, expand};
-use crate::backup::{BackupHeader, VERSION, rows_of};
-use crate::format::blocks::{BLOCK_HEAD_BYTES, ChunkWriter};
+use crate::copies::backup::compressed::{EXPANDED_MAX_BYTES, expand};
+use crate::copies::backup::{BackupHeader, VERSION, rows_of};
+use crate::files::format::blocks::{BLOCK_HEAD_BYTES, ChunkWriter};
 
 /// A chunk is refused, or expands within its limit. A backup with that chunk is refused, or can be restored.
 pub fn backup_chunk(input: &[u8]) -> bool {

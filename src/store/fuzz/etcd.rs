@@ -5,7 +5,7 @@ use aspen_model::{BackupOrigin, LeaseGrantRequest, NodeId, PutRequest, Request};
 use super::backups::take_backup;
 use super::store::Store;
 use super::{Seeds, a_cluster};
-use crate::etcd_snapshot::{self, Export};
+use crate::copies::etcd_snapshot::{self, Export};
 
 /// A snapshot of etcd. It is refused, or becomes a backup that can be restored.
 pub fn etcd_snapshot(input: &[u8]) -> bool {

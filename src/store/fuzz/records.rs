@@ -15,7 +15,7 @@ use uuid::Uuid;
 
 use super::store::Store;
 use super::{Seeds, a_cluster, comes_back, decoded, log_id};
-use crate::format::record;
+use crate::files::format::record;
 use crate::mvcc::admissions::{Departure, FormerMember, IssuedTicket};
 use crate::mvcc::encoding::{self, ChangeHeader, ChangeId, KeyMeta, decode_request, encode_request};
 use crate::mvcc::head::{Restored, Restoring, Revisions, SessionTotals};
@@ -70,7 +70,7 @@ pub fn request(proposal: &Proposal) -> bool {
         Err(error) => panic!("a request that was decoded cannot be encoded: {error}"),
     }
     // Whatever a log holds is applied, or refused the same way by every member.
-    if crate::compression::expand(logged.clone()).is_ok_and(|original| original.validate().is_ok()) {
+    if crate::apply::compression::expand(logged.clone()).is_ok_and(|original| original.validate().is_ok()) {
         Store::seeded().apply_logged(logged).ok();
     }
     true

@@ -9,15 +9,15 @@ use uuid::Uuid;
 use super::checksums::mend;
 use super::store::{Store, UNBOUNDED, check_rows};
 use super::{Seeds, comes_back};
-use crate::backup::BackupRow;
-use crate::disk::SimulatedDisk;
-use crate::format::blocks;
+use crate::copies::backup::BackupRow;
+use crate::copies::snapshot::files::SnapshotDir;
+use crate::copies::snapshot::{SnapshotInbox, format};
+use crate::files::disk::SimulatedDisk;
+use crate::files::format::blocks;
 use crate::mvcc::encoding;
 use crate::mvcc::error::StateError;
 use crate::mvcc::table::Table;
 use crate::mvcc::tables::TableWriter;
-use crate::snapshot::files::SnapshotDir;
-use crate::snapshot::{SnapshotInbox, format};
 
 /// An inbox for snapshots on a simulated disk.
 pub fn inbox() -> SnapshotInbox {

@@ -9,8 +9,9 @@ use bytes::Bytes;
 use uuid::Uuid;
 
 use super::{a_cluster, log_id, put};
-use crate::backup;
-use crate::batch::{self, BatchEntry, BatchPayload};
+use crate::apply::batch::{self, BatchEntry, BatchPayload};
+use crate::copies::backup;
+use crate::copies::snapshot::format;
 use crate::mvcc::check;
 use crate::mvcc::encoding::{decode_request, encode_request};
 use crate::mvcc::error::StateError;
@@ -18,7 +19,6 @@ use crate::mvcc::head::Head;
 use crate::mvcc::logged::LoggedRequest;
 use crate::mvcc::table::Table;
 use crate::mvcc::tables::{TableWriter, Tables};
-use crate::snapshot::format;
 use crate::types::Applied;
 
 pub(super) const UNBOUNDED: (Bound<&[u8]>, Bound<&[u8]>) = (Bound::Unbounded, Bound::Unbounded);

@@ -3,8 +3,8 @@
 use aspen_model::Request;
 
 use super::Seeds;
-use crate::compression::{encode_compressed, expand};
-use crate::format::packed::{COMPRESSED_MIN_BYTES, Value};
+use crate::apply::compression::{encode_compressed, expand};
+use crate::files::format::packed::{COMPRESSED_MIN_BYTES, Value};
 use crate::mvcc::encoding::decode_request;
 
 /// As a client's value, any input survives compression. As a packed value, it expands to the same bytes whatever the

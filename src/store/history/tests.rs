@@ -7,8 +7,8 @@ use openraft::testing::log_id;
 
 use super::Relation::{Contains, Lacks, Twin};
 use super::*;
-use crate::disk::SimulatedDisk;
-use crate::durability::watermarks::Watermarks;
+use crate::files::disk::SimulatedDisk;
+use crate::files::durability::watermarks::Watermarks;
 use crate::mvcc::encoding::encode_request;
 use crate::state::{StateMachine, store};
 use crate::types::{Entry, TypeConfig};

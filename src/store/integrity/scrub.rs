@@ -18,13 +18,13 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use metrics::{counter, gauge};
 
-use crate::background::throttle::Throttle;
-use crate::corruption::StorageFault;
-use crate::disk_space::Space;
+use crate::copies::snapshot::format::SnapshotCheck;
+use crate::copies::snapshot::{SnapshotBytes, SnapshotData, SnapshotError};
+use crate::files::background::throttle::Throttle;
+use crate::files::corruption::StorageFault;
 use crate::limits::SCRUB_STEP_MAX_BYTES;
 use crate::mvcc::table::Table;
-use crate::snapshot::format::SnapshotCheck;
-use crate::snapshot::{SnapshotBytes, SnapshotData, SnapshotError};
+use crate::state::disk_space::Space;
 use crate::state::store::{OpenStore, TableScrub};
 use crate::state::{self, StateMachine};
 use crate::types::SnapshotMeta;

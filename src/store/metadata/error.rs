@@ -5,10 +5,10 @@ use std::path::{Path, PathBuf};
 use aspen_model::{ClusterId, NodeId, PublicKey};
 
 use super::{FORMAT, PEERS_MAX_COUNT};
-use crate::corruption::{FaultLocation, StorageFault, what_to_do};
-use crate::db::OpenDatabaseError;
-use crate::disk;
-use crate::format::record::DecodeRecordError;
+use crate::files::corruption::{FaultLocation, StorageFault, what_to_do};
+use crate::files::db::OpenDatabaseError;
+use crate::files::disk;
+use crate::files::format::record::DecodeRecordError;
 
 /// Why metadata was refused.
 #[derive(Debug, thiserror::Error)]

@@ -6,9 +6,9 @@ use aspen_model::ClusterVersion;
 use bytes::Bytes;
 
 use super::table::Table;
-use crate::corruption::{FaultLocation, Kind, StorageFault, is_io_failure};
-use crate::db::checksummed_file::ChecksummedFile;
-use crate::format::packed::ExpandError;
+use crate::files::corruption::{FaultLocation, Kind, StorageFault, is_io_failure};
+use crate::files::db::checksummed_file::ChecksummedFile;
+use crate::files::format::packed::ExpandError;
 
 /// The state cannot be read or written any more: the node must stop.
 #[derive(Debug, thiserror::Error)]

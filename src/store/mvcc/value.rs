@@ -9,7 +9,7 @@ use super::encoding::{self, CHECKSUM_BYTES, ChangeHeader, ChangeId, KeyMeta, Pre
 use super::error::StateError;
 use super::table::Table;
 use super::tables::Slice;
-use crate::format::packed::{ExpandError, Value};
+use crate::files::format::packed::{ExpandError, Value};
 
 /// A value whose row has passed its checksum. It is expanded only when its bytes are needed.
 #[derive(Clone, Copy, Debug)]

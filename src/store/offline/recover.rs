@@ -18,15 +18,16 @@ use aspen_model::{
 use openraft::EntryPayload;
 
 use super::verify::{self, Report, Verification, VerifyError, state};
-use crate::corruption::StorageFault;
+use crate::files::corruption::StorageFault;
+use crate::files::disk;
 use crate::metadata::{Metadata, MetadataError, Recovery};
 use crate::mvcc::encoding::encode_request;
 use crate::state::store::{SNAPSHOT_DIR, STATE_FILE};
+use crate::suggest;
 use crate::types::{LogId, Proposal, StoredMembership};
 use crate::wal::force_new_cluster::{Ends, append_sole_member};
 use crate::wal::verify::{LogSummary, VerifiedLog};
 use crate::wal::{LOG_DIR, OpenLogError};
-use crate::{disk, suggest};
 
 /// Why a recovery failed.
 #[derive(Debug, thiserror::Error)]

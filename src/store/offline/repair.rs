@@ -9,23 +9,21 @@
 //! - Entries are applied only up to the committed one, because later entries may still be truncated.
 //! - The new state is verified completely before it replaces the old one.
 
-use std::fs;
-use std::io;
 use std::path::{Path, PathBuf};
+use std::{fs, io};
 
 use aspen_model::Peer;
 
 use super::verify::snapshots::SnapshotSummary;
 use super::verify::state::StateFileSummary;
 use super::verify::{self, Check, Outcome, Report, Verification, VerifyError, state};
-use crate::corruption::StorageFault;
-use crate::disk::METADATA_FILE;
-use crate::disk::{self, Disk, RealDisk};
+use crate::copies::snapshot::SnapshotData;
+use crate::copies::snapshot::files::open_finished;
+use crate::files::corruption::StorageFault;
+use crate::files::disk::{self, Disk, METADATA_FILE, RealDisk};
 use crate::history::Position;
 use crate::mvcc::error::StateError;
 use crate::mvcc::lineage::Fingerprint;
-use crate::snapshot::SnapshotData;
-use crate::snapshot::files::open_finished;
 use crate::state::store::{NEW_STATE_FILE, Rebuild, STATE_FILE};
 use crate::types::{LogId, SnapshotMeta};
 use crate::wal::LOG_DIR;

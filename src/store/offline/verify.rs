@@ -3,16 +3,15 @@
 //! Every record of every file is verified. Then the files are compared: the state must match the log, and the
 //! log must continue it. The caller holds the directory's lock, because a running node's files keep changing.
 
-use std::fs;
-use std::io;
 use std::path::{Path, PathBuf};
+use std::{fs, io};
 
 use aspen_model::{ClusterId, NodeId, PublicKey, Revision};
 use serde::Serialize;
 
-use crate::corruption::{FaultLocation, Kind, StorageFault};
-use crate::db::{self, read_only};
-use crate::disk::{METADATA_FILE, RealDisk};
+use crate::files::corruption::{FaultLocation, Kind, StorageFault};
+use crate::files::db::{self, read_only};
+use crate::files::disk::{METADATA_FILE, RealDisk};
 use crate::integrity::foreign_state::KnownKeys;
 use crate::limits::VERIFY_FINDINGS_MAX_COUNT;
 use crate::metadata::{Metadata, MetadataError, Recovery};

@@ -7,11 +7,13 @@ use aspen_model::{DiskState, DiskStatus, limits};
 use tokio::sync::OwnedMutexGuard;
 
 use super::StateReader;
-use crate::disk_space::{
+use super::disk_space::{
     DISK_BYTES_PER_REQUEST_BYTE, DISK_PROBE_WAIT_MS, Fullness, Growth, NoSpace, ReservedSpace, Space,
 };
-use crate::durability::fsync_monitor::{HEARTBEAT_GAP_MAX_MS, SYNC_SLOW_MS, SYNC_STALLED_MS, SyncMonitor};
-use crate::durability::watermarks::Watermarks;
+use crate::files::durability::fsync_monitor::{
+    HEARTBEAT_GAP_MAX_MS, SYNC_SLOW_MS, SYNC_STALLED_MS, SyncMonitor,
+};
+use crate::files::durability::watermarks::Watermarks;
 use crate::runtime;
 
 /// Pause between two periodic reads of the free disk space. In between, writes are counted.

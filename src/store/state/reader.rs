@@ -12,18 +12,17 @@ use aspen_model::{
 };
 use bytes::Bytes;
 
+use super::cluster_clock::ClusterClock;
+use super::disk_space::Space;
 use super::newer_auth::{AuthCopy, NewerAuth};
 use super::query::{PartialResponse, Query};
 use super::store::{DefragError, Defragmented, OpenStore, ReadPriority, View};
 use super::watch::{WatchStream, WatchedState};
-use crate::apply;
+use crate::apply::awaited_writes::AwaitedWrites;
+use crate::apply::batch::PublishedSummary;
 use crate::apply::lease_clock::LeaseClock;
-use crate::awaited_writes::AwaitedWrites;
-use crate::backup::{BackupPlan, GrowingBackup};
-use crate::batch::PublishedSummary;
-use crate::cluster_clock::ClusterClock;
-use crate::disk_space::Space;
-use crate::etcd_snapshot::Export;
+use crate::copies::backup::{BackupPlan, GrowingBackup};
+use crate::copies::etcd_snapshot::Export;
 use crate::mvcc::auth::AuthView;
 use crate::mvcc::error::StateError;
 use crate::mvcc::head::{self, AuthMark, Revisions};
@@ -32,7 +31,7 @@ use crate::mvcc::listing::Listing;
 use crate::mvcc::machine::Machine;
 use crate::mvcc::release::{self, AutomaticRemoval};
 use crate::mvcc::{admissions, audit, read};
-use crate::runtime;
+use crate::{apply, runtime};
 
 /// On a full disk, the state is defragmented only if that frees at least this many bytes. Even a new file has
 /// about as much unused space.
@@ -358,7 +357,9 @@ impl StateReader {
     /// If the state cannot be read.
     pub async fn catalog(&self, known: Option<u32>) -> Result<CatalogForm, StateError> {
         self.state
-            .read_on_pool(ReadPriority::Last, move |tables, _| crate::backup::catalog_form(tables, known))
+            .read_on_pool(ReadPriority::Last, move |tables, _| {
+                crate::copies::backup::catalog_form(tables, known)
+            })
             .await
     }
 

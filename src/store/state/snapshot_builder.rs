@@ -17,11 +17,11 @@ use openraft::storage::RaftSnapshotBuilder;
 use tracing::{error, info, warn};
 
 use super::Snapshot;
+use super::disk_space::{NoSpace, Space};
 use super::store::{OpenStore, keeps_snapshot_for_repair};
-use crate::disk_space::{NoSpace, Space};
+use crate::copies::snapshot::{SNAPSHOT_MEASURE_MAX_BYTES, SnapshotData, SnapshotError};
 use crate::memory::UNSAVED_MAX_BYTES;
 use crate::runtime;
-use crate::snapshot::{SNAPSHOT_MEASURE_MAX_BYTES, SnapshotData, SnapshotError};
 use crate::types::{SnapshotMeta, TypeConfig};
 
 /// Pause between two checks whether there is disk space again for a snapshot that did not fit onto the disk.

@@ -8,9 +8,9 @@ use futures::{StreamExt, TryStreamExt};
 
 use super::store::Preparation;
 use super::{Snapshot, StateReader, snapshot_builder};
-use crate::format::blocks::BlockError;
+use crate::copies::snapshot::{IncomingSnapshot, Receiving, SnapshotData, SnapshotError};
+use crate::files::format::blocks::BlockError;
 use crate::runtime;
-use crate::snapshot::{IncomingSnapshot, Receiving, SnapshotData, SnapshotError};
 
 impl StateReader {
     /// Checks a complete snapshot of this state, every byte of it. One that is corrupt is rebuilt

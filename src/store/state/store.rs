@@ -49,21 +49,21 @@ pub(crate) use self::read_pool::ReadPriority;
 use self::read_pool::Reads;
 pub use self::snapshots::keeps_snapshot_for_repair;
 use super::StateMachine;
+use super::cluster_clock::ClusterClock;
+use super::disk_space::Space;
+use crate::apply::batch::{self, AppliedBatch, BatchEntry, PublishedSummary, StateSummary};
 use crate::apply::lease_clock::LeaseClock;
-use crate::background::periodic::{PeriodicWork, Trigger};
-use crate::background::throttle::{Sizes, Throttle};
-use crate::batch::{self, AppliedBatch, BatchEntry, PublishedSummary, StateSummary};
-use crate::cluster_clock::ClusterClock;
-use crate::corruption::{CorruptionAlarm, FaultLocation, StorageFault, panic_message};
-use crate::disk::{self, Disk, RealDisk};
-use crate::disk_space::Space;
-use crate::durability::fsync_monitor::SyncedFile;
-use crate::durability::watermarks::Watermarks;
+use crate::copies::snapshot::files::SnapshotDir;
+use crate::files::background::periodic::{PeriodicWork, Trigger};
+use crate::files::background::throttle::{Sizes, Throttle};
+use crate::files::corruption::{CorruptionAlarm, FaultLocation, StorageFault, panic_message};
+use crate::files::disk::{self, Disk, RealDisk};
+use crate::files::durability::fsync_monitor::SyncedFile;
+use crate::files::durability::watermarks::Watermarks;
 use crate::mvcc::error::StateError;
 use crate::mvcc::listing::Censuses;
 use crate::mvcc::tables::{TableWriter, Tables};
 use crate::mvcc::{admissions, head};
-use crate::snapshot::files::SnapshotDir;
 use crate::types::{Applied, LogId, StoredMembership};
 use crate::{StorageError, StorageOptions};
 
@@ -117,7 +117,7 @@ pub fn open_on(
 #[cfg(any(test, feature = "simulated-disk"))]
 pub fn in_memory(watermarks: Arc<Watermarks>) -> StateMachine {
     let dir = Path::new("/node");
-    let disk = crate::disk::SimulatedDisk::new(dir, 0);
+    let disk = crate::files::disk::SimulatedDisk::new(dir, 0);
     open_on(disk.mount(), dir, StorageOptions::default(), watermarks).expect("the disk is empty and works")
 }
 

@@ -5,8 +5,9 @@ use std::fs;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use aspen_model::BackupOrigin;
-use aspen_model::{ClusterVersion, KeyRange, NodeId, NodeInfo, PublicKey, RangeRequest, Request, Revision};
+use aspen_model::{
+    BackupOrigin, ClusterVersion, KeyRange, NodeId, NodeInfo, PublicKey, RangeRequest, Request, Revision,
+};
 use futures::{TryStreamExt, stream};
 use openraft::entry::RaftEntry;
 use openraft::storage::{RaftLogReader, RaftLogStorageExt, RaftSnapshotBuilder};
@@ -18,9 +19,9 @@ use tempfile::TempDir;
 use super::store;
 use super::*;
 use crate::apply::tests::{key, put, requests, restore_steps};
-use crate::backup::{BackupDecoder, Decoded};
-use crate::disk::EMERGENCY_RESERVE_FILE;
-use crate::durability::watermarks::Watermarks;
+use crate::copies::backup::{BackupDecoder, Decoded};
+use crate::files::disk::EMERGENCY_RESERVE_FILE;
+use crate::files::durability::watermarks::Watermarks;
 use crate::mvcc::encoding::encode_request;
 use crate::mvcc::tables::Row;
 use crate::types::{Entry, LogId};

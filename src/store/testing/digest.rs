@@ -8,7 +8,7 @@ use std::ops::Bound;
 
 use aspen_model::Revision;
 
-use crate::batch::StateSummary;
+use crate::apply::batch::StateSummary;
 use crate::mvcc::encoding::ChangeId;
 use crate::mvcc::error::StateError;
 use crate::mvcc::head;

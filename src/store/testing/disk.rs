@@ -14,16 +14,15 @@
 //! for later syncs that work, as on Linux. Disk space is counted in blocks of 4 KiB.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt;
-use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard};
 use std::time::Duration;
+use std::{fmt, io};
 
 use rand::rngs::Xoshiro256PlusPlus;
 use rand::{RngExt, SeedableRng};
 
-use crate::disk::Disk;
+use crate::files::disk::Disk;
 
 mod faults;
 mod image;

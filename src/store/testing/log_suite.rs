@@ -13,9 +13,9 @@ use tempfile::TempDir;
 
 use super::disk::Disorder;
 use crate::StorageOptions;
-use crate::disk::{Disk, RealDisk, SimulatedDisk};
-use crate::durability::watermarks::Watermarks;
-use crate::snapshot::SnapshotData;
+use crate::copies::snapshot::SnapshotData;
+use crate::files::disk::{Disk, RealDisk, SimulatedDisk};
+use crate::files::durability::watermarks::Watermarks;
 use crate::state::{SnapshotBuilder, StateMachine, store};
 use crate::types::{LogId, SnapshotMeta, StoredMembership, TypeConfig};
 use crate::wal::{DiskLog, LOG_DIR};

@@ -12,7 +12,7 @@ use aspen_model::limits;
 use openraft::OptionalSend;
 use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
 
-use crate::durability::watermarks::Watermarks;
+use crate::files::durability::watermarks::Watermarks;
 use crate::types::{Entry, LogId, TypeConfig, Vote};
 use crate::wal::view::{LogError, LogView, half_open};
 

@@ -19,7 +19,7 @@ use self::model::Model;
 use self::store::Store;
 use self::workload::{Stop, Workload};
 use super::disk::{Lie, Operation, PowerCut};
-use crate::disk::SimulatedDisk;
+use crate::files::disk::SimulatedDisk;
 
 mod checks;
 mod faults;
@@ -287,7 +287,7 @@ fn run(seed: u64, mix: Mix, planted: Option<Planted>) -> Result<Tally, String> {
     let ran = catch_unwind(AssertUnwindSafe(|| runtime.block_on(life.run())));
     // Or what still waits for the disk would wait for ever.
     life.disk.cut_power();
-    ran.unwrap_or_else(|panic| Err(crate::corruption::panic_message(&*panic)))?;
+    ran.unwrap_or_else(|panic| Err(crate::files::corruption::panic_message(&*panic)))?;
     Ok(life.tally)
 }
 

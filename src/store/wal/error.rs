@@ -3,8 +3,8 @@
 use std::io;
 use std::path::PathBuf;
 
-use crate::corruption::{self, StorageFault};
-use crate::disk;
+use crate::files::corruption::{self, StorageFault};
+use crate::files::disk;
 
 /// Why a log could not be opened.
 #[derive(Debug, thiserror::Error)]

@@ -23,10 +23,10 @@ use super::format::{Header, RecordKind, SECTOR_BYTES, Start, WriteBuffer, as_len
 use super::index::LogCatalog;
 use super::replay::{LastWrite, Replayed, replay};
 use super::segment::Segment;
-use crate::corruption::StorageFault;
-use crate::disk::{self, DirLock, Disk, DiskFile};
-use crate::durability::fsync_monitor::SyncedFile;
-use crate::durability::watermarks::Watermarks;
+use crate::files::corruption::StorageFault;
+use crate::files::disk::{self, DirLock, Disk, DiskFile};
+use crate::files::durability::fsync_monitor::SyncedFile;
+use crate::files::durability::watermarks::Watermarks;
 use crate::types::LogId;
 
 /// Segments are small in tests and simulations, which go through many of them.
@@ -157,7 +157,9 @@ impl Files {
         let last_file_number = segments.iter().map(|path| number_in(path)).max().unwrap_or(0);
         let open = |path: &PathBuf| match disk.open_to_write(path) {
             Ok(file) => Segment::open(path, file),
-            Err(error) => Err(StorageFault::of_io(path, crate::corruption::FaultLocation::File, &error)),
+            Err(error) => {
+                Err(StorageFault::of_io(path, crate::files::corruption::FaultLocation::File, &error))
+            }
         };
         let replayed = replay(dir, segments.iter().map(open).collect());
         let Replayed { mut catalog, last, next, left_over, invalid_files, unmarked_end } =

@@ -13,7 +13,7 @@ use super::OpenLogError;
 use super::files::{Durability, Files};
 use super::format::RecordKind;
 use super::verify::LogSummary;
-use crate::disk::{Disk, RealDisk};
+use crate::files::disk::{Disk, RealDisk};
 use crate::types::{Entry, LogId, Proposal, TypeConfig, Vote};
 
 type LeaderId = openraft::alias::LeaderIdOf<TypeConfig>;

@@ -31,7 +31,7 @@ use std::ops::Range;
 
 use serde::{Deserialize, Serialize};
 
-use crate::format::record::{self, DecodeProblem};
+use crate::files::format::record::{self, DecodeProblem};
 use crate::types::{Entry, LogId, Vote};
 
 /// The unit that a disk writes atomically.

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use super::files::{Durability, Files};
 use super::format::{RecordKind, Start};
-use crate::disk::Disk;
+use crate::files::disk::Disk;
 use crate::types::{Entry, LogId, Vote};
 
 /// A log that is being written. It must not be used unless [`Self::finish`] succeeds.

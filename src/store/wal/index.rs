@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use super::format::{Location, Start, as_len};
 use super::segment::Segment;
-use crate::corruption::StorageFault;
+use crate::files::corruption::StorageFault;
 use crate::types::{Entry, LogId};
 
 /// Maps each entry to its segment and offset.

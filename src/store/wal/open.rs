@@ -9,8 +9,8 @@ use super::error::OpenLogError;
 use super::files;
 use super::index::LogCatalog;
 use super::view::LogView;
-use crate::corruption::StorageFault;
-use crate::disk::Disk;
+use crate::files::corruption::StorageFault;
+use crate::files::disk::Disk;
 use crate::types::LogId;
 
 /// Whether there is a log in a directory. It may be corrupt.

@@ -15,7 +15,7 @@ use openraft::storage::RaftLogReader;
 
 use super::view::{LogError, half_open};
 use super::{Shared, index};
-use crate::corruption::{FaultLocation, StorageFault};
+use crate::files::corruption::{FaultLocation, StorageFault};
 use crate::metadata::rollback::DurablePosition;
 use crate::runtime;
 use crate::types::{Entry, LogId, TypeConfig, Vote};

@@ -15,7 +15,7 @@ use std::sync::Arc;
 use super::format::{Header, Location, Record, SECTOR_BYTES};
 use super::index::LogCatalog;
 use super::segment::{NoWrite, Segment, Write};
-use crate::corruption::{FaultLocation, Kind, StorageFault};
+use crate::files::corruption::{FaultLocation, Kind, StorageFault};
 use crate::limits::VERIFY_FINDINGS_MAX_COUNT;
 
 /// A log that was read.

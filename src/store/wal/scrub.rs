@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use super::Shared;
 use super::format::{Record, SECTOR_BYTES};
-use crate::corruption::{CorruptionAlarm, StorageFault};
+use crate::files::corruption::{CorruptionAlarm, StorageFault};
 use crate::limits::{SCRUB_STEP_MAX_BYTES, SCRUB_STEP_MAX_MS};
 
 /// Reads the log from the disk again.

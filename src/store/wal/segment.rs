@@ -10,8 +10,8 @@ use std::sync::Arc;
 use super::format::{
     self, Head, Header, HeaderProblem, Location, Record, RecordProblem, SECTOR_BYTES, as_len,
 };
-use crate::corruption::{FaultLocation, Kind, StorageFault};
-use crate::disk::DiskFile;
+use crate::files::corruption::{FaultLocation, Kind, StorageFault};
+use crate::files::disk::DiskFile;
 use crate::types::Entry;
 
 /// Bytes that are read before a write's length is known. Most writes are shorter.

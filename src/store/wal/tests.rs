@@ -16,8 +16,8 @@ use openraft::type_config::TypeConfigExt;
 use tempfile::TempDir;
 
 use super::*;
-use crate::disk::SimulatedDisk;
-use crate::durability::fsync_monitor::SyncedFile;
+use crate::files::disk::SimulatedDisk;
+use crate::files::durability::fsync_monitor::SyncedFile;
 use crate::types::Proposal;
 
 /// What tests know of the log's writer.

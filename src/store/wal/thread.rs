@@ -34,7 +34,7 @@ impl Running {
     pub(super) fn start(
         mut writer: Writer,
         mut changes: Changes,
-        disk: std::sync::Arc<dyn crate::disk::Disk>,
+        disk: std::sync::Arc<dyn crate::files::disk::Disk>,
     ) -> io::Result<Self> {
         tokio::spawn(async move {
             loop {

@@ -9,9 +9,9 @@ use super::index::LogCatalog;
 use super::replay::{Replayed, UnmarkedEnd, replay};
 use super::segment::Segment;
 use super::{files, open};
-use crate::batch::{APPLY_BATCH_MAX_BYTES, APPLY_BATCH_MAX_ENTRIES};
-use crate::corruption::{FaultLocation, StorageFault};
-use crate::disk::{Disk, RealDisk};
+use crate::apply::batch::{APPLY_BATCH_MAX_BYTES, APPLY_BATCH_MAX_ENTRIES};
+use crate::files::corruption::{FaultLocation, StorageFault};
+use crate::files::disk::{Disk, RealDisk};
 use crate::limits::VERIFY_FINDINGS_MAX_COUNT;
 use crate::types::{Entry, LogId, Vote};
 

@@ -14,7 +14,7 @@ use std::sync::Arc;
 
 use openraft::EntryPayload;
 
-use crate::corruption::StorageFault;
+use crate::files::corruption::StorageFault;
 use crate::types::{Entry, LogId, Vote};
 
 /// Why a call to the log failed.

@@ -19,7 +19,7 @@ use super::queue::{Changes, LogDropped, MaxWait, Queued};
 use super::segment::Segment;
 use super::view::{LogError, Position};
 use super::{BATCH_MAX_BYTES, Shared, State};
-use crate::durability::fsync_monitor::SyncedFile;
+use crate::files::durability::fsync_monitor::SyncedFile;
 use crate::types::LogId;
 
 /// Writes to the log. One thread owns it.

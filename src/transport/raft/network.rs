@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use aspen_model::{NodeId, NodeInfo, limits};
 use aspen_raft::consensus::rpc_metrics::{Rpc, Traffic};
-use aspen_store::snapshot::SnapshotData;
+use aspen_store::copies::snapshot::SnapshotData;
 use aspen_store::types::{TypeConfig, Vote};
 use futures::stream::BoxStream;
 use futures::{FutureExt, Stream, StreamExt};

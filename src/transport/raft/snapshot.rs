@@ -9,7 +9,7 @@
 use std::time::Duration;
 
 use aspen_model::NodeId;
-use aspen_store::snapshot::SnapshotData;
+use aspen_store::copies::snapshot::SnapshotData;
 use aspen_store::state::StateReader;
 use aspen_store::types::{TypeConfig, Vote};
 use bytes::Bytes;

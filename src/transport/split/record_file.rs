@@ -1,12 +1,11 @@
 //! The file with a node's [`Record`] of recoveries. It is one checksummed record, which is replaced atomically.
 
-use std::fs;
-use std::io;
 use std::path::Path;
+use std::{fs, io};
 
 use aspen_membership::recovery::record::Record;
-use aspen_store::disk::{self, RealDisk};
-use aspen_store::format::record::{encode_checksummed, verify_and_decode};
+use aspen_store::files::disk::{self, RealDisk};
+use aspen_store::files::format::record::{encode_checksummed, verify_and_decode};
 
 /// Its name in the data directory. Must stay stable.
 pub const RECORD_FILE: &str = "quorum-history";

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use aspen_model::{DiskState, NodeState, RangeRequest};
 use aspen_raft::backend::{ClusterController, KeyValueStore};
 use aspen_raft::consensus::observe;
-use aspen_store::durability::fsync_monitor::SYNC_STALLED_MS;
+use aspen_store::files::durability::fsync_monitor::SYNC_STALLED_MS;
 use aspen_store::wal::LOG_DIR;
 use bytes::Bytes;
 

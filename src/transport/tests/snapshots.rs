@@ -1,8 +1,8 @@
 //! Snapshots that still grow or whose transfer is cut, and peers of earlier releases, which know fewer offers.
 
 use aspen_model::{NodeId, RangeRequest, Request};
+use aspen_store::copies::snapshot::SnapshotData;
 use aspen_store::mvcc::encoding::encode_request;
-use aspen_store::snapshot::SnapshotData;
 use aspen_store::types::{Entry, TypeConfig, Vote};
 use bytes::Bytes;
 use futures::TryStreamExt;

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use aspen_model::{BackupCatalog, BackupLease, BackupOrigin, ClusterId, NodeId, Revision};
-use aspen_store::backup::{BackupHeader, BackupRow, BackupWriter, ChainId, ChangeWriter, Position};
+use aspen_store::copies::backup::{BackupHeader, BackupRow, BackupWriter, ChainId, ChangeWriter, Position};
 use serde_json::{Value, json};
 use uuid::Uuid;
 

@@ -7,7 +7,7 @@ use std::path::Path;
 
 use aspen_client::KvClient;
 use aspen_model::{RestoreId, RestoreStep, Revision};
-use aspen_store::backup::{BackupRow, ChunkSteps};
+use aspen_store::copies::backup::{BackupRow, ChunkSteps};
 use serde_json::json;
 
 use crate::support::cluster::Cluster;

@@ -8,8 +8,8 @@ use aspen_model::{ClusterVersion, NodeId};
 use aspen_raft::RaftHandle;
 use aspen_raft::consensus::staleness::ConsensusState;
 use aspen_raft::forward::ForwardHandler;
+use aspen_store::copies::snapshot::SnapshotInbox;
 use aspen_store::metadata::rollback::Process;
-use aspen_store::snapshot::SnapshotInbox;
 
 use super::faults::{Failure, Fate, Faults};
 use super::rpc::{Recorder, Rpc};

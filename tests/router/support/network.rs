@@ -7,7 +7,7 @@ use std::time::Duration;
 use aspen_model::{NodeId, NodeInfo};
 use aspen_raft::RaftHandle;
 use aspen_raft::consensus::observe;
-use aspen_store::snapshot::SnapshotData;
+use aspen_store::copies::snapshot::SnapshotData;
 use aspen_store::types::{TypeConfig, Vote};
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;

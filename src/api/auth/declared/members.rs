@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 use aspen_model::{NodeId, NodeView, UsersReport};
-use aspen_store::disk::{RealDisk, replace_public_file};
+use aspen_store::files::disk::{RealDisk, replace_public_file};
 use aspen_store::runtime;
 use serde::{Deserialize, Serialize};
 

@@ -5,7 +5,7 @@ use std::fs;
 use std::path::Path;
 
 use aspen_model::{BackupOrigin, ClusterId, NodeId, Revision};
-use aspen_store::backup::{BackupHeader, BackupRow, BackupWriter, ChainId};
+use aspen_store::copies::backup::{BackupHeader, BackupRow, BackupWriter, ChainId};
 
 use super::Fault;
 use super::cluster::Cluster;

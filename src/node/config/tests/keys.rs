@@ -1,7 +1,7 @@
 //! Tests of every entry of `KEYS`. Each failure names the step that a new setting lacks.
 
 use aspen_model::limits::HISTORY_DEFAULT_REVISIONS;
-use aspen_store::disk_space::{DISK_RESERVE_DEFAULT_MAX_BYTES, DISK_RESERVE_DEFAULT_MIN_BYTES};
+use aspen_store::state::disk_space::{DISK_RESERVE_DEFAULT_MAX_BYTES, DISK_RESERVE_DEFAULT_MIN_BYTES};
 use aspen_transport::bootstrap::by_name::INITIAL_CLUSTER_MAX_COUNT;
 
 use super::*;

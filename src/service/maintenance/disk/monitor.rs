@@ -15,7 +15,7 @@ use aspen_raft::consensus::disk_reports::DISK_REPORT_INTERVAL_MS;
 use aspen_raft::consensus::gate::Fitness;
 use aspen_raft::consensus::observe::Route;
 use aspen_raft::forward::ForwardRequest;
-use aspen_store::durability::fsync_monitor::{SYNC_STALLED_MS, SyncMonitor};
+use aspen_store::files::durability::fsync_monitor::{SYNC_STALLED_MS, SyncMonitor};
 use aspen_store::state::disk_health::DISK_WATCH_INTERVAL_MS;
 use bytesize::ByteSize;
 use futures::future::BoxFuture;

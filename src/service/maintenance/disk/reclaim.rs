@@ -13,9 +13,9 @@ use std::time::{Duration, Instant};
 
 use aspen_raft::consensus::snapshot_policy::snapshot_up_to;
 use aspen_raft::consensus::{catching_up, observe};
-use aspen_store::disk_space::Fullness;
 use aspen_store::runtime;
 use aspen_store::state::disk_health::DISK_WATCH_INTERVAL_MS;
+use aspen_store::state::disk_space::Fullness;
 use futures::future::BoxFuture;
 
 use crate::replica::Replica;

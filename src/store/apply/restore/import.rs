@@ -18,7 +18,7 @@ use aspen_model::{
 
 use super::{Outcome, beyond};
 use crate::apply::{Applier, Failure, WriteContext};
-use crate::backup::BackupRow;
+use crate::copies::backup::BackupRow;
 use crate::mvcc::encoding::{self, ChangeId, KeyMeta};
 use crate::mvcc::error::StateError;
 use crate::mvcc::head::{self, Import, RestoredCatalog, Restoring, StagedCatalog};

@@ -10,8 +10,8 @@ use super::RESTORE_REVISION_MAX;
 use super::*;
 use crate::apply::RESTORE_REVISION_GAP;
 use crate::apply::tests::{apply, key, put};
-use crate::backup::{self, BackupDecoder, Decoded};
-use crate::format::blocks::SNAPSHOT_CHUNK_MAX_BYTES;
+use crate::copies::backup::{self, BackupDecoder, Decoded};
+use crate::files::format::blocks::SNAPSHOT_CHUNK_MAX_BYTES;
 use crate::mvcc::head::Head;
 use crate::mvcc::tables::{TableWriter, Tables, dump};
 

@@ -11,9 +11,9 @@ use futures::FutureExt;
 use openraft::storage::{RaftLogReader, RaftLogStorage, RaftStateMachine};
 
 use super::*;
-use crate::corruption::FaultLocation;
-use crate::db::checksummed_file::BLOCK_BYTES;
-use crate::disk::Capacity;
+use crate::files::corruption::FaultLocation;
+use crate::files::db::checksummed_file::BLOCK_BYTES;
+use crate::files::disk::Capacity;
 use crate::offline::verify::tests::store::{Closed, LOG, Open, Store, run};
 
 mod unchecked;

@@ -7,8 +7,8 @@ use proptest::prelude::*;
 use prost::Message;
 
 use super::*;
+use crate::apply::compression::encode_compressed;
 use crate::apply::tests::{apply, apply_logged};
-use crate::compression::encode_compressed;
 use crate::mvcc::encoding::decode_request;
 use crate::mvcc::head::Head;
 use crate::mvcc::logged::LoggedRequest;

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use super::on_disk::OpenTable;
 use super::{FrozenChanges, SAME_BELOW, StackedLayer, schema};
-use crate::format::blocks::{SNAPSHOT_CHUNK_MAX_BYTES, write_block};
+use crate::files::format::blocks::{SNAPSHOT_CHUNK_MAX_BYTES, write_block};
 use crate::mvcc::error::StateError;
 use crate::mvcc::table::Table;
 

@@ -17,11 +17,12 @@ use redb::{Database, Durability};
 use super::layer::Layer;
 use super::on_disk::{DiskTables, OpenTable};
 use super::schema::raise_format;
-use crate::corruption::CorruptionAlarm;
-use crate::disk::{self, Disk};
+use crate::files::corruption::CorruptionAlarm;
+use crate::files::db;
+use crate::files::disk::{self, Disk};
 use crate::mvcc::error::StateError;
 use crate::mvcc::table::Table;
-use crate::{db, runtime};
+use crate::runtime;
 
 /// The largest page cache of one file. Rows are mostly appended and then read in order, so more would not help.
 const CACHE_MAX_BYTES: usize = 16 * 1024 * 1024;

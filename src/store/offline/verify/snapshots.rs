@@ -4,13 +4,13 @@ use std::fs::{self, File};
 use std::io::BufReader;
 use std::path::{Path, PathBuf};
 
-use crate::corruption::{FaultLocation, StorageFault};
-use crate::format::blocks::BlockError;
+use crate::copies::snapshot::SnapshotError;
+use crate::copies::snapshot::files::{FINISHED, TEMPORARY};
+use crate::copies::snapshot::format::SnapshotCheck;
+use crate::files::corruption::{FaultLocation, StorageFault};
+use crate::files::format::blocks::BlockError;
 use crate::mvcc::encoding;
 use crate::mvcc::error::StateError;
-use crate::snapshot::SnapshotError;
-use crate::snapshot::files::{FINISHED, TEMPORARY};
-use crate::snapshot::format::SnapshotCheck;
 use crate::types::SnapshotMeta;
 
 /// What is in a snapshot.

@@ -6,10 +6,10 @@ use std::sync::Arc;
 
 use aspen_model::{NodeId, Revision};
 
-use crate::batch;
-use crate::corruption::{FaultLocation, StorageFault};
-use crate::db::read_only;
-use crate::disk::{Disk, RealDisk};
+use crate::apply::batch;
+use crate::files::corruption::{FaultLocation, StorageFault};
+use crate::files::db::read_only;
+use crate::files::disk::{Disk, RealDisk};
 use crate::limits::VERIFY_FINDINGS_MAX_COUNT;
 use crate::mvcc::admissions;
 use crate::mvcc::check::check_row;

@@ -6,15 +6,14 @@ use std::sync::Arc;
 use super::Store;
 use super::snapshots::Counted;
 use super::within_space::{MEASURE_TIMEOUT, WithinSpace, measure_within};
-use crate::background::throttle::{SharedThrottle, ThrottledWriter};
-use crate::backup::growing;
-use crate::backup::read_ahead::{self, ReadAhead};
-use crate::backup::{BackupPlan, GrowingBackup};
-use crate::disk_space::Space;
-use crate::etcd_snapshot::Export;
+use crate::copies::backup::read_ahead::{self, ReadAhead};
+use crate::copies::backup::{BackupPlan, GrowingBackup, growing};
+use crate::copies::etcd_snapshot::Export;
+use crate::copies::snapshot::files::TemporaryFile;
+use crate::files::background::throttle::{SharedThrottle, ThrottledWriter};
 use crate::mvcc::head::Head;
 use crate::mvcc::tables::Tables;
-use crate::snapshot::files::TemporaryFile;
+use crate::state::disk_space::Space;
 
 impl Store {
     /// Takes a view of the newest state. Returns a blocking function that writes the backup, and a stream

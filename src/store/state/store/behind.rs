@@ -7,10 +7,10 @@ use std::io;
 use std::sync::Arc;
 
 use super::Store;
-use crate::disk::{Appender, DiskFile};
-use crate::disk_space::NoSpace;
+use crate::copies::snapshot::files::TemporaryFile;
+use crate::files::disk::{Appender, DiskFile};
 use crate::mvcc::tables::{FrozenChanges, encode_changes};
-use crate::snapshot::files::TemporaryFile;
+use crate::state::disk_space::NoSpace;
 
 /// The changes that were checkpointed since the defragmentation began, the oldest first.
 #[derive(Default)]

@@ -14,7 +14,7 @@ use tracing::{error, warn};
 
 use super::behind::BacklogFile;
 use super::{Store, views};
-use crate::durability::watermarks::FLUSH_POLL_INTERVAL_MS;
+use crate::files::durability::watermarks::FLUSH_POLL_INTERVAL_MS;
 use crate::mvcc::admissions;
 use crate::mvcc::error::StateError;
 use crate::mvcc::head::Head;
@@ -259,9 +259,9 @@ mod tests {
     use aspen_model::{Request, RestoreId};
 
     use super::*;
+    use crate::apply::batch::{BatchEntry, BatchPayload};
     use crate::apply::tests::restore_steps;
-    use crate::batch::{BatchEntry, BatchPayload};
-    use crate::durability::watermarks::Watermarks;
+    use crate::files::durability::watermarks::Watermarks;
     use crate::mvcc::table::Table;
     use crate::offline::verify::tests::store::id;
     use crate::state::store::in_memory;

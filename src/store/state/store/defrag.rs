@@ -26,18 +26,19 @@ use super::checkpoint::Checkpointer;
 use super::file::{Handle, create_database, remove_leftover};
 use super::snapshots::Counted;
 use super::{Store, catch_panic};
-use crate::background::throttle::{STEP_MAX_BYTES, ThrottledWriter};
-use crate::corruption::{FaultLocation, StorageFault};
-use crate::disk_space::Space;
-use crate::format::blocks::{BlockError, Part, read_block};
+use crate::StorageError;
+use crate::copies::snapshot::{SnapshotBytes, format};
+use crate::files::background::throttle::{STEP_MAX_BYTES, ThrottledWriter};
+use crate::files::corruption::{FaultLocation, StorageFault};
+use crate::files::disk;
+use crate::files::format::blocks::{BlockError, Part, read_block};
 use crate::mvcc::encoding::ChangeId;
 use crate::mvcc::error::StateError;
 use crate::mvcc::head;
 use crate::mvcc::table::Table;
 use crate::mvcc::tables::{Tables, append_rows, write_change_block};
-use crate::snapshot::{SnapshotBytes, format};
+use crate::state::disk_space::Space;
 use crate::types::LogId;
-use crate::{StorageError, disk};
 
 /// Smallest file that is copied into a smaller one. The gain for a smaller file is not worth the work.
 const SHRINK_MIN_BYTES: u64 = 64 * 1024 * 1024;

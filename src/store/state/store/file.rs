@@ -6,12 +6,13 @@ use std::sync::Arc;
 use redb::{Database, WriteTransaction};
 
 use super::{NEW_STATE_FILE, STATE_FILE};
-use crate::corruption::CorruptionAlarm;
-use crate::db::checksummed_file::ChecksummedFile;
-use crate::disk::{self, Disk};
+use crate::files::corruption::CorruptionAlarm;
+use crate::files::db;
+use crate::files::db::checksummed_file::ChecksummedFile;
+use crate::files::disk::{self, Disk};
 use crate::mvcc::error::StateError;
 use crate::mvcc::tables::{DiskTables, create_all, has_discarded};
-use crate::{StorageError, StorageOptions, db};
+use crate::{StorageError, StorageOptions};
 
 /// An open database.
 pub(super) struct Handle {
@@ -111,7 +112,7 @@ pub(super) fn open_existing(
 /// Converts an error from reading the file's content into an error of opening the storage.
 pub(super) fn content_error(path: &Path, file: &ChecksummedFile, source: StateError) -> StorageError {
     match source.with_cause(file) {
-        StateError::Database(error) if crate::corruption::is_io_failure(&error) => {
+        StateError::Database(error) if crate::files::corruption::is_io_failure(&error) => {
             db::explain(path, *error).into()
         }
         source @ StateError::NewerFormat { .. } => StorageError::Newer { path: path.to_owned(), source },

@@ -17,11 +17,11 @@ use super::checkpoint::Checkpointer;
 use super::file::remove_leftover;
 use super::new_database::NewDatabase;
 use super::{NEW_STATE_FILE, OpenStore, Store};
-use crate::batch::StateSummary;
+use crate::apply::batch::StateSummary;
+use crate::copies::snapshot::{IncomingSnapshot, SnapshotBytes, SnapshotData};
 use crate::mvcc::admissions;
 use crate::mvcc::tables::TableWriter;
 use crate::runtime;
-use crate::snapshot::{IncomingSnapshot, SnapshotBytes, SnapshotData};
 use crate::types::SnapshotMeta;
 
 /// Verifies a snapshot and builds its database while it arrives. It does not change the state.

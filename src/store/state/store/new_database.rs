@@ -11,14 +11,14 @@ use redb::WriteTransaction;
 
 use super::file::{Handle, create_database, remove_leftover};
 use crate::StorageOptions;
-use crate::background::throttle::STEP_MAX_BYTES;
-use crate::corruption::CorruptionAlarm;
-use crate::disk::Disk;
+use crate::copies::snapshot::format::SnapshotCheck;
+use crate::copies::snapshot::{SnapshotBytes, SnapshotError, format};
+use crate::files::background::throttle::STEP_MAX_BYTES;
+use crate::files::corruption::CorruptionAlarm;
+use crate::files::disk::Disk;
 use crate::mvcc::head;
 use crate::mvcc::table::Table;
 use crate::mvcc::tables::{Tables, append_rows, raise_format};
-use crate::snapshot::format::SnapshotCheck;
-use crate::snapshot::{SnapshotBytes, SnapshotError, format};
 use crate::types::SnapshotMeta;
 
 /// A database that holds the rows of a snapshot that were read so far. It must not be used after an error.

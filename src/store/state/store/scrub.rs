@@ -9,8 +9,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use super::Store;
-use crate::corruption::{CorruptionAlarm, StorageFault, panic_as_corruption};
-use crate::db::checksummed_file::ChecksummedFile;
+use crate::files::corruption::{CorruptionAlarm, StorageFault, panic_as_corruption};
+use crate::files::db::checksummed_file::ChecksummedFile;
 use crate::limits::{SCRUB_STEP_MAX_BYTES, SCRUB_STEP_MAX_MS};
 use crate::mvcc::check::{RowOrder, check_row};
 use crate::mvcc::error::StateError;

@@ -5,11 +5,11 @@ use std::sync::{MutexGuard, PoisonError};
 
 use super::within_space::snapshot_within;
 use super::{Store, catch_panic};
-use crate::background::throttle::ThrottledWriter;
+use crate::copies::snapshot::growing::GrowingFile;
+use crate::copies::snapshot::{SnapshotData, format};
+use crate::files::background::throttle::ThrottledWriter;
 use crate::mvcc::head;
 use crate::mvcc::tables::Tables;
-use crate::snapshot::growing::GrowingFile;
-use crate::snapshot::{SnapshotData, format};
 use crate::types::{SnapshotMeta, StoredMembership};
 
 /// The fewest voters with which a cluster survives the loss of a member's data.

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use bytesize::ByteSize;
 
-use crate::disk_space::{NoSpace, Space};
+use crate::state::disk_space::{NoSpace, Space};
 
 /// Bytes that are written between two checks of the free space. It is a small part of the smallest reserve.
 const CHECK_INTERVAL_BYTES: usize = 256 * 1024;
@@ -115,8 +115,8 @@ mod tests {
     use std::sync::atomic::{AtomicU64, Ordering};
 
     use super::*;
-    use crate::disk::Capacity;
-    use crate::disk_space::Fullness;
+    use crate::files::disk::Capacity;
+    use crate::state::disk_space::Fullness;
 
     const MIB: u64 = 1024 * 1024;
 

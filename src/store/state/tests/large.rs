@@ -3,8 +3,8 @@
 use aspen_model::{HistoryPurge, PutRequest};
 
 use super::*;
-use crate::batch::{BatchEntry, BatchPayload};
-use crate::compression::encode_compressed;
+use crate::apply::batch::{BatchEntry, BatchPayload};
+use crate::apply::compression::encode_compressed;
 use crate::state::query::Query;
 
 #[tokio::test]

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use aspen_model::{HistoryPurge, KeyRange, Request, Revision};
 
 use super::*;
-use crate::disk::{Capacity, SimulatedDisk};
+use crate::files::disk::{Capacity, SimulatedDisk};
 use crate::state::snapshot_builder::SNAPSHOT_ROOM_CHECK_INTERVAL_MS;
 
 const MIB: u64 = 1024 * 1024;
@@ -115,10 +115,10 @@ async fn backup_copies_compressed_values_and_ends_before_it_fills_the_disk() {
     let probe = || Ok(Capacity { total_bytes: 64 * MIB, free_bytes: 4 * MIB + MIB / 2 });
     let space = Arc::new(Space::watch(Box::new(probe), None, Arc::default()).unwrap());
     let mut state = disk.open().within(space);
-    let proposal = crate::compression::encode_compressed(&put("k", &"x".repeat(1_000_000))).unwrap();
+    let proposal = crate::apply::compression::encode_compressed(&put("k", &"x".repeat(1_000_000))).unwrap();
     apply(&mut state, vec![Entry::new(log_id(0), EntryPayload::Normal(proposal))]).await;
     let origin = aspen_model::BackupOrigin { cluster_id: None, node_id: NodeId(1), created_ms: 0 };
-    let plan = crate::backup::BackupPlan { compresses: false, ..origin.into() };
+    let plan = crate::copies::backup::BackupPlan { compresses: false, ..origin.into() };
     state.reader().backup(plan).await.unwrap().stream().try_collect::<Vec<_>>().await.unwrap();
 
     let proposal = crate::mvcc::encoding::encode_request(&put("plain", &"x".repeat(1_000_000))).unwrap();

@@ -5,8 +5,8 @@ use aspen_model::{
 };
 
 use super::*;
-use crate::batch::{self, BatchEntry, BatchPayload};
-use crate::disk::SimulatedDisk;
+use crate::apply::batch::{self, BatchEntry, BatchPayload};
+use crate::files::disk::SimulatedDisk;
 use crate::mvcc::tables::{TableWriter, dump};
 use crate::types::Applied;
 
@@ -219,7 +219,7 @@ fn a_snapshot_has_spilled_changes_and_replaces_those_of_its_receiver() {
 
 #[test]
 fn a_defragmentation_gets_the_spilled_changes_of_a_checkpoint() {
-    use crate::format::blocks::{Part, read_block};
+    use crate::files::format::blocks::{Part, read_block};
     use crate::mvcc::tables::{DiskTables, Tables, create_all, encode_changes, write_change_block};
 
     let pair = Pair::new(THRESHOLD_BYTES, 0);

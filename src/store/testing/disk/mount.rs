@@ -10,7 +10,7 @@ use redb::{BackendError, StorageBackend};
 use super::faults::{Lie, Operation};
 use super::names::FileId;
 use super::{SimulatedDisk, in_memory};
-use crate::disk::{self, DirLock, Disk, DiskFile};
+use crate::files::disk::{self, DirLock, Disk, DiskFile};
 
 /// The disk until the power is cut or the process ends.
 #[derive(Debug)]

@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use rand::rngs::Xoshiro256PlusPlus;
 
 use super::image::Survival;
-use crate::disk::parent;
+use crate::files::disk::parent;
 
 /// A file, whatever its name.
 pub(super) type FileId = u64;

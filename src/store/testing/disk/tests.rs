@@ -1,7 +1,7 @@
 //! What a power cut takes and what it leaves, before anything relies on it.
 
 use super::*;
-use crate::disk::DiskFile;
+use crate::files::disk::DiskFile;
 
 const DIR: &str = "/node";
 const KEEP_NOTHING: Survival = Survival(0.0);

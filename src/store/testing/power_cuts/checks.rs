@@ -7,9 +7,9 @@ use openraft::storage::{RaftLogReader, RaftLogStorage, RaftStateMachine};
 
 use super::model::{Model, count};
 use super::store::{Store, dir, snapshot_dir};
-use crate::disk::SimulatedDisk;
+use crate::copies::snapshot::format;
+use crate::files::disk::SimulatedDisk;
 use crate::mvcc::tables::{TableWriter, dump};
-use crate::snapshot::format;
 use crate::types::Vote;
 
 /// What is broken, in a sentence.

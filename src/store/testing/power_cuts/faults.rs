@@ -14,7 +14,7 @@ use openraft::testing::log_id;
 use openraft::type_config::TypeConfigExt;
 
 use super::store::{Store, dir};
-use crate::disk::SimulatedDisk;
+use crate::files::disk::SimulatedDisk;
 use crate::memory::LOG_QUEUE_MAX_BYTES;
 use crate::mvcc::encoding::encode_request;
 use crate::state::store::{DefragError, STATE_FILE};

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use aspen_model::{RestoreStep, Revision};
 use openraft::EntryPayload;
 
-use crate::batch::{self, BatchEntry, BatchPayload};
+use crate::apply::batch::{self, BatchEntry, BatchPayload};
 use crate::mvcc::encoding::decode_request;
 use crate::mvcc::head::Head;
 use crate::mvcc::tables::{TableWriter, Tables};

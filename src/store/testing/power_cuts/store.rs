@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::StorageOptions;
-use crate::disk::SimulatedDisk;
-use crate::durability::watermarks::Watermarks;
+use crate::files::disk::SimulatedDisk;
+use crate::files::durability::watermarks::Watermarks;
 use crate::state::{StateMachine, store};
 use crate::wal::{DiskLog, LOG_DIR};
 

@@ -9,9 +9,9 @@ use openraft::storage::{RaftLogStorageExt, RaftSnapshotBuilder, RaftStateMachine
 
 use super::faults::{apply, disk, entry};
 use super::store::{Store, dir, snapshot_dir};
-use crate::disk::SimulatedDisk;
+use crate::copies::snapshot::{IncomingSnapshot, Resumed};
+use crate::files::disk::SimulatedDisk;
 use crate::mvcc::tables::Row;
-use crate::snapshot::{IncomingSnapshot, Resumed};
 use crate::state::store::NEW_STATE_FILE;
 use crate::types::SnapshotMeta;
 

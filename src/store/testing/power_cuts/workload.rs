@@ -25,12 +25,12 @@ use uuid::Uuid;
 use super::model::{Model, count};
 use super::store::Store;
 use super::{Planted, Step};
+use crate::apply::compression::encode_compressed;
 use crate::apply::tests::restore_steps;
-use crate::compression::encode_compressed;
-use crate::disk::SimulatedDisk;
-use crate::disk_space::Space;
+use crate::copies::snapshot::format;
+use crate::files::disk::SimulatedDisk;
 use crate::mvcc::encoding::encode_request;
-use crate::snapshot::format;
+use crate::state::disk_space::Space;
 use crate::types::{Entry, TypeConfig, Vote};
 use crate::wal::LOG_DIR;
 

@@ -3,7 +3,7 @@
 use std::fs;
 
 use super::*;
-use crate::corruption::what_to_do;
+use crate::files::corruption::what_to_do;
 use crate::wal::verify::VerifiedLog;
 
 /// Twenty entries, each in a write of its own, in one segment.

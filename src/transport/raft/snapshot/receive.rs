@@ -7,7 +7,7 @@ use std::io;
 use std::time::Duration;
 
 use aspen_raft::guard::LeaderCheck;
-use aspen_store::snapshot::{IncomingSnapshot, Resumed};
+use aspen_store::copies::snapshot::{IncomingSnapshot, Resumed};
 use aspen_store::types::Vote;
 use bytes::Bytes;
 use bytesize::ByteSize;

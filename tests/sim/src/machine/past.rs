@@ -9,7 +9,7 @@ use aspen_raft::RaftHandle;
 use aspen_raft::consensus::staleness::ConsensusState;
 use aspen_raft::guard::{Guard, GuardParts, OpenedStorage};
 use aspen_service::Services;
-use aspen_store::disk::SimulatedDisk;
+use aspen_store::files::disk::SimulatedDisk;
 use aspen_store::metadata::Metadata;
 use aspen_store::metadata::rollback::DurablePosition;
 use aspen_store::types::LogId;

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant, SystemTime};
 use aspen_model::{LeaderView, NodeId, NodeInfo};
 use aspen_raft::consensus::inbound;
 use aspen_raft::consensus::rpc_metrics::Rpc;
-use aspen_store::snapshot::SnapshotData;
+use aspen_store::copies::snapshot::SnapshotData;
 use aspen_store::types::{TypeConfig, Vote};
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use aspen_model::NodeId;
-use aspen_store::snapshot::SnapshotData;
+use aspen_store::copies::snapshot::SnapshotData;
 use aspen_store::types::{SnapshotMeta, TypeConfig, Vote};
 use bytes::Bytes;
 use futures::StreamExt;

@@ -149,7 +149,8 @@ fn compressed_values_are_mirrored() {
     let long = Event { kv: kvs(&source).pop(), ..Event::default() };
     let events = vec![long, delete_in(&mut source, "c"), put_in(&mut source, "a")];
     let proposal =
-        crate::compression::encode_compressed(&Request::new(RestoreStep::mirror(id(1), 0, events))).unwrap();
+        crate::apply::compression::encode_compressed(&Request::new(RestoreStep::mirror(id(1), 0, events)))
+            .unwrap();
     assert!(proposal.0.len() < 500);
     crate::apply::tests::apply_logged(
         &mut tables,

@@ -19,10 +19,10 @@ use openraft::EntryPayload;
 use openraft::storage::{RaftLogReader, RaftLogStorage, RaftStateMachine};
 
 use super::store::{Closed, KEY, Open, Store, id, run};
-use crate::batch::{BatchEntry, BatchPayload};
+use crate::apply::batch::{BatchEntry, BatchPayload};
+use crate::copies::snapshot::format;
 use crate::mvcc::encoding::decode_request;
 use crate::offline::verify::verify;
-use crate::snapshot::format;
 use crate::types::{Applied, Vote};
 
 fn fixture() -> Store {

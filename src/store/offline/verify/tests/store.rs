@@ -19,13 +19,13 @@ use openraft::{EntryPayload, Membership};
 use redb::{Database, ReadableDatabase, ReadableTable, TableDefinition};
 use tempfile::TempDir;
 
-use crate::compression::encode_compressed;
-use crate::db::checksummed_file::BLOCK_BYTES;
-use crate::durability::watermarks::Watermarks;
-use crate::format::record;
+use crate::apply::compression::encode_compressed;
+use crate::copies::snapshot::format;
+use crate::files::db::checksummed_file::BLOCK_BYTES;
+use crate::files::durability::watermarks::Watermarks;
+use crate::files::format::record;
 use crate::metadata::Metadata;
 use crate::mvcc::table::Table;
-use crate::snapshot::format;
 use crate::state::{StateMachine, store};
 use crate::types::{Entry, LogId, SnapshotMeta, TypeConfig, Vote};
 use crate::wal::verify::VerifiedLog;
@@ -350,7 +350,7 @@ impl Store {
         let noticed = if is_log {
             VerifiedLog::of(path.parent().unwrap()).is_err()
         } else {
-            crate::db::read_only::open(path).is_err()
+            crate::files::db::read_only::open(path).is_err()
         };
         self.flip(path, at);
         noticed

@@ -1,10 +1,9 @@
 //! The copy has the same rows, gives space back, lets reads and writes go on, and survives a crash.
 
-use std::fs;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::thread;
 use std::time::Duration;
+use std::{fs, thread};
 
 use aspen_model::{BackupOrigin, HistoryPurge, KeyRange, NodeId, RangeRequest, Request, Revision};
 use bytes::Bytes;
@@ -14,12 +13,12 @@ use tempfile::TempDir;
 use super::*;
 use crate::StorageOptions;
 use crate::apply::COMPACT_STEP_MAX_RECORDS;
+use crate::apply::batch::{BatchEntry, BatchPayload};
 use crate::apply::tests::restore_steps;
-use crate::background::periodic::Trigger;
-use crate::batch::{BatchEntry, BatchPayload};
-use crate::corruption::{CorruptionAlarm, FaultLocation};
-use crate::disk::{Disk, RealDisk};
-use crate::durability::watermarks::Watermarks;
+use crate::files::background::periodic::Trigger;
+use crate::files::corruption::{CorruptionAlarm, FaultLocation};
+use crate::files::disk::{Disk, RealDisk};
+use crate::files::durability::watermarks::Watermarks;
 use crate::mvcc::tables::{TableWriter, write_changes};
 use crate::state::store::{NEW_STATE_FILE, OpenStore, STATE_FILE, start_periodic};
 use crate::types::{LogId, TypeConfig};
@@ -201,7 +200,7 @@ fn writes_that_a_copy_has_stopped_resume_when_its_file_is_gone() {
     ensure_fits(&space, 10 << 20).unwrap();
     let accepts_writes_with = |mib| {
         free_mib.store(mib, Ordering::Relaxed);
-        space.measure().unwrap().fullness == crate::disk_space::Fullness::Ok
+        space.measure().unwrap().fullness == crate::state::disk_space::Fullness::Ok
     };
     assert_eq!([8, 18].map(accepts_writes_with), [false, true]);
 }

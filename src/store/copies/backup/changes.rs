@@ -1,0 +1,350 @@
+//! The format of a change file, which leads a backup chain from one [`Position`] to the next, in [blocks].
+//!
+//! ```text
+//! "ASPENCHG" | 01 00 00 00 | header | chunk | ... | trailer
+//! header:      the chain's base (position) | cluster ID (16 bytes) | tag (u32) | from (position)
+//! position:    revision (u64) | milliseconds since 1970 (u64)
+//! ```
+//!
+//! | row | meaning |
+//! |---|---|
+//! | `01`, position | The puts and deletes that follow have this revision and time. |
+//! | `02`, a backup's row | A put. Its lease's time to live is 0 if the writer did not know it. |
+//! | `03`, length (u32), key | A delete. |
+//! | `04`, length (u32), `BackupCatalog` | A part of the complete catalog at the file's end. |
+//! | `05`, position | The end, which is the last row. |
+//!
+//! Numbers are little-endian. A change of the layout needs a new format number.
+//!
+//! # Invariants
+//! Revisions grow strictly, and times never go back. All of them are after `from`. Reader and writer hold one chunk
+//! and the catalog in memory.
+
+use std::io::{self, Read, Write};
+
+use aspen_model::{BackupCatalog, ClusterId, Revision, ensure_reached, limits};
+use prost::Message;
+use uuid::Uuid;
+
+use super::catalog::CATALOG_MAX_BYTES;
+use super::row::{BackupRow, RowLimits};
+use crate::files::format::blocks::{self, BlockError, ChunkWriter, Magic, Part, Totals};
+
+// The magic, the version and the kinds of rows must stay stable.
+pub(crate) const MAGIC: Magic = *b"ASPENCHG";
+const VERSION: u32 = 1;
+const REVISION: u8 = 1;
+const PUT: u8 = 2;
+const DELETE: u8 = 3;
+const CATALOG: u8 = 4;
+const END: u8 = 5;
+
+/// A revision, and a time at which it was the cluster's newest. Positions are ordered by revision first.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Position {
+    pub revision: Revision,
+    /// Milliseconds since 1970.
+    pub time_ms: u64,
+}
+
+impl Position {
+    /// Whether neither the revision nor the time of `other` is later.
+    pub fn includes(self, other: Self) -> bool {
+        other.revision <= self.revision && other.time_ms <= self.time_ms
+    }
+
+    /// The earliest position that includes both.
+    pub fn join(self, other: Self) -> Self {
+        Self { revision: self.revision.max(other.revision), time_ms: self.time_ms.max(other.time_ms) }
+    }
+
+    fn encode(self) -> Vec<u8> {
+        [self.revision.0.to_le_bytes(), self.time_ms.to_le_bytes()].concat()
+    }
+
+    fn take(rest: &mut &[u8]) -> Result<Self, String> {
+        let revision = Revision(u64::from_le_bytes(take(rest)?));
+        Ok(Self { revision, time_ms: u64::from_le_bytes(take(rest)?) })
+    }
+}
+
+fn take<const N: usize>(rest: &mut &[u8]) -> Result<[u8; N], String> {
+    let (bytes, after) = rest.split_first_chunk().ok_or("a field is cut off")?;
+    *rest = after;
+    Ok(*bytes)
+}
+
+/// Identifies a chain. Chains are ordered by the revision of their full backup.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct ChainId {
+    /// The position of the full backup.
+    pub base: Position,
+    pub cluster_id: ClusterId,
+    /// A random number, because two histories of one cluster can have the same position.
+    pub tag: u32,
+}
+
+impl ChainId {
+    /// The ID of a new chain.
+    pub fn new(cluster_id: ClusterId, base: Position) -> Self {
+        Self { base, cluster_id, tag: Uuid::new_v4().as_fields().0 }
+    }
+}
+
+/// A row of a change file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ChangeRow<'c> {
+    /// The revision and time of the puts and deletes that follow.
+    Revision(Position),
+    Put(BackupRow<'c>),
+    Delete(&'c [u8]),
+    /// An encoded part of the catalog. [`ChangeReader::into_catalog`] returns all of it.
+    Catalog(&'c [u8]),
+    /// The position to which the file leads.
+    End(Position),
+}
+
+impl<'c> ChangeRow<'c> {
+    fn encode(&self, out: &mut Vec<u8>) {
+        out.push(match self {
+            Self::Revision(_) => REVISION,
+            Self::Put(_) => PUT,
+            Self::Delete(_) => DELETE,
+            Self::Catalog(_) => CATALOG,
+            Self::End(_) => END,
+        });
+        match self {
+            Self::Revision(at) | Self::End(at) => out.extend(at.encode()),
+            Self::Put(row) => row.encode(out),
+            Self::Delete(bytes) | Self::Catalog(bytes) => blocks::push_bytes(out, bytes),
+        }
+    }
+
+    pub(crate) fn take(rest: &mut &'c [u8]) -> Result<Self, String> {
+        match take(rest)? {
+            [REVISION] => Position::take(rest).map(Self::Revision),
+            [PUT] => BackupRow::take(rest).map(Self::Put),
+            [DELETE] => blocks::take_bytes(rest).map(Self::Delete),
+            [CATALOG] => blocks::take_bytes(rest).map(Self::Catalog),
+            [END] => Position::take(rest).map(Self::End),
+            [kind] => Err(format!("a row has the unknown kind {kind}")),
+        }
+    }
+}
+
+/// The rules for the rows of one file, which writer and reader share.
+#[derive(Default)]
+struct Sequence {
+    /// The last revision, and the earliest time that may follow.
+    at: Position,
+    is_in_revision: bool,
+    catalog_bytes: usize,
+    has_ended: bool,
+}
+
+impl Sequence {
+    fn after(from: Position) -> Self {
+        Self { at: Position { time_ms: from.time_ms.saturating_add(1), ..from }, ..Self::default() }
+    }
+
+    fn add(&mut self, row: &ChangeRow<'_>) -> Result<(), String> {
+        let last = self.at.revision;
+        match *row {
+            _ if self.has_ended => Err("a row follows the end".to_owned()),
+            ChangeRow::Revision(at) | ChangeRow::End(at) => {
+                self.has_ended = matches!(row, ChangeRow::End(_));
+                if !at.includes(self.at) || (at.revision == last && !self.has_ended) {
+                    return Err(format!(
+                        "revision {} or its time does not follow revision {last}",
+                        at.revision
+                    ));
+                }
+                (self.at, self.is_in_revision) = (at, true);
+                ensure_reached(at.revision)
+            }
+            ChangeRow::Catalog(part) => {
+                self.catalog_bytes += part.len();
+                if self.catalog_bytes > CATALOG_MAX_BYTES || part.len() > limits::ENTRY_MAX_BYTES {
+                    return Err("the leases, users and roles are too large for a backup".to_owned());
+                }
+                Ok(())
+            }
+            _ if !self.is_in_revision => Err("a change has no revision".to_owned()),
+            ChangeRow::Put(row) if row.mod_revision != last => {
+                Err(format!("revision {last} has a put of revision {}", row.mod_revision))
+            }
+            ChangeRow::Put(row) => {
+                let lease_ttl_s = row.lease_ttl_s.max(u64::from(row.lease != 0));
+                BackupRow { lease_ttl_s, ..row }.check(&[], last, RowLimits::SECOND_VERSION)
+            }
+            ChangeRow::Delete(key) if key.is_empty() || key.len() > limits::REQUEST_CEILING_BYTES => {
+                Err(format!("it deletes a key of {} bytes", key.len()))
+            }
+            ChangeRow::Delete(_) => Ok(()),
+        }
+    }
+}
+
+/// Writes a change file. Its errors are those of the output, and `InvalidData` for what the reader would refuse.
+pub struct ChangeWriter<W> {
+    chunks: ChunkWriter<W>,
+    sequence: Sequence,
+    row: Vec<u8>,
+}
+
+impl<W: Write> ChangeWriter<W> {
+    /// Writes the header. `from` is the chain's base, or the end of one of its stored files.
+    pub fn begin(out: W, chain: ChainId, from: Position) -> io::Result<Self> {
+        let ChainId { base, cluster_id, tag } = chain;
+        let header =
+            [&base.encode()[..], cluster_id.0.as_bytes(), &tag.to_le_bytes(), &from.encode()].concat();
+        let chunks = ChunkWriter::begin(out, MAGIC, VERSION, &header)?;
+        Ok(Self { chunks, sequence: Sequence::after(from), row: Vec::new() })
+    }
+
+    /// Begins the next revision, all of which must go into this file. A time that goes back is raised.
+    pub fn revision(&mut self, at: Position) -> io::Result<()> {
+        self.push(ChangeRow::Revision(self.raised(at)))
+    }
+
+    /// Adds a put to the revision.
+    pub fn put(&mut self, row: &BackupRow<'_>) -> io::Result<()> {
+        self.push(ChangeRow::Put(*row))
+    }
+
+    /// Adds a delete to the revision.
+    pub fn delete(&mut self, key: &[u8]) -> io::Result<()> {
+        self.push(ChangeRow::Delete(key))
+    }
+
+    /// Ends the file, with the complete catalog if that may have changed. Returns `to` as it was written.
+    pub fn finish(&mut self, to: Position, catalog: Option<&BackupCatalog>) -> io::Result<Position> {
+        if let Some(catalog) = catalog {
+            catalog.validate().map_err(invalid)?;
+            for part in catalog.parts() {
+                self.push(ChangeRow::Catalog(&part.encode_to_vec()))?;
+            }
+        }
+        let to = self.raised(to);
+        self.push(ChangeRow::End(to))?;
+        self.chunks.finish().map(|_| to)
+    }
+
+    /// The output.
+    pub fn get_mut(&mut self) -> &mut W {
+        self.chunks.get_mut()
+    }
+
+    fn raised(&self, at: Position) -> Position {
+        Position { time_ms: at.time_ms.max(self.sequence.at.time_ms), ..at }
+    }
+
+    fn push(&mut self, row: ChangeRow<'_>) -> io::Result<()> {
+        self.sequence.add(&row).map_err(invalid)?;
+        self.row.clear();
+        row.encode(&mut self.row);
+        self.chunks.push(self.row.len(), |chunk| chunk.extend_from_slice(&self.row))
+    }
+}
+
+fn invalid(reason: String) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, reason)
+}
+
+/// Why a change file cannot be read.
+#[derive(Debug, thiserror::Error)]
+pub enum ChangeError {
+    /// The input failed.
+    #[error(transparent)]
+    Io(io::Error),
+    /// The bytes are not an intact change file of a known format.
+    #[error("{}", .0.of("change file"))]
+    Content(BlockError),
+}
+
+impl From<BlockError> for ChangeError {
+    fn from(error: BlockError) -> Self {
+        match error {
+            BlockError::Io(error) => Self::Io(error),
+            error => Self::Content(error),
+        }
+    }
+}
+
+/// Reads a change file, and checks all of it.
+pub struct ChangeReader<R> {
+    /// The chain to which the file belongs.
+    pub chain: ChainId,
+    /// The position from which the file continues.
+    pub from: Position,
+    input: R,
+    chunk: Vec<u8>,
+    offset: usize,
+    totals: Totals,
+    sequence: Sequence,
+    catalog: Option<BackupCatalog>,
+}
+
+impl<R: Read> ChangeReader<R> {
+    /// Reads the header.
+    ///
+    /// # Errors
+    /// [`ChangeError`].
+    pub fn open(mut input: R) -> Result<Self, ChangeError> {
+        blocks::read_start(&mut input, MAGIC, VERSION)?;
+        let (_, header) = blocks::read_block(&mut input, Part::Header)?.unwrap_or_default();
+        let (chain, from) =
+            read_header(&header).map_err(|reason| BlockError::malformed(Part::Header, reason))?;
+        let (totals, sequence) = (Totals::default(), Sequence::after(from));
+        Ok(Self { chain, from, input, chunk: Vec::new(), offset: 0, totals, sequence, catalog: None })
+    }
+
+    /// The next row, whose checksum holds. `None` means that the whole file is intact.
+    ///
+    /// # Errors
+    /// [`ChangeError`].
+    pub fn next_row(&mut self) -> Result<Option<ChangeRow<'_>>, ChangeError> {
+        if self.offset == self.chunk.len() {
+            let Some((checksum, chunk)) =
+                blocks::read_block(&mut self.input, Part::Chunk(self.totals.chunks))?
+            else {
+                return Ok(self.read_end().map(|()| None)?);
+            };
+            self.totals.add_chunk(checksum);
+            (self.chunk, self.offset) = (chunk, 0);
+        }
+        let part = Part::Chunk(self.totals.chunks - 1);
+        let malformed = |reason: String| BlockError::malformed(part, reason);
+        let mut rest = &self.chunk[self.offset..];
+        let row = ChangeRow::take(&mut rest).map_err(malformed)?;
+        self.offset = self.chunk.len() - rest.len();
+        self.totals.rows += 1;
+        self.sequence.add(&row).map_err(malformed)?;
+        if let ChangeRow::Catalog(part) = row {
+            self.catalog.get_or_insert_default().merge(part).map_err(|error| malformed(error.to_string()))?;
+        }
+        Ok(Some(row))
+    }
+
+    /// The catalog of a file that was read to its end, if it has one.
+    pub fn into_catalog(self) -> Option<BackupCatalog> {
+        self.catalog
+    }
+
+    fn read_end(&mut self) -> Result<(), BlockError> {
+        blocks::read_trailer(&mut self.input, self.totals)?;
+        if !self.sequence.has_ended {
+            return Err(BlockError::Truncated);
+        }
+        let valid = self.catalog.as_ref().map_or(Ok(()), BackupCatalog::validate);
+        valid.map_err(|reason| BlockError::malformed(Part::Catalog, reason))
+    }
+}
+
+fn read_header(mut rest: &[u8]) -> Result<(ChainId, Position), String> {
+    let base = Position::take(&mut rest)?;
+    let cluster_id = ClusterId(Uuid::from_bytes(take(&mut rest)?));
+    let chain = ChainId { base, cluster_id, tag: u32::from_le_bytes(take(&mut rest)?) };
+    let from = Position::take(&mut rest)?;
+    if rest.is_empty() { Ok((chain, from)) } else { Err("it has trailing bytes".to_owned()) }
+}

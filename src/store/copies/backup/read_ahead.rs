@@ -1,0 +1,224 @@
+//! Reads the values of a large backup sequentially.
+//!
+//! A backup is ordered by key, but values are stored by revision, so each would take a random read. Instead, the rows of a batch
+//! of keys are read by revision, and written to a temporary file in runs that are sorted by key. Each run covers one range of
+//! revisions, so a key's revision says which run has its row next.
+//!
+//! # Invariants
+//! - The read-ahead is only a cache. A row that it lacks, or that fails its checksum, is read from the state.
+//!   So the backup has the same bytes with any timing, and a corrupt temporary file never counts as a corrupt
+//!   state.
+//! - Sorting pauses regularly while some keys are read from the state, so the receiver does not time out.
+//! - The temporary file is deleted before the disk gets too full for writes.
+
+mod runs;
+#[cfg(test)]
+mod tests;
+
+use std::cmp::Reverse;
+use std::io::{self, Write};
+use std::time::{Duration, Instant};
+
+use aspen_model::{KeyRange, Revision};
+use bytes::Bytes;
+
+use self::runs::Runs;
+use crate::copies::snapshot::files::TemporaryFile;
+use crate::files::format::blocks::SNAPSHOT_CHUNK_MAX_BYTES;
+use crate::memory::MemorySizes;
+use crate::mvcc::encoding::{ChangeId, KeyMeta};
+use crate::mvcc::error::StateError;
+use crate::mvcc::head::Head;
+use crate::mvcc::listing::{Pause, Scan};
+use crate::mvcc::read::ValueRow;
+use crate::mvcc::table::Table;
+use crate::mvcc::tables::Tables;
+
+/// Time for which sorting holds up the backup. It also delays noticing that the receiver has gone.
+const SORT_SLICE: Duration = Duration::from_secs(1);
+
+/// Bytes that are read directly from the state between two slices of sorting. They are enough to complete a
+/// chunk of any format.
+const BETWEEN_SLICES_BYTES: usize = 2 * SNAPSHOT_CHUNK_MAX_BYTES;
+
+/// Rows that are listed between two readings of the clock.
+const LIST_STEP_ROWS_COUNT: usize = 1024;
+
+/// Bytes of the backup between two checks of the free space.
+const SPACE_CHECK_INTERVAL_BYTES: usize = 8 * 1024 * 1024;
+
+/// Space that must be free beyond what writes need. It is more than is written between two checks.
+const SPACE_MARGIN_BYTES: u64 = 64 * 1024 * 1024;
+
+/// The smallest read buffer for each run. With less, reading the runs would be as random as reading the
+/// state.
+const RUN_BUFFER_MIN_BYTES: u64 = 8 * 1024;
+
+/// The most bytes of the state's file for each key at which sorting helps. Beyond that, values are long or
+/// far apart, and sorting saves no reads.
+const FILE_BYTES_PER_KEY_MAX: u64 = 32 * 1024;
+
+/// The share of the memory in which a run is sorted. The rest lists the keys of a batch, and later buffers its runs.
+const RUN_MEMORY_DIVISOR: usize = 4;
+
+/// The memory in which to sort a state of this size, unless sorting would save nothing.
+pub(crate) fn memory_bytes_for(file_bytes: u64, keys: u64, cache_bytes: usize) -> Option<usize> {
+    let [least, most] = [MemorySizes::within(0), MemorySizes::LARGEST].map(|sizes| sizes.cache_bytes / 2);
+    let memory_bytes = (cache_bytes / 2).clamp(least, most);
+    let runs_count = file_bytes / (memory_bytes / RUN_MEMORY_DIVISOR) as u64;
+    let is_worthwhile = file_bytes / 2 > cache_bytes as u64
+        && file_bytes <= keys.saturating_mul(FILE_BYTES_PER_KEY_MAX)
+        && runs_count * RUN_BUFFER_MIN_BYTES <= memory_bytes as u64;
+    is_worthwhile.then_some(memory_bytes)
+}
+
+/// Reads the values of one backup ahead of its writer.
+pub(crate) struct ReadAhead {
+    runs: Runs,
+    /// Checks that the given number of further bytes leaves disk space for writes.
+    fits: Box<dyn Fn(u64) -> bool + Send>,
+    memory_bytes: usize,
+    slice: Duration,
+    /// The scan of the keys that are not listed yet. It is `None` once the batch is complete.
+    scan: Option<Scan>,
+    listed_count: u32,
+    /// The listed keys whose rows are in no run yet.
+    wanted: Vec<Wanted>,
+    /// The position in the batch of the key that the backup needs next.
+    next_rank: u32,
+    /// The bytes that are still to be read directly from the state before sorting continues.
+    unsorted_left_bytes: usize,
+    /// The bytes that the backup has written since the free space was checked.
+    unchecked_bytes: usize,
+}
+
+/// A change, and its key's position in the batch. It is flat, because padding would add half to a [`ChangeId`].
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Wanted {
+    revision: Revision,
+    sub: u32,
+    rank: u32,
+}
+
+impl ReadAhead {
+    /// Sorts in an empty `file`, to which `writer` appends.
+    pub(crate) fn new(
+        file: TemporaryFile,
+        writer: impl Write + Send + 'static,
+        fits: impl Fn(u64) -> bool + Send + 'static,
+        memory_bytes: usize,
+    ) -> Self {
+        Self {
+            runs: Runs::new(file, Box::new(writer)),
+            fits: Box::new(fits),
+            memory_bytes,
+            slice: SORT_SLICE,
+            scan: None,
+            listed_count: 0,
+            wanted: Vec::new(),
+            next_rank: 0,
+            unsorted_left_bytes: BETWEEN_SLICES_BYTES,
+            unchecked_bytes: 0,
+        }
+    }
+
+    /// The unverified row of a key, if it was read ahead. Each key of `revision` must be passed in turn, until an error.
+    pub(super) fn next(
+        &mut self,
+        tables: &Tables,
+        revision: Revision,
+        key: &[u8],
+        live: &KeyMeta,
+    ) -> io::Result<Option<ValueRow>> {
+        if self.unchecked_bytes >= SPACE_CHECK_INTERVAL_BYTES {
+            self.ensure_space()?;
+        }
+        if self.next_rank >= self.listed_count {
+            let rest = KeyRange::span(Bytes::copy_from_slice(key), None);
+            self.scan = Some(Scan::new(rest, ChangeId::after(revision)));
+            (self.listed_count, self.next_rank) = (0, 0);
+            self.wanted.clear();
+            self.runs.clear();
+        }
+        if !self.is_sorted() && self.unsorted_left_bytes == 0 {
+            self.sort_for_a_slice(tables)?;
+            self.unsorted_left_bytes = BETWEEN_SLICES_BYTES;
+        }
+        let rank = self.next_rank;
+        self.next_rank += 1;
+        if !self.is_sorted() {
+            return Ok(None);
+        }
+        Ok(self.runs.take(live.changed, rank, self.batch_bytes())?.map(ValueRow::from))
+    }
+
+    /// Counts the bytes of a row that went into the backup.
+    pub(super) fn count_written(&mut self, bytes: usize) {
+        self.unsorted_left_bytes = self.unsorted_left_bytes.saturating_sub(bytes);
+        self.unchecked_bytes += bytes;
+    }
+
+    fn batch_bytes(&self) -> usize {
+        self.memory_bytes - self.memory_bytes / RUN_MEMORY_DIVISOR
+    }
+
+    fn is_sorted(&self) -> bool {
+        self.scan.is_none() && self.wanted.is_empty() && !self.runs.is_writing()
+    }
+
+    fn sort_for_a_slice(&mut self, tables: &Tables) -> io::Result<()> {
+        let until = Instant::now() + self.slice;
+        loop {
+            match self.scan.take() {
+                Some(scan) => self.list_keys(tables, scan)?,
+                None if self.runs.is_writing() => self.runs.write_step()?,
+                None => self.read_row(tables)?,
+            }
+            if self.is_sorted() || Instant::now() >= until {
+                return Ok(());
+            }
+        }
+    }
+
+    fn list_keys(&mut self, tables: &Tables, mut scan: Scan) -> Result<(), StateError> {
+        let max_count = self.batch_bytes() / size_of::<Wanted>();
+        let next = ChangeId::after(Head::load(tables)?.revisions.current);
+        let mut rows_left = LIST_STEP_ROWS_COUNT;
+        let pause = scan.run_with_lengths(tables, next, &mut rows_left, |_, live, length| {
+            let ChangeId { revision, sub } = live.changed;
+            if length.is_none_or(|length| length < runs::ROW_MAX_BYTES) {
+                self.wanted.push(Wanted { revision, sub, rank: self.listed_count });
+            }
+            self.listed_count += 1;
+            Ok((self.listed_count as usize) < max_count)
+        })?;
+        if pause == Pause::OutOfRows {
+            self.scan = Some(scan);
+        } else {
+            self.wanted.sort_unstable_by_key(|wanted| Reverse(*wanted));
+        }
+        Ok(())
+    }
+
+    fn read_row(&mut self, tables: &Tables) -> io::Result<()> {
+        let Wanted { revision, sub, rank } = self.wanted.pop().expect("an unsorted batch has a key left");
+        let change = ChangeId { revision, sub };
+        if let Some(row) = tables.get(Table::Changes, &change.to_key())? {
+            self.runs.push(change, rank, &row);
+        }
+        if self.wanted.is_empty() || self.runs.open_bytes() >= self.memory_bytes / RUN_MEMORY_DIVISOR {
+            self.ensure_space()?;
+            self.runs.end_run();
+        }
+        if self.wanted.is_empty() {
+            // The list's memory is freed for the buffers of the runs.
+            self.wanted = Vec::new();
+        }
+        Ok(())
+    }
+
+    fn ensure_space(&mut self) -> io::Result<()> {
+        self.unchecked_bytes = 0;
+        if (self.fits)(SPACE_MARGIN_BYTES) { Ok(()) } else { Err(io::ErrorKind::StorageFull.into()) }
+    }
+}

@@ -1,0 +1,169 @@
+//! Sorted runs of rows in a temporary file, which only this process reads. Each row is preceded by its rank,
+//! which is its key's position in the batch, and by its length.
+
+use std::cmp::Reverse;
+use std::io::{self, BufRead, BufReader, Read, Write};
+use std::ops::Range;
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use crate::copies::snapshot::files::TemporaryFile;
+use crate::copies::snapshot::growing::evict_behind;
+use crate::files::disk::DiskFile;
+use crate::mvcc::encoding::ChangeId;
+
+/// The longest row in a run. Reading a longer row from the state is already sequential.
+pub(super) const ROW_MAX_BYTES: usize = 64 * 1024;
+
+/// Bytes of one read or write. More are no faster.
+const BUFFER_MAX_BYTES: usize = 256 * 1024;
+
+const _: () = assert!(2 * ROW_MAX_BYTES <= BUFFER_MAX_BYTES);
+
+pub(super) struct Runs {
+    file: TemporaryFile,
+    writer: Box<dyn Write + Send>,
+    written_bytes: u64,
+    /// The first change of the run that still takes rows.
+    open_from: Option<ChangeId>,
+    /// The rows of the open run, or of the run that is being written.
+    rows: Vec<u8>,
+    /// The rank and the place of each row that is not written yet.
+    index: Vec<(u32, Range<usize>)>,
+    ended: Vec<Run>,
+}
+
+struct Run {
+    first: ChangeId,
+    place: Range<u64>,
+    reader: Option<BufReader<Section>>,
+    /// The rank of the next row, if that was read already.
+    next_rank: Option<u32>,
+}
+
+impl Runs {
+    pub(super) fn new(file: TemporaryFile, writer: Box<dyn Write + Send>) -> Self {
+        Self {
+            file,
+            writer,
+            written_bytes: 0,
+            open_from: None,
+            rows: Vec::new(),
+            index: Vec::new(),
+            ended: Vec::new(),
+        }
+    }
+
+    /// Forgets all rows.
+    pub(super) fn clear(&mut self) {
+        self.open_from = None;
+        self.rows.clear();
+        self.index.clear();
+        self.ended.clear();
+    }
+
+    /// Adds the row of a change, which must be later than the last one.
+    pub(super) fn push(&mut self, change: ChangeId, rank: u32, row: &[u8]) {
+        assert!(!self.is_writing(), "a run is written before the next one begins");
+        if row.len() > ROW_MAX_BYTES {
+            return;
+        }
+        let start = self.rows.len();
+        self.open_from.get_or_insert(change);
+        self.rows.extend(rank.to_le_bytes());
+        self.rows.extend(u32::try_from(row.len()).expect("a long row is left out").to_le_bytes());
+        self.rows.extend(row);
+        self.index.push((rank, start..self.rows.len()));
+    }
+
+    /// The memory that the open run takes.
+    pub(super) fn open_bytes(&self) -> usize {
+        self.rows.len() + size_of_val(self.index.as_slice())
+    }
+
+    /// Closes the open run, and sorts its rows by rank for [`Self::write_step`].
+    pub(super) fn end_run(&mut self) {
+        let Some(first) = self.open_from.take() else { return };
+        self.index.sort_unstable_by_key(|(rank, _)| Reverse(*rank));
+        let place = self.written_bytes..self.written_bytes + self.rows.len() as u64;
+        self.ended.push(Run { first, place, reader: None, next_rank: None });
+    }
+
+    pub(super) fn is_writing(&self) -> bool {
+        self.open_from.is_none() && !self.index.is_empty()
+    }
+
+    /// Writes the next rows of the last run. A whole run could take longer than the receiver of the backup waits.
+    pub(super) fn write_step(&mut self) -> io::Result<()> {
+        let mut buffer = Vec::with_capacity(BUFFER_MAX_BYTES);
+        while let Some((_, place)) =
+            self.index.pop_if(|(_, place)| buffer.len() + place.len() <= BUFFER_MAX_BYTES)
+        {
+            buffer.extend(&self.rows[place]);
+        }
+        self.writer.write_all(&buffer)?;
+        evict_behind(&*self.file.reader(), self.written_bytes, buffer.len() as u64);
+        self.written_bytes += buffer.len() as u64;
+        if self.index.is_empty() {
+            self.rows.clear();
+        }
+        Ok(())
+    }
+
+    /// The row of a change, unless it was left out. Ranks must ascend. All runs share `memory_bytes` for their buffers.
+    pub(super) fn take(
+        &mut self,
+        change: ChangeId,
+        rank: u32,
+        memory_bytes: usize,
+    ) -> io::Result<Option<Bytes>> {
+        let Some(index) = self.ended.partition_point(|run| run.first <= change).checked_sub(1) else {
+            return Ok(None);
+        };
+        let buffer_bytes = (memory_bytes / self.ended.len()).clamp(1, BUFFER_MAX_BYTES);
+        let Run { place, reader, next_rank, .. } = &mut self.ended[index];
+        let reader = reader.get_or_insert_with(|| {
+            let section = Section { file: self.file.reader(), start: place.start, rest: place.clone() };
+            BufReader::with_capacity(buffer_bytes, section)
+        });
+        loop {
+            if next_rank.is_none() && !reader.fill_buf()?.is_empty() {
+                *next_rank = Some(read_number(reader)?);
+            }
+            let Some(found) = next_rank.take_if(|found| *found <= rank) else { return Ok(None) };
+            let length = read_number(reader)? as usize;
+            if length > ROW_MAX_BYTES {
+                return Err(io::Error::new(io::ErrorKind::InvalidData, "the temporary file is corrupt"));
+            }
+            let mut row = vec![0; length];
+            reader.read_exact(&mut row)?;
+            if found == rank {
+                return Ok(Some(row.into()));
+            }
+        }
+    }
+}
+
+fn read_number(reader: &mut impl Read) -> io::Result<u32> {
+    let mut bytes = [0; size_of::<u32>()];
+    reader.read_exact(&mut bytes)?;
+    Ok(u32::from_le_bytes(bytes))
+}
+
+/// A part of the file. What was read leaves the page cache, where it would displace the state.
+struct Section {
+    file: Arc<dyn DiskFile>,
+    start: u64,
+    rest: Range<u64>,
+}
+
+impl Read for Section {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let length = usize::try_from(self.rest.end - self.rest.start).unwrap_or(usize::MAX).min(buffer.len());
+        let count = self.file.read_at(self.rest.start, &mut buffer[..length])?;
+        self.rest.start += count as u64;
+        self.file.evict_cached(self.start, self.rest.start - self.start);
+        Ok(count)
+    }
+}

@@ -1,0 +1,340 @@
+//! The directory of snapshots, which holds at most one current snapshot, and temporary files.
+//!
+//! A snapshot is written under a temporary name, made durable, and renamed. It must never have its final name
+//! before it is complete. Older snapshots are then unlinked, but a sender keeps its file open. At most one
+//! partial file is kept, until another transfer begins or a snapshot covers it.
+//!
+//! A checkpoint of the state can take the place of the snapshot. Raft purges the log up to it all the same, and a file is
+//! written once a member needs one. That file takes the checkpoint's place from its first byte on, so that it is sent as it grows.
+
+use std::io::{self, BufReader};
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
+
+use tokio::sync::watch;
+use tracing::warn;
+
+use super::SnapshotData;
+use super::format::{self, SnapshotError};
+use super::growing::GrowingFile;
+use super::partial::{self, PARTIAL, Receiving, SnapshotId, Turn, Turns};
+use crate::StorageError;
+use crate::files::disk::{Appender, Disk, DiskFile};
+use crate::files::format::blocks::BlockError;
+use crate::mvcc::tables::SpillArea;
+use crate::types::SnapshotMeta;
+
+pub(crate) const FINISHED: &str = "snapshot";
+pub(crate) const TEMPORARY: &str = "tmp";
+
+/// A directory of snapshots.
+#[derive(Debug)]
+pub(crate) struct SnapshotDir {
+    disk: Arc<dyn Disk>,
+    path: PathBuf,
+    /// The current snapshot. The lock is never held during I/O, because async tasks take it.
+    current: Mutex<Option<(SnapshotMeta, SnapshotData)>>,
+    /// The last checkpoint that has taken the place of a snapshot. A current snapshot is never older than it.
+    checkpoint: Mutex<Option<SnapshotMeta>>,
+    /// The snapshot that is being written. It is a copy of a durable checkpoint.
+    growing: watch::Sender<Option<(SnapshotMeta, SnapshotData)>>,
+    /// Held while the current snapshot is replaced.
+    keeping: Mutex<()>,
+    transfers: Turns,
+}
+
+impl SnapshotDir {
+    /// Opens the directory, makes it if there is none, removes what a crash left, and finds the newest
+    /// snapshot.
+    pub(crate) fn open(disk: Arc<dyn Disk>, path: PathBuf) -> Result<Self, StorageError> {
+        let io = |action| StorageError::io(action, &path);
+        disk.create_dir_all(&path).map_err(io("create the snapshot directory"))?;
+        // A snapshot whose rename was not synced would be found now, and be gone after a power cut.
+        disk.sync_dir(&path).map_err(io("sync the snapshot directory"))?;
+        let mut finished = Vec::new();
+        for file in disk.list(&path).map_err(io("list the snapshot directory"))? {
+            match file.extension().and_then(|extension| extension.to_str()) {
+                Some(TEMPORARY) => {
+                    disk.remove(&file).map_err(StorageError::io("remove the leftover file", &file))?;
+                }
+                Some(FINISHED) => finished.push(file),
+                _ => {}
+            }
+        }
+        // Sorting the names sorts the snapshots by their log position.
+        finished.sort_unstable();
+        let mut current = None;
+        while let Some(file) = finished.pop() {
+            match open_finished(&*disk, &file) {
+                Ok(snapshot) => {
+                    current = Some(snapshot);
+                    break;
+                }
+                // The log and the state do not need this snapshot, and the next one replaces it.
+                Err(error) => warn!(file = %file.display(), %error, "ignoring a corrupt snapshot"),
+            }
+        }
+        Ok(Self {
+            disk,
+            path,
+            current: Mutex::new(current),
+            checkpoint: Mutex::default(),
+            growing: watch::Sender::new(None),
+            keeping: Mutex::default(),
+            transfers: Turns::default(),
+        })
+    }
+
+    /// The newest snapshot.
+    pub(crate) fn current(&self) -> Option<(SnapshotMeta, SnapshotData)> {
+        self.lock().clone()
+    }
+
+    /// The current snapshot. Without one, it returns the snapshot that is being written or else the last
+    /// checkpoint, if a checkpoint has replaced the snapshot.
+    pub(crate) fn current_or_checkpoint(&self) -> Option<(SnapshotMeta, SnapshotData)> {
+        let growing = self.growing.borrow().clone();
+        self.current().or_else(|| {
+            let checkpoint = self.checkpoint().clone()?;
+            let growing = growing.filter(|(meta, _)| meta.last_log_id >= checkpoint.last_log_id);
+            Some(growing.unwrap_or((checkpoint, SnapshotData::unwritten())))
+        })
+    }
+
+    /// Makes a growing snapshot available to senders while `write` completes it. `write` must not panic.
+    pub(crate) fn while_growing<T>(
+        &self,
+        meta: SnapshotMeta,
+        file: GrowingFile,
+        write: impl FnOnce() -> T,
+    ) -> T {
+        self.growing.send_replace(Some((meta, SnapshotData::growing(file))));
+        let written = write();
+        self.growing.send_replace(None);
+        written
+    }
+
+    /// Waits until a snapshot is being written.
+    pub(crate) async fn until_growing(&self) {
+        self.growing.subscribe().wait_for(Option::is_some).await.expect("this directory holds the sender");
+    }
+
+    /// Replaces the current snapshot by a durable checkpoint, unless the snapshot is at least as new. Returns
+    /// whichever is current afterwards.
+    pub(crate) fn keep_checkpoint(&self, meta: SnapshotMeta) -> (SnapshotMeta, SnapshotData) {
+        let _keeping = self.keeping.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(kept) = self.current().filter(|(kept, _)| kept.last_log_id >= meta.last_log_id) {
+            return kept;
+        }
+        *self.checkpoint() = Some(meta.clone());
+        let older = self.lock().take();
+        self.remove_all_but(None, &meta);
+        self.close_removed(older);
+        (meta, SnapshotData::unwritten())
+    }
+
+    /// Whether this is the newest snapshot.
+    pub(crate) fn is_current(&self, data: &SnapshotData) -> bool {
+        self.lock().as_ref().is_some_and(|(_, current)| current.is_same_as(data))
+    }
+
+    /// The path of a snapshot's file.
+    pub(crate) fn path_of(&self, meta: &SnapshotMeta) -> PathBuf {
+        self.path.join(file_name(meta))
+    }
+
+    /// An unused path for a file that the next start removes.
+    fn temporary_path(&self) -> PathBuf {
+        // The padding makes the names sort by age.
+        self.path.join(format!("{:020}.{TEMPORARY}", unique_number()))
+    }
+
+    /// This directory as the place for the changes of large writes.
+    pub(crate) fn spill_area(self: &Arc<Self>, threshold_bytes: usize) -> SpillArea {
+        let dir = self.clone();
+        SpillArea {
+            threshold_bytes,
+            disk: self.disk.clone(),
+            new_path: Box::new(move || dir.temporary_path()),
+        }
+    }
+
+    /// An empty file for a snapshot. It is removed when it is dropped before it was kept.
+    pub(crate) fn create_temporary(&self) -> io::Result<TemporaryFile> {
+        let path = self.temporary_path();
+        let file = self.disk.create(&path)?;
+        Ok(TemporaryFile { disk: self.disk.clone(), file, path, outlives_drop: false, turn: None })
+    }
+
+    /// Waits until no other transfer uses a partial file.
+    pub(super) async fn turn(&self) -> Turn {
+        self.transfers.take().await
+    }
+
+    /// The transfer to this node that is in progress.
+    pub(crate) fn receiving(&self) -> Option<Receiving> {
+        self.transfers.receiving()
+    }
+
+    /// The partial file of a snapshot, which is empty if it is new. Those of other snapshots are removed.
+    pub(super) fn open_partial(&self, id: SnapshotId, turn: Turn) -> io::Result<TemporaryFile> {
+        let (path, mut is_there) = (self.path.join(id.file_name(unique_number())), false);
+        let mut found = self.disk.list(&self.path)?;
+        found.retain(|file| has_extension(file, PARTIAL));
+        for file in found {
+            // The file gets a new name, because the removal of its old one may still be queued.
+            if id.names(&file) && (file == path || self.disk.rename(&file, &path).is_ok()) {
+                is_there = true;
+            } else {
+                self.disk.discard(&file);
+            }
+        }
+        let file = if is_there { self.disk.open_to_write(&path)? } else { self.disk.create(&path)? };
+        Ok(TemporaryFile { disk: self.disk.clone(), file, path, outlives_drop: true, turn: Some(turn) })
+    }
+
+    /// Makes a snapshot the current one, unless there is a newer one, and returns the current one. The
+    /// snapshot must be complete and durable.
+    pub(crate) fn make_current(
+        &self,
+        meta: SnapshotMeta,
+        data: &SnapshotData,
+    ) -> io::Result<(SnapshotMeta, SnapshotData)> {
+        let _keeping = self.keeping.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(kept) = self.current()
+            && (kept.0.last_log_id > meta.last_log_id || kept.1.is_same_as(data))
+        {
+            return Ok(kept);
+        }
+        let path = self.path.join(file_name(&meta));
+        // The descriptor is reused. Closing one truncates a removed file, so all senders must share the same
+        // descriptor.
+        let file = match data.0.as_ref().and_then(|data| data.temporary.as_ref()) {
+            Some(temporary) if temporary.path.parent() == Some(&*self.path) => {
+                self.disk.rename(&temporary.path, &path)?;
+                temporary.reader()
+            }
+            // The snapshot is not a temporary file in this directory, so it is copied.
+            _ => {
+                let copy = self.create_temporary()?;
+                io::copy(&mut data.reader(), &mut copy.writer())?;
+                copy.file.sync()?;
+                self.disk.rename(&copy.path, &path)?;
+                copy.reader()
+            }
+        };
+        self.disk.sync_dir(&self.path)?;
+        let kept = SnapshotData::complete(file, None)?;
+        let older = self.lock().replace((meta.clone(), kept.clone()));
+        self.remove_all_but(Some(&path), &meta);
+        self.close_removed(older);
+        Ok((meta, kept))
+    }
+
+    /// Syncs the removal of a snapshot before closing it. Closing truncates the file, so a power cut must not
+    /// undo the removal.
+    fn close_removed(&self, snapshot: Option<(SnapshotMeta, SnapshotData)>) {
+        if snapshot.is_some()
+            && let Err(error) = self.disk.sync_dir(&self.path)
+        {
+            warn!(dir = %self.path.display(), %error, "cannot sync the removal of an old snapshot");
+        }
+    }
+
+    fn remove_all_but(&self, kept: Option<&Path>, meta: &SnapshotMeta) {
+        let turn = self.transfers.try_take();
+        let Ok(files) = self.disk.list(&self.path) else {
+            return;
+        };
+        for file in files {
+            let is_abandoned =
+                turn.is_some() && has_extension(&file, PARTIAL) && partial::is_covered(&file, meta);
+            if (is_abandoned || has_extension(&file, FINISHED))
+                && Some(&*file) != kept
+                && let Err(error) = self.disk.remove(&file)
+            {
+                warn!(file = %file.display(), %error, "cannot remove an old snapshot");
+            }
+        }
+    }
+
+    fn checkpoint(&self) -> std::sync::MutexGuard<'_, Option<SnapshotMeta>> {
+        self.checkpoint.lock().expect("no code panics while it holds this lock")
+    }
+
+    fn lock(&self) -> std::sync::MutexGuard<'_, Option<(SnapshotMeta, SnapshotData)>> {
+        self.current.lock().expect("no code panics while it holds this lock")
+    }
+}
+
+/// A file that is deleted when this value is dropped. A renamed file is safe, because its temporary name is
+/// never reused.
+#[derive(Debug)]
+pub(crate) struct TemporaryFile {
+    pub(super) disk: Arc<dyn Disk>,
+    pub(super) file: Arc<dyn DiskFile>,
+    pub(super) path: PathBuf,
+    /// Whether the file is kept when this value is dropped, so that a later transfer can resume it.
+    pub(super) outlives_drop: bool,
+    /// Present if it is a partial file.
+    turn: Option<Turn>,
+}
+
+impl TemporaryFile {
+    /// A writer at the start of the file.
+    pub(crate) fn writer(&self) -> Appender {
+        Appender::new(self.file.clone())
+    }
+
+    /// Reads what has been written so far.
+    pub(crate) fn reader(&self) -> Arc<dyn DiskFile> {
+        self.file.clone()
+    }
+
+    pub(super) fn report_received(&self, bytes: u64) {
+        if let Some(turn) = &self.turn {
+            turn.report_received(bytes);
+        }
+    }
+
+    /// Makes what was written durable.
+    pub(crate) fn finish(mut self) -> io::Result<SnapshotData> {
+        self.outlives_drop = false;
+        self.file.sync()?;
+        SnapshotData::complete(self.reader(), Some(self))
+    }
+}
+
+impl Drop for TemporaryFile {
+    fn drop(&mut self) {
+        if !self.outlives_drop {
+            self.disk.discard_open(&self.path, self.reader());
+        }
+    }
+}
+
+/// A number that is unique in the process, which has the data directory to itself.
+fn unique_number() -> u64 {
+    static NEXT: AtomicU64 = AtomicU64::new(0);
+    NEXT.fetch_add(1, Ordering::Relaxed)
+}
+
+fn has_extension(file: &Path, extension: &str) -> bool {
+    file.extension().is_some_and(|found| found == extension)
+}
+
+fn file_name(meta: &SnapshotMeta) -> String {
+    format!("{:020}.{FINISHED}", partial::entries_of(meta))
+}
+
+/// Opens a snapshot, and verifies its header and trailer. The chunks are verified when they are used.
+pub(crate) fn open_finished(
+    disk: &dyn Disk,
+    path: &Path,
+) -> Result<(SnapshotMeta, SnapshotData), SnapshotError> {
+    let data = SnapshotData::open(disk, path).map_err(BlockError::Io)?;
+    data.read_checksum()?;
+    let meta = format::read_meta(&mut BufReader::new(data.reader()))?;
+    Ok((meta, data))
+}

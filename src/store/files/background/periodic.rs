@@ -1,0 +1,164 @@
+//! Runs work at an interval and on request. It uses a thread, or a task in the simulation, which has one
+//! thread and virtual time.
+
+#[cfg(madsim)]
+pub(crate) use simulated::{PeriodicWork, Trigger};
+#[cfg(not(madsim))]
+pub(crate) use threaded::{PeriodicWork, Trigger};
+
+#[cfg(not(madsim))]
+mod threaded {
+    use std::io;
+    use std::panic::{AssertUnwindSafe, catch_unwind};
+    use std::sync::{Arc, Condvar, Mutex, MutexGuard};
+    use std::thread::JoinHandle;
+    use std::time::Duration;
+
+    use crate::files::corruption::panic_message;
+
+    /// A thread that runs its work periodically. Dropping it stops and joins the thread.
+    #[derive(Debug)]
+    pub(crate) struct PeriodicWork {
+        trigger: Arc<Trigger>,
+        thread: Option<JoinHandle<()>>,
+    }
+
+    /// Wakes the thread before its interval has passed.
+    #[derive(Debug, Default)]
+    pub(crate) struct Trigger {
+        asked: Mutex<Asked>,
+        changed: Condvar,
+    }
+
+    #[derive(Debug, Default)]
+    struct Asked {
+        now: bool,
+        stop: bool,
+    }
+
+    impl Trigger {
+        /// Asks for the work now.
+        pub(crate) fn fire(&self) {
+            self.lock().now = true;
+            self.changed.notify_one();
+        }
+
+        fn stop(&self) {
+            self.lock().stop = true;
+            self.changed.notify_one();
+        }
+
+        /// Waits until the interval has passed or the work is asked for. Returns whether to go on.
+        fn wait(&self, interval: Duration) -> bool {
+            let (mut asked, _) = self
+                .changed
+                .wait_timeout_while(self.lock(), interval, |asked| !asked.now && !asked.stop)
+                .expect("no code panics while it holds this lock");
+            asked.now = false;
+            !asked.stop
+        }
+
+        fn lock(&self) -> MutexGuard<'_, Asked> {
+            self.asked.lock().expect("no code panics while it holds this lock")
+        }
+    }
+
+    impl PeriodicWork {
+        /// Starts the thread. If the work panics, the thread passes the message to `panicked` and exits.
+        pub(crate) fn start(
+            name: &str,
+            trigger: Arc<Trigger>,
+            interval: Duration,
+            work: impl Fn() + Send + 'static,
+            panicked: impl Fn(String) + Send + 'static,
+        ) -> io::Result<Self> {
+            let asked = trigger.clone();
+            let thread = std::thread::Builder::new().name(name.to_owned()).spawn(move || {
+                while asked.wait(interval) {
+                    if let Err(panic) = catch_unwind(AssertUnwindSafe(&work)) {
+                        return panicked(panic_message(&*panic));
+                    }
+                }
+            })?;
+            Ok(Self { trigger, thread: Some(thread) })
+        }
+    }
+
+    impl Drop for PeriodicWork {
+        fn drop(&mut self) {
+            self.trigger.stop();
+            if let Some(thread) = self.thread.take()
+                && thread.join().is_err()
+            {
+                tracing::error!("the checkpoint or defragmentation thread panicked");
+            }
+        }
+    }
+}
+
+#[cfg(all(test, not(madsim)))]
+mod tests {
+    use std::sync::{Arc, mpsc};
+    use std::time::Duration;
+
+    use super::{PeriodicWork, Trigger};
+
+    #[test]
+    fn work_that_panics_is_told_of_and_is_the_last() {
+        let trigger = Arc::<Trigger>::default();
+        let (told, heard) = mpsc::channel();
+        let work = || panic!("no such page");
+        let panicked = move |message| told.send(message).unwrap();
+        let hour = Duration::from_secs(3_600);
+        let periodic = PeriodicWork::start("test", trigger.clone(), hour, work, panicked).unwrap();
+        trigger.fire();
+        assert_eq!(heard.recv_timeout(Duration::from_secs(10)).unwrap(), "no such page");
+        trigger.fire();
+        assert!(heard.recv_timeout(Duration::from_secs(10)).is_err(), "the thread has ended");
+        drop(periodic);
+    }
+}
+
+#[cfg(madsim)]
+mod simulated {
+    use std::io;
+    use std::sync::Arc;
+    use std::time::Duration;
+
+    use tokio::sync::Notify;
+
+    /// A task that does its work again and again. It ends with the node.
+    #[derive(Debug)]
+    pub(crate) struct PeriodicWork(());
+
+    /// Wakes the task before its time.
+    #[derive(Debug, Default)]
+    pub(crate) struct Trigger(Notify);
+
+    impl Trigger {
+        /// Asks for the work now.
+        pub(crate) fn fire(&self) {
+            self.0.notify_one();
+        }
+    }
+
+    impl PeriodicWork {
+        pub(crate) fn start(
+            _name: &str,
+            trigger: Arc<Trigger>,
+            interval: Duration,
+            work: impl Fn() + Send + 'static,
+            // A panic ends the simulation, which wants to hear of it.
+            _panicked: impl Fn(String) + Send + 'static,
+        ) -> io::Result<Self> {
+            tokio::spawn(async move {
+                // It holds only its trigger and what the work needs, which a killed node takes along.
+                loop {
+                    tokio::time::timeout(interval, trigger.0.notified()).await.ok();
+                    work();
+                }
+            });
+            Ok(Self(()))
+        }
+    }
+}

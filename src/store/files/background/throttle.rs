@@ -1,0 +1,202 @@
+//! Makes background work yield to the log.
+//!
+//! The work goes in steps, and sends each one to the disk, so it leaves no dirty pages for the system to write in a burst.
+//! This module observes the node and takes the pauses. `pacing` decides on them.
+
+use std::io::{self, Write};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+pub(crate) use super::pacing::STEP_MAX_BYTES;
+use super::pacing::{Step, ThrottlePolicy};
+use crate::files::durability::fsync_monitor::{LogSyncs, SyncedFile};
+use crate::files::durability::watermarks::Watermarks;
+
+/// The sizes that grow during background work. The state's file grows because an open view prevents the reuse
+/// of pages, and the log grows because it is not purged.
+#[derive(Debug, Default)]
+pub(crate) struct Sizes {
+    /// What the state's file took up at the last check.
+    pub(crate) file_bytes: AtomicU64,
+    /// Bytes of requests applied since the store was opened.
+    pub(crate) applied_bytes: AtomicU64,
+}
+
+impl Sizes {
+    fn load(&self) -> (u64, u64) {
+        (self.file_bytes.load(Ordering::Relaxed), self.applied_bytes.load(Ordering::Relaxed))
+    }
+}
+
+/// The throttle of one piece of work.
+pub(crate) struct Throttle {
+    watermarks: Arc<Watermarks>,
+    sizes: Arc<Sizes>,
+    first_sizes: (u64, u64),
+    policy: ThrottlePolicy,
+    last_step_ended: Instant,
+    /// The totals of the log's syncs at the end of the last step.
+    log: LogSyncs,
+    step_began: Instant,
+    /// The bytes that this step has processed so far.
+    counted_bytes: usize,
+}
+
+impl Throttle {
+    pub(crate) fn begin(watermarks: Arc<Watermarks>, sizes: Arc<Sizes>) -> Self {
+        let (now, log, first_sizes) = (Instant::now(), watermarks.syncs().of_log(), sizes.load());
+        let policy = ThrottlePolicy::new(first_sizes.0, log.usual);
+        Self {
+            watermarks,
+            sizes,
+            first_sizes,
+            policy,
+            last_step_ended: now,
+            log,
+            step_began: now,
+            counted_bytes: 0,
+        }
+    }
+
+    /// Limits the growth that pauses may cause to a share of the spare disk space.
+    pub(crate) fn within(self, spare_bytes: u64) -> Self {
+        Self { policy: self.policy.within(spare_bytes), ..self }
+    }
+
+    /// Takes longer pauses and ignores the state's growth. It is for work that holds no view, and that no
+    /// caller waits for.
+    pub(crate) fn unhurried(self) -> Self {
+        Self { policy: self.policy.unhurried(), ..self }
+    }
+
+    /// The bytes that this step may still do.
+    pub(crate) fn left_bytes(&self) -> usize {
+        self.policy.step_bytes.saturating_sub(self.counted_bytes)
+    }
+
+    /// Counts bytes for this step, and returns whether it is complete.
+    pub(crate) fn count(&mut self, bytes: usize) -> bool {
+        self.counted_bytes += bytes;
+        self.left_bytes() == 0
+    }
+
+    /// Counts the time since the last step as a pause.
+    pub(crate) fn begin_step(&mut self) {
+        self.step_began = Instant::now();
+    }
+
+    /// Ends a step, and blocks until the next one may begin.
+    pub(crate) fn end_step(&mut self) {
+        let pause = self.next_pause();
+        // In the simulation there is one thread, and time stands still while it sleeps.
+        if !cfg!(madsim) {
+            std::thread::sleep(pause);
+        }
+        self.begin_step();
+    }
+
+    /// Like [`Self::end_step`], but sleeps asynchronously.
+    pub(crate) async fn end_step_in_task(&mut self) {
+        let pause = self.next_pause();
+        if !pause.is_zero() {
+            tokio::time::sleep(pause).await;
+        }
+        self.begin_step();
+    }
+
+    fn next_pause(&mut self) -> Duration {
+        let (now, syncs) = (Instant::now(), self.watermarks.syncs());
+        let log = syncs.of_log();
+        let ((file, applied), (first_file, first_applied)) = (self.sizes.load(), self.first_sizes);
+        let (policy, pause) = self.policy.after(Step {
+            took: now - self.step_began,
+            elapsed: now - self.last_step_ended,
+            log_syncs: u32::try_from(log.count - self.log.count).unwrap_or(u32::MAX),
+            log_sync_time: log.time - self.log.time,
+            is_log_syncing: syncs.under_way_to(SyncedFile::Log, now).is_some(),
+            grown_bytes: file.saturating_sub(first_file).max(applied - first_applied),
+        });
+        (self.policy, self.log, self.last_step_ended, self.counted_bytes) = (policy, log, now, 0);
+        pause
+    }
+}
+
+/// The throttle of work that writes several files in turn.
+#[derive(Clone)]
+pub(crate) struct SharedThrottle(Arc<Mutex<Throttle>>);
+
+impl From<Throttle> for SharedThrottle {
+    fn from(throttle: Throttle) -> Self {
+        Self(Arc::new(Mutex::new(throttle)))
+    }
+}
+
+/// A file that is written in steps.
+pub(crate) struct ThrottledWriter<W, S> {
+    file: W,
+    sync: S,
+    throttle: SharedThrottle,
+}
+
+impl<W: Write, S: Fn() -> io::Result<()>> ThrottledWriter<W, S> {
+    /// Writes to `file`; `sync` sends what was written to the disk.
+    pub(crate) fn new(throttle: impl Into<SharedThrottle>, file: W, sync: S) -> Self {
+        Self { file, sync, throttle: throttle.into() }
+    }
+}
+
+impl<W: Write, S: Fn() -> io::Result<()>> Write for ThrottledWriter<W, S> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let mut throttle = self.throttle.0.lock().unwrap_or_else(PoisonError::into_inner);
+        // A buffer may be larger than a step.
+        let written = self.file.write(&bytes[..bytes.len().min(throttle.left_bytes())])?;
+        if throttle.count(written) {
+            (self.sync)()?;
+            throttle.end_step();
+        }
+        Ok(written)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.file.flush()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+
+    use super::*;
+
+    #[test]
+    fn a_paced_file_is_synced_step_by_step() {
+        let (mut written, syncs) = (Vec::new(), Cell::new(0));
+        let mut throttled =
+            ThrottledWriter::new(Throttle::begin(Arc::default(), Arc::default()), &mut written, || {
+                syncs.set(syncs.get() + 1);
+                Ok(())
+            });
+        throttled.write_all(&vec![7; 3 * STEP_MAX_BYTES]).unwrap();
+        assert_eq!(written.len(), 3 * STEP_MAX_BYTES);
+        assert_eq!(syncs.get(), 4 + 2, "four steps grow to the largest size");
+    }
+
+    #[test]
+    fn work_pauses_once_the_log_is_synced_and_until_the_file_or_the_log_has_grown() {
+        let pauses = |throttle: &mut Throttle| {
+            throttle.step_began -= Duration::from_millis(10);
+            !throttle.next_pause().is_zero()
+        };
+        let (watermarks, sizes) = (Arc::<Watermarks>::default(), Arc::<Sizes>::default());
+        for size in [&sizes.applied_bytes, &sizes.file_bytes] {
+            let mut throttle = Throttle::begin(watermarks.clone(), sizes.clone());
+            assert!(!pauses(&mut throttle));
+            watermarks.syncs().time(SyncedFile::Log, || ());
+            assert!(pauses(&mut throttle));
+            watermarks.syncs().time(SyncedFile::Log, || ());
+            size.store(1 << 30, Ordering::Relaxed);
+            assert!(!pauses(&mut throttle));
+        }
+    }
+}

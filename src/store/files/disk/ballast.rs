@@ -1,0 +1,222 @@
+//! The emergency reserve: a file in the data directory that is deleted when the disk is too full for the log
+//! or the state.
+//!
+//! A node writes votes, checkpoints and its startup records even while it refuses all requests, and one
+//! failed write stops it. The reserve provides space for those writes if other programs have filled the disk
+//! completely.
+//!
+//! # Invariants
+//! - Only the log and a database in use may take the reserve. A copy in progress fails instead.
+//! - The file is created again once `EMERGENCY_RESERVE_FREE_FACTOR` times its size is free.
+
+use std::fs::{self, File};
+use std::io::{self, Read, Write};
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+
+use bytesize::ByteSize;
+use redb::backends::FileBackend;
+use redb::{BackendError, StorageBackend};
+use tracing::warn;
+
+use super::METADATA_FILE;
+use crate::files::disk;
+
+/// Size of the file whose space is used when other programs have filled the disk. Votes, checkpoints and a
+/// start write some hundred kilobytes.
+const EMERGENCY_RESERVE_BYTES: u64 = 4 * 1024 * 1024;
+
+/// Free space that the disk must have for this file to be made, as a multiple of its size.
+const EMERGENCY_RESERVE_FREE_FACTOR: u64 = 8;
+
+/// The file's name in a data directory. Must stay stable.
+pub const EMERGENCY_RESERVE_FILE: &str = "spare-room";
+
+/// Makes the file, if it is missing and there is plenty of disk space. It must never be the reason for a full
+/// disk.
+pub(super) fn keep(dir: &Path, free_bytes: u64) -> io::Result<()> {
+    let path = dir.join(EMERGENCY_RESERVE_FILE);
+    if free_bytes < EMERGENCY_RESERVE_BYTES * EMERGENCY_RESERVE_FREE_FACTOR
+        || path.try_exists()? && !lacks_space(&path).unwrap_or(false)
+    {
+        return Ok(());
+    }
+    // Random bytes take space even on a file system that compresses or deduplicates, such as ZFS.
+    let made = File::create(&path).and_then(|mut file| {
+        let mut block = [0_u8; 16 * 1024];
+        for _ in 0..EMERGENCY_RESERVE_BYTES / block.len() as u64 {
+            rand::TryRng::try_fill_bytes(&mut rand::rngs::SysRng, &mut block).map_err(io::Error::other)?;
+            file.write_all(&block)?;
+        }
+        file.sync_all()
+    });
+    if made.is_err() {
+        fs::remove_file(&path).ok();
+    }
+    fill_holes(&dir.join(METADATA_FILE));
+    made
+}
+
+/// Whether a crash has left the file short, or it has the zeros that release 0.1.4 wrote, which may take no space.
+fn lacks_space(path: &Path) -> io::Result<bool> {
+    let (mut file, mut start) = (File::open(path)?, [0; 16]);
+    if file.metadata()?.len() < EMERGENCY_RESERVE_BYTES {
+        return Ok(true);
+    }
+    file.read_exact(&mut start)?;
+    Ok(start == [0; 16])
+}
+
+/// Deletes the reserve's file. Returns whether there was one.
+pub(super) fn take(dir: &Path) -> bool {
+    let is_taken = fs::remove_file(dir.join(EMERGENCY_RESERVE_FILE)).is_ok();
+    if is_taken {
+        warn!(
+            "the disk of {} is completely full: the node released its emergency reserve of {} to keep running. Free disk space now, or the node will exit on one of the next writes",
+            dir.display(),
+            ByteSize(EMERGENCY_RESERVE_BYTES)
+        );
+    }
+    is_taken
+}
+
+/// Allocates the holes of a sparse file, if the file system supports it. The metadata needs that, because
+/// each start writes to it, even after the reserve is used up.
+#[cfg_attr(not(target_os = "linux"), expect(unused_variables))]
+fn fill_holes(path: &Path) {
+    #[cfg(target_os = "linux")]
+    if let Ok(file) = File::options().write(true).open(path)
+        && let Ok(metadata) = file.metadata()
+    {
+        rustix::fs::fallocate(&file, rustix::fs::FallocateFlags::empty(), 0, metadata.len()).ok();
+    }
+}
+
+/// A database file that uses the emergency reserve if a write finds the disk full.
+#[derive(Debug)]
+pub(super) struct ReserveBackedFile {
+    file: FileBackend,
+    /// A second descriptor, through which the file is freed in steps. It is `None` if the file system reports
+    /// no link counts.
+    to_free: Option<File>,
+    inode: u64,
+    /// The name that the file has while it is in use.
+    path: PathBuf,
+}
+
+impl ReserveBackedFile {
+    pub(super) fn new(file: File, path: &Path) -> io::Result<Self> {
+        let metadata = file.metadata()?;
+        let (inode, to_free) =
+            (metadata.ino(), (metadata.nlink() > 0).then(|| file.try_clone()).transpose()?);
+        let path = path_in_use(path);
+        Ok(Self { file: FileBackend::new(file), to_free, inode, path })
+    }
+
+    fn with_room(&self, write: impl Fn() -> Result<(), BackendError>) -> Result<(), BackendError> {
+        Ok(disk::with_room(|| Ok(write()?), || self.free_emergency_reserve())?)
+    }
+
+    /// Frees the emergency reserve, if this database is in use. Returns whether any space was freed.
+    fn free_emergency_reserve(&self) -> bool {
+        let is_in_use = fs::metadata(&self.path).is_ok_and(|found| found.ino() == self.inode);
+        is_in_use && take(disk::parent(&self.path))
+    }
+}
+
+impl Drop for ReserveBackedFile {
+    fn drop(&mut self) {
+        if let Some(file) = &self.to_free
+            && fs::metadata(&self.path).is_ok_and(|found| found.ino() != self.inode)
+        {
+            // After an error, closing the file frees it.
+            super::freeing::free_replaced(file, disk::parent(&self.path)).ok();
+        }
+    }
+}
+
+/// The final path of a database that may still have a temporary one: `state.redb` for `state.redb.new`.
+fn path_in_use(path: &Path) -> PathBuf {
+    match path.extension() {
+        Some(extension) if extension != "redb" => path.with_extension(""),
+        _ => path.to_owned(),
+    }
+}
+
+impl StorageBackend for ReserveBackedFile {
+    fn len(&self) -> Result<u64, BackendError> {
+        self.file.len()
+    }
+
+    fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
+        self.file.read(offset, out)
+    }
+
+    fn set_len(&self, len: u64) -> Result<(), BackendError> {
+        self.with_room(|| self.file.set_len(len))
+    }
+
+    fn sync_data(&self) -> Result<(), BackendError> {
+        self.file.sync_data()
+    }
+
+    fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
+        self.with_room(|| self.file.write(offset, data))
+    }
+
+    fn close(&self) -> Result<(), BackendError> {
+        self.file.close()
+    }
+
+    super::locks::locks_of!(self.file);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn spare_room_is_made_only_where_there_is_plenty() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join(EMERGENCY_RESERVE_FILE);
+        let plenty = EMERGENCY_RESERVE_BYTES * EMERGENCY_RESERVE_FREE_FACTOR;
+        keep(dir.path(), plenty - 1).unwrap();
+        assert!(!path.exists());
+        keep(dir.path(), plenty).unwrap();
+        assert!(fs::metadata(&path).unwrap().blocks() * 512 >= EMERGENCY_RESERVE_BYTES);
+    }
+
+    #[test]
+    fn a_short_reserve_or_one_of_zeros_is_replaced_once_by_one_that_does_not_compress() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join(EMERGENCY_RESERVE_FILE);
+        for length in [0, EMERGENCY_RESERVE_BYTES] {
+            File::create(&path).unwrap().set_len(length).unwrap();
+            keep(dir.path(), u64::MAX).unwrap();
+            let reserve = fs::read(&path).unwrap();
+            let mut compressed = vec![0; 2 * reserve.len()];
+            assert!(
+                lz4_flex::block::compress_into(&reserve, &mut compressed).unwrap() as u64
+                    >= EMERGENCY_RESERVE_BYTES
+            );
+            keep(dir.path(), u64::MAX).unwrap();
+            assert!(fs::read(&path).unwrap() == reserve);
+        }
+    }
+
+    #[test]
+    fn only_a_database_in_use_takes_the_spare_room() {
+        let dir = tempfile::tempdir().unwrap();
+        let (spare, copy) = (dir.path().join(EMERGENCY_RESERVE_FILE), dir.path().join("state.redb.shrunk"));
+        fs::write(&spare, b"room").unwrap();
+        fs::write(dir.path().join("state.redb"), b"").unwrap();
+        let file = ReserveBackedFile::new(File::create_new(&copy).unwrap(), &copy).unwrap();
+        let full_once = || match spare.exists() {
+            true => Err(io::Error::from(io::ErrorKind::StorageFull).into()),
+            false => Ok(()),
+        };
+        assert!(file.with_room(full_once).is_err() && spare.exists(), "the copy is given up");
+        fs::rename(&copy, dir.path().join("state.redb")).unwrap();
+        file.with_room(full_once).unwrap();
+    }
+}

@@ -1,0 +1,143 @@
+//! Backups of format 1, a number that two releases gave to different layouts of a row.
+//!
+//! ```text
+//! 9a7cb37:  key length | key | created | changed | version | lease |           value length | value
+//! 7a7473f:  key length | key | created | changed | version | lease | lease TTL | value length | value
+//! ```
+//!
+//! Lengths have 4 bytes and the other numbers 8. Format 2 has the layout of 7a7473f.
+//!
+//! # Invariants
+//! - Rows that fit the newer layout are never converted, so a backup of 7a7473f is never misread.
+//! - A chunk of 9a7cb37 whose first row has lease 0 never fits the newer layout. That release had no leases, and only its
+//!   iroh client could store another number. After lease 0 the newer layout demands eight zero bytes.
+//!   Those would be an empty value followed by an empty key, and no key is empty.
+
+use super::blocks;
+
+/// The format number that both releases wrote.
+pub(crate) const VERSION: u32 = 1;
+
+/// Bytes of the two revisions and the version, which are the same in both layouts.
+const HISTORY_BYTES: usize = 3 * size_of::<u64>();
+
+/// A lease of 0 and its TTL.
+const NO_LEASE: [u8; 2 * size_of::<u64>()] = [0; 16];
+
+/// Whether the rows of a chunk have the layout of 9a7cb37.
+pub fn is_old_chunk(rows: &[u8]) -> bool {
+    !fits(rows, take_new_row) && fits(rows, take_old_row)
+}
+
+/// Converts rows of 9a7cb37 to the current layout. Returns `None` if they are cut off.
+///
+/// The lease field had no effect in that release. It becomes 0, so that the key still never expires.
+pub(crate) fn convert(mut rows: &[u8]) -> Option<Vec<u8>> {
+    let mut converted = Vec::with_capacity(rows.len());
+    while !rows.is_empty() {
+        let OldRow { key, history, value } = take_old_row(&mut rows)?;
+        blocks::push_bytes(&mut converted, key);
+        converted.extend_from_slice(history);
+        converted.extend_from_slice(&NO_LEASE);
+        blocks::push_bytes(&mut converted, value);
+    }
+    Some(converted)
+}
+
+struct OldRow<'c> {
+    key: &'c [u8],
+    history: &'c [u8],
+    value: &'c [u8],
+}
+
+/// Whether a chunk consists of complete rows of one layout.
+fn fits<'c, R>(mut rows: &'c [u8], take_row: impl Fn(&mut &'c [u8]) -> Option<R>) -> bool {
+    while !rows.is_empty() {
+        if take_row(&mut rows).is_none() {
+            return false;
+        }
+    }
+    true
+}
+
+fn take_old_row<'c>(rest: &mut &'c [u8]) -> Option<OldRow<'c>> {
+    let key = blocks::take_bytes(rest).ok().filter(|key| !key.is_empty())?;
+    let history = rest.split_off(..HISTORY_BYTES)?;
+    let _lease = take_number(rest)?;
+    Some(OldRow { key, history, value: blocks::take_bytes(rest).ok()? })
+}
+
+fn take_new_row(rest: &mut &[u8]) -> Option<()> {
+    blocks::take_bytes(rest).ok()?;
+    rest.split_off(..HISTORY_BYTES)?;
+    let (lease, ttl_s) = (take_number(rest)?, take_number(rest)?);
+    blocks::take_bytes(rest).ok()?;
+    ((lease == 0) == (ttl_s == 0)).then_some(())
+}
+
+fn take_number(rest: &mut &[u8]) -> Option<u64> {
+    let (number, after) = rest.split_first_chunk()?;
+    *rest = after;
+    Some(u64::from_le_bytes(*number))
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::collection::vec;
+    use proptest::prelude::*;
+
+    use super::*;
+
+    /// A row with these numbers between its version and its value.
+    fn row(key: &[u8], lease: &[u64], value: &[u8]) -> Vec<u8> {
+        let mut row = Vec::new();
+        blocks::push_bytes(&mut row, key);
+        row.extend([2, 3, 1].iter().chain(lease).flat_map(|number| number.to_le_bytes()));
+        blocks::push_bytes(&mut row, value);
+        row
+    }
+
+    #[test]
+    fn a_row_of_7a7473f_that_also_parses_in_the_old_layout_keeps_its_lease() {
+        // The old layout reads the TTL as the length of a value that ends with the row.
+        let rows = row(b"k", &[7, 60], &[b'v'; 52]);
+        assert!(fits(&rows, take_old_row));
+        assert!(!is_old_chunk(&rows));
+    }
+
+    #[test]
+    fn a_row_of_9a7cb37_that_also_parses_in_the_new_layout_keeps_its_value() {
+        // The new layout reads the first eight bytes of the value as the end of the TTL and a length.
+        let value = b"\0\0\0\0\x03\0\0\0abc";
+        let rows = row(b"k", &[0], value);
+        assert!(is_old_chunk(&rows));
+        assert_eq!(convert(&rows), Some(row(b"k", &[0, 0], value)));
+    }
+
+    #[test]
+    fn a_lease_of_9a7cb37_does_not_make_a_key_expire() {
+        let rows = row(b"k", &[7], b"v");
+        assert!(is_old_chunk(&rows));
+        assert_eq!(convert(&rows), Some(row(b"k", &[0, 0], b"v")));
+    }
+
+    /// Bytes that look like small lengths, so that the wrong layout often parses.
+    fn bytes(length: std::ops::Range<usize>) -> impl Strategy<Value = Vec<u8>> {
+        vec(prop_oneof![8 => Just(0), 2 => 0..16_u8], length)
+    }
+
+    proptest! {
+        #[test]
+        fn each_layout_is_recognized(rows in vec((bytes(1..4), 0..20_u64, bytes(0..14)), 1..4)) {
+            let (mut old, mut converted, mut leased) = (Vec::new(), Vec::new(), Vec::new());
+            for (key, ttl_s, value) in &rows {
+                old.extend(row(key, &[0], value));
+                converted.extend(row(key, &[0, 0], value));
+                leased.extend(row(key, &[*ttl_s, *ttl_s], value));
+            }
+            prop_assert!(is_old_chunk(&old));
+            prop_assert!(!is_old_chunk(&converted) && !is_old_chunk(&leased));
+            prop_assert_eq!(convert(&old), Some(converted));
+        }
+    }
+}

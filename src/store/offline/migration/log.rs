@@ -1,0 +1,163 @@
+//! Reads the log of release 9a7cb37: `raft.redb`, with a table of entries by index and one of single facts.
+//!
+//! Entries, votes and log ids are encoded as they are today.
+
+use std::path::{Path, PathBuf};
+
+use openraft::EntryPayload;
+use openraft::vote::RaftLeaderId;
+use redb::{Database, ReadOnlyTable, ReadableDatabase, ReadableTable, TableDefinition};
+use serde::de::DeserializeOwned;
+
+use super::error::MigrationError;
+use super::progress::Progress;
+use crate::apply::legacy::command::Command;
+use crate::files::corruption::{FaultLocation, StorageFault};
+use crate::files::db::read_only;
+use crate::files::disk::Disk;
+use crate::files::format::record;
+use crate::types::{Entry, LogId, Vote};
+
+/// The name of the old log's file in a data directory.
+pub(super) const OLD_LOG_FILE: &str = "raft.redb";
+
+const ENTRIES: TableDefinition<u64, &[u8]> = TableDefinition::new("log");
+const FACTS: TableDefinition<&str, &[u8]> = TableDefinition::new("meta");
+
+/// The log is read once, in order, so the cache only has to hold inner pages.
+const CACHE_BYTES: usize = 4 * 1024 * 1024;
+
+/// Bytes of entries that are passed on together.
+const BATCH_BYTES: usize = 2 * 1024 * 1024;
+
+/// An old log that is open. Its file never changes.
+pub(super) struct OldLog {
+    path: PathBuf,
+    // Declared before the database, so that the transaction ends before the database closes.
+    entries: ReadOnlyTable<u64, &'static [u8]>,
+    _database: Database,
+    pub(super) vote: Option<Vote>,
+    pub(super) committed: Option<LogId>,
+    pub(super) purged: Option<LogId>,
+    /// The last entry, or the last purged one if there is none.
+    pub(super) last: Option<LogId>,
+}
+
+impl OldLog {
+    pub(super) fn open(disk: &dyn Disk, dir: &Path) -> Result<Self, StorageFault> {
+        let path = dir.join(OLD_LOG_FILE);
+        let database = read_only::open_on(disk, &path, CACHE_BYTES)?;
+        let transaction = database.begin_read().map_err(|error| unreadable(&path, error))?;
+        let entries = transaction.open_table(ENTRIES).map_err(|error| unreadable(&path, error))?;
+        let facts = transaction.open_table(FACTS).map_err(|error| unreadable(&path, error))?;
+        let (vote, committed) = (fact(&path, &facts, "vote")?, fact(&path, &facts, "committed")?);
+        let purged: Option<LogId> = fact(&path, &facts, "purged")?;
+        let last = entries.last().map_err(|error| unreadable(&path, error))?;
+        // Purged entries may still wait to be deleted.
+        let last = last.filter(|(index, _)| Some(index.value()) > purged.map(|purged| purged.index));
+        let last = last.map(|(index, record)| decode(&path, index.value(), record.value())).transpose()?;
+        let last = last.map(|entry| entry.log_id).or(purged);
+        drop((facts, transaction));
+        let log = Self { path, entries, _database: database, vote, committed, purged, last };
+        log.check_facts()?;
+        Ok(log)
+    }
+
+    fn check_facts(&self) -> Result<(), StorageFault> {
+        if let Some(committed) = self.committed.filter(|committed| Some(*committed) > self.purged)
+            && self.id_at(committed.index)? != Some(committed)
+        {
+            return Err(self.corrupt(format!("entry {committed} is committed, but missing from the log")));
+        }
+        let term = self.vote.map_or(0, |vote| vote.leader_id.term());
+        match self.last.filter(|last| last.leader_id.term > term) {
+            Some(last) => Err(self.corrupt(format!(
+                "the stored vote has term {term}, which is older than the last entry {last}"
+            ))),
+            None => Ok(()),
+        }
+    }
+
+    /// The number of entries that are not purged.
+    pub(super) fn count(&self) -> u64 {
+        next_index(self.last) - next_index(self.purged)
+    }
+
+    /// The id of an entry, or of the last purged one.
+    pub(super) fn id_at(&self, index: u64) -> Result<Option<LogId>, StorageFault> {
+        if let Some(purged) = self.purged.filter(|purged| purged.index >= index) {
+            return Ok((purged.index == index).then_some(purged));
+        }
+        let record = self.entries.get(index).map_err(|error| unreadable(&self.path, error))?;
+        record.map(|record| Ok(decode(&self.path, index, record.value())?.log_id)).transpose()
+    }
+
+    /// Checks all entries, and passes them to `write` in batches.
+    pub(super) fn copy(
+        &self,
+        progress: &mut Progress<'_>,
+        mut write: impl FnMut(&[Entry]) -> Result<(), MigrationError>,
+    ) -> Result<(), MigrationError> {
+        progress.begin("copying log entries", self.count())?;
+        let (mut before, mut batch, mut bytes) = (self.purged, Vec::new(), 0);
+        for row in
+            self.entries.range(next_index(self.purged)..).map_err(|error| unreadable(&self.path, error))?
+        {
+            let (index, record) = row.map_err(|error| unreadable(&self.path, error))?;
+            let entry = decode(&self.path, index.value(), record.value())?;
+            if entry.log_id.index != next_index(before) || Some(entry.log_id) <= before {
+                let problem =
+                    format!("found entry {} where entry {} was expected", entry.log_id, next_index(before));
+                return Err(self.corrupt(problem).into());
+            }
+            before = Some(entry.log_id);
+            bytes += record.value().len();
+            batch.push(entry);
+            if bytes >= BATCH_BYTES {
+                write(&batch)?;
+                (batch, bytes) = (Vec::new(), 0);
+            }
+            progress.advance()?;
+        }
+        write(&batch)
+    }
+
+    pub(super) fn corrupt(&self, problem: String) -> StorageFault {
+        StorageFault::new(&self.path, FaultLocation::File, problem)
+    }
+}
+
+/// The index after an entry.
+pub(super) fn next_index(id: Option<LogId>) -> u64 {
+    id.map_or(0, |id| id.index + 1)
+}
+
+fn fact<T: DeserializeOwned>(
+    path: &Path,
+    facts: &ReadOnlyTable<&'static str, &'static [u8]>,
+    name: &'static str,
+) -> Result<Option<T>, StorageFault> {
+    let Some(record) = facts.get(name).map_err(|error| unreadable(path, error))? else { return Ok(None) };
+    record::verify_and_decode(name, record.value()).map(Some).map_err(|error| {
+        StorageFault::of_record(path, FaultLocation::row("meta", name.as_bytes()), &error.problem)
+    })
+}
+
+fn decode(path: &Path, index: u64, record: &[u8]) -> Result<Entry, StorageFault> {
+    let place = || FaultLocation::Part(format!("entry {index}"));
+    let entry: Entry = record::verify_and_decode("entry", record)
+        .map_err(|error| StorageFault::of_record(path, place(), &error.problem))?;
+    if entry.log_id.index != index {
+        return Err(StorageFault::new(path, place(), format!("it holds entry {}", entry.log_id)));
+    }
+    match &entry.payload {
+        EntryPayload::Normal(proposal) if !matches!(Command::decode(proposal), Ok(Some(_))) => {
+            Err(StorageFault::new(path, place(), "it is not a valid command of release 0.1.0"))
+        }
+        _ => Ok(entry),
+    }
+}
+
+fn unreadable(path: &Path, error: impl Into<redb::Error>) -> StorageFault {
+    StorageFault::of_database(path, FaultLocation::File, &error.into())
+}

@@ -1,0 +1,462 @@
+//! Accounts for the free space of the data directory's file system, and decides which writes may use it.
+//!
+//! A database cannot continue after a write fails on a full disk. So some space is kept in reserve, and
+//! writes are refused before the disk is full. Changes that free space must never be refused sooner than
+//! changes that add data. Refusals end by themselves once there is space again.
+//!
+//! # Invariants
+//! - An admitted change counts against the free space, at its largest possible size, until a checkpoint has
+//!   written it. Until then the file system does not see it. No admitted change uses the last reserve.
+//! - Writes that add data are refused once only the reserve is free. Deletes and compactions may use the
+//!   reserve, except for its last part.
+//! - Once refused, writes that add data stay refused until there is clearly more than the reserve.
+//! - A network file system may never answer. So no async task queries the free space, and `State` is not
+//!   locked during a query.
+
+use std::io;
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
+
+use aspen_model::limits;
+use bytesize::ByteSize;
+use tokio::sync::Notify;
+
+use crate::apply::{COPY_CEILING_BYTES, DELETE_CEILING_BYTES};
+use crate::files::disk::Capacity;
+use crate::files::durability::watermarks::Watermarks;
+use crate::runtime;
+
+/// The default reserve is the disk's size divided by this number. It is for deletes, which write before they
+/// free anything, for compactions, and for requests that were accepted before the disk was found to be full.
+const DISK_RESERVE_DIVISOR: u64 = 8;
+
+/// Smallest reserve by default, unless it is more than a quarter of the disk. The largest write grows the
+/// files by some megabytes.
+pub const DISK_RESERVE_DEFAULT_MIN_BYTES: u64 = 16 * 1024 * 1024;
+
+/// Largest reserve by default. It has room for several of the largest requests; a larger one would only take
+/// space from the data.
+pub const DISK_RESERVE_DEFAULT_MAX_BYTES: u64 = 1024 * 1024 * 1024;
+
+/// The last reserve is the reserve divided by this number. Only votes, checkpoints and a restart may use it.
+/// Deletes and entries from a leader are refused before they would.
+pub const DISK_LAST_RESERVE_DIVISOR: u64 = 4;
+
+/// Writes are accepted again once the free space exceeds the reserve by the reserve divided by this number.
+/// Without this margin, a nearly full disk would keep alternating between full and healthy.
+const DISK_RECOVERED_DIVISOR: u64 = 4;
+
+/// Disk space that one byte of a request takes at most before anything is compacted: in the log and in the
+/// state, in pages of up to twice the size, and once more while a page is copied.
+pub const DISK_BYTES_PER_REQUEST_BYTE: u64 = 6;
+
+/// Disk space that one byte of a deleted key takes at most until its deletion is compacted: two rows hold it, in pages of
+/// up to twice the size, which are copied.
+pub const DISK_BYTES_PER_DELETED_BYTE: u64 = 6;
+
+/// The most by which one request grows the files: the largest request, which also deletes as much as it may.
+const REQUEST_GROWTH_MAX_BYTES: u64 = limits::ENTRY_MAX_BYTES as u64 * DISK_BYTES_PER_REQUEST_BYTE
+    + (DELETE_CEILING_BYTES + limits::DELETE_CEILING_KEYS * limits::KV_OVERHEAD_BYTES + COPY_CEILING_BYTES)
+        as u64
+        * DISK_BYTES_PER_DELETED_BYTE;
+
+/// Disk space that accepted requests may take on a nearly full disk before the free space is read again, because other
+/// programs use the disk as well.
+const DISK_PROBE_EVERY_BYTES: u64 = 256 * 1024;
+
+/// Time for which a task waits for the free space, before it continues with the last result. A file server answers sooner.
+pub(crate) const DISK_PROBE_WAIT_MS: u64 = 200;
+
+const _: () = assert!(DISK_RESERVE_DEFAULT_MIN_BYTES < DISK_RESERVE_DEFAULT_MAX_BYTES);
+
+/// Queries the size and the free space of the file system. It may block.
+pub type Probe = Box<dyn Fn() -> io::Result<Capacity> + Send + Sync>;
+
+/// The long-term effect of a change on the disk's usage.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Growth {
+    /// The change adds data.
+    Adds,
+    /// The change frees space or adds no data, although writing it takes a little space at first.
+    Frees,
+}
+
+/// There is too little disk space for a change.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct NoSpace {
+    /// The free space, minus what admitted changes may still take.
+    pub free_bytes: u64,
+    /// The space that must stay free.
+    pub kept_bytes: u64,
+    /// The most space that the change may take.
+    pub needed_bytes: u64,
+}
+
+impl NoSpace {
+    /// The error of a file that does not fit.
+    pub(crate) fn into_error(self) -> io::Error {
+        let [needed, free, kept] = [self.needed_bytes, self.free_bytes, self.kept_bytes].map(ByteSize);
+        let reason = format!("it needs up to {needed}, with {free} free and {kept} reserved");
+        io::Error::new(io::ErrorKind::StorageFull, reason)
+    }
+}
+
+/// How full the disk is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Fullness {
+    /// There is disk space for data.
+    Ok,
+    /// The free space has fallen below the reserve, so writes that add data are refused.
+    Reserve,
+    /// Only the last part of the reserve is left.
+    LastReserve,
+}
+
+/// The result of a measurement of the free space.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Measurement {
+    /// How full the disk is.
+    pub fullness: Fullness,
+    /// The free space that the file system reported.
+    pub free_bytes: u64,
+    /// The size of the reserve.
+    pub reserve_bytes: u64,
+}
+
+/// Accounts for the disk space of one data directory. If no file system is monitored, every change fits.
+#[derive(derive_more::Debug)]
+#[debug("Space({:?})", self.last_measurement())]
+pub struct Space(Option<Watched>);
+
+struct Watched {
+    probe: Probe,
+    /// The configured reserve. If it is `None`, the reserve is proportional to the disk's size.
+    reserve_bytes: Option<u64>,
+    /// Counts the state's checkpoints.
+    watermarks: Arc<Watermarks>,
+    state: Mutex<State>,
+    /// Whether the last measurement failed, which is logged once. It is locked during a measurement, so that
+    /// no result replaces a newer one.
+    probe_failed: Mutex<bool>,
+    /// Held by the thread that measures for an async task, so that a hanging disk blocks only one such
+    /// thread.
+    refreshing: Arc<tokio::sync::Mutex<()>>,
+    /// Notified when the refusal of writes begins or ends.
+    refusal_changed: Notify,
+}
+
+#[derive(Debug)]
+struct State {
+    capacity: Capacity,
+    /// The most space that the admitted changes in flight may take.
+    in_flight_bytes: u64,
+    /// The most space that finished changes may take which no checkpoint is known to cover. The first element
+    /// counts those since the last observed checkpoint. The second counts earlier ones, which may have
+    /// finished after that checkpoint began.
+    unsaved: [u64; 2],
+    /// The number of checkpoints at the last measurement.
+    checkpoints: u64,
+    /// The space that changes have asked for since the last measurement.
+    requested_since_probe: u64,
+    /// Whether writes that add data are refused.
+    refusing: bool,
+    /// The next refusal of writes ends as soon as the reserve is free, because a temporary file causes it.
+    is_use_temporary: bool,
+}
+
+impl Space {
+    /// Unlimited space, in which every change fits.
+    pub fn unlimited() -> Self {
+        Self(None)
+    }
+
+    /// Monitors a file system. If it reports no size, as ramfs and some FUSE file systems do, its space
+    /// counts as unlimited. The call blocks.
+    ///
+    /// # Errors
+    /// If the file system cannot be queried.
+    pub fn watch(probe: Probe, reserve_bytes: Option<u64>, watermarks: Arc<Watermarks>) -> io::Result<Self> {
+        let capacity = probe()?;
+        if capacity.total_bytes == 0 {
+            tracing::warn!(
+                "the file system of the data directory reports no size, so the node cannot refuse writes before it is full, and exits then. Monitor its free space"
+            );
+            return Ok(Self::unlimited());
+        }
+        let state = State {
+            capacity,
+            in_flight_bytes: 0,
+            unsaved: [0; 2],
+            checkpoints: watermarks.checkpoints(),
+            requested_since_probe: 0,
+            refusing: false,
+            is_use_temporary: false,
+        };
+        let watched = Watched {
+            probe,
+            reserve_bytes,
+            watermarks,
+            state: Mutex::new(state),
+            probe_failed: Mutex::new(false),
+            refreshing: Arc::default(),
+            refusal_changed: Notify::new(),
+        };
+        watched.measure();
+        Ok(Self(Some(watched)))
+    }
+
+    /// Measures the free space. Returns `None` if the space is unlimited. It blocks.
+    pub fn measure(&self) -> Option<Measurement> {
+        self.0.as_ref()?.measure();
+        self.last_measurement()
+    }
+
+    /// Measures the free space on another thread, and waits for the result for a limited time. Call it
+    /// periodically.
+    pub async fn refresh(self: &Arc<Self>) {
+        let Some(watched) = &self.0 else { return };
+        let measure = async {
+            let (turn, space) = (watched.refreshing.clone().lock_owned().await, Arc::clone(self));
+            let measure = move || {
+                let _turn = turn;
+                space.measure();
+            };
+            runtime::blocking(measure).await
+        };
+        tokio::time::timeout(Duration::from_millis(DISK_PROBE_WAIT_MS), measure).await.ok();
+    }
+
+    /// Refreshes the free space if the last result is not good enough to admit or refuse this change.
+    pub(crate) async fn refresh_for(self: &Arc<Self>, growth: Growth, needed_bytes: u64) {
+        if self.0.as_ref().is_some_and(|watched| watched.needs_probe(growth, needed_bytes)) {
+            self.refresh().await;
+        }
+    }
+
+    /// Admits a leader's entries that take at most `needed_bytes`, and counts them. Returns false if they do
+    /// not fit.
+    pub fn take_entries(&self, needed_bytes: u64) -> bool {
+        let Some(watched) = &self.0 else { return true };
+        let mut state = watched.lock();
+        if watched.fits(&state, Growth::Frees, needed_bytes).is_err() {
+            return false;
+        }
+        state.unsaved[0] = state.unsaved[0].saturating_add(needed_bytes);
+        true
+    }
+
+    /// Whether a checkpoint might end a refusal, by replacing the estimates for finished changes with their
+    /// real size.
+    pub fn would_checkpoint_help(&self, growth: Growth) -> bool {
+        self.0.as_ref().is_some_and(|watched| {
+            let state = watched.lock();
+            let is_final = growth == Growth::Adds && state.refusing;
+            !is_final && state.unsaved != [0; 2]
+        })
+    }
+
+    /// Waits until the refusal of writes begins or ends.
+    pub async fn refusal_changed(&self) {
+        match &self.0 {
+            Some(watched) => watched.refusal_changed.notified().await,
+            None => std::future::pending().await,
+        }
+    }
+
+    /// The result of the last measurement.
+    pub fn last_measurement(&self) -> Option<Measurement> {
+        let watched = self.0.as_ref()?;
+        Some(watched.last_measurement(&watched.lock()))
+    }
+
+    /// The free space beyond the reserve, as of the last measurement.
+    pub(crate) fn spare_bytes(&self) -> u64 {
+        self.last_measurement().map_or(u64::MAX, |found| found.free_bytes.saturating_sub(found.reserve_bytes))
+    }
+
+    /// Whether every request fits, whatever it does.
+    pub fn fits_any_request(&self) -> bool {
+        self.0.as_ref().is_none_or(|watched| watched.fits_any_request(&watched.lock()))
+    }
+
+    /// Reserves `needed_bytes` for a change, until the returned guard is dropped.
+    ///
+    /// # Errors
+    /// [`NoSpace`].
+    pub fn reserve(self: &Arc<Self>, growth: Growth, needed_bytes: u64) -> Result<ReservedSpace, NoSpace> {
+        if let Some(watched) = &self.0 {
+            let mut state = watched.lock();
+            watched.fits(&state, growth, needed_bytes)?;
+            state.in_flight_bytes = state.in_flight_bytes.saturating_add(needed_bytes);
+        }
+        Ok(ReservedSpace { space: Arc::clone(self), bytes: needed_bytes })
+    }
+
+    /// Checks that `needed_bytes` fit without using the last reserve, as of the last measurement.
+    pub(crate) fn fits(&self, needed_bytes: u64) -> Result<(), NoSpace> {
+        let Some(watched) = &self.0 else { return Ok(()) };
+        watched.fits(&watched.lock(), Growth::Frees, needed_bytes)
+    }
+
+    /// Measures the free space, and checks that `needed_bytes` fit without using the last reserve. It blocks.
+    ///
+    /// # Errors
+    /// [`NoSpace`], with what is free and what is kept.
+    pub fn fits_now(&self, needed_bytes: u64) -> Result<(), NoSpace> {
+        self.measure();
+        self.fits(needed_bytes)
+    }
+
+    /// Measures the free space, and returns whether `needed_bytes` leave enough for writes that add data. It
+    /// blocks.
+    pub(crate) fn fits_beside_writes(&self, needed_bytes: u64) -> bool {
+        let Some(watched) = &self.0 else { return true };
+        watched.measure();
+        let state = watched.lock();
+        state.free() >= watched.recovered_mark(&state).saturating_add(needed_bytes)
+    }
+
+    /// Calls [`Self::note_temporary_use`] and then [`Self::fits_now`], before a write to a temporary file.
+    pub(crate) fn admit_temporary(&self, needed_bytes: u64) -> Result<(), NoSpace> {
+        self.note_temporary_use();
+        self.fits_now(needed_bytes)
+    }
+
+    /// Records that a temporary file takes space. If that causes writes to be refused, they are accepted
+    /// again as soon as the reserve is free, without the usual margin.
+    pub(crate) fn note_temporary_use(&self) {
+        let Some(watched) = &self.0 else { return };
+        let mut state = watched.lock();
+        state.is_use_temporary |=
+            !state.refusing && state.capacity.free_bytes < watched.recovered_mark(&state);
+    }
+}
+
+impl Watched {
+    fn lock(&self) -> MutexGuard<'_, State> {
+        self.state.lock().expect("no code panics while it holds this lock")
+    }
+
+    /// Counts a change that asks for disk space, and returns whether the free space must be read first.
+    fn needs_probe(&self, growth: Growth, needed_bytes: u64) -> bool {
+        let mut state = self.lock();
+        state.requested_since_probe = state.requested_since_probe.saturating_add(needed_bytes);
+        if state.requested_since_probe >= DISK_PROBE_EVERY_BYTES && !self.fits_any_request(&state) {
+            // Later changes need not wait for this measurement too.
+            state.requested_since_probe = 0;
+            return true;
+        }
+        // Measure before refusing, because a checkpoint may have covered some of the counted changes.
+        self.fits(&state, growth, needed_bytes).is_err()
+    }
+
+    fn measure(&self) {
+        let mut probe_failed = self.probe_failed.lock().expect("no code panics while it holds this lock");
+        // These are read before the probe, so that its result includes every change that stops being counted.
+        let (checkpoints, before) = (self.watermarks.checkpoints(), self.lock().unsaved[0]);
+        let asked = (self.probe)();
+        let mut state = self.lock();
+        let had_failed = std::mem::replace(&mut *probe_failed, asked.is_err());
+        match asked {
+            Ok(capacity) => {
+                let meanwhile = state.unsaved[0] - before;
+                state.capacity = capacity;
+                state.unsaved = match checkpoints - state.checkpoints {
+                    0 => state.unsaved,
+                    1 => [meanwhile, before],
+                    _ => [meanwhile, 0],
+                };
+                state.checkpoints = checkpoints;
+            }
+            // Admitted changes stay counted while probes fail, which errs on the safe side.
+            Err(_) if had_failed => {}
+            Err(error) => tracing::warn!("cannot determine the free space of the data directory: {error}"),
+        }
+        state.requested_since_probe = 0;
+        self.update_refusal(&mut state);
+    }
+
+    fn update_refusal(&self, state: &mut State) {
+        let (reserve, _) = self.reserves(state);
+        state.is_use_temporary &= state.capacity.free_bytes < self.recovered_mark(state);
+        let recovered = if state.is_use_temporary { reserve } else { self.recovered_mark(state) };
+        let refusing = state.capacity.free_bytes < if state.refusing { recovered } else { reserve };
+        if refusing != state.refusing {
+            state.refusing = refusing;
+            state.is_use_temporary &= refusing;
+            self.refusal_changed.notify_one();
+        }
+    }
+
+    fn fits_any_request(&self, state: &State) -> bool {
+        self.fits(state, Growth::Adds, REQUEST_GROWTH_MAX_BYTES).is_ok()
+    }
+
+    fn fits(&self, state: &State, growth: Growth, needed_bytes: u64) -> Result<(), NoSpace> {
+        let (reserve, last) = self.reserves(state);
+        let free = state.free();
+        let beside_last = free >= last.saturating_add(needed_bytes);
+        let (fits, kept_bytes) = match growth {
+            Growth::Adds => (!state.refusing && free >= reserve && beside_last, reserve),
+            Growth::Frees => (beside_last, last),
+        };
+        if fits { Ok(()) } else { Err(NoSpace { free_bytes: free, kept_bytes, needed_bytes }) }
+    }
+
+    fn last_measurement(&self, state: &State) -> Measurement {
+        let (reserve_bytes, last) = self.reserves(state);
+        let fullness = match state.capacity.free_bytes {
+            free if free < last => Fullness::LastReserve,
+            _ if state.refusing => Fullness::Reserve,
+            _ => Fullness::Ok,
+        };
+        Measurement { fullness, free_bytes: state.capacity.free_bytes, reserve_bytes }
+    }
+
+    /// The free space from which refused writes are accepted again.
+    fn recovered_mark(&self, state: &State) -> u64 {
+        let (reserve, _) = self.reserves(state);
+        reserve.saturating_add(reserve / DISK_RECOVERED_DIVISOR)
+    }
+
+    /// The sizes of the reserve and of the last reserve.
+    fn reserves(&self, state: &State) -> (u64, u64) {
+        let reserve = self.reserve_bytes.unwrap_or_else(|| default_reserve(state.capacity.total_bytes));
+        (reserve, reserve / DISK_LAST_RESERVE_DIVISOR)
+    }
+}
+
+impl State {
+    fn free(&self) -> u64 {
+        let counted = self.unsaved.iter().fold(self.in_flight_bytes, |sum, bytes| sum.saturating_add(*bytes));
+        self.capacity.free_bytes.saturating_sub(counted)
+    }
+}
+
+/// The reserve in proportion to the disk.
+fn default_reserve(total_bytes: u64) -> u64 {
+    let least = DISK_RESERVE_DEFAULT_MIN_BYTES.min(total_bytes / 4);
+    (total_bytes / DISK_RESERVE_DIVISOR).clamp(least, DISK_RESERVE_DEFAULT_MAX_BYTES)
+}
+
+/// Room that is held for a change until this is dropped.
+#[derive(Debug)]
+#[must_use = "the room is held only as long as this lives"]
+pub struct ReservedSpace {
+    space: Arc<Space>,
+    bytes: u64,
+}
+
+impl Drop for ReservedSpace {
+    fn drop(&mut self) {
+        if let Some(watched) = &self.space.0 {
+            let mut state = watched.lock();
+            state.in_flight_bytes =
+                state.in_flight_bytes.checked_sub(self.bytes).expect("it was counted when it came in");
+            state.unsaved[0] = state.unsaved[0].saturating_add(self.bytes);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;
