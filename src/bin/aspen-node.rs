@@ -20,7 +20,7 @@ use aspen_node::os::{malloc, systemd};
 use aspen_node::{
     Banner, NodeError, ProcessContext, SettingsSource, check_start, identity, logging, metrics, offline,
 };
-use aspen_transport::endpoint::netwatch;
+use aspen_transport::network::endpoint::netwatch;
 use aspen_transport::ticket::node::NodeTicket;
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::watch;

@@ -11,8 +11,8 @@ use std::time::Duration;
 use aspen_access::listener;
 use aspen_model::TicketId;
 use aspen_store::files::disk::{RealDisk, replace_public_file};
-use aspen_transport::identity::Identity;
-use aspen_transport::tunnel::{ClientTicket, Tunnel, TunnelEvent};
+use aspen_transport::network::identity::Identity;
+use aspen_transport::peer::tunnel::{ClientTicket, Tunnel, TunnelEvent};
 
 use super::args::ConnectArgs;
 use super::error::{CliError, Exit};

@@ -21,7 +21,7 @@ use tokio_util::task::AbortOnDropHandle;
 use super::control_plane::ActorCluster;
 use super::legacy;
 use super::node_server::{ByteStream, Session, Side};
-use aspen_transport::connection::control::{ControlConnection, ControlProtocol};
+use aspen_transport::peer::connection::control::{ControlConnection, ControlProtocol};
 
 /// Accepted connections that wait to be taken. Each member opens one at a time.
 const ACCEPTED_MAX_COUNT: usize = 64;

@@ -24,8 +24,8 @@ use super::control_actor::{ControlRef, millis_since, not_understood};
 use super::handler::timeout_of;
 use super::messages::{ANSWER_MAX_BYTES, AgentAnswer, Json, LeaderAnswer, LeaderCall};
 use aspen_transport::Dialer;
-use aspen_transport::connection::control::ControlProtocol;
-use aspen_transport::raft::forward::Forwarding;
+use aspen_transport::peer::connection::control::ControlProtocol;
+use aspen_transport::peer::raft::forward::Forwarding;
 use std::sync::Arc;
 
 /// Largest request to an agent. The longest one is a log filter.

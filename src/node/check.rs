@@ -8,7 +8,7 @@ use std::path::Path;
 use aspen_membership::known::{IgnoredPeer, refuse_contradictions};
 use aspen_model::{NodeId, PublicKey};
 use aspen_store::metadata::{Metadata, MetadataError};
-use aspen_transport::address_book::AddressBook;
+use aspen_transport::network::address_book::AddressBook;
 use iroh::SecretKey;
 
 use crate::config::{Config, Storage};

@@ -54,8 +54,8 @@ mod validate;
 mod warnings;
 
 pub use aspen_api::client_url::{AllowedHost, ClientUrl, ParseAllowedHostError, ParseClientUrlError};
-use aspen_transport::endpoint::reach::{Paths, Relay};
-pub use aspen_transport::interfaces::networks::{Network, Networks};
+use aspen_transport::network::endpoint::reach::{Paths, Relay};
+pub use aspen_transport::network::interfaces::networks::{Network, Networks};
 pub use aspen_transport::secret_file;
 pub use client::ClientSetting;
 pub use client_sockets::{ExtraAddr, SocketMode};

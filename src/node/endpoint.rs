@@ -3,8 +3,8 @@
 use std::net::SocketAddr;
 
 use aspen_access::{AccessList, listener};
-use aspen_transport::endpoint::reach::Reach;
-use aspen_transport::endpoint::relay_pass::RelayPass;
+use aspen_transport::network::endpoint::reach::Reach;
+use aspen_transport::network::endpoint::relay_pass::RelayPass;
 use aspen_transport::ticket::join::JoinTicket;
 use aspen_transport::{EndpointSettings, LinkTimeouts};
 use tokio::net::TcpListener;

@@ -18,7 +18,7 @@ use aspen_store::offline::migration::MigrationError;
 use aspen_store::suggest::offline_command;
 use aspen_store::wal::OpenLogError;
 use aspen_transport::BindError;
-use aspen_transport::cause::bind_advice;
+use aspen_transport::network::cause::bind_advice;
 use aspen_transport::ticket::join::ParseJoinTicketError;
 use aspen_transport::ticket::node::ParseTicketError;
 

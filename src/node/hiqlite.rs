@@ -190,7 +190,7 @@ pub(super) async fn run(
 pub(crate) fn check(config: &Config) -> Result<(), NodeError> {
     let home = config.data_dir.join(HIQLITE_DIR);
     refuse_other_backend(&config.data_dir, &home, config.hiqlite.mode)?;
-    aspen_transport::crypto_provider::choose_provider();
+    aspen_transport::network::crypto_provider::choose_provider();
     let HiqliteConfig { mode, tls, raft_addr, api_addr, .. } = config.hiqlite;
     let node_id = config.node_id.unwrap_or(NodeId(1));
     let joins = mode == HiqliteMode::Embedded && {

@@ -47,7 +47,7 @@ use aspen_service::members::RaftCluster;
 use aspen_store::files::disk::METADATA_FILE;
 use aspen_store::integrity::scrub::Scrubber;
 use aspen_store::metadata::Metadata;
-pub use aspen_transport::identity;
+pub use aspen_transport::network::identity;
 use futures::FutureExt;
 use futures::future::LocalBoxFuture;
 use tokio::sync::watch;

@@ -22,7 +22,7 @@ use aspen_store::offline::recover::{self, RecoverError, RecoveryPlan};
 use aspen_store::offline::repair::{self, Action, Plan, RepairError, Repaired};
 use aspen_store::offline::verify::{self, Check, Outcome as FileOutcome, Report, VerifyError};
 use aspen_store::suggest::quoted;
-use aspen_transport::split::record_file::{self, RECORD_FILE};
+use aspen_transport::peer::split::record_file::{self, RECORD_FILE};
 use bytesize::ByteSize;
 use comfy_table::{CellAlignment, Table, presets};
 use indicatif::{ProgressBar, ProgressStyle};

@@ -5,9 +5,9 @@ use aspen_model::json::{Connection, KnownPeer};
 use aspen_model::{NodeId, Peer, SecretHash};
 use aspen_store::metadata::Metadata;
 use aspen_transport::Dialer;
+use aspen_transport::peer::tunnel::ClientTicket;
 use aspen_transport::ticket::join::{JOIN_TICKET_MEMBERS_MAX_COUNT, JoinSecret, JoinTicket};
 use aspen_transport::ticket::node::NodeTicket;
-use aspen_transport::tunnel::ClientTicket;
 use async_trait::async_trait;
 
 /// Exchanges tickets at runtime.

@@ -33,13 +33,13 @@ use openraft::raft::{AppendEntriesRequest, VoteRequest, VoteResponse};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::tunnel::{self, ClientTicket, Report};
-use crate::bootstrap::apply;
-use crate::bootstrap::by_name::{self, Answer, Proved};
-use crate::bootstrap::join::{JOIN_REQUEST_MAX_BYTES, JoinProtocol, JoinRequest, Welcomed};
-use crate::raft::snapshot::Length;
-use crate::raft::snapshot::receive::take_in;
-use crate::split::statement::{STATEMENT_MAX_BYTES, Statement};
+use crate::peer::bootstrap::apply;
+use crate::peer::bootstrap::by_name::{self, Answer, Proved};
+use crate::peer::bootstrap::join::{JOIN_REQUEST_MAX_BYTES, JoinProtocol, JoinRequest, Welcomed};
+use crate::peer::raft::snapshot::Length;
+use crate::peer::raft::snapshot::receive::take_in;
+use crate::peer::split::statement::{STATEMENT_MAX_BYTES, Statement};
+use crate::peer::tunnel::{self, ClientTicket, Report};
 use crate::ticket::join::{JoinSecret, JoinTicket};
 use crate::ticket::node::{NodeTicket, endpoint_addr};
 use crate::wire::frame::{

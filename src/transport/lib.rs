@@ -5,7 +5,7 @@
 //! and never let one stream's trouble become another's.
 //!
 //! Each stage is built from the one before it: the [`NodeEndpoint`] is bound, the [`Dialer`] needs the open storage, Raft
-//! starts on the dialer's [`Network`](raft::network::Network), and the [`Server`](server::Server) needs Raft.
+//! starts on the dialer's [`Network`](peer::raft::network::Network), and the [`Server`](peer::server::Server) needs Raft.
 //!
 //! # Invariants
 //! - A connection is admitted by key and purpose in the handshake, and again by what it says at its
@@ -15,44 +15,23 @@
 //! - Every message has a size limit, checked before memory is taken, and every wait a bound.
 //! - Bulk never shares a connection with heartbeats and votes.
 
-pub mod address_book;
-pub mod bootstrap;
-pub mod cause;
-pub mod cause_report;
-pub mod connection;
-pub mod crypto_provider;
-pub mod discovery;
-pub mod endpoint;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzz;
-pub mod handlers;
-pub mod identity;
-pub mod interfaces;
-mod legacy;
-mod open_sockets;
-pub mod outbound;
-mod protocols;
-pub mod raft;
-pub mod relay;
-mod relay_listener;
-mod relay_mux;
-mod rollback;
+pub mod network;
+pub mod peer;
 pub mod secret_file;
-pub mod server;
-pub mod split;
 #[cfg(test)]
 mod tests;
 pub mod ticket;
-pub mod tunnel;
 pub mod wire;
 
 pub use aspen_raft::guard::OpenedStorage;
 
-pub use self::connection::dialer::Dialer;
-pub use self::connection::links::PeerConnection;
-pub use self::connection::rate_limit::STRANGERS_MAX_COUNT;
-pub use self::endpoint::quic::LinkTimeouts;
-pub use self::endpoint::{BindError, EndpointSettings, NodeEndpoint};
+pub use self::network::endpoint::quic::LinkTimeouts;
+pub use self::network::endpoint::{BindError, EndpointSettings, NodeEndpoint};
+pub use self::peer::connection::dialer::Dialer;
+pub use self::peer::connection::links::PeerConnection;
+pub use self::peer::connection::rate_limit::STRANGERS_MAX_COUNT;
 
 /// Time to set up a connection: handshake and hello.
 pub const WIRE_CONNECT_TIMEOUT_MS: u64 = 3_000;

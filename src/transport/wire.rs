@@ -3,4 +3,5 @@
 pub(crate) mod frame;
 pub mod messages;
 pub(crate) mod mux;
+pub(crate) mod protocols;
 pub(crate) mod raft;

@@ -6,9 +6,9 @@ use aspen_bench::http::request_of;
 use aspen_bench::{Operation, OperationError, Session, Target};
 use aspen_client::printable;
 use aspen_model::Peer;
-use aspen_transport::identity::Identity;
+use aspen_transport::network::identity::Identity;
+use aspen_transport::peer::tunnel::{DirectConnection, DirectEndpoint};
 use aspen_transport::ticket::node::NodeTicket;
-use aspen_transport::tunnel::{DirectConnection, DirectEndpoint};
 
 use crate::error::connect::ConnectError;
 

@@ -5,8 +5,8 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use aspen_model::PublicKey;
-use aspen_transport::identity::IdentityError;
-use aspen_transport::tunnel::{ParseClientTicketError, TunnelError};
+use aspen_transport::network::identity::IdentityError;
+use aspen_transport::peer::tunnel::{ParseClientTicketError, TunnelError};
 
 use super::Exit;
 

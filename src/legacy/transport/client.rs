@@ -6,8 +6,8 @@
 use aspen_model::json::{Encoding, ErrorForm, FormError, ReadForm, ReadReplyForm, WriteForm, WriteReplyForm};
 use aspen_model::{ClusterId, NodeId, Request, Session, signed};
 use aspen_raft::forward::ForwardError;
+use aspen_transport::peer::tunnel::{DirectConnection, DirectEndpoint, PostError, TunnelError};
 use aspen_transport::ticket::node::NodeTicket;
-use aspen_transport::tunnel::{DirectConnection, DirectEndpoint, PostError, TunnelError};
 use iroh::SecretKey;
 use serde::Serialize;
 use serde::de::DeserializeOwned;

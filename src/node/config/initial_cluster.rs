@@ -2,8 +2,8 @@
 
 use std::path::PathBuf;
 
-use aspen_transport::address_book::host_names::HostName;
-use aspen_transport::bootstrap::by_name::INITIAL_CLUSTER_MAX_COUNT;
+use aspen_transport::network::address_book::host_names::HostName;
+use aspen_transport::peer::bootstrap::by_name::INITIAL_CLUSTER_MAX_COUNT;
 
 use super::error::{ConfigError, Origin};
 use super::secret_file::{self, Secret};

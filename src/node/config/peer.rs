@@ -6,7 +6,7 @@
 use std::net::SocketAddr;
 
 use aspen_model::{NodeId, NodeInfo, Peer, PublicKey};
-use aspen_transport::address_book::host_names::{HostName, ParseHostNameError};
+use aspen_transport::network::address_book::host_names::{HostName, ParseHostNameError};
 use aspen_transport::ticket::node::{NodeTicket, ParseTicketError};
 use aspen_transport::wire::messages::PEER_ADDRESSES_MAX_COUNT;
 use serde::{Deserialize, Deserializer};

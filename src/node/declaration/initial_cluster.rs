@@ -1,8 +1,8 @@
 //! The hosts and the secret by which nodes find each other.
 
-use aspen_transport::address_book::host_names::HostName;
-use aspen_transport::bootstrap::by_name::caller::PolledName;
-use aspen_transport::bootstrap::by_name::secret::ClusterSecret;
+use aspen_transport::network::address_book::host_names::HostName;
+use aspen_transport::peer::bootstrap::by_name::caller::PolledName;
+use aspen_transport::peer::bootstrap::by_name::secret::ClusterSecret;
 
 use crate::config::{Config, ConfigError};
 

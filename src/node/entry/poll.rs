@@ -2,8 +2,8 @@
 
 use aspen_membership::bootstrap::by_name::{Polled, Reached};
 use aspen_model::NodeInfo;
-use aspen_transport::bootstrap::by_name::caller::{Caller, PolledName};
-use aspen_transport::bootstrap::by_name::{Answer, Request};
+use aspen_transport::peer::bootstrap::by_name::caller::{Caller, PolledName};
+use aspen_transport::peer::bootstrap::by_name::{Answer, Request};
 use futures::future::join_all;
 
 pub(crate) async fn all(caller: &Caller, names: &mut [PolledName]) -> Vec<Polled> {

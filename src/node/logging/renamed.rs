@@ -173,6 +173,23 @@ const MOVED_MODULES: Modules<'static> = &[
     ("aspen_store::files::durability", &["aspen_store::durability"]),
     ("aspen_store::offline::migration", &["aspen_store::migration"]),
     ("aspen_store::state::disk_space", &["aspen_store::disk_space"]),
+    ("aspen_transport::network::address_book", &["aspen_transport::address_book"]),
+    ("aspen_transport::network::endpoint", &["aspen_transport::endpoint"]),
+    ("aspen_transport::network::interfaces", &["aspen_transport::interfaces"]),
+    ("aspen_transport::network::outbound", &["aspen_transport::outbound"]),
+    ("aspen_transport::network::relay", &["aspen_transport::relay"]),
+    ("aspen_transport::network::relay_listener", &["aspen_transport::relay_listener"]),
+    ("aspen_transport::network::relay_mux", &["aspen_transport::relay_mux"]),
+    ("aspen_transport::peer::bootstrap", &["aspen_transport::bootstrap"]),
+    ("aspen_transport::peer::cause_report", &["aspen_transport::cause_report"]),
+    ("aspen_transport::peer::connection", &["aspen_transport::connection"]),
+    ("aspen_transport::peer::discovery", &["aspen_transport::discovery"]),
+    ("aspen_transport::peer::legacy", &["aspen_transport::legacy"]),
+    ("aspen_transport::peer::raft", &["aspen_transport::raft"]),
+    ("aspen_transport::peer::rollback", &["aspen_transport::rollback"]),
+    ("aspen_transport::peer::server", &["aspen_transport::server"]),
+    ("aspen_transport::peer::split", &["aspen_transport::split"]),
+    ("aspen_transport::peer::tunnel", &["aspen_transport::tunnel"]),
 ];
 
 type Modules<'a> = &'a [(&'a str, &'a [&'a str])];

@@ -3,7 +3,7 @@
 use aspen_membership::known::{AppliedPeers, IgnoredPeer, KnownNodes, Origin, PeerList, Stored};
 use aspen_model::{Founders, NodeId, Peer, PublicKey};
 use aspen_store::metadata::{Metadata, MetadataError};
-use aspen_transport::address_book::AddressBook;
+use aspen_transport::network::address_book::AddressBook;
 
 use crate::config::{Bootstrap, Config};
 use crate::error::NodeError;

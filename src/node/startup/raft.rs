@@ -22,7 +22,7 @@ use aspen_store::state::{StateMachine, StateReader, store};
 use aspen_store::types::Vote;
 use aspen_store::wal::{self, DiskLog, LOG_DIR};
 use aspen_store::{StorageError, StorageOptions};
-use aspen_transport::raft::start::start_raft;
+use aspen_transport::peer::raft::start::start_raft;
 use aspen_transport::{Dialer, OpenedStorage};
 use openraft::storage::{RaftLogReader, RaftLogStorage, RaftStateMachine};
 

@@ -11,8 +11,8 @@ use aspen_service::members::RaftCluster;
 use aspen_service::members::bootstrap_status::BootstrapStatus;
 use aspen_service::members::reconciler::{Reconciler, count_step};
 use aspen_service::{ServiceParts, Services};
-use aspen_transport::discovery::peers::KnownPeers;
-use aspen_transport::raft::forward::Forwarding;
+use aspen_transport::peer::discovery::peers::KnownPeers;
+use aspen_transport::peer::raft::forward::Forwarding;
 use ractor::Actor;
 
 use super::raft::StartedRaft;

@@ -16,8 +16,7 @@ use openraft::vote::RaftLeaderIdExt;
 
 use super::follower::{Arrived, Follower, Request, STALL};
 use super::support::{PATIENCE, TestNode, agree_to_found, two_nodes};
-use crate::raft::network::Network;
-use crate::raft::network::PeerClient;
+use crate::peer::raft::network::{Network, PeerClient};
 
 type Answer = AppendResult<TypeConfig>;
 type Answers<'a> = BoxStream<'a, Result<Answer, RPCError<TypeConfig>>>;

@@ -6,8 +6,8 @@ use aspen_model::NodeId;
 
 use super::follower::Follower;
 use super::support::PATIENCE;
-use crate::connection::call::{CallError, Callee, call};
-use crate::connection::links::ConnectionClass;
+use crate::peer::connection::call::{CallError, Callee, call};
+use crate::peer::connection::links::ConnectionClass;
 use crate::wire::messages::AskMembers;
 
 async fn failure(callee: Callee<'_>, timeout: Duration) -> CallError {

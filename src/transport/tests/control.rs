@@ -1,9 +1,8 @@
 //! Connections of the control plane: only members get one, and only while they are members.
 
 use super::support::{Caller, Identity, PATIENCE, TestNode, closed, introduce, members, two_nodes};
-use crate::connection::control::ControlConnection;
-use crate::connection::control::ControlProtocol;
-use crate::connection::links::ConnectionClass;
+use crate::peer::connection::control::{ControlConnection, ControlProtocol};
+use crate::peer::connection::links::ConnectionClass;
 use crate::wire::messages::{ALPN_ACTOR, ALPN_AGENT, REFUSED};
 
 const PROTOCOLS: [ControlProtocol; 2] = [ControlProtocol::Actors, ControlProtocol::Legacy];

@@ -8,9 +8,9 @@ use aspen_raft::peers::Peers;
 
 use super::support::{PATIENCE, READ_INDEX, TestNode, refused, two_nodes, unanswered};
 use super::whole_members;
-use crate::connection::links::ConnectionClass;
-use crate::connection::worn_out::Draining;
-use crate::discovery::peers::KnownPeers;
+use crate::peer::connection::links::ConnectionClass;
+use crate::peer::connection::worn_out::Draining;
+use crate::peer::discovery::peers::KnownPeers;
 
 async fn ask_read_index(from: &TestNode, to: NodeId) -> Result<ForwardReply, ForwardError> {
     let answer = from.forwarding.forward(to, ForwardRequest::ReadIndex(None), 5_000).await;

@@ -11,7 +11,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::support::{Caller, Identity, PATIENCE, TestNode, closed, counted, recorder};
 use crate::WIRE_CONNECT_TIMEOUT_MS;
-use crate::connection::rate_limit::WIRE_HANDSHAKES_OF_SOURCE_MAX_COUNT;
+use crate::peer::connection::rate_limit::WIRE_HANDSHAKES_OF_SOURCE_MAX_COUNT;
 use crate::ticket::node::endpoint_id;
 use crate::wire::messages::{ALPN_RAFT, REFUSED};
 

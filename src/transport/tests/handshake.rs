@@ -12,15 +12,15 @@ use super::support::{
     send_half, send_raw, two_nodes,
 };
 use super::whole_members::eventually;
-use crate::connection::errors::LinkError;
-use crate::connection::links::ConnectionClass;
-use crate::connection::rate_limit::STRANGERS_OF_SOURCE_MAX_COUNT;
-use crate::discovery::peers::KnownPeers;
-use crate::protocols::PROTOCOLS;
+use crate::peer::connection::errors::LinkError;
+use crate::peer::connection::links::ConnectionClass;
+use crate::peer::connection::rate_limit::STRANGERS_OF_SOURCE_MAX_COUNT;
+use crate::peer::discovery::peers::KnownPeers;
 use crate::wire::messages::{
     ALPN_APPLY, ALPN_CLIENT, ALPN_JOIN, ALPN_NAME, ALPN_RECOVERY, ALPN_VOUCHER, Forwarded, Hello,
     HelloProtocol, REFUSED, RaftRpcProtocol, Refusal,
 };
+use crate::wire::protocols::PROTOCOLS;
 
 fn read_index() -> Vec<u8> {
     framed(&RaftRpcProtocol::Forward(Forwarded(ForwardRequest::ReadIndex(None))))

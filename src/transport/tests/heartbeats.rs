@@ -12,9 +12,8 @@ use openraft::raft::{AppendError, AppendResult};
 
 use super::follower::{Arrived, Follower, Request, STALL};
 use super::support::{Caller, PATIENCE, TestNode};
-use crate::raft::append_stream::open_append_stream;
-use crate::raft::network::Network;
-use crate::raft::network::PeerClient;
+use crate::peer::raft::append_stream::open_append_stream;
+use crate::peer::raft::network::{Network, PeerClient};
 use crate::wire::messages::Append;
 use crate::wire::raft::{AppendRefusal, AppendRequest};
 

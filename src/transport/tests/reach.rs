@@ -12,8 +12,8 @@ use openraft::raft::VoteRequest;
 
 use super::support::{Identity, PATIENCE, TestNode, introduce, members, two_nodes};
 use crate::LinkTimeouts;
-use crate::connection::links::ConnectionClass;
-use crate::raft::network::Network;
+use crate::peer::connection::links::ConnectionClass;
+use crate::peer::raft::network::Network;
 
 const CONNECT: Duration = Duration::from_millis(500);
 

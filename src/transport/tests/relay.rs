@@ -16,7 +16,7 @@ use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::support::{Identity, PATIENCE, TestNode, client_secret, counted, recorder};
-use crate::relay_listener::{RELAY_ARRIVALS_OF_SOURCE_MAX_COUNT, RELAY_HANDSHAKE_TIMEOUT_MS};
+use crate::network::relay_listener::{RELAY_ARRIVALS_OF_SOURCE_MAX_COUNT, RELAY_HANDSHAKE_TIMEOUT_MS};
 
 const LIMIT: Duration = Duration::from_millis(RELAY_HANDSHAKE_TIMEOUT_MS);
 
@@ -38,7 +38,7 @@ impl Relay {
         let (addr, stop) = (listener.local_addr().unwrap(), CancellationToken::new());
         let (endpoint, reader) = (node.transport.endpoint.clone(), node.reader.clone());
         tokio::spawn(
-            crate::relay::RelayServer { endpoint, reader: Some(reader), listener }.run(stop.clone()),
+            crate::network::relay::RelayServer { endpoint, reader: Some(reader), listener }.run(stop.clone()),
         );
         Self { addr, node, stop: stop.drop_guard() }
     }

@@ -7,8 +7,8 @@ use aspen_raft::forward::ForwardRequest;
 use aspen_store::mvcc::encoding::encode_request;
 
 use super::support::{Caller, Identity, TestNode, closed, framed, nodes, send_raw};
-use crate::bootstrap::join::{BUSY, JoinProtocol, JoinRequest};
-use crate::server::screening::UNSCREENED_MAX_COUNT;
+use crate::peer::bootstrap::join::{BUSY, JoinProtocol, JoinRequest};
+use crate::peer::server::screening::UNSCREENED_MAX_COUNT;
 use crate::ticket::join::JoinSecret;
 use crate::wire::messages::{
     ALPN_CLIENT, ALPN_JOIN, ALPN_NAME, ALPN_RAFT, ALPN_VOUCHER, Forwarded, REFUSED, RaftRpcProtocol,

@@ -10,8 +10,8 @@ use iroh::endpoint::{Connection, RecvStream, SendStream};
 use super::support::{
     Caller, Identity, PATIENCE, TestNode, closed, framed, members, say, send_half, send_raw,
 };
-use crate::bootstrap::join::{JOIN_RUNNING_MAX_COUNT, JoinProtocol, JoinRequest};
-use crate::endpoint::quic::WIRE_UNKNOWN_STREAMS_MAX_COUNT;
+use crate::network::endpoint::quic::WIRE_UNKNOWN_STREAMS_MAX_COUNT;
+use crate::peer::bootstrap::join::{JOIN_RUNNING_MAX_COUNT, JoinProtocol, JoinRequest};
 use crate::ticket::join::JoinSecret;
 use crate::wire::messages::{
     ALPN_ACTOR, ALPN_AGENT, ALPN_JOIN, ALPN_RAFT, ALPN_SNAPSHOT, AppendStream, ForwardStream, Forwarded,

@@ -10,8 +10,8 @@ use tokio::time::sleep;
 
 use super::support::{Caller, Identity, TestNode, process, say};
 use crate::LinkTimeouts;
-use crate::connection::errors::LinkError;
-use crate::connection::links::ConnectionClass;
+use crate::peer::connection::errors::LinkError;
+use crate::peer::connection::links::ConnectionClass;
 use crate::wire::messages::{HelloMessage, HelloProtocol, Welcome};
 
 const PEER: NodeId = NodeId(2);

@@ -16,9 +16,9 @@ use openraft::{EntryPayload, Membership};
 
 use super::follower::Follower;
 use super::support::{Caller, Identity, PATIENCE, TestNode, nodes, say};
-use crate::connection::call::{Callee, call};
-use crate::raft::append_stream::open_append_stream;
-use crate::raft::snapshot::send;
+use crate::peer::connection::call::{Callee, call};
+use crate::peer::raft::append_stream::open_append_stream;
+use crate::peer::raft::snapshot::send;
 use crate::wire::messages::{
     ALPN_SNAPSHOT, Append, InstallSnapshot, OfferAnswer, OfferGrowing, OfferSnapshot, SnapshotRpcMessage,
     SnapshotRpcProtocol,

@@ -12,7 +12,7 @@ use iroh::EndpointAddr;
 
 use super::support::{Caller, Identity, framed, process, send_raw};
 use super::whole_members::Member;
-use crate::split::watch::SplitWatch;
+use crate::peer::split::watch::SplitWatch;
 use crate::wire::messages::ALPN_RAFT;
 
 /// Has a node answer a statement, on a connection whose handshake `began` then.

@@ -11,7 +11,7 @@ use rand::{Rng, RngExt, SeedableRng};
 use super::support::{
     Caller, READ_INDEX, TestNode, counted, fatal, framed, recorder, send_half, send_raw, two_nodes,
 };
-use crate::connection::links::ConnectionClass;
+use crate::peer::connection::links::ConnectionClass;
 use crate::wire::frame::{WIRE_MESSAGE_MAX_BYTES, WIRE_REQUEST_READ_TIMEOUT_MS};
 use crate::wire::messages::{AppendStream, ForwardStream, Forwarded, RaftRpcProtocol};
 

@@ -37,15 +37,15 @@ use openraft::async_runtime::WatchReceiver;
 use tokio::sync::mpsc;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-use crate::address_book::AddressBook;
-use crate::bootstrap::static_cluster::StaticBootstrap;
-use crate::connection::call::{CallError, Callee, call};
-use crate::connection::control::ControlConnection;
-use crate::endpoint::reach::Reach;
-use crate::handlers::Handlers;
-use crate::raft::forward::Forwarding;
-use crate::raft::start::start_raft;
-use crate::server::Server;
+use crate::network::address_book::AddressBook;
+use crate::network::endpoint::reach::Reach;
+use crate::peer::bootstrap::static_cluster::StaticBootstrap;
+use crate::peer::connection::call::{CallError, Callee, call};
+use crate::peer::connection::control::ControlConnection;
+use crate::peer::handlers::Handlers;
+use crate::peer::raft::forward::Forwarding;
+use crate::peer::raft::start::start_raft;
+use crate::peer::server::Server;
 use crate::ticket::node::{endpoint_id, public_key};
 use crate::wire::messages::{ALPN_RAFT, ALPN_SNAPSHOT, Hello, Refusal, Welcome};
 use crate::{Dialer, EndpointSettings, LinkTimeouts, NodeEndpoint, OpenedStorage};
@@ -215,7 +215,8 @@ impl TestNode {
         let stop = CancellationToken::new();
         let server = Server::new(transport.clone(), StaticBootstrap::new(transport.clone(), None), handlers);
         tokio::spawn(server.run(stop.clone()));
-        let (asking, stopped) = (crate::discovery::gossip::Gossip::new(transport.clone()), stop.clone());
+        let (asking, stopped) =
+            (crate::peer::discovery::gossip::Gossip::new(transport.clone()), stop.clone());
         tokio::spawn(async move { stopped.run_until_cancelled(asking.ask_members()).await });
         // A node's guard learns that it has caught up, and that an answer is stale, at the end of each round of questions.
         let (guard, stopped) = (transport.guard().clone(), stop.clone());

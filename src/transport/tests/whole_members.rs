@@ -28,14 +28,14 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::support::{PATIENCE, agree_to_found, nodes as by_id, raft_settings};
-use crate::address_book::AddressBook;
-use crate::bootstrap::static_cluster::StaticBootstrap;
-use crate::endpoint::reach::Reach;
-use crate::handlers::Handlers;
-use crate::raft::forward::Forwarding;
-use crate::raft::start::start_raft;
-use crate::server::Server;
-use crate::split::watch::{SplitParts, SplitWatch};
+use crate::network::address_book::AddressBook;
+use crate::network::endpoint::reach::Reach;
+use crate::peer::bootstrap::static_cluster::StaticBootstrap;
+use crate::peer::handlers::Handlers;
+use crate::peer::raft::forward::Forwarding;
+use crate::peer::raft::start::start_raft;
+use crate::peer::server::Server;
+use crate::peer::split::watch::{SplitParts, SplitWatch};
 use crate::ticket::node::public_key;
 use crate::{Dialer, EndpointSettings, LinkTimeouts, NodeEndpoint, OpenedStorage};
 
@@ -91,7 +91,7 @@ impl Member {
             reader: reader.clone(),
             timings: settings.timings,
             forwarder: Arc::new(Forwarding::new(transport.clone())),
-            peers: Arc::new(crate::discovery::peers::KnownPeers::new(transport.clone())),
+            peers: Arc::new(crate::peer::discovery::peers::KnownPeers::new(transport.clone())),
             consensus: consensus.clone(),
             read_quorum,
             disk: pressure.clone(),

@@ -20,14 +20,14 @@ use irpc::rpc_requests;
 use serde::{Deserialize, Serialize};
 
 use super::mux::Numbered;
-use super::raft::{
-    AppendReply, AppendRequest, SnapshotReply, TransferReply, TransferRequest, VoteReply, VoteRequest,
-};
-pub(crate) use crate::protocols::{
+pub(crate) use super::protocols::{
     ALPN_ACTOR, ALPN_AGENT, ALPN_APPLY, ALPN_CLIENT, ALPN_JOIN, ALPN_NAME, ALPN_RAFT, ALPN_RECOVERY,
     ALPN_SNAPSHOT, ALPN_VOUCHER,
 };
-use crate::protocols::{PROTOCOLS, Protocol};
+use super::protocols::{PROTOCOLS, Protocol};
+use super::raft::{
+    AppendReply, AppendRequest, SnapshotReply, TransferReply, TransferRequest, VoteReply, VoteRequest,
+};
 
 /// The names that a node accepts. The handshake picks the first one that the caller offers too.
 pub(crate) fn accepted_alpns() -> Vec<Vec<u8>> {

@@ -330,7 +330,7 @@ fn the_security_page_names_exactly_the_protocols_that_unknown_peers_may_open() {
     let page = fs::read_to_string(root.join("SECURITY.md")).unwrap();
     let listed: BTreeSet<_> = page.split('`').filter_map(|span| span.strip_prefix("aspen/")).collect();
     // The unit test in that file compares these lines with the table.
-    let source = fs::read_to_string(root.join("src/transport/protocols.rs")).unwrap();
+    let source = fs::read_to_string(root.join("src/transport/wire/protocols.rs")).unwrap();
     let rows = source.lines().filter_map(|line| line.trim_start().strip_prefix("\"aspen/"));
     let open: BTreeSet<_> =
         rows.filter(|row| row.contains(" Anyone ")).filter_map(|row| row.split('/').next()).collect();

@@ -257,7 +257,8 @@ async fn two_voters_that_have_never_met_serve_without_the_third() {
     three.nodes[away].kill();
 
     println!("phase: a voter is replaced while another is away");
-    let (peer, filter) = (three.nodes[leader].endpoint(), "info,aspen_transport::discovery::vouchers=debug");
+    let (peer, filter) =
+        (three.nodes[leader].endpoint(), "info,aspen_transport::peer::discovery::vouchers=debug");
     let mut new =
         Node::new(4, three.dir(), &["--bootstrap", "manual", "--peer", &peer, "--log-filter", filter]);
     new.start();

@@ -98,7 +98,7 @@ async fn member_with_a_copy_from_before_its_last_start_has_no_vote() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_copy_from_the_time_of_one_voter_admits_the_later_members_and_is_refused_by_them() {
-    let flags = ["--healing", "off", "--log-filter", "info,aspen_transport::discovery::vouchers=debug"];
+    let flags = ["--healing", "off", "--log-filter", "info,aspen_transport::peer::discovery::vouchers=debug"];
     let mut grown = Cluster::start(1, &flags).await;
     let earlier = temporary_directory();
     assert!(grown.nodes[0].terminate().success());

@@ -2,7 +2,7 @@
 
 use aspen_model::limits::HISTORY_DEFAULT_REVISIONS;
 use aspen_store::state::disk_space::{DISK_RESERVE_DEFAULT_MAX_BYTES, DISK_RESERVE_DEFAULT_MIN_BYTES};
-use aspen_transport::bootstrap::by_name::INITIAL_CLUSTER_MAX_COUNT;
+use aspen_transport::peer::bootstrap::by_name::INITIAL_CLUSTER_MAX_COUNT;
 
 use super::*;
 use crate::config::key::{Default, Kind};

@@ -9,7 +9,7 @@ use aspen_model::clock::now_ms;
 use aspen_model::{ClusterError, ClusterVersion, NodeId};
 use aspen_store::StorageOptions;
 use aspen_store::state::store;
-use aspen_transport::bootstrap::join::{JoinRequest, Welcomed};
+use aspen_transport::peer::bootstrap::join::{JoinRequest, Welcomed};
 use aspen_transport::ticket::join::JoinTicket;
 use data_encoding::HEXLOWER;
 use iroh::SecretKey;

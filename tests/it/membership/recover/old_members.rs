@@ -4,7 +4,7 @@ use std::fs;
 use std::process::Command;
 
 use aspen_model::{NodeId, NodeInfo, NodeState, Peer, Role};
-use aspen_transport::split::record_file::RECORD_FILE;
+use aspen_transport::peer::split::record_file::RECORD_FILE;
 use aspen_transport::ticket::node::NodeTicket;
 
 use super::{assert_says, key, recover};

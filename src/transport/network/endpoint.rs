@@ -1,0 +1,317 @@
+//! This node's iroh endpoint: its key, its addresses, and the keys that it admits.
+
+pub mod allowlist;
+mod announced;
+mod candidates;
+mod congestion;
+mod mdns;
+pub mod netwatch;
+pub(crate) mod observed;
+mod own_addresses;
+mod packet_filter;
+pub mod quic;
+pub mod reach;
+pub mod relay_pass;
+
+use std::io::ErrorKind;
+use std::net::{SocketAddr, UdpSocket};
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+use std::time::Duration;
+
+use aspen_access::AccessList;
+use aspen_model::{NodeId, NodeInfo, Peer, PublicKey};
+use aspen_store::metadata::Metadata;
+use futures::future::BoxFuture;
+use futures::{Stream, StreamExt};
+use iroh::address_lookup::MemoryLookup;
+use iroh::{Endpoint, EndpointAddr, RelayUrl, SecretKey, Watcher};
+use iroh_metrics::Registry;
+use iroh_relay::server::Metrics as RelayMetrics;
+use tokio::sync::watch;
+use tokio_util::task::AbortOnDropHandle;
+
+use self::allowlist::{AllowedKeys, HandshakeCheck, StrangerLog};
+use self::candidates::Connections;
+use self::observed::ObservedAddresses;
+use self::quic::{LinkTimeouts, quic};
+use self::reach::{Reach, Relay};
+use super::address_book::AddressBook;
+use super::cause::{Cause, bind_advice};
+use super::crypto_provider;
+use super::interfaces::networks::Networks;
+use super::outbound::Outbound;
+use super::outbound::failures::Failures;
+use super::relay_mux::RelayMux;
+use crate::ticket::node::endpoint_addr;
+use crate::wire;
+
+/// What the endpoint is made of.
+#[derive(Clone, Debug)]
+pub struct EndpointSettings {
+    /// This node's key.
+    pub secret_key: SecretKey,
+    /// How to reach others.
+    pub reach: Reach,
+    /// The networks that direct paths may use.
+    pub networks: Networks,
+    /// Whether to announce this node on the local network, and to look for others there.
+    pub mdns: bool,
+    /// How long to wait.
+    pub timeouts: LinkTimeouts,
+    /// The clients that may open a tunnel.
+    pub access: AccessList,
+    /// Where this node's HTTP API listens, told to others as a hint for clients.
+    pub http_addr: Option<SocketAddr>,
+    /// Whether this node serves a relay.
+    pub serves_relay: bool,
+}
+
+/// Why the endpoint did not start.
+#[derive(Debug, thiserror::Error)]
+pub enum BindError {
+    /// The socket address cannot be used.
+    #[error("the UDP address {addr} cannot be used for iroh: {reason}; {}", bind_advice(addr, *kind, "--iroh-addr"))]
+    Socket {
+        /// The address.
+        addr: SocketAddr,
+        /// The error of the system.
+        reason: String,
+        /// Its kind.
+        kind: ErrorKind,
+    },
+    /// The port through which the endpoint uses its relays cannot be opened.
+    #[error(
+        "cannot open a TCP port on 127.0.0.1, which is needed to use relays: {0}. Check that the loopback interface is up"
+    )]
+    Relays(std::io::Error),
+}
+
+impl BindError {
+    pub(crate) fn socket(addr: SocketAddr, reason: String) -> Self {
+        // iroh wraps the system's error in several of its own, and a second attempt yields it plainly.
+        let kind = UdpSocket::bind(addr).err().map_or(ErrorKind::Other, |error| error.kind());
+        Self::Socket { addr, reason, kind }
+    }
+}
+
+/// The bound endpoint. It needs no storage, so it opens before the log and the state do.
+pub struct NodeEndpoint {
+    pub(crate) iroh: Endpoint,
+    pub(crate) metadata: Metadata,
+    pub(crate) book: AddressBook,
+    pub(crate) allowed_keys: AllowedKeys,
+    pub(crate) access: AccessList,
+    pub(crate) timeouts: LinkTimeouts,
+    pub(crate) reach: Reach,
+    networks: Networks,
+    pub(crate) relays: Option<Arc<RelayMux>>,
+    pub(crate) outbound: Outbound,
+    /// The peers' host names that do not resolve.
+    pub(crate) unresolved: Failures,
+    pub(crate) observed: ObservedAddresses,
+    announced: watch::Receiver<Vec<SocketAddr>>,
+    pub(crate) stranger_log: StrangerLog,
+    /// Connections of unknown keys that iroh has been given.
+    pub(crate) unknown_count: Arc<AtomicU64>,
+    pub(crate) relay_metrics: Option<Arc<RelayMetrics>>,
+    http_addr: Option<SocketAddr>,
+    /// Distinguishes this process from an earlier one of the same node.
+    boot: u64,
+    /// Runs for as long as the endpoint exists.
+    _mdns: Option<AbortOnDropHandle<()>>,
+    _announcing: AbortOnDropHandle<()>,
+    _following_relays: Option<AbortOnDropHandle<()>>,
+}
+
+impl NodeEndpoint {
+    /// Opens the endpoint. Connections are accepted once [`Server::run`](crate::peer::server::Server::run) runs.
+    ///
+    /// # Errors
+    /// [`BindError`] if the address is taken or not this machine's.
+    pub fn bind(
+        settings: EndpointSettings,
+        metadata: Metadata,
+        book: AddressBook,
+    ) -> BoxFuture<'static, Result<Arc<Self>, BindError>> {
+        Box::pin(async move {
+            crypto_provider::choose_provider();
+            let reach = settings.reach;
+            let outbound = reach.relay.outbound().await.map_err(BindError::Relays)?;
+            let (mut for_iroh, mut relays, mut following_relays) = (reach.clone(), None, None);
+            if let Relay::Url(own) = &reach.relay
+                && RelayMux::is_for(own)
+            {
+                let pass = reach.pass.as_ref().map(|pass| pass.as_str().to_owned());
+                let mux = RelayMux::start(settings.secret_key.clone(), pass, outbound.clone())
+                    .await
+                    .map_err(BindError::Relays)?;
+                let following = tokio::spawn(follow_relays(mux.clone(), own.clone(), book.clone()));
+                (for_iroh.relay, for_iroh.pass) = (Relay::Url(mux.url().clone()), None);
+                (relays, following_relays) = (Some(mux), Some(AbortOnDropHandle::new(following)));
+            }
+            let lookup = MemoryLookup::new();
+            let (networks, connections) = (settings.networks, Connections::default());
+            let allowed_keys = AllowedKeys::new(book.clone(), settings.access.clone());
+            let refused = |reason: String| BindError::socket(reach.bind_addr, reason);
+            let (stranger_log, unknown_count) = (StrangerLog::default(), Arc::<AtomicU64>::default());
+            let builder = for_iroh
+                .builder(settings.secret_key, &outbound.behind(relays.as_deref()))
+                .map_err(refused)?
+                .alpns(wire::messages::accepted_alpns())
+                .address_lookup(lookup.clone())
+                .hooks(HandshakeCheck::new(
+                    allowed_keys.clone(),
+                    stranger_log.clone(),
+                    unknown_count.clone(),
+                    metadata.clone(),
+                ))
+                .hooks(connections.clone())
+                .transport_config(quic(&settings.timeouts));
+            let endpoint = netwatch::bind(builder).await.map_err(|error| refused(format!("{error:#}")))?;
+            let loopback_relay = relays.as_ref().map(|mux| mux.url().to_string());
+            book.publish_to(lookup, loopback_relay, networks.clone(), endpoint.bound_sockets());
+            reach::ip_versions::warn_of_missing(reach.bind_addr, &endpoint.bound_sockets());
+            let observed = ObservedAddresses::new(endpoint.clone());
+            let (announced, announcing) =
+                own_addresses::start(endpoint.clone(), networks.clone(), connections, observed.subscribe())
+                    .await;
+            let mdns = settings.mdns.then(|| mdns::start(endpoint.id(), book.clone(), announced.clone()));
+            Ok(Arc::new(Self {
+                boot: metadata.boots().first().copied().unwrap_or_else(rand::random),
+                observed,
+                announced,
+                iroh: endpoint,
+                metadata,
+                book,
+                allowed_keys,
+                access: settings.access,
+                timeouts: settings.timeouts,
+                reach,
+                networks,
+                http_addr: settings.http_addr,
+                stranger_log,
+                unknown_count,
+                relay_metrics: settings.serves_relay.then(Arc::default),
+                relays,
+                outbound,
+                unresolved: Failures::default(),
+                _mdns: mdns,
+                _announcing: announcing,
+                _following_relays: following_relays,
+            }))
+        })
+    }
+
+    /// This node's id.
+    pub fn node_id(&self) -> NodeId {
+        self.metadata.node_id()
+    }
+
+    /// The number of this process among those of the same node, drawn when it started.
+    pub fn boot(&self) -> u64 {
+        self.boot
+    }
+
+    /// The nodes that this one knows.
+    pub fn book(&self) -> &AddressBook {
+        &self.book
+    }
+
+    /// What others need to know to reach this node, at this moment.
+    pub fn own_peer(&self) -> Peer {
+        let addr = self.iroh.addr();
+        let addresses = self.announced.borrow().clone();
+        // iroh may not have reached the configured relay yet, or may know only the one on loopback.
+        let own = match &self.reach.relay {
+            Relay::Url(url) => Some(url),
+            Relay::Disabled | Relay::N0 => None,
+        };
+        let relay_url = own.or(addr.relay_urls().next()).map(ToString::to_string);
+        let public_key = PublicKey(*self.iroh.id().as_bytes());
+        let info = NodeInfo { public_key, addresses, relay_url, http_addr: self.http_addr };
+        Peer { node_id: self.node_id(), info }
+    }
+
+    /// Another node's addresses as iroh must dial them.
+    pub(crate) fn dialable(&self, info: &NodeInfo) -> NodeInfo {
+        let mut info = self.relays.as_ref().map_or_else(|| info.clone(), |mux| mux.redirect(info));
+        self.networks.restrict(&mut info, &self.iroh.bound_sockets());
+        info
+    }
+
+    /// Where to dial a known node. That includes this node's relay, because both may have been given a new one while they
+    /// were down. The multiplexer tries all relays by itself.
+    pub(crate) fn addr_of(&self, info: &NodeInfo) -> Option<EndpointAddr> {
+        let addr = endpoint_addr(&self.dialable(info))?;
+        Some(match &self.reach.relay {
+            Relay::Url(own) if self.relays.is_none() && info.relay_url.is_some() => {
+                addr.with_relay_url(own.clone())
+            }
+            _ => addr,
+        })
+    }
+
+    /// Why a dial to a node has failed.
+    pub(crate) async fn causes_of(&self, info: &NodeInfo) -> Vec<Cause> {
+        self.outbound.causes_of_dial(&self.iroh, info, &self.dialable(info).addresses).await
+    }
+
+    /// This node, and other members, up to a number.
+    pub fn some_members(&self, max_count: usize) -> Vec<Peer> {
+        let others = self.book().members().into_iter().filter_map(|node_id| self.book().lookup(node_id));
+        [self.own_peer()].into_iter().chain(others).take(max_count).collect()
+    }
+
+    /// Yields whenever this node's addresses have changed since the last time, or since this was called.
+    pub fn own_moves(&self) -> impl Stream<Item = ()> + Send + Unpin + use<> {
+        let mut announced = self.announced.clone();
+        announced.mark_unchanged();
+        let addresses = futures::stream::unfold(announced, |mut announced| async move {
+            announced.changed().await.ok().map(|()| ((), announced))
+        });
+        let relays = self.iroh.watch_addr().stream_updates_only().map(drop);
+        // Once the endpoint is closed, its addresses never change again.
+        futures::stream::select(addresses.boxed(), relays).chain(futures::stream::pending())
+    }
+
+    /// iroh's own figures, as OpenMetrics text.
+    ///
+    /// # Errors
+    /// If a figure cannot be formatted.
+    pub fn metrics_text(&self) -> Result<String, std::fmt::Error> {
+        let mut registry = Registry::default();
+        let sub_registry = registry.sub_registry_with_prefix("aspen_iroh");
+        sub_registry.register_all(self.iroh.metrics());
+        if let Some(figures) = &self.relay_metrics {
+            sub_registry.register(figures.clone());
+        }
+        let mut text = String::new();
+        registry.encode_openmetrics_to_writer(&mut text).map_err(|_| std::fmt::Error)?;
+        Ok(text)
+    }
+
+    /// Says goodbye to all peers and closes the endpoint, within a second.
+    pub fn close(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            close_endpoint(&self.iroh).await;
+        })
+    }
+}
+
+/// Keeps this node connected to its own relay and to those of all known nodes.
+async fn follow_relays(mux: Arc<RelayMux>, own: RelayUrl, book: AddressBook) {
+    let mut changes = book.changes();
+    loop {
+        let others = book.all().into_iter().filter_map(|peer| peer.info.relay_url?.parse().ok());
+        mux.set_relays([own.clone()].into_iter().chain(others));
+        changes.changed().await.expect("this holds the book");
+    }
+}
+
+pub(crate) async fn close_endpoint(endpoint: &Endpoint) {
+    // With dead peers the orderly way takes seconds, and they cannot hear it.
+    if tokio::time::timeout(Duration::from_secs(1), endpoint.close()).await.is_err() {
+        tracing::debug!("the iroh endpoint was closed without waiting for all peers");
+    }
+}

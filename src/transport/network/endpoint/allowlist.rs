@@ -1,0 +1,191 @@
+//! Checks keys after the handshake: connections of keys that nobody declared end there, and those of clients that would
+//! speak as nodes.
+
+use std::collections::HashMap;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+
+use aspen_access::AccessList;
+use aspen_access::log_throttle::STRANGER_LOG_INTERVAL_MS;
+use aspen_model::PublicKey;
+use aspen_store::metadata::Metadata;
+use iroh::endpoint::{AfterHandshakeOutcome, Connection, EndpointHooks, Side, VarInt};
+
+use crate::network::address_book::AddressBook;
+use crate::ticket::node::public_key;
+use crate::wire::messages::REFUSED;
+use crate::wire::protocols::{Callers, Protocol};
+
+/// Strangers whose attempts are remembered, so that not every attempt is logged. An operator would not read
+/// about more of them.
+const STRANGERS_REMEMBERED_MAX_COUNT: usize = 64;
+
+/// Time after which a refused key is logged, if it is still unknown. A node that joins calls the members, and is called by
+/// them, before all of them have heard of it.
+const JOINING_GRACE_MS: u64 = 5_000;
+
+/// What it is told.
+pub(crate) const STRANGER: &str = "the key is neither a member's nor a declared peer's";
+
+/// The keys that may connect, and for what.
+#[derive(Clone, Debug)]
+pub(crate) struct AllowedKeys {
+    book: AddressBook,
+    access: AccessList,
+    /// The members that a recovery of this node has removed. They may use its relay, to learn that they must stop.
+    lost: Arc<Mutex<Vec<PublicKey>>>,
+}
+
+impl AllowedKeys {
+    pub(crate) fn new(book: AddressBook, access: AccessList) -> Self {
+        Self { book, access, lost: Arc::default() }
+    }
+
+    pub(crate) fn set_lost(&self, keys: Vec<PublicKey>) {
+        *self.lost.lock().expect("no code panics while it holds this lock") = keys;
+    }
+
+    /// Whether a key may use a protocol of nodes. Only a member may use those of the control plane.
+    pub(crate) fn admits(&self, key: &PublicKey, alpn: &[u8]) -> bool {
+        match Protocol::accepted(alpn).callers {
+            Callers::Members => self.book.is_members(key),
+            Callers::MembersAndDeclaredPeers | Callers::Anyone => self.book.admitted(key).is_some(),
+        }
+    }
+
+    /// Whether a key may use anything at all.
+    pub(crate) fn knows(&self, key: &PublicKey) -> bool {
+        self.book.admitted(key).is_some()
+            || self.access.client_with_key(key).is_some()
+            || self.lost.lock().expect("no code panics while it holds this lock").contains(key)
+    }
+}
+
+/// Which strangers' attempts are worth a line. Clones share it.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct StrangerLog(Arc<Mutex<HashMap<PublicKey, Instant>>>);
+
+/// Whether a stranger has called before.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Call {
+    First,
+    Again,
+}
+
+impl StrangerLog {
+    /// Whether this stranger's attempt is worth a line: each one is, but only once in a while.
+    pub(crate) fn is_worth_a_line(&self, key: PublicKey) -> bool {
+        self.line_for(key).is_some()
+    }
+
+    /// The same, and whether it is the first one.
+    fn line_for(&self, key: PublicKey) -> Option<Call> {
+        let interval = Duration::from_millis(STRANGER_LOG_INTERVAL_MS);
+        let mut logged = self.0.lock().expect("no code panics while it holds this lock");
+        if logged.len() >= STRANGERS_REMEMBERED_MAX_COUNT {
+            logged.retain(|_, at| at.elapsed() < interval);
+        }
+        let is_full = logged.len() >= STRANGERS_REMEMBERED_MAX_COUNT;
+        if is_full || logged.get(&key).is_some_and(|at| at.elapsed() < interval) {
+            return None;
+        }
+        let before = logged.insert(key, Instant::now());
+        Some(if before.is_some() { Call::Again } else { Call::First })
+    }
+
+    /// This one is a stranger for a moment only: what it attempts is not worth a line for a while.
+    pub(crate) fn expect_call_of(&self, key: PublicKey) {
+        self.line_for(key);
+    }
+}
+
+/// Lets known keys in and turns all others away.
+#[derive(Debug)]
+pub(crate) struct HandshakeCheck {
+    allowed_keys: AllowedKeys,
+    log: StrangerLog,
+    unknown_count: Arc<AtomicU64>,
+    metadata: Metadata,
+}
+
+impl HandshakeCheck {
+    /// Lets in the allowed keys.
+    pub(crate) fn new(
+        allowed_keys: AllowedKeys,
+        log: StrangerLog,
+        unknown_count: Arc<AtomicU64>,
+        metadata: Metadata,
+    ) -> Self {
+        Self { allowed_keys, log, unknown_count, metadata }
+    }
+
+    /// What it may mean that a stranger calls a node which is alone in its cluster. A new node calls once, and waits
+    /// until it is added. The members of a cluster that this node has forgotten do not stop calling.
+    fn what_it_may_mean(&self, call: Call) -> String {
+        let to_add = "a new node becomes a member with `aspen member add-learner TICKET`, or by itself with a join ticket (`aspen ticket new`)";
+        if call == Call::First {
+            return to_add.to_owned();
+        }
+        let cluster = self.metadata.cluster_id().map(|id| id.to_string()).unwrap_or_default();
+        format!(
+            "it keeps connecting to this node, which is the only member of cluster {cluster}; {to_add}. If this node was in another cluster before, it lost its data directory and bootstrapped a new one: stop it and restore the directory, or remove it there (`aspen member remove ID`) and join it again with an empty directory (`aspen-node --join TICKET`)"
+        )
+    }
+}
+
+impl EndpointHooks for HandshakeCheck {
+    async fn after_handshake(&self, connection: &Connection) -> AfterHandshakeOutcome {
+        // Whom this node calls itself is checked by key already.
+        // A node without an ID turns callers away by itself, because a member that is refused here suspects its own removal.
+        if connection.side() == Side::Client || !self.metadata.is_named() {
+            return AfterHandshakeOutcome::Accept;
+        }
+        let key = public_key(&connection.remote_id());
+        if !self.allowed_keys.knows(&key) {
+            self.unknown_count.fetch_add(1, Ordering::Relaxed);
+        }
+        if Protocol::accepted(connection.alpn()).callers == Callers::Anyone {
+            return AfterHandshakeOutcome::Accept;
+        }
+        if self.allowed_keys.admits(&key, connection.alpn()) {
+            return AfterHandshakeOutcome::Accept;
+        }
+        if self.allowed_keys.book.admitted(&key).is_some() {
+            // A declared peer calls again once this node's log tells that it is a member.
+            return refuse(reason(connection.alpn()));
+        }
+        self.allowed_keys.book.have_members_asked();
+        metrics::counter!("aspen_transport_rejected_total").increment(1);
+        let reason = reason(connection.alpn());
+        if let Some(call) = self.log.line_for(key) {
+            if self.allowed_keys.book.is_listed(&key) {
+                tracing::debug!(%key, "rejected a connection from a declared machine that is not a member");
+            } else if self.allowed_keys.book.is_alone_and_never_knew(&key) {
+                tracing::warn!(%key, "rejected a connection: {reason}; {}", self.what_it_may_mean(call));
+            } else if self.allowed_keys.book.was_member(&key) {
+                tracing::info!(%key, "rejected a connection from a removed member");
+            } else {
+                let allowed_keys = self.allowed_keys.clone();
+                tokio::spawn(async move {
+                    tokio::time::sleep(Duration::from_millis(JOINING_GRACE_MS)).await;
+                    if allowed_keys.book.admitted(&key).is_none() && !allowed_keys.book.was_member(&key) {
+                        tracing::warn!(%key, "rejected a connection: {reason}");
+                    }
+                });
+            }
+        }
+        refuse(reason)
+    }
+}
+
+fn refuse(reason: &'static str) -> AfterHandshakeOutcome {
+    AfterHandshakeOutcome::Reject {
+        error_code: VarInt::from_u32(REFUSED),
+        reason: reason.as_bytes().to_vec(),
+    }
+}
+
+fn reason(alpn: &[u8]) -> &'static str {
+    if Protocol::accepted(alpn).callers == Callers::Members { "the key is not a member's" } else { STRANGER }
+}

@@ -1,0 +1,100 @@
+//! The addresses of this machine that iroh offers for hole punching.
+//!
+//! Every peer probes every candidate: after each new connection, and once a minute if it is far away. So unused
+//! private addresses are offered only while a connection lacks a direct path.
+//!
+//! # Invariants
+//! No private address is offered in advance. iroh sends the candidates with the handshake, before they can be withdrawn.
+
+use std::collections::BTreeSet;
+use std::net::{IpAddr, SocketAddr};
+
+use iroh::endpoint::{
+    AfterHandshakeOutcome, Connection, EndpointHooks, LocalTransportAddr, WeakConnectionHandle,
+};
+use tokio::sync::watch;
+
+use crate::network::interfaces::is_private;
+
+/// The connections that an endpoint has dialed or admitted. Clones share them.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Connections(watch::Sender<Vec<WeakConnectionHandle>>);
+
+impl Connections {
+    /// Changes with each new connection.
+    pub(super) fn subscribe(&self) -> watch::Receiver<Vec<WeakConnectionHandle>> {
+        self.0.subscribe()
+    }
+
+    /// Returns the open ones, and forgets the others.
+    pub(super) fn open(&self) -> Vec<Connection> {
+        let mut open = Vec::new();
+        self.0.send_if_modified(|handles| {
+            open.extend(handles.iter().filter_map(WeakConnectionHandle::upgrade));
+            open.retain(|connection| connection.close_reason().is_none());
+            *handles = open.iter().map(Connection::weak_handle).collect();
+            false
+        });
+        open
+    }
+}
+
+impl EndpointHooks for Connections {
+    async fn after_handshake(&self, connection: &Connection) -> AfterHandshakeOutcome {
+        self.0.send_modify(|handles| handles.push(connection.weak_handle()));
+        AfterHandshakeOutcome::Accept
+    }
+}
+
+/// The local address of a connection's direct path, if it has one.
+pub(super) fn local_ip(connection: &Connection) -> Option<IpAddr> {
+    let paths = connection.paths();
+    let path = paths.iter().filter(|path| path.is_ip()).max_by_key(|path| path.is_selected())?;
+    match (path.local_addr(), path.remote_addr()) {
+        (LocalTransportAddr::Ip(Some(ip)), _) => Some(ip.to_canonical()),
+        (_, iroh::TransportAddr::Ip(remote)) => crate::network::interfaces::source_for(remote.ip()),
+        _ => None,
+    }
+}
+
+/// Chooses among `all`. `used` has the [`local_ip`] of each connection, and iroh offers `external` anyway.
+pub(super) fn choose(
+    all: &BTreeSet<SocketAddr>,
+    used: &BTreeSet<Option<IpAddr>>,
+    external: &BTreeSet<SocketAddr>,
+) -> BTreeSet<SocketAddr> {
+    if used.contains(&None) {
+        return all.clone();
+    }
+    let public: BTreeSet<_> = all.iter().copied().filter(|addr| !is_private(addr.ip())).collect();
+    if used.is_empty() || !public.is_empty() || !external.is_empty() {
+        return public;
+    }
+    // Without any candidate, iroh would try to punch ten times a second.
+    let working: BTreeSet<_> = all.iter().copied().filter(|addr| used.contains(&Some(addr.ip()))).collect();
+    if working.is_empty() { all.clone() } else { working }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn private_addresses_are_offered_only_while_they_may_be_needed() {
+        let addrs = |ips: &str| -> BTreeSet<_> {
+            ips.split_whitespace().map(|ip| SocketAddr::new(ip.parse().unwrap(), 1)).collect()
+        };
+        for (all, used, external, expected) in [
+            ("10.0.0.1 fd00::1", "", "", ""),
+            ("10.0.0.1 192.0.2.1", "", "", "192.0.2.1"),
+            ("10.0.0.1 fd00::1", "10.0.0.1 relay", "192.0.2.1", "10.0.0.1 fd00::1"),
+            ("10.0.0.1 fd00::1", "10.0.0.1", "", "10.0.0.1"),
+            ("10.0.0.1 fd00::1", "10.0.0.1", "192.0.2.1", ""),
+            ("100.64.0.1 192.0.2.1", "100.64.0.1 192.0.2.1", "", "192.0.2.1"),
+            ("10.0.0.2", "10.0.0.1", "", "10.0.0.2"),
+        ] {
+            let used = used.split_whitespace().map(|ip| ip.parse().ok()).collect();
+            assert_eq!(choose(&addrs(all), &used, &addrs(external)), addrs(expected), "{all}, {used:?}");
+        }
+    }
+}

@@ -1,0 +1,97 @@
+//! Decides what netwatch, iroh's network monitor, learns of this machine's interfaces and routes (ADR 0060).
+//!
+//! iroh offers its peers every address that netwatch finds, and netwatch searches the routes after each change. Neither
+//! has a setting for that.
+
+use std::mem::ManuallyDrop;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::os::fd::{AsRawFd, FromRawFd};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use futures::future::BoxFuture;
+use iroh::Endpoint;
+use iroh::endpoint::{BindError, Builder};
+use netdev::interface::{Interface, show_only};
+use netlink_sys::{Socket, SocketAddr};
+use socket2::Domain;
+
+use super::announced;
+use super::observed::Seen;
+use super::reach::Relay;
+use crate::network::interfaces::networks::Networks;
+use crate::network::interfaces::{self, Address};
+use crate::network::open_sockets;
+use crate::network::relay_mux::RelayMux;
+
+/// Pauses between the searches for a new subscription, which netwatch makes in a task of its own.
+const UNSUBSCRIBE_PAUSES_MS: [u64; 5] = [0, 10, 100, 1_000, 10_000];
+
+/// Like the list that netwatch gets, it holds for the whole process.
+static IS_HIDDEN: AtomicBool = AtomicBool::new(false);
+
+/// Hides the interfaces from the endpoints of a node, so that iroh knows only the addresses that it is given.
+///
+/// A node that learns its public address from its relay shows the best ones: iroh asks only if it has found an interface.
+pub fn configure_node(relay: &Relay, networks: Networks) {
+    interfaces::subscribe();
+    let is_hidden = match relay {
+        Relay::Disabled => true,
+        Relay::N0 => false,
+        Relay::Url(url) => RelayMux::is_for(url),
+    };
+    IS_HIDDEN.store(is_hidden, Ordering::Relaxed);
+    show_only(move || if is_hidden { Vec::new() } else { best(&interfaces::current(), &networks) });
+}
+
+/// Shows the best addresses to the endpoints of a client.
+pub(crate) fn configure_client() {
+    show_only(|| best(&interfaces::list(), &Networks::default()));
+}
+
+/// Whether iroh offers addresses of this machine by itself.
+pub(crate) fn sees_interfaces() -> bool {
+    !IS_HIDDEN.load(Ordering::Relaxed)
+}
+
+/// The addresses that a node would announce, those of the default routes, and loopback for a machine without either.
+fn best(addresses: &[Address], networks: &Networks) -> Vec<Interface> {
+    let wildcards = [(Ipv4Addr::UNSPECIFIED, 0).into(), (Ipv6Addr::UNSPECIFIED, 0).into()];
+    let announced = announced::choose(&wildcards, addresses, networks, &Seen::default());
+    let rules = networks.resolve(addresses);
+    let defaults = addresses.iter().filter(|own| own.is_default).map(|own| own.net.addr());
+    let mut ips: Vec<IpAddr> = defaults.filter(|ip| rules.permits(*ip)).collect();
+    ips.extend(announced.iter().map(std::net::SocketAddr::ip));
+    ips.sort_unstable();
+    ips.dedup();
+    vec![Interface::new("best", ips.into_iter().map(Into::into))]
+}
+
+/// Opens an endpoint of a node. Its netwatch looks at the machine again only when it is told to.
+pub(crate) fn bind(builder: Builder) -> BoxFuture<'static, Result<Endpoint, BindError>> {
+    Box::pin(async move {
+        let endpoint = builder.bind().await?;
+        tokio::spawn(async {
+            for pause_ms in UNSUBSCRIBE_PAUSES_MS {
+                tokio::time::sleep(Duration::from_millis(pause_ms)).await;
+                tokio::task::spawn_blocking(unsubscribe).await.ok();
+            }
+        });
+        Ok(endpoint)
+    })
+}
+
+fn unsubscribe() {
+    open_sockets::for_each(|socket| {
+        if socket.domain().is_ok_and(|domain| domain == Domain::from(libc::AF_NETLINK)) {
+            // SAFETY: it is a netlink socket, and is never closed through this handle.
+            #[expect(unsafe_code, reason = "netlink-sys cannot borrow a socket")]
+            let mut socket = ManuallyDrop::new(unsafe { Socket::from_raw_fd(socket.as_raw_fd()) });
+            let mut addr = SocketAddr::new(0, 0);
+            let routes = libc::RTMGRP_IPV4_ROUTE.cast_unsigned();
+            if socket.get_address(&mut addr).is_ok() && addr.multicast_groups() & routes != 0 {
+                socket.bind(&SocketAddr::new(addr.port_number(), 0)).ok();
+            }
+        }
+    });
+}

@@ -1,0 +1,132 @@
+//! The addresses under which members see this endpoint. Behind NAT they are its router's, which it cannot find out alone.
+//!
+//! iroh offers them to its peers as candidates for hole punching.
+//!
+//! # Invariants
+//! - Each member has one report, which its next one replaces.
+//! - At most `OBSERVED_MAX_COUNT` addresses are advertised. The choice does not depend on the order of the reports, so a
+//!   repeated report changes nothing.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+use std::sync::Mutex;
+
+use aspen_model::NodeId;
+use iroh::endpoint::Connection;
+use iroh::{Endpoint, TransportAddr};
+use tokio::sync::watch;
+use tokio_util::task::AbortOnDropHandle;
+
+use crate::network::interfaces;
+use crate::wire::messages::PEER_ADDRESSES_MAX_COUNT;
+
+/// Advertised addresses. An ordinary NAT needs one for each uplink. A symmetric NAT shows each member another one, and
+/// none of those is of use to a third.
+const OBSERVED_MAX_COUNT: usize = 4;
+
+/// Reported addresses of this machine that are remembered: as many as can always be announced.
+const LOCAL_MAX_COUNT: usize = PEER_ADDRESSES_MAX_COUNT - OBSERVED_MAX_COUNT;
+
+/// The addresses under which members see this endpoint.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Seen {
+    /// Those of routers, which are advertised.
+    pub(super) external: BTreeSet<SocketAddr>,
+    /// Those of this machine, the last reported first. It may have lost some since.
+    pub(super) local: Vec<SocketAddr>,
+}
+
+/// What members have reported.
+#[derive(Debug)]
+pub(crate) struct ObservedAddresses {
+    endpoint: Endpoint,
+    reports: Mutex<BTreeMap<NodeId, SocketAddr>>,
+    seen: watch::Sender<Seen>,
+    _advertising: AbortOnDropHandle<()>,
+}
+
+impl ObservedAddresses {
+    pub(crate) fn new(endpoint: Endpoint) -> Self {
+        let (seen, changes) = watch::channel(Seen::default());
+        let _advertising = AbortOnDropHandle::new(tokio::spawn(advertise(endpoint.clone(), changes)));
+        Self { endpoint, reports: Mutex::default(), seen, _advertising }
+    }
+
+    /// The advertised addresses. There are none without NAT.
+    pub(crate) fn get(&self) -> BTreeSet<SocketAddr> {
+        self.seen.borrow().external.clone()
+    }
+
+    pub(super) fn subscribe(&self) -> watch::Receiver<Seen> {
+        self.seen.subscribe()
+    }
+
+    /// Records that a member sees this endpoint at `addr`. If the address is new, the reports of members that are not
+    /// `is_current` are dropped, because those cannot correct them.
+    pub(crate) fn note(&self, by: NodeId, addr: SocketAddr, is_current: impl Fn(NodeId) -> bool) {
+        let mut reports = self.reports.lock().expect("no code panics while it holds this lock");
+        let mut seen = self.seen.borrow().clone();
+        let is_new = !reports.values().any(|known| *known == addr);
+        let is_bound = self.endpoint.bound_sockets().iter().any(|own| own.port() == addr.port());
+        let is_local = is_bound && interfaces::has(addr.ip());
+        if is_local || is_new && self.endpoint.addr().ip_addrs().any(|own| *own == addr) {
+            reports.remove(&by);
+            seen.local.retain(|known| *known != addr);
+            seen.local.insert(0, addr);
+            seen.local.truncate(LOCAL_MAX_COUNT);
+        } else {
+            reports.retain(|node_id, _| !is_new || is_current(*node_id));
+            reports.insert(by, addr);
+        }
+        seen.external = choose(&reports);
+        self.seen.send_if_modified(|before| std::mem::replace(before, seen.clone()) != seen);
+    }
+}
+
+/// The addresses that most members see.
+fn choose(reports: &BTreeMap<NodeId, SocketAddr>) -> BTreeSet<SocketAddr> {
+    let mut counts: BTreeMap<SocketAddr, usize> = BTreeMap::new();
+    for addr in reports.values() {
+        *counts.entry(*addr).or_default() += 1;
+    }
+    let mut ranked: Vec<_> = counts.into_iter().collect();
+    ranked.sort_by_key(|(_, count)| Reverse(*count));
+    ranked.into_iter().take(OBSERVED_MAX_COUNT).map(|(addr, _)| addr).collect()
+}
+
+async fn advertise(endpoint: Endpoint, mut changes: watch::Receiver<Seen>) {
+    let mut before = BTreeSet::new();
+    while changes.changed().await.is_ok() {
+        let now = changes.borrow_and_update().external.clone();
+        for addr in before.difference(&now) {
+            endpoint.remove_external_addr(addr).await;
+        }
+        for addr in now.difference(&before) {
+            endpoint.add_external_addr(*addr).await;
+        }
+        before = now;
+    }
+}
+
+/// The peer's address on the selected path, and the datagrams received on that path. Returns `None` if the path is
+/// relayed, or if the address means nothing to a third machine.
+pub(crate) fn observe(connection: &Connection) -> Option<(SocketAddr, u64)> {
+    let paths = connection.paths();
+    let path = paths.iter().find(|path| path.is_selected())?;
+    let TransportAddr::Ip(addr) = *path.remote_addr() else { return None };
+    let is_link_local = matches!(addr, SocketAddr::V6(addr) if addr.ip().is_unicast_link_local());
+    (!addr.ip().is_loopback() && !is_link_local).then(|| (addr, path.stats().udp_rx.datagrams))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_addresses_that_most_members_see_are_advertised_up_to_the_limit() {
+        let addr = |port: u16| SocketAddr::from(([192, 0, 2, 1], port));
+        let reports = (1..).map(NodeId).zip([6, 5, 4, 3, 2, 1, 6].map(addr)).collect();
+        assert_eq!(choose(&reports), [1, 2, 3, 6].map(addr).into());
+    }
+}

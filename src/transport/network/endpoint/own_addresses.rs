@@ -1,0 +1,171 @@
+//! Applies the changes of this machine's addresses to the endpoint, in place of iroh's own monitor.
+//!
+//! # Invariants
+//! An address that is neither announced nor in use comes and goes without any effect on a connection.
+
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use iroh::Endpoint;
+use iroh::endpoint::{Side, VarInt};
+use tokio::sync::watch;
+use tokio::task::spawn_blocking;
+use tokio_util::task::AbortOnDropHandle;
+
+use super::candidates::{self, Connections, local_ip};
+use super::observed::Seen;
+use super::{announced, netwatch, packet_filter};
+use crate::network::interfaces::networks::{Networks, Rules};
+use crate::network::interfaces::{self, Address, Kind, is_private};
+use crate::wire::messages::DIAL_AGAIN;
+
+/// Pause between two checks of the connections' paths. It adds to the time that a connection stays on a relay.
+const CHECK_INTERVAL_MS: u64 = 1_000;
+
+/// The shortest pause, which limits the work for a flood of connections.
+const PAUSE_MS: u64 = 50;
+
+/// Returns the announced addresses, and the task that keeps them current.
+pub(super) async fn start(
+    endpoint: Endpoint,
+    networks: Networks,
+    connections: Connections,
+    mut seen: watch::Receiver<Seen>,
+) -> (watch::Receiver<Vec<SocketAddr>>, AbortOnDropHandle<()>) {
+    let (mut changes, mut connected) = (interfaces::subscribe(), connections.subscribe());
+    let bound = endpoint.bound_sockets();
+    let (sender, announced) = watch::channel(bound.clone());
+    let mut own = OwnAddresses {
+        endpoint,
+        bound,
+        networks,
+        connections,
+        iroh_sees_interfaces: netwatch::sees_interfaces(),
+        addresses: interfaces::current(),
+        announced: sender,
+        offered: BTreeSet::new(),
+        filtered: (Rules::default(), 0),
+    };
+    own.update(Seen::default()).await;
+    let task = tokio::spawn(async move {
+        let interval = Duration::from_millis(CHECK_INTERVAL_MS);
+        loop {
+            tokio::select! {
+                Ok(()) = changes.changed() => {}
+                Ok(()) = seen.changed() => {}
+                Ok(()) = connected.changed() => {}
+                () = aspen_raft::ticks::pause(interval) => {}
+            }
+            let seen = seen.borrow_and_update().clone();
+            own.update(seen).await;
+            tokio::time::sleep(Duration::from_millis(PAUSE_MS)).await;
+        }
+    });
+    (announced, AbortOnDropHandle::new(task))
+}
+
+struct OwnAddresses {
+    endpoint: Endpoint,
+    bound: Vec<SocketAddr>,
+    networks: Networks,
+    connections: Connections,
+    iroh_sees_interfaces: bool,
+    addresses: Arc<[Address]>,
+    announced: watch::Sender<Vec<SocketAddr>>,
+    offered: BTreeSet<SocketAddr>,
+    /// The rules of the sockets' filters, and the network changes that iroh had counted then.
+    filtered: (Rules, u64),
+}
+
+impl OwnAddresses {
+    async fn update(&mut self, mut seen: Seen) {
+        let before = std::mem::replace(&mut self.addresses, interfaces::current());
+        let has_moved = self.relevant(&before) != self.relevant(&self.addresses);
+        let rules = self.networks.resolve(&self.addresses);
+        self.filter(&rules).await;
+        if self.iroh_sees_interfaces {
+            if has_moved {
+                self.endpoint.network_change().await;
+            }
+            // A public address of no interface is the one that a relay has seen.
+            let addr = self.endpoint.addr();
+            seen.external
+                .extend(addr.ip_addrs().filter(|addr| !is_private(addr.ip()) && !interfaces::has(addr.ip())));
+        } else if has_moved {
+            self.leave_lost_addresses();
+        }
+        let chosen = announced::choose(&self.bound, &self.addresses, &self.networks, &seen);
+        self.offer(&chosen, &rules, &seen.external).await;
+        let is_new =
+            self.announced.send_if_modified(|before| std::mem::replace(before, chosen.clone()) != chosen);
+        if is_new && chosen.is_empty() {
+            tracing::warn!(
+                "iroh_allow and iroh_deny permit no address of this node, so it has no direct path to others. Compare them with iroh_addr and the output of `ip address`"
+            );
+        }
+    }
+
+    /// The addresses whose change can affect a path.
+    fn relevant<'a>(&self, addresses: &'a [Address]) -> Vec<&'a Address> {
+        let announced = self.announced.borrow();
+        let is_relevant = |own: &&Address| {
+            let ip = own.net.addr();
+            matches!(own.kind, Kind::Own | Kind::Floating)
+                || !is_private(ip)
+                || announced.iter().any(|addr| addr.ip() == ip)
+        };
+        addresses.iter().filter(is_relevant).collect()
+    }
+
+    /// QUIC would keep sending from a lost address until the path times out.
+    fn leave_lost_addresses(&self) {
+        for connection in self.connections.open() {
+            let is_lost = local_ip(&connection).is_some_and(|ip| !ip.is_loopback() && !interfaces::has(ip));
+            if is_lost && connection.side() == Side::Client {
+                connection.close(VarInt::from_u32(DIAL_AGAIN), b"the local address is gone");
+            }
+        }
+    }
+
+    async fn offer(&mut self, announced: &[SocketAddr], rules: &Rules, external: &BTreeSet<SocketAddr>) {
+        let used = self.connections.open().iter().map(local_ip).collect();
+        if self.iroh_sees_interfaces {
+            return;
+        }
+        // A firewall opens for the address that probes are sent from, even if that is a temporary one.
+        let sources = self.addresses.iter().filter(|own| own.is_default && rules.permits(own.net.addr()));
+        let sources = sources.filter_map(|own| announced::on_wildcard(&self.bound, own.net.addr()));
+        let all = announced.iter().copied().chain(sources).filter(|addr| !external.contains(addr)).collect();
+        let before = std::mem::replace(&mut self.offered, candidates::choose(&all, &used, external));
+        let known: BTreeSet<SocketAddr> = self.endpoint.addr().ip_addrs().copied().collect();
+        for addr in &self.offered - &known {
+            self.endpoint.add_external_addr(addr).await;
+        }
+        for addr in &(&before - &self.offered) - external {
+            self.endpoint.remove_external_addr(&addr).await;
+        }
+    }
+
+    async fn filter(&mut self, rules: &Rules) {
+        // iroh may replace its sockets at each network change that it notices.
+        let wanted = (rules.clone(), self.endpoint.metrics().socket.actor_link_change.get());
+        if self.networks == Networks::default() || self.filtered == wanted {
+            return;
+        }
+        if self.filtered.1 != wanted.1 {
+            // It counts the change first.
+            tokio::time::sleep(Duration::from_millis(PAUSE_MS)).await;
+        }
+        self.filtered = wanted;
+        for bound in self.bound.clone() {
+            let rules = rules.clone();
+            if let Ok(Err(error)) = spawn_blocking(move || packet_filter::attach(&rules, bound)).await {
+                tracing::warn!(
+                    "cannot apply iroh_allow and iroh_deny to the packets that arrive at {bound}: {error}. If they match hundreds of interfaces, name networks instead"
+                );
+            }
+        }
+    }
+}

@@ -1,0 +1,72 @@
+//! Has the kernel drop the datagrams that reach the endpoint over a network that is not permitted.
+//!
+//! QUIC uses a path only after a reply has come over it, so this holds whatever the other node's settings are.
+
+use std::io;
+use std::net::{IpAddr, SocketAddr};
+
+use ipnet::IpNet;
+use libc::{BPF_ABS, BPF_ALU, BPF_AND, BPF_JEQ, BPF_JMP, BPF_LD, BPF_RET, BPF_W};
+use socket2::{SockFilter, Type};
+
+use crate::network::interfaces::networks::Rules;
+use crate::network::open_sockets;
+
+/// A filter returns the number of bytes to keep.
+const DROP: u32 = 0;
+const KEEP: u32 = u32::MAX;
+
+/// Replaces the filter of this process's UDP socket at an address.
+pub(super) fn attach(rules: &Rules, bound: SocketAddr) -> io::Result<()> {
+    let mut result = Err(io::Error::other("the socket is not listed in /proc/self/fd"));
+    open_sockets::for_each(|socket| {
+        if socket.r#type().is_ok_and(|kind| kind == Type::DGRAM)
+            && socket.local_addr().is_ok_and(|addr| addr.as_socket() == Some(bound))
+        {
+            result = socket.attach_filter(&compile(rules, bound));
+        }
+    });
+    result
+}
+
+fn compile(rules: &Rules, bound: SocketAddr) -> Vec<SockFilter> {
+    // Offsets in the IP header.
+    let (source, destination) = if bound.is_ipv4() { (12, 16) } else { (8, 24) };
+    let denied = rules.denied.iter().flat_map(|net| [(net, source, DROP), (net, destination, DROP)]);
+    let allowed = rules.allowed.iter().flatten().map(|net| (net, destination, KEEP));
+    denied
+        .chain(allowed)
+        .filter(|(net, ..)| net.addr().is_ipv4() == bound.is_ipv4())
+        .flat_map(|(net, offset, verdict)| return_if_within(net, offset, verdict))
+        .chain([step(BPF_RET, 0, if rules.allowed.is_some() { DROP } else { KEEP })])
+        .collect()
+}
+
+fn return_if_within(net: &IpNet, offset: i32, verdict: u32) -> Vec<SockFilter> {
+    let offsets = (libc::SKF_NET_OFF + offset..).step_by(4);
+    let mut steps = vec![step(BPF_RET, 0, verdict)];
+    for ((word, mask), offset) in words(net.network()).into_iter().zip(words(net.netmask())).zip(offsets) {
+        let comparison = [
+            step(BPF_LD | BPF_W | BPF_ABS, 0, offset.cast_unsigned()),
+            step(BPF_ALU | BPF_AND, 0, mask),
+            step(
+                BPF_JMP | BPF_JEQ,
+                u8::try_from(steps.len()).expect("an address has at most four words"),
+                word,
+            ),
+        ];
+        steps.splice(..0, comparison);
+    }
+    steps
+}
+
+fn words(ip: IpAddr) -> Vec<u32> {
+    match ip {
+        IpAddr::V4(ip) => vec![ip.to_bits()],
+        IpAddr::V6(ip) => ip.octets().as_chunks::<4>().0.iter().copied().map(u32::from_be_bytes).collect(),
+    }
+}
+
+fn step(code: u32, skip_if_false: u8, operand: u32) -> SockFilter {
+    SockFilter::new(u16::try_from(code).expect("an opcode has 16 bits"), 0, skip_if_false, operand)
+}

@@ -1,0 +1,135 @@
+//! Relays: which of them an endpoint uses, and whether it uses anything else.
+//!
+//! A relay carries datagrams between nodes that have no direct path. What they say to each other is
+//! encrypted from end to end, so a relay learns who speaks with whom, and no more.
+
+pub(super) mod ip_versions;
+
+use std::net::SocketAddr;
+use std::str::FromStr;
+
+use iroh::endpoint::{Builder, PortmapperConfig, presets};
+use iroh::{Endpoint, RelayConfig, RelayMode, RelayUrl, SecretKey};
+use serde::{Deserialize, Deserializer};
+
+use super::relay_pass::RelayPass;
+use crate::network::outbound::Outbound;
+
+/// Which relays the endpoint uses.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Relay {
+    /// None: the node calls nobody but its peers.
+    Disabled,
+    /// The public ones of n0, with their address lookup.
+    N0,
+    /// One's own.
+    Url(RelayUrl),
+}
+
+impl Relay {
+    /// The way to these relays.
+    pub(crate) async fn outbound(&self) -> std::io::Result<Outbound> {
+        match self {
+            Self::Disabled => Ok(Outbound::without_relays()),
+            Self::N0 | Self::Url(_) => Outbound::with_relays().await,
+        }
+    }
+}
+
+/// Text that names no relay.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("'{0}' is not 'disabled', 'n0' or the http(s) URL of a relay")]
+pub struct ParseRelayError(String);
+
+impl FromStr for Relay {
+    type Err = ParseRelayError;
+
+    fn from_str(s: &str) -> Result<Self, Self::Err> {
+        match s {
+            "disabled" => return Ok(Self::Disabled),
+            "n0" => return Ok(Self::N0),
+            _ => {}
+        }
+        match s.parse::<RelayUrl>() {
+            Ok(url) if matches!(url.scheme(), "http" | "https") && url.has_host() => Ok(Self::Url(url)),
+            _ => Err(ParseRelayError(s.to_owned())),
+        }
+    }
+}
+
+impl<'de> Deserialize<'de> for Relay {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        String::deserialize(deserializer)?.parse().map_err(serde::de::Error::custom)
+    }
+}
+
+/// Which ways to others an endpoint uses.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Paths {
+    /// Direct ones, and relays where there is none.
+    All,
+    /// Relays alone: it opens no UDP port.
+    Relay,
+}
+
+/// How an endpoint reaches others.
+#[derive(Clone, Debug)]
+pub struct Reach {
+    /// Where to listen for UDP. Either wildcard stands for both IP versions.
+    pub bind_addr: SocketAddr,
+    /// Which relays to use.
+    pub relay: Relay,
+    /// Which ways to use.
+    pub paths: Paths,
+    /// What the cluster's relays are shown by a node that they do not know yet.
+    pub pass: Option<RelayPass>,
+}
+
+impl Reach {
+    /// Without a relay.
+    #[cfg(test)]
+    pub fn direct(bind_addr: SocketAddr) -> Self {
+        Self { bind_addr, relay: Relay::Disabled, paths: Paths::All, pass: None }
+    }
+
+    /// An endpoint with this key, not bound yet.
+    ///
+    /// # Errors
+    /// If no address of this kind can be listened to.
+    pub(crate) fn builder(&self, secret_key: SecretKey, outbound: &Outbound) -> Result<Builder, String> {
+        let builder = match self.relay {
+            Relay::N0 => Endpoint::builder(presets::N0),
+            Relay::Disabled | Relay::Url(_) => Endpoint::builder(presets::Minimal),
+        };
+        let builder = outbound
+            .configure(builder)
+            .secret_key(secret_key)
+            .relay_mode(self.relay_mode())
+            .portmapper_config(PortmapperConfig::Disabled)
+            .clear_ip_transports();
+        match self.paths {
+            Paths::All => ip_versions::bind(builder, self.bind_addr).map_err(|error| error.to_string()),
+            Paths::Relay => Ok(builder),
+        }
+    }
+
+    fn relay_mode(&self) -> RelayMode {
+        match &self.relay {
+            Relay::Disabled => RelayMode::Disabled,
+            Relay::N0 => RelayMode::Default,
+            Relay::Url(url) => RelayMode::Custom(config(url.clone(), self.pass.as_ref()).into()),
+        }
+    }
+}
+
+/// The settings for one relay.
+pub(crate) fn config(url: RelayUrl, pass: Option<&RelayPass>) -> RelayConfig {
+    // The discovery of addresses needs TLS on the relay's side.
+    let discovery = (url.scheme() == "https").then(Default::default);
+    let config = RelayConfig::new(url, discovery);
+    match pass {
+        Some(pass) => config.with_auth_token(pass.as_str()),
+        None => config,
+    }
+}

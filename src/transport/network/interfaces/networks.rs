@@ -1,0 +1,133 @@
+//! The networks and interfaces that an operator allows or denies for direct paths.
+//!
+//! # Invariants
+//! A path is permitted if its local address is allowed, and neither of its addresses is denied.
+
+use std::net::{IpAddr, SocketAddr};
+use std::str::FromStr;
+
+use aspen_model::NodeInfo;
+use ipnet::IpNet;
+use serde::{Deserialize, Deserializer};
+
+use super::Address;
+use crate::network::interfaces;
+
+/// An entry of `iroh_allow` or `iroh_deny`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Network {
+    /// A range of addresses.
+    Subnet(IpNet),
+    /// The addresses of an interface. A final `*` stands for any rest of the name.
+    Interface(String),
+}
+
+/// Text that names no network.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0:?} is not a network such as 10.0.0.0/8, or an interface such as eth0 or wg*")]
+pub struct ParseNetworkError(String);
+
+impl FromStr for Network {
+    type Err = ParseNetworkError;
+
+    fn from_str(s: &str) -> Result<Self, Self::Err> {
+        if let Ok(net) = s.parse::<IpNet>().or_else(|_| s.parse::<IpAddr>().map(IpNet::from)) {
+            return Ok(Self::Subnet(net.trunc()));
+        }
+        let name = s.strip_suffix('*').unwrap_or(s);
+        // Without a letter, it is a mistyped address.
+        let is_name = name.len() < libc::IFNAMSIZ
+            && name.contains(char::is_alphabetic)
+            && name.chars().all(|c| c.is_alphanumeric() || "-_.".contains(c));
+        if is_name { Ok(Self::Interface(s.to_owned())) } else { Err(ParseNetworkError(s.to_owned())) }
+    }
+}
+
+impl<'de> Deserialize<'de> for Network {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        String::deserialize(deserializer)?.parse().map_err(serde::de::Error::custom)
+    }
+}
+
+impl Network {
+    fn resolve(&self, addresses: &[Address]) -> Vec<IpNet> {
+        let name = match self {
+            Self::Subnet(net) => return vec![*net],
+            Self::Interface(name) => name,
+        };
+        let is_named = |own: &&Address| {
+            name.strip_suffix('*').map_or(own.interface == *name, |start| own.interface.starts_with(start))
+        };
+        addresses.iter().filter(is_named).map(|own| own.net.addr().into()).collect()
+    }
+}
+
+/// Both settings. The default permits everything.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Networks {
+    /// If there are any, the node uses only its addresses in these.
+    pub allow: Vec<Network>,
+    /// The node uses none of these, even if they are allowed.
+    pub deny: Vec<Network>,
+}
+
+impl Networks {
+    pub(crate) fn resolve(&self, addresses: &[Address]) -> Rules {
+        let resolve = |list: &[Network]| -> Vec<IpNet> {
+            list.iter().flat_map(|network| network.resolve(addresses)).collect()
+        };
+        Rules { allowed: (!self.allow.is_empty()).then(|| resolve(&self.allow)), denied: resolve(&self.deny) }
+    }
+
+    /// Removes the addresses of another node that sockets at `bound` must not dial.
+    pub fn restrict(&self, info: &mut NodeInfo, bound: &[SocketAddr]) {
+        // Two sites may use the same private address, and this node would answer the call itself.
+        let is_wildcard_port = |port| bound.iter().any(|own| own.ip().is_unspecified() && own.port() == port);
+        info.addresses.retain(|addr| !(is_wildcard_port(addr.port()) && interfaces::has(addr.ip())));
+        if *self != Self::default() {
+            let rules = self.resolve(&interfaces::current());
+            let fixed = bound.iter().map(SocketAddr::ip).find(|ip| !ip.is_unspecified());
+            info.addresses.retain(|addr| {
+                interfaces::source_for(addr.ip()).is_some_and(|routed| {
+                    !rules.denies(addr.ip())
+                        && !rules.denies(routed)
+                        && rules.permits(fixed.unwrap_or(routed))
+                })
+            });
+        }
+    }
+}
+
+/// [`Networks`], with the present addresses in place of each interface.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Rules {
+    pub(crate) allowed: Option<Vec<IpNet>>,
+    pub(crate) denied: Vec<IpNet>,
+}
+
+impl Rules {
+    pub(crate) fn denies(&self, ip: IpAddr) -> bool {
+        self.denied.iter().any(|net| net.contains(&ip))
+    }
+
+    pub(crate) fn permits(&self, local: IpAddr) -> bool {
+        !self.denies(local)
+            && self.allowed.as_ref().is_none_or(|nets| nets.iter().any(|net| net.contains(&local)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_mistyped_network_is_not_taken_for_an_interface() {
+        for text in ["", "*", "10.0.0.300", "10.0.*", "10.0.0.0/33", "fd00:::1", "e*0", "!eth0", "eth0 eth1"]
+        {
+            assert!(text.parse::<Network>().is_err(), "{text}");
+        }
+        for text in ["10.0.0.1", "10.0.0.1/8", "fd00::/8", "eth0.7", "br-*"] {
+            assert!(text.parse::<Network>().is_ok(), "{text}");
+        }
+    }
+}

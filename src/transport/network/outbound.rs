@@ -1,0 +1,131 @@
+//! How an endpoint reaches relays: with the system's resolver, its CAs and its proxy.
+//!
+//! iroh does not report why a relay is unreachable, so each of the three records its own failures.
+//!
+//! # Invariants
+//! - No name is sent to a DNS server that the system has not configured.
+//! - A proxy's credentials are never given to iroh, which logs them.
+
+pub(crate) mod failures;
+mod gateway;
+mod resolver;
+mod trust;
+mod upstream;
+
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use aspen_model::NodeInfo;
+use aspen_proxy::Proxy;
+use futures::future::BoxFuture;
+use iroh::endpoint::Builder;
+use iroh::{Endpoint, NetReportConfig, RelayUrl, SecretKey};
+use iroh_relay::client::ClientBuilder;
+
+use self::failures::{Failures, Step};
+use self::gateway::Gateway;
+use self::resolver::SystemResolver;
+use self::trust::SystemTrust;
+use self::upstream::Upstream;
+use super::cause::{Cause, of_paths};
+
+/// One endpoint's way to its relays. Clones share it, and one of them must live as long as the endpoint.
+#[derive(Clone, Debug)]
+pub(crate) struct Outbound {
+    pub(crate) failures: Failures,
+    pub(crate) has_relays: bool,
+    resolver: SystemResolver,
+    trust: Arc<SystemTrust>,
+    gateway: Option<Arc<Gateway>>,
+}
+
+impl Outbound {
+    pub(crate) fn without_relays() -> Self {
+        let failures = Failures::default();
+        let resolver = SystemResolver::new(failures.clone());
+        let trust = SystemTrust::new(failures.clone());
+        Self { failures, has_relays: false, resolver, trust, gateway: None }
+    }
+
+    /// Reads the proxy variables and the system's CAs. It fails if one is set and no port opens on loopback.
+    pub(crate) async fn with_relays() -> io::Result<Self> {
+        let mut outbound = Self { has_relays: true, ..Self::without_relays() };
+        outbound.trust.load().await?;
+        // A relay's connection is a tunnel whatever its scheme, so any of the variables applies.
+        let variables = ["HTTPS_PROXY", "HTTP_PROXY", "ALL_PROXY"];
+        if let Some(proxy) = Proxy::find(&variables, &|name| std::env::var(name).ok()) {
+            let upstream = Upstream::new(proxy, outbound.resolver.clone(), outbound.failures.clone());
+            outbound.gateway = Some(Arc::new(Gateway::start(upstream).await?));
+        }
+        Ok(outbound)
+    }
+
+    /// The part that iroh itself needs. Behind a multiplexer its only relay is on loopback, so it gets no proxy.
+    pub(crate) fn behind<Mux>(&self, mux: Option<&Mux>) -> Self {
+        Self { gateway: self.gateway.clone().filter(|_| mux.is_none()), ..self.clone() }
+    }
+
+    /// Configures an endpoint.
+    pub(crate) fn configure(&self, builder: Builder) -> Builder {
+        let mut reports = NetReportConfig::default();
+        // It calls port 80 of a relay's host, and Aspen has no use for the result.
+        reports.captive_portal_check = false;
+        let builder = builder
+            .dns_resolver(self.resolver.for_iroh())
+            .ca_tls_config(self.trust.for_iroh())
+            .net_report_config(reports);
+        self.gateway.iter().fold(builder, |builder, gateway| builder.proxy_url(gateway.url.clone()))
+    }
+
+    /// The known reasons why a relay is unreachable.
+    pub(crate) fn causes_of(&self, relay: &RelayUrl) -> Vec<Cause> {
+        let host = relay.host_str().unwrap_or_default();
+        // An IP address does not pass the resolver, which checks the route for a name.
+        if let Ok(ip) = host.trim_matches(['[', ']']).parse() {
+            self.failures.note(host, Step::Name, Cause::unless_routed(host, &[ip]));
+        }
+        self.failures.of(host)
+    }
+
+    /// Why a dial to a node has failed. It probes only the addresses that were `dialed`, for less than a second.
+    pub(crate) fn causes_of_dial<'a>(
+        &'a self,
+        endpoint: &'a Endpoint,
+        node: &'a NodeInfo,
+        dialed: &'a [SocketAddr],
+    ) -> BoxFuture<'a, Vec<Cause>> {
+        Box::pin(async move {
+            let relay = node.relay_url.as_ref().and_then(|url| url.parse::<RelayUrl>().ok());
+            let mut causes = Vec::new();
+            if let Some(relay) = relay.filter(|_| self.has_relays) {
+                causes = self.causes_of(&relay);
+                // With a relay that works, the node would answer whatever is wrong with the direct paths.
+                // An endpoint without sockets is not meant to have any.
+                if causes.is_empty() || endpoint.bound_sockets().is_empty() {
+                    return causes;
+                }
+            } else if endpoint.bound_sockets().is_empty() {
+                return vec![Cause {
+                    observation: "it announces no relay, and this node uses only relays".to_owned(),
+                    action: "set iroh_relay on that node, or iroh_paths = \"all\" on this one",
+                }];
+            } else if node.addresses.is_empty() {
+                causes.push(Cause {
+                observation: "no address of it is known, and the two share no relay".to_owned(),
+                action: "check that its machine has an address, and use its current ticket or set iroh_relay on both",
+            });
+            }
+            causes.extend(of_paths(endpoint, &node.addresses, dialed).await);
+            causes
+        })
+    }
+
+    /// A client of one relay.
+    pub(crate) fn client(&self, relay: RelayUrl, secret_key: SecretKey) -> ClientBuilder {
+        let gateway = self.gateway.as_ref().filter(|gateway| gateway.upstream.is_proxied(&relay));
+        let client = ClientBuilder::new(relay, secret_key, self.resolver.for_iroh())
+            .tls_client_config(self.trust.client_config());
+        gateway.iter().fold(client, |client, gateway| client.proxy_url(gateway.url.clone()))
+    }
+}

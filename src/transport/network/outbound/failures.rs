@@ -1,0 +1,108 @@
+//! The last result of each step of a connection to a host.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::{Duration, Instant};
+
+use crate::network::cause::Cause;
+
+/// Time for which a failure counts. iroh retries an unreachable relay at least twice in this time.
+const FAILURE_KEPT_MS: u64 = 60_000;
+
+/// Results that are kept: a few for each relay and each member. The oldest is dropped first.
+const RESULTS_MAX_COUNT: usize = 256;
+
+/// Time after which a step that is still in progress is noted as failed, so that a dial's timeout can be explained.
+pub(super) const STALLED_AFTER_MS: u64 = 2_000;
+
+const _: () = assert!(STALLED_AFTER_MS < crate::WIRE_CONNECT_TIMEOUT_MS);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Step {
+    Name,
+    Proxy {
+        port: u16,
+    },
+    /// The proxy has failed, but the direct connection works.
+    Bypass {
+        port: u16,
+    },
+    Certificate,
+}
+
+type Results = BTreeMap<(String, Step), (Instant, Option<Cause>)>;
+
+/// Clones share the results.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Failures(Arc<Mutex<Results>>);
+
+impl Failures {
+    /// Replaces the result of a step. `None` is a success.
+    pub(crate) fn note(&self, host: &str, step: Step, cause: Option<Cause>) {
+        let mut results = self.lock();
+        results.insert((bare(host).to_owned(), step), (Instant::now(), cause));
+        if results.len() > RESULTS_MAX_COUNT {
+            let oldest = results.iter().min_by_key(|(_, (at, _))| *at).map(|(key, _)| key.clone());
+            results.remove(&oldest.expect("the table is full"));
+        }
+    }
+
+    /// Notes a step that has not ended yet. The failure of the last attempt stays, because it says more.
+    pub(super) fn note_stalled(&self, host: &str, step: Step, cause: Cause) {
+        let last = self.lock().get(&(bare(host).to_owned(), step)).and_then(|(_, last)| last.clone());
+        self.note(host, step, last.or(Some(cause)));
+    }
+
+    pub(crate) fn of(&self, host: &str) -> Vec<Cause> {
+        self.select(|other| other == bare(host))
+    }
+
+    pub(crate) fn all(&self) -> Vec<Cause> {
+        self.select(|_| true)
+    }
+
+    /// Why the last connection to a port went around the proxy. It does not expire, because the connection lasts.
+    pub(crate) fn bypass(&self, host: &str, port: u16) -> Option<Cause> {
+        self.lock().get(&(bare(host).to_owned(), Step::Bypass { port }))?.1.clone()
+    }
+
+    fn select(&self, is_wanted: impl Fn(&str) -> bool) -> Vec<Cause> {
+        let results = self.lock();
+        // A proxy resolves names itself, so this machine need not know them.
+        let is_proxied = |host: &str| {
+            results.keys().any(|(other, step)| other == host && matches!(step, Step::Proxy { .. }))
+        };
+        results
+            .iter()
+            .filter(|((host, step), _)| is_wanted(host) && !(*step == Step::Name && is_proxied(host)))
+            .filter(|((_, step), _)| !matches!(step, Step::Bypass { .. }))
+            .filter(|(_, (at, _))| at.elapsed() < Duration::from_millis(FAILURE_KEPT_MS))
+            .filter_map(|(_, (_, cause))| cause.clone())
+            .collect()
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Results> {
+        self.0.lock().expect("no code panics while it holds this lock")
+    }
+}
+
+/// URLs, TLS and DNS differ in brackets and in the final dot.
+fn bare(host: &str) -> &str {
+    host.trim_matches(['[', ']', '.'])
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_name_is_blamed_only_until_it_resolves_or_a_proxy_resolves_it() {
+        for step in [Step::Name, Step::Proxy { port: 443 }] {
+            let failures = Failures::default();
+            failures.note("relay.test.", Step::Name, Some(Cause::name("relay.test", "unknown")));
+            assert_eq!((failures.of("relay.test").len(), failures.of("other.test").len()), (1, 0));
+            failures.note("relay.test", step, None);
+            assert_eq!(failures.all(), []);
+        }
+    }
+}

@@ -1,0 +1,122 @@
+//! Resolves the names of relays and proxies with the system's resolver, and keeps no cache.
+//!
+//! iroh's own resolver falls back to public DNS servers, and misses changes of the hosts file.
+
+use std::collections::HashMap;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
+
+use aspen_proxy::lookup;
+use futures::FutureExt;
+use futures::future::{BoxFuture, Shared};
+use iroh::dns::{BoxIter, DNS_TIMEOUT, DnsError, DnsResolver, Resolver, TxtRecordData};
+use n0_error::AnyError;
+use tokio::time::timeout;
+
+use super::failures::{Failures, STALLED_AFTER_MS, Step};
+use crate::network::cause::Cause;
+
+type Lookup = Shared<BoxFuture<'static, Result<Vec<IpAddr>, String>>>;
+
+/// Clones share their lookups.
+#[derive(Clone, Debug, Default)]
+pub(super) struct SystemResolver {
+    /// A lookup stays until a caller has seen its result. So a slow one costs one thread, and serves the next attempt.
+    running: Arc<Mutex<HashMap<String, Lookup>>>,
+    failures: Failures,
+}
+
+impl SystemResolver {
+    pub(super) fn new(failures: Failures) -> Self {
+        Self { running: Arc::default(), failures }
+    }
+
+    pub(super) fn for_iroh(&self) -> DnsResolver {
+        DnsResolver::custom(self.clone())
+    }
+
+    /// The addresses of a name or of an IP address in a URL. The caller limits the time.
+    pub(super) async fn lookup(&self, host: &str) -> Result<Vec<IpAddr>, String> {
+        if let Ok(ip) = host.trim_matches(['[', ']']).parse() {
+            return Ok(vec![ip]);
+        }
+        let lookup = self.lock().entry(host.to_owned()).or_insert_with(|| start(host)).clone();
+        let result = lookup.clone().await;
+        self.lock().retain(|_, running| !running.ptr_eq(&lookup));
+        result
+    }
+
+    /// Like [`Self::lookup`], and notes the result.
+    pub(super) async fn lookup_relay(&self, host: &str) -> Result<Vec<IpAddr>, String> {
+        let mut lookup = std::pin::pin!(self.lookup(host));
+        let result = match timeout(Duration::from_millis(STALLED_AFTER_MS), &mut lookup).await {
+            Ok(result) => result,
+            Err(_) => {
+                self.failures.note_stalled(
+                    host,
+                    Step::Name,
+                    Cause::name(host, "the resolver does not answer"),
+                );
+                lookup.await
+            }
+        };
+        let cause = match &result {
+            Ok(ips) => Cause::unless_routed(host, ips),
+            Err(reason) => Some(Cause::name(host, reason)),
+        };
+        self.failures.note(host, Step::Name, cause);
+        result
+    }
+
+    fn select<T: 'static>(
+        &self,
+        host: String,
+        pick: fn(IpAddr) -> Option<T>,
+    ) -> BoxFuture<'static, Result<BoxIter<T>, DnsError>> {
+        let resolver = self.clone();
+        Box::pin(async move {
+            let ips = resolver.lookup_relay(&host).await.map_err(AnyError::from)?;
+            Ok(Box::new(ips.into_iter().filter_map(pick)) as BoxIter<T>)
+        })
+    }
+
+    fn lock(&self) -> MutexGuard<'_, HashMap<String, Lookup>> {
+        self.running.lock().expect("no code panics while it holds this lock")
+    }
+}
+
+fn start(host: &str) -> Lookup {
+    let host = host.to_owned();
+    let lookup = async { lookup::start(host, 0)?.await.map_err(std::io::Error::other)? };
+    let ips = |found: std::io::Result<Vec<SocketAddr>>| match found {
+        Ok(addresses) => Ok(addresses.iter().map(SocketAddr::ip).collect()),
+        Err(error) => Err(error.to_string()),
+    };
+    lookup.map(ips).boxed().shared()
+}
+
+impl Resolver for SystemResolver {
+    fn lookup_ipv4(&self, host: String) -> BoxFuture<'static, Result<BoxIter<Ipv4Addr>, DnsError>> {
+        self.select(host, |ip| if let IpAddr::V4(ip) = ip { Some(ip) } else { None })
+    }
+
+    fn lookup_ipv6(&self, host: String) -> BoxFuture<'static, Result<BoxIter<Ipv6Addr>, DnsError>> {
+        self.select(host, |ip| if let IpAddr::V6(ip) = ip { Some(ip) } else { None })
+    }
+
+    /// Only the address lookup of `n0` needs these records, which `getaddrinfo` does not return.
+    fn lookup_txt(&self, host: String) -> BoxFuture<'static, Result<BoxIter<TxtRecordData>, DnsError>> {
+        Box::pin(async move {
+            let resolver = DnsResolver::builder().with_system_defaults().disable_fallback().build();
+            let records: Vec<_> = resolver.lookup_txt(host, DNS_TIMEOUT).await?.collect();
+            Ok(Box::new(records.into_iter()) as BoxIter<TxtRecordData>)
+        })
+    }
+
+    fn clear_cache(&self) {}
+
+    fn reset(&self) -> Box<dyn Resolver> {
+        Box::new(self.clone())
+    }
+}

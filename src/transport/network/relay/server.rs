@@ -1,0 +1,204 @@
+//! The relay that a node serves, for its own cluster.
+//!
+//! It speaks plain HTTP. Who connects proves that it has its key, and has to be somebody whom this node
+//! would talk to: a member, a declared peer, a client, a node that has come in with a ticket and is no
+//! member yet, or one that shows that it holds a ticket which can still be used.
+//!
+//! # Invariants
+//! - At most `RELAY_CLIENTS_MAX_COUNT` connections of those who are let in; whoever comes beyond that
+//!   is told so. Others are bounded by themselves (`arrivals`), so that strangers take no place of theirs.
+//! - A key that is no longer admitted opens no new connection, and loses its open ones after `RELAY_GRACE_MS`, within
+//!   two checks.
+//! - What a connection has been sent and does not take is dropped: for those who speak through a relay it
+//!   is a network that may lose datagrams.
+
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
+
+use aspen_access::open_files::RELAY_CLIENTS_MAX_COUNT;
+use aspen_membership::application::returns_to_vote;
+use aspen_store::state::StateReader;
+use futures::future::BoxFuture;
+use hyper::HeaderMap;
+use iroh::EndpointId;
+use iroh_relay::KeyCache;
+use iroh_relay::server::{Access, AccessControl, ClientRequest, ConnectionId, RelayService};
+use tokio::net::TcpListener;
+use tokio::time::{Instant, MissedTickBehavior};
+use tokio_util::sync::CancellationToken;
+
+use crate::network::endpoint::NodeEndpoint;
+use crate::network::endpoint::relay_pass::RelayPass;
+use crate::network::relay_listener::{self, NOT_ADMITTED, RELAY_HANDSHAKE_TIMEOUT_MS, handlers};
+use crate::ticket::node::public_key;
+
+/// Pause between two checks whether connected callers are still admitted. A change of the membership causes a
+/// check at once; clients and tickets change without one.
+const RELAY_CHECK_INTERVAL_MS: u64 = 10_000;
+
+/// Time for which a revoked client or a removed member keeps its connection, because the members' refusals may have no other
+/// way to reach it. If such a packet is lost, there is time to ask again.
+const RELAY_GRACE_MS: u64 = 8_000;
+
+const _: () = assert!(RELAY_GRACE_MS < RELAY_CHECK_INTERVAL_MS);
+
+/// What is told to those for whom there is no room.
+const FULL: &str = "this relay has reached its connection limit";
+
+/// The relay that this node serves.
+pub struct RelayServer {
+    /// Knows the keys that are admitted.
+    pub endpoint: Arc<NodeEndpoint>,
+    /// Knows the tickets, and the nodes that are joining. A node whose data is corrupt has none.
+    pub reader: Option<StateReader>,
+    /// Where it listens.
+    pub listener: TcpListener,
+}
+
+impl RelayServer {
+    /// Serves a relay until `stop`. It ends with all connections to it.
+    pub fn run(self, stop: CancellationToken) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            let Self { endpoint, reader, listener } = self;
+            let figures = endpoint.relay_metrics.clone().unwrap_or_default();
+            let access = Arc::new(RelayAccess { endpoint, reader, clients: Mutex::default() });
+            let keys = KeyCache::new(RELAY_CLIENTS_MAX_COUNT);
+            let service =
+                RelayService::new(handlers(), HeaderMap::new(), None, keys, access.clone(), figures.clone());
+            tokio::select! {
+                () = stop.cancelled() => {}
+                () = relay_listener::accept(listener, &service, &figures) => {}
+                () = access.keep_watch(&service) => {}
+            }
+            let limit = Duration::from_millis(RELAY_HANDSHAKE_TIMEOUT_MS);
+            if tokio::time::timeout(limit, service.shutdown()).await.is_err() {
+                tracing::debug!("the relay stopped without waiting for all connections");
+            }
+        })
+    }
+}
+
+/// Decides who may use the relay, and knows who does.
+#[derive(derive_more::Debug)]
+#[debug("RelayAccess({clients:?})")]
+struct RelayAccess {
+    endpoint: Arc<NodeEndpoint>,
+    reader: Option<StateReader>,
+    clients: Mutex<HashMap<ConnectionId, RelayClient>>,
+}
+
+/// A connection to the relay.
+#[derive(Clone, Debug)]
+struct RelayClient {
+    id: EndpointId,
+    /// The pass that it showed.
+    shown: Option<String>,
+}
+
+impl AccessControl for RelayAccess {
+    async fn on_connect(&self, request: &ClientRequest) -> Access {
+        let client = RelayClient { id: request.endpoint_id(), shown: request.auth_token() };
+        let key = public_key(&client.id);
+        if self.admits(&client) {
+            if self.seat(request.connection_id(), client) {
+                return Access::Allow;
+            }
+            metrics::counter!("aspen_relay_rejected_total").increment(1);
+            if self.endpoint.stranger_log.is_worth_a_line(key) {
+                tracing::warn!(%key, "the relay rejected an admitted peer: it has reached its limit of {RELAY_CLIENTS_MAX_COUNT} connections");
+            }
+            return Access::Deny { reason: Some(FULL.to_owned()) };
+        }
+        // It may belong to the cluster since an entry of the log that has not come here yet.
+        self.endpoint.book().have_members_asked();
+        metrics::counter!("aspen_relay_rejected_total").increment(1);
+        if self.endpoint.stranger_log.is_worth_a_line(key) {
+            tracing::warn!(%key, "the relay rejected a connection: the key is neither a member's, a declared peer's nor a client's, and shows no valid join ticket");
+        }
+        Access::Deny { reason: Some(NOT_ADMITTED.to_owned()) }
+    }
+
+    fn on_disconnect(&self, _: EndpointId, connection_id: ConnectionId) {
+        let mut clients = self.clients();
+        clients.remove(&connection_id);
+        count(&clients);
+    }
+}
+
+impl RelayAccess {
+    fn clients(&self) -> MutexGuard<'_, HashMap<ConnectionId, RelayClient>> {
+        self.clients.lock().expect("no code panics while it holds this lock")
+    }
+
+    /// Counts a client in, if there is room for one more.
+    fn seat(&self, connection_id: ConnectionId, client: RelayClient) -> bool {
+        let mut clients = self.clients();
+        if clients.len() >= RELAY_CLIENTS_MAX_COUNT {
+            return false;
+        }
+        clients.insert(connection_id, client);
+        count(&clients);
+        true
+    }
+
+    /// Whether somebody is let in, and may stay.
+    fn admits(&self, client: &RelayClient) -> bool {
+        let Self { endpoint, reader, .. } = self;
+        let key = public_key(&client.id);
+        if client.id == endpoint.iroh.id() || endpoint.allowed_keys.knows(&key) {
+            return true;
+        }
+        let Some(reader) = reader else { return false };
+        // It needs the relay to apply for an ID, or to learn why it gets none.
+        let may_apply = || {
+            endpoint.book.is_listed(&key)
+                || reader
+                    .machine(&key)
+                    .ok()
+                    .flatten()
+                    .is_some_and(|it| returns_to_vote(&it, reader.clock().now_ms()).is_some())
+        };
+        // Members are in the book, and those who were one must not come in by what is left of them here.
+        let is_on_its_way = || {
+            let nodes = reader.admitted();
+            nodes.is_ok_and(|nodes| nodes.iter().any(|(_, node)| node.public_key == key && !node.is_member))
+        };
+        let holds_ticket = |shown: &String| {
+            let tickets = reader.open_secrets(reader.clock().now_ms());
+            tickets.is_ok_and(|tickets| RelayPass::is_good(shown, &key, &tickets))
+                || RelayPass::is_good(shown, &key, &endpoint.access.unexpired_tickets())
+        };
+        client.shown.as_ref().is_some_and(holds_ticket) || is_on_its_way() || may_apply()
+    }
+
+    /// Cuts off who is let in no more. It never ends.
+    async fn keep_watch(&self, service: &RelayService) {
+        let mut changes = self.endpoint.book().changes();
+        let mut ticks = tokio::time::interval(Duration::from_millis(RELAY_CHECK_INTERVAL_MS));
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut refused_since: HashMap<ConnectionId, Instant> = HashMap::new();
+        loop {
+            tokio::select! {
+                _ = ticks.tick() => {}
+                changed = changes.changed() => changed.expect("this holds the book"),
+            }
+            let mut refused = self.clients().clone();
+            refused.retain(|_, client| !self.admits(client));
+            refused_since.retain(|connection_id, _| refused.contains_key(connection_id));
+            for (connection_id, client) in &refused {
+                let since = refused_since.entry(*connection_id).or_insert_with(Instant::now);
+                if since.elapsed() < Duration::from_millis(RELAY_GRACE_MS) {
+                    continue;
+                }
+                let peer = client.id.fmt_short();
+                tracing::info!(%peer, "the relay disconnects {peer}, which is no longer admitted");
+                service.clients().disconnect(client.id, Some(*connection_id));
+            }
+        }
+    }
+}
+
+fn count(clients: &HashMap<ConnectionId, RelayClient>) {
+    metrics::gauge!("aspen_relay_connections").set(clients.len() as f64);
+}

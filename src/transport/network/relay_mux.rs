@@ -1,0 +1,225 @@
+//! Keeps an endpoint connected to all relays of its cluster, and sends each datagram through one that works.
+//!
+//! iroh must not see a relay that can fail. It sends to all relays through one queue, which blocks while a dead relay's
+//! own queue is full, and it never forgets a peer's relay. So iroh gets a single relay, on loopback, at which a stand-in
+//! for each peer passes datagrams to and from the real relays. QUIC sees one path, and the loss of a relay as some lost
+//! packets.
+//!
+//! ```text
+//! iroh <-> loopback relay <-> stand-in for a peer <-> link to each relay <-> the peer
+//! ```
+//!
+//! Datagrams go through the relay that the peer is heard on. If it has not been heard for `ROUTE_FRESH_MS`, they go
+//! through all relays, and QUIC discards the duplicates. Nothing differs on the wire, so the peer may use plain iroh.
+//!
+//! # Invariants
+//! - Sending never waits. A datagram that does not fit in a queue is dropped.
+//! - The loopback relay admits only the endpoint's own key, and its URL is in no hello or ticket.
+//! - There are at most `RELAYS_MAX_COUNT` links and `ROUTES_MAX_COUNT` routes.
+
+mod link;
+mod stand_in;
+
+use std::collections::{BTreeMap, HashMap};
+use std::io;
+use std::net::Ipv4Addr;
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::{Duration, Instant};
+
+use aspen_model::{NodeInfo, PublicKey};
+use hyper::HeaderMap;
+use iroh::{EndpointId, RelayUrl, SecretKey};
+use iroh_relay::KeyCache;
+use iroh_relay::client::ClientBuilder;
+use iroh_relay::protos::relay::Datagrams;
+use iroh_relay::server::{Access, AccessControl, ClientRequest, Metrics, RelayService};
+use tokio::net::TcpListener;
+use tokio_util::task::AbortOnDropHandle;
+
+use self::link::Link;
+use self::stand_in::StandIn;
+use super::outbound::Outbound;
+use super::relay_listener;
+use crate::ticket::node::endpoint_id;
+
+/// Relays that one endpoint uses. Each has a TCP connection, and gets a copy of the datagrams for an unresponsive peer.
+const RELAYS_MAX_COUNT: usize = 8;
+
+/// Peers with a route, which is several times the clients of one relay. The one used longest ago is dropped first.
+const ROUTES_MAX_COUNT: usize = 1_024;
+
+/// Time without a datagram from a peer after which all relays are tried. The loss of a relay costs about this much.
+const ROUTE_FRESH_MS: u64 = 500;
+
+/// An endpoint's relays. They are disconnected when this is dropped.
+#[derive(derive_more::Debug)]
+#[debug("RelayMux({url:?})")]
+pub(crate) struct RelayMux {
+    own: EndpointId,
+    url: RelayUrl,
+    service: RelayService,
+    /// Those of the loopback relay, which are not exported.
+    metrics: Arc<Metrics>,
+    client: Box<dyn Fn(RelayUrl) -> ClientBuilder + Send + Sync>,
+    links: Mutex<BTreeMap<RelayUrl, Link>>,
+    routes: Mutex<HashMap<EndpointId, Route>>,
+    _accepting: AbortOnDropHandle<()>,
+}
+
+/// The way to one peer.
+struct Route {
+    stand_in: StandIn,
+    /// The relay in use, and when the peer was last heard on it.
+    heard: Option<(RelayUrl, Instant)>,
+    used_at: Instant,
+}
+
+impl Route {
+    fn fresh_relay(&self) -> Option<&RelayUrl> {
+        let (relay, at) = self.heard.as_ref()?;
+        (at.elapsed() < Duration::from_millis(ROUTE_FRESH_MS)).then_some(relay)
+    }
+}
+
+impl RelayMux {
+    /// Whether an endpoint with this relay uses the multiplexer. An `https` relay is left to iroh, which learns its
+    /// public address from it.
+    pub(crate) fn is_for(relay: &RelayUrl) -> bool {
+        relay.scheme() == "http"
+    }
+
+    /// Opens the loopback relay. The real relays are shown `pass`.
+    pub(crate) async fn start(
+        secret_key: SecretKey,
+        pass: Option<String>,
+        outbound: Outbound,
+    ) -> io::Result<Arc<Self>> {
+        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?;
+        let url = format!("http://{}", listener.local_addr()?).parse().expect("an address makes a URL");
+        let own = secret_key.public();
+        let (access, metrics) = (Arc::new(OwnKey(own)), Arc::<Metrics>::default());
+        let (handlers, keys) = (relay_listener::handlers(), KeyCache::new(ROUTES_MAX_COUNT));
+        let service = RelayService::new(handlers, HeaderMap::new(), None, keys, access, metrics.clone());
+        let client = Box::new(move |url: RelayUrl| {
+            pass.iter().fold(outbound.client(url, secret_key.clone()), ClientBuilder::auth_token)
+        });
+        let accepting = tokio::spawn({
+            let (service, metrics) = (service.clone(), metrics.clone());
+            async move { relay_listener::accept(listener, &service, &metrics).await }
+        });
+        let (links, routes, _accepting) =
+            (Mutex::default(), Mutex::default(), AbortOnDropHandle::new(accepting));
+        Ok(Arc::new(Self { own, url, service, metrics, client, links, routes, _accepting }))
+    }
+
+    /// The only relay that iroh may be given.
+    pub(crate) fn url(&self) -> &RelayUrl {
+        &self.url
+    }
+
+    /// Connects to the first `RELAYS_MAX_COUNT` distinct relays of these, and disconnects from all others.
+    pub(crate) fn set_relays(self: &Arc<Self>, relays: impl IntoIterator<Item = RelayUrl>) {
+        let mut links = lock(&self.links);
+        let mut before = std::mem::take(&mut *links);
+        for url in relays {
+            if links.len() < RELAYS_MAX_COUNT && !links.contains_key(&url) {
+                let link = before.remove(&url).unwrap_or_else(|| self.open_link(&url));
+                links.insert(url, link);
+            }
+        }
+    }
+
+    /// The relays that do not admit this endpoint's key.
+    pub(crate) fn refusing(&self) -> Vec<RelayUrl> {
+        lock(&self.links).iter().filter(|(_, link)| link.is_refused()).map(|(url, _)| url.clone()).collect()
+    }
+
+    fn open_link(self: &Arc<Self>, url: &RelayUrl) -> Link {
+        let (mux, relay) = (Arc::downgrade(self), url.clone());
+        Link::open(url.clone(), (self.client)(url.clone()), move |peer, datagrams| {
+            if let Some(mux) = mux.upgrade() {
+                mux.receive(&relay, peer, &datagrams);
+            }
+        })
+    }
+
+    /// Prepares a route to a node, with a link to its relay, and returns its addresses as iroh must dial them.
+    pub(crate) fn redirect(self: &Arc<Self>, info: &NodeInfo) -> NodeInfo {
+        if let Some(url) = info.relay_url.as_ref().and_then(|url| url.parse().ok()) {
+            let mut links = lock(&self.links);
+            if links.len() < RELAYS_MAX_COUNT {
+                links.entry(url).or_insert_with_key(|url| self.open_link(url));
+            }
+        }
+        if let Some(peer) = endpoint_id(&info.public_key).filter(|peer| *peer != self.own) {
+            self.route(&mut lock(&self.routes), peer);
+        }
+        NodeInfo { relay_url: info.relay_url.as_ref().map(|_| self.url.to_string()), ..info.clone() }
+    }
+
+    /// The relay that a peer was last heard on.
+    pub(crate) fn relay_to(&self, key: &PublicKey) -> Option<RelayUrl> {
+        lock(&self.routes).get(&endpoint_id(key)?)?.heard.clone().map(|(relay, _)| relay)
+    }
+
+    fn receive(self: &Arc<Self>, relay: &RelayUrl, peer: EndpointId, datagrams: &Datagrams) {
+        // A stand-in for the own key would take iroh's place at the loopback relay.
+        if peer == self.own {
+            return;
+        }
+        let mut routes = lock(&self.routes);
+        let route = self.route(&mut routes, peer);
+        // Of the copies of a datagram the first one decides, so the fastest relay is chosen.
+        if route.fresh_relay().is_none_or(|used| used == relay) {
+            route.heard = Some((relay.clone(), route.used_at));
+        }
+        route.stand_in.deliver(self.own, datagrams);
+    }
+
+    fn send(&self, peer: EndpointId, datagrams: &Datagrams) {
+        let used = lock(&self.routes).get(&peer).and_then(|route| route.fresh_relay().cloned());
+        let links = lock(&self.links);
+        match used.and_then(|relay| links.get(&relay)) {
+            Some(link) => link.send(peer, datagrams),
+            None => links.values().for_each(|link| link.send(peer, datagrams)),
+        }
+    }
+
+    fn route<'a>(
+        self: &Arc<Self>,
+        routes: &'a mut HashMap<EndpointId, Route>,
+        peer: EndpointId,
+    ) -> &'a mut Route {
+        let now = Instant::now();
+        if routes.get(&peer).is_none_or(|route| route.stand_in.has_ended()) {
+            if routes.len() >= ROUTES_MAX_COUNT {
+                let oldest = routes.iter().min_by_key(|(_, route)| route.used_at).map(|(peer, _)| *peer);
+                routes.remove(&oldest.expect("the table is full"));
+            }
+            let mux = Arc::downgrade(self);
+            let stand_in = StandIn::register(&self.service, self.metrics.clone(), peer, move |datagrams| {
+                if let Some(mux) = mux.upgrade() {
+                    mux.send(peer, &datagrams);
+                }
+            });
+            routes.insert(peer, Route { stand_in, heard: None, used_at: now });
+        }
+        let route = routes.get_mut(&peer).expect("it was there, or was just inserted");
+        route.used_at = now;
+        route
+    }
+}
+
+/// Admits one key.
+#[derive(Debug)]
+struct OwnKey(EndpointId);
+
+impl AccessControl for OwnKey {
+    async fn on_connect(&self, request: &ClientRequest) -> Access {
+        if request.endpoint_id() == self.0 { Access::Allow } else { Access::Deny { reason: None } }
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().expect("no code panics while it holds this lock")
+}

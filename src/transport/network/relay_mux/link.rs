@@ -1,0 +1,201 @@
+//! The connection to one relay, which is opened again whenever it fails.
+//!
+//! # Invariants
+//! One warning is logged for each outage that lasts `WARN_AFTER_MS`, and one line when it is over. A refusal of the key
+//! gets a warning of its own.
+
+use std::io::ErrorKind;
+use std::net::UdpSocket;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+
+use futures::{SinkExt, StreamExt};
+use iroh::{EndpointId, RelayUrl};
+use iroh_relay::client::{Client, ClientBuilder, ClientSink, ClientStream, ConnectError};
+use iroh_relay::protos::handshake::Error::ServerDeniedAuth;
+use iroh_relay::protos::relay::{ClientToRelayMsg, Datagrams, RelayToClientMsg};
+use tokio::sync::mpsc;
+use tokio::time::{MissedTickBehavior, sleep, timeout};
+use tokio_util::task::AbortOnDropHandle;
+
+use crate::network::relay_listener::NOT_ADMITTED;
+
+/// Messages that wait for the connection. iroh's own queues hold about as many.
+const QUEUE_MAX_COUNT: usize = 256;
+
+/// Messages that are written between two flushes.
+const BATCH_MAX_COUNT: usize = 32;
+
+/// Pause between two pings.
+const PING_INTERVAL_MS: u64 = 2_000;
+
+/// Time to connect, and time without any message after which a connection is given up. Traffic moves to another relay
+/// long before that.
+const RESPONSE_TIMEOUT_MS: u64 = 8_000;
+
+/// First pause before a new attempt. It doubles with each failure.
+const RETRY_MIN_MS: u64 = 50;
+
+/// Longest pause before a new attempt.
+const RETRY_MAX_MS: u64 = 2_000;
+
+/// Time without a connection after which that is logged. A restart of the relay's node takes less.
+const WARN_AFTER_MS: u64 = 10_000;
+
+const _: () = assert!(3 * PING_INTERVAL_MS < RESPONSE_TIMEOUT_MS);
+
+/// A relay that is in use. Dropping it closes the connection.
+pub(super) struct Link {
+    queue: mpsc::Sender<ClientToRelayMsg>,
+    is_refused: Arc<AtomicBool>,
+    _running: AbortOnDropHandle<()>,
+}
+
+impl Link {
+    /// Starts to connect. `deliver` gets the datagrams of peers.
+    pub(super) fn open(
+        url: RelayUrl,
+        client: ClientBuilder,
+        deliver: impl Fn(EndpointId, Datagrams) + Send + Sync + 'static,
+    ) -> Self {
+        let (queue, queued) = mpsc::channel(QUEUE_MAX_COUNT);
+        let is_refused = Arc::<AtomicBool>::default();
+        let task = LinkTask {
+            url,
+            queue: queue.clone(),
+            queued,
+            deliver: Box::new(deliver),
+            is_refused: is_refused.clone(),
+        };
+        Self { queue, is_refused, _running: AbortOnDropHandle::new(tokio::spawn(task.run(client))) }
+    }
+
+    /// Whether the relay answered the last attempt by saying that it does not admit the key.
+    pub(super) fn is_refused(&self) -> bool {
+        self.is_refused.load(Ordering::Relaxed)
+    }
+
+    /// Queues datagrams for a peer, or drops them if the queue is full.
+    pub(super) fn send(&self, peer: EndpointId, datagrams: &Datagrams) {
+        let message = ClientToRelayMsg::Datagrams { dst_endpoint_id: peer, datagrams: datagrams.clone() };
+        self.queue.try_send(message).ok();
+    }
+}
+
+type Deliver = Box<dyn Fn(EndpointId, Datagrams) + Send + Sync>;
+
+struct LinkTask {
+    url: RelayUrl,
+    queue: mpsc::Sender<ClientToRelayMsg>,
+    queued: mpsc::Receiver<ClientToRelayMsg>,
+    deliver: Deliver,
+    is_refused: Arc<AtomicBool>,
+}
+
+impl LinkTask {
+    async fn run(mut self, builder: ClientBuilder) {
+        let url = self.url.clone();
+        let (mut lost_at, mut has_warned, mut pause_ms) = (Instant::now(), false, RETRY_MIN_MS);
+        let mut has_told_refusal = false;
+        loop {
+            let limit = Duration::from_millis(RESPONSE_TIMEOUT_MS);
+            let connected = timeout(limit, Box::pin(builder.connect())).await;
+            self.is_refused
+                .store(matches!(&connected, Ok(Err(error)) if is_refusal(error)), Ordering::Relaxed);
+            let reason = match connected {
+                Ok(Ok(client)) => {
+                    has_told_refusal = false;
+                    if std::mem::take(&mut has_warned) {
+                        tracing::info!("the relay {url} can be reached again");
+                    }
+                    let connected_at = Instant::now();
+                    let reason = self.carry(client).await;
+                    // A relay that closes each connection at once is retried like one that refuses it.
+                    if connected_at.elapsed() > Duration::from_millis(RETRY_MAX_MS) {
+                        pause_ms = RETRY_MIN_MS;
+                    }
+                    lost_at = Instant::now();
+                    reason
+                }
+                Ok(Err(error)) => format!("{error:#}"),
+                Err(_) => format!("no connection within {RESPONSE_TIMEOUT_MS} ms"),
+            };
+            tracing::debug!("no connection to the relay {url}: {reason}");
+            let is_new_refusal = self.is_refused.load(Ordering::Relaxed) && !has_told_refusal;
+            if (!has_warned || is_new_refusal) && lost_at.elapsed() >= Duration::from_millis(WARN_AFTER_MS) {
+                has_warned = true;
+                if is_new_refusal {
+                    has_told_refusal = true;
+                    tracing::warn!(
+                        "the relay {url} does not admit this machine's key. Check with `aspen member list` on that relay's node whether it was removed or is not a member yet"
+                    );
+                } else {
+                    tracing::warn!(
+                        "the relay {url} cannot be reached: {reason}. Check that it is running and that its TCP port is open"
+                    );
+                }
+            }
+            while self.queued.try_recv().is_ok() {}
+            sleep(Duration::from_millis(pause_ms)).await;
+            pause_ms = (pause_ms * 2).min(RETRY_MAX_MS);
+        }
+    }
+
+    /// Carries datagrams in both directions, and returns why that ended.
+    async fn carry(&mut self, client: Client) -> String {
+        let (stream, sink) = client.split();
+        let local = stream.local_addr();
+        let moved = async {
+            // TCP does not notice that the machine has lost the connection's address.
+            while !local.is_some_and(|addr| {
+                UdpSocket::bind((addr.ip(), 0))
+                    .is_err_and(|error| error.kind() == ErrorKind::AddrNotAvailable)
+            }) {
+                sleep(Duration::from_millis(PING_INTERVAL_MS / 2)).await;
+            }
+        };
+        tokio::select! {
+            reason = read(stream, &self.queue, &self.deliver) => reason,
+            reason = write(sink, &mut self.queued) => reason,
+            () = moved => "this machine has changed its address".to_owned(),
+        }
+    }
+}
+
+fn is_refusal(error: &ConnectError) -> bool {
+    matches!(error, ConnectError::Handshake { source: ServerDeniedAuth { reason, .. }, .. } if reason == NOT_ADMITTED)
+}
+
+async fn read(mut stream: ClientStream, queue: &mpsc::Sender<ClientToRelayMsg>, deliver: &Deliver) -> String {
+    loop {
+        match timeout(Duration::from_millis(RESPONSE_TIMEOUT_MS), stream.next()).await {
+            Ok(Some(Ok(RelayToClientMsg::Datagrams { remote_endpoint_id, datagrams }))) => {
+                deliver(remote_endpoint_id, datagrams);
+            }
+            Ok(Some(Ok(RelayToClientMsg::Ping(data)))) => {
+                queue.try_send(ClientToRelayMsg::Pong(data)).ok();
+            }
+            Ok(Some(Ok(_))) => {}
+            Ok(Some(Err(error))) => return format!("{error:#}"),
+            Ok(None) => return "it closed the connection".to_owned(),
+            Err(_) => return format!("no response within {RESPONSE_TIMEOUT_MS} ms"),
+        }
+    }
+}
+
+/// A write that blocks ends with the timeout in [`read`], because the pings stop.
+async fn write(mut sink: ClientSink, queued: &mut mpsc::Receiver<ClientToRelayMsg>) -> String {
+    let mut pings = tokio::time::interval(Duration::from_millis(PING_INTERVAL_MS));
+    pings.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    loop {
+        let mut batch = Vec::new();
+        tokio::select! {
+            _ = pings.tick() => batch.push(ClientToRelayMsg::Ping(rand::random())),
+            _ = queued.recv_many(&mut batch, BATCH_MAX_COUNT) => {}
+        }
+        if let Err(error) = sink.send_all(&mut futures::stream::iter(batch).map(Ok)).await {
+            return format!("{error:#}");
+        }
+    }
+}

@@ -1,0 +1,243 @@
+//! Coming into a cluster with a ticket: the one thing that a stranger may ask for, and both sides of it.
+//!
+//! # Invariants
+//! - A stranger sends one message of at most `JOIN_REQUEST_MAX_BYTES`, in
+//!   `WIRE_REQUEST_READ_TIMEOUT_MS`, and gets one answer.
+//! - At most `JOIN_RUNNING_MAX_COUNT` strangers are served at a time; a further one is turned away.
+//! - Without a ticket that this cluster knows, nothing is written anywhere.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use aspen_membership::entry::JoinError;
+use aspen_model::{
+    ClusterError, ClusterId, ClusterVersion, JoinCall, JoinRefusal, Joiner, NodeId, NodeInfo, Peer,
+    PublicKey, limits,
+};
+use futures::future::BoxFuture;
+use iroh::Endpoint;
+use iroh::endpoint::{Connection, VarInt};
+use irpc::channel::oneshot;
+use irpc::rpc::RemoteService;
+use irpc::{WithChannels, rpc_requests};
+use serde::{Deserialize, Serialize};
+use tokio::sync::Semaphore;
+
+use crate::WIRE_CONNECT_TIMEOUT_MS;
+use crate::network::cause;
+use crate::network::endpoint::NodeEndpoint;
+use crate::network::endpoint::quic::WIRE_UNKNOWN_WINDOW_BYTES;
+use crate::peer::connection::call::{CallError, Callee, call};
+use crate::peer::handlers::Handlers;
+use crate::peer::legacy;
+use crate::ticket::join::JoinSecret;
+use crate::ticket::node::{endpoint_addr, public_key};
+use crate::wire::frame::{StreamError, WIRE_REQUEST_READ_TIMEOUT_MS};
+use crate::wire::messages::{self, ALPN_JOIN, PEER_ADDRESSES_MAX_COUNT};
+pub(crate) use crate::wire::protocols::JOIN_REQUEST_MAX_BYTES;
+
+/// Strangers with a ticket that are served at a time. Further ones are refused and try again.
+pub(crate) const JOIN_RUNNING_MAX_COUNT: usize = 16;
+
+const _: () = assert!(JOIN_REQUEST_MAX_BYTES < WIRE_UNKNOWN_WINDOW_BYTES as u64);
+
+/// The code that a stranger is turned away with while too many are served.
+pub(crate) const BUSY: u32 = 503;
+
+/// What a stranger may send.
+#[rpc_requests(message = JoinMessage)]
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) enum JoinProtocol {
+    /// To be let in.
+    #[rpc(tx = oneshot::Sender<Result<Welcomed, ClusterError>>)]
+    Join(JoinRequest),
+}
+
+/// To be let in.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct JoinRequest {
+    /// The ticket's cluster.
+    pub cluster_id: ClusterId,
+    /// The ticket's secret.
+    pub secret: JoinSecret,
+    /// Drawn when the new node's data directory was made.
+    pub incarnation: u64,
+    /// Whether it is to get a vote once it has caught up.
+    pub wants_vote: bool,
+    /// The newest cluster version that its program supports.
+    pub supports: ClusterVersion,
+    /// Where it is, once it can be reached: then it is made a member.
+    pub info: Option<NodeInfo>,
+}
+
+/// The answer to a node that is let in.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Welcomed {
+    /// Its id from now on.
+    pub node_id: NodeId,
+    /// The members.
+    pub members: Vec<Peer>,
+}
+
+/// Why a member gave no answer.
+#[derive(derive_more::From)]
+enum NoAnswer {
+    /// It runs release 9a7cb37.
+    Legacy,
+    /// No connection was made.
+    Unreached(String),
+    #[from]
+    Failed(String),
+}
+
+/// Answers nodes that present a join ticket.
+pub(crate) struct JoinServer {
+    endpoint: Arc<NodeEndpoint>,
+    running: Semaphore,
+}
+
+impl JoinServer {
+    pub(crate) fn new(endpoint: Arc<NodeEndpoint>) -> Self {
+        Self { endpoint, running: Semaphore::new(JOIN_RUNNING_MAX_COUNT) }
+    }
+
+    /// Serves one stranger; true if it had a ticket that this cluster took.
+    pub(crate) async fn serve_join(&self, connection: &Connection, handlers: &Handlers) -> bool {
+        let Ok(_permit) = self.running.try_acquire() else {
+            connection.close(VarInt::from_u32(BUSY), b"too many new nodes at a time: try again");
+            return false;
+        };
+        let came_in = match self.answer_join(connection, handlers).await {
+            Ok(came_in) => {
+                // The answer is on its way; the caller closes once it has read it.
+                let limit = Duration::from_millis(WIRE_CONNECT_TIMEOUT_MS);
+                tokio::time::timeout(limit, connection.closed()).await.ok();
+                came_in
+            }
+            Err(error) => {
+                tracing::debug!(peer = %connection.remote_id().fmt_short(), "an unknown peer sent no valid join request: {error}");
+                false
+            }
+        };
+        connection.close(VarInt::from_u32(0), b"answered");
+        came_in
+    }
+
+    /// Answers a request to be let in, and says whether it was.
+    async fn answer_join(&self, connection: &Connection, handlers: &Handlers) -> Result<bool, StreamError> {
+        let limit = Duration::from_millis(WIRE_REQUEST_READ_TIMEOUT_MS);
+        let accepted = tokio::time::timeout(limit, connection.accept_bi()).await;
+        let accepted = accepted.map_err(|_| StreamError::TooSlow(WIRE_REQUEST_READ_TIMEOUT_MS))?;
+        let (send, mut recv) = accepted.map_err(std::io::Error::from)?;
+        let request: JoinProtocol =
+            legacy::read_opening(&self.endpoint, connection, &mut recv, JOIN_REQUEST_MAX_BYTES).await?;
+        let JoinMessage::Join(WithChannels { inner, tx, .. }) = request.with_remote_channels(recv, send);
+        let key = public_key(&connection.remote_id());
+        let is_reachable = inner.info.is_some();
+        let answer = self.join(key, inner, handlers).await;
+        match &answer {
+            Ok(Welcomed { node_id, .. }) => {
+                match is_reachable {
+                    false => tracing::info!(%key, "a new node joins with a ticket, as node {node_id}"),
+                    true => tracing::info!(%key, "node {node_id} was added as a learner"),
+                }
+                // It calls before it is a member here, and comes again.
+                self.endpoint.stranger_log.expect_call_of(key);
+            }
+            Err(error) => {
+                tracing::warn!(%key, "refused a join request: {error}");
+            }
+        }
+        let came_in = answer.is_ok();
+        tx.send(answer).await.map_err(|error| StreamError::Send(error.to_string()))?;
+        Ok(came_in)
+    }
+
+    async fn join(
+        &self,
+        public_key: PublicKey,
+        request: JoinRequest,
+        handlers: &Handlers,
+    ) -> Result<Welcomed, ClusterError> {
+        let JoinRequest { cluster_id: given, secret, incarnation, wants_vote, supports, info } = request;
+        let own = self.endpoint.metadata.cluster_id();
+        if own != Some(given) {
+            return Err(JoinRefusal::OtherCluster { given, own }.into());
+        }
+        let joiner = Joiner { public_key, incarnation, wants_vote, supports };
+        let info = info.map(|info| NodeInfo { public_key, ..info });
+        let node_id = handlers.forward.join(JoinCall { hash: secret.hash(), joiner, info }).await?;
+        Ok(Welcomed { node_id, members: self.endpoint.some_members(PEER_ADDRESSES_MAX_COUNT) })
+    }
+}
+
+/// Takes a ticket to members, one after the other: for an ID, or to be added as a member if this node has one.
+///
+/// # Errors
+/// [`JoinError`], of the last one that was asked.
+pub fn ask_to_join<'a>(
+    endpoint: &'a NodeEndpoint,
+    members: &'a [Peer],
+    request: JoinRequest,
+) -> BoxFuture<'a, Result<Welcomed, JoinError>> {
+    let info = endpoint.metadata.is_named().then(|| endpoint.own_peer().info);
+    Box::pin(ask_in_turn(endpoint, members, JoinRequest { info, ..request }))
+}
+
+async fn ask_in_turn(
+    endpoint: &NodeEndpoint,
+    members: &[Peer],
+    request: JoinRequest,
+) -> Result<Welcomed, JoinError> {
+    let mut failure = JoinError::NotYet("the ticket names no other member".to_owned());
+    for Peer { node_id, info } in members.iter().filter(|peer| peer.node_id != endpoint.node_id()) {
+        let dialed = endpoint.dialable(info);
+        match ask(&endpoint.iroh, &dialed, request.clone(), endpoint.timeouts.connect).await {
+            Ok(Ok(welcomed)) => return Ok(welcomed),
+            Ok(Err(ClusterError::JoinRefused(refusal))) => return Err(JoinError::Refused { refusal }),
+            Ok(Err(error)) => failure = JoinError::NotYet(format!("node {node_id} answers: {error}")),
+            Err(NoAnswer::Legacy) => {
+                return Err(JoinError::Legacy(legacy::cannot_mix(
+                    &format!("node {node_id}"),
+                    "the new node",
+                )));
+            }
+            Err(NoAnswer::Unreached(reason)) => {
+                let reason = cause::append(reason, &endpoint.causes_of(info).await);
+                failure = JoinError::NotYet(format!("node {node_id} does not answer: {reason}"));
+            }
+            Err(NoAnswer::Failed(reason)) => {
+                failure = JoinError::NotYet(format!("node {node_id} does not answer: {reason}"));
+            }
+        }
+    }
+    Err(failure)
+}
+
+async fn ask(
+    endpoint: &Endpoint,
+    member: &NodeInfo,
+    request: JoinRequest,
+    connect_within: Duration,
+) -> Result<Result<Welcomed, ClusterError>, NoAnswer> {
+    let addr = endpoint_addr(member).ok_or_else(|| "its key is not valid".to_owned())?;
+    let connected = tokio::time::timeout(connect_within, messages::connect(endpoint, addr, ALPN_JOIN)).await;
+    let connected = connected.map_err(|_| {
+        NoAnswer::Unreached(format!("no connection within {} ms", connect_within.as_millis()))
+    })?;
+    let connection = connected.map_err(|error| NoAnswer::Unreached(format!("no connection: {error:#}")))?;
+    let limit = Duration::from_millis(limits::MEMBERSHIP_TIMEOUT_MS);
+    let answer =
+        call(Callee::Connected(&connection), limit, |client| async move { client.rpc(request).await });
+    let answer = match answer.await {
+        Ok(answer) => Ok(answer),
+        Err(error @ CallError::TimedOut(_)) => Err(error.to_string().into()),
+        // Release 9a7cb37 cannot decode the request, and closes the connection.
+        Err(_) if legacy::explains_failure(endpoint, &connection).await => Err(NoAnswer::Legacy),
+        Err(error) => {
+            Err(connection.close_reason().map_or_else(|| error.to_string(), |why| why.to_string()).into())
+        }
+    };
+    connection.close(VarInt::from_u32(0), b"answered");
+    answer
+}

@@ -1,0 +1,111 @@
+//! Founding a cluster with the nodes that the configuration names: what the founders ask each other, and
+//! when one may vote for another that has no log yet.
+
+use std::time::Duration;
+
+use aspen_membership::bootstrap::founding::{FoundingRefusal, FoundingView, may_vote_without_log};
+use aspen_model::{Founders, Founding, NodeId, Peer};
+use aspen_raft::RaftHandle;
+use aspen_raft::consensus::observe;
+use aspen_service::members::answers;
+use futures::future::BoxFuture;
+use iroh::endpoint::Connection;
+
+use crate::peer::connection::call::{Callee, call};
+use crate::peer::connection::dialer::Dialer;
+use crate::peer::connection::links::ConnectionClass;
+use crate::ticket::node::public_key;
+use crate::wire::messages::{AgreeToFounding, AskFounding, RaftRpcProtocol};
+
+/// Both sides of the static bootstrap.
+#[derive(Clone)]
+pub struct StaticBootstrap {
+    dialer: Dialer,
+    /// The initial members, if the settings ask for a static bootstrap.
+    founders: Option<Founders>,
+}
+
+impl StaticBootstrap {
+    /// A node without `founders` only answers that it takes no part.
+    pub fn new(dialer: Dialer, founders: Option<Founders>) -> Self {
+        Self { dialer, founders }
+    }
+
+    /// How this node stands to founding a cluster.
+    pub async fn founding_view(&self, raft: &RaftHandle) -> FoundingView {
+        answers::founding_view(raft, &self.dialer.endpoint.metadata, self.founders.clone()).await
+    }
+
+    /// Asks another node the same.
+    ///
+    /// # Errors
+    /// Why there is no answer.
+    pub fn ask_founding(&self, node_id: NodeId) -> BoxFuture<'_, Result<FoundingView, String>> {
+        Box::pin(async move {
+            self.to_founder(node_id, |client| async move { client.rpc(AskFounding).await }).await
+        })
+    }
+
+    /// Has another node agree to a founding.
+    ///
+    /// # Errors
+    /// Why there is no answer, or why it does not.
+    pub fn propose_founding<'a>(
+        &'a self,
+        node_id: NodeId,
+        founding: &'a Founding,
+    ) -> BoxFuture<'a, Result<(), String>> {
+        Box::pin(async move {
+            let request = AgreeToFounding(founding.clone());
+            let answer = self.to_founder(node_id, |client| async move { client.rpc(request).await }).await?;
+            answer.map_err(|refusal| refusal.to_string())
+        })
+    }
+
+    async fn to_founder<T, F: Future<Output = irpc::Result<T>>>(
+        &self,
+        node_id: NodeId,
+        ask: impl FnOnce(irpc::Client<RaftRpcProtocol>) -> F,
+    ) -> Result<T, String> {
+        let connection = self
+            .dialer
+            .connection(node_id, ConnectionClass::Control)
+            .await
+            .map_err(|error| error.to_string())?;
+        // It includes a write to the disk.
+        let limit: Duration = self.dialer.endpoint.timeouts.stall;
+        call(Callee::Connected(&connection), limit, ask).await.map_err(|error| error.to_string())
+    }
+
+    /// Closes the connections to a founder: it learns of the cluster by the hello of the next one.
+    pub fn meet_anew(&self, founder: &Peer) {
+        self.dialer.links.close_all_of(founder.info.public_key, b"the cluster was bootstrapped");
+    }
+
+    /// Decides on a founding that the first founder proposes.
+    pub(crate) async fn agree_to_founding(
+        &self,
+        connection: &Connection,
+        raft: &RaftHandle,
+        founding: Founding,
+    ) -> Result<(), FoundingRefusal> {
+        let (own, endpoint) = (self.founding_view(raft).await, &self.dialer.endpoint);
+        let caller = endpoint.book.admitted(&public_key(&connection.remote_id()));
+        answers::agree(&own, endpoint.metadata.clone(), caller, founding).await
+    }
+
+    /// Whether this node has a say in who leads. One without a log would grant anybody anything, also where
+    /// it lost its disk and with it what it has acknowledged.
+    pub(crate) fn ensure_may_vote(&self, raft: &RaftHandle) -> Result<(), String> {
+        let metadata = &self.dialer.endpoint.metadata;
+        if observe::with_metrics(raft, observe::is_initialized)
+            || may_vote_without_log(metadata.founding().as_ref(), metadata.cluster_id())
+        {
+            return Ok(());
+        }
+        Err(format!(
+            "node {} has no log of this cluster, so it does not vote",
+            self.dialer.endpoint.node_id()
+        ))
+    }
+}

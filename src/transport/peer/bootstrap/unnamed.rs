@@ -1,0 +1,102 @@
+//! The peer port of a node that has no ID, or cannot use its own. It serves only calls by name, under the same rate limit as
+//! a running node.
+
+use std::net::UdpSocket;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use aspen_access::connection_limit::Place;
+use futures::future::BoxFuture;
+use futures::stream::{FuturesUnordered, StreamExt};
+use iroh::endpoint::{Incoming, VarInt};
+use tokio::sync::watch;
+use tokio::time::{sleep, timeout};
+
+use super::by_name::server::NameServer;
+use super::join::BUSY;
+use crate::WIRE_CONNECT_TIMEOUT_MS;
+use crate::network::endpoint::NodeEndpoint;
+use crate::network::endpoint::quic::quic_of_unknown;
+use crate::peer::connection::rate_limit::{Entry, RateLimit, source_of};
+use crate::ticket::node::public_key;
+use crate::wire::messages::{ALPN_NAME, accepted_alpns};
+
+/// Time for iroh to close the endpoint and release its socket. QUIC keeps a failed handshake for about three seconds.
+const RELEASE_TIMEOUT_MS: u64 = 20_000;
+
+/// Pause between two checks whether it has.
+const RELEASE_CHECK_INTERVAL_MS: u64 = 10;
+
+/// What members are told, who call this machine under its old ID.
+const WAITS: &str = "it has no intact data, and waits for a new node ID";
+
+/// Closes an endpoint, and waits until the node can bind its address again. The caller must drop all other references.
+pub fn release(endpoint: Arc<NodeEndpoint>) -> BoxFuture<'static, ()> {
+    Box::pin(async move {
+        let sockets = endpoint.iroh.bound_sockets();
+        if sockets.is_empty() || endpoint.reach.bind_addr.port() == 0 {
+            return endpoint.close().await;
+        }
+        let released = async {
+            // A close that is cut short never releases the socket.
+            endpoint.iroh.close().await;
+            drop(endpoint);
+            while sockets.iter().any(|addr| UdpSocket::bind(addr).is_err()) {
+                sleep(Duration::from_millis(RELEASE_CHECK_INTERVAL_MS)).await;
+            }
+        };
+        // The next bind reports a port that stays taken.
+        timeout(Duration::from_millis(RELEASE_TIMEOUT_MS), released).await.ok();
+    })
+}
+
+/// Answers callers by name while there is a server for them, and tells all others that this node waits for an ID. Runs until
+/// it is dropped, or until iroh closes the endpoint.
+pub fn serve(
+    endpoint: Arc<NodeEndpoint>,
+    names: watch::Receiver<Option<Arc<NameServer>>>,
+) -> BoxFuture<'static, ()> {
+    Box::pin(async move { accept(&endpoint, &names).await })
+}
+
+async fn accept(endpoint: &NodeEndpoint, names: &watch::Receiver<Option<Arc<NameServer>>>) {
+    let NodeEndpoint { iroh, timeouts, reach, allowed_keys, .. } = endpoint;
+    let config = iroh.create_server_config_builder(accepted_alpns());
+    let config = Arc::new(config.set_transport_config(quic_of_unknown(timeouts, &reach.relay)).build());
+    let limit = RateLimit::new();
+    let serve = async |incoming: Incoming, slot: Place| {
+        let (source, is_proven) = (source_of(&incoming.remote_addr()), incoming.remote_addr_validated());
+        let handshake = async { incoming.accept_with(config.clone()).ok()?.await.ok() };
+        let names = names.borrow().clone();
+        let is_unwanted =
+            match (timeout(Duration::from_millis(WIRE_CONNECT_TIMEOUT_MS), handshake).await, &names) {
+                (Ok(Some(connection)), Some(names)) if connection.alpn() == ALPN_NAME => {
+                    !names.serve(&connection, slot).await
+                }
+                (Ok(Some(connection)), _) => {
+                    connection.close(VarInt::from_u32(BUSY), WAITS.as_bytes());
+                    !allowed_keys.knows(&public_key(&connection.remote_id()))
+                }
+                // An address that was not validated may be spoofed.
+                _ => is_proven,
+            };
+        if is_unwanted {
+            limit.note_stranger(source, Instant::now());
+        }
+    };
+    let mut connections = FuturesUnordered::new();
+    loop {
+        let incoming = tokio::select! {
+            Some(()) = connections.next() => continue,
+            incoming = iroh.accept() => incoming,
+        };
+        let Some(incoming) = incoming else { return };
+        let (source, is_proven) = (source_of(&incoming.remote_addr()), incoming.remote_addr_validated());
+        match limit.knock(source, is_proven, Instant::now(), || false) {
+            Entry::Granted(slot) => connections.push(serve(incoming, slot)),
+            Entry::Unproven => incoming.retry().unwrap_or_else(|error| error.into_incoming().ignore()),
+            Entry::Refused => incoming.refuse(),
+            Entry::Full => incoming.ignore(),
+        }
+    }
+}

@@ -1,0 +1,111 @@
+//! Reports the causes of a running node's failed connections, in its log and to `aspen doctor`.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use aspen_model::{Finding, NodeId, Severity};
+use futures::future::{BoxFuture, join_all};
+use iroh::{RelayUrl, Watcher};
+
+use super::discovery::announce::Announcer;
+use crate::network::cause::Cause;
+use crate::network::endpoint::reach::{self, Relay};
+use crate::{Dialer, NodeEndpoint};
+
+/// The code of the findings.
+pub const CONNECTION_FAILS: &str = "connection_fails";
+
+/// Pause between two checks. A cause is reported once two in a row have found it.
+const CHECK_INTERVAL_MS: u64 = 2_000;
+
+/// Passes the current findings to `publish`, and logs those that it returns as new. It never ends.
+pub fn report_causes(
+    dialer: Dialer,
+    publish: Box<dyn Fn(Vec<Finding>) -> Vec<Finding> + Send>,
+) -> BoxFuture<'static, ()> {
+    Box::pin(async move {
+        let mut before = Vec::new();
+        loop {
+            aspen_raft::ticks::pause(Duration::from_millis(CHECK_INTERVAL_MS)).await;
+            let found = findings(&dialer).await;
+            before.retain(|finding| found.contains(finding));
+            for Finding { severity, message, action, .. } in publish(std::mem::replace(&mut before, found)) {
+                // A bypassed proxy is logged where that happens.
+                if severity != Severity::Note {
+                    tracing::warn!("{message}; {action}");
+                }
+            }
+            retry_own_relay(&dialer.endpoint).await;
+        }
+    })
+}
+
+async fn findings(dialer: &Dialer) -> Vec<Finding> {
+    let endpoint = &dialer.endpoint;
+    let finding = |target: &str, Cause { observation, action }: &Cause| {
+        let message = format!("node {} cannot reach {target}: {observation}", dialer.node_id());
+        Finding::new(Severity::Warning, CONNECTION_FAILS, message, *action)
+    };
+    if let Ok(Some(_)) = Announcer::new(dialer.clone()).left_by_its_address() {
+        let observation = format!("its machine does not have the address {}", endpoint.reach.bind_addr.ip());
+        let action = "restore the address, or change iroh_addr and restart the node";
+        return vec![finding("any node directly", &Cause { observation, action })];
+    }
+    let peers = dialer.book().all();
+    let urls = peers.iter().filter_map(|peer| peer.info.relay_url.as_ref()?.parse().ok());
+    let mut of_relays = match &endpoint.reach.relay {
+        Relay::Disabled => Vec::new(),
+        Relay::N0 => endpoint.outbound.failures.all(),
+        Relay::Url(own) => {
+            urls.chain([own.clone()]).flat_map(|url| endpoint.outbound.causes_of(&url)).collect()
+        }
+    };
+    of_relays.sort_by(|one, other| one.observation.cmp(&other.observation));
+    of_relays.dedup();
+    let mut found: Vec<_> = of_relays.iter().map(|cause| finding("a relay", cause)).collect();
+    found.extend(of_bypassed_proxy(endpoint));
+    let checks: Vec<_> = peers.iter().map(|peer| of_peer(dialer, peer.node_id)).collect();
+    let of_peers = join_all(checks).await;
+    for (peer, causes) in peers.iter().zip(of_peers) {
+        let causes = causes.iter().flatten().filter(|cause| !of_relays.contains(cause));
+        found.extend(causes.map(|cause| finding(&format!("node {}", peer.node_id), cause)));
+    }
+    found
+}
+
+fn of_bypassed_proxy(endpoint: &NodeEndpoint) -> Option<Finding> {
+    let url: RelayUrl = endpoint.own_peer().info.relay_url?.parse().ok()?;
+    let (failures, host) = (&endpoint.outbound.failures, url.host_str()?);
+    let cause =
+        failures.bypass(host, url.port_or_known_default()?).filter(|_| failures.of(host).is_empty())?;
+    let message = format!("on node {}, {}", endpoint.node_id(), cause.observation);
+    Some(Finding::new(Severity::Note, CONNECTION_FAILS, message, cause.action))
+}
+
+/// None unless the last dial has failed, and no connection is open.
+async fn of_peer(dialer: &Dialer, node_id: NodeId) -> Option<Vec<Cause>> {
+    dialer.links.lost_for(node_id)?;
+    let info = dialer.book().to_dial(node_id)?.info;
+    if !dialer.links.connections_of(info.public_key).is_empty() {
+        return None;
+    }
+    let mut causes = Vec::new();
+    for (key, name) in dialer.book().host_names() {
+        if key == info.public_key {
+            causes.extend(dialer.endpoint.unresolved.of(&name.host));
+        }
+    }
+    if causes.is_empty() || !info.addresses.is_empty() {
+        causes.extend(dialer.endpoint.causes_of(&info).await);
+    }
+    Some(causes)
+}
+
+/// Left alone, iroh tries a relay that it has never reached only every 25 seconds.
+async fn retry_own_relay(endpoint: &NodeEndpoint) {
+    let is_unreached = endpoint.relays.is_none() && endpoint.iroh.home_relay_status().get().is_empty();
+    if is_unreached && let Relay::Url(url) = &endpoint.reach.relay {
+        let config = reach::config(url.clone(), endpoint.reach.pass.as_ref());
+        endpoint.iroh.insert_relay(url.clone(), Arc::new(config)).await;
+    }
+}

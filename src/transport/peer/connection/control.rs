@@ -1,0 +1,87 @@
+//! Connections of the control plane. The transport authenticates them and hands them over; it does not read them.
+//!
+//! # Invariants
+//! - Only members get one, by their key and by their hello.
+//! - Their failures never count as a lost member, and close no other connection.
+
+use aspen_model::NodeId;
+use futures::future::BoxFuture;
+use iroh::endpoint::{Connection, VarInt};
+use tokio::sync::mpsc;
+
+use super::dialer::Dialer;
+use super::links::ConnectionClass;
+use crate::network::address_book::AddressBook;
+use crate::ticket::node::public_key;
+use crate::wire::messages::{ALPN_ACTOR, ALPN_AGENT};
+
+/// What is spoken on a connection of the control plane.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ControlProtocol {
+    /// A session of `ractor_cluster`.
+    Actors,
+    /// Calls to agents, with a member that has no control actor.
+    Legacy,
+}
+
+impl ControlProtocol {
+    /// The protocol with this ALPN, if it is one of the control plane.
+    pub fn of(alpn: &[u8]) -> Option<Self> {
+        match alpn {
+            ALPN_ACTOR => Some(Self::Actors),
+            ALPN_AGENT => Some(Self::Legacy),
+            _ => None,
+        }
+    }
+}
+
+/// An authenticated connection with a member. It is closed when this is dropped.
+#[derive(Debug)]
+pub struct ControlConnection {
+    /// The member.
+    pub peer: NodeId,
+    /// What is spoken on it.
+    pub protocol: ControlProtocol,
+    /// The connection, after its hello.
+    pub connection: Connection,
+}
+
+impl ControlConnection {
+    /// Connects to a member, within the timeouts of a dial.
+    ///
+    /// # Errors
+    /// Why there is no connection.
+    pub fn dial(
+        dialer: &Dialer,
+        peer: NodeId,
+        protocol: ControlProtocol,
+    ) -> BoxFuture<'_, Result<Self, String>> {
+        Box::pin(async move {
+            let lane = match protocol {
+                ControlProtocol::Actors => ConnectionClass::Actor,
+                ControlProtocol::Legacy => ConnectionClass::Agent,
+            };
+            let connection = dialer.connection(peer, lane).await.map_err(|error| error.to_string())?;
+            Ok(ControlConnection { peer, protocol, connection })
+        })
+    }
+
+    /// Hands an accepted connection over. If the queue is full it is closed, and the member dials again.
+    pub(crate) fn pass_on(
+        book: &AddressBook,
+        connection: Connection,
+        protocol: ControlProtocol,
+        queue: &mpsc::Sender<ControlConnection>,
+    ) {
+        let Some(peer) = book.admitted(&public_key(&connection.remote_id())) else { return };
+        if queue.try_send(ControlConnection { peer, protocol, connection }).is_err() {
+            tracing::debug!(%peer, "a control connection of node {peer} was closed: the queue is full");
+        }
+    }
+}
+
+impl Drop for ControlConnection {
+    fn drop(&mut self) {
+        self.connection.close(VarInt::from_u32(0), b"the session ended");
+    }
+}

@@ -1,0 +1,496 @@
+//! Connections to other nodes, one for each purpose, dialed when needed and again when lost.
+//!
+//! # Invariants
+//! - One dial to a node and purpose is in progress at a time. A caller that gives up does not stop it.
+//! - A dial ends once the node has been unresponsive for the connect timeout, or after `SLOW_CONNECT_TIMEOUT`.
+//! - A slow dial closes no connection that works, because more handshakes would slow both nodes further.
+//! - A connection is used for requests only after its hello was accepted.
+//! - A dial tries all addresses of a node at once, and new ones as soon as they are known, at most
+//!   `DIAL_PLACES_MAX_COUNT` times.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use aspen_model::{ClusterVersion, NodeId, NodeInfo, Peer, PublicKey};
+use aspen_raft::consensus::rpc_metrics::Traffic;
+use aspen_raft::guard::{Caller, Guard, OpenedStorage};
+use aspen_store::mvcc::error::StateError;
+use futures::FutureExt;
+use iroh::endpoint::{ConnectOptions, Connection, ConnectionError, VarInt};
+use tokio::sync::OwnedMutexGuard;
+
+use super::call::{CallError, Callee, call};
+use super::chosen_path::{dead_from_the_start, may_be_stale, unresponsive};
+use super::errors::LinkError;
+use super::hello::Hellos;
+use super::links::{ConnectionClass, Links, PeerConnection, REMOVED, close, lock};
+use super::peer_metrics;
+use crate::WIRE_CONNECT_TIMEOUT_MS;
+use crate::network::address_book::AddressBook;
+use crate::network::endpoint::NodeEndpoint;
+use crate::network::endpoint::allowlist::STRANGER;
+use crate::network::endpoint::observed::observe;
+use crate::network::endpoint::quic::quic_to_peer;
+use crate::peer::legacy;
+use crate::ticket::node::public_key;
+use crate::wire::messages::{self, DIAL_AGAIN, HelloProtocol, REFUSED, Refusal};
+
+/// Time without an answer after which the members are asked for a node's address. A dial in one network takes
+/// a few milliseconds, and a lost packet is sent again after a third of a second.
+const DIAL_SLOW_MS: u64 = 500;
+
+/// How often one dial starts anew with other addresses. Without a limit, new addresses could keep a dial from
+/// ending.
+const DIAL_PLACES_MAX_COUNT: usize = 4;
+
+/// Time to set up a connection with a node that is slow but responds. A machine that is short of CPU time needs seconds.
+pub(crate) const SLOW_CONNECT_TIMEOUT: Duration = Duration::from_secs(15);
+
+const _: () = assert!(DIAL_SLOW_MS < WIRE_CONNECT_TIMEOUT_MS);
+const _: () = assert!((WIRE_CONNECT_TIMEOUT_MS as u128) < SLOW_CONNECT_TIMEOUT.as_millis());
+
+/// Pause before who was told to dial again does so.
+const RECONNECT_PAUSE: Duration = Duration::from_millis(50);
+
+/// Why a node that a recovery has stopped has no connections to members.
+pub(crate) const STOPPED: &str =
+    "the node has stopped serving, because `aspen-node recover` replaced its cluster";
+
+/// Opens and keeps this node's connections. Clones share them.
+#[derive(Clone)]
+pub struct Dialer {
+    /// The endpoint that it dials from.
+    pub endpoint: Arc<NodeEndpoint>,
+    pub(crate) links: Arc<Links>,
+    pub(crate) hellos: Arc<Hellos>,
+}
+
+impl Dialer {
+    /// A node can dial once its storage is open, because its hello states how far the log has got.
+    pub fn new(endpoint: Arc<NodeEndpoint>, storage: OpenedStorage) -> Self {
+        endpoint.access.follow(storage.reader.clone());
+        let links = Arc::<Links>::default();
+        let hellos = Arc::new(Hellos::new(endpoint.clone(), links.clone(), storage));
+        let dialer = Self { endpoint, links, hellos };
+        if let Err(error) = dialer.disconnect_former_members() {
+            tracing::warn!("the list of removed members cannot be read yet: {error}");
+        }
+        dialer
+    }
+
+    /// This node's id.
+    pub fn node_id(&self) -> NodeId {
+        self.endpoint.node_id()
+    }
+
+    /// The nodes that this one knows.
+    pub fn book(&self) -> &AddressBook {
+        &self.endpoint.book
+    }
+
+    /// What keeps this node to the history of its cluster.
+    ///
+    /// # Panics
+    /// Before [`start_raft`](crate::peer::raft::start::start_raft) has returned.
+    pub fn guard(&self) -> &Arc<Guard> {
+        self.hellos.guard.get().expect("Raft has started")
+    }
+
+    pub(crate) fn caller(&self, key: PublicKey, began: Instant) -> Caller {
+        self.hellos.caller(key, began)
+    }
+
+    /// Waits until `index` is applied, from the log or by a snapshot, then disconnects removed members.
+    ///
+    /// # Errors
+    /// If the state cannot be read.
+    pub async fn learn_of_former_members(&self, index: u64) -> Result<(), StateError> {
+        self.hellos.storage.reader.applied(index).await;
+        self.disconnect_former_members()
+    }
+
+    fn disconnect_former_members(&self) -> Result<(), StateError> {
+        let reader = &self.hellos.storage.reader;
+        // An empty state knows no cluster, and so no former members.
+        if reader.applied_index().is_some() {
+            self.cut_off(&self.endpoint.book.set_former_members(&reader.former_members()?));
+        }
+        Ok(())
+    }
+
+    /// The connection to a node for a purpose; dials it if there is none.
+    pub(crate) async fn connection(
+        &self,
+        target: NodeId,
+        lane: ConnectionClass,
+    ) -> Result<Connection, LinkError> {
+        let slot = self.links.slot(target, lane).lock_owned().await;
+        if let Some(open) = slot.as_ref().filter(|open| open.close_reason().is_none()) {
+            return Ok(open.clone());
+        }
+        self.dial_into(slot, target, lane).await
+    }
+
+    /// A node, for a call over its control connection.
+    pub(crate) fn callee(&self, target: NodeId) -> Callee<'_> {
+        Callee::Dialing(Box::pin(self.connection(target, ConnectionClass::Control)))
+    }
+
+    /// Says hello to a node on a new connection, unless it has been told meanwhile where this node is.
+    pub(crate) async fn say_hello(&self, peer: &Peer) -> Result<(), LinkError> {
+        let slot = self.links.slot(peer.node_id, ConnectionClass::Control).lock_owned().await;
+        if self.links.is_told(peer.info.public_key, &self.endpoint.own_peer().info) {
+            return Ok(());
+        }
+        self.dial_into(slot, peer.node_id, ConnectionClass::Control).await.map(drop)
+    }
+
+    async fn dial_into(
+        &self,
+        mut slot: OwnedMutexGuard<Option<Connection>>,
+        target: NodeId,
+        lane: ConnectionClass,
+    ) -> Result<Connection, LinkError> {
+        self.links.begin_dial(target)?;
+        // In a task of its own: what a caller with little patience began serves the next one.
+        let dialer = self.clone();
+        let dialed = tokio::spawn(async move {
+            let dialed = dialer.dial_within_bound(target, lane).await;
+            Traffic::Dial.count(dialed.is_ok());
+            // A dial that this node's own stop cuts short says nothing about the other node.
+            let is_closing = dialer.endpoint.iroh.closed().now_or_never().is_some();
+            if lane.is_vital() && !is_closing {
+                if dialed.is_err() && dialer.book().members().contains(&target) {
+                    peer_metrics::send_failures(target).increment(1);
+                }
+                match &dialed {
+                    Err(error) if dialer.follows_a_removal(target, error) => {
+                        dialer.links.failures.note_expected(target, error);
+                    }
+                    _ => dialer.links.failures.note(target, dialed.as_ref().err()),
+                }
+            }
+            *slot = dialed.as_ref().ok().cloned();
+            dialed
+        });
+        dialed.await.unwrap_or_else(|error| Err(LinkError::Connect(error.to_string())))
+    }
+
+    /// Whether a dial failed because the other node was removed, or because this one was: several members reject it.
+    fn follows_a_removal(&self, target: NodeId, error: &LinkError) -> bool {
+        self.endpoint.book.lookup(target).is_none()
+            || matches!(error, LinkError::Renumbered | LinkError::Excluded(_))
+            || matches!(error, LinkError::TurnedAway { .. }) && self.links.rejected_by().len() > 1
+    }
+
+    pub(super) async fn dial_within_bound(
+        &self,
+        target: NodeId,
+        lane: ConnectionClass,
+    ) -> Result<Connection, LinkError> {
+        let key = self.key_of(target);
+        let before = key.map(|key| self.links.connections_of(key)).unwrap_or_default();
+        let dialed = async {
+            match self.dial(target, lane).await {
+                Err(LinkError::Restarted) => {
+                    // The goodbye of the other side went to where this node was.
+                    close(&before, DIAL_AGAIN, b"this node has changed its address");
+                    // Both sides have to see the old connections closed first.
+                    tokio::time::sleep(RECONNECT_PAUSE).await;
+                    self.dial(target, lane).await
+                }
+                dialed => dialed,
+            }
+        };
+        let dialed = tokio::time::timeout(SLOW_CONNECT_TIMEOUT, dialed).await;
+        let dialed = dialed.unwrap_or(Err(LinkError::ConnectTimeout(SLOW_CONNECT_TIMEOUT)));
+        if lane.is_vital() && dialed.as_ref().is_err_and(LinkError::is_lost) {
+            let may_have_moved = matches!(dialed, Err(LinkError::OtherKey(_)))
+                || key.is_some_and(|key| may_be_stale(&self.links, key))
+                || self.links.lost_for(target).is_some_and(|lost| lost >= SLOW_CONNECT_TIMEOUT);
+            if may_have_moved {
+                // iroh tries other addresses only when no connection is left.
+                close(&before, DIAL_AGAIN, b"no answer to a new connection");
+            }
+            self.endpoint.book.have_members_asked();
+        }
+        dialed
+    }
+
+    fn key_of(&self, target: NodeId) -> Option<PublicKey> {
+        self.endpoint.book.lookup(target).map(|peer| peer.info.public_key)
+    }
+
+    /// Runs one step of a dial, until `connections` have been unresponsive for the connect timeout.
+    async fn while_responsive<T>(
+        &self,
+        connections: impl Fn() -> Vec<Connection>,
+        step: impl Future<Output = T>,
+    ) -> Result<T, LinkError> {
+        let limit = self.endpoint.timeouts.connect;
+        tokio::select! {
+            biased;
+            done = step => Ok(done),
+            () = unresponsive(limit, connections) => Err(LinkError::ConnectTimeout(limit)),
+        }
+    }
+
+    pub(crate) async fn dial(&self, target: NodeId, lane: ConnectionClass) -> Result<Connection, LinkError> {
+        let guard = self.hellos.guard.wait().await;
+        if guard.is_replaced() {
+            return Err(LinkError::Connect(STOPPED.to_owned()));
+        }
+        if let Some(reason) = guard.reason().filter(|_| guard.stage().is_excluded()) {
+            return Err(LinkError::Excluded(reason));
+        }
+        // A handshake has no statistics, so the other connections show whether the node responds.
+        let others = || {
+            let key = self.key_of(target).filter(|key| !may_be_stale(&self.links, *key));
+            key.map(|key| self.links.connections_of(key)).unwrap_or_default()
+        };
+        let connection = self.while_responsive(others, Box::pin(self.connect(target, lane))).await??;
+        let told = self.exchange_hellos(&connection, target).await?;
+        if !self.keep(&connection) {
+            return Err(LinkError::Unknown);
+        }
+        self.links.note_told(public_key(&connection.remote_id()), told);
+        Ok(connection)
+    }
+
+    /// Says hello first on a new connection and checks the answer. Returns what the node was told about this one.
+    pub(crate) async fn exchange_hellos(
+        &self,
+        connection: &Connection,
+        target: NodeId,
+    ) -> Result<NodeInfo, LinkError> {
+        self.ensure_compatible(connection, target).await?;
+        let hello = self.hellos.hello(target).await;
+        let own = hello.info.clone();
+        let began = Instant::now();
+        let request = |client: irpc::Client<HelloProtocol>| async move { client.rpc(hello).await };
+        let answer = call(Callee::Connected(connection), SLOW_CONNECT_TIMEOUT, request);
+        let answer = match self.while_responsive(|| vec![connection.clone()], answer).await? {
+            Ok(answer) => answer,
+            Err(CallError::TimedOut(limit)) => return Err(LinkError::ConnectTimeout(limit)),
+            Err(error) => {
+                // A stranger is let through the handshake on its own side and closed right after.
+                let closed = connection.close_reason();
+                self.links.note_end(target, closed.clone());
+                let reason = closed.as_ref().map_or_else(|| error.to_string(), ToString::to_string);
+                return Err(match closed {
+                    Some(ConnectionError::ApplicationClosed(close))
+                        if close.error_code == VarInt::from_u32(REFUSED) =>
+                    {
+                        self.refused(target, reason, *close.reason == *STRANGER.as_bytes())
+                    }
+                    _ => LinkError::Connect(reason),
+                });
+            }
+        };
+        let checked = match answer {
+            Ok(welcome) => self.hellos.receive_welcome(connection, target, welcome, began).await,
+            Err(refusal) => Err(refusal),
+        };
+        if checked == Err(Refusal::Restarted) {
+            connection.close(VarInt::from_u32(DIAL_AGAIN), b"reconnecting");
+            return Err(LinkError::Restarted);
+        }
+        if let Err(refusal) = checked {
+            connection.close(VarInt::from_u32(REFUSED), b"hello refused");
+            return Err(self.take_refusal(public_key(&connection.remote_id()), target, &refusal).await);
+        }
+        Ok(own)
+    }
+
+    /// Notes why a hello or its answer was refused.
+    async fn take_refusal(&self, key: PublicKey, target: NodeId, refusal: &Refusal) -> LinkError {
+        let (guard, own, reason) = (self.guard(), self.node_id(), refusal.to_string());
+        match *refusal {
+            // It names no cluster, so it says nothing about a directory that has a log.
+            Refusal::OtherIncarnation { node_id }
+                if node_id == own && self.hellos.storage.log.last().is_some() =>
+            {
+                LinkError::Unfit { node_id: target, reason }
+            }
+            Refusal::RolledBack { node_id } if node_id == own => {
+                guard.note_refusal(target).await;
+                LinkError::Unfit { node_id: target, reason }
+            }
+            Refusal::OtherIncarnation { node_id }
+            | Refusal::RolledBack { node_id }
+            | Refusal::TooOld { node_id, .. } => LinkError::Unfit { node_id, reason },
+            Refusal::Apart(_) => LinkError::Unfit { node_id: target, reason },
+            Refusal::OtherCluster { own: theirs, .. } => {
+                guard.note_foreign(key, target, theirs).await;
+                self.refused(target, reason, true)
+            }
+            Refusal::NotYou { .. } => {
+                // It may have been away while this machine got a new ID, which vouchers prove.
+                self.links.note_shut_out(target);
+                self.refused(target, reason, false)
+            }
+            _ => self.refused(target, reason, false),
+        }
+    }
+
+    /// Keeps the hello from a node of 9a7cb37. That release would misread it: it would note a wrong incarnation for this
+    /// node, or advise its operator to remove this node and empty its directory.
+    async fn ensure_compatible(&self, connection: &Connection, target: NodeId) -> Result<(), LinkError> {
+        let key = public_key(&connection.remote_id());
+        if !messages::uses_alias(connection) || lock(&self.links.compatible).contains(&key) {
+            return Ok(());
+        }
+        let is_legacy = legacy::probe(&self.endpoint.iroh, connection).await;
+        if is_legacy.map_err(|error| LinkError::of(target, &error))? {
+            let reason =
+                legacy::cannot_mix(&format!("node {target}"), &format!("node {}", self.endpoint.node_id()));
+            connection.close(VarInt::from_u32(REFUSED), reason.as_bytes());
+            return Err(LinkError::Legacy(reason));
+        }
+        lock(&self.links.compatible).insert(key);
+        Ok(())
+    }
+
+    /// What it means that a node refused; one that does not know its fellow member has begun anew.
+    fn refused(&self, target: NodeId, reason: String, is_estranged: bool) -> LinkError {
+        let is_member = self.endpoint.book.members().contains(&target);
+        if is_member && is_estranged {
+            return LinkError::TurnedAway { target, reason };
+        }
+        LinkError::Refused(reason)
+    }
+
+    /// Connects to a node wherever it is known to be, and where it is found while that takes.
+    async fn connect(&self, target: NodeId, lane: ConnectionClass) -> Result<Connection, LinkError> {
+        let mut places = 0;
+        let mut path_given_up = false;
+        loop {
+            let Some(peer) = self.endpoint.book.to_dial(target) else {
+                self.endpoint.book.have_members_asked();
+                return Err(LinkError::Unknown);
+            };
+            let key = peer.info.public_key;
+            if key == self.endpoint.metadata.public_key() || self.endpoint.book.admitted(&key) > Some(target)
+            {
+                return Err(LinkError::Renumbered);
+            }
+            // With all addresses: iroh asks its lookup only about nodes that it does not know at all.
+            let addr = self.endpoint.addr_of(&peer.info).ok_or(LinkError::Unknown)?;
+            places += 1;
+            let connections = || self.links.connections_of(key);
+            let has_chosen_path = !path_given_up && !connections().is_empty();
+            tokio::select! {
+                connected = messages::connect_with(&self.endpoint.iroh, addr, lane.alpn(), self.options_for(target)) => {
+                    return connected.map_err(|error| LinkError::of(target, &error));
+                }
+                () = self.found_elsewhere(&peer), if places < DIAL_PLACES_MAX_COUNT => {}
+                // Long enough for a keep-alive.
+                () = dead_from_the_start(self.endpoint.timeouts.keep_alive * 3 / 2, connections), if has_chosen_path => {
+                    path_given_up = true;
+                    self.links.close_all_of(key, b"the selected path is unresponsive");
+                    // iroh has to see them closed before it tries other addresses.
+                    tokio::time::sleep(RECONNECT_PAUSE).await;
+                }
+            }
+        }
+    }
+
+    fn options_for(&self, target: NodeId) -> ConnectOptions {
+        // Releases up to 0.1.3 notice a dead caller only by the idle timeout that it has asked for.
+        if self.version_supported_by(target).is_some_and(|version| version < ClusterVersion::FIFTH) {
+            return ConnectOptions::new();
+        }
+        ConnectOptions::new()
+            .with_transport_config(quic_to_peer(&self.endpoint.timeouts, &self.endpoint.reach.relay))
+    }
+
+    /// Waits until a node is known to be where it was not looked for, and has the members asked for that if
+    /// it does not answer soon.
+    async fn found_elsewhere(&self, tried: &Peer) {
+        let mut changes = self.endpoint.book.changes();
+        let is_elsewhere = || {
+            let known = self.endpoint.book.to_dial(tried.node_id);
+            known.is_some_and(|known| {
+                known.info.addresses.iter().any(|addr| !tried.info.addresses.contains(addr))
+            })
+        };
+        let mut asks = std::pin::pin!(tokio::time::sleep(Duration::from_millis(DIAL_SLOW_MS)));
+        let mut asked = false;
+        while !is_elsewhere() {
+            tokio::select! {
+                _ = changes.changed() => {}
+                () = &mut asks, if !asked => {
+                    asked = true;
+                    self.endpoint.book.have_members_asked();
+                }
+            }
+        }
+    }
+
+    /// Counts a connection whose hello was accepted among the open ones, unless its node was removed
+    /// meanwhile. It is noted before the book is asked, and [`Self::cut_off`] comes after the book
+    /// was changed: one of the two closes it.
+    pub(crate) fn keep(&self, connection: &Connection) -> bool {
+        self.links.note(connection);
+        if self.guard().is_replaced() {
+            connection.close(VarInt::from_u32(REFUSED), STOPPED.as_bytes());
+            return false;
+        }
+        let key = public_key(&connection.remote_id());
+        if !self.guard().still_accepts(&key) {
+            connection.close(VarInt::from_u32(DIAL_AGAIN), b"one of the two nodes takes no part");
+            return false;
+        }
+        let is_admitted = self.endpoint.allowed_keys.admits(&key, connection.alpn());
+        if let Some(peer) = self.endpoint.book.admitted(&key) {
+            self.links.note_let_in(peer);
+            peer_metrics::sample(peer, connection);
+        }
+        if let Some((addr, _)) = observe(connection) {
+            self.endpoint.book.reached_at(key, addr);
+        }
+        if !is_admitted {
+            connection.close(VarInt::from_u32(REFUSED), REMOVED);
+        }
+        is_admitted
+    }
+
+    /// Drops the connections of a node that is no longer let in.
+    pub fn cut_off(&self, keys: &[PublicKey]) {
+        for key in keys {
+            self.links.shut_out(*key);
+        }
+    }
+
+    /// The open connections to and from a node.
+    pub fn connections_of(&self, key: PublicKey) -> Vec<PeerConnection> {
+        let relay = self.endpoint.relays.as_ref().and_then(|mux| mux.relay_to(&key));
+        let describe = |connection| PeerConnection::of(connection, relay.as_ref());
+        self.links.connections_of(key).iter().map(describe).collect()
+    }
+
+    /// Why the last attempt to reach a node failed, unless one has succeeded since.
+    pub fn last_error(&self, node_id: NodeId) -> Option<String> {
+        self.links.failure_of(node_id)
+    }
+
+    /// The newest cluster version that a node's binary supports, by its last hello.
+    pub fn version_supported_by(&self, peer: NodeId) -> Option<ClusterVersion> {
+        let key = self.endpoint.book.lookup(peer)?.info.public_key;
+        Some(self.hellos.guard.get()?.process_of(&key)?.supports)
+    }
+
+    /// Why a connection has ended, if it has.
+    pub fn close_reason(&self, connection: &Connection) -> Option<ConnectionError> {
+        let has_timed_out = lock(&self.links.timed_out).contains(&public_key(&connection.remote_id()));
+        match connection.close_reason()? {
+            ConnectionError::LocallyClosed if has_timed_out => Some(ConnectionError::TimedOut),
+            reason => Some(reason),
+        }
+    }
+
+    /// Time after which a connection to an unresponsive node ends.
+    pub fn idle_timeout(&self) -> Duration {
+        self.endpoint.timeouts.idle
+    }
+}

@@ -1,0 +1,328 @@
+//! Why other nodes are not talked to, and what is said about it.
+//!
+//! # Invariants
+//! One line in the log for each way in which dials to a node fail, until one succeeds: not one for each dial. A
+//! refusal is worth another one where its reason changes.
+
+use std::collections::{BTreeSet, HashMap};
+use std::sync::{Mutex, MutexGuard};
+use std::time::{Duration, Instant};
+
+use aspen_model::NodeId;
+use iroh::endpoint::{ConnectError, ConnectingError, ConnectionError, TransportErrorCode};
+
+use crate::network::endpoint::allowlist::STRANGER;
+
+/// Time for which a member must have refused this node before that is logged. A member that was away learns
+/// within a second who has joined meanwhile.
+const TURNED_AWAY_SAID_AFTER_MS: u64 = 5_000;
+
+/// Time for which a refusal of this node counts. Its sender is dialed again sooner, unless it is no longer a peer.
+const UNFIT_FOR: Duration = Duration::from_secs(10);
+
+/// What TLS calls it when whoever answers does not have the key that was called.
+const UNKNOWN_CA: u8 = 48;
+
+/// Why there is no connection.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum LinkError {
+    #[error("its address is unknown; add its ticket with `aspen peer add` (POST /peers)")]
+    Unknown,
+    #[error("no connection: {0}")]
+    Connect(String),
+    #[error("no connection within {}", aspen_model::duration::human(*.0))]
+    ConnectTimeout(Duration),
+    #[error(
+        "no connection: a node with another key answers at its address. If that is the same machine, it {}",
+        began_anew(.0)
+    )]
+    OtherKey(NodeId),
+    #[error("it refused the connection: {0}")]
+    Refused(String),
+    /// A member that takes this one for a stranger.
+    #[error(
+        "it rejected this node: {reason}. If the other members do the same, this node was removed from the cluster. If node {target} has been away since before this node joined and this lasts, restart it with `--peer` and the ticket in this node's file `endpoint`. Otherwise, if only node {target} does, either `aspen-node recover` was run there, and this node can join it with an empty data directory, or node {target} {}",
+        began_anew(.target)
+    )]
+    TurnedAway { target: NodeId, reason: String },
+    /// One of the two nodes must not take part: it has lost its data directory, had it rolled back, or has a program that
+    /// is too old.
+    #[error("{reason}")]
+    Unfit { node_id: NodeId, reason: String },
+    /// This node takes no part in its cluster, which its findings say.
+    #[error("this node takes no part: {0}")]
+    Excluded(String),
+    /// It runs a release whose messages this build does not speak.
+    #[error("{0}")]
+    Legacy(String),
+    #[error("it first closed the stale connections of this node")]
+    Restarted,
+    #[error("its machine has a new node ID")]
+    Renumbered,
+}
+
+fn began_anew(node_id: &NodeId) -> String {
+    format!(
+        "has lost its data directory. With a list or a valid ticket it joins again by itself. Without one it may have bootstrapped a cluster of its own: stop it and restore the directory, or remove it (`aspen member remove {node_id}`), move its directory aside, and join it again (`aspen ticket new`, then `aspen-node --join TICKET`)"
+    )
+}
+
+/// In which way there is no connection.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Way {
+    NotFound,
+    OtherKey,
+    Refused,
+    TurnedAway,
+}
+
+impl LinkError {
+    /// An attempt to connect to a node that failed before its hello.
+    pub(crate) fn of(target: NodeId, error: &ConnectError) -> Self {
+        let cause = match error {
+            ConnectError::Connecting { source: ConnectingError::ConnectionError { source, .. }, .. }
+            | ConnectError::Connection { source, .. } => Some(source),
+            _ => None,
+        };
+        match cause {
+            Some(ConnectionError::TransportError(cause))
+                if cause.code == TransportErrorCode::crypto(UNKNOWN_CA) =>
+            {
+                Self::OtherKey(target)
+            }
+            // With RUST_BACKTRACE set, iroh's own errors print the names of their types.
+            Some(cause) => Self::Connect(cause.to_string()),
+            None => Self::Connect(format!("{error:#}")),
+        }
+    }
+
+    /// Whether the node was not found, rather than would not talk.
+    pub(crate) fn is_lost(&self) -> bool {
+        matches!(self, Self::Connect(_) | Self::ConnectTimeout(_) | Self::OtherKey(_))
+    }
+
+    /// Whether the node was found and would not talk.
+    pub(crate) fn is_refusal(&self) -> bool {
+        matches!(self, Self::Refused(_) | Self::TurnedAway { .. } | Self::Unfit { .. } | Self::Legacy(_))
+    }
+
+    /// Whether the node does not know this one, which is normal for a moment after a join.
+    fn is_unrecognized(&self) -> bool {
+        match self {
+            Self::Refused(reason) => reason.contains(STRANGER),
+            other => matches!(other, Self::TurnedAway { .. }),
+        }
+    }
+
+    fn way(&self) -> Way {
+        match self {
+            Self::Unknown
+            | Self::Connect(_)
+            | Self::ConnectTimeout(_)
+            | Self::Restarted
+            | Self::Excluded(_)
+            | Self::Renumbered => Way::NotFound,
+            Self::OtherKey(_) => Way::OtherKey,
+            Self::Refused(_) | Self::Unfit { .. } | Self::Legacy(_) => Way::Refused,
+            Self::TurnedAway { .. } => Way::TurnedAway,
+        }
+    }
+}
+
+/// Dials to a node that have failed, one after the other.
+struct Failure {
+    /// When it began to be lost, or to refuse.
+    since: Instant,
+    last: LinkError,
+    last_at: Instant,
+    /// In which ways it was said to fail.
+    said: BTreeSet<Way>,
+}
+
+/// Why the last dial to each node failed; nothing once one has succeeded.
+#[derive(Default)]
+pub(crate) struct Failures(Mutex<HashMap<NodeId, Failure>>);
+
+impl Failures {
+    /// Notes the result of a dial, and logs a new kind of failure.
+    pub(crate) fn note(&self, target: NodeId, failure: Option<&LinkError>) {
+        let mut failures = self.lock();
+        let before = failures.remove(&target);
+        let Some(error) = failure else {
+            if before.is_some_and(|before| !before.said.is_empty()) {
+                tracing::info!(peer = %target, "node {target} can be reached again");
+            }
+            return;
+        };
+        let way = error.way();
+        let (mut since, mut said) = (Instant::now(), BTreeSet::new());
+        if let Some(before) = before {
+            if before.last.is_lost() == error.is_lost() {
+                since = before.since;
+            }
+            said = before.said;
+            if way == Way::Refused && before.last != *error {
+                // Refused for another reason than before, or again after something else.
+                said.remove(&way);
+            }
+        }
+        let patience = Duration::from_millis(TURNED_AWAY_SAID_AFTER_MS);
+        let is_due = !error.is_unrecognized() || since.elapsed() >= patience;
+        if is_due && said.insert(way) {
+            match way {
+                Way::NotFound | Way::OtherKey => {
+                    tracing::warn!(peer = %target, "node {target} cannot be reached: {error}");
+                }
+                Way::Refused | Way::TurnedAway => {
+                    tracing::warn!(peer = %target, "node {target} and this node cannot connect: {error}");
+                }
+            }
+        }
+        failures.insert(target, Failure { since, last: error.clone(), last_at: Instant::now(), said });
+    }
+
+    /// Notes a failure that has a known cause, so that it is not logged.
+    pub(crate) fn note_expected(&self, target: NodeId, error: &LinkError) {
+        let mut failures = self.lock();
+        let said = BTreeSet::new();
+        let failure = failures.entry(target).or_insert_with(|| Failure {
+            since: Instant::now(),
+            last: error.clone(),
+            last_at: Instant::now(),
+            said,
+        });
+        failure.last = error.clone();
+    }
+
+    /// A node came, and was let in: what it once refused is of the past. A node that turned this one away as unfit
+    /// does so whoever calls.
+    pub(crate) fn note_met(&self, peer: NodeId) {
+        let mut failures = self.lock();
+        let is_over = |failure: &Failure| match &failure.last {
+            LinkError::Unfit { node_id, .. } => *node_id == peer,
+            other => other.is_refusal(),
+        };
+        if failures.get(&peer).is_some_and(is_over) {
+            failures.remove(&peer);
+        }
+    }
+
+    /// Why a node must not take part, if one of the dials that failed last met with that.
+    pub(crate) fn unfit_because(&self, node_id: NodeId) -> Option<String> {
+        self.lock().values().find_map(|failure| match &failure.last {
+            LinkError::Unfit { node_id: unfit, reason }
+                if *unfit == node_id && failure.last_at.elapsed() < UNFIT_FOR =>
+            {
+                Some(reason.clone())
+            }
+            _ => None,
+        })
+    }
+
+    pub(crate) fn of(&self, target: NodeId) -> Option<String> {
+        self.lock().get(&target).map(|failure| failure.last.to_string())
+    }
+
+    /// For how long a node has not been found; nothing if the last dial found it, even if it refused.
+    pub(crate) fn lost_for(&self, target: NodeId) -> Option<Duration> {
+        let failures = self.lock();
+        failures.get(&target).filter(|failure| failure.last.is_lost()).map(|failure| failure.since.elapsed())
+    }
+
+    /// The last failure of a dial, and its time.
+    pub(crate) fn last(&self, target: NodeId) -> Option<(LinkError, Instant)> {
+        self.lock().get(&target).map(|failure| (failure.last.clone(), failure.last_at))
+    }
+
+    fn lock(&self) -> MutexGuard<'_, HashMap<NodeId, Failure>> {
+        self.0.lock().expect("no code panics while it holds this lock")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const PEER: NodeId = NodeId(2);
+
+    fn lost() -> LinkError {
+        LinkError::ConnectTimeout(Duration::from_secs(3))
+    }
+
+    fn turned_away() -> LinkError {
+        LinkError::TurnedAway { target: PEER, reason: "a stranger".to_owned() }
+    }
+
+    /// Has it failed for so long.
+    fn make_older(failures: &Failures, ms: u64) {
+        failures.lock().get_mut(&PEER).unwrap().since -= Duration::from_millis(ms);
+    }
+
+    #[test]
+    fn node_is_lost_for_as_long_as_it_is_not_found_and_not_while_it_refuses() {
+        let failures = Failures::default();
+        failures.note(PEER, Some(&turned_away()));
+        make_older(&failures, 20);
+        assert_eq!(failures.lost_for(PEER), None);
+        let before = Instant::now();
+        failures.note(PEER, Some(&lost()));
+        assert!(failures.lost_for(PEER).unwrap() <= before.elapsed(), "it was found until now");
+        make_older(&failures, 20);
+        failures.note(PEER, Some(&LinkError::OtherKey(PEER)));
+        assert!(failures.lost_for(PEER).unwrap() >= Duration::from_millis(20));
+        failures.note(PEER, None);
+        assert_eq!((failures.lost_for(PEER), failures.of(PEER)), (None, None));
+    }
+
+    #[test]
+    fn refusal_is_forgotten_once_the_node_comes_itself_and_silence_is_not() {
+        let failures = Failures::default();
+        failures.note(PEER, Some(&turned_away()));
+        failures.note_met(PEER);
+        assert_eq!(failures.of(PEER), None);
+        failures.note(PEER, Some(&lost()));
+        failures.note_met(PEER);
+        assert!(failures.of(PEER).is_some());
+    }
+
+    #[test]
+    fn refusal_for_lost_data_stays_until_the_node_itself_gets_through() {
+        let failures = Failures::default();
+        let lost_by = |node_id| LinkError::Unfit { node_id, reason: "rolled back".to_owned() };
+        failures.note(PEER, Some(&lost_by(NodeId(1))));
+        failures.note_met(PEER);
+        assert_eq!(failures.unfit_because(NodeId(1)).as_deref(), Some("rolled back"));
+        assert_eq!(failures.unfit_because(PEER), None);
+        failures.note(PEER, None);
+        assert_eq!(failures.unfit_because(NodeId(1)), None);
+        failures.note(PEER, Some(&lost_by(PEER)));
+        failures.note_met(PEER);
+        assert_eq!(failures.of(PEER), None, "it came with its data");
+    }
+
+    #[test]
+    fn refusal_of_a_node_that_is_no_member_yet_is_logged_only_if_it_lasts() {
+        let failures = Failures::default();
+        let refused = LinkError::Refused(format!("closed by peer: {STRANGER} (code 403)"));
+        failures.note(PEER, Some(&refused));
+        assert!(failures.lock()[&PEER].said.is_empty());
+        make_older(&failures, TURNED_AWAY_SAID_AFTER_MS);
+        failures.note(PEER, Some(&refused));
+        assert!(failures.lock()[&PEER].said.contains(&Way::Refused));
+    }
+
+    #[test]
+    fn each_way_is_said_once_and_being_turned_away_only_if_it_lasts() {
+        let failures = Failures::default();
+        let said = || failures.lock()[&PEER].said.iter().copied().collect::<Vec<_>>();
+        failures.note(PEER, Some(&turned_away()));
+        assert_eq!(said(), []);
+        make_older(&failures, TURNED_AWAY_SAID_AFTER_MS);
+        failures.note(PEER, Some(&turned_away()));
+        assert_eq!(said(), [Way::TurnedAway]);
+        failures.note(PEER, Some(&lost()));
+        failures.note(PEER, Some(&LinkError::Connect("no route".to_owned())));
+        failures.note(PEER, Some(&LinkError::OtherKey(PEER)));
+        assert_eq!(said(), [Way::NotFound, Way::OtherKey, Way::TurnedAway]);
+    }
+}

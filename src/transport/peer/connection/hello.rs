@@ -1,0 +1,235 @@
+//! The first exchange on every connection: both sides say who they are and which cluster they belong
+//! to, and either may refuse.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use aspen_membership::history::findings::rolled_back;
+use aspen_membership::history::participation::Refusal as Reason;
+use aspen_membership::history::testimony::Introduction;
+use aspen_model::{ClusterId, ClusterVersion, NodeId, PublicKey};
+use aspen_raft::consensus::start::Started;
+use aspen_raft::consensus::timings::RaftTimings;
+use aspen_raft::guard::{Caller, Guard, GuardParts, OpenedStorage};
+use iroh::TransportAddr;
+use iroh::endpoint::Connection;
+use irpc::rpc::RemoteService;
+use tokio::sync::SetOnce;
+
+use super::links::Links;
+use crate::network::endpoint::NodeEndpoint;
+use crate::peer::legacy::read_opening;
+use crate::ticket::node::public_key;
+use crate::wire::frame::{StreamError, WIRE_MESSAGE_MAX_BYTES};
+use crate::wire::messages::{Hello, HelloMessage, HelloProtocol, Refusal, Welcome};
+
+/// Time for which a node waits for the answers of the others. It covers a lost packet or a relay's handshake, and delays the
+/// first election if a member is down.
+pub(crate) const ASK_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Writes this node's hellos, and checks those of others.
+pub(crate) struct Hellos {
+    endpoint: Arc<NodeEndpoint>,
+    links: Arc<Links>,
+    pub(crate) storage: OpenedStorage,
+    /// Decides whom this node accepts. Raft dials through these hellos, so the guard comes after both.
+    pub(super) guard: SetOnce<Arc<Guard>>,
+}
+
+impl Hellos {
+    pub(super) fn new(endpoint: Arc<NodeEndpoint>, links: Arc<Links>, storage: OpenedStorage) -> Self {
+        Self { endpoint, links, storage, guard: SetOnce::new() }
+    }
+
+    pub(crate) fn start_guard(&self, Started { raft, consensus, .. }: &Started, timings: RaftTimings) {
+        let links = self.links.clone();
+        let guard = Guard::new(GuardParts {
+            metadata: self.endpoint.metadata.clone(),
+            storage: self.storage.clone(),
+            boot: self.endpoint.boot(),
+            supports: ClusterVersion::NEWEST,
+            raft: raft.clone(),
+            consensus: consensus.clone(),
+            timings,
+            ask_timeout: ASK_TIMEOUT,
+            disconnect: Box::new(move |key| links.close_all_of(key, b"one of the two nodes takes no part")),
+        });
+        assert!(self.guard.set(guard).is_ok(), "Raft starts once");
+    }
+
+    /// What the guard needs to know about a key whose owner has introduced itself since `began`.
+    pub(super) fn caller(&self, key: PublicKey, began: Instant) -> Caller {
+        let (admitted, is_connected) =
+            (self.endpoint.book.admitted(&key), !self.links.connections_of(key).is_empty());
+        Caller { key, admitted, is_connected, began }
+    }
+
+    /// What this node says first on a connection to `target`.
+    pub(crate) async fn hello(&self, target: NodeId) -> Hello {
+        let Introduction { node_id, cluster_id, process, boots, testimony } =
+            self.guard.wait().await.introduce(None).await;
+        Hello { node_id, target, cluster_id, info: self.endpoint.own_peer().info, process, boots, testimony }
+    }
+
+    /// Reads the hello of a node that has connected.
+    pub(crate) async fn read_hello(&self, connection: &Connection) -> Result<HelloMessage, StreamError> {
+        let (send, mut recv) = connection.accept_bi().await.map_err(std::io::Error::from)?;
+        let hello: HelloProtocol =
+            read_opening(&self.endpoint, connection, &mut recv, WIRE_MESSAGE_MAX_BYTES).await?;
+        Ok(hello.with_remote_channels(recv, send))
+    }
+
+    /// Decides on a hello that came in on a connection which `began` then.
+    pub(crate) async fn receive_hello(
+        &self,
+        connection: &Connection,
+        hello: Hello,
+        began: Instant,
+    ) -> Result<Welcome, Refusal> {
+        let key = public_key(&connection.remote_id());
+        if !self.endpoint.allowed_keys.admits(&key, connection.alpn()) {
+            return Err(Refusal::Unknown);
+        }
+        let Hello { node_id, target, cluster_id, info, process, boots, testimony } = hello;
+        self.endpoint.book.note_running(node_id, &key);
+        let (guard, other) =
+            (self.guard.wait().await, Introduction { node_id, cluster_id, process, boots, testimony });
+        let response = guard
+            .greet(self.caller(key, began), &other)
+            .await
+            .map_err(|reason| self.refusal(reason, &other))?;
+        let own = self.endpoint.node_id();
+        if target != own {
+            return Err(Refusal::NotMe { own, asked: target });
+        }
+        self.agree_on_cluster(cluster_id).await?;
+        let mut left = Vec::new();
+        if info.public_key == key {
+            left = self.endpoint.book.heard_from(node_id, info);
+        }
+        if self.close_former_process(key, process.boot) || self.close_where_it_left(key, &left) {
+            return Err(Refusal::Restarted);
+        }
+        let Introduction { node_id, cluster_id, process, boots, testimony } =
+            guard.introduce(Some(response)).await;
+        Ok(Welcome { node_id, cluster_id, info: self.endpoint.own_peer().info, process, boots, testimony })
+    }
+
+    /// The guard's reason in the words of the wire, for the node that has introduced itself so.
+    fn refusal(&self, reason: Reason, other: &Introduction) -> Refusal {
+        let (own, node_id, supports) = (self.endpoint.node_id(), other.node_id, other.process.supports);
+        let apart = |text: String| match supports >= ClusterVersion::FIFTH {
+            true => Refusal::Apart(text),
+            false => Refusal::NotNoted(text),
+        };
+        match reason {
+            Reason::OtherCluster { own, theirs } => Refusal::OtherCluster { own, theirs },
+            Reason::OtherId(None) => Refusal::Unknown,
+            Reason::OtherId(Some(known)) => {
+                // The key may have joined again in an entry that this node lacks.
+                self.endpoint.book.have_members_asked();
+                Refusal::NotYou { known, claimed: node_id }
+            }
+            Reason::TooOld => Refusal::TooOld {
+                node_id,
+                version: self.storage.reader.cluster_version().unwrap_or_default(),
+                supports,
+            },
+            Reason::OtherIncarnation => Refusal::OtherIncarnation { node_id },
+            // An earlier release applies for a new ID only after this refusal.
+            Reason::RolledBack(node_id) if supports < ClusterVersion::FIFTH => {
+                Refusal::RolledBack { node_id }
+            }
+            Reason::RolledBack(node_id) => apart(format!(
+                "{}, so it no longer votes under this ID. `aspen status` on it says what to do",
+                rolled_back(node_id)
+            )),
+            Reason::Diverged(node_id) => apart(format!(
+                "node {node_id} may hold committed writes that its cluster lacks. `aspen status` on it says what to do"
+            )),
+            Reason::Differs => apart(format!("nodes {own} and {node_id} have committed different writes")),
+            Reason::Copy => {
+                apart(format!("another process of node {node_id} still runs, so one of the two is a copy"))
+            }
+            Reason::Again => Refusal::Restarted,
+        }
+    }
+
+    /// Closes what another process with this key has left open; true if there was something.
+    ///
+    /// iroh sends to a peer's one selected path until the last connection to it is closed. Those of a
+    /// process that is gone would keep its old address selected, and swallow requests besides.
+    fn close_former_process(&self, key: PublicKey, boot: u64) -> bool {
+        let left_open = self.links.is_new_boot(key, boot) && !self.links.connections_of(key).is_empty();
+        if left_open {
+            self.links.close_all_of(key, b"the peer was restarted");
+        }
+        left_open
+    }
+
+    /// Closes the connections of a node that has left the addresses which one of them leads to; true if there
+    /// was one. All of them, for the same reason as above: only then does iroh look for another path.
+    fn close_where_it_left(&self, key: PublicKey, left: &[SocketAddr]) -> bool {
+        if left.is_empty() {
+            return false;
+        }
+        let leads_there = |connection: &Connection| {
+            let paths = connection.paths();
+            paths.iter().any(|path| matches!(path.remote_addr(), TransportAddr::Ip(ip) if left.contains(ip)))
+        };
+        let is_in_the_way = self.links.connections_of(key).iter().any(leads_there);
+        if is_in_the_way {
+            self.links.close_all_of(key, b"the peer has changed its address");
+        }
+        is_in_the_way
+    }
+
+    /// Checks the answer to a hello that this node `began` to send then.
+    pub(crate) async fn receive_welcome(
+        &self,
+        connection: &Connection,
+        target: NodeId,
+        welcome: Welcome,
+        began: Instant,
+    ) -> Result<(), Refusal> {
+        let key = public_key(&connection.remote_id());
+        let Welcome { node_id, cluster_id, info, process, boots, testimony } = welcome;
+        if node_id != target {
+            return Err(Refusal::NotMe { own: node_id, asked: target });
+        }
+        // A node that is about to be added is not admitted yet. A node adopts a cluster when that calls it, and not here.
+        let caller = Caller { admitted: Some(target), ..self.caller(key, began) };
+        let other = Introduction { node_id, cluster_id, process, boots, testimony };
+        match self.guard.wait().await.greet(caller, &other).await {
+            Err(Reason::OtherCluster { own, theirs }) => {
+                return Err(Refusal::OtherCluster { own: theirs, theirs: own });
+            }
+            Err(reason) => return Err(self.refusal(reason, &other)),
+            Ok(_) => {}
+        }
+        if info.public_key == key {
+            self.endpoint.book.heard_from(target, info);
+        }
+        Ok(())
+    }
+
+    /// A node without a cluster joins that of the peer which calls it, durably before it answers.
+    async fn agree_on_cluster(&self, theirs: Option<ClusterId>) -> Result<(), Refusal> {
+        match (self.endpoint.metadata.cluster_id(), theirs) {
+            (_, None) => Ok(()),
+            (Some(own), Some(theirs)) if own == theirs => Ok(()),
+            (Some(own), Some(theirs)) => Err(Refusal::OtherCluster { own, theirs }),
+            (None, Some(theirs)) => {
+                let metadata = self.endpoint.metadata.clone();
+                let adopted = tokio::task::spawn_blocking(move || metadata.adopt_cluster_id(theirs)).await;
+                let not_noted = |reason: String| Refusal::NotNoted(reason);
+                adopted
+                    .map_err(|error| not_noted(error.to_string()))?
+                    .map_err(|error| not_noted(error.to_string()))?;
+                tracing::info!(cluster_id = %theirs, "this node now belongs to cluster {theirs}");
+                Ok(())
+            }
+        }
+    }
+}

@@ -1,0 +1,166 @@
+//! Keep-alives for each direct path to a peer, instead of for each of its connections.
+//!
+//! Without a relay, the connections to a peer share one pair of addresses, so a packet on one shows that the path works for
+//! all. QUIC pings them rarely (`endpoint/quic.rs`), and this task pings and closes them at the usual timeouts.
+//!
+//! # Invariants
+//! - A ping is an empty datagram, which only QUIC acknowledges. It never counts as contact for Raft.
+//! - A connection must answer by itself once its path was unresponsive, its own packets go unanswered, or any connection to
+//!   that peer has opened, closed or moved.
+//! - Time is counted in checks, so a pause of this node closes nothing.
+
+use std::collections::HashMap;
+use std::net::SocketAddr;
+
+use aspen_model::PublicKey;
+use iroh::endpoint::Connection;
+
+use super::chosen_path::{least_timeout, ping};
+use super::dialer::Dialer;
+use crate::network::endpoint::observed::observe;
+use crate::network::endpoint::reach::Relay;
+
+/// Checks without a packet after which a path is unresponsive. One connection is pinged at the first.
+const UNRESPONSIVE_AFTER_CHECKS: u32 = 2;
+
+/// Packets that a working connection may send without an answer: an acknowledgement, and one that is still on its way.
+const UNANSWERED_MAX_COUNT: u64 = 2;
+
+/// Pings and closes the connections that cannot use a relay. It never ends.
+pub(crate) async fn run(dialer: Dialer) {
+    let Dialer { endpoint, links, .. } = &dialer;
+    // Longer than the default heartbeat interval, and two of them are shorter than the keep-alive interval.
+    let interval = endpoint.timeouts.keep_alive * 2 / 5;
+    let own_key = endpoint.metadata.public_key();
+    let mut peers: HashMap<PublicKey, Vec<Watched>> = HashMap::new();
+    loop {
+        aspen_raft::ticks::pause(interval).await;
+        let before = std::mem::take(&mut peers);
+        for key in links.peers().into_iter().filter(|key| is_watched(&dialer, key)) {
+            let connections = links.connections_of(key);
+            let samples: Vec<_> = connections.iter().map(Sample::of).collect();
+            let all = check(before.get(&key).map_or(&[], Vec::as_slice), &samples);
+            for (index, (connection, watched)) in connections.iter().zip(&all).enumerate() {
+                // One ping and its acknowledgement serve both sides.
+                let pings_path = index == 0 && own_key < key;
+                let quiet = interval * watched.quiet_checks;
+                if quiet >= endpoint.timeouts.idle && quiet >= least_timeout(&connections) {
+                    links.time_out(connection);
+                } else if watched.must_answer || pings_path && watched.quiet_checks > 0 {
+                    ping(connection);
+                }
+            }
+            peers.insert(key, all);
+        }
+    }
+}
+
+/// Whether a key is that of a node that cannot use a relay. iroh keeps a dead path selected while any connection has it, so
+/// with a relay each path needs QUIC's timeouts. A client keeps them too, which gives it time to change its network.
+fn is_watched(dialer: &Dialer, key: &PublicKey) -> bool {
+    let Some(node_id) = dialer.book().admitted(key) else { return false };
+    matches!(dialer.endpoint.reach.relay, Relay::Disabled)
+        || dialer.book().lookup(node_id).is_some_and(|peer| peer.info.relay_url.is_none())
+}
+
+/// A connection's path and packet counts at one check.
+#[derive(Clone, Copy)]
+struct Sample {
+    id: usize,
+    path: Option<SocketAddr>,
+    sent: u64,
+    received: u64,
+}
+
+impl Sample {
+    fn of(connection: &Connection) -> Self {
+        let (stats, path) = (connection.stats(), observe(connection).map(|(addr, _)| addr));
+        Self {
+            id: connection.stable_id(),
+            path,
+            sent: stats.udp_tx.datagrams,
+            received: stats.udp_rx.datagrams,
+        }
+    }
+}
+
+/// What is known of one connection.
+struct Watched {
+    /// The first sample after its last received packet.
+    heard: Sample,
+    /// Checks since it was last known to work.
+    quiet_checks: u32,
+    /// Whether packets on other connections say nothing about it.
+    must_answer: bool,
+}
+
+/// The next state of each open connection to one peer.
+fn check(before: &[Watched], samples: &[Sample]) -> Vec<Watched> {
+    let place = |sample: &Sample| (sample.id, sample.path);
+    let has_changed = before.iter().map(|watched| place(&watched.heard)).ne(samples.iter().map(place));
+    let unheard = |sample: &Sample| {
+        before
+            .iter()
+            .find(|watched| watched.heard.id == sample.id && watched.heard.received == sample.received)
+    };
+    let next = |sample: &Sample| {
+        let Some(Watched { heard, quiet_checks, must_answer }) = unheard(sample) else {
+            return Watched { heard: *sample, quiet_checks: 0, must_answer: has_changed };
+        };
+        let must_answer = *must_answer || has_changed || sample.sent > heard.sent + UNANSWERED_MAX_COUNT;
+        let path_works = samples.iter().any(|other| other.path == sample.path && unheard(other).is_none());
+        let quiet_checks = if path_works && !must_answer { 0 } else { quiet_checks + 1 };
+        Watched {
+            heard: *heard,
+            quiet_checks,
+            must_answer: must_answer || quiet_checks >= UNRESPONSIVE_AFTER_CHECKS,
+        }
+    };
+    samples.iter().map(next).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns the state of the first of three connections after some checks. `step` gets the number of each.
+    fn after(checks: u32, step: impl Fn(u32, &mut Vec<Sample>)) -> (u32, bool) {
+        let mut samples = Vec::from([1, 2, 3].map(|id| Sample { id, path: None, sent: 0, received: 0 }));
+        let mut all = check(&[], &samples);
+        all.iter_mut().for_each(|watched| watched.must_answer = false);
+        for number in 0..checks {
+            step(number, &mut samples);
+            all = check(&all, &samples);
+        }
+        (all[0].quiet_checks, all[0].must_answer)
+    }
+
+    #[test]
+    fn a_path_that_carries_packets_needs_no_ping() {
+        assert_eq!(after(9, |_, all| all[1].received += 1), (0, false));
+        assert_eq!(after(1, |_, _| ()), (1, false));
+        assert_eq!(after(2, |_, _| ()), (2, true));
+    }
+
+    #[test]
+    fn after_an_outage_each_connection_answers_by_itself() {
+        assert_eq!(after(5, |number, all| all[1].received += u64::from(number > 1)), (5, true));
+        assert_eq!(after(5, |number, all| all[0].received += u64::from(number > 1)), (0, false));
+    }
+
+    #[test]
+    fn a_busy_connection_does_not_hide_a_dead_one() {
+        let signs: [fn(&mut Vec<Sample>); 3] = [
+            |all| all[0].sent = 3,
+            |all| all.truncate(2),
+            |all| all[1].path = Some(([127, 0, 0, 1], 1).into()),
+        ];
+        for sign in signs {
+            let state = after(5, |_, all| {
+                all[1].received += 1;
+                sign(all);
+            });
+            assert_eq!(state, (5, true));
+        }
+    }
+}

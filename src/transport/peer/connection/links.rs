@@ -1,0 +1,243 @@
+//! The table of a node's connections, and what it has learned from them about each peer.
+
+use std::collections::{BTreeSet, HashMap};
+use std::sync::atomic::AtomicU64;
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::{Duration, Instant};
+
+use aspen_model::{NodeId, NodeInfo, PublicKey};
+use iroh::endpoint::{Connection, ConnectionError, VarInt, WeakConnectionHandle};
+use iroh::{RelayUrl, TransportAddr};
+use tokio::sync::Mutex as AsyncMutex;
+
+use super::errors::{Failures, LinkError};
+use crate::network::endpoint::allowlist::STRANGER;
+use crate::ticket::node::public_key;
+use crate::wire::messages::{ALPN_ACTOR, ALPN_AGENT, ALPN_RAFT, ALPN_SNAPSHOT, DIAL_AGAIN, REFUSED};
+
+/// What the connections of a removed node are closed with.
+pub(super) const REMOVED: &[u8] = b"removed from the cluster";
+
+/// Pause between two dials of a node that keeps refusing this one. More would use up its rate limit for unknown callers, which
+/// this node needs in order to apply for a new ID.
+const REFUSAL_STANDS_FOR: Duration = Duration::from_secs(2);
+
+/// What a connection is for. Each purpose has its own, so that none waits behind another.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(crate) enum ConnectionClass {
+    /// A leader's log entries and news of their flushes, or the writes that a follower forwards.
+    Data,
+    /// Votes, heartbeats, lease renewals and read indexes.
+    Control,
+    /// Snapshots.
+    Snapshot,
+    /// The session between two node servers.
+    Actor,
+    /// Calls to agents.
+    Agent,
+}
+
+impl ConnectionClass {
+    pub(super) fn alpn(self) -> &'static [u8] {
+        match self {
+            Self::Data | Self::Control => ALPN_RAFT,
+            Self::Snapshot => ALPN_SNAPSHOT,
+            Self::Actor => ALPN_ACTOR,
+            Self::Agent => ALPN_AGENT,
+        }
+    }
+
+    /// Whether the cluster's work depends on it. A node that does not answer for anything else, an older
+    /// one for example, is none that cannot be reached.
+    pub(super) fn is_vital(self) -> bool {
+        !matches!(self, Self::Actor | Self::Agent)
+    }
+}
+
+type Slot = Arc<AsyncMutex<Option<Connection>>>;
+
+/// All connections of a node.
+#[derive(Default)]
+pub(crate) struct Links {
+    slots: Mutex<HashMap<(NodeId, ConnectionClass), Slot>>,
+    pub(super) failures: Failures,
+    /// How often a connection was replaced while it was still open.
+    pub(crate) replacements: AtomicU64,
+    open: Mutex<HashMap<PublicKey, Vec<WeakConnectionHandle>>>,
+    /// Nodes that do not know this one, by their own word, each with when it first said so and when it was last dialed.
+    rejected_by: Mutex<HashMap<NodeId, (Instant, Instant)>>,
+    /// Nodes whose connections have timed out, until there is a new one.
+    pub(super) timed_out: Mutex<BTreeSet<PublicKey>>,
+    /// The process that a node last said hello from.
+    boots: Mutex<HashMap<PublicKey, u64>>,
+    /// What others know of this node by its own word.
+    told: Mutex<HashMap<PublicKey, NodeInfo>>,
+    /// Nodes that were found to run release 7a7473f. A node cannot go back from that to 9a7cb37.
+    pub(super) compatible: Mutex<BTreeSet<PublicKey>>,
+}
+
+impl Links {
+    pub(super) fn slot(&self, target: NodeId, lane: ConnectionClass) -> Slot {
+        lock(&self.slots).entry((target, lane)).or_default().clone()
+    }
+
+    /// Notes a connection, of either direction, whose hello was accepted.
+    pub(crate) fn note(&self, connection: &Connection) {
+        let key = public_key(&connection.remote_id());
+        lock(&self.timed_out).remove(&key);
+        let mut open = lock(&self.open);
+        let handles = open.entry(key).or_default();
+        handles.retain(|handle| handle.upgrade().is_some_and(|other| other.close_reason().is_none()));
+        handles.push(connection.weak_handle());
+    }
+
+    /// A node told this one, in closing a connection, that it does not belong any more.
+    pub(crate) fn note_end(&self, peer: NodeId, reason: Option<ConnectionError>) {
+        let Some(ConnectionError::ApplicationClosed(close)) = reason else { return };
+        let is_refusal = close.error_code == VarInt::from_u32(REFUSED);
+        if is_refusal && (*close.reason == *REMOVED || *close.reason == *STRANGER.as_bytes()) {
+            self.note_shut_out(peer);
+        }
+    }
+
+    pub(super) fn note_shut_out(&self, peer: NodeId) {
+        lock(&self.rejected_by).entry(peer).or_insert_with(|| (Instant::now(), Instant::now()));
+    }
+
+    /// Notes a dial, or returns the last refusal of a node that is not to be dialed again yet.
+    pub(super) fn begin_dial(&self, peer: NodeId) -> Result<(), LinkError> {
+        let mut is_early = false;
+        if let Some((since, dialed_at)) = lock(&self.rejected_by).get_mut(&peer) {
+            is_early = since.elapsed() >= REFUSAL_STANDS_FOR && dialed_at.elapsed() < REFUSAL_STANDS_FOR;
+            *dialed_at = if is_early { *dialed_at } else { Instant::now() };
+        }
+        match self.failures.last(peer) {
+            Some((error @ LinkError::Unfit { .. }, at)) if at.elapsed() < REFUSAL_STANDS_FOR => Err(error),
+            Some((error, _)) if is_early => Err(error),
+            _ => Ok(()),
+        }
+    }
+
+    pub(crate) fn note_let_in(&self, peer: NodeId) {
+        lock(&self.rejected_by).remove(&peer);
+        self.failures.note_met(peer);
+    }
+
+    pub(crate) fn rejected_by(&self) -> BTreeSet<NodeId> {
+        lock(&self.rejected_by).keys().copied().collect()
+    }
+
+    pub(crate) fn failure_of(&self, target: NodeId) -> Option<String> {
+        self.failures.of(target)
+    }
+
+    /// Why a node must not take part: it has lost data, or its program is too old.
+    pub(crate) fn unfit_because(&self, node_id: NodeId) -> Option<String> {
+        self.failures.unfit_because(node_id)
+    }
+
+    /// For how long a node has not been found; nothing if the last dial found it, even if it refused.
+    pub(crate) fn lost_for(&self, target: NodeId) -> Option<Duration> {
+        self.failures.lost_for(target)
+    }
+
+    /// The owner of a key has heard from this node where it is.
+    pub(crate) fn note_told(&self, key: PublicKey, own: NodeInfo) {
+        lock(&self.told).insert(key, own);
+    }
+
+    /// Whether it knows what this node would say now.
+    pub(crate) fn is_told(&self, key: PublicKey, own: &NodeInfo) -> bool {
+        lock(&self.told).get(&key) == Some(own)
+    }
+
+    /// The nodes that may have open connections.
+    pub(super) fn peers(&self) -> Vec<PublicKey> {
+        lock(&self.open).keys().copied().collect()
+    }
+
+    /// Closes a connection on which nothing arrives.
+    pub(super) fn time_out(&self, connection: &Connection) {
+        lock(&self.timed_out).insert(public_key(&connection.remote_id()));
+        connection.close(VarInt::from_u32(DIAL_AGAIN), b"timed out");
+    }
+
+    pub(crate) fn connections_of(&self, key: PublicKey) -> Vec<Connection> {
+        let open = lock(&self.open);
+        let handles = open.get(&key).into_iter().flatten();
+        handles
+            .filter_map(WeakConnectionHandle::upgrade)
+            .filter(|other| other.close_reason().is_none())
+            .collect()
+    }
+
+    /// Notes the process that a node says hello from; true if it was another one before.
+    pub(crate) fn is_new_boot(&self, key: PublicKey, boot: u64) -> bool {
+        lock(&self.boots).insert(key, boot).is_some_and(|before| before != boot)
+    }
+
+    /// Closes all connections of a node, for a reason that it is told. It may dial again.
+    pub(crate) fn close_all_of(&self, key: PublicKey, reason: &[u8]) {
+        close(&self.connections_of(key), DIAL_AGAIN, reason);
+        lock(&self.open).remove(&key);
+    }
+
+    /// Closes all connections of a node that was removed.
+    pub(crate) fn shut_out(&self, key: PublicKey) {
+        close(&self.connections_of(key), REFUSED, REMOVED);
+        lock(&self.open).remove(&key);
+        // If it is let in again, it knows nothing.
+        lock(&self.told).remove(&key);
+        lock(&self.timed_out).remove(&key);
+        self.drop_closed();
+    }
+
+    /// Frees the closed connections, which keep their buffers. A slot that is in use is left for the next call.
+    fn drop_closed(&self) {
+        let is_open =
+            |slot: &Option<Connection>| slot.as_ref().is_some_and(|used| used.close_reason().is_none());
+        lock(&self.slots).retain(|_, slot| Arc::get_mut(slot).is_none_or(|slot| is_open(slot.get_mut())));
+    }
+}
+
+pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().expect("no code panics while it holds this lock")
+}
+
+pub(super) fn close(connections: &[Connection], code: u32, reason: &[u8]) {
+    for connection in connections {
+        connection.close(VarInt::from_u32(code), reason);
+    }
+}
+
+/// One open connection, for operators.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct PeerConnection {
+    /// What it is for.
+    pub alpn: String,
+    /// Round trip on the path in use.
+    pub rtt: Option<Duration>,
+    /// The path in use: an address, or a relay.
+    pub path: Option<String>,
+    /// Whether that is a relay.
+    pub is_relayed: bool,
+}
+
+impl PeerConnection {
+    /// `relay` is the real relay, if iroh knows only the one on loopback.
+    pub(super) fn of(connection: &Connection, relay: Option<&RelayUrl>) -> Self {
+        let paths = connection.paths();
+        // iroh selects one path for all connections to a node, and uses another one where that is not open yet.
+        let used = paths.iter().find(|path| path.is_selected()).or_else(|| paths.iter().next());
+        Self {
+            alpn: String::from_utf8_lossy(connection.alpn()).into_owned(),
+            rtt: used.as_ref().map(|path| path.rtt()),
+            is_relayed: used.as_ref().is_some_and(|path| path.is_relay()),
+            path: used.map(|path| match path.remote_addr() {
+                TransportAddr::Ip(addr) => addr.to_string(),
+                TransportAddr::Relay(url) => relay.unwrap_or(url).to_string(),
+                other => format!("{other:?}"),
+            }),
+        }
+    }
+}

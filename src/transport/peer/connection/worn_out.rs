@@ -1,0 +1,78 @@
+//! Replaces connections that are running out of path IDs.
+//!
+//! noq never frees the ID of a path that the peer has not seen, and iroh opens such a path each time that a direct one fails.
+//! A connection without free IDs stays on the relay, and cannot punch holes for the others.
+
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+use aspen_model::{NodeId, Peer, limits};
+use iroh::endpoint::{Connection, Side};
+
+use super::dialer::Dialer;
+use super::errors::LinkError;
+use super::links::{ConnectionClass, close};
+use crate::network::endpoint::quic::PATHS_MAX_COUNT;
+use crate::wire::messages::DIAL_AGAIN;
+
+/// Lost IDs at which a connection is replaced. The rest is for its open paths and for one more failure.
+const LOST_PATH_IDS_MAX_COUNT: u64 = PATHS_MAX_COUNT as u64 / 2;
+
+/// Replaced connections, each with the time until which its requests in flight may still be answered.
+#[derive(Default)]
+pub(crate) struct Draining(Vec<(Connection, Instant)>);
+
+impl Draining {
+    /// Replaces those of this node's connections to a peer that are worn out and relayed.
+    pub(super) async fn replace_worn_out(&mut self, dialer: &Dialer, peer: &Peer) {
+        for old in dialer.links.connections_of(peer.info.public_key).into_iter().filter(is_worn_out) {
+            // The next check tries again.
+            let Ok(()) = self.replace(dialer, peer.node_id, old).await else { return };
+        }
+    }
+
+    /// Dials a successor for a connection, and lets the old one drain.
+    pub(crate) async fn replace(
+        &mut self,
+        dialer: &Dialer,
+        peer: NodeId,
+        old: Connection,
+    ) -> Result<(), LinkError> {
+        if self.0.iter().any(|(draining, _)| draining.stable_id() == old.stable_id()) {
+            return Ok(());
+        }
+        let mut drain_ms = limits::REQUEST_TIMEOUT_MS;
+        // The others are dialed again by their owners, once the old one is closed.
+        for class in [ConnectionClass::Control, ConnectionClass::Data] {
+            let slot = dialer.links.slot(peer, class);
+            let is_here = slot.lock().await.as_ref().is_some_and(|used| used.stable_id() == old.stable_id());
+            if is_here {
+                let new = dialer.dial_within_bound(peer, class).await?;
+                *slot.lock().await = Some(new);
+                dialer.links.replacements.fetch_add(1, Ordering::AcqRel);
+                if class == ConnectionClass::Data {
+                    drain_ms = limits::LARGE_DELETE_TIMEOUT_MS;
+                }
+            }
+        }
+        tracing::debug!(%peer, "a connection to node {} has few path IDs left", peer);
+        self.0.push((old, Instant::now() + Duration::from_millis(drain_ms)));
+        Ok(())
+    }
+
+    /// Closes the connections whose time is up.
+    pub(crate) fn close_drained(&mut self, now: Instant) {
+        let drained: Vec<Connection> =
+            self.0.extract_if(.., |(_, until)| *until <= now).map(|(old, _)| old).collect();
+        close(&drained, DIAL_AGAIN, b"the connection has few path IDs left");
+    }
+}
+
+fn is_worn_out(connection: &Connection) -> bool {
+    // The peer confirms the end of each path that it has seen.
+    let stats = connection.stats();
+    let lost_count = stats.frame_tx.path_abandon.saturating_sub(stats.frame_rx.path_abandon);
+    connection.side() == Side::Client
+        && (lost_count >= LOST_PATH_IDS_MAX_COUNT || stats.frame_tx.paths_blocked > 0)
+        && connection.paths().iter().all(|path| path.is_relay())
+}

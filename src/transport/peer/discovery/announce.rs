@@ -1,0 +1,213 @@
+//! Where nodes are: this one tells all others whenever its addresses change, until each has heard it.
+//!
+//! A node that is not reached is called again and again, since it may be looking for this one where it is no
+//! more. Those that were told are left alone.
+//!
+//! # Invariants
+//! - One hello to a node is under way at a time, and there are `HELLO_RETRY_INTERVAL_MS` between
+//!   two.
+//! - One line in the log when this node loses all others, and one when that is over.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::net::{SocketAddr, UdpSocket};
+use std::time::{Duration, Instant};
+
+use aspen_access::log_throttle::LogThrottle;
+use aspen_model::duration::human;
+use aspen_model::{NodeId, NodeInfo, Peer};
+use futures::StreamExt;
+use futures::future::BoxFuture;
+use tokio_util::task::AbortOnDropHandle;
+
+use crate::network::address_book::AddressBook;
+use crate::network::endpoint::reach::Paths;
+use crate::peer::connection::dialer::Dialer;
+use crate::{FOLLOWED_WITHIN_MS, WIRE_CONNECT_TIMEOUT_MS};
+
+/// Pause before a node that was not reached is told this node's addresses again.
+const HELLO_RETRY_INTERVAL_MS: u64 = 500;
+
+/// Pause between two checks whether any other node can be reached.
+const LOST_CHECK_INTERVAL_MS: u64 = 1_000;
+
+/// Time without a connection to any other node after which that is logged. Most causes heal much faster.
+const LOST_AFTER_MS: u64 = 10_000;
+
+const _: () = assert!(WIRE_CONNECT_TIMEOUT_MS + 2 * HELLO_RETRY_INTERVAL_MS < FOLLOWED_WITHIN_MS);
+const _: () = assert!(FOLLOWED_WITHIN_MS < LOST_AFTER_MS);
+
+/// Announces this node's addresses to the others.
+#[derive(Clone)]
+pub struct Announcer {
+    dialer: Dialer,
+}
+
+impl Announcer {
+    /// Announces over this node's connections.
+    pub fn new(dialer: Dialer) -> Self {
+        Self { dialer }
+    }
+
+    /// Keeps all known nodes told where this one is, and says so when none of them can be found. It never
+    /// ends.
+    pub fn keep_in_touch(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            let mut changes = self.dialer.endpoint.book.changes();
+            let mut ticks = aspen_raft::ticks::every(Duration::from_millis(LOST_CHECK_INTERVAL_MS));
+            let mut told: BTreeMap<NodeId, AbortOnDropHandle<()>> = BTreeMap::new();
+            let (mut trouble, mut unseen) = (None, LogThrottle::default());
+            let mut pause = Duration::ZERO;
+            loop {
+                let known: Vec<NodeId> =
+                    self.dialer.endpoint.book.all().into_iter().map(|peer| peer.node_id).collect();
+                told.retain(|node_id, _| known.contains(node_id));
+                for node_id in known {
+                    told.entry(node_id).or_insert_with(|| {
+                        let announcer = self.clone();
+                        AbortOnDropHandle::new(tokio::spawn(async move {
+                            tokio::time::sleep(pause).await;
+                            announcer.keep_told(node_id).await;
+                        }))
+                    });
+                }
+                // A node that joins is known here a moment before it knows this one.
+                pause = Duration::from_millis(HELLO_RETRY_INTERVAL_MS);
+                tokio::select! {
+                    _ = changes.changed() => {}
+                    _ = ticks.tick() => {
+                        if let Err(error) = self.left_by_its_address()
+                            && unseen.note(Instant::now()).is_some()
+                        {
+                            tracing::warn!("cannot check whether the machine still has the address in iroh_addr, because no socket can be opened: {error}");
+                        }
+                        let now = self.what_keeps_it_from_all_others();
+                        match &now {
+                            Some(sentence) if trouble.is_none() => tracing::warn!("{sentence}"),
+                            None if trouble.is_some() => tracing::info!("other nodes can be reached again"),
+                            _ => {}
+                        }
+                        trouble = now;
+                    }
+                }
+            }
+        })
+    }
+
+    async fn keep_told(&self, node_id: NodeId) {
+        let mut moves = self.dialer.endpoint.own_moves();
+        let mut changes = self.dialer.endpoint.book.changes();
+        loop {
+            let Some(peer) = self.dialer.endpoint.book.lookup(node_id) else { return };
+            let own = self.dialer.endpoint.own_peer().info;
+            if self.dialer.links.is_told(peer.info.public_key, &own) {
+                moves.next().await;
+                continue;
+            }
+            match self.dialer.say_hello(&peer).await {
+                // Where this one was away, others may have moved. Of two that did, the one that told this node
+                // last learns from it where the other is.
+                Ok(()) => self.dialer.endpoint.book.have_members_asked(),
+                // It says hello itself once it knows this node.
+                Err(error) if error.is_refusal() => {
+                    tracing::debug!(peer = %node_id, "could not announce this node's addresses to node {node_id}: {error}");
+                    tokio::select! {
+                        _ = moves.next() => {}
+                        () = known_otherwise(&peer, &mut changes, self.dialer.book()) => {}
+                    }
+                }
+                Err(error) => {
+                    tracing::debug!(peer = %node_id, "could not announce this node's addresses to node {node_id}: {error}");
+                    tokio::time::sleep(Duration::from_millis(HELLO_RETRY_INTERVAL_MS)).await;
+                }
+            }
+        }
+    }
+
+    /// What keeps this node from all others, and what an operator can do about it.
+    pub(crate) fn what_keeps_it_from_all_others(&self) -> Option<String> {
+        self.left_by_its_address().unwrap_or(None).or_else(|| self.lost())
+    }
+
+    /// An endpoint that was given an address stays there, also when the machine has another one.
+    pub(crate) fn left_by_its_address(&self) -> io::Result<Option<String>> {
+        let addr = self.dialer.endpoint.reach.bind_addr;
+        if self.dialer.endpoint.reach.paths == Paths::Relay || addr.ip().is_unspecified() {
+            return Ok(None);
+        }
+        left_by(addr, UdpSocket::bind((addr.ip(), 0)).map(drop))
+    }
+
+    /// All members have been out of reach for a while.
+    fn lost(&self) -> Option<String> {
+        let members = self.dialer.endpoint.book.members();
+        let mut shortest = None;
+        let mut places = Vec::new();
+        for node_id in members {
+            let Peer { info, .. } = self.dialer.endpoint.book.lookup(node_id)?;
+            if !self.dialer.connections_of(info.public_key).is_empty() {
+                return None;
+            }
+            let lost = self.dialer.links.lost_for(node_id)?;
+            shortest = Some(shortest.map_or(lost, |shortest: Duration| shortest.min(lost)));
+            places.push(format!("node {node_id} at {}", addresses(&info)));
+        }
+        let lost_for = human(shortest.filter(|time| time.as_millis() >= u128::from(LOST_AFTER_MS))?);
+        Some(format!(
+            "no other member has been reachable for {lost_for} at its last known address: {}. Start them, or check the network. If they have all moved, see docs/operating/network.md",
+            places.join("; ")
+        ))
+    }
+}
+
+/// Waits until a node is known by another key or at other addresses.
+async fn known_otherwise(peer: &Peer, changes: &mut tokio::sync::watch::Receiver<()>, book: &AddressBook) {
+    let before = &peer.info;
+    loop {
+        let is_same =
+            |info: &NodeInfo| info.addresses == before.addresses && info.public_key == before.public_key;
+        if !book.lookup(peer.node_id).is_some_and(|now| is_same(&now.info)) {
+            return;
+        }
+        if changes.changed().await.is_err() {
+            std::future::pending::<()>().await;
+        }
+    }
+}
+
+/// What it means whether a socket opens at an address. Only one error says that the machine does not have it; any
+/// other, such as too many open files, says nothing about the address.
+fn left_by(addr: SocketAddr, opened: io::Result<()>) -> io::Result<Option<String>> {
+    let (ip, port) = (addr.ip(), addr.port());
+    match opened {
+        Ok(()) => Ok(None),
+        Err(error) if error.kind() == io::ErrorKind::AddrNotAvailable => Ok(Some(format!(
+            "the machine no longer has the address {ip} that iroh_addr names, so no other node can be reached: set it to the new address, or to 0.0.0.0:{port}, which follows the machine's addresses, and restart this node"
+        ))),
+        Err(error) => Err(error),
+    }
+}
+
+fn addresses(info: &NodeInfo) -> String {
+    let mut addresses: Vec<String> = info.addresses.iter().map(ToString::to_string).collect();
+    addresses.extend(info.relay_url.iter().map(|relay| format!("the relay {relay}")));
+    if addresses.is_empty() { "no known address".to_owned() } else { addresses.join(", ") }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_an_address_that_the_machine_does_not_have_is_lost() {
+        // For documentation: no machine has it.
+        let addr: SocketAddr = "192.0.2.1:4601".parse().unwrap();
+        let sentence = left_by(addr, UdpSocket::bind(addr).map(drop)).unwrap().unwrap();
+        assert!(sentence.contains("no longer has the address 192.0.2.1"), "{sentence}");
+        assert!(sentence.contains("0.0.0.0:4601"), "{sentence}");
+        assert_eq!(left_by(addr, Ok(())).unwrap(), None);
+        for error in [rustix::io::Errno::MFILE, rustix::io::Errno::ACCESS, rustix::io::Errno::NOBUFS] {
+            assert_eq!(left_by(addr, Err(error.into())).unwrap_err().kind(), io::Error::from(error).kind());
+        }
+    }
+}

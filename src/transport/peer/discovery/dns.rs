@@ -1,0 +1,117 @@
+//! Resolves the host names of peers with the system's resolver: at the start, and again while a peer is lost.
+//!
+//! # Invariants
+//! - A lookup has a thread of its own, because it cannot be cancelled. Neither the runtime nor a stop waits for it.
+//! - One lookup of a name runs at a time, also after it has timed out.
+//! - A name keeps its last addresses while it does not resolve.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use aspen_model::PublicKey;
+use aspen_proxy::lookup::{Lookup, start};
+use futures::future::BoxFuture;
+use tokio::time::{sleep, timeout};
+use tokio_util::task::AbortOnDropHandle;
+
+use crate::network::address_book::host_names::HostName;
+use crate::network::cause::Cause;
+use crate::network::outbound::failures::Step;
+use crate::peer::connection::dialer::Dialer;
+
+/// Time after which a lookup counts as failed. A late answer is still used.
+const LOOKUP_TIMEOUT_MS: u64 = 5_000;
+
+/// Pause between two checks whether a peer is lost, and the first pause between two lookups.
+const RETRY_MIN_MS: u64 = 1_000;
+
+/// Longest pause between two lookups for a lost peer. Records of dynamic DNS are cached for longer.
+const RETRY_MAX_MS: u64 = 8_000;
+
+/// Keeps the addresses of all host names in the address book. It never ends.
+pub fn resolve_host_names(dialer: Dialer) -> BoxFuture<'static, ()> {
+    Box::pin(async move {
+        let mut changes = dialer.book().changes();
+        let mut tasks: BTreeMap<(PublicKey, HostName), AbortOnDropHandle<()>> = BTreeMap::new();
+        loop {
+            let names = dialer.book().host_names();
+            tasks.retain(|name, _| names.contains(name));
+            for entry in names {
+                tasks.entry(entry).or_insert_with_key(|(key, name)| {
+                    AbortOnDropHandle::new(tokio::spawn(keep_resolved(dialer.clone(), *key, name.clone())))
+                });
+            }
+            changes.changed().await.expect("the dialer holds the book");
+        }
+    })
+}
+
+async fn keep_resolved(dialer: Dialer, key: PublicKey, name: HostName) {
+    let (mut running, mut known) = (None, Vec::new());
+    let (mut has_failed, mut pause_ms) = (false, RETRY_MIN_MS);
+    loop {
+        let resolved = resolve(&name, &mut running).await;
+        let cause = resolved.as_ref().err().map(|error| Cause::name(&name.host, &error.to_string()));
+        dialer.endpoint.unresolved.note(&name.host, Step::Name, cause);
+        match resolved {
+            Ok(addresses) => {
+                if std::mem::take(&mut has_failed) || addresses != known {
+                    let list: Vec<String> = addresses.iter().map(ToString::to_string).collect();
+                    tracing::info!("the peer address {name} resolves to {}", list.join(", "));
+                }
+                known.clone_from(&addresses);
+                dialer.book().resolved(&key, &name, addresses);
+            }
+            Err(error) if !has_failed => {
+                has_failed = true;
+                tracing::warn!(
+                    "cannot resolve the peer address {name}: {error}. The node keeps trying; check the name in `peers` or `initial_cluster`, and this machine's DNS"
+                );
+            }
+            Err(_) => {}
+        }
+        sleep(Duration::from_millis(pause_ms)).await;
+        pause_ms = (pause_ms * 2).min(RETRY_MAX_MS);
+        while !has_failed && !dialer.links.connections_of(key).is_empty() {
+            pause_ms = RETRY_MIN_MS;
+            sleep(Duration::from_millis(RETRY_MIN_MS)).await;
+        }
+    }
+}
+
+/// Waits for the running lookup, or for a new one. After a timeout the lookup stays in `running`.
+pub(crate) async fn resolve(name: &HostName, running: &mut Option<Lookup>) -> io::Result<Vec<SocketAddr>> {
+    let mut lookup = running.take().map_or_else(|| start(name.host.clone(), name.port), Ok)?;
+    let Ok(answer) = timeout(Duration::from_millis(LOOKUP_TIMEOUT_MS), &mut lookup).await else {
+        *running = Some(lookup);
+        return Err(io::Error::other(format!("no answer within {LOOKUP_TIMEOUT_MS} ms")));
+    };
+    answer.map_err(io::Error::other)?.map(in_dial_order)
+}
+
+/// Alternates the IP versions, so that a list that is cut short keeps both.
+fn in_dial_order(mut addresses: Vec<SocketAddr>) -> Vec<SocketAddr> {
+    for addr in &mut addresses {
+        addr.set_ip(addr.ip().to_canonical());
+    }
+    // Name servers rotate their answers.
+    addresses.sort_unstable();
+    addresses.dedup();
+    let (v4, v6) = addresses.split_at(addresses.partition_point(SocketAddr::is_ipv4));
+    (0..addresses.len()).flat_map(|index| [v4.get(index), v6.get(index)]).flatten().copied().collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn ip_versions_alternate_and_a_mapped_address_counts_as_ipv4() {
+        let parse =
+            |ips: &str| ips.split(' ').map(|ip| SocketAddr::new(ip.parse().unwrap(), 1)).collect::<Vec<_>>();
+        let ordered = in_dial_order(parse("10.0.0.3 10.0.0.2 ::ffff:10.0.0.1 10.0.0.2 fd00::1"));
+        assert_eq!(ordered, parse("10.0.0.1 fd00::1 10.0.0.2 10.0.0.3"));
+    }
+}

@@ -1,0 +1,114 @@
+//! NAT traversal without an outside service: this node reports to each member the address that it sees the member under.
+//!
+//! A report is sent once for each address and process of the member, so that an address stays announced for as long as
+//! any member uses it. It is repeated while the member does not announce the address.
+//!
+//! # Invariants
+//! - Only an address from which datagrams keep arriving is reported. iroh keeps a path for a while after the peer has left it.
+//! - A node behind NAT keeps dialing the members that it has lost. Otherwise its router would drop the packets of a member
+//!   that returns while no relay is up.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::time::{Duration, Instant};
+
+use aspen_model::{NodeId, PublicKey};
+use futures::future::BoxFuture;
+use iroh::endpoint::Connection;
+use tokio_util::task::AbortOnDropHandle;
+
+use crate::network::endpoint::observed::observe;
+use crate::peer::connection::call::call;
+use crate::peer::connection::dialer::Dialer;
+use crate::peer::connection::links::ConnectionClass;
+use crate::ticket::node::public_key;
+use crate::wire::messages::TellObserved;
+
+/// Pause between two checks of the path to a member.
+const CHECK_INTERVAL_MS: u64 = 500;
+
+/// Pause before a report is repeated that has had no effect. Release 7a7473f drops all of them.
+const REPEAT_INTERVAL_MS: u64 = 5_000;
+
+/// Pause before a member that has refused this node is dialed again.
+const REFUSED_PAUSE_MS: u64 = 30_000;
+
+/// The last report to a member.
+struct Sent {
+    addr: SocketAddr,
+    /// The member's process. The next one knows nothing of the report.
+    boot: Option<u64>,
+    at: Instant,
+}
+
+/// Reports to all members. It never ends.
+pub fn report_observed_addresses(dialer: Dialer) -> BoxFuture<'static, ()> {
+    Box::pin(async move {
+        let mut changes = dialer.book().changes();
+        let mut tasks: BTreeMap<NodeId, AbortOnDropHandle<()>> = BTreeMap::new();
+        loop {
+            let members = dialer.book().members();
+            tasks.retain(|node_id, _| members.contains(node_id));
+            for node_id in members {
+                let start = || AbortOnDropHandle::new(tokio::spawn(keep_reporting(dialer.clone(), node_id)));
+                tasks.entry(node_id).or_insert_with(start);
+            }
+            changes.changed().await.expect("the dialer holds the book");
+        }
+    })
+}
+
+async fn keep_reporting(dialer: Dialer, node_id: NodeId) {
+    let (mut before, mut sent) = (None, None::<Sent>);
+    loop {
+        aspen_raft::ticks::pause(Duration::from_millis(CHECK_INTERVAL_MS)).await;
+        let Some(key) = dialer.book().lookup(node_id).map(|peer| peer.info.public_key) else { continue };
+        if dialer.links.connections_of(key).is_empty() && !dialer.endpoint.observed.get().is_empty() {
+            // The dialer logs a failure.
+            let dialed = dialer.connection(node_id, ConnectionClass::Control).await;
+            if dialed.is_err_and(|error| error.is_refusal()) {
+                tokio::time::sleep(Duration::from_millis(REFUSED_PAUSE_MS)).await;
+            }
+        }
+        let now = observe_all(&dialer, key);
+        let Some(((earlier, earlier_count), (addr, count))) = std::mem::replace(&mut before, now).zip(now)
+        else {
+            continue;
+        };
+        if addr != earlier || count <= earlier_count {
+            continue;
+        }
+        dialer.book().reached_at(key, addr);
+        let boot = dialer.guard().process_of(&key).map(|process| process.boot);
+        let is_announced = dialer.book().heard_of(node_id).is_some_and(|info| info.addresses.contains(&addr));
+        let is_due = sent.as_ref().is_none_or(|sent| {
+            let is_old = sent.at.elapsed() > Duration::from_millis(REPEAT_INTERVAL_MS);
+            sent.addr != addr || sent.boot != boot || !is_announced && is_old
+        });
+        if is_due {
+            let limit = dialer.endpoint.timeouts.connect + dialer.endpoint.timeouts.rpc;
+            let (member, report) = (dialer.callee(node_id), TellObserved(addr));
+            if call(member, limit, |client| async move { client.rpc(report).await }).await.is_err() {
+                tracing::debug!(peer = %node_id, "node {node_id} did not acknowledge that it is seen at {addr}");
+            }
+            sent = Some(Sent { addr, boot, at: Instant::now() });
+        }
+    }
+}
+
+/// [`observe`] over all connections of a node. iroh selects the same path on each of them.
+fn observe_all(dialer: &Dialer, key: PublicKey) -> Option<(SocketAddr, u64)> {
+    let connections = dialer.links.connections_of(key);
+    connections.iter().filter_map(observe).reduce(|(addr, sum), (_, count)| (addr, sum + count))
+}
+
+/// Takes the report of the node at the other end of a connection.
+pub(crate) fn receive_report(dialer: &Dialer, connection: &Connection, addr: SocketAddr) {
+    let Some(by) = dialer.book().admitted(&public_key(&connection.remote_id())) else { return };
+    let is_connected = |node_id| {
+        let peer = dialer.book().lookup(node_id);
+        peer.is_some_and(|peer| !dialer.links.connections_of(peer.info.public_key).is_empty())
+    };
+    tracing::debug!(peer = %by, "node {by} sees this node at {addr}");
+    dialer.endpoint.observed.note(by, addr, is_connected);
+}

@@ -1,0 +1,127 @@
+//! Gives the services of the crate `raft` what the transport knows about other nodes.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use aspen_model::{NodeId, Peer};
+use aspen_raft::forward::ForwardError;
+use aspen_raft::guard::Guard;
+use aspen_raft::peers::{Peers, PriorKnowledge};
+use async_trait::async_trait;
+
+use super::announce::Announcer;
+use super::gossip::Gossip;
+use crate::network::cause;
+use crate::peer::connection::dialer::Dialer;
+use crate::peer::connection::errors::LinkError;
+use crate::peer::connection::links::ConnectionClass;
+
+/// The other nodes, as this node's connections and its address book show them.
+pub struct KnownPeers {
+    dialer: Dialer,
+}
+
+impl KnownPeers {
+    /// The peers of this dialer.
+    pub fn new(dialer: Dialer) -> Self {
+        Self { dialer }
+    }
+
+    /// Connects to a node that was given the ticket of a member, whichever member that is.
+    async fn meet(&self, peer: &Peer) -> Result<(), LinkError> {
+        // An earlier refusal must not stand in for this attempt.
+        self.dialer.links.note_let_in(peer.node_id);
+        let error = match self.dialer.connection(peer.node_id, ConnectionClass::Control).await {
+            Ok(connection) => {
+                Gossip::new(self.dialer.clone()).send_members(connection).await;
+                return Ok(());
+            }
+            Err(error) => error,
+        };
+        match error {
+            LinkError::Refused(reason) if self.dialer.links.rejected_by().contains(&peer.node_id) => {
+                if Gossip::new(self.dialer.clone()).have_vouched_for_members(peer).await {
+                    self.dialer.links.note_let_in(peer.node_id);
+                    return self.dialer.connection(peer.node_id, ConnectionClass::Control).await.map(drop);
+                }
+                let to_do = "start it with the ticket of a member (`--peer`)";
+                Err(LinkError::Refused(format!("{reason}; {to_do}")))
+            }
+            other => Err(other),
+        }
+    }
+}
+
+#[async_trait]
+impl Peers for KnownPeers {
+    async fn introduce(&self, peer: &Peer, timeout_ms: u64) -> Result<PriorKnowledge, ForwardError> {
+        let node_id = peer.node_id;
+        let unreachable = |reason: String| ForwardError::Unreachable { node_id, reason };
+        let before = match self.dialer.endpoint.book.lookup(node_id) {
+            Some(_) => PriorKnowledge::Known,
+            None => PriorKnowledge::New,
+        };
+        self.dialer.endpoint.book.declare(peer.clone()).map_err(|error| unreachable(error.to_string()))?;
+        let limit = Duration::from_millis(timeout_ms);
+        let met = match tokio::time::timeout(limit, self.meet(peer)).await {
+            Ok(Ok(())) => Ok(before),
+            Ok(Err(error @ LinkError::ConnectTimeout(_))) => {
+                let causes = self.dialer.endpoint.causes_of(&peer.info).await;
+                Err(unreachable(cause::append(error.to_string(), &causes)))
+            }
+            Ok(Err(error)) => Err(unreachable(error.to_string())),
+            Err(_) => Err(unreachable(format!("no connection within {timeout_ms} ms"))),
+        };
+        if met.is_err() && before == PriorKnowledge::New {
+            self.forget(peer);
+        }
+        met
+    }
+
+    fn forget(&self, Peer { node_id, info }: &Peer) {
+        self.dialer.endpoint.book.forget(*node_id);
+        if self.dialer.endpoint.book.admitted(&info.public_key).is_none() {
+            self.dialer.cut_off(&[info.public_key]);
+        }
+    }
+
+    fn forget_conflicting(&self, peer: &Peer) {
+        self.dialer.cut_off(&self.dialer.book().forget_conflicting(peer));
+    }
+
+    async fn connect(&self, node_id: NodeId) -> bool {
+        // A dial has its own timeout.
+        let is_met = self.dialer.connection(node_id, ConnectionClass::Control).await.is_ok();
+        if is_met {
+            self.dialer.links.note_let_in(node_id);
+        }
+        is_met
+    }
+
+    fn rejected_by(&self) -> BTreeSet<NodeId> {
+        self.dialer.links.rejected_by()
+    }
+
+    fn addresses(&self) -> Vec<Peer> {
+        let members = self.dialer.endpoint.book.members().into_iter();
+        let heard = members
+            .filter_map(|node_id| Some(Peer { node_id, info: self.dialer.endpoint.book.heard_of(node_id)? }));
+        heard.chain([self.dialer.endpoint.own_peer()]).collect()
+    }
+
+    fn guard(&self) -> Option<Arc<Guard>> {
+        Some(self.dialer.guard().clone())
+    }
+
+    fn refusal(&self) -> Option<String> {
+        self.dialer
+            .guard()
+            .reason()
+            .or_else(|| self.dialer.links.unfit_because(self.dialer.endpoint.node_id()))
+    }
+
+    fn isolation_cause(&self) -> Option<String> {
+        Announcer::new(self.dialer.clone()).what_keeps_it_from_all_others()
+    }
+}

@@ -1,0 +1,128 @@
+//! Recognizes nodes and clients of release 9a7cb37, so that both sides can report why they do not talk.
+//!
+//! That release and 7a7473f use the ALPNs `aspen/*/1` for different messages. A caller is recognized by its first
+//! message. A node that is called is recognized by the ALPN that only its release has.
+
+use std::time::Duration;
+
+use aspen_model::{ClusterId, NodeId, NodeInfo};
+use iroh::Endpoint;
+use iroh::endpoint::{ConnectError, ConnectOptions, Connection, RecvStream, VarInt};
+use serde::de::DeserializeOwned;
+
+use crate::WIRE_CONNECT_TIMEOUT_MS;
+use crate::network::endpoint::NodeEndpoint;
+use crate::ticket::join::JoinSecret;
+use crate::ticket::node::public_key;
+use crate::wire::frame::{StreamError, read_first_bytes};
+use crate::wire::messages::{ALPN_CLIENT, ALPN_JOIN, REFUSED, protocol_of, uses_alias};
+
+/// A node of 9a7cb37 accepts this ALPN. No later build may accept it.
+const ONLY_IN_9A7CB37: &[u8] = b"aspen/actor/1";
+
+/// A node of 7a7473f accepts this ALPN, and one of 9a7cb37 does not.
+const ONLY_IN_7A7473F: &[u8] = b"aspen/agent/1";
+
+// The first messages of 9a7cb37. Each begins with the number of its variant, which is 0.
+
+/// Variant, caller, callee, cluster, the caller's addresses, boot, incarnation.
+type NodeHello = (u8, NodeId, NodeId, Option<ClusterId>, NodeInfo, u64, u64);
+
+/// Variant, cluster, secret, incarnation, whether it wants a vote, the caller's addresses.
+type JoinRequest = (u8, ClusterId, JoinSecret, u64, bool, Option<NodeInfo>);
+
+/// Variant, cluster, boot.
+type ClientHello = (u8, Option<ClusterId>, u64);
+
+/// Tells the operator of two nodes that they cannot be in one cluster.
+pub(crate) fn cannot_mix(old: &str, new: &str) -> String {
+    format!(
+        "{old} runs Aspen 0.1.0 (protocol version 1), and {new} runs a later build (protocol version 2). The two cannot be in one cluster: stop all members, then start the later build on each of them. It migrates their data"
+    )
+}
+
+/// Tells the user of a client that its node is too old.
+pub(crate) fn node_too_old(node_id: NodeId) -> String {
+    format!(
+        "node {node_id} runs Aspen 0.1.0 (protocol version 1), and this client is of a later build (protocol version 2): stop all members, then start the later build on each of them"
+    )
+}
+
+fn client_too_old(node_id: NodeId) -> String {
+    format!(
+        "the client was built with Aspen 0.1.0 (protocol version 1), and node {node_id} runs a later build (protocol version 2): use the `aspen` command of that build, or compile the client's unchanged source against it. Its key stays valid"
+    )
+}
+
+/// Reads the first message of a connection. If it is one of 9a7cb37, the connection is closed with a reason that the
+/// caller prints.
+pub(crate) async fn read_opening<T: DeserializeOwned>(
+    endpoint: &NodeEndpoint,
+    connection: &Connection,
+    recv: &mut RecvStream,
+    max_bytes: u64,
+) -> Result<T, StreamError> {
+    let bytes = read_first_bytes(recv, max_bytes).await?;
+    if uses_alias(connection)
+        && decode_all::<T>(&bytes).is_none()
+        && let Some(reason) = refusal(protocol_of(connection), &bytes, endpoint.node_id())
+    {
+        let key = public_key(&connection.remote_id());
+        if endpoint.stranger_log.is_worth_a_line(key) {
+            tracing::warn!(%key, "refused a connection: {reason}");
+        }
+        connection.close(VarInt::from_u32(REFUSED), reason.as_bytes());
+        return Err(StreamError::Legacy);
+    }
+    Ok(postcard::from_bytes(&bytes)?)
+}
+
+/// The reason to refuse a first message, if it is one of 9a7cb37.
+fn refusal(protocol: &[u8], message: &[u8], own: NodeId) -> Option<String> {
+    let this_node = format!("node {own}");
+    match protocol {
+        ALPN_CLIENT => matches!(decode_all::<ClientHello>(message)?, (0, ..)).then(|| client_too_old(own)),
+        ALPN_JOIN => matches!(decode_all::<JoinRequest>(message)?, (0, ..)).then(|| {
+            cannot_mix("the new node", &this_node)
+                + ". If all members are upgraded, upgrade only the new node"
+        }),
+        _ => {
+            let (variant, caller, ..) = decode_all::<NodeHello>(message)?;
+            (variant == 0).then(|| cannot_mix(&format!("node {caller}"), &this_node))
+        }
+    }
+}
+
+/// Decodes a message that has no bytes left over.
+fn decode_all<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
+    let (message, rest) = postcard::take_from_bytes(bytes).ok()?;
+    rest.is_empty().then_some(message)
+}
+
+/// Whether the node at the other end of a connection runs 9a7cb37 rather than 7a7473f. This takes a second handshake,
+/// and sends no message. The caller limits its time.
+pub(crate) async fn probe(endpoint: &Endpoint, connection: &Connection) -> Result<bool, ConnectError> {
+    let options = ConnectOptions::new().with_additional_alpns(vec![ONLY_IN_9A7CB37.to_vec()]);
+    let connecting = Box::pin(endpoint.connect_with_opts(connection.remote_id(), ONLY_IN_7A7473F, options));
+    let probe = Box::pin(connecting.await?).await?;
+    probe.close(VarInt::from_u32(0), b"version probe");
+    Ok(probe.alpn() == ONLY_IN_9A7CB37)
+}
+
+/// Whether the first exchange on a connection failed because the node runs 9a7cb37.
+pub(crate) async fn explains_failure(endpoint: &Endpoint, connection: &Connection) -> bool {
+    let limit = Duration::from_millis(WIRE_CONNECT_TIMEOUT_MS);
+    uses_alias(connection)
+        && matches!(tokio::time::timeout(limit, probe(endpoint, connection)).await, Ok(Ok(true)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::wire::messages::accepted_alpns;
+
+    #[test]
+    fn this_build_is_not_taken_for_9a7cb37() {
+        assert!(!accepted_alpns().iter().any(|alpn| alpn == ONLY_IN_9A7CB37));
+    }
+}

@@ -1,0 +1,50 @@
+//! Opens a stream of appends to a follower, and names the ways in which it fails.
+
+use std::time::Duration;
+
+use aspen_store::types::TypeConfig;
+use iroh::endpoint::{Connection, VarInt};
+use irpc::channel::mpsc;
+use openraft::errors::{RPCError, Unreachable};
+use openraft::raft::AppendEntriesRequest;
+
+use crate::peer::connection::call::{CallError, Callee, call};
+use crate::wire::messages::{Append, AppendStream};
+use crate::wire::raft::AppendReply;
+
+/// The code that a connection is closed with when its answers stop coming.
+pub(crate) const STALLED: u32 = 408;
+
+pub(crate) type RpcError = RPCError<TypeConfig>;
+
+pub(crate) type AppendRequest = AppendEntriesRequest<TypeConfig>;
+
+pub(crate) type AppendResult = openraft::raft::AppendResult<TypeConfig>;
+
+/// Opens a stream of appends on a connection. One on which none can be opened in time is closed.
+pub(crate) async fn open_append_stream(
+    connection: &Connection,
+    patience: Duration,
+) -> Result<(mpsc::Sender<Append>, mpsc::Receiver<AppendReply>), RpcError> {
+    let opened = call(Callee::Connected(connection), patience, |client| {
+        client.bidi_streaming(AppendStream, PIPELINE_DEPTH, PIPELINE_DEPTH)
+    });
+    match opened.await {
+        Err(CallError::TimedOut(_)) => {
+            connection.close(VarInt::from_u32(STALLED), b"no stream");
+            Err(broken("no stream could be opened in time"))
+        }
+        opened => opened.map_err(|error| unreachable(&error)),
+    }
+}
+
+pub(crate) fn unreachable(error: &(impl std::error::Error + 'static)) -> RpcError {
+    RpcError::Unreachable(Unreachable::from_string(format!("{error:#}")))
+}
+
+pub(crate) fn broken(reason: &str) -> RpcError {
+    RpcError::Unreachable(Unreachable::from_string(reason))
+}
+
+/// Requests that may be on their way on one stream.
+const PIPELINE_DEPTH: usize = 64;

@@ -1,0 +1,237 @@
+//! Requests of this node's clients, carried to the leader on one shared stream for each class of traffic.
+//!
+//! A lease renewal or a read index must never wait behind values, and a small write never behind a large one.
+
+use std::collections::HashMap;
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use aspen_model::{ClusterError, NodeId, limits};
+use aspen_raft::forward::{
+    ForwardError, ForwardHandler, ForwardReply, ForwardRequest, Forwarder, SMALL_WRITE_MAX_BYTES,
+};
+use async_trait::async_trait;
+use futures::Stream;
+use iroh::endpoint::{Connection, RecvStream, SendStream};
+use prost::Message;
+use tokio::time::Instant;
+
+use crate::peer::connection::call::{CallError, Callee, call};
+use crate::peer::connection::dialer::Dialer;
+use crate::peer::connection::links::ConnectionClass;
+use crate::wire::frame::{StreamError, WIRE_MESSAGE_MAX_BYTES, next_len, read_rest};
+use crate::wire::messages::{ForwardAnswer, ForwardStream, Forwarded};
+use crate::wire::mux::client::{Line, PIPELINE_DEPTH};
+use crate::wire::mux::server::serve as answer_all;
+use crate::wire::mux::{Numbered, Payload};
+
+type ForwardLine = Line<ForwardRequest, ForwardAnswer>;
+
+/// The requests that share a stream. QUIC sends packets of a connection's streams in turn.
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+enum Traffic {
+    /// Requests without values, on which leases and reads depend.
+    Urgent,
+    Small,
+    Bulk,
+}
+
+impl Traffic {
+    fn of(request: &ForwardRequest) -> Self {
+        match request {
+            ForwardRequest::ReadIndex(_)
+            | ForwardRequest::RenewLeases(_)
+            | ForwardRequest::RenewLeasesWithVote(..)
+            | ForwardRequest::LeaseTime(_)
+            | ForwardRequest::LeaderView => Self::Urgent,
+            // Its answer may list every lease.
+            ForwardRequest::IdleLeases => Self::Bulk,
+            _ if request.payload_bytes() > SMALL_WRITE_MAX_BYTES => Self::Bulk,
+            _ => Self::Small,
+        }
+    }
+
+    fn connection_class(self) -> ConnectionClass {
+        match self {
+            Self::Urgent => ConnectionClass::Control,
+            Self::Small | Self::Bulk => ConnectionClass::Data,
+        }
+    }
+}
+
+type LineKey = (NodeId, Traffic);
+
+/// Forwards requests to the leader. Clones share the streams.
+#[derive(Clone)]
+pub struct Forwarding {
+    dialer: Dialer,
+    lines: Arc<ForwardLines>,
+}
+
+#[async_trait]
+impl Forwarder for Forwarding {
+    async fn forward(
+        &self,
+        leader: NodeId,
+        request: ForwardRequest,
+        timeout_ms: u64,
+    ) -> Result<Result<ForwardReply, ClusterError>, ForwardError> {
+        let until = Instant::now() + Duration::from_millis(timeout_ms);
+        if request.is_control_call()
+            || matches!(request, ForwardRequest::ReportDisk { .. } | ForwardRequest::Read(_))
+        {
+            // The rare paths are boxed, so that the future of each forwarded write stays small.
+            return Box::pin(self.forward_alone(leader, request, until)).await;
+        }
+        self.forward_line(leader, Traffic::of(&request), until).await?.ask(request, until).await
+    }
+}
+
+/// The lines to other nodes, each with the number of replaced connections when it was opened. After a replacement, a line
+/// takes no new requests.
+#[derive(Default)]
+struct ForwardLines(Mutex<HashMap<LineKey, (ForwardLine, u64)>>);
+
+impl ForwardLines {
+    fn open_to(&self, key: LineKey, replacements: u64) -> Option<ForwardLine> {
+        usable(self.lock().get(&key), replacements)
+    }
+
+    /// The line on a connection that has just been found open, unless another task was faster.
+    fn open(&self, key: LineKey, replacements: u64, open: impl FnOnce() -> ForwardLine) -> ForwardLine {
+        let mut lines = self.lock();
+        usable(lines.get(&key), replacements).unwrap_or_else(|| {
+            let line = open();
+            lines.insert(key, (line.clone(), replacements));
+            line
+        })
+    }
+
+    fn lock(&self) -> std::sync::MutexGuard<'_, HashMap<LineKey, (ForwardLine, u64)>> {
+        self.0.lock().expect("no code panics while it holds this lock")
+    }
+}
+
+fn usable(kept: Option<&(ForwardLine, u64)>, replacements: u64) -> Option<ForwardLine> {
+    kept.filter(|(line, opened_at)| *opened_at >= replacements && line.is_open())
+        .map(|(line, _)| line.clone())
+}
+
+impl Forwarding {
+    /// Forwards over this node's connections.
+    pub fn new(dialer: Dialer) -> Self {
+        Self { dialer, lines: Arc::default() }
+    }
+
+    async fn forward_line(
+        &self,
+        leader: NodeId,
+        traffic: Traffic,
+        until: Instant,
+    ) -> Result<ForwardLine, ForwardError> {
+        let replacements = self.dialer.links.replacements.load(Ordering::Acquire);
+        if let Some(line) = self.lines.open_to((leader, traffic), replacements) {
+            return Ok(line);
+        }
+        let connection = Box::pin(self.forward_connection(leader, traffic.connection_class(), until)).await?;
+        let patience = self.dialer.endpoint.timeouts.rpc;
+        Ok(self.lines.open((leader, traffic), replacements, || open_line(leader, connection, patience)))
+    }
+
+    /// Sends a request on a stream of its own, so that it does not wait behind forwarded writes.
+    async fn forward_alone(
+        &self,
+        leader: NodeId,
+        request: ForwardRequest,
+        until: Instant,
+    ) -> Result<ForwardAnswer, ForwardError> {
+        let connection = self.forward_connection(leader, ConnectionClass::Data, until).await?;
+        let (request, limit) = (Forwarded(request), until.saturating_duration_since(Instant::now()));
+        let answer =
+            call(Callee::Connected(&connection), limit, |client| async move { client.rpc(request).await });
+        answer.await.map_err(|error| match error {
+            CallError::NotSent(reason) => ForwardError::Unreachable { node_id: leader, reason },
+            CallError::Interrupted(reason) => ForwardError::NoAnswer { node_id: leader, reason },
+            CallError::TimedOut(_) => {
+                ForwardError::NoAnswer { node_id: leader, reason: "the request timed out".to_owned() }
+            }
+        })
+    }
+
+    async fn forward_connection(
+        &self,
+        leader: NodeId,
+        class: ConnectionClass,
+        until: Instant,
+    ) -> Result<Connection, ForwardError> {
+        let reason = match tokio::time::timeout_at(until, self.dialer.connection(leader, class)).await {
+            Ok(Ok(connection)) => return Ok(connection),
+            Ok(Err(error)) => error.to_string(),
+            Err(_) => "no connection in time".to_owned(),
+        };
+        Err(ForwardError::Unreachable { node_id: leader, reason })
+    }
+}
+
+/// Opens a stream on a connection to a node, within `patience`.
+fn open_line(node_id: NodeId, connection: Connection, patience: Duration) -> ForwardLine {
+    let opened = async move {
+        let opened = call(Callee::Connected(&connection), patience, |client| {
+            client.bidi_streaming(ForwardStream, PIPELINE_DEPTH, PIPELINE_DEPTH)
+        });
+        opened.await.map_err(|error| match error {
+            CallError::TimedOut(_) => "no stream could be opened in time".to_owned(),
+            CallError::NotSent(reason) | CallError::Interrupted(reason) => reason,
+        })
+    };
+    Line::open(node_id, opened)
+}
+
+/// Answers what another node forwards on a stream.
+pub(crate) async fn serve(
+    send: SendStream,
+    recv: RecvStream,
+    handler: &dyn ForwardHandler,
+) -> Result<(), StreamError> {
+    let answer = |request| handler.handle(request);
+    answer_all(messages(recv), send.into(), limits::CLIENT_REQUESTS_MAX_COUNT, answer).await
+}
+
+/// The messages of a stream, as a stream in the other sense: one that is half read is not dropped.
+fn messages(recv: RecvStream) -> impl Stream<Item = Numbered<ForwardRequest>> {
+    futures::stream::unfold(recv, |mut recv| async move {
+        match next_message(&mut recv).await {
+            Ok(message) => message.map(|message| (message, recv)),
+            Err(error) => {
+                tracing::debug!("a stream of forwarded requests failed: {error}");
+                None
+            }
+        }
+    })
+}
+
+async fn next_message(recv: &mut RecvStream) -> Result<Option<Numbered<ForwardRequest>>, StreamError> {
+    match next_len(recv, WIRE_MESSAGE_MAX_BYTES).await? {
+        Some(len) => Ok(Some(read_rest(recv, len).await?)),
+        None => Ok(None),
+    }
+}
+
+impl Payload for ForwardRequest {
+    fn payload_bytes(&self) -> usize {
+        match self {
+            Self::Propose(proposal) => proposal.0.len(),
+            _ => 0,
+        }
+    }
+}
+
+impl Payload for ForwardAnswer {
+    fn payload_bytes(&self) -> usize {
+        match self {
+            Ok(ForwardReply::Proposed { reply, .. }) => reply.encoded_len(),
+            _ => 0,
+        }
+    }
+}

@@ -1,0 +1,314 @@
+//! openraft's network over the transport.
+//!
+//! # Invariants
+//! - A peer that cannot be reached is an error, never a granted pre-vote.
+//! - A stream of appends whose answers and data stop moving is given up, and its connection closed.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use aspen_model::{NodeId, NodeInfo, limits};
+use aspen_raft::consensus::rpc_metrics::{Rpc, Traffic};
+use aspen_store::copies::snapshot::SnapshotData;
+use aspen_store::types::{TypeConfig, Vote};
+use futures::stream::BoxStream;
+use futures::{FutureExt, Stream, StreamExt};
+use iroh::endpoint::{Connection, VarInt};
+use irpc::channel::mpsc;
+use openraft::alias::SnapshotOf;
+use openraft::errors::{ReplicationClosed, StreamingError, Unreachable};
+use openraft::network::{
+    Backoff, NetBackoff, NetSnapshot, NetStreamAppend, NetTransferLeader, NetVote, RPCOption,
+};
+use openraft::raft::{
+    SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
+};
+use openraft::{OptionalSend, RaftNetworkFactory};
+use tokio::time::Instant;
+use tokio_util::task::AbortOnDropHandle;
+
+use super::append_stream::{
+    AppendRequest, AppendResult, RpcError, STALLED, broken, open_append_stream, unreachable,
+};
+use super::heartbeat::HeartbeatLine;
+use crate::peer::connection::call::{CallError, call};
+use crate::peer::connection::dialer::Dialer;
+use crate::peer::connection::links::ConnectionClass;
+use crate::peer::connection::stall::stalled;
+use crate::wire::messages::{Append, CastPreVote, CastVote, HandOver, RaftRpcProtocol};
+use crate::wire::raft::{AppendReply, append_result};
+
+/// A stream without requests ends after this time. The follower would otherwise end it, which counts as a failure.
+const IDLE: Duration = Duration::from_millis(limits::STREAM_IDLE_MS);
+
+/// How often a stream looks whether it is idle or stalled, in the time after which it is. To be told of each
+/// request would wake it once more a write.
+const LOOKS: u32 = 4;
+
+/// Makes clients of other nodes for Raft.
+#[derive(Clone)]
+pub struct Network(Dialer);
+
+impl Network {
+    /// Raft's network over this node's connections.
+    pub fn new(dialer: Dialer) -> Self {
+        Self(dialer)
+    }
+
+    fn client(&self, target: NodeId, stream_lane: ConnectionClass) -> PeerClient {
+        let heartbeats = (stream_lane == ConnectionClass::Control).then(HeartbeatLine::default);
+        PeerClient { dialer: self.0.clone(), target, heartbeats }
+    }
+}
+
+impl RaftNetworkFactory<TypeConfig> for Network {
+    type Network = PeerClient;
+
+    async fn new_client(&mut self, target: NodeId, _node: &NodeInfo) -> PeerClient {
+        self.client(target, ConnectionClass::Data)
+    }
+
+    async fn new_heartbeat_client(&mut self, target: NodeId, _node: &NodeInfo) -> PeerClient {
+        self.client(target, ConnectionClass::Control)
+    }
+}
+
+/// Raft's client of one other node.
+pub struct PeerClient {
+    dialer: Dialer,
+    target: NodeId,
+    /// Present if all that is appended here are heartbeats.
+    heartbeats: Option<HeartbeatLine>,
+}
+
+impl PeerClient {
+    async fn connect(&self, lane: ConnectionClass) -> Result<Connection, RpcError> {
+        self.dialer.connection(self.target, lane).await.map_err(|error| unreachable(&error))
+    }
+
+    /// One request and its answer on the control connection.
+    async fn call<Res, F>(
+        &self,
+        rpc: Rpc,
+        option: &RPCOption,
+        request: impl FnOnce(irpc::Client<RaftRpcProtocol>) -> F,
+    ) -> Result<Res, RpcError>
+    where
+        F: Future<Output = Result<Result<Res, String>, irpc::Error>>,
+    {
+        let attempt = Traffic::Rpc(rpc).begin();
+        let answer = match call(self.dialer.callee(self.target), option.soft_ttl(), request).await {
+            Ok(answer) => answer.map_err(|reason| broken(&reason)),
+            Err(CallError::NotSent(reason) | CallError::Interrupted(reason)) => Err(broken(&reason)),
+            Err(CallError::TimedOut(_)) => {
+                let (kind, within_ms) = (rpc.name(), option.soft_ttl().as_millis());
+                let reason = format!("no answer to a {kind} within {within_ms} ms");
+                Err(RpcError::Unreachable(Unreachable::from_string(reason)))
+            }
+        };
+        attempt.end(answer.is_ok());
+        answer
+    }
+
+    /// One beat after the other, until one fails or is refused.
+    fn beats<S>(
+        &mut self,
+        input: S,
+        timeout: Duration,
+    ) -> impl Stream<Item = Result<AppendResult, RpcError>> + Send
+    where
+        S: Stream<Item = AppendRequest> + Send + Unpin + 'static,
+    {
+        futures::stream::unfold(Some((self, input)), move |state| async move {
+            let (client, mut input) = state?;
+            let request = input.next().await?;
+            let attempt = Traffic::Rpc(Rpc::Heartbeat).begin();
+            let result = client.beat(request, timeout).await;
+            attempt.end(result.is_ok());
+            let goes_on = matches!(result, Ok(Ok(_)));
+            Some((result, goes_on.then_some((client, input))))
+        })
+    }
+
+    async fn beat(&mut self, request: AppendRequest, timeout: Duration) -> Result<AppendResult, RpcError> {
+        let connection = self.connect(ConnectionClass::Control).await?;
+        let line = self.heartbeats.as_mut().expect("only a client for heartbeats beats");
+        line.beat(connection, timeout, request, self.dialer.guard().consensus()).await
+    }
+
+    async fn open_pipe<S>(&self, input: S) -> Result<AppendPipe, RpcError>
+    where
+        S: Stream<Item = AppendRequest> + Send + Unpin + 'static,
+    {
+        let connection = self.connect(ConnectionClass::Data).await?;
+        let stall = self.dialer.endpoint.timeouts.stall;
+        let (requests, results) = open_append_stream(&connection, stall).await?;
+        let sent = Arc::<AtomicU64>::default();
+        let pump = AbortOnDropHandle::new(tokio::spawn(pump(input, requests, sent.clone())));
+        Ok(AppendPipe { connection, results, sent, received: 0, stall, pump })
+    }
+}
+
+/// Sends requests as they come. It counts a request before it sends it, so that an answer never comes
+/// before its request is counted.
+async fn pump<S>(mut input: S, requests: mpsc::Sender<Append>, sent: Arc<AtomicU64>)
+where
+    S: Stream<Item = AppendRequest> + Unpin,
+{
+    while let Some(request) = input.next().await {
+        sent.fetch_add(1, Ordering::Release);
+        if requests.send(Append { request: request.into(), view: None }).await.is_err() {
+            return;
+        }
+    }
+}
+
+/// An open stream of appends.
+struct AppendPipe {
+    connection: Connection,
+    results: mpsc::Receiver<AppendReply>,
+    sent: Arc<AtomicU64>,
+    received: u64,
+    stall: Duration,
+    pump: AbortOnDropHandle<()>,
+}
+
+impl AppendPipe {
+    /// The next answer; none once all requests are answered and no more will come.
+    async fn next(&mut self) -> Option<Result<AppendResult, RpcError>> {
+        // Never dropped before it is done: a message that is half read cannot be read again.
+        let mut result = std::pin::pin!(self.results.recv());
+        let (began, period) = (Instant::now(), self.stall.min(IDLE) / LOOKS);
+        // A first tick at once would wake the thread again after each answer.
+        let mut look = tokio::time::interval_at(began + period, period);
+        // It runs from the first look that finds something to wait for.
+        let mut stall = std::pin::pin!(stalled(&self.connection, self.stall));
+        // A stream is opened for a request, which the pump may not have counted yet.
+        let mut is_owed = self.sent.load(Ordering::Acquire).max(1) > self.received;
+        loop {
+            tokio::select! {
+                biased;
+                result = &mut result => {
+                    return match result {
+                        Ok(Some(result)) => {
+                            self.received += 1;
+                            Some(Ok(append_result(result)))
+                        }
+                        Ok(None) if self.sent.load(Ordering::Acquire) == self.received => None,
+                        Ok(None) => Some(Err(broken("the peer ended the stream"))),
+                        Err(error) => Some(Err(unreachable(&error))),
+                    };
+                }
+                _ = look.tick(), if !is_owed => {
+                    is_owed = self.sent.load(Ordering::Acquire) > self.received || self.pump.is_finished();
+                    if !is_owed && began.elapsed() >= IDLE {
+                        return None;
+                    }
+                }
+                () = &mut stall, if is_owed => {
+                    self.connection.close(VarInt::from_u32(STALLED), b"the peer stopped answering");
+                    return Some(Err(broken("the peer stopped answering")));
+                }
+            }
+        }
+    }
+}
+
+impl NetBackoff<TypeConfig> for PeerClient {
+    fn backoff(&self) -> Option<Backoff> {
+        // A peer that restarts is back within a second, and a dial costs little.
+        let steps = [50, 100, 200].into_iter().chain(std::iter::repeat(300));
+        Some(Backoff::new(steps.map(Duration::from_millis)))
+    }
+}
+
+impl NetStreamAppend<TypeConfig> for PeerClient {
+    fn stream_append<'s, S>(
+        &'s mut self,
+        input: S,
+        option: RPCOption,
+    ) -> futures::future::BoxFuture<'s, Result<BoxStream<'s, Result<AppendResult, RpcError>>, RpcError>>
+    where
+        S: Stream<Item = AppendRequest> + OptionalSend + Unpin + 'static,
+    {
+        async move {
+            if self.heartbeats.is_some() {
+                // openraft waits for a heartbeat until it ends here, and counts a late answer too.
+                let timeout = option.hard_ttl().max(self.dialer.endpoint.timeouts.rpc);
+                return Ok(self.beats(input, timeout).boxed());
+            }
+            let append = Traffic::Rpc(Rpc::Append);
+            let replacements = &self.dialer.links.replacements;
+            let opened_at = replacements.load(Ordering::Acquire);
+            let pipe = self.open_pipe(input).await.inspect_err(|_| append.count(false))?;
+            let results = futures::stream::unfold(Some(pipe), move |pipe| async move {
+                let mut pipe = pipe?;
+                let result = pipe.next().await?;
+                append.count(result.is_ok());
+                // A refusal or an error is the stream's last word.
+                let goes_on = matches!(result, Ok(Ok(_)));
+                // A replaced connection stays open for forwarded requests. Raft's next stream takes the new one.
+                let moves = replacements.load(Ordering::Acquire) > opened_at
+                    && pipe.sent.load(Ordering::Acquire) == pipe.received;
+                Some((result, (goes_on && !moves).then_some(pipe)))
+            });
+            Ok(results.boxed())
+        }
+        .boxed()
+    }
+}
+
+impl NetVote<TypeConfig> for PeerClient {
+    async fn vote(
+        &mut self,
+        rpc: VoteRequest<TypeConfig>,
+        option: RPCOption,
+    ) -> Result<VoteResponse<TypeConfig>, RpcError> {
+        self.call(Rpc::Vote, &option, |client| async move { client.rpc(CastVote(rpc.into())).await })
+            .await
+            .map(Into::into)
+    }
+
+    async fn pre_vote(
+        &mut self,
+        rpc: VoteRequest<TypeConfig>,
+        option: RPCOption,
+    ) -> Result<VoteResponse<TypeConfig>, RpcError> {
+        self.call(Rpc::PreVote, &option, |client| async move { client.rpc(CastPreVote(rpc.into())).await })
+            .await
+            .map(Into::into)
+    }
+}
+
+impl NetTransferLeader<TypeConfig> for PeerClient {
+    async fn transfer_leader(
+        &mut self,
+        req: TransferLeaderRequest<TypeConfig>,
+        option: RPCOption,
+    ) -> Result<TransferLeaderResponse<TypeConfig>, RpcError> {
+        let reply = self.call(Rpc::TransferLeader, &option, |client| async move {
+            client.rpc(HandOver(req.into())).await
+        });
+        Ok(reply.await?.map_err(Into::into))
+    }
+}
+
+impl NetSnapshot<TypeConfig> for PeerClient {
+    type SnapshotData = SnapshotData;
+
+    async fn full_snapshot(
+        &mut self,
+        vote: Vote,
+        snapshot: SnapshotOf<TypeConfig, SnapshotData>,
+        cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
+        _option: RPCOption,
+    ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
+        let sent = super::snapshot::send(&self.dialer, self.target, vote, snapshot, cancel).await;
+        // One that is called off was not for the peer to answer.
+        if !matches!(sent, Err(StreamingError::Closed(_))) {
+            Traffic::Rpc(Rpc::Snapshot).count(sent.is_ok());
+        }
+        sent
+    }
+}

@@ -1,0 +1,211 @@
+//! Receives a snapshot, and verifies it and builds its database meanwhile.
+//!
+//! Raft takes a snapshot that cannot be installed for a failed disk of this node, and ends. So it must never get one that is not
+//! verified.
+
+use std::io;
+use std::time::Duration;
+
+use aspen_raft::guard::LeaderCheck;
+use aspen_store::copies::snapshot::{IncomingSnapshot, Resumed};
+use aspen_store::types::Vote;
+use bytes::Bytes;
+use bytesize::ByteSize;
+use futures::{Stream, TryStreamExt};
+use irpc::WithChannels;
+use irpc::channel::mpsc;
+use openraft::raft::SnapshotResponse;
+
+use super::{ARRIVED_CORRUPT, Length, Snapshot, WIRE_SNAPSHOT_PIECE_TIMEOUT_MS, in_install_time};
+use crate::peer::handlers::Handlers;
+use crate::wire::messages::{InstallSnapshot, OfferAnswer, OfferGrowing, SnapshotRpcMessage};
+use crate::wire::raft::SnapshotReply;
+
+/// Disk space that each byte of a snapshot takes until it is installed: the snapshot, and a database made of
+/// it.
+const DISK_BYTES_PER_SNAPSHOT_BYTE: u64 = 3;
+
+/// Receives a snapshot, has Raft install it, and answers the leader.
+pub(crate) async fn serve(handlers: Handlers, mut check: LeaderCheck, request: SnapshotRpcMessage) {
+    let warn = |reason: &String| {
+        // A lack of disk space has a finding, which is logged once however often the leader tries.
+        if handlers.disk.refusal(std::time::Instant::now()).is_none() {
+            tracing::warn!("a snapshot from the leader was not installed: {reason}");
+        }
+    };
+    let answered = match request {
+        SnapshotRpcMessage::Install(WithChannels { inner, tx, mut rx, .. }) => {
+            tx.send(receive_all(&handlers, &mut check, inner, &mut rx).await.inspect_err(warn)).await
+        }
+        SnapshotRpcMessage::Offer(WithChannels { inner, tx, mut rx, .. }) => {
+            let installed =
+                receive_rest(&handlers, &mut check, inner.header, Some(inner.checksum), &tx, &mut rx).await;
+            tx.send(OfferAnswer::Ended(installed.inspect_err(warn))).await
+        }
+        SnapshotRpcMessage::OfferGrowing(WithChannels {
+            inner: OfferGrowing(header), tx, mut rx, ..
+        }) => {
+            // The snapshot may be far smaller than its limit. The leader offers it again with its exact length.
+            if header.len > handlers.reader.spare_disk_bytes() / DISK_BYTES_PER_SNAPSHOT_BYTE {
+                return;
+            }
+            let installed = receive_rest(&handlers, &mut check, header, None, &tx, &mut rx).await;
+            tx.send(OfferAnswer::Ended(installed.inspect_err(warn))).await
+        }
+    };
+    if let Err(error) = answered {
+        tracing::debug!("the answer to a snapshot was not sent: {error}");
+    }
+}
+
+async fn receive_all(
+    handlers: &Handlers,
+    check: &mut LeaderCheck,
+    header: InstallSnapshot,
+    pieces: &mut mpsc::Receiver<Bytes>,
+) -> SnapshotReply {
+    check.snapshot(header.vote, &header.meta).await.map_err(|withheld| withheld.to_string())?;
+    ensure_room(handlers, header.len, 0).await?;
+    let incoming = handlers.inbox.begin().await.map_err(|error| error.to_string())?;
+    install(handlers, Length::Exactly(header.len), header, pieces, incoming).await
+}
+
+/// Answers an offer. A snapshot that still grows has no checksum.
+async fn receive_rest(
+    handlers: &Handlers,
+    check: &mut LeaderCheck,
+    header: InstallSnapshot,
+    checksum: Option<u32>,
+    answers: &mpsc::Sender<OfferAnswer>,
+    pieces: &mut mpsc::Receiver<Bytes>,
+) -> SnapshotReply {
+    check.snapshot(header.vote, &header.meta).await.map_err(|withheld| withheld.to_string())?;
+    let bytes = header.len;
+    let length = if checksum.is_some() { Length::Exactly(bytes) } else { Length::AtMost(bytes) };
+    let resumed = handlers.inbox.resume(header.meta.clone(), bytes, checksum);
+    let mut incoming = match in_install_time(bytes, resumed).await? {
+        Resumed::Partial(incoming) => incoming,
+        // Only the answer to the last attempt was lost.
+        Resumed::Complete(snapshot) => {
+            let snapshot = Snapshot { meta: header.meta, snapshot };
+            let intact = handlers.reader.check_snapshot(&snapshot).await;
+            intact.map_err(|damage| format!("this node's copy of it is corrupt: {damage}"))?;
+            return pass_to_raft(handlers, header.vote, snapshot).await;
+        }
+    };
+    let offset = incoming.received_bytes();
+    if let Err(reason) = ensure_room(handlers, bytes, offset).await {
+        incoming.discard();
+        return Err(reason);
+    }
+    if offset == 0 {
+        tracing::info!(bytes, "receiving a snapshot of {length} from the leader");
+    } else {
+        metrics::counter!("aspen_snapshot_resumed_total").increment(1);
+        tracing::info!(offset, bytes, "resuming a snapshot at {} of {length}", ByteSize(offset));
+    }
+    answers.send(OfferAnswer::SendFrom(offset)).await.map_err(|error| error.to_string())?;
+    install(handlers, length, header, pieces, incoming).await
+}
+
+/// Refuses a snapshot of `len` bytes, of which `received` are on the disk already, if the rest does not fit.
+async fn ensure_room(handlers: &Handlers, len: u64, received: u64) -> Result<(), String> {
+    let needed = len.saturating_mul(DISK_BYTES_PER_SNAPSHOT_BYTE) - received;
+    handlers.disk.room_for_snapshot(needed).await.map_err(|no_room| {
+        format!(
+            "not enough disk space: it needs up to {}, {} are free, and {} are reserved",
+            ByteSize(needed),
+            ByteSize(no_room.free_bytes),
+            ByteSize(no_room.kept_bytes)
+        )
+    })
+}
+
+fn arriving(pieces: &mut mpsc::Receiver<Bytes>) -> impl Stream<Item = Result<Bytes, String>> {
+    let stall = Duration::from_millis(WIRE_SNAPSHOT_PIECE_TIMEOUT_MS);
+    futures::stream::unfold(pieces, move |pieces| async move {
+        let piece = tokio::time::timeout(stall, pieces.recv()).await;
+        let piece = match piece {
+            Ok(piece) => piece
+                .map_err(|error| format!("the transfer broke off ({error}), and the leader will try again"))
+                .transpose()?,
+            Err(_) => Err("the leader stopped sending".to_owned()),
+        };
+        Some((piece, pieces))
+    })
+}
+
+async fn install(
+    handlers: &Handlers,
+    length: Length,
+    InstallSnapshot { vote, meta, .. }: InstallSnapshot,
+    pieces: &mut mpsc::Receiver<Bytes>,
+    mut incoming: IncomingSnapshot,
+) -> SnapshotReply {
+    let preparation = handlers.reader.prepare_install(&incoming);
+    if let Err(reason) =
+        take_in(length, arriving(pieces), &mut incoming, |bytes| preparation.step(bytes)).await
+    {
+        // The next transfer waits for `incoming`, and then needs the database's space.
+        preparation.end().await;
+        return Err(reason);
+    }
+    let installing = async {
+        let snapshot = incoming.finish().await.map_err(|error| error.to_string())?;
+        let bytes = snapshot.len();
+        preparation.finish(meta.clone(), bytes).await.map_err(|error| not_built(&error))?;
+        tracing::info!(bytes, "a snapshot of {} arrived from the leader", ByteSize(bytes));
+        pass_to_raft(handlers, vote, Snapshot { meta, snapshot }).await
+    };
+    let installed = installing.await;
+    preparation.end().await;
+    installed
+}
+
+/// Returns once all that the snapshot covers is on disk.
+async fn pass_to_raft(handlers: &Handlers, vote: Vote, snapshot: Snapshot) -> SnapshotReply {
+    let response = handlers.raft.install_full_snapshot(vote, snapshot).await;
+    response.map(|SnapshotResponse { vote }| vote).map_err(|error| error.to_string())
+}
+
+/// Takes in the missing pieces of a snapshot. After each step it calls `build` with the bytes that have arrived, and the sender
+/// waits for that.
+pub(crate) async fn take_in<F: Future<Output = io::Result<()>>>(
+    length: Length,
+    pieces: impl Stream<Item = Result<Bytes, String>>,
+    incoming: &mut IncomingSnapshot,
+    build: impl Fn(u64) -> F,
+) -> Result<(), String> {
+    let (mut pieces, len) = (std::pin::pin!(pieces), length.max_bytes());
+    while let Some(piece) = pieces.try_next().await? {
+        if piece.is_empty() {
+            match length {
+                Length::AtMost(_) => return Ok(()),
+                Length::Exactly(_) => continue,
+            }
+        }
+        if incoming.received_bytes() + piece.len() as u64 > len {
+            return Err(format!("more bytes than the {len} that were announced"));
+        }
+        metrics::counter!("aspen_snapshot_received_bytes_total").increment(piece.len() as u64);
+        incoming.write(piece).await.map_err(|error| error.to_string())?;
+        if incoming.has_ended_step()
+            && let Err(error) = build(incoming.received_bytes()).await
+        {
+            incoming.discard();
+            return Err(not_built(&error));
+        }
+    }
+    let received = incoming.received_bytes();
+    if length != Length::Exactly(received) {
+        return Err(format!("the transfer ended after {} of {length}", ByteSize(received)));
+    }
+    Ok(())
+}
+
+fn not_built(error: &io::Error) -> String {
+    match error.kind() {
+        io::ErrorKind::InvalidData => format!("{ARRIVED_CORRUPT}: {error}"),
+        _ => format!("its database cannot be built: {error}"),
+    }
+}

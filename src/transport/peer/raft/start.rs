@@ -1,0 +1,29 @@
+//! Starts Raft on this transport.
+//!
+//! openraft is generic over its network, so its code is compiled here, where that type is first known.
+
+use aspen_raft::consensus::start::{self, RaftSettings, RaftStartError, Started};
+use aspen_store::state::StateMachine;
+use aspen_store::wal::DiskLog;
+use futures::future::BoxFuture;
+
+use super::network::Network;
+use crate::peer::connection::dialer::Dialer;
+
+/// Runs [`start::start`] over a dialer's connections, and gives the dialer its guard.
+///
+/// # Errors
+/// [`RaftStartError`] if the settings or what is stored are not valid.
+pub fn start_raft(
+    settings: &RaftSettings,
+    dialer: Dialer,
+    log: DiskLog,
+    state: StateMachine,
+) -> BoxFuture<'_, Result<Started, RaftStartError>> {
+    Box::pin(async move {
+        let guarded = RaftSettings { is_guarded: true, ..*settings };
+        let started = start::start(&guarded, Network::new(dialer.clone()), log, state).await?;
+        dialer.hellos.start_guard(&started, settings.timings);
+        Ok(started)
+    })
+}

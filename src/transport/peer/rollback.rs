@@ -1,0 +1,38 @@
+//! Carries the calls by which members notice a rolled-back data directory. The [`Guard`](aspen_raft::guard::Guard) makes them.
+
+use aspen_membership::history::comparison::{Question, Reply};
+use aspen_model::{NodeId, PublicKey};
+use aspen_raft::guard::Wire;
+use aspen_store::metadata::rollback::DurablePosition;
+use async_trait::async_trait;
+
+use super::connection::call::call;
+use super::connection::dialer::Dialer;
+use crate::wire::messages::{Compare, TellReached};
+
+/// The other members, over this node's connections.
+pub(crate) struct Witnesses(pub Dialer);
+
+#[async_trait]
+impl Wire for Witnesses {
+    fn connected(&self) -> Vec<(NodeId, PublicKey)> {
+        let (book, links) = (self.0.book(), &self.0.links);
+        let members =
+            book.members().into_iter().filter_map(|id| Some((id, book.lookup(id)?.info.public_key)));
+        members.filter(|(_, key)| !links.connections_of(*key).is_empty()).collect()
+    }
+
+    fn admits(&self, key: &PublicKey) -> bool {
+        self.0.book().admitted(key).is_some()
+    }
+
+    async fn tell(&self, member: NodeId, boot: u64, reached: DurablePosition) -> Option<DurablePosition> {
+        let (request, limit) = (TellReached { boot, reached }, self.0.endpoint.timeouts.rpc);
+        call(self.0.callee(member), limit, |client| async move { client.rpc(request).await }).await.ok()
+    }
+
+    async fn compare(&self, leader: NodeId, question: Question) -> Option<Reply> {
+        let (request, limit) = (Compare(question), self.0.endpoint.timeouts.connect);
+        call(self.0.callee(leader), limit, |client| async move { client.rpc(request).await }).await.ok()?
+    }
+}

@@ -1,0 +1,382 @@
+//! What other nodes and clients ask of this one: a loop that accepts connections, a task for each
+//! connection, and one for each stream.
+//!
+//! # Invariants
+//! A stream that is malformed, slow or panics ends alone. Who may begin a handshake, `rate_limit`
+//! decides.
+
+mod rpc;
+pub(crate) mod screening;
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+
+use aspen_access::connection_limit::{Place, Source};
+use aspen_access::log_throttle::LogThrottle;
+use aspen_model::{NodeId, PublicKey};
+use futures::future::BoxFuture;
+use iroh::endpoint::{ConnectingError, Connection, Incoming, IncomingAddr, ServerConfig, VarInt};
+use irpc::WithChannels;
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+use tokio_util::sync::CancellationToken;
+
+use self::rpc::{RpcServer, log_panic};
+use self::screening::Screening;
+use super::bootstrap::apply;
+use super::bootstrap::by_name::server::{self as by_name, NameServer};
+use super::bootstrap::join::JoinServer;
+use super::bootstrap::static_cluster::StaticBootstrap;
+use super::connection::control::{ControlConnection, ControlProtocol};
+use super::connection::dialer::{Dialer, SLOW_CONNECT_TIMEOUT, STOPPED};
+use super::connection::keep_alive;
+use super::connection::rate_limit::{Entry, RateLimit, source_of};
+use super::discovery::announce::Announcer;
+use super::discovery::gossip::Gossip;
+use super::discovery::vouchers;
+use super::handlers::Handlers;
+use super::rollback::Witnesses;
+use super::split::watch::SplitWatch;
+use super::tunnel::{TunnelServer, Tunnels};
+use crate::WIRE_CONNECT_TIMEOUT_MS;
+use crate::network::endpoint::quic::{let_loose, quic_of_peer, quic_of_unknown};
+use crate::ticket::node::public_key;
+use crate::wire::frame::StreamError;
+use crate::wire::messages::{HelloMessage, REFUSED, Refusal, accepted_alpns};
+use crate::wire::protocols::{Handler, Protocol};
+
+/// Why the transport stopped serving.
+#[derive(Debug, thiserror::Error)]
+pub enum ServeError {
+    /// iroh closed the endpoint.
+    #[error("the iroh endpoint closed by itself")]
+    EndpointClosed,
+    /// iroh closed the endpoint, because the address that it is bound to is gone.
+    #[error("{0}")]
+    AddressLost(String),
+}
+
+/// Accepts connections, admits them, and passes each to the server of its protocol.
+pub struct Server {
+    dialer: Dialer,
+    handlers: Handlers,
+    gate: RateLimit,
+    screening: Screening,
+    /// What a connection may do before its caller is admitted.
+    unknown: Arc<ServerConfig>,
+    /// The same with fewer pings, for a caller at the address of a known node.
+    of_peer: Arc<ServerConfig>,
+    /// The log lines about callers whose hello was refused. Unknown callers share one.
+    refused: Mutex<BTreeMap<Option<NodeId>, LogThrottle>>,
+    joins: JoinServer,
+    names: watch::Receiver<Option<Arc<NameServer>>>,
+    split: Option<Arc<SplitWatch>>,
+    tunnels: TunnelServer,
+    rpc: RpcServer,
+}
+
+impl Server {
+    /// A node can answer once Raft and its services run.
+    pub fn new(dialer: Dialer, bootstrap: StaticBootstrap, handlers: Handlers) -> Self {
+        let endpoint = dialer.endpoint.clone();
+        let [unknown, of_peer] = [quic_of_unknown, quic_of_peer].map(|quic| {
+            let config = endpoint.iroh.create_server_config_builder(accepted_alpns());
+            Arc::new(config.set_transport_config(quic(&endpoint.timeouts, &endpoint.reach.relay)).build())
+        });
+        let (gossip, witnesses) = (Gossip::new(dialer.clone()), Arc::new(Witnesses(dialer.clone())));
+        Self {
+            screening: Screening::new(endpoint.clone(), handlers.clone()),
+            handlers,
+            gate: RateLimit::new(),
+            unknown,
+            of_peer,
+            refused: Mutex::default(),
+            joins: JoinServer::new(endpoint),
+            names: watch::channel(None).1,
+            split: None,
+            tunnels: TunnelServer { dialer: dialer.clone() },
+            rpc: RpcServer { dialer: dialer.clone(), gossip, bootstrap, witnesses },
+            dialer,
+        }
+    }
+
+    /// Also answers nodes that prove the cluster secret, while this node has one.
+    #[must_use]
+    pub fn with_names(self, names: watch::Receiver<Option<Arc<NameServer>>>) -> Self {
+        Self { names, ..self }
+    }
+
+    /// Also answers statements about recoveries.
+    #[must_use]
+    pub fn with_split_watch(self, split: Arc<SplitWatch>) -> Self {
+        Self { split: Some(split), ..self }
+    }
+
+    /// Answers other nodes and clients until it is told to stop.
+    ///
+    /// # Errors
+    /// [`ServeError`] if the endpoint dies.
+    pub fn run(self, stop: CancellationToken) -> BoxFuture<'static, Result<(), ServeError>> {
+        Box::pin(async move {
+            let (server, mut connections) = (Arc::new(self), JoinSet::new());
+            connections.spawn(keep_alive::run(server.dialer.clone()));
+            loop {
+                let incoming = tokio::select! {
+                    () = stop.cancelled() => return Ok(()),
+                    Some(ended) = connections.join_next(), if !connections.is_empty() => {
+                        log_panic(ended);
+                        continue;
+                    }
+                    incoming = server.dialer.endpoint.iroh.accept() => incoming.ok_or_else(|| server.why_closed())?,
+                };
+                let source = source_of(&incoming.remote_addr());
+                let Some((incoming, held)) = server.let_enter(incoming, source) else { continue };
+                connections.spawn(server.clone().serve(incoming, source, held));
+            }
+        })
+    }
+
+    fn why_closed(&self) -> ServeError {
+        match Announcer::new(self.dialer.clone()).left_by_its_address() {
+            Ok(Some(reason)) => ServeError::AddressLost(reason),
+            Ok(None) | Err(_) => ServeError::EndpointClosed,
+        }
+    }
+
+    /// Serves one connection, which keeps its slot among the handshakes until it is admitted.
+    async fn serve(self: Arc<Self>, incoming: Incoming, source: Source, held: Place) {
+        let (handlers, began) = (&self.handlers, Instant::now());
+        let Some(connection) = self.shake_hands(incoming, source).await else { return };
+        let endpoint = &self.dialer.endpoint;
+        match Protocol::accepted(connection.alpn()).handler {
+            Handler::Rpc => {
+                if let Some(connection) = self.admit_node(connection, source, held, began).await {
+                    self.rpc.serve_connection(&connection, handlers).await;
+                }
+            }
+            Handler::Control => {
+                if let Some(protocol) = ControlProtocol::of(connection.alpn())
+                    && let Some(connection) = self.admit_node(connection, source, held, began).await
+                {
+                    ControlConnection::pass_on(&endpoint.book, connection, protocol, &handlers.control);
+                }
+            }
+            Handler::Tunnel => self.serve_client(&connection, source, held, handlers.tunnels.as_ref()).await,
+            Handler::Join => {
+                drop(held);
+                if !self.joins.serve_join(&connection, handlers).await {
+                    metrics::counter!("aspen_joins_refused_total").increment(1);
+                    self.gate.note_stranger(source, Instant::now());
+                }
+            }
+            Handler::Name => self.serve_by_name(&connection, source, held).await,
+            Handler::Apply => match apply::serve(endpoint, handlers, &connection).await {
+                true => self.gate.note_admitted(source),
+                false => self.gate.note_stranger(source, Instant::now()),
+            },
+            Handler::Vouchers => {
+                vouchers::serve(endpoint, &handlers.raft, &connection).await;
+                match endpoint.book.admitted(&public_key(&connection.remote_id())) {
+                    Some(_) => self.gate.note_admitted(source),
+                    None => self.gate.note_stranger(source, Instant::now()),
+                }
+            }
+            Handler::Recovery => match &self.split {
+                Some(split) if split.serve(&connection, began).await => self.gate.note_admitted(source),
+                _ => self.gate.note_stranger(source, Instant::now()),
+            },
+        }
+    }
+
+    /// Admits a node by its hello, and keeps its slot among the handshakes until then.
+    async fn admit_node(
+        &self,
+        connection: Connection,
+        source: Source,
+        held: Place,
+        began: Instant,
+    ) -> Option<Connection> {
+        if self.dialer.guard().is_replaced() {
+            connection.close(VarInt::from_u32(REFUSED), STOPPED.as_bytes());
+            return None;
+        }
+        let connection = self.welcome(connection, began).await?;
+        drop(held);
+        self.gate.note_admitted(source);
+        let_loose(&connection);
+        Some(connection)
+    }
+
+    /// Serves a caller that must prove the cluster secret, and keeps its slot among the handshakes until it has.
+    async fn serve_by_name(&self, connection: &Connection, source: Source, held: Place) {
+        let names = self.names.borrow().clone();
+        match names {
+            Some(names) if names.serve(connection, held).await => return self.gate.note_admitted(source),
+            Some(_) => {}
+            None => by_name::refuse(connection),
+        }
+        self.gate.note_stranger(source, Instant::now());
+    }
+
+    /// Serves a client, which keeps its place among the handshakes until it is admitted.
+    async fn serve_client(
+        &self,
+        connection: &Connection,
+        source: Source,
+        held: Place,
+        tunnels: Option<&Tunnels>,
+    ) {
+        let Some(tunnels) = tunnels else { return };
+        // A caller with an unknown key counts as a stranger at once, whether or not it goes on to show a ticket.
+        if !self.dialer.endpoint.allowed_keys.knows(&public_key(&connection.remote_id())) {
+            self.gate.note_stranger(source, Instant::now());
+        }
+        let Some(admitted) = self.tunnels.admit_client(connection, tunnels).await else { return };
+        drop(held);
+        self.gate.note_admitted(source);
+        let_loose(connection);
+        self.tunnels.serve_tunnel(connection, admitted, tunnels).await;
+    }
+
+    /// Does what the gate says about a connection; returns it if it may have its handshake.
+    fn let_enter(&self, incoming: Incoming, source: Source) -> Option<(Incoming, Place)> {
+        let (addr, is_proven) = (incoming.remote_addr(), incoming.remote_addr_validated());
+        let now = Instant::now();
+        match self.gate.knock(source, is_proven, now, || self.is_known_at(&addr)) {
+            Entry::Granted(place) => return Some((incoming, place)),
+            Entry::Unproven => {
+                if let Err(error) = incoming.retry() {
+                    error.into_incoming().ignore();
+                }
+            }
+            Entry::Refused => {
+                metrics::counter!("aspen_transport_strangers_refused_total").increment(1);
+                if let Some(count) = self.gate.note_refusal(now) {
+                    tracing::warn!(
+                        "rate limit: refused {count} connections from unknown peers before the handshake, the last one from {}",
+                        place(&addr)
+                    );
+                }
+                incoming.refuse();
+            }
+            Entry::Full => {
+                metrics::counter!("aspen_transport_handshakes_dropped_total").increment(1);
+                incoming.ignore();
+            }
+        }
+        None
+    }
+
+    /// Whether a known node is at an address, or comes through a relay, which has checked its key.
+    fn is_known_at(&self, addr: &IncomingAddr) -> bool {
+        match addr {
+            IncomingAddr::Ip(addr) => self.dialer.endpoint.book.is_known_address(addr),
+            IncomingAddr::Relay { endpoint_id, .. } => {
+                self.dialer.endpoint.allowed_keys.knows(&public_key(endpoint_id))
+            }
+            _ => false,
+        }
+    }
+
+    /// Sees a connection through its handshake.
+    async fn shake_hands(&self, incoming: Incoming, source: Source) -> Option<Connection> {
+        let (addr, is_proven) = (incoming.remote_addr(), incoming.remote_addr_validated());
+        let (config, limit) = match self.is_known_at(&addr) {
+            true => (&self.of_peer, SLOW_CONNECT_TIMEOUT),
+            false => (&self.unknown, Duration::from_millis(WIRE_CONNECT_TIMEOUT_MS)),
+        };
+        let shaken = async {
+            let accepting = incoming.accept_with(config.clone())?;
+            if !self.screening.is_on() {
+                return accepting.await.map(Some);
+            }
+            let connection = accepting.into_0rtt();
+            let names = self.names.borrow().clone();
+            match self.screening.passes(&connection, names.as_deref()).await {
+                true => connection.handshake_completed().await.map(Some),
+                // Without its key, the handshake has failed.
+                false if connection.peer_identity().is_none() => {
+                    connection.handshake_completed().await.map(|_| None)
+                }
+                false => Ok(None),
+            }
+        };
+        // A caller that is turned away is at the address that it claimed, because the handshake got as far as that. Blame
+        // an address for a failed or unfinished handshake only if it was validated before: it may be spoofed.
+        let is_there = match tokio::time::timeout(limit, shaken).await {
+            Ok(Ok(Some(connection))) => return Some(connection),
+            Ok(Ok(None) | Err(ConnectingError::LocallyRejected { .. })) => true,
+            Ok(Err(error)) => {
+                tracing::debug!("a handshake failed: {error:#}");
+                is_proven
+            }
+            Err(_) => {
+                tracing::debug!("a handshake with {} timed out", place(&addr));
+                is_proven
+            }
+        };
+        // A node that is known is no stranger, whatever it was turned away from.
+        if is_there && !self.is_known_at(&addr) {
+            self.gate.note_stranger(source, Instant::now());
+        }
+        None
+    }
+
+    /// Sees a connection through its hello. The handshake has proved that the caller is a known node, which may be slow.
+    async fn welcome(&self, connection: Connection, began: Instant) -> Option<Connection> {
+        match tokio::time::timeout(SLOW_CONNECT_TIMEOUT, self.answer_hello(&connection, began)).await {
+            Ok(Ok(true)) => return self.dialer.keep(&connection).then_some(connection),
+            Ok(Ok(false)) => {
+                // The refusal is on its way; the caller closes once it has read it.
+                let limit = Duration::from_millis(WIRE_CONNECT_TIMEOUT_MS);
+                tokio::time::timeout(limit, connection.closed()).await.ok();
+            }
+            Ok(Err(error)) => {
+                tracing::debug!(peer = %connection.remote_id().fmt_short(), "no hello: {error}");
+            }
+            Err(_) => tracing::debug!(peer = %connection.remote_id().fmt_short(), "no hello in time"),
+        }
+        connection.close(VarInt::from_u32(REFUSED), b"no valid hello");
+        None
+    }
+
+    /// Notes a refused hello, and says how many there were since the last line about this caller if one is due.
+    fn note_refused(&self, key: &PublicKey) -> Option<u64> {
+        // Strangers share a line: there may be any number of them.
+        let caller = self.dialer.endpoint.book.admitted(key);
+        let mut lines = self.refused.lock().expect("no code panics while it holds this lock");
+        lines.entry(caller).or_default().note(Instant::now())
+    }
+
+    async fn answer_hello(&self, connection: &Connection, began: Instant) -> Result<bool, StreamError> {
+        let HelloMessage::Hello(WithChannels { inner, tx, .. }) =
+            self.dialer.hellos.read_hello(connection).await?;
+        let (claimed, answer) =
+            (inner.node_id, self.dialer.hellos.receive_hello(connection, inner, began).await);
+        if let Err(refusal) = &answer
+            && *refusal != Refusal::Restarted
+        {
+            metrics::counter!("aspen_transport_hellos_refused_total").increment(1);
+            if let Some(count) = self.note_refused(&public_key(&connection.remote_id())) {
+                tracing::warn!(peer = %claimed, count, "a hello from node {claimed} was refused: {refusal}");
+            }
+        }
+        let said = answer.as_ref().ok().map(|welcome| welcome.info.clone());
+        tx.send(answer).await.map_err(|error| StreamError::Send(error.to_string()))?;
+        let accepted = said.is_some();
+        if let Some(own) = said {
+            self.dialer.links.note_told(public_key(&connection.remote_id()), own);
+        }
+        Ok(accepted)
+    }
+}
+
+/// Where somebody is, for a log line.
+fn place(addr: &IncomingAddr) -> String {
+    match addr {
+        IncomingAddr::Ip(addr) => addr.to_string(),
+        IncomingAddr::Relay { endpoint_id, .. } => format!("{} through a relay", endpoint_id.fmt_short()),
+        other => format!("{other:?}"),
+    }
+}

@@ -1,0 +1,165 @@
+//! Bounds the memory that unknown keys take.
+//!
+//! iroh keeps about 200 bytes for the key of each connection that it is given, until the process exits. After a number of
+//! unknown callers, a connection is therefore given to iroh only if its key is known. Any other caller may show a ticket,
+//! vouchers or the cluster secret, which makes its key pass when it tries again.
+//!
+//! # Invariants
+//! Screening only refuses. A caller that passes meets all the usual checks.
+
+use std::collections::VecDeque;
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
+
+use aspen_model::{AuthError, PublicKey};
+use iroh::endpoint::{IncomingZeroRttConnection, VarInt};
+
+use crate::network::endpoint::NodeEndpoint;
+use crate::network::endpoint::allowlist::STRANGER;
+use crate::peer::bootstrap::by_name::server::{self as by_name, NameServer};
+use crate::peer::bootstrap::join::{BUSY, JoinProtocol};
+use crate::peer::discovery::vouchers;
+use crate::peer::handlers::Handlers;
+use crate::peer::split::statement::Statement;
+use crate::peer::tunnel::Hello;
+use crate::ticket::node::public_key;
+use crate::wire::frame::read_first_within;
+use crate::wire::messages::REFUSED;
+use crate::wire::protocols::{Proof, Protocol};
+
+/// Connections of unknown keys that iroh is given, which take 4 MB. A flood at the rate limit needs 17 minutes for them.
+pub(crate) const UNSCREENED_MAX_COUNT: u64 = 20_000;
+
+/// Keys that have shown a ticket or the secret, and pass. The oldest one is forgotten first.
+const VOUCHED_MAX_COUNT: usize = 1_024;
+
+/// Pause between two checks whether a caller has shown its key. iroh reports that only for a connection that it is given.
+const KEY_POLL_INTERVAL_MS: u64 = 5;
+
+/// Counts unknown callers, and screens those beyond the limit.
+pub(crate) struct Screening {
+    endpoint: Arc<NodeEndpoint>,
+    handlers: Handlers,
+    vouched: Mutex<VecDeque<PublicKey>>,
+}
+
+impl Screening {
+    pub(super) fn new(endpoint: Arc<NodeEndpoint>, handlers: Handlers) -> Self {
+        Self { endpoint, handlers, vouched: Mutex::default() }
+    }
+
+    pub(super) fn is_on(&self) -> bool {
+        self.endpoint.unknown_count.load(Ordering::Relaxed) >= UNSCREENED_MAX_COUNT
+    }
+
+    /// Whether iroh may be given a connection. One that may not is closed. The caller bounds the time.
+    pub(super) async fn passes(
+        &self,
+        connection: &IncomingZeroRttConnection,
+        names: Option<&NameServer>,
+    ) -> bool {
+        while connection.peer_identity().is_none() && connection.close_reason().is_none() {
+            tokio::time::sleep(Duration::from_millis(KEY_POLL_INTERVAL_MS)).await;
+        }
+        let key = connection.peer_identity().and_then(|_| connection.remote_id().ok());
+        let Some((alpn, key)) = connection.alpn().zip(key) else { return false };
+        let key = public_key(&key);
+        if self.endpoint.allowed_keys.knows(&key) || self.vouched().contains(&key) {
+            return true;
+        }
+        let Protocol { proof, unadmitted_max_bytes: max_bytes, .. } = *Protocol::accepted(&alpn);
+        let refusal = match proof {
+            Proof::JoinTicket => match self.shows_join_ticket(connection, max_bytes).await {
+                Some(true) => None,
+                // This node may not have applied the ticket yet.
+                _ => Some((BUSY, "this node does not know the ticket".to_owned())),
+            },
+            Proof::MachineKey
+                if self.endpoint.book.is_listed(&key) || self.endpoint.book.was_member(&key) =>
+            {
+                return true;
+            }
+            Proof::ClientKeyOrTicket => self.refusal_of_client(connection, &key, max_bytes).await,
+            Proof::ClusterSecret => {
+                by_name::refusal(names, connection).await.map(|(code, reason)| (code, reason.to_owned()))
+            }
+            Proof::SignedStatement => {
+                let is_signed = self.shows_members_signature(connection, key, max_bytes).await == Some(true);
+                (!is_signed).then(|| (REFUSED, STRANGER.to_owned()))
+            }
+            Proof::Vouchers => {
+                if let Ok((_send, recv)) = connection.accept_bi().await {
+                    vouchers::receive(&self.endpoint, &self.handlers.raft, recv).await;
+                }
+                (!self.endpoint.allowed_keys.knows(&key))
+                    .then(|| (0, "no voucher proves that the key is a member's".to_owned()))
+            }
+            Proof::KeyAndHello | Proof::MachineKey => {
+                // It may be a member that this node has not heard of yet.
+                self.endpoint.book.have_members_asked();
+                Some((REFUSED, STRANGER.to_owned()))
+            }
+        };
+        let Some((code, reason)) = refusal else {
+            let mut vouched = self.vouched();
+            vouched.truncate(VOUCHED_MAX_COUNT - 1);
+            vouched.push_front(key);
+            connection.close(VarInt::from_u32(BUSY), b"the key is noted: try again");
+            return false;
+        };
+        metrics::counter!("aspen_transport_rejected_total").increment(1);
+        if self.endpoint.stranger_log.is_worth_a_line(key) {
+            tracing::warn!(%key, "rejected a connection: {reason}");
+        }
+        connection.close(VarInt::from_u32(code), reason.as_bytes());
+        false
+    }
+
+    async fn shows_members_signature(
+        &self,
+        connection: &IncomingZeroRttConnection,
+        key: PublicKey,
+        max_bytes: u64,
+    ) -> Option<bool> {
+        let (_send, mut recv) = connection.accept_bi().await.ok()?;
+        let statement: Statement = read_first_within(&mut recv, max_bytes).await.ok()?;
+        Some(self.endpoint.book.is_members(&statement.author(key)?))
+    }
+
+    async fn shows_join_ticket(
+        &self,
+        connection: &IncomingZeroRttConnection,
+        max_bytes: u64,
+    ) -> Option<bool> {
+        let (_send, mut recv) = connection.accept_bi().await.ok()?;
+        let JoinProtocol::Join(request) = read_first_within(&mut recv, max_bytes).await.ok()?;
+        self.handlers.reader.knows_ticket(&request.secret.hash()).ok()
+    }
+
+    /// The code and the reason for a client without a key or a ticket that the newest state knows.
+    async fn refusal_of_client(
+        &self,
+        connection: &IncomingZeroRttConnection,
+        key: &PublicKey,
+        max_bytes: u64,
+    ) -> Option<(u32, String)> {
+        let is_known = async {
+            let (_send, mut recv) = connection.accept_bi().await.ok()?;
+            let hello: Hello = read_first_within(&mut recv, max_bytes).await.ok()?;
+            self.handlers.tunnels.as_ref()?.service.leader_reads.refresh().await.ok()?;
+            let invited =
+                hello.secret.and_then(|secret| self.endpoint.access.client_with_ticket(&secret.hash()));
+            Some(invited.is_some() || self.endpoint.allowed_keys.knows(key))
+        };
+        match is_known.await {
+            Some(true) => None,
+            Some(false) => Some((REFUSED, AuthError::NotAdmitted.to_string())),
+            None => Some((BUSY, "the key could not be checked; the node may have no quorum".to_owned())),
+        }
+    }
+
+    fn vouched(&self) -> MutexGuard<'_, VecDeque<PublicKey>> {
+        self.vouched.lock().expect("no code panics while it holds this lock")
+    }
+}

@@ -1,0 +1,250 @@
+//! Both sides of an exchange of statements, and the rounds in which a node asks the others.
+//!
+//! # Invariants
+//! - The first round ends when all have answered, or after [`ASK_TIMEOUT`].
+//! - Nothing is sent while this node has a leader, all members are connected, and no proof or recovery is new.
+//! - A busy node asks less often only while neither it nor a node that asks it is starting (ADR 0064, rule 3).
+//! - A testimony counts only from a member, or from a machine that the settings name.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::time::{Duration, Instant};
+
+use aspen_membership::history::testimony::{Response, Stage};
+use aspen_membership::recovery::notices::Notices;
+use aspen_membership::recovery::watch::Event;
+use aspen_model::clock::now_ms;
+use aspen_model::{NodeId, NodeInfo, PublicKey};
+use aspen_raft::consensus::observe;
+use aspen_service::members::applicant::WAITS_TO_JOIN;
+use futures::future::join_all;
+use iroh::endpoint::{Connection, VarInt};
+use iroh::{Endpoint, SecretKey};
+use tokio::time::{sleep, sleep_until, timeout};
+use tokio_util::task::AbortOnDropHandle;
+
+use super::statement::{STATEMENT_MAX_BYTES, Statement};
+use super::watch::SplitWatch;
+use crate::network::endpoint::reach::{Paths, Reach, Relay};
+use crate::network::endpoint::{close_endpoint, netwatch};
+use crate::network::outbound::Outbound;
+use crate::peer::connection::hello::ASK_TIMEOUT;
+use crate::peer::connection::idle_pause::idle_pause;
+use crate::peer::connection::links::ConnectionClass;
+use crate::ticket::node::{endpoint_addr, public_key};
+use crate::wire::frame::{read_first_within, write_message};
+use crate::wire::messages::{ALPN_RECOVERY, connect};
+
+/// Least time from one round of exchanges to the next, which stays below the rate limit for unknown callers.
+const ROUND_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The same on a node that its cluster does not admit, which needs that limit for its applications.
+const OUTSIDE_ROUND_INTERVAL: Duration = Duration::from_secs(4);
+
+/// Pause before a member that could not be dialed is dialed again in the first round. The network may just be coming up.
+/// Later rounds dial once, because each dial costs a handshake if another node has taken the member's address.
+const REDIAL_PAUSE: Duration = Duration::from_millis(400);
+
+impl SplitWatch {
+    /// Asks the members that are not connected. It asks all that it knows of at the start, and when a decision has changed.
+    pub(super) async fn keep_asking(&self) {
+        let (guard, replica, mut sent) = (self.parts.dialer.guard(), &self.parts.replica, None);
+        loop {
+            let is_outside = replica.findings.first_of(WAITS_TO_JOIN).is_some();
+            let interval = if is_outside { OUTSIDE_ROUND_INTERVAL } else { ROUND_INTERVAL };
+            let (began, round, members) = (Instant::now(), self.lock().round(), self.members());
+            let asks_all = sent.replace(round.clone()).as_ref() != Some(&round) || !replica.has_leader();
+            let is_due = |key: &PublicKey| asks_all || guard.is_untold(key) || !self.is_connected(key);
+            let due =
+                members.iter().filter(|(key, _)| is_due(key)).map(|(_, node_id)| self.ask_member(*node_id));
+            let listed_count = if guard.asks_listed() { (self.parts.listed)(&members).len() } else { 0 };
+            // These rounds could keep a slow node from electing a leader.
+            let idle = (!replica.has_leader())
+                .then(|| AbortOnDropHandle::new(tokio::spawn(idle_pause(ROUND_INTERVAL))));
+            let listed = (0..listed_count).map(|number| self.ask_listed(&members, number));
+            timeout(ASK_TIMEOUT, Box::pin(async { tokio::join!(join_all(due), join_all(listed)) }))
+                .await
+                .ok();
+            guard.has_asked().await;
+            self.step(Event::Asked(&round));
+            let pause = async {
+                sleep_until((began + interval).into()).await;
+                // Answers expire, and a node that has just started must decide by current ones whom to support.
+                let Some(idle) = idle.filter(|_| guard.stage() == Stage::Member) else { return };
+                tokio::select! {
+                    _ = idle => {}
+                    () = self.asked_by_starting_node.notified() => {}
+                }
+            };
+            tokio::select! {
+                () = pause => {}
+                () = guard.is_to_ask() => {}
+            }
+        }
+    }
+
+    async fn ask_member(&self, node_id: NodeId) {
+        let dialer = &self.parts.dialer;
+        // The address book may not have the membership yet.
+        let logged =
+            || observe::with_metrics(&self.parts.raft, |it| it.membership_config.get_node(&node_id).cloned());
+        while let Some(info) = dialer.book().to_dial(node_id).map(|peer| peer.info).or_else(logged) {
+            let key = info.public_key;
+            let has_testified = self.ask(info).await;
+            if has_testified == Some(true) {
+                return;
+            }
+            // A release without testimony judges this node by its hello.
+            let greeted = dialer.connection(node_id, ConnectionClass::Control).await;
+            if has_testified.is_some()
+                || dialer.guard().stage() != Stage::Asking
+                || self.is_connected(&key)
+                || greeted.is_err_and(|error| !error.is_lost())
+            {
+                return;
+            }
+            sleep(REDIAL_PAUSE).await;
+        }
+    }
+
+    /// Asks one of the listed machines that are not `members`. A resolver that fails at a boot must not end the first round.
+    async fn ask_listed(&self, members: &BTreeMap<PublicKey, NodeId>, number: usize) {
+        while let Some(search) = (self.parts.listed)(members).into_iter().nth(number) {
+            let is_reached = match search.await {
+                Some(found) => {
+                    join_all(found.into_iter().map(|it| self.ask(it))).await.iter().all(Option::is_some)
+                }
+                None => false,
+            };
+            if is_reached || self.parts.dialer.guard().stage() != Stage::Asking {
+                return;
+            }
+            sleep(REDIAL_PAUSE).await;
+        }
+    }
+
+    /// Returns whether a node has answered with a testimony, or nothing if it was not reached.
+    async fn ask(&self, callee: NodeInfo) -> Option<bool> {
+        let (dialer, key) = (&self.parts.dialer, callee.public_key);
+        let addr = endpoint_addr(&dialer.endpoint.dialable(&callee))?;
+        let connection = connect(&dialer.endpoint.iroh, addr, ALPN_RECOVERY).await.ok()?;
+        let Some(notices) = self.notices() else { return Some(false) };
+        let statement = Statement::new(notices, dialer.guard().introduce(None).await);
+        let began = Instant::now();
+        let Some(answer) = self.exchange(&connection, &statement).await else { return Some(false) };
+        let Some(other) = answer.introduction() else { return Some(false) };
+        // The verdict is for hellos. An answer only informs the guard.
+        drop(dialer.guard().meet(dialer.caller(key, began), other).await);
+        Some(true)
+    }
+
+    /// Calls the lost members under a temporary key. It needs no relay, because through one they can call this node.
+    pub(super) async fn call_lost(&self, temporary: &mut Option<Endpoint>) {
+        let lost = || -> Vec<NodeInfo> {
+            self.lock()
+                .record()
+                .lost()
+                .map(|peer| NodeInfo { relay_url: None, ..peer.info.clone() })
+                .collect()
+        };
+        let Reach { bind_addr, paths, .. } = self.parts.dialer.endpoint.reach;
+        if lost().is_empty() || paths == Paths::Relay {
+            return;
+        }
+        let reach = Reach {
+            bind_addr: SocketAddr::new(bind_addr.ip(), 0),
+            relay: Relay::Disabled,
+            paths,
+            pass: None,
+        };
+        let key = SecretKey::from_bytes(&rand::random());
+        let bound = Box::pin(async {
+            let builder = reach.builder(key, &Outbound::without_relays())?;
+            netwatch::bind(builder).await.map_err(|error| error.to_string())
+        });
+        let endpoint = match bound.await {
+            Ok(endpoint) => &*temporary.insert(endpoint),
+            Err(error) => {
+                tracing::warn!(
+                    "cannot open a UDP port to call the lost members, so they stop only if they reach this node: {error}"
+                );
+                return;
+            }
+        };
+        while !lost().is_empty() {
+            let calls =
+                lost().into_iter().map(|info| timeout(ASK_TIMEOUT, Box::pin(self.notify(endpoint, info))));
+            tokio::join!(join_all(calls), sleep(ROUND_INTERVAL));
+        }
+        close_endpoint(endpoint).await;
+    }
+
+    async fn notify(&self, from: &Endpoint, lost: NodeInfo) -> Option<Statement> {
+        let connection = connect(from, endpoint_addr(&lost)?, ALPN_RECOVERY).await.ok()?;
+        let key = self.parts.dialer.endpoint.iroh.secret_key();
+        self.exchange(&connection, &Statement::signed(self.notices()?, key, public_key(&from.id()))).await
+    }
+
+    async fn exchange(&self, connection: &Connection, statement: &Statement) -> Option<Statement> {
+        let (mut send, mut recv) = connection.open_bi().await.ok()?;
+        write_message(&mut send, statement).await.ok()?;
+        let answer: Option<Statement> = read_first_within(&mut recv, STATEMENT_MAX_BYTES).await.ok();
+        connection.close(VarInt::from_u32(0), b"done");
+        self.take_notices(public_key(&connection.remote_id()), answer.as_ref()?);
+        answer
+    }
+
+    /// Answers a caller. Returns whether it is a current or a past member, or a listed machine.
+    ///
+    /// The connection `began` before its handshake. The caller may make its statement before that ends on this side.
+    pub(crate) async fn serve(&self, connection: &Connection, began: Instant) -> bool {
+        let exchange = async {
+            let (mut send, mut recv) = connection.accept_bi().await.ok()?;
+            let statement: Statement = read_first_within(&mut recv, STATEMENT_MAX_BYTES).await.ok()?;
+            let author = self.take_notices(public_key(&connection.remote_id()), &statement)?;
+            let response = self.respond(author, began, &statement).await?;
+            let answer =
+                Statement::new(self.notices()?, self.parts.dialer.guard().introduce(Some(response)).await);
+            write_message(&mut send, &answer).await.ok()?;
+            Some(connection.closed().await)
+        };
+        let is_known = matches!(timeout(ASK_TIMEOUT, Box::pin(exchange)).await, Ok(Some(_)));
+        connection.close(VarInt::from_u32(0), b"done");
+        is_known
+    }
+
+    /// What this node makes of a caller, unless that is unknown and gets no answer.
+    async fn respond(&self, author: PublicKey, began: Instant, statement: &Statement) -> Option<Response> {
+        let (dialer, book) = (&self.parts.dialer, self.parts.dialer.book());
+        let is_trusted = book.admitted(&author).is_some()
+            || book.is_listed(&author)
+            || self.members().contains_key(&author);
+        match statement.introduction() {
+            Some(other) if is_trusted => {
+                let is_starting = |stage: Stage| stage != Stage::Member && !stage.is_excluded();
+                if other.testimony.as_ref().is_some_and(|testimony| is_starting(testimony.stage)) {
+                    self.asked_by_starting_node.notify_one();
+                }
+                Some(dialer.guard().meet(dialer.caller(author, began), other).await.1)
+            }
+            _ => {
+                let is_lost = self.lock().record().lost().any(|peer| peer.info.public_key == author);
+                (is_trusted || is_lost || book.was_member(&author)).then(Response::default)
+            }
+        }
+    }
+
+    fn notices(&self) -> Option<Notices> {
+        let cluster_id = self.parts.dialer.endpoint.metadata.cluster_id()?;
+        // An empty node takes the ID of any cluster that calls it.
+        let has_log = observe::with_metrics(&self.parts.raft, observe::is_initialized);
+        has_log.then(|| Notices::of(self.lock().record(), cluster_id, now_ms()))
+    }
+
+    /// Acts on the notices of a statement, and returns its author.
+    fn take_notices(&self, remote: PublicKey, statement: &Statement) -> Option<PublicKey> {
+        let (author, own) = (statement.author(remote)?, self.parts.dialer.endpoint.metadata.cluster_id()?);
+        self.step(Event::Stated(author, &statement.notices, own));
+        Some(author)
+    }
+}

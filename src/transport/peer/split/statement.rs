@@ -1,0 +1,85 @@
+//! The one message that each side sends on `aspen/recovery/1`. Fields are only added at its end.
+
+use aspen_membership::history::testimony::Introduction;
+use aspen_membership::recovery::notices::Notices;
+use aspen_model::PublicKey;
+use iroh::{SecretKey, Signature};
+use serde::{Deserialize, Serialize};
+
+use crate::ticket::node::{endpoint_id, public_key};
+use crate::wire::messages::or_empty;
+pub(crate) use crate::wire::protocols::STATEMENT_MAX_BYTES;
+
+/// Starts whose numbers a statement has. A hello has all that are known.
+const BOOTS_MAX_COUNT: usize = 64;
+
+/// Sets these signatures apart from all others by the same key. Must stay stable.
+const CONTEXT: &str = "aspen recovery 1";
+
+/// What a node states.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Statement {
+    pub(super) notices: Notices,
+    /// The node's key and its signature of the notices, if it dials under a temporary key.
+    signed: Option<(PublicKey, Vec<u8>)>,
+    /// Absent under a temporary key, and before release 0.1.4.
+    #[serde(deserialize_with = "or_empty")]
+    introduction: Option<Introduction>,
+}
+
+impl Statement {
+    pub(super) fn new(notices: Notices, mut introduction: Introduction) -> Self {
+        introduction.boots.truncate(BOOTS_MAX_COUNT);
+        Self { notices, signed: None, introduction: Some(introduction) }
+    }
+
+    /// A statement for connections of the key `caller`, which no other caller can repeat.
+    pub(super) fn signed(notices: Notices, key: &SecretKey, caller: PublicKey) -> Self {
+        let signature = key.sign(&signed_bytes(&notices, caller)).to_bytes().to_vec();
+        Self { notices, signed: Some((public_key(&key.public()), signature)), introduction: None }
+    }
+
+    /// The key that stands for it, if it came from the key `remote`.
+    pub(crate) fn author(&self, remote: PublicKey) -> Option<PublicKey> {
+        let Some((key, signature)) = &self.signed else { return Some(remote) };
+        let signature = Signature::from_bytes(signature[..].try_into().ok()?);
+        endpoint_id(key)?.verify(&signed_bytes(&self.notices, remote), &signature).ok().map(|()| *key)
+    }
+
+    /// Its introduction, which no signature covers.
+    pub(super) fn introduction(&self) -> Option<&Introduction> {
+        self.introduction.as_ref().filter(|_| self.signed.is_none())
+    }
+}
+
+fn signed_bytes(notices: &Notices, caller: PublicKey) -> Vec<u8> {
+    postcard::to_stdvec(&(CONTEXT, caller, notices)).expect("all lengths in a statement are known")
+}
+
+#[cfg(test)]
+mod tests {
+    use aspen_membership::recovery::record::Record;
+    use aspen_model::ClusterId;
+
+    use super::*;
+
+    fn notices() -> Notices {
+        Notices::of(&Record::default(), ClusterId::random(), 0)
+    }
+
+    #[test]
+    fn a_signature_counts_only_for_its_caller_and_its_statement() {
+        let (key, caller) = (SecretKey::from_bytes(&[1; 32]), PublicKey([2; 32]));
+        let signed = Statement::signed(notices(), &key, caller);
+        assert_eq!(signed.author(caller), Some(public_key(&key.public())));
+        assert_eq!(signed.author(PublicKey([3; 32])), None);
+        assert_eq!(Statement { notices: notices(), ..signed }.author(caller), None);
+    }
+
+    #[test]
+    fn the_statement_of_release_d3cc058_has_no_introduction() {
+        let released = postcard::to_stdvec(&(ClusterId::random(), Vec::<u8>::new(), None::<()>)).unwrap();
+        let (statement, caller) = (postcard::from_bytes::<Statement>(&released).unwrap(), PublicKey([2; 32]));
+        assert_eq!((statement.author(caller), statement.introduction()), (Some(caller), None));
+    }
+}

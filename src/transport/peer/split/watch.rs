@@ -1,0 +1,215 @@
+//! Puts this node's decisions on recoveries into effect, and stores them.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::{Duration, Instant};
+
+use aspen_access::log_throttle::LogThrottle;
+use aspen_membership::recovery::record::Record;
+use aspen_membership::recovery::watch::{Event, Own, Stage, Watch};
+use aspen_model::clock::now_ms;
+use aspen_model::{Finding, NodeId, NodeInfo, PublicKey};
+use aspen_raft::RaftHandle;
+use aspen_raft::consensus::observe;
+use aspen_raft::consensus::staleness::ConsensusState;
+use aspen_raft::consensus::timings::RaftTimings;
+use aspen_service::replica::Replica;
+use futures::future::BoxFuture;
+use tokio::sync::Notify;
+use tokio::time::timeout;
+use tokio_util::sync::CancellationToken;
+
+use super::record_file::{self, RECORD_FILE};
+use crate::network::endpoint::close_endpoint;
+use crate::peer::connection::dialer::{Dialer, STOPPED};
+use crate::peer::connection::hello::ASK_TIMEOUT;
+use crate::peer::rollback::Witnesses;
+
+/// Pause between two checks of the quorum, about one heartbeat.
+const CHECK_INTERVAL: Duration = Duration::from_millis(200);
+
+/// A quorum counts as lost after this many election timeouts without a leader. A failover takes two or three.
+const ELECTION_TIMEOUTS_MAX_COUNT: u64 = 8;
+
+/// For each machine in the settings that is not one of these members, a search for the members that run on it. A search that
+/// has not reached the machine returns nothing.
+pub type Listed = Box<dyn Fn(&BTreeMap<PublicKey, NodeId>) -> Vec<Search> + Send + Sync>;
+
+/// See [`Listed`].
+pub type Search = BoxFuture<'static, Option<Vec<NodeInfo>>>;
+
+/// What the watch works on.
+pub struct SplitParts {
+    /// This node's connections.
+    pub dialer: Dialer,
+    /// Knows the members.
+    pub raft: RaftHandle,
+    /// Refuses requests, and publishes findings.
+    pub replica: Arc<Replica>,
+    /// Knows when there last was a quorum.
+    pub consensus: Arc<ConsensusState>,
+    /// Raft's timings.
+    pub timings: RaftTimings,
+    /// The data directory.
+    pub dir: PathBuf,
+    /// Whether the node stores its data there, and not in memory.
+    pub is_on_disk: bool,
+    /// Finds the machines that the settings name.
+    pub listed: Listed,
+}
+
+/// Watches for a second cluster, and for a second history.
+pub struct SplitWatch {
+    pub(super) parts: SplitParts,
+    watch: Mutex<Watch>,
+    /// Ends the long pause of a busy node. The starting node needs to know whether this one can still win an election.
+    pub(super) asked_by_starting_node: Notify,
+}
+
+impl SplitWatch {
+    /// Puts the stored decisions into effect. The node must not have answered peers or clients yet. It blocks.
+    pub fn new(mut parts: SplitParts) -> Arc<Self> {
+        // The advice to move the directory must not name a link to it, as systemd makes one.
+        parts.dir = parts.dir.canonicalize().unwrap_or(parts.dir);
+        let loaded = if parts.is_on_disk { record_file::load(&parts.dir) } else { Ok(Record::default()) };
+        let record = loaded.unwrap_or_else(|error| {
+            let path = parts.dir.join(RECORD_FILE);
+            tracing::warn!(
+                "cannot read {}, so this node forgets all earlier recoveries: {error}",
+                path.display()
+            );
+            Record::default()
+        });
+        let cluster_id = parts.dialer.endpoint.metadata.cluster_id();
+        let election_ms = parts.timings.election_timeout_max_ms * ELECTION_TIMEOUTS_MAX_COUNT;
+        let watch = Mutex::new(Watch::new(record, cluster_id, Instant::now(), ASK_TIMEOUT, election_ms));
+        let watch = Arc::new(Self { parts, watch, asked_by_starting_node: Notify::new() });
+        watch.step(Event::Asked(&Default::default()));
+        watch.parts.dialer.guard().publish(&*watch.parts.replica, &watch.parts.dir);
+        watch
+    }
+
+    /// Runs until `stop`.
+    pub fn run(self: Arc<Self>, stop: CancellationToken) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            let (SplitParts { dialer, replica, dir, .. }, mut temporary) = (&self.parts, None);
+            let witnesses = Witnesses(dialer.clone());
+            let calls = Box::pin(async {
+                let guarding = dialer.guard().run(&witnesses, &**replica, dir);
+                tokio::join!(
+                    guarding,
+                    self.keep_checking(),
+                    self.keep_asking(),
+                    self.call_lost(&mut temporary)
+                )
+            });
+            tokio::join!(stop.run_until_cancelled(calls), self.keep_saved(&stop));
+            if let Some(endpoint) = temporary {
+                close_endpoint(&endpoint).await;
+            }
+        })
+    }
+
+    async fn keep_checking(&self) {
+        loop {
+            let since_ms = now_ms();
+            aspen_raft::ticks::pause(CHECK_INTERVAL).await;
+            let boot = |key: PublicKey| Some((key, self.parts.dialer.guard().process_of(&key)?.boot));
+            let connected =
+                self.members().into_keys().filter(|key| self.is_connected(key)).filter_map(boot).collect();
+            let quorum_age_ms =
+                self.parts.consensus.last_confirmed().and_then(|age| u64::try_from(age.as_millis()).ok());
+            self.step(Event::Checked { since_ms, connected, quorum_age_ms });
+        }
+    }
+
+    /// Passes an event to the state machine, and acts on its state.
+    pub(super) fn step(&self, event: Event<'_>) {
+        let SplitParts { dialer, replica, dir, .. } = &self.parts;
+        let (guard, mut watch) = (dialer.guard(), self.lock());
+        let own = self.own(&watch);
+        if watch.step(&own, event) {
+            guard.ask_now();
+        }
+        match (guard.set_recovery(watch.stage()) == Stage::Stopped, watch.stage() == Stage::Stopped) {
+            (false, true) => {
+                own.members.keys().for_each(|key| dialer.links.close_all_of(*key, STOPPED.as_bytes()));
+            }
+            (true, false) => {
+                tracing::warn!("this node serves again, because another member has kept the cluster");
+            }
+            _ => {}
+        }
+        let lost = || watch.record().lost();
+        dialer.endpoint.allowed_keys.set_lost(lost().map(|peer| peer.info.public_key).collect());
+        replica.declarations.change(|own| own.lost = lost().map(|peer| peer.node_id).collect());
+        let label = |node_id: NodeId| node_id.named(replica.name_of(node_id).as_deref());
+        let (stopped, others) = watch.findings(dialer.node_id(), dir, label);
+        let new = [replica.set_replaced(stopped), replica.findings.set("second_cluster", others)];
+        for Finding { message, action, .. } in new.into_iter().flatten() {
+            tracing::error!("after a recovery: {message}; {action}");
+        }
+    }
+
+    fn own(&self, watch: &Watch) -> Own {
+        let SplitParts { dialer, replica, .. } = &self.parts;
+        let mut has_list = false;
+        replica.declarations.change(|own| has_list = own.list.is_some());
+        Own {
+            now: Instant::now(),
+            now_ms: now_ms(),
+            key: dialer.endpoint.metadata.public_key(),
+            members: self.members(),
+            past_members: watch.recovered_keys().filter(|key| dialer.book().was_member(key)).collect(),
+            has_list,
+        }
+    }
+
+    /// Saves once more after `stop`.
+    async fn keep_saved(&self, stop: &CancellationToken) {
+        if !self.parts.is_on_disk {
+            return;
+        }
+        let (mut saved, mut failures) = (self.lock().record().clone(), LogThrottle::default());
+        let mut is_last = false;
+        while !is_last {
+            is_last = timeout(CHECK_INTERVAL, stop.cancelled()).await.is_ok();
+            let Some(record) = self.due_record(&saved, is_last) else { continue };
+            let dir = self.parts.dir.clone();
+            match tokio::task::spawn_blocking(move || record_file::save(&record, &dir).map(|()| record)).await
+            {
+                Ok(Ok(record)) => saved = record,
+                Ok(Err(error)) if failures.note(Instant::now()).is_some() => {
+                    tracing::warn!("could not write {RECORD_FILE} in the data directory, retrying: {error}");
+                }
+                _ => {}
+            }
+        }
+    }
+
+    fn due_record(&self, saved: &Record, is_last: bool) -> Option<Record> {
+        let watch = self.lock();
+        let own = self.own(&watch);
+        let is_complete = own.members.keys().all(|key| self.is_connected(key));
+        let is_due = watch.is_save_due(saved, &own, is_complete) || is_last && !own.members.is_empty();
+        is_due.then(|| watch.record().clone())
+    }
+
+    /// The other members in this node's log.
+    pub(super) fn members(&self) -> BTreeMap<PublicKey, NodeId> {
+        let own = self.parts.dialer.endpoint.metadata.public_key();
+        observe::with_metrics(&self.parts.raft, |metrics| {
+            let all = metrics.membership_config.nodes().map(|(node_id, info)| (info.public_key, *node_id));
+            all.filter(|(key, _)| *key != own).collect()
+        })
+    }
+
+    pub(super) fn is_connected(&self, key: &PublicKey) -> bool {
+        !self.parts.dialer.links.connections_of(*key).is_empty()
+    }
+
+    pub(super) fn lock(&self) -> MutexGuard<'_, Watch> {
+        self.watch.lock().expect("no code panics while it holds this lock")
+    }
+}

@@ -1,0 +1,60 @@
+//! The client port over iroh, as `aspen connect` uses it (`aspen/client/2`).
+//!
+//! The client sends a `Hello` on the first stream, and the node answers there with a `Report` twice a second. Each further
+//! stream carries the bytes of one TCP connection. A node refuses a client by closing the connection with a code and a
+//! sentence.
+
+mod client;
+mod direct;
+mod endpoint;
+mod member;
+mod nat;
+mod server;
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use aspen_model::{ClusterId, Peer};
+use serde::{Deserialize, Serialize};
+
+pub use self::client::{Tunnel, TunnelEvent};
+pub use self::direct::{DirectConnection, DirectEndpoint, PostError};
+pub use self::endpoint::TunnelError;
+pub(crate) use self::server::TunnelServer;
+pub use self::server::Tunnels;
+pub use crate::ticket::client::{ClientTicket, ParseClientTicketError};
+use crate::ticket::join::JoinSecret;
+
+/// Pause between two reports.
+const REPORT_INTERVAL_MS: u64 = 500;
+
+/// Time for requests in flight on a member that is stopping.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Largest hello. Unknown callers may send one.
+pub(crate) const HELLO_MAX_BYTES: u64 = crate::wire::protocols::CLIENT_HELLO_MAX_BYTES;
+
+/// The code with which a node closes a connection that may be tried again.
+const NOT_NOW: u32 = 503;
+
+/// The first message of a client. Must stay stable.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Hello {
+    /// The cluster that it looks for, if it knows.
+    pub(crate) cluster_id: Option<ClusterId>,
+    /// The secret of its ticket, in case its key is not admitted yet.
+    pub(crate) secret: Option<JoinSecret>,
+    /// The address at which programs reach it.
+    pub(crate) listen: SocketAddr,
+}
+
+/// The state of a node. Must stay stable.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Report {
+    pub(crate) has_leader: bool,
+    /// Present in the first report, and when it has changed.
+    pub(crate) cluster: Option<(ClusterId, Vec<Peer>)>,
+    /// The address under which the node sees the client, unless the connection is relayed.
+    #[serde(deserialize_with = "crate::wire::messages::or_empty")]
+    pub(crate) observed: Option<SocketAddr>,
+}

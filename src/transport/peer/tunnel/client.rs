@@ -1,0 +1,374 @@
+//! A client's end of a tunnel: carries local TCP connections to one member, and moves to another when that one fails.
+//!
+//! The tunnel never sends a byte twice. When it leaves a member it closes the local connections, and their programs
+//! reconnect as they would after the restart of a server.
+
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use aspen_access::connection_limit::ACCEPT_RETRY_MS;
+use aspen_model::NodeId;
+use futures::StreamExt;
+use futures::future::{BoxFuture, LocalBoxFuture, OptionFuture};
+use futures::stream::FuturesUnordered;
+use iroh::SecretKey;
+use iroh::endpoint::Connection;
+use tokio::io::AsyncWriteExt;
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::{Semaphore, watch};
+use tokio::time::{Instant, sleep, timeout};
+use tokio_util::task::AbortOnDropHandle;
+
+use super::endpoint::{ClientEndpoint, TunnelError};
+use super::member::{Member, Trouble};
+use super::{ClientTicket, DRAIN_TIMEOUT, Hello, nat};
+use crate::network::cause;
+use crate::network::endpoint::close_endpoint;
+use crate::network::endpoint::observed::ObservedAddresses;
+use crate::network::endpoint::quic::WIRE_STREAMS_MAX_COUNT;
+use crate::network::interfaces::source_for;
+
+/// Pause between two looks at the member in use.
+const CHECK_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Head start of each member before the next one is dialed too.
+const DIAL_STAGGER: Duration = Duration::from_millis(300);
+
+/// Pause before the members are dialed again.
+const REDIAL_PAUSE: Duration = Duration::from_millis(500);
+
+/// Time after a change of this machine's addresses in which silence is blamed on the change. QUIC moves the connection
+/// meanwhile, and requests in flight survive.
+const MOVE_PATIENCE: Duration = Duration::from_secs(15);
+
+/// Time that a new local connection waits for a member.
+const MEMBER_WAIT: Duration = Duration::from_secs(10);
+
+/// Local connections at a time: the streams that a node allows, less the tunnel's own.
+const CONNECTIONS_MAX_COUNT: usize = WIRE_STREAMS_MAX_COUNT as usize - 1;
+
+/// Pause between two reports that the tunnel is full.
+const FULL_REPORT_INTERVAL: Duration = Duration::from_secs(60);
+
+/// Bytes that are copied at a time.
+const COPY_BUFFER_BYTES: usize = 32 * 1024;
+
+/// Something that the user of a tunnel should know.
+#[derive(Clone, Debug)]
+pub enum TunnelEvent {
+    /// New connections go to this member.
+    Connected(NodeId),
+    /// The member in use does not serve, for this reason.
+    Lost(NodeId, String),
+    /// No member can be reached, for these reasons. The tunnel keeps trying.
+    Unreachable(String),
+    /// This many local connections are open, and further ones wait.
+    Full(usize),
+    /// The members or their addresses have changed. The ticket has no secret.
+    Members(ClientTicket),
+}
+
+/// The client's end.
+pub struct Tunnel {
+    endpoint: ClientEndpoint,
+    observed: Arc<ObservedAddresses>,
+    ticket: ClientTicket,
+    listen: SocketAddr,
+    /// The connection that new local connections use.
+    current: watch::Sender<Option<Connection>>,
+    /// One permit for each further local connection.
+    places: Arc<Semaphore>,
+    _accepting: AbortOnDropHandle<()>,
+}
+
+impl Tunnel {
+    /// Opens an endpoint, which calls nobody but the members and their relays.
+    ///
+    /// # Errors
+    /// [`TunnelError::Socket`].
+    pub fn open(
+        secret_key: SecretKey,
+        ticket: ClientTicket,
+        listener: TcpListener,
+    ) -> BoxFuture<'static, Result<Self, TunnelError>> {
+        Box::pin(async move {
+            let listen = listener.local_addr().map_err(|error| TunnelError::Socket(error.to_string()))?;
+            let endpoint = ClientEndpoint::bind(secret_key, &ticket).await?;
+            let (current, used) = watch::channel(None);
+            let places = Arc::new(Semaphore::new(CONNECTIONS_MAX_COUNT));
+            let _accepting = AbortOnDropHandle::new(tokio::spawn(accept(listener, places.clone(), used)));
+            let observed = Arc::new(ObservedAddresses::new(endpoint.iroh.clone()));
+            Ok(Self { endpoint, observed, ticket, listen, current, places, _accepting })
+        })
+    }
+
+    /// Keeps a member connected until the cluster refuses the key. Only the first connection has a time limit.
+    pub fn run<'a>(
+        &'a mut self,
+        first_within: Duration,
+        tell: &'a mut dyn FnMut(TunnelEvent),
+    ) -> LocalBoxFuture<'a, TunnelError> {
+        Box::pin(async move {
+            let mut member = match self.find_first(first_within).await {
+                Ok(member) => member,
+                Err(error) => return error,
+            };
+            loop {
+                let addresses = self.addresses(&member);
+                self.current.send_replace(Some(member.connection.clone()));
+                self.learn_members(&member, tell);
+                tell(TunnelEvent::Connected(member.node_id));
+                let (endpoint, observed, hello) =
+                    (self.endpoint.clone(), self.observed.clone(), self.hello());
+                let trouble = tokio::select! {
+                    trouble = self.await_trouble(&member, addresses, tell) => trouble,
+                    never = Box::pin(nat::learn_addresses(&endpoint, &observed, &member, &hello)) => match never {},
+                };
+                match trouble {
+                    Trouble::Refused(reason) if self.ticket.secret.is_some() => {
+                        return TunnelError::Refused(reason);
+                    }
+                    // Such a member still answers stale reads, and says what is wrong.
+                    trouble @ Trouble::NoLeader => {
+                        tell(TunnelEvent::Lost(member.node_id, trouble.to_string()));
+                    }
+                    trouble => {
+                        self.current.send_replace(None);
+                        tell(TunnelEvent::Lost(member.node_id, trouble.to_string()));
+                    }
+                }
+                let next = tokio::select! {
+                    () = recovery(&member) => continue,
+                    next = self.find_better(&member, tell) => next,
+                };
+                match next {
+                    Ok(next) => leave(std::mem::replace(&mut member, next)),
+                    Err(error) => return error,
+                }
+            }
+        })
+    }
+
+    /// Tells the member that this client is gone.
+    pub async fn close(self) {
+        close_endpoint(&self.endpoint.iroh).await;
+    }
+
+    async fn await_trouble(
+        &mut self,
+        member: &Member,
+        mut addresses: BTreeSet<SocketAddr>,
+        tell: &mut dyn FnMut(TunnelEvent),
+    ) -> Trouble {
+        let mut moved_at = None::<Instant>;
+        let mut report_at = Instant::now();
+        loop {
+            if self.places.available_permits() == 0 && Instant::now() >= report_at {
+                tell(TunnelEvent::Full(CONNECTIONS_MAX_COUNT));
+                report_at = Instant::now() + FULL_REPORT_INTERVAL;
+            }
+            let before = std::mem::replace(&mut addresses, self.addresses(member));
+            if !before.is_subset(&addresses) {
+                moved_at = Some(Instant::now());
+            }
+            match member.trouble() {
+                Some(Trouble::Silent) if moved_at.is_some_and(|at| at.elapsed() < MOVE_PATIENCE) => {}
+                Some(trouble) => return trouble,
+                None => self.learn_members(member, tell),
+            }
+            sleep(CHECK_INTERVAL).await;
+        }
+    }
+
+    fn hello(&self) -> Hello {
+        Hello { cluster_id: self.ticket.cluster_id, secret: self.ticket.secret.clone(), listen: self.listen }
+    }
+
+    /// This machine's addresses. iroh can learn of a change late, so those from which the kernel would send to the member
+    /// count too.
+    fn addresses(&self, member: &Member) -> BTreeSet<SocketAddr> {
+        let used = self.ticket.members.iter().filter(|peer| peer.node_id == member.node_id);
+        let sources = used.flat_map(|peer| &peer.info.addresses).filter_map(|addr| source_for(addr.ip()));
+        self.endpoint
+            .iroh
+            .addr()
+            .ip_addrs()
+            .copied()
+            .chain(sources.map(|ip| SocketAddr::new(ip, 0)))
+            .collect()
+    }
+
+    /// Only a member with a leader is believed: another one may have been removed.
+    fn learn_members(&mut self, member: &Member, tell: &mut dyn FnMut(TunnelEvent)) {
+        let Some((cluster_id, members)) = member.cluster().filter(|_| member.trouble().is_none()) else {
+            return;
+        };
+        if (Some(cluster_id), &members) != (self.ticket.cluster_id, &self.ticket.members) {
+            self.endpoint.use_relays_of(&members);
+            (self.ticket.cluster_id, self.ticket.members) = (Some(cluster_id), members);
+            tell(TunnelEvent::Members(ClientTicket { secret: None, ..self.ticket.clone() }));
+        }
+    }
+
+    async fn find_first(&self, within: Duration) -> Result<Member, TunnelError> {
+        let mut reasons = format!("none answered within {} ms", within.as_millis());
+        let dialing = async {
+            loop {
+                match self.find(None).await {
+                    Err(TunnelError::Unreachable(newer)) => reasons = newer,
+                    found => return found,
+                }
+                sleep(REDIAL_PAUSE).await;
+            }
+        };
+        let found = timeout(within, dialing).await;
+        found.unwrap_or(Err(TunnelError::Unreachable(reasons)))
+    }
+
+    /// Dials until a member is found that does better than the one in use.
+    async fn find_better(
+        &self,
+        used: &Member,
+        tell: &mut dyn FnMut(TunnelEvent),
+    ) -> Result<Member, TunnelError> {
+        // Each set of refusals is told once, because a relay that comes and goes would repeat them.
+        let mut told = Vec::new();
+        loop {
+            let found = self.find(Some(used)).await;
+            let answers = used.trouble() == Some(Trouble::NoLeader);
+            self.current.send_replace(answers.then(|| used.connection.clone()));
+            let refusals = self.endpoint.relay_refusals();
+            match found {
+                Ok(next) if next.trouble().is_none() || !answers => return Ok(next),
+                Err(TunnelError::Unreachable(reasons)) if !answers && !told.contains(&refusals) => {
+                    tell(TunnelEvent::Unreachable(cause::append(reasons, &refusals)));
+                    told.push(refusals);
+                }
+                Ok(_) | Err(TunnelError::Unreachable(_)) => {}
+                Err(error) => return Err(error),
+            }
+            sleep(REDIAL_PAUSE).await;
+        }
+    }
+
+    /// Dials each member once. Returns the first one that has a leader, or else any that admits the key.
+    async fn find(&self, used: Option<&Member>) -> Result<Member, TunnelError> {
+        let ClientTicket { members, secret, .. } = &self.ticket;
+        let hello = &self.hello();
+        let mut peers: Vec<_> = members.iter().collect();
+        let mut troubles = Vec::new();
+        if let Some(used) = used {
+            peers.sort_by_key(|peer| peer.node_id == used.node_id);
+            // A second connection to the same member would end the first one.
+            if used.connection.close_reason().is_none() {
+                peers.retain(|peer| peer.node_id != used.node_id);
+                troubles.push((used.node_id, used.trouble().unwrap_or(Trouble::Silent)));
+            }
+        }
+        let dials = (0..).zip(peers).map(|(turn, peer)| async move {
+            sleep(DIAL_STAGGER * turn).await;
+            (peer.node_id, Member::dial(&self.endpoint, peer, hello).await)
+        });
+        let (mut dials, mut without_leader) = (dials.collect::<FuturesUnordered<_>>(), None);
+        loop {
+            // An election can end long before the dial to the dead leader does.
+            let elected = OptionFuture::from(without_leader.as_ref().map(recovery));
+            let (node_id, dialed) = tokio::select! {
+                Some(()) = elected => break,
+                next = dials.next() => match next {
+                    Some(next) => next,
+                    None => break,
+                },
+            };
+            match dialed {
+                Ok(member) if member.trouble().is_none() => return Ok(member),
+                Ok(member) => without_leader = Some(member),
+                // All members judge a ticket alike. A key without one may be in the settings of some members only.
+                Err(Trouble::Refused(reason)) if secret.is_some() => {
+                    return Err(TunnelError::Refused(reason));
+                }
+                Err(trouble) => troubles.push((node_id, trouble)),
+            }
+        }
+        without_leader.ok_or_else(|| error_of(troubles))
+    }
+}
+
+fn error_of(mut troubles: Vec<(NodeId, Trouble)>) -> TunnelError {
+    troubles.sort_by_key(|(node_id, _)| *node_id);
+    match troubles.first() {
+        Some((_, first)) if troubles.iter().all(|(_, trouble)| matches!(trouble, Trouble::Refused(_))) => {
+            TunnelError::Refused(first.to_string())
+        }
+        _ => {
+            let reasons: Vec<_> =
+                troubles.iter().map(|(node_id, trouble)| format!("node {node_id}: {trouble}")).collect();
+            TunnelError::Unreachable(reasons.join("; "))
+        }
+    }
+}
+
+async fn recovery(member: &Member) {
+    while member.trouble().is_some() {
+        sleep(CHECK_INTERVAL).await;
+    }
+}
+
+/// Closes the connection to a member. One that is stopping gets time for its last answers.
+fn leave(member: Member) {
+    if member.trouble() == Some(Trouble::Stopping) {
+        tokio::spawn(async move { timeout(DRAIN_TIMEOUT, member.connection.closed()).await.ok() });
+    }
+}
+
+/// Carries one local connection for each place. Further ones wait.
+async fn accept(listener: TcpListener, places: Arc<Semaphore>, current: watch::Receiver<Option<Connection>>) {
+    loop {
+        let Ok((local, _)) = listener.accept().await else {
+            sleep(Duration::from_millis(ACCEPT_RETRY_MS)).await;
+            continue;
+        };
+        let place = places.clone().acquire_owned().await.expect("nobody closes the semaphore");
+        let current = current.clone();
+        tokio::spawn(async move {
+            carry(local, current).await;
+            drop(place);
+        });
+    }
+}
+
+/// Copies both directions until the node ends the stream. Any failure just closes the local connection.
+async fn carry(mut local: TcpStream, mut current: watch::Receiver<Option<Connection>>) -> Option<()> {
+    local.set_nodelay(true).ok()?;
+    let opened = async {
+        // The node learns of a stream by its first byte, so it could not end a silent one.
+        local.readable().await.ok()?;
+        let is_open = |connection: &Option<Connection>| {
+            connection.as_ref().is_some_and(|it| it.close_reason().is_none())
+        };
+        let connection = current.wait_for(is_open).await.ok()?.clone()?;
+        Some((connection.open_bi().await.ok()?, connection))
+    };
+    let ((mut send, recv), connection) = timeout(MEMBER_WAIT, opened).await.ok()??;
+    let (mut read, mut write) = local.split();
+    let upload = async {
+        // A node may answer without reading the whole request, so an error here does not end the download.
+        tokio::io::copy(&mut read, &mut send).await.ok();
+        send.finish().ok();
+        // A program that does not read must not keep its place once the member is gone.
+        connection.closed().await;
+        sleep(DRAIN_TIMEOUT).await;
+    };
+    let download = async {
+        tokio::io::copy_buf(&mut tokio::io::BufReader::with_capacity(COPY_BUFFER_BYTES, recv), &mut write)
+            .await
+            .ok()?;
+        write.shutdown().await.ok()
+    };
+    tokio::select! {
+        () = upload => None,
+        done = download => done,
+    }
+}

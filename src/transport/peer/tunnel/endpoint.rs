@@ -1,0 +1,103 @@
+//! The iroh endpoint of a client.
+
+use std::sync::Arc;
+
+use aspen_model::{NodeInfo, Peer};
+use iroh::endpoint::{PortmapperConfig, VarInt, presets};
+use iroh::{Endpoint, RelayMap, RelayMode, RelayUrl, SecretKey};
+
+use crate::network::cause::Cause;
+use crate::network::crypto_provider;
+use crate::network::endpoint::quic::{LinkTimeouts, quic_builder};
+use crate::network::endpoint::relay_pass::RelayPass;
+use crate::network::endpoint::{netwatch, reach};
+use crate::network::outbound::Outbound;
+use crate::network::relay_mux::RelayMux;
+use crate::ticket::client::ClientTicket;
+use crate::ticket::node::public_key;
+
+/// Why a tunnel ends.
+#[derive(Clone, Debug, thiserror::Error)]
+pub enum TunnelError {
+    /// The system gives no socket.
+    #[error("no socket can be opened: {0}")]
+    Socket(String),
+    /// The cluster does not admit the key.
+    #[error("the cluster refuses this client: {0}")]
+    Refused(String),
+    /// No member answered at the start.
+    #[error("no member of the cluster can be reached ({0})")]
+    Unreachable(String),
+}
+
+/// An endpoint that contacts only the members of a cluster and their relays. Clones share it.
+#[derive(Clone, Debug)]
+pub(super) struct ClientEndpoint {
+    pub(super) iroh: Endpoint,
+    pub(super) outbound: Outbound,
+    relays: Option<Arc<RelayMux>>,
+}
+
+impl ClientEndpoint {
+    /// Opens one for the members of the ticket.
+    pub(super) async fn bind(secret_key: SecretKey, ticket: &ClientTicket) -> Result<Self, TunnelError> {
+        crypto_provider::choose_provider();
+        netwatch::configure_client();
+        let key = public_key(&secret_key.public());
+        let pass = ticket.secret.as_ref().map(|secret| RelayPass::new(&secret.hash(), &key));
+        let outbound = match relays_of(&ticket.members).count() {
+            0 => Outbound::without_relays(),
+            _ => Outbound::with_relays().await.map_err(|error| TunnelError::Socket(error.to_string()))?,
+        };
+        let mut relays = None;
+        let map: RelayMap = if relays_of(&ticket.members).any(|url| RelayMux::is_for(&url)) {
+            let pass = pass.map(|pass| pass.as_str().to_owned());
+            let mux = RelayMux::start(secret_key.clone(), pass, outbound.clone()).await;
+            let mux = relays.insert(mux.map_err(|error| TunnelError::Socket(error.to_string()))?);
+            reach::config(mux.url().clone(), None).into()
+        } else {
+            relays_of(&ticket.members).map(|url| reach::config(url, pass.as_ref())).collect()
+        };
+        // Each stream has a window of its own. A common one would let programs that do not read block all others.
+        let quic = quic_builder(&LinkTimeouts::wan())
+            .receive_window(VarInt::MAX)
+            .max_concurrent_bidi_streams(VarInt::from_u32(0));
+        let builder = outbound
+            .behind(relays.as_deref())
+            .configure(Endpoint::builder(presets::Minimal))
+            .secret_key(secret_key)
+            .relay_mode(if map.is_empty() { RelayMode::Disabled } else { RelayMode::Custom(map) })
+            .portmapper_config(PortmapperConfig::Disabled)
+            .transport_config(quic.build());
+        let iroh =
+            Box::pin(builder.bind()).await.map_err(|error| TunnelError::Socket(format!("{error:#}")))?;
+        let endpoint = Self { iroh, outbound, relays };
+        endpoint.use_relays_of(&ticket.members);
+        Ok(endpoint)
+    }
+
+    /// Connects to the relays of these members, and disconnects from all others.
+    pub(super) fn use_relays_of(&self, members: &[Peer]) {
+        if let Some(mux) = &self.relays {
+            mux.set_relays(relays_of(members));
+        }
+    }
+
+    /// The refusals of relays. They end no tunnel, because a relay is not authenticated, and its node may lag.
+    pub(super) fn relay_refusals(&self) -> Vec<Cause> {
+        let refusal = |url| Cause {
+            observation: format!("the relay {url} does not admit this client's key"),
+            action: "check with `aspen client list` on that relay's node whether the key was revoked",
+        };
+        self.relays.iter().flat_map(|mux| mux.refusing()).map(refusal).collect()
+    }
+
+    /// A member's addresses as iroh must dial them.
+    pub(super) fn dialable(&self, info: &NodeInfo) -> NodeInfo {
+        self.relays.as_ref().map_or_else(|| info.clone(), |mux| mux.redirect(info))
+    }
+}
+
+fn relays_of(members: &[Peer]) -> impl Iterator<Item = RelayUrl> {
+    members.iter().filter_map(|peer| peer.info.relay_url.as_ref()?.parse().ok())
+}

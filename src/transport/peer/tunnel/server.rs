@@ -1,0 +1,216 @@
+//! A node's end of a tunnel.
+//!
+//! # Invariants
+//! - No stream of a client is served before its key is admitted, and nothing is written for a stranger without a valid ticket.
+//! - A key has one connection to a node. The connection ends within a report's interval after this node has applied a
+//!   revocation, or any other change of the client.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use aspen_access::tunneled::Tunneled;
+use aspen_model::auth_change::Change;
+use aspen_model::request::Op;
+use aspen_model::{AuthChange, AuthError, Client, ClientRedemption, KvError, PublicKey, Request};
+use aspen_raft::backend::KeyValueStore;
+use aspen_service::Services;
+use iroh::endpoint::{Connection, SendStream, VarInt};
+use tokio::sync::mpsc;
+use tokio_util::sync::CancellationToken;
+
+use super::{HELLO_MAX_BYTES, Hello, NOT_NOW, REPORT_INTERVAL_MS, Report};
+use crate::WIRE_CONNECT_TIMEOUT_MS;
+use crate::network::endpoint::observed::observe;
+use crate::peer::connection::dialer::Dialer;
+use crate::peer::legacy::read_opening;
+use crate::ticket::join::JoinSecret;
+use crate::ticket::node::public_key;
+use crate::wire::frame::write_message;
+use crate::wire::messages::REFUSED;
+
+/// Members that a client is told of. It may call all of them when its own member fails.
+const MEMBERS_MAX_COUNT: usize = 16;
+
+/// The parts of a node that tunnels use.
+#[derive(Clone)]
+pub struct Tunnels {
+    /// Redeems tickets, and knows whether there is a leader.
+    pub service: Services,
+    /// The client port.
+    pub connections: mpsc::Sender<Tunneled>,
+    /// Cancelled when the client port takes no more connections.
+    pub stopping: CancellationToken,
+}
+
+/// A client whose hello was accepted.
+pub(crate) struct Admitted {
+    client: Arc<Client>,
+    listen: SocketAddr,
+    reports: SendStream,
+}
+
+/// Why a connection is closed.
+enum End {
+    /// The cluster does not admit the key.
+    Refused(AuthError),
+    /// The client may try again, here or at another member.
+    NotNow(String),
+}
+
+impl From<KvError> for End {
+    fn from(error: KvError) -> Self {
+        match error {
+            KvError::Auth(refused) => Self::Refused(refused),
+            other => Self::NotNow(other.to_string()),
+        }
+    }
+}
+
+impl End {
+    fn close(&self, connection: &Connection) {
+        match self {
+            Self::Refused(error) => connection.close(VarInt::from_u32(REFUSED), error.to_string().as_bytes()),
+            Self::NotNow(reason) => connection.close(VarInt::from_u32(NOT_NOW), reason.as_bytes()),
+        }
+    }
+}
+
+/// Admits clients, and carries their streams to the client port.
+pub(crate) struct TunnelServer {
+    pub(crate) dialer: Dialer,
+}
+
+impl TunnelServer {
+    /// Reads a client's hello, and closes the connection unless the client is admitted.
+    pub(crate) async fn admit_client(&self, connection: &Connection, tunnels: &Tunnels) -> Option<Admitted> {
+        let limit = Duration::from_millis(WIRE_CONNECT_TIMEOUT_MS);
+        let end = match tokio::time::timeout(limit, self.read_client_hello(connection, tunnels)).await {
+            Ok(Ok(admitted)) => return Some(admitted),
+            Ok(Err(end)) => end,
+            Err(_) => {
+                End::NotNow("the key could not be checked in time; the node may have no quorum".to_owned())
+            }
+        };
+        metrics::counter!("aspen_transport_rejected_total").increment(1);
+        let key = public_key(&connection.remote_id());
+        if let End::Refused(error) = &end
+            && self.dialer.endpoint.stranger_log.is_worth_a_line(key)
+        {
+            tracing::warn!(%key, "rejected a client: {error}");
+        }
+        end.close(connection);
+        None
+    }
+
+    async fn read_client_hello(&self, connection: &Connection, tunnels: &Tunnels) -> Result<Admitted, End> {
+        let (reports, mut recv) =
+            connection.accept_bi().await.map_err(|error| End::NotNow(error.to_string()))?;
+        let hello = read_opening(&self.dialer.endpoint, connection, &mut recv, HELLO_MAX_BYTES).await;
+        let Hello { cluster_id, secret, listen } = hello.map_err(|error| End::NotNow(error.to_string()))?;
+        if cluster_id.is_some_and(|asked| Some(asked) != self.dialer.endpoint.metadata.cluster_id()) {
+            return Err(End::NotNow("it is not a member of the ticket's cluster".to_owned()));
+        }
+        let key = public_key(&connection.remote_id());
+        if self.dialer.endpoint.book.admitted(&key).is_some() {
+            return Err(End::NotNow("the key is that of a node, and a client needs its own".to_owned()));
+        }
+        let client = match self.dialer.endpoint.access.client_with_key(&key) {
+            Some(client) => client,
+            None => self.admit_new_key(key, secret, &tunnels.service).await?,
+        };
+        // iroh would keep sending to where the older connection leads, so both have to go.
+        if !self.dialer.links.connections_of(key).is_empty() {
+            let reason = "another connection with this key was opened";
+            self.dialer.links.close_all_of(key, reason.as_bytes());
+            return Err(End::NotNow("an older connection with this key was still open".to_owned()));
+        }
+        self.dialer.links.note(connection);
+        Ok(Admitted { client, listen, reports })
+    }
+
+    /// Looks for a key in the newest state, and otherwise redeems its ticket.
+    async fn admit_new_key(
+        &self,
+        key: PublicKey,
+        secret: Option<JoinSecret>,
+        service: &Services,
+    ) -> Result<Arc<Client>, KvError> {
+        let access = &self.dialer.endpoint.access;
+        service.leader_reads.refresh().await?;
+        let invited = secret.and_then(|secret| access.client_with_ticket(&secret.hash()));
+        if let Some(invited) = invited.filter(|invited| *invited.public_key != key.0) {
+            invited.ensure_open_ticket(access.now_ms())?;
+            let redemption = ClientRedemption {
+                ticket_hash: invited.ticket_hash.clone(),
+                public_key: key.0.to_vec().into(),
+            };
+            let redeemed = service
+                .kv
+                .write(Request::new(Op::Auth(AuthChange::new(Change::RedeemClientTicket(redemption)))));
+            let (user, detail) = (format!("client {}", invited.name), format!("key {}", key.short()));
+            service.audit.audited(&user, "client use-ticket", &detail, redeemed).await?;
+            service.leader_reads.refresh().await?;
+        }
+        Ok(access.client_with_key(&key).ok_or(AuthError::NotAdmitted)?)
+    }
+
+    /// Hands the streams of a client to the client port, until the connection ends.
+    pub(crate) async fn serve_tunnel(&self, connection: &Connection, admitted: Admitted, tunnels: &Tunnels) {
+        let (Admitted { client, listen, reports }, key) = (admitted, public_key(&connection.remote_id()));
+        let accept = async {
+            while let Ok((send, recv)) = connection.accept_bi().await {
+                // A port that has stopped drops the stream, which ends it.
+                tunnels
+                    .connections
+                    .send(Tunneled { halves: (Box::new(recv), Box::new(send)), key, listen })
+                    .await
+                    .ok();
+            }
+        };
+        let report = tunnels.stopping.run_until_cancelled(self.report(connection, reports, &tunnels.service));
+        metrics::gauge!("aspen_tunnels").increment(1);
+        tokio::select! {
+            _ = futures::future::join(accept, report) => {}
+            end = self.change_of(&client, key) => end.close(connection),
+        }
+        metrics::gauge!("aspen_tunnels").decrement(1);
+    }
+
+    /// Reports until the stream fails. The end of the stream sends the client to another member.
+    async fn report(&self, connection: &Connection, mut reports: SendStream, service: &Services) {
+        // Reports overtake bulk, so that a busy tunnel does not look dead.
+        reports.set_priority(1).ok();
+        let mut told = None;
+        loop {
+            let cluster = self
+                .dialer
+                .endpoint
+                .metadata
+                .cluster_id()
+                .map(|id| (id, self.dialer.endpoint.some_members(MEMBERS_MAX_COUNT)));
+            let report = Report {
+                has_leader: service.replica.has_leader(),
+                cluster: cluster.clone().filter(|_| cluster != told),
+                observed: observe(connection).map(|(addr, _)| addr),
+            };
+            if write_message(&mut reports, &report).await.is_err() {
+                return;
+            }
+            told = cluster;
+            tokio::time::sleep(Duration::from_millis(REPORT_INTERVAL_MS)).await;
+        }
+    }
+
+    async fn change_of(&self, client: &Client, key: PublicKey) -> End {
+        loop {
+            match self.dialer.endpoint.access.client_with_key(&key) {
+                None => return End::Refused(AuthError::NotAdmitted),
+                Some(now) if *now != *client => {
+                    return End::NotNow("the client's permissions were changed".to_owned());
+                }
+                Some(_) => tokio::time::sleep(Duration::from_millis(REPORT_INTERVAL_MS)).await,
+            }
+        }
+    }
+}
