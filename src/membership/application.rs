@@ -5,7 +5,7 @@
 use std::fmt;
 
 use aspen_model::{ClusterError, ClusterId, Joiner, NodeId, Peer, SecretHash};
-use aspen_store::history::Position;
+use aspen_store::integrity::log_lineage::Position;
 use aspen_store::mvcc::machine::Machine;
 use aspen_store::types::{LogId, TypeConfig};
 use openraft::alias::LeaderIdOf;
@@ -177,10 +177,10 @@ pub enum Answer {
 #[cfg(test)]
 mod tests {
     use aspen_model::{ClusterVersion, PublicKey};
-    use aspen_store::history::Anchor;
+    use aspen_store::integrity::log_lineage::Anchor;
 
     use super::*;
-    use crate::history::participation::tests::entry;
+    use crate::lineage::participation::tests::entry;
 
     #[test]
     fn a_running_hash_counts_for_the_named_entry_or_for_the_whole_log_of_a_diverged_node() {

@@ -6,8 +6,8 @@
 pub mod application;
 pub mod bootstrap;
 pub mod entry;
-pub mod history;
 pub mod known;
+pub mod lineage;
 pub mod members;
 pub mod reconciler;
 pub mod recovery;

@@ -1,4 +1,4 @@
-//! Drives the state machine that keeps a cluster to one history ([`aspen_membership::history`]).
+//! Drives the state machine that keeps a cluster to one history ([`aspen_membership::lineage`]).
 //!
 //! The guard reads this node's log positions and Raft's metrics, passes them to the state machine with each event, and carries out
 //! the actions. The transport and the simulated network call the guard for each hello and statement, and before each of Raft's
@@ -20,16 +20,16 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 use aspen_membership::application::Held;
-use aspen_membership::history::comparison::{Question, Reply};
-use aspen_membership::history::findings::{rolled_back, shown_by};
-use aspen_membership::history::participation::{
+use aspen_membership::lineage::comparison::{Question, Reply};
+use aspen_membership::lineage::findings::{rolled_back, shown_by};
+use aspen_membership::lineage::participation::{
     Action, Event, Meeting, Own, Participation, Refusal, Timing, Verdict,
 };
-pub use aspen_membership::history::testimony::Stage;
-use aspen_membership::history::testimony::{Introduction, Response};
+pub use aspen_membership::lineage::testimony::Stage;
+use aspen_membership::lineage::testimony::{Introduction, Response};
 use aspen_membership::recovery;
 use aspen_model::{ClusterId, ClusterVersion, NodeId, PublicKey};
-use aspen_store::history::{LogLineage, Position};
+use aspen_store::integrity::log_lineage::{LogLineage, Position};
 use aspen_store::metadata::Metadata;
 use aspen_store::metadata::proofs::{Proof, Proofs};
 use aspen_store::metadata::rollback::{DurablePosition, Process};

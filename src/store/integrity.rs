@@ -2,5 +2,6 @@
 
 pub mod foreign_state;
 pub mod log_gap;
+pub mod log_lineage;
 mod reached;
 pub mod scrub;

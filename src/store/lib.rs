@@ -14,7 +14,6 @@ pub mod copies;
 pub mod files;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzz;
-pub mod history;
 pub mod integrity;
 pub mod limits;
 pub mod memory;

@@ -25,12 +25,12 @@ use crate::mvcc::error::StateError;
 use crate::runtime;
 use crate::types::{LogId, SnapshotMeta, StoredMembership, TypeConfig};
 
+mod change_listing;
 pub mod cluster_clock;
 pub mod disk_health;
 pub mod disk_space;
-mod history;
+mod history_size;
 mod newer_auth;
-mod past;
 pub mod query;
 mod reader;
 mod snapshot_builder;
@@ -42,10 +42,10 @@ pub mod watch;
 #[cfg(test)]
 mod tests;
 
-pub use self::history::HistoryCursor;
+pub use self::change_listing::HistoryPage;
+pub use self::history_size::HistoryCursor;
 pub use self::newer_auth::AuthCopy;
 use self::newer_auth::NewerAuth;
-pub use self::past::HistoryPage;
 pub use self::reader::StateReader;
 pub use self::snapshot_builder::SnapshotBuilder;
 use self::snapshot_builder::SnapshotKind;

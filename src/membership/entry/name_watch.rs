@@ -12,12 +12,11 @@ use std::time::Duration;
 
 use aspen_model::{Finding, PublicKey, Severity};
 
-use super::Keys;
 use super::names::{assign, member_at};
 use super::newcomer::{DIALED_AS_VALID, RETRY_INTERVAL};
-use super::{Action, Context, Failure, Level, Observation, Record};
+use super::{Action, Context, Failure, Keys, Level, Observation, Record};
 use crate::bootstrap::by_name::{Affiliation, Decision, Polled, Reached, decide};
-use crate::history::findings::OTHER_CLUSTER_ACTION;
+use crate::lineage::findings::OTHER_CLUSTER_ACTION;
 
 /// The codes of the findings about listed names.
 pub(super) const LISTS_OTHER_CLUSTER: &str = "other_cluster";

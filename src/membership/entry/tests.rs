@@ -12,7 +12,7 @@ use super::*;
 use crate::application::{Answer, Application, Cause, Decision, Held};
 use crate::bootstrap::by_name::Reached;
 use crate::bootstrap::founding::FoundingView;
-use crate::history::participation::tests::entry as log_id;
+use crate::lineage::participation::tests::entry as log_id;
 
 const NAMES: [&str; 3] = ["a:1", "b:1", "c:1"];
 const START: Duration = Duration::ZERO;

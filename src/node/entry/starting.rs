@@ -15,7 +15,7 @@ use aspen_service::members::bootstrap_status::BootstrapStatus;
 use aspen_service::members::{facts, stored_admission};
 use aspen_store::files::corruption::StorageFault;
 use aspen_store::files::disk::{Disk, METADATA_FILE, MemoryDisk};
-use aspen_store::history::Position;
+use aspen_store::integrity::log_lineage::Position;
 use aspen_store::metadata::Metadata;
 use aspen_store::metadata::roster::Roster;
 use aspen_store::offline::repair::{self, Action, Plan};

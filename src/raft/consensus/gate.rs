@@ -4,7 +4,7 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard};
 
-use aspen_membership::history::testimony::Stage;
+use aspen_membership::lineage::testimony::Stage;
 
 use crate::RaftHandle;
 

@@ -19,10 +19,10 @@ use openraft::storage::RaftLogStorage;
 use openraft::{Config, ConfigError, RaftNetworkFactory, SnapshotPolicy};
 
 use super::apply_from_log::ApplyFromLog;
+use super::checked_network::CheckedNetwork;
 use super::read_quorum::ReadQuorum;
 use super::staleness::ConsensusState;
 use super::timed_log::TimedLog;
-use super::timed_network::CheckedNetwork;
 use super::timings::RaftTimings;
 use crate::RaftHandle;
 

@@ -4,12 +4,12 @@ use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use aspen_membership::history::comparison::{self, Checked, Outcome, Question, Reply, is_contradicted};
-use aspen_membership::history::participation::Event;
-use aspen_membership::history::testimony::Stage;
+use aspen_membership::lineage::comparison::{self, Checked, Outcome, Question, Reply, is_contradicted};
+use aspen_membership::lineage::participation::Event;
+use aspen_membership::lineage::testimony::Stage;
 use aspen_membership::recovery;
 use aspen_model::PublicKey;
-use aspen_store::history::Relation;
+use aspen_store::integrity::log_lineage::Relation;
 use aspen_store::metadata::rollback::DurablePosition;
 use aspen_store::types::{SnapshotMeta, TypeConfig, Vote};
 use futures::future::BoxFuture;

@@ -9,9 +9,9 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use aspen_membership::history::findings::Setting;
-use aspen_membership::history::participation::Event;
-use aspen_membership::history::testimony::Stage;
+use aspen_membership::lineage::findings::Setting;
+use aspen_membership::lineage::participation::Event;
+use aspen_membership::lineage::testimony::Stage;
 use aspen_model::{Finding, NodeId, PublicKey};
 use aspen_store::metadata::PEERS_MAX_COUNT;
 use aspen_store::metadata::rollback::{DurablePosition, Process};

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use aspen_membership::history::findings::{NODE_DIVERGED, NODE_ROLLED_BACK};
+use aspen_membership::lineage::findings::{NODE_DIVERGED, NODE_ROLLED_BACK};
 use aspen_membership::recovery::watch::CLUSTER_REPLACED;
 use aspen_model::duration::human_ms;
 use aspen_model::{DiskState, Finding, NodeReport, NodeState, Severity};

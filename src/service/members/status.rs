@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use aspen_membership::history::findings::{NODE_DIVERGED, NODE_ROLLED_BACK, TOO_MANY_ROLLED_BACK};
-use aspen_membership::history::testimony::Stage;
+use aspen_membership::lineage::findings::{NODE_DIVERGED, NODE_ROLLED_BACK, TOO_MANY_ROLLED_BACK};
+use aspen_membership::lineage::testimony::Stage;
 use aspen_membership::recovery::watch::CLUSTER_REPLACED;
 use aspen_model::duration::human;
 use aspen_model::{

@@ -21,7 +21,7 @@ use crate::copies::snapshot::SnapshotData;
 use crate::copies::snapshot::files::open_finished;
 use crate::files::corruption::StorageFault;
 use crate::files::disk::{self, Disk, METADATA_FILE, RealDisk};
-use crate::history::Position;
+use crate::integrity::log_lineage::Position;
 use crate::mvcc::error::StateError;
 use crate::mvcc::lineage::Fingerprint;
 use crate::state::store::{NEW_STATE_FILE, Rebuild, STATE_FILE};
@@ -327,7 +327,7 @@ mod tests {
     use openraft::storage::{RaftLogStorage, RaftLogStorageExt, RaftStateMachine};
 
     use super::*;
-    use crate::history::LogLineage;
+    use crate::integrity::log_lineage::LogLineage;
     use crate::mvcc::encoding::encode_request;
     use crate::offline::verify::tests::store::{Open, id, run};
     use crate::types::{Entry, Vote};

@@ -11,8 +11,8 @@
 //!   tables in memory.
 //! - A crash at any point leaves the old or the new state intact.
 
+mod backlog;
 mod backup;
-mod behind;
 mod checkpoint;
 mod defrag;
 mod file;

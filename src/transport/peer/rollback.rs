@@ -1,6 +1,6 @@
 //! Carries the calls by which members notice a rolled-back data directory. The [`Guard`](aspen_raft::guard::Guard) makes them.
 
-use aspen_membership::history::comparison::{Question, Reply};
+use aspen_membership::lineage::comparison::{Question, Reply};
 use aspen_model::{NodeId, PublicKey};
 use aspen_raft::guard::Wire;
 use aspen_store::metadata::rollback::DurablePosition;

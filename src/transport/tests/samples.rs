@@ -5,11 +5,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use aspen_membership::history::comparison::{Question, Reply};
+use aspen_membership::lineage::comparison::{Question, Reply};
 use aspen_membership::members::Members;
 use aspen_model::{ClusterId, Founding, LeaderView, NodeId, NodeInfo, Peer, PublicKey};
 use aspen_raft::forward::ForwardRequest;
-use aspen_store::history::{Anchor, Position, Relation};
+use aspen_store::integrity::log_lineage::{Anchor, Position, Relation};
 use aspen_store::metadata::rollback::DurablePosition;
 use aspen_store::metadata::vouchers::Voucher;
 use aspen_store::types::{Entry, LogId, Proposal, SnapshotMeta, StoredMembership, TypeConfig, Vote};

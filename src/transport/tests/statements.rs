@@ -2,7 +2,7 @@
 
 use std::time::Instant;
 
-use aspen_membership::history::testimony::Introduction;
+use aspen_membership::lineage::testimony::Introduction;
 use aspen_membership::recovery::notices::Notices;
 use aspen_membership::recovery::record::Record;
 use aspen_model::{ClusterId, ClusterVersion, NodeId};

@@ -4,8 +4,8 @@
 use std::net::SocketAddr;
 
 use aspen_membership::bootstrap::founding::{FoundingRefusal, FoundingView};
-use aspen_membership::history::comparison::{Question, Reply};
-use aspen_membership::history::testimony::Testimony;
+use aspen_membership::lineage::comparison::{Question, Reply};
+use aspen_membership::lineage::testimony::Testimony;
 use aspen_membership::members::Members;
 use aspen_model::{ClusterError, ClusterId, ClusterVersion, Founding, LeaderView, NodeId, NodeInfo, Peer};
 use aspen_raft::forward::{ForwardReply, ForwardRequest};

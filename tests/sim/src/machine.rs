@@ -14,7 +14,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use aspen_membership::application::Decision;
-use aspen_membership::history::testimony::Stage;
+use aspen_membership::lineage::testimony::Stage;
 use aspen_model::{NodeId, NodeInfo, Peer, PublicKey};
 use aspen_raft::RaftHandle;
 use aspen_raft::consensus::staleness::ConsensusState;

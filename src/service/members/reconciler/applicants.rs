@@ -10,7 +10,7 @@ use aspen_membership::reconciler::view::{Seen, View};
 use aspen_model::{
     Admission, ClusterError, ClusterVersion, Finding, Joiner, KvError, NodeId, PublicKey, limits,
 };
-use aspen_store::history::Relation;
+use aspen_store::integrity::log_lineage::Relation;
 use tokio::time::Instant;
 
 use super::count_step;

@@ -12,7 +12,7 @@ use aspen_model::ClusterVersion;
 use redb::WriteTransaction;
 use tracing::{error, warn};
 
-use super::behind::BacklogFile;
+use super::backlog::BacklogFile;
 use super::{Store, views};
 use crate::files::durability::watermarks::FLUSH_POLL_INTERVAL_MS;
 use crate::mvcc::admissions;

@@ -21,7 +21,7 @@ use std::time::Instant;
 use bytesize::ByteSize;
 use tracing::{debug, error, info, warn};
 
-use super::behind::{Backlog, BacklogFile};
+use super::backlog::{Backlog, BacklogFile};
 use super::checkpoint::Checkpointer;
 use super::file::{Handle, create_database, remove_leftover};
 use super::snapshots::Counted;

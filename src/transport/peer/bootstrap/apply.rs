@@ -10,7 +10,7 @@ use std::time::Duration;
 use aspen_membership::application::{Answer, Application, ApplyCall, Decision};
 use aspen_model::{ClusterId, NodeInfo, PublicKey, limits};
 use aspen_service::members::answers::{self, Machine};
-use aspen_store::history::Position;
+use aspen_store::integrity::log_lineage::Position;
 use futures::future::BoxFuture;
 use iroh::endpoint::{Connection, VarInt};
 use serde::{Deserialize, Serialize};

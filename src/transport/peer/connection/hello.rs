@@ -5,9 +5,9 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use aspen_membership::history::findings::rolled_back;
-use aspen_membership::history::participation::Refusal as Reason;
-use aspen_membership::history::testimony::Introduction;
+use aspen_membership::lineage::findings::rolled_back;
+use aspen_membership::lineage::participation::Refusal as Reason;
+use aspen_membership::lineage::testimony::Introduction;
 use aspen_model::{ClusterId, ClusterVersion, NodeId, PublicKey};
 use aspen_raft::consensus::start::Started;
 use aspen_raft::consensus::timings::RaftTimings;

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
-use aspen_membership::history::testimony::{Response, Stage};
+use aspen_membership::lineage::testimony::{Response, Stage};
 use aspen_membership::recovery::notices::Notices;
 use aspen_membership::recovery::watch::Event;
 use aspen_model::clock::now_ms;

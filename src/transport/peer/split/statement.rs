@@ -1,6 +1,6 @@
 //! The one message that each side sends on `aspen/recovery/1`. Fields are only added at its end.
 
-use aspen_membership::history::testimony::Introduction;
+use aspen_membership::lineage::testimony::Introduction;
 use aspen_membership::recovery::notices::Notices;
 use aspen_model::PublicKey;
 use iroh::{SecretKey, Signature};

@@ -15,7 +15,7 @@ use aspen_model::{Founders, SecretHash};
 use aspen_raft::guard::Guard;
 use aspen_service::members::{applicant, facts, markers, stored_admission};
 use aspen_store::files::disk::{Disk, METADATA_FILE};
-use aspen_store::history::{LogLineage, Position};
+use aspen_store::integrity::log_lineage::{LogLineage, Position};
 use aspen_store::metadata::roster::Roster;
 use aspen_store::metadata::{Metadata, MetadataError};
 use aspen_store::state::store;

@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use aspen_membership::history::testimony::Stage;
+use aspen_membership::lineage::testimony::Stage;
 use aspen_model::ClusterVersion;
 use aspen_raft::RaftHandle;
 use aspen_raft::consensus::staleness::ConsensusState;

@@ -9,9 +9,9 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use aspen_membership::bootstrap::founding::may_vote_without_log;
-use aspen_membership::history::comparison::{Question, Reply};
-use aspen_membership::history::participation::Refusal;
-use aspen_membership::history::testimony::Response;
+use aspen_membership::lineage::comparison::{Question, Reply};
+use aspen_membership::lineage::participation::Refusal;
+use aspen_membership::lineage::testimony::Response;
 use aspen_membership::members::Members;
 use aspen_model::{NodeId, PublicKey};
 use aspen_raft::consensus::observe;

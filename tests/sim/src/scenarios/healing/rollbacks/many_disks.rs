@@ -1,7 +1,7 @@
 //! Schedules in which several disks are put back or missing, and one in which a power cut looks like a rollback.
 
-use aspen_membership::history::findings::TOO_MANY_ROLLED_BACK;
-use aspen_membership::history::testimony::Stage;
+use aspen_membership::lineage::findings::TOO_MANY_ROLLED_BACK;
+use aspen_membership::lineage::testimony::Stage;
 use madsim::time::sleep;
 
 use super::super::fleet::Fleet;

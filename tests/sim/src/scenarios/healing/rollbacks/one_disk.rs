@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use aspen_membership::application::Decision;
-use aspen_membership::history::testimony::Stage;
+use aspen_membership::lineage::testimony::Stage;
 use madsim::time::sleep;
 
 use super::super::fleet::{Fleet, JoinMethod};

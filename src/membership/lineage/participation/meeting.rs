@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use aspen_model::{ClusterId, ClusterVersion, NodeId, PublicKey};
-use aspen_store::history::Relation;
+use aspen_store::integrity::log_lineage::Relation;
 use aspen_store::metadata::proofs::Proof;
 use aspen_store::metadata::rollback::Process;
 #[cfg(madsim)]
@@ -11,9 +11,9 @@ use aspen_store::testing::planted::{self, Bug};
 use aspen_store::types::LogId;
 
 use super::{Action, Objection, Own, Participation, Witnessed};
-use crate::history::comparison::are_of_two_logs;
-use crate::history::evidence::Weight;
-use crate::history::testimony::{Introduction, Lead, Prospect, Response, Stage, Testimony};
+use crate::lineage::comparison::are_of_two_logs;
+use crate::lineage::evidence::Weight;
+use crate::lineage::testimony::{Introduction, Lead, Prospect, Response, Stage, Testimony};
 
 /// An introduction, with what this node knows about its key.
 #[derive(Clone, Debug)]

@@ -4,8 +4,8 @@ use aspen_model::NodeId;
 use aspen_store::types::Vote;
 
 use super::*;
-use crate::history::participation::tests::{entry, introduction};
-use crate::history::testimony::{Stage, Testimony};
+use crate::lineage::participation::tests::{entry, introduction};
+use crate::lineage::testimony::{Stage, Testimony};
 
 fn reached(term: u64, index: u64, voted_in: u64) -> DurablePosition {
     DurablePosition { log: Some(entry(term, index)), vote: Some(Vote::new(voted_in, NodeId(1))) }

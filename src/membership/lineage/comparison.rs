@@ -3,7 +3,7 @@
 //! Raft takes entries with the same ID for the same. A leader that was rolled back breaks that, so from cluster version 5 on
 //! the follower has the leader compare the running hashes. The two messages must stay stable.
 
-use aspen_store::history::{Position, Relation};
+use aspen_store::integrity::log_lineage::{Position, Relation};
 use aspen_store::metadata::rollback::DurablePosition;
 use aspen_store::types::{LogId, Vote};
 use serde::{Deserialize, Serialize};
@@ -95,7 +95,7 @@ mod tests {
     use super::Outcome::{Diverged, Inconclusive, LeaderRolledBack, Same};
     use super::Relation::{Contains, Lacks, Twin};
     use super::*;
-    use crate::history::participation::tests::entry;
+    use crate::lineage::participation::tests::entry;
 
     /// The follower has committed entry 10 of term 2, and has entry 12 of term 3.
     fn outcome(term: u64, relations: [Relation; 2], has_leaders_commits: bool) -> Outcome {

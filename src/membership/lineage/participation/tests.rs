@@ -3,13 +3,13 @@
 use std::path::Path;
 
 use aspen_model::{ClusterVersion, NodeInfo};
-use aspen_store::history::Relation;
+use aspen_store::integrity::log_lineage::Relation;
 use aspen_store::types::{TypeConfig, Vote};
 use openraft::Membership;
 
 use super::*;
-use crate::history::findings::Setting;
-use crate::history::testimony::Lead;
+use crate::lineage::findings::Setting;
+use crate::lineage::testimony::Lead;
 
 const SECOND: Duration = Duration::from_secs(1);
 const TIMING: Timing = Timing {

@@ -9,7 +9,7 @@ use aspen_model::NodeId;
 use aspen_store::types::LogId;
 
 use super::{Own, Participation, Witnessed};
-use crate::history::testimony::{Lead, Prospect, Stage, Testimony};
+use crate::lineage::testimony::{Lead, Prospect, Stage, Testimony};
 
 /// The longest time that a node defers, as a multiple of [`super::Timing::ask`]. A voter that has not won by then may never win.
 const DEFERRING_MAX_ASKS_COUNT: u32 = 15;

@@ -23,7 +23,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use aspen_model::{ClusterId, NodeId, PublicKey, Revision};
-use aspen_store::history::Position;
+use aspen_store::integrity::log_lineage::Position;
 use aspen_store::metadata::proofs::{Exclusion, Proof, Proofs};
 use aspen_store::metadata::rollback::{DurablePosition, Process};
 #[cfg(madsim)]

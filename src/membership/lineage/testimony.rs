@@ -5,7 +5,7 @@
 use std::collections::BTreeSet;
 
 use aspen_model::{ClusterId, NodeId, Revision};
-use aspen_store::history::Position;
+use aspen_store::integrity::log_lineage::Position;
 use aspen_store::metadata::proofs::Proof;
 use aspen_store::metadata::rollback::Process;
 use aspen_store::types::LogId;
