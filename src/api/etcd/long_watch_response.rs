@@ -29,10 +29,13 @@ const PREV_KV_FIELD: u32 = 3;
 const KEY_FIELD: u32 = 1;
 const VALUE_FIELD: u32 = 5;
 
+/// Length up to which a line waits for its memory without a limit, and so is never split.
+const ALWAYS_WHOLE_LINE_MAX_BYTES: usize = 512 * 1024;
+
 /// Length up to which even the smallest node sends a line whole. The event of the largest value fits.
 const ONE_EVENT_LINE_MAX_BYTES: usize = 3 * 1024 * 1024;
 
-/// Time for which a line waits for spare memory. It is then sent in several chunks, so that slow clients stall no others.
+/// Time for which a longer line waits for spare memory. It is then sent in several chunks, so that slow clients stall no others.
 const WHOLE_LINE_WAIT_MS: u64 = 5_000;
 
 /// Bytes of an event in JSON beside its keys and values, at most.
@@ -94,8 +97,12 @@ impl LongResponse {
             if max_bytes > spare.usage().capacity.max(ONE_EVENT_LINE_MAX_BYTES) {
                 return Ok(chunks);
             }
-            let Some(memory) = spare.acquire(Flow::current(), max_bytes, wait).await else {
-                return Ok(chunks);
+            let memory = loop {
+                match spare.acquire(Flow::current(), max_bytes, wait).await {
+                    Some(memory) => break memory,
+                    None if max_bytes > ALWAYS_WHOLE_LINE_MAX_BYTES => return Ok(chunks),
+                    None => {}
+                }
             };
             let mut text = Vec::with_capacity(max_bytes);
             while let Some(chunk) = chunks.try_next().await? {
