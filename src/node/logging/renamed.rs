@@ -156,14 +156,20 @@ const MODULES: &[(&str, &[&str])] = &[
 
 /// Today's path of a module that logs, and its path in release cd91eba. When such a module moves, change its first column or add a row.
 const MOVED_MODULES: Modules<'static> = &[
+    ("aspen_raft::consensus::checked_network", &["aspen_raft::consensus::timed_network"]),
     ("aspen_service", &["aspen_raft::service"]),
     ("aspen_service::actor", &["aspen_raft::actor"]),
+    ("aspen_service::forwarded::lagging_member_reads", &["aspen_raft::service::served_reads"]),
     ("aspen_service::leader::lease_keeper", &["aspen_raft::service::lease_keeper"]),
     ("aspen_service::leader::reconfiguration", &["aspen_raft::service::reconfiguration"]),
     ("aspen_service::leader::transfer", &["aspen_raft::service::leader_transfer"]),
+    ("aspen_service::maintenance::backup", &["aspen_raft::service::backup"]),
     ("aspen_service::maintenance::compactor", &["aspen_raft::service::compactor"]),
     ("aspen_service::maintenance::disk", &["aspen_raft::service::disk"]),
     ("aspen_service::members", &["aspen_raft::service::membership"]),
+    ("aspen_service::read::answer", &["aspen_raft::service::answer"]),
+    ("aspen_service::read::via_leader", &["aspen_raft::service::leader_reads"]),
+    ("aspen_store::apply::batch", &["aspen_store::batch"]),
     ("aspen_store::copies::backup", &["aspen_store::backup"]),
     ("aspen_store::copies::snapshot", &["aspen_store::snapshot"]),
     ("aspen_store::files::background", &["aspen_store::background"]),
@@ -213,20 +219,24 @@ impl<'a> Directive<'a> {
 
 /// Appends the directives that make a filter mean with today's targets what it meant with earlier ones.
 pub(super) fn translate(filter: &str) -> String {
-    translate_by(MOVED_MODULES, &translate_by(MODULES, filter))
+    translate_by(MODULES, MOVED_MODULES, filter)
 }
 
-fn translate_by(modules: Modules<'_>, filter: &str) -> String {
+fn translate_by(modules: Modules<'_>, moved: Modules<'_>, filter: &str) -> String {
+    let name_today = |target: &str| later_name(moved, &later_name(modules, target));
     let directives = filter.split(',').map(str::trim).filter(|text| !text.is_empty()).map(Directive::parse);
     let (by_field, by_target): (Vec<_>, Vec<_>) =
         directives.partition(|directive| directive.rest.starts_with('['));
-    let mut targets: BTreeSet<String> = modules.iter().map(|&(today, _)| today.to_owned()).collect();
-    targets.extend(by_target.iter().filter_map(|directive| name_today(modules, directive.target)));
+    let mut targets: BTreeSet<String> =
+        modules.iter().chain(moved).map(|(name, _)| later_name(moved, name)).collect();
+    targets
+        .extend(by_target.iter().filter(|it| it.target.starts_with("aspen")).map(|it| name_today(it.target)));
 
     let mut translated = filter.to_owned();
     let mut added: Vec<&str> = Vec::new();
     for target in &targets {
-        let winner = closest(&by_target, &names_of(modules, target));
+        let names = Vec::from_iter(names_of(moved, target).iter().flat_map(|name| names_of(modules, name)));
+        let winner = closest(&by_target, &names);
         // A directive that was added for a parent would apply to this target too.
         let is_shadowed = added.iter().any(|parent| target.starts_with(parent));
         if is_shadowed || winner.is_some_and(|winner| !target.starts_with(winner.target)) {
@@ -235,21 +245,24 @@ fn translate_by(modules: Modules<'_>, filter: &str) -> String {
         }
     }
     for Directive { target, rest } in by_field {
-        if let Some(today) = name_today(modules, target).filter(|today| today != target) {
+        let today = name_today(target);
+        if today != target {
             translated += &format!(",{today}{rest}");
         }
     }
     translated
 }
 
-/// Today's name of a target of an earlier release.
-fn name_today(modules: Modules<'_>, target: &str) -> Option<String> {
+/// The name of a target after the moves of one table.
+fn later_name(modules: Modules<'_>, target: &str) -> String {
     let names = modules.iter().flat_map(|&(today, earlier)| earlier.iter().map(move |&name| (today, name)));
     let matches = names.filter_map(|(today, name)| Some((today, target.strip_prefix(name)?)));
-    matches.min_by_key(|(_, below)| below.len()).map(|(today, below)| format!("{today}{below}"))
+    matches
+        .min_by_key(|(_, below)| below.len())
+        .map_or_else(|| target.to_owned(), |(today, below)| format!("{today}{below}"))
 }
 
-/// All names of one of today's targets, its own included.
+/// All names that one table has for a target, its own included.
 fn names_of(modules: Modules<'_>, target: &str) -> Vec<String> {
     let rows = modules.iter().filter_map(|&(today, earlier)| Some((earlier, target.strip_prefix(today)?)));
     let (earlier, below) = rows.min_by_key(|(_, below)| below.len()).unwrap_or_default();
@@ -286,7 +299,7 @@ mod tests {
 
     /// The most verbose level that the filter enables for a target.
     fn level(filter: &str, target: &str) -> Option<Level> {
-        let targets: Targets = translate_by(MOVED, filter).parse().unwrap();
+        let targets: Targets = translate_by(MOVED, &[], filter).parse().unwrap();
         let levels = [Level::TRACE, Level::DEBUG, Level::INFO, Level::WARN, Level::ERROR];
         levels.into_iter().find(|level| targets.would_enable(target, level))
     }
@@ -329,6 +342,8 @@ mod tests {
                 "aspen_service::maintenance::disk::monitor",
                 false,
             ),
+            ("warn,aspen::raft=info,aspen_service=debug", "aspen_service::members", true),
+            ("warn,aspen_raft::service::backup=debug", "aspen_service::maintenance::backup", true),
             ("aspen_service=debug,aspen_raft=warn", "aspen_service::members", true),
         ] {
             let targets: Targets = translate(filter).parse().unwrap();
@@ -339,7 +354,7 @@ mod tests {
     #[test]
     fn a_directive_with_fields_follows_its_module() {
         assert_eq!(
-            translate_by(MOVED, "aspen::api[{route}]=debug"),
+            translate_by(MOVED, &[], "aspen::api[{route}]=debug"),
             "aspen::api[{route}]=debug,aspen_api[{route}]=debug"
         );
     }
