@@ -97,7 +97,7 @@ pub trait NodeAgents: Send + Sync + 'static {
 
 /// Reads and writes. Every member takes every call; each ends within
 /// [`aspen_model::limits::REQUEST_TIMEOUT_MS`], unless it waits for memory or deletes many keys. A compaction that waits for its history to be deleted may take
-/// [`COMPACT_WAIT_MS`](aspen_service::maintenance::compactor::COMPACT_WAIT_MS) more.
+/// the compactor's `COMPACT_WAIT_MS` more.
 #[async_trait]
 pub trait KeyValueStore: Send + Sync + 'static {
     /// Runs a request once a quorum has it on disk.

@@ -1,4 +1,5 @@
-//! The two things that only a leader can do: append to the log, and confirm with a majority that it leads.
+//! What only a leader does. It appends to the log, and confirms with a majority that it leads. On top of that, the
+//! submodules expire leases, change the membership and transfer leadership.
 
 mod disk_admission;
 mod grants;

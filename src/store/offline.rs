@@ -1,4 +1,4 @@
-//! The tools for the data directory of a stopped node.
+//! Verifies, repairs, recovers and migrates a data directory while Raft does not run on it.
 
 pub mod migration;
 pub mod recover;

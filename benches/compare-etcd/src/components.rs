@@ -22,7 +22,7 @@ const CHECKPOINT: Component = "checkpoints and other upkeep";
 const RULES: [(&str, Component); 30] = [
     ("store::Store::apply", "apply"),
     ("store::read_pool", "read of the state"),
-    ("transport::raft::forward", "forward"),
+    ("transport::peer::raft::forward", "forward"),
     ("noq_udp", "network: UDP"),
     ("netwatch::udp", "network: UDP"),
     ("recvmmsg", "network: UDP"),

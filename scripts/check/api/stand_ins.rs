@@ -11,6 +11,10 @@ pub mod forward {
     pub struct ForwardError;
 }
 
+pub mod peer {
+    pub use crate::tunnel;
+}
+
 pub mod secret_file {}
 
 pub mod ticket {

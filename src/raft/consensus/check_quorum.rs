@@ -6,8 +6,8 @@
 //! depose the leader.
 //!
 //! # Invariants
-//! A leader that a majority answers within [`quorum_timeout`] never stops its heartbeats. After that timeout,
-//! it alternately pauses and sends them, each for [`SILENCE_ELECTION_TIMEOUTS`].
+//! A leader that a majority answers within `quorum_timeout` never stops its heartbeats. After that timeout,
+//! it alternately pauses and sends them, each for `SILENCE_ELECTION_TIMEOUTS`.
 
 use std::time::Duration;
 
