@@ -62,7 +62,7 @@ pub const COMPACT_STEP_MAX_RECORDS: usize = 1_000;
 /// Bytes of changes after which a purge request ends, from cluster version 2 on. Other writes wait while they are read.
 const COMPACT_STEP_MAX_BYTES: usize = 16 * 1024 * 1024;
 
-/// Applies one request after the other.
+/// Applies requests to the tables, one after the other.
 pub(crate) struct Applier<'t> {
     pub(crate) tables: &'t mut TableWriter,
     pub(crate) head: Head,
@@ -70,7 +70,7 @@ pub(crate) struct Applier<'t> {
     leases: Vec<LeaseChange>,
     /// The cluster's members, which are loaded on first use.
     members: Option<members::Members>,
-    /// From the trailer of the request that is being applied: not zero if its values are packed.
+    /// The current request's length before its values were compressed, or zero if none is compressed.
     original_bytes: u64,
 }
 
@@ -104,7 +104,7 @@ impl<'t> Applier<'t> {
         ApplierSavepoint { savepoint: self.tables.begin(), head: self.head, leases: self.leases.len() }
     }
 
-    /// Takes back the request that was applied last, or a part of it.
+    /// Undoes all changes since the savepoint `before`.
     pub(crate) fn roll_back(&mut self, before: &ApplierSavepoint) {
         self.tables.roll_back(before.savepoint);
         self.head = before.head;
@@ -112,7 +112,7 @@ impl<'t> Applier<'t> {
         self.members = None;
     }
 
-    /// Applies a logged request, with the timestamp and the packing of values that its trailer specifies.
+    /// Applies a request from the log. Its trailer gives the leader's time, and says whether values are compressed.
     pub(crate) fn apply_logged(&mut self, logged: &LoggedRequest) -> Result<Answer, StateError> {
         let Trailer { proposed_at_ms, original_bytes, salt: _ } = logged.trailer;
         // The time holds for later requests too, even if this one is refused.
@@ -142,7 +142,7 @@ impl<'t> Applier<'t> {
         }
     }
 
-    /// Writes the head back to the tables, which are inconsistent until then.
+    /// Writes the head (the revisions and counters) back to the tables, which are inconsistent until then.
     pub(crate) fn finish(self) -> (Head, Vec<LeaseChange>) {
         self.head.store(self.tables);
         (self.head, self.leases)

@@ -41,7 +41,7 @@ impl AwaitedWrites {
     }
 }
 
-/// One write that is waited for.
+/// A forwarded write whose caller waits until this node has applied it.
 #[derive(Debug)]
 pub struct AwaitedWrite<'a> {
     all: &'a AwaitedWrites,

@@ -35,7 +35,7 @@ pub(crate) const APPLY_BATCH_MAX_BYTES: usize = 8 * 1024 * 1024;
 /// Operations of transactions at which a batch is full. A decoded operation can take a hundred times its encoded length.
 const APPLY_BATCH_MAX_OPERATIONS: usize = 16_384;
 
-/// Operations of transactions that a task applies itself, in a few milliseconds.
+/// The most operations of transactions that are applied in an async task, without a blocking thread. They take a few milliseconds.
 pub(crate) const IN_TASK_MAX_OPERATIONS: usize = 2_048;
 
 /// Bytes of replies after which a batch pauses to send them, before it applies further entries.
@@ -119,7 +119,7 @@ pub(crate) struct Batch {
     pub(crate) bytes: usize,
     /// The length of the requests before compression.
     original_bytes: usize,
-    /// Comparisons and operations of the transactions.
+    /// The number of comparisons and operations in the batch's transactions.
     pub(crate) operations: usize,
 }
 
@@ -188,7 +188,7 @@ impl Batch {
 
 /// The result of applying a batch.
 pub(crate) struct AppliedBatch {
-    /// One for each entry that was applied, in their order.
+    /// The result of each entry that was applied, in log order.
     pub(crate) results: Vec<Applied>,
     pub(crate) summary: StateSummary,
     pub(crate) leases: Vec<LeaseChange>,
@@ -256,7 +256,8 @@ fn apply_entries(tables: &mut TableWriter, entries: &[BatchEntry]) -> Result<App
     Ok(AppliedBatch { results, summary: StateSummary::new(&head, applied), leases })
 }
 
-/// A committed request cannot be refused, so it is applied in memory if it cannot spill. That also leaves all disk space to its checkpoint.
+/// Applies a request. If its changes cannot spill to a temporary file, it is applied in memory, because a committed
+/// request cannot be refused. That also leaves all disk space to its checkpoint.
 fn apply_request(
     applier: &mut Applier<'_>,
     before: &ApplierSavepoint,
@@ -275,7 +276,7 @@ fn apply_request(
     }
 }
 
-/// The lineage at the last applied entry. If release 0.1.3 applied the raise to version 5 and then stopped,
+/// The lineage (the log's running hash) at the last applied entry. If release 0.1.3 applied the raise to version 5 and then stopped,
 /// there is none yet, and it begins here.
 fn load_lineage(tables: &mut TableWriter, applied: Option<LogId>) -> Result<Option<Lineage>, StateError> {
     let stored = Lineage::load(tables)?;
@@ -293,7 +294,8 @@ fn load_lineage(tables: &mut TableWriter, applied: Option<LogId>) -> Result<Opti
     }
 }
 
-/// The lineage after an entry that was just applied. It stores the entry if that is an anchor.
+/// Adds an entry that was just applied to the log's running hash. The hash is also stored as an anchor if this is the
+/// first hashed entry, or a leader's first entry or first request.
 fn extend_lineage(
     tables: &mut TableWriter,
     before: Option<Lineage>,
@@ -368,7 +370,7 @@ impl StateSummary {
     }
 }
 
-/// The marks of the newest state, readable without a lock. They are set one by one, after readers can see
+/// The summary of the newest state, readable without a lock. Its fields are set one by one, after readers can see
 /// that state. A reader may see a newer revision with an older index, but never the reverse.
 #[derive(Debug, Default)]
 pub(crate) struct PublishedSummary {
@@ -380,7 +382,7 @@ pub(crate) struct PublishedSummary {
     auth: AtomicU64,
     keys: AtomicU64,
     leases: AtomicU64,
-    /// Notified whenever the marks are set.
+    /// Notified whenever a new summary is published.
     changed: Notify,
 }
 

@@ -50,7 +50,7 @@ impl Limit {
     }
 }
 
-/// What a write may still do, in all its operations together.
+/// How much a write may still read, return and delete, in all its operations together.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Budget {
     /// Bytes of keys and values that the write returns or copies.
@@ -91,18 +91,18 @@ impl Budget {
         budget
     }
 
-    /// Counts a key with its value that is returned or copied.
+    /// Charges a returned or copied key and its value to the budget.
     pub(super) fn count_returned(&mut self, bytes: usize) -> Result<(), KvError> {
         self.returned_bytes.take(bytes).map_err(|max_bytes| KvError::ReturnsTooMuch { max_bytes })
     }
 
-    /// Counts a key or a value that is compared or read.
+    /// Charges a compared or read key or value to the budget.
     pub(super) fn scan(&mut self, bytes: usize) -> Result<(), KvError> {
         let taken = self.scanned_bytes.take(bytes + limits::KV_OVERHEAD_BYTES);
         taken.map_err(|max_bytes| KvError::ReadsTooMuch { max_bytes })
     }
 
-    /// Counts a key that is deleted.
+    /// Charges the deletion of one key of length `bytes` to the budget.
     pub(super) fn delete(&mut self, bytes: usize) -> Result<(), KvError> {
         let (max_keys, max_bytes) = (self.deleted_keys.max, self.deleted_bytes.max);
         let taken = self.deleted_keys.take(1).and_then(|()| self.deleted_bytes.take(bytes));

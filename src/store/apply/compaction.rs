@@ -76,7 +76,7 @@ impl Applier<'_> {
         Ok(HistoryPurgeReply { more: more || has_more_times })
     }
 
-    /// The changes of one step, and whether further ones follow up to the compacted revision.
+    /// The changes that the next purge request handles, and whether further ones follow up to the compacted revision.
     fn next_to_purge(&self, max_bytes: usize) -> Result<(Vec<ToPurge>, bool), StateError> {
         let purged = head::load_purged(self.tables)?.map(ChangeId::to_key);
         let from = purged.as_ref().map_or(Bound::Unbounded, |purged| Bound::Excluded(&purged[..]));

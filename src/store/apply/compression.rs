@@ -131,7 +131,7 @@ fn expand_value(packed: &Bytes, max_bytes: usize) -> Result<Bytes, ExpandError> 
     }
 }
 
-/// The rows of a restore's chunk as the backup has them.
+/// Decompresses the values in a restore's chunk, and fails if the rows would exceed `max_bytes`.
 pub(crate) fn expand_rows(packed: &Bytes, max_bytes: usize) -> Result<Bytes, ExpandError> {
     let mut bytes = 0;
     for row in rows_of(packed) {
@@ -148,7 +148,7 @@ pub(crate) fn expand_rows(packed: &Bytes, max_bytes: usize) -> Result<Bytes, Exp
     Ok(rows.into())
 }
 
-/// Packs all values, if any of them shrinks.
+/// Compresses the values that shrink, and tags each value as compressed or plain. Returns `None` if none shrinks.
 fn pack(values: &[impl AsRef<[u8]>]) -> Option<Vec<Bytes>> {
     let values = values.iter().map(AsRef::as_ref);
     let (before, first) =
@@ -159,7 +159,7 @@ fn pack(values: &[impl AsRef<[u8]>]) -> Option<Vec<Bytes>> {
     Some(earlier.chain([first]).chain(later).map(Bytes::from).collect())
 }
 
-/// Packs the values in a restore's chunk. A chunk that is malformed or has an old layout is logged unchanged,
+/// Compresses the values in a restore's chunk. A chunk that is malformed or has an old layout is logged unchanged,
 /// and is checked when it is applied.
 fn pack_rows(rows: &[u8]) -> Option<Bytes> {
     if is_old_chunk(rows) || rows_of(rows).map(|row| row.bytes()).sum::<usize>() != rows.len() {

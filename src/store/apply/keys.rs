@@ -25,7 +25,7 @@ use crate::mvcc::table::Table;
 use crate::mvcc::tables::Tables;
 use crate::mvcc::value::encode_change_row;
 
-/// The bytes and rows that a write may read into its reply before the keys are deferred. Thousands of such
+/// The bytes and rows that a write may read into its reply before it leaves the keys to a later read of the history. Thousands of such
 /// replies are in flight at a time.
 const INLINE: Allowance =
     if cfg!(test) { Allowance { bytes: 200, rows: 8 } } else { Allowance { bytes: 16 * 1024, rows: 1_024 } };
@@ -36,7 +36,7 @@ pub(crate) struct WriteContext {
     choices: vec::IntoIter<bool>,
     pub(crate) next: ChangeId,
     pub(super) budget: Budget,
-    /// What the write may still read into its reply. It is `None` if keys must not be deferred.
+    /// What the write may still read into its reply. It is `None` if no keys may be left to a later read.
     inline: Option<Allowance>,
     stores_value_lengths: bool,
 }
@@ -58,7 +58,7 @@ impl WriteContext {
 }
 
 impl Applier<'_> {
-    /// The value that a field of the request holds.
+    /// Interprets a value field of the current request as a plain or a compressed value.
     pub(super) fn value<'v>(&self, field: &'v [u8]) -> Result<Value<'v>, StateError> {
         if self.original_bytes == 0 {
             return Ok(Value::Plain(field));
@@ -66,7 +66,7 @@ impl Applier<'_> {
         Ok(Value::unpack(field).map_err(|error| DecodeRequestError::of_value(self.original_bytes, &error))?)
     }
 
-    /// Changes keys, all at one revision or none.
+    /// Applies a put, a delete or a transaction. All its changes get one revision, or are undone if it is refused.
     pub(super) fn write(&mut self, request: &Request) -> Result<reply::Outcome, Failure> {
         let mut context = WriteContext::new(self.head.revisions.current, request);
         let (savepoint, keys) = (self.tables.savepoint(), self.head.keys);

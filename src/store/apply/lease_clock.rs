@@ -92,17 +92,17 @@ pub struct LeaseTime {
     pub left: Duration,
 }
 
-/// The idle leases that a member reports to another member, which has restarted or installed a snapshot.
+/// The leases without a renewal in this term, which a member reports to one that has restarted or installed a snapshot.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct IdleLeases {
-    /// The member had applied this log index.
+    /// The log index that the reporting member had applied.
     pub applied_index: u64,
     /// Each lease, with the milliseconds since its last renewal.
     pub idle_ms: Vec<(i64, u64)>,
 }
 
 impl LeaseClock {
-    /// Follows the changes of a batch, before its results are sent. `tables` is the state after the batch.
+    /// Updates the timers with a batch's lease changes, before its results are sent. `tables` is the state after the batch.
     pub(crate) fn follow(&self, changes: &[LeaseChange], tables: &Tables) -> Result<(), StateError> {
         if changes.is_empty() {
             return Ok(());
@@ -180,12 +180,12 @@ impl LeaseClock {
             .collect()
     }
 
-    /// Whether another member may know more about idle leases.
+    /// Whether the leases were loaded from a state, and no other member has reported the times since their last renewals yet.
     pub fn lacks_idle_times(&self) -> bool {
         self.lacks_idle_times.load(Ordering::Relaxed)
     }
 
-    /// The idle leases, on a member that has applied at least `applied_index`.
+    /// Reports the leases without a renewal in this term. This member must have applied at least `applied_index`.
     pub fn idle(&self, applied_index: u64) -> IdleLeases {
         let (leases, now) = (self.lock(), Instant::now());
         let idle = leases.iter().filter(|(_, timer)| timer.is_idle).take(IDLE_LEASES_MAX_COUNT);
@@ -194,7 +194,7 @@ impl LeaseClock {
         IdleLeases { applied_index, idle_ms: idle.map(|(id, timer)| (*id, since(timer))).collect() }
     }
 
-    /// Takes over what another member knows, except for leases that the log may have renewed since.
+    /// Adopts another member's times since the last renewals, except for leases that may have been renewed after its report.
     pub fn learn(&self, idle: &IdleLeases) {
         #[cfg(madsim)]
         if planted::has(Bug::IdleTimesNotLearned) {

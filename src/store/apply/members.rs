@@ -46,7 +46,7 @@ fn members_of(membership: &StoredMembership) -> Members {
 }
 
 impl Applier<'_> {
-    /// Decides who may join. The time is that of the leader's clock.
+    /// Applies a change of join tickets, members' records or the cluster's version. `now_ms` is from the leader's clock.
     pub(crate) fn admit(&mut self, admission: &Admission, now_ms: u64) -> Result<AdmissionReply, Failure> {
         match admission.op.as_ref().expect("a leader says what is to be decided") {
             Op::IssueTicket(issue) => self.issue(issue, now_ms)?,
@@ -248,7 +248,7 @@ impl Applier<'_> {
         Ok(())
     }
 
-    /// Removes the admission that a member's key has under another ID. A delayed application of the machine's previous
+    /// Removes the admission that a member's key has under another ID. A delayed join request from the machine's previous
     /// process leaves one, if it displaces the member's own admission just before the member is added.
     fn take_pending(&mut self, key: &PublicKey) -> Result<Option<Admitted>, StateError> {
         if admissions::cluster_version(self.tables)? < ClusterVersion::FOURTH {

@@ -169,7 +169,7 @@ impl Applier<'_> {
         Ok(Ok(self.restore_reply(false)))
     }
 
-    /// Stages a key of a backup. The rows' checksums are computed for the final tables, not for the staging
+    /// Writes a key of a backup to the restore's staging tables. The rows' checksums are computed for the final tables, not for the staging
     /// tables.
     pub(crate) fn stage(&mut self, row: &BackupRow<'_>, value: Value<'_>, change: ChangeId) {
         let BackupRow { create_revision, version, lease, .. } = *row;
@@ -186,7 +186,7 @@ impl Applier<'_> {
         );
     }
 
-    /// Stages the attachment of a key to its lease, and the lease itself. Returns whether the lease was new.
+    /// Writes a key's lease, and its attachment to that lease, to the restore's staging tables. Returns whether the lease was new.
     fn stage_lease_of(&mut self, row: &BackupRow<'_>) -> Result<bool, StateError> {
         if row.lease == 0 {
             return Ok(false);
@@ -201,7 +201,7 @@ impl Applier<'_> {
         self.stage_lease(row.lease, row.lease_ttl_s)
     }
 
-    /// Stages a lease, unless it is already staged. Returns whether it was new.
+    /// Writes a lease to the restore's staging table, unless it is already there. Returns whether it was new.
     fn stage_lease(&mut self, id: u64, ttl_s: u64) -> Result<bool, StateError> {
         let id = lease_key(id);
         if self.tables.get(Table::StagedLeases, &id)?.is_some() {

@@ -130,7 +130,7 @@ impl Applier<'_> {
         Ok(())
     }
 
-    /// Takes a session out of the order and the totals. Its record is removed or replaced next.
+    /// Takes a session out of the order of last use and the session counters. The caller then removes or replaces its row.
     pub(crate) fn unlist_session(
         &mut self,
         id: &[u8],

@@ -5,7 +5,7 @@
 //! the file stays, and the next transfer of the same snapshot continues it.
 //!
 //! # Invariants
-//! A piece has at least one byte and at most `SNAPSHOT_PIECE_BYTES`.
+//! A chunk that is sent has at least one byte and at most `SNAPSHOT_PIECE_BYTES`.
 
 use std::io::{self, BufReader, Read};
 use std::path::Path;
@@ -105,7 +105,7 @@ impl SnapshotData {
         self.len() == 0
     }
 
-    /// Its bytes in order, as they are written. Each piece is read when it is asked for, off the async threads.
+    /// Its bytes in order, as they are written. Each chunk is read when it is asked for, off the async threads.
     pub fn chunks(self) -> impl Stream<Item = io::Result<Bytes>> + Send + 'static {
         self.chunks_from(0)
     }
@@ -269,7 +269,7 @@ pub enum Resumed {
 pub struct IncomingSnapshot {
     file: TemporaryFile,
     len: u64,
-    /// The received length at the end of the last step.
+    /// The received length when writeback to the disk was last started, or when this transfer began.
     step_began_at: u64,
 }
 
@@ -279,7 +279,7 @@ impl IncomingSnapshot {
         self.len
     }
 
-    /// Whether the last piece has ended a step.
+    /// Whether the last chunk completed a step of `RECEIVE_STEP_BYTES`, and so started writeback. It is also true before any chunk.
     pub fn has_ended_step(&self) -> bool {
         self.step_began_at == self.len
     }
@@ -293,7 +293,7 @@ impl IncomingSnapshot {
         self.file.outlives_drop = false;
     }
 
-    /// Appends a piece.
+    /// Appends a received chunk to the file.
     ///
     /// # Errors
     /// If the write fails. The partial file is then discarded.

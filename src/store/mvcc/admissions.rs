@@ -25,7 +25,7 @@ const VERSION: u8 = b'v';
 const DEPARTURE: u8 = b'd';
 const MACHINE: u8 = b'm';
 
-/// A ticket that was issued.
+/// The row of a join ticket: its expiry and its remaining uses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct IssuedTicket {
     pub(crate) expires_at_ms: u64,
@@ -81,7 +81,7 @@ pub(crate) fn former_key(public_key: &PublicKey) -> Vec<u8> {
     [&[FORMER][..], &public_key.0].concat()
 }
 
-/// The key of a departure's row.
+/// The key of the row which says that a member is to be removed.
 pub(crate) fn departure_key(node_id: NodeId) -> Vec<u8> {
     [&[DEPARTURE][..], &node_id.0.to_be_bytes()].concat()
 }
@@ -91,7 +91,7 @@ pub(crate) fn machine_key(public_key: &PublicKey) -> Vec<u8> {
     [&[MACHINE][..], &public_key.0].concat()
 }
 
-/// The machine with a key, if it is recorded.
+/// The record of the machine with this public key, if there is one.
 pub(crate) fn machine(tables: &Tables, public_key: &PublicKey) -> Result<Option<Machine>, StateError> {
     read::header(tables, Table::Admissions, &machine_key(public_key))
 }
@@ -148,7 +148,7 @@ pub(crate) fn open_secrets(tables: &Tables, now_ms: u64) -> Result<Vec<SecretHas
     open.map(|(key, _)| ticket_hash(&key)).collect()
 }
 
-/// What is known of one node.
+/// The record of a node's admission to the cluster, if there is one.
 pub(crate) fn node(tables: &Tables, node_id: NodeId) -> Result<Option<Admitted>, StateError> {
     read::header(tables, Table::Admissions, &node_key(node_id))
 }

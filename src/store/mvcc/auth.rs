@@ -258,7 +258,7 @@ fn all<M: Message + Default>(tables: &Tables, kind: u8) -> Result<Vec<M>, StateE
     rows.map(|row| row.and_then(|(key, sealed)| decode(&key, &sealed))).collect()
 }
 
-/// Checks a row.
+/// Verifies the checksum of a row of the auth table, and that a user, role or client in it decodes.
 pub(crate) fn check(key: &[u8], sealed: &[u8]) -> Result<(), StateError> {
     match key.first() {
         Some(&USER) => decode::<User>(key, sealed).map(drop),

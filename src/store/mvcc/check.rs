@@ -37,12 +37,12 @@ impl RowOrder {
         Self { table, last: None, rows: 0 }
     }
 
-    /// The table.
+    /// The table whose scan is checked.
     pub(crate) const fn table(&self) -> Table {
         self.table
     }
 
-    /// The key of the last row.
+    /// The key of the last row that the scan has returned so far.
     pub(crate) fn last(&self) -> Option<&[u8]> {
         self.last.as_deref()
     }

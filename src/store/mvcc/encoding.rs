@@ -1,6 +1,6 @@
 //! How requests and stored values are encoded.
 //!
-//! The log holds a request as its protobuf message. A stored value is *sealed*: it begins with a checksum
+//! The log holds a request as its protobuf message. A stored value begins with a checksum
 //! over its table, its key and its content, so that a corrupt or misplaced value causes an error. The content
 //! is a postcard header followed by raw bytes, so large values need neither encoding nor copying.
 //!
@@ -73,7 +73,7 @@ pub(crate) struct ChangeId {
 }
 
 impl ChangeId {
-    /// Length of a change's key.
+    /// The length of a `ChangeId` that is encoded as a row key.
     pub(crate) const KEY_BYTES: usize = 12;
 
     /// The first change after a revision.
@@ -177,7 +177,7 @@ pub(crate) enum Previous {
     Deleted(ChangeId),
 }
 
-/// Encodes and seals a value of a header and raw bytes.
+/// Encodes a row's value as a checksum, the header and the raw bytes of `tail`. The checksum also covers the table and the key.
 pub(crate) fn encode_checksummed<H: Serialize>(table: Table, key: &[u8], header: &H, tail: &[u8]) -> Vec<u8> {
     encode_checksummed_in(Vec::new(), table, key, header, tail)
 }
@@ -202,7 +202,7 @@ pub(crate) fn encode_checksummed_in<H: Serialize>(
     sealed
 }
 
-/// Checks a sealed value and decodes the protobuf message in it.
+/// Verifies a stored value's checksum, and decodes the protobuf message after it.
 pub(crate) fn verify_and_decode_message<M: Message + Default>(
     table: Table,
     key: &[u8],
@@ -212,7 +212,7 @@ pub(crate) fn verify_and_decode_message<M: Message + Default>(
         .map_err(|error| StateError::malformed(table, key, error.to_string()))
 }
 
-/// Checks a sealed value and returns its content: header and raw bytes.
+/// Verifies a stored value's checksum, and returns the content after it: the header and the raw bytes.
 pub(crate) fn verify<'a>(table: Table, key: &[u8], sealed: &'a [u8]) -> Result<&'a [u8], StateError> {
     match sealed.split_first_chunk() {
         Some((stored, content)) if u32::from_le_bytes(*stored) == checksum(table, key, content) => {
@@ -239,7 +239,7 @@ pub(crate) fn open<'a, H: Deserialize<'a>>(
     postcard::take_from_bytes(content).map_err(|error| StateError::malformed(table, key, error.to_string()))
 }
 
-/// Checks a sealed value and splits it.
+/// Verifies a stored value's checksum, and returns its decoded header and the raw bytes after that.
 pub(crate) fn verify_and_decode<'a, H: Deserialize<'a>>(
     table: Table,
     key: &[u8],

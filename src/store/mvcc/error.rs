@@ -37,7 +37,7 @@ pub enum StateError {
     /// The number of rows in a table differs from its recorded count.
     #[error("table '{table}' has {found} rows, expected {expected}: the stored state is corrupt")]
     Rows {
-        /// The table.
+        /// The table whose count is wrong.
         table: Table,
         /// The recorded count.
         expected: u64,
@@ -147,7 +147,7 @@ pub struct DecodeRequestError {
 }
 
 impl DecodeRequestError {
-    /// The error for a malformed packed value, in a request of `original_bytes` before compression.
+    /// The error for a value that cannot be decompressed, in a request of `original_bytes` before compression.
     pub(crate) fn of_value(original_bytes: u64, error: &ExpandError) -> Self {
         Self { bytes: usize::try_from(original_bytes).unwrap_or(usize::MAX), reason: error.to_string() }
     }

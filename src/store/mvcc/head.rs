@@ -56,13 +56,13 @@ impl Default for Revisions {
 /// The totals of the session table.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct SessionTotals {
-    /// Sessions remembered.
+    /// The number of stored sessions.
     pub(crate) count: u64,
-    /// Bytes of their encoded replies.
+    /// The total length of the sessions' encoded replies.
     pub(crate) reply_bytes: u64,
     /// An unknown session is accepted as new only if its `since` is at least this revision.
     pub(crate) forgotten: Revision,
-    /// The stamp of the next use of a session.
+    /// The next value of the counter that orders sessions by their last use.
     pub(crate) next_stamp: u64,
     /// A lower bound of all sessions' stamps. The search for the oldest session begins here, and so skips
     /// removed rows.
@@ -73,7 +73,7 @@ pub(crate) struct SessionTotals {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Head {
     pub(crate) revisions: Revisions,
-    /// Live keys.
+    /// The number of keys that exist at the newest revision.
     pub(crate) keys: u64,
     /// Leases that have not ended.
     pub(crate) leases: u64,
@@ -84,9 +84,9 @@ pub(crate) struct Head {
 /// Whether authentication is on, and how often users and roles were changed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AuthMark {
-    /// The number of changes.
+    /// The number of changes to users, roles, clients and the state of authentication.
     pub revision: u64,
-    /// Requests need a user.
+    /// Whether authentication is on.
     pub is_enabled: bool,
 }
 
@@ -110,11 +110,11 @@ pub(crate) struct Restoring {
     pub(crate) revision: Revision,
     /// Whether existing keys may be replaced.
     pub(crate) replace: bool,
-    /// The totals of the staged chunks.
+    /// The counts and the checksum of the backup's chunks that were received so far.
     pub(crate) staged: BackupTotals,
-    /// The number of staged leases.
+    /// The number of leases that the restore has received so far.
     pub(crate) staged_leases: u64,
-    /// The last key that is staged; empty if there is none.
+    /// The last key that the restore has received; empty if there is none.
     pub(crate) last_key: Bytes,
 }
 
@@ -131,13 +131,13 @@ pub(crate) struct Restored {
 pub(crate) struct StagedCatalog {
     /// Present if keys keep their revisions: the store's revision when that was decided.
     pub(crate) keeps_after: Option<Revision>,
-    /// A key could not keep its revision.
+    /// Whether any restored key could not keep the `mod_revision` that it has in the backup.
     pub(crate) has_renumbered: bool,
     /// The key for tokens; empty unless authentication is to be enabled.
     pub(crate) token_key: Bytes,
 }
 
-/// The last restore that had a catalog.
+/// The result of the last restore that had a catalog, which is a backup's leases, users, roles and clients.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct RestoredCatalog {
     pub(crate) id: RestoreId,
@@ -147,12 +147,12 @@ pub(crate) struct RestoredCatalog {
     pub(crate) import: Option<Import>,
 }
 
-/// How far the changes of a source are mirrored.
+/// The progress of an import, which restores another store's keys and then copies its later changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Import {
-    /// The revision of the commit. The store has the keys of that revision, but not its deletions.
+    /// The revision of the restore's commit. The store has the keys of that revision, but not its deletions.
     pub(crate) committed_at: Revision,
-    /// Mirror steps that were applied.
+    /// The number of applied requests with the source store's later changes.
     pub(crate) steps: u64,
     /// The last revision of the source that was applied, as long as each got the same number here.
     pub(crate) kept_up_to: Option<Revision>,
@@ -196,22 +196,22 @@ pub(crate) fn store_restoring(tables: &mut TableWriter, restoring: Option<&Resto
     }
 }
 
-/// The restore that ended last, if one did.
+/// The last committed restore, if there is one.
 pub(crate) fn load_restored(tables: &Tables) -> Result<Option<Restored>, StateError> {
     load(tables, RESTORED)
 }
 
-/// Sets the restore that ended last.
+/// Records the last committed restore.
 pub(crate) fn store_restored(tables: &mut TableWriter, restored: Restored) {
     store(tables, RESTORED, &Some(restored));
 }
 
-/// The last log entry in the state; none if it is empty.
+/// The ID of the last applied log entry, or `None` if none was applied.
 pub(crate) fn load_applied(tables: &Tables) -> Result<Option<LogId>, StateError> {
     load(tables, APPLIED)
 }
 
-/// Sets the last log entry in the state.
+/// Records the ID of the last applied log entry.
 pub(crate) fn store_applied(tables: &mut TableWriter, applied: LogId) {
     store(tables, APPLIED, &Some(applied));
 }
@@ -221,7 +221,7 @@ pub(crate) fn load_purged(tables: &Tables) -> Result<Option<ChangeId>, StateErro
     load(tables, PURGED)
 }
 
-/// Sets the purge position.
+/// Records the change up to which superseded rows of the history are deleted.
 pub(crate) fn store_purged(tables: &mut TableWriter, purged: ChangeId) {
     store(tables, PURGED, &Some(purged));
 }

@@ -28,15 +28,15 @@ use crate::types::{Entry, LogId};
 const LINEAGE: &[u8] = b"lineage";
 const ANCHORS: &[u8] = b"anchors";
 
-/// Anchors that are kept, two for each election. Of older entries, only the order is known.
+/// The most anchors (log IDs with their running hashes) that are kept, two for each election. Of older entries, only the order is known.
 const ANCHORS_MAX_COUNT: usize = 1_024;
 
 /// An entry with the running hash up to it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Anchor {
-    /// The entry.
+    /// The ID of the last log entry that the hash covers.
     pub log_id: LogId,
-    /// The hash.
+    /// The running hash of the log up to and including that entry.
     pub hash: u64,
 }
 
@@ -75,7 +75,7 @@ fn mix(word: u64) -> u64 {
     word ^ (word >> 31)
 }
 
-/// The running hash at one entry, with the last anchor up to it.
+/// The running hash of the log at one entry, with the last anchor: the hash at a leader's first entry or first request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Lineage {
     pub(crate) hash: u64,
@@ -92,7 +92,7 @@ impl Lineage {
         Self { hash, anchor: Anchor { log_id, hash }, has_request: false }
     }
 
-    /// The lineage after the next entry.
+    /// Adds the next log entry to the running hash. A leader's first entry or first request becomes the new anchor.
     pub(crate) fn then(self, Fingerprint { log_id, hash, is_request }: Fingerprint) -> Self {
         let hash = self.hash.wrapping_add(hash);
         if log_id.leader_id != self.anchor.log_id.leader_id || is_request && !self.has_request {
@@ -101,7 +101,7 @@ impl Lineage {
         Self { hash, ..self }
     }
 
-    /// The lineage at the last applied entry.
+    /// Loads the running hash of the log at the last applied entry. There is none below cluster version 5.
     pub(crate) fn load(tables: &Tables) -> Result<Option<Self>, StateError> {
         head::load(tables, LINEAGE)
     }
@@ -116,19 +116,19 @@ impl Lineage {
     }
 }
 
-/// The last applied entry, with the lineage up to it.
+/// The last applied entry, with the log's running hash up to it.
 pub(crate) struct Applied {
     pub(crate) last: Option<LogId>,
     pub(crate) lineage: Option<Lineage>,
     pub(crate) anchors: Vec<Anchor>,
 }
 
-/// The anchors, the oldest first.
+/// The stored running hashes at each leader's first entry and first request, the oldest first.
 pub(crate) fn anchors(tables: &Tables) -> Result<Vec<Anchor>, StateError> {
     head::load(tables, ANCHORS)
 }
 
-/// Keeps an anchor, and forgets the oldest one beyond the limit.
+/// Stores an entry's running hash, and drops the oldest stored one beyond the limit.
 pub(crate) fn add_anchor(tables: &mut TableWriter, anchor: Anchor) -> Result<(), StateError> {
     let mut anchors = anchors(tables)?;
     assert!(anchors.last().is_none_or(|last| last.log_id < anchor.log_id), "anchors follow the log's order");

@@ -30,7 +30,7 @@ use super::tables::Tables;
 /// Keys and changes that one step goes through. It takes a few milliseconds if they are cached, and seconds on a slow disk.
 pub(crate) const STEP_MAX_ROWS: usize = 8_192;
 
-/// The state that a step reads.
+/// The view of the state that one step of a range read uses.
 pub(crate) struct Source<'t> {
     pub(crate) tables: &'t Tables,
     /// The first change that the tables do not hold.
@@ -52,7 +52,7 @@ impl<'t> Source<'t> {
     }
 }
 
-/// What a step may still do. The listings of one request share it.
+/// The bytes that one step of a range read may still return, and the rows that it may still scan. A request's ranges share it.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Allowance {
     /// The bytes of keys and values that may still be returned, as [`read::cost`] counts them.
@@ -73,7 +73,7 @@ pub struct Listing {
     count: u64,
     more: bool,
     needs_bytes: Option<usize>,
-    /// Present if keys are measured and not returned.
+    /// The encoded length of the keys and values so far, if they are only measured and not returned.
     measured_bytes: Option<usize>,
     measured_memory_bytes: usize,
 }
@@ -89,7 +89,7 @@ enum Phase {
     Keys(Scan),
     Sorted(Box<Sort>),
     Counting(Count),
-    /// Another node does the steps.
+    /// Another node reads the range, and this listing only shows its progress.
     Mirrored,
     Done,
 }
@@ -208,17 +208,17 @@ impl Listing {
         self.measured_bytes = Some(0);
     }
 
-    /// The length of the measured keys as a repeated protobuf field whose number is below 16.
+    /// The length of the measured `KeyValue`s as a repeated protobuf field whose number is below 16.
     pub fn measured_bytes(&self) -> usize {
         self.measured_bytes.unwrap_or(0)
     }
 
-    /// The memory that the measured keys would take. A mirror does not know it.
+    /// The memory that the measured keys and values would take. It is 0 if another node reads the range.
     pub fn measured_memory_bytes(&self) -> usize {
         self.measured_memory_bytes
     }
 
-    /// Ends a page before its limit.
+    /// Ends a page before its limit of keys, and reports that more keys follow.
     pub fn end_page(&mut self) {
         (self.phase, self.more, self.count) = (Phase::Done, true, 0);
     }
@@ -369,7 +369,7 @@ impl Listing {
         Ok(true)
     }
 
-    /// Measures a key, unless the step has read `bytes_left` already. It expands no value.
+    /// Adds the length of a key and its value to the totals, without decompressing. Returns false if `bytes_left` was used up.
     fn measure(
         &mut self,
         tables: &Tables,

@@ -27,9 +27,9 @@ pub struct Trailer {
 /// A decoded entry of the log.
 #[derive(Clone, Debug, PartialEq)]
 pub struct LoggedRequest {
-    /// The request. Its values are packed if the trailer has `original_bytes`.
+    /// The request. If the trailer has `original_bytes`, each value begins with a tag that says whether it is compressed.
     pub request: Request,
-    /// Empty before cluster version 4.
+    /// The fields that members have added to the request. They are all zero before cluster version 4.
     pub trailer: Trailer,
 }
 

@@ -21,7 +21,7 @@ pub struct Machine {
     /// Present if the machine has asked for its removal, in order to return under a new ID. True if it
     /// returns as a voter.
     pub returns_to_vote: Option<bool>,
-    /// The times of the machine's recent healings, the oldest first, in milliseconds since 1970 by the
+    /// The times of the machine's recent healings (removals to return under a new ID), the oldest first, in milliseconds since 1970 by the
     /// leader's clock.
     pub healed_at_ms: Vec<u64>,
 }

@@ -92,7 +92,7 @@ impl ValueRow {
         self.verify(key, live)?.to_bytes(&self.0)
     }
 
-    /// The value, without a copy.
+    /// Verifies the row's checksum and that it belongs to this version of the key. Returns the value without copying it.
     pub(crate) fn verify(&self, key: &[u8], live: &KeyMeta) -> Result<StoredValue<'_>, StateError> {
         let change = live.changed.to_key();
         let (changed, value) = open_change(&change, &self.0)?;

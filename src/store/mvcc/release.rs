@@ -1,7 +1,7 @@
-//! A *release* records that the leader has removed a member automatically. It is for cluster versions without
+//! Records that the leader has removed a member automatically. These records are for cluster versions without
 //! rows for machines.
 //!
-//! A release is stored as a join ticket with no uses, which all versions of Aspen apply alike, and which none
+//! A record is stored as a join ticket with no uses, which all versions of Aspen apply alike, and which none
 //! lists or redeems. In place of a secret's hash it has these bytes, to which no known secret hashes:
 //!
 //! ```text
@@ -14,7 +14,7 @@
 //!
 //! # Invariants
 //! - These bytes are stored, and must stay stable.
-//! - A machine's own row overrides its releases, and a later release overrides an earlier one.
+//! - A machine's own row overrides these records, and a later record overrides an earlier one.
 
 use aspen_model::{Admission, NodeId, PublicKey, SecretHash, TicketId};
 
@@ -25,13 +25,14 @@ use super::tables::Tables;
 
 const TAG: &[u8; 7] = b"release";
 
-/// Time for which a release keeps its key from being barred. It covers the repair of a disk, and several downgrade windows.
+/// How long an automatic removal is remembered, so that the machine may rejoin with its key. It covers the repair of a
+/// disk, and several downgrade windows.
 const RELEASE_KEPT_MS: u64 = 30 * 24 * 60 * 60 * 1_000;
 
-/// Releases that are kept. A machine that loses its key at each boot must not use up the cluster's tickets.
+/// The most automatic removals that are kept. A machine that loses its key at each boot must not use up the cluster's tickets.
 pub const RELEASES_MAX_COUNT: usize = 256;
 
-/// The leader's removal of a node ID, which does not bar its key.
+/// The record that the leader has removed a node ID automatically. The machine may rejoin with the same public key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct AutomaticRemoval {
     /// The removed ID.
@@ -44,23 +45,23 @@ pub struct AutomaticRemoval {
 }
 
 impl AutomaticRemoval {
-    /// The release of a machine's present ID.
+    /// The automatic removal of a machine's present node ID.
     pub fn new(key: &PublicKey, machine: &Machine, at_ms: u64) -> Self {
         let key_prefix = *key.0.first_chunk().expect("a key has 32 bytes");
         Self { node_id: machine.node_id, returns_to_vote: machine.returns_to_vote, at_ms, key_prefix }
     }
 
-    /// Whether this release belongs to the machine with this key.
+    /// Whether this removal is that of the machine with this public key.
     pub fn is_of(&self, key: &PublicKey) -> bool {
         key.0.starts_with(&self.key_prefix)
     }
 
-    /// The request that records it.
+    /// The request that records this removal, as a join ticket with no uses.
     pub fn record(&self) -> Admission {
         Admission::issue(&self.encode(), self.at_ms.saturating_add(RELEASE_KEPT_MS), 0)
     }
 
-    /// The request that deletes all releases of its node ID.
+    /// The request that deletes all records of automatic removals of this node ID.
     pub fn revoke(&self) -> Admission {
         Admission::revoke(TicketId::of(&self.encode()))
     }
@@ -100,7 +101,7 @@ impl AutomaticRemoval {
     }
 }
 
-/// The releases that have not expired, the oldest first.
+/// The records of automatic removals that have not expired, the oldest first.
 pub(crate) fn all(tables: &Tables, now_ms: u64) -> Result<Vec<AutomaticRemoval>, StateError> {
     let mut releases = Vec::new();
     for (key, ticket) in admissions::tickets(tables)? {
@@ -112,7 +113,7 @@ pub(crate) fn all(tables: &Tables, now_ms: u64) -> Result<Vec<AutomaticRemoval>,
     Ok(releases)
 }
 
-/// The machine with a key: its row, or else what its last release says.
+/// The machine with this public key: from its own row, or else from the record of its last automatic removal.
 pub(crate) fn machine(
     tables: &Tables,
     releases: &[AutomaticRemoval],

@@ -8,7 +8,7 @@ use serde::Serialize;
 /// Header of a session, in front of its last reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct SessionRow {
-    /// The last sequence applied.
+    /// The sequence number of the session's last applied write.
     pub(crate) sequence: u64,
     /// The session's key in the table that orders sessions by their last use.
     pub(crate) stamp: u64,

@@ -88,7 +88,7 @@ pub(crate) struct Tables {
     disk: OnDisk,
 }
 
-/// A layer, and how its tables map to those below it.
+/// A layer of changed rows in memory, and how its tables map to those of the older layers and the disk.
 #[derive(Clone)]
 pub(crate) struct StackedLayer {
     layer: Arc<Layer>,
@@ -107,7 +107,7 @@ impl StackedLayer {
         self.layer.bytes() + self.spilled.as_ref().map_or(0, |spilled| spilled.file.cache_bytes)
     }
 
-    /// Visits the spilled changes of a table in the order of their keys. A removed row is `None`.
+    /// Visits a table's changes in the layer's temporary file, in key order. A removed row is `None`.
     fn visit_spilled<E: From<StateError>>(
         &self,
         table: Table,
@@ -168,7 +168,7 @@ impl Tables {
         !matches!(self.disk, OnDisk::OutOfReach)
     }
 
-    /// The tables of spilled changes, unless the caller must not wait for the disk.
+    /// The tables in a large write's temporary file. It fails if the caller must not wait for the disk.
     fn reach<'s>(&self, spilled: &'s Spilled) -> Result<&'s DiskTables, StateError> {
         if self.has_disk() { Ok(&spilled.tables) } else { Err(StateError::NotInMemory) }
     }
@@ -301,7 +301,7 @@ pub(crate) fn dump(tables: &Tables) -> Vec<Row> {
     rows.collect()
 }
 
-/// Frozen changes that wait for a checkpoint.
+/// Layers of changes that take no more writes, and wait for a checkpoint to write them to disk.
 #[derive(Clone)]
 pub(crate) struct FrozenChanges {
     /// The frozen layers, the oldest first.
@@ -309,7 +309,7 @@ pub(crate) struct FrozenChanges {
 }
 
 impl FrozenChanges {
-    /// The size of the changes, including spilled ones.
+    /// The size of the changes, including those that were moved to temporary files.
     pub(crate) fn bytes(&self) -> usize {
         let spilled = self.layers.iter().filter_map(|stacked| Some(stacked.spilled.as_ref()?.bytes));
         self.layers.iter().map(|stacked| stacked.layer.bytes()).chain(spilled).sum()

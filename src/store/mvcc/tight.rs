@@ -19,7 +19,7 @@ pub struct Tight<M>(pub M);
 
 /// A message that can contain a transaction.
 trait Nesting: Message + Default {
-    /// Decodes the field with a number.
+    /// Decodes the protobuf field `number` into this message, with little spare capacity in its lists.
     fn merge_tightly(
         &mut self,
         number: u32,

@@ -36,7 +36,7 @@ const NEWEST: &[u8] = b"times";
 const PREFIX: &[u8] = b"times/";
 const END: &[u8] = b"times0";
 
-/// The span that further revisions join. It is on disk, and must stay stable.
+/// The newest span, which is a run of revisions with the same time. Further revisions join it. It is on disk, and must stay stable.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 struct Newest {
     /// Its first revision, which may not exist yet.
@@ -44,7 +44,7 @@ struct Newest {
     time_ms: u64,
     /// The time of the span before it, or 0.
     previous_ms: u64,
-    /// The leader's last time. It is below `time_ms` after a clock has gone back.
+    /// The last logged reading of the leader's clock. It is below `time_ms` after a clock has gone back.
     clock_ms: u64,
     /// The first revision with a time.
     timed_from: Revision,
@@ -128,7 +128,7 @@ pub(crate) fn follow_compaction(tables: &mut TableWriter, revisions: Revisions) 
     Newest::load(tables)?.map_or(Ok(()), |newest| advance(tables, revisions, newest.clock_ms))
 }
 
-/// Deletes up to `max_count` spans that end before the compacted revision. Returns whether more are left.
+/// Deletes up to `max_count` rows of revision times that end before the compacted revision. Returns whether more are left.
 pub(crate) fn purge(
     tables: &mut TableWriter,
     compacted: Revision,
@@ -147,7 +147,7 @@ pub(crate) fn purge(
 /// Why a time has no revision. All times are milliseconds since 1970.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NoRevision {
-    /// The history, or its times, begin later.
+    /// The requested time is before the oldest readable revision, or before times were first recorded.
     TooOld { earliest_ms: u64 },
     /// The time has not come yet.
     Future { now_ms: u64 },
@@ -155,7 +155,7 @@ pub enum NoRevision {
     TimesAhead { from: Revision, until: Revision },
 }
 
-/// The times in one view of the state.
+/// Looks up when revisions were made, in one view of the state.
 pub(crate) struct Times<'t> {
     tables: &'t Tables,
     pub(crate) revisions: Revisions,
@@ -167,7 +167,7 @@ impl<'t> Times<'t> {
         Ok(Self { tables, revisions: Head::load(tables)?.revisions, newest: Newest::load(tables)? })
     }
 
-    /// The first `max_count` spans of a range of revisions, cut to that range.
+    /// The first `max_count` runs of revisions with the same time, cut to the range from `from` to `to`.
     pub(crate) fn spans(
         &self,
         from: Revision,

@@ -45,7 +45,7 @@ impl StoredValue<'_> {
         if let Value::Plain(plain) = self.form { Some(plain) } else { None }
     }
 
-    /// Checks that a read would get the value.
+    /// Checks that the value can be decompressed, if it is compressed.
     pub(crate) fn check(self) -> Result<(), StateError> {
         if self.plain().is_some() { Ok(()) } else { self.to_vec().map(drop) }
     }

@@ -90,7 +90,7 @@ pub(crate) enum CompareTarget {
     ModRevision(u64),
 }
 
-/// The release had no leases. It reserved the field, and never gave it a meaning.
+/// An operation of an old transaction. That release had no leases, so `_lease` was only reserved.
 #[derive(Debug, Deserialize)]
 pub(crate) enum TxnOp {
     Put { key: Bytes, value: Bytes, _lease: u64 },

@@ -19,7 +19,7 @@ use crate::mvcc::head;
 use crate::mvcc::table::Table;
 use crate::mvcc::tables::Tables;
 
-/// Undo records that one command dropped.
+/// The most changes whose history one compaction command of release 9a7cb37 dropped.
 const STEP_MAX_RECORDS: usize = 1_000;
 
 /// Does one step of a compaction. The reply says whether the compaction is complete.
@@ -57,14 +57,14 @@ pub(crate) fn forget_all(applier: &mut Applier<'_>) -> Result<(), StateError> {
     Ok(())
 }
 
-/// The purge position of a state whose oldest undo record is that of `oldest`.
+/// The change up to which the history counts as purged, if `oldest` is the first change that is still in the history.
 pub(crate) fn purge_position(compacted: Revision, oldest: Option<ChangeId>) -> Option<ChangeId> {
     let inside = oldest.filter(|oldest| oldest.revision == compacted);
     let sub = inside.map_or(u32::MAX, |oldest| oldest.sub.saturating_sub(1));
     (compacted > Revision(0)).then_some(ChangeId { revision: compacted, sub })
 }
 
-/// The first changes that would have an undo record.
+/// The first `max_count` changes that are not purged yet.
 fn oldest(tables: &Tables, max_count: usize) -> Result<Vec<ChangeId>, StateError> {
     let purged = head::load_purged(tables)?.map(ChangeId::to_key);
     let from = purged.as_ref().map_or(Bound::Unbounded, |purged| Bound::Excluded(&purged[..]));
@@ -72,7 +72,7 @@ fn oldest(tables: &Tables, max_count: usize) -> Result<Vec<ChangeId>, StateError
     rows.take(max_count).map(|row| ChangeId::from_key(&row?.0)).collect()
 }
 
-/// Removes all that the undo record of a change held.
+/// Purges one change: removes the value that it replaced and its link to that value. A deletion is removed entirely.
 fn forget(applier: &mut Applier<'_>, change: ChangeId) -> Result<(), StateError> {
     let row = change.to_key();
     let sealed = applier.tables.get(Table::Changes, &row)?.expect("only a later change removes this one");

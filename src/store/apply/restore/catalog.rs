@@ -29,7 +29,7 @@ use crate::mvcc::tables::RowBounds;
 const STAGED: &[u8] = b"restoring_auth/";
 const ALL_STAGED: RowBounds<'static> = (Bound::Included(STAGED), Bound::Excluded(b"restoring_auth0"));
 
-/// Names of skipped entries that a report lists. They fill a few lines of a terminal.
+/// The most names of skipped users, roles and clients in a restore's report. They fill a few lines of a terminal.
 const SKIPPED_NAMES_MAX_COUNT: usize = 20;
 
 /// A key of [`Table::Auth`] with its encoded message.
@@ -101,7 +101,7 @@ impl Applier<'_> {
         Ok(staged)
     }
 
-    /// Discards a staged catalog, except for its leases. Returns whether there was one.
+    /// Discards the users, roles, clients and options (the catalog) of an uncommitted restore. Returns whether it had a catalog.
     pub(super) fn discard_catalog(&mut self) -> Result<bool, StateError> {
         if head::load_staged_catalog(self.tables)?.is_none() {
             return Ok(false);
@@ -110,7 +110,7 @@ impl Applier<'_> {
         self.take_staged_auth().map(|_| true)
     }
 
-    /// Applies the staged catalog, after the keys and leases were committed.
+    /// Adds the backup's users, roles and clients, and may enable authentication. The keys and leases are already committed.
     pub(super) fn commit_catalog(
         &mut self,
         restoring: &Restoring,

@@ -29,7 +29,7 @@ use crate::mvcc::table::Table;
 /// key's row shows whether the mirror or a client set it. It must stay stable.
 const FIRST_MIRRORED_SUB: u32 = 1 << 31;
 
-/// Whether the store may go on from the backup's revision.
+/// Whether the restored store may take the backup's revision as its own, instead of jumping to a much higher one.
 pub(super) fn may_continue(restoring: &Restoring, catalog: &StagedCatalog) -> bool {
     let is_unused = |own: Revision| {
         own < restoring.backup_revision || (own == restoring.backup_revision && restoring.staged.keys == 0)
@@ -49,7 +49,7 @@ impl Applier<'_> {
         Ok(deleted.revision < row.mod_revision)
     }
 
-    /// Applies all changes of a step, or none.
+    /// Applies one step of an import's changes from the source store: all of them, or none.
     pub(super) fn mirror(&mut self, id: RestoreId, step: &RestoreMirror, request: &Request) -> Outcome {
         let restored = head::load_restored_catalog(self.tables)?.filter(|restored| restored.id == id);
         let (Some(RestoredCatalog { report, import: Some(mut import), .. }), Some(_)) =

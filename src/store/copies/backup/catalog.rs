@@ -21,7 +21,7 @@ use crate::mvcc::{auth, encoding};
 /// enough for 100,000 users.
 pub(super) const CATALOG_MAX_BYTES: usize = 32 * 1024 * 1024;
 
-/// The catalog of a state. It omits leases that are being revoked, which only the rows of their remaining
+/// The leases, users, roles and clients of a state. It omits leases that are being revoked, which only the rows of their remaining
 /// keys carry.
 pub(crate) fn of(tables: &Tables) -> Result<BackupCatalog, StateError> {
     let mut leases = Vec::new();
@@ -42,7 +42,7 @@ pub(crate) fn of(tables: &Tables) -> Result<BackupCatalog, StateError> {
     })
 }
 
-/// The catalog of a state, for a client that has the one with the checksum `known`.
+/// The response with a state's leases, users, roles and clients. `known` is the checksum of the caller's copy of them.
 pub(crate) fn form(tables: &Tables, known: Option<u32>) -> Result<CatalogForm, StateError> {
     let encoded = of(tables)?.encode_to_vec();
     Ok(CatalogForm::new(&encoded, crc32c::crc32c(&encoded), known))

@@ -53,7 +53,7 @@ impl Position {
         other.revision <= self.revision && other.time_ms <= self.time_ms
     }
 
-    /// The earliest position that includes both.
+    /// The position with the later of the two revisions and the later of the two times.
     pub fn join(self, other: Self) -> Self {
         Self { revision: self.revision.max(other.revision), time_ms: self.time_ms.max(other.time_ms) }
     }
@@ -74,7 +74,7 @@ fn take<const N: usize>(rest: &mut &[u8]) -> Result<[u8; N], String> {
     Ok(*bytes)
 }
 
-/// Identifies a chain. Chains are ordered by the revision of their full backup.
+/// Identifies a chain, which is a full backup and the change files after it. Chains are ordered by the revision of their full backup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ChainId {
     /// The position of the full backup.
@@ -100,7 +100,7 @@ pub enum ChangeRow<'c> {
     Delete(&'c [u8]),
     /// An encoded part of the catalog. [`ChangeReader::into_catalog`] returns all of it.
     Catalog(&'c [u8]),
-    /// The position to which the file leads.
+    /// The revision and time that the backup has reached at the end of this file.
     End(Position),
 }
 
@@ -230,7 +230,7 @@ impl<W: Write> ChangeWriter<W> {
         self.chunks.finish().map(|_| to)
     }
 
-    /// The output.
+    /// The underlying writer, which receives the file's bytes.
     pub fn get_mut(&mut self) -> &mut W {
         self.chunks.get_mut()
     }
@@ -275,7 +275,7 @@ impl From<BlockError> for ChangeError {
 pub struct ChangeReader<R> {
     /// The chain to which the file belongs.
     pub chain: ChainId,
-    /// The position from which the file continues.
+    /// The revision and time after which this file's changes begin.
     pub from: Position,
     input: R,
     chunk: Vec<u8>,

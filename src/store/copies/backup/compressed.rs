@@ -104,7 +104,7 @@ impl<W: Write> CompressedChunks<W> {
     }
 }
 
-/// The length of a plain row, if a store can hold it.
+/// The uncompressed length of a row. It fails if the key and the value are too long for any store.
 fn expanded_bytes(key: &[u8], value: Value<'_>) -> Result<usize, String> {
     let (bytes, max_bytes) = (key.len() + value.len(), limits::REQUEST_CEILING_BYTES);
     if bytes > max_bytes {

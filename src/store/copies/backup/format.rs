@@ -69,7 +69,7 @@ pub enum Decoded {
         checksum: u32,
         /// The number of keys in the chunk.
         keys: u64,
-        /// The rows.
+        /// The chunk's keys with their metadata and values, encoded as uncompressed rows.
         rows: Bytes,
     },
     /// The trailer, which confirms that the backup is complete.

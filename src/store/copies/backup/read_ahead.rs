@@ -34,7 +34,7 @@ use crate::mvcc::read::ValueRow;
 use crate::mvcc::table::Table;
 use crate::mvcc::tables::Tables;
 
-/// Time for which sorting holds up the backup. It also delays noticing that the receiver has gone.
+/// How long sorting runs before it pauses to let the backup send data. It also delays noticing that the receiver has gone.
 const SORT_SLICE: Duration = Duration::from_secs(1);
 
 /// Bytes that are read directly from the state between two slices of sorting. They are enough to complete a
@@ -58,7 +58,7 @@ const RUN_BUFFER_MIN_BYTES: u64 = 8 * 1024;
 /// far apart, and sorting saves no reads.
 const FILE_BYTES_PER_KEY_MAX: u64 = 32 * 1024;
 
-/// The share of the memory in which a run is sorted. The rest lists the keys of a batch, and later buffers its runs.
+/// The memory is divided by this to get the size of one sorted run of rows. The rest lists a batch's keys, and later buffers its runs.
 const RUN_MEMORY_DIVISOR: usize = 4;
 
 /// The memory in which to sort a state of this size, unless sorting would save nothing.
@@ -82,7 +82,7 @@ pub(crate) struct ReadAhead {
     /// The scan of the keys that are not listed yet. It is `None` once the batch is complete.
     scan: Option<Scan>,
     listed_count: u32,
-    /// The listed keys whose rows are in no run yet.
+    /// The keys of the batch whose rows have not been read for sorting yet.
     wanted: Vec<Wanted>,
     /// The position in the batch of the key that the backup needs next.
     next_rank: u32,
@@ -101,7 +101,7 @@ struct Wanted {
 }
 
 impl ReadAhead {
-    /// Sorts in an empty `file`, to which `writer` appends.
+    /// Creates a read-ahead that keeps its sorted rows in the empty `file`, to which `writer` appends.
     pub(crate) fn new(
         file: TemporaryFile,
         writer: impl Write + Send + 'static,

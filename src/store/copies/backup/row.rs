@@ -25,7 +25,7 @@ const _: () = assert!(
 pub(crate) struct RowLimits {
     key_max_bytes: usize,
     value_max_bytes: usize,
-    /// Key and value together.
+    /// The limit for the length of the key and the value together.
     row_max_bytes: usize,
     /// Whether a logged chunk may have the layout of 9a7cb37.
     pub(crate) allows_old_rows: bool,

@@ -22,7 +22,7 @@ pub(crate) fn growing<W: Write>(temporary: TemporaryFile, writer: W) -> (Growing
 }
 
 impl GrowingBackup {
-    /// The bytes in order, each piece read when it is asked for. It ends with an error if the backup could
+    /// The bytes in order, each chunk read when it is asked for. It ends with an error if the backup could
     /// not be written to its end.
     pub fn stream(self) -> impl Stream<Item = io::Result<Bytes>> + Send + 'static {
         let Self { file, temporary } = self;

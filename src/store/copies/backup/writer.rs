@@ -183,7 +183,7 @@ impl<W: Write> BackupWriter<W> {
         self.chunks.push(row.bytes(), |chunk| row.encode(chunk))
     }
 
-    /// The output.
+    /// The underlying writer, which receives the backup's bytes.
     pub fn get_mut(&mut self) -> &mut W {
         self.chunks.get_mut()
     }

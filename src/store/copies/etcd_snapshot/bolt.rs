@@ -37,7 +37,7 @@ const BUCKET_BYTES: u32 = 16;
 /// The pages at the start of a file that hold a [`Meta`].
 const META_PAGES_COUNT: u64 = 2;
 
-/// The start of a node.
+/// The header on the first page of a B+ tree node, a meta page or the free list.
 #[derive(Clone, Copy, Debug)]
 struct Header {
     page: u64,
@@ -72,7 +72,7 @@ pub(super) struct Meta {
     freelist: u64,
     /// The number of pages in use.
     pages: u64,
-    /// Of two valid meta pages, the one with the higher transaction counts.
+    /// The ID of the transaction that wrote this page. Of two valid meta pages, the one with the higher ID is used.
     transaction: u64,
 }
 

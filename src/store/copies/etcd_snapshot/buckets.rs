@@ -19,7 +19,7 @@ pub(super) const ROLES: &[u8] = b"authRoles";
 pub(super) const EMPTY: [&[u8]; 4] = [b"alarm", b"cluster", b"members", b"members_removed"];
 
 pub(super) const META: &[u8] = b"meta";
-/// Every etcd writes it, and so does `etcdutl snapshot restore`. Aspen does not.
+/// The key of etcd's applied log index. Every etcd writes it, and so does `etcdutl snapshot restore`. Aspen does not.
 pub(super) const CONSISTENT_INDEX: &[u8] = b"consistent_index";
 pub(super) const FINISHED_COMPACTION: &[u8] = b"finishedCompactRev";
 pub(super) const SCHEDULED_COMPACTION: &[u8] = b"scheduledCompactRev";

@@ -156,7 +156,7 @@ fn write_auth(catalog: BackupCatalog, changes: u64, database: &mut Database<impl
     let BackupCatalog { mut users, mut roles, auth_enabled, .. } = catalog;
     database.bucket(buckets::AUTH, |tree| {
         tree.put(buckets::AUTH_ENABLED, &[auth_enabled.into()])?;
-        // etcd counts from 1.
+        // etcd's auth revision starts at 1, and Aspen's at 0.
         tree.put(buckets::AUTH_REVISION, &(changes + 1).to_be_bytes())
     })?;
     users.sort_unstable_by(|left, right| left.name.cmp(&right.name));

@@ -160,14 +160,14 @@ impl SnapshotDir {
         }
     }
 
-    /// An empty file for a snapshot. It is removed when it is dropped before it was kept.
+    /// Creates an empty temporary file. Dropping it deletes the file, unless that has become the current snapshot.
     pub(crate) fn create_temporary(&self) -> io::Result<TemporaryFile> {
         let path = self.temporary_path();
         let file = self.disk.create(&path)?;
         Ok(TemporaryFile { disk: self.disk.clone(), file, path, outlives_drop: false, turn: None })
     }
 
-    /// Waits until no other transfer uses a partial file.
+    /// Waits for the exclusive right to change the files of partly received snapshots.
     pub(super) async fn turn(&self) -> Turn {
         self.transfers.take().await
     }
@@ -277,7 +277,7 @@ pub(crate) struct TemporaryFile {
     pub(super) path: PathBuf,
     /// Whether the file is kept when this value is dropped, so that a later transfer can resume it.
     pub(super) outlives_drop: bool,
-    /// Present if it is a partial file.
+    /// The exclusive right to change partly received snapshots, if this file is one.
     turn: Option<Turn>,
 }
 
@@ -287,7 +287,7 @@ impl TemporaryFile {
         Appender::new(self.file.clone())
     }
 
-    /// Reads what has been written so far.
+    /// A handle for reading what has been written so far.
     pub(crate) fn reader(&self) -> Arc<dyn DiskFile> {
         self.file.clone()
     }

@@ -37,9 +37,9 @@ pub enum SnapshotError {
     /// The snapshot's metadata differs from what its sender announced.
     #[error("the snapshot ends at {found}, but its sender announced {announced}")]
     OtherState {
-        /// The state found.
+        /// The metadata in the snapshot's header.
         found: Box<SnapshotMeta>,
-        /// The state announced.
+        /// The metadata that the sender declared for the transfer.
         announced: Box<SnapshotMeta>,
     },
     /// Storing a row failed.
@@ -184,7 +184,7 @@ pub(crate) fn read_meta(input: &mut impl Read) -> Result<SnapshotMeta, SnapshotE
     postcard::from_bytes(&header).map_err(|error| malformed(Part::Header, error.to_string()))
 }
 
-/// Refuses a snapshot of another state than was announced.
+/// Refuses a snapshot whose header has other metadata than its sender declared.
 pub(crate) fn ensure_same(found: SnapshotMeta, announced: &SnapshotMeta) -> Result<(), SnapshotError> {
     if found == *announced {
         return Ok(());

@@ -103,7 +103,7 @@ impl GrowingFile {
         }
     }
 
-    /// The bytes from an offset on. Each piece is read when it is asked for, off the async threads.
+    /// The bytes from an offset on. Each chunk is read when it is asked for, off the async threads.
     pub(crate) fn chunks_from(self, offset: u64) -> impl Stream<Item = io::Result<Bytes>> + Send + 'static {
         futures::stream::try_unfold((self, offset), |(mut growing, offset)| async move {
             let length = growing.bytes_after(offset).await?.min(SNAPSHOT_PIECE_BYTES as u64);

@@ -27,18 +27,18 @@ pub(super) struct SnapshotId {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Receiving {
     pub received_bytes: u64,
-    /// An upper limit, if the leader was still writing the snapshot.
+    /// The snapshot's length, or an upper limit of it if the leader was still writing the snapshot.
     pub total_bytes: u64,
 }
 
-/// Lets transfers take turns.
+/// Lets only one incoming snapshot transfer run at a time, and holds its progress.
 #[derive(Debug)]
 pub(super) struct Turns {
     free: Arc<Semaphore>,
     receiving: Arc<Mutex<Option<Receiving>>>,
 }
 
-/// The right to change partial files.
+/// The exclusive right to change the files of partly received snapshots.
 #[derive(Debug)]
 pub(super) struct Turn {
     receiving: Arc<Mutex<Option<Receiving>>>,
@@ -70,7 +70,7 @@ pub(super) fn entries_of(meta: &SnapshotMeta) -> u64 {
     meta.last_log_id.map_or(0, |last| last.index.saturating_add(1))
 }
 
-/// Whether a partial file is of no use to a node that has this snapshot.
+/// Whether a partly received snapshot is obsolete, because the snapshot `by` covers at least as many entries.
 pub(super) fn is_covered(file: &Path, by: &SnapshotMeta) -> bool {
     let entries = name_of(file).split('-').next().and_then(|entries| entries.parse::<u64>().ok());
     entries <= Some(entries_of(by))
@@ -120,7 +120,7 @@ impl Drop for Turn {
     }
 }
 
-/// No code panics under this lock.
+/// Locks the mutex and ignores poisoning, because no code panics under this lock.
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

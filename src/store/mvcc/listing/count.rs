@@ -24,22 +24,23 @@ use crate::mvcc::encoding::{self, ChangeHeader, ChangeId, Previous};
 use crate::mvcc::error::StateError;
 use crate::mvcc::table::Table;
 
-/// Rows that are scanned for one span. A count scans up to three times as many, which takes about a millisecond.
+/// Rows that are scanned for one span, a key range whose count is cached. A count scans up to three times as many,
+/// which takes about a millisecond.
 const SPAN_ROWS: usize = if cfg!(test) { 4 } else { 1_024 };
 
 /// Keys above which a span that has grown by later writes is counted again, and so is split.
 const SPAN_MAX_KEYS: u64 = 4 * SPAN_ROWS as u64;
 
-/// Revisions whose censuses are kept: one for each large list that is read at the same time.
+/// The most revisions whose key counts are cached: one for each large list that is read at the same time.
 const CENSUSES_MAX_COUNT: usize = 32;
 
-/// Work for deriving a census, in rows. It is done in one step, and takes a fraction of a second.
+/// The most rows that are read to derive one revision's key counts from another's. That takes one step, of a fraction of a second.
 const DERIVE_MAX_ROWS: u64 = 500_000;
 
 /// Bytes of a change that take about as long to read as one more row.
 const ROW_BYTES: usize = 512;
 
-/// The censuses of a node, the most recently used one first.
+/// A node's cached key counts, with one census for each revision, the most recently used one first.
 #[derive(Default)]
 pub(crate) struct Censuses(Mutex<VecDeque<Census>>);
 
@@ -50,7 +51,7 @@ struct Census {
     spans: Arc<Mutex<Spans>>,
 }
 
-/// Spans by their first key.
+/// Disjoint key ranges with their numbers of keys, indexed by their first key.
 #[derive(Clone, Debug, Default)]
 struct Spans(BTreeMap<Bytes, Span>);
 
@@ -97,7 +98,7 @@ impl Count {
             if let Some(next) = next_span.filter(|next| *next <= self.scan.rest().key) {
                 self.scan.move_to(next);
             }
-            // The state in the middle of a revision is read once, so it gets no census.
+            // The state in the middle of a revision is read once, so its counts are not cached.
             if let Some(censuses) =
                 source.censuses.filter(|_| self.census.is_none() && self.scan.before().sub == 0)
             {
@@ -184,7 +185,7 @@ impl Spans {
 }
 
 impl Censuses {
-    /// The census for a scan. It may be empty.
+    /// Finds or derives the cached key counts for a scan's revision. They may be empty.
     fn of(&self, source: &Source<'_>, scan: &Scan) -> Result<Census, StateError> {
         let before = scan.before().revision;
         let known: Vec<Census> = lock(&self.0).iter().cloned().collect();
@@ -202,7 +203,7 @@ impl Censuses {
     }
 }
 
-/// The spans for a scan, from the census that saves the most work; none if no census saves any.
+/// Derives the key counts for a scan from the cached revision that saves the most work. They are empty if none saves any.
 fn derive(source: &Source<'_>, scan: &Scan, known: &[Census]) -> Result<Spans, StateError> {
     let before = scan.before().revision;
     let usable = known
@@ -220,7 +221,7 @@ fn derive(source: &Source<'_>, scan: &Scan, known: &[Census]) -> Result<Spans, S
     Ok(if is_derived { spans } else { Spans::default() })
 }
 
-/// No code leaves a census half changed under its lock.
+/// Locks the mutex and ignores poisoning, because no code leaves the counts half changed under it.
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

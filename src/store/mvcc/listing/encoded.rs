@@ -20,13 +20,13 @@ const VERSION: u32 = 4;
 const VALUE: u32 = 5;
 const LEASE: u32 = 6;
 
-/// Four numbers and three lengths, each with its tag.
+/// The most bytes that protobuf adds to a key and its value: four numbers and three lengths, each with its tag.
 const FRAMING_MAX_BYTES: usize = 4 * (1 + 10) + 3 * (1 + 5);
 
 // This ensures that the encoded keys of a step fit into a buffer of the step's allowance.
 const _: () = assert!(FRAMING_MAX_BYTES <= limits::KV_OVERHEAD_BYTES);
 
-/// The keys of one step, as a repeated field.
+/// The `KeyValue`s from one step of a range read, encoded as a repeated protobuf field.
 pub(super) struct EncodedKeys {
     field: u32,
     bytes: Vec<u8>,
@@ -87,7 +87,7 @@ impl EncodedKeys {
     }
 }
 
-/// The length of a key in a repeated field whose number is below 16.
+/// The encoded length of a `KeyValue` in a repeated protobuf field whose number is below 16.
 pub(super) fn field_bytes(key: &[u8], live: &KeyMeta, value_bytes: usize) -> usize {
     let bytes = message_bytes(key, live, value_bytes);
     head_bytes(bytes as u64) + bytes

@@ -25,13 +25,13 @@ const STEP_MAX_BYTES: usize = 1024 * 1024;
 /// The bytes that a step is charged for each lookup of a row.
 const LOOKUP_BYTES: usize = 1024;
 
-/// A measurement in progress.
+/// A scan in progress that adds up the sizes of a prefix's keys and of their history.
 pub struct SizeScan {
     /// The keys that are not visited yet, or `None` once the scan is done.
     rest: Option<KeyRange>,
     /// The key in whose history the last step has ended.
     paused: Option<Versions>,
-    /// The group of the last key.
+    /// The totals of the current group: the keys that share their next path segment after the prefix.
     group: SizeForm,
     /// The keys without a further path segment, which lie between the groups.
     ungrouped: SizeForm,

@@ -62,7 +62,7 @@ impl Order {
 pub(super) struct Sort {
     order: Order,
     whole: Scan,
-    /// The pass in progress; none while its result is being taken.
+    /// The current scan of the whole range, or `None` while the keys that it has selected are returned.
     pass: Option<Scan>,
     /// During a pass, the candidates in any order. After the pass, the selected keys in reverse order.
     entries: Vec<Entry>,

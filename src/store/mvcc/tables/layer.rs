@@ -44,7 +44,7 @@ impl Layer {
         }
     }
 
-    /// Takes back what the newest write did to a row.
+    /// Undoes the change of a row by write `at`, if that is the row's newest version.
     pub(super) fn roll_back(&self, table: Table, key: &Bytes, at: u64) {
         let mut tables = self.write();
         let changes = &mut tables[table.index()];

@@ -21,7 +21,7 @@ pub(crate) enum DiskSlice {
     /// Bytes in a page of the database. They keep the read transaction open, so they must not be held for
     /// long.
     Page(OwnedAccessGuard<Raw>),
-    /// Joined from two parts.
+    /// A copy of a long row, joined from the two parts in which it is stored.
     Joined(Bytes),
 }
 
@@ -36,7 +36,7 @@ impl Deref for DiskSlice {
     }
 }
 
-/// A table, and the table that holds the bodies of its split rows (`split_rows.rs`), if it has one.
+/// A table, and the second table that holds the first parts of its long rows (`split_rows.rs`), if it has one.
 #[derive(Clone)]
 struct Bodies(Table, Option<Arc<ReadOnlyTable<Raw, Raw>>>);
 
@@ -210,7 +210,7 @@ impl<'t> OpenTable<'t> {
     }
 }
 
-/// Writes frozen changes, the oldest layer first.
+/// Writes the changes of a checkpoint to the database, the oldest layer first.
 pub(crate) fn write_changes(
     transaction: &WriteTransaction,
     changes: &FrozenChanges,

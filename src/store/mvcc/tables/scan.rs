@@ -35,7 +35,7 @@ impl Scan {
         scan
     }
 
-    /// A scan of the changes that a large write has spilled.
+    /// A scan of the changes that a large write has moved to a temporary file.
     pub(super) fn of_spilled(rows: DiskRows) -> Self {
         Self { copied: VecDeque::new(), rest: Some(Rest::Spilled(Box::new(rows))) }
     }

@@ -29,7 +29,7 @@ pub(super) const fn named(name: &str) -> TableDefinition<'_, Raw, Raw> {
     TableDefinition::new(name)
 }
 
-/// Whether a database's format has split rows.
+/// Whether a database's format may store a long row in two parts, as a read transaction sees it.
 pub(super) fn reads_split_rows(transaction: &ReadTransaction) -> Result<bool, StateError> {
     match transaction.open_table(FORMAT_TABLE) {
         Err(TableError::TableDoesNotExist(_)) => Ok(false),
@@ -37,7 +37,7 @@ pub(super) fn reads_split_rows(transaction: &ReadTransaction) -> Result<bool, St
     }
 }
 
-/// Whether a database's format has split rows, as a write transaction sees it.
+/// Whether a database's format may store a long row in two parts, as a write transaction sees it.
 pub(super) fn writes_split_rows(transaction: &WriteTransaction) -> Result<bool, StateError> {
     has_split_rows(&transaction.open_table(FORMAT_TABLE).map_err(StateError::database)?)
 }
@@ -105,7 +105,7 @@ fn mark_discarded(transaction: &WriteTransaction, table: &str) -> Result<(), Sta
     transaction.rename_table(named(table), named(&name)).map_err(StateError::database)
 }
 
-/// Whether a database has discarded tables.
+/// Whether a database still has tables that were replaced and wait for their deletion.
 pub(crate) fn has_discarded(database: &Database) -> Result<bool, StateError> {
     let transaction = database.begin_read().map_err(StateError::database)?;
     let mut names = transaction.list_tables().map_err(StateError::database)?;

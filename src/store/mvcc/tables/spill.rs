@@ -30,7 +30,7 @@ const CACHE_MAX_BYTES: usize = 16 * 1024 * 1024;
 /// Changes after which the file is synced. The system would otherwise write all of it in one burst, which delays the log.
 const SYNC_INTERVAL_BYTES: usize = 16 * 1024 * 1024;
 
-/// When and where large writes spill their changes.
+/// When and where large writes move their changes from memory to temporary files.
 pub(crate) struct SpillArea {
     /// The memory that the changes of one write may take.
     pub(crate) threshold_bytes: usize,
@@ -39,7 +39,7 @@ pub(crate) struct SpillArea {
     pub(crate) new_path: Box<dyn Fn() -> PathBuf + Send + Sync>,
 }
 
-/// The changes that one write has spilled so far. The file is deleted with the last clone.
+/// The changes that one write has moved to its temporary file so far. The file is deleted with the last clone.
 #[derive(Clone)]
 pub(super) struct Spilled {
     pub(super) tables: Arc<DiskTables>,
@@ -50,7 +50,7 @@ pub(super) struct Spilled {
 
 /// An open temporary database.
 pub(super) struct SpillFile {
-    /// It is absent only while the file is dropped.
+    /// The database, which is `None` only while this value is dropped.
     database: Option<Database>,
     disk: Arc<dyn Disk>,
     path: PathBuf,

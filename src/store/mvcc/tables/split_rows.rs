@@ -12,7 +12,7 @@ use bytes::{Bytes, BytesMut};
 use crate::mvcc::encoding::ChangeId;
 use crate::mvcc::table::Table;
 
-/// The start of a row that has a body. No sealed row begins with these bytes, because they are not a valid
+/// Marks a row whose first part is in a second table. No checksummed row begins with these bytes, because they are not a valid
 /// postcard length. Must stay stable.
 const MARKER: [u8; 16] = [0xff; 16];
 
@@ -22,7 +22,7 @@ const PAGE_BYTES: usize = 4096;
 /// What a page takes beside the value of its only row: its header, two lengths and the key.
 const PAGE_OVERHEAD_BYTES: usize = 12 + ChangeId::KEY_BYTES;
 
-/// The name of the table with the bodies of a table's rows. Must stay stable.
+/// The name of the table with the first parts (bodies) of a table's long rows. Must stay stable.
 pub(super) const fn bodies_of(table: Table) -> Option<&'static str> {
     match table {
         Table::Changes => Some("change_bodies"),
@@ -31,7 +31,8 @@ pub(super) const fn bodies_of(table: Table) -> Option<&'static str> {
     }
 }
 
-/// The body of a row and what stays in its table, if they take less space than the whole row.
+/// Splits a long row into a first part that fills a page and a marked rest. It does so if that saves space, or if the
+/// row begins with the marker.
 pub(super) fn split(row: &[u8]) -> Option<(&[u8], Vec<u8>)> {
     let page_bytes = (row.len() + PAGE_OVERHEAD_BYTES).next_power_of_two() / 2;
     let body_bytes = page_bytes.saturating_sub(PAGE_OVERHEAD_BYTES);
@@ -40,7 +41,7 @@ pub(super) fn split(row: &[u8]) -> Option<(&[u8], Vec<u8>)> {
     (saves || rest_of(row).is_some()).then(|| (body, [&MARKER, rest].concat()))
 }
 
-/// What follows the body, if a stored row has one.
+/// The second part of a row that is stored in two parts, or `None` if `stored` is a complete row.
 pub(super) fn rest_of(stored: &[u8]) -> Option<&[u8]> {
     stored.strip_prefix(&MARKER)
 }

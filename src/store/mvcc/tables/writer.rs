@@ -34,7 +34,7 @@ pub(crate) struct TableWriter {
     /// Where large writes spill their changes. If it is `None`, all changes stay in memory.
     spill_area: Option<SpillArea>,
     placement: Placement,
-    /// Whether the current request must not spill.
+    /// Whether the current request must not move its changes to a temporary file.
     stays_in_memory: bool,
 }
 
@@ -43,7 +43,7 @@ pub(crate) struct TableWriter {
 enum Placement {
     /// The changes share the newest layer with earlier changes, which take `earlier_bytes` of memory.
     Shared { earlier_bytes: usize },
-    /// The changes have the newest layer to themselves, and it is spilled whenever it is full.
+    /// The changes have the newest layer to themselves, and it is moved to a temporary file whenever it is full.
     OwnLayer,
 }
 
@@ -82,7 +82,7 @@ impl TableWriter {
         }
     }
 
-    /// Lets large writes spill their changes.
+    /// Lets large writes move their changes from memory to temporary files in `area`.
     pub(crate) fn spilling_to(self, area: SpillArea) -> Self {
         Self { spill_area: Some(area), ..self }
     }
@@ -95,9 +95,9 @@ impl TableWriter {
     /// Keeps the changes since the last savepoint within twice the threshold. A write must call this between its rows if they
     /// can be much larger than its request.
     ///
-    /// The first rows stay where they are, and the others get a layer of their own. So taking the write back only drops that layer,
+    /// The first rows stay where they are, and the others get a layer of their own. So a rollback only drops that layer,
     /// and never has to change its file.
-    /// After an error, the caller must take the request back.
+    /// After an error, the caller must roll the request back.
     pub(crate) fn spill_if_full(&mut self) -> Result<(), StateError> {
         let Some(area) = self.spill_area.as_ref().filter(|_| !self.stays_in_memory) else { return Ok(()) };
         let StackedLayer { layer, spilled, .. } = &self.tables.layers[0];
@@ -119,7 +119,7 @@ impl TableWriter {
         Ok(())
     }
 
-    /// Spills nothing until the next request begins.
+    /// Keeps all changes in memory, without a temporary file, until the next request begins.
     pub(crate) fn keep_request_in_memory(&mut self) {
         self.stays_in_memory = true;
     }
@@ -155,7 +155,7 @@ impl TableWriter {
         done
     }
 
-    /// Begins a request, which can be taken back as a whole.
+    /// Begins a request, which can be rolled back as a whole.
     pub(crate) fn begin(&mut self) -> Savepoint {
         self.written.clear();
         self.stays_in_memory = false;
@@ -175,7 +175,7 @@ impl TableWriter {
         savepoint
     }
 
-    /// Takes back all that was written since a savepoint of this request.
+    /// Undoes all that was written since a savepoint of this request.
     pub(crate) fn roll_back(&mut self, savepoint: Savepoint) {
         let own_layers_count = self.tables.layers.len() - savepoint.layers_count;
         if own_layers_count > 0 {
@@ -198,7 +198,7 @@ impl TableWriter {
         self.set(table, key, Some(value.into()));
     }
 
-    /// Sets a row that is a header alone.
+    /// Sets a row whose value is only a checksum and the encoded `header`.
     pub(crate) fn put_header(&mut self, table: Table, key: &[u8], header: &impl Serialize) {
         self.row = encoding::encode_checksummed_in(std::mem::take(&mut self.row), table, key, header, &[]);
         let row = cut(&mut self.block, &self.row);

@@ -29,7 +29,7 @@ pub(super) struct Runs {
     open_from: Option<ChangeId>,
     /// The rows of the open run, or of the run that is being written.
     rows: Vec<u8>,
-    /// The rank and the place of each row that is not written yet.
+    /// For each row that is not written yet, its key's position in the batch and its byte range in `rows`.
     index: Vec<(u32, Range<usize>)>,
     ended: Vec<Run>,
 }
@@ -38,7 +38,7 @@ struct Run {
     first: ChangeId,
     place: Range<u64>,
     reader: Option<BufReader<Section>>,
-    /// The rank of the next row, if that was read already.
+    /// The position in the batch of the next row's key, if that number was read already.
     next_rank: Option<u32>,
 }
 
@@ -77,7 +77,7 @@ impl Runs {
         self.index.push((rank, start..self.rows.len()));
     }
 
-    /// The memory that the open run takes.
+    /// The memory of the rows that are collected for the next sorted run.
     pub(super) fn open_bytes(&self) -> usize {
         self.rows.len() + size_of_val(self.index.as_slice())
     }

@@ -30,14 +30,14 @@ const ROW_KEY_MAX_BYTES: u32 = 32 * 1024;
 /// name its key, and so that such a value does no harm once it is deleted.
 const ROW_VALUE_MAX_BYTES: usize = 4 * limits::REQUEST_CEILING_BYTES;
 
-/// Some bytes of the file.
+/// A byte range in the database file.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Span {
     pub(crate) offset: u64,
     pub(crate) length: u32,
 }
 
-/// Where a node is.
+/// The location of a B+ tree node: on its own page, or inline in its bucket's value.
 #[derive(Clone, Copy, Debug)]
 enum Node {
     Page(u64),

@@ -104,7 +104,7 @@ impl<W: Write> Database<W> {
         Ok(Meta { page_bytes: self.page_bytes, root, freelist, pages: self.next_page, transaction: 1 })
     }
 
-    /// Returns the node's first page.
+    /// Writes a tree node, padded to whole pages, and returns the number of its first page.
     fn write_node(&mut self, kind: u16, node: &Node) -> io::Result<u64> {
         let (page, page_bytes) = (self.next_page, self.page_bytes as usize);
         let pages = node.bytes().div_ceil(page_bytes);
@@ -155,7 +155,7 @@ impl<'d, W: Write> Tree<'d, W> {
         Ok(())
     }
 
-    /// Returns the root page; none if the tree has no rows.
+    /// Writes the remaining nodes, and returns the root page, or `None` if the tree has no rows.
     fn finish(mut self) -> io::Result<Option<u64>> {
         self.write_leaf()?;
         let mut level = 0;
