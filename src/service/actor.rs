@@ -48,7 +48,7 @@ impl RaftActor {
     }
 }
 
-/// The actor's state.
+/// The Raft node that the actor owns, the sequencer of its membership changes, and its background tasks.
 pub struct RaftActorState {
     raft: RaftHandle,
     sequencer: Sequencer,

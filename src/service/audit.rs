@@ -20,7 +20,7 @@ use crate::replica::Replica;
 use crate::routing::replicated_state::ReplicatedState;
 use crate::{deadline, unreadable};
 
-/// Time that an operation waits for one of its records.
+/// How long an audited operation waits for each of its two records, of its start and of its outcome, to be committed.
 const RECORD_WAIT_MS: u64 = 1_000;
 
 /// How long a background task keeps trying to record an outcome. An election takes less.
@@ -33,8 +33,8 @@ const PENDING_MAX_COUNT: usize = 256;
 /// backups have stopped.
 const BACKUP_AHEAD_MAX_MS: u64 = 60 * 60 * 1_000;
 
-/// A user's reads of the catalog are recorded at most once in this interval. The writer of a backup chain
-/// reads the catalog every few seconds, which would otherwise displace all other records.
+/// A user's reads of the catalog (leases, users, roles and clients) are recorded at most once in this interval. The writer of a
+/// backup chain reads the catalog every few seconds, which would otherwise displace all other records.
 const CATALOG_RECORD_INTERVAL_S: u64 = 6 * 60 * 60;
 
 /// The cluster's audit log. Clones share it.
@@ -45,7 +45,7 @@ pub struct AuditLog {
     pending: Arc<Semaphore>,
     /// The administrators whose read of the catalog was recorded within the interval.
     catalog_readers: Arc<Mutex<BTreeMap<String, Instant>>>,
-    /// The result of the last search for a stored backup.
+    /// The time of the newest stored backup that the last search of the audit log found, or 0 if it found none.
     last_backup_ms: Arc<Mutex<Option<u64>>>,
 }
 
@@ -60,7 +60,7 @@ impl AuditLog {
         }
     }
 
-    /// Runs an operation and records it.
+    /// Runs an operation, and records its start and its outcome in the audit log.
     ///
     /// # Errors
     /// The operation failed.
@@ -128,7 +128,7 @@ impl AuditLog {
         last_ms
     }
 
-    /// The last time that [`Self::last_backup_ms`] has returned.
+    /// The backup time that [`Self::last_backup_ms`] found most recently. It does not read the state.
     pub fn known_backup_ms(&self) -> Option<u64> {
         *self.last_backup_ms.lock().expect("no holder panics")
     }

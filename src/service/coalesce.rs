@@ -1,4 +1,4 @@
-//! Batches requests to the leader: all that wait share one round.
+//! Batches requests to the leader: all waiting requests share one call, which is called a round.
 //!
 //! A request may use a round only if the round began after the request did. On one network, the requests that arrive
 //! during a round share the next one. Between sites that wait would cost half a round trip on average, so rounds overlap.
@@ -29,7 +29,7 @@ const IN_FLIGHT_MAX_COUNT: usize = 32;
 /// A request that waits for the next round, and the channel for its answer.
 type Waiter<Q, A> = (Q, oneshot::Sender<Result<A, KvError>>);
 
-/// Shares rounds among requests.
+/// A queue that gathers waiting requests into rounds. A round is one call that answers the whole batch.
 pub(super) struct Rounds<Q, A>(mpsc::Sender<Waiter<Q, A>>);
 
 impl<Q: Send + 'static, A: Send + 'static> Rounds<Q, A> {
@@ -95,7 +95,7 @@ async fn answer<A>(
     senders: Vec<oneshot::Sender<Result<A, KvError>>>,
 ) -> Duration {
     let began = Instant::now();
-    // A waiter may have timed out.
+    // Failed sends are ignored, because a waiter may have timed out.
     match round.await {
         Ok(answers) => {
             for (sender, answer) in senders.into_iter().zip(answers) {

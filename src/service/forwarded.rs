@@ -33,7 +33,7 @@ pub struct ForwardedRequests {
     pub(super) state: Arc<ReplicatedState>,
     pub(super) audit: AuditLog,
     pub(super) reads: Arc<ServedReads>,
-    /// Checks long writes, and begins large reads.
+    /// Moves the validation of large writes, and the start of reads with many operations, to blocking threads.
     pub(super) offload: Offload,
 }
 
@@ -104,7 +104,7 @@ impl ForwardHandler for ForwardedRequests {
     async fn handle(&self, request: ForwardRequest) -> Result<ForwardReply, ClusterError> {
         let route = self.replica.route();
         let request = match request {
-            // A cursor stays valid when the leadership moves.
+            // Only a new read needs the leader. The cursor of a read in progress is still served after the leadership has moved.
             ForwardRequest::Read(read)
                 if route == Route::Local
                     || !matches!(read, LeaderRead::Head { .. } | LeaderRead::Begin { .. }) =>
@@ -145,7 +145,7 @@ impl ForwardHandler for ForwardedRequests {
                 let mut is_distant = false;
                 if let ForwardRequest::Propose(proposal) = &request {
                     (until, is_distant) = self.check_proposal(proposal, until).await?;
-                    // The follower answers its client once it has applied the write itself.
+                    // The follower answers its client only once it has applied the write itself, so it must learn of the commit promptly.
                     self.replica.consensus.commit_notifier.expect_reader();
                 }
                 let _announcing = is_distant.then(|| distant_writes.announce());

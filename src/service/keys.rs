@@ -1,4 +1,4 @@
-//! Reads and writes of keys for clients: their limits, their memory, and the rules that the cluster's version allows.
+//! Serves clients' reads and writes of keys, within the limits on requests and memory, and as far as the cluster version allows.
 
 use std::borrow::Borrow;
 use std::pin::pin;
@@ -33,7 +33,7 @@ use crate::replica::Replica;
 use crate::routing::replicated_state::ReplicatedState;
 use crate::{deadline, deadline_of, left, millis};
 
-/// Replies up to this length are charged to no account, because an HTTP/2 stream takes about as much memory by itself.
+/// Replies up to this length reserve no memory, because an HTTP/2 stream takes about as much memory by itself.
 const UNCOUNTED_MAX_BYTES: usize = 4 * 1024;
 
 /// Time that a stale read waits for the leader's commit index after a restart. Liveness probes use stale reads, and often allow
@@ -165,7 +165,7 @@ impl KvService {
         Ok(Answer { revision, effect, ..answer.await.map_err(|error| effect.blame(error))? })
     }
 
-    /// Names the cluster's version as the cause of a refusal that the next version would not give.
+    /// Replaces the error for an exceeded limit of cluster version 1 with one that says that the request needs version 2.
     fn blame_version(&self, error: KvError, request: &Request) -> KvError {
         let is_of_limit = matches!(
             error,
@@ -195,8 +195,7 @@ impl KvService {
         }
     }
 
-    /// Writes a validated request through the log, under the newest rules of the cluster's version. Returns its log index and
-    /// reply.
+    /// Writes a validated request through the log, and reserves memory for its reply. Returns its log index and reply.
     async fn write_logged(&self, request: &mut Request) -> Result<(u64, WriteReply), KvError> {
         let replies = &self.replies;
         let reserved = replies.reserve_for_write(request).await?;
@@ -243,9 +242,9 @@ impl KvService {
         self.leader_reads.keep_asking(until, || self.ask_leader(query, until)).await
     }
 
-    /// Asks the leader to run the first step of a query. Returns `None` if no usable answer arrives.
+    /// Asks the leader to begin a query, and to return its first keys. Returns `None` if no usable answer arrives.
     async fn ask_leader(&self, query: &Query, until: Instant) -> Option<LeaderResult<Answer>> {
-        // This permit is held until the response's memory is reserved, which limits the number of uncharged responses.
+        // This permit is held until the response's memory is reserved, which limits the number of responses without a reservation.
         let _turn = self.leader_reads.begins.acquire().await.ok()?;
         let found = match self.leader_reads.begin(SentQuery::of(query.clone())?, until).await? {
             Ok(found) => found,
@@ -300,7 +299,8 @@ impl KvService {
         self.answer(Arc::new(query), deadline()).await
     }
 
-    /// Runs the first step of a query. If no memory is free for the result, the step is repeated after memory has been reserved.
+    /// Begins a query on this node's state, and leaves the keys of a long result to be read later. If no memory is free for the
+    /// response, the query is repeated after memory has been reserved.
     async fn answer(
         &self,
         query: impl Borrow<Query> + Clone + Send + Sync + 'static,

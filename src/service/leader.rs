@@ -31,7 +31,7 @@ use crate::replica::Replica;
 use crate::retry::Attempt;
 use crate::{REQUEST_RETRY_INTERVAL_MS, stopping};
 
-/// This node's side of requests that need the leader. A request fails harmlessly if the node does not lead.
+/// Proposes writes and confirms read indexes while this node leads. A request fails harmlessly if the node does not lead.
 pub(super) struct Leader {
     pub(super) replica: Arc<Replica>,
     pub(super) disk_admission: DiskAdmission,
@@ -133,7 +133,8 @@ impl Leader {
         let announced = announced.filter(|_| {
             !aspen_store::testing::planted::has(aspen_store::testing::planted::Bug::ReadIndexTooLow)
         });
-        // A follower may have acknowledged writes that this node does not know to be committed yet.
+        // A follower may commit the entries that this leader has announced as flushed, and acknowledge them before the leader
+        // knows that they are committed. So the read waits for those entries too.
         let read_index = read_log_id.index().max(announced.unwrap_or(0));
         let vote = Vote::new_committed(leader.term, leader.node_id);
         let follows = asker.filter(|(_, vote)| *vote.leader_id() == leader).map(|(asker, _)| asker);

@@ -16,7 +16,7 @@ use crate::routing::replicated_state::ReplicatedState;
 use crate::routing::router::Router;
 use crate::{deadline, kv_error, left, millis, unreadable};
 
-/// Time for the leader to delete the keys that the first step of a revocation has left, about a million in each step.
+/// How long a revocation waits for the leader to delete the lease's remaining keys. Each log entry deletes about a million.
 const REVOCATION_TIMEOUT_MS: u64 = 4 * limits::LARGE_DELETE_TIMEOUT_MS;
 
 /// The details of a lease that a client receives.
@@ -25,7 +25,7 @@ pub struct LeaseView {
     pub time: LeaseTime,
     /// The keys that are attached to it, if they were asked for.
     pub keys: Vec<Bytes>,
-    /// The memory of these keys.
+    /// The memory reservation for `keys`.
     pub share: ReplyShare,
 }
 
@@ -34,7 +34,7 @@ pub struct Leases {
     replica: Arc<Replica>,
     state: Arc<ReplicatedState>,
     replies: Arc<ReplyMemory>,
-    /// The answer is the time to live in seconds, or 0 if the lease does not exist.
+    /// Batches renewals by lease ID. Each answer is the time to live in seconds, or 0 if the lease does not exist.
     renewals: Rounds<i64, u64>,
 }
 
@@ -154,7 +154,7 @@ impl Leases {
             while reader.revision() < revoked_at || reader.leases().is_ending(id) {
                 tokio::time::sleep(Duration::from_millis(timings.heartbeat_interval_ms)).await;
             }
-            // The lease clock sees an applied entry a moment before readers do.
+            // The table of lease timers sees an applied entry a moment before readers of keys do, so wait for them too.
             self.state.catch_up().await
         };
         match tokio::time::timeout(Duration::from_millis(REVOCATION_TIMEOUT_MS), ended).await {

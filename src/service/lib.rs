@@ -77,20 +77,20 @@ const REQUEST_RETRY_INTERVAL_MS: u64 = 20;
 pub struct ServiceParts {
     /// The running Raft node.
     pub raft: RaftHandle,
-    /// The operations on its membership.
+    /// Submits membership changes, which run one at a time.
     pub operations: Operations,
-    /// Read access to its state.
+    /// Read access to this node's applied state.
     pub reader: StateReader,
-    /// Its timings, which say when a leader has lost its quorum.
+    /// Raft's heartbeat and election timings, which also say when a leader has lost its quorum.
     pub timings: RaftTimings,
     /// Sends requests to other members.
     pub forwarder: Arc<dyn Forwarder>,
     /// What the network knows about other nodes.
     pub peers: Arc<dyn Peers>,
-    /// Sends control calls to the members' control actors. Without one, as in the simulation, control calls
-    /// are served directly or forwarded.
+    /// Sends control calls, such as membership changes, to the members' control actors. If it is `None`, as in the simulation,
+    /// those calls are served directly or forwarded.
     pub control: Option<Arc<dyn ControlPlane>>,
-    /// How old the applied state may be.
+    /// What this node knows of its leader and of elections, including how old its applied state may be.
     pub consensus: Arc<ConsensusState>,
     /// Confirms this node's leadership for each round of reads.
     pub read_quorum: ReadQuorum,
@@ -98,7 +98,7 @@ pub struct ServiceParts {
     pub disk: Arc<DiskHealth>,
     /// The limits of the requests that this node accepts from clients.
     pub limits: limits::RequestLimits,
-    /// Whether this node compresses the values of those requests.
+    /// Whether this node compresses the values that its clients write.
     pub compresses_values: bool,
     /// The sizes of the pools for replies.
     pub memory: MemorySizes,
@@ -111,23 +111,23 @@ pub struct Services {
     pub replica: Arc<Replica>,
     /// Transfers the leadership.
     pub transfer: LeaderTransfer,
-    /// The leader's side of leases.
+    /// Renews and expires leases while this node leads.
     pub lease_keeper: Arc<LeaseKeeper>,
-    /// The leader's side of the membership.
+    /// Changes members and join tickets while this node leads.
     pub reconfiguration: Arc<Reconfiguration>,
     /// Runs requests, and makes reads linearizable.
     pub state: Arc<ReplicatedState>,
     /// Reads through the leader while this member lags.
     pub leader_reads: Arc<LeaderReads>,
-    /// Keys, for clients.
+    /// Serves clients' reads and writes of keys, and backups.
     pub kv: Arc<KvService>,
     /// Past changes and their times, for clients.
     pub past: read::history::RevisionHistory,
-    /// Leases, for clients.
+    /// Serves clients' renewals and queries of leases.
     pub leases: Arc<Leases>,
-    /// The audit log.
+    /// Records who has run which administrative operation, and reads those records.
     pub audit: AuditLog,
-    /// Returns unused disk space.
+    /// Returns this node's unused disk space to the file system.
     pub defragmenter: Defragmenter,
     /// Serves what other members forward.
     pub forwarded: Arc<ForwardedRequests>,

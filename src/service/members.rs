@@ -152,7 +152,7 @@ impl RaftCluster {
 
     async fn change(&self, request: ForwardRequest) -> Result<MembershipChanged, ClusterError> {
         let until = Instant::now() + Duration::from_millis(limits::MEMBERSHIP_TIMEOUT_MS);
-        // The change itself would take much longer to notice that the quorum is missing.
+        // Check for a quorum first, because the change itself would take much longer to notice that it is missing.
         self.state.confirmed_index(deadline()).await?;
         // These requests describe the desired membership, so repeating one changes nothing.
         let repeatable = true;
@@ -265,7 +265,7 @@ impl ClusterController for RaftCluster {
         let (request, repeatable) = (ForwardRequest::FinalizeUpgrade, true);
         match self.state.router.lead_or_forward(request, repeatable, limits::MEMBERSHIP_TIMEOUT_MS).await? {
             ForwardReply::Finalized(finalized) => {
-                // This node's status then shows the new version.
+                // Catch up with the leader, so that this node's status shows the new version.
                 self.state.await_linearizable(deadline()).await.ok();
                 Ok(finalized)
             }

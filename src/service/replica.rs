@@ -36,10 +36,10 @@ use self::own_findings::OwnFindings;
 use self::reports::Reports;
 use crate::{deadline, millis, stopping, unreadable};
 
-/// How long a request to the leader waits for this node's vote.
+/// How long a follower waits to read its current vote from Raft, before it sends its request to the leader without the vote.
 const OWN_VOTE_TIMEOUT: Duration = Duration::from_millis(50);
 
-/// The source of the findings about rollbacks and other histories.
+/// The name under which this node files its findings about rolled-back disks and diverged logs.
 pub(crate) const HISTORY_FINDINGS: &str = "history";
 
 /// The local member. Every service is built on it.
@@ -61,19 +61,19 @@ pub struct Replica {
     pub(super) removed: AtomicBool,
     /// Set once a leader has answered that this node's ID was removed.
     pub(super) is_told_removed: AtomicBool,
-    /// Set while this node has the finding [`CLUSTER_REPLACED`].
+    /// Set while this node knows that a recovery has replaced its cluster (the finding [`CLUSTER_REPLACED`]).
     pub(super) replaced: AtomicBool,
-    /// The last recorded start of each member, and when this node first saw it.
+    /// Each member's start count in the state, and when this node first saw that count.
     pub(super) starts: Mutex<BTreeMap<NodeId, (u64, tokio::time::Instant)>>,
     /// How far this machine has got in joining its cluster.
     pub(super) entry: Mutex<aspen_membership::entry::State>,
-    /// What the settings of this node declare.
+    /// The settings that this node reports to the other members, such as its name and its list of members.
     pub declarations: Declarations,
     /// What the members have reported.
     pub reports: Reports,
     /// The problems that only this node can see.
     pub findings: OwnFindings,
-    /// How far a backup chain is restorable.
+    /// The time up to which the continuous backup (the chain) can be restored, as its writer last reported.
     pub chain: ChainProgress,
 }
 
@@ -116,7 +116,7 @@ impl Replica {
     }
 
     pub(crate) fn route(&self) -> Route {
-        // An excluded node that is the only voter may still be the leader in Raft's metrics.
+        // A node that was excluded as rolled back or diverged may still be the leader in Raft's metrics, if it is the only voter.
         if self.consensus.gate.is_excluded() {
             return Route::NoLeader("this node takes no part in its cluster".to_owned());
         }
@@ -217,7 +217,7 @@ impl Replica {
         observe::with_metrics(&self.raft, |metrics| metrics.id)
     }
 
-    /// The name of a member. Below cluster version 4 the state has none, so reports and this node's list count too.
+    /// The name of a member. Below cluster version 4 the state has none, so reports and the configured member list are searched too.
     pub fn name_of(&self, node_id: NodeId) -> Option<String> {
         let own = self.declarations.own();
         let key = observe::with_metrics(&self.raft, |it| {
@@ -243,7 +243,7 @@ impl Replica {
         Ok(!is_released && !is_joining && !self.declarations.own().lost.contains(&former))
     }
 
-    /// Corrects a report of a missing quorum if the cause lies in this node.
+    /// Turns `NoQuorum` into `MemberRefused` if the members refuse this node, or adds the reason why this node is isolated.
     pub(crate) fn with_own_cause(&self, error: KvError) -> KvError {
         let KvError::NoQuorum { waited_ms, reason } = error else { return error };
         let peers = &self.peers;

@@ -11,7 +11,7 @@ use crate::REQUEST_RETRY_INTERVAL_MS;
 /// the leader has seen it catch up, and its operator may promote it right then.
 const OTHER_CHANGE_TIMEOUT_MS: u64 = 2_000;
 
-/// Pause between those attempts. Each one is logged, and may connect to a new member.
+/// Pause before a membership change is retried while another is in progress. Each attempt is logged, and may connect to a new member.
 const OTHER_CHANGE_RETRY_INTERVAL_MS: u64 = 400;
 
 /// How an attempt ended.

@@ -23,7 +23,7 @@ use crate::replica::Replica;
 /// A leader counts as unresponsive after this multiple of the longest recent gap between its messages.
 const GAPS_UNTIL_ELECTION: u32 = 3;
 
-/// Heartbeat intervals for which a node must have observed its link before it trusts the gaps.
+/// Heartbeat intervals for which a node must have measured the gaps between the leader's messages before they set its election timeout.
 const HEARTBEATS_OBSERVED_MIN_COUNT: u32 = 50;
 
 /// How often a pre-vote is tried in one heartbeat interval. Another voter refuses until its own lease of the

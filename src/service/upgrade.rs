@@ -29,17 +29,18 @@ const FEATURES: [(ClusterVersion, &str); 6] = [
     (ClusterVersion::FIFTH, "comparison of histories by hash"),
 ];
 
-/// Time for which a request waits for the version of a new cluster, whose leader must first ask for pins.
+/// How long a request waits for a new cluster's version to be raised. The leader must first ask for each `cluster_version_max`.
 const FIRST_VERSION_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The facts that decide whether the cluster version may rise, as this node knows them.
 pub(super) struct Upgrade {
     pub version: ClusterVersion,
     members: Vec<Member>,
-    /// The downgrade terms of recently removed members, because a healing machine is briefly no member. Only
-    /// `finalize` ignores them.
+    /// The downgrade settings of recently removed members, because a machine that rejoins under a new ID is briefly no member.
+    /// Only `finalize` ignores them.
     departed: Vec<RollbackTerms>,
-    /// The machines that the state shows to be healing, by their last IDs. This process may never have seen their pins.
+    /// The machines that are expected to rejoin under new IDs, named by their last IDs. This process may never have seen their
+    /// `cluster_version_max`.
     healing: Vec<String>,
     has_former_members: bool,
     /// What is left of `raft.version_raised_after_ms`, if that is set.
@@ -54,7 +55,7 @@ struct Member {
     supports: ClusterVersion,
     /// The member's start count, as last recorded in the state.
     starts: Option<u64>,
-    /// The downgrade terms that the member has reported since that start.
+    /// The downgrade settings and timer that the member has reported since its last recorded start.
     terms: Option<RollbackTerms>,
     answers: bool,
 }
@@ -171,7 +172,7 @@ impl Upgrade {
             && self.members.iter().all(has_run_one_build)
     }
 
-    /// Whether time counts towards the window: all members are upgraded, and none pins the present version.
+    /// Whether the downgrade window is elapsing: all members are upgraded, and no `cluster_version_max` holds the present version.
     pub fn is_timer_running(&self) -> bool {
         self.allowed().is_some() && self.outdated().is_empty()
     }
@@ -186,7 +187,7 @@ impl Upgrade {
         outdated.filter_map(|member| Some((member.node_id, member.starts?))).collect()
     }
 
-    /// The timers of all members, merged.
+    /// The elapsed part of the downgrade window, merged from the timers of all members.
     pub fn timer(&self) -> WindowTimer {
         self.terms().map(|terms| &terms.timer).fold(WindowTimer::after(self.outdated()), WindowTimer::merge)
     }
@@ -228,7 +229,7 @@ fn healing(replica: &Replica, members: &[Member]) -> Result<Vec<String>, KvError
     Ok(machines.iter().map(|machine| machine.node_id.named(Some(&machine.name))).collect())
 }
 
-/// Waits a moment if the cluster is new, and about to get its version.
+/// Waits briefly if the cluster is new, and its leader is about to raise the cluster version from 1.
 pub(super) async fn await_first_version(replica: &Replica) {
     let until = Instant::now() + FIRST_VERSION_TIMEOUT;
     let is_expected = || {

@@ -28,7 +28,7 @@ fn mentions(message: &str, id: NodeId) -> bool {
         .any(|rest| !rest.starts_with(|next: char| next.is_ascii_digit()))
 }
 
-/// How to get another voter, followed by `more` unless the reconciler is at work.
+/// Advice on how to add a voter, with the text `more` appended. If the reconciler is changing the members, it says only that.
 pub(super) fn add_voter(topology: &Topology<'_>, more: &str) -> String {
     if reported(topology, &CHANGE_CODES).next().is_some() {
         return "the leader changes the voters by itself. The other findings say what it waits for"
@@ -53,7 +53,7 @@ pub(super) fn bring_back(topology: &Topology<'_>, node: &Node<'_>) -> String {
     let setting = setting(topology).filter(|_| !is_reported(&["member_not_declared"]));
     let first = match (node.occupant(), setting) {
         (None, _) => "start it, or check its network",
-        // A copy has the ID of its original, so a removal could hit the healthy one of the two.
+        // A cloned machine has the node ID of its original, so a removal could hit the healthy one of the two.
         (Some(Occupant::Conflicting), _) => return CONFLICT_ACTION.to_owned(),
         (Some(Occupant::OtherKey), None) => {
             "if that is its machine, join it again with an empty data directory and a ticket from `aspen ticket new`"

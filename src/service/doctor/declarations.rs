@@ -1,4 +1,4 @@
-//! Finds the lists and the secrets that differ between members. A member that declares none is not compared.
+//! Finds the member lists and the cluster secrets that differ between members' settings. A member that has none is not compared.
 
 use std::collections::BTreeMap;
 

@@ -61,7 +61,7 @@ pub(super) fn all(own: &str, report: Option<&NodeReport>, topology: &Topology<'_
     findings.extend(availability(own, topology));
     findings.extend(joint_membership(topology).or_else(|| voter_count(topology)));
     findings.extend(topology.nodes.iter().filter_map(|node| health(own, topology, node)));
-    // `health` reports a member that waits to join.
+    // The members' own findings are copied, except that a member waits to join, which `health` has reported above.
     for reported in topology.nodes.iter().flat_map(Node::findings) {
         if reported.code != WAITS_TO_JOIN && !findings.contains(reported) {
             findings.push(reported.clone());

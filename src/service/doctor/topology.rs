@@ -52,7 +52,7 @@ const OCCUPANTS: [(&str, Occupant); 9] = [
     ("data directory", Occupant::Refusing),
 ];
 
-/// A member and its answer.
+/// A member, with the report that it sent to this node or the reason why there is none.
 pub(super) struct Node<'a> {
     pub member: &'a Member,
     pub report: Option<&'a NodeReport>,
@@ -155,7 +155,7 @@ pub(super) struct Outage<'a> {
     pub relay: Option<&'a str>,
 }
 
-/// The members, by ID.
+/// The members and their reports, from which the doctor computes which failures leave a quorum.
 pub(super) struct Topology<'a> {
     pub nodes: Vec<Node<'a>>,
     /// The sets of voters of a joint membership, each of which needs its majority.
@@ -270,7 +270,7 @@ impl<'a> Topology<'a> {
         let is_lost = |url: &str| {
             outage.relay == Some(url) || (lost_server.is_some() && self.server_of(url) == lost_server)
         };
-        // A version without vitals knows only its configured relay, and so does a node whose relay has TLS.
+        // A node cannot switch to another relay if its build is too old to report `vitals`, or if its configured relay has TLS.
         let can_fail_over = one.vitals().is_some()
             && other.vitals().is_some()
             && relays.iter().all(|url| url.starts_with("http://"))
@@ -285,7 +285,7 @@ impl<'a> Topology<'a> {
         server.member.relay_url.as_deref().is_some_and(|url| self.server_of(plain(url)) == Some(server.id()))
     }
 
-    /// Whether a node's relay is none of [`Self::relays`].
+    /// Whether the relay that `server` runs is missing from [`Self::relays`], the relays that members use.
     pub fn is_unused(&self, server: &Node<'a>) -> bool {
         self.relays().into_iter().all(|url| self.server_of(url) != Some(server.id()))
     }
@@ -303,8 +303,8 @@ impl<'a> Topology<'a> {
         homes.chain(pairs.filter_map(|(one, other)| relays_between(one, other)).flatten()).collect()
     }
 
-    /// The member that a relay fails together with. A URL need not name the address that its server listens on, so weaker
-    /// evidence counts too: a needless warning is better than a missing one.
+    /// The member whose machine runs the relay at `url`, so that both fail together. A URL need not name the address that its
+    /// server listens on, so weaker evidence counts too: a needless warning is better than a missing one.
     pub fn server_of(&self, url: &str) -> Option<NodeId> {
         let (host, port) = host_and_port(url);
         let ip = host.trim_matches(['[', ']']).parse::<IpAddr>().ok();

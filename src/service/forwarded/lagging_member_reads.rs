@@ -36,7 +36,7 @@ const CURSOR_CHECK_INTERVAL_MS: u64 = 10_000;
 /// refused, and the member waits for its own state.
 const AUTH_MAX_BYTES: usize = 3 * 1024 * 1024;
 
-/// The leader's side of reads through the leader.
+/// Answers the reads that lagging members forward to the leader, and holds the cursors of unfinished replies.
 pub(crate) struct ServedReads {
     state: Arc<ReplicatedState>,
     kv: Arc<KvService>,
@@ -53,8 +53,8 @@ struct Cursor {
 /// The remaining keys of one operation. A member may read them again from their start.
 struct Operation {
     start: Keys,
-    /// The number of steps so far, and the keys that remain after them. It is `None` before the first step,
-    /// and during a step.
+    /// The number of chunks read so far, and the keys that remain after them. It is `None` before the first chunk, and while a
+    /// chunk is being read.
     rest: Option<(u64, Keys)>,
 }
 

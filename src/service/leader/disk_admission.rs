@@ -86,7 +86,7 @@ impl DiskAdmission {
         }
     }
 
-    /// Checks the disk for a membership change, which is accepted as long as deletes are.
+    /// Checks that the disk can take a membership change. Like a delete, the change may use the reserve of a full disk.
     pub(crate) async fn reserve_space_for_membership<T>(&self) -> Result<ReservedSpace, Attempt<T>> {
         self.refuse_if_hanging(Instant::now())?;
         let reserved = self.replica.disk.reserve(Growth::Frees, 0).await;
@@ -197,7 +197,7 @@ impl DiskAdmission {
         Ok((if adds { Growth::Adds } else { Growth::Frees }, most as u64 + self.copied_bytes(copies)))
     }
 
-    /// The most bytes that this number of copied values is expected to take.
+    /// The most bytes that `copies` puts with `ignore_value` are expected to write, because each copies its key's existing value.
     fn copied_bytes(&self, copies: usize) -> u64 {
         copies.saturating_mul(self.replica.limits.request_max_bytes).min(COPY_CEILING_BYTES) as u64
     }

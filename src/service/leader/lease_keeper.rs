@@ -36,13 +36,13 @@ const EXPIRY_CHECK_INTERVAL_MS: u64 = 200;
 /// The most leases that are revoked in one batch.
 const REVOCATIONS_MAX_COUNT: usize = 256;
 
-/// Counts the time of leases while this node leads.
+/// Renews leases, and revokes the expired ones, while this node leads.
 pub struct LeaseKeeper {
     replica: Arc<Replica>,
     leader: Arc<Leader>,
     /// Confirms with a majority that this node leads.
     leadership: Rounds<(), u64>,
-    /// The term in which this node last restarted the time of leases.
+    /// The term in which this node, as a new leader, last restarted the leases' expiry timers.
     term: Mutex<u64>,
 }
 
@@ -137,7 +137,7 @@ impl LeaseKeeper {
         let not_ready = || Attempt::NotDelivered("the leader was elected just now".to_owned());
         let before = self.last_applied_as_leader().ok_or_else(not_ready)?;
         let confirmed = match asker {
-            // The follower has batched its clients' requests already.
+            // A follower has batched its clients' renewals already, so this confirmation does not wait for another batch.
             Some(_) => confirm(&self.leader, asker).await,
             None => self.leadership.ask(()).await,
         };

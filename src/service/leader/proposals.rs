@@ -25,7 +25,7 @@ const PREVIOUS_BATCH_WAIT_MS: u64 = 4;
 
 type Queued = (Proposal, WriteResponderOf<TypeConfig>);
 
-/// The queue of writes.
+/// The queue of writes that wait to be handed to Raft in the next batch.
 pub(super) struct Proposals(mpsc::Sender<Queued>);
 
 impl Proposals {

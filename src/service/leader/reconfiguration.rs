@@ -25,7 +25,7 @@ use super::Leader;
 use super::transfer::LeaderTransfer;
 use crate::retry::Attempt;
 
-/// Serves control calls while this node leads.
+/// Serves the requests that change members, join tickets, the leader or the cluster version, while this node leads.
 pub struct Reconfiguration {
     pub(crate) changes: Arc<Changes>,
     pub(crate) admissions: Admissions,
@@ -98,8 +98,8 @@ impl Reconfiguration {
         }
     }
 
-    /// Checks that the new voters have caught up, and bars the keys of the members to remove. Only an
-    /// operator's changes need this, not the reconciler's.
+    /// Checks that the new voters have caught up, and ensures that the members to remove cannot rejoin with their keys alone.
+    /// Only an operator's changes need this, not the reconciler's.
     async fn prepare(&self, change: &MembershipChange) -> Result<(), ClusterError> {
         promotion::ensure_caught_up(&self.admissions, change).await?;
         self.admissions.bar(&change.remove).await
@@ -112,7 +112,7 @@ impl Reconfiguration {
                 "the leader is transferring the leadership before it is removed as a voter".to_owned(),
             ),
             Ok(false) => {
-                // A vote belongs to one data directory, which must be recorded first.
+                // The right to vote is tied to one data directory, so each member's directory is recorded before the voters change.
                 self.admissions.note_members().await;
                 departures::change(&self.admissions, change, bound).await
             }

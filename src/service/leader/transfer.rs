@@ -17,8 +17,8 @@ use futures::future::BoxFuture;
 
 use crate::replica::Replica;
 
-/// Time for the node that is to become the leader to answer a greeting. A slower node is tried after the
-/// others, because writes wait meanwhile.
+/// The timeout for connecting to the node that is to become the leader. A slower node is tried after the others, because writes
+/// wait meanwhile.
 const HANDOVER_GREETING_TIMEOUT_MS: u64 = 100;
 
 /// Time for the election that ends a transfer. It takes four syncs until this node knows the winner.
@@ -140,9 +140,9 @@ impl LeaderTransfer {
         self.replica.disk_reports.unhealthy(Instant::now()).into_keys().collect()
     }
 
-    /// Returns `best` if it answers a greeting in time, otherwise the next best voter outside `unfit` that does, or `best`
-    /// if none does. An offer of the leadership cannot be withdrawn, and a voter that has just come back may receive log
-    /// entries before it can be told to lead.
+    /// Returns `best` if it accepts a connection in time, otherwise the next best voter outside `unfit` that does, or `best` if
+    /// none does. An offer of the leadership cannot be withdrawn, and a voter that has just come back may receive log entries
+    /// before it can be told to lead.
     pub(crate) async fn reachable_successor(&self, best: NodeId, unfit: BTreeSet<NodeId>) -> NodeId {
         let bound = Duration::from_millis(HANDOVER_GREETING_TIMEOUT_MS);
         let (mut passed_over, mut next) = (unfit, Some(best));

@@ -22,13 +22,14 @@ use openraft::{RaftState, ServerState};
 use crate::millis;
 use crate::replica::Replica;
 
-/// Least time between two confirmations that a leader notes for itself, so that few of its stale reads ask Raft.
+/// Least time between two updates of the age of a leader's own state, so that few of its stale reads ask Raft.
 const OWN_CONFIRMATION_INTERVAL_MS: u64 = 5;
 
 /// Time that a stale read on the leader waits for the commit index. Raft does not answer while it waits for a disk.
 const OWN_CONFIRMATION_TIMEOUT_MS: u64 = 50;
 
-/// This node's own view while it leads, and otherwise the last one that it got from a leader.
+/// Provides the leader's view: when a majority last confirmed it, and how far each member has replicated the log. A follower uses
+/// the last view that it got from a leader.
 pub(crate) struct LeaderViews {
     replica: Arc<Replica>,
     stale_read_count: AtomicU64,
@@ -39,7 +40,7 @@ impl LeaderViews {
         Self { replica, stale_read_count: AtomicU64::new(0) }
     }
 
-    /// Notes that a client is told the age of the state.
+    /// Counts a stale read. Such reads report the state's age, so a follower keeps polling the leader while they arrive.
     pub(crate) fn note_stale_read(&self) {
         self.stale_read_count.fetch_add(1, Ordering::Relaxed);
     }

@@ -26,8 +26,9 @@ pub const HISTORY_MIN_AGE_S: u64 = 15 * 60;
 
 const CHECK_INTERVAL_MS: u64 = 1_000;
 
-/// Purge steps in flight while a long backlog of small rows is left. One step for each round trip deletes only 10,000
-/// rows a second between distant sites. Writes wait some tens of milliseconds for so many steps.
+/// How many log entries that delete compacted history (purge steps) are in flight while many small rows are left. One step for
+/// each round trip deletes only 10,000 rows a second between distant sites. Writes wait some tens of milliseconds for so many
+/// steps.
 const PURGE_IN_FLIGHT_COUNT: usize = 8;
 
 /// A backlog counts as long if it needs this many purge steps. The margin allows for a second node that
@@ -84,7 +85,7 @@ pub fn keep_recent(state: Arc<ReplicatedState>, min_age: Duration) -> BoxFuture<
     })
 }
 
-/// The smallest reserve among the disks that are short of space, if any is.
+/// The smallest reserve (bytes kept free for deletes and compaction) among the members' disks that are short of space, if any is.
 fn reserve_of_short_disk(state: &ReplicatedState) -> Option<u64> {
     // The leader acts before writes are refused, and while the next snapshot still fits.
     let state_bytes = state.replica.reader().last_file_bytes();
@@ -96,7 +97,7 @@ fn reserve_of_short_disk(state: &ReplicatedState) -> Option<u64> {
     full.filter_map(|disk| disk.reserve_bytes).chain(own.map(|own| own.reserve_bytes)).min()
 }
 
-/// The periodic checks of the history.
+/// The state of the loop that periodically compacts old revisions, and deletes compacted history.
 struct Checks<'s> {
     state: &'s ReplicatedState,
     ticks: tokio::time::Interval,

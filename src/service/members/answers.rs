@@ -1,4 +1,4 @@
-//! What a running node answers to the other initial members, and to machines that apply.
+//! What a running node answers to the other initial members during a bootstrap, and to machines that ask for a new node ID.
 //!
 //! # Invariants
 //! An application reaches the leader only if this member knows the applicant's key or ticket.
@@ -15,7 +15,7 @@ use futures::future::BoxFuture;
 use super::facts::has_log;
 use crate::Services;
 
-/// This node's view of a bootstrap. `founders` are its initial members, if it has any.
+/// What this node knows about the bootstrap of its cluster. `founders` are the initial members, if this node is one of them.
 pub async fn founding_view(
     raft: &RaftHandle,
     metadata: &Metadata,
@@ -57,7 +57,7 @@ pub struct Machine {
     pub is_listed: bool,
 }
 
-/// Answers a machine that asks for this node's cluster.
+/// Tells a calling machine this node's cluster ID, whether there is a leader, and whether the caller's key is known.
 pub fn cluster(services: &Services, metadata: &Metadata, caller: Machine) -> Answer {
     let replica = &services.replica;
     let Some(cluster_id) =
@@ -73,8 +73,8 @@ pub fn cluster(services: &Services, metadata: &Metadata, caller: Machine) -> Ans
     Answer::Cluster { cluster_id, has_leader: replica.has_leader(), knows_caller }
 }
 
-/// Answers an application to the cluster `given`. If the machine is admitted, the transport adds the list of
-/// members to the answer.
+/// Answers a machine's request for a new node ID in the cluster `given`. If the machine is admitted, the transport adds the list
+/// of members to the answer.
 pub fn application<'a>(
     services: &'a Services,
     metadata: &'a Metadata,

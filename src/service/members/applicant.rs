@@ -18,8 +18,8 @@ pub const WAITS_TO_JOIN: &str = "waits_to_join";
 /// Time without a leader after which a node asks whether it is still a member. An election takes less.
 const NO_LEADER_AFTER: Duration = Duration::from_secs(3);
 
-/// Builds a running node's application for a new ID, or returns `None` if the node has no reason to apply.
-/// `fresh` is a random incarnation for a new data directory.
+/// Builds a running node's request for a new node ID, or returns `None` if the node has no reason to ask. `fresh` is the random
+/// number (incarnation) that would identify its new data directory.
 pub async fn application(
     replica: &Replica,
     metadata: &Metadata,
@@ -61,7 +61,7 @@ pub async fn application(
     })
 }
 
-/// Shows the last decision in this node's status, report and log.
+/// Shows the leader's decision on this node's request for a new ID in the node's status, report and log.
 pub fn note(replica: &Replica, decision: &Decision) {
     // A node without a log has its ID only from its settings, so it is not the member that was removed.
     let has_log = observe::with_metrics(&replica.raft, observe::is_initialized);

@@ -29,8 +29,8 @@ pub fn directory(metadata: &Metadata) -> Directory {
     }
 }
 
-/// Observes a running node. The caller fills in the field `connected`. `fresh` is a random incarnation for a
-/// new data directory.
+/// Gathers the facts that decide whether a running node must join or rejoin its cluster. The caller fills in the field
+/// `connected`. `fresh` is the random number (incarnation) that would identify a new data directory.
 pub fn observation<'a>(
     replica: &'a Replica,
     metadata: &'a Metadata,
@@ -54,7 +54,7 @@ pub fn observation<'a>(
                 .former_ids()
                 .is_ok_and(|former| former.get(&settings.key) == Some(&metadata.node_id()))
         };
-        // An exclusion counts even if the disk has not taken it.
+        // The proofs that exclude a node are read from memory, because they count even if writing them to disk has failed.
         let proofs = replica.peers.guard().map(|guard| guard.proofs()).unwrap_or_default();
         Observation {
             directory: Directory { proofs, ..directory(metadata) },

@@ -10,7 +10,7 @@ use aspen_membership::entry::{Marker, Markers};
 use aspen_model::ClusterId;
 use aspen_store::files::disk::{self, Disk};
 
-/// The names must stay stable. Releases before 0.1.5 ignore the marker of a copy.
+/// The name of a marker's file, which must stay stable. Releases before 0.1.5 ignore the file `refused-copy`.
 fn file_of(marker: Marker) -> &'static str {
     match marker {
         Marker::Diverged => "diverged",
@@ -18,7 +18,7 @@ fn file_of(marker: Marker) -> &'static str {
     }
 }
 
-/// Stores a marker durably. It blocks.
+/// Durably writes the file that marks a data directory as diverged or as a copy. It blocks.
 ///
 /// # Errors
 /// Those of the disk, with the path.
@@ -32,7 +32,7 @@ pub fn write(disk: &dyn Disk, dir: &Path, marker: Marker, cluster_id: ClusterId)
     written.map_err(|error| io::Error::new(error.kind(), format!("cannot write {}: {error}", path.display())))
 }
 
-/// The markers of a data directory. It blocks.
+/// Reads the files that mark a data directory as diverged or as a copy, each with its cluster ID. It blocks.
 ///
 /// # Errors
 /// A marker is unreadable or corrupt. The text names its file.
@@ -53,7 +53,7 @@ fn cluster_in(disk: &dyn Disk, path: &Path) -> io::Result<Option<ClusterId>> {
     parsed.map(Some).map_err(|_| io::ErrorKind::InvalidData.into())
 }
 
-/// Removes all markers durably. It blocks.
+/// Durably removes the files that mark a data directory as diverged or as a copy. It blocks.
 ///
 /// # Errors
 /// Those of the disk.

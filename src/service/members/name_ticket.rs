@@ -21,7 +21,7 @@ use crate::Services;
 /// Lifetime of a ticket. The node redeems it at once, and retries for a minute.
 const TICKET_TTL_MS: u64 = 5 * 60 * 1_000;
 
-/// The user that the audit log names.
+/// The user name under which the audit log records tickets for nodes that join by host name.
 const AUDIT_USER: &str = "cluster secret";
 
 /// Issues tickets to nodes that join by host name, and records the key of each name.
@@ -29,9 +29,9 @@ const AUDIT_USER: &str = "cluster secret";
 pub struct NameTickets {
     /// Issues the tickets.
     pub cluster: Arc<RaftCluster>,
-    /// The node's services.
+    /// Gives access to the replicated state and the audit log.
     pub services: Services,
-    /// Records the names.
+    /// Stores the public key of each host name on this node's disk.
     pub metadata: Metadata,
 }
 
@@ -67,7 +67,7 @@ impl NameTickets {
             // This read is linearizable, so the membership and the removed keys below are current.
             self.cluster.tickets().await?;
             let is_barred = self.is_barred(key).map_err(failed)?;
-            // The replicated state is checked too, because the local roster shows a replacement only after
+            // The replicated state is checked too, because this node's own table of names and keys shows a replacement only after
             // its next poll.
             let is_recorded = |key: &PublicKey| {
                 let machine = self.services.replica.reader().machine(key).ok().flatten();

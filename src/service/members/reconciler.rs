@@ -32,7 +32,7 @@ use crate::{Services, deadline};
 mod applicants;
 mod observation;
 
-/// Pause between two rounds.
+/// Pause between two rounds, in each of which the leader checks whether the membership needs a change.
 const ROUND_INTERVAL: Duration = Duration::from_millis(500);
 
 /// How long the reconciler leaves an unfinished change to the request that began it. It is a little less than
@@ -45,7 +45,7 @@ const IDLE_POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// Pause after a step has failed, in which requested changes get their turn.
 const RETRY_PAUSE: Duration = Duration::from_secs(2);
 
-/// The source of the reconciler's findings.
+/// The name under which the reconciler files its findings for `aspen doctor`.
 const SOURCE: &str = "reconciler";
 
 /// Asks the members for their reports, and ends within a second.
@@ -61,7 +61,7 @@ pub fn reconcile(services: Services) -> BoxFuture<'static, ()> {
     })
 }
 
-/// The reconciler of one node.
+/// Brings the membership in line with the members' settings and the operators' requests, while this node leads.
 pub struct Reconciler {
     services: Services,
     poll: Poll,
@@ -75,12 +75,12 @@ struct Tenure {
     term: u64,
     contacts: Contacts,
     applicants: Applicants,
-    /// Set if the last round found no step: the membership and the contacts that it saw, and the time until
-    /// which polls are skipped while both stay the same.
+    /// Set if the last round found nothing to change: the membership and each member's responsiveness as it saw them, and the
+    /// time until which polls are skipped while both stay the same.
     idle: Option<(Option<LogId>, BTreeMap<NodeId, Contact>, Instant)>,
-    /// The step that is due, and since when.
+    /// The next membership change or leadership transfer to make, and since when it has been due.
     due: Option<(Step, Instant)>,
-    /// Why that step has failed.
+    /// The first error with which the step in `due` has failed.
     failure: Option<ClusterError>,
 }
 
@@ -239,7 +239,7 @@ impl Reconciler {
     }
 }
 
-/// Counts a step that this node has taken by itself.
+/// Counts an automatic membership action, such as a promotion or an admission, in the metrics.
 pub fn count_step(kind: &'static str) {
     metrics::counter!("aspen_automatic_steps_total", "step" => kind).increment(1);
 }

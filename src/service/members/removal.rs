@@ -40,7 +40,7 @@ pub fn watch(replica: Arc<Replica>) -> BoxFuture<'static, ()> {
                 by => by,
             };
             let guard = replica.peers.guard();
-            // The guard's stored record counts too. Relays refuse a removed node, so after a restart it may
+            // A removal that this node has recorded on disk counts too. Relays refuse a removed node, so after a restart it may
             // reach no member that could reject it again.
             let is_removed = by.is_some() || guard.as_ref().is_some_and(|guard| guard.was_removed());
             replica.removed.store(is_removed, Ordering::Release);

@@ -23,7 +23,7 @@ use super::markers;
 // These names must stay stable.
 const FILE: &str = "admission";
 const MOVED_FILE: &str = "admission.moved";
-/// The directory with the files of earlier IDs.
+/// The subdirectory to which a machine moves its old data when it gets a new node ID.
 pub const SET_ASIDE_DIR: &str = "set-aside";
 const COPY_PREFIX: &str = "before-node-";
 
@@ -31,13 +31,13 @@ const COPY_PREFIX: &str = "before-node-";
 /// disk.
 const COPIES_KEPT_COUNT: usize = 2;
 
-/// Why an admission was not stored, or not carried out.
+/// Why a newly assigned node ID could not be stored, or the data directory could not be switched to it.
 #[derive(Debug, thiserror::Error)]
 pub enum AdmissionError {
     /// An operation on a file or a directory failed.
     #[error("cannot use {}: {source}", path.display())]
     Io {
-        /// Its path.
+        /// The path of the file or directory.
         path: PathBuf,
         /// The disk's error.
         source: io::Error,
@@ -54,7 +54,7 @@ fn at(path: &Path) -> impl Fn(io::Error) -> AdmissionError {
     |source| AdmissionError::Io { path: path.to_owned(), source }
 }
 
-/// Stores an admission durably. `S` is the secret of its ticket. It blocks.
+/// Durably stores the node ID and the ticket that the cluster has assigned. `S` is the type of the ticket's secret. It blocks.
 ///
 /// # Errors
 /// If a disk operation fails.
@@ -74,7 +74,7 @@ fn read<S: DeserializeOwned>(disk: &dyn Disk, path: &Path) -> Result<Option<Admi
     bytes.map(|bytes| serde_json::from_slice(&bytes).map_err(unfit)).transpose()
 }
 
-/// Whether a data directory holds an admission that is not carried out yet.
+/// Whether a data directory holds a newly assigned node ID to which it has not been fully switched yet.
 pub fn is_stored(disk: &dyn Disk, dir: &Path) -> bool {
     [FILE, MOVED_FILE].iter().any(|name| disk.exists(&dir.join(name)).unwrap_or(false))
 }
@@ -96,7 +96,7 @@ pub fn carry_out<S: DeserializeOwned>(
     let moved = dir.join(MOVED_FILE);
     if let Some(admission) = read::<S>(&**disk, &dir.join(FILE))? {
         if admission.has_data && own_cluster().is_some_and(|own| own != admission.ticket.cluster_id) {
-            // `aspen-node recover` has made a new cluster of these files since.
+            // `aspen-node recover` has made a new cluster of these files since the ID was assigned, so the ID is discarded.
             return disk.remove(&dir.join(FILE)).map_err(at(dir));
         }
         if admission.has_data {
@@ -117,7 +117,7 @@ pub fn carry_out<S: DeserializeOwned>(
     let keys = host.map(|host| (host, key)).into_iter().collect();
     let roster = Roster { keys, ticket: Some(text(ticket)), ..Roster::default() };
     metadata.assign((node_id, incarnation), cluster_id, &members, &roster)?;
-    // The markers were about the earlier files.
+    // Any marker that calls this directory diverged or a copy was about the files of the earlier node ID.
     markers::remove(&**disk, dir).map_err(at(dir))?;
     disk.remove(&moved).and_then(|()| disk.sync_dir(dir)).map_err(at(dir))
 }

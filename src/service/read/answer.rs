@@ -26,13 +26,13 @@ use crate::{deadline, millis, unreadable};
 /// The size limit of a chunk, which only a single large key may exceed. Reading a chunk takes a fraction of a millisecond.
 const CHUNK_BYTES: usize = 256 * 1024;
 
-/// Steps of long replies that run at a time. The other threads that read, and the cores, are left to small requests.
+/// How many chunks of long replies are read at a time. The other threads that read, and the cores, are left to small requests.
 const LONG_STEPS_MAX_COUNT: usize = 4;
 
 /// The size limit of an answer that must be in memory all at once. Its JSON must fit the client library's limit.
 const WHOLE_MAX_BYTES: usize = 32 * 1024 * 1024;
 
-/// What the steps of all long replies share.
+/// What all long replies share to read their chunks: the state, the memory pools, and the limit on concurrent reads.
 pub(crate) struct Steps {
     replica: Arc<Replica>,
     replies: Arc<ReplyMemory>,
@@ -50,7 +50,7 @@ pub struct Answer {
     /// The revision of the write, or the newest one of the state that was read.
     pub revision: Revision,
     pub response: Response,
-    /// The memory of the keys in `response`.
+    /// The memory reservation for the keys in `response`.
     pub share: ReplyShare,
     /// The keys that `response` lacks, for each operation by its index among [`query::operations`].
     pub missing: Vec<(usize, Keys)>,
@@ -79,12 +79,12 @@ impl Effect {
 pub struct Keys {
     steps: Arc<Steps>,
     origin: Origin,
-    /// Absent during a step, and after one has failed.
+    /// The progress of the read. It is `None` while a chunk is being read, and after that has failed.
     listing: Option<Box<Listing>>,
     workspace: Option<Arc<Permit>>,
 }
 
-/// Where keys are read.
+/// Where the remaining keys come from: a view of this node's state, or a cursor on the leader.
 #[derive(Clone)]
 enum Origin {
     Here(View),
@@ -92,7 +92,8 @@ enum Origin {
 }
 
 impl Answer {
-    /// Builds an answer from the leader's first step. Returns `None` if the leader's listings do not match its response.
+    /// Builds an answer from the leader's first reply to a query. Returns `None` if that reply has no response, or lists
+    /// remaining keys for an operation that the response lacks.
     pub(crate) fn of_leader(
         steps: &Arc<Steps>,
         found: via_leader::FirstStep,
@@ -263,7 +264,7 @@ impl Keys {
         if let Origin::Here(_) = self.origin {
             return Ok(self.measure(max_bytes).await?.measured_memory_bytes());
         }
-        // The leader reports only the encoded length.
+        // The leader can measure only the encoded length, so the keys are fetched to learn their size in memory.
         let mut bytes = 0;
         while !self.listing().is_done() && bytes <= max_bytes {
             bytes += self.next(|kvs| held_bytes(&kvs)).await?.0;
@@ -284,8 +285,8 @@ impl Keys {
         Ok(())
     }
 
-    /// Reserves a workspace if the listing needs one. The `bytes` that `reserved` holds for a large reply are released
-    /// meanwhile, because the holders of workspaces may be waiting for them.
+    /// Reserves memory for sorting (a workspace) if the read needs it. The `bytes` that `reserved` holds for a large reply are
+    /// released meanwhile, because the holders of workspaces may be waiting for them.
     async fn reserve_workspace_before(&mut self, reserved: Permit, bytes: usize) -> Result<Permit, KvError> {
         if !self.listing().needs_sort_memory() {
             return Ok(reserved);
@@ -331,7 +332,7 @@ impl Keys {
         self.step_here(|listing| replica.reader.step(view, listing, max_bytes, map)).await
     }
 
-    /// Runs a step on this node's state, in its turn and within the time limit.
+    /// Reads one chunk from this node's state with `step`, within the limit on concurrent reads and the request timeout.
     async fn step_here<T, F>(&mut self, step: impl FnOnce(Box<Listing>) -> F) -> Result<T, KvError>
     where
         F: Future<Output = Result<(Box<Listing>, T), KvError>>,

@@ -15,10 +15,10 @@ use super::reply_memory::ReplyMemory;
 use crate::routing::replicated_state::ReplicatedState;
 use crate::{deadline, millis, unreadable, upgrade};
 
-/// Spans in one reply: almost three hours of constant writes.
+/// The most spans in one reply. A span is the revisions of one second, so this covers almost three hours of constant writes.
 const SPANS_MAX_COUNT: usize = 10_000;
 
-/// Memory of a span as JSON.
+/// The memory that is reserved for the JSON of one span: a second with its first and last revision.
 const SPAN_BYTES: usize = 80;
 
 /// How far a client's clock may be ahead when it asks for the present. A later time is a mistake, such as a wrong zone.

@@ -1,4 +1,4 @@
-//! The accounts for decoded operations and for replies.
+//! The two memory budgets (accounts) for decoded operations and for replies.
 //!
 //! They belong to the admission of the client port, but only the service knows what a reply takes, and other members read
 //! through it too. A reply holds memory for the bytes that it has, until they are sent.
@@ -33,27 +33,27 @@ const WAIT_MS: u64 = 28_000;
 
 const _: () = assert!(WAIT_MS + limits::REQUEST_TIMEOUT_MS < limits::HTTP_REQUEST_TIMEOUT_MS);
 
-/// The pools into which one node divides the two accounts.
+/// The pools into which a node divides its memory for decoded operations and for replies.
 pub struct ReplyMemory {
-    /// Replies that were complete after their first step. They never wait behind large ones.
+    /// Memory for replies that are read at once instead of in chunks. They never wait behind large ones.
     pub(crate) small: Pool,
-    /// Pages, and the chunks of long replies.
+    /// Memory for the pages of paginated reads, and for the chunks of long replies.
     pub(crate) large: Pool,
-    /// What a reply can do without: chunks that are kept so that they are read once, and whole lines of JSON.
+    /// Memory that a reply can do without: for caching chunks so that they are read only once, and for whole lines of JSON.
     pub spare: FairQueue,
     /// Replies that hold all keys of a write, and whose size is not known before it is applied. They come from Aspen's own
     /// API, or from a cluster of version 1.
     whole_writes: Pool,
-    /// Sorts of large ranges, and listings of leases with many keys.
+    /// Memory for sorting large ranges, and for listing the keys of large leases.
     pub(crate) workspaces: Pool,
     pub(crate) workspace_bytes: usize,
-    /// The most keys and values in a reply that is held as a whole. Encoding it takes three times as much again.
+    /// The most bytes of keys and values in a reply that is in memory all at once. Encoding it takes three times as much again.
     pub(crate) whole_max_bytes: usize,
     few_operations: Pool,
     many_operations: Pool,
 }
 
-/// A queue whose waiters are counted in the metrics. The account for open calls limits their number.
+/// A memory pool whose waiting requests are counted in the metrics. The memory budget for open calls limits their number.
 pub(crate) struct Pool(pub(crate) FairQueue);
 
 /// Counts a request as waiting until it is dropped.
@@ -82,8 +82,8 @@ impl ReplyMemory {
         }
     }
 
-    /// Reserves the most that the reply to a write may hold, if that holds all of its keys. It must be called before the
-    /// write is proposed.
+    /// Reserves the most memory that a write's reply may take, if the write returns keys and cannot leave them to be read later.
+    /// It must be called before the write is proposed.
     ///
     /// # Errors
     /// [`KvError::RepliesFull`] if memory stays short.
@@ -123,7 +123,7 @@ impl ReplyMemory {
         [small, large, whole_writes, workspaces, few_operations, many_operations].map(|pool| &pool.0)
     }
 
-    /// Whether a request is waiting at one of those queues.
+    /// Whether any request is waiting for memory for its operations or its reply.
     pub fn is_short(&self) -> bool {
         self.queues().iter().any(|queue| queue.has_waiter_of(|_| true))
     }

@@ -44,7 +44,7 @@ const AUTH_REFRESH_MS: u64 = 2_000;
 /// The most cursors that are queued for closing. Cursors that do not fit into the queue expire on the leader.
 const CLOSING_MAX_COUNT: usize = 1_024;
 
-/// The member's side of reads through the leader.
+/// Sends this member's reads to the leader while its own state lags.
 pub struct LeaderReads {
     state: Arc<ReplicatedState>,
     pub(crate) begins: Semaphore,
@@ -55,7 +55,7 @@ pub struct LeaderReads {
 /// The leader's answer to a query, or its refusal.
 pub(crate) type LeaderResult<T> = Result<T, KvError>;
 
-/// The leader's result for the first step of a query.
+/// The leader's first reply to a query: the response so far, and a cursor for any remaining keys.
 pub(crate) struct FirstStep {
     pub(crate) revision: Revision,
     pub(crate) begun: Begun,
@@ -120,7 +120,7 @@ impl LeaderReads {
         tokio::time::timeout(left(until), asking).await.ok().flatten()
     }
 
-    /// Asks the leader once for the first step of a query.
+    /// Asks the leader once to begin a query. Returns `None` if no usable reply arrives.
     pub(crate) async fn begin(
         self: &Arc<Self>,
         query: SentQuery,
@@ -142,7 +142,7 @@ impl LeaderReads {
         let (leader, reply) = self.ask_leader(request, until).await?;
         let (head, begun) = match reply {
             Ok(LeaderReadReply::Begun(head, begun)) => (head, begun),
-            // Any other error is about the leader and not about the query.
+            // Only these two errors are passed to the client. Any other error is about the leader and not about the query.
             Err(error @ (KvError::Compacted { .. } | KvError::FutureRevision { .. })) => {
                 return Some(Err(error));
             }
@@ -229,7 +229,7 @@ pub(crate) async fn first_of<T>(
 }
 
 impl Cursor {
-    /// Requests the next step from the node that holds the cursor, even if that node no longer leads.
+    /// Requests the next chunk of keys, or their size, from the node that holds the cursor, even if that node no longer leads.
     pub(crate) async fn step(&self, request: LeaderRead) -> Result<Step, KvError> {
         let (reads, began) = (&self.reads, Instant::now());
         // This wait needs no timeout, because each step that holds a permit has one.

@@ -7,7 +7,8 @@ use std::sync::{Mutex, MutexGuard};
 
 use serde::{Deserialize, Serialize};
 
-/// One report, ordered by its arrival. It is sent between members, so its format must stay stable.
+/// A backup writer's report of how far its chain is restorable. Reports are ordered by arrival. They are sent between members, so
+/// the format must stay stable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct ChainReport {
     /// When the report arrived. The time is raised above that of the previous report if the clock is behind.
@@ -16,7 +17,7 @@ pub struct ChainReport {
     pub restorable_ms: u64,
 }
 
-/// The latest report that this node knows.
+/// The latest report that this node has of how far the backup chain is restorable.
 #[derive(Default)]
 pub struct ChainProgress(Mutex<Option<ChainReport>>);
 
@@ -26,7 +27,7 @@ impl ChainProgress {
         *self.lock()
     }
 
-    /// Notes what a writer has just reported to this node.
+    /// Records a backup writer's report that its chain is restorable up to `behind_ms` before `now_ms`.
     pub fn note(&self, now_ms: u64, behind_ms: u64) {
         let arrived_ms = self.last().map_or(now_ms, |last| now_ms.max(last.arrived_ms.saturating_add(1)));
         self.merge(Some(ChainReport { arrived_ms, restorable_ms: now_ms.saturating_sub(behind_ms) }));

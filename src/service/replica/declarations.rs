@@ -4,17 +4,17 @@ use std::sync::{Mutex, MutexGuard};
 
 use aspen_model::Declaration;
 
-/// The declaration that this node puts into its reports.
+/// The settings that this node reports to the other members, such as its name and its list of members.
 #[derive(Default)]
 pub struct Declarations(Mutex<Declaration>);
 
 impl Declarations {
-    /// Returns this node's declaration.
+    /// Returns a copy of the settings that this node reports to the other members.
     pub fn own(&self) -> Declaration {
         self.lock().clone()
     }
 
-    /// Changes this node's declaration.
+    /// Edits the settings that this node reports to the other members.
     pub fn change(&self, change: impl FnOnce(&mut Declaration)) {
         change(&mut self.lock());
     }

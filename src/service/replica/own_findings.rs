@@ -13,19 +13,19 @@ pub const RELOAD_REFUSED: &str = "reload_refused";
 pub struct OwnFindings(Mutex<BTreeMap<&'static str, Vec<Finding>>>);
 
 impl OwnFindings {
-    /// Replaces the findings of one source, and returns those that are new.
+    /// Replaces the findings of the task named `source`, and returns those that are new.
     pub fn set(&self, source: &'static str, mut findings: Vec<Finding>) -> Vec<Finding> {
         let before = self.lock().insert(source, findings.clone()).unwrap_or_default();
         findings.retain(|finding| !before.contains(finding));
         findings
     }
 
-    /// The first finding of one source.
+    /// The first current finding of the task named `source`.
     pub fn first_of(&self, source: &str) -> Option<Finding> {
         self.lock().get(source)?.first().cloned()
     }
 
-    /// The findings of all sources.
+    /// The current findings of all of this node's tasks.
     pub fn all(&self) -> Vec<Finding> {
         self.lock().values().flatten().cloned().collect()
     }

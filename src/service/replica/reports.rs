@@ -16,24 +16,24 @@ use aspen_raft::clock_offset::ClockOffset;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, timeout};
 
-/// Age at which a row is renewed although no reader asks for it. The cluster's time follows a changed clock
+/// Age at which a member's report is fetched again although no reader asks for it. The cluster's time follows a changed clock
 /// within this time.
 const IDLE_MAX_AGE: Duration = Duration::from_secs(10);
 
-/// Time for which the row of a removed member is kept, unless its machine returns. A machine that heals
-/// returns within this time.
+/// Time for which the last report of a removed member is kept, unless its machine returns. A machine that rejoins automatically
+/// under a new ID returns within this time.
 const DEPARTED_KEPT: Duration = Duration::from_secs(60 * 60);
 
-/// Longest wait of a reader. Calls end much sooner, so this timeout expires only if the poller is not
-/// running.
+/// Longest wait for new reports from the members. Calls end much sooner, so this timeout expires only if the task that polls the
+/// members is not running.
 pub const POLLER_TIMEOUT_MS: u64 = 2_000;
 
-/// Time after which a node that serves no longer expects a voter's first report. A member redials within a second.
+/// How long a node that has begun to serve waits for the voters' first reports, which carry their clocks. A member redials within a second.
 pub const CLOCKS_WAIT_MS: u64 = 1_500;
 
 const _: () = assert!(limits::REQUEST_TIMEOUT_MS + CLOCKS_WAIT_MS < limits::CLIENT_ATTEMPT_TIMEOUT_MS);
 
-/// The outcome of a call, with the offset of the member's clock if it has answered.
+/// The outcome of asking a member for its report, with the offset of the member's clock if it has answered.
 pub type Answer = (NodeView, Option<ClockOffset>);
 
 /// What the members have reported to this process.
@@ -61,7 +61,7 @@ pub struct Reported {
     pub clock: Option<(Instant, u64)>,
 }
 
-/// A call that the poller is to make.
+/// A request for one member's report, which the polling task is to send.
 #[derive(Clone, Copy)]
 pub struct Call {
     /// The member to ask.
@@ -140,7 +140,7 @@ impl Reports {
         calls.iter().filter_map(|call| rows.get(&call.node_id)?.answer.clone()).collect()
     }
 
-    /// Renews the rows that are older than `max_age`, but waits for no member whose last call has failed.
+    /// Fetches the reports that are older than `max_age` again, but skips the members whose last call has failed.
     pub async fn renew_responsive(&self, max_age: Duration) {
         self.await_ends(&self.demand(|row| (!row.has_failed()).then(|| row.demand(max_age)))).await;
     }
@@ -167,7 +167,7 @@ impl Reports {
         timeout(Duration::from_millis(CLOCKS_WAIT_MS), is_known.wait_for(|is_known| *is_known)).await.ok();
     }
 
-    /// The downgrade terms of the nodes that have lately been removed.
+    /// The downgrade settings and timers that recently removed nodes last reported.
     pub(crate) fn departed(&self, is_member: impl Fn(NodeId) -> bool) -> Vec<RollbackTerms> {
         let rows = self.rows.borrow();
         let departed = rows.iter().filter(|(node_id, _)| !is_member(**node_id));
@@ -196,7 +196,7 @@ impl Reports {
         calls
     }
 
-    /// Notes the outcome of a call.
+    /// Stores a member's report, or the failure to get it, unless a later call to that member has already ended.
     pub fn note(&self, call: Call, answer: Answer) {
         self.rows.send_modify(|rows| {
             let Some(row) = rows.get_mut(&call.node_id).filter(|row| row.ended <= call.number) else {

@@ -24,33 +24,33 @@ use crate::replica::Replica;
 /// Counts the writes that a follower has answered from its own state.
 pub(crate) const ANSWERED_TOTAL: &str = "aspen_raft_follower_answered_writes_total";
 
-/// A follower counts as distant if its round trip to the leader takes at least this long. On one network,
-/// announcements would cost more than they save.
+/// A follower counts as distant if its round trip to the leader takes at least this long. On one network, notifying followers of
+/// each of the leader's log flushes would cost more than it saves.
 const DISTANT_FROM: Duration = Duration::from_millis(5);
 
 /// The number of recent round trips that are kept. Only the shortest is used, because the others may have
 /// waited behind writes.
 const ROUND_TRIPS_KEPT_COUNT: usize = 16;
 
-/// Announcements that wait at a follower. Further ones are dropped, which only delays a commit.
+/// The most notifications of the leader's log flushes that are queued at a follower. Further ones are dropped, which only delays a commit.
 const ANNOUNCEMENTS_MAX_COUNT: usize = 256;
 
-/// The timeout for sending an announcement. A later one would arrive no sooner than the leader's commit
+/// The timeout for notifying a follower of a log flush. After that, the message would arrive no sooner than the leader's commit
 /// notification.
 const ANNOUNCEMENT_TIMEOUT_MS: u64 = 200;
 
-/// The follower's and the leader's side of writes at a distant follower.
+/// Lets a follower far from the leader commit its clients' writes by itself, which saves a round trip. It has both nodes' sides.
 pub(crate) struct DistantWrites {
     replica: Arc<Replica>,
     /// The last round trips to the leader.
     round_trips: Mutex<VecDeque<Duration>>,
     announcements: mpsc::Sender<LogId>,
-    /// The number of writes with a nonce that this leader has in flight.
+    /// The number of writes from distant followers that this leader has in flight.
     held: Arc<AtomicUsize>,
     wake_announcer: mpsc::Sender<()>,
 }
 
-/// Keeps the leader announcing its flushes.
+/// While this guard lives, the leader notifies the other voters of each flush of its log.
 pub(crate) struct Announcing<'a>(&'a AtomicUsize);
 
 impl Drop for Announcing<'_> {
@@ -60,7 +60,7 @@ impl Drop for Announcing<'_> {
 }
 
 impl DistantWrites {
-    /// Starts a task for each side. They end when this is dropped.
+    /// Starts the leader's task, which announces log flushes, and the follower's, which commits on them. Both end when this is dropped.
     pub(crate) fn start(replica: Arc<Replica>, forwarder: Arc<dyn Forwarder>) -> Self {
         metrics::counter!(ANSWERED_TOTAL).increment(0);
         let (announcements, heard) = mpsc::channel(ANNOUNCEMENTS_MAX_COUNT);
@@ -101,7 +101,7 @@ impl DistantWrites {
         Announcing(&self.held)
     }
 
-    /// Passes the leader's announcement to the task that commits on this follower.
+    /// Passes the last entry that the leader has flushed to the task that commits on this follower.
     pub(crate) fn leader_flushed(&self, entry: LogId) {
         self.announcements.try_send(entry).ok();
     }

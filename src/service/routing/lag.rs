@@ -25,7 +25,7 @@ const SILENCE_MAX_MS: u64 = limits::REQUEST_TIMEOUT_MS - 1_000;
 /// How far this node is behind what it has learned from the leader.
 pub(crate) struct Lag {
     replica: Arc<Replica>,
-    /// The highest log index that was not applied in time, or 0.
+    /// The highest log index for which a request gave up waiting, because this node had not applied it in time, or 0.
     overdue_index: AtomicU64,
     /// The term in which `overdue_index` was set, and outside which it is ignored. The next leader's log may
     /// never get that far.

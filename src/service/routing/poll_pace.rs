@@ -30,7 +30,8 @@ pub(crate) struct PollPace {
 }
 
 impl PollPace {
-    /// Whether to poll now. It must be called once in each `interval`, with the time since a heartbeat carried a view.
+    /// Whether to poll the leader now. It must be called once in each `interval`. `carried_ago` is the time since a heartbeat
+    /// last carried what a poll would return.
     pub fn is_due(&mut self, activity: Activity, carried_ago: Option<Duration>, interval: Duration) -> bool {
         let is_unchanged = self.activity.replace(activity) == Some(activity);
         self.unchanged_count = if is_unchanged { self.unchanged_count.saturating_add(1) } else { 0 };

@@ -23,17 +23,17 @@ use crate::{deadline, kv_error, left, millis, upgrade};
 /// How long the answer to a write waits for this node to apply it, once the leader has applied the write.
 const OWN_APPLY_TIMEOUT_MS: u64 = 1_000;
 
-/// Bytes of values that a task compresses itself, in less than a millisecond.
+/// Values up to this total size are compressed in the request's own task, in less than a millisecond. Larger ones use a thread.
 const COMPRESS_IN_TASK_MAX_BYTES: usize = 128 * 1024;
 
-/// Orders this node's requests with those of all other members.
+/// Runs this node's writes through the leader, and makes its reads wait until they are linearizable.
 pub struct ReplicatedState {
     pub(crate) replica: Arc<Replica>,
     pub(crate) router: Arc<Router>,
     pub(crate) lag: Lag,
-    /// The log index that a read which begins now must wait for.
+    /// Batches the requests to the leader for the log index that a read must wait for.
     read_index: Rounds<(), u64>,
-    /// Compresses long values.
+    /// Moves the compression of long values to blocking threads.
     offload: Offload,
 }
 
@@ -126,8 +126,8 @@ impl ReplicatedState {
         let replica = &self.replica;
         loop {
             let (term, index) = (replica.term(), self.confirmed_index(until).await?);
-            // The index may be that of an announced entry, which can be lost with its leader. So a new term
-            // needs a new read index.
+            // The index may be that of an entry which the leader has flushed but not committed, and which can be lost with that
+            // leader. So a new term needs a new read index.
             let applied = async {
                 let pause = Duration::from_millis(replica.timings.heartbeat_interval_ms);
                 while tokio::time::timeout(pause, replica.reader.applied(index)).await.is_err() {

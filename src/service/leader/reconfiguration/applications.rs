@@ -1,4 +1,4 @@
-//! The applications that wait for the reconciler's next round. The control actor bounds their number.
+//! Queues machines' requests for new node IDs (applications) for the reconciler's next round. The control actor bounds their number.
 
 use std::sync::{Mutex, MutexGuard};
 
@@ -8,7 +8,7 @@ use tokio::sync::{Notify, oneshot};
 
 use crate::retry::Attempt;
 
-/// An application, and the channel for the decision on it.
+/// A machine's request for a new node ID, and the channel for the leader's decision on it.
 pub(crate) type Pending = (ApplyCall, oneshot::Sender<Result<Decision, ClusterError>>);
 
 #[derive(Default)]

@@ -18,7 +18,7 @@ pub(crate) struct Changes {
     pub(crate) replica: Arc<Replica>,
     pub(crate) leader: Arc<Leader>,
     pub(crate) operations: Operations,
-    /// Held by a request from before it records its departures until it has ended.
+    /// Held by a membership change from before it records which members are to leave until it has ended.
     pub(super) turn: tokio::sync::Mutex<()>,
 }
 

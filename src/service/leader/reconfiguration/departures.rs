@@ -32,7 +32,8 @@ pub(super) async fn add(
         let membership =
             observe::with_metrics(&admissions.replica.raft, |metrics| metrics.membership_config.clone());
         let is_learner = membership.membership().non_write_voter_ids().any(|id| id == new.node_id);
-        // A voter needs no catching up, and a member with another key is refused.
+        // The replacement is recorded only for a new node, or a learner with the same key. A voter needs no catching up, and a
+        // member with another key is refused.
         let is_successor =
             |known: &NodeInfo| replaces.is_some() && is_learner && known.public_key == new.info.public_key;
         if membership.get_node(&new.node_id).is_none_or(is_successor) {
@@ -44,7 +45,7 @@ pub(super) async fn add(
     admissions.changes.introduce_and_add(&new, Box::pin(added)).await
 }
 
-/// Changes voters and members.
+/// Records which voters `change` removes, so that any leader can complete it, and then runs the change.
 pub(super) async fn change(
     admissions: &Admissions,
     change: MembershipChange,
@@ -111,8 +112,8 @@ async fn run_recorded(
     attempt
 }
 
-/// Applies `edit` to the departure records, logs the differences, and returns the previous records. It does
-/// nothing below cluster version 4.
+/// Applies `edit` to the records of which members are to leave, writes the differences to the Raft log, and returns the previous
+/// records. It does nothing below cluster version 4.
 async fn record(
     admissions: &Admissions,
     edit: impl FnOnce(&mut Departures),

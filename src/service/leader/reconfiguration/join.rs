@@ -25,11 +25,11 @@ use crate::retry::Attempt;
 pub(super) const JUST_ELECTED: &str =
     "the leader was just elected, and has not applied the earlier entries yet";
 
-/// Writes the requests that decide which nodes may join.
+/// Proposes the log entries that issue, redeem and revoke join tickets, and that record members and their machines.
 pub(crate) struct Admissions {
     pub(crate) replica: Arc<Replica>,
     pub(crate) changes: Arc<Changes>,
-    /// The records of machines below cluster version 4, whose state cannot store them.
+    /// The records of machines, which the leader keeps in memory while the cluster version is below 4 and the state cannot store them.
     pub(super) unlogged: Mutex<BTreeMap<PublicKey, Machine>>,
     /// Held from a decision to raise the cluster version until its entry is applied.
     pub(super) version_lock: tokio::sync::Mutex<()>,
@@ -75,8 +75,8 @@ impl Admissions {
         })
     }
 
-    /// Logs the incarnation, the start count and the supported cluster version from each member's hello,
-    /// unless the state has them already.
+    /// Writes to the Raft log what each member reported when it connected: its data directory's random ID (incarnation), its
+    /// start count and its supported cluster version. It skips what the state has already.
     pub(crate) async fn note_members(&self) {
         let Ok(known) = self.replica.reader.admitted() else { return };
         let is_unrecorded = |node_id: NodeId, key: &PublicKey, process: &Process| {

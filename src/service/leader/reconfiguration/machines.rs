@@ -1,8 +1,8 @@
 //! The leader's records of machines.
 //!
-//! From cluster version 4 on they are in the state. Below it the leader keeps them in memory, and the state
-//! has only their releases. A release lets a removed machine join again with its key, which is otherwise
-//! barred.
+//! From cluster version 4 on they are in the state. Below it the leader keeps them in memory, and the state records only which
+//! machines the leader removes automatically (`AutomaticRemoval`). Such a machine is released: it may join again with its key,
+//! which is refused after any other removal.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::MutexGuard;
@@ -36,7 +36,8 @@ impl Admissions {
         self.log(Machine::record(machines)).await
     }
 
-    /// Records machines before a step of the reconciler, so that every member knows which of them it releases.
+    /// Records machines before a step of the reconciler, so that every member knows which of them are removed automatically, and
+    /// may therefore rejoin with their keys.
     pub(crate) async fn release(&self, machines: Vec<(PublicKey, Machine)>) -> Result<(), ClusterError> {
         let (reader, has_rows) =
             (&self.replica.reader, self.replica.cluster_version()? >= ClusterVersion::FOURTH);
@@ -45,7 +46,7 @@ impl Admissions {
             if earlier.len() >= RELEASES_MAX_COUNT {
                 self.log(earlier[0].revoke()).await?;
             }
-            // The new release must be later than all earlier releases of this node ID, even if a previous
+            // The new record of an automatic removal must be later than all earlier ones of this node ID, even if a previous
             // leader's clock was ahead.
             let last = earlier.iter().rfind(|it| it.node_id == machine.node_id);
             let at_ms = reader.clock().now_ms().max(last.map_or(0, |last| last.at_ms.saturating_add(1)));
@@ -54,8 +55,8 @@ impl Admissions {
         self.record_machines(machines).await
     }
 
-    /// Revokes these members' releases, so that an operator's removal bars their keys even if the reconciler
-    /// had begun to remove them, and so that the reconciler does not undo an operator's demotion.
+    /// Revokes the records that let these members rejoin after an automatic removal. So an operator's removal locks their keys
+    /// out even if the reconciler had begun to remove them, and the reconciler does not undo an operator's demotion.
     pub(super) async fn bar(&self, members: &BTreeSet<NodeId>) -> Result<(), ClusterError> {
         let membership =
             observe::with_metrics(&self.replica.raft, |metrics| metrics.membership_config.clone());

@@ -18,8 +18,8 @@ use crate::replica::Replica;
 /// Pause between two polls of a learner that is behind. One that keeps up needs a single pause at most.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// A member's condition according to its polled report. If that report has no disk status, the member's last
-/// disk report is used.
+/// A member's progress in applying the log and its disk status, from its polled report. If that report has no disk status, the
+/// member's last disk report is used.
 pub(crate) fn condition(replica: &Replica, reports: &BTreeMap<NodeId, Report>, id: NodeId) -> Condition {
     let polled = reports.get(&id).map(|report| report.condition).unwrap_or_default();
     let disk = polled.disk.or_else(|| replica.disk_reports.unhealthy(std::time::Instant::now()).remove(&id));

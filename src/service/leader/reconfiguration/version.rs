@@ -27,7 +27,7 @@ use crate::upgrade::Upgrade;
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
 const ANSWER_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Raises the version if that is due.
+/// Raises the cluster version if all members allow it, and the cluster is new or the time allowed for a downgrade has ended.
 pub(crate) async fn raise(admissions: &Admissions) {
     if let Err(error) = raise_if_due(admissions).await {
         tracing::warn!("the cluster's version was not raised yet: {error}");
@@ -79,8 +79,8 @@ pub(super) async fn finalize(admissions: &Admissions) -> Result<FinalizedForm, C
     }
 }
 
-/// Asks all members for new reports. Returns none if the services run without a poller, as in the simulation,
-/// where they also declare no downgrade terms.
+/// Asks all members for new reports. Returns none if no task polls the members, as in the simulation. That is the case if this
+/// node declares no downgrade settings.
 pub(super) async fn poll_members(replica: &Replica) -> BTreeMap<NodeId, Report> {
     if replica.declarations.own().rollback.is_none() {
         return BTreeMap::new();
@@ -114,7 +114,7 @@ async fn end_window(admissions: &Admissions, to: ClusterVersion, cause: &str) ->
         (record.failed(&after.refusal()), Err(after.refusal()))
     };
     audit_line::log(&record);
-    // If this fails, the audit log has the rise without its outcome.
+    // If this fails, the audit log shows the attempt to raise the version, but not its outcome.
     propose(admissions, Op::Noop(Noop {}), record).await.ok();
     result
 }

@@ -1,4 +1,4 @@
-//! Runs this member's timer of the downgrade window (ADR 0031).
+//! Runs this member's timer of the downgrade window: the time after an upgrade in which the old build can still return (ADR 0031).
 //!
 //! # Invariants
 //! The timer adds only time of the monotonic clock in which all members were recorded as upgraded. It never reads the
@@ -21,15 +21,16 @@ use crate::{Services, deadline};
 const POLL_MIN_INTERVAL: Duration = Duration::from_millis(25);
 const POLL_MAX_INTERVAL: Duration = Duration::from_secs(5);
 
-/// The pause between two saves grows from this minimum to the maximum below, so that a node that keeps
+/// The pause between two writes of the timer to disk grows from this minimum to the maximum below, so that a node that keeps
 /// restarting loses little of the counted time.
 const SAVE_MIN_INTERVAL: Duration = Duration::from_millis(250);
 const SAVE_MAX_INTERVAL: Duration = Duration::from_secs(60);
 
-/// The most that one tick adds. The monotonic clock of a virtual machine can jump when it is resumed.
+/// The most time that one tick adds to the downgrade timer. The monotonic clock of a virtual machine can jump when it is resumed.
 const TICK_MAX_MS: u64 = 10_000;
 
-/// Advances and saves the timer until the cluster has the newest version of this build.
+/// Advances and stores the downgrade window's timer until the cluster has the newest version of this build. On the leader, it
+/// also raises the cluster version when that is due.
 pub fn keep_time(services: Services, metadata: Metadata) -> BoxFuture<'static, ()> {
     Box::pin(async move {
         let replica = &services.replica;

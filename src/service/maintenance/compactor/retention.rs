@@ -29,7 +29,7 @@ const OLD_MAX_BYTES: u64 = 256 * 1024 * 1024;
 /// While a disk is short of space, the history is limited to that disk's reserve divided by this number.
 const SHORT_DISK_RESERVE_DIVISOR: u64 = 4;
 
-/// Bytes of history that are accounted for as one chunk, so that there are a few hundred chunks at most.
+/// The measured sizes of consecutive revisions are summed into chunks of at least this size, so that a few hundred sums suffice.
 const CHUNK_MIN_BYTES: u64 = 512 * 1024;
 
 /// The revisions that can be read.
@@ -119,7 +119,7 @@ struct Sizes {
     measured: HistoryCursor,
     /// Revisions, the oldest first, each with the bytes that a compaction there frees beyond the one before.
     chunks: VecDeque<(Revision, u64)>,
-    /// History up to this revision is over the limit.
+    /// The revision at which a compaction brings the measured history back within its limit in bytes.
     over: Revision,
 }
 

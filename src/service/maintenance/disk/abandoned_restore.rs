@@ -1,4 +1,4 @@
-//! Aborts a restore or an import whose caller is gone, so that its staged keys do not occupy every member's disk.
+//! Aborts a restore or an import whose caller is gone, so that the keys uploaded so far do not occupy every member's disk.
 //!
 //! # Invariants
 //! - Every member measures the idle time, so a change of leader does not restart it.
@@ -20,7 +20,7 @@ pub const RESTORE_IDLE_TIMEOUT_S: u64 = 600;
 /// Pause between two checks, each of which reads one row. It is the unit of the timeout.
 const RESTORE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Aborts each restore that stages nothing for `timeout`, while this node leads. Runs until it is dropped.
+/// Aborts each restore that uploads no data for `timeout`, while this node leads. Runs until it is dropped.
 pub fn abort_when_idle(services: Services, timeout: Duration) -> BoxFuture<'static, ()> {
     Box::pin(async move {
         let (replica, mut idle) = (&services.replica, Idle::default());

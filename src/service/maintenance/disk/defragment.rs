@@ -23,10 +23,10 @@ use crate::replica::Replica;
 use crate::routing::replicated_state::ReplicatedState;
 use crate::{millis, stopping, unreadable};
 
-/// The most attempts at the purge. A step that deletes large values can time out and still be applied.
+/// The most attempts to delete the compacted history. A write that deletes large values can time out and still be applied.
 const PURGE_ATTEMPTS_MAX_COUNT: usize = 20;
 
-/// Pause between two checks whether another copy of the state has ended.
+/// Pause before the defragmentation is tried again, while another task is copying the state's file.
 const BUSY_RETRY_MS: u64 = 1_000;
 
 /// Time for a snapshot of an empty state. Raft defers a snapshot that finds no disk space without saying so.
@@ -66,7 +66,7 @@ pub struct Defragmenter {
 }
 
 impl Defragmenter {
-    /// Returns this node's unused disk space.
+    /// Returns this node's unused disk space to the file system, by shrinking the state's file, the snapshot and the log.
     ///
     /// # Errors
     /// [`DefragmentError`], which says how far it got.
@@ -74,7 +74,7 @@ impl Defragmenter {
         Box::pin(async move {
             let steps = async {
                 self.purge_here().await.map_err(DefragmentError::Purge)?;
-                // This needs no disk space, and frees some for the copy.
+                // Purging the log needs no disk space, and frees some for the defragmented copy of the state's file.
                 self.purge_covered_log().await?;
                 self.shrink_state().await?;
                 self.renew_snapshot().await.map_err(DefragmentError::Snapshot)?;

@@ -211,7 +211,7 @@ fn log_state_change(own: NodeId, medium: &str, before: DiskState, status: &DiskS
         DiskState::Slow => tracing::warn!(
             "slow disk on node {own}: an fsync has been in progress for {sync_ms} ms. Check the disk's health and what else uses it"
         ),
-        // The sync ended between two checks.
+        // The stalled fsync has already ended, between two checks, so `sync_ms` is not its duration.
         DiskState::Stalled if sync_ms < SYNC_STALLED_MS => tracing::error!(
             "the disk of node {own} is stalled (an fsync took more than {SYNC_STALLED_MS} ms): the node avoids the leadership for a while. Check the disk's health"
         ),

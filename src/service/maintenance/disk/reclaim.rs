@@ -42,7 +42,7 @@ pub fn free_space_when_full(replica: Arc<Replica>) -> BoxFuture<'static, ()> {
             // A compaction frees its space only once the history is purged.
             let compacted =
                 (replica.reader.compacted_revision(), replica.reader.is_purged().await.unwrap_or(false));
-            // An aborted restore frees the space of its staged keys.
+            // An aborted restore frees the space of the keys that it had uploaded.
             let restore = replica.reader.staged_restore().await.ok().flatten().map(|staged| staged.id);
             if tried == Some((compacted, restore)) {
                 continue;

@@ -1,4 +1,4 @@
-//! Answers the applications of one round, and assigns node IDs.
+//! Answers the machines that have asked for new node IDs since the reconciler's last round, and assigns the IDs.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -17,26 +17,28 @@ use super::count_step;
 use crate::leader::reconfiguration::applications::Pending;
 use crate::{Services, unreadable};
 
-/// Time for which a waiting machine is reported after it has last applied. A machine that still waits applies
+/// How long the leader's findings show a waiting machine after its last request for a node ID. A machine that still waits asks
 /// several times in this period.
 const REPORTED_FOR: Duration = Duration::from_secs(15);
 
-/// Lifetime of the ticket that is issued for a machine's own secret. It outlasts a change of the leader.
+/// Lifetime of the join ticket that the leader issues for a secret which the joining machine has generated. It outlasts a change
+/// of the leader.
 const TICKET_TTL_MS: u64 = 60_000;
 
-/// What a leader remembers about applicants.
+/// What a leader remembers about the machines that have asked for new node IDs.
 #[derive(Default)]
 pub(super) struct Applicants {
     waiting: BTreeMap<PublicKey, (Finding, Instant)>,
-    /// The listed IDs that were never used. The state knows only the highest ID, and machines join in any order.
+    /// The node IDs in the configured member lists that were never assigned. The state knows only the highest ID, and machines
+    /// join in any order.
     unused: BTreeSet<NodeId>,
-    /// See [`View::admitted_by_list`].
+    /// The nodes that this leader has admitted because the configured member lists named them. See [`View::admitted_by_list`].
     pub by_list: BTreeSet<NodeId>,
 }
 
 impl Applicants {
-    /// Answers the applications that can be decided now. The others are queued for the next round, and the
-    /// result is the step that the first of them needs.
+    /// Answers the requests for node IDs that can be decided now. The others are queued for the next round, and the result is the
+    /// step that the first of them needs, such as the removal of its old ID.
     pub async fn decide(
         &mut self,
         services: &Services,
