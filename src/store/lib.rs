@@ -37,11 +37,11 @@ pub const CHECKPOINT_INTERVAL_MS: u64 = 5_000;
 pub struct StorageOptions {
     /// Page cache of the state.
     pub cache_bytes: u64,
-    /// Once the changes that are only in memory reach this size, applying waits for a checkpoint.
+    /// Once the changes that are only in memory reach this many bytes, applying further entries waits for a checkpoint.
     pub unsaved_max_bytes: usize,
     /// Once the changes of one write take this much memory, its further changes go to a temporary file.
     pub spill_threshold_bytes: usize,
-    /// Memory of the events that wait for all watchers.
+    /// The most bytes of memory for the unsent events of all watches together.
     pub watch_events_bytes: usize,
     /// The interval between checkpoints.
     pub checkpoint_interval: Duration,

@@ -14,16 +14,16 @@ pub mod fair_queue;
 
 use aspen_model::limits;
 
-/// Memory from which the storage does not shrink.
+/// The memory limit at and above which the caches and queues of the storage have their full size.
 pub const AMPLE_BYTES: u64 = 1024 * 1024 * 1024;
 
-/// Least memory for a node under load. Nothing shrinks further below it.
+/// The least memory for a node under load. A lower limit gets the same sizes as this one.
 pub const MEMORY_MIN_BYTES: u64 = 96 * 1024 * 1024;
 
 /// Memory from which no limit of a request shrinks.
 const VAST_BYTES: u64 = 4 * AMPLE_BYTES;
 
-/// Memory from which nothing grows.
+/// The largest memory limit that is divided among the components. A higher limit gets the same sizes as this one.
 const MEMORY_MAX_BYTES: u64 = 32 * AMPLE_BYTES;
 
 /// Memory below which a node checks one password at a time, and its allocator saves memory instead of time.
@@ -45,7 +45,7 @@ const OUTPUT_MAX_BYTES: usize = 768 * 1024 * 1024;
 /// What each member keeps in memory for one lease.
 const LEASE_BYTES: usize = 128;
 
-/// Two frames, so that a client can send one while the node reads the other.
+/// The smallest HTTP/2 stream window. It holds two frames, so that a client can send one while the node reads the other.
 const STREAM_WINDOW_MIN_BYTES: usize = 32 * 1024;
 const STREAM_WINDOW_MAX_BYTES: usize = 128 * 1024;
 
@@ -59,7 +59,7 @@ const _: () = assert!(limits::APPEND_BATCH_MAX_BYTES < LOG_TAIL_MAX_BYTES);
 pub struct MemorySizes {
     /// The state's page cache, which includes redb's write buffer.
     pub cache_bytes: usize,
-    /// Changes since the last checkpoint. Applying waits at this size.
+    /// Memory for the changes since the last checkpoint. At this size, applying entries waits for a checkpoint.
     pub unsaved_bytes: usize,
     /// The changes of one write, beyond which they go to a temporary file. A large write takes three times as much: for
     /// its first changes, for its latest ones, and for the cache of that file.
@@ -68,25 +68,25 @@ pub struct MemorySizes {
     pub log_tail_bytes: usize,
     /// Entries that wait for the disk. Further appends wait: a stalled disk must slow Raft down, not fill the memory.
     pub log_queue_bytes: usize,
-    /// The leases of the cluster, beyond which this node proposes no grant.
+    /// The number of leases in the cluster beyond which this node proposes no further lease grant.
     pub leases_count: usize,
-    /// Memory that no account has. It is for one request that exceeds its account, and for the allocator's holes.
+    /// Memory outside all budgets. It is for one request that exceeds its budget, and for the allocator's fragmentation.
     pub headroom_bytes: usize,
-    /// The account for the bodies of requests in flight.
+    /// The memory budget for the bodies of requests in flight.
     pub input_bytes: usize,
-    /// The account for the operations that were decoded from those bodies.
+    /// The memory budget for the operations that were decoded from the bodies of requests.
     pub operations_bytes: usize,
-    /// The account for replies that are being read or sent.
+    /// The memory budget for replies that are being read or sent.
     pub output_bytes: usize,
-    /// The account for the events of watches.
+    /// The memory budget for the events of watches.
     pub watch_events_bytes: usize,
-    /// The account for connections, calls, watches and their buffers.
+    /// The memory budget for open connections, calls, watches and their buffers.
     pub open_bytes: usize,
-    /// Small writes in flight, and as many other small requests.
+    /// The most small writes in flight. Other small requests have a limit of the same size.
     pub requests_count: usize,
-    /// What an HTTP/2 client may send of a body that waits.
+    /// The HTTP/2 stream window: the bytes of a request's body that a client may send before the node reads them.
     pub stream_window_bytes: usize,
-    /// Whether a few megabytes matter more than a second core.
+    /// Whether memory is so short that the node gives up speed to save a few megabytes, as by checking one password at a time.
     pub is_scarce: bool,
 }
 

@@ -43,7 +43,7 @@ pub const METADATA_CACHE_BYTES: usize = 1024 * 1024;
 /// The number of peers that are stored. It is far more than any cluster has, and keeps unknown peers from filling the disk.
 pub const PEERS_MAX_COUNT: usize = 1_024;
 
-/// The number of boot IDs that are stored. Each hello carries them all.
+/// The number of recent starts whose random boot IDs are stored. Each handshake with a peer carries them all.
 const BOOTS_MAX_COUNT: usize = 256;
 
 /// The format of a data directory that this build creates or migrates.
@@ -59,15 +59,15 @@ const UNNAMED: NodeId = NodeId(0);
 
 /// A `u32`, see [`FORMAT`]. Must stay stable.
 const FORMAT_KEY: &str = "format";
-/// A `NodeId`. Must stay stable.
+/// The key of the directory's `NodeId`. Must stay stable.
 const NODE_ID: &str = "node_id";
-/// A `PublicKey`. Must stay stable.
+/// The key of the node's `PublicKey`. Must stay stable.
 const PUBLIC_KEY: &str = "public_key";
-/// A `u64`. Must stay stable.
+/// The key of the random `u64` that distinguishes this directory from others with the same node ID. Must stay stable.
 const INCARNATION: &str = "incarnation";
 /// A `ClusterId`, once adopted. Must stay stable.
 const CLUSTER_ID: &str = "cluster_id";
-/// A list of `(NodeId, NodeInfo)`. Must stay stable.
+/// The key of the known peers, a list of `(NodeId, NodeInfo)`. Must stay stable.
 const PEERS: &str = "peers";
 /// The `PublicKey` of each past or present member, the least recent first. Must stay stable.
 const ONCE_MEMBERS: &str = "once_members";
@@ -80,15 +80,15 @@ const ROSTER: &str = "roster";
 
 /// A `u64`: how often a node was started on the directory. Must stay stable.
 const STARTS: &str = "starts";
-/// A list of `u64`, see [`Metadata::boots`]. Must stay stable.
+/// The key of the last starts' random boot IDs, a list of `u64` with the newest first. Must stay stable.
 const BOOTS: &str = "boots";
 /// A list of `(PublicKey, Process)`: the last process of each other node, with its durable position. Must stay stable.
 const PROCESSES: &str = "processes";
-/// A list of [`Voucher`]. Releases before 0.1.3 ignore it. Must stay stable.
+/// A list of [`Voucher`], the memberships that other members have signed. Releases before 0.1.3 ignore it. Must stay stable.
 const VOUCHERS: &str = "vouchers";
-/// [`Proofs`]. Releases before 0.1.4 ignore it. Must stay stable.
+/// The [`Proofs`] that data directories were rolled back. Releases before 0.1.4 ignore it. Must stay stable.
 const PROOFS: &str = "proofs";
-/// The number of a start, and the `WindowTimer` that it has saved. Releases before 0.1.3 ignore it. Must stay stable.
+/// The number of a start, and its `WindowTimer`, which times the downgrade window. Releases before 0.1.3 ignore it. Must stay stable.
 const WINDOW: &str = "window";
 
 /// A [`Recovery`], while one is in progress. Must stay stable.
@@ -229,7 +229,7 @@ impl Metadata {
         Self::inspect(&path, database).map(Some)
     }
 
-    /// Whether the directory has an id.
+    /// Whether the directory has a node ID. It has none while its node waits for a cluster to assign one.
     pub fn is_named(&self) -> bool {
         self.0.node_id != UNNAMED
     }
@@ -260,12 +260,12 @@ impl Metadata {
         })
     }
 
-    /// The members by name.
+    /// What this node has recorded about the members that its setting `initial_cluster` names.
     pub fn roster(&self) -> Roster {
         self.lock().roster.clone()
     }
 
-    /// Changes the roster. It is on disk when the call returns.
+    /// Changes the record of the members that `initial_cluster` names. It is on disk when the call returns.
     ///
     /// # Errors
     /// The write failed.
@@ -324,7 +324,7 @@ impl Metadata {
         self.0.node_id
     }
 
-    /// The key of that node.
+    /// The public key of the node whose directory it is.
     pub fn public_key(&self) -> PublicKey {
         self.0.public_key
     }
@@ -357,7 +357,7 @@ impl Metadata {
         Ok(())
     }
 
-    /// The recovery that was begun and not ended.
+    /// The unfinished recovery that makes a new cluster of this node after a loss of quorum, if there is one.
     pub fn recovery(&self) -> Option<Recovery> {
         self.lock().recovery
     }

@@ -98,7 +98,7 @@ struct Shared {
 #[derive(Debug)]
 struct State {
     view: LogView,
-    /// The catalog as of the last synced write.
+    /// The segments and the location of each entry in them, as of the last synced write.
     catalog: LogCatalog,
     /// None once the log is dropped. Changes are sent under this lock, so that they are queued in the order in which they
     /// changed the view.
@@ -181,7 +181,7 @@ impl DiskLog {
         self.shared.lock().view.last()
     }
 
-    /// The alarm that is raised when a read finds damage.
+    /// The alarm that is raised when a read finds corruption or a disk failure.
     pub fn alarm(&self) -> CorruptionAlarm {
         self.shared.alarm.clone()
     }
@@ -249,7 +249,7 @@ impl State {
     /// Queues a change for the writer. The caller has already applied the change to the view.
     fn send(&mut self, change: LogChange) {
         let position = match &change {
-            // The view may already show later pieces of the same append, which are not part of this write.
+            // The log in memory may already have later entries of the same append, which are not part of this write.
             LogChange::Append { entries, .. } => {
                 entries.last().map_or(self.view.position(), |last| self.view.position_at(last.log_id.index))
             }
@@ -266,7 +266,7 @@ impl State {
             .expect("the thread receives until it fails, which was checked under this lock");
     }
 
-    /// Queues entries in pieces that fit into a write; the last piece carries the callback.
+    /// Queues entries in batches that each fit into one write. The last batch carries the callback.
     fn send_entries(&mut self, entries: Vec<Entry>, callback: IOFlushed<TypeConfig>) {
         let (mut piece, mut piece_bytes) = (Vec::new(), 0);
         for entry in entries {
@@ -306,7 +306,7 @@ impl RaftLogStorage<TypeConfig> for DiskLog {
         Ok(acknowledged(written).await?)
     }
 
-    /// Causes no write: the writer includes the newest id in the next one.
+    /// Updates the committed ID only in memory. The writer stores the newest one with its next write.
     async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), io::Error> {
         let mut state = self.shared.lock();
         state.check()?;
@@ -346,7 +346,7 @@ impl RaftLogStorage<TypeConfig> for DiskLog {
             if !state.view.truncate_after(last)? {
                 return Ok(());
             }
-            // Lowered before the disk changes. Otherwise a checkpoint could pass the log.
+            // The flushed index is lowered before the disk changes. Otherwise a checkpoint could pass the log.
             self.shared.watermarks.set_flushed(state.view.flushed());
             let (ack, written) = oneshot::channel();
             let next = state.view.indexes().end;

@@ -32,7 +32,7 @@ pub fn what_to_do(dir: &Path) -> String {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, thiserror::Error)]
 #[error("{}{place} {kind}: {problem}", file.display())]
 pub struct StorageFault {
-    /// The file.
+    /// The file or directory that has the problem.
     pub file: PathBuf,
     /// The location in the file.
     pub place: FaultLocation,

@@ -102,7 +102,7 @@ pub trait Disk: fmt::Debug + Send + Sync {
     /// If the file system cannot be queried.
     fn free_bytes(&self, path: &Path) -> io::Result<u64>;
 
-    /// Allocates a data directory's emergency reserve, which only its log and its databases may use.
+    /// Allocates a data directory's emergency reserve: a file that is deleted when its log or a database finds the disk full.
     ///
     /// # Errors
     /// If the reserve cannot be allocated now.
@@ -308,7 +308,7 @@ pub fn remove_if_there(disk: &dyn Disk, path: &Path) -> io::Result<()> {
 /// Those of the disk. The file then has its old content or the new one.
 pub fn replace_file(disk: &dyn Disk, path: &Path, bytes: &[u8]) -> io::Result<()> {
     let new = replacement_path(path);
-    // A stale file would keep its mode.
+    // A leftover temporary file is removed instead of reused, because it would keep its old permissions.
     remove_if_there(disk, &new)
         .map_err(|error| io::Error::new(error.kind(), format!("cannot remove {}: {error}", new.display())))?;
     write_and_rename(disk, &*disk.create_private(&new)?, path, bytes)

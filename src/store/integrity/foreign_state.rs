@@ -8,7 +8,7 @@ use openraft::EntryPayload;
 use crate::metadata::Metadata;
 use crate::types::{Entry, SnapshotMeta, StoredMembership};
 
-/// The keys that the metadata of a data directory knows.
+/// The public keys of the nodes that a data directory's metadata knows, by which a state of another cluster is recognized.
 pub struct KnownKeys {
     node_id: NodeId,
     keys: BTreeSet<PublicKey>,

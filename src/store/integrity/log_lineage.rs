@@ -34,7 +34,8 @@ const TAIL_LEADERS_MAX_COUNT: usize = 16;
 pub struct Position {
     /// The entry.
     pub log_id: LogId,
-    /// The running hash up to the entry, and the last anchor. There are none below cluster version 5.
+    /// The running hash of all entries up to this one, and the last anchor: a leader's first entry or first request,
+    /// with its running hash. There are none below cluster version 5.
     pub lineage: Option<(u64, Anchor)>,
 }
 
@@ -94,7 +95,7 @@ impl LogLineage {
         self.log.committed().filter(|committed| self.log_reaches(*committed)).max(applied)
     }
 
-    /// The position of an entry that this node has. It has no lineage if the entry is purged.
+    /// Adds the running hash to the ID of an entry that this node has. The hash is missing if the entry is purged.
     ///
     /// # Errors
     /// If the log or the state cannot be read, or the log has changed meanwhile.
@@ -185,7 +186,7 @@ impl LogLineage {
         Ok(Some((hash.await.map_err(|error| io::Error::other(error.to_string()))??, anchor)))
     }
 
-    /// The hash at an applied index, from the nearest one that is known.
+    /// Computes the running hash at an applied index, from the nearest known hash and the entries in between.
     async fn applied_hash(&self, index: u64, newest: (u64, u64)) -> io::Result<u64> {
         let mut remembered = self.remembered.lock().await;
         let purged = self.log.purged_index();

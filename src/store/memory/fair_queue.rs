@@ -19,7 +19,7 @@ use aspen_model::ReplyShare;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-/// Those who take turns: usually a connection, for as long as it has requests.
+/// Identifies a party that takes turns with others in a fair queue. It is usually a client's connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Flow(pub u64);
 
@@ -44,7 +44,7 @@ impl Flow {
     }
 }
 
-/// Clones share the queue.
+/// A semaphore at which connections take turns, weighted by the amounts that they ask for. Clones share the queue.
 #[derive(Clone)]
 pub struct FairQueue(Arc<Mutex<State>>);
 
@@ -156,7 +156,7 @@ impl FairQueue {
         })
     }
 
-    /// Permits beyond a smaller capacity stay valid.
+    /// Changes the capacity. Permits that were already granted stay valid, even if they exceed it.
     pub fn resize(&self, capacity: usize) {
         self.change(|state| state.usage.capacity = capacity);
     }
@@ -166,7 +166,7 @@ impl FairQueue {
         let mut state = self.lock();
         let result = change(&mut state);
         let served: Vec<_> = std::iter::from_fn(|| state.serve_next()).collect();
-        // A permit that finds no receiver takes the lock.
+        // The lock is released first, because a permit whose waiter has gone is dropped below, which takes the lock again.
         drop(state);
         for Waiter { amount, grant, .. } in served {
             grant.send(Permit { queue: self.clone(), amount }).ok();

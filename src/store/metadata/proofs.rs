@@ -12,11 +12,11 @@ use super::{Metadata, MetadataError, PROOFS};
 /// One start of a node that a member has shown to run on a rolled-back directory. A node's oldest proof sorts first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Proof {
-    /// The node.
+    /// The node whose data directory was rolled back.
     pub node_id: NodeId,
-    /// How often it had been started, that time included.
+    /// How often the node had been started, including the start on the rolled-back directory.
     pub starts: u64,
-    /// The boot ID of that start.
+    /// The random boot ID of the start on the rolled-back directory.
     pub boot: u64,
     /// The boot ID of the start that the witness knew. The proof does not bind a directory in which that start follows `boot`.
     pub known_boot: u64,
@@ -55,12 +55,12 @@ pub struct Proofs {
 }
 
 impl Metadata {
-    /// The proofs that were saved last.
+    /// The stored proofs that data directories were rolled back, and whether this node is excluded or removed.
     pub fn proofs(&self) -> Proofs {
         self.lock().proofs.clone()
     }
 
-    /// Replaces the proofs. They are on disk when the call returns.
+    /// Replaces the stored proofs of rolled-back data directories. They are on disk when the call returns.
     ///
     /// # Errors
     /// The write failed.

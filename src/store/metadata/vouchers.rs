@@ -11,9 +11,9 @@ use crate::types::LogId;
 /// One member's signed statement of who belongs to the cluster. It is stored and sent, and must stay stable.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Voucher {
-    /// The key of that member.
+    /// The public key of the member that signed the statement.
     pub signer: PublicKey,
-    /// The entry of the membership.
+    /// The ID of the log entry that set the signed membership.
     pub log_id: LogId,
     /// The voters and learners.
     pub members: BTreeMap<NodeId, PublicKey>,
@@ -22,12 +22,12 @@ pub struct Voucher {
 }
 
 impl Metadata {
-    /// The vouchers that were saved last.
+    /// The stored memberships that other members have signed.
     pub fn vouchers(&self) -> Vec<Voucher> {
         self.lock().vouchers.clone()
     }
 
-    /// Replaces the vouchers. They are on disk when the call returns.
+    /// Replaces the stored memberships that other members have signed. They are on disk when the call returns.
     ///
     /// # Errors
     /// The write failed.

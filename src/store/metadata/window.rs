@@ -8,7 +8,7 @@ use aspen_model::{ClusterVersion, WindowTimer};
 use super::{Metadata, MetadataError, WINDOW};
 
 impl Metadata {
-    /// The saved timer, or one at zero if the last start was that of another build.
+    /// The stored time for which all members have supported the newest cluster version. It is zero if another build ran last.
     pub fn window_timer(&self) -> WindowTimer {
         let known = self.lock();
         match &known.window {
@@ -20,7 +20,7 @@ impl Metadata {
         }
     }
 
-    /// Replaces the timer. It is on disk when the call returns.
+    /// Replaces the stored timer of the downgrade window. It is on disk when the call returns.
     ///
     /// # Errors
     /// The write failed.

@@ -91,7 +91,7 @@ pub struct LastMember {
 pub struct RecoveryPlan {
     /// What was found in the directory.
     pub report: Report,
-    /// The survivor.
+    /// The ID of the surviving node, which becomes the new cluster's only member.
     pub node_id: NodeId,
     /// The cluster that lost its quorum, as far as the directory still knows.
     pub from: Option<ClusterId>,
@@ -245,7 +245,8 @@ impl RecoveryPlan {
         let info = NodeInfo { public_key: self.public_key, ..info };
         let ends = Ends { log: &self.log, applied: self.applied };
         let mut requests = vec![raise_revision_request(self.node_id)];
-        // The membership deletes the departures of the others. A cluster that has a departure is at version 4 or later.
+        // The survivor's pending removal is cancelled here, and the new membership deletes those of the others. A
+        // cluster that has a pending removal is at version 4 or later.
         if self.is_departing {
             let stay = Request::new(Admission::stay(self.node_id));
             requests.push(encode_request(&stay).expect("the request is small"));

@@ -68,7 +68,7 @@ pub struct Plan {
     pub report: Report,
     /// The repair that the directory needs.
     pub action: Action,
-    /// The last entry that the intact files show to be committed. It has a lineage only if the state is intact.
+    /// The last entry that the intact files show to be committed. It has a running hash only if the state is intact.
     pub committed: Option<Position>,
     /// The members in the state, if that is intact.
     pub members: Vec<Peer>,
@@ -134,7 +134,7 @@ pub fn plan(dir: &Path) -> Result<Plan, VerifyError> {
     Ok(Plan { report: verification.report, action, committed, members, log: verification.log, base })
 }
 
-/// The position of an entry with its lineage, if the state has one and the log leads from the state to that entry.
+/// An entry's ID with the running hash up to it, if the state has such a hash and the log leads from the state to that entry.
 fn position(state: &StateFileSummary, log: Option<&VerifiedLog>, log_id: LogId) -> Option<Position> {
     let (mut last, mut lineage) = state.applied.zip(state.lineage)?;
     while last.index < log_id.index {

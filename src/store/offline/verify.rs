@@ -71,7 +71,7 @@ pub struct Report {
     pub committed_index: Option<u64>,
     /// The newest revision, if the state can be read.
     pub revision: Option<Revision>,
-    /// Live keys.
+    /// The number of keys that exist at the newest revision, if the state can be read.
     pub keys: Option<u64>,
     /// What was checked, file by file.
     pub checks: Vec<Check>,
@@ -90,7 +90,7 @@ pub struct Check {
     pub holds: &'static str,
     /// Records read.
     pub records: u64,
-    /// Its length.
+    /// The file's length in bytes. For the log's directory, it is the total of its files.
     pub bytes: u64,
     /// The result of the check.
     pub outcome: Outcome,

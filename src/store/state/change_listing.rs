@@ -20,7 +20,7 @@ use crate::mvcc::tables::Tables;
 use crate::mvcc::times::{NoRevision, Times};
 use crate::mvcc::value::open_change;
 
-/// Changes of any keys that one page visits. That takes some tens of milliseconds.
+/// The most changes that one page scans, including those outside the requested keys. That takes some tens of milliseconds.
 const VISITED_MAX_COUNT: usize = 50_000;
 
 /// Bytes of changes that one page visits. Each change's checksum is verified.
@@ -59,7 +59,7 @@ impl StateReader {
         self.state.read_on_pool(ReadPriority::Last, move |tables, _| page(tables, &query)).await
     }
 
-    /// The newest revision, and the first `max_count` spans of a range of revisions. The caller limits the time.
+    /// The newest revision, and the revisions `from` to `to` in at most `max_count` groups by second. The caller limits the time.
     ///
     /// # Errors
     /// If the state cannot be read.

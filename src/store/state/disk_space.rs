@@ -108,7 +108,7 @@ pub enum Fullness {
     Ok,
     /// The free space has fallen below the reserve, so writes that add data are refused.
     Reserve,
-    /// Only the last part of the reserve is left.
+    /// Only the last part of the reserve is free, so deletes and a leader's entries are refused too.
     LastReserve,
 }
 
@@ -274,7 +274,7 @@ impl Space {
         self.last_measurement().map_or(u64::MAX, |found| found.free_bytes.saturating_sub(found.reserve_bytes))
     }
 
-    /// Whether every request fits, whatever it does.
+    /// Whether there is enough disk space even for the request that would grow the files most.
     pub fn fits_any_request(&self) -> bool {
         self.0.as_ref().is_none_or(|watched| watched.fits_any_request(&watched.lock()))
     }
@@ -292,7 +292,7 @@ impl Space {
         Ok(ReservedSpace { space: Arc::clone(self), bytes: needed_bytes })
     }
 
-    /// Checks that `needed_bytes` fit without using the last reserve, as of the last measurement.
+    /// Checks by the last measurement that `needed_bytes` fit, and leave free what is reserved for votes, checkpoints and a restart.
     pub(crate) fn fits(&self, needed_bytes: u64) -> Result<(), NoSpace> {
         let Some(watched) = &self.0 else { return Ok(()) };
         watched.fits(&watched.lock(), Growth::Frees, needed_bytes)
@@ -419,7 +419,7 @@ impl Watched {
         reserve.saturating_add(reserve / DISK_RECOVERED_DIVISOR)
     }
 
-    /// The sizes of the reserve and of the last reserve.
+    /// The bytes of the reserve, and of its last part, which only votes, checkpoints and a restart may use.
     fn reserves(&self, state: &State) -> (u64, u64) {
         let reserve = self.reserve_bytes.unwrap_or_else(|| default_reserve(state.capacity.total_bytes));
         (reserve, reserve / DISK_LAST_RESERVE_DIVISOR)
@@ -439,7 +439,7 @@ fn default_reserve(total_bytes: u64) -> u64 {
     (total_bytes / DISK_RESERVE_DIVISOR).clamp(least, DISK_RESERVE_DEFAULT_MAX_BYTES)
 }
 
-/// Room that is held for a change until this is dropped.
+/// Disk space that is reserved for a change in flight. Once this is dropped, it stays counted until a checkpoint covers the change.
 #[derive(Debug)]
 #[must_use = "the room is held only as long as this lives"]
 pub struct ReservedSpace {

@@ -20,7 +20,7 @@ use crate::mvcc::tables::{TableWriter, Tables};
 // The rows hold the key for tokens and the hashes of passwords.
 #[debug("AuthCopy({mark:?})")]
 pub struct AuthCopy {
-    /// The rows are at least as new as this.
+    /// The auth revision, and whether authentication is on. The rows are at least as new as this revision.
     mark: AuthMark,
     rows: Vec<(Bytes, Bytes)>,
 }
@@ -41,7 +41,7 @@ impl AuthCopy {
     }
 }
 
-/// The newest copy that this node was given.
+/// The newest copy of the users, roles and clients that this node has received ahead of its own log.
 #[derive(Default)]
 pub(super) struct NewerAuth {
     /// The auth revision of the copy. It is kept outside the lock, so that a node which does not lag takes no
@@ -70,7 +70,7 @@ impl NewerAuth {
         if self.revision.load(Ordering::Acquire) > own.revision { self.lock().clone() } else { None }
     }
 
-    /// No code panics under this lock.
+    /// Ignores poisoning, because no code panics under this lock.
     fn lock(&self) -> MutexGuard<'_, Option<(AuthMark, Tables)>> {
         self.copy.lock().unwrap_or_else(PoisonError::into_inner)
     }

@@ -27,11 +27,11 @@ pub enum Query {
     Page(RangeRequest),
     /// A transaction that only reads.
     Txn(TxnRequest),
-    /// The keys that the reply to a write has deferred. The write must be applied on this node.
+    /// A write and its response, whose keys were left out and are read now. The write must be applied on this node.
     Deferred(OneOf, Response),
 }
 
-/// A response, and what it still lacks.
+/// A response after the first step of a query, with the listings that read the keys which did not fit into that step.
 #[derive(Debug)]
 pub struct PartialResponse {
     /// The newest revision of the state that was read.
@@ -65,7 +65,8 @@ impl Query {
         }
     }
 
-    /// Does the first step. Comparisons of large ranges end early once `is_wanted` says that no task waits for them.
+    /// Builds as much of the response as fits into one short step. Comparisons of large ranges end early once
+    /// `is_wanted` says that no task waits for them.
     pub(crate) fn run(
         &self,
         source: &Source<'_>,

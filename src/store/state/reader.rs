@@ -166,7 +166,7 @@ impl StateReader {
         release::machine(&tables, &release::all(&tables, self.clock().now_ms())?, key)
     }
 
-    /// The releases that were recorded below cluster version 4 and have not expired, the oldest first.
+    /// The leader's automatic removals of node IDs that were recorded below cluster version 4 and have not expired, the oldest first.
     ///
     /// # Errors
     /// If a row is corrupt.
@@ -174,7 +174,7 @@ impl StateReader {
         release::all(&self.state.admissions(), self.clock().now_ms())
     }
 
-    /// The machines whose last ID the leader has removed by itself, or has begun to.
+    /// The machines whose last node ID the leader has removed automatically, or has begun to remove.
     ///
     /// # Errors
     /// If a row is corrupt.
@@ -199,7 +199,7 @@ impl StateReader {
         admissions::outstanding(&self.state.admissions(), now_ms)
     }
 
-    /// The hashes of the secrets that a further node can redeem.
+    /// The hashes of the secrets of the join tickets that a further node can redeem.
     ///
     /// # Errors
     /// If the state cannot be read.
@@ -207,7 +207,7 @@ impl StateReader {
         admissions::open_secrets(&self.state.admissions(), now_ms)
     }
 
-    /// Users and roles, as of the newest applied state, or of a newer one that was adopted.
+    /// Users and roles, as of the newest applied state, or from another node's copy if that is newer.
     pub fn auth(&self) -> AuthView {
         let newer = self.newer_auth.after(self.summary().auth());
         AuthView::of(newer.map_or_else(|| self.state.admissions(), |(_, tables)| tables))
@@ -342,7 +342,7 @@ impl StateReader {
         self.state.read_on_pool(ReadPriority::Last, read).await
     }
 
-    /// The last applied entry, with the lineage up to it.
+    /// The last applied entry, with the running hash of all entries up to it, and the hashes that are kept for earlier leaders.
     pub(crate) async fn lineage(&self) -> Result<lineage::Applied, StateError> {
         let read = self.state.read_on_pool(ReadPriority::First, |tables, _| {
             let (lineage, anchors) = (Lineage::load(tables)?, lineage::anchors(tables)?);
@@ -418,7 +418,7 @@ impl StateReader {
         self.state.last_file_bytes()
     }
 
-    /// Length of the state's file. It blocks.
+    /// Measures the disk space that the state's file takes. It blocks.
     ///
     /// # Errors
     /// If the operating system cannot report the size.

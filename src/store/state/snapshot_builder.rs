@@ -27,7 +27,7 @@ use crate::types::{SnapshotMeta, TypeConfig};
 /// Pause between two checks whether there is disk space again for a snapshot that did not fit onto the disk.
 pub(super) const SNAPSHOT_ROOM_CHECK_INTERVAL_MS: u64 = 5_000;
 
-/// Room for the changes that are only in memory: twice their size in the state's file, and once in the snapshot.
+/// Disk space for the changes that are only in memory: twice their size in the state's file, and once in the snapshot.
 const UNSAVED_ROOM_BYTES: u64 = 3 * UNSAVED_MAX_BYTES as u64;
 
 /// Builds a snapshot of the state as of the start of the build. Entries are applied meanwhile.
@@ -37,7 +37,7 @@ pub struct SnapshotBuilder {
     kind: SnapshotKind,
 }
 
-/// What Raft gets for a snapshot.
+/// Whether Raft's request for a snapshot is answered with a snapshot file, or with a checkpoint, which copies nothing.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum SnapshotKind {
     File,

@@ -12,9 +12,9 @@ use crate::mvcc::head;
 pub struct StagedRestore {
     /// The ID that its steps carry.
     pub id: RestoreId,
-    /// The number of keys that it has staged.
+    /// The number of keys that the restore has stored so far. Clients see them only after its commit.
     pub keys: u64,
-    /// The number of leases that it has staged.
+    /// The number of leases that the restore has stored so far. They take effect only at its commit.
     pub leases: u64,
 }
 

@@ -153,7 +153,7 @@ pub(crate) struct Store {
     summary: PublishedSummary,
     leases: Arc<LeaseClock>,
     pub(super) clock: ClusterClock,
-    /// Admissions, users and roles, copied into memory: handshakes and authorization must not wait for the disk.
+    /// Admitted nodes, join tickets, users and roles, copied into memory: handshakes and authorization must not wait for the disk.
     admissions: RwLock<Tables>,
     sizes: Arc<Sizes>,
     space: RwLock<Arc<Space>>,
@@ -165,7 +165,7 @@ pub(crate) struct Store {
     tables: RwLock<Tables>,
     views: Views,
     censuses: Censuses,
-    /// Held while entries are applied. The published marks and tables change only under this lock.
+    /// Held while entries are applied. The published summary and tables change only under this lock.
     writer: Mutex<TableWriter>,
     /// Held while the file is written or replaced; taken before `writer`.
     checkpointer: Mutex<Checkpointer>,
@@ -407,7 +407,7 @@ impl Store {
         self.read_tables(|tables| crate::mvcc::listing::read(tables, request))
     }
 
-    /// The in-memory copy of the admissions, users and roles.
+    /// The in-memory copy of the admitted nodes, join tickets, users and roles.
     pub(crate) fn admissions(&self) -> Tables {
         self.admissions.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
@@ -500,11 +500,11 @@ impl Store {
         self.checkpointer.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Shows readers what was applied.
+    /// Makes the applied changes visible to readers, and starts a checkpoint early if many changes are only in memory.
     fn publish(&self, writer: &TableWriter, summary: StateSummary, admissions: Option<Tables>) {
         self.publish_tables(writer);
-        // The admissions are published before the marks, because a task that waits for an applied index reads
-        // them next.
+        // The admissions are published before the summary, which has the applied index, because a task that waits for
+        // that index reads them next.
         if let Some(admissions) = admissions {
             *self.admissions.write().unwrap_or_else(PoisonError::into_inner) = admissions;
         }

@@ -44,10 +44,10 @@ use crate::runtime;
 #[cfg(madsim)]
 use crate::testing::planted::{self, Bug};
 
-/// The number of watches that may read the history at once. Each read occupies a processor.
+/// The number of watches that may read the history at once. Each read occupies a core.
 const HISTORY_READERS_MAX_COUNT: usize = 2;
 
-/// Memory of events that a stream may hold without any account, so that small events never wait behind large ones.
+/// Bytes of events that a stream may hold regardless of the node's memory budget, so that small events never wait behind large ones.
 const UNCOUNTED_EVENTS_MAX_BYTES: usize = 4 * 1024;
 
 /// The changes that a watch reports.
@@ -201,7 +201,7 @@ impl Watches {
 
     /// Delivers the next changes to the inboxes. Returns whether there may be more.
     fn tell_some(&self, state: &WatchedState) -> Result<bool, StateError> {
-        // The marks are updated after the tables, so the tables have this revision.
+        // The summary is published after the tables, so the tables that are read below have this revision.
         let newest = state.summary().revision();
         let from = {
             let mut registry = self.registry();
@@ -316,7 +316,8 @@ impl Registry {
         filled
     }
 
-    /// Gives each watcher its span of a large revision. Returns the inboxes whose streams must be woken.
+    /// Tells each watcher which changes to read of a revision that is too large for memory. Returns the inboxes whose
+    /// streams must be woken.
     fn deliver_large(&mut self, revision: Revision, spans: &Spans, retained: &Retained) -> Vec<Arc<Inbox>> {
         let (mut filled, mut behind) = (Vec::new(), Vec::new());
         for (number, watcher) in self.watchers.iter().filter(|(_, watcher)| watcher.from <= revision) {

@@ -70,7 +70,7 @@ pub(super) struct Files {
     process: u64,
     buffer: WriteBuffer,
     current: Arc<Segment>,
-    /// Where the next write begins in the current segment.
+    /// The offset in the current segment at which the next write begins.
     at: u64,
     /// The moving average of the writes' lengths.
     mean_write_bytes: u64,
@@ -295,7 +295,7 @@ impl Files {
         Ok(())
     }
 
-    /// Whether the last write has no commit marker yet.
+    /// Whether the last write is not yet followed by a commit marker, the empty write which proves that it is on disk.
     pub(super) fn is_unmarked(&self) -> bool {
         self.mark == Mark::Missing
     }
@@ -305,12 +305,12 @@ impl Files {
         self.mark != Mark::Synced
     }
 
-    /// Where the next write begins.
+    /// The offset in the current segment at which the next write begins.
     pub(super) fn end(&self) -> u64 {
         self.at
     }
 
-    /// The segments begun since the last call.
+    /// Takes the segments that the log has moved on to since the last call.
     pub(super) fn take_begun(&mut self) -> Vec<Arc<Segment>> {
         std::mem::take(&mut self.begun)
     }
@@ -419,14 +419,15 @@ pub(super) enum Durability {
     Unsynced,
 }
 
-/// When the next segment is needed.
+/// Whether a write waits for the next segment now, or the segment is prepared ahead of time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Need {
     Now,
     Later,
 }
 
-/// Replaces bytes of a segment. A file system that never writes in place needs space for that, too.
+/// Overwrites bytes of a segment. A copy-on-write file system needs space for that, so on a full disk the emergency
+/// reserve is freed and the write is repeated.
 fn in_place(disk: &dyn Disk, dir: &Path, write: impl Fn() -> io::Result<()>) -> io::Result<()> {
     disk::with_room(write, || disk.free_emergency_reserve(disk::parent(dir)))
 }

@@ -18,7 +18,7 @@ use crate::types::{Entry, LogId, Proposal, TypeConfig, Vote};
 
 type LeaderId = openraft::alias::LeaderIdOf<TypeConfig>;
 
-/// Where log and state end.
+/// The summary of a stopped node's log, and the last entry that its state has applied.
 pub(crate) struct Ends<'s> {
     pub(crate) log: &'s LogSummary,
     pub(crate) applied: Option<LogId>,

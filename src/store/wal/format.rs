@@ -21,7 +21,7 @@
 //! A checksum covers the record's bytes, their offset, the write that they belong to, and the segment's
 //! random salt. So neither old bytes in a reused file nor a client's value are ever mistaken for a record.
 //!
-//! A head without records is a commit marker, or mark. It proves that all earlier writes are on disk. The
+//! A head without records is a commit marker. It proves that all earlier writes are on disk. The
 //! next write replaces it.
 //!
 //! # Invariants
@@ -211,7 +211,7 @@ impl WriteBuffer {
         self.bytes.len() == self.head_bytes
     }
 
-    /// Completes the head. Returns where the next write begins.
+    /// Fills in the lengths and the checksum of the write's head. Returns the offset in the segment of the first sector after the write.
     pub(super) fn finish(&mut self) -> u64 {
         let records = as_u32((self.bytes.len() - self.head_bytes) as u64);
         let length_at = FRAME_BYTES + HEAD_FIXED_BYTES - 4;

@@ -19,7 +19,7 @@ pub(super) struct LogCatalog {
     entries: VecDeque<Stored>,
     /// The segments, whose numbers are consecutive.
     segments: VecDeque<Arc<Segment>>,
-    /// Where the log ends in the last segment.
+    /// The offset in the last segment just past the last synced write.
     pub(super) end: u64,
 }
 

@@ -27,8 +27,8 @@ type Receiver = mpsc::Receiver<Queued>;
 #[cfg(madsim)]
 type Receiver = mpsc::UnboundedReceiver<Queued>;
 
-/// Time without writes after which the newest committed ID is written. After an earlier crash, the node
-/// learns that ID from the leader. The interval is longer in tests, which count the syncs.
+/// Time without writes after which the newest committed ID is written. A node that crashes before then learns that ID
+/// from the leader. The interval is longer in tests, which count the syncs.
 pub(super) const CHORES_INTERVAL: Duration = Duration::from_secs(if cfg!(test) { 10 } else { 1 });
 
 /// The log was dropped, so no change will come.
@@ -43,7 +43,7 @@ pub(super) enum MaxWait {
     UntilChores,
 }
 
-/// The receiving end.
+/// The end of the queue from which the log's writer takes batches of changes.
 pub(super) struct Changes {
     receiver: Receiver,
     /// A change that was received, but did not fit into the last batch.

@@ -23,7 +23,7 @@ pub(crate) struct VerifiedLog {
     pub(crate) unmarked_end: Option<UnmarkedEnd>,
 }
 
-/// What is in the log.
+/// The vote, the committed ID, the bounds and the entry count of a log that was verified.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct LogSummary {
     pub(crate) vote: Option<Vote>,

@@ -136,12 +136,12 @@ impl LogView {
         Position { epoch: self.epoch, next: index + 1 }
     }
 
-    /// First index in the tail; what is below must be read from disk.
+    /// The index of the first entry that is kept in memory. Earlier entries must be read from disk.
     pub(crate) fn tail_first(&self) -> u64 {
         self.next - self.tail.len() as u64
     }
 
-    /// Bytes in the tail, roughly.
+    /// The approximate bytes of the entries that are kept in memory.
     #[cfg(test)]
     pub(crate) fn tail_bytes(&self) -> usize {
         self.tail_bytes
@@ -153,7 +153,7 @@ impl LogView {
         start..range.end.min(self.next).max(start)
     }
 
-    /// Entries of the tail in `range`, as many as fit into `max_bytes`, but one at least.
+    /// The entries in `range` that are kept in memory, as many as fit into `max_bytes`, but at least one.
     pub(crate) fn read_tail(&self, range: &Range<u64>, max_bytes: usize) -> Vec<Entry> {
         let skip = range.start.saturating_sub(self.tail_first());
         let wanted = range.end.saturating_sub(range.start.max(self.tail_first()));
@@ -258,7 +258,7 @@ impl LogView {
         self.flushed.checked_sub(1)
     }
 
-    /// Drops the oldest entries that are on disk while the tail is above `max_bytes`.
+    /// Evicts the oldest entries from memory until at most `max_bytes` are left. Entries that are not on disk yet stay.
     pub(crate) fn shrink_tail(&mut self, max_bytes: usize) {
         while self.tail_bytes > max_bytes && self.tail_first() < self.flushed {
             self.drop_front();

@@ -26,7 +26,7 @@ use crate::types::LogId;
 pub(super) struct Writer {
     shared: Arc<Shared>,
     files: Files,
-    /// Where the log on disk ends.
+    /// The index after the last entry on disk, with the number of truncations before it was written.
     position: Position,
     /// The committed id on disk.
     committed: Option<LogId>,
@@ -70,7 +70,7 @@ impl Writer {
         !self.files.is_unmarked() || next.as_ref().is_ok_and(|batch| !batch.is_empty())
     }
 
-    /// Writes a batch or, if it is empty, does a chore. Breaks once the log was dropped or a write has failed.
+    /// Writes a batch or, if it is empty, does one step of idle work. Breaks once the log was dropped or a write has failed.
     pub(super) fn turn(
         &mut self,
         next: Result<Vec<Queued>, LogDropped>,
@@ -138,7 +138,7 @@ impl Writer {
         Ok(())
     }
 
-    /// Enters a batch that is on disk into the view and the catalog.
+    /// Records that a batch is on disk and where its entries are, and wakes the appends that wait for space in the queue.
     fn publish(&mut self, batch: &[Queued], locations: Vec<Location>) {
         let mut state = self.shared.lock();
         let State { view, catalog, queued_bytes, memory, .. } = &mut *state;

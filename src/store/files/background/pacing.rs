@@ -37,16 +37,18 @@ const PAUSE_MAX_FACTOR: u32 = 4;
 /// The shortest pause of work that is in no hurry, as a multiple of a step.
 const UNHURRIED_PAUSE_FACTOR: u32 = 9;
 
-/// Limit of the debt and of a pause, so that one stall of the disk is soon forgotten and no receiver times out.
+/// Limit of a pause and of the debt (the time owed for delaying the log), so that one stall of the disk is soon
+/// forgotten and no receiver of a snapshot times out.
 const DEBT_MAX: Duration = Duration::from_secs(1);
 
-/// The allowance is the size of the state's file divided by this. A disk is sized for far more.
+/// Work stops pausing once the state has grown by its file's size divided by this number. A disk is sized for far more.
 const ALLOWANCE_DIVISOR: u64 = 4;
 
-/// The allowance of a small state, which is about two checkpoints.
+/// The growth after which work on a small state stops pausing. It is about two checkpoints.
 const ALLOWANCE_MIN_BYTES: u64 = 64 * 1024 * 1024;
 
-/// The allowance is at most the spare disk space divided by this: the file and the log both grow, and go on growing after it.
+/// The growth that pauses may cause is at most the spare disk space divided by this number: the file and the log both
+/// grow, and go on growing after the pauses have ended.
 const SPARE_DIVISOR: u64 = 4;
 
 /// What was observed from the end of one step to the end of the next.
@@ -65,7 +67,7 @@ pub(super) struct Step {
     pub(super) grown_bytes: u64,
 }
 
-/// The state of the decisions for one piece of work.
+/// Chooses the step sizes and the pauses of one background job, from how much the job delays the log's syncs.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct ThrottlePolicy {
     /// The size of the next step.
@@ -80,7 +82,7 @@ pub(super) struct ThrottlePolicy {
 }
 
 impl ThrottlePolicy {
-    /// Starts the pacing for a state of `state_bytes`, on a node whose log usually syncs in `usual_sync`.
+    /// The initial policy for a state of `state_bytes`, on a node whose log usually syncs in `usual_sync`.
     pub(super) fn new(state_bytes: u64, usual_sync: Duration) -> Self {
         Self {
             step_bytes: STEP_MIN_BYTES,
@@ -92,7 +94,7 @@ impl ThrottlePolicy {
         }
     }
 
-    /// Limits the allowance to a share of the spare disk space.
+    /// Limits the growth of the state that pauses may cause to a share of the spare disk space.
     pub(super) fn within(self, spare_bytes: u64) -> Self {
         Self { allowance_bytes: self.allowance_bytes.min(spare_bytes / SPARE_DIVISOR), ..self }
     }
@@ -127,7 +129,7 @@ impl ThrottlePolicy {
         (Self { step_bytes, quiet, debt, ..self }, self.shortened(pause, step.grown_bytes))
     }
 
-    /// Pauses fade out over the second half of the allowance, so that writes do not slow down all at once.
+    /// Shortens a pause once the state has used half of its allowed growth, down to zero, so that writes do not slow down all at once.
     fn shortened(self, pause: Duration, grown_bytes: u64) -> Duration {
         let left = 1.0 - grown_bytes as f64 / self.allowance_bytes as f64;
         pause.mul_f64((2.0 * left).min(1.0))

@@ -29,7 +29,7 @@ impl Sizes {
     }
 }
 
-/// The throttle of one piece of work.
+/// Divides one background job into steps, and pauses between them so that the job does not hold up the log's syncs.
 pub(crate) struct Throttle {
     watermarks: Arc<Watermarks>,
     sizes: Arc<Sizes>,
@@ -70,7 +70,7 @@ impl Throttle {
         Self { policy: self.policy.unhurried(), ..self }
     }
 
-    /// The bytes that this step may still do.
+    /// The bytes that the current step may still process before it must end.
     pub(crate) fn left_bytes(&self) -> usize {
         self.policy.step_bytes.saturating_sub(self.counted_bytes)
     }
@@ -81,7 +81,7 @@ impl Throttle {
         self.left_bytes() == 0
     }
 
-    /// Counts the time since the last step as a pause.
+    /// Starts timing a step, so that the time since the last step counts as a pause and not as work.
     pub(crate) fn begin_step(&mut self) {
         self.step_began = Instant::now();
     }
@@ -132,7 +132,7 @@ impl From<Throttle> for SharedThrottle {
     }
 }
 
-/// A file that is written in steps.
+/// A writer that sends each step of bytes to the disk, and then pauses for as long as its throttle demands.
 pub(crate) struct ThrottledWriter<W, S> {
     file: W,
     sync: S,

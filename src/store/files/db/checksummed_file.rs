@@ -52,7 +52,7 @@ struct Checked {
     /// The monitor that times writes and syncs. It is set when the file becomes the state's file.
     timed: OnceLock<(Arc<Watermarks>, SyncedFile)>,
     unsynced: Mutex<Unsynced>,
-    /// Present if the file was not verified when it was opened.
+    /// The checksums that verify each page at its first read. They are set only if the file was not verified when it was opened.
     pages: OnceLock<PageChecksums>,
 }
 
@@ -104,7 +104,7 @@ impl ChecksummedFile {
         self.0.timed.set((watermarks, file)).expect("a file is put to use once");
     }
 
-    /// Whether a call of the database has failed.
+    /// Whether any operation on this file has returned an error to the database.
     pub(crate) fn has_failed(&self) -> bool {
         self.0.failure.get().is_some()
     }
@@ -261,7 +261,7 @@ impl Checked {
         damage
     }
 
-    /// Keeps the first failure.
+    /// Passes a result on, and remembers the file's first error, which redb later reports only as `PreviousIo`.
     fn record_failure<T>(&self, done: Result<T, impl Into<io::Error>>) -> Result<T, BackendError> {
         done.map_err(|error| {
             let error: io::Error = error.into();
@@ -270,7 +270,7 @@ impl Checked {
         })
     }
 
-    /// Runs a write to the file.
+    /// Runs a write to the file, reports it to the sync monitor if there is one, and records its failure.
     fn write<T>(
         &self,
         write: impl FnOnce(&dyn StorageBackend) -> Result<T, BackendError>,

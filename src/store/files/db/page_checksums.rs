@@ -29,7 +29,7 @@ const KNOWN_STATE: u8 = SECOND_COMMIT_IS_PRIMARY | NEEDS_RECOVERY | WAS_TWO_PHAS
 /// The type of a table that has one value for each key.
 const PLAIN_TABLE: u8 = 3;
 
-/// What the pages of a tree hold. A width is absent if it varies.
+/// What the pages of a B-tree hold. The byte width of its keys or values is `None` if it varies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Tree {
     /// The names of tables, with their roots.
@@ -48,7 +48,7 @@ struct Pointer {
     tree: Tree,
 }
 
-/// The checksums of the pages that were pointed to so far.
+/// The expected checksums of the pages to which the file's header, or a page that was verified, points.
 #[derive(Debug)]
 pub(super) struct PageChecksums {
     region_header_blocks: u64,
@@ -94,7 +94,7 @@ impl PageChecksums {
         };
         let primary = COMMIT_OFFSETS[usize::from(state & SECOND_COMMIT_IS_PRIMARY)];
         let commit = intact_commit(header, primary).filter(|commit| commit[0] == FORMAT_VERSION)?;
-        // The tables of the user, and redb's own.
+        // A commit has two roots: one for Aspen's tables, and one for redb's own.
         for (is_present_at, root_at) in [(1, 8), (2, 40)] {
             if *commit.get(is_present_at)? != 0 {
                 pages.expect([root(commit, root_at, Tree::Tables)?]);

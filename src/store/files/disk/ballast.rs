@@ -26,14 +26,14 @@ use crate::files::disk;
 /// start write some hundred kilobytes.
 const EMERGENCY_RESERVE_BYTES: u64 = 4 * 1024 * 1024;
 
-/// Free space that the disk must have for this file to be made, as a multiple of its size.
+/// Free space that the disk must have for the emergency reserve to be created, as a multiple of the reserve's size.
 const EMERGENCY_RESERVE_FREE_FACTOR: u64 = 8;
 
-/// The file's name in a data directory. Must stay stable.
+/// The name of the emergency reserve's file in a data directory. Must stay stable.
 pub const EMERGENCY_RESERVE_FILE: &str = "spare-room";
 
-/// Makes the file, if it is missing and there is plenty of disk space. It must never be the reason for a full
-/// disk.
+/// Creates the emergency reserve's file, if it is missing or takes too little space, and plenty of disk space is free.
+/// The reserve must never be the reason for a full disk.
 pub(super) fn keep(dir: &Path, free_bytes: u64) -> io::Result<()> {
     let path = dir.join(EMERGENCY_RESERVE_FILE);
     if free_bytes < EMERGENCY_RESERVE_BYTES * EMERGENCY_RESERVE_FREE_FACTOR

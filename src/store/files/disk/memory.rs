@@ -25,7 +25,7 @@ const NOT_POISONED: &str = "no code panics while it holds this lock";
 
 type Block = Box<[u8]>;
 
-/// The file system.
+/// A file system of limited capacity whose files exist only in this process's memory.
 #[derive(derive_more::Debug)]
 #[debug("MemoryDisk({:?})", self.room())]
 pub struct MemoryDisk {
@@ -131,7 +131,7 @@ impl Disk for MemoryDisk {
         self.open(path)
     }
 
-    /// No other process can reach these files.
+    /// Takes no lock, because no other process can reach these files.
     fn lock_dir(&self, _dir: &Path) -> io::Result<DirLock> {
         Ok(Box::new(()))
     }

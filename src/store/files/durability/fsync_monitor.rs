@@ -55,7 +55,7 @@ impl SyncedFile {
     }
 }
 
-/// The syncs of one data directory.
+/// Times the syncs of one data directory's log and state, to detect a slow or stalled disk.
 #[derive(Debug)]
 pub struct SyncMonitor {
     clock: Mutex<RunningClock>,
@@ -68,7 +68,7 @@ pub struct SyncMonitor {
     log: Mutex<LogSyncs>,
 }
 
-/// The log's syncs since the start.
+/// The number and the durations of the log's syncs since the node started.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct LogSyncs {
     pub(crate) count: u64,
@@ -194,12 +194,12 @@ impl SyncMonitor {
         self.elapsed(&self.since_us[file as usize], now)
     }
 
-    /// Whether a sync hangs.
+    /// Whether a write or sync has been in progress for at least `SYNC_STALLED_MS`.
     pub fn hangs(&self, now: Instant) -> bool {
         self.in_progress(now).is_some_and(|(_, time)| time >= stalled())
     }
 
-    /// Whether a sync hangs, or did not long ago.
+    /// Whether a sync hangs now, or one that hung has ended within the last `DISK_COOL_DOWN_MS`.
     pub fn is_stalled(&self, now: Instant) -> bool {
         let cool_down = Duration::from_millis(DISK_COOL_DOWN_MS);
         self.hangs(now) || self.elapsed(&self.stalled_us, now).is_some_and(|since| since < cool_down)

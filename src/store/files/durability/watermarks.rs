@@ -11,7 +11,7 @@ use super::fsync_monitor::SyncMonitor;
 /// Pause between two checks of the flushed index. It is a little shorter than an fsync.
 pub(crate) const FLUSH_POLL_INTERVAL_MS: u64 = 1;
 
-/// The watermarks of the log and the state. Each is stored as its index plus one, so that 0 means none.
+/// The log indexes up to which the log and the state are on disk. Each is stored plus one, so that 0 means none.
 #[derive(Debug, Default)]
 pub struct Watermarks {
     flushed: AtomicU64,

@@ -49,7 +49,7 @@ pub(crate) const START_BYTES: usize = size_of::<Magic>() + size_of::<u32>();
 /// Length and checksum in front of a block.
 pub(crate) const BLOCK_HEAD_BYTES: usize = 2 * size_of::<u32>();
 
-/// A part of a file.
+/// The part of a snapshot or backup file that an error refers to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, derive_more::Display)]
 pub enum Part {
     /// The leases, users, roles and clients of a backup.
@@ -143,14 +143,14 @@ pub(crate) struct ChunkWriter<W> {
 }
 
 impl<W: Write> ChunkWriter<W> {
-    /// Writes the start and the header.
+    /// Writes the file's magic, its format version and its header block.
     pub(crate) fn begin(mut out: W, magic: Magic, version: u32, header: &[u8]) -> io::Result<Self> {
         out.write_all(&magic)?;
         out.write_all(&version.to_le_bytes())?;
         Self::after_start(out, header)
     }
 
-    /// Writes the header, after a start that the caller has written.
+    /// Writes the header block. The caller has already written the magic and the format version.
     pub(crate) fn after_start(mut out: W, header: &[u8]) -> io::Result<Self> {
         write_block(&mut out, header)?;
         let chunk = Vec::with_capacity(SNAPSHOT_CHUNK_MAX_BYTES);
@@ -220,7 +220,7 @@ fn length(bytes: &[u8]) -> u32 {
     u32::try_from(bytes.len()).expect("keys, values and chunks are far below 4 GiB")
 }
 
-/// Takes bytes with their length in front.
+/// Splits a byte string, which is prefixed by its length as a `u32`, off the front of `rest`.
 pub(crate) fn take_bytes<'c>(rest: &mut &'c [u8]) -> Result<&'c [u8], String> {
     let (length, behind) = rest.split_first_chunk().ok_or("a row is cut off")?;
     let (bytes, behind) =

@@ -60,7 +60,7 @@ pub(crate) enum Value<'a> {
 }
 
 impl<'a> Value<'a> {
-    /// Reads the header of a packed value.
+    /// Parses a value whose first byte says whether it is compressed, without expanding it.
     pub(crate) fn unpack(packed: &'a [u8]) -> Result<Self, ExpandError> {
         match packed {
             [] => Ok(Self::Plain(packed)),
@@ -77,7 +77,7 @@ impl<'a> Value<'a> {
         }
     }
 
-    /// The original length.
+    /// The value's uncompressed length in bytes.
     pub(crate) fn len(self) -> usize {
         match self {
             Self::Plain(plain) => plain.len(),
@@ -118,12 +118,12 @@ impl<'a> Value<'a> {
     }
 }
 
-/// Packs a value as it is.
+/// Prefixes a value with the tag for "not compressed". An empty value stays empty.
 pub(crate) fn plain(value: &[u8]) -> Vec<u8> {
     if value.is_empty() { Vec::new() } else { [&[PLAIN], value].concat() }
 }
 
-/// Packs a value compressed, unless it is short or does not shrink enough.
+/// Compresses a value, and prefixes its tag and length. Returns `None` if it is short or does not shrink enough.
 pub(crate) fn compress(value: &[u8]) -> Option<Vec<u8>> {
     if value.len() < COMPRESSED_MIN_BYTES {
         return None;
@@ -139,7 +139,8 @@ pub(crate) fn compress(value: &[u8]) -> Option<Vec<u8>> {
     (expanded == value).then_some(packed)
 }
 
-/// Returns a buffer that is longer than the value, and the length of the packed value at its start.
+/// Compresses a value into the start of a longer buffer, and returns the buffer and the bytes used. Returns `None` if
+/// that saves too little.
 fn shrink(value: &[u8]) -> Option<(Vec<u8>, usize)> {
     let mut buffer = vec![0; HEADER_BYTES + lz4_flex::block::get_maximum_output_size(value.len())];
     buffer[0] = LZ4;

@@ -1,5 +1,4 @@
-//! Encodes single values as checksummed records. To *seal* is to encode with a checksum, and to *unseal* is
-//! to verify and decode.
+//! Encodes single values as checksummed records, and verifies and decodes such records.
 //!
 //! A record is a version byte, a CRC32C (little endian) over the version and the payload, and the payload in
 //! postcard. Bytes that fail their checksum must never be returned. The database's own checksums do not
@@ -67,14 +66,14 @@ impl DecodeProblem {
     }
 }
 
-/// Encodes and seals a value.
+/// Encodes a value as a record: a version byte, a checksum and the value in postcard.
 pub fn encode_checksummed<T: Serialize>(value: &T) -> Vec<u8> {
     let mut record = Vec::new();
     encode_checksummed_into(&mut record, value);
     record
 }
 
-/// Encodes and seals a value into a buffer, which is cleared first. One buffer serves many records.
+/// Encodes a value as a checksummed record into a buffer, which is cleared first. One buffer serves many records.
 pub fn encode_checksummed_into<T: Serialize>(buffer: &mut Vec<u8>, value: &T) {
     let mut record = std::mem::take(buffer);
     record.clear();

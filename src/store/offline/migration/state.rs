@@ -219,7 +219,7 @@ struct Conversion<'c, 'p, 's> {
     sink: &'c mut Sink<'s>,
     /// Old rows that were read.
     rows: u64,
-    /// Changes whose undo record was found.
+    /// The number of converted changes that had an undo record in the old history. It must end up as the history's row count.
     undone: u64,
 }
 
@@ -288,7 +288,7 @@ impl Conversion<'_, '_, '_> {
         self.put(Table::Changes, &row, &ChangeHeader { key, live, is_compressed: false, previous }, value)
     }
 
-    /// The order of use is rebuilt from the sessions, which have checksums.
+    /// Converts the sessions, and returns their totals. Their order of use is rebuilt from the session rows, which have checksums.
     fn sessions(&mut self) -> Result<SessionTotals, MigrationError> {
         type Stored = (SessionRow, Result<WriteReply, KvError>);
         let OldSessionTotals { count, forgotten, next_stamp, .. } = self.old.fact(b"sessions")?;
@@ -329,7 +329,7 @@ impl Conversion<'_, '_, '_> {
         staged.map(drop)
     }
 
-    /// Only the rows of nodes have new fields. Tickets and former members get a new checksum.
+    /// Converts the rows of nodes, join tickets and former members. Nodes get new fields, and the others only a new checksum.
     fn admissions(&mut self) -> Result<(), MigrationError> {
         let converted = self.each(ADMISSIONS, "converting members and tickets", |this, key, (), content| {
             if key.first() != Some(&b'n') {

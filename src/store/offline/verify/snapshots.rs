@@ -13,7 +13,7 @@ use crate::mvcc::encoding;
 use crate::mvcc::error::StateError;
 use crate::types::SnapshotMeta;
 
-/// What is in a snapshot.
+/// The path, the metadata and the row count of a snapshot that was verified.
 #[derive(Clone, Debug)]
 pub(crate) struct SnapshotSummary {
     pub(crate) path: PathBuf,
@@ -49,7 +49,7 @@ pub(crate) fn list(dir: &Path) -> std::io::Result<Snapshots> {
     Ok(snapshots)
 }
 
-/// Reads a snapshot to its end.
+/// Verifies every chunk and row of a snapshot file, and returns its summary.
 pub(crate) fn verify_file(path: &Path) -> Result<SnapshotSummary, StorageFault> {
     read(path).map_err(|error| {
         if let SnapshotError::Blocks(BlockError::Io(error)) = &error {

@@ -21,7 +21,7 @@ use crate::mvcc::tables::{DiskTables, TableWriter, Tables};
 use crate::types::{LogId, StoredMembership};
 use crate::wal::verify::VerifiedLog;
 
-/// What is in the state.
+/// The log position, the revisions, the counts and the membership that verifying a state's file has found.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct StateFileSummary {
     pub(crate) applied: Option<LogId>,
@@ -54,7 +54,7 @@ pub(crate) fn verify_file_on(
     Err(damage)
 }
 
-/// A state with all of its log applied.
+/// The revision, the key count and the pending removals of members that a state has once all of its log is applied.
 pub(crate) struct Replayed {
     pub(crate) revision: Revision,
     pub(crate) keys: u64,

@@ -21,7 +21,7 @@ pub(super) struct BacklogFile {
     failure: Option<Arc<io::Error>>,
 }
 
-/// The changes up to one checkpoint.
+/// The part of the temporary file that holds the changes from the start of a defragmentation up to one checkpoint.
 pub(super) struct Backlog {
     pub(super) file: Option<Arc<dyn DiskFile>>,
     /// The offset in the file at which the changes end.

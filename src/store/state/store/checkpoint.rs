@@ -34,7 +34,7 @@ const SWEEP_STEP_MAX_ROWS: usize = 4_000;
 /// The state of the checkpoint writer.
 #[derive(Default)]
 pub(super) struct Checkpointer {
-    /// The frozen changes that wait to be written, and the index of their last entry.
+    /// The changes that were set apart for a checkpoint and wait to be written, and the log index of their last entry.
     frozen: Option<(FrozenChanges, Option<u64>)>,
     /// The changes that were checkpointed since the running defragmentation began, if there is one.
     pub(super) backlog_file: Option<BacklogFile>,
@@ -136,7 +136,7 @@ impl Store {
         }
     }
 
-    /// Releases the older tables that long replies hold.
+    /// Moves the replies that are still being sent to the newest tables where possible, so that older tables can be freed.
     fn move_views(&self) -> Result<(), StateError> {
         let open = self.views.all();
         if !open.is_empty() {

@@ -40,7 +40,7 @@ use crate::mvcc::tables::{Tables, append_rows, write_change_block};
 use crate::state::disk_space::Space;
 use crate::types::LogId;
 
-/// Smallest file that is copied into a smaller one. The gain for a smaller file is not worth the work.
+/// The smallest file that is defragmented periodically. The gain for a smaller file is not worth the work.
 const SHRINK_MIN_BYTES: u64 = 64 * 1024 * 1024;
 
 /// How many times larger than its rows a file must be to be copied. Random inserts leave pages half empty,
@@ -48,7 +48,7 @@ const SHRINK_MIN_BYTES: u64 = 64 * 1024 * 1024;
 /// again.
 const SHRINK_MIN_RATIO: u64 = 3;
 
-/// Disk space that must be left beside the copy.
+/// Disk space that must stay free beside the copy for a periodic defragmentation to begin.
 const SHRINK_FREE_MIN_BYTES: u64 = 256 * 1024 * 1024;
 
 /// The name of the copy until it replaces the state's file. A copy that a crash leaves is removed at the next
@@ -111,7 +111,7 @@ pub enum DefragError {
 #[derive(Default)]
 pub(super) struct LastCheck {
     snapshot: Option<LogId>,
-    /// How far history was purged, the number of staged keys and the file's size when the rows were last measured.
+    /// How far history was purged, the key count of an unfinished restore and the file's size when the rows were last measured.
     measured_at: Option<(Option<ChangeId>, Option<u64>, u64)>,
     rows_bytes: u64,
 }
@@ -139,7 +139,7 @@ impl Store {
         Ok(bytes)
     }
 
-    /// Shrinks the file if it is far larger than the rows in it.
+    /// Defragments the state if its file is far larger than the rows in it.
     pub(super) fn defragment_if_due(&self) {
         let rows_bytes = match self.with_alarm_io(|| self.rows_bytes_if_due()) {
             Ok(Some(bytes)) => bytes,
@@ -272,7 +272,7 @@ fn is_due(file_bytes: u64, rows_bytes: u64) -> bool {
     file_bytes >= SHRINK_MIN_BYTES && file_bytes > rows_bytes * SHRINK_MIN_RATIO
 }
 
-/// A copy in progress. If it fails, `Store::defragment` removes its file.
+/// The new file that a defragmentation is filling. After a failure, `Store::defragment` removes it.
 struct Copy<'s> {
     store: &'s Store,
     path: PathBuf,
@@ -314,7 +314,8 @@ impl Copy<'_> {
         backlog_file.ok_or(DefragError::Superseded)?.backlog().map_err(DefragError::Backlog)
     }
 
-    /// Writes the backlog until little is left. Each round shortens it by half of the round's size or more.
+    /// Adds the changes that were checkpointed since the copy began, until few are left. Each round shortens that
+    /// backlog by half of the round's size or more.
     fn catch_up(&mut self) -> Result<(), DefragError> {
         let store = self.store;
         let round_bytes = store.options.unsaved_wanted_bytes() as u64;

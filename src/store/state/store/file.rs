@@ -26,7 +26,7 @@ impl Handle {
         DiskTables::open(&self.database, self.clone())
     }
 
-    /// Whether there are tables that a restore has replaced.
+    /// Whether tables that a restore has replaced still wait to be removed from the file.
     pub(super) fn has_discarded(&self) -> Result<bool, StateError> {
         has_discarded(&self.database)
     }

@@ -48,7 +48,7 @@ impl Preparation {
     /// Builds the rest, once all `len` bytes have arrived.
     ///
     /// # Errors
-    /// Those of [`Self::step`], and if the snapshot is incomplete or not the announced one.
+    /// Those of [`Self::step`], and if the snapshot is incomplete or does not match `meta`.
     pub fn finish(&self, meta: SnapshotMeta, len: u64) -> BoxFuture<'static, io::Result<()>> {
         self.build(move |new| new.finish(&meta, len).map(drop))
     }

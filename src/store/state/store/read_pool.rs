@@ -32,7 +32,7 @@ const READ_HELP_AFTER_MS: u64 = 2;
 /// The longest pause of a thread, which is also how long a pause can delay the closing of the store.
 const REST_MAX_MS: u64 = 500;
 
-/// The cores that the threads may keep busy.
+/// The number of cores that the reading threads may keep busy: all but one, and at least one.
 static READ_CORES_COUNT: LazyLock<usize> =
     LazyLock::new(|| std::thread::available_parallelism().map_or(1, |cores| cores.get().max(2) - 1));
 
@@ -46,7 +46,7 @@ struct Queue {
     threads: usize,
 }
 
-/// Where a read joins the queue.
+/// Whether a read joins the front or the back of the queue for a thread.
 #[derive(Clone, Copy)]
 pub(crate) enum ReadPriority {
     /// A short read on which the renewal of a lease depends.

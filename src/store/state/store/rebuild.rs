@@ -20,7 +20,7 @@ use crate::mvcc::tables::{TableWriter, write_changes};
 use crate::types::{Entry, SnapshotMeta};
 use crate::{StorageError, StorageOptions};
 
-/// A state that is being made.
+/// A new state file that a repair or a migration fills under a temporary name.
 pub(crate) struct Rebuild {
     handle: Arc<Handle>,
     path: PathBuf,

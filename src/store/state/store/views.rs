@@ -67,7 +67,7 @@ pub(super) fn move_to(views: &[View], tables: &Tables, compacted: Revision) {
     }
 }
 
-/// No code panics under these locks.
+/// Ignores poisoning, because no code panics under these locks.
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

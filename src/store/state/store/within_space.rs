@@ -18,7 +18,7 @@ const CHECK_INTERVAL_BYTES: usize = 256 * 1024;
 /// Time to measure a backup that has begun. Nothing is sent meanwhile, and a client gives up after 30 s without data.
 pub(super) const MEASURE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// A file that fails once a write does not fit.
+/// A writer for a backup or a snapshot that fails before it takes the disk space that the log needs.
 pub(crate) struct WithinSpace<W, M> {
     file: W,
     space: Arc<Space>,

@@ -1,4 +1,4 @@
-//! Reads changes in their order, a bounded piece at a time.
+//! Reads changes from the history in their order, with a limit on the rows and bytes of each read.
 
 use std::ops::Bound;
 
@@ -14,13 +14,13 @@ use crate::mvcc::table::Table;
 use crate::mvcc::tables::Tables;
 use crate::mvcc::value::open_change;
 
-/// Rows that one piece visits, whether a watch wants them or not. That takes a few milliseconds.
+/// The most rows that one read of the history visits, whether a watch wants them or not. That takes a few milliseconds.
 const PIECE_MAX_ROWS: usize = 10_000;
 
-/// Memory of a piece of whole revisions, apart from its last change.
+/// The most memory for the changes from one read of whole revisions, apart from the last change.
 pub(super) const PIECE_MAX_BYTES: usize = 1024 * 1024;
 
-/// Changes of one revision in a piece. Each live watch gets its own list of them, so the list must stay short.
+/// The most changes of one revision that one read returns. Each live watch gets its own list of them, so the list must stay short.
 const REVISION_MAX_COUNT: usize = 512;
 
 /// The changes from `first` to `last`, both included.
@@ -99,7 +99,7 @@ fn key_value(key: &Bytes, live: KeyMeta, value: Bytes) -> KeyValue {
     KeyValue { key: key.clone(), ..read::key_value(&[], live, value) }
 }
 
-/// The first changes of a span. It may end in the middle of a revision.
+/// The result of one read of the history: the first of the requested changes. It may end in the middle of a revision.
 pub(super) struct Piece {
     pub(super) changes: Vec<Changed>,
     /// The part of the span that was not read.
@@ -110,7 +110,7 @@ pub(super) struct Piece {
 pub(super) enum Next {
     /// All wanted changes up to a revision.
     Revisions { changes: Vec<Changed>, up_to: Revision },
-    /// The first revision does not fit into a piece.
+    /// The first revision is too large for one read, and must be read in chunks.
     Large,
     /// Some of the changes are compacted.
     Compacted,
@@ -196,7 +196,7 @@ impl History<'_> {
                 _ => None,
             };
             let change = Changed { at, key, live: changed.live, value, previous };
-            // A long change begins a new piece, so that watches can share the reservation for it.
+            // A long change is left to the next read, so that watches can share the memory that is reserved for it.
             if change.shared_bytes() > max_bytes
                 && changes.last().is_some_and(|last| last.at.revision < at.revision)
             {

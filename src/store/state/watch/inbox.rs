@@ -22,13 +22,13 @@ const INBOX_MAX_COUNT: usize = 512;
 /// Memory of the events that wait on one stream.
 const INBOX_MAX_BYTES: usize = 4 * 1024 * 1024;
 
-/// What waits for one watch.
+/// A notification for one watch, which waits in its stream's queue.
 pub(super) enum Delivery {
-    /// Its events at a revision.
+    /// The watch's events at one revision.
     Changes { events: Vec<Event>, revision: Revision },
-    /// Its part of a large revision, which it reads by itself.
+    /// The watch's part of a revision that is too large for memory. The watch reads it in chunks.
     Large(LargeRevision),
-    /// The watch has left the registry, and reads the history from this revision on.
+    /// The watch gets no more live deliveries, and must read the history from this revision on.
     Behind { from: Revision },
 }
 
@@ -112,7 +112,7 @@ impl Queue {
         self.waiting.iter().map(|(id, _)| *id).collect()
     }
 
-    /// Adds a delivery, or sends its watch to the history if there is no room. Returns whether there was room.
+    /// Adds a delivery, and returns true. If the queue is full, it tells the watch to read the history instead, and returns false.
     pub(super) fn put(&mut self, id: i64, delivery: Delivery) -> bool {
         let has_room = self.waiting.len() < INBOX_MAX_COUNT + self.watch_count
             && self.bytes < INBOX_MAX_BYTES

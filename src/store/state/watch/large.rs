@@ -63,7 +63,7 @@ pub struct Chunks {
     rest: Option<Span>,
     retained: Retained,
     flow: Flow,
-    /// The memory of the chunk that was read last.
+    /// The memory reservation for the chunk that was read last.
     memory: ReplyShare,
 }
 
@@ -128,7 +128,8 @@ fn selection(watched: &Watched) -> Selection {
     (watched.range.key.clone(), watched.range.range_end.clone(), watched.puts, watched.deletions)
 }
 
-/// The span of a large revision that concerns each watch. Watches that select the same changes are looked up as one.
+/// For each watch, the first and the last change of a large revision that concern it. Watches that select the same
+/// changes are looked up as one.
 pub(super) struct Spans {
     whole: Span,
     numbers: HashMap<Selection, usize>,

@@ -16,7 +16,7 @@ use crate::state::store::{OpenStore, View};
 /// state, which works unless the revision was compacted.
 const RETAINED_MAX_MS: u64 = 120_000;
 
-/// A revision with the previous values of its keys. Clones share it, and it is released with the last one.
+/// Keeps a revision and the previous values of its keys readable despite a compaction, until a timeout or the last clone's drop.
 #[derive(Clone)]
 pub(super) struct Retained(Arc<Mutex<Option<View>>>);
 

@@ -11,7 +11,7 @@ use crate::mvcc::error::StateError;
 use crate::mvcc::tables::Slice;
 use crate::mvcc::value::StoredValue;
 
-/// Length from which bytes are shared. Shorter ones add little to the piece that a watch holds anyway.
+/// Length from which watches share one copy of a key or value. Shorter ones add little to the events that a watch holds anyway.
 pub(super) const SHARED_MIN_BYTES: usize = 64 * 1024;
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -32,12 +32,12 @@ impl AsRef<[u8]> for Owner {
 }
 
 impl SharedBytes {
-    /// The key in the row of a change.
+    /// The key in the row of a change. All watches share one copy of a long key.
     pub(super) fn key(&self, at: ChangeId, row: &Slice, key: &[u8]) -> Bytes {
         if key.len() < SHARED_MIN_BYTES { row.part(key) } else { self.share(Name::KeyOf(at), key.into()) }
     }
 
-    /// The original bytes of the value in the row of a change.
+    /// The uncompressed value in the row of a change. All watches share one copy of a long value.
     pub(super) fn value(
         &self,
         at: ChangeId,

@@ -21,7 +21,7 @@ use crate::mvcc::error::StateError;
 #[cfg(madsim)]
 use crate::testing::planted::{self, Bug};
 
-/// Pieces of the history that fit the memory for them. Pieces shrink with that memory, so that many watches can catch up at once.
+/// One read of the history is limited to the memory for all such reads divided by this, so that many watches can catch up at once.
 const PIECES_MIN_COUNT: usize = 64;
 
 /// The watches of one stream.
@@ -37,15 +37,15 @@ pub struct WatchStream {
     /// The revision that all watches must reach before the client's progress request is answered.
     progress_of: Option<Revision>,
     flow: Flow,
-    /// The memory of the events that were reported last, if they came from the history.
+    /// The memory reservation for the events that were reported last, if they came from the history.
     memory: ReplyShare,
 }
 
 struct Known {
     watched: Arc<Watched>,
-    /// Its number in the registry; none while it reads the history.
+    /// The watch's number in the registry of live watches, or `None` while it catches up from the history.
     number: Option<u64>,
-    /// The revision at which it entered the registry, or at which it goes on in the history.
+    /// The first revision that is delivered to the watch live, or the next one that it reads from the history.
     from: Revision,
     _open: Arc<()>,
 }
@@ -221,7 +221,7 @@ impl WatchStream {
         news
     }
 
-    /// Registers a watch that has had all changes before a revision, or leaves it to the history.
+    /// Registers a watch for live delivery from a revision on. If delivery has passed that revision, the watch reads the history first.
     fn enter(&mut self, id: i64, from: Revision) {
         let known = self.known.get_mut(&id).expect("the watch has not ended");
         let watcher = Watcher { id, watched: known.watched.clone(), from, inbox: self.inbox.clone() };
@@ -263,7 +263,7 @@ async fn read_from(
     watched: Arc<Watched>,
     from: Revision,
 ) -> Result<Read, StateError> {
-    // The marks are set after the tables, so the view has this revision.
+    // The summary is published after the tables, so the tables that are read below have this revision.
     let (newest, wanted) = (state.summary().revision(), watched.clone());
     let max_bytes = PIECE_MAX_BYTES.min(state.watches().history_memory.usage().capacity / PIECES_MIN_COUNT);
     let read =

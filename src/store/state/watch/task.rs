@@ -54,7 +54,7 @@ pub(super) async fn read_history<T: Send + 'static>(
             let reading = runtime::blocking(move || {
                 (state.read_tables(|tables| read(&state.watches().history(tables))), turn)
             });
-            // The turn is held until the result is charged or dropped, which limits the number of uncharged results.
+            // The reader's permit is held until the result has reserved memory or is dropped, which limits the results without any.
             let (result, turn) = reading.await.map_err(ended)?;
             let result = result?;
             let reservation = reserved
