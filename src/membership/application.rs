@@ -11,24 +11,24 @@ use aspen_store::types::{LogId, TypeConfig};
 use openraft::alias::LeaderIdOf;
 use serde::{Deserialize, Serialize};
 
-/// Time for which an admission, or the removal of its old ID at its own request, lets a key join. No command can bar a key
-/// that is not a member's, so it must end.
+/// How long a key may join after its admission, or after it had its old ID removed in order to heal. The permission must
+/// expire, because no command can bar a key that is not a member's.
 pub const RETURNS_WITHIN_MS: u64 = 24 * 60 * 60 * 1_000;
 
-/// Whether a machine is to vote, if its record lets it return by its key alone.
+/// Whether a healing machine rejoins as a voter, or `None` unless it has asked for its removal within `RETURNS_WITHIN_MS`.
 pub fn returns_to_vote(machine: &Machine, now_ms: u64) -> Option<bool> {
     let is_recent = now_ms.saturating_sub(*machine.healed_at_ms.last()?) < RETURNS_WITHIN_MS;
     machine.returns_to_vote.filter(|_| is_recent)
 }
 
-/// Why a machine applies.
+/// Why a machine asks its cluster for a new node ID.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Cause {
     /// It has no log: it is new, or was wiped.
     Empty,
     /// Its files are corrupt.
     Corrupt,
-    /// Members have seen it further than its data directory is.
+    /// Its data directory lacks a start, a vote or a committed entry that members have seen of this node.
     RolledBack,
     /// Its data directory belongs to another key.
     NewKey,
@@ -62,14 +62,14 @@ impl fmt::Display for Cause {
 /// What a machine can still read in its data directory.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Held {
-    /// The directory's node ID and incarnation.
+    /// The data directory's node ID, and its incarnation: the random number that was generated with the directory.
     pub owner: Option<(NodeId, u64)>,
     /// The last entry that it knows to be committed.
     pub committed: Option<LogId>,
 }
 
 impl Held {
-    /// Names an entry that no log has, so that a leader of any release keeps reporting the machine as diverged.
+    /// Sets the committed index to one that no log has, so that a leader of any release keeps reporting the machine as diverged.
     #[must_use]
     pub fn diverged(self) -> Self {
         let unknown = LeaderIdOf::<TypeConfig> { term: 0, node_id: NodeId(0) };
@@ -81,9 +81,9 @@ impl Held {
 /// A machine's request for a new node ID.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Application {
-    /// Its key, and the incarnation that it will have under that ID.
+    /// The machine's key, and the incarnation (random ID) of the data directory that it will have under the new node ID.
     pub joiner: Joiner,
-    /// Why it applies.
+    /// Why the machine needs a new node ID.
     pub cause: Cause,
     /// What the machine can still read in its data directory.
     pub held: Held,
@@ -96,11 +96,11 @@ pub struct Application {
 /// An application on its way to the leader. A member has checked the key, and hashed the secrets.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ApplyCall {
-    /// The application.
+    /// The machine's request for a new node ID.
     pub application: Application,
-    /// A secret that the machine has drawn. If its key admits it, that becomes its join ticket.
+    /// The hash of a random secret of the machine. If the machine is admitted by its key, that secret becomes its join ticket.
     pub own_secret: SecretHash,
-    /// A join ticket that it has.
+    /// The hash of the secret of the machine's join ticket, if it has one.
     pub ticket: Option<SecretHash>,
     /// The running hash at the machine's last committed entry, if it can read its state. Release 0.1.3 sends none.
     /// A running node that applies as diverged sends the hash at the end of its log instead, which release 0.1.4 ignores.
@@ -123,7 +123,7 @@ impl ApplyCall {
     }
 }
 
-/// The leader's answer to an application.
+/// The leader's answer to a machine's request for a new node ID.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Decision {
     /// The removal of any old ID is committed. The machine sets its files aside, and joins like any node with a ticket.
@@ -137,7 +137,7 @@ pub enum Decision {
     Member,
     /// An operator has removed its key, which had this ID.
     Barred(NodeId),
-    /// Neither the lists nor a ticket admit it. If it was a member, it had this ID.
+    /// Neither the voters' configured member lists nor a ticket admit the machine. If it was a member, it had this ID.
     NotDeclared(Option<NodeId>),
     /// The machine cannot be admitted yet, and applies again.
     Wait {
@@ -157,9 +157,9 @@ pub enum Decision {
 /// What a node answers to a machine that applies. Variants are only added at the end.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum Answer {
-    /// It takes part in no cluster.
+    /// The answering node takes part in no cluster.
     NoCluster,
-    /// It is a member.
+    /// The answering node is a member of a cluster.
     Cluster {
         /// Its cluster.
         cluster_id: ClusterId,

@@ -50,7 +50,7 @@ pub const STATE_LABEL: &str = " (state: ";
 pub enum State {
     /// It checks or repairs its data directory.
     Examining,
-    /// It takes a ticket to the members, for an ID.
+    /// The machine presents its join ticket to the members, to be assigned a node ID.
     Redeeming,
     /// It looks for a cluster, or waits to be added to one.
     Seeking,
@@ -79,7 +79,7 @@ impl State {
         }
     }
 
-    /// Ends a sentence with the state, unless the node is a member.
+    /// Appends the state's name to a status message, unless the node is a member.
     pub fn label(self, sentence: &str) -> String {
         match self {
             Self::Member => sentence.to_owned(),
@@ -88,7 +88,7 @@ impl State {
     }
 }
 
-/// The state machine of one process.
+/// The state machine that gets this machine a node ID and keeps it a member. Each process has one.
 pub struct Entry {
     cx: Context,
     phase: Phase,
@@ -105,7 +105,7 @@ enum Phase {
 /// What all phases share.
 struct Context {
     settings: Settings,
-    /// The incarnation of the next data directory.
+    /// The random number that will identify this machine's next data directory.
     next_incarnation: u64,
     now: Duration,
     state: State,
@@ -134,7 +134,7 @@ impl Entry {
         self.cx.state
     }
 
-    /// What a node without an ID answers to callers by name. With `None` it turns them away.
+    /// Whether this node, which has no ID yet, may bootstrap, as it reports to nodes that poll its host name. `None` rejects them.
     pub fn affiliation(&self) -> Option<Affiliation> {
         match &self.phase {
             Phase::Opened(newcomer) => newcomer.affiliation(&self.cx),

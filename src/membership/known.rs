@@ -44,7 +44,7 @@ pub struct KnownNodes {
     listed: BTreeSet<PublicKey>,
     /// The membership in this node's log.
     members: Members,
-    /// The membership that a member has reported, if that is newer.
+    /// The membership that another member has reported, if it is newer than the one in this node's log.
     vouched: Members,
     /// A membership that this node has signed and its history lacks, or a newer one that its members have reported.
     lost: Members,
@@ -54,7 +54,7 @@ pub struct KnownNodes {
     past_members: Vec<PublicKey>,
     /// The removed members, as the state last reported them. It is absent until the state has a cluster.
     former: Option<BTreeSet<PublicKey>>,
-    /// Whether the state had applied `members` when it reported them.
+    /// Whether the state had applied the membership in `members` when it reported the removed members in `former`.
     is_former_current: bool,
 }
 
@@ -129,7 +129,7 @@ impl KnownNodes {
         (!self.is_member(&key) && !self.configured.contains(&key)).then_some(key)
     }
 
-    /// Removes the declarations that have only the ID or only the key of a node, and returns their keys.
+    /// Removes the declarations that match `peer` in ID or in key but not in both, and returns their keys.
     pub fn forget_conflicting(&mut self, peer: &Peer) -> Vec<PublicKey> {
         let is_in_the_way = |id: &NodeId, info: &mut NodeInfo| {
             (*id == peer.node_id) != (info.public_key == peer.info.public_key)
@@ -234,12 +234,12 @@ impl KnownNodes {
         self.recorded_info(node_id).or_else(|| self.lost.nodes.get(&node_id))
     }
 
-    /// What each source has about each node. A node may occur several times.
+    /// The key and the addresses of each node as declared, as logged and as reported by members. A node may occur several times.
     pub fn infos(&self) -> impl Iterator<Item = &NodeInfo> {
         self.declared.values().chain(self.members.nodes.values()).chain(self.vouched.nodes.values())
     }
 
-    /// What a node was declared with.
+    /// The key and the addresses with which a node was declared as a peer.
     pub fn declaration(&self, node_id: NodeId) -> Option<&NodeInfo> {
         self.declared.get(&node_id)
     }
@@ -279,12 +279,12 @@ impl KnownNodes {
         self.members.log_id.is_some() && self.ids().is_empty() && !self.was_member(key)
     }
 
-    /// [`Self::admitted`] without the lost membership, which may never have been committed.
+    /// Like [`Self::admitted`], but ignores a membership that this node has signed and its log lacks. That may never have been committed.
     fn recorded_id(&self, key: &PublicKey) -> Option<NodeId> {
         id_among([&self.vouched.nodes, &self.members.nodes, &self.declared], key)
     }
 
-    /// [`Self::info`] without the lost membership.
+    /// Like [`Self::info`], but ignores a membership that this node has signed and its log lacks.
     fn recorded_info(&self, node_id: NodeId) -> Option<&NodeInfo> {
         [&self.members.nodes, &self.vouched.nodes, &self.declared].into_iter().find_map(|it| it.get(&node_id))
     }

@@ -10,14 +10,14 @@ use serde::Serialize;
 /// Who belongs to the cluster, as of an entry of the log. It is sent, and must stay stable.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Members {
-    /// The entry; absent if there is no cluster yet.
+    /// The log entry that set this membership; absent if there is no cluster yet.
     pub log_id: Option<LogId>,
     /// The nodes, with a vote or without.
     pub nodes: BTreeMap<NodeId, NodeInfo>,
 }
 
 impl Members {
-    /// Those of a membership in Raft.
+    /// Copies the nodes and the log ID of a Raft membership.
     pub fn of(membership: &StoredMembership) -> Self {
         let nodes = membership.nodes().map(|(node_id, info)| (*node_id, info.clone())).collect();
         Self { log_id: *membership.log_id(), nodes }

@@ -26,7 +26,7 @@ use aspen_store::types::LogId;
 use crate::known::KnownNodes;
 use crate::members::Members;
 
-/// Vouchers that a node keeps. The oldest go first, and are missed only by a member that was away for as many joins.
+/// The most vouchers (signed memberships) that a node keeps. The oldest go first: only a member that missed as many joins needs them.
 const VOUCHERS_MAX_COUNT: usize = 32;
 
 /// The largest total size of the kept vouchers. It is enough for vouchers that name 25 members each.
@@ -38,7 +38,7 @@ const CONTEXT: &str = "aspen voucher 1";
 /// Whether a signature, the third argument, is that of a key's owner for a message.
 pub type Verify = fn(&PublicKey, &[u8], &[u8]) -> bool;
 
-/// The vouchers that a running node has collected.
+/// The vouchers that a running node has collected: memberships that members have signed, with which it proves that it is a member.
 #[derive(Debug, Default)]
 pub struct Collection {
     /// The newest membership that each member has signed, also if its voucher did not fit.
@@ -60,7 +60,7 @@ impl Collection {
         self.kept = newest(std::mem::take(&mut self.kept));
     }
 
-    /// The vouchers to store and to show.
+    /// The signed memberships to store, and to show to a member that rejects this node.
     pub fn kept(&self) -> &[Voucher] {
         &self.kept
     }
@@ -165,7 +165,7 @@ fn is_genuine(cluster_id: ClusterId, voucher: &Voucher, verify: Verify) -> bool 
     verify(&voucher.signer, &statement(cluster_id, voucher), &voucher.signature)
 }
 
-/// The newest voucher of each signer that has a node as a member. The newest of all comes first.
+/// The newest voucher of each signer, among the vouchers that list `node_id` as a member. The newest of all comes first.
 fn naming(node_id: NodeId, mut vouchers: Vec<Voucher>) -> Vec<Voucher> {
     vouchers.retain(|voucher| voucher.members.contains_key(&node_id));
     newest(vouchers)

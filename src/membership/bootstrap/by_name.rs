@@ -1,4 +1,4 @@
-//! Decides what a node without a log does, from one poll of all names.
+//! Decides whether a node without a log waits, bootstraps or joins, from one poll of all host names in `initial_cluster`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -24,17 +24,17 @@ pub enum Affiliation {
         cluster_id: ClusterId,
         /// Its ID.
         node_id: NodeId,
-        /// The key that it has recorded under each name.
+        /// The public key that the member has recorded for each host name in `initial_cluster`.
         keys: BTreeMap<String, PublicKey>,
     },
 }
 
-/// A node that a name leads to.
+/// The result of dialing a host name in `initial_cluster`: the node that answered, or why none did.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Reached {
     /// This node.
     Own,
-    /// A node that has proved the secret.
+    /// Another node, which has proved that it knows the cluster secret.
     Other(NodeInfo, Affiliation),
     /// The name leads to no node that has proved the secret. The reason is a phrase that follows the name.
     Failed(String),
@@ -43,7 +43,7 @@ pub enum Reached {
 /// A name, and the nodes that it leads to. There is at least one entry.
 pub type Polled = (String, Vec<Reached>);
 
-/// What follows from a poll.
+/// What a node without a log does after it has polled all host names in `initial_cluster`.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Decision {
     /// The node waits, for this reason.
@@ -61,11 +61,11 @@ pub struct Existing {
     pub own_name: String,
     /// The members that answered, each with the name that led to it.
     pub members: Vec<(String, Peer)>,
-    /// The keys that they have recorded under this node's name.
+    /// The keys that the answering members have recorded for this node's host name.
     pub replaces: BTreeSet<PublicKey>,
 }
 
-/// `dialed_as` has the names under which other nodes have lately reached this one.
+/// Decides whether to wait, bootstrap or join. `dialed_as` has the host names under which others have lately reached this node.
 pub fn decide(own_key: PublicKey, dialed_as: &BTreeSet<String>, poll: &[Polled]) -> Decision {
     let own_name = own_name(dialed_as, poll);
     let clusters: BTreeSet<ClusterId> = members(poll).map(|(_, cluster_id, ..)| cluster_id).collect();

@@ -83,7 +83,7 @@ pub fn may_vote_without_log(agreed: Option<&Founding>, cluster_id: Option<Cluste
 /// The view of each other initial member, or why it has not answered.
 pub type Answers = BTreeMap<NodeId, Result<FoundingView, String>>;
 
-/// What the answers of the other initial members come to.
+/// Whether the answers of the other initial members allow the bootstrap.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Verdict {
     /// The cluster cannot be bootstrapped now, for this reason.

@@ -14,7 +14,7 @@ use crate::application::{Answer, Application, Decision};
 use crate::bootstrap::by_name::Polled;
 use crate::bootstrap::founding::{Answers, FoundingView};
 
-/// The name of a secret that the driver holds.
+/// Refers to one of the join secrets. Only the driver, which does the state machine's I/O, holds their bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Secret {
     /// The secret of the ticket with which the node was started.
@@ -23,14 +23,14 @@ pub enum Secret {
     Stored,
     /// The secret of the last ticket that a member has issued for this machine's name.
     Issued,
-    /// The secret that the driver has generated for its applications.
+    /// The random secret that goes with this machine's requests for a new ID, and becomes its ticket if its key admits it.
     Own,
 }
 
 /// A join ticket. The state machine knows only the name of its secret. It is stored as JSON, and must stay stable.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Ticket<S = Secret> {
-    /// The cluster.
+    /// The cluster that the ticket lets a node join.
     pub cluster_id: ClusterId,
     /// Some of its members.
     pub members: Vec<Peer>,
@@ -64,7 +64,7 @@ impl<S> Admission<S> {
 /// An observation, or the answer to an action.
 #[derive(Clone, Debug)]
 pub enum Event {
-    /// The process has begun, and has carried out any stored admission.
+    /// The process has started. If the cluster had assigned it a new node ID before the restart, it has switched to that ID.
     Booted {
         /// The metadata, if it can be read.
         directory: Option<Directory>,
@@ -84,7 +84,7 @@ pub enum Event {
     },
     /// Answers [`Action::Start`].
     Started {
-        /// The ticket of that action.
+        /// The join ticket that was passed to `Action::Start`.
         ticket: Option<Ticket>,
         /// The initial members, if the node is one of them.
         founders: Option<Founders>,
@@ -111,9 +111,9 @@ pub enum Event {
     Answered(Option<Answer>),
     /// Answers [`Action::AskFounders`].
     Viewed {
-        /// This node's view, taken after the answers.
+        /// What this node knows about the bootstrap, read after the other initial members have answered.
         own: FoundingView,
-        /// The views of the others.
+        /// What each other initial member knows about the bootstrap, or why it has not answered.
         answers: Answers,
         /// A random ID for a new cluster.
         fresh: ClusterId,
@@ -127,44 +127,44 @@ pub enum Event {
     NotStored(Record, String),
 }
 
-/// What the driver does.
+/// The I/O that the state machine asks its driver, the node or the simulation, to carry out.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Action {
-    /// Waits.
+    /// Waits for this time, and then answers with `Event::Paused`.
     Pause(Duration),
     /// Waits, and then observes the running node.
     Observe(Duration),
-    /// Checks all files.
+    /// Checks all files in the data directory for corruption.
     Examine,
-    /// Rebuilds the state.
+    /// Rebuilds the corrupt state file from this node's own files.
     Repair,
-    /// Asks the nodes at these names for their affiliation.
+    /// Asks the nodes at these host names whether they belong to a cluster or are ready to bootstrap one.
     Poll(Vec<String>),
     /// Asks a member for a ticket, with the cluster secret. The driver keeps it as [`Secret::Issued`].
     AskForTicket {
-        /// The member.
+        /// The key and the addresses of the member to ask.
         member: NodeInfo,
-        /// This machine's name.
+        /// This machine's host name in `initial_cluster`.
         name: String,
-        /// The keys that members have recorded under it.
+        /// The keys that members have recorded for this machine's host name.
         replaces: Vec<PublicKey>,
     },
-    /// Takes a ticket to its members: for an ID, or to be added if the node runs.
+    /// Presents a join ticket to the members that it names: to get a node ID, or to be added to the membership if Raft runs.
     Join(Ticket),
-    /// Asks nodes for their cluster.
+    /// Asks nodes which cluster they belong to, whether it has a leader, and whether it knows this machine's key.
     Probe(Probe),
-    /// Takes an application to a member, with [`Secret::Own`].
+    /// Sends this machine's request for a new node ID to a member, with [`Secret::Own`].
     Apply {
-        /// The member.
+        /// The member that passes the request on to the leader.
         member: Found,
-        /// The application.
+        /// The machine's request for a new node ID.
         application: Application,
-        /// The ticket to show.
+        /// The secret of the join ticket to send with the request, if the machine has a ticket.
         ticket: Option<Secret>,
     },
-    /// Asks these initial members for their views.
+    /// Asks these initial members what they know about the bootstrap.
     AskFounders(Vec<NodeId>),
-    /// Asks an initial member to agree.
+    /// Asks an initial member to agree to this bootstrap, and to store its agreement.
     Propose(NodeId, Founding),
     /// Initializes Raft with the initial members, who have all agreed.
     Bootstrap(Founding),
@@ -178,7 +178,7 @@ pub enum Action {
     Show(String),
     /// Shows the cluster's last decision in the status and the log of a running node. It has no answer.
     Note(Decision),
-    /// Replaces this node's findings with one code. It has no answer.
+    /// Replaces those of this node's findings that have this code. It has no answer.
     Report(&'static str, Vec<Finding>),
     /// Opens the metadata.
     Open,
@@ -190,7 +190,7 @@ pub enum Action {
     Fail(Failure),
 }
 
-/// What is stored.
+/// A change that `Action::Store` makes durable in the data directory.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Record {
     /// The ID that a ticket was redeemed for, with the cluster and its members. The driver creates an empty log first.
@@ -205,15 +205,15 @@ pub enum Record {
     Names(Keys),
     /// This node's own agreement to a bootstrap.
     Founding(Founding),
-    /// An admission, which the next start carries out.
+    /// A newly assigned node ID with its ticket. The node switches to that ID at its next start.
     Admission(Admission),
     /// The members of an admission, as peers of the running node. It fails if they contradict the known ones.
     Peers(Admission),
-    /// A marker, for this cluster. A failure to store [`Marker::Diverged`] is only logged.
+    /// A file that marks the directory as diverged or as a copy in this cluster. A failure to store [`Marker::Diverged`] is only logged.
     Marker(Marker, ClusterId),
-    /// The removal of all markers. A failure is only logged.
+    /// The removal of the files that mark the directory as diverged or as a copy. A failure is only logged.
     NoMarkers,
-    /// The end of the guard's exclusion as diverged, from the next start on.
+    /// The record that this node is no longer diverged, so that it may take part again from its next start on.
     NotDiverged,
     /// The guard's proof that this process runs on a copy.
     Copy,

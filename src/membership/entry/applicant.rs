@@ -51,7 +51,7 @@ fn wait(cause: Cause, reason: &str, action: &str) -> Decision {
     Decision::Wait { reason, action: action.to_owned() }
 }
 
-/// What an application has come to.
+/// The result of one attempt to get a new node ID from the cluster.
 pub(super) enum Outcome {
     /// No member of a cluster that concerns this machine has answered.
     NoCluster,
@@ -83,13 +83,13 @@ impl Outcome {
     }
 }
 
-/// What a machine applies with.
+/// A machine's request for a new node ID, with what it needs to find the members to ask.
 #[derive(Clone)]
 pub(super) struct Request {
     pub application: Application,
     /// The machine's cluster. A machine without one applies only if exactly one cluster answers.
     pub own: Option<ClusterId>,
-    /// The same cluster, if its guard has excluded it as diverged.
+    /// The machine's cluster, if its guard has found that the machine may hold committed writes which that cluster lacks.
     pub excluded_from: Option<ClusterId>,
     /// Its entry in `initial_cluster`.
     pub host: Option<String>,
@@ -97,7 +97,7 @@ pub(super) struct Request {
     pub peers: Vec<Peer>,
 }
 
-/// The calling side of applications.
+/// Finds the members of this machine's cluster, and asks them in turn for a new node ID.
 pub(super) struct Applicant {
     /// A join ticket to show.
     pub ticket: Option<Ticket>,
@@ -108,14 +108,14 @@ pub(super) struct Applicant {
     round: Option<Round>,
 }
 
-/// One application in progress.
+/// One attempt to get a new node ID: a probe for members, and then a request to each in turn.
 struct Round {
     request: Request,
     probe: Probe,
     markers: Markers,
     /// The members that have a leader. The first one is being asked.
     members: VecDeque<Found>,
-    /// The outcome if none of them decides.
+    /// The outcome to report if no member returns a final decision of the leader.
     outcome: Outcome,
 }
 
@@ -166,7 +166,7 @@ impl Applicant {
         let mut round = self.round.take()?;
         let cause = round.request.application.cause;
         let outcome = match event {
-            // No marker concerns an empty directory.
+            // An empty directory is neither diverged nor a copy, so only a machine with data waits if its marker files are unreadable.
             Event::Probed(_, Err(reason)) if cause != Cause::Empty => Some(Outcome::Undecided(wait(
                 cause,
                 &reason,

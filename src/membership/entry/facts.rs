@@ -9,7 +9,7 @@ use aspen_store::types::LogId;
 
 use crate::application::Application;
 
-/// A key for each name.
+/// The public key of the node at each host name in `initial_cluster`.
 pub type Keys = BTreeMap<String, PublicKey>;
 
 /// A file that keeps a data directory from getting a new ID. It outlasts a corruption of the metadata.
@@ -37,13 +37,13 @@ pub struct Settings {
     pub has_host_names: bool,
     /// False with `bootstrap = "manual"`.
     pub may_bootstrap: bool,
-    /// Whether one of the lists declares the members.
+    /// Whether `peers` or `initial_cluster` declares who the members should be.
     pub declares_members: bool,
     /// Whether the machine may heal by itself.
     pub heals: bool,
     /// False for a permanent learner.
     pub wants_vote: bool,
-    /// False for a node in memory, which never applies.
+    /// False for a node in memory, which never asks for a new node ID.
     pub is_on_disk: bool,
     /// Whether it serves a relay.
     pub serves_relay: bool,
@@ -52,11 +52,11 @@ pub struct Settings {
 /// What the metadata of a data directory holds.
 #[derive(Clone, Debug, Default)]
 pub struct Directory {
-    /// The key that it belongs to.
+    /// The public key of the node that owns the data directory.
     pub key: PublicKey,
     /// Its ID, once it has one.
     pub node_id: Option<NodeId>,
-    /// Its incarnation.
+    /// The random number that was generated with the data directory, and distinguishes it from the node's other ones.
     pub incarnation: u64,
     /// Its cluster.
     pub cluster_id: Option<ClusterId>,
@@ -107,7 +107,7 @@ pub struct Examination {
     pub corruption: Option<String>,
     /// Whether the state can be rebuilt without a loss.
     pub is_lossless: bool,
-    /// The corrupt states that earlier repairs have kept.
+    /// The number of corrupt state files that earlier repairs have left in the data directory.
     pub repairs_count: usize,
     /// The members that the files name.
     pub members: Vec<Peer>,
@@ -130,7 +130,7 @@ pub struct Observation {
     pub is_replaced: bool,
     /// Whether it has caught up with a leader.
     pub has_caught_up: bool,
-    /// Its application, if it has a cause.
+    /// The request for a new node ID that the node would send, if it has a reason to.
     pub application: Option<Application>,
     /// The members in its log.
     pub members: BTreeMap<PublicKey, NodeId>,

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use aspen_model::{ClusterId, JoinRefusal, NodeId};
 
-/// Time for a ticket to be redeemed, and for each way that is tried in its place.
+/// Time for a new node to get an ID with its join ticket, and again for each fallback: by host names, or by its key.
 pub(super) const JOIN_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Why a new node was not admitted.
@@ -43,7 +43,7 @@ pub enum Failure {
     TimedOut {
         /// The ticket's cluster.
         cluster_id: ClusterId,
-        /// The last reason.
+        /// Why the last attempt to join failed.
         source: JoinError,
     },
     /// The directory is another cluster's.

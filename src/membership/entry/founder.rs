@@ -17,7 +17,7 @@ use crate::bootstrap::founding::{Answers, FoundingView, Verdict, verdict};
 pub(super) struct Founder {
     founders: Founders,
     stage: Stage,
-    /// What it waits for.
+    /// The last logged reason why the bootstrap waits, so that it is not logged twice in a row.
     last_logged_reason: String,
 }
 

@@ -36,16 +36,16 @@ const MISMATCH_INTERVAL: Duration = Duration::from_secs(5);
 /// Time after which a name that does not lead to its member is reported. DNS may lag behind a move.
 pub(super) const MISMATCH_REPORTED_AFTER: Duration = Duration::from_secs(30);
 
-/// The names, as a running node has last seen them.
+/// Polls the host names in `initial_cluster` for a running node, and remembers which nodes answered at each.
 #[derive(Default)]
 pub(super) struct NameWatch {
     is_polling: bool,
     /// A finished poll. It waits for the next observation, because the node may have got a log meanwhile.
     poll: Option<Vec<Polled>>,
     due: Duration,
-    /// When all names were last polled by a member.
+    /// When this node, as a member, last began a poll of all host names.
     polled_all_at: Option<Duration>,
-    /// The connected members at that time, without those that have left or moved since.
+    /// The members that were connected at the last poll of all names, without those that have disconnected or changed addresses since.
     connected: BTreeMap<PublicKey, Vec<SocketAddr>>,
     reached: BTreeMap<String, Vec<Reached>>,
     mismatched_since: BTreeMap<String, Duration>,

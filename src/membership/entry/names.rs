@@ -79,11 +79,11 @@ pub fn affiliation(
     }
 }
 
-/// A node that has proved the secret, and asks for a ticket.
+/// The request for a join ticket from a node that has proved that it knows the cluster secret.
 pub struct Claim<'a> {
     /// Its key.
     pub key: PublicKey,
-    /// The name that leads to it.
+    /// The caller's host name in `initial_cluster`.
     pub name: &'a str,
     /// The keys that are recorded under that name, by any member or in the state.
     pub holders: &'a [PublicKey],

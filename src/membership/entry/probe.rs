@@ -46,8 +46,8 @@ impl Probe {
     }
 }
 
-/// A cluster that has this machine's cluster ID and has never admitted its key is a fork, which must not get it to set its
-/// data aside.
+/// Whether the machine may ask this member for a new ID. A cluster with the same cluster ID that has never admitted the
+/// machine's key is a fork, and must not make the machine move its data aside.
 pub(super) fn may_apply_to(cause: Cause, member: &Found) -> bool {
     #[cfg(madsim)]
     if planted::has(Bug::HealsIntoFork) {

@@ -7,10 +7,10 @@ use super::applicant::{Request, Stopped};
 use super::{Action, Context, Directory, Event, Examination, Failure, Level, Settings, Ticket};
 use crate::application::{Cause, Held};
 
-/// Corrupt states that may lie in the data directory before a node stops repairing by itself. Each repair keeps one.
+/// The number of corrupt state files in the data directory at which a node stops repairing by itself. Each repair leaves one.
 pub(super) const REPAIRS_MAX_COUNT: usize = 3;
 
-/// Whether the lists have given a member a new key, with which it may apply.
+/// Whether this member's key differs from its data directory's and is declared in `peers`, so that it may ask for a new ID.
 pub fn has_new_key(settings: &Settings, directory: &Directory) -> bool {
     directory.key != settings.key
         && settings.heals

@@ -21,7 +21,7 @@ const OBSERVE_INTERVAL: Duration = Duration::from_millis(500);
 /// Pause between two observations during a bootstrap. Each begins a round of requests to the other initial members.
 const BOOTSTRAP_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Time for which a node with an assigned ID asks to be added before it also applies. The cluster may have forgotten that ID.
+/// How long a node with an assigned ID only asks to be added, before it also asks for a new ID. The cluster may have forgotten its ID.
 const JOIN_ALONE_FOR: Duration = Duration::from_secs(10);
 
 /// A node whose Raft runs.
@@ -34,13 +34,13 @@ pub(super) struct Running {
     applicant: Applicant,
     /// The ticket with which it asks to be added, until it is.
     joining: Option<Ticket>,
-    /// Whether a round is in progress: an application if the node has a cause, and then a request to be added.
+    /// Whether a round of calls is in progress: a request for a new node ID if one is needed, and then a request to be added.
     is_calling: bool,
-    /// When the next round is due.
+    /// When the node next checks whether to ask for a new ID or to be added.
     due: Duration,
     /// Whether the applicant may be an intact member that only lacks a leader. Its status then needs no further reason.
     may_be_member: bool,
-    /// The cause of its last application.
+    /// Why the node last asked for a new ID.
     cause: Cause,
     /// Whether its status shows an obstacle that may end without a leader's decision. Any later outcome replaces that.
     is_waiting: bool,
@@ -166,7 +166,7 @@ impl Running {
         }
     }
 
-    /// A ticket with uses left must not undo a later removal.
+    /// Forgets the join ticket once the node is a member, because a ticket with uses left could undo a later removal.
     fn joined(&mut self) {
         (self.joining, self.applicant.ticket) = (None, None);
     }

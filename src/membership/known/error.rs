@@ -2,7 +2,7 @@
 
 use aspen_model::{NodeId, Peer, PublicKey};
 
-/// Why a peer was not taken.
+/// Why the declaration of a peer, by a ticket or in `peers`, was refused.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DeclareError {
     /// The ticket is this node's own.
@@ -26,7 +26,7 @@ pub enum DeclareError {
         "node {node_id} is known with the key {known:?}, not {given:?}: a node that lost its key must join again with a new ID"
     )]
     OtherKey {
-        /// The node.
+        /// The node ID for which the two keys conflict.
         node_id: NodeId,
         /// The key that is known.
         known: PublicKey,
@@ -42,7 +42,7 @@ pub enum DeclareError {
     /// A known key has another id.
     #[error("the key {key:?} belongs to node {known}, not {given}")]
     OtherId {
-        /// The key.
+        /// The key for which the two node IDs conflict.
         key: PublicKey,
         /// The id that is known.
         known: NodeId,
@@ -55,8 +55,8 @@ pub enum DeclareError {
 #[derive(Debug, thiserror::Error)]
 #[error("ignoring node {} in `peers`: {reason}. Compare the entry with `aspen member list`", peer.node_id)]
 pub struct IgnoredPeer {
-    /// The entry.
+    /// The ignored entry of `peers`.
     pub peer: Peer,
-    /// What it contradicts.
+    /// Why the entry was ignored.
     pub reason: DeclareError,
 }

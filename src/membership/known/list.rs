@@ -13,7 +13,7 @@ use aspen_store::metadata::PEERS_MAX_COUNT;
 use super::KnownNodes;
 use super::error::{DeclareError, IgnoredPeer};
 
-/// The list adds no node once this many are known, so that the metadata keeps room for members.
+/// The setting `peers` adds no node once this many are known, so that the metadata keeps capacity for members.
 const CONFIGURED_MAX_COUNT: usize = PEERS_MAX_COUNT / 2;
 
 /// The setting `peers`.
@@ -47,10 +47,10 @@ impl Origin {
     }
 }
 
-/// The result of applying the list.
+/// The result of applying the setting `peers` to the known nodes.
 #[derive(Debug)]
 pub struct AppliedPeers {
-    /// The entries to report.
+    /// The entries of `peers` that were not applied, each with the reason to report.
     pub ignored: Vec<IgnoredPeer>,
     /// The keys that have lost their IDs, and must be disconnected.
     pub replaced: Vec<PublicKey>,
@@ -67,7 +67,7 @@ pub fn refuse_contradictions(ignored: &[IgnoredPeer]) -> Result<(), DeclareError
 }
 
 impl KnownNodes {
-    /// Applies the list, at a start or at a reload.
+    /// Applies the setting `peers` to the known nodes, at a start or at a reload.
     pub fn apply_list(&mut self, list: PeerList, origin: Origin) -> AppliedPeers {
         let PeerList { mut peers, declares_members } = list;
         self.set_listed(peers.iter().map(|peer| peer.info.public_key).filter(|_| declares_members).collect());
@@ -114,7 +114,7 @@ impl KnownNodes {
         let key_of = |known: &Self, node_id| known.recorded_info(node_id).map(|info| info.public_key);
         let before: Vec<_> = self.ids().into_iter().filter_map(|id| Some((id, key_of(self, id)?))).collect();
         self.configured.clear();
-        // One list for all nodes names this one as well.
+        // All nodes may share one `peers` list, so this node's own entry is skipped.
         peers.retain(|peer| (peer.node_id, peer.info.public_key) != self.own);
         let mut ignored = Vec::new();
         for peer in peers {
@@ -155,7 +155,7 @@ impl KnownNodes {
         Ok(())
     }
 
-    /// Whether a node is known by the list of members alone, although the membership is known.
+    /// Whether the settings declare a node as a member, but the known membership does not include it.
     pub(super) fn is_only_listed(&self, node_id: NodeId, key: &PublicKey) -> bool {
         self.members.log_id.is_some() && self.listed.contains(key) && !self.belongs(node_id)
     }

@@ -48,7 +48,7 @@ impl KnownNodes {
         true
     }
 
-    /// Returns the keys that only the previous lost membership admitted.
+    /// Replaces the membership that this node admits although its history lacks it. Returns the keys that are no longer admitted.
     pub(super) fn replace_lost(&mut self, members: Members) -> Vec<PublicKey> {
         let before = std::mem::replace(&mut self.lost, members);
         before.keys().filter(|key| self.admitted(key).is_none()).collect()

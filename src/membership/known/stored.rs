@@ -66,7 +66,7 @@ impl KnownNodes {
     pub fn to_store(&self) -> Vec<Peer> {
         let peer = |node_id| Some(Peer { node_id, info: self.recorded_info(node_id)?.clone() });
         let known = self.ids().into_iter().filter_map(peer);
-        // The next start may have another list.
+        // A node that is only listed in `peers` is not stored, because the next start may have another list.
         known.filter(|peer| !self.is_only_listed(peer.node_id, &peer.info.public_key)).collect()
     }
 

@@ -26,7 +26,7 @@ pub struct Reply {
     pub leads: bool,
     /// Its own last committed entry.
     pub committed: Option<Position>,
-    /// Whether it has the follower's committed entry, and then each of the tail.
+    /// Whether the leader's history has the follower's committed entry, and then the same for each entry of `Question::tail`.
     pub relations: Vec<Relation>,
     /// For each entry of the tail that the leader lacks, the leader's last entry before it. The follower compares those itself.
     pub shorter: Vec<Position>,
@@ -35,7 +35,7 @@ pub struct Reply {
 /// What a comparison shows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Outcome {
-    /// Raft may go on.
+    /// The leader's log continues the follower's, so its messages may reach Raft.
     Same,
     /// Nothing is certain, because the leader has changed meanwhile.
     Inconclusive,
@@ -50,7 +50,7 @@ pub enum Outcome {
 pub struct Checked {
     /// An entry of [`Reply::shorter`] that the follower has with the same log ID, but with another hash.
     pub twin: Option<LogId>,
-    /// Whether it has [`Reply::committed`].
+    /// Whether the follower's history has the leader's last committed entry, [`Reply::committed`].
     pub has_leaders_commits: bool,
 }
 

@@ -15,14 +15,15 @@ use aspen_store::types::LogId;
 
 use super::testimony::Introduction;
 
-/// What is known of the processes of one key.
+/// What this node remembers of another node's processes, to detect that its data directory was rolled back.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Evidence {
     /// The last process that has taken part, with the furthest position that it has reported.
     pub known: Option<Process>,
     /// A later process that was accepted, but does not replace `known` until it reports its position.
     on_trial: Option<Process>,
-    /// The boot ID of a process that had outgrown `known` before any comparison. That holds even after the witness catches up.
+    /// The boot ID of a rolled-back process whose log was already ahead of this node's before the two compared histories. It
+    /// is not barred even after this node catches up.
     pub outgrown_by: Option<u64>,
     /// Whether `known` has reported its committed entry itself, and has not only inherited it from the process before. A power cut
     /// between the two may lower the commit index, although the entry stays in the log.
@@ -31,7 +32,7 @@ pub(super) struct Evidence {
     changed_at: Option<Instant>,
 }
 
-/// How a process compares with the evidence.
+/// Whether a process of another node has all that this node remembers of that node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Weight {
     UpToDate,
@@ -55,7 +56,8 @@ impl Evidence {
         [self.known, self.on_trial].iter().flatten().any(|it| is_same(it, process))
     }
 
-    /// Weighs an introduction that was made after `began`. The node has `acknowledged` a committed entry to this leader.
+    /// Checks an introduction, made after `began`, for a rollback. `acknowledged` is the last committed entry that its node
+    /// has acknowledged to this leader.
     pub fn weigh(&self, other: &Introduction, acknowledged: Option<LogId>, began: Instant) -> Weight {
         let (next, is_newer) = (&other.process, self.changed_at.is_some_and(|at| at >= began));
         if is_newer {
@@ -82,7 +84,7 @@ impl Evidence {
         if is_behind { Weight::Behind(known) } else { Weight::UpToDate }
     }
 
-    /// Notes a process that is accepted. One that still asks is on trial.
+    /// Records an accepted process. One that is still asking or disputed may be a copy, so it does not replace the known one yet.
     pub fn accept(&mut self, other: &Introduction, began: Instant, now: Instant) {
         let is_known = self.known.is_some_and(|known| is_same(&known, &other.process));
         if is_known || other.testimony.as_ref().is_some_and(|it| it.stage.waits()) {
@@ -119,7 +121,7 @@ impl Evidence {
                 known.incarnation == on_trial.incarnation && on_trial.reached.lacks(&known.reached)
             };
             match self.known.filter(is_overtaken) {
-                // Its original has gone on meanwhile.
+                // The known process has got further than the new one, which may run on a copy and so does not replace it.
                 Some(original) => return original.reached,
                 None => self.replace(on_trial),
             }
@@ -152,7 +154,7 @@ fn is_same(one: &Process, other: &Process) -> bool {
 }
 
 /// Whether a process runs on a copy from before `known` started. Restarts let such a copy catch up in the number of starts,
-/// but its `boots` lack the number that `known` drew.
+/// but its `boots` lack the boot ID of `known`.
 fn is_forgotten(known: &Process, next: &Process, boots: &[u64]) -> bool {
     let starts_ago = next.starts.checked_sub(known.starts).and_then(|ago| usize::try_from(ago).ok());
     starts_ago.and_then(|ago| boots.get(ago)).is_some_and(|boot| *boot != known.boot)

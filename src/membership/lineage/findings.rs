@@ -21,7 +21,7 @@ pub const TOO_MANY_ROLLED_BACK: &str = "too_many_rolled_back";
 /// What to do about a machine that runs in another cluster.
 pub(crate) const OTHER_CLUSTER_ACTION: &str = "if a machine runs without its volume, stop its node and mount that. Otherwise keep one of the clusters: `aspen status` on each side shows how far its data goes. Stop the nodes of the other, move their data directories aside, and start them again";
 
-/// What the advice depends on.
+/// The settings of this node that the advice in its findings depends on.
 #[derive(Clone, Copy)]
 pub struct Setting<'a> {
     /// This node's data directory.
@@ -89,7 +89,7 @@ impl Participation {
         })
     }
 
-    /// What an operator must know now.
+    /// The findings about rolled-back directories, diverged histories and machines that run in other clusters.
     pub fn findings(&self, own: &Own, setting: Setting<'_>) -> Vec<Finding> {
         let foreign = self.foreign.values().map(|(other, cluster_id, _)| {
             let message = format!(
@@ -110,17 +110,17 @@ impl Participation {
         self.too_many_rolled_back(own).into_iter().chain(exclusion).chain(differing).chain(foreign).collect()
     }
 
-    /// Names the directory to recover if proofs leave no majority, which alone could assign new IDs.
+    /// Names the directory to recover if the voters that are not proven rolled back are no majority, and so cannot assign new IDs.
     fn too_many_rolled_back(&self, own: &Own) -> Option<Finding> {
         let answering = self.witnessed.values().map(|it| &it.introduction);
         let mut barred: Vec<NodeId> =
             answering.filter(|it| self.is_barred(it)).map(|it| it.node_id).collect();
-        // A barred copy takes no vote from its original.
+        // A voter does not count as rolled back if only a copy is barred, and its original has lately agreed with this node.
         barred.retain(|node_id| !self.agreed_at.contains_key(node_id));
         barred.extend((self.stage() == Stage::Barred).then_some(own.node_id()));
         barred.retain(|node_id| own.is_voter(*node_id));
         barred.sort_unstable();
-        // A node with an old membership may be a voter of nothing else.
+        // This node's membership may be outdated, so no recovery is advised while another node reports a working leader.
         let is_served = self.testimonies().any(|(_, it)| it.prospect == Prospect::Serves);
         // A sole voter is barred only by a later history, whose members may no longer call it.
         if own.is_quorum(|voter| !barred.contains(&voter))
@@ -148,7 +148,7 @@ impl Participation {
             revision.map(|revision| format!(", which had reached revision {revision}")).unwrap_or_default()
         };
         match exclusion {
-            // It does not wait for the others before it leads, so it may have entries of its own.
+            // A sole voter does not wait for the others before it leads, so it may have written entries since the rollback.
             Exclusion::RolledBack { witness } if own.is_sole_voter() => {
                 let stated = self.testimonies().find(|(it, _)| it.introduction.node_id == witness);
                 let message = format!(

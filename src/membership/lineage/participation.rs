@@ -35,7 +35,7 @@ use super::comparison::Outcome;
 use super::evidence::Evidence;
 use super::testimony::{Introduction, Prospect, Response, Stage, Testimony};
 
-/// The number of proofs that a node keeps. A barred node stores the proof against itself, so the others need only recent proofs.
+/// The most proofs of rollbacks that a node keeps. A barred node stores the proof against itself, so the others need only recent ones.
 const PROOFS_MAX_COUNT: usize = 16;
 
 /// The times that the decisions depend on.
@@ -50,7 +50,7 @@ pub struct Timing {
 }
 
 impl Timing {
-    /// For how long an answer counts. A round of questions takes up to `ask`, and one may fail.
+    /// How long another node's answer stays valid. A round of questions to the others takes up to `ask`, and one round may fail.
     fn fresh(&self) -> Duration {
         self.ask * 5 / 2
     }
@@ -61,7 +61,7 @@ impl Timing {
 pub struct Own {
     /// The time of the event.
     pub now: Instant,
-    /// This process, without a testimony.
+    /// How this process identifies itself to peers. Its `testimony`, the report on its log and stage, is left out.
     pub introduction: Introduction,
     /// The last entry of its log, or of its state if that is later.
     pub end: Option<LogId>,
@@ -104,7 +104,7 @@ impl Own {
     }
 }
 
-/// What happens to a node.
+/// An input of the state machine that decides whether this node votes and serves.
 #[derive(Clone, Copy, Debug)]
 pub enum Event<'a> {
     /// Time has passed.
@@ -143,13 +143,13 @@ pub enum Action {
     Store,
     /// Close all connections of a key.
     Disconnect(PublicKey),
-    /// Ask the others now, which also tells them the proofs.
+    /// Exchange introductions with the other nodes now, which also sends them the proofs of rollbacks.
     Ask,
-    /// Log a proof against another node.
+    /// Log that another node's data directory is proven to be rolled back.
     Report(Proof),
-    /// Answer [`Event::Met`].
+    /// Answer [`Event::Met`] with whether the two nodes connect, and with this node's judgement of the other.
     Answer(Verdict, Response),
-    /// Answer [`Event::Told`].
+    /// Answer [`Event::Told`] with the furthest durable position that the sending node has reported.
     Remind(DurablePosition),
 }
 
@@ -188,7 +188,7 @@ pub struct Participation {
     proofs: Proofs,
     /// Whether a leader has shown that it has the whole history of this diverged node.
     has_divergence_ended: bool,
-    /// The members that may not know the newest proof.
+    /// The members that may not have received the newest proof of a rollback.
     untold: BTreeSet<PublicKey>,
     evidence: BTreeMap<PublicKey, Evidence>,
     pub(super) witnessed: BTreeMap<PublicKey, Witnessed>,
@@ -260,7 +260,7 @@ impl Participation {
         actions
     }
 
-    /// The current state.
+    /// The stage that decides whether this node votes and serves.
     pub fn stage(&self) -> Stage {
         self.stage
     }
@@ -270,7 +270,7 @@ impl Participation {
         self.proofs.exclusion.is_none() && matches!(self.objection, Some((Objection::Copy(_), _)))
     }
 
-    /// Lets the next process of a diverged node take part, unless a proof binds it.
+    /// Lets a diverged node take part again after its next start, unless its data directory is proven to be rolled back.
     ///
     /// The node forgets the processes that it has met. Those of the other history would make the members look rolled back, and
     /// a proof would save nothing, because a quorum has all that this node holds.
@@ -281,7 +281,7 @@ impl Participation {
         }
     }
 
-    /// The proofs and the exclusion to store for the next start.
+    /// The proofs of rollbacks, and any reason why this node is excluded from its cluster, to store for the next start.
     pub fn to_store(&self) -> Proofs {
         let mut proofs = self.proofs.clone();
         if let Some((_, own)) = proofs.owner.filter(|_| self.has_divergence_ended) {
@@ -292,7 +292,7 @@ impl Participation {
         proofs
     }
 
-    /// The proofs and the exclusion that hold for this process.
+    /// The proofs of rollbacks that this process knows, and any reason why it is excluded from its cluster.
     pub fn proofs(&self) -> &Proofs {
         &self.proofs
     }
@@ -326,7 +326,7 @@ impl Participation {
         !self.has_caught_up || self.stage != Stage::Member
     }
 
-    /// Whether a member must be asked although it is connected, because it may not know the newest proof.
+    /// Whether a member must be called although it is connected, because it may not know the newest proof of a rollback.
     pub fn is_untold(&self, key: &PublicKey) -> bool {
         self.untold.contains(key)
     }
@@ -350,7 +350,7 @@ impl Participation {
         })
     }
 
-    /// The nodes of this cluster that have lately answered with a testimony.
+    /// The nodes of this cluster that have lately reported on their log and stage, each with that report.
     pub(super) fn testimonies(&self) -> impl Iterator<Item = (&Witnessed, &Testimony)> {
         self.witnessed.values().filter_map(|it| Some((it, it.introduction.testimony.as_ref()?)))
     }
@@ -375,7 +375,7 @@ impl Participation {
         self.objection = self.objection.filter(|(_, at)| is_fresh(at));
     }
 
-    /// Derives the stage from the proofs and the recent answers.
+    /// Derives whether this node votes and serves from the proofs of rollbacks and the recent answers of other nodes.
     fn settle(&mut self, own: &Own) {
         if let Some(proof) = self.proofs.known.iter().find(|proof| own.introduction.is_bound_by(proof)) {
             self.proofs.exclusion.get_or_insert(Exclusion::RolledBack { witness: proof.witness });
@@ -408,7 +408,8 @@ impl Participation {
             self.stage = Stage::Member;
         }
         if own.has_leader {
-            // Catching up can take longer than a node defers, and the next election needs the whole time.
+            // The time limit for yielding to a voter with a longer log restarts: catching up can outlast it, and the next
+            // election needs all of it.
             self.deferring_since = None;
         } else if self.stage == Stage::Deferring {
             self.deferring_since.get_or_insert(own.now);

@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 /// A process of a node, as it introduces itself.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Introduction {
-    /// The node.
+    /// The ID of the node that introduces itself.
     pub node_id: NodeId,
     /// Its cluster, if it belongs to one.
     pub cluster_id: Option<ClusterId>,
@@ -22,7 +22,7 @@ pub struct Introduction {
     pub process: Process,
     /// The boot IDs of its last starts, the newest first.
     pub boots: Vec<u64>,
-    /// Absent if it has no log, or runs a release before 0.1.4.
+    /// The node's report on its log and its stage. It is absent if the node has no log, or runs a release before 0.1.4.
     pub testimony: Option<Testimony>,
 }
 
@@ -36,10 +36,10 @@ impl Introduction {
     }
 }
 
-/// What a node holds, and what part it takes.
+/// A node's report to a peer: how far its log goes, whether it votes and serves, and which rollbacks it knows of.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Testimony {
-    /// Its state.
+    /// Whether the node takes part in its cluster, still waits, or is excluded.
     pub stage: Stage,
     /// Whether it can become the leader.
     pub prospect: Prospect,
@@ -51,7 +51,7 @@ pub struct Testimony {
     pub membership: Option<LogId>,
     /// The revision of its state.
     pub revision: Revision,
-    /// The proofs that it knows.
+    /// The proofs of rolled-back data directories that the node knows.
     pub proofs: BTreeSet<Proof>,
     /// The node's judgement of its caller. It is present only in an answer.
     pub response: Option<Response>,
@@ -62,7 +62,7 @@ pub struct Testimony {
 pub enum Stage {
     /// It has just started, and asks the others. It neither votes, campaigns nor acknowledges entries.
     Asking,
-    /// A member objects to it without a proof. It waits as if it were asking.
+    /// A member takes it for a copy or for rolled back, without a proof. It neither votes, campaigns nor acknowledges entries.
     Disputed,
     /// A voter with a longer log can win the election. It follows a leader, but does not campaign.
     Deferring,
@@ -118,14 +118,14 @@ pub struct Response {
     pub differs: bool,
     /// Whether an earlier process of the caller's node still answers.
     pub hears_predecessor: bool,
-    /// Present if this node leads, and accepts the caller.
+    /// Which voters the caller must hear before it follows this node. It is present if this node leads, and accepts the caller.
     pub lead: Option<Lead>,
 }
 
 /// Whom a starting node must hear before it follows the leader that says this.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Lead {
-    /// Nobody: a majority follows the leader without it.
+    /// The starting node need not wait for any voter, because a majority follows the leader without it.
     HasQuorum,
     /// The node must hear these voters. The other voters were already unresponsive while its previous process followed this leader.
     Awaits(BTreeSet<NodeId>),

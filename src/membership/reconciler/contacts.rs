@@ -46,7 +46,7 @@ pub struct Progress {
     pub condition: Condition,
 }
 
-/// What a leader remembers of its samples.
+/// The recent commit indexes, and since when each member has been caught up, as the leader remembers them between samples.
 #[derive(Default)]
 pub struct Contacts {
     /// Commit indexes with their times, from the last one that is `CAUGHT_UP_WITHIN` old.
@@ -56,13 +56,13 @@ pub struct Contacts {
 
 struct Known {
     since: Duration,
-    /// The commit index at that time. A new member needs all of it, however recently it was written.
+    /// The commit index when the leader first saw this member. The member must reach it, however recently it was written.
     first_index: u64,
     caught_up_since: Option<Duration>,
 }
 
 impl Contacts {
-    /// Takes the next sample, and returns the contact of each member.
+    /// Takes the leader's next observation, and returns for each member whether it responds and has stayed caught up.
     pub fn update(&mut self, sample: &Sample) -> BTreeMap<NodeId, Contact> {
         let Sample { now, election_timeout, committed_index, .. } = *sample;
         self.commits.push_back((now, committed_index));

@@ -1,4 +1,4 @@
-//! What the voters' lists say about each machine.
+//! What the voters' configured member lists (`peers` or `initial_cluster`) say about each machine.
 //!
 //! # Invariants
 //! - A voter without a list abstains. One that runs and has not reported prevents every removal.
@@ -31,7 +31,7 @@ impl View {
         self.voting().filter_map(|voter| voter.declaration.as_ref())
     }
 
-    /// The setting that holds the lists.
+    /// The name of the setting in which the voters list the members, for messages.
     pub fn setting(&self) -> &'static str {
         self.declarations().find_map(Declaration::setting).unwrap_or("peers")
     }
@@ -48,7 +48,7 @@ impl View {
         self.voting().all(|voter| voter.declaration.is_some() || voter.contact == Contact::Silent)
     }
 
-    /// The entry by which most lists declare a key itself. A host that has led to the key is no proof.
+    /// The entry by which most voters' member lists name this key directly. A host name that has led to the key does not count.
     pub fn declared_key(&self, key: PublicKey) -> Option<&Listed> {
         let is_it = |listed: &Listed| listed.host.is_none() && listed.public_key == Some(key);
         let (with, without) = self.support(key, is_it);
@@ -92,7 +92,7 @@ impl View {
         members.peek().is_some() && members.all(|member| self.is_permanent_learner(member))
     }
 
-    /// A voter is a learner for a moment while it is removed or heals, and so is a successor until it gets the vote.
+    /// Whether a member is meant to stay a learner, unlike a voter that is being removed or heals, or a successor that awaits its vote.
     fn is_permanent_learner(&self, member: &Seen) -> bool {
         let is_changing =
             self.departures.iter().any(|(old, new)| *old == member.id || *new == Some(member.id));
@@ -100,7 +100,7 @@ impl View {
         declines_vote && !self.votes(member) && !is_changing && !member.machine.is_released
     }
 
-    /// Brings the machines up to date with the declarations, and returns those that have changed.
+    /// Updates each member's machine record from what the members' settings declare, and returns the records that have changed.
     pub fn update_machines(&mut self) -> Vec<(PublicKey, Machine)> {
         let current = self.members.values().map(|member| (member, self.current_machine(member)));
         let changed = current.filter(|(member, machine)| member.machine != *machine);

@@ -42,7 +42,7 @@ pub fn next_step(view: &View) -> (Option<Step>, Vec<Finding>) {
 struct Plan<'a> {
     view: &'a View,
     findings: Vec<Finding>,
-    /// The learners that get a vote only in exchange for another one.
+    /// The learners that become voters only by replacing an existing voter.
     successors: BTreeSet<NodeId>,
 }
 
@@ -144,7 +144,7 @@ impl<'a> Plan<'a> {
         step
     }
 
-    /// Removes the members that the lists have dropped.
+    /// The step that removes members which the voters' configured member lists no longer name, if one is safe now.
     fn dropped(&mut self) -> Option<Step> {
         let (view, setting) = (self.view, self.view.setting());
         #[cfg(madsim)]

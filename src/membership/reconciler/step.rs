@@ -15,7 +15,7 @@ pub(super) const HEALINGS_KEPT_COUNT: usize = 7;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Step {
     FinishJoint,
-    /// The leader has lost its vote.
+    /// Transfers the leadership, because the leader is no longer a voter.
     TransferLeadership,
     Promote(Vec<NodeId>),
     /// Removes members. A learner may get a vote in the same change.
@@ -29,7 +29,7 @@ pub enum Step {
 /// Why a member is removed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Why {
-    /// Its departure is recorded.
+    /// The replicated state records a request to remove or replace the member.
     Requested,
     /// Its machine has applied for a new ID under the same key.
     Applied(Cause),
@@ -37,7 +37,7 @@ pub enum Why {
     NewKey,
     /// It is silent, and its machine has joined again as this node.
     Superseded(NodeId),
-    /// The lists have dropped it.
+    /// The voters' configured member lists no longer name the member.
     Dropped,
 }
 

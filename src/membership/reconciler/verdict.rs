@@ -19,7 +19,7 @@ use crate::application::{Application, ApplyCall, Cause, Decision, RETURNS_WITHIN
 /// Time within which healings count as repeated.
 const HEALINGS_WINDOW_MS: u64 = 60 * 60 * 1_000;
 
-/// Healings of one machine within that time that need no pause. A reinstallation may take a few attempts.
+/// How often a machine may get a new ID within `HEALINGS_WINDOW_MS` without a pause. A reinstallation may take a few attempts.
 pub(super) const HEALINGS_FREE_COUNT: usize = 3;
 
 const _: () = assert!(
@@ -31,7 +31,7 @@ pub const DIVERGED_ACTION: &str = "if copies of machines run, as in a restore dr
 
 pub const COPY_ACTION: &str = "stop the copy. To let it replace its original, stop the original permanently, and delete the file `refused-copy` in the data directory of the copy";
 
-/// What the leader's state and log say about an applicant.
+/// What the leader's state and log say about a machine that asks for a new node ID.
 #[derive(Clone, Debug, Default)]
 pub struct Dossier {
     /// The last ID of its key, if that was removed.
@@ -44,7 +44,7 @@ pub struct Dossier {
     pub has_open_ticket: bool,
     /// Whether the leader's log contradicts its last committed entry.
     pub has_diverged: bool,
-    /// Whether the leader has committed its [`ApplyCall::whole_history`], with the same hash.
+    /// Whether the leader has committed the applicant's whole log ([`ApplyCall::whole_history`]), with the same running hash.
     pub has_same_history: bool,
 }
 
@@ -66,7 +66,7 @@ pub enum Verdict {
         wants_vote: bool,
         by_ticket: bool,
     },
-    /// Remove its old ID first.
+    /// Take this step first, which removes the applicant's old node ID.
     Take(Step),
     /// Tell it and the operator why it waits.
     Wait(Finding),
@@ -235,7 +235,7 @@ fn proof(view: &View, ApplyCall { application, ticket, .. }: &ApplyCall, dossier
         if let Some(votes) = released.and_then(|machine| returns_to_vote(machine, view.now_ms)) {
             return by_key(votes);
         }
-        // With any data, it would bring that of the cluster from before the recovery.
+        // A member that `recover` removed may return only empty, or it would bring data of the cluster from before the recovery.
         let is_lost = cause == Cause::Empty && view.declarations().any(|it| it.lost.contains(&former));
         if released.is_none() && !is_lost {
             let is_readmitted = dossier.has_open_ticket && cause == Cause::Empty;
@@ -253,7 +253,7 @@ fn proof(view: &View, ApplyCall { application, ticket, .. }: &ApplyCall, dossier
     }
 }
 
-/// The times of a machine's recent healings. One in the future comes from a wrong clock.
+/// When a member's machine has replaced its node ID within the last hour. A future time comes from a wrong clock, and is left out.
 pub(super) fn healings(view: &View, member: &Seen) -> impl Iterator<Item = u64> {
     let recent = view.now_ms.saturating_sub(HEALINGS_WINDOW_MS)..=view.now_ms;
     member.machine.healed_at_ms.iter().copied().filter(move |at| recent.contains(at))

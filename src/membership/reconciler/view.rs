@@ -63,7 +63,7 @@ pub struct View {
     pub members: BTreeMap<NodeId, Seen>,
     /// Members that are to leave, each with the node that replaces it.
     pub departures: BTreeMap<NodeId, Option<NodeId>>,
-    /// The nodes that this leader has admitted by the lists, which may have dropped them before they joined.
+    /// The nodes that this leader has admitted because the voters' member lists named them. The lists may drop one before it joins.
     pub admitted_by_list: BTreeSet<NodeId>,
     pub now_ms: u64,
 }

@@ -14,9 +14,9 @@ const CLOCK_AHEAD_MAX_MS: u64 = 30_000;
 /// What a member does about a recovery. It only ever moves to a later variant. It is stored and sent, and must stay stable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(super) enum Decision {
-    /// Its cluster may just be electing a leader.
+    /// The member does not decide yet, because its cluster may just be electing a leader.
     Wait,
-    /// Another member may know that the cluster was not lost.
+    /// The member asks the others before it stops, because one of them may know that the cluster was not lost.
     Ask,
     Stop,
     /// The member keeps serving, and so does every member that hears of this decision.
@@ -29,7 +29,7 @@ pub(super) struct Evidence<'a> {
     pub recovered_at_ms: u64,
     /// The time of the recovery by the recovered node's clock.
     pub stated_at_ms: u64,
-    /// Whether this process ran at that moment.
+    /// Whether this process was already running at the time of the recovery.
     pub was_running: bool,
     /// The times during which this member has seen a quorum.
     pub quorum_ms: &'a [RangeInclusive<u64>],

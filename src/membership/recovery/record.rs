@@ -32,7 +32,7 @@ pub struct Recovery {
 /// This node's decision about another member's recovery.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Heard {
-    /// When it was, by this machine's clock.
+    /// When the recovery took place, in milliseconds since 1970 by this machine's clock.
     pub at_ms: u64,
     pub decision: Decision,
 }
@@ -45,7 +45,7 @@ pub struct Record {
     /// This node's recoveries, each with the members that it removed and whose keys have not joined again.
     pub(super) own: BTreeMap<Recovery, Vec<Peer>>,
     pub(super) heard: BTreeMap<Recovery, Heard>,
-    /// When this node last connected to a process of each member for the first time.
+    /// For each member, when this node first connected to that member's latest process.
     pub(super) seen_at_ms: BTreeMap<PublicKey, u64>,
     pub(super) quorum_ms: Vec<RangeInclusive<u64>>,
 }

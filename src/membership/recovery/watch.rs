@@ -21,7 +21,7 @@ const GONE_AFTER: Duration = Duration::from_secs(7);
 /// How far the stored time of the last quorum may lag while a member is away, and so could be recovered.
 const SAVE_DEGRADED_INTERVAL_MS: u64 = 2_000;
 
-/// How far that stored time may lag while all members are connected, so that only a copy could be recovered.
+/// How far the stored time of the last quorum may lag while all members are connected, when only a copy could be recovered.
 const SAVE_INTERVAL_MS: u64 = 60_000;
 
 /// The states of a [`Watch`].
@@ -52,24 +52,24 @@ pub struct Own {
     pub has_list: bool,
 }
 
-/// What happens to a node.
+/// An input of the state machine that decides whether a recovery has replaced this node's cluster.
 pub enum Event<'a> {
     /// It has checked its connections and its leader.
     Checked {
         /// The time of the check before. A connection that is new was made after it.
         since_ms: u64,
-        /// The process of each member that is connected.
+        /// The key and the boot ID of each connected member.
         connected: Vec<(PublicKey, u64)>,
         /// The time since a majority last followed its leader.
         quorum_age_ms: Option<u64>,
     },
-    /// The node with this key has sent its notices. The cluster ID is that of the receiving node.
+    /// The node with this key has sent the recoveries that it has made or heard of. The cluster ID is that of the receiving node.
     Stated(PublicKey, &'a Notices, ClusterId),
     /// All members have answered a round that began when these recoveries were known, or their time is over.
     Asked(&'a Round),
 }
 
-/// The decisions with which a round of questions begins.
+/// The recoveries that this node had heard of, with its decision on each, when it began to ask the other members.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Round(BTreeMap<Recovery, Heard>);
 
@@ -77,13 +77,13 @@ pub struct Round(BTreeMap<Recovery, Heard>);
 pub struct Watch {
     record: Record,
     started_at: Instant,
-    /// Time for the members to answer, and for an original to connect.
+    /// Time for the members to answer, and for the original node to connect if only a copy of it was recovered.
     ask: Duration,
     /// Time without a leader after which a quorum counts as lost.
     election_ms: u64,
-    /// The last quorum that this process has seen.
+    /// When this process last saw a quorum, in milliseconds since 1970.
     quorum_at_ms: Option<u64>,
-    /// The process of each member that this one was last connected to.
+    /// The boot ID of each member's process to which this node was last connected.
     boots: BTreeMap<PublicKey, u64>,
     asked: Round,
     recovered_nodes: BTreeMap<Recovery, Instant>,
@@ -142,7 +142,7 @@ impl Watch {
         self.decide(own)
     }
 
-    /// The current state.
+    /// Whether this node serves, asks the other members about a recovery, or has stopped because of one.
     pub fn stage(&self) -> Stage {
         match (self.record.with(Decision::Stop), self.record.with(Decision::Ask)) {
             (Some(_), _) => Stage::Stopped,
@@ -151,7 +151,7 @@ impl Watch {
         }
     }
 
-    /// What must be on disk.
+    /// The known recoveries and the periods with a quorum, which the caller must store.
     pub fn record(&self) -> &Record {
         &self.record
     }
@@ -161,12 +161,12 @@ impl Watch {
         self.record.heard.keys().map(|recovery| recovery.key)
     }
 
-    /// The decisions for a round of questions that begins now.
+    /// The recoveries that this node has heard of so far, to pass back in `Event::Asked` once it has asked the members.
     pub fn round(&self) -> Round {
         Round(self.record.heard.clone())
     }
 
-    /// Whether the record differs enough from the `saved` one. `is_complete` says whether all members are connected.
+    /// Whether the record has changed enough since `saved` to be written again. `is_complete` says whether all members are connected.
     pub fn is_save_due(&self, saved: &Record, own: &Own, is_complete: bool) -> bool {
         let interval_ms = if is_complete { SAVE_INTERVAL_MS } else { SAVE_DEGRADED_INTERVAL_MS };
         let (now, end_ms) =

@@ -11,7 +11,7 @@ use aspen_store::types::LogId;
 use super::{Own, Participation, Witnessed};
 use crate::lineage::testimony::{Lead, Prospect, Stage, Testimony};
 
-/// The longest time that a node defers, as a multiple of [`super::Timing::ask`]. A voter that has not won by then may never win.
+/// How long a node at most yields to a voter with a longer log, in units of [`super::Timing::ask`]. That voter may never win.
 const DEFERRING_MAX_ASKS_COUNT: u32 = 15;
 
 impl Participation {
@@ -24,7 +24,7 @@ impl Participation {
         }
     }
 
-    /// The longest log of a voter that answers and can win.
+    /// The last entry of the longest log among the other voters that answer and can win, or `None` once this node has deferred too long.
     pub(super) fn longer_log(&self, own: &Own) -> Option<LogId> {
         #[cfg(madsim)]
         if aspen_store::testing::planted::has(aspen_store::testing::planted::Bug::VotesWithoutAsking) {

@@ -20,15 +20,15 @@ use crate::lineage::testimony::{Introduction, Lead, Prospect, Response, Stage, T
 pub struct Meeting<'a> {
     /// The key, which is a member's or a declared one.
     pub key: PublicKey,
-    /// The other node's introduction.
+    /// What the other node says about its identity, its process and its log.
     pub other: &'a Introduction,
     /// A time before the other node made its introduction.
     pub began: Instant,
     /// The ID under which the key is admitted.
     pub admitted: Option<NodeId>,
-    /// The data directory that the cluster has recorded for that ID and key.
+    /// The random ID of the data directory that the cluster has recorded for the other node's ID and key.
     pub incarnation: Option<u64>,
-    /// Whether this node's history has never had this ID.
+    /// Whether this node's history has never had the other node as a member under its present ID and key.
     pub is_unknown: bool,
     /// The cluster's version.
     pub version: ClusterVersion,
@@ -76,7 +76,7 @@ impl Meeting<'_> {
 pub enum Verdict {
     /// The two nodes connect.
     Accept,
-    /// The same meeting must be repeated after this time.
+    /// The other node's earlier process may still run, so its introduction must be checked again after this time.
     Wait(Duration),
     /// The two nodes do not connect.
     Refuse(Refusal),
@@ -145,7 +145,7 @@ impl Participation {
         disconnect.into_iter().chain([Action::Answer(verdict, response)]).collect()
     }
 
-    /// Remembers the introduction, and returns whether the two are known to differ.
+    /// Remembers the other node's introduction, and returns whether the two nodes are known to have committed different entries.
     fn note(&mut self, own: &Own, meeting: &Meeting<'_>) -> bool {
         let Meeting { key, other, .. } = *meeting;
         let before =
@@ -167,7 +167,7 @@ impl Participation {
         differed_at.is_some()
     }
 
-    /// Takes what a testimony says about this node and about others.
+    /// Adopts the proofs of rollbacks that the other node reports, and its judgement of this node, unless their histories may conflict.
     fn listen(&mut self, own: &Own, meeting: &Meeting<'_>, testimony: &Testimony, differs: bool) {
         let other = meeting.other.node_id;
         if testimony.stage == Stage::Diverged {
@@ -240,7 +240,9 @@ impl Participation {
             (Weight::Behind(known), _)
                 if evidence.outgrown_by == Some(process.boot) || has_outgrown(own, meeting, &known) =>
             {
-                // The caller may be a copy whose original runs. A twin is forgiven at once, or a reminder would bar it.
+                // The caller may be a copy whose original runs, so the old position is kept. But if it has another entry
+                // under one of this node's log IDs, the position is forgotten at once: sending it back would make the caller
+                // bar itself.
                 if meeting.is_uncompared() && meeting.relation != Some(Relation::Twin) {
                     evidence.outgrown_by = Some(process.boot);
                 } else {
@@ -310,7 +312,7 @@ fn is_sole_voters_future(own: &Own, meeting: &Meeting<'_>, testimony: &Testimony
     // A node with an earlier membership and a shorter log may itself be left over from a history that was given up.
     let comes_later =
         meeting.is_unknown || testimony.membership.is_some_and(is_later) || testimony.end > own.end;
-    // Without a lineage, a purged entry counts as contained. But a history has no membership after its last one.
+    // Without a running hash, a purged entry counts as contained. But a history has no membership after its last one.
     let index = |membership: Option<LogId>| membership.map(|it| it.index);
     let lacks_membership = index(testimony.membership) > index(*own.membership.log_id());
     own.is_sole_voter() && (lacks_membership || meeting.is_ahead_or_apart() && comes_later)
