@@ -42,9 +42,9 @@ pub enum ForwardRequest {
     ChangeMembership(MembershipChange),
     /// Record a member's report about its own disk.
     ReportDisk {
-        /// The member.
+        /// The member that reports on its disk.
         node_id: NodeId,
-        /// Its disk.
+        /// The health and the free space of the member's disk.
         status: DiskStatus,
     },
     /// Issue a join ticket.
@@ -62,7 +62,7 @@ pub enum ForwardRequest {
     TransferLeader(Option<NodeId>),
     /// Revoke a ticket. Nodes that joined with it stay members.
     RevokeTicket {
-        /// The ticket.
+        /// The ID of the join ticket to revoke.
         id: TicketId,
     },
     /// Return the leader's view: when a majority last confirmed it, and each member's progress.
@@ -81,10 +81,10 @@ pub enum ForwardRequest {
     AddSuccessor {
         /// The member that is to leave.
         old: NodeId,
-        /// The learner.
+        /// The node that is added as a learner, to replace `old`.
         new: Peer,
     },
-    /// Decide on a machine's application.
+    /// Decide on a machine's request for a new node ID.
     Apply(Box<ApplyCall>),
     /// Like `ChangeMembership`, from the leader's own reconciler. Unlike an operator's removal, it does not
     /// bar the removed keys from joining again.
@@ -141,7 +141,7 @@ pub enum ForwardReply {
     LeaseTime(Option<LeaseTime>),
     /// The membership after the change.
     Membership(MembershipChanged),
-    /// The disk report or the flush announcement was received.
+    /// The request `ReportDisk` or `LeaderFlushed` was received.
     Noted,
     /// The ticket was issued.
     TicketIssued {
@@ -166,7 +166,7 @@ pub enum ForwardReply {
     Read(Box<LeaderReadReply>),
     /// How long leases have been idle.
     IdleLeases(IdleLeases),
-    /// The answer to an application.
+    /// The leader's decision on a machine's request for a new node ID.
     Decided(Decision),
     /// The upgrade is final.
     Finalized(FinalizedForm),
@@ -228,7 +228,7 @@ pub enum ForwardError {
 /// Carries requests to another member.
 #[async_trait]
 pub trait Forwarder: Send + Sync + 'static {
-    /// Asks `leader`. Ends within `timeout_ms`.
+    /// Sends a request to `leader`, and returns its reply. Ends within `timeout_ms`.
     ///
     /// # Errors
     /// The outer [`ForwardError`] means that no reply arrived. The inner error is the leader's refusal.

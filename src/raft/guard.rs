@@ -50,7 +50,7 @@ use crate::consensus::observe::{self, Metrics, Route};
 use crate::consensus::staleness::ConsensusState;
 use crate::consensus::timings::RaftTimings;
 
-/// The calls that a guard makes.
+/// The network as the guard against rollbacks uses it. The transport and the simulation implement it.
 #[async_trait]
 pub trait Wire: Send + Sync {
     /// The members to which a connection is open.
@@ -66,7 +66,7 @@ pub trait Wire: Send + Sync {
     async fn compare(&self, leader: NodeId, question: Question) -> Option<Reply>;
 }
 
-/// The node's storage, as its introductions describe it.
+/// The node's open log and state, from which the guard reads the positions that it reports to peers.
 #[derive(Clone)]
 pub struct OpenedStorage {
     /// The state, which records the incarnation of each member's data directory.
@@ -118,10 +118,10 @@ pub struct Guard {
     history: LogLineage,
     machine: Arc<Mutex<Participation>>,
     stages: watch::Sender<(Stage, recovery::watch::Stage)>,
-    /// Counts accepted hellos. A comparison with a leader holds until the next one.
+    /// Counts accepted hellos (peer handshakes). After each one, this node's log must be compared with the leader's again.
     hellos: AtomicU64,
     compared: tokio::sync::Mutex<Option<inbound::Compared>>,
-    /// Held while the proofs are written, so that older ones never replace newer ones.
+    /// Held while the proofs of rollbacks are written, so that older ones never replace newer ones.
     storing: Arc<tokio::sync::Mutex<()>>,
     ask: Notify,
 }
@@ -151,7 +151,7 @@ impl Guard {
         })
     }
 
-    /// This node's log and state.
+    /// This node's log and state, as the source of the running hashes by which histories are compared.
     pub fn history(&self) -> &LogLineage {
         &self.history
     }
@@ -171,7 +171,7 @@ impl Guard {
         self.lock().proofs().clone()
     }
 
-    /// See [`Participation::is_taken_for_copy`].
+    /// Whether this node waits only because a member still hears an earlier process with its ID ([`Participation::is_taken_for_copy`]).
     pub fn is_taken_for_copy(&self) -> bool {
         self.lock().is_taken_for_copy()
     }
@@ -203,7 +203,7 @@ impl Guard {
         )
     }
 
-    /// The position that goes with an application: that of the committed entry, or the end of a diverged node's log.
+    /// The log ID and hash to send with a request for a new node ID: those of the committed entry, or of a diverged node's last entry.
     ///
     /// # Errors
     /// The log cannot be read. Without the hash, a leader could take another history for its own.
@@ -301,23 +301,23 @@ impl Guard {
         }
     }
 
-    /// Notes that a round of questions has ended.
+    /// Notes that a round of introductions has ended: each called node has answered or timed out.
     pub async fn has_asked(&self) {
         self.step(Event::Asked).await;
     }
 
-    /// Whether a round of questions must include the listed machines that are not members.
+    /// Whether this node must also exchange introductions with the machines that its settings list, but that are not members.
     pub fn asks_listed(&self) -> bool {
         self.lock().asks_all()
     }
 
-    /// Whether a round of questions must include this member even if it is connected.
+    /// Whether this node must exchange introductions with this member even if it is connected, as after a start or a new rollback.
     pub fn is_untold(&self, key: &PublicKey) -> bool {
         let machine = self.lock();
         machine.asks_all() || machine.is_untold(key)
     }
 
-    /// Begins the next round of questions early.
+    /// Begins the next exchange of introductions with the other nodes early.
     pub fn ask_now(&self) {
         self.ask.notify_one();
     }

@@ -32,7 +32,7 @@ pub trait Peers: Send + Sync + 'static {
     /// Stops admitting a node that was introduced, unless it has become a member.
     fn forget(&self, peer: &Peer);
 
-    /// Forgets what the settings say about the ID and the key of a node that the cluster has admitted.
+    /// Forgets the declared peers that match a newly admitted node in ID or in key, but not in both.
     fn forget_conflicting(&self, _peer: &Peer) {}
 
     /// Connects to a member, unless a connection is open already. Returns whether the member was reached and

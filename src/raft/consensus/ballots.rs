@@ -16,7 +16,7 @@ const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 pub(super) struct Ballots {
     began: Option<Instant>,
     answers: BTreeMap<NodeId, String>,
-    /// The vote that this node has requested, until it saves another.
+    /// The vote with which this node campaigns. It is cleared when the node next writes a vote to disk.
     candidacy: Option<Vote>,
     last_save: Duration,
     warned: Option<(String, Instant)>,

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use aspen_model::{LeaderView, MemberProgress};
 use aspen_store::types::Vote;
 
-/// What a leader knew at one moment.
+/// What a leader knew at one moment about its last confirmation by a majority, and about each member's progress.
 #[derive(Debug)]
 pub struct OwnView {
     pub vote: Vote,

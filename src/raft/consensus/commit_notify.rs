@@ -17,7 +17,7 @@ use tokio::sync::Notify;
 /// commit.
 pub const NOTIFICATION_DELAY: Duration = Duration::from_millis(1);
 
-/// Releases the commit notifications that are held back.
+/// Signals the leader's replication streams to send the commit notifications that they delay to merge with the next entries.
 #[derive(Debug, Default)]
 pub struct CommitNotify {
     release: Notify,

@@ -27,10 +27,10 @@ use crate::RaftHandle;
 /// With this many voters, the leader and any one follower are a majority.
 const VOTER_COUNT: usize = 3;
 
-/// The backlog above which nothing is announced, because reads would wait for all of it.
+/// The size of unapplied writes above which the leader stops reporting its flushes to followers, because reads would wait for them all.
 const BACKLOG_MAX_BYTES: usize = 512 * 1024;
 
-/// The last entry that this node has announced as the leader.
+/// The last entry that this leader has reported to its followers as flushed, which they may therefore commit by themselves.
 #[derive(Debug, Default)]
 pub struct Announced {
     last: Mutex<Option<LogId>>,
@@ -38,7 +38,7 @@ pub struct Announced {
     backlog_bytes: AtomicUsize,
 }
 
-/// Counts a write towards the backlog until it is dropped.
+/// Counts a write's bytes as proposed but not yet applied, until this value is dropped.
 pub struct InBacklog<'a>(&'a Announced, usize);
 
 impl Drop for InBacklog<'_> {
@@ -85,7 +85,7 @@ pub fn is_possible(membership: &StoredMembership) -> bool {
     matches!(&membership.membership().get_joint_config()[..], [voters] if voters.len() == VOTER_COUNT)
 }
 
-/// Returns the entry that this leader may announce after a flush, and the voters to notify. `state` must be
+/// Returns the entry that this leader may report to its followers as flushed, and the voters to notify. `state` must be
 /// newer than the flush, so that its membership is not older than the entry.
 pub fn announcement(
     state: &RaftState<TypeConfig>,
@@ -129,8 +129,8 @@ fn flushed_on_both(announced: LogId, flush: &FlushPoint<TypeConfig>) -> Option<L
     Some(own.min(announced))
 }
 
-/// Commits what the leader announces, as far as this node has flushed it. Returns when the channel closes or
-/// Raft stops.
+/// Commits the entries that the leader reports as flushed, as far as this follower has flushed them too. Returns when the
+/// channel closes or Raft stops.
 pub async fn follow(raft: RaftHandle, mut announcements: mpsc::Receiver<LogId>) {
     let (mut flushes, mut announced, mut committed) = (raft.watch_log_progress(), None, None);
     loop {

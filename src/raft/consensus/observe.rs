@@ -115,7 +115,7 @@ pub fn joint_voters(metrics: &Metrics) -> &[BTreeSet<NodeId>] {
         .unwrap_or_default()
 }
 
-/// Describes a joint membership of these sets of voters, if there are any.
+/// Describes the quorum of a joint membership with these sets of voters, for messages. Returns `None` if `sets` is empty.
 pub fn describe_joint(sets: &[BTreeSet<NodeId>]) -> Option<String> {
     let [old, new] = [sets.first()?, sets.last()?].map(|voters| format_ids(voters.iter().copied()));
     Some(format!(

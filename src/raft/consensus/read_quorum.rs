@@ -38,7 +38,7 @@ const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(5);
 /// Idle time after which a network client is dropped. The peer closes an idle stream after twice this time.
 const CLIENT_IDLE_TIMEOUT: Duration = Duration::from_millis(limits::STREAM_IDLE_MS);
 
-/// Asks a node whether it follows a vote.
+/// Sends a node a heartbeat under this leader's vote, and returns whether the node still accepts that leader.
 type Ask = dyn Fn(NodeId, NodeInfo, Vote) -> BoxFuture<'static, bool> + Send + Sync;
 
 /// Asks the voters to confirm this node's leadership. Clones share the connections.

@@ -29,7 +29,7 @@ use crate::RaftHandle;
 pub struct ConsensusState {
     /// When a majority last followed this node.
     pub quorum: Arc<QuorumClock>,
-    /// Releases the commit notifications that this node holds back while it leads.
+    /// Sends the commit notifications that this leader delays in order to merge them with its next entries.
     pub commit_notifier: Arc<CommitNotify>,
     /// This node's part in the current election or transfer.
     pub elections: Arc<Elections>,
@@ -56,11 +56,11 @@ struct Heard {
     /// The term and the ID of the newest leader from which a message has arrived.
     leader: Option<(u64, NodeId)>,
     gaps: HeartbeatGaps,
-    /// The members in the leader's newest view, and the moment from which their ages count.
+    /// Each member's progress as the leader last reported it, and the moment from which the ages in that report count.
     members: Option<(Instant, Vec<MemberProgress>)>,
-    /// When a heartbeat last carried a view.
+    /// When a heartbeat last brought the leader's view: its last confirmation by a majority, and the members' progress.
     carried_at: Option<Instant>,
-    /// The view that this node's heartbeats carry.
+    /// This leader's last confirmation by a majority and the members' progress, to send with its heartbeats.
     offered: Option<OwnView>,
 }
 
@@ -112,7 +112,7 @@ impl ConsensusState {
         }
     }
 
-    /// Stores a leader's view, whose ages count from `origin` or a later moment.
+    /// Stores the leader's report of its last confirmation and the members' progress. Its ages count from `origin` or a later moment.
     pub fn note_view(&self, origin: Instant, view: LeaderView, applied_index: Option<u64>) {
         if let Some(moment) = origin.checked_sub(view.confirmed_ago) {
             self.confirmed(view.applied_index, moment, applied_index);
@@ -163,7 +163,7 @@ impl ConsensusState {
         }
     }
 
-    /// Time since a heartbeat carried a view; absent if none did.
+    /// Time since a heartbeat brought the leader's report of its last confirmation and the members' progress; absent if none did.
     pub fn last_carried(&self) -> Option<Duration> {
         self.lock().carried_at.map(|at| at.elapsed())
     }

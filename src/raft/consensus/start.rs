@@ -63,7 +63,7 @@ const _: () = assert!(ELECTION_WAN_TIMEOUT_MS.0 < ELECTION_WAN_TIMEOUT_MS.1);
 pub struct RaftSettings {
     /// This node's ID.
     pub node_id: NodeId,
-    /// The protocol's timings.
+    /// The heartbeat interval and the election timeouts.
     pub timings: RaftTimings,
     /// Time for a follower to answer a heartbeat. openraft has one setting for this and for the interval of
     /// its own heartbeats, so Aspen turns those off and triggers heartbeats itself.
@@ -108,7 +108,7 @@ pub enum RaftStartError {
 pub struct Started {
     /// The handle of openraft.
     pub raft: RaftHandle,
-    /// Tracks how old the node's applied state may be.
+    /// What this node knows of its leader, of elections and of the age of its applied state.
     pub consensus: Arc<ConsensusState>,
     /// Confirms the node's leadership for linearizable reads.
     pub read_quorum: ReadQuorum,

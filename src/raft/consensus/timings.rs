@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-/// The longest sync with which elections succeed and leaders stay, whatever the timings.
+/// The longest fsync with which elections still succeed and a leader keeps its leadership, whatever the timings.
 pub(crate) const SYNC_TOLERATED: Duration = Duration::from_secs(2);
 
 /// Timings of the protocol, in milliseconds. They must fit the links between the nodes.

@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 /// have 16 MiB.
 pub const MESSAGE_MAX_BYTES: usize = limits::ENTRY_MAX_BYTES + 2 * 1024 * 1024;
 
-/// What a member asks.
+/// A request of a lagging member that reads through the leader.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum LeaderRead {
     /// Confirm the leadership, and return the revision and the permissions.
@@ -36,7 +36,7 @@ pub enum LeaderRead {
     Close(Vec<CursorId>),
 }
 
-/// What the leader answers.
+/// The leader's reply to a lagging member that reads through it.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum LeaderReadReply {
     Head(Head),
@@ -54,7 +54,7 @@ pub struct Head {
     pub auth: Option<AuthCopy>,
 }
 
-/// The result of the first step.
+/// The first chunk of the result of a query that the leader runs for a lagging member.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Begun {
     pub response: ResponseOp,
@@ -65,7 +65,7 @@ pub struct Begun {
     pub share: ReplyShare,
 }
 
-/// The result of a further step.
+/// The result of fetching or measuring further keys at a cursor on the leader.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Step {
     /// The keys of this step. Only the field `kvs` is set.
@@ -92,7 +92,7 @@ pub struct Position {
     pub steps: u64,
 }
 
-/// A [`Query`] that is not checked yet.
+/// A [`Query`] as it is sent to the leader, which must validate it before it runs it.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum SentQuery {
     /// A range, or a transaction that only reads.

@@ -20,7 +20,7 @@ use openraft::raft::{AppendEntriesRequest, VoteRequest};
 use super::{Guard, Wire};
 use crate::consensus::observe;
 
-/// A leader whose log continues this node's, and the count of hellos before the two were compared.
+/// A leader whose log continues this node's, and the count of accepted hellos before the comparison. A further hello invalidates it.
 pub(super) type Compared = (LeaderIdOf<TypeConfig>, u64);
 
 /// Why a message does not reach Raft.
@@ -63,7 +63,7 @@ impl Guard {
         tokio::spawn(async move { guard.continues(&*wire, key, &vote).await });
     }
 
-    /// The check for one stream of a leader with this key.
+    /// Creates the check that the messages on one stream from the leader with this key continue this node's history.
     pub fn check_leader(self: &Arc<Self>, wire: Arc<dyn Wire>, key: PublicKey) -> LeaderCheck {
         let committed =
             self.history.committed(observe::with_metrics(&self.parts.raft, |metrics| metrics.last_applied));
@@ -167,12 +167,12 @@ pub struct LeaderCheck {
     key: PublicKey,
     /// The committed entry and the vote when the stream began.
     own: DurablePosition,
-    /// The vote whose history this stream has checked.
+    /// The vote of the leader whose log was found, on this stream, to continue this node's.
     passed: Option<Vote>,
 }
 
 impl LeaderCheck {
-    /// Checks entries or a heartbeat.
+    /// Checks that a leader's entries or heartbeat continue this node's history, and so may reach Raft.
     ///
     /// # Errors
     /// Why they are withheld.

@@ -28,17 +28,17 @@ pub const REACHED_TELL_INTERVAL_MS: u64 = 1_000;
 /// ones are needed only after a restart.
 const REACHED_SAVE_INTERVAL_MS: u64 = 60_000;
 
-/// The node's own report, as the guard needs it.
+/// The node's status report, in which the guard publishes its findings about rollbacks.
 pub trait Report: Send + Sync {
     /// Whether the settings list the members.
     fn has_list(&self) -> bool;
 
-    /// Replaces the guard's findings, and returns the new ones.
+    /// Replaces the guard's findings, and returns those that were not shown before.
     fn show(&self, findings: Vec<Finding>) -> Vec<Finding>;
 }
 
 impl Guard {
-    /// Runs until it is dropped. `dir` is the data directory, which the findings name.
+    /// Reports and stores log positions, and publishes findings, until it is dropped. `dir` is the data directory, which findings name.
     pub fn run<'a>(&'a self, wire: &'a dyn Wire, report: &'a dyn Report, dir: &'a Path) -> BoxFuture<'a, ()> {
         Box::pin(async move {
             futures::join!(self.keep_time(report, dir), self.keep_telling(wire), self.keep_stored(wire));
