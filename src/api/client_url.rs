@@ -52,7 +52,7 @@ impl ClientUrl {
         &self.text
     }
 
-    /// Its host.
+    /// The URL's host, as a name that requests may be addressed to.
     pub fn host(&self) -> AllowedHost {
         AllowedHost::new(&self.host)
     }

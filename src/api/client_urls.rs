@@ -24,7 +24,7 @@ const FILE_NAME: &str = "client-urls.json";
 /// Pause between two checks whether the file is up to date.
 const CHECK_INTERVAL_MS: u64 = 1_000;
 
-/// Members that advertise nothing have no entry.
+/// The client URLs that each member advertises. Members that advertise nothing have no entry.
 type Urls = BTreeMap<NodeId, Vec<String>>;
 
 /// The advertised URLs of all members. It holds those that the file had at the start, which count until a member reports.

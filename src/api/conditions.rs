@@ -18,7 +18,7 @@ const CONDITIONS_INTERVAL_MS: u64 = 1_000;
 /// Polls that must find no leader before a stream that requires one ends. An election takes less.
 pub(crate) const LEADERLESS_MAX_COUNT: u64 = 3;
 
-/// The result of a poll.
+/// What open streams depend on, as of one poll: the revision of permissions, the contact with a leader, and readiness.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Conditions {
     /// The revision of users, roles and clients.

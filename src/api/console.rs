@@ -61,7 +61,7 @@ pub(crate) async fn file(uri: Uri) -> Result<Response, ApiError> {
     Ok(respond(file.content_type, file.content))
 }
 
-/// A file that is compiled into the binary.
+/// Serves a file that is compiled into the binary, with the console's security headers.
 pub(crate) fn respond(content_type: &'static str, content: &'static str) -> Response {
     (HEADERS, [(header::CONTENT_TYPE, content_type)], content).into_response()
 }

@@ -480,13 +480,13 @@ pub enum PeerError {
         "cannot remove the peer {node_id}: it is a member, is in the setting `peers`, or is not known to this node"
     )]
     NotRemovable {
-        /// The node.
+        /// The ID of the peer that was to be removed.
         node_id: NodeId,
     },
     /// The backend supports no peers other than its members.
     #[error("the backend '{backend}' does not support peers that are not members")]
     UnsupportedByBackend {
-        /// The backend.
+        /// The name of the backend that this node runs.
         backend: String,
     },
 }

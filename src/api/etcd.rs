@@ -65,7 +65,7 @@ const LEADER_POLL_INTERVAL_MS: u64 = 20;
 pub(crate) struct Etcd(pub(crate) Arc<Shared>);
 
 impl Shared {
-    /// The service of this node. A backend without one serves nothing of this API.
+    /// The services for keys, leases and users. It fails with the backend hiqlite, which has none and so does not serve etcd's API.
     pub(crate) fn service(&self) -> Result<&Services, Refusal> {
         self.service_for("the etcd API")
     }
@@ -106,7 +106,7 @@ impl Etcd {
         Ok(Some(ResponseHeader { cluster_id, member_id, revision: revision.into(), raft_term }))
     }
 
-    /// The header at the newest revision that this node has applied or returned from the leader.
+    /// The response header with the newest revision that this node has applied, or has passed on to a client from the leader.
     fn header_now(&self) -> Result<Option<ResponseHeader>, Refusal> {
         self.service()?
             .leader_reads

@@ -109,11 +109,11 @@ pub type RenderMetrics = Arc<dyn Fn() -> String + Send + Sync>;
 /// The components and settings of the node that the API uses.
 #[derive(Clone)]
 pub struct ApiState {
-    /// Reads and writes.
+    /// The backend's interface for reading and writing keys.
     pub kv: Arc<dyn KeyValueStore>,
     /// The services behind etcd's API, leases, watches and users. The backend hiqlite has none.
     pub service: Option<Services>,
-    /// The cluster and its members.
+    /// The backend's interface for the cluster's status and for membership changes.
     pub cluster: Arc<dyn ClusterController>,
     /// Sends requests to the agent of any member.
     pub agents: Arc<dyn NodeAgents>,
@@ -192,11 +192,11 @@ struct Shared {
     tunnel_metrics: TunnelMetrics,
     own_cluster: OwnCluster,
     usage_turns: http::usage::Turns,
-    /// Held by the one request whose sender is being looked up.
+    /// Held while a connection's Unix user is looked up in the kernel's socket table, so that one lookup runs at a time.
     caller_lookups: Mutex<()>,
-    /// Taken by probes that wait for a read.
+    /// Limits how many checks of `/livez` and `/readyz` wait for a read at a time.
     check_reads: Semaphore,
-    /// Whether the last of those reads failed: the linearizable one, and the serializable one.
+    /// Whether the last read of a health check failed: the linearizable one at index 0, and the serializable one at index 1.
     has_check_read_failed: [AtomicBool; 2],
     /// Held by the one defragmentation that is in progress.
     defragmenting: Arc<Mutex<()>>,

@@ -93,7 +93,7 @@ pub(crate) fn shortened(error: serde_json::Error) -> serde_json::Error {
     serde::de::Error::custom(format!("{start}...{end}"))
 }
 
-/// An error for a client of etcd.
+/// Converts an error into a gRPC status, with etcd's code and text if etcd has the same error.
 pub(crate) fn of(error: &KvError) -> Status {
     let Some((code, text)) = known(error) else {
         return Status::new(code_of(error), format!("{error}: {}", error.action()));

@@ -108,7 +108,7 @@ struct Encoder<E> {
     rope: Rope,
     is_first: bool,
     read: std::vec::IntoIter<Event>,
-    /// `None` after the last chunk.
+    /// The stream of the events that were not fetched yet, or `None` once it has ended.
     unread: Option<Events<E>>,
 }
 

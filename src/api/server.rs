@@ -69,7 +69,7 @@ use aspen_access::log_throttle::LogThrottle;
 use aspen_access::tunneled::{Halves, Tunneled};
 use idle::HeadTimer;
 
-/// Time for the head of a probe's request. A probe sends it at once.
+/// Time in which a connection beyond the limit must send its request's headers. A health probe sends them at once.
 const HTTP_PROBE_HEADER_TIMEOUT_MS: u64 = 2_000;
 
 /// Silence after which TCP probes a client, and the pause between its probes, as in etcd. The probes end the idle
@@ -93,7 +93,7 @@ const HTTP_WRITE_TIMEOUT_MS: u64 = 10_000;
 /// What hyper buffers of an HTTP/1.1 connection in each direction. Its default of 400 KiB exceeds what a connection is charged.
 const HTTP1_BUFFER_MAX_BYTES: usize = 2 * HTTP_HEADER_MAX_BYTES;
 
-/// The sources of connections.
+/// Where clients' connections come from: the listening sockets, with their TLS settings, and the tunnels of `aspen connect`.
 pub struct ClientPort {
     listeners: Vec<ClientListener>,
     tls: Option<Tls>,

@@ -3,7 +3,7 @@
 //! A small body arrives first, and then waits for its turn in the [input account](super::input), so its client cannot stall
 //! others. A large body waits for its memory as soon as its length is known, and then has to keep arriving ([`stalls`]).
 //!
-//! On a connection that needs it, a large body that must wait is read ahead into the [open account](super::open), or refused.
+//! If a proxy makes waiting bodies block others, a large body is read ahead into the [open account](super::open), or refused.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -93,7 +93,7 @@ pub(crate) async fn parse_json<T: Send + 'static>(
 }
 
 impl RawBody {
-    /// Takes the body out of a request.
+    /// Reads a request's whole body, of at most `max_bytes`, and reserves its memory.
     pub(crate) async fn take(
         request: &mut Request,
         shared: &Shared,

@@ -31,7 +31,7 @@ static POOL: LazyLock<DescriptorPool> = LazyLock::new(|| {
     DescriptorPool::decode(DESCRIPTORS).expect("the descriptors were generated with the messages")
 });
 
-/// The description of a message, by its full name.
+/// The descriptor of the protobuf message type with this full name.
 pub(crate) fn describe(name: &str) -> MessageDescriptor {
     POOL.get_message_by_name(name).expect("all messages are described")
 }
@@ -42,7 +42,7 @@ pub(crate) fn ensure_within_ceiling(count: usize) -> Result<(), KvError> {
     if count > max_ops { Err(KvError::TooManyOps { ops: count, max_ops }) } else { Ok(()) }
 }
 
-/// Reserves memory for the elements of a request. A small node refuses more than its headroom holds.
+/// Reserves memory to decode `count` list elements, such as operations. A small node refuses more than its memory headroom holds.
 pub(crate) async fn reserve(
     shared: &Shared,
     sender: &Credentials,

@@ -30,22 +30,22 @@ const _: () = assert!(
     LARGE_WAITING_MAX_COUNT * aspen_store::memory::MemorySizes::LARGEST.stream_window_bytes < 1 << 31
 );
 
-/// Bytes of a body that the charge of its call covers.
+/// Bytes of a waiting body that are not charged separately, because the fixed memory charge of each call includes them.
 pub(super) const UNCHARGED_MAX_BYTES: usize = 1024;
 
-/// The three queues of the account.
+/// The memory for request bodies, divided among three queues: small writes, other small requests, and large bodies.
 pub(crate) struct InputAccount {
     small_writes: Queue,
     other_small: Queue,
     pub(crate) large: Queue,
-    /// A small body fits its stream's window, so it can arrive before its turn.
+    /// The longest body that counts as small. It fits its HTTP/2 stream's window, so it can arrive before its memory is reserved.
     pub(super) small_max_bytes: usize,
 }
 
-/// One of those queues.
+/// A queue in which request bodies of one kind wait for their memory.
 pub(crate) struct Queue {
     pub(super) turns: FairQueue,
-    /// The least that a body counts as.
+    /// The fewest bytes that a body reserves, however short it is. This limits the number of requests in flight.
     share_bytes: usize,
 }
 
@@ -54,7 +54,7 @@ pub(crate) struct BodyBudget {
     bytes: Permit,
     share_bytes: usize,
     pub(crate) elements: Option<Permit>,
-    /// Whether the body is too much work for a task.
+    /// Whether the body is so long, or has so many operations, that its write must run outside the threads of async tasks.
     pub(crate) is_large: bool,
 }
 
@@ -114,7 +114,7 @@ impl Queue {
 }
 
 impl BodyBudget {
-    /// Releases all but so many bytes.
+    /// Shrinks the body's reserved memory to `bytes`, but not below the minimum that each body reserves.
     pub(crate) fn keep(&mut self, bytes: usize) {
         self.bytes.keep(bytes.max(self.share_bytes));
     }

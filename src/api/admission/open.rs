@@ -29,19 +29,20 @@ pub(crate) const CALL_BYTES: usize = 7 * 1024;
 /// What a stream takes beyond that: its state, and a few short messages.
 pub(crate) const STREAM_BYTES: usize = 12 * 1024;
 
-/// Each of the four highest priorities has this part of the account to itself, as a divisor.
+/// The account's capacity divided by this is the reserve that each of the four highest priorities keeps from all lower ones.
 const RESERVE_DIVISOR: usize = 24;
 
-/// The largest such reserve. It holds thousands of calls.
+/// The most memory that one priority keeps from all lower ones. It holds thousands of calls.
 const RESERVE_MAX_BYTES: usize = 16 * 1024 * 1024;
 
-/// The part of the account for buffers that only make things faster, as a divisor.
+/// The account's capacity divided by this is the memory for optional buffers, which only make things faster.
 const SPARE_DIVISOR: usize = 20;
 
-/// Capacity of the account for each refusal a second. h2 remembers a refused stream for five seconds, in half a kilobyte.
+/// The account's capacity divided by this is the allowed number of refusals a second.
+/// h2 remembers a refused stream for five seconds, in half a kilobyte.
 const BYTES_PER_REFUSAL: usize = 20 * 1024;
 
-/// Refusals for this long may come at once, and no connection is paused for longer.
+/// A burst may have as many refusals as their rate limit allows in this time. It is also about the longest pause of a connection.
 const REFUSAL_BURST: Duration = Duration::from_secs(2);
 
 /// How much of the account a charge may fill. The first variant is refused first.
@@ -60,12 +61,12 @@ pub(crate) enum Priority {
     Reply,
 }
 
-/// The account. Clones share it.
+/// Counts and limits the memory of what clients keep open: connections, calls, watches and their buffers. Clones share it.
 #[derive(Clone)]
 pub(crate) struct OpenAccount {
     used_bytes: Arc<AtomicUsize>,
     used_spare_bytes: Arc<AtomicUsize>,
-    /// When all refusals so far would have ended, if they had come at the highest rate.
+    /// The state of the rate limit on refusals: when the last one so far would have come, had they kept to the allowed rate.
     refusals_end: Arc<Mutex<Instant>>,
     capacity_bytes: usize,
 }
@@ -92,7 +93,7 @@ impl OpenAccount {
         Charge::within(&self.used_spare_bytes, bytes, self.capacity_bytes / SPARE_DIVISOR)
     }
 
-    /// Charges the account, or else the connection's allowance.
+    /// Charges the account or, if it is too full, the small allowance of memory that each connection has to itself.
     pub(crate) fn charge(
         &self,
         connection: &Connection,
@@ -114,7 +115,7 @@ impl OpenAccount {
         ApiError::OpenFull { max_bytes: self.capacity_bytes }
     }
 
-    /// Charges a call whose head has arrived.
+    /// Charges the fixed memory of a call and the bytes of its headers, before its body is read.
     pub(crate) fn charge_call(&self, connection: &Connection, request: &Request) -> Result<Charge, ApiError> {
         let priority = match super::is_write(request.uri().path()) {
             _ if connection.is_unauthenticated() || connection.is_for_probe => Priority::Unauthenticated,
@@ -127,7 +128,7 @@ impl OpenAccount {
         self.charge(connection, priority, CALL_BYTES + head_bytes)
     }
 
-    /// Whether the account refuses further reads.
+    /// Whether the account is too full for one more ordinary call, such as a read of keys.
     pub(super) fn is_short(&self) -> bool {
         self.used_bytes.load(Ordering::Relaxed) + CALL_BYTES > self.limit_bytes(Priority::Call)
     }

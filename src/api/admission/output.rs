@@ -21,12 +21,12 @@ const SHORT_REPLY_MAX_BYTES: usize = 4 * 1024;
 /// Size of a reply's keys and values above which a blocking thread writes its JSON. A full page takes milliseconds.
 const LONG_REPLY_BYTES: usize = 64 * 1024;
 
-/// Returns the share that a response must hold, or `None` if the reply is too short to be charged.
+/// Returns the reserved memory that a response must hold until it is sent, or `None` if the reply is too short to be charged.
 pub(crate) fn share_of(reply_bytes: usize, share: ReplyShare) -> Option<ReplyShare> {
     (reply_bytes > SHORT_REPLY_MAX_BYTES).then_some(share)
 }
 
-/// A reply in JSON.
+/// Builds a JSON response. A long one holds `share`, its reserved memory, until it is sent.
 pub(crate) fn json(json: Vec<u8>, share: ReplyShare) -> Response {
     const TYPE: [(HeaderName, &str); 1] = [(header::CONTENT_TYPE, "application/json")];
     (TYPE, share_of(json.len(), share).map(Extension), json).into_response()
@@ -54,7 +54,7 @@ pub(crate) async fn write_out<T: Send + 'static>(
     runtime::blocking(work).await.map_err(|ended| KvError::Stopping { reason: ended.to_string() })
 }
 
-/// Charges a long reply to a GET, such as the metrics, unless it has a share. A GET changes nothing, so it may be refused.
+/// Charges a long reply to a GET, such as the metrics, unless its memory is reserved. A GET changes nothing, so it may be refused.
 pub(crate) fn charge_report(
     shared: &Shared,
     sender: &Credentials,

@@ -1,4 +1,4 @@
-//! Hands replies to their connections in pieces, and takes the memory back from clients that stop reading.
+//! Hands replies to their connections in small chunks, called pieces, and takes the memory back from clients that stop reading.
 //!
 //! hyper does not poll a reply whose client reads nothing. So a task checks the replies that wait for their clients, and drops a
 //! stalled one if other requests wait for memory. Its client gets a reset when it reads again, and the other streams of its
@@ -33,23 +33,23 @@ use super::output::held;
 use super::stalls::{CHECK_INTERVAL_MS, STALLED_CHECKS_COUNT, STEP_BYTES};
 use crate::Shared;
 
-/// Longest piece: one frame of HTTP/2.
+/// The most bytes of a reply that are handed to its connection at once: one frame of HTTP/2.
 const PIECE_MAX_BYTES: usize = 16 * 1024;
 
-/// Longest piece while the node has no memory to spare.
+/// The most bytes of a reply that are handed to its connection at once while the node has no memory to spare.
 const UNCHARGED_PIECE_MAX_BYTES: usize = 2 * 1024;
 
-/// What a piece takes in h2's queue beside its bytes.
+/// The memory that a chunk of a reply takes in h2's send queue, in addition to its bytes.
 const PIECE_OVERHEAD_BYTES: usize = 512;
 
 /// Checks after which a stalled reply is dropped although nobody waits for its memory: five minutes. A reply whose revision
 /// was compacted meanwhile keeps the state's file from reusing pages.
 const IDLE_CHECKS_MAX_COUNT: u32 = 1_200;
 
-/// Checks that show a narrow link if a reply needs them for one step: a second.
+/// A connection counts as slow if its client needs this many stall checks, or a second, to read `STEP_BYTES` of one reply.
 const NARROW_LINK_CHECKS_COUNT: u32 = 4;
 
-/// Checks for which a reply may wait for its turn on such a link: 20 s, which is a piece each of 150 replies at 1 Mbit/s.
+/// Stall checks for which a reply may wait behind others on a slow connection: 20 s, or a frame each of 150 replies at 1 Mbit/s.
 const EXCUSED_CHECKS_MAX_COUNT: u32 = 80;
 
 /// The extension that marks the response of a stream. A stream may pause for as long as nobody needs its memory.
@@ -60,7 +60,7 @@ pub(crate) enum Streamed {
     Lines,
 }
 
-/// The replies of a node that are checked next.
+/// The replies that have waited for their clients to read, and that the next stall check examines.
 pub(crate) type Unsent = Mutex<Vec<Weak<Mutex<Transfer>>>>;
 
 /// The body of any response of the client port.
@@ -70,15 +70,15 @@ pub(crate) enum Sending {
     InPieces(Arc<Mutex<Transfer>>),
 }
 
-/// A reply or a stream that is sent in pieces.
+/// A long reply or a stream, which is handed to its connection in chunks.
 ///
-/// A piece must not refer to it: h2 drops pieces under its connection's lock, which the body of a stream takes too.
+/// A chunk must not refer to it: h2 drops chunks under its connection's lock, which the body of a stream takes too.
 pub(crate) struct Transfer {
     shared: Arc<Shared>,
     flow: Flow,
     is_stream: bool,
     splits_frames: bool,
-    /// Absent once the reply was dropped.
+    /// The unsent part of the reply with its reserved memory, or `None` once the reply was dropped as stalled.
     content: Option<Content>,
     progress: Progress,
     call: Arc<Charge>,
@@ -86,7 +86,7 @@ pub(crate) struct Transfer {
 
 struct Content {
     body: Body,
-    /// What is left of the last frame.
+    /// The bytes of the body's latest frame that were not handed to the connection yet.
     rest: Bytes,
     _share: Option<ReplyShare>,
 }
@@ -95,14 +95,14 @@ struct Content {
 struct Progress {
     /// Whether the reply waits for its client, and not for this node.
     awaits_client: bool,
-    /// The bytes that were handed over, and the checks that have passed, since the client last read a whole step.
+    /// The bytes handed to the connection, and the stall checks that have passed, since the client last read `STEP_BYTES`.
     handed_bytes: usize,
     checks_count: u32,
-    /// Those of the checks in which the reply merely waited for its turn on a narrow link.
+    /// The part of `checks_count` that is no stall, because the reply merely waited behind others on a slow connection.
     excused_count: u32,
-    /// Whether the reply is among the [`Unsent`].
+    /// Whether the reply is in the list for the next stall check, [`Unsent`].
     is_listed: bool,
-    /// Closes when the piece that has no charge was sent.
+    /// Closes once the connection has sent the one chunk that a reply may queue without charging its memory.
     uncharged: Option<oneshot::Receiver<()>>,
 }
 
@@ -180,7 +180,7 @@ fn poll_piece(transfer: &Arc<Mutex<Transfer>>, context: &mut Context<'_>) -> Pol
     if !std::mem::replace(&mut progress.is_listed, true) {
         check_soon(shared, transfer);
     }
-    // A piece does not end inside a character of UTF-8, because some clients decode each HTTP chunk by itself.
+    // A chunk does not end inside a character of UTF-8, because some clients decode each HTTP chunk by itself.
     let is_boundary = |at: &usize| rest.get(*at).is_none_or(|byte| byte & 0xc0 != 0x80);
     let length_within = |max: usize| (max - 3..=max).rfind(is_boundary).unwrap_or(max).min(rest.len());
     let (bytes, uncharged_bytes) = (length_within(PIECE_MAX_BYTES), length_within(UNCHARGED_PIECE_MAX_BYTES));
@@ -198,7 +198,7 @@ fn poll_piece(transfer: &Arc<Mutex<Transfer>>, context: &mut Context<'_>) -> Pol
     Poll::Ready(Some(Ok(Frame::data(piece))))
 }
 
-/// Adds a transfer to the next check. The first one schedules that check, so idle streams need no timer.
+/// Lists a reply for the next stall check. The first one in the list schedules that check, so idle streams need no timer.
 fn check_soon(shared: &Arc<Shared>, transfer: &Arc<Mutex<Transfer>>) {
     let mut unsent = lock(&shared.unsent);
     unsent.push(Arc::downgrade(transfer));
@@ -237,7 +237,7 @@ fn check(shared: &Arc<Shared>) {
             check_soon(shared, &transfer);
         }
     }
-    // The backlog of a paused client would take the memory and stall, one poolful after the other.
+    // A stalled connection's older requests that wait for reply memory are refused. They would take what was freed, and stall too.
     if !stalled_flows.is_empty() {
         let middle_of_stall =
             Instant::now() - Duration::from_millis(CHECK_INTERVAL_MS) * STALLED_CHECKS_COUNT / 2;

@@ -10,7 +10,7 @@ use crate::Shared;
 use crate::auth::authenticate::Credentials;
 use crate::error::ApiError;
 
-/// A little less than a full frame of HTTP/2. A body that arrives at 6 kB/s keeps its memory.
+/// The bytes that a client must send or read to show progress: almost a full HTTP/2 frame. A body at 6 kB/s keeps its memory.
 pub(super) const STEP_BYTES: usize = 16_000;
 
 pub(super) const CHECK_INTERVAL_MS: u64 = 250;
@@ -18,10 +18,10 @@ pub(super) const CHECK_INTERVAL_MS: u64 = 250;
 /// Checks without a step after which a body is stalled. Checks are counted, so that a pause of this node counts only once.
 pub(super) const STALLED_CHECKS_COUNT: u32 = 12;
 
-/// Checks for which a body may wait for its turn: two minutes, which is a frame each of 900 bodies at 1 Mbit/s.
+/// Stall checks for which a body may wait behind others on its connection: two minutes, or a frame each of 900 bodies at 1 Mbit/s.
 const TURN_CHECKS_MAX_COUNT: u32 = 480;
 
-/// Runs while a body waits for its next step, and extends its deadline while it merely waits for its turn on the connection.
+/// Runs while a body's next `STEP_BYTES` are awaited, and extends its deadline while the connection is busy with other bodies.
 ///
 /// Returns the refusal once a body that `has_memory` in the queue for large bodies must release it. Otherwise it never returns.
 pub(super) async fn must_give_way(shared: &Shared, sender: &Credentials, has_memory: bool) -> ApiError {

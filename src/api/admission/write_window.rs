@@ -32,7 +32,7 @@ use aspen_store::memory::fair_queue::{FairQueue, Permit};
 /// Pause between two checks for a leader by a write that waits. Thousands may wait.
 const LEADER_CHECK_INTERVAL_MS: u64 = 500;
 
-/// The windows of a node.
+/// A node's two limits on the bytes of writes in flight: one for small writes, and one for large ones.
 #[derive(Default)]
 pub(crate) struct WriteWindows {
     small: Window,
@@ -102,7 +102,7 @@ impl Window {
     }
 }
 
-/// Passes a request to `write` when its connection has its turn.
+/// Passes a request to `write` once it fits the limit on the bytes of writes in flight. Waiting connections take turns.
 pub(crate) async fn write_in_turn<T: Send + 'static, F>(
     shared: &Arc<Shared>,
     sender: &Credentials,

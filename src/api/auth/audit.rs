@@ -52,7 +52,7 @@ impl Audit {
         service.audit.note_backup(&self.user, location).await
     }
 
-    /// Records a read of the catalog.
+    /// Records that the sender has read the backup catalog, which is the state other than keys.
     pub(crate) fn note_catalog(self, service: &Services) {
         service.audit.note_catalog(&self.user);
     }
@@ -71,7 +71,7 @@ impl Audit {
     }
 }
 
-/// The action and the detail of a change, without any secret.
+/// The action and the detail that the audit log records for a change of users, roles or clients. They contain no secret.
 pub(crate) fn describe(change: &Change) -> (&'static str, String) {
     let keys = |key: &[u8], end: &[u8]| match end {
         [] => format!("key {}", key.escape_ascii()),

@@ -76,7 +76,7 @@ impl Credentials {
         }
     }
 
-    /// Identifies the sender in queues.
+    /// Identifies the sender's connection in the queues in which connections take turns.
     pub(crate) fn flow(&self) -> Flow {
         Flow::of(&self.connection)
     }

@@ -17,12 +17,12 @@ use crate::error::ApiError;
 use crate::server::connection::Channel;
 use crate::server::peer_uid::is_operator;
 
-/// Time that a diagnosis waits for a leader that may have just failed. `aspen status` gives a node two seconds, in which the
-/// node also waits for the reports of other members.
+/// Time that a diagnostic request waits for permissions from a leader that may have just failed. `aspen status` gives a node two
+/// seconds, in which the node also waits for the reports of other members.
 const DIAGNOSIS_LEADER_WAIT_MS: u64 = 750;
 
-/// Time that a repair looks for a leader. A member that was paused or restarted finds it sooner. A request with a body waits
-/// twice, which must fit in one attempt of a client.
+/// Time that a request which repairs a node waits for the leader's permissions. A paused or restarted member finds the leader
+/// sooner. A request with a body waits twice, which must fit in one attempt of a client.
 const REPAIR_LEADER_WAIT_MS: u64 = 2_000;
 
 const _: () = assert!(2 * REPAIR_LEADER_WAIT_MS < aspen_model::limits::CLIENT_ATTEMPT_TIMEOUT_MS);

@@ -41,7 +41,7 @@ const CHECK_INTERVAL_MS: u64 = 200;
 /// Pause between two polls of the members while nothing changes here, and after a failure.
 const POLL_INTERVAL_MS: u64 = 2_000;
 
-/// Changes in one round. A reload waits for the round in progress.
+/// The most changes of users and roles that one round writes before it plans again. A reload waits for the round in progress.
 const ROUND_CHANGES_MAX_COUNT: usize = 256;
 
 /// Time that hashing waits for a new cluster's version. Before that, hashes are Argon2, which etcd cannot verify after an export.
@@ -147,7 +147,7 @@ impl Rounds {
         self.members.forget().await;
     }
 
-    /// Plans once and does a part of the plan. Returns whether there was nothing to do.
+    /// Compares the declared users and roles with the stored ones, and makes some of the changes. Returns true if no work was left.
     async fn round(&mut self, declared: &Arc<Declared>) -> Result<bool, Refusal> {
         let replica = self.services.replica.clone();
         Box::pin(self.services.state.catch_up()).await?;

@@ -18,14 +18,14 @@ use aspen_store::memory::fair_queue::{FairQueue, Flow, Permit};
 /// Longest wait for a turn, which keeps an unauthenticated connection open. At 100 ms for a hash, it suffices for 6,000 logins.
 const LOGIN_WAIT_MS: u64 = 300_000;
 
-/// Pause between two checks whether the address of a waiting login has become known. Thousands may wait.
+/// Pause between two checks whether a client has authenticated from the address of a waiting login. Thousands may wait.
 const KNOWN_CHECK_INTERVAL_MS: u64 = 500;
 
 const UNKNOWN_SOURCES: Flow = Flow(0);
 
 pub(crate) struct LoginQueue {
     hasher: RandomState,
-    /// Decides which login of an unknown address waits in `turns`.
+    /// Logins from addresses that have not authenticated recently wait here first, so that only one of them at a time waits in `turns`.
     of_unknown_sources: FairQueue,
     turns: FairQueue,
 }

@@ -19,7 +19,7 @@ pub(super) const HASHINGS_MAX_COUNT: usize = 2;
 
 static HASHINGS: Semaphore = Semaphore::const_new(HASHINGS_MAX_COUNT);
 
-/// etcd's default.
+/// The work factor of new bcrypt hashes, which is etcd's default.
 const BCRYPT_COST: u32 = 10;
 
 /// Highest cost of a hash that is verified. It takes several seconds, and each step doubles that, while other logins wait.

@@ -251,7 +251,7 @@ impl Shared {
         for _ in 0..LEASE_CHECKS_MAX_COUNT {
             let keys = Box::pin(self.service()?.leases.sample_keys(lease, granted.clone())).await?;
             keys.into_iter().map(KeyRange::key).try_for_each(ensure)?;
-            // The sample stands for all keys only under the permissions for which it was taken.
+            // The sampled keys represent all keys of the lease only if the caller's permissions have not changed meanwhile.
             if std::mem::replace(&mut granted, self.granted_ranges(caller, access)?) == granted {
                 return Ok(());
             }

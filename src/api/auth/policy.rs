@@ -13,7 +13,7 @@ pub(crate) struct Policy(pub(super) Audience, pub(super) Class);
 /// Who may call a route. Handlers check what depends on the request, such as its keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Audience {
-    /// Anyone, because the request itself has the credentials.
+    /// Anyone may call the route, because it is a login, whose body has the credentials.
     Login,
     /// Every sender that the node admits. On a node without a token, that includes senders who have not logged in.
     Admitted,
@@ -51,7 +51,7 @@ pub(super) enum Class {
     Local,
     /// The member asks the leader briefly if it has one, and checks again before it replies. It needs no quorum.
     Diagnosis,
-    /// The member looks for a leader for a while, even if it has lost contact. It needs no quorum.
+    /// The member waits a while for the leader's permissions, even if it has lost contact, and then uses its own. It needs no quorum.
     Repair,
     /// The leader must confirm the permissions. They are checked again before the reply, whose data may be newer.
     Read,

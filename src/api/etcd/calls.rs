@@ -56,7 +56,7 @@ async fn call_counted(
     Ok(answered)
 }
 
-/// Counts a stream's message, and refuses it if it has too many fields to decode in a task. Clients send ten at most.
+/// Adds a stream's message to the metrics, and refuses it if it has too many fields to decode in a task. Clients send ten fields at most.
 pub(super) fn check_stream_message(method: &Method, message: Bytes) -> Result<Bytes, Refusal> {
     method.received_bytes.increment(message.len() as u64);
     if method.shape.count_within(&message, IN_TASK_MAX_FIELDS).is_none() {

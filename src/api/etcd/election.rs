@@ -85,7 +85,7 @@ struct Observer {
     range: KeyRange,
     /// The keys of all candidates. The one that was created first is the leader's.
     queue: Vec<KeyValue>,
-    /// The memory of those candidates.
+    /// The memory that is charged for the candidates in `queue`.
     charge: Option<Charge>,
     changes: WatchStream,
     last_sent: Option<KeyValue>,

@@ -1,4 +1,4 @@
-//! Leases.
+//! etcd's Lease service, which grants, renews, revokes and lists leases.
 
 use std::sync::Arc;
 

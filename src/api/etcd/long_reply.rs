@@ -28,7 +28,7 @@ use crate::admission::output::held;
 /// Longest message that clients of gRPC take.
 const MESSAGE_MAX_BYTES: usize = i32::MAX as usize;
 
-/// The chunks of one reply that are kept from the first pass, if the node has memory to spare. A page of small
+/// The most bytes of keys that are kept from the pass that measures a reply, if the node has memory to spare. A page of small
 /// keys fits, and is read once. Large values cost less to measure than to keep.
 const KEPT_MAX_BYTES: usize = 8 * 1024 * 1024;
 
@@ -55,7 +55,7 @@ enum Part {
     Json(Keys, Field, bool),
 }
 
-/// Parts in their order, and their length together.
+/// An encoded protobuf message as a sequence of parts, and its total length in bytes.
 #[derive(Default)]
 struct Encoded {
     parts: VecDeque<Part>,
@@ -261,7 +261,7 @@ impl Encoded {
         self.parts.push_front(Part::Known(bytes));
     }
 
-    /// This message as a field of another.
+    /// Prepends the tag and the length that make this message the field `number` of an enclosing message.
     fn into_field(mut self, number: u32) -> Self {
         let mut head = Vec::new();
         encode_key(number, WireType::LengthDelimited, &mut head);

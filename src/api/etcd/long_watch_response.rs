@@ -1,7 +1,7 @@
 //! Watch responses that are too long to be encoded at once for each watcher.
 //!
 //! # Invariants
-//! - A protobuf message has exactly the announced length, or its stream ends with an error.
+//! - A protobuf message has exactly the length that its gRPC prefix states, or its stream ends with an error.
 //! - Long lines of JSON that are held whole stay within the spare memory for replies.
 
 use std::time::Duration;
@@ -29,7 +29,7 @@ const PREV_KV_FIELD: u32 = 3;
 const KEY_FIELD: u32 = 1;
 const VALUE_FIELD: u32 = 5;
 
-/// Length up to which a line waits for its memory without a limit, and so is never split.
+/// Length up to which a line of JSON waits for its memory without a timeout, and so is never split into several HTTP chunks.
 const ALWAYS_WHOLE_LINE_MAX_BYTES: usize = 512 * 1024;
 
 /// Length up to which even the smallest node sends a line whole. The event of the largest value fits.

@@ -56,7 +56,7 @@ pub(super) async fn alarm(etcd: Etcd, _: Caller, request: AlarmRequest) -> Resul
     Ok(AlarmResponse { header, alarms: alarms.collect() })
 }
 
-/// Returns this member's unused disk space, and answers when that is done.
+/// Releases this member's unused disk space to the file system, and answers when that is done.
 pub(super) async fn defragment(
     etcd: Etcd,
     _: Caller,

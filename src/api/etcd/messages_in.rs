@@ -79,7 +79,7 @@ impl Reader {
             self.rest = Bytes::copy_from_slice(&self.rest);
         }
         let message = unframe(etcd, framed, max_bytes).boxed().await?;
-        // A compressed message has grown.
+        // The message is charged again at its final length, because decompression may have made it longer.
         drop(arriving);
         let charge = charge(message.len())?;
         Ok(Some(held(message, charge)))

@@ -42,7 +42,7 @@ pub(super) struct Method {
     pub(crate) kind: Kind,
     /// The full name of the request's message.
     pub(super) request: String,
-    /// Where the request has lists.
+    /// Which fields of the request are lists, so that their elements can be counted before it is decoded.
     pub(super) shape: Shape,
     /// The full name of the response's message.
     pub(super) response: String,

@@ -23,7 +23,7 @@ use crate::refusal::Refusal;
 /// Pause between two attempts to delete the key of a client that has stopped waiting.
 const LEAVE_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
-/// A client's place in a queue.
+/// A client's key in the queue of a lock or an election.
 #[derive(Clone, Debug)]
 pub(super) struct Place {
     pub(super) key: Bytes,
@@ -62,7 +62,7 @@ impl Drop for KeyCleanup {
     }
 }
 
-/// The keys of a queue.
+/// The range of the keys of all clients that hold or wait for the lock or election `name`.
 pub(super) fn keys_of(name: &[u8]) -> KeyRange {
     KeyRange::prefix([name, b"/"].concat())
 }
@@ -168,7 +168,7 @@ impl Etcd {
         Ok(self.write(caller, leave).await?.revision)
     }
 
-    /// The oldest key of a queue.
+    /// Reads the oldest key under `name`, whose client holds the lock or leads, and returns it with the revision of the read.
     pub(super) async fn first(
         &self,
         caller: &Caller,

@@ -43,10 +43,10 @@ const WATCH_BYTES: usize = 896;
 /// Longest message of gRPC.
 const RESPONSE_MAX_BYTES: usize = i32::MAX as usize;
 
-/// Time for which the creation of a watch waits for this node to reach its start. A node with a leader needs one round trip.
+/// Time for which a new watch waits for this node to learn the leader's revision, if it starts ahead. That takes one round trip.
 const CATCH_UP_WAIT_MS: u64 = 1_000;
 
-/// Time for which a stream skips that wait after it has failed once, because a client resumes all its watches one by one.
+/// Time for which new watches of a stream do not ask for the leader's revision after that has failed. Clients resume them one by one.
 const CATCH_UP_RETRY_MS: u64 = 30_000;
 
 /// The state of one watch stream.
@@ -170,7 +170,7 @@ impl Session {
         };
         let watch_id = if create.watch_id == 0 { self.unused_id() } else { create.watch_id };
         let from = (create.start_revision > 0).then(|| Revision::from(create.start_revision));
-        // A watch without a start must not report what this node has already returned from the leader.
+        // A watch without a start revision begins after any revision that this node has passed on from the leader but not yet applied.
         let from = from.or(self.etcd.service()?.leader_reads.returned_but_unapplied().map(Revision::next));
         let reached = self.revision_reached_by_client(from).await?;
         let filters = |kind: FilterType| create.filters.contains(&kind.into());

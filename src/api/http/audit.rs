@@ -23,7 +23,7 @@ pub(crate) struct Query {
     limit: Option<usize>,
 }
 
-/// The newest records.
+/// Lists the newest records of the audit log, and says whether this node has caught up with the leader.
 pub(crate) async fn list(
     State(shared): State<Arc<Shared>>,
     QueryParams(query): QueryParams<Query>,

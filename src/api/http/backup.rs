@@ -134,7 +134,7 @@ pub(crate) async fn stored(
 
 #[derive(serde::Deserialize)]
 pub(crate) struct CatalogQuery {
-    /// The checksum of the catalog that the client has.
+    /// The checksum of the catalog (the state other than keys) that the client has already.
     known: Option<u32>,
 }
 
@@ -222,7 +222,7 @@ async fn run_step(
         Some(Step::RaiseRevision(_)) => Some(("restore raise-revision", String::new())),
         Some(Step::Catalog(_) | Step::Chunk(_) | Step::Mirror(_)) | None => None,
     };
-    // Members of cluster version 1 cannot apply rows of 9a7cb37, so such a chunk must not enter their log.
+    // Members of cluster version 1 cannot apply backup rows in the format of commit 9a7cb37, so those must not enter their log.
     let follows_version_2 = matches!(&step.step, Some(Step::Chunk(chunk)) if is_old_chunk(&chunk.rows));
     let written = shared.api.kv.write(Request { follows_version_2, ..Request::new(step) });
     let WriteReply { reply, .. } = match described {

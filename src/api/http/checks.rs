@@ -16,7 +16,7 @@ use crate::error::ApiError;
 /// Checks that wait for a read at a time. Further ones repeat the result of the last read.
 pub(crate) const READS_MAX_COUNT: usize = 64;
 
-/// A check of etcd's.
+/// One of the named health checks that etcd serves under `/livez` and `/readyz`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Check {
     /// The liveness check: a local read works, unless the node waits for something that a restart would not bring.

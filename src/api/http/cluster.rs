@@ -32,7 +32,7 @@ pub(crate) async fn init(
     Ok(Json(audit.run("init", "", shared.api.cluster.init()).await?))
 }
 
-/// Adds a node by its ticket.
+/// Adds the node that a ticket names as a learner.
 pub(crate) async fn add_learner(
     State(shared): State<Arc<Shared>>,
     audit: Audit,
@@ -104,7 +104,7 @@ pub(crate) async fn transfer_leader(
     Ok(Json(LeaderForm { leader }))
 }
 
-/// Ends the downgrade window. The body, if any, is ignored.
+/// Finalizes an upgrade, which ends the time in which members can return to the older release. The body, if any, is ignored.
 pub(crate) async fn finalize_upgrade(
     State(shared): State<Arc<Shared>>,
     audit: Audit,

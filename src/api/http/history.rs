@@ -25,7 +25,7 @@ pub(crate) struct When {
     ago_ms: Option<u64>,
 }
 
-/// Finds the revision of a time.
+/// Finds the revision that was current at a given time.
 pub(crate) async fn revision(
     State(shared): State<Arc<Shared>>,
     QueryParams(when): QueryParams<When>,

@@ -33,10 +33,10 @@ const SIZES_TIMEOUT_MS: u64 = 25_000;
 
 const _: () = assert!(SIZES_TIMEOUT_MS + limits::REQUEST_TIMEOUT_MS < limits::HTTP_REQUEST_TIMEOUT_MS);
 
-/// The counts of each member, or `None` after a panic.
+/// A shared future of the load that each member has measured. It yields `None` if the measurement panics.
 type Counts = future::Shared<BoxFuture<'static, Option<Vec<(NodeId, Option<TopReplyForm>)>>>>;
 
-/// The measurements that this node's clients have asked for.
+/// Queues and limits the measurements of load (`aspen top`) and of sizes (`aspen du`) that this node's clients ask for.
 pub(crate) struct Turns {
     root: FairQueue,
     others: FairQueue,

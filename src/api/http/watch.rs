@@ -76,7 +76,7 @@ pub(crate) async fn watch(
     if sender.needs_leader {
         leader_reads.refresh().await?;
     }
-    // A watch without a start must not report what this node has already returned from the leader.
+    // A watch without a start revision begins after any revision that this node has passed on from the leader but not yet applied.
     let shown = leader_reads.returned_but_unapplied();
     let from = from.or(shown.map(Revision::next));
     let compacted = reader.compacted_revision();
@@ -143,7 +143,7 @@ fn first_revision(from: Option<u64>) -> Result<Option<Revision>, KvError> {
 }
 
 impl EventStream {
-    /// The next event; none after an error, or once this node is stuck.
+    /// The next server-sent event. It is `None` after an error, or once this node has been unable to get changes for a few seconds.
     async fn next(&mut self) -> Option<Message> {
         if self.has_ended {
             return None;

@@ -120,7 +120,7 @@ impl MethodMetrics {
 /// A call in progress, which is counted as handled when it is dropped. If it has no code by then, its client has left.
 pub(crate) struct CountedCall {
     method: Arc<MethodMetrics>,
-    /// Present while the duration remains to be recorded.
+    /// When the call began. It is `None` once its duration is recorded, or if the method is not timed.
     began: Option<Instant>,
     code: Option<Code>,
     gateway_code: Option<GatewayCode>,

@@ -46,7 +46,7 @@ impl Meter {
         Timer { meter: self, began: Instant::now(), has_failed: true }
     }
 
-    /// Returns the requests since the last call.
+    /// Returns the number and the total duration of the requests that have ended since the last call, and resets both.
     pub(crate) fn take(&self) -> Tally {
         Tally { count: self.count.swap(0, Ordering::Relaxed), sum_us: self.sum_us.swap(0, Ordering::Relaxed) }
     }

@@ -48,7 +48,7 @@ const NAME_IN_HUFFMAN: &[u8] = b"\xb8\x3b\x53\x39\xec\x32\x7d\x7f";
 pub(super) struct AuthorityFilter {
     /// Entries whose name is `:authority`.
     authorities: u128,
-    /// Those of them that h2 never got.
+    /// One bit for each `:authority` entry that was filtered out, and so is missing from h2's table.
     removed: u128,
 }
 

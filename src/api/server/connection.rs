@@ -55,9 +55,9 @@ pub(crate) struct ConnectionPlaces {
     probes: VecDeque<CancellationToken>,
 }
 
-/// What a new connection gets.
+/// Whether a new connection gets a slot within the connection limit, or is served only briefly.
 pub(crate) enum ConnectionPlace {
-    /// A slot, and another one among unauthenticated or spare connections until a request was authorized.
+    /// The connection has a slot. One from another machine also holds a slot for unauthenticated ones, until a request is authorized.
     Placed { place: Place, unauthenticated: Option<Place> },
     /// No slot is left. The connection is served briefly, and is closed when this token is cancelled.
     ForProbe(CancellationToken),
@@ -85,7 +85,7 @@ pub(crate) struct Connection {
     /// Whether `http_addr` has TLS, which this connection may lack.
     pub(crate) node_has_tls: bool,
     pub(crate) caller: SocketOwner,
-    /// Absent on this machine, and in a tunnel.
+    /// The client's address, or `None` if the connection comes from this machine or through a tunnel.
     pub(crate) origin: Option<Origin>,
     /// The slot among unauthenticated connections, which one from another machine holds until a request is authorized.
     unauthenticated: Mutex<Option<Place>>,
@@ -100,7 +100,8 @@ pub(crate) struct Connection {
     pub(crate) health_calls: Arc<Semaphore>,
     /// The bytes that calls currently use of the allowance that was charged with the connection.
     pub(crate) used_allowance_bytes: Arc<AtomicUsize>,
-    /// Cancelled once a body has stalled while another one of this connection waited for memory.
+    /// Cancelled once a body has stalled while another one of this connection waited for memory. From then on, large bodies are read
+    /// before their turn, so that they block no others.
     pub(crate) needs_read_ahead: CancellationToken,
     pub(crate) inflow: Arc<Inflow>,
 }
@@ -214,7 +215,7 @@ impl Connection {
         self.health_calls.available_permits() < OWN_HEALTH_CALLS_MAX_COUNT
     }
 
-    /// Returns whether the connection may idle. An unauthenticated one must get a slot among the spare ones for that.
+    /// Returns whether the connection may idle. An unauthenticated one needs one of the slots for addresses that have authenticated.
     pub(crate) fn try_keep(&self) -> bool {
         let mut unauthenticated = self.unauthenticated.lock().unwrap_or_else(PoisonError::into_inner);
         let Some(place) = unauthenticated.as_mut() else { return true };

@@ -84,7 +84,7 @@ pub(super) struct FrameFilter {
     block: Vec<u8>,
     filtered: Vec<u8>,
     authorities: AuthorityFilter,
-    /// The frames that have begun and that no turn of the reader has counted yet.
+    /// The number of frames seen, less those for which the reader has yielded already. It decides when the reader yields next.
     pub(super) frames_count: usize,
 }
 

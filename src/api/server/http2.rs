@@ -90,7 +90,7 @@ pub(super) struct Reader<R> {
     /// Filtered bytes, of which h2 has read the first `delivered`.
     output: Vec<u8>,
     delivered: usize,
-    /// Set at the end of a turn, until the next one begins.
+    /// The yield or pause that must end before h2 gets its next batch of frames.
     next_turn: Option<BoxFuture<'static, ()>>,
     throttle: Option<Throttle>,
 }

@@ -9,18 +9,18 @@ use tokio::time::Instant;
 #[derive(Debug, Default)]
 pub(crate) struct Inflow {
     bytes: AtomicU64,
-    /// The latest start of a body that has arrived completely.
+    /// The value that `bytes` had at the start of the newest body that has arrived completely.
     last_complete_start: AtomicU64,
     paused_until: Mutex<Option<Instant>>,
 }
 
 impl Inflow {
-    /// Has the connection's reader pause at the end of its turn.
+    /// Makes the connection's reader pause until `end`, once it has passed its current batch of frames to h2.
     pub(crate) fn pause_until(&self, end: Instant) {
         *self.paused_until.lock().unwrap_or_else(PoisonError::into_inner) = Some(end);
     }
 
-    /// The end of that pause, unless it has passed.
+    /// Clears the pause that `pause_until` has requested, and returns its end unless that has passed.
     pub(crate) fn take_pause(&self) -> Option<Instant> {
         self.paused_until
             .lock()

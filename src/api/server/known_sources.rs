@@ -1,4 +1,4 @@
-//! The addresses from which clients have authenticated, and their spare connections.
+//! The addresses from which clients have authenticated, and their spare connections, which may idle without authenticating.
 //!
 //! etcd's Go client connects to every endpoint, and may never send a request on some of those connections. Thousands of
 //! such clients can share the address of a NAT.
@@ -55,12 +55,12 @@ impl Origin {
         sources.insert(self.source, Instant::now());
     }
 
-    /// A slot for a spare connection, if the address is known and has one left.
+    /// Takes a slot in which an unauthenticated connection may idle, if a client has authenticated from this address and one is left.
     pub(super) fn take_spare(&self) -> Option<Place> {
         if self.is_known() { self.known.spares.take(self.source) } else { None }
     }
 
-    /// Exchanges a connection's slot for a spare one, unless it is one. Returns false if none is left.
+    /// Moves an unauthenticated connection to a slot in which it may idle, unless it has one. Returns false if it gets none.
     pub(super) fn try_make_spare(&self, place: &mut Place) -> bool {
         if !self.known.spares.contains(place) {
             let Some(spare) = self.take_spare() else { return false };

@@ -7,7 +7,7 @@ use aspen_access::unix_socket::SocketFile;
 use futures::stream::{self, BoxStream, StreamExt};
 use tokio::net::{TcpListener, TcpStream, UnixStream};
 
-/// One socket.
+/// A socket on which the node listens for clients.
 pub enum ClientListener {
     /// A TCP socket that has TLS if the node has a certificate.
     Tcp(TcpListener),

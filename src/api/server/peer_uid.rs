@@ -75,7 +75,7 @@ impl SocketOwner {
         self.ends.map(|ends| ends.own.into())
     }
 
-    /// The id of the user.
+    /// The Unix user ID that owns the client's end of the connection.
     ///
     /// # Errors
     /// If the kernel does not know the user, as for a caller on another machine.

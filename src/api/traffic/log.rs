@@ -10,7 +10,7 @@ use aspen_model::json::KeyName;
 use super::lock;
 use super::origin::{Address, Origin};
 
-/// The time for which the following limits hold.
+/// The length of the time window in which the number of logged lines is limited.
 const WINDOW_MS: u64 = 10_000;
 
 /// Lines in a window, which is far below the rate at which journald drops a service's lines.

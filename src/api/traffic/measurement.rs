@@ -9,7 +9,7 @@ use aspen_model::json::{KeyName, LoadForm, TopReplyForm, TopRowForm};
 use super::origin::Origin;
 use super::ranking::{Ranking, add_to};
 
-/// Rows of the table. Requests wait while it is emptied, so it is small.
+/// The most rows in `recent` before they are moved into the ranking. Requests wait during that move, so the number is small.
 const RECENT_MAX_COUNT: usize = 2_048;
 
 #[derive(Debug)]

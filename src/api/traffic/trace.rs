@@ -60,7 +60,7 @@ pub(crate) struct Renewal<'a> {
     trace: &'a Trace,
     lease: i64,
     began: Instant,
-    /// Absent if the stream has ended first.
+    /// Whether the renewal has succeeded, or why it has failed. It stays `None` if the stream ends first.
     outcome: Option<Result<(), String>>,
 }
 

@@ -17,7 +17,7 @@ const WRITE_WINDOW_MAX_BYTES: usize = 32 * 1024 * 1024;
 /// The lower limit of the allowed queueing delay. With less, batches on a LAN would be too small to share a sync.
 const QUEUE_DELAY_MIN: Duration = Duration::from_millis(20);
 
-/// The upper limit of that delay. On a slow link, the base latency is mostly transfer time, which more writes cannot overlap.
+/// The upper limit of the allowed queueing delay. On a slow link, latency is mostly transfer time, which more writes cannot overlap.
 const QUEUE_DELAY_MAX: Duration = Duration::from_millis(250);
 
 /// The latency above which the window always shrinks. The base latency includes the queues of other members' writes.
@@ -26,7 +26,7 @@ const TARGET_MAX: Duration = Duration::from_millis(limits::REQUEST_TIMEOUT_MS / 
 /// Time after which an unused window returns to its initial size, because the leader or the link may have changed.
 const UNUSED_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// A write that has ended.
+/// The size and the latency of a write that has ended, by which the window is resized.
 pub(super) struct Sample {
     pub(super) bytes: usize,
     /// The bytes in flight when it began, including its own.

@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 
 const FILE_NAME: &str = "declared-users.json";
 
-/// Another member.
+/// What this node knows of another member's declared users, and whether that member answers.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Other {
     /// Whether it has answered the last poll.

@@ -24,7 +24,7 @@ pub(super) struct Passwords {
 
 pub(super) struct Known {
     password: Password,
-    /// The cluster's hash, which is empty if it has none.
+    /// The password hash that the cluster stores for the user. It is empty if there is none.
     stored: Bytes,
     /// The round in which `password` or `stored` last changed.
     changed_in: u64,
@@ -60,7 +60,7 @@ impl Passwords {
         }
     }
 
-    /// The stamps of the stored hashes whose verification has this result.
+    /// Identifies, by digests of their salts, the stored hashes whose comparison with the declared password has the result `matches`.
     pub(super) fn stamps(&self, matches: Option<bool>) -> BTreeSet<u32> {
         let with_result = self.by_user.values().filter(|known| known.matches == matches);
         with_result.filter_map(Known::stored_salt).map(Salt::stamp).collect()

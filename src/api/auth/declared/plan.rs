@@ -34,7 +34,7 @@ pub(super) struct Stored {
 
 #[derive(Default)]
 pub(super) struct Plan {
-    /// The changes, in order.
+    /// The changes of users and roles to write, in the order in which they must be applied.
     pub(super) changes: Vec<Change>,
     /// Whether authentication is turned on after the changes.
     pub(super) enables_auth: bool,

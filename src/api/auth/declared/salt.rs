@@ -1,7 +1,7 @@
 //! The salt of a password's hash. It identifies the hash and the member that made it, and is independent of the password.
 //!
 //! The salt of a declared password is 12 random bytes, and then 4 bytes of the BLAKE3 hash of those and of the node ID.
-//! Members of different versions read it, so this and the stamp must stay stable.
+//! Members of different versions read it, so this layout and the salt's digest (`stamp`) must stay stable.
 
 use aspen_model::NodeId;
 
@@ -17,7 +17,7 @@ impl Salt {
         Self(rand::random()).marked(author)
     }
 
-    /// Returns `None` for a user without a password.
+    /// Extracts the salt from a password hash. Returns `None` if the hash is invalid, or empty as for a user without a password.
     pub(super) fn of(hash: &[u8]) -> Option<Self> {
         password::salt_of(hash).map(Self)
     }

@@ -67,7 +67,7 @@ fn append_with_length(message: &[u8], to: &mut Vec<u8>) {
 /// Encodes an object as a message.
 struct Object<'a> {
     descriptor: &'a MessageDescriptor,
-    /// The list elements of the outermost message so far.
+    /// The number of list elements parsed so far in the outermost message, including its nested ones.
     elements: &'a Cell<usize>,
 }
 

@@ -28,11 +28,11 @@ const CLIENT_SERIES_MAX_COUNT: usize = 100;
 /// What the node uses a certificate for.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum CertificateRole {
-    /// The first one in `tls_cert`.
+    /// The node's own certificate, which is the first one in `tls_cert`.
     Node,
-    /// A further one in `tls_cert`.
+    /// A CA of the node's chain: any certificate after the first in `tls_cert`.
     NodeCa,
-    /// One in `client_ca`.
+    /// A certificate in `client_ca`, against which clients are verified.
     ClientCa,
     /// One that the client of this name has shown.
     Client(String),

@@ -12,7 +12,7 @@ const QUOTED_MAX_CHARS: usize = 200;
 pub(super) struct Summary {
     /// The common name. It is empty, and so matches no user, if the certificate has no readable one.
     pub user: String,
-    /// For messages only.
+    /// The certificate's subject, shortened and without control characters. It is used only in messages.
     pub subject: String,
     pub validity: Validity,
 }
