@@ -157,12 +157,8 @@ impl Metadata {
         node_id: Option<NodeId>,
         public_key: PublicKey,
     ) -> Result<Self, MetadataError> {
-        let path = dir.join(METADATA_FILE);
         let fresh = node_id.unwrap_or(NodeId(1));
-        let database = db::open_or_create(disk, &path, METADATA_CACHE_BYTES, |transaction| {
-            initialize(transaction, fresh, public_key)
-        })?;
-        let inner = load(path, database)?;
+        let Self(inner) = open_file(disk, dir, Some((fresh, public_key)))?;
         if inner.node_id == UNNAMED {
             return Err(MetadataError::Unnamed);
         }
@@ -172,7 +168,7 @@ impl Metadata {
         if inner.public_key != public_key {
             return Err(MetadataError::OtherKey { stored: inner.public_key, given: public_key });
         }
-        Ok(Self(Arc::new(inner)))
+        Ok(Self(inner))
     }
 
     /// Opens existing metadata without checking its node ID or key.
@@ -181,8 +177,7 @@ impl Metadata {
         if !path.exists() {
             return Err(MetadataError::Missing { path, key: FORMAT_KEY });
         }
-        let database = db::open_or_create(&RealDisk, &path, METADATA_CACHE_BYTES, |_| Ok(()))?;
-        Self::inspect(&path, database)
+        open_file(&RealDisk, dir, None)
     }
 
     /// Opens or creates the metadata of a data directory. A new directory has no node ID until a cluster assigns one.
@@ -202,15 +197,11 @@ impl Metadata {
         dir: &Path,
         public_key: PublicKey,
     ) -> Result<Self, MetadataError> {
-        let path = dir.join(METADATA_FILE);
-        let database = db::open_or_create(disk, &path, METADATA_CACHE_BYTES, |transaction| {
-            initialize(transaction, UNNAMED, public_key)
-        })?;
-        let inner = load(path, database)?;
+        let Self(inner) = open_file(disk, dir, Some((UNNAMED, public_key)))?;
         if inner.public_key != public_key {
             return Err(MetadataError::OtherKey { stored: inner.public_key, given: public_key });
         }
-        Ok(Self(Arc::new(inner)))
+        Ok(Self(inner))
     }
 
     /// Reads the metadata of a data directory, if it has any, and never changes the file.
@@ -282,7 +273,45 @@ impl Metadata {
 
     /// Reads the metadata from an open database without checking its node ID or key.
     pub(super) fn inspect(path: &Path, database: Database) -> Result<Self, MetadataError> {
-        Ok(Self(Arc::new(load(path.to_owned(), database)?)))
+        let stored =
+            Stored { table: guarded(path, || Ok(database.begin_read()?.open_table(METADATA)?))?, path };
+        // The format is checked first, because a newer format may encode the other values differently.
+        let found = stored.required(FORMAT_KEY)?;
+        if found > FORMAT {
+            return Err(MetadataError::NewerFormat { path: path.to_owned(), found });
+        }
+        let node_id = stored.required(NODE_ID)?;
+        let public_key = stored.required(PUBLIC_KEY)?;
+        let incarnation = stored.required(INCARNATION)?;
+        let cluster_id = stored.optional(CLUSTER_ID)?;
+        let peers: Vec<(NodeId, NodeInfo)> = stored.optional(PEERS)?.unwrap_or_default();
+        let peers = peers.into_iter().map(|(node_id, info)| Peer { node_id, info }).collect();
+        let changing = Changing {
+            cluster_id,
+            peers,
+            recovery: stored.optional(RECOVERY)?,
+            founding: stored.optional(FOUNDING)?,
+            came_in: stored.optional(CAME_IN)?.unwrap_or_default(),
+            roster: stored.optional(ROSTER)?.unwrap_or_default(),
+            once_members: stored.optional(ONCE_MEMBERS)?.unwrap_or_default(),
+            starts: stored.optional(STARTS)?.unwrap_or_default(),
+            boots: stored.optional(BOOTS)?.unwrap_or_default(),
+            processes: stored.optional(PROCESSES)?.unwrap_or_default(),
+            vouchers: stored.optional(VOUCHERS)?.unwrap_or_default(),
+            proofs: stored.optional(PROOFS)?.unwrap_or_default(),
+            window: stored.optional(WINDOW)?,
+        };
+        let changing = Mutex::new(changing);
+        Ok(Self(Arc::new(Inner {
+            path: path.to_owned(),
+            database,
+            format: found,
+            node_id,
+            public_key,
+            incarnation,
+            writing: Mutex::default(),
+            changing,
+        })))
     }
 
     /// The number of values that are stored on disk.
@@ -541,9 +570,20 @@ impl Metadata {
 
 /// Durably gives a directory this build's format. Builds that know only an earlier format refuse the directory from then on.
 pub(super) fn raise_format(disk: &dyn Disk, dir: &Path) -> Result<(), MetadataError> {
+    open_file(disk, dir, None)?.save(FORMAT_KEY, &FORMAT)
+}
+
+/// Opens or creates the metadata file without checking its node ID or key. A new file gets the `identity`, if there is one.
+fn open_file(
+    disk: &dyn Disk,
+    dir: &Path,
+    identity: Option<(NodeId, PublicKey)>,
+) -> Result<Metadata, MetadataError> {
     let path = dir.join(METADATA_FILE);
-    let database = db::open_or_create(disk, &path, METADATA_CACHE_BYTES, |_| Ok(()))?;
-    Metadata::inspect(&path, database)?.save(FORMAT_KEY, &FORMAT)
+    let database = db::open_or_create(disk, &path, METADATA_CACHE_BYTES, |transaction| {
+        identity.map_or(Ok(()), |(node_id, public_key)| initialize(transaction, node_id, public_key))
+    })?;
+    Metadata::inspect(&path, database)
 }
 
 fn initialize(
@@ -565,55 +605,6 @@ fn put<T: Serialize>(
 ) -> Result<(), redb::Error> {
     table.insert(key, record::encode_checksummed(value).as_slice())?;
     Ok(())
-}
-
-fn load(path: PathBuf, database: Database) -> Result<Inner, MetadataError> {
-    let stored =
-        Stored { table: guarded(&path, || Ok(database.begin_read()?.open_table(METADATA)?))?, path: &path };
-    // The format is checked first, because a newer format may encode the other values differently.
-    let found = stored.required(FORMAT_KEY)?;
-    if found > FORMAT {
-        return Err(MetadataError::NewerFormat { path, found });
-    }
-    let node_id = stored.required(NODE_ID)?;
-    let public_key = stored.required(PUBLIC_KEY)?;
-    let incarnation = stored.required(INCARNATION)?;
-    let cluster_id = stored.optional(CLUSTER_ID)?;
-    let peers: Vec<(NodeId, NodeInfo)> = stored.optional(PEERS)?.unwrap_or_default();
-    let peers = peers.into_iter().map(|(node_id, info)| Peer { node_id, info }).collect();
-    let (recovery, founding) = (stored.optional(RECOVERY)?, stored.optional(FOUNDING)?);
-    let came_in = stored.optional(CAME_IN)?.unwrap_or_default();
-    let roster = stored.optional(ROSTER)?.unwrap_or_default();
-    let once_members = stored.optional(ONCE_MEMBERS)?.unwrap_or_default();
-    let starts = stored.optional(STARTS)?.unwrap_or_default();
-    let boots = stored.optional(BOOTS)?.unwrap_or_default();
-    let processes = stored.optional(PROCESSES)?.unwrap_or_default();
-    let changing = Changing {
-        cluster_id,
-        peers,
-        once_members,
-        recovery,
-        founding,
-        came_in,
-        roster,
-        starts,
-        boots,
-        processes,
-        vouchers: stored.optional(VOUCHERS)?.unwrap_or_default(),
-        proofs: stored.optional(PROOFS)?.unwrap_or_default(),
-        window: stored.optional(WINDOW)?,
-    };
-    let changing = Mutex::new(changing);
-    Ok(Inner {
-        path,
-        database,
-        format: found,
-        node_id,
-        public_key,
-        incarnation,
-        writing: Mutex::default(),
-        changing,
-    })
 }
 
 /// Reads the values that are stored on disk.
