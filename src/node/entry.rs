@@ -13,10 +13,10 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use aspen_membership::entry::{
-    self, Action, Entry, Event, Failure, Level, Marker, Record, Secret, Settings, State, Ticket,
+    self, Action, Entry, Event, Failure, Level, Marker, Record, Secret, Settings, Ticket,
 };
 use aspen_model::{ClusterId, PublicKey};
-use aspen_service::members::{facts, markers, stored_admission};
+use aspen_service::members::{applicant, facts, markers, stored_admission};
 use aspen_store::files::disk::{Disk, RealDisk};
 use aspen_store::metadata::Metadata;
 use aspen_transport::network::address_book::host_names::HostName;
@@ -88,8 +88,11 @@ impl<'a> Driver<'a> {
                     },
                     Action::RenewSecret => self.keep(Secret::Own, JoinSecret::random()),
                     Action::Log(level, sentence) => log(level, &state.label(&sentence)),
-                    Action::Show(sentence) => self.show(state, &sentence),
-                    Action::Note(decision) => self.running().note(&decision),
+                    Action::Show(sentence) => match self.node {
+                        Node::Starting(node) => node.show(state, &sentence),
+                        Node::Running(node, _) => node.show(&sentence),
+                    },
+                    Action::Note(decision) => applicant::note(self.running().replica(), &decision),
                     Action::Report(code, findings) => self.running().report(code, findings),
                     call => calls.push(Box::pin(self.call(call))),
                 }
@@ -152,13 +155,6 @@ impl<'a> Driver<'a> {
             (record, Node::Running(node, _)) => node.store(record, &self.settings).await?,
         }
         Ok(())
-    }
-
-    fn show(&self, state: State, sentence: &str) {
-        match self.node {
-            Node::Starting(node) => node.show(state, sentence),
-            Node::Running(node, _) => node.show(sentence),
-        }
     }
 
     fn reloaded(&self) -> Event {

@@ -57,7 +57,7 @@ impl Driver<'_> {
             self.settings.borrow().names.as_ref().map(InitialCluster::polled).unwrap_or_default();
         polled.retain(|it| names.contains(&it.name.to_string()));
         polled.iter_mut().for_each(|it| *it = self.take_lookup(it.name.clone()));
-        let standings = poll::all(&caller, &mut polled).await;
+        let standings = join_all(polled.iter_mut().map(|name| poll::one(&caller, name))).await;
         lock(&self.lookups).extend(polled.into_iter().map(|it| (it.name.clone(), it)));
         Ok(standings)
     }

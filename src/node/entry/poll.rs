@@ -6,10 +6,6 @@ use aspen_transport::peer::bootstrap::by_name::caller::{Caller, PolledName};
 use aspen_transport::peer::bootstrap::by_name::{Answer, Request};
 use futures::future::join_all;
 
-pub(crate) async fn all(caller: &Caller, names: &mut [PolledName]) -> Vec<Polled> {
-    join_all(names.iter_mut().map(|name| one(caller, name))).await
-}
-
 pub(crate) async fn one(caller: &Caller, polled: &mut PolledName) -> Polled {
     let name = polled.name.to_string();
     let nodes = match caller.find(polled).await {

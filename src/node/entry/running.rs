@@ -3,14 +3,13 @@
 use std::future::pending;
 use std::sync::Arc;
 
-use aspen_membership::application::Decision;
 use aspen_membership::entry::names::NameRefusal;
 use aspen_membership::entry::{Event, Failure, Observation, Record, Secret, Settings};
 use aspen_model::{ClusterId, Finding, Founders, Founding, NodeId, Peer, PublicKey, Severity};
 use aspen_raft::RaftHandle;
 use aspen_service::members::bootstrap_status::BootstrapStatus;
+use aspen_service::members::facts;
 use aspen_service::members::name_ticket::NameTickets;
-use aspen_service::members::{applicant, facts};
 use aspen_service::replica::Replica;
 use aspen_transport::Dialer;
 use aspen_transport::peer::bootstrap::by_name::server::NameServer;
@@ -77,10 +76,6 @@ impl Running {
             node.connected.insert(self.key(), self.dialer.endpoint.own_peer().info.addresses);
         }
         node
-    }
-
-    pub(super) fn note(&self, decision: &Decision) {
-        applicant::note(self.replica(), decision);
     }
 
     pub(super) fn show(&self, sentence: &str) {
