@@ -20,7 +20,7 @@ pub(crate) async fn snapshot(parts: &Agent, bound: Duration) -> Result<SnapshotM
     let applied = observe::metrics(&parts.raft).last_applied.map(|log_id| log_id.index());
     let making = async {
         // Raft would put it off without a word.
-        parts.reader.ensure_room_for_snapshot().await.map_err(|full| failed(node_id, WHAT, full))?;
+        parts.reader.ensure_space_for_snapshot().await.map_err(|full| failed(node_id, WHAT, full))?;
         let made =
             snapshot_up_to(&parts.raft, applied).await.map_err(|fatal| failed(node_id, WHAT, fatal))?;
         parts.reader.write_snapshot_if_missing().await.map_err(|error| failed(node_id, WHAT, error))?;

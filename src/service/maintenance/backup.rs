@@ -93,7 +93,8 @@ impl Backups {
         self.state.await_linearizable(until).await?;
         // The space check is abandoned at the deadline, because the client would not wait longer. The backup
         // then begins unmeasured, and ends before it fills the disk.
-        let checked = tokio::time::timeout(left(until), self.ensure_room_for_backup(measure, permit.clone()));
+        let checked =
+            tokio::time::timeout(left(until), self.ensure_space_for_backup(measure, permit.clone()));
         checked.await.unwrap_or(Ok(()))?;
         self.has_failed.store(false, Ordering::Relaxed);
         let pieces = write.await.map_err(failed)?;
@@ -104,7 +105,7 @@ impl Backups {
     }
 
     /// Refuses a backup that would use the disk space that is reserved for the log.
-    async fn ensure_room_for_backup(
+    async fn ensure_space_for_backup(
         &self,
         measure: impl FnOnce(&StateReader) -> io::Result<u64> + Send + 'static,
         permit: Arc<OwnedSemaphorePermit>,

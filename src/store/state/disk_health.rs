@@ -142,7 +142,7 @@ impl DiskHealth {
 
     /// Waits until there is disk space for entries from a leader, for a bounded time. Returns whether there
     /// is.
-    pub async fn room_for_entries(&self, bytes: u64) -> bool {
+    pub async fn space_for_entries(&self, bytes: u64) -> bool {
         let needed_bytes = bytes.saturating_mul(DISK_BYTES_PER_REQUEST_BYTE);
         self.space.refresh_for(Growth::Frees, needed_bytes).await;
         // The timeout includes the checkpoint, during which the disk may hang.
@@ -157,7 +157,7 @@ impl DiskHealth {
     ///
     /// # Errors
     /// [`NoSpace`].
-    pub async fn room_for_snapshot(&self, needed_bytes: u64) -> Result<(), NoSpace> {
+    pub async fn space_for_snapshot(&self, needed_bytes: u64) -> Result<(), NoSpace> {
         // The last measurement may still include the database of an interrupted transfer.
         self.space.refresh().await;
         let fits = self.space.fits(needed_bytes);

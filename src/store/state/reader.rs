@@ -35,7 +35,7 @@ use crate::{apply, runtime};
 
 /// On a full disk, the state is defragmented only if that frees at least this many bytes. Even a new file has
 /// about as much unused space.
-const ROOM_GAIN_MIN_BYTES: u64 = 1024 * 1024;
+const RECLAIM_GAIN_MIN_BYTES: u64 = 1024 * 1024;
 
 /// Reads the state. Clones share the store, and keep it open.
 #[derive(Clone)]
@@ -503,7 +503,7 @@ impl StateReader {
     /// # Errors
     /// See [`Self::defragment`].
     pub fn defragment_if_worthwhile(&self) -> Result<Option<Defragmented>, DefragError> {
-        self.state.defragment_within(&self.space, ROOM_GAIN_MIN_BYTES)
+        self.state.defragment_within(&self.space, RECLAIM_GAIN_MIN_BYTES)
     }
 
     /// Computes a digest of the whole newest applied state.

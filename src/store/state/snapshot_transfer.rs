@@ -58,7 +58,7 @@ impl StateReader {
     ///
     /// # Errors
     /// If the snapshot does not fit, or its size cannot be determined.
-    pub async fn ensure_room_for_snapshot(&self) -> io::Result<()> {
+    pub async fn ensure_space_for_snapshot(&self) -> io::Result<()> {
         snapshot_builder::fits(&self.state, &self.space).await
     }
 

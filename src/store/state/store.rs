@@ -39,7 +39,7 @@ use tracing::{error, warn};
 pub use views::View;
 use views::Views;
 
-use self::checkpoint::{Checkpointer, SAVE_LOG_WAIT_MS};
+use self::checkpoint::{CHECKPOINT_LOG_WAIT_MS, Checkpointer};
 pub(crate) use self::defrag::SHRUNK_STATE_FILE;
 pub use self::defrag::{DefragError, Defragmented};
 use self::file::{Handle, content_error, create_empty, open_existing, remove_leftover};
@@ -75,7 +75,7 @@ pub(crate) const READ_THREADS_MAX_COUNT: usize = 16;
 const IN_TASK_MAX_ENTRIES: usize = 256;
 
 /// Pause between two checks whether the state's file is far larger than its content.
-const SHRINK_CHECK_INTERVAL_MS: u64 = 10 * 60 * 1_000;
+const DEFRAG_CHECK_INTERVAL_MS: u64 = 10 * 60 * 1_000;
 
 /// Largest state file that is checked completely when it is opened. A disk reads about 100 MB of scattered
 /// pages in a second, and a start must not take many seconds. A larger file is opened at its last commit,
@@ -195,7 +195,7 @@ impl OpenStore {
         catch_panic(|| store.sweep_if_due())
             .map_err(|error| content_error(&store.path, &store.handle().file, error))?;
         let save = |store: &Store| {
-            match store.checkpoint_within(Duration::from_millis(SAVE_LOG_WAIT_MS)) {
+            match store.checkpoint_within(Duration::from_millis(CHECKPOINT_LOG_WAIT_MS)) {
                 Ok(true) => {}
                 Ok(false) => warn!("checkpoint deferred: the log is not yet synced up to the applied index"),
                 // The alarm, which stops the node, is raised already.
@@ -207,7 +207,7 @@ impl OpenStore {
         let interval = options.checkpoint_interval;
         let saver = start_periodic(&store, "state-save", store.trigger.clone(), interval, save)
             .map_err(StorageError::io("start the checkpoint thread for", &store.path))?;
-        let interval = Duration::from_millis(SHRINK_CHECK_INTERVAL_MS);
+        let interval = Duration::from_millis(DEFRAG_CHECK_INTERVAL_MS);
         let defragmenter =
             start_periodic(&store, "state-shrink", Arc::default(), interval, Store::defragment_if_due)
                 .map_err(StorageError::io("start the defragmentation thread for", &store.path))?;
@@ -415,7 +415,7 @@ impl Store {
     /// Writes a checkpoint, if the log is flushed up to the applied index. Returns whether the applied state
     /// is now on disk.
     pub(crate) fn checkpoint(&self) -> Result<bool, StateError> {
-        self.checkpoint_within(Duration::from_millis(SAVE_LOG_WAIT_MS))
+        self.checkpoint_within(Duration::from_millis(CHECKPOINT_LOG_WAIT_MS))
     }
 
     /// The size of the state's file at its last measurement.

@@ -132,7 +132,7 @@ impl Defragmenter {
         if observe::with_metrics(raft, snapshot_index) >= applied {
             return Ok(());
         }
-        self.replica.reader().ensure_room_for_snapshot().await?;
+        self.replica.reader().ensure_space_for_snapshot().await?;
         let timeout_ms =
             SNAPSHOT_MIN_TIMEOUT_MS + self.replica.reader().last_file_bytes() / SNAPSHOT_BYTES_PER_MS;
         match tokio::time::timeout(Duration::from_millis(timeout_ms), snapshot_up_to(raft, applied)).await {

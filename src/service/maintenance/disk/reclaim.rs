@@ -6,7 +6,7 @@
 //! # Invariants
 //! - Nothing is done while the disk has space for data.
 //! - One attempt is made when the disk becomes full, up to two for each later compaction, and one when a
-//!   restore ends. The pause after an attempt is `ROOM_PAUSE_FACTOR` times as long as the attempt.
+//!   restore ends. The pause after an attempt is `RECLAIM_PAUSE_FACTOR` times as long as the attempt.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -22,11 +22,11 @@ use crate::replica::Replica;
 
 /// Time for a snapshot that is made so that the log on a full disk can be purged. A snapshot that takes
 /// longer serves the next attempt.
-const ROOM_SNAPSHOT_WAIT_MS: u64 = 10_000;
+const RECLAIM_SNAPSHOT_WAIT_MS: u64 = 10_000;
 
 /// Pause after an attempt to free space, as a multiple of the time that the attempt took. An attempt reads
 /// all of the state, and other requests need the disk.
-const ROOM_PAUSE_FACTOR: u32 = 4;
+const RECLAIM_PAUSE_FACTOR: u32 = 4;
 
 /// Frees space whenever the disk is full. Runs until it is dropped.
 pub fn free_space_when_full(replica: Arc<Replica>) -> BoxFuture<'static, ()> {
@@ -50,7 +50,7 @@ pub fn free_space_when_full(replica: Arc<Replica>) -> BoxFuture<'static, ()> {
             tried = Some((compacted, restore));
             let began = Instant::now();
             free_space(&replica).await;
-            tokio::time::sleep(began.elapsed() * ROOM_PAUSE_FACTOR).await;
+            tokio::time::sleep(began.elapsed() * RECLAIM_PAUSE_FACTOR).await;
         }
     })
 }
@@ -72,13 +72,13 @@ async fn free_space(replica: &Replica) {
         return;
     }
     // A snapshot that does not fit on the disk would be deferred, so waiting for it is pointless.
-    if let Err(reason) = replica.reader.ensure_room_for_snapshot().await {
+    if let Err(reason) = replica.reader.ensure_space_for_snapshot().await {
         tracing::debug!("no snapshot is made to shorten the log: {reason}");
         return;
     }
     let made = snapshot_up_to(&replica.raft, replica.reader.applied_index());
     // If Raft has ended, its actor says why.
-    if let Ok(Ok(_)) = tokio::time::timeout(Duration::from_millis(ROOM_SNAPSHOT_WAIT_MS), made).await {
+    if let Ok(Ok(_)) = tokio::time::timeout(Duration::from_millis(RECLAIM_SNAPSHOT_WAIT_MS), made).await {
         purge_log(replica).await;
     }
 }

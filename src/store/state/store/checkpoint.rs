@@ -22,7 +22,7 @@ use crate::mvcc::tables::{DiskTables, FrozenChanges, Tables, raise_format, sweep
 
 /// Time that a checkpoint waits for the log to be flushed up to the applied index. After that, the checkpoint
 /// is deferred.
-pub(super) const SAVE_LOG_WAIT_MS: u64 = 1_000;
+pub(super) const CHECKPOINT_LOG_WAIT_MS: u64 = 1_000;
 
 /// Time that a snapshot waits for the log to be flushed up to the applied index. A disk that takes longer is
 /// broken.
@@ -65,7 +65,7 @@ impl Store {
                 break;
             }
             let is_saved =
-                self.checkpoint_locked(&mut checkpointer, Duration::from_millis(SAVE_LOG_WAIT_MS))?;
+                self.checkpoint_locked(&mut checkpointer, Duration::from_millis(CHECKPOINT_LOG_WAIT_MS))?;
             // In the simulation nothing changes while this waits.
             if is_saved || checkpointer.has_stopped || self.closing.load(Ordering::Relaxed) || cfg!(madsim) {
                 break;
@@ -191,7 +191,7 @@ impl Store {
                 return Err(io::Error::new(io::ErrorKind::Interrupted, "the state is being closed"));
             }
             let mut checkpointer = self.checkpointer();
-            if self.checkpoint_locked(&mut checkpointer, Duration::from_millis(SAVE_LOG_WAIT_MS))? {
+            if self.checkpoint_locked(&mut checkpointer, Duration::from_millis(CHECKPOINT_LOG_WAIT_MS))? {
                 begin(&mut checkpointer);
                 return Ok(Tables::on(self.handle().tables()?));
             }
@@ -226,7 +226,9 @@ impl Store {
             if self.writer().unsaved_bytes() >= self.options.unsaved_wanted_bytes()
                 || saved_at.elapsed() >= self.options.checkpoint_interval
             {
-                let Ok(_) = self.checkpoint_within(Duration::from_millis(SAVE_LOG_WAIT_MS)) else { return };
+                let Ok(_) = self.checkpoint_within(Duration::from_millis(CHECKPOINT_LOG_WAIT_MS)) else {
+                    return;
+                };
                 saved_at = Instant::now();
             }
             let checkpointer = self.checkpointer();

@@ -41,15 +41,15 @@ use crate::state::disk_space::Space;
 use crate::types::LogId;
 
 /// The smallest file that is defragmented periodically. The gain for a smaller file is not worth the work.
-const SHRINK_MIN_BYTES: u64 = 64 * 1024 * 1024;
+const DEFRAG_MIN_BYTES: u64 = 64 * 1024 * 1024;
 
 /// How many times larger than its rows a file must be to be copied. Random inserts leave pages half empty,
 /// and the file grows in large steps, so a factor of two is normal. A copied file must not soon be copied
 /// again.
-const SHRINK_MIN_RATIO: u64 = 3;
+const DEFRAG_MIN_RATIO: u64 = 3;
 
 /// Disk space that must stay free beside the copy for a periodic defragmentation to begin.
-const SHRINK_FREE_MIN_BYTES: u64 = 256 * 1024 * 1024;
+const DEFRAG_FREE_MIN_BYTES: u64 = 256 * 1024 * 1024;
 
 /// The name of the copy until it replaces the state's file. A copy that a crash leaves is removed at the next
 /// start.
@@ -216,7 +216,7 @@ impl Store {
     }
 
     fn ensure_room(&self, rows_bytes: u64) -> Result<(), DefragError> {
-        let needed_bytes = copy_bytes(rows_bytes) + SHRINK_FREE_MIN_BYTES;
+        let needed_bytes = copy_bytes(rows_bytes) + DEFRAG_FREE_MIN_BYTES;
         let free_bytes = self.disk.free_bytes(&self.path)?;
         if free_bytes < needed_bytes {
             return Err(DefragError::NoSpace { needed_bytes, free_bytes });
@@ -269,7 +269,7 @@ fn ensure_fits(space: &Space, bytes: u64) -> Result<(), DefragError> {
 }
 
 fn is_due(file_bytes: u64, rows_bytes: u64) -> bool {
-    file_bytes >= SHRINK_MIN_BYTES && file_bytes > rows_bytes * SHRINK_MIN_RATIO
+    file_bytes >= DEFRAG_MIN_BYTES && file_bytes > rows_bytes * DEFRAG_MIN_RATIO
 }
 
 /// The new file that a defragmentation is filling. After a failure, `Store::defragment` removes it.

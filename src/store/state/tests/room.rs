@@ -180,7 +180,7 @@ async fn admitted_snapshot_stops_at_the_last_reserve() {
 async fn offered_snapshot_finds_space_that_was_freed_a_moment_ago() {
     let (disk, (space, free)) = (Disk::new(), full_disk());
     let health = disk_health::DiskHealth::new(space, Arc::default(), disk.open().reader());
-    health.room_for_snapshot(MIB).await.unwrap_err();
+    health.space_for_snapshot(MIB).await.unwrap_err();
     free.store(6 * MIB, Ordering::Relaxed);
-    health.room_for_snapshot(MIB).await.unwrap();
+    health.space_for_snapshot(MIB).await.unwrap();
 }

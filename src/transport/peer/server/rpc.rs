@@ -213,7 +213,7 @@ impl Appends {
         self.check.append(&request).await.inspect_err(|withheld| tracing::debug!("{withheld}")).ok()?;
         // Heartbeats pass a full disk, so that the leader is not lost; it sends the entries again later.
         if !request.entries.is_empty() {
-            return disk.room_for_entries(payload_bytes(&request)).await.then_some(request);
+            return disk.space_for_entries(payload_bytes(&request)).await.then_some(request);
         }
         if let Some((previous_at, view)) = self.heartbeat_at.replace(Instant::now()).zip(view) {
             consensus.note_carried(&request.vote, previous_at, *view, reader.applied_index());

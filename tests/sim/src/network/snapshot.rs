@@ -83,7 +83,7 @@ async fn receive(
     if let Some(mut check) = handlers.check_leader() {
         check.snapshot(vote, &meta).await.map_err(|withheld| withheld.to_string())?;
     }
-    handlers.disk.room_for_snapshot(len).await.map_err(|_| "not enough disk space")?;
+    handlers.disk.space_for_snapshot(len).await.map_err(|_| "not enough disk space")?;
     let mut incoming = handlers.inbox.begin().await.map_err(|error| error.to_string())?;
     let mut received = 0;
     loop {

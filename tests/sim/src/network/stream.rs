@@ -188,7 +188,7 @@ async fn serve_appends(
         if let Some(check) = &mut check {
             check.append(&request).await.ok()?;
         }
-        if !request.entries.is_empty() && !handlers.disk.room_for_entries(message.len() as u64).await {
+        if !request.entries.is_empty() && !handlers.disk.space_for_entries(message.len() as u64).await {
             return None;
         }
         Some((request, (arriving, network, check)))

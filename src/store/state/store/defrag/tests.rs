@@ -121,7 +121,7 @@ fn put(number: u64) -> Request {
 
 #[test]
 fn a_file_is_due_when_it_is_large_and_mostly_empty() {
-    let min = SHRINK_MIN_BYTES;
+    let min = DEFRAG_MIN_BYTES;
     assert!(!is_due(min - 1, 0), "not worth the work");
     assert!(is_due(min, min / 4));
     assert!(!is_due(min, min / 2), "pages are half full at worst");
@@ -134,14 +134,14 @@ fn an_old_snapshot_neither_causes_nor_prevents_a_copy() {
     store.state().build_snapshot().unwrap();
     store.apply((0..70).map(|number| Request::put(name(number), vec![7; 1_000_000])).collect());
     assert!(store.state().checkpoint().unwrap());
-    assert!(store.state().file_bytes().unwrap() > SHRINK_MIN_BYTES);
+    assert!(store.state().file_bytes().unwrap() > DEFRAG_MIN_BYTES);
     assert_eq!(store.state().store.rows_bytes_if_due().unwrap(), None, "the file is full");
 
     store.state().build_snapshot().unwrap();
     store.state().store.defragment_if_due();
     store.put_and_delete(1, 1);
     store.state().store.defragment_if_due();
-    assert!(store.state().file_bytes().unwrap() < SHRINK_MIN_BYTES / 8);
+    assert!(store.state().file_bytes().unwrap() < DEFRAG_MIN_BYTES / 8);
 }
 
 /// A copy of the rows as they are now.

@@ -111,7 +111,7 @@ async fn receive_rest(
 /// Refuses a snapshot of `len` bytes, of which `received` are on the disk already, if the rest does not fit.
 async fn ensure_room(handlers: &Handlers, len: u64, received: u64) -> Result<(), String> {
     let needed = len.saturating_mul(DISK_BYTES_PER_SNAPSHOT_BYTE) - received;
-    handlers.disk.room_for_snapshot(needed).await.map_err(|no_room| {
+    handlers.disk.space_for_snapshot(needed).await.map_err(|no_room| {
         format!(
             "not enough disk space: it needs up to {}, {} are free, and {} are reserved",
             ByteSize(needed),
