@@ -72,7 +72,7 @@ pub enum ForwardRequest {
     /// Read for a member that lags. Release 7a7473f drops the stream that carries this request, so each such
     /// request needs a stream of its own.
     Read(LeaderRead),
-    /// Say how long leases have been idle. It needs cluster version 3.
+    /// Return the leases that were not renewed in this term, and how long each has been idle. It needs cluster version 3.
     IdleLeases,
     /// From the leader of three voters to the other two: it has flushed its log up to this entry of its own term. It needs
     /// cluster version 3.
@@ -107,8 +107,7 @@ impl ForwardRequest {
             | Self::Join(_)
             | Self::TransferLeader(_)
             | Self::RevokeTicket { .. } => true,
-            // These are no control calls. That includes disk reports and views, because writes and stale
-            // reads depend on them.
+            // These requests bypass the control actor, including `ReportDisk` and `LeaderView`, on which writes and stale reads depend.
             Self::Propose(_)
             | Self::ReadIndex(_)
             | Self::RenewLeases(_)
@@ -164,7 +163,7 @@ pub enum ForwardReply {
     LeaderView(LeaderView),
     /// What the leader has read.
     Read(Box<LeaderReadReply>),
-    /// How long leases have been idle.
+    /// The leases that were not renewed in this term, and how long each has been idle.
     IdleLeases(IdleLeases),
     /// The leader's decision on a machine's request for a new node ID.
     Decided(Decision),

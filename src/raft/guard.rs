@@ -59,7 +59,7 @@ pub trait Wire: Send + Sync {
     /// Whether a key is a member's or a declared one.
     fn admits(&self, key: &PublicKey) -> bool;
 
-    /// Reports this process's durable position to a member. Returns the furthest position that the member knows of this node.
+    /// Reports this node's durable log position and vote to a member. Returns the furthest ones that it has recorded for this node.
     async fn tell(&self, member: NodeId, boot: u64, reached: DurablePosition) -> Option<DurablePosition>;
 
     /// Has a leader or a candidate compare this node's entries with its own.
@@ -127,7 +127,7 @@ pub struct Guard {
 }
 
 impl Guard {
-    /// Creates the guard, and applies the stored proofs. The node must not have answered peers or clients yet.
+    /// Creates the guard, and applies the stored proofs of rollbacks. The node must not have answered peers or clients yet.
     pub fn new(parts: GuardParts) -> Arc<Self> {
         let GuardParts { metadata, storage, timings, raft, consensus, .. } = &parts;
         let history = LogLineage::new(storage.log.clone(), storage.reader.clone());
@@ -176,7 +176,7 @@ impl Guard {
         self.lock().is_taken_for_copy()
     }
 
-    /// The last accepted process of a key, which may be this node's.
+    /// The data directory, start count and boot ID last accepted from the node with this key. This node's own key gives its own.
     pub fn process_of(&self, key: &PublicKey) -> Option<Process> {
         if *key == self.parts.metadata.public_key() {
             Some(process(&self.parts))
@@ -225,7 +225,7 @@ impl Guard {
         runtime::blocking(save).await?.map_err(io::Error::other)
     }
 
-    /// Bars this node, which a leader has found to run on a copy.
+    /// Excludes this node from its cluster, because a leader has found that its data directory is a copy.
     pub async fn note_copy(&self) {
         self.step(Event::Copy).await;
     }
@@ -277,8 +277,8 @@ impl Guard {
         Ok(response)
     }
 
-    /// Whether the last accepted hello of a key is still valid. A new proof closes only open connections, and so misses a
-    /// connection that was still being set up.
+    /// Whether the last accepted hello of a key is still valid. A new proof of a rollback closes only open connections, and so
+    /// misses a connection that was still being set up.
     pub fn still_accepts(&self, key: &PublicKey) -> bool {
         self.lock().still_accepts(key)
     }
@@ -395,7 +395,7 @@ impl Guard {
         }
     }
 
-    /// Returns `None` if a read for a hello times out. A slow disk must not keep the node from connecting.
+    /// Awaits a disk read for a hello, or returns `None` after a quarter of `ask_timeout`, so that a node with a slow disk can connect.
     async fn in_time<T>(&self, read: impl Future<Output = io::Result<T>>) -> Option<io::Result<T>> {
         tokio::time::timeout(self.parts.ask_timeout / 4, read).await.ok()
     }
@@ -404,7 +404,7 @@ impl Guard {
         self.step_with(&self.own(), event).await
     }
 
-    /// Carries out the actions for an event, and returns the one that answers it.
+    /// Passes an event to the state machine, and carries out its actions. Returns the action that is the reply to the peer, if any.
     async fn step_with(&self, own: &Own, event: Event<'_>) -> Option<Action> {
         let actions = {
             let mut machine = self.lock();
@@ -430,8 +430,8 @@ impl Guard {
         for action in actions {
             match action {
                 Action::Store if self.stage().is_excluded() => drop(self.store().await),
-                // The write is not awaited: a witness with a failing disk must still send the proof to the other node, which stores
-                // it too.
+                // The write is not awaited: even if this node's disk fails, it must send the proof of a rollback to the other node,
+                // which stores it too.
                 Action::Store => drop(self.store()),
                 Action::Disconnect(_) => {}
                 Action::Ask => self.ask_now(),

@@ -28,7 +28,7 @@ pub fn every(period: Duration) -> Interval {
     ticks
 }
 
-/// Sleeps until the tick that is nearest to one `period` from now.
+/// Sleeps for about one `period`: the end is rounded to the nearest multiple of `period` since `ORIGIN`, if that is set.
 pub fn pause(period: Duration) -> Sleep {
     match ORIGIN.get() {
         Some(origin) => tokio::time::sleep_until(*origin + end_of_pause(origin.elapsed(), period)),

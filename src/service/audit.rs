@@ -114,8 +114,8 @@ impl AuditLog {
         self.record(record, limits::REQUEST_TIMEOUT_MS).await
     }
 
-    /// The time of the last stored backup, or 0 if this node's state has none. Only records after the previous result
-    /// are read. Returns `None` while the state is unreadable, or older than before a restart.
+    /// The time of the last stored backup, or 0 if this node's state has none. Only audit records since the previous result are
+    /// read. Returns `None` if the state is unreadable, or this node is still replaying its log after a restart.
     pub async fn last_backup_ms(&self) -> Option<u64> {
         if !self.replica.is_recovered() {
             return None;

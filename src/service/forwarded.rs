@@ -145,7 +145,8 @@ impl ForwardHandler for ForwardedRequests {
                 let mut is_distant = false;
                 if let ForwardRequest::Propose(proposal) = &request {
                     (until, is_distant) = self.check_proposal(proposal, until).await?;
-                    // The follower answers its client only once it has applied the write itself, so it must learn of the commit promptly.
+                    // The follower delays its client's reply until it has applied the write, for up to `OWN_APPLY_TIMEOUT_MS`. So
+                    // it should learn of the commit promptly.
                     self.replica.consensus.commit_notifier.expect_reader();
                 }
                 let _announcing = is_distant.then(|| distant_writes.announce());

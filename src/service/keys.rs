@@ -104,7 +104,7 @@ impl KvService {
         &self.replies
     }
 
-    /// Reads a range as etcd does: all that is asked for, with the exact number of keys.
+    /// Reads a range as etcd does: the reply is not cut to a page size, and its count of the keys in the range is exact.
     ///
     /// # Errors
     /// Those of [`KeyValueStore::read`].
@@ -222,7 +222,8 @@ impl KvService {
         if is_serializable {
             self.ensure_readable()?;
             self.ensure_caught_up_since_start().await?;
-            // Revisions must not go back for a client, but a stale read must also work without a leader.
+            // If a client has got a revision that this node has not applied, the read waits for it or asks the leader, so that
+            // revisions do not go back. A node that is cut off from the leader serves its older state anyway.
             let Some(shown) = self.state.lag.returned_but_unapplied() else { return Ok(None) };
             return Box::pin(async {
                 let here = tokio::time::timeout(left(until), self.state.lag.applied_or_cut_off(shown));
@@ -271,7 +272,7 @@ impl KvService {
         // Raft adopts the membership of a snapshot before the state has installed it.
         let has_history = |metrics: &observe::Metrics| {
             metrics.membership_config.log_id().as_ref().is_some_and(|log_id| log_id.index() > 0)
-                // A new cluster begins with its membership and its first leader's empty entry.
+                // Indexes 0 and 1 hold no keys: they are a new cluster's membership and its first leader's empty entry.
                 || metrics.last_log_index > Some(1)
         };
         if self.replica.reader.applied_index().is_none()
@@ -282,7 +283,7 @@ impl KvService {
         Ok(())
     }
 
-    /// Refuses a stale read that could return less than this node returned before its restart.
+    /// Refuses a stale read if the state may still be older than a revision that this node returned before its restart.
     async fn ensure_caught_up_since_start(&self) -> Result<(), KvError> {
         if self.state.lag.has_caught_up_since_start() {
             return Ok(());

@@ -52,7 +52,7 @@ async fn renew(router: Arc<Router>, ids: Vec<i64>) -> Result<Vec<u64>, KvError> 
     }
 }
 
-/// Asks the leader how long leases have been idle whenever this node has loaded them from its disk or from a snapshot.
+/// Each time this node has loaded leases from its disk or a snapshot, asks the leader how long they have gone without a renewal.
 /// Otherwise members that restart in turn would keep an abandoned lease alive. It ends when the router is dropped.
 pub(super) async fn learn_idle_times(router: Weak<Router>) {
     while let Some(router) = router.upgrade() {
@@ -120,7 +120,7 @@ impl Leases {
         self.state.await_linearizable(until).await?;
         let ReplyMemory { small, workspaces, whole_max_bytes, .. } = &*self.replies;
         for (pool, max_bytes) in [(small, FIRST_STEP_MAX_BYTES), (workspaces, *whole_max_bytes)] {
-            // The list of the keys can take as much memory as their bytes.
+            // Twice the limit is reserved, because the vector of `Bytes` handles can take as much memory as the keys themselves.
             let reserved = pool.reserve(2 * max_bytes).await?;
             if let (keys, false) = self.replica.keys_of_lease(id, max_bytes).await? {
                 let share =
@@ -143,8 +143,8 @@ impl Leases {
             .map_err(unreadable)
     }
 
-    /// Waits until the leader has deleted the keys that a revocation left at `revoked_at`, and returns a revision without
-    /// them. A second revocation by the caller could end a new lease with the same ID.
+    /// Waits until the leader has deleted the remaining keys of a lease whose revocation began at `revoked_at`, and returns a
+    /// revision without them. The caller must not revoke again instead, because that could end a new lease with the same ID.
     ///
     /// # Errors
     /// [`KvError::OutcomeUnknown`], if this node has not applied the end of the lease in time.

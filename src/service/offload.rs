@@ -33,8 +33,8 @@ impl Default for Offload {
 }
 
 impl Offload {
-    /// Runs a future. Its panic reaches the caller, and it is dropped if the caller gives up. The result is boxed, so that
-    /// the futures of requests that do not need it stay small.
+    /// Polls `future` on blocking threads. Its panic reaches the caller, and it is dropped if the caller gives up. The returned
+    /// future is boxed, so that it does not enlarge the futures of requests that offload nothing.
     ///
     /// # Errors
     /// [`KvError::Stopping`] if the runtime is shutting down.

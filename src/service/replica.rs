@@ -153,12 +153,12 @@ impl Replica {
         self.member_and_term().1
     }
 
-    /// Whether this node leads, and a majority has lately followed it.
+    /// Whether this node leads, and has not gone longer than `quorum_lost_after_ms` without an answer from a majority.
     pub fn is_leader(&self) -> bool {
         self.route() == Route::Local
     }
 
-    /// Whether this node leads, or has lately heard a leader that a majority follows.
+    /// Whether this node leads, or has heard a leader within `quorum_lost_after_ms`. That leader may have lost its majority.
     pub fn has_leader(&self) -> bool {
         match self.route() {
             Route::Local => true,
@@ -356,8 +356,8 @@ impl Replica {
         }))
     }
 
-    /// Returns the time since this node last saw a member's start count change in the state. Followers do
-    /// that too, so that a change of leader does not restart `raft.version_raised_after_ms`.
+    /// Notes the members' start counts in the state, and returns the time since this node last saw one change. Followers call it
+    /// too, so that a change of leader does not restart the wait of `raft.version_raised_after_ms`.
     pub(crate) fn observe_starts(&self) -> Duration {
         let mut seen = self.starts.lock().expect("no code panics while it holds this lock");
         let now = tokio::time::Instant::now();

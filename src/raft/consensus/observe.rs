@@ -19,7 +19,7 @@ pub type Metrics = RaftMetrics<TypeConfig>;
 /// Where a request has to go.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Route {
-    /// This node leads, and a quorum has followed it lately.
+    /// This node leads, and has not gone longer than `quorum_lost_after_ms` without an answer from a quorum.
     Local,
     /// Another node leads, as far as this one knows.
     Remote(NodeId),
@@ -79,7 +79,7 @@ pub fn has_answered_within(metrics: &Metrics, node_id: NodeId, within: Duration)
     unheard_for(metrics, node_id).is_some_and(|unheard| unheard <= within)
 }
 
-/// The age of a member's last answer to this node, which leads.
+/// The time since a member last answered this leader, or `None` if no answer is known. It is zero for this node itself.
 pub fn unheard_for(metrics: &Metrics, node_id: NodeId) -> Option<Duration> {
     if node_id == metrics.id {
         return Some(Duration::ZERO);
@@ -88,7 +88,7 @@ pub fn unheard_for(metrics: &Metrics, node_id: NodeId) -> Option<Duration> {
     Some(Instant::elapsed(&**heard))
 }
 
-/// The last committed entry that a member has acknowledged to this node, if it leads.
+/// If this node leads: the last entry that is both committed and acknowledged by this member.
 pub fn acknowledged_by(metrics: &Metrics, node_id: NodeId) -> Option<LogId> {
     let acknowledged = (*metrics.replication.as_ref()?.get(&node_id)?)?;
     let committed = metrics.local_committed?;
@@ -105,7 +105,7 @@ fn voters(metrics: &Metrics) -> impl Iterator<Item = NodeId> {
     metrics.membership_config.membership().get_joint_config().iter().flatten().copied()
 }
 
-/// The old and the new voters until the end of a joint membership is committed, and otherwise nothing.
+/// The old and the new set of voters while the latest or the committed membership is joint. Otherwise the slice is empty.
 pub fn joint_voters(metrics: &Metrics) -> &[BTreeSet<NodeId>] {
     let memberships = [&metrics.membership_config, &metrics.committed_membership_config];
     memberships

@@ -78,7 +78,7 @@ impl Operation {
 /// Runs operations one at a time.
 pub struct Sequencer {
     raft: RaftHandle,
-    /// Held by the requested operation that is in progress.
+    /// Held by an operation that a caller has requested, while it waits for its turn and while it runs.
     requested: Arc<Mutex<()>>,
     /// Held by the operation that is running, whether requested or automatic.
     change: Arc<Mutex<()>>,

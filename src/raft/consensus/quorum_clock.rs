@@ -73,7 +73,7 @@ impl QuorumClock {
         (nodes.into(), if first == Duration::MAX { Duration::ZERO } else { first })
     }
 
-    /// Whether a node has lately accepted a request.
+    /// Whether a node has accepted a request that was sent within `UNRESPONSIVE_AFTER`.
     pub fn is_responsive(&self, node: NodeId) -> bool {
         self.has_answered_within(node, UNRESPONSIVE_AFTER)
     }

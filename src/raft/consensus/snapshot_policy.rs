@@ -36,16 +36,16 @@ pub const SNAPSHOT_EVERY_BYTES: u64 = 128 * 1024 * 1024;
 /// snapshot.
 const LOG_KEPT_BEHIND_SNAPSHOT_BYTES: u64 = 64 * 1024 * 1024;
 
-/// The configured number of entries between snapshots is multiplied by the size of the state's file in this
-/// unit.
+/// The unit in which the state's file is measured. A file of N units gets N times the configured number of entries between
+/// snapshots, up to `ENTRIES_FACTOR_MAX` times.
 const STATE_STEP_BYTES: u64 = 32 * 1024 * 1024;
 
 /// The largest multiplier of the configured number of entries. It is limited because a node reads its whole
 /// log at startup.
 const ENTRIES_FACTOR_MAX: u64 = 10;
 
-/// The additional log that is kept for a member that catches up, as a multiple of the size of the state's
-/// file. It is enough if writes take up to two thirds of the member's link.
+/// The additional log that is kept for a member that catches up, as a multiple of the size of the state's file. It is enough if new
+/// writes arrive at up to two thirds of the bandwidth to that member.
 const CATCH_UP_LOG_FACTOR: u64 = 2;
 
 /// The number of new entries at which a deferred snapshot is made anyway, because the log's index takes
@@ -162,7 +162,7 @@ struct LogBounds {
     deferred_by_bytes: Option<u64>,
     /// The bytes that must be logged after the last snapshot before `every_entries` and `every_bytes` apply.
     log_min_bytes: u64,
-    /// Whether `repair` has no snapshot to begin with, because the cluster had more voters before.
+    /// Whether `repair` needs a copy of the state, but the current snapshot is only a checkpoint, as after voters were removed.
     lacks_copy: bool,
     /// The applied position at the first check.
     began: Option<Applied>,
@@ -171,9 +171,9 @@ struct LogBounds {
     asked_at: Option<u64>,
     /// The applied index at which the state's file last shrank.
     shrunk_at: Option<u64>,
-    /// The applied position when a snapshot was last requested or found complete.
+    /// The applied bytes and index when a snapshot was last requested, or a check last saw a new one.
     since: Applied,
-    /// The applied position when a snapshot was last found complete.
+    /// The applied bytes and index when a check last saw a new snapshot.
     at_last_snapshot: Option<Applied>,
 }
 
@@ -200,7 +200,7 @@ impl LogBounds {
         if snapshot != self.snapshot {
             // openraft ignored triggers while it built this snapshot, so no request is pending any more.
             (self.snapshot, self.asked_at) = (snapshot, None);
-            // openraft does not purge up to the checkpoint that a node starts with.
+            // openraft does not purge the log that the checkpoint found at startup covers, so the first check requests that purge.
             let at_start = is_first_check.then_some(LOG_KEPT_BEHIND_SNAPSHOT_ENTRIES);
             let kept = kept_entries(self.at_last_snapshot.unwrap_or(began), now).or(at_start);
             self.since = now;

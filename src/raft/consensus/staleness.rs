@@ -35,7 +35,7 @@ pub struct ConsensusState {
     pub elections: Arc<Elections>,
     /// Whether this node may campaign.
     pub gate: ElectionGate,
-    /// How far this leader's followers may have committed by themselves.
+    /// The last entry that this leader has reported as flushed. Its followers may commit up to that entry before the leader does.
     pub announced: Announced,
     heard: Mutex<Heard>,
     /// Notified at the first message from a new leader, and when Raft's vote, role, leader or members change.
@@ -112,7 +112,8 @@ impl ConsensusState {
         }
     }
 
-    /// Stores the leader's report of its last confirmation and the members' progress. Its ages count from `origin` or a later moment.
+    /// Stores the leader's report of its last confirmation by a majority and of the members' progress. `origin` must not be later
+    /// than the moment from which the report's ages count, so that the applied state never looks too fresh.
     pub fn note_view(&self, origin: Instant, view: LeaderView, applied_index: Option<u64>) {
         if let Some(moment) = origin.checked_sub(view.confirmed_ago) {
             self.confirmed(view.applied_index, moment, applied_index);
@@ -227,7 +228,8 @@ impl ConsensusState {
         heard.fresh_at
     }
 
-    /// How much older the applied state is than the leader's newest confirmation.
+    /// The time from when the applied state was last known to be current to when a majority last confirmed the leader. It is zero
+    /// if the log index of no confirmation waits to be applied.
     pub fn lag(&self, applied_index: Option<u64>) -> Duration {
         let mut heard = self.lock();
         heard.settle(applied_index);

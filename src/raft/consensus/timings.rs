@@ -10,7 +10,7 @@ pub(crate) const SYNC_TOLERATED: Duration = Duration::from_secs(2);
 pub struct RaftTimings {
     /// The time between two heartbeats of a leader.
     pub heartbeat_interval_ms: u64,
-    /// The least time between two elections.
+    /// The lower end of the range from which openraft picks its random election timeout.
     pub election_timeout_min_ms: u64,
     /// The leader's lease: no voter elects another one within this time after it has heard the leader.
     pub election_timeout_max_ms: u64,

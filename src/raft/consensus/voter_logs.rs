@@ -45,13 +45,13 @@ impl VoterLog {
         }
     }
 
-    /// The conflict that the voter would answer to the first request of a stream, if its vote proves one.
+    /// The conflict with which the voter would reject this leader's first append, if its vote showed that its log is too short.
     pub(super) fn known_conflict(
         &mut self,
         request: &AppendEntriesRequest<TypeConfig>,
     ) -> Option<AppendError<TypeConfig>> {
         let leader = request.vote.leader_id();
-        // After its first commit, a leader may change the membership, and then gets new clients for voters that it has appended to.
+        // After a leader's first commit, `has_appended` may be wrong: a membership change creates new clients for the same voters.
         let has_committed = request.leader_commit.is_some_and(|last| last.committed_leader_id() == leader);
         let is_heartbeat = request.entries.is_empty();
         if std::mem::replace(&mut self.has_appended, true) || has_committed || is_heartbeat {

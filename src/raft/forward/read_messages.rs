@@ -30,7 +30,7 @@ pub enum LeaderRead {
     Begin { auth_revision: u64, query: Box<SentQuery> },
     /// Return the next keys, up to `max_bytes`.
     Next { at: Position, max_bytes: u64 },
-    /// Measure all keys that are left, without moving the cursor. Stop above `max_bytes`.
+    /// Return the encoded length of the remaining keys, without moving the cursor. Stop counting above `max_bytes`.
     Measure { at: Position, max_bytes: u64 },
     /// Forget these cursors.
     Close(Vec<CursorId>),

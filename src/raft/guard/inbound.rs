@@ -41,8 +41,8 @@ pub enum Withheld {
 }
 
 impl Guard {
-    /// Checks that this node may vote for a candidate. The call waits for a starting node's round of questions, which has a
-    /// timeout.
+    /// Checks that this node may vote for a candidate. If this node is still asking the others whether it was rolled back, or its
+    /// cluster was replaced, the call waits until they have answered or timed out.
     ///
     /// # Errors
     /// The reason why the request must not reach Raft.
@@ -57,7 +57,7 @@ impl Guard {
         self.lock().supports(&own, request.last_log_id).then_some(()).ok_or(Withheld::LongerLog)
     }
 
-    /// Compares histories with the candidate that has this node's vote, so that its first entries need not wait.
+    /// Starts comparing logs with the candidate that has this node's vote, so that its first append as leader need not wait for that.
     pub fn prepare_for(self: &Arc<Self>, wire: Arc<dyn Wire>, key: PublicKey, vote: Vote) {
         let guard = self.clone();
         tokio::spawn(async move { guard.continues(&*wire, key, &vote).await });

@@ -92,7 +92,7 @@ impl Guard {
             state.server_state == openraft::ServerState::Follower && !elects_itself
         };
         if is_overdue && !own.has_leader && self.parts.raft.with_raft_state(follows).await.unwrap_or(false) {
-            // openraft skips a pre-vote within the lease of the leader that this node followed before its start.
+            // A sole voter campaigns without a pre-vote, because openraft would not start one within the previous leader's lease.
             let with_pre_vote = !is_alone;
             // If Raft has stopped, its actor reports that.
             self.parts.raft.trigger().elect(with_pre_vote).await.ok();

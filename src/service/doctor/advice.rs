@@ -28,7 +28,7 @@ fn mentions(message: &str, id: NodeId) -> bool {
         .any(|rest| !rest.starts_with(|next: char| next.is_ascii_digit()))
 }
 
-/// Advice on how to add a voter, with the text `more` appended. If the reconciler is changing the members, it says only that.
+/// Advice on how to add a voter, followed by `more`. If the reconciler reports a change, the text refers to its findings instead.
 pub(super) fn add_voter(topology: &Topology<'_>, more: &str) -> String {
     if reported(topology, &CHANGE_CODES).next().is_some() {
         return "the leader changes the voters by itself. The other findings say what it waits for"

@@ -39,7 +39,8 @@ pub(super) enum Occupant {
     Conflicting,
 }
 
-/// The phrases in the transport's errors that identify each occupant. A waiting machine of an older version offers no protocol.
+/// The phrases in the transport's errors that show what runs at a member's address. An older build that waits for a new ID is
+/// recognized by offering no protocol.
 const OCCUPANTS: [(&str, Occupant); 9] = [
     ("may hold committed writes", Occupant::Conflicting),
     ("have committed different writes", Occupant::Conflicting),
@@ -303,8 +304,8 @@ impl<'a> Topology<'a> {
         homes.chain(pairs.filter_map(|(one, other)| relays_between(one, other)).flatten()).collect()
     }
 
-    /// The member whose machine runs the relay at `url`, so that both fail together. A URL need not name the address that its
-    /// server listens on, so weaker evidence counts too: a needless warning is better than a missing one.
+    /// The member whose machine probably runs the relay at `url`, so that both fail together. If no member's relay listens on that
+    /// address, a matching IP address, home relay or port counts too: a needless warning is better than a missing one.
     pub fn server_of(&self, url: &str) -> Option<NodeId> {
         let (host, port) = host_and_port(url);
         let ip = host.trim_matches(['[', ']']).parse::<IpAddr>().ok();

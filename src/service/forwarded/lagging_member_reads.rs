@@ -149,8 +149,8 @@ impl ServedReads {
         Ok(id)
     }
 
-    /// Returns the keys that remain at a position. After the first step, `get` takes or clones them from the
-    /// cursor.
+    /// Returns an operation's unread keys at a position. At step 0 these are all of its keys. Later, `get` takes or clones them
+    /// from the cursor, which must be at the same step.
     fn keys_at(
         &self,
         at: Position,

@@ -142,7 +142,7 @@ impl DiskAdmission {
     /// is about to take over, and fails otherwise.
     fn refusal<T>(&self, no_room: NoSpace, growth: Growth, unhealthy: &UnhealthyDisks) -> Attempt<T> {
         let error = self.replica.disk_full(no_room);
-        // A busy follower may answer late, and still take over within the time that a write waits.
+        // This limit is generous, because a busy follower that answers late can still become leader before the write times out.
         let answered_within = Duration::from_millis(self.replica.timings.quorum_lost_after_ms());
         let has_successor = || {
             observe::with_metrics(&self.replica.raft, |metrics| {

@@ -100,8 +100,7 @@ impl LeaseKeeper {
     ) -> Attempt<ForwardReply> {
         let (renewed_at, clock) = (Instant::now(), self.replica.reader.leases());
         let renew = |id: &i64| clock.renew(*id, renewed_at).map_or(0, |ttl| ttl.as_secs());
-        // Renew at once, so that no lease expires during the waits below, which another lease of the batch
-        // may cause.
+        // Renew at once, so that no lease expires while the batch waits below, for example to log another lease's renewal.
         ids.iter().for_each(|id| _ = renew(id));
         let last_applied = match self.confirm_for(ids, asker).await {
             Ok(last_applied) => last_applied,
@@ -188,8 +187,8 @@ impl LeaseKeeper {
         Ok((proposal, room.map_err(|refused| format!("{refused:?}"))?))
     }
 
-    /// Hands a proposal to Raft, which logs it ahead of all later ones if this node still leads in the term
-    /// of the entry `of_leader`. The returned future waits until it is applied.
+    /// Hands a proposal to Raft, which logs it only if this node still leads in the term of the entry `of_leader`. Proposals made
+    /// after this call returns follow it in the log. The returned future waits until it is applied.
     async fn propose_in_term(
         &self,
         (proposal, room): (Proposal, ReservedSpace),

@@ -36,7 +36,7 @@ impl Proposals {
         Self(sender)
     }
 
-    /// Queues a write ahead of the caller's next one, and does not wait for its answer. Returns none if Raft has stopped.
+    /// Queues a write without waiting for Raft's answer. The caller's next write is logged after it. Returns `None` if Raft has stopped.
     pub(super) async fn write_unanswered(&self, proposal: Proposal) -> Option<()> {
         let (responder, completed) = ProgressResponder::complete_only();
         self.0.send((proposal, responder)).await.ok()?;
@@ -71,7 +71,7 @@ async fn run(
 ) {
     let (mut batch, mut idle_since) = (Vec::new(), Instant::now());
     while queue.recv_many(&mut batch, BATCH_MAX_COUNT).await > 0 {
-        // After a pause, the next write is unlikely to come in time to carry this commit to the followers' watches.
+        // If the queue was idle, no further append is likely to carry this commit soon, so the followers' watches need a notification.
         if idle_since.elapsed() > commit_notify::NOTIFICATION_DELAY {
             notifier.expect_reader();
         }

@@ -23,7 +23,8 @@ const COPIED_MAX_BYTES: usize = 64 * 1024;
 pub(crate) struct Timestamps(AtomicU64);
 
 impl Timestamps {
-    /// The time that a proposal must carry now, if any. From cluster version 5 on, a random number comes with it.
+    /// The timestamp to add to a proposal, or `None` if this second is logged already or the cluster version is below 4. From
+    /// version 5 on it comes with a random salt, so that a rolled-back leader cannot repeat an entry exactly.
     pub(crate) fn due(&self, reader: &StateReader) -> Option<Trailer> {
         let proposed_at_ms = whole_second_ms(reader.clock().now_ms());
         if proposed_at_ms == self.0.load(Ordering::Acquire) {

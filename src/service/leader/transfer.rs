@@ -21,7 +21,7 @@ use crate::replica::Replica;
 /// wait meanwhile.
 const HANDOVER_GREETING_TIMEOUT_MS: u64 = 100;
 
-/// Time for the election that ends a transfer. It takes four syncs until this node knows the winner.
+/// How long a transfer waits for a new leader to be elected. It takes four fsyncs until this node knows the winner.
 const ELECTION_WAIT: Duration = Duration::from_secs(10);
 
 /// Transfers this node's leadership.

@@ -103,8 +103,8 @@ impl LeaderViews {
     }
 }
 
-/// Renews a leader's view, for itself and for its next heartbeats. It does not wait for Raft, so it delays no
-/// heartbeat.
+/// Records this leader's last confirmation by a majority and the members' progress, for its stale reads and its next heartbeats. It
+/// only queues that work in Raft's task, and does not wait for the result.
 pub(crate) async fn renew(replica: &Replica) {
     let Some((vote, confirmed_at)) = confirmation(replica) else { return };
     let (taken_at, members) = (Instant::now(), observe::with_metrics(&replica.raft, members));

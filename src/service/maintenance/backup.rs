@@ -39,8 +39,8 @@ pub(crate) struct Backups {
     replica: Arc<Replica>,
     state: Arc<ReplicatedState>,
     running: Arc<Semaphore>,
-    /// Whether the last backup that began has failed. The next one is then checked however much space is free, because
-    /// a client that reads no HTTP trailers learns the cause only from a refusal.
+    /// Whether the last backup failed while it was streamed. The next one then never skips the estimate of its size, because a
+    /// client that reads no HTTP trailers sees an error only if the backup is refused before it begins.
     has_failed: Arc<AtomicBool>,
 }
 
@@ -81,7 +81,8 @@ impl Backups {
         self.replica.read_in_time(until, self.replica.reader.catalog(known)).await?.map_err(crate::unreadable)
     }
 
-    /// Awaits `write` once the state is recent enough, and the disk has space for what `measure` returns.
+    /// Starts a backup with `write` once the state has all acknowledged writes. It refuses if another backup is running, or the
+    /// disk lacks space for the backup, whose size `measure` computes.
     async fn run(
         &self,
         measure: impl FnOnce(&StateReader) -> io::Result<u64> + Send + 'static,

@@ -21,7 +21,7 @@ pub const COMPACT_WAIT_MS: u64 = 20_000;
 
 const _: () = assert!(COMPACT_WAIT_MS + limits::REQUEST_TIMEOUT_MS < limits::HTTP_REQUEST_TIMEOUT_MS);
 
-/// Age below which history is kept by default. Kubernetes compacts every 5 minutes, and counts on the 5 minutes before that.
+/// Age below which history is kept by default. Kubernetes compacts every 5 minutes, and expects up to 10 minutes of history.
 pub const HISTORY_MIN_AGE_S: u64 = 15 * 60;
 
 const CHECK_INTERVAL_MS: u64 = 1_000;
@@ -31,9 +31,8 @@ const CHECK_INTERVAL_MS: u64 = 1_000;
 /// steps.
 const PURGE_IN_FLIGHT_COUNT: usize = 8;
 
-/// A backlog counts as long if it needs this many purge steps. The margin allows for a second node that
-/// purges at the same time, because a surplus step would start over with the changes of the compacted
-/// revision.
+/// Purge steps are proposed concurrently only while about this many are still needed. The margin allows for a second node that
+/// purges at the same time, because a step after the last one would scan the compacted revision's changes again.
 const PURGE_BACKLOG_STEPS: usize = 2 * PURGE_IN_FLIGHT_COUNT;
 
 /// Compacts whenever the history is more than a tenth over `keep_revisions`, whatever its age and size. Runs until it
@@ -151,7 +150,7 @@ pub(crate) async fn purge_history(state: &ReplicatedState) -> Result<(), KvError
         }
         while state.replica.reader().has_purge_backlog(PURGE_BACKLOG_STEPS).await.map_err(unreadable)? {
             let more = try_join_all((0..PURGE_IN_FLIGHT_COUNT).map(|_| purge_step(state))).await?;
-            // A node that lags sees a backlog that is gone already.
+            // The replies decide when to stop, because a lagging node's own state still shows history that is purged already.
             if more.contains(&false) {
                 break;
             }

@@ -12,7 +12,7 @@ use aspen_store::metadata::Metadata;
 
 use crate::replica::Replica;
 
-/// The source and the code of the finding that says why this node takes no part in its cluster.
+/// The code of the finding that says why this node takes no part in its cluster, and the name under which it is filed.
 pub const WAITS_TO_JOIN: &str = "waits_to_join";
 
 /// Time without a leader after which a node asks whether it is still a member. An election takes less.
@@ -28,7 +28,7 @@ pub async fn application(
 ) -> Option<Application> {
     let is_refused = replica.peers.refusal().is_some();
     let unheard = replica.consensus.last_heard().unwrap_or(replica.started_at.elapsed());
-    // After a quick restart, a member that was paused may still read messages of the last process. That is no rollback.
+    // After a quick restart, a member may still read this node's earlier messages, and take it for a copy. That proves no rollback.
     let may_be_copy = replica.peers.guard().is_some_and(|guard| guard.is_taken_for_copy());
     if replica.is_replaced() || !is_refused && replica.has_leader() {
         return None;

@@ -83,7 +83,8 @@ impl NameTickets {
         })
     }
 
-    /// Updates the stored key of each name from `leads`, the keys that were found under some of the names.
+    /// Stores the public keys that were found at the listed host names (`leads`). A name whose stored key is a member's keeps that
+    /// key, unless members have swapped their names.
     ///
     /// # Errors
     /// The metadata cannot be written.

@@ -35,8 +35,8 @@ mod observation;
 /// Pause between two rounds, in each of which the leader checks whether the membership needs a change.
 const ROUND_INTERVAL: Duration = Duration::from_millis(500);
 
-/// How long the reconciler leaves an unfinished change to the request that began it. It is a little less than
-/// a round, which may begin early.
+/// How long the reconciler waits before it completes an unfinished change, whose request may still be running. It is a little less
+/// than `ROUND_INTERVAL`, because the next round may begin early.
 const COMPLETION_DELAY: Duration = Duration::from_millis(450);
 
 /// Pause between two polls of the members while no step is due, and no member's responsiveness has changed.
@@ -51,7 +51,7 @@ const SOURCE: &str = "reconciler";
 /// Asks the members for their reports, and ends within a second.
 pub type Poll = Arc<dyn Fn() -> BoxFuture<'static, BTreeMap<NodeId, Report>> + Send + Sync>;
 
-/// Runs a reconciler without an actor, for members that declare nothing, until it is dropped.
+/// Runs a reconciler until it is dropped. It needs no actor and polls no member, so it sees none of their reports.
 pub fn reconcile(services: Services) -> BoxFuture<'static, ()> {
     let mut reconciler = Reconciler::new(services, Arc::new(|| Box::pin(async { BTreeMap::new() })));
     Box::pin(async move {
@@ -244,7 +244,7 @@ pub fn count_step(kind: &'static str) {
     metrics::counter!("aspen_automatic_steps_total", "step" => kind).increment(1);
 }
 
-/// Whether the state includes the membership, and all that earlier leaders committed.
+/// Whether this leader has applied the latest membership entry, and all that earlier leaders committed.
 fn is_settled(metrics: &Metrics) -> bool {
     metrics.last_applied.is_some_and(|applied| applied.leader_id == *metrics.vote.leader_id())
         && metrics.last_applied >= *metrics.membership_config.log_id()

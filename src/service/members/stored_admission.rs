@@ -27,8 +27,7 @@ const MOVED_FILE: &str = "admission.moved";
 pub const SET_ASIDE_DIR: &str = "set-aside";
 const COPY_PREFIX: &str = "before-node-";
 
-/// How many sets of earlier files are kept. Without a limit, a machine that keeps failing would fill its
-/// disk.
+/// How many earlier node IDs' files are kept in `set-aside`. Without a limit, a machine that keeps failing would fill its disk.
 const COPIES_KEPT_COUNT: usize = 2;
 
 /// Why a newly assigned node ID could not be stored, or the data directory could not be switched to it.

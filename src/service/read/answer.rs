@@ -66,7 +66,7 @@ pub enum Effect {
 }
 
 impl Effect {
-    /// The error for a client whose reply cannot be completed. After a write, no error may say that it was refused.
+    /// The error for a reply that cannot be completed. After an applied write it is `OutcomeUnknown`, so that no client assumes a refusal.
     pub fn blame(self, error: KvError) -> KvError {
         let Self::Applied(began) = self else { return error };
         tracing::warn!("a write took effect, but its reply could not be completed: {error}");

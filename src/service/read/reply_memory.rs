@@ -19,7 +19,7 @@ use prost::Message;
 /// its response. An element of any other list in a request counts the same.
 pub const OPERATION_BYTES: usize = 1_024;
 
-/// Operations of a request that hold no memory that is counted. A write of Kubernetes has three.
+/// A request with at most this many operations reserves no memory for them. A write of Kubernetes has three.
 pub const UNCOUNTED_OPERATIONS_MAX_COUNT: usize = 8;
 
 /// Operations of a request that does not wait behind larger ones. A flat transaction within etcd's default limits has fewer.
@@ -130,7 +130,7 @@ impl ReplyMemory {
 }
 
 impl Pool {
-    /// Reserves memory when the connection of the current call has its turn.
+    /// Reserves memory. If too little is free, it waits in a queue in which the clients' connections take turns.
     pub(crate) async fn reserve(&self, bytes: usize) -> Result<Permit, KvError> {
         self.reserve_for(Flow::current(), bytes).await
     }

@@ -22,8 +22,7 @@ use crate::audit_line;
 use crate::replica::Replica;
 use crate::upgrade::Upgrade;
 
-/// Time for which `finalize` waits for answers. A member that has just started connects its control actor
-/// within a second.
+/// How long `finalize` waits for the members' reports. A member that has just started connects its control actor within a second.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
 const ANSWER_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -79,8 +78,8 @@ pub(super) async fn finalize(admissions: &Admissions) -> Result<FinalizedForm, C
     }
 }
 
-/// Asks all members for new reports. Returns none if no task polls the members, as in the simulation. That is the case if this
-/// node declares no downgrade settings.
+/// Asks all members for new reports. The result is empty if this node declares no downgrade settings, as in the simulation, because
+/// no task polls the members then.
 pub(super) async fn poll_members(replica: &Replica) -> BTreeMap<NodeId, Report> {
     if replica.declarations.own().rollback.is_none() {
         return BTreeMap::new();

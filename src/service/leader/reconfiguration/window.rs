@@ -16,8 +16,8 @@ use super::version;
 use crate::upgrade::Upgrade;
 use crate::{Services, deadline};
 
-/// The pause between two polls grows from this minimum to the maximum below, because a new cluster waits for
-/// the first answers.
+/// The shortest pause between two updates of the downgrade timer. The pause starts short, so that a new cluster gets its version
+/// soon, and grows to the maximum below.
 const POLL_MIN_INTERVAL: Duration = Duration::from_millis(25);
 const POLL_MAX_INTERVAL: Duration = Duration::from_secs(5);
 

@@ -17,7 +17,7 @@ use crate::{Services, deadline, unreadable};
 /// this leaves time for steps that are sent by hand.
 pub const RESTORE_IDLE_TIMEOUT_S: u64 = 600;
 
-/// Pause between two checks, each of which reads one row. It is the unit of the timeout.
+/// Pause between two checks of a restore's progress. Each check that finds no change adds this much to the restore's idle time.
 const RESTORE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Aborts each restore that uploads no data for `timeout`, while this node leads. Runs until it is dropped.

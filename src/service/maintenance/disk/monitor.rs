@@ -23,8 +23,7 @@ use tokio::task::JoinHandle;
 
 use crate::Services;
 
-/// Time without a slow sync after which the log calls a disk healthy again. A slow disk looks healthy between
-/// any two syncs.
+/// Time without a slow fsync before the node logs that its disk is healthy again. A slow disk looks healthy between two fsyncs.
 const SLOW_REMEMBERED: Duration = Duration::from_secs(30);
 
 /// Checks the disk periodically. Runs until it is dropped.
@@ -49,8 +48,8 @@ pub fn watch(services: Services) -> BoxFuture<'static, ()> {
     })
 }
 
-/// Tells `SyncMonitor` that the monitor's heartbeats have ended when it is dropped, so that a disk that hangs while
-/// the node stops is still noticed.
+/// The periodic signals by which `SyncMonitor` distinguishes a hanging disk from a paused process. Dropping this makes it count all
+/// further time, so that a disk that hangs while the node stops is still noticed.
 struct Heartbeats<'a>(&'a SyncMonitor);
 
 impl Drop for Heartbeats<'_> {
