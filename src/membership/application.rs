@@ -11,8 +11,8 @@ use aspen_store::types::{LogId, TypeConfig};
 use openraft::alias::LeaderIdOf;
 use serde::{Deserialize, Serialize};
 
-/// How long a key may join after its admission, or after it had its old ID removed in order to heal. The permission must
-/// expire, because no command can bar a key that is not a member's.
+/// How long a machine may take to join after the leader has assigned it a node ID, or has removed its old ID at its request. The
+/// permission must expire, because no command can bar a key that is not a member's.
 pub const RETURNS_WITHIN_MS: u64 = 24 * 60 * 60 * 1_000;
 
 /// Whether a healing machine rejoins as a voter, or `None` unless it has asked for its removal within `RETURNS_WITHIN_MS`.
@@ -28,7 +28,7 @@ pub enum Cause {
     Empty,
     /// Its files are corrupt.
     Corrupt,
-    /// Its data directory lacks a start, a vote or a committed entry that members have seen of this node.
+    /// Its data directory is outdated: it has no record of a process start, a vote or a committed entry that members have seen.
     RolledBack,
     /// Its data directory belongs to another key.
     NewKey,
@@ -69,7 +69,7 @@ pub struct Held {
 }
 
 impl Held {
-    /// Sets the committed index to one that no log has, so that a leader of any release keeps reporting the machine as diverged.
+    /// Marks the machine as holding writes that its cluster lacks. The index becomes `u64::MAX`, which no leader of any release has.
     #[must_use]
     pub fn diverged(self) -> Self {
         let unknown = LeaderIdOf::<TypeConfig> { term: 0, node_id: NodeId(0) };
@@ -87,13 +87,13 @@ pub struct Application {
     pub cause: Cause,
     /// What the machine can still read in its data directory.
     pub held: Held,
-    /// The boot ID of its process, if that runs under the old ID and a member refuses it as rolled back or as a copy.
+    /// The random ID of the applying process, if it still runs under the old node ID and a member refuses it as rolled back or a copy.
     pub refused_boot: Option<u64>,
     /// Whether its setting `healing` is off.
     pub forbids_healing: bool,
 }
 
-/// An application on its way to the leader. A member has checked the key, and hashed the secrets.
+/// A request for a new node ID, as a member forwards it to the leader after checking the machine's key and hashing its secrets.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ApplyCall {
     /// The machine's request for a new node ID.
@@ -109,13 +109,14 @@ pub struct ApplyCall {
 }
 
 impl ApplyCall {
-    /// What the leader's history must contain: [`Held::committed`], with the running hash if that is of the same entry.
+    /// The machine's last committed entry, which the leader's history must contain. It includes the hash if one was sent for that entry.
     pub fn committed(&self) -> Option<Position> {
         let log_id = self.application.held.committed?;
         Some(self.position.filter(|position| position.log_id == log_id).unwrap_or(log_id.into()))
     }
 
-    /// The hash of all entries of a node that applies as diverged. A machine that cannot run may not know all its entries.
+    /// The last log entry, with the hash of the log up to it, of a running node that reports writes which its cluster may lack. It is
+    /// `None` for a machine that cannot start Raft, which may not know all its entries.
     pub fn whole_history(&self) -> Option<Position> {
         let Application { cause, held, .. } = self.application;
         let runs = matches!(cause, Cause::NoLeader | Cause::RolledBack | Cause::Disputed);
@@ -130,7 +131,7 @@ pub enum Decision {
     Admitted {
         /// Its new ID.
         node_id: NodeId,
-        /// Whether its ticket was redeemed, and not its own secret.
+        /// Whether the machine must join with the ticket that it presented. Otherwise it uses the random secret of its request.
         by_ticket: bool,
     },
     /// The machine is a member, and needs no new ID.

@@ -94,7 +94,7 @@ pub struct Entry {
     phase: Phase,
 }
 
-/// Each phase begins with its own event, and needs none of the earlier ones.
+/// How far the start of the process has got. The `Event` of the same name begins each phase, even if earlier phases were skipped.
 enum Phase {
     Idle,
     Booted(Box<Repair>),

@@ -162,11 +162,11 @@ impl KnownNodes {
         dismissed
     }
 
-    /// Follows the removed members in this node's state, of which the one that was removed first comes first. Call it
+    /// Takes the removed members' keys from the replicated state, oldest removal first, and drops their declarations as peers. Call it
     /// once the state has applied the membership of the last [`Self::set_members`].
     ///
-    /// The state also has those that this node never knew as members, because a snapshot caught it up. What it has
-    /// reported before does not count against a node that was declared since.
+    /// After a snapshot, `former` may have keys that this node never knew as members. Keys that were in the previous call are skipped,
+    /// so a removed node that an operator has declared again stays admitted.
     pub fn set_former_members(&mut self, former: &[PublicKey]) -> Dismissed {
         let before = self.former.replace(former.iter().copied().collect()).unwrap_or_default();
         self.is_former_current = self.members.log_id.is_some();
@@ -174,7 +174,7 @@ impl KnownNodes {
         let is_new = |key: &&PublicKey| !before.contains(*key) && !members.contains(*key);
         let new: Vec<PublicKey> = former.iter().filter(is_new).copied().collect();
         self.remember_members(&new);
-        // The current members are forgotten last.
+        // The current members move to the end of `past_members`, so that its size limit evicts them last.
         self.remember_members(&Vec::from_iter(members));
         let declared = self.declared.values().map(|info| info.public_key);
         self.undeclare(declared.filter(|key| new.contains(key)).collect())
@@ -186,7 +186,7 @@ impl KnownNodes {
         self.info(by).map(|info| info.public_key).is_some_and(|key| self.vouched_by_key(&key, members))
     }
 
-    /// Whether a report by the owner of a key would count, if it is of the membership at `log_id`.
+    /// Whether this node would consider a membership with this log ID, if the node with this key reported it.
     pub(crate) fn would_believe(&self, key: &PublicKey, log_id: Option<LogId>) -> bool {
         self.is_newer_report(key, log_id) || self.lost.has_key(key) && log_id > self.lost.log_id
     }
@@ -208,10 +208,10 @@ impl KnownNodes {
         true
     }
 
-    /// Drops the reported membership if it has given another ID to a member that still runs under its ID in this node's log.
+    /// Notes that `key` still runs as `node_id`. If this node's log agrees, a reported membership that gives it another ID is dropped.
     ///
-    /// Such a report may come from the copies of a restore drill, and would then keep an intact member out for ever. If it
-    /// was true, it comes again, because a node that is refused shows its vouchers.
+    /// Such a report may come from nodes on copied data directories, as in a test of a restore, and would keep an intact member out for
+    /// ever. A true report comes again, because a refused node shows the memberships that members have signed for it.
     pub fn note_running(&mut self, node_id: NodeId, key: &PublicKey) {
         if id_among([&self.members.nodes], key) == Some(node_id) && self.admitted(key) != Some(node_id) {
             self.lapsed.extend(std::mem::take(&mut self.vouched).keys());
@@ -273,8 +273,7 @@ impl KnownNodes {
         self.past_members.contains(key)
     }
 
-    /// Whether this node is alone in its cluster, and the key is not that of a past member. Its owner then knows this
-    /// node from elsewhere.
+    /// Whether this node is its cluster's only member, knows no other node, and does not remember `key` as a past member's.
     pub fn is_alone_and_never_knew(&self, key: &PublicKey) -> bool {
         self.members.log_id.is_some() && self.ids().is_empty() && !self.was_member(key)
     }

@@ -36,7 +36,7 @@ pub enum Reached {
     Own,
     /// Another node, which has proved that it knows the cluster secret.
     Other(NodeInfo, Affiliation),
-    /// The name leads to no node that has proved the secret. The reason is a phrase that follows the name.
+    /// No node there has proved that it knows the cluster secret. Messages print this reason right after the host name.
     Failed(String),
 }
 
@@ -130,7 +130,7 @@ fn own_name<'p>(dialed_as: &BTreeSet<String>, poll: &'p [Polled]) -> Result<&'p 
     }
 }
 
-/// Why names do not lead to exactly one node that has proved the secret.
+/// One message for each host name, except `own_name`, that leads to several nodes or to none that knows the cluster secret.
 fn problems(poll: &[Polled], own_name: Option<&str>) -> Vec<String> {
     let others = poll.iter().filter(|(name, _)| Some(name.as_str()) != own_name);
     let problem = |(name, reached): &Polled| match &reached[..] {

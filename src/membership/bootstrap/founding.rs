@@ -75,7 +75,8 @@ pub fn ensure_agrees(
     Ok(())
 }
 
-/// Whether a node without a log may vote. Its agreement is stored in the directory that would hold the log, so neither was lost.
+/// Whether a node without a log may vote: only in the cluster that it has agreed to bootstrap. The stored agreement shows that its data
+/// directory was not wiped since.
 pub fn may_vote_without_log(agreed: Option<&Founding>, cluster_id: Option<ClusterId>) -> bool {
     agreed.is_some_and(|agreed| cluster_id.is_none_or(|own| own == agreed.cluster_id))
 }
@@ -136,7 +137,7 @@ pub fn verdict(own: &FoundingView, founders: &Founders, answers: &Answers) -> Ve
     let mut taken = None;
     for view in views() {
         let Some(cluster_id) = view.cluster_id else { continue };
-        // A node that was called by another cluster belongs there, though it has no log of it yet.
+        // A cluster ID that the node has not agreed to bootstrap comes from an existing cluster, which has connected to the node.
         if view.agreed != Some(cluster_id) || taken.is_some_and(|taken| taken != cluster_id) {
             return Verdict::Wait(format!(
                 "one of the nodes {founders} already belongs to cluster {cluster_id}: give it an empty data directory"

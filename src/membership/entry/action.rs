@@ -101,7 +101,7 @@ pub enum Event {
     Repaired(bool),
     /// Answers [`Action::Poll`], also with the names under which others have reached this node since the last poll.
     Polled(Vec<Polled>, BTreeSet<String>),
-    /// Answers [`Action::AskForTicket`]. The reason is a phrase that follows the member's name.
+    /// Answers [`Action::AskForTicket`]. An error says why no ticket was issued, and is printed right after the member's name.
     Issued(Result<(), String>),
     /// Answers [`Action::Join`], with the node's ID and the members.
     Joined(Result<(NodeId, Vec<Peer>), JoinError>),
@@ -132,7 +132,7 @@ pub enum Event {
 pub enum Action {
     /// Waits for this time, and then answers with `Event::Paused`.
     Pause(Duration),
-    /// Waits, and then observes the running node.
+    /// Waits for this time, and then answers with `Event::Observed`: this node's current metadata, membership and connections.
     Observe(Duration),
     /// Checks all files in the data directory for corruption.
     Examine,
@@ -176,7 +176,7 @@ pub enum Action {
     Log(Level, String),
     /// Shows what the node waits for in its status. It has no answer.
     Show(String),
-    /// Shows the cluster's last decision in the status and the log of a running node. It has no answer.
+    /// Shows the outcome of the last request for a new node ID in the status and the log of a running node. It has no answer.
     Note(Decision),
     /// Replaces those of this node's findings that have this code. It has no answer.
     Report(&'static str, Vec<Finding>),
@@ -201,7 +201,7 @@ pub enum Record {
     Roster(Roster),
     /// This machine's name, and the ticket that was issued for it.
     Ticket(String, Ticket),
-    /// The keys that names lead to, for [`assign`](super::names::assign).
+    /// The public key that has answered at each host name. [`assign`](super::names::assign) merges them into the stored ones.
     Names(Keys),
     /// This node's own agreement to a bootstrap.
     Founding(Founding),
@@ -215,7 +215,7 @@ pub enum Record {
     NoMarkers,
     /// The record that this node is no longer diverged, so that it may take part again from its next start on.
     NotDiverged,
-    /// The guard's proof that this process runs on a copy.
+    /// The record that this data directory is a copy of another running node's, which bars it from voting.
     Copy,
 }
 

@@ -12,7 +12,7 @@ use super::{
 use crate::application::{Answer, Application, Cause, Decision, Held};
 use crate::reconciler::verdict::{COPY_ACTION, DIVERGED_ACTION};
 
-/// Pause between two applications, and the pause after the first `QUICK_ATTEMPTS_COUNT` of them.
+/// The pause between requests for a new node ID: short for the first `QUICK_ATTEMPTS_COUNT` attempts, and long afterwards.
 const PAUSES: [Duration; 2] = [Duration::from_millis(500), Duration::from_secs(3)];
 const QUICK_ATTEMPTS_COUNT: u32 = 20;
 
@@ -53,7 +53,7 @@ fn wait(cause: Cause, reason: &str, action: &str) -> Decision {
 
 /// The result of one attempt to get a new node ID from the cluster.
 pub(super) enum Outcome {
-    /// No member of a cluster that concerns this machine has answered.
+    /// No member has answered that this machine could ask for an ID. Members of other clusters do not count.
     NoCluster,
     /// Only members that do not know this machine have answered.
     Unknown,
@@ -64,7 +64,7 @@ pub(super) enum Outcome {
 }
 
 impl Outcome {
-    /// What a machine that applies for this cause shows its operator.
+    /// Converts this outcome to the decision that the node's status and log show. `cause` is why the machine has asked for a new ID.
     pub fn into_decision(self, cause: Cause) -> Decision {
         match self {
             Self::Admitted(_) => Decision::Member,
@@ -120,8 +120,8 @@ struct Round {
 }
 
 impl Round {
-    /// Whether this machine has diverged from a cluster. Either record is enough: the guard finds a divergence before the marker
-    /// is written, and the marker also holds what only a leader has found.
+    /// Whether the metadata or the marker file says that this machine may hold writes which the cluster lacks. The metadata has this
+    /// node's own finding before the file does, and only the file has a leader's finding.
     fn has_diverged(&self, cluster_id: ClusterId) -> bool {
         let records = [self.request.excluded_from, self.markers.get(&Marker::Diverged).copied()];
         // An empty directory holds no writes, even if the marker was left in it.
@@ -297,30 +297,31 @@ impl Applicant {
     }
 }
 
-/// Stores the proof that keeps a disputed copy from voting once its original is down. The proof goes before the marker: after
-/// a power cut in between, the copy is barred and applies again, whereas the marker alone would let it vote.
+/// Stores the proof that keeps a node on a copied data directory from voting once its original is down. Call it before storing the
+/// marker file: after a power cut in between, the copy is barred and applies again, whereas the file alone would let it vote.
 fn bar_copy(cx: &mut Context, cause: Cause) {
     if cause == Cause::Disputed {
         cx.act(Action::Store(Record::Copy));
     }
 }
 
-/// Clears both records of a divergence. The marker goes first: after a power cut in between, the exclusion brings it back, and
-/// the node applies again. The restart has the node ask the others before it votes, which may still bar it.
+/// Deletes the marker files, and then the metadata's record that this node is diverged. After a power cut in between, that record
+/// restores the file, and the node applies again. The restart has the node ask the others before it votes, which may still bar it.
 fn end_divergence(cx: &mut Context, request: &Request) {
     cx.log(Level::Info, "the leader has all entries of this node, so it is no longer diverged".to_owned());
     cx.act(Action::Store(Record::NoMarkers));
-    // An exclusion that began after the application may be about entries that the leader has not compared.
+    // A divergence that this node found only after sending its request stays, because the leader may not have compared those entries.
     if request.excluded_from.is_some() {
         cx.actions.extend([Action::Store(Record::NotDiverged), Action::Restart]);
     }
 }
 
-/// A machine that cannot run, and applies until it is admitted.
+/// A machine that cannot start Raft. It repeats its request for a new node ID until it is admitted, or gives up with `refusal`.
 pub(super) struct Stopped {
     applicant: Applicant,
     request: Request,
-    /// Why the machine's ticket has failed, and a deadline. It exits with that failure unless the cluster accepts its key by then.
+    /// Why the machine's ticket has failed, and a deadline. The process exits with that failure if the leader refuses its key too, or
+    /// if no leader answers an attempt after the deadline.
     pub refusal: Option<(Failure, Duration)>,
 }
 

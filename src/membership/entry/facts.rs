@@ -39,7 +39,7 @@ pub struct Settings {
     pub may_bootstrap: bool,
     /// Whether `peers` or `initial_cluster` declares who the members should be.
     pub declares_members: bool,
-    /// Whether the machine may heal by itself.
+    /// The setting `healing`: whether the machine may get over the loss or corruption of its data without an operator.
     pub heals: bool,
     /// False for a permanent learner.
     pub wants_vote: bool,
@@ -72,7 +72,7 @@ pub struct Directory {
     pub keys: Keys,
     /// The initial members that it has found by name.
     pub initial: Option<Founders>,
-    /// What its guard has stored about rollbacks.
+    /// The stored proofs of rolled-back data directories, and any reason why this node is excluded from its cluster.
     pub proofs: Proofs,
 }
 
@@ -103,7 +103,7 @@ impl Directory {
 /// The result of a check of all files.
 #[derive(Clone, Debug, Default)]
 pub struct Examination {
-    /// The first corruption, if data is lost. A file that only cannot be read may be intact.
+    /// Describes the first corruption that has destroyed data. A failure to read a file does not count, because the file may be intact.
     pub corruption: Option<String>,
     /// Whether the state can be rebuilt without a loss.
     pub is_lossless: bool,
@@ -124,7 +124,7 @@ pub struct Observation {
     pub has_log: bool,
     /// Whether a committed entry has added it. Having a log is not enough: a new leader may discard that entry.
     pub has_joined: bool,
-    /// Whether its status says why its cluster keeps it out.
+    /// Whether the node has a finding that its request for a node ID was refused or must wait.
     pub is_kept_out: bool,
     /// Whether a recovery has replaced its cluster.
     pub is_replaced: bool,

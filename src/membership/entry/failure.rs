@@ -71,10 +71,10 @@ pub enum Failure {
     /// The machine cannot heal, so the driver exits with the error of the last start.
     #[error("the data directory cannot be healed")]
     Unhealed,
-    /// The node has stored other initial members than it runs with.
+    /// An initial member got a new key before the bootstrap. This node has stored that key, and must restart to use it.
     #[error("an initial member was replaced before the cluster was bootstrapped: start this node again")]
     InitialMemberReplaced,
-    /// The names, the marker of a copy, or the end of a divergence could not be stored.
+    /// A running node could not store the keys of the host names, that it runs on a copy, or that it is no longer diverged.
     #[error("{0}")]
     NotStored(String),
 }

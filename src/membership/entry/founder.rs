@@ -35,7 +35,7 @@ impl Founder {
     }
 
     pub fn tick(&mut self, cx: &mut Context, node: &Observation) {
-        // A node that is kept out has found a cluster, which would count these calls as an unknown peer's.
+        // A node that waits to be admitted to an existing cluster stops asking, because the members would report it as an unknown peer.
         if matches!(self.stage, Stage::Idle) && !node.has_log && !node.is_kept_out {
             cx.act(Action::AskFounders(self.others(node)));
             self.stage = Stage::Asking;

@@ -18,7 +18,7 @@ use super::{Action, Context, Failure, Keys, Level, Observation, Record};
 use crate::bootstrap::by_name::{Affiliation, Decision, Polled, Reached, decide};
 use crate::lineage::findings::OTHER_CLUSTER_ACTION;
 
-/// The codes of the findings about listed names.
+/// The code of the finding that a host name in `initial_cluster` leads to a node of another cluster.
 pub(super) const LISTS_OTHER_CLUSTER: &str = "other_cluster";
 pub(super) const NAME_MISMATCH: &str = "name_mismatch";
 
@@ -134,7 +134,7 @@ fn connected_holder(node: &Observation, name: &str) -> Option<PublicKey> {
     node.directory.keys.get(name).copied().filter(|key| node.connected.contains_key(key))
 }
 
-/// Says how a name fails to lead to its member. A member that is not connected has other findings.
+/// Describes what a host name leads to instead of its recorded member. Returns `None` if it is right, or the member is not connected.
 fn mismatch(node: &Observation, name: &str, reached: &[Reached]) -> Option<String> {
     let (holder, own) = (connected_holder(node, name)?, node.directory.key);
     let key_of = |reached: &Reached| match reached {
@@ -159,7 +159,7 @@ fn mismatch(node: &Observation, name: &str, reached: &[Reached]) -> Option<Strin
 
 fn record(cx: &mut Context, node: &Observation, poll: &[Polled]) {
     let directory = &node.directory;
-    // A node that joins keeps its name, although its log does not have it yet.
+    // This node counts itself as a member even before its log does, so that it keeps its host name while it joins.
     let members: Vec<PublicKey> = node.members.keys().copied().chain([directory.key]).collect();
     let lead = |(name, reached): &Polled| {
         let is_taken = directory.keys.get(name).is_some_and(|holder| members.contains(holder));

@@ -14,7 +14,8 @@ use crate::bootstrap::by_name::{Affiliation, Reached};
 /// Time for which the leader must not have heard from a member before another node gets its name: several heartbeats.
 const UNRESPONSIVE_AFTER_MS: u64 = 3_000;
 
-/// Why a caller by name gets no answer, or no ticket. The texts contain no times, so that the caller logs each once.
+/// Why this node refuses the poll or the ticket request of a node that has dialed its host name. The texts contain no times, so that
+/// the caller logs each once.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum NameRefusal {
     /// A recovery has replaced this node's cluster, so the caller must neither join it nor bootstrap with this node.
@@ -58,7 +59,7 @@ impl From<ClusterError> for NameRefusal {
     }
 }
 
-/// The affiliation of a running node.
+/// What a running node answers to a poll of its host name: whether it is a member, is ready to bootstrap, or neither.
 ///
 /// # Errors
 /// It has a log, and no cluster.
@@ -117,8 +118,8 @@ pub fn ensure_may_issue(claim: &Claim<'_>, own_id: NodeId, members: &[Member]) -
     Ok(())
 }
 
-/// The key of the one node of this cluster that a name leads to. A node that knows itself by another name counts only for a
-/// name that has a member already, which only an exchange of names changes.
+/// The key of the one node of this cluster that has answered at a host name. A node that has recorded another name for itself counts
+/// only if a member holds this name (`is_taken`), because members may have swapped their names.
 pub(crate) fn member_at(
     settings: &Settings,
     cluster: Option<ClusterId>,
@@ -139,7 +140,8 @@ pub(crate) fn member_at(
     }
 }
 
-/// Records the keys that some of the listed `names` lead to.
+/// Merges `leads`, the key that has answered at each host name, into the recorded `keys`, and drops the names that `names` lacks. A
+/// member's name goes to another key only if members have swapped their names.
 pub fn assign(keys: &mut Keys, names: &[String], members: &[PublicKey], leads: &Keys) {
     keys.retain(|name, _| names.contains(name));
     let is_moved = |(name, key): &(&String, &PublicKey)| {

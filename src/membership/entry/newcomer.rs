@@ -190,7 +190,7 @@ impl Newcomer {
                 ..
             }
         );
-        // The members may reach each other only once they have found this relay again.
+        // A machine that serves a relay keeps trying, because the members may have no leader until they have reconnected through it.
         let until = if is_member || cx.settings.serves_relay { cx.now + JOIN_TIMEOUT } else { cx.now };
         let application = Stopped::application(cx, Cause::Empty, Held::default());
         let request = Request {

@@ -36,7 +36,7 @@ pub struct Probe {
 }
 
 impl Probe {
-    /// Whether an answer ends the probe, after [`OTHERS_TIMEOUT`].
+    /// Whether the machine can ask this member for an ID now, so that the probe waits at most [`OTHERS_TIMEOUT`] for further answers.
     pub fn is_ended_by(&self, member: &Found) -> bool {
         member.has_leader && self.concerns(member) && may_apply_to(self.cause, member)
     }

@@ -102,7 +102,7 @@ impl Repair {
         self.stopped = Some(Stopped::begin(cx, request, self.ticket.take()));
     }
 
-    /// Without its metadata, a node knows its cluster from the state, or from its settings before the first checkpoint.
+    /// Whether this node may be one of several members, judging by its files, or by its ticket and settings if the files name no member.
     fn may_have_other_members(&self, settings: &Settings) -> bool {
         let is_own = |peer: &Peer| peer.info.public_key == settings.key;
         match &self.found.members[..] {

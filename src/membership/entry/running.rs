@@ -15,10 +15,10 @@ use super::{
 };
 use crate::application::{Cause, Decision};
 
-/// Pause between two observations.
+/// How often a running node checks its own metadata, membership and connections, to see whether it must join or ask for a new ID.
 const OBSERVE_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Pause between two observations during a bootstrap. Each begins a round of requests to the other initial members.
+/// Replaces `OBSERVE_INTERVAL` during a bootstrap. Each check polls the other initial members, unless requests to them are pending.
 const BOOTSTRAP_INTERVAL: Duration = Duration::from_millis(250);
 
 /// How long a node with an assigned ID only asks to be added, before it also asks for a new ID. The cluster may have forgotten its ID.
@@ -38,11 +38,11 @@ pub(super) struct Running {
     is_calling: bool,
     /// When the node next checks whether to ask for a new ID or to be added.
     due: Duration,
-    /// Whether the applicant may be an intact member that only lacks a leader. Its status then needs no further reason.
+    /// Whether this node may be an intact member. If so, a request for a new ID that no leader answers adds no finding to its status.
     may_be_member: bool,
     /// Why the node last asked for a new ID.
     cause: Cause,
-    /// Whether its status shows an obstacle that may end without a leader's decision. Any later outcome replaces that.
+    /// Whether the status shows `Decision::Wait` or `Decision::Copy`. The next attempt's outcome replaces those even if no leader answers.
     is_waiting: bool,
 }
 
@@ -109,7 +109,7 @@ impl Running {
             }
             Event::NotStored(_, reason) => cx.act(Action::Fail(Failure::NotStored(reason))),
             event => {
-                // The new secret replaces the one with which the node has asked to be added.
+                // A newly issued ticket overwrites the secret of the one issued before, so the node stops joining with the old ticket.
                 let is_issued = matches!(event, Event::Issued(Ok(())));
                 self.joining.take_if(|ticket| is_issued && ticket.secret == Secret::Issued);
                 if let Some(outcome) = self.applicant.step(cx, event) {
@@ -147,7 +147,7 @@ impl Running {
         if let Some(founder) = &mut self.founder {
             founder.tick(cx, &node);
         }
-        // It comes last, because a failure to store the names drops the actions after it.
+        // The host names are checked last, because a failure to store their keys drops all later actions of this step.
         self.names.tick(cx, &node);
         self.node = Some(node);
     }
@@ -191,7 +191,7 @@ impl Running {
         self.may_be_member = cause == Cause::Disputed
             || application.refused_boot.is_none() && (cause == Cause::NoLeader || is_expected);
         (self.is_calling, self.cause) = (true, cause);
-        // An empty directory takes the ID of the first cluster that calls it, which may be one that was lost.
+        // An empty directory's cluster ID is ignored: it came from the first cluster that connected, which may no longer exist.
         let own = directory.cluster_id.filter(|_| cause != Cause::Empty);
         let (excluded_from, host) = (directory.diverged_from(), directory.host());
         self.applicant.begin(cx, Request { application, own, excluded_from, host, peers: Vec::new() });

@@ -56,7 +56,7 @@ pub struct AppliedPeers {
     pub replaced: Vec<PublicKey>,
 }
 
-/// Refuses the list of a node that is in no cluster, because no membership decides which entry is right.
+/// Fails if an ignored entry of `peers` is a contradiction. It is for a node in no cluster, where no membership says which entry is right.
 ///
 /// # Errors
 /// The first contradiction.
@@ -91,9 +91,9 @@ impl KnownNodes {
         self.listed.contains(key)
     }
 
-    /// Gives the entries of members their current IDs, because a machine that has healed keeps its entry. It drops the
-    /// listed keys that cannot have the ID of their entry, and must apply for one. A node that `came_in` and has no log yet
-    /// takes its stored peers for the members.
+    /// Gives each member's entry in `peers` its current node ID, which changes when a machine rejoins. It drops the entry of a listed
+    /// key that was removed, or whose ID is taken: that machine must ask for an ID. If the cluster has assigned this node's ID
+    /// (`came_in`) and the node has seen no membership yet, its stored peers count as the members.
     fn renumber(&self, peers: &mut Vec<Peer>, came_in: bool) {
         let was_member = |key: &PublicKey| self.was_member(key) || came_in && self.past_members.is_empty();
         peers.retain_mut(|Peer { node_id, info }| {

@@ -16,13 +16,13 @@ use super::KnownNodes;
 use crate::members::Members;
 
 impl KnownNodes {
-    /// Whether a key, which the membership at `named_at` has, was certainly never a member's in this node's history.
+    /// Whether `key` was certainly never a member's in this node's history. `named_at` is the log ID of a membership that lists the key.
     pub(crate) fn never_had_as_member(&self, key: &PublicKey, named_at: Option<LogId>) -> bool {
         // Until the state has applied the membership, it may lack a removal.
         let Some(former) = self.former.as_ref().filter(|_| self.is_former_current) else { return false };
-        // Once the state has forgotten a key, its former and its current members together stay above the limit.
+        // The state keeps a limited number of removed keys. Below this total of removed and current members, it has evicted none.
         let remembers_all = former.len() + self.members.nodes.len() + 1 < FORMER_MEMBERS_MAX_COUNT;
-        // A forgotten removal is long ago, so only an older membership can have that key.
+        // An evicted key was removed long ago, so it cannot be in a membership that is newer than this node's.
         let cannot_be_forgotten = remembers_all || named_at > self.members.log_id;
         cannot_be_forgotten && !former.contains(key) && !self.members.has_key(key)
     }

@@ -75,8 +75,8 @@ pub fn decide(vote: &Vote, question: &Question, reply: &Reply, checked: Checked)
     }
 }
 
-/// Whether the log IDs in a leader's message show that it lacks the committed entry of `own`. That needs no hash, and so works
-/// at every cluster version.
+/// Whether `ids`, the log IDs in a leader's message, show that the leader lacks this node's committed entry `own.log`. That needs no
+/// hash, and so works at every cluster version.
 pub fn is_contradicted(own: &DurablePosition, vote: &Vote, mut ids: impl Iterator<Item = LogId>) -> bool {
     // A deposed leader may well have other entries.
     let Some(committed) = own.log.filter(|_| Some(*vote) >= own.vote) else { return false };

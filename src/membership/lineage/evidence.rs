@@ -38,7 +38,7 @@ pub(super) enum Weight {
     UpToDate,
     /// Its directory lacks a start, a vote or a committed entry of this known process.
     Behind(Process),
-    /// Another process of the node has spoken since this one did.
+    /// The introduction may be stale and proves nothing, because another process of the same node was heard meanwhile.
     Overtaken,
 }
 
@@ -67,7 +67,7 @@ impl Evidence {
             return Weight::UpToDate;
         };
         let is_behind = if next.boot == known.boot {
-            // A machine that is set back with its memory goes on with the same process, and may have appended since.
+            // A virtual machine that resumes from an old snapshot keeps its boot ID, and its log may regrow, so its commits count too.
             let committed = other.testimony.as_ref().map(|it| it.committed.map(|position| position.log_id));
             let committed =
                 committed.filter(|_| self.has_told).map(|log| DurablePosition { log, ..next.reached });
@@ -108,7 +108,7 @@ impl Evidence {
         }
     }
 
-    /// Forgets what a directory had reached in a history that it has left behind.
+    /// Forgets the other node's known process and its position, so that being behind them no longer counts as a rollback.
     pub fn forgive(&mut self) {
         self.known = None;
     }
@@ -139,7 +139,7 @@ impl Evidence {
     }
 
     fn replace(&mut self, next: Process) {
-        // The end of the log at a start need not be committed.
+        // The previous process's log position is kept, because a new process reports the end of its log, which may be uncommitted.
         let log =
             self.known.filter(|known| known.incarnation == next.incarnation).and_then(|it| it.reached.log);
         self.has_told = false;

@@ -31,7 +31,7 @@ pub struct Setting<'a> {
 }
 
 impl Setting<'_> {
-    /// How this machine joins again, and keeps its files.
+    /// The operator's instructions for moving the data directory aside, and joining this machine again as an empty node.
     fn rejoin(&self) -> String {
         let how = match self.has_list {
             true => "with the same settings",
@@ -122,7 +122,7 @@ impl Participation {
         barred.sort_unstable();
         // This node's membership may be outdated, so no recovery is advised while another node reports a working leader.
         let is_served = self.testimonies().any(|(_, it)| it.prospect == Prospect::Serves);
-        // A sole voter is barred only by a later history, whose members may no longer call it.
+        // A sole voter gets no advice to recover: only a newer history can bar it, and that one may be served without its knowledge.
         if own.is_quorum(|voter| !barred.contains(&voter))
             || is_served
             || own.has_leader

@@ -169,7 +169,7 @@ pub(super) struct Witnessed {
 pub(super) enum Objection {
     /// This member still hears an earlier process of this node.
     Copy(NodeId),
-    /// It has refused this node as rolled back.
+    /// This member, of a release before 0.1.4, has refused this node as rolled back without comparing their logs.
     Refused(NodeId),
 }
 
@@ -180,7 +180,7 @@ pub struct Participation {
     started_at: Instant,
     stage: Stage,
     has_asked: bool,
-    /// The voters that must answer before this node follows its leader. The leader has named them.
+    /// The voters, named by the leader, whose answers let this starting node stop waiting for the remaining nodes.
     awaited: Option<BTreeSet<NodeId>>,
     has_caught_up: bool,
     deferring_since: Option<Instant>,
@@ -272,8 +272,8 @@ impl Participation {
 
     /// Lets a diverged node take part again after its next start, unless its data directory is proven to be rolled back.
     ///
-    /// The node forgets the processes that it has met. Those of the other history would make the members look rolled back, and
-    /// a proof would save nothing, because a quorum has all that this node holds.
+    /// The node forgets the positions that other nodes have reported. Those from an abandoned history would make the members look
+    /// rolled back, and barring them would save no write, because a quorum has all that this node holds.
     pub fn end_divergence(&mut self) {
         if self.stage == Stage::Diverged {
             self.has_divergence_ended = true;
@@ -382,7 +382,7 @@ impl Participation {
         }
         self.forget_old_proofs(own);
         let has_answered = |id: &NodeId| self.witnessed.values().any(|it| it.introduction.node_id == *id);
-        // The unresponsive voters get one heartbeat, because they may have just returned.
+        // A starting node waits one heartbeat even for the voters that the leader found unresponsive, which may have just returned.
         self.has_asked |= own.now >= self.started_at + self.timing.heartbeat
             && self.awaited.as_ref().is_some_and(|awaited| awaited.iter().all(has_answered));
         self.has_caught_up |= own.has_caught_up && self.has_asked;
@@ -390,7 +390,7 @@ impl Participation {
             // A majority agrees with this node, but a follower does not know which voters form it.
             self.agreed_at.extend(own.membership.voter_ids().map(|voter| (voter, own.now)));
         }
-        // The originals get the time of one round to answer, because their copies may be quicker.
+        // The check waits for the first round of answers, because nodes on copied directories may answer before the real voters do.
         if self.has_asked {
             self.stop_if_outvoted(own);
         }
@@ -416,8 +416,8 @@ impl Participation {
         }
     }
 
-    /// Stops this node if another history is served, and the voters that hold it leave this one no majority. A voter does not
-    /// count if a process with its ID has lately agreed with this node, because the process that differs may run on a copy.
+    /// Excludes this node as diverged if a node with other committed entries serves, and the voters that do not differ are no majority.
+    /// A voter does not count as differing if a process with its ID has lately agreed with this node: the other may run on a copy.
     fn stop_if_outvoted(&mut self, own: &Own) {
         #[cfg(madsim)]
         if planted::has(Bug::CopiesOutvote) {

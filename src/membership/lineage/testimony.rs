@@ -27,8 +27,8 @@ pub struct Introduction {
 }
 
 impl Introduction {
-    /// Whether a proof applies to this data directory: its boot IDs include the refused start, and the start that the witness knew
-    /// does not come after that.
+    /// Whether a proof of a rollback bars this data directory: the refused process (`proof.boot`) has run on it, and the process that
+    /// the proof's author remembered (`proof.known_boot`) has not run on it since.
     pub(super) fn is_bound_by(&self, proof: &Proof) -> bool {
         let mut boots = [self.process.boot].into_iter().chain(self.boots.iter().copied());
         let newest = boots.find(|boot| [proof.boot, proof.known_boot].contains(boot));

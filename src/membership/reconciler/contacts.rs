@@ -49,7 +49,7 @@ pub struct Progress {
 /// The recent commit indexes, and since when each member has been caught up, as the leader remembers them between samples.
 #[derive(Default)]
 pub struct Contacts {
-    /// Commit indexes with their times, from the last one that is `CAUGHT_UP_WITHIN` old.
+    /// The leader's sampled commit indexes, oldest first. Of the samples older than `CAUGHT_UP_WITHIN`, only the newest is kept.
     commits: VecDeque<(Duration, u64)>,
     members: BTreeMap<NodeId, Known>,
 }

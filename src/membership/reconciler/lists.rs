@@ -77,8 +77,8 @@ impl View {
             && without + itself > self.voters.len() / 2
     }
 
-    /// How many voters the longest list declares, among those of the voters that stay. A declared voter counts itself, even if
-    /// its list does not.
+    /// The largest number of voters that any voter's configured member list names. The lists of dropped voters are ignored. A voter
+    /// that is recorded as declared counts itself, even if its own list omits it.
     pub fn declared_count(&self) -> Option<usize> {
         let staying = self.voting().filter(|voter| !self.is_dropped(voter));
         let itself = |voter: &Seen| usize::from(voter.machine.entry.is_some() && voter.agrees_to_leave());
@@ -114,7 +114,7 @@ impl View {
     fn current_machine(&self, member: &Seen) -> Machine {
         let mut machine = member.machine.clone();
         if machine.node_id != member.id {
-            // A key that has joined again in another way is no longer the declared member that it was.
+            // A key with a new node ID keeps its recorded list entry only if its machine had asked for that ID in order to heal.
             let entry = machine.entry.filter(|_| machine.returns_to_vote.is_some());
             machine =
                 Machine { node_id: member.id, entry, is_released: false, returns_to_vote: None, ..machine };
@@ -122,7 +122,7 @@ impl View {
         if self.admitted_by_list.contains(&member.id) {
             machine.entry.get_or_insert_with(|| member.key().to_string());
         }
-        // The others map a host to its old key for as long as that is a member's.
+        // The member's own list is searched first, because the others map its host name to the previous key until that is removed.
         let listed =
             member.declaration.iter().chain(self.declarations()).find_map(|it| it.listing(member.key()));
         match &member.declaration {

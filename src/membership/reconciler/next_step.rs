@@ -273,8 +273,8 @@ impl<'a> Plan<'a> {
     }
 }
 
-/// Whether a newer member runs on the machine of an older one. Without lists, that shows only while it joins: by a name or by
-/// addresses that no other running member has.
+/// Whether `new` runs on the machine of `old`. Their entries in the member lists decide, if both have one. Otherwise `new` must be the
+/// only responsive member with the name or the addresses of `old`, while `new` awaits its vote or `old` is marked for removal.
 fn is_same_machine(view: &View, old: &Seen, new: &Seen) -> bool {
     if let (Some(one), Some(other)) = (&old.machine.entry, &new.machine.entry) {
         return one == other;

@@ -12,8 +12,8 @@ pub struct Report {
     pub condition: Condition,
 }
 
-/// What a member says about its state and its disk. What it has not said is not held against it, because a report may be too
-/// slow for a link that carries the log.
+/// A member's applied index and disk status, as it has reported them. A missing value counts as neither behind nor full, because a
+/// report may time out on a link that is busy with the log.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Condition {
     pub applied_index: Option<u64>,

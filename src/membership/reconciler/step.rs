@@ -53,7 +53,7 @@ impl Step {
         Some(MembershipChange { promote, remove, ..MembershipChange::default() })
     }
 
-    /// Whether it completes a change that may still be running.
+    /// Whether this step only finishes a membership change that was begun earlier, and whose request may still be running.
     pub fn is_completion(&self) -> bool {
         matches!(
             self,

@@ -152,7 +152,7 @@ pub fn verdict(view: &View, call: &ApplyCall, dossier: &Dossier) -> Verdict {
     if view.is_joint || view.is_departing(old) {
         return wait(("another membership change comes first".to_owned(), "wait for it".to_owned()));
     }
-    // A voter that still takes part is worth more than a new one, unless the others are safe without it.
+    // A member that still answers is removed only if all voters answer and, if it votes, at least two other voters remain.
     let is_spare = view.voting().all(Seen::answers) && (!view.votes(old) || view.voting().count() > 2);
     if old.answers() && !is_spare || view.tolerance(&[], &[old.id]).is_none() {
         return wait(("too few other voters answer".to_owned(), "start them".to_owned()));
@@ -161,7 +161,7 @@ pub fn verdict(view: &View, call: &ApplyCall, dossier: &Dossier) -> Verdict {
         .map_or(Verdict::Take(Step::Remove { old: vec![old.id], new: None, why }), wait)
 }
 
-/// The answer to a machine whose data is diverged or a copy, or was taken for that. `member` has the machine's key.
+/// The verdict on a machine that is, or is suspected to be, diverged or a copy, and otherwise `None`. `member` has the machine's key.
 fn judge_data(
     member: Option<&Seen>,
     application: &Application,
@@ -194,7 +194,8 @@ fn judge_data(
 
 /// Whether the applicant has a member's data, and another process has answered as that member since the application arrived.
 ///
-/// The leader asks for the declarations after it has taken the applications, so the process before a restart never gives one.
+/// The leader polls the members after it has collected the applications, so `member.declaration` cannot come from a process that had
+/// exited before the applicant started.
 fn is_copy_of(member: &Seen, application: &Application) -> bool {
     let Application { joiner, cause, held, refused_boot, .. } = *application;
     #[cfg(madsim)]
@@ -202,7 +203,7 @@ fn is_copy_of(member: &Seen, application: &Application) -> bool {
         return false;
     }
     let has_its_data = match held.owner {
-        // The data is from before a healing, unless this very application has led to that healing.
+        // The data is of an earlier node ID. It counts as a copy unless the member's present ID was assigned to this very applicant.
         Some((id, _)) if id != member.id => {
             member.admitted.is_some_and(|it| it.incarnation != joiner.incarnation)
         }
@@ -259,7 +260,7 @@ pub(super) fn healings(view: &View, member: &Seen) -> impl Iterator<Item = u64> 
     member.machine.healed_at_ms.iter().copied().filter(move |at| recent.contains(at))
 }
 
-/// Why the settings keep a member's own machine from replacing it now, and what to do.
+/// Why a member's machine may not get a new node ID now (`healing` is off, or it has healed too often), and the advice for the operator.
 pub(super) fn obstacle(view: &View, old: &Seen, forbids_healing: bool) -> Option<(String, String)> {
     if forbids_healing || view.declarations().any(|it| it.forbids_healing) {
         let action =

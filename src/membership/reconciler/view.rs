@@ -9,7 +9,7 @@ use aspen_store::mvcc::machine::Machine;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Contact {
     Silent,
-    /// It takes no entries now, but its process may well run.
+    /// It has not answered within an election timeout, but has not been unresponsive for long enough to count as `Silent`.
     #[default]
     Doubtful,
     Answers,
@@ -42,7 +42,7 @@ impl Seen {
         self.contact >= Contact::Answers
     }
 
-    /// Whether it has joined in order to vote, or was to vote again after a healing that has not removed it.
+    /// Whether the member is to be promoted: it has joined as a future voter, or was a voter before an unfinished removal for healing.
     pub fn wants_vote(&self) -> bool {
         self.admitted.is_some_and(|admitted| admitted.wants_vote)
             || self.machine.has_released(self.id) && self.machine.returns_to_vote == Some(true)
@@ -73,7 +73,8 @@ impl View {
         self.voters.contains(&member.id)
     }
 
-    /// Whether a member's recorded departure has begun. A leader that fails earlier leaves a record without effect.
+    /// Whether a requested removal has begun: the member's successor has been added or, if it has none, the member has no vote. The
+    /// recorded request alone does not count, because the leader may have failed right after recording it.
     pub fn is_departing(&self, member: &Seen) -> bool {
         self.departures.get(&member.id).is_some_and(|successor| match successor {
             Some(new) => self.members.contains_key(new),

@@ -8,7 +8,7 @@ use std::ops::RangeInclusive;
 
 use serde::{Deserialize, Serialize};
 
-/// How far the recovered node's clock may be ahead. An operator takes longer from a power cut to a recovery.
+/// How far the recovered node's clock may be ahead of this node's. No operator runs `recover` this soon after a power cut.
 const CLOCK_AHEAD_MAX_MS: u64 = 30_000;
 
 /// What a member does about a recovery. It only ever moves to a later variant. It is stored and sent, and must stay stable.
@@ -35,8 +35,8 @@ pub(super) struct Evidence<'a> {
     pub quorum_ms: &'a [RangeInclusive<u64>],
     /// Whether the last span of `quorum_ms` will be extended if a leader is elected now.
     pub is_quorum_recent: bool,
-    /// When the recovered node's key last came back as a member of this cluster. After the recovery, only the original of a
-    /// copy can.
+    /// When this node last saw a new process with the recovered node's key connect as a member. A time after the recovery shows that
+    /// `recover` ran on a copy of that node's data directory.
     pub original_seen_at_ms: Option<u64>,
     /// Whether this process, and not an earlier one, has seen that key come back.
     pub has_seen_original: bool,

@@ -15,10 +15,10 @@ pub use super::findings::CLUSTER_REPLACED;
 use super::notices::Notices;
 use super::record::{Heard, Record, Recovery};
 
-/// Time without an exchange after which the other side is no longer reported. Two rounds may fail.
+/// How long a finding about a recovered node, or a member of its old cluster, outlasts the last contact. Two polls may fail meanwhile.
 const GONE_AFTER: Duration = Duration::from_secs(7);
 
-/// How far the stored time of the last quorum may lag while a member is away, and so could be recovered.
+/// How stale the stored time of the last quorum may get while a member is disconnected, on which an operator might run `recover`.
 const SAVE_DEGRADED_INTERVAL_MS: u64 = 2_000;
 
 /// How far the stored time of the last quorum may lag while all members are connected, when only a copy could be recovered.
@@ -65,7 +65,7 @@ pub enum Event<'a> {
     },
     /// The node with this key has sent the recoveries that it has made or heard of. The cluster ID is that of the receiving node.
     Stated(PublicKey, &'a Notices, ClusterId),
-    /// All members have answered a round that began when these recoveries were known, or their time is over.
+    /// Every member has answered a poll about recoveries, or timed out. The value has the recoveries that were known when the poll began.
     Asked(&'a Round),
 }
 
@@ -247,7 +247,7 @@ impl Watch {
                 is_removed: !is_original
                     && !own.members.contains_key(&recovery.key)
                     && own.past_members.contains(&recovery.key),
-                // An original of an earlier release sends no statement, and needs time to connect.
+                // If only a copy was recovered, the original needs time to connect: on an earlier release, it does not answer the poll.
                 has_asked_members: self.asked.0.contains_key(recovery) && running_for >= self.ask,
             };
             let decision = decide(heard.decision, evidence);

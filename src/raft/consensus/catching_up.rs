@@ -50,7 +50,7 @@ impl CatchingUp {
     }
 }
 
-/// Whether a member that runs lacks entries that this leader has purged.
+/// Whether a member that has answered within `OUTAGE_MAX_MS` lacks entries that this leader has purged, and so needs a snapshot.
 pub fn awaits_snapshot(metrics: &Metrics) -> bool {
     let purged = metrics.purged.map(|last| last.index);
     let runs = |id| observe::has_answered_within(metrics, id, Duration::from_millis(OUTAGE_MAX_MS));

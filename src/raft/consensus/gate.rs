@@ -17,8 +17,8 @@ pub enum Fitness {
     Unfit,
 }
 
-/// Lets this node campaign only while it is a member and fit to lead. Without a
-/// [`Guard`](crate::guard::Guard), the node is a member.
+/// Lets this node campaign only while it is fit to lead, and the checks for a rolled-back data directory let it take part
+/// (`Stage::Member`). Without a [`Guard`](crate::guard::Guard), only the fitness counts.
 #[derive(Debug)]
 pub struct ElectionGate {
     state: Mutex<(Stage, Fitness)>,

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-/// A gap is remembered for the rest of its window, and for the next window.
+/// The least length of a window in which the longest gap between the leader's messages is recorded. The last two windows count.
 const WINDOW: Duration = Duration::from_secs(30);
 
 /// The longest gaps of the current window and of the one before.

@@ -38,7 +38,7 @@ impl Participation {
         }
         let can_win = |(other, testimony): &(&Witnessed, &Testimony)| match testimony.prospect {
             Prospect::None => false,
-            // The other voters may have started in the same moment, and reach it in their first round.
+            // A voter without a majority still counts for one round of questions, because the other voters may only just have started.
             Prospect::NoQuorum => {
                 other.no_quorum_since.is_some_and(|since| own.now < since + self.timing.ask)
             }

@@ -64,7 +64,8 @@ impl Meeting<'_> {
         is_reported || self.is_ahead_or_apart() && theirs.zip(own.committed).is_some_and(can_tell)
     }
 
-    /// Whether the other is a caller whose history this node could not confirm. The caller compares only after the answer.
+    /// Whether the other node is the caller, and this node has not found the caller's last committed entry in its own history. The
+    /// caller compares the two histories only once it has this node's answer.
     fn is_uncompared(&self) -> bool {
         self.relation != Some(Relation::Contains)
             && self.testimony().is_some_and(|it| it.committed.is_some() && it.response.is_none())
@@ -176,7 +177,7 @@ impl Participation {
         if !testimony.stage.is_excluded() && is_sole_voters_future(own, meeting, testimony) {
             self.bar_itself(own, other);
         }
-        // A witness's proofs are ignored if this log may have gone on without its entries, because they could no longer save those.
+        // The other node's proofs of rollbacks are ignored if this log may have gone on without its entries: no proof could save those.
         let is_overruled = differs
             || meeting.relation.is_none() && testimony.committed.is_some()
             || meeting.relation == Some(Relation::Twin)
@@ -216,7 +217,7 @@ impl Participation {
         #[cfg(madsim)]
         let differs = differs && !planted::has(Bug::OutgrownNodeBarred);
         let refusal = match () {
-            // What this node has witnessed may be of a history that the others have given up.
+            // A diverged node accuses no other node, because the positions that it remembers may be of an abandoned history.
             () if self.stage == Stage::Diverged => Some(Refusal::Diverged(own.node_id())),
             () if meeting.admitted != Some(node_id) => Some(Refusal::OtherId(meeting.admitted)),
             () if process.supports < meeting.version => Some(Refusal::TooOld),
@@ -279,8 +280,8 @@ impl Participation {
     }
 }
 
-/// Whether a rolled-back node has since got further than this witness. It then has the witness's entries too, or a majority has gone
-/// on without them. A proof would save no write, and could stop that majority.
+/// Whether the other, rolled-back node's log is now ahead of this node's, or has another entry under the same log ID. It then has this
+/// node's entries too, or a majority has gone on without them. Barring it would save no write, and could stop that majority.
 fn has_outgrown(own: &Own, meeting: &Meeting<'_>, known: &Process) -> bool {
     #[cfg(madsim)]
     if planted::has(Bug::OutgrownNodeBarred) {
@@ -291,8 +292,8 @@ fn has_outgrown(own: &Own, meeting: &Meeting<'_>, known: &Process) -> bool {
     meeting.relation == Some(Relation::Twin) || boot != known.boot && is_further
 }
 
-/// Whether the other node serves a history that this witness could not compare with its own. A node that does not serve gets
-/// no such doubt, because a witness whose disk fails may exit before the next attempt.
+/// Whether the other node serves, and this node could not compare their logs, so that barring it must wait for another attempt. A node
+/// that does not serve is barred without that wait, because this node may exit first if its disk is failing.
 fn may_serve_other_history(meeting: &Meeting<'_>) -> bool {
     let serves = |it: &Testimony| it.prospect == Prospect::Serves;
     #[cfg(madsim)]
@@ -312,7 +313,7 @@ fn is_sole_voters_future(own: &Own, meeting: &Meeting<'_>, testimony: &Testimony
     // A node with an earlier membership and a shorter log may itself be left over from a history that was given up.
     let comes_later =
         meeting.is_unknown || testimony.membership.is_some_and(is_later) || testimony.end > own.end;
-    // Without a running hash, a purged entry counts as contained. But a history has no membership after its last one.
+    // Without a hash, `relation` assumes that a purged entry matches. A membership later than this log's last one still shows the loss.
     let index = |membership: Option<LogId>| membership.map(|it| it.index);
     let lacks_membership = index(testimony.membership) > index(*own.membership.log_id());
     own.is_sole_voter() && (lacks_membership || meeting.is_ahead_or_apart() && comes_later)
