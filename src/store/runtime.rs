@@ -10,7 +10,7 @@ use std::io;
 use std::pin::Pin;
 use std::time::Duration;
 
-/// Longest proposal that a task decodes itself. If it consists of tiny operations, that takes about two milliseconds.
+/// The longest encoded request that is decoded directly in an async task. One with tiny operations takes about two milliseconds.
 pub const DECODE_IN_TASK_MAX_BYTES: usize = 64 * 1024;
 
 /// Makes a future in its box. `Box::pin` makes it on the stack, and then copies kilobytes that are not in use yet.
@@ -18,7 +18,7 @@ pub fn boxed_in_place<F: Future>(make: impl FnOnce() -> F) -> Pin<Box<F>> {
     Box::into_pin(Box::write(Box::new_uninit(), make()))
 }
 
-/// A timeout for work that seldom waits. The clock is read and a timer made only if it does. None if the time ran out.
+/// Awaits `work`, or returns `None` after `timeout`. The timer is created only if the first poll does not finish the work.
 pub async fn lazy_timeout<F: Future>(timeout: Duration, mut work: Pin<&mut F>) -> Option<F::Output> {
     match futures::poll!(&mut work) {
         std::task::Poll::Ready(output) => Some(output),

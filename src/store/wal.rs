@@ -204,8 +204,8 @@ impl DiskLog {
         }
     }
 
-    /// The id up to which the log may be purged now: `to`, or the end of the state on disk if that is lower. A later purge
-    /// removes the rest.
+    /// The ID up to which the log may be purged now: `to`, or the last checkpointed entry if that is lower. It is `None` if nothing can be
+    /// purged. A later purge removes the rest.
     async fn purgeable(&self, to: LogId) -> Result<Option<LogId>, LogError> {
         let durable = self.shared.watermarks.checkpointed();
         #[cfg(madsim)]
@@ -356,7 +356,7 @@ impl RaftLogStorage<TypeConfig> for DiskLog {
         Ok(acknowledged(written).await?)
     }
 
-    /// Does not wait for the disk, because Raft does nothing else meanwhile.
+    /// Queues the purge and returns before it is on disk, because Raft is blocked until this call returns.
     async fn purge(&mut self, to: LogId) -> Result<(), io::Error> {
         let Some(to) = self.purgeable(to).await? else { return Ok(()) };
         // The simulation injects a purge past the checkpoint, which its own checks must find.

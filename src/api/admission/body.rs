@@ -3,7 +3,8 @@
 //! A small body arrives first, and then waits for its turn in the [input account](super::input), so its client cannot stall
 //! others. A large body waits for its memory as soon as its length is known, and then has to keep arriving ([`stalls`]).
 //!
-//! If a proxy makes waiting bodies block others, a large body is read ahead into the [open account](super::open), or refused.
+//! Behind a proxy, a body that waits unread can block the other bodies of its connection. Once that happens, the connection's large bodies
+//! are read before their turn and charged to the [open account](super::open), or refused if they do not fit.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -125,8 +126,8 @@ impl RawBody {
         let body = std::mem::take(request.body_mut());
         match arrived {
             Some(Err(broken @ ApiError::BrokenBody { .. })) => Err(broken),
-            // An HTTP/2 stream can be reset without closing its connection. But HAProxy would pass on that reset
-            // instead of the refusal.
+            // The body is drained so that the client sees the refusal. HTTP/2 can usually just reset the stream, but HAProxy would pass on
+            // that reset instead of the refusal.
             Some(Err(refused))
                 if request.version() != Version::HTTP_2
                     || sender.connection.needs_read_ahead.is_cancelled()

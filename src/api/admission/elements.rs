@@ -42,7 +42,8 @@ pub(crate) fn ensure_within_ceiling(count: usize) -> Result<(), KvError> {
     if count > max_ops { Err(KvError::TooManyOps { ops: count, max_ops }) } else { Ok(()) }
 }
 
-/// Reserves memory to decode `count` list elements, such as operations. A small node refuses more than its memory headroom holds.
+/// Reserves memory to decode `count` list elements, such as operations. It refuses a count above the fixed ceiling, or one that exceeds
+/// both the node's memory headroom and the largest transaction without nesting.
 pub(crate) async fn reserve(
     shared: &Shared,
     sender: &Credentials,
@@ -52,7 +53,7 @@ pub(crate) async fn reserve(
         return Ok(None);
     }
     ensure_within_ceiling(count)?;
-    // A flat transaction, with its three lists, is served whatever limit the operator has set.
+    // A transaction's comparisons and its two branches may each reach the configured limit, even if that exceeds the headroom.
     let flat_max_count = 3 * shared.request_limits().txn_ops_max_count;
     let max_ops = flat_max_count.max(shared.api.memory.headroom_bytes / OPERATION_BYTES);
     if count > max_ops {

@@ -66,7 +66,7 @@ impl InputAccount {
         };
         Self {
             small_writes: queue(bounds.bodies_max_bytes / 4 * 3, SMALL_WAITING_MAX_COUNT),
-            // Other requests have no values, and hold their memory only for a moment.
+            // Requests other than writes get only a quarter, because they carry no values to store and hold their memory only briefly.
             other_small: queue(bounds.bodies_max_bytes / 4, SMALL_WAITING_MAX_COUNT),
             large: queue(bounds.bodies_max_bytes, LARGE_WAITING_MAX_COUNT),
             small_max_bytes: SMALL_MAX_BYTES.min(stream_window_bytes / 2),

@@ -20,7 +20,7 @@ use crate::server::connection::Connection;
 /// What a connection takes: its buffers, its task and its allowance.
 pub(crate) const CONNECTION_BYTES: usize = 64 * 1024;
 
-/// What a connection may hold after the account has refused it: three small calls, or a stream and a call.
+/// The memory that each connection may still use while the shared account is full: three small calls, or a stream and a call.
 const ALLOWANCE_BYTES: usize = 28 * 1024;
 
 /// What a call takes beside its headers: its future, its HTTP/2 stream, and a short body or reply.
@@ -42,13 +42,13 @@ const SPARE_DIVISOR: usize = 20;
 /// h2 remembers a refused stream for five seconds, in half a kilobyte.
 const BYTES_PER_REFUSAL: usize = 20 * 1024;
 
-/// A burst may have as many refusals as their rate limit allows in this time. It is also about the longest pause of a connection.
+/// Refusals may run this far ahead of their allowed rate before refused connections are paused. It is also about the longest pause.
 const REFUSAL_BURST: Duration = Duration::from_secs(2);
 
 /// How much of the account a charge may fill. The first variant is refused first.
 #[derive(Clone, Copy)]
 pub(crate) enum Priority {
-    /// The calls of connections on which no request was authorized yet.
+    /// The calls of connections on which no request was authorized yet, or which are beyond the limit on connections.
     Unauthenticated,
     /// Writes and waiting bodies, which come in bursts and can be retried.
     Bulk,
@@ -66,7 +66,7 @@ pub(crate) enum Priority {
 pub(crate) struct OpenAccount {
     used_bytes: Arc<AtomicUsize>,
     used_spare_bytes: Arc<AtomicUsize>,
-    /// The state of the rate limit on refusals: when the last one so far would have come, had they kept to the allowed rate.
+    /// The clock of the rate limit on refusals. Each refusal advances it, and pauses its connection if it is over `REFUSAL_BURST` ahead.
     refusals_end: Arc<Mutex<Instant>>,
     capacity_bytes: usize,
 }
@@ -88,7 +88,7 @@ impl OpenAccount {
         Charge::within(&self.used_bytes, bytes, self.limit_bytes(priority))
     }
 
-    /// Charges a buffer that its caller can do without. Such buffers never get a request refused.
+    /// Charges an optional buffer to a separate part of the account, so that such buffers never cause a request to be refused.
     pub(crate) fn try_spare(&self, bytes: usize) -> Option<Charge> {
         Charge::within(&self.used_spare_bytes, bytes, self.capacity_bytes / SPARE_DIVISOR)
     }

@@ -43,7 +43,7 @@ pub(crate) fn held(bytes: impl AsRef<[u8]> + Send + 'static, kept: impl Send + '
     Bytes::from_owner(Held(bytes, kept))
 }
 
-/// Does the work of writing a reply as text, on a thread of its own if the reply has many bytes.
+/// Runs `work`, which encodes a reply as text. Above `LONG_REPLY_BYTES` it runs on a blocking thread.
 pub(crate) async fn write_out<T: Send + 'static>(
     reply_bytes: usize,
     work: impl FnOnce() -> T + Send + 'static,

@@ -46,10 +46,11 @@ const PIECE_OVERHEAD_BYTES: usize = 512;
 /// was compacted meanwhile keeps the state's file from reusing pages.
 const IDLE_CHECKS_MAX_COUNT: u32 = 1_200;
 
-/// A connection counts as slow if its client needs this many stall checks, or a second, to read `STEP_BYTES` of one reply.
+/// A connection counts as slow if reading `STEP_BYTES` of one reply takes its client at least this many stall checks (one second).
 const NARROW_LINK_CHECKS_COUNT: u32 = 4;
 
-/// Stall checks for which a reply may wait behind others on a slow connection: 20 s, or a frame each of 150 replies at 1 Mbit/s.
+/// The most stall checks that do not count against a reply while other replies of its slow connection progress. They last 20 s, in which
+/// 150 replies can send one frame each at 1 Mbit/s.
 const EXCUSED_CHECKS_MAX_COUNT: u32 = 80;
 
 /// The extension that marks the response of a stream. A stream may pause for as long as nobody needs its memory.
@@ -210,7 +211,7 @@ fn check_soon(shared: &Arc<Shared>, transfer: &Arc<Mutex<Transfer>>) {
     }
 }
 
-/// Drops the stalled replies whose memory is needed.
+/// Drops the stalled replies whose memory is needed, and those other than streams that have stalled beyond `IDLE_CHECKS_MAX_COUNT`.
 fn check(shared: &Arc<Shared>) {
     let (unsent, mut stalled_flows) = (std::mem::take(&mut *lock(&shared.unsent)), HashSet::new());
     let (unsent, mut narrow_flows) =
@@ -250,7 +251,7 @@ fn check(shared: &Arc<Shared>) {
 fn must_give_way(shared: &Shared, is_stream: bool, checks_count: u32) -> bool {
     match &shared.api.service {
         _ if checks_count <= STALLED_CHECKS_COUNT => false,
-        // A stream keeps its unread messages in the open account. They get writes refused before that account is short for reads.
+        // A stream's unread messages are charged to the open account, so a stalled stream is dropped once that account refuses writes.
         _ if is_stream && shared.open.try_charge(Priority::Bulk, CALL_BYTES).is_none() => true,
         Some(service) if is_stream => service.replica.reader().is_short_of_event_memory(),
         _ => shared.replies.is_short() || shared.open.is_short() || checks_count > IDLE_CHECKS_MAX_COUNT,

@@ -38,7 +38,7 @@ pub enum VerifyError {
     /// A newer Aspen wrote a file or a record in the directory.
     #[error("{0}. The check stopped there, and nothing was changed")]
     NewerRecord(StorageFault),
-    /// There is nothing to check.
+    /// The directory has no metadata, no log and no state.
     #[error(
         "not an Aspen data directory: it has none of metadata.redb, raft-log and state.redb. Set --data-dir to the data directory of a node"
     )]
@@ -112,7 +112,7 @@ pub enum Outcome {
     Absent,
 }
 
-/// All that is known of a data directory.
+/// The report on a data directory, with the verified log, state and snapshots that a repair or a recovery works from.
 pub(crate) struct Verification {
     pub(crate) report: Report,
     pub(crate) log: Option<VerifiedLog>,
@@ -195,7 +195,7 @@ impl Verification {
         })
     }
 
-    /// Whether the node has taken part in a cluster, as far as that can be told.
+    /// Whether the files checked so far show that the node has been in a cluster: they hold a cluster ID or a vote.
     fn is_member(&self) -> bool {
         self.report.cluster_id.is_some() || self.log.as_ref().is_some_and(|log| log.facts.vote.is_some())
     }
@@ -310,7 +310,7 @@ impl Verification {
         for path in found.unfinished.into_iter().chain(states).chain(segments) {
             self.report.notes.push(format!("{} is incomplete; the next start removes it", path.display()));
         }
-        // A start removes this file only if it has to create the metadata.
+        // Unlike the files above, an unfinished metadata file is removed only by a start that has to create the metadata.
         let metadata = Some(db::unfinished(&dir.join(METADATA_FILE))).filter(|path| path.exists());
         if let Some(path) = metadata {
             self.report.notes.push(format!("{} is incomplete and unused", path.display()));

@@ -51,7 +51,7 @@ impl HistoryPage {
 }
 
 impl StateReader {
-    /// Reads one page of changes. The caller limits the time.
+    /// Reads one page of changes. The caller must set a timeout.
     ///
     /// # Errors
     /// If the state cannot be read. The inner error is [`KvError::Compacted`].
@@ -59,7 +59,8 @@ impl StateReader {
         self.state.read_on_pool(ReadPriority::Last, move |tables, _| page(tables, &query)).await
     }
 
-    /// The newest revision, and the revisions `from` to `to` in at most `max_count` groups by second. The caller limits the time.
+    /// The newest revision, and the first `max_count` runs of revisions between `from` and `to` that were written in the same second. The
+    /// caller must set a timeout.
     ///
     /// # Errors
     /// If the state cannot be read.
@@ -76,7 +77,7 @@ impl StateReader {
         spans.await
     }
 
-    /// The last revision from before the second that starts at `at_ms`. The caller limits the time.
+    /// The last revision from before the second that starts at `at_ms`. The caller must set a timeout.
     ///
     /// # Errors
     /// If the state cannot be read.

@@ -16,7 +16,7 @@ use crate::files::durability::fsync_monitor::{
 use crate::files::durability::watermarks::Watermarks;
 use crate::runtime;
 
-/// Pause between two periodic reads of the free disk space. In between, writes are counted.
+/// Pause between two periodic measurements of the free disk space. In between, the estimated size of each write is subtracted.
 pub const DISK_WATCH_INTERVAL_MS: u64 = 500;
 
 /// Time that a leader's entries wait for space on a nearly full disk. Then they are refused, and the leader
@@ -38,7 +38,7 @@ pub struct DiskHealth {
     /// Held by the thread that writes a checkpoint, even after its caller has given up, because the disk may
     /// hang. Other callers wait for the lock, and then usually need no checkpoint of their own.
     saving: Arc<tokio::sync::Mutex<()>>,
-    /// The first of the refusals since this node last took the leader's data, and the time of the last one.
+    /// Why the leader's entries or snapshot were first refused, and when they were last refused. Accepting either clears it.
     refused: Mutex<Option<(NoSpace, Instant)>>,
     medium: &'static str,
 }
@@ -165,7 +165,8 @@ impl DiskHealth {
         fits
     }
 
-    /// Why this node refuses the leader's entries or snapshot, if it does. It stays the same while the refusal lasts.
+    /// The shortage for which this node first refused the leader's entries or snapshot. It is `None` once that data fits, once other data
+    /// was accepted, or after `REFUSAL_VALID` without another refusal.
     pub fn refusal(&self, now: Instant) -> Option<NoSpace> {
         let mut refused = self.refused();
         refused.take_if(|(first, last)| {

@@ -86,7 +86,7 @@ pub enum Growth {
 pub struct NoSpace {
     /// The free space, minus what admitted changes may still take.
     pub free_bytes: u64,
-    /// The space that must stay free.
+    /// The size of the reserve that applies: all of it for a change that adds data, and otherwise only its last part.
     pub kept_bytes: u64,
     /// The most space that the change may take.
     pub needed_bytes: u64,
@@ -160,7 +160,7 @@ struct State {
     requested_since_probe: u64,
     /// Whether writes that add data are refused.
     refusing: bool,
-    /// The next refusal of writes ends as soon as the reserve is free, because a temporary file causes it.
+    /// Whether a temporary file took space on a nearly full disk. If so, refused writes resume as soon as the reserve is free again.
     is_use_temporary: bool,
 }
 
@@ -226,15 +226,15 @@ impl Space {
         tokio::time::timeout(Duration::from_millis(DISK_PROBE_WAIT_MS), measure).await.ok();
     }
 
-    /// Refreshes the free space if the last result is not good enough to admit or refuse this change.
+    /// Measures the free space again if this change would be refused, or if a nearly full disk was asked for `DISK_PROBE_EVERY_BYTES` since
+    /// the last measurement.
     pub(crate) async fn refresh_for(self: &Arc<Self>, growth: Growth, needed_bytes: u64) {
         if self.0.as_ref().is_some_and(|watched| watched.needs_probe(growth, needed_bytes)) {
             self.refresh().await;
         }
     }
 
-    /// Admits a leader's entries that take at most `needed_bytes`, and counts them. Returns false if they do
-    /// not fit.
+    /// Counts `needed_bytes` for a leader's entries as used until a checkpoint covers them. Returns false if they do not fit.
     pub fn take_entries(&self, needed_bytes: u64) -> bool {
         let Some(watched) = &self.0 else { return true };
         let mut state = watched.lock();
@@ -279,7 +279,7 @@ impl Space {
         self.0.as_ref().is_none_or(|watched| watched.fits_any_request(&watched.lock()))
     }
 
-    /// Reserves `needed_bytes` for a change, until the returned guard is dropped.
+    /// Reserves `needed_bytes` for a change. They count as used until the guard is dropped and a checkpoint has covered the change.
     ///
     /// # Errors
     /// [`NoSpace`].
@@ -352,7 +352,7 @@ impl Watched {
 
     fn measure(&self) {
         let mut probe_failed = self.probe_failed.lock().expect("no code panics while it holds this lock");
-        // These are read before the probe, so that its result includes every change that stops being counted.
+        // The counters are read before the free space, so that no estimate is dropped for a change that the measurement has missed.
         let (checkpoints, before) = (self.watermarks.checkpoints(), self.lock().unsaved[0]);
         let asked = (self.probe)();
         let mut state = self.lock();

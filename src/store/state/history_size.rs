@@ -23,7 +23,7 @@ const MEASURE_MAX_COUNT: usize = 1_000;
 /// Bytes after which one measurement ends. It is also the precision of a limit on the history's size.
 const MEASURE_MAX_BYTES: u64 = 1024 * 1024;
 
-/// Bytes that purge steps may read if they are applied together. Writes wait while these bytes are read.
+/// The most bytes of compacted history that one batch of purge steps may read. Writes wait while these bytes are read.
 const PURGE_TOGETHER_MAX_BYTES: usize = 16 * 1024 * 1024;
 
 /// A position between two changes of the history.
@@ -56,7 +56,7 @@ impl StateReader {
         self.state.read_on_pool(ReadPriority::Last, move |tables, _| measure(tables, from, up_to)).await
     }
 
-    /// Runs one step of a measurement of keys and their history.
+    /// Continues a scan that adds up the sizes of a prefix's keys and of their history, and returns the scan after one step.
     ///
     /// # Errors
     /// If the state cannot be read.

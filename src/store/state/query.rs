@@ -164,7 +164,8 @@ impl FirstStep<'_> {
         Ok(Response::ResponseTxn(TxnResponse { header: None, succeeded, responses }))
     }
 
-    /// Lists what an operation of a write saw. `changes` counts the changes that the write made before it.
+    /// Reads the keys that were left out of a write's response, such as previous values, as each operation saw them. `changes` counts the
+    /// changes that the write's earlier operations made.
     fn deferred(
         &mut self,
         request: &OneOf,

@@ -75,8 +75,8 @@ impl StateReader {
         self.state.find(query).await.map_err(|error| unreadable(&error))?
     }
 
-    /// Reads the next keys of a listing, up to `max_bytes`, and passes them to `map` on a thread that may block. The caller
-    /// limits the time.
+    /// Reads the next keys of a listing, up to `max_bytes`, and passes them to `map` on a thread that may block. The caller must set a
+    /// timeout.
     ///
     /// # Errors
     /// [`KvError::Storage`] if the state cannot be read.
@@ -156,8 +156,8 @@ impl StateReader {
         Ok(former.into_iter().map(|(key, member)| (key, member.node_id)).collect())
     }
 
-    /// The machine with a key, as of the newest applied state. Below cluster version 4 only its [`AutomaticRemoval`] is known. It never
-    /// waits for the disk.
+    /// The record of the current or former member with this public key, as of the newest applied state. Below cluster version 4 only its
+    /// [`AutomaticRemoval`] is known. The call never waits for the disk.
     ///
     /// # Errors
     /// If a row is corrupt.
@@ -238,7 +238,7 @@ impl StateReader {
         self.newer_auth.adopt(copy)
     }
 
-    /// The forwarded writes whose replies this node takes from its own state.
+    /// The writes that this node has forwarded to the leader. If it applies one before the leader replies, it uses its own result.
     pub fn awaited_writes(&self) -> &AwaitedWrites {
         &self.awaited
     }
@@ -248,8 +248,7 @@ impl StateReader {
         self.state.leases()
     }
 
-    /// The first keys that are attached to a lease in the newest applied state, and whether there are more. The caller limits
-    /// the time.
+    /// The first keys that are attached to a lease in the newest applied state, and whether there are more. The caller must set a timeout.
     ///
     /// # Errors
     /// If the state cannot be read.
@@ -265,8 +264,8 @@ impl StateReader {
         keys.await
     }
 
-    /// The total bytes of the keys in `ranges`, including an overhead for each key. Counting stops at the
-    /// most that one write may delete. The caller limits the time.
+    /// The total bytes of the keys in `ranges`, including an overhead for each key. Counting stops at the most that one write may delete.
+    /// The caller must set a timeout.
     ///
     /// # Errors
     /// If the state cannot be read.
@@ -308,8 +307,8 @@ impl StateReader {
         bytes.await
     }
 
-    /// A few keys that represent all keys of a lease: every other key lies in the same subset of `ranges` as
-    /// one of the returned keys. The caller limits the time.
+    /// A few keys that represent all keys of a lease: every other key lies in the same subset of `ranges` as one of the returned keys. The
+    /// caller must set a timeout.
     ///
     /// # Errors
     /// If the state cannot be read.
@@ -342,7 +341,7 @@ impl StateReader {
         self.state.read_on_pool(ReadPriority::Last, read).await
     }
 
-    /// The last applied entry, with the running hash of all entries up to it, and the hashes that are kept for earlier leaders.
+    /// The last applied log ID, the running hash of the entries up to it, and that hash at each leader's first entry and request.
     pub(crate) async fn lineage(&self) -> Result<lineage::Applied, StateError> {
         let read = self.state.read_on_pool(ReadPriority::First, |tables, _| {
             let (lineage, anchors) = (Lineage::load(tables)?, lineage::anchors(tables)?);
@@ -351,7 +350,7 @@ impl StateReader {
         read.await
     }
 
-    /// The leases, users, roles and clients, unless they have the checksum `known`. The caller limits the time.
+    /// The leases, users, roles and clients, unless they have the checksum `known`. The caller must set a timeout.
     ///
     /// # Errors
     /// If the state cannot be read.

@@ -116,7 +116,7 @@ async fn on_saved_log<T: Send + 'static>(
     state: &Arc<OpenStore>,
     work: impl FnOnce(&OpenStore) -> io::Result<T> + Send + 'static,
 ) -> io::Result<T> {
-    // In the simulation a thread cannot wait. The work follows at once, before another task can apply an entry that is not on disk.
+    // The simulation cannot block, so it awaits the flush. `work` follows at once, before another task can apply an unflushed entry.
     #[cfg(madsim)]
     {
         state.log_catches_up().await;
@@ -152,7 +152,7 @@ fn fits_on_disk(state: &OpenStore, space: &Space) -> io::Result<()> {
     space.fits_now(bytes).map_err(NoSpace::into_error)
 }
 
-/// Rebuilds a corrupt snapshot, unless a newer one has replaced it. It blocks until the snapshot is written.
+/// Tries to replace a corrupt snapshot with a new one, unless it was replaced already. It blocks, and only logs a failure.
 pub(crate) fn rebuild_corrupt_snapshot(
     state: &OpenStore,
     space: &Space,

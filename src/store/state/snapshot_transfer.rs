@@ -13,8 +13,8 @@ use crate::files::format::blocks::BlockError;
 use crate::runtime;
 
 impl StateReader {
-    /// Checks a complete snapshot of this state, every byte of it. One that is corrupt is rebuilt
-    /// before this returns.
+    /// Verifies every byte of a finished snapshot of this state. If that fails, it tries to write a new snapshot, and returns the error
+    /// whether or not that worked.
     ///
     /// # Errors
     /// [`SnapshotError`], if the snapshot is corrupt or cannot be read.
@@ -62,7 +62,7 @@ impl StateReader {
         snapshot_builder::fits(&self.state, &self.space).await
     }
 
-    /// Waits until a snapshot is being written, and so can be sent. The caller limits the time.
+    /// Waits until a snapshot is being written, and so can be sent. The caller must set a timeout.
     pub async fn snapshot_begun(&self) {
         self.state.snapshots().until_growing().await;
     }

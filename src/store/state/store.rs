@@ -299,8 +299,8 @@ impl Store {
         Throttle::begin(self.watermarks.clone(), self.sizes.clone()).within(self.space().spare_bytes())
     }
 
-    /// A throttle for background work that writes a copy of the state, which leaves less disk space for
-    /// growth.
+    /// A throttle for background work that copies the state. The copy's size is subtracted from the disk space into which the state may
+    /// grow while the work pauses.
     fn throttle_of_copy(&self) -> Throttle {
         self.throttle().within(self.space().spare_bytes().saturating_sub(self.last_file_bytes()))
     }
@@ -333,7 +333,7 @@ impl Store {
         self.with_alarm(|| read(&self.tables()))
     }
 
-    /// A view of the newest state that keeps the history from `oldest` on readable, as far as it is readable now.
+    /// A view of the newest state, in which later compactions do not remove the revisions from `oldest` on.
     pub(crate) fn view(&self, oldest: aspen_model::Revision) -> View {
         self.views.open(self.tables(), oldest)
     }

@@ -152,7 +152,8 @@ impl Watches {
 struct Registry {
     /// The changes up to this revision have been delivered to all registered watchers.
     seen: Revision,
-    /// The changes up to this revision are being read, perhaps without the previous values that a new watcher would want.
+    /// The revision up to which the delivering thread may have read changes without their previous values. A new watcher that wants those
+    /// values can register only for later revisions.
     reading: Revision,
     watchers: HashMap<u64, Watcher>,
     index: Index<u64>,
@@ -211,7 +212,7 @@ impl Watches {
             registry.reading = newest;
             registry.seen.next()
         };
-        // Every change is kept: a watch without previous values may register before they are delivered.
+        // Even changes that no watch wants are read, because a watch that needs no previous values may register before the delivery.
         let interest = |change: Candidate<'_>| {
             if self.registry().wants_previous(change) { Interest::EventAndPrevious } else { Interest::Event }
         };
@@ -234,7 +235,7 @@ impl Watches {
         };
         #[cfg(madsim)]
         let filled = planted::lost_by(Bug::WatchNotWoken, filled);
-        // A task wakes all streams before any of them runs, so that a connection sends their events together.
+        // The streams are woken from one task instead of this thread, so that a connection can send their events together.
         if !filled.is_empty() {
             tokio::spawn(async move { filled.iter().for_each(|inbox| inbox.filled.notify_one()) });
         }
@@ -281,7 +282,7 @@ impl Registry {
 
     /// Puts changes into the inboxes of their watchers. Returns the inboxes that were empty, whose streams must be woken.
     ///
-    /// If the pairs of watchers and changes for one revision exceed `list_max_bytes`, all watchers read the history instead.
+    /// If the list that pairs one revision's changes with their watchers exceeds `list_max_bytes`, all watchers read the history instead.
     fn deliver(&mut self, changes: &[Changed], up_to: Revision, list_max_bytes: usize) -> Vec<Arc<Inbox>> {
         let mut filled = Vec::new();
         for of_revision in changes.chunk_by(|left, right| left.at.revision == right.at.revision) {
@@ -342,7 +343,8 @@ impl Registry {
         filled
     }
 
-    /// Registers a watcher and returns its number. Returns `None` if delivery has already passed the watcher's first revision.
+    /// Registers a watcher and returns its number. Returns `None` if its first revision was already delivered, or may have been read
+    /// without the previous values that it wants.
     fn add(&mut self, watcher: Watcher, newest: Revision) -> Option<u64> {
         if self.watchers.is_empty() {
             self.seen = self.seen.max(newest);

@@ -52,8 +52,8 @@ const LARGE_WRITE_BYTES: u64 = FILL_STEP_BYTES / 2;
 /// average to `LARGE_WRITE_BYTES`.
 const MEAN_WRITES_COUNT: u64 = 16;
 
-/// Purged segments that are kept to be used again. With the default settings the log grows by fewer between two purges. A
-/// new file is written twice: with zeros, and with entries.
+/// The most files of purged segments that are kept for reuse, which saves filling a new file with zeros. With the default settings, the log
+/// needs fewer new segments than this between two purges.
 const SPARES_MAX_COUNT: usize = if IS_TEST { 4 } else { 12 };
 
 /// Extension of a segment. Must stay stable.
@@ -315,7 +315,7 @@ impl Files {
         std::mem::take(&mut self.begun)
     }
 
-    /// Whether the next segment still has to be made.
+    /// Whether the next segment should be prepared now: it does not exist yet, and was not deferred.
     pub(super) fn wants_next(&self) -> bool {
         self.next.is_none() && !self.is_next_deferred
     }

@@ -43,7 +43,7 @@ impl LogCatalog {
     /// Adds an entry of the last segment. Returns false, and does nothing, if its index is not the next one.
     pub(super) fn append(&mut self, index: u64, location: Location) -> bool {
         let segment = self.segments.back().expect("a log has a segment").number;
-        // Only a log that holds nothing yet may begin anywhere.
+        // The first entry of a log that is empty and was never purged may have any index.
         let follows = index == self.start.next || self.start.next == 0 && self.start.purged.is_none();
         if follows {
             self.entries.push_back(Stored { segment, location });

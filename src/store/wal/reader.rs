@@ -42,7 +42,7 @@ impl DiskLogReader {
         Self { shared }
     }
 
-    /// The newest committed id that is on disk, and the vote.
+    /// The newest committed ID that is on disk, and the newest vote, which may not be on disk yet.
     pub fn reached(&self) -> DurablePosition {
         let state = self.shared.lock();
         DurablePosition { log: state.view.saved_committed, vote: state.view.vote }

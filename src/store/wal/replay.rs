@@ -211,8 +211,8 @@ impl Replay<'_> {
         }
     }
 
-    /// Checks that the log is complete: a missing segment at its start or end leaves no corruption in the
-    /// others.
+    /// Checks that the log has a write, begins right after its last purged entry, and reaches its committed ID. Checksums cannot show that
+    /// whole segments are missing.
     fn check(&mut self) {
         if !self.damage.is_empty() {
             return;

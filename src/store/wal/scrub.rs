@@ -47,7 +47,7 @@ impl LogScrub {
         &self.shared.alarm
     }
 
-    /// Verifies one step of writes, starting at `from`. Corruption raises the alarm.
+    /// Verifies the writes at and after `from`, up to the segment's end or a limit on bytes or time. Corruption raises the alarm.
     pub(crate) fn writes(&self, from: ScrubPosition) -> Result<ScrubbedWrites, StorageFault> {
         self.check(from).inspect_err(|damage| self.shared.alarm.raise(damage.clone()))
     }

@@ -73,8 +73,8 @@ impl VerifiedLog {
         Ok(self.entries(index..index + 1)?.first().map(|entry| entry.log_id))
     }
 
-    /// Checks that the entries, the committed ID and the vote are consistent. The replay has already verified
-    /// the checksums.
+    /// Checks that the entries' IDs ascend, that the committed ID matches its entry, and that the vote's term is not below the last
+    /// entry's. The replay has already verified the checksums.
     fn check_consistency(&self) -> Result<Vec<StorageFault>, StorageFault> {
         let LogSummary { vote, committed, purged, last, .. } = self.facts;
         let mut problems = Vec::new();

@@ -33,8 +33,8 @@ impl Store {
         )
     }
 
-    /// Prepares a read-ahead if it speeds up the backup, and if its temporary file fits onto the disk beside
-    /// the backup.
+    /// Prepares to read the backup's values in their order on disk, and to sort them by key in a temporary file. Returns `None` if that
+    /// would not be faster, or if the file does not fit beside the backup.
     fn read_ahead(&self, space: &Arc<Space>, throttle: &SharedThrottle) -> io::Result<Option<ReadAhead>> {
         let (file_bytes, keys) =
             (self.file_bytes()?, self.with_alarm_io(|| Ok(Head::load(&self.tables())?.keys))?);

@@ -66,7 +66,7 @@ impl Store {
             }
             let is_saved =
                 self.checkpoint_locked(&mut checkpointer, Duration::from_millis(CHECKPOINT_LOG_WAIT_MS))?;
-            // In the simulation nothing changes while this waits.
+            // The simulation does not retry, because the log cannot be flushed while this loop occupies the only thread.
             if is_saved || checkpointer.has_stopped || self.closing.load(Ordering::Relaxed) || cfg!(madsim) {
                 break;
             }
@@ -128,7 +128,7 @@ impl Store {
         Ok(true)
     }
 
-    /// Gives a file the newest format once the cluster cannot go back to release 7a7473f.
+    /// Marks the database with the newest format once the cluster is past its first version, and so cannot go back to release 7a7473f.
     pub(super) fn update_format(&self, transaction: &WriteTransaction) -> Result<(), StateError> {
         match admissions::cluster_version(&self.admissions())? {
             ClusterVersion::FIRST => Ok(()),
@@ -136,7 +136,8 @@ impl Store {
         }
     }
 
-    /// Moves the replies that are still being sent to the newest tables where possible, so that older tables can be freed.
+    /// Switches the views of unfinished replies to the newest tables, so that older tables can be freed. A view that needs compacted
+    /// revisions keeps its tables.
     fn move_views(&self) -> Result<(), StateError> {
         let open = self.views.all();
         if !open.is_empty() {

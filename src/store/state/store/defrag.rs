@@ -161,8 +161,8 @@ impl Store {
         }
     }
 
-    /// The size of the rows, if the file is far larger. It reads all rows, unless a new snapshot shows that the file is full
-    /// enough, or the last measurement still holds.
+    /// The total bytes of the rows if the file is due for defragmentation, and otherwise `None`. It reads all rows, unless the file is
+    /// small, a new snapshot's length shows that the file is full enough, or the last measurement still holds.
     fn rows_bytes_if_due(&self) -> io::Result<Option<u64>> {
         let mut last = self.defrag_check.lock().unwrap_or_else(PoisonError::into_inner);
         let (file_bytes, tables) = (self.file_bytes()?, self.tables());
@@ -314,8 +314,8 @@ impl Copy<'_> {
         backlog_file.ok_or(DefragError::Superseded)?.backlog().map_err(DefragError::Backlog)
     }
 
-    /// Adds the changes that were checkpointed since the copy began, until few are left. Each round shortens that
-    /// backlog by half of the round's size or more.
+    /// Adds the changes that were checkpointed since the copy began, until few are left. Each round shortens that backlog by at least half
+    /// of `round_bytes`, and blocks checkpoints if it has to.
     fn catch_up(&mut self) -> Result<(), DefragError> {
         let store = self.store;
         let round_bytes = store.options.unsaved_wanted_bytes() as u64;
@@ -330,7 +330,7 @@ impl Copy<'_> {
         self.write(&backlog, backlog.end)
     }
 
-    /// Writes the blocks of the backlog that begin before an offset.
+    /// Adds the backlog's next blocks of changes to the copy, up to the last block that begins before the offset `until`.
     fn write(&mut self, backlog: &Backlog, until: u64) -> Result<(), DefragError> {
         let mut blocks = SnapshotBytes::at(backlog.file.clone(), self.caught_up);
         while self.caught_up < until {

@@ -1,7 +1,7 @@
 //! Replaces the state by a snapshot from a peer.
 //!
-//! The new database is built while the snapshot arrives, so that Raft's installation is little more than a rename. What was not
-//! prepared is built then.
+//! The new database is built while the snapshot arrives, so that Raft's installation is little more than a rename. The installation builds
+//! any part of the database that is still missing.
 //!
 //! # Invariants
 //! At most one new database exists, and it belongs to one snapshot file. Work on another snapshot file
@@ -36,8 +36,8 @@ impl Preparation {
         Self { store, bytes: incoming.reader() }
     }
 
-    /// Adds one step of the bytes that have arrived to the database. This step may be larger than a step of
-    /// the transfer, so the build catches up after a resumed transfer.
+    /// Adds up to about `STEP_MAX_BYTES` more of the snapshot's first `arrived_bytes` to the database. That may be more than has arrived
+    /// since the last call, so the build catches up after a resumed transfer.
     ///
     /// # Errors
     /// If the snapshot is corrupt, or the disk fails or is full.

@@ -50,7 +50,7 @@ impl NewDatabase {
         self.snapshot.input().has_file_of(bytes)
     }
 
-    /// Adds one step of the chunks that lie within the snapshot's first `arrived_bytes`.
+    /// Commits the rows of the next chunks, up to about `STEP_MAX_BYTES`, that lie within the snapshot's first `arrived_bytes`.
     pub(super) fn step(&mut self, arrived_bytes: u64) -> io::Result<()> {
         let snapshot = &mut self.snapshot;
         let step_end = snapshot.input().offset() + STEP_MAX_BYTES as u64;

@@ -25,11 +25,11 @@ use crate::mvcc::tables::Tables;
 use crate::runtime;
 use crate::state::query::{PartialResponse, Query};
 
-/// Time after which a read that waits for the disk gets a thread of its own. A read from memory takes some
-/// microseconds, and one from a good disk less than a millisecond.
+/// Time after which an unanswered read starts one more thread, if any read is still queued. A read from memory takes some microseconds, and
+/// one from a good disk less than a millisecond.
 const READ_HELP_AFTER_MS: u64 = 2;
 
-/// The longest pause of a thread, which is also how long a pause can delay the closing of the store.
+/// The longest sleep with which a reading thread limits its CPU use. Such a sleep can delay the closing of the store.
 const REST_MAX_MS: u64 = 500;
 
 /// The number of cores that the reading threads may keep busy: all but one, and at least one.
@@ -49,7 +49,7 @@ struct Queue {
 /// Whether a read joins the front or the back of the queue for a thread.
 #[derive(Clone, Copy)]
 pub(crate) enum ReadPriority {
-    /// A short read on which the renewal of a lease depends.
+    /// The front, for short and urgent reads, such as the one on which the renewal of a lease depends.
     First,
     Last,
 }
@@ -170,7 +170,8 @@ fn cpu_time() -> Duration {
     clock_gettime(ClockId::ThreadCPUTime).try_into().unwrap_or_default()
 }
 
-/// The pause after a read that keeps all threads within their cores. A wait for the disk takes no CPU time, so it causes no pause.
+/// How long a thread sleeps after a read that took `cpu_time`, so that all reading threads together use about `cores_count` cores at most.
+/// A wait for the disk takes no CPU time, so it causes no sleep.
 fn rest_after(cpu_time: Duration, threads_count: usize, cores_count: usize) -> Duration {
     let [threads, cores] = [threads_count, cores_count].map(|count| u32::try_from(count).unwrap_or(u32::MAX));
     (cpu_time * threads.saturating_sub(cores) / cores).min(Duration::from_millis(REST_MAX_MS))

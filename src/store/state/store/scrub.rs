@@ -92,7 +92,7 @@ impl Store {
     }
 }
 
-/// Checks rows until there are enough for one step.
+/// Verifies a table's next rows, until the table ends or the step reaches its limit on bytes or time.
 fn check_rows(disk: &Arc<DiskTables>, mut scrub: TableScrub) -> Result<ScrubbedRows, StateError> {
     let tables = &Tables::on(disk.clone());
     let head = Head::load(tables)?;

@@ -21,9 +21,9 @@ pub fn keeps_snapshot_for_repair(membership: &StoredMembership) -> bool {
 }
 
 impl Store {
-    /// Writes a checkpoint, which takes the place of the snapshot.
+    /// Writes a checkpoint, and makes it Raft's current snapshot in place of a file, unless the current snapshot is at least as new.
     pub(crate) fn checkpoint_as_snapshot(&self) -> io::Result<(SnapshotMeta, SnapshotData)> {
-        // A snapshot that is being written would otherwise become the current one without the log after it.
+        // Without this lock, an older snapshot that is still being written could become current, although the log after it is purged.
         let _one = self.snapshotting();
         self.with_alarm_io(|| {
             let kept = self.snapshots.keep_checkpoint(head::snapshot_meta(&self.saved_tables()?)?);
@@ -34,7 +34,7 @@ impl Store {
         })
     }
 
-    /// Puts the checkpoint that is on disk in the place of the snapshot.
+    /// Like `checkpoint_as_snapshot`, but uses the checkpoint that is already on disk.
     pub(crate) fn last_checkpoint_as_snapshot(&self) -> io::Result<(SnapshotMeta, SnapshotData)> {
         let _one = self.snapshotting();
         self.with_alarm_io(|| {

@@ -59,7 +59,7 @@ impl Views {
     }
 }
 
-/// Moves views to newer tables, if those still have their history.
+/// Switches each view to `tables`, unless the view needs a revision before `compacted`.
 pub(super) fn move_to(views: &[View], tables: &Tables, compacted: Revision) {
     for View(held) in views.iter().filter(|View(held)| compacted <= held.oldest) {
         let old = lock(&held.tables).replace(tables.clone());

@@ -24,7 +24,7 @@ pub(crate) struct WithinSpace<W, M> {
     space: Arc<Space>,
     written_bytes: u64,
     unchecked_bytes: usize,
-    /// Returns the whole length, or a lower bound. It reads all of the state, and so is called at most once.
+    /// Computes the finished file's length, or a lower bound. It reads all of the state, and so is called at most once.
     measure: Option<M>,
     full: fn(NoSpace) -> io::Error,
 }

@@ -138,7 +138,7 @@ impl History<'_> {
         interest: impl FnMut(Candidate<'_>) -> Interest,
     ) -> Result<Next, StateError> {
         if from > newest {
-            // A watch that begins in the future waits.
+            // The watch begins at a future revision, so it has no changes yet and keeps its position.
             return Ok(Next::Revisions { changes: Vec::new(), up_to: Revision(from.0 - 1) });
         }
         let piece = self.piece(Span::of_revisions(from, newest), max_bytes, interest)?;
@@ -196,7 +196,7 @@ impl History<'_> {
                 _ => None,
             };
             let change = Changed { at, key, live: changed.live, value, previous };
-            // A long change is left to the next read, so that watches can share the memory that is reserved for it.
+            // A long key or value is left to the next read, because watches share a memory reservation only if it covers little else.
             if change.shared_bytes() > max_bytes
                 && changes.last().is_some_and(|last| last.at.revision < at.revision)
             {

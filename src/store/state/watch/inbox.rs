@@ -15,8 +15,8 @@ use tokio::sync::Notify;
 use super::large::LargeRevision;
 use super::{UNCOUNTED_EVENTS_MAX_BYTES, bytes_of};
 
-/// Deliveries that wait on one stream, beside one for each of its watches. The watch whose delivery finds no room reads the
-/// history once its client takes events again, so this limit loses nothing.
+/// The most deliveries that may wait on one stream, plus one for each of its watches. A watch whose delivery does not fit reads the history
+/// once its client takes events again, so this limit loses nothing.
 const INBOX_MAX_COUNT: usize = 512;
 
 /// Memory of the events that wait on one stream.
@@ -56,7 +56,8 @@ impl Inboxes {
         Self { bytes: AtomicUsize::new(0), max_bytes }
     }
 
-    /// Whether an inbox may grow by `added_bytes`. Half of the memory is divided evenly, so that paused clients leave some to others.
+    /// Whether an inbox may grow by `added_bytes`. Once half of the memory is in use, each inbox is limited to an equal share of the other
+    /// half, or a few kilobytes, so that paused clients leave memory to others.
     fn have_room(self: &Arc<Self>, inbox_bytes: usize, added_bytes: usize) -> bool {
         let (bytes, half) = (self.bytes.load(Ordering::Relaxed) + added_bytes, self.max_bytes / 2);
         let inbox_bytes = inbox_bytes + added_bytes;

@@ -41,7 +41,7 @@ impl LargeRevision {
 /// Why the rest of a large revision cannot be read.
 #[derive(Debug, thiserror::Error)]
 pub enum ChunkError {
-    /// A compaction has overtaken a reader that took minutes.
+    /// The revision was compacted, and the time for which it is kept readable for watches has run out.
     #[error("the revision was compacted while its events were read; the oldest revision is {oldest}")]
     Compacted {
         /// The oldest revision that can be watched.
@@ -54,8 +54,8 @@ pub enum ChunkError {
 
 /// Reads the events of a large revision. A clone goes on from the same event.
 ///
-/// Events lose their previous values if the revision is the compacted one and is not retained any more, so two readers can
-/// differ in those.
+/// If the history is compacted at exactly this revision, events that are read after `RETAINED_MAX_MS` lack their previous values. So two
+/// readers can return the same event with and without that value.
 #[derive(Clone)]
 pub struct Chunks {
     state: Arc<WatchedState>,

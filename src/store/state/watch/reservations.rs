@@ -1,6 +1,6 @@
 //! Reserves the memory for events from the history, once for all watches that send the same long value.
 //!
-//! Those watches get the value together. So their paused clients stall together, and give way together.
+//! Those watches get the memory at the same time. If their clients do not read, their streams stall and are reset at the same time too.
 //!
 //! # Invariants
 //! A watch that shares a reservation holds at most `UNCOUNTED_EVENTS_MAX_BYTES` of events that are its own. Encoders must
@@ -32,7 +32,8 @@ type Grant = BoxFuture<'static, Option<(ReplyShare, Instant)>>;
 /// Holds a place in the queue, and then the memory, until its last clone is dropped.
 pub(super) type Reservation = Shared<Grant>;
 
-/// The shared reservations by their change and its shared bytes, which are more for watches that want the previous value.
+/// The reservations that more watches may join, by change and by the bytes of its long keys and values. Those bytes are part of the map's
+/// key because some watches also hold the previous value.
 #[derive(Default)]
 pub(super) struct Reservations(Mutex<BTreeMap<(ChangeId, usize), WeakShared<Grant>>>);
 

@@ -1,7 +1,7 @@
 //! Keeps a large revision readable for the watches that are sending it, also if a compaction follows at once.
 //!
 //! # Invariants
-//! A revision is retained for `RETAINED_MAX_MS` at most, so a client that takes nothing cannot make the file grow.
+//! A revision is retained for `RETAINED_MAX_MS` at most, so a client that stops reading keeps pages from being reused only that long.
 
 use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard};

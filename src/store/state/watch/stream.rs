@@ -209,7 +209,7 @@ impl WatchStream {
                 (Some(News::Large { id, large }), revision)
             }
             Read::Compacted => {
-                // After an import, a watch cannot begin at the compacted revision either.
+                // `oldest` must lie after the revision that just failed: after an import, even the compacted revision cannot be watched.
                 let oldest = self.state.summary().compacted().max(self.known[&id].from.next());
                 self.remove(id);
                 return Some(News::Compacted { id, oldest });

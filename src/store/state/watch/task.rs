@@ -1,7 +1,7 @@
 //! Runs the reads of watches as tasks of their own.
 //!
-//! A stream is polled only while its client takes events. A read inside the stream could therefore hold a turn at the
-//! history for ever, and would lose its place in the queue whenever the stream is interrupted.
+//! A stream is polled only while its client takes events. A read inside the stream could therefore hold one of the few permits to read the
+//! history for ever, and would lose its place in the queue whenever the wait for the next event is cancelled.
 
 use std::io;
 use std::sync::Arc;
@@ -36,9 +36,9 @@ impl<T> Drop for Task<T> {
     }
 }
 
-/// Reads the history on a thread that may block, and returns the result with the memory of the changes in it.
+/// Reads the history on a thread that may block, and returns the result with a memory reservation for the changes in it.
 ///
-/// If that memory is taken, the result is dropped, and read again when it is this flow's turn.
+/// If that memory is not available, the result is dropped, and read again after `flow` has waited for the memory.
 pub(super) async fn read_history<T: Send + 'static>(
     state: &Arc<WatchedState>,
     flow: Flow,
@@ -54,7 +54,7 @@ pub(super) async fn read_history<T: Send + 'static>(
             let reading = runtime::blocking(move || {
                 (state.read_tables(|tables| read(&state.watches().history(tables))), turn)
             });
-            // The reader's permit is held until the result has reserved memory or is dropped, which limits the results without any.
+            // The permit is held until the result has reserved its memory or is dropped, so only a few uncharged results exist at once.
             let (result, turn) = reading.await.map_err(ended)?;
             let result = result?;
             let reservation = reserved
