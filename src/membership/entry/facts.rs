@@ -39,7 +39,7 @@ pub struct Settings {
     pub may_bootstrap: bool,
     /// Whether `peers` or `initial_cluster` declares who the members should be.
     pub declares_members: bool,
-    /// The setting `healing`: whether the machine may get over the loss or corruption of its data without an operator.
+    /// The setting `healing`: whether the machine may replace its node ID without an operator, for example after losing its data.
     pub heals: bool,
     /// False for a permanent learner.
     pub wants_vote: bool,
