@@ -1,6 +1,6 @@
 //! The log on disk: entries, votes, committed and purged ids, as records in segment files (`wal/format.rs`).
 //!
-//! A call changes the view (`wal/view.rs`) at once and queues the write. One thread owns the files and puts
+//! A call changes the view (`wal/view.rs`) at once, except for a vote, and queues the write. One thread owns the files and puts
 //! all queued changes on disk with one write and one sync. Votes, appends, truncations and purges share the
 //! queue, because reordering them loses data. The log must never report a write before it is on disk. It must
 //! never write again after a write failed, because the disk's content is then unknown.
@@ -246,7 +246,7 @@ impl State {
         self.failure.as_ref().map_or(Ok(()), |failure| Err(LogError::Failed(Arc::clone(failure))))
     }
 
-    /// Queues a change for the writer. The caller has already applied the change to the view.
+    /// Queues a change for the writer. The caller has already applied the change to the view, unless it is a vote.
     fn send(&mut self, change: LogChange) {
         let position = match &change {
             // The log in memory may already have later entries of the same append, which are not part of this write.

@@ -42,7 +42,7 @@ impl DiskLogReader {
         Self { shared }
     }
 
-    /// The newest committed ID that is on disk, and the newest vote, which may not be on disk yet.
+    /// The newest committed ID and the newest vote, both as they are on disk.
     pub fn reached(&self) -> DurablePosition {
         let state = self.shared.lock();
         DurablePosition { log: state.view.saved_committed, vote: state.view.vote }

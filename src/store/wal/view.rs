@@ -1,7 +1,7 @@
 //! The log as its callers see it: bounds, vote, and the newest entries in memory.
 //!
-//! A call changes the view at once; the disk follows. Every read is limited to the view, so that an entry which was
-//! truncated or purged is never read back from a disk that lags behind.
+//! A call changes the view at once, and the disk follows. A vote, however, enters the view only once it is on disk.
+//! Every read is limited to the view, so that an entry which was truncated or purged is never read back from a disk that lags behind.
 //!
 //! # Invariants
 //! The log holds the indexes `first..next` without a hole. The tail is the end of that range and holds at least every entry
