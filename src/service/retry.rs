@@ -54,8 +54,8 @@ impl<T> Attempt<T> {
     }
 }
 
-/// Tracks the attempts of one request until its timeout. A request that reaches no leader ends after
-/// [`limits::REQUEST_TIMEOUT_MS`], however much time a leader would have for it.
+/// Tracks the attempts of one request until its timeout. A request that reaches no leader for [`limits::REQUEST_TIMEOUT_MS`] ends
+/// then, even if its own timeout is longer.
 pub(super) struct Retry {
     bound_ms: u64,
     ends_at: Instant,

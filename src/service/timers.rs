@@ -30,7 +30,8 @@ const HEARTBEATS_OBSERVED_MIN_COUNT: u32 = 50;
 /// leader has ended.
 const PRE_VOTES_PER_HEARTBEAT: u32 = 4;
 
-/// Sends heartbeats while this node leads a majority, and notices failed transfers and elections, until the replica is dropped.
+/// Sends heartbeats while this node leads and reaches a majority, and notices failed leadership transfers and elections. Runs
+/// until the replica is dropped.
 pub(super) async fn send_heartbeats(replica: Weak<Replica>) {
     let take_over = |replica: Arc<Replica>| {
         replica.raft.runtime_config().heartbeat(false);

@@ -43,7 +43,7 @@ pub(super) struct Upgrade {
     /// `cluster_version_max`.
     healing: Vec<String>,
     has_former_members: bool,
-    /// What is left of `raft.version_raised_after_ms`, if that is set.
+    /// The remaining time of `raft.version_raised_after_ms`, which replaces the downgrade window if it is set.
     explicit_left: Option<Duration>,
 }
 
@@ -117,7 +117,7 @@ impl Upgrade {
         Ok(Self { version, members, departed, healing, has_former_members, explicit_left })
     }
 
-    /// The version to which the cluster rises now without an operator.
+    /// The version to which the cluster may be raised now without `aspen upgrade finalize`, or `None` if it must stay at its version.
     pub fn due(&self) -> Option<ClusterVersion> {
         let all_reported =
             self.healing.is_empty() && self.members.iter().all(|member| member.terms.is_some());
@@ -181,7 +181,7 @@ impl Upgrade {
         self.members.iter().all(|member| member.answers)
     }
 
-    /// The members that are recorded with an older build than this one, each with its last start.
+    /// The members whose recorded build supports a lower cluster version than this build does, each with its recorded start count.
     pub fn outdated(&self) -> Vec<(NodeId, u64)> {
         let outdated = self.members.iter().filter(|member| member.supports < ClusterVersion::NEWEST);
         outdated.filter_map(|member| Some((member.node_id, member.starts?))).collect()
@@ -220,7 +220,7 @@ impl Upgrade {
     }
 }
 
-/// The machines that were removed at their own request, and may still return by their keys.
+/// The last IDs and names of the machines that were removed at their own request, and may still rejoin under new IDs.
 fn healing(replica: &Replica, members: &[Member]) -> Result<Vec<String>, KvError> {
     let now_ms = replica.reader.clock().now_ms();
     let mut machines = replica.reader.released_machines().map_err(unreadable)?;

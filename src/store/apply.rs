@@ -115,7 +115,7 @@ impl<'t> Applier<'t> {
     /// Applies a request from the log. Its trailer gives the leader's time, and says whether values are compressed.
     pub(crate) fn apply_logged(&mut self, logged: &LoggedRequest) -> Result<Answer, StateError> {
         let Trailer { proposed_at_ms, original_bytes, salt: _ } = logged.trailer;
-        // The time holds for later requests too, even if this one is refused.
+        // The leader's time is recorded even if this request is refused, and also dates later requests.
         if proposed_at_ms != 0 {
             times::advance(self.tables, self.head.revisions, proposed_at_ms)?;
         }
@@ -166,8 +166,7 @@ impl<'t> Applier<'t> {
                 let max_bytes = if request.follows_version_2 { COMPACT_STEP_MAX_BYTES } else { usize::MAX };
                 self.purge(max_bytes).map(reply::Outcome::HistoryPurge).map_err(Failure::from)
             }
-            // Replacing tables cannot be undone, so a restore must not begin in a mode in which a later disk
-            // read would fail.
+            // Replacing tables cannot be undone, so a restore step must fail before it begins if the caller may not wait for the disk.
             Op::Restore(_) if !self.tables.has_disk() => return Err(StateError::NotInMemory),
             Op::Restore(step) => return self.restore(step, request),
             Op::LeaseGrant(grant) => self.grant_lease(grant).map(reply::Outcome::LeaseGrant),

@@ -11,7 +11,8 @@ use serde::{Deserialize, Serialize};
 /// the format must stay stable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct ChainReport {
-    /// When the report arrived. The time is raised above that of the previous report if the clock is behind.
+    /// When a member received the report from the writer, in milliseconds since 1970. It is raised above the time of the previous
+    /// report if the clock is behind.
     arrived_ms: u64,
     /// The time up to which the chain is restorable, in milliseconds since 1970.
     pub restorable_ms: u64,
@@ -33,7 +34,7 @@ impl ChainProgress {
         self.merge(Some(ChainReport { arrived_ms, restorable_ms: now_ms.saturating_sub(behind_ms) }));
     }
 
-    /// Keeps a report if it is later than the known one.
+    /// Replaces the known report if `report` has a later arrival time, and updates the metric of the restorable time.
     pub fn merge(&self, report: Option<ChainReport>) {
         let mut last = self.lock();
         *last = report.max(*last);

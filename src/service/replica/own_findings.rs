@@ -5,7 +5,7 @@ use std::sync::{Mutex, MutexGuard};
 
 use aspen_model::Finding;
 
-/// The code and the source of the finding of a node that has refused its last reload. It must stay stable.
+/// The code of the finding that a node has refused its last reload, and the `source` under which it is set. It must stay stable.
 pub const RELOAD_REFUSED: &str = "reload_refused";
 
 /// The current findings of each task. Their messages name the node that they are about.

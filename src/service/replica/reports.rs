@@ -16,8 +16,8 @@ use aspen_raft::clock_offset::ClockOffset;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, timeout};
 
-/// Age at which a member's report is fetched again although no reader asks for it. The cluster's time follows a changed clock
-/// within this time.
+/// Age at which a member's report is fetched again although no reader asks for it. Reports carry the members' clocks, so this
+/// node notices a changed clock after about this time.
 const IDLE_MAX_AGE: Duration = Duration::from_secs(10);
 
 /// Time for which the last report of a removed member is kept, unless its machine returns. A machine that rejoins automatically
@@ -41,7 +41,7 @@ pub struct Reports {
     members: Box<dyn Fn() -> Vec<NodeId> + Send + Sync>,
     rows: watch::Sender<BTreeMap<NodeId, Row>>,
     demanded: Notify,
-    /// Whether the cluster's time rests on the clocks of all voters that can be reached.
+    /// Whether the polling task has set the cluster's time from the voters' clocks, or has given up waiting for the missing ones.
     is_time_known: watch::Sender<bool>,
 }
 
@@ -52,7 +52,7 @@ pub struct Reported {
     pub answers: bool,
     /// Its declared name, which may be empty.
     pub name: String,
-    /// The member's conditions for raising the cluster version.
+    /// The member's downgrade settings and timer, which decide when the cluster version may rise.
     pub downgrade: Option<RollbackTerms>,
     /// The client URLs that it advertises.
     pub client_urls: Vec<String>,
@@ -152,7 +152,7 @@ impl Reports {
         Some(Reported { answers: !row.has_failed() && row.left_at.is_none(), ..row.last.clone()? })
     }
 
-    /// Notes that the poller has set the cluster's time from all clocks that it can read.
+    /// Notes that the polling task has set the cluster's time from the voters' clocks, or has given up waiting for the missing ones.
     pub fn note_time_known(&self) {
         self.is_time_known.send_replace(true);
     }
@@ -215,7 +215,8 @@ impl Reports {
         });
     }
 
-    /// Brings the rows in line with the membership, and returns the calls that `call_of` chooses for the members.
+    /// Adds rows for new members, and drops those of nodes that left `DEPARTED_KEPT` ago. Returns the calls whose numbers
+    /// `call_of` gives for the members' rows, and wakes the polling task if a call is due.
     fn demand(&self, call_of: impl Fn(&mut Row) -> Option<u64>) -> Vec<Call> {
         let (members, mut calls) = ((self.members)(), Vec::new());
         self.rows.send_modify(|rows| {
@@ -244,7 +245,7 @@ impl Reports {
         if timeout(Duration::from_millis(POLLER_TIMEOUT_MS), ends).await.is_ok() {
             return;
         }
-        // The reader must not take an old report for a new one.
+        // Unfinished calls are recorded as failed, so that the reader does not mistake an old report for a new one.
         for call in calls.iter().filter(|call| is_open(&self.rows.borrow(), call)) {
             let reason = Some(format!("this node could not ask it within {POLLER_TIMEOUT_MS} ms"));
             let view = NodeView {

@@ -7,8 +7,7 @@ tokio::task_local! {
     static ABANDONED: ();
 }
 
-/// Runs an abandoned request to its end. The request fails if it would need a new attempt to reach the
-/// leader.
+/// Runs the rest of a request whose caller has gone. The request fails if it would need a new attempt to reach the leader.
 pub async fn finish_abandoned(rest: impl Future) {
     ABANDONED.scope((), rest).await;
 }

@@ -39,7 +39,8 @@ const ANNOUNCEMENTS_MAX_COUNT: usize = 256;
 /// notification.
 const ANNOUNCEMENT_TIMEOUT_MS: u64 = 200;
 
-/// Lets a follower far from the leader commit its clients' writes by itself, which saves a round trip. It has both nodes' sides.
+/// Lets a follower far from the leader commit its clients' writes by itself, which saves a round trip. It holds this node's state
+/// for both roles, leader and follower.
 pub(crate) struct DistantWrites {
     replica: Arc<Replica>,
     /// The last round trips to the leader.
@@ -77,9 +78,9 @@ impl DistantWrites {
         round_trips.truncate(ROUND_TRIPS_KEPT_COUNT);
     }
 
-    /// Registers a write if this node is a distant follower that can commit. Writes that change the basis of
-    /// the leader's decisions, such as permission changes and lease revocations, are answered only by the
-    /// leader.
+    /// Registers a write so that this node can answer it as soon as it has applied it. Returns `None` unless this node is a
+    /// distant follower that can commit by itself, and the write is a put, a delete, a transaction or a lease grant. Other
+    /// writes, such as permission changes and lease revocations, affect the leader's decisions, so only the leader answers them.
     pub(crate) fn register(&self, request: &Request) -> Option<AwaitedWrite<'_>> {
         let Replica { raft, reader, .. } = &*self.replica;
         let is_eligible =

@@ -14,15 +14,15 @@ use crate::replica::Replica;
 /// if a packet is lost between sites. In the simulation it is short, so that many reads go through the leader.
 const APPLY_WAIT_MS: u64 = if cfg!(madsim) { 3 } else { 250 };
 
-/// Time that a stale read allows for an election once the leader counts as lost, before it returns an older state than
-/// clients have seen.
+/// Extra time that a stale read waits for a new leader once the old one counts as lost. After that, the read may return an older
+/// state than this node's clients have seen.
 const ELECTION_WAIT_MS: u64 = 1_000;
 
 /// The longest time without a message from a leader for which a stale read keeps waiting, whatever the
 /// election timeout is. The rest of the request's time is for the read itself.
 const SILENCE_MAX_MS: u64 = limits::REQUEST_TIMEOUT_MS - 1_000;
 
-/// How far this node is behind what it has learned from the leader.
+/// Tracks whether this node applies entries too late for requests to wait, and whether its clients have seen a newer state than it has.
 pub(crate) struct Lag {
     replica: Arc<Replica>,
     /// The highest log index for which a request gave up waiting, because this node had not applied it in time, or 0.
@@ -48,7 +48,7 @@ impl Lag {
         }
     }
 
-    /// Whether an entry that was not applied in time is still not applied.
+    /// Whether a request gave up waiting for a log entry in this term, and this node has still not applied that entry.
     pub(crate) fn is_behind(&self) -> bool {
         self.replica.reader.applied_index().unwrap_or(0) < self.overdue_index.load(Ordering::Relaxed)
             && self.overdue_term.load(Ordering::Relaxed) == self.replica.term()
@@ -59,7 +59,8 @@ impl Lag {
         self.applies_within(index, Duration::from_millis(APPLY_WAIT_MS)).await
     }
 
-    /// Waits for an index, unless this node is known to be behind. Returns whether it is applied.
+    /// Waits up to `timeout` for this node to apply a log index, and returns whether it has. After a timeout, later calls return
+    /// at once, until that index is applied or the term changes.
     pub(crate) async fn applies_within(&self, index: u64, timeout: Duration) -> bool {
         let is_applied = self.replica.reader.applied_index() >= Some(index);
         if is_applied || self.is_behind() {
@@ -88,7 +89,8 @@ impl Lag {
             .filter(|shown| *shown > self.replica.reader.revision())
     }
 
-    /// Waits until this node has applied a revision, or has heard no leader for longer than an election takes.
+    /// Waits until this node has applied a revision. Unless it leads, it gives up once it has heard no leader for the time that a
+    /// failover should take, which is at most `SILENCE_MAX_MS`.
     pub(crate) async fn applied_or_cut_off(&self, revision: Revision) {
         let Replica { reader, consensus, timings, started_at, .. } = &*self.replica;
         let applied = async {

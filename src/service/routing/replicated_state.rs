@@ -58,9 +58,8 @@ impl ReplicatedState {
         self.await_linearizable(deadline()).await
     }
 
-    /// Sends a validated request to the leader, on this node or another, and returns the reply. Unless this
-    /// node lags, it first applies the write too, so that its own reads and watches show what its clients
-    /// have written.
+    /// Sends a validated request to the leader, on this node or another, and returns the reply. Unless this node lags, it waits
+    /// up to `OWN_APPLY_TIMEOUT_MS` to apply the write too, so that its own reads and watches show what its clients have written.
     pub(crate) async fn run(&self, mut request: Request, until: Instant) -> Result<Reply, KvError> {
         Ok(self.run_at_index(&mut request, until).await?.1)
     }
@@ -168,7 +167,7 @@ impl ReplicatedState {
         }
     }
 
-    /// The commit index when the call began, from a leader that a quorum has confirmed since.
+    /// Asks the leader for the log index that a linearizable read must wait for. It covers all that was committed when the call began.
     pub(crate) async fn confirmed_index(&self, until: Instant) -> Result<u64, KvError> {
         let applied = self.replica.reader.applied_index();
         let confirmed = tokio::time::timeout(left(until), self.read_index.ask(())).await;

@@ -94,7 +94,7 @@ impl Router {
                 tokio::time::sleep(timeout).await;
             }
         };
-        // A write with a long timeout gives up after the usual timeout if the leader is unresponsive.
+        // Once `REQUEST_TIMEOUT_MS` has passed, a write with a longer timeout gives up if this node has no leader.
         let silent = async {
             tokio::time::sleep(Duration::from_millis(limits::REQUEST_TIMEOUT_MS)).await;
             while self.replica.has_leader() || !matches!(request, ForwardRequest::Propose(_)) {
@@ -180,7 +180,7 @@ impl Router {
     }
 }
 
-/// Keeps polling the leader, until the router is dropped.
+/// Checks in each heartbeat interval whether a poll of the leader is due, and sends it. Runs until the router is dropped.
 pub(crate) async fn follow_leader(router: Weak<Router>) {
     let mut pace = PollPace::default();
     while let Some(router) = router.upgrade() {

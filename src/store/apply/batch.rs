@@ -246,7 +246,7 @@ fn apply_entries(tables: &mut TableWriter, entries: &[BatchEntry]) -> Result<App
             break;
         }
     }
-    // The head gets its own write number, which keeps its rows apart from those of the last request.
+    // A new savepoint keeps the rows of the head (the revisions and counters) apart from those of the last request.
     applier.before();
     let (head, leases) = applier.finish();
     if let Some(applied) = applied {
@@ -287,8 +287,8 @@ fn load_lineage(tables: &mut TableWriter, applied: Option<LogId>) -> Result<Opti
             lineage::add_anchor(tables, lineage.anchor)?;
             Ok(Some(lineage))
         }
-        // `NotInMemory` is harmless here: the absence of a lineage is cached only after an earlier batch has
-        // checked the version.
+        // `NotInMemory` is harmless here: the cache knows that the log has no running hash only after an earlier batch has
+        // checked the cluster version.
         Ok(_) | Err(StateError::NotInMemory) => Ok(None),
         Err(error) => Err(error),
     }

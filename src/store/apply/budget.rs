@@ -43,7 +43,7 @@ impl Limit {
         self.left
     }
 
-    /// Subtracts `amount`. If too little is left, the error is the limit.
+    /// Subtracts `amount`. If too little is left, it subtracts nothing and returns `max` as the error.
     fn take(&mut self, amount: usize) -> Result<(), usize> {
         self.left = self.left.checked_sub(amount).ok_or(self.max)?;
         Ok(())
@@ -59,7 +59,7 @@ pub(crate) struct Budget {
     pub(crate) scanned_bytes: Limit,
     /// Rows that the write may still read at older revisions.
     pub(crate) old_rows: usize,
-    /// Whether a range that exceeds `returned_bytes` is cut. Otherwise the write is refused.
+    /// Whether a range read that exceeds `returned_bytes` returns only its first keys, with `more` set. Otherwise the write is refused.
     pub(crate) cuts_ranges: bool,
     pub(crate) deleted_keys: Limit,
     pub(crate) deleted_bytes: Limit,

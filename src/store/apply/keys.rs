@@ -161,7 +161,7 @@ impl Applier<'_> {
         if let Some(before) = before.filter(|_| returns || put.ignore_value) {
             row = read::ValueRow::find(self.tables, key, &before)?;
             let previous = read::key_value(key, before, row.open(key, &before)?);
-            // A value that is kept is written once more, so it counts as one that is returned.
+            // With `ignore_value`, the old value is copied into the new change, so it is charged like a returned value.
             context.budget.count_returned(read::cost(&previous))?;
             if put.ignore_value {
                 self.tables.spill_if_full()?;
@@ -242,7 +242,7 @@ impl Applier<'_> {
             response.deleted += 1;
             Ok::<_, Failure>(true)
         })?;
-        // Each deletion changes only rows that the scan has passed.
+        // Deleting during the scan is safe, because each deletion changes only rows that the scan has passed.
         read::visit_live(&Tables::from(&*self.tables), &range, |key, before| {
             if delete.prev_kv && !may_defer {
                 let before = read::key_value(key, before, read::value(self.tables, key, &before)?);

@@ -129,7 +129,7 @@ impl LeaseClock {
                 LeaseChange::Ended { id } => {
                     self.lock().remove(&id);
                 }
-                // The tables include the later changes. Following them again gives the same leases.
+                // `tables` already includes the batch's later lease changes. This loop repeats them, which gives the same leases.
                 LeaseChange::Restored => self.replace(tables)?,
             }
         }
@@ -228,8 +228,8 @@ impl LeaseClock {
         Some(LeaseTime { ttl: timer.ttl, left: timer.ttl.saturating_sub(timer.renewed_at.elapsed()) })
     }
 
-    /// The leases that are to be revoked. They are not renewed any more, so that no client is told that it has a lease which
-    /// is about to end.
+    /// Marks the leases whose time is up as expired, and returns all leases that are to be revoked. They can no longer be
+    /// renewed, so that no client is told that it has a lease which is about to end.
     pub fn expired(&self) -> Vec<i64> {
         let now = Instant::now();
         let mut leases = self.lock();

@@ -58,7 +58,7 @@ impl Applier<'_> {
         let lease = self.lease(id.cast_unsigned())?.ok_or(KvError::LeaseNotFound)?;
         let mut context = WriteContext::new(self.head.revisions.current, request);
         let (max_count, max_bytes) = (context.budget.deleted_keys.max, context.budget.deleted_bytes.max);
-        // Each deletion changes only rows that the scan has passed.
+        // Deleting during the scan is safe, because each deletion changes only rows that the scan has passed.
         let tables = Tables::from(&*self.tables);
         let more = visit_keys_of_lease(&tables, id.cast_unsigned(), max_count, max_bytes, |key| {
             #[cfg(madsim)]

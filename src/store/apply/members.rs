@@ -217,8 +217,8 @@ impl Applier<'_> {
         Ok(node_id)
     }
 
-    /// Keeps the first `incarnation` of a member: another one under the same id and key means that the node lost its data
-    /// directory. `supports` is that of its latest start.
+    /// Records a member's latest start count, and the cluster version that its build supports. A record with another
+    /// `incarnation` than the first is ignored: under the same ID and key, it means that the node lost its data directory.
     fn record_member(&mut self, member: &MemberRecord) -> Result<(), StateError> {
         let MemberRecord { incarnation, starts, .. } = *member;
         let (node_id, supports) = (NodeId(member.node_id), ClusterVersion(member.supports));

@@ -132,7 +132,8 @@ impl Applier<'_> {
         if crc32c::crc32c(rows) != checksum {
             return Ok(Err(bad(format!("chunk {number} fails its checksum"))));
         }
-        // The commit names the checksums of the chunks as they were sent, so old rows cannot be converted before the log.
+        // Rows of release 9a7cb37 are converted here and not before they are logged, because the restore's commit names the
+        // checksums of the chunks as they were sent.
         let is_old = packed.is_none() && limits.allows_old_rows && legacy_backup::is_old_chunk(rows);
         let converted = is_old.then(|| legacy_backup::convert(rows)).flatten();
         let rows = converted.as_deref().unwrap_or(&rows[..]);

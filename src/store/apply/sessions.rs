@@ -33,7 +33,7 @@ use crate::mvcc::table::Table;
 pub(crate) enum Seen {
     /// The session is not known.
     Never,
-    /// The session is known, and the write comes after its last one.
+    /// The session is known, and the write comes after its last one. The fields are the session's row and its stored reply's length.
     Before(SessionRow, usize),
     /// The write was answered already, or is refused.
     Answered(Answer),

@@ -14,7 +14,7 @@ use crate::mvcc::listing::{Order, Pause, Scan, Source, is_within};
 use crate::mvcc::read::{cost, key_value, value};
 use crate::mvcc::tables::Tables;
 
-/// Reads all that a request asks for, or fails, or cuts the range if the budget says so.
+/// Reads the keys that a request asks for. If they exceed the budget, the write is refused, unless `cuts_ranges` allows a partial response.
 pub(super) fn read(
     source: &Source<'_>,
     request: &RangeRequest,
@@ -101,7 +101,7 @@ impl Whole<'_> {
     fn add_candidate(&mut self, order: Order, kv: KeyValue, live: KeyMeta) -> Result<(), KvError> {
         self.unsorted_bytes += cost(&kv);
         self.unsorted.push((kv, live));
-        // Pruning is rare, so that it costs no more than scanning the keys.
+        // Surplus candidates are dropped only at twice the limit, so that dropping them costs no more than scanning the keys.
         let is_due = self.unsorted.len() / 2 >= self.keys_max_count;
         if is_due || self.unsorted_bytes / 2 > self.budget.returned_bytes.left() {
             self.prune(order);

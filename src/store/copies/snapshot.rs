@@ -33,11 +33,11 @@ use growing::GrowingFile;
 pub use growing::SNAPSHOT_PIECE_BYTES;
 pub use partial::Receiving;
 
-/// The largest state that is read only to learn whether its snapshot fits onto the disk. Applying waits
-/// meanwhile, for a second or two.
+/// The largest state file whose rows are all read just to learn whether a snapshot or backup fits onto the disk. For a larger
+/// file, its size is the estimate. While a snapshot is measured, no log entries are applied, for a second or two.
 pub const SNAPSHOT_MEASURE_MAX_BYTES: u64 = 1024 * 1024 * 1024;
 
-/// Bytes that a receiver sends to the disk at a time. The log of another member may be on the same disk.
+/// Bytes of an incoming snapshot after which writeback is started. Large bursts would delay any member's log on the same disk.
 const RECEIVE_STEP_BYTES: u64 = 2 * 1024 * 1024;
 
 /// An open snapshot file, which stays readable after it is unlinked. Clones share the file. If a checkpoint

@@ -141,7 +141,7 @@ pub trait Disk: fmt::Debug + Send + Sync {
     /// If there is no such directory, or a part of it cannot be removed.
     fn remove_dir_all(&self, dir: &Path) -> io::Result<()>;
 
-    /// Removes a file if it is there. A task does not wait for it; a thread outside the runtime does.
+    /// Removes a file if it exists, and returns no error. Inside the async runtime, the removal may finish after this call returns.
     fn discard(&self, path: &Path);
 
     /// Like [`Self::discard`], for a file that the caller has open. The file is closed after it is unlinked,

@@ -45,7 +45,7 @@ pub(crate) fn compact(applier: &mut Applier<'_>, requested: Revision) -> Result<
     Ok(WriteReply::at(current, is_complete))
 }
 
-/// Drops the whole history, which ends before the compacted revision.
+/// Purges all changes from the history. The caller must have raised the compacted revision above all of them.
 pub(crate) fn forget_all(applier: &mut Applier<'_>) -> Result<(), StateError> {
     for change in oldest(applier.tables, usize::MAX)? {
         forget(applier, change)?;

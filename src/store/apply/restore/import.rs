@@ -85,8 +85,8 @@ impl Applier<'_> {
         Ok(Ok(self.mirror_reply(import, false)))
     }
 
-    /// Checks events before the first one is applied. Returns the revision to jump to if the source's cannot be kept, or
-    /// none if a client has changed one of the keys here.
+    /// Checks events before the first one is applied. Returns `None` if a client has changed one of their keys in this store.
+    /// Otherwise it returns an unused revision, to which the caller jumps only if it cannot keep the source's revisions.
     fn check_mirrored(&self, import: Import, events: &[Event]) -> Result<Option<Revision>, Failure> {
         let (mut newest, mut seen) = (self.head.revisions.current, BTreeSet::new());
         for event in events {

@@ -135,7 +135,7 @@ impl<'c> ChangeRow<'c> {
 /// The rules for the rows of one file, which writer and reader share.
 #[derive(Default)]
 struct Sequence {
-    /// The last revision, and the earliest time that may follow.
+    /// The revision that the file has reached so far, and the earliest time that the next revision or the end may have.
     at: Position,
     is_in_revision: bool,
     catalog_bytes: usize,
@@ -202,7 +202,8 @@ impl<W: Write> ChangeWriter<W> {
         Ok(Self { chunks, sequence: Sequence::after(from), row: Vec::new() })
     }
 
-    /// Begins the next revision, all of which must go into this file. A time that goes back is raised.
+    /// Begins the next revision, all of whose changes must go into this file. Its time is raised if it is before the previous
+    /// revision's, or not after the file's start.
     pub fn revision(&mut self, at: Position) -> io::Result<()> {
         self.push(ChangeRow::Revision(self.raised(at)))
     }
@@ -217,7 +218,8 @@ impl<W: Write> ChangeWriter<W> {
         self.push(ChangeRow::Delete(key))
     }
 
-    /// Ends the file, with the complete catalog if that may have changed. Returns `to` as it was written.
+    /// Ends the file at `to`. The caller passes all leases, users, roles and clients in `catalog` if any may have changed.
+    /// Returns `to`, with its time raised if that was too early to follow the file's start and revisions.
     pub fn finish(&mut self, to: Position, catalog: Option<&BackupCatalog>) -> io::Result<Position> {
         if let Some(catalog) = catalog {
             catalog.validate().map_err(invalid)?;

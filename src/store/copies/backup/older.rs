@@ -75,7 +75,7 @@ impl Conversion {
     }
 }
 
-/// Appends the backup of a state that a client of format 3 receives.
+/// Writes a backup of `tables`, converts it to format 3 as for an older client, and appends the result to `out`.
 #[cfg(any(test, feature = "fuzzing"))]
 pub(crate) fn write(
     tables: &crate::mvcc::tables::Tables,

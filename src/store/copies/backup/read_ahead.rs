@@ -41,7 +41,7 @@ const SORT_SLICE: Duration = Duration::from_secs(1);
 /// chunk of any format.
 const BETWEEN_SLICES_BYTES: usize = 2 * SNAPSHOT_CHUNK_MAX_BYTES;
 
-/// Rows that are listed between two readings of the clock.
+/// Rows that are scanned for a batch's keys between two checks of whether `SORT_SLICE` has passed.
 const LIST_STEP_ROWS_COUNT: usize = 1024;
 
 /// Bytes of the backup between two checks of the free space.
@@ -61,7 +61,7 @@ const FILE_BYTES_PER_KEY_MAX: u64 = 32 * 1024;
 /// The memory is divided by this to get the size of one sorted run of rows. The rest lists a batch's keys, and later buffers its runs.
 const RUN_MEMORY_DIVISOR: usize = 4;
 
-/// The memory in which to sort a state of this size, unless sorting would save nothing.
+/// The bytes of memory for sorting the rows of a backup. Returns `None` if sorting would save no random reads at this state's size.
 pub(crate) fn memory_bytes_for(file_bytes: u64, keys: u64, cache_bytes: usize) -> Option<usize> {
     let [least, most] = [MemorySizes::within(0), MemorySizes::LARGEST].map(|sizes| sizes.cache_bytes / 2);
     let memory_bytes = (cache_bytes / 2).clamp(least, most);
@@ -92,7 +92,8 @@ pub(crate) struct ReadAhead {
     unchecked_bytes: usize,
 }
 
-/// A change, and its key's position in the batch. It is flat, because padding would add half to a [`ChangeId`].
+/// A change whose row the backup needs, and its key's position in the batch. A nested [`ChangeId`] would make it half as large
+/// again, because of padding.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Wanted {
     revision: Revision,

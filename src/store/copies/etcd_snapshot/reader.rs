@@ -209,7 +209,7 @@ impl<R: Read + Seek> Conversion<'_, R> {
             if change.is_deletion {
                 index.delete(&kv.key)?;
             } else if kv.key.is_empty() {
-                // `etcdutl snapshot restore --bump-revision` leaves such a row.
+                // A row with an empty key is skipped. `etcdutl snapshot restore --bump-revision` leaves one.
             } else if kv.mod_revision.cast_unsigned() == change.revision.0 {
                 index.put(&kv.key, row.value, crc32c::crc32c(&value))?;
             } else {

@@ -91,8 +91,8 @@ impl SnapshotDir {
         self.lock().clone()
     }
 
-    /// The current snapshot. Without one, it returns the snapshot that is being written or else the last
-    /// checkpoint, if a checkpoint has replaced the snapshot.
+    /// The current snapshot. If a checkpoint has replaced it, this returns the snapshot that is being written if that is at least
+    /// as new, or else the checkpoint's metadata without a file.
     pub(crate) fn current_or_checkpoint(&self) -> Option<(SnapshotMeta, SnapshotData)> {
         let growing = self.growing.borrow().clone();
         self.current().or_else(|| {
@@ -150,7 +150,7 @@ impl SnapshotDir {
         self.path.join(format!("{:020}.{TEMPORARY}", unique_number()))
     }
 
-    /// This directory as the place for the changes of large writes.
+    /// Lets a write whose changes exceed `threshold_bytes` move them from memory to a temporary file in this directory.
     pub(crate) fn spill_area(self: &Arc<Self>, threshold_bytes: usize) -> SpillArea {
         let dir = self.clone();
         SpillArea {

@@ -24,7 +24,7 @@ const STEP_TARGET: Duration = Duration::from_millis(10);
 /// Time without a sync after which the log counts as idle.
 const IDLE_AFTER: Duration = Duration::from_millis(250);
 
-/// The work may delay the log by the elapsed time divided by this number.
+/// Pauses aim to keep the total delay of the log's syncs below the elapsed time divided by this number.
 const LOG_DELAY_DIVISOR: u32 = 4;
 
 /// The shortest pause is a step's duration divided by this number. It leaves CPU time to requests, because
@@ -77,7 +77,7 @@ pub(super) struct ThrottlePolicy {
     is_unhurried: bool,
     /// Time since the log was last written.
     quiet: Duration,
-    /// Time that must pass until the log's delay is within its share.
+    /// Time that must pass until the delay of the log's syncs is no more than the elapsed time divided by `LOG_DELAY_DIVISOR`.
     debt: Duration,
 }
 
@@ -105,7 +105,7 @@ impl ThrottlePolicy {
         Self { allowance_bytes: u64::MAX, is_unhurried: true, ..self }
     }
 
-    /// The state after a step, and the pause before the next one.
+    /// Returns the policy as updated by a finished step, and the pause before the next step.
     pub(super) fn after(self, step: Step) -> (Self, Duration) {
         let is_written = step.log_syncs > 0 || step.is_log_syncing;
         let quiet = if is_written { Duration::ZERO } else { self.quiet + step.elapsed };

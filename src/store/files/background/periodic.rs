@@ -148,11 +148,11 @@ mod simulated {
             trigger: Arc<Trigger>,
             interval: Duration,
             work: impl Fn() + Send + 'static,
-            // A panic ends the simulation, which wants to hear of it.
+            // The callback is unused, because a panic must fail the simulation instead of being caught.
             _panicked: impl Fn(String) + Send + 'static,
         ) -> io::Result<Self> {
             tokio::spawn(async move {
-                // It holds only its trigger and what the work needs, which a killed node takes along.
+                // The loop needs no stop signal: when the simulation kills the node, it drops this task with its trigger and work.
                 loop {
                     tokio::time::timeout(interval, trigger.0.notified()).await.ok();
                     work();

@@ -283,7 +283,7 @@ impl Checked {
 
     fn sync(&self) -> Result<(), BackendError> {
         let unsynced = std::mem::take(&mut *self.unsynced());
-        // Write-back opens the file by its path, which is right only once the file is in use and timed.
+        // Write-back opens the file by `path`. A new file has that name only once it is the state's file, which sets `timed`.
         if let Some((disk, (watermarks, file))) = self.disk.as_ref().zip(self.timed.get()) {
             for step in unsynced.steps() {
                 watermarks.syncs().watch(*file, || disk.write_back(&self.path, step));

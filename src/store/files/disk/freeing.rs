@@ -6,7 +6,8 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::time::Instant;
 
-/// Length up to which a removed file is freed at once. It is far above that of the log's segments, which may be open twice.
+/// Length up to which a removed file is freed at once, instead of truncated in steps. It is far above the length of the log's
+/// segments, which must not be truncated because a second handle may still read them.
 pub(super) const FREE_AT_ONCE_MAX_BYTES: u64 = 128 * 1024 * 1024;
 
 /// Bytes of a larger file that are freed at a time. It takes a few milliseconds.

@@ -25,7 +25,7 @@ pub(super) struct Runs {
     file: TemporaryFile,
     writer: Box<dyn Write + Send>,
     written_bytes: u64,
-    /// The first change of the run that still takes rows.
+    /// The ID of the first change among the rows that are being collected for the next sorted run.
     open_from: Option<ChangeId>,
     /// The rows of the open run, or of the run that is being written.
     rows: Vec<u8>,
@@ -111,7 +111,8 @@ impl Runs {
         Ok(())
     }
 
-    /// The row of a change, unless it was left out. Ranks must ascend. All runs share `memory_bytes` for their buffers.
+    /// Reads the row of a change, or returns `None` if no run has it. `rank` is its key's position in the batch, and must grow
+    /// from call to call. All runs share `memory_bytes` for their buffers.
     pub(super) fn take(
         &mut self,
         change: ChangeId,

@@ -17,7 +17,7 @@ use super::{
 /// would waste the rest.
 const LEAF_PAGES_COUNT: usize = 4;
 
-/// Bytes of a branch for each child, with a key of etcd's largest bucket.
+/// The estimated bytes that each child takes in a branch page: its element, and a key of etcd's bucket `key`.
 const CHILD_BYTES: usize = 40;
 
 /// A child of a branch: its first key, and its page.
