@@ -59,7 +59,7 @@ pub(crate) struct Budget {
     pub(crate) scanned_bytes: Limit,
     /// Rows that the write may still read at older revisions.
     pub(crate) old_rows: usize,
-    /// Whether a range read that exceeds `returned_bytes` returns only its first keys, with `more` set. Otherwise the write is refused.
+    /// Whether a range read in key order returns only its first keys if it exceeds `returned_bytes`. Otherwise the write is refused.
     pub(crate) cuts_ranges: bool,
     pub(crate) deleted_keys: Limit,
     pub(crate) deleted_bytes: Limit,
