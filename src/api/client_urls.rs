@@ -27,7 +27,7 @@ const CHECK_INTERVAL_MS: u64 = 1_000;
 /// The client URLs that each member advertises. Members that advertise nothing have no entry.
 type Urls = BTreeMap<NodeId, Vec<String>>;
 
-/// The advertised URLs of all members. It holds those that the file had at the start, which count until a member reports.
+/// Looks up the URLs that members advertise. It holds the file's content from this node's start, for members that have not reported since.
 #[derive(Default)]
 pub struct ClientUrls(OnceLock<Urls>);
 

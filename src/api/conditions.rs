@@ -12,7 +12,7 @@ use tokio::sync::watch;
 
 use crate::{ApiState, Shared};
 
-/// Time between two polls. A silent stream outlives a revocation by at most this.
+/// Time between two polls, and so about the longest that an idle stream takes to notice a revocation which this node has applied.
 const CONDITIONS_INTERVAL_MS: u64 = 1_000;
 
 /// Polls that must find no leader before a stream that requires one ends. An election takes less.
@@ -94,7 +94,7 @@ impl Conditions {
 async fn publish(api: ApiState, mut declared: Arc<Declared>, sender: watch::Sender<Conditions>) {
     while !sender.is_closed() {
         ticks::pause(Duration::from_millis(CONDITIONS_INTERVAL_MS)).await;
-        // Each reload makes a new declaration, and may have replaced the node's token.
+        // A new `Arc` shows that the settings were reloaded. Streams must wake then, because the node's token may have changed.
         let declared_before = std::mem::replace(&mut declared, api.access.declared());
         let before = *sender.borrow();
         let now = before.next(&api);

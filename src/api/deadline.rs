@@ -25,7 +25,7 @@ enum Queued {
 struct Suspension<'a>(&'a Deadline);
 
 impl Deadline {
-    /// Runs a part of the request. Returns `None` once that has spent `timeout` at a stretch outside of queues.
+    /// Runs `work`, and returns `None` if it times out. The timeout is suspended in a queue, and starts from zero after each such wait.
     pub(crate) async fn limit<F: Future>(
         &self,
         timeout: Duration,

@@ -53,7 +53,7 @@ use crate::refusal::Refusal;
 /// Kubernetes API server requests watch progress from 3.5.13 on. 3.6 would promise downgrades and further status fields.
 pub(crate) const ETCD_VERSION: &str = "3.5.24";
 
-/// Time that a client which wants a leader waits for one. An election takes less.
+/// Time that a request with the metadata `hasleader` waits for this node to have a leader. An election usually takes less.
 const LEADER_WAIT_MS: u64 = 3_000;
 
 /// Pause between two checks for a leader.
@@ -94,7 +94,7 @@ impl Etcd {
         self.caller(credentials)
     }
 
-    /// Waits until this node knows the leader's users and roles, even if its state lags.
+    /// Fetches the current users and roles from the leader, which works even if this node has not applied their last changes yet.
     async fn refresh_auth(&self) -> Result<(), Refusal> {
         Ok(self.service()?.leader_reads.refresh().await.map(drop)?)
     }

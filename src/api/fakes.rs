@@ -43,7 +43,7 @@ pub(crate) struct FakeStore {
     reads: Reads,
     hangs: bool,
     yields: bool,
-    /// Told of each call.
+    /// Notified when a call to the store begins, even if that call then hangs.
     pub(crate) started: Arc<Notify>,
 }
 
@@ -238,7 +238,7 @@ impl ClusterController for FakeCluster {
     }
 }
 
-/// The one that is outstanding.
+/// The ID of the only join ticket that `FakeCluster` lists and can revoke.
 fn ticket_id() -> TicketId {
     TicketId::of(&SecretHash([0xab; 32]))
 }
@@ -284,7 +284,7 @@ impl PeerExchange for FakePeers {
     }
 }
 
-/// Agents of which that of node 2 answers what it was told to, and no other is a member's.
+/// Fake agents. Node 2 returns the stored result if there is one, and all other requests fail with `NotAMember`.
 #[derive(Default)]
 pub(crate) struct FakeAgents(pub(crate) Mutex<Option<Result<AgentReply, AgentError>>>);
 
@@ -305,7 +305,7 @@ impl NodeAgents for FakeAgents {
     }
 }
 
-/// The API as the requests on one connection meet it.
+/// A router that passes each request to `api` as if it had arrived on `connection`.
 pub(crate) fn over(api: super::Api, connection: Arc<connection::Connection>) -> axum::Router {
     axum::Router::new().fallback(move |request: axum::extract::Request| api.answer(connection, request))
 }

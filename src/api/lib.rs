@@ -161,8 +161,8 @@ impl Bounds {
         }
     }
 
-    /// Time that a request waits in a queue that makes no progress. It ends before the requests that block the queue time
-    /// out, which would count as progress.
+    /// Time that a request waits in a queue that makes no progress. It is shorter than the request timeout, because the timeouts of the
+    /// requests ahead would count as progress and prolong the wait.
     fn wait(&self) -> Duration {
         self.request_timeout * 4 / 5
     }
@@ -185,7 +185,7 @@ struct Shared {
     replies: Arc<ReplyMemory>,
     /// Decompresses, counts and parses long bodies.
     parsing: Offload,
-    /// Runs calls with many operations. Their deadlines have begun, so they do not wait behind `parsing`.
+    /// Runs calls with many operations on other threads. It is separate from `parsing`, in whose queue they would use up their timeouts.
     large_calls: Offload,
     methods: etcd::Methods,
     request_metrics: RequestMetrics,

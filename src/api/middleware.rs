@@ -52,11 +52,11 @@ const MONITORING_PATHS: [&str; 4] = ["/health", "/metrics", "/iroh-metrics", "/a
 const ETCD_PATHS: [&str; 6] =
     ["/etcdserverpb.", "/v3lockpb.", "/v3electionpb.", "/grpc.", "/v3/", "/v3beta/"];
 
-/// Those of Aspen's own routes that should be fast. Most others wait for members or for much data.
+/// Those of Aspen's own routes whose slow requests are logged. Most others are expected to wait for members or for much data.
 const FAST_PATHS: [&str; 6] =
     ["/read", "/write", "/history", "/leases", "/leases/{id}", "/leases/{id}/renew"];
 
-/// Time that a request with an unknown client token waits for this node to catch up. The client may be a moment old.
+/// Time that a request with an unknown client token waits for the leader's list of clients. The client may have just been added.
 const NEW_CLIENT_WAIT_MS: u64 = 1_000;
 
 /// Guards the routes of Aspen's own API.
@@ -203,7 +203,8 @@ async fn answer<F: Future<Output = Response>>(
     }
 }
 
-/// Gives a connection beyond the limit a reserved slot, if an operator sends a request that applications do not send.
+/// Gives a connection beyond the limit a reserved slot, if one is free and the sender is an operator. Returns whether it has one. Routes
+/// that applications use do not qualify: `FAST_PATHS`, `/watch`, and etcd's methods except the JSON login.
 async fn take_operator_place(shared: &Shared, route: Option<&str>, sender: &Credentials) -> bool {
     let is_of_applications = |route: &str| {
         (is_etcd_route(route) && route != "/v3/auth/authenticate")
@@ -279,8 +280,8 @@ async fn admit(
     Ok(shared.ensure_admitted(&caller)?)
 }
 
-/// Lets this node catch up if a token may be that of a client which it does not know yet. Anyone can send such
-/// tokens, so the wait counts as a login.
+/// Asks the leader for the current clients if a token may be that of a client which this node does not know yet. Anyone can send such
+/// tokens, so this takes one of the shared slots for logins, and is skipped if none is free.
 pub(crate) async fn refresh_for_unknown_client(shared: &Shared, token: &[u8]) {
     if let Some(service) = &shared.api.service
         && looks_like_client_token(token)

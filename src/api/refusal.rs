@@ -36,7 +36,7 @@ pub(crate) enum Refusal {
 #[derive(Debug, thiserror::Error)]
 #[error("{opening} {attempt}")]
 pub(crate) struct Denied {
-    /// The plain denial, which provides the advice and the fields of the JSON.
+    /// The underlying error, which provides the suggested action and the fields of the JSON body.
     pub(crate) cause: Box<AuthError>,
     /// The start of the message, which names the sender.
     pub(crate) opening: String,
@@ -81,7 +81,7 @@ impl From<Refusal> for Status {
     }
 }
 
-/// Cuts the middle out of a parser's error that quotes a long string, because errors are charged to no account.
+/// Cuts the middle out of a parser's error that quotes a long string, because no memory limit covers error responses.
 pub(crate) fn shortened(error: serde_json::Error) -> serde_json::Error {
     let text = error.to_string();
     if text.len() <= REASON_MAX_BYTES {

@@ -18,7 +18,7 @@ const CHUNK_BYTES: usize = 48 * 1024;
 /// a little. It is a multiple of 3, so that only the last chunk of a value in base64 has padding.
 const TEXT_CHUNK_BYTES: usize = 3 * 1024;
 
-/// Encoded bytes that an encoder keeps while it waits for more events.
+/// The most unsent bytes that an encoder holds back while it waits for more events. If it has more, it sends them first.
 const KEPT_TAIL_MAX_BYTES: usize = 4 * 1024;
 
 /// The events of one message, a few at a time.

@@ -368,7 +368,7 @@ async fn serve_http((mut read, write): Halves, known: Arc<Connection>, server: &
     let (calls, running_calls) = Calls::new();
     let connection = http2::builder(calls, memory).serve_connection(stream, service);
     tokio::select! {
-        // The timers come first, while Tokio's budget lasts. The connection comes last, and finds the calls' responses.
+        // `expiry` is polled before Tokio's cooperative budget can run out. The connection is last, to send what the calls have produced.
         biased;
         () = expiry(&known, &ending) => tracing::debug!("closed an HTTP/2 connection that sent no authorized request"),
         () = running_calls => {}
@@ -376,7 +376,8 @@ async fn serve_http((mut read, write): Halves, known: Arc<Connection>, server: &
     }
 }
 
-/// Returns if an HTTP/2 connection has not authenticated in time. One that has answers to send is ended by `ending` instead.
+/// Returns once an HTTP/2 connection must be dropped, because it has not authenticated in time and may not idle. If it was logging in, or
+/// may idle but is beyond the connection limit, this cancels `ending` to close it gracefully, and never returns.
 async fn expiry(known: &Connection, ending: &CancellationToken) {
     tokio::time::sleep(header_timeout(known)).await;
     // A balancer's health watch needs no token. Its connection still counts as unauthenticated.

@@ -18,12 +18,13 @@ pub(super) const CHECK_INTERVAL_MS: u64 = 250;
 /// Checks without a step after which a body is stalled. Checks are counted, so that a pause of this node counts only once.
 pub(super) const STALLED_CHECKS_COUNT: u32 = 12;
 
-/// Stall checks for which a body may wait behind others on its connection: two minutes, or a frame each of 900 bodies at 1 Mbit/s.
+/// Stall checks for which traffic of other bodies on its connection extends a body's deadline. They take two minutes, in which 900 bodies
+/// can each send a frame at 1 Mbit/s.
 const TURN_CHECKS_MAX_COUNT: u32 = 480;
 
 /// Runs while a body's next `STEP_BYTES` are awaited, and extends its deadline while the connection is busy with other bodies.
 ///
-/// Returns the refusal once a body that `has_memory` in the queue for large bodies must release it. Otherwise it never returns.
+/// Returns an error once the body holds memory (`has_memory`) that it must release to a waiting request. Otherwise it never returns.
 pub(super) async fn must_give_way(shared: &Shared, sender: &Credentials, has_memory: bool) -> ApiError {
     let pool = &shared.input.large.turns;
     let (inflow, interval) = (&sender.connection.inflow, Duration::from_millis(CHECK_INTERVAL_MS));
@@ -42,7 +43,7 @@ pub(super) async fn must_give_way(shared: &Shared, sender: &Credentials, has_mem
             pool.note_progress();
         }
         let stalled_count = checks_count - excused_count;
-        // HAProxy forwards its client's frames in order, so a body that waits for memory blocks those that have theirs.
+        // HAProxy forwards frames in order, so an unread body that waits for memory may be blocking this one. Reading ahead unblocks it.
         if stalled_count >= STALLED_CHECKS_COUNT / 2 && pool.has_waiter_of(|flow| flow == sender.flow()) {
             sender.connection.needs_read_ahead.cancel();
         }

@@ -5,8 +5,8 @@
 //!
 //! # Invariants
 //! - A write that is refused or cancelled while it waits was not sent.
-//! - A write that is large or had to wait counts until it ends, even if its caller has gone. Otherwise a client with a short
-//!   timeout could send faster than the cluster commits.
+//! - While this node has a leader, a write that is large or had to wait counts until it ends, even if its caller has gone.
+//!   Otherwise a client with a short timeout could send faster than the cluster commits.
 
 mod sizing;
 
@@ -46,7 +46,7 @@ struct Window {
 
 impl Default for Window {
     fn default() -> Self {
-        // The input account limits the number of waiters.
+        // The queue needs no limit on waiters, because the memory limit for request bodies already bounds their number.
         let queue = FairQueue::new(WRITE_WINDOW_MIN_BYTES, usize::MAX);
         Self { queue, sizing: Mutex::new(Sizing::new(Instant::now())) }
     }
@@ -144,7 +144,7 @@ async fn leader_lost(service: &Services) -> KvError {
     KvError::NoQuorum { waited_ms, reason: "this node has no contact with a leader".to_owned() }
 }
 
-/// A write that keeps its part of the window if its caller goes, until the leader has answered what was sent.
+/// An admitted write. If its caller goes while this node has a leader, it still counts in the window until its current attempt ends.
 struct InFlight<'a, T: 'static> {
     shared: &'a Shared,
     service: &'a Services,

@@ -16,7 +16,7 @@ use crate::{ApiState, Shared};
 use aspen_access::looks_like_client_token;
 use aspen_store::memory::fair_queue::Flow;
 
-/// Headers that proxies add. The user at the other end of the connection is then the proxy's, not the sender.
+/// Headers that proxies add. With one of them, the Unix user who owns the client's socket runs the proxy, and may not be the sender.
 const PROXY_HEADERS: [&str; 4] = ["forwarded", "x-forwarded-for", "x-real-ip", "via"];
 
 /// What a request's headers and connection say about its sender, and about how it wants to be served.
@@ -96,7 +96,7 @@ pub(crate) struct Caller {
     pub(crate) who: Who,
     /// The client whose `aspen connect` carries the request. Its permissions limit those of any token.
     pub(crate) through: Option<Arc<Client>>,
-    /// The revision of users and roles by which the sender was identified.
+    /// The revision that this node's users and roles had when it identified the sender.
     pub(crate) auth_revision: u64,
     credentials: Credentials,
 }

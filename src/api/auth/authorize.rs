@@ -21,8 +21,8 @@ use crate::server::peer_uid::is_operator;
 /// seconds, in which the node also waits for the reports of other members.
 const DIAGNOSIS_LEADER_WAIT_MS: u64 = 750;
 
-/// Time that a request which repairs a node waits for the leader's permissions. A paused or restarted member finds the leader
-/// sooner. A request with a body waits twice, which must fit in one attempt of a client.
+/// Time that a repair request, such as a forced election, waits for the leader's permissions before this node uses its own. A paused or
+/// restarted member finds the leader sooner. A request with a body waits twice, which must fit in one attempt of a client.
 const REPAIR_LEADER_WAIT_MS: u64 = 2_000;
 
 const _: () = assert!(2 * REPAIR_LEADER_WAIT_MS < aspen_model::limits::CLIENT_ATTEMPT_TIMEOUT_MS);
@@ -61,7 +61,7 @@ impl Shared {
         let Who::Nobody(reason) = &caller.who else { return Ok(()) };
         let needs_identity = match caller.credentials().connection.channel {
             Channel::Plain | Channel::Tls(None) => self.api.access.needs_token(),
-            // Until `auth_enabled` takes effect, a certificate has no user, and must still get the status.
+            // Until `auth_enabled` takes effect, a certificate maps to no user. Its client is admitted, so that it can read the status.
             Channel::Tls(Some(_)) => !matches!(reason, AuthError::NoUser),
             Channel::Unix | Channel::Tunnel { .. } => false,
         };
@@ -141,7 +141,7 @@ impl Shared {
     }
 }
 
-/// Fetches the current users, roles and clients. It fails only for a class of requests that needs a quorum.
+/// Asks the leader for the current users, roles and clients, as far as `class` requires. Only `Read` and `Change` fail without them.
 async fn refresh_permissions(service: &Services, class: Class) -> Result<(), KvError> {
     let refresh = service.leader_reads.refresh();
     let wait_ms = match class {

@@ -41,10 +41,11 @@ const CHECK_INTERVAL_MS: u64 = 200;
 /// Pause between two polls of the members while nothing changes here, and after a failure.
 const POLL_INTERVAL_MS: u64 = 2_000;
 
-/// The most changes of users and roles that one round writes before it plans again. A reload waits for the round in progress.
+/// The most changes of users and roles that one round writes. Rounds are short because only the next one sees reloaded settings.
 const ROUND_CHANGES_MAX_COUNT: usize = 256;
 
-/// Time that hashing waits for a new cluster's version. Before that, hashes are Argon2, which etcd cannot verify after an export.
+/// Longest time for which hashing is deferred while the cluster is still at version 1, as a new one briefly is. That version hashes with
+/// Argon2, which etcd cannot verify after an export.
 const FIRST_VERSION_WAIT_MS: u64 = 10_000;
 
 const SOURCE: &str = "declared_users";
@@ -200,7 +201,7 @@ impl Rounds {
         let record = self.services.replica.audit_record("settings", action, &detail).done();
         let request = Request {
             auth_revision: Some(auth_revision),
-            // This makes members compare the revision even while authentication is off.
+            // This makes members refuse the change at any other auth revision, even while authentication is off.
             is_of_client: true,
             audit: Some(Box::new(record.clone())),
             ..Request::new(Op::Auth(AuthChange::new(change)))
@@ -211,7 +212,7 @@ impl Rounds {
     }
 }
 
-/// Whether the node is joining, catching up, between two leaders or stopping. Its state reports that already.
+/// Whether an error means only that the node is joining, catching up, without a leader or stopping. It then needs no doctor's finding.
 fn awaits_cluster(refusal: &Refusal) -> bool {
     matches!(
         refusal,

@@ -41,7 +41,7 @@ impl LoginQueue {
     pub(crate) async fn turn(&self, sender: &Credentials) -> Result<Permit, Status> {
         let origin = sender.connection.origin.as_ref();
         let source = Flow(self.hasher.hash_one(origin.map(|origin| origin.source)));
-        // The hash needs time too. In a long queue, each turn would otherwise go to a client that is about to give up.
+        // A fifth of the client's timeout is left for hashing. Otherwise a long queue would serve only clients about to give up.
         let wait = sender.timeout.map_or(Duration::MAX, |timeout| timeout * 4 / 5);
         let wait = wait.min(Duration::from_millis(LOGIN_WAIT_MS));
         let turn = self.turn_of(source, || origin.is_none_or(|origin| origin.is_known()), wait);

@@ -29,7 +29,7 @@ const QUOTED_KEY_MAX_BYTES: usize = 200;
 /// Attempts to check a lease while the caller's permissions keep changing.
 const LEASE_CHECKS_MAX_COUNT: usize = 3;
 
-/// Leases whose keys are read at a time for a list. They share the switch to a thread, and delay other reads little.
+/// Leases whose keys are checked concurrently for a list of leases. Their reads share a thread switch, and delay other reads little.
 const LISTED_LEASES_BATCH_COUNT: usize = 32;
 
 impl Caller {
@@ -251,7 +251,7 @@ impl Shared {
         for _ in 0..LEASE_CHECKS_MAX_COUNT {
             let keys = Box::pin(self.service()?.leases.sample_keys(lease, granted.clone())).await?;
             keys.into_iter().map(KeyRange::key).try_for_each(ensure)?;
-            // The sampled keys represent all keys of the lease only if the caller's permissions have not changed meanwhile.
+            // The keys were sampled for the ranges in `granted`, so the check is repeated if the caller's ranges have changed meanwhile.
             if std::mem::replace(&mut granted, self.granted_ranges(caller, access)?) == granted {
                 return Ok(());
             }

@@ -37,8 +37,8 @@ pub(crate) enum Audience {
 }
 
 impl Audience {
-    /// Whether its routes do more than use keys and show the status. On a node with a token, the Unix socket alone does not
-    /// suffice for them. A certificate does, as in etcd.
+    /// Whether a sender on the Unix socket of a node with a token needs credentials for this audience, though it needs none for keys. A
+    /// client certificate suffices, as in etcd. `Administrators` and `Operators` have a stricter check of their own.
     pub(super) fn exceeds_keys(self) -> bool {
         matches!(self, Self::Accounts | Self::AllKeys(Access::Write) | Self::Root | Self::RootOrChainWriters)
     }
@@ -49,7 +49,8 @@ impl Audience {
 pub(super) enum Class {
     /// The member does not ask the leader for permissions.
     Local,
-    /// The member asks the leader briefly if it has one, and checks again before it replies. It needs no quorum.
+    /// The member waits briefly for the leader's permissions if it has a leader, and otherwise uses its own, so it needs no quorum. It
+    /// checks the sender again before it replies.
     Diagnosis,
     /// The member waits a while for the leader's permissions, even if it has lost contact, and then uses its own. It needs no quorum.
     Repair,
@@ -93,7 +94,7 @@ impl Policy {
             "/cluster" | "/doctor" | "/nodes/{id}" | "/nodes/{id}/activity" | "/peers" if is_get => {
                 Self(Admitted, Diagnosis)
             }
-            // Its handler looks for a leader by itself.
+            // The handler already waits a while to catch up with the leader, so the route does not need the longer wait of `Repair`.
             "/audit" => Self(Operators, Diagnosis),
             "/peers"
             | "/nodes/{id}/snapshot"

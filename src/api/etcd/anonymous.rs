@@ -45,7 +45,7 @@ pub(super) async fn grpc(
         let (slot, framed) = receive(&etcd, method.kind, &sender, request).await?;
         let message = unframe(&etcd, framed, ANONYMOUS_MAX_BYTES).await?;
         let caller = etcd.caller(&sender)?;
-        // A balancer with credentials keeps its connection, even if it only checks health.
+        // An admitted sender's health check authenticates the connection, so that a load balancer which sends nothing else keeps it.
         if method.kind == Kind::Probes && etcd.ensure_admitted(&caller).is_ok() {
             sender.connection.note_authenticated();
         }

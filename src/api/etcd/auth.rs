@@ -171,7 +171,7 @@ pub(super) async fn grant_permission(
     let is_empty = request.perm.as_ref().is_some_and(|permission| permission.range().is_empty());
     match etcd.change(&caller, Change::GrantPermission(request)).await {
         Ok(revision) => Ok(AuthRoleGrantPermissionResponse { header: etcd.header(revision)? }),
-        // Clients compare etcd's text for a range that holds no key.
+        // A permission for an empty interval, such as from `b` to `a`, gets etcd's error text, because clients compare it.
         Err(Refusal::Kv(KvError::BadRequest { .. })) if is_empty => {
             Err(Status::invalid_argument("etcdserver: invalid auth management").into())
         }

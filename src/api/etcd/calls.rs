@@ -26,7 +26,7 @@ pub(super) async fn call(
     if let Some(elements) = method.shape.count_within(&message, IN_TASK_MAX_FIELDS) {
         return call_counted(etcd, method, sender, message, elements).await;
     }
-    // A message with more fields is counted and run on other threads.
+    // The message has more than `IN_TASK_MAX_FIELDS` fields, so other threads count its list elements and run the call.
     let (etcd, method, sender) = (etcd.clone(), method.clone(), sender.clone());
     let (shared, counted, bytes) = (etcd.clone(), method.clone(), message.clone());
     let elements = shared.parsing.run(async move { counted.shape.count(&bytes) }).await?;

@@ -27,8 +27,8 @@ pub(super) fn client_addr(
     Some(SocketAddr::new(ip, listens.port()))
 }
 
-/// Whether `member` listens on a loopback address that may lead to another of `members`, as on machines with default
-/// settings. The members of one machine differ in their ports or loopback addresses.
+/// Whether a client that connects to the loopback address of `member` may reach another member instead. That happens if members on
+/// different machines use the same port, as they do by default.
 pub(super) fn shares_loopback(member: &Member, members: &[Member]) -> bool {
     let is_loopback = |addr: &SocketAddr| addr.ip().to_canonical().is_loopback();
     let Some(addr) = member.http_addr.filter(is_loopback) else { return false };

@@ -15,7 +15,7 @@ use super::{Caller, Etcd};
 use crate::refusal::Refusal;
 use crate::server::connection::Channel;
 
-/// Age at which a member list asks a member for its URLs again. A restart with other URLs takes longer.
+/// Age of a member's cached report above which `MemberList` fetches it again. A member takes longer to restart with other URLs.
 const CLIENT_URLS_MAX_AGE_MS: u64 = 250;
 
 impl Etcd {

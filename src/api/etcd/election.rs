@@ -47,7 +47,7 @@ pub(super) async fn proclaim(
         success: vec![PutRequest { lease, ..PutRequest::new(place.key, value) }.into()],
         failure: Vec::new(),
     };
-    // An outdated request must stay recognizable, so that it is repeated under the current permissions.
+    // The error for changed users or roles is not converted, because it makes this node retry the call under the new permissions.
     let refused =
         |refusal: Refusal| if refusal.is_outdated() { refusal } else { not_found_as_unknown(refusal) };
     let reply = etcd.write(&caller, proclaim).await.map_err(refused)?;

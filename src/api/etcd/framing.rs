@@ -17,7 +17,7 @@ const MESSAGE_OVERHEAD_BYTES: usize = 512 * 1024;
 /// Bytes before a message: a flag for compression, and the length.
 pub(super) const PREFIX_BYTES: usize = 5;
 
-/// Longest message that a task decompresses itself.
+/// Longest message, after decompression, that the request's own task decompresses. Longer ones go to another thread.
 pub(super) const SHORT_MAX_BYTES: usize = 16 * 1024;
 
 /// First size of the buffer for a decompressed message. Most messages are short.
@@ -75,7 +75,7 @@ pub(super) async fn unframe(etcd: &Etcd, framed: Bytes, max_bytes: usize) -> Res
     }
 }
 
-/// Like [`unframe`], but returns `None` if the message is malformed, or is compressed and too long for a task.
+/// Like [`unframe`], but returns `None` if the message is malformed, or decompresses to more than `SHORT_MAX_BYTES`.
 pub(super) async fn unframe_cheaply(framed: &Bytes) -> Option<Bytes> {
     match framed.split_first_chunk() {
         Some((prefix, message)) if *prefix == plain_prefix(message.len()) => {

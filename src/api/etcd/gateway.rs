@@ -27,8 +27,8 @@ use crate::admission::sending::Streamed;
 use crate::middleware::Kind;
 use crate::refusal::{GatewayCode, Refusal, error_form, http_code, refused_as_json};
 
-/// Time that a stream waits for its first message before it sends its status. A stream that fails for want of a leader
-/// does so within it, and one that is only silent must not run into the time limit of a request.
+/// Time that a stream waits for its first message or error before it sends HTTP status 200. It is long enough for a missing leader to set
+/// an error status, and short enough that an idle stream does not reach the HTTP request timeout.
 const FIRST_MESSAGE_WAIT_MS: u64 = limits::REQUEST_TIMEOUT_MS + 1_000;
 
 /// The JSON of a transaction's empty responses is about this many times longer than their protobuf, and as much more work.
@@ -75,7 +75,7 @@ pub(super) async fn answer(
                 Answered::Long(answer) | Answered::Chunked(answer) => {
                     let chunks = long_reply::as_json(*answer)
                         .inspect_err(|error| tracing::warn!("aborted a JSON response: {error}"));
-                    // Each chunk holds its own memory.
+                    // Each chunk carries its own memory reservation, so the `ReplyShare` of the whole response is empty.
                     return Ok(
                         (JSON, Extension(ReplyShare::default()), Body::from_stream(chunks)).into_response()
                     );

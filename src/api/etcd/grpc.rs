@@ -38,7 +38,7 @@ pub(super) async fn unary(
 ) -> Response {
     let max_bytes = framed_max_bytes(&etcd);
     let answered = async {
-        // A compressed message may grow to any length that is allowed.
+        // The decompressed length of a compressed message is not known yet, so memory is reserved for the longest allowed message.
         let length =
             |begun: &[u8]| framed_bytes(begun).map(|bytes| if begun[0] == 0 { bytes } else { max_bytes });
         let RawBody { bytes, mut held } =
@@ -58,7 +58,7 @@ pub(super) async fn unary(
             let frames = [Frame::data(Bytes::from(answer)), Frame::trailers(succeeded())];
             (Body::new(StreamBody::new(stream::iter(frames.map(Ok::<_, Infallible>)))), share)
         }
-        // Each chunk holds its own memory.
+        // Each chunk carries its own memory reservation, so the `ReplyShare` of the whole response is empty.
         Ok(Answered::Long(answer)) => {
             (with_trailers(long_reply::as_grpc(*answer)), Some(ReplyShare::default()))
         }
@@ -102,7 +102,7 @@ pub(super) async fn streaming(
     sender: &Credentials,
     request: Request,
 ) -> Response {
-    // A snapshot holds no memory of watches, and has a timeout of its own.
+    // `Streamed` lets the node reset a stalled stream to free memory for watches. A snapshot holds none, and has its own timeout.
     let streamed = (!method.response.ends_with("SnapshotResponse")).then_some(Extension(Streamed::Messages));
     let requests = messages_in::messages(etcd.clone(), sender.clone(), request.into_body());
     let requests = requests.map(move |message| calls::check_stream_message(&method, message?)).boxed();

@@ -60,7 +60,7 @@ impl Etcd {
         let (kv, timer) = (self.service()?.kv.clone(), meter.begin());
         let write = |request| async move { kv.change_keys(request).await };
         let answer = timer.end(write_in_turn(&self.0, caller.credentials(), request, write).await)?;
-        // The permissions of a write are checked again when it is applied. A read is not applied.
+        // Applying a write from the log detects changed permissions. A read-only transaction bypasses the log, so it is checked here.
         if only_reads {
             self.ensure_current(caller)?;
         }
@@ -94,7 +94,7 @@ pub(super) async fn range_stream(
     request: RangeRequest,
 ) -> Result<Answer, Refusal> {
     request.validate()?;
-    // These are etcd's errors.
+    // etcd refuses sorting and revision filters in `RangeStream` too, with these texts.
     if request.is_sorted() {
         return Err(Status::unimplemented("RangeStream does not support custom sort orders").into());
     }

@@ -22,11 +22,10 @@ use crate::refusal::Refusal;
 /// Highest lease ID that the cluster chooses. Programs that read JSON numbers as doubles would round larger ones.
 const ID_MAX: i64 = (1 << 53) - 1;
 
-/// Renewals of one stream that are in progress at a time. They share a round trip to the leader, so a burst of 10,000
-/// takes ten.
+/// The most renewals that one stream has in progress. They share a round trip to the leader, so 10,000 take ten round trips.
 const RENEWALS_MAX_COUNT: usize = 1_024;
 
-/// Renewals in progress that the charge of a stream covers. Further ones need spare memory.
+/// Renewals that a stream may have in progress even if the node has no spare memory. The stream's own reservation covers them.
 const OWN_RENEWALS_MAX_COUNT: usize = 4;
 
 /// The memory of a renewal in progress.

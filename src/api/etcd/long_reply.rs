@@ -28,11 +28,11 @@ use crate::admission::output::held;
 /// Longest message that clients of gRPC take.
 const MESSAGE_MAX_BYTES: usize = i32::MAX as usize;
 
-/// The most bytes of keys that are kept from the pass that measures a reply, if the node has memory to spare. A page of small
-/// keys fits, and is read once. Large values cost less to measure than to keep.
+/// The most bytes of encoded keys and values that are kept after a reply's length is measured, if the node has memory to spare. The rest is
+/// read again while it is sent. A page of small keys fits, and large values cost less to measure than to keep.
 const KEPT_MAX_BYTES: usize = 8 * 1024 * 1024;
 
-/// Longest chunk that is joined with its neighbours. The memory that is reserved for its operation covers that much.
+/// Longest last chunk of an operation's keys that is merged into the surrounding bytes. The operation's reserved memory covers it.
 const JOINED_MAX_BYTES: usize = 256;
 
 /// The bytes of a reply.
@@ -47,7 +47,7 @@ enum Field {
 }
 
 enum Part {
-    /// Bytes between keys. Neighbours are joined, because a part takes more memory than the response of an operation.
+    /// Bytes that are encoded already. Adjacent ones are merged, because a `Part` takes more memory than an operation's short response.
     Known(Vec<u8>),
     Bytes(Bytes),
     Protobuf(Keys, Field),

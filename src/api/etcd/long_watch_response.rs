@@ -32,7 +32,7 @@ const VALUE_FIELD: u32 = 5;
 /// Length up to which a line of JSON waits for its memory without a timeout, and so is never split into several HTTP chunks.
 const ALWAYS_WHOLE_LINE_MAX_BYTES: usize = 512 * 1024;
 
-/// Length up to which even the smallest node sends a line whole. The event of the largest value fits.
+/// Length up to which even the smallest node waits for memory to send a JSON line as one chunk. The event of the largest value fits.
 const ONE_EVENT_LINE_MAX_BYTES: usize = 3 * 1024 * 1024;
 
 /// Time for which a longer line waits for spare memory. It is then sent in several chunks, so that slow clients stall no others.

@@ -19,11 +19,11 @@ use crate::admission::open::Priority;
 use crate::admission::output::held;
 use crate::refusal::Refusal;
 
-/// The shortest useful message with its prefix: a renewal. As many messages are read ahead as fit a stream's window.
+/// The length of the shortest useful message, a lease renewal, with its prefix. The read-ahead queue holds an HTTP/2 window of those.
 const RENEWAL_MIN_BYTES: usize = 8;
 
-/// What a waiting message takes beside its bytes. It includes h2's record of one more frame, which covers the window
-/// that fills once the task has stopped reading ahead.
+/// Memory that is charged for each queued message beside its bytes. It includes h2's overhead for one frame, because h2 can buffer as many
+/// frames again once the queue is full.
 const WAITING_OVERHEAD_BYTES: usize = 640;
 
 /// Time in which a message that has begun must arrive. The longest one takes 17 s at 1 Mbit/s.

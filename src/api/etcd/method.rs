@@ -110,7 +110,7 @@ pub(super) async fn run_unary(
     }
 }
 
-/// Begins a stream, which is charged until its last response is taken.
+/// Starts a streaming call, and reserves `STREAM_BYTES` of memory until its responses end or are dropped.
 pub(super) async fn begin(
     etcd: Etcd,
     sender: &Credentials,

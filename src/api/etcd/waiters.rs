@@ -138,7 +138,7 @@ impl Etcd {
         let created = entered.prev_kv.as_ref().map_or(written, |kv| kv.create_revision);
         // If the key is written again, another request has taken it over, and this one must not delete it.
         let is_ours = Compare::new(key.clone(), CompareResult::Equal, TargetUnion::ModRevision(written));
-        // A key that existed before this request may hold the lock already, so it is not deleted yet.
+        // A key that existed before may hold the lock. Its cleanup is enabled only once `queue` finds another key ahead of it.
         let is_due = entered.prev_kv.is_none();
         Ok((Place { key, created }, KeyCleanup { etcd: self, leave: delete_if(is_ours), is_due, charge }))
     }

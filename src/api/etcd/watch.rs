@@ -43,10 +43,11 @@ const WATCH_BYTES: usize = 896;
 /// Longest message of gRPC.
 const RESPONSE_MAX_BYTES: usize = i32::MAX as usize;
 
-/// Time for which a new watch waits for this node to learn the leader's revision, if it starts ahead. That takes one round trip.
+/// Time that a new watch waits for the leader's revision, if it starts beyond this node's next one. Asking takes one round trip.
 const CATCH_UP_WAIT_MS: u64 = 1_000;
 
-/// Time for which new watches of a stream do not ask for the leader's revision after that has failed. Clients resume them one by one.
+/// Time for which a stream does not ask for the leader's revision again after a failure. Clients resume their watches one by one, and each
+/// watch would otherwise wait for `CATCH_UP_WAIT_MS`.
 const CATCH_UP_RETRY_MS: u64 = 30_000;
 
 /// The state of one watch stream.
@@ -61,7 +62,7 @@ struct Session {
     idle_counts: BTreeMap<i64, u32>,
     next_id: i64,
     ready: VecDeque<Outgoing>,
-    /// The large revision whose fragments come after `ready`.
+    /// The response without events, and the unsent events, of a revision that is sent in fragments. It continues once `ready` is empty.
     fragmented: Option<(WatchResponse, Chunks)>,
     catch_up_failed_at: Option<Instant>,
     checks: Interval,
@@ -350,7 +351,7 @@ impl Session {
     }
 
     fn check_leader(&self) -> Result<(), Refusal> {
-        // A stream that is newer than the last poll may have found a leader.
+        // The count is from the last poll, and the node may have found a leader since, so the replica is asked too.
         if self.caller.credentials().needs_leader
             && self.conditions.latest().leaderless_count >= LEADERLESS_MAX_COUNT
             && !self.etcd.service()?.replica.has_leader()

@@ -41,7 +41,7 @@ const SEARCH_TIMEOUT_MS: u64 = 250;
 
 #[derive(serde::Deserialize)]
 pub(crate) struct Query {
-    /// The format that the client reads. The default is 1: `aspen backup` of 7a7473f names none, and refuses any other.
+    /// The backup format that the client asks for. The default is 1, because `aspen backup` of commit 7a7473f sends none and reads only 1.
     format: Option<u32>,
     /// A newer format that the client reads too. Nodes of 0.1.3 ignore it.
     max_format: Option<u32>,
@@ -152,7 +152,7 @@ pub(crate) async fn catalog(
     Ok(Json(form))
 }
 
-/// Notes how far a backup chain is restorable, and passes that on to the other members.
+/// Records the newest time that a continuous backup can restore, as its writer reports it, and passes that on to the other members.
 pub(crate) async fn progress(
     State(shared): State<Arc<Shared>>,
     body: JsonBody<ChainProgressForm>,

@@ -19,7 +19,7 @@ pub(crate) const READS_MAX_COUNT: usize = 64;
 /// One of the named health checks that etcd serves under `/livez` and `/readyz`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Check {
-    /// The liveness check: a local read works, unless the node waits for something that a restart would not bring.
+    /// The liveness check, which is a local read. It passes without reading in states that a restart would not fix, such as no leader.
     LiveRead,
     DataCorruption,
     SerializableRead,

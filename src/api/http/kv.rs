@@ -55,7 +55,7 @@ async fn run_write(
             Err(KvError::Compacted { .. }) if is_compaction => Box::pin(already_compacted(&etcd)).await?,
             written => written?,
         };
-        // The permissions of a write are checked again when it is applied. A read is not applied.
+        // Applying a write from the log detects changed permissions. A read-only transaction may bypass the log, so it is checked here.
         if is_read {
             etcd.ensure_current(&caller)?;
         }
@@ -74,7 +74,7 @@ async fn run_write(
     output::write_out(reply_bytes, move || Ok(page(&WriteReplyForm::new(&reply, encoding)?, share))).await?
 }
 
-/// The reply to a compaction that has nothing left to do. etcd's API refuses one; on this path it is safe to repeat.
+/// The successful reply to a compaction of an already compacted revision, which makes retries safe. etcd's API returns an error instead.
 async fn already_compacted(shared: &Shared) -> Result<WriteReply, Refusal> {
     let service = shared.service()?;
     let reply = Reply { revision: service.leader_reads.refresh().await?.into(), ..Reply::default() };

@@ -51,7 +51,7 @@ pub trait PeerExchange: Send + Sync + 'static {
     /// [`PeerError::NotSaved`].
     async fn add_peers(&self, peers: Vec<Peer>) -> Result<(), PeerError>;
 
-    /// Disconnects and forgets a declared peer. A backend that knows only members has none.
+    /// Disconnects and forgets a peer that was added at runtime and is not a member. By default, no peer can be removed.
     ///
     /// # Errors
     /// [`PeerError::NotRemovable`] and [`PeerError::NotSaved`].

@@ -64,7 +64,7 @@ impl Turns {
     }
 }
 
-/// Counts the load of all members for a while.
+/// Measures the clients' requests on all members for the requested duration, and ranks them for `aspen top`.
 pub(crate) async fn top(
     State(shared): State<Arc<Shared>>,
     Extension(sender): Extension<Credentials>,

@@ -204,7 +204,7 @@ impl EventStream {
     }
 
     async fn large(&mut self, revision: Revision, chunks: Chunks) -> Result<Message, Refusal> {
-        // An event that has begun cannot become an error any more, so text is checked in a pass of its own.
+        // A partly sent event cannot be replaced by an error, so a first pass checks that all keys and values are UTF-8.
         let mut unchecked = (self.encoding == Encoding::Utf8).then(|| chunks.clone());
         while let Some(rest) = &mut unchecked {
             match rest.next().await {

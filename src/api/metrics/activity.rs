@@ -68,7 +68,7 @@ impl Load {
     }
 }
 
-/// Rounds to the nearest multiple of the interval, because a timer may fire slightly early by the time of day.
+/// Rounds to the nearest multiple of the sample interval, because the timer may fire just before the wall clock reaches it.
 fn nearest_tick(at_ms: u64) -> u64 {
     (at_ms + SAMPLE_INTERVAL_MS / 2) / SAMPLE_INTERVAL_MS * SAMPLE_INTERVAL_MS
 }

@@ -127,7 +127,7 @@ pub(crate) struct CountedCall {
 }
 
 impl CountedCall {
-    /// Lets the call last until its response is sent or abandoned.
+    /// Attaches the call to the response's body, so that it counts as handled only once that body is sent or dropped.
     pub(crate) fn end_with(mut self, mut response: Response) -> Response {
         if self.method.timing == Timing::UntilResponse {
             self.record_duration();

@@ -38,7 +38,7 @@ impl<F: Future<Output = ()> + Send + 'static> hyper::rt::Executor<F> for Calls {
 
 async fn run(mut call: Call) {
     for _ in 0..SHARED_POLLS_MAX_COUNT {
-        // Without Tokio's budget, each of thousands of ready calls would be polled in vain, turn after turn.
+        // Once this task has used up Tokio's cooperative budget, a poll makes no progress. The call then gets a task of its own.
         if !coop::has_budget_remaining() {
             break;
         }

@@ -95,13 +95,13 @@ pub(crate) struct Connection {
     pub(crate) is_for_probe: bool,
     /// Set if it has no ordinary slot, but one of those that are reserved for operators.
     pub(crate) operator_place: Arc<OnceLock<OwnedSemaphorePermit>>,
-    /// The slot of one login. The connection stays open while it is taken.
+    /// The one login slot that is reserved for this connection. The HTTP/2 timeout for authenticating waits for the login that holds it.
     pub(crate) login: Arc<Semaphore>,
     pub(crate) health_calls: Arc<Semaphore>,
-    /// The bytes that calls currently use of the allowance that was charged with the connection.
+    /// The bytes that this connection's calls currently use of the memory that was reserved for them when it was accepted.
     pub(crate) used_allowance_bytes: Arc<AtomicUsize>,
-    /// Cancelled once a body has stalled while another one of this connection waited for memory. From then on, large bodies are read
-    /// before their turn, so that they block no others.
+    /// Cancelled once a body has stalled while another one of this connection waited for memory. From then on, its large bodies are read
+    /// while they still wait in the queue for memory, so that their frames do not block those of other bodies.
     pub(crate) needs_read_ahead: CancellationToken,
     pub(crate) inflow: Arc<Inflow>,
 }

@@ -46,9 +46,9 @@ const FRAMES_PER_TURN_COUNT: usize = 64;
 /// that was refused early is such a frame, so ordinary clients cause some.
 const LOCAL_RESETS_MAX_COUNT: usize = 1_000_000;
 
-/// Unread bytes of all streams of a connection. It is the most that HTTP/2 allows. A small node allows only as much as its
-/// account for open calls has, which still leaves some of the window to the bodies that have their memory. h2 ends a
-/// connection whose unread small frames, at 256 bytes each, take half of this window.
+/// The largest flow-control window of a connection, which limits the unread bytes of all its streams. HTTP/2 allows no more. A small node
+/// lowers it to its memory for open calls; bodies that wait for memory then still cannot fill it and block the others. h2 ends a connection
+/// whose unread small frames, at 256 bytes each, take half of this window.
 const CONNECTION_WINDOW_BYTES: usize = i32::MAX as usize;
 
 /// Bytes that are read from an unauthenticated connection before a pause. The first request that is authorized ends the
@@ -70,7 +70,7 @@ pub(super) fn builder<E>(executor: E, memory: &MemorySizes) -> Builder<E> {
         .keep_alive_interval(Duration::from_millis(PING_INTERVAL_MS))
         .keep_alive_timeout(Duration::from_millis(PING_TIMEOUT_MS))
         .max_concurrent_streams(u32::try_from(streams_max_count).expect("it is less than the window"))
-        // All calls of a connection can time out together while the node is paused.
+        // A client may reset all its streams while the node is paused, and h2 must not close the connection as if that were a flood.
         .max_pending_accept_reset_streams(streams_max_count)
         .max_local_error_reset_streams(LOCAL_RESETS_MAX_COUNT)
         .initial_stream_window_size(u32::try_from(memory.stream_window_bytes).expect("it is some kilobytes"))

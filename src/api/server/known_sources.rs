@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 use aspen_access::connection_limit::{ConnectionLimit, Place, Source};
 use aspen_access::open_files::HTTP_CONNECTIONS_MAX_COUNT;
 
-/// Addresses that are remembered: one for each connection, in about 4 MiB.
+/// The most addresses that are remembered. It equals the highest connection limit, and they take about 4 MiB.
 const KNOWN_SOURCES_MAX_COUNT: usize = HTTP_CONNECTIONS_MAX_COUNT;
 
 /// Time for which an address stays known after a connection from it has authenticated: the life of a login token.
@@ -48,7 +48,7 @@ impl Origin {
 
     pub(super) fn note_authenticated(&self) {
         let mut sources = self.known.authenticated_at.lock().unwrap_or_else(PoisonError::into_inner);
-        // Open connections are not affected, and an address is known again with its next client.
+        // A full table is emptied. That closes no connection, and an address is known again once a client authenticates from it.
         if sources.len() == KNOWN_SOURCES_MAX_COUNT {
             sources.clear();
         }

@@ -160,7 +160,8 @@ impl Tls {
             let Summary { subject, validity: Validity { not_before, not_after }, .. } = &new.chain[position];
             format!("the certificate '{subject}' in {path} has expired or is not valid yet: it is valid from {not_before} to {not_after}")
         });
-        // Clients may not need an expired CA at the end of both chains, so that one does not prevent a renewal.
+        // An invalid chain may replace one that is invalid at the same or an earlier position. Both may end in an expired CA that clients
+        // do not need, and that must not prevent a renewal.
         let is_worse = in_force.borrow().first_invalid().is_none_or(|old| first_invalid < Some(old));
         if let Some(invalid) = invalid.as_ref().filter(|_| is_worse) {
             return Err(TlsProblem::Kept(invalid.clone()));
@@ -199,8 +200,8 @@ impl Tls {
         Ok((stream, certificate))
     }
 
-    /// Ends with the reason once a certificate has expired, or the files in force no longer admit it. Until then, it keeps
-    /// the client among those that [`Self::expiring`] knows.
+    /// Waits until a client's certificate has expired or the current CAs no longer accept it, and returns the reason. Until then, its
+    /// periodic checks let [`Self::expiring`] report that certificate.
     pub(crate) async fn withdrawn(&self, certificate: &ClientCertificate) -> io::Error {
         let (mut in_force, interval) =
             (self.0.in_force.subscribe(), Duration::from_millis(CLIENT_CHECK_INTERVAL_MS));

@@ -18,10 +18,10 @@ const FRAME_BYTES: usize = 16 * 1024;
 /// The most bytes that are joined into one write. A connection holds this memory only while it sends.
 const JOINED_MAX_BYTES: usize = 128 * 1024;
 
-/// A stream that lets the tasks that are ready run before it writes.
+/// A stream that buffers short writes, and yields to other tasks before it sends them, so that they can add their responses.
 ///
-/// A flush that follows a write is deferred, and the task is woken to flush again. h2 reads and then flushes whenever it is
-/// polled. Full frames are joined over several polls, and others only until the next one.
+/// A flush right after a buffered write may return without sending. It then wakes the task, and h2 flushes again in its next poll. Frames
+/// of the maximum size may stay buffered for several polls, and shorter ones only until the next.
 pub(crate) struct CoalescingStream<T> {
     stream: T,
     /// Whether the task has let other tasks run since the last flush.
@@ -30,7 +30,7 @@ pub(crate) struct CoalescingStream<T> {
     joined_max_bytes: usize,
     /// The length that `joined` last reached. The next buffer begins with that capacity, instead of growing in steps.
     last_joined_bytes: usize,
-    /// Whether the last call added to `joined`.
+    /// Whether the last write was buffered in `joined` and no flush has followed. The next flush may then wait for another frame.
     expects_frame: bool,
     /// Whether the last frame in `joined` is not a full one.
     ends_short: bool,

@@ -8,7 +8,7 @@ use std::cmp::{Ordering, Reverse};
 use aspen_model::NodeId;
 use aspen_model::json::{KeyName, LoadForm, TopReplyForm, TopRowForm};
 
-/// Rows of each list. With the longest names, three lists still fit one answer of a control actor.
+/// The most rows in each of the lists of clients, prefixes and connections. All three must fit in one message between members.
 const ROWS_MAX_COUNT: usize = 200;
 
 /// What a request, an error or a watch weighs beside the bytes, so that many small requests rank high too.
@@ -65,7 +65,7 @@ impl Ranking {
     }
 }
 
-/// Merges the rows that are equal in an order, and drops the lightest ones.
+/// Merges the rows that `order` compares as equal, and keeps the `ROWS_MAX_COUNT` rows with the most load, the highest first.
 fn keep_heaviest(rows: &mut Vec<TopRowForm>, order: &dyn Fn(&TopRowForm, &TopRowForm) -> Ordering) {
     rows.sort_unstable_by(order);
     rows.dedup_by(|row, kept| {

@@ -65,7 +65,7 @@ pub(crate) struct Renewal<'a> {
 }
 
 impl Trace {
-    /// A client with neither a TCP address nor a user ID comes through a tunnel.
+    /// Starts the trace of a request. If `tcp` and `uid` are both `None`, it is attributed to a tunnel of `aspen connect`.
     #[inline(never)]
     pub(crate) fn new(traffic: &Arc<Traffic>, tcp: Option<(IpAddr, u16)>, uid: Option<u32>) -> Arc<Self> {
         let facts = Facts {
@@ -242,7 +242,7 @@ impl Drop for Pending<'_> {
 }
 
 impl Renewal<'_> {
-    /// Takes the lease's new time to live, or the refusal.
+    /// Records the outcome of the renewal. `renewed` has the lease's new time to live, which is 0 if the lease does not exist.
     pub(crate) fn end(mut self, renewed: &Result<u64, Refusal>) {
         self.outcome = Some(match renewed {
             Ok(0) => Err("the lease does not exist".to_owned()),

@@ -14,13 +14,13 @@ pub(super) const WRITE_WINDOW_MIN_BYTES: usize = 512 * 1024;
 /// The largest window, which fills 1 Gbit/s at a latency of a quarter of a second.
 const WRITE_WINDOW_MAX_BYTES: usize = 32 * 1024 * 1024;
 
-/// The lower limit of the allowed queueing delay. With less, batches on a LAN would be too small to share a sync.
+/// Writes may take at least this much longer than the base latency. With less, batches on a LAN would be too small to share a sync.
 const QUEUE_DELAY_MIN: Duration = Duration::from_millis(20);
 
 /// The upper limit of the allowed queueing delay. On a slow link, latency is mostly transfer time, which more writes cannot overlap.
 const QUEUE_DELAY_MAX: Duration = Duration::from_millis(250);
 
-/// The latency above which the window always shrinks. The base latency includes the queues of other members' writes.
+/// The latency above which the window always shrinks, even if other members' queued writes have raised the base latency that far.
 const TARGET_MAX: Duration = Duration::from_millis(limits::REQUEST_TIMEOUT_MS / 4);
 
 /// Time after which an unused window returns to its initial size, because the leader or the link may have changed.
@@ -38,7 +38,7 @@ pub(super) struct Sample {
 pub(super) struct Sizing {
     pub(super) window_bytes: usize,
     base_latency: Duration,
-    /// When half of the window was last in use.
+    /// The end of the last write that began with at least half of the window in flight.
     used_at: Instant,
 }
 
@@ -53,8 +53,8 @@ impl Sizing {
         }
     }
 
-    /// Replaces the write's bytes in the window by as many as would have met the target latency. A whole window of
-    /// writes at most doubles or halves it.
+    /// Resizes the window after a write: the write's share of it is scaled by the target latency divided by the measured one. The factor is
+    /// between 0.5 and 2, so a full window of writes at most halves or doubles it.
     pub(super) fn note(&mut self, Sample { bytes, in_flight_bytes, began, took }: Sample) {
         let had_no_queue = in_flight_bytes <= bytes.max(WRITE_WINDOW_MIN_BYTES);
         if had_no_queue || took < self.base_latency {

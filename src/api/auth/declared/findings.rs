@@ -11,7 +11,7 @@ use super::salt::digest;
 /// Names that one finding lists. The others are counted.
 const NAMES_MAX_COUNT: usize = 5;
 
-/// A digest and a label for each declared item. No password goes into them, and the digests must stay stable.
+/// A digest and a label for each declared user and role, and for `auth_enabled`. Digests cover no password, and must stay stable.
 pub(super) fn entries(declared: &Declared) -> Vec<(u32, String)> {
     let entry = |content: Value, label: String| (digest(content.to_string().as_bytes()), label);
     let users = declared.users.iter().map(|(name, user)| {

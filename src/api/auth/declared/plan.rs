@@ -130,7 +130,7 @@ impl Plan {
         }
     }
 
-    /// Returns the hash that a user gets now, or notes what its password waits for.
+    /// Returns the new hash if the user's password can be stored now. If a member objects or the hash is missing, the plan records that.
     fn hash_to_store(&mut self, name: &str, known: &Known, revision: u64, others: &Others) -> Option<String> {
         if known.matches != Some(false) {
             return None;

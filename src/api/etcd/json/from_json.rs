@@ -91,7 +91,7 @@ impl<'de> Visitor<'de> for Object<'_> {
     }
 }
 
-/// Passes on the scalar and unknown fields of an object, and encodes the others.
+/// Shows prost-reflect only the scalar and unknown fields of a JSON object, and encodes its lists and nested messages into `others`.
 struct Scalars<'a, A> {
     object: Object<'a>,
     map: A,

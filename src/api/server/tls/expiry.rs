@@ -19,7 +19,7 @@ pub(super) const CLIENT_CHECK_INTERVAL_MS: u64 = 30_000;
 /// Time after its last check at which a client counts as gone. A connected one is checked again before that.
 const CLIENT_GONE_AFTER_MS: u64 = 2 * CLIENT_CHECK_INTERVAL_MS;
 
-/// Names of clients that are remembered. Further ones get their turn as these are renewed.
+/// The most clients with expiring certificates that are remembered. Others are reported only once some of these renew or disconnect.
 const EXPIRING_CLIENTS_MAX_COUNT: usize = 1_000;
 
 /// Names of clients that get a series of their own. The registry never forgets a series.
@@ -87,7 +87,7 @@ impl ExpiringClients {
         self.seen.values().map(|(expiry, _)| expiry.clone()).collect()
     }
 
-    /// Forgets the clients that are gone, and returns the Unix time of each series, or 0 if it has no client left.
+    /// Forgets the clients that are gone. Returns the earliest expiry of each metric series in Unix seconds, or 0 if it has no client.
     pub fn sample(&mut self, now: Instant) -> &BTreeMap<String, i64> {
         let gone_after = Duration::from_millis(CLIENT_GONE_AFTER_MS);
         self.seen.retain(|_, (_, seen_at)| now.saturating_duration_since(*seen_at) < gone_after);
