@@ -60,8 +60,8 @@ impl Default for StorageOptions {
 }
 
 impl StorageOptions {
-    /// The size of the changes in memory at which a checkpoint begins early. Twice as much can be applied
-    /// while it is written.
+    /// The size of the changes in memory at which a checkpoint begins early. It is a third of their limit, which leaves two thirds for the
+    /// entries that are applied during the checkpoint.
     fn unsaved_wanted_bytes(&self) -> usize {
         self.unsaved_max_bytes / 3
     }

@@ -32,7 +32,7 @@ const SCARCE_BYTES: u64 = 256 * 1024 * 1024;
 /// What the process takes by itself: its heap, its stacks, its connections to peers and the code that it runs.
 const PROCESS_BYTES: usize = 28 * 1024 * 1024;
 
-/// The limit at which the storage would shrink to nothing.
+/// The memory limit at which `scaled` would give the storage's caches and queues a size of zero. It only sets the slope.
 const NO_STORAGE_BYTES: u64 = 48 * 1024 * 1024;
 
 const STATE_CACHE_BYTES: usize = 128 * 1024 * 1024;
@@ -61,8 +61,8 @@ pub struct MemorySizes {
     pub cache_bytes: usize,
     /// Memory for the changes since the last checkpoint. At this size, applying entries waits for a checkpoint.
     pub unsaved_bytes: usize,
-    /// The changes of one write, beyond which they go to a temporary file. A large write takes three times as much: for
-    /// its first changes, for its latest ones, and for the cache of that file.
+    /// The memory for one write's changes, beyond which further ones go to a temporary file. A large write takes up to three times as much:
+    /// for its first changes, for its latest ones, and for the cache of that file.
     pub spill_threshold_bytes: usize,
     /// The newest log entries, for which replication and apply need no disk read.
     pub log_tail_bytes: usize,
@@ -94,7 +94,7 @@ impl MemorySizes {
     /// The sizes with unlimited memory.
     pub const LARGEST: Self = Self::within(u64::MAX);
 
-    /// The sizes for a node that may use so much memory.
+    /// Divides a node's memory limit among its components.
     pub const fn within(limit_bytes: u64) -> Self {
         let limit = match limit_bytes {
             ..MEMORY_MIN_BYTES => MEMORY_MIN_BYTES,

@@ -40,7 +40,7 @@ use crate::files::format::record;
 /// Page cache of a database that fits into a few pages.
 pub const METADATA_CACHE_BYTES: usize = 1024 * 1024;
 
-/// The number of peers that are stored. It is far more than any cluster has, and keeps unknown peers from filling the disk.
+/// The most peers that are stored. It is far more than any cluster has, and keeps unknown peers from filling the disk.
 pub const PEERS_MAX_COUNT: usize = 1_024;
 
 /// The number of recent starts whose random boot IDs are stored. Each handshake with a peer carries them all.
@@ -236,13 +236,13 @@ impl Metadata {
         self.assign((node_id, incarnation), cluster_id, members, &roster)
     }
 
-    /// Gives a directory without an ID that of an initial member. The metadata must then be opened again.
+    /// Stores an initial member's node ID, peers and roster in a directory without an ID. The metadata must then be opened again.
     ///
     /// # Errors
     /// The write failed.
     pub fn name_initial_member(self, node_id: NodeId, roster: &Roster) -> Result<(), MetadataError> {
         assert!(!self.is_named(), "an ID is assigned to a directory that has none");
-        // With peers, the node never starts a cluster of one, even if its settings lose the names.
+        // Stored peers keep the node from starting a cluster of one, even if `initial_cluster` is later removed from its settings.
         let peers: Vec<_> = roster.initial.iter().filter(|(other, _)| **other != node_id).collect();
         self.change(|table| {
             put(table, NODE_ID, &node_id)?;
@@ -391,7 +391,7 @@ impl Metadata {
         self.lock().recovery
     }
 
-    /// Moves the directory to a new cluster, and forgets all peers. The node does not start until the recovery has ended.
+    /// Stores the new cluster's ID, and forgets all peers. The node refuses to start until `end_recovery` has been called.
     pub(super) fn begin_recovery(&self, recovery: Recovery) -> Result<(), MetadataError> {
         let _writing = self.lock_writing();
         let nobody: Vec<(NodeId, NodeInfo)> = Vec::new();

@@ -22,7 +22,7 @@ impl KnownKeys {
         Self { node_id: metadata.node_id(), keys }
     }
 
-    /// Whether no member in a state has a known key, although one of them has this node's ID.
+    /// Whether a state's membership is another cluster's: it has this node's ID, but none of the public keys that this node knows.
     ///
     /// A new node applies memberships from long before it joined. So a membership is not foreign if it is in
     /// the node's own snapshot, or in `logged`, the entry at its index in the node's log.

@@ -23,10 +23,10 @@ use crate::state::StateReader;
 use crate::types::LogId;
 use crate::wal::{DiskLogReader, Slot};
 
-/// Hashes of applied entries that are remembered. Each member that lags needs one.
+/// The most running hashes of applied entries that are cached. Each lagging member needs the hash at its own position.
 const REMEMBERED_MAX_COUNT: usize = 64;
 
-/// Leaders whose uncommitted entries are compared. More failed leaders in a row leave only their blank entries.
+/// The most leaders whose last uncommitted entry is compared with another node's history. The newest leaders are chosen.
 const TAIL_LEADERS_MAX_COUNT: usize = 16;
 
 /// An entry, with what identifies the history that leads to it. It is sent, and must stay stable.
@@ -62,7 +62,7 @@ impl Applied {
         self.anchors.iter().rev().find(|anchor| anchor.log_id.index <= index).copied()
     }
 
-    /// The relation to an entry that the log no longer has. `later` is an entry of this history that is not before it.
+    /// Whether this history had `other`, whose index the log no longer has. `later` is an entry of this history at or after that index.
     fn relation_to_purged(&self, other: &Position, later: LogId) -> Relation {
         let anchors = self.anchor_at(other.log_id.index).zip(other.lineage.map(|(_, anchor)| anchor));
         match anchors {
@@ -118,7 +118,7 @@ impl LogLineage {
         let applied = self.state.lineage().await?;
         let slot = match applied.last {
             Some(last) if last.index == index => Slot::Entry(last),
-            // A snapshot replaces the state before the log is purged.
+            // The log may be stale here, because installing a snapshot replaces the state first and purges the log afterwards.
             Some(last) if last.index > index && !self.log_reaches(last) => Slot::Before(last),
             _ => self.log.slot(index).await?,
         };
@@ -136,7 +136,7 @@ impl LogLineage {
         Ok(relation)
     }
 
-    /// The last entry of each leader that the log has after `committed`, the newest first.
+    /// The last entry of each leader that the log has after `committed`, the newest first, for up to `TAIL_LEADERS_MAX_COUNT` leaders.
     ///
     /// # Errors
     /// Those of [`Self::position`].

@@ -97,8 +97,8 @@ impl Scrubber {
         }
     }
 
-    /// Does the next step of a pass. Returns the bytes that it has read, or `None` at the end. It blocks on
-    /// the disk, and pauses for the log's syncs.
+    /// Does the next step of a pass. Returns the number of bytes read, or `None` at the end. It blocks on the disk, and may then sleep to
+    /// leave the disk to the log's syncs.
     ///
     /// # Errors
     /// The first corruption that is found. [`Self::damage`] returns it too.

@@ -28,7 +28,7 @@ tokio::task_local! {
 }
 
 impl Flow {
-    /// The flow of the call that is being polled. All work that no client's connection has entered shares one flow.
+    /// The flow that the enclosing call of `enter` has set. All work outside such a call shares one flow.
     pub fn current() -> Self {
         CURRENT_FLOW.try_with(|flow| *flow).unwrap_or(Self(0))
     }
@@ -69,7 +69,7 @@ struct State {
     waiting: BTreeMap<Position, Waiter>,
     waiting_max_count: usize,
     backlogs: HashMap<Flow, Backlog>,
-    /// The finish time of the request that was served last.
+    /// The virtual finish time of the waiter that last got a permit. It is measured in requested amounts, not by a clock.
     virtual_time: u64,
     arrival_count: u64,
     /// When a permit was last released, or has reported progress, while requests waited.
@@ -112,7 +112,8 @@ impl FairQueue {
         (state.waiting.is_empty() && state.usage.take(amount)).then(|| Permit { queue: self.clone(), amount })
     }
 
-    /// Waits for a permit. Returns none if the queue is full, or if no permit is released for `timeout`.
+    /// Waits for a permit. Returns `None` if the request is refused, as by a full queue, or if `timeout` passes in which no permit is
+    /// released or reports progress.
     pub async fn acquire(&self, flow: Flow, amount: usize, timeout: Duration) -> Option<Permit> {
         if let Some(permit) = self.try_acquire(amount) {
             return Some(permit);
@@ -140,12 +141,12 @@ impl FairQueue {
         self.lock().backlogs.keys().copied().any(is_meant)
     }
 
-    /// Restarts the timeouts of the waiters, because the holder of a permit is getting closer to its end.
+    /// Restarts the timeouts of all waiters, because the holder of a permit has made progress with its work.
     pub fn note_progress(&self) {
         self.lock().moved_at = Some(Instant::now());
     }
 
-    /// Refuses the requests that are chosen by their flow and amount, and have waited since before some time. Returns whether there were any.
+    /// Refuses each waiter that arrived before `before` and whose flow and amount match `is_meant`. Returns whether there were any.
     pub fn refuse_waiters(&self, before: Instant, is_meant: impl Fn(Flow, usize) -> bool) -> bool {
         self.change(|state| {
             let chosen =
@@ -180,7 +181,7 @@ impl FairQueue {
 }
 
 impl Usage {
-    /// Counts a permit if it fits.
+    /// Records a permit of `amount` as granted if it fits, and returns whether it did. Any amount fits while nothing is in use.
     fn take(&mut self, amount: usize) -> bool {
         let fits = self.amount + amount.min(self.capacity) <= self.capacity;
         if fits {
@@ -216,7 +217,7 @@ impl State {
         self.remove(position)
     }
 
-    /// Removes a request without charging its connection for it.
+    /// Removes a waiting request, and subtracts its amount from its connection's virtual finish time.
     fn cancel(&mut self, position: Position) {
         if let Some(waiter) = self.remove(position)
             && let Some(backlog) = self.backlogs.get_mut(&waiter.flow)
@@ -237,7 +238,7 @@ impl State {
 }
 
 impl Permit {
-    /// Releases all but this amount, which is then held until the reply that gets the share is sent.
+    /// Shrinks the permit to `amount`, and turns it into a guard that a reply holds until it is sent.
     pub fn into_share(mut self, amount: usize) -> ReplyShare {
         self.keep(amount);
         ReplyShare::new(self)

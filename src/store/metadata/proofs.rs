@@ -18,9 +18,9 @@ pub struct Proof {
     pub starts: u64,
     /// The random boot ID of the start on the rolled-back directory.
     pub boot: u64,
-    /// The boot ID of the start that the witness knew. The proof does not bind a directory in which that start follows `boot`.
+    /// The boot ID of the start that the witness knew. The proof does not apply to a directory that had this start after `boot`.
     pub known_boot: u64,
-    /// The member that had seen more of the node. For a copy that has run beside its original, it is the node's own ID.
+    /// The member that detected the rollback. If a copy of the directory has run beside its original, it is the node's own ID.
     pub witness: NodeId,
 }
 

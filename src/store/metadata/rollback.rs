@@ -16,17 +16,17 @@ use crate::types::{LogId, Vote};
 /// The durable position of a node's log and vote.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DurablePosition {
-    /// An entry of the log, which has all entries before it as well.
+    /// The entry up to which the node's log is on disk.
     pub log: Option<LogId>,
     /// The last vote.
     pub vote: Option<Vote>,
 }
 
 impl DurablePosition {
-    /// Returns the current position `now`, but keeps this position's log entry if that entry is further.
+    /// Returns `now`, but with the log entry of `self` if that has both a greater log ID and a higher index.
     #[must_use]
     pub fn or_further(self, now: Self) -> Self {
-        // An end that was truncated may have a later term than the longer log that has replaced it.
+        // Indexes are compared too, because a truncated entry may have a later term than the end of the longer log that replaced it.
         let index = |log: Option<LogId>| log.map(|it| it.index);
         let is_further = self.log > now.log && index(self.log) > index(now.log);
         Self { log: if is_further { self.log } else { now.log }, vote: now.vote }

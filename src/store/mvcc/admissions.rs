@@ -142,7 +142,7 @@ pub(crate) fn ticket_id(key: &[u8]) -> Result<TicketId, StateError> {
     ticket_hash(key).map(|hash| TicketId::of(&hash))
 }
 
-/// The hashes of the secrets that a further node can redeem.
+/// The hashes of the secrets of all join tickets that have uses left and have not expired.
 pub(crate) fn open_secrets(tables: &Tables, now_ms: u64) -> Result<Vec<SecretHash>, StateError> {
     let open = tickets(tables)?.into_iter().filter(|(_, ticket)| ticket.is_open(now_ms));
     open.map(|(key, _)| ticket_hash(&key)).collect()

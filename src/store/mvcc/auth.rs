@@ -24,7 +24,7 @@ const CLIENT: u8 = b'c';
 /// The key of the row that holds the secret for authenticating tokens.
 pub(crate) const TOKEN_KEY: &[u8] = b"k";
 
-/// What a request does with keys.
+/// The permission that a request needs for its keys: to read or to write them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Access {
     Read,

@@ -97,7 +97,7 @@ impl ChangeId {
     }
 }
 
-/// Length from which a value's length is also stored in its key's row. A shorter value shares its page with others.
+/// A value of at least this length has its length stored in its key's row too, so that measuring it need not read its page.
 pub(crate) const LARGE_VALUE_MIN_BYTES: usize = if cfg!(test) { 16 } else { 2_048 };
 
 /// The row of a live key. The value is stored in the row of the key's last change.

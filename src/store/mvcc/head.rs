@@ -60,7 +60,7 @@ pub(crate) struct SessionTotals {
     pub(crate) count: u64,
     /// The total length of the sessions' encoded replies.
     pub(crate) reply_bytes: u64,
-    /// An unknown session is accepted as new only if its `since` is at least this revision.
+    /// Sessions that began before this revision may have been evicted, so an unknown session with an earlier `since` is refused.
     pub(crate) forgotten: Revision,
     /// The next value of the counter that orders sessions by their last use.
     pub(crate) next_stamp: u64,
@@ -126,10 +126,11 @@ pub(crate) struct Restored {
     pub(crate) revision: Revision,
 }
 
-/// What the catalog of the restore in progress asks for. Its leases, users, roles and clients are staged as rows.
+/// How the restore in progress treats revisions and authentication. Its leases, users, roles and clients are staged in other rows.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct StagedCatalog {
-    /// Present if keys keep their revisions: the store's revision when that was decided.
+    /// Present if restored keys are to keep their revisions: the store's revision when that was decided. The restore's commit is refused if
+    /// the store's revision has changed since.
     pub(crate) keeps_after: Option<Revision>,
     /// Whether any restored key could not keep the `mod_revision` that it has in the backup.
     pub(crate) has_renumbered: bool,
@@ -150,11 +151,11 @@ pub(crate) struct RestoredCatalog {
 /// The progress of an import, which restores another store's keys and then copies its later changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Import {
-    /// The revision of the restore's commit. The store has the keys of that revision, but not its deletions.
+    /// The revision of the restore's commit. The history lacks any deletions that the source store made in that revision.
     pub(crate) committed_at: Revision,
     /// The number of applied requests with the source store's later changes.
     pub(crate) steps: u64,
-    /// The last revision of the source that was applied, as long as each got the same number here.
+    /// The last imported revision of the source store, or `None` once this store's revision numbers have diverged from the source's.
     pub(crate) kept_up_to: Option<Revision>,
 }
 
@@ -216,7 +217,7 @@ pub(crate) fn store_applied(tables: &mut TableWriter, applied: LogId) {
     store(tables, APPLIED, &Some(applied));
 }
 
-/// The purge position: the predecessors of all changes up to this one are deleted.
+/// The change up to which the history is purged: the rows that it and all earlier changes have superseded are deleted.
 pub(crate) fn load_purged(tables: &Tables) -> Result<Option<ChangeId>, StateError> {
     load(tables, PURGED)
 }

@@ -41,7 +41,7 @@ pub(crate) fn lease(tables: &Tables, id: u64) -> Result<Option<Lease>, StateErro
     read::header(tables, Table::Leases, &lease_key(id))
 }
 
-/// The first keys of a lease, and whether there are more.
+/// A lease's keys in key order, up to `max_count` keys and `max_bytes` in total, and whether it has more.
 pub(crate) fn keys_of_lease(
     tables: &Tables,
     id: u64,
@@ -56,7 +56,7 @@ pub(crate) fn keys_of_lease(
     Ok((keys, more))
 }
 
-/// Visits the first keys of a lease, and returns whether there are more.
+/// Visits a lease's keys in key order, up to `max_count` keys and `max_bytes` in total. Returns whether it has more.
 pub(crate) fn visit_keys_of_lease(
     tables: &Tables,
     id: u64,

@@ -28,7 +28,8 @@ use crate::types::{Entry, LogId};
 const LINEAGE: &[u8] = b"lineage";
 const ANCHORS: &[u8] = b"anchors";
 
-/// The most anchors (log IDs with their running hashes) that are kept, two for each election. Of older entries, only the order is known.
+/// The most anchors (log IDs with their running hashes) that are kept, up to two for each leader. Purged entries before the oldest anchor
+/// can be compared only by the order of their log IDs.
 const ANCHORS_MAX_COUNT: usize = 1_024;
 
 /// An entry with the running hash up to it.
@@ -85,8 +86,8 @@ pub(crate) struct Lineage {
 }
 
 impl Lineage {
-    /// The lineage that begins with this entry. It uses only the ID, because the state has nothing else if an
-    /// earlier release applied the entry.
+    /// Starts the running hash at this entry. Only its ID is hashed, because the state knows nothing else about an entry that an earlier
+    /// release of Aspen applied.
     pub(crate) fn begin(log_id: LogId) -> Self {
         let hash = hash_of(log_id, 0);
         Self { hash, anchor: Anchor { log_id, hash }, has_request: false }

@@ -105,7 +105,7 @@ pub struct ListingProgress {
 }
 
 impl Listing {
-    /// Lists a range as it was before a change, with its exact count.
+    /// Prepares to list a range as it was just before the change `before`. Keys beyond the request's limit are counted too.
     pub(crate) fn new(request: RangeRequest, before: ChangeId) -> Self {
         let scan = Scan::new(request.range(), before);
         let phase = match Order::of(&request) {
@@ -167,7 +167,7 @@ impl Listing {
         }
     }
 
-    /// The oldest revision that must not be compacted while the listing continues.
+    /// The revision that must stay readable while the listing continues. A compaction may reach it, but not pass it.
     pub(crate) fn oldest_revision(&self) -> Revision {
         Revision(self.before.revision.0 - 1)
     }
@@ -186,7 +186,7 @@ impl Listing {
         self.count.cast_signed()
     }
 
-    /// The memory for the next key, if the last step ended because that did not fit.
+    /// The bytes that the next key and its value need, if the last step ended because they exceeded its allowance.
     pub fn needs_bytes(&self) -> Option<usize> {
         self.needs_bytes
     }

@@ -9,12 +9,12 @@ use prost::Message;
 /// What members add to a request. It is on disk, and must stay stable.
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
 pub struct Trailer {
-    /// The second in which the leader proposed the request, in milliseconds since 1970. It is the time of all revisions from
-    /// here on. Only the leader sets it, on the first requests of each second.
+    /// The second in which the leader proposed the request, in milliseconds since 1970. New revisions get this time until a request carries
+    /// a later one. Only the leader sets it, on the first requests of each second.
     #[prost(uint64, tag = "32")]
     pub proposed_at_ms: u64,
-    /// The encoded length of the request before its values were compressed, or zero if none is. Otherwise each value that it
-    /// writes begins with a tag that says whether it is compressed. Only the member that accepts the request sets it.
+    /// The request's encoded length before compression, or zero if no value is compressed. If it is not zero, each non-empty value to write
+    /// begins with a tag that says whether it is compressed. Only the member that accepts the request sets it.
     #[prost(uint64, tag = "33")]
     pub original_bytes: u64,
     /// A random number that the leader sets together with `proposed_at_ms`, from cluster version 5 on. It

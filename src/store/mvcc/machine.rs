@@ -12,11 +12,11 @@ pub struct Machine {
     pub node_id: NodeId,
     /// Its name; empty if that is unknown.
     pub name: String,
-    /// The host or key under which a list of members has declared the machine. Without an entry, no list
-    /// removes the machine.
+    /// The host or key under which a configured list of members names the machine. If it is `None`, the machine is never removed for being
+    /// absent from such a list.
     pub entry: Option<String>,
-    /// Whether the leader removes `node_id` automatically. After any other removal, the machine's key is
-    /// refused.
+    /// Whether the leader has removed `node_id` automatically, or has begun to. The machine may then rejoin with its public key, which is
+    /// refused after any other removal.
     pub is_released: bool,
     /// Present if the machine has asked for its removal, in order to return under a new ID. True if it
     /// returns as a voter.

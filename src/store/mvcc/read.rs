@@ -37,7 +37,7 @@ pub(crate) fn value(tables: &Tables, key: &[u8], live: &KeyMeta) -> Result<Bytes
     ValueRow::find(tables, key, live)?.open(key, live)
 }
 
-/// The length of a value, if the key's row has it and is still that of `live`.
+/// The value's length as recorded in the key's row. It is `None` if the row has no length, or the key has changed since `live`.
 pub(crate) fn stored_value_length(
     tables: &Tables,
     key: &[u8],
@@ -83,7 +83,7 @@ impl ValueRow {
         sealed.map(Self).ok_or_else(|| broken(key, live.changed))
     }
 
-    /// A little more than the length of the key and the original value.
+    /// The row's length with its value uncompressed. That is a little more than the key and the value together.
     pub(crate) fn bytes(&self) -> usize {
         original_row_bytes(&self.0)
     }

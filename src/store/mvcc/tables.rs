@@ -5,8 +5,7 @@
 //! request, whatever is written meanwhile. A request that changes too much for memory puts the rest into a file (`spill`).
 //!
 //! # Invariants
-//! - No reader holds a lock while it waits for the disk, and no lock is held for longer than it takes to copy
-//!   a few dozen rows.
+//! - No reader holds a lock while it waits for the disk, and a scan holds one only while it copies a few dozen rows.
 //! - Each checkpoint holds all changes up to one request, and none of later requests.
 
 use std::cmp::Ordering;

@@ -28,7 +28,7 @@ use super::head::{self, Head, Revisions};
 use super::table::Table;
 use super::tables::{TableWriter, Tables};
 
-/// How far a recorded time may be ahead of the clock before one of them counts as wrong. Leaders differ by a second or two.
+/// How far a recorded time may be ahead of the clock before either counts as wrong. Leaders' clocks may differ by a second or two.
 const AHEAD_MAX_MS: u64 = 60_000;
 
 // These keys must stay stable. A span's key consists of the prefix and the span's last revision.
@@ -68,8 +68,8 @@ impl Newest {
         head::load(tables, NEWEST)
     }
 
-    /// Whether this span is far ahead of the clock, and the history needs no earlier times. The times then
-    /// start again, because a clock that was once years ahead would otherwise freeze them for years.
+    /// Whether this span's time is far ahead of the clock, and no readable revision has an earlier recorded time. Recording then restarts
+    /// from the clock: times never decrease, so a clock that was once years ahead would otherwise freeze them for years.
     fn is_obsolete(&self, Revisions { current, compacted }: Revisions, clock_ms: u64) -> bool {
         let is_unused = self.timed_from > current || self.first.min(current) <= compacted;
         is_unused && is_far_ahead(self.time_ms, clock_ms)
@@ -109,7 +109,7 @@ pub(crate) fn advance(
         }
         (newest.first, newest.time_ms) = (first, clock_ms);
     } else if newest.first > current && is_far_ahead(newest.time_ms, clock_ms) {
-        // No revision has the wrong time yet.
+        // The newest span has no revision yet, so its time, which is far ahead of the clock, can still be lowered.
         newest.time_ms = clock_ms.max(newest.previous_ms);
     }
     // A clock that is earlier than all recorded times, as on a machine without a battery, does not make them
@@ -123,7 +123,7 @@ pub(crate) fn advance(
     Ok(())
 }
 
-/// Returns to the leader's clock if a compaction has discarded the times that were ahead of it.
+/// Resets the time for new revisions to the leader's last logged clock, if a compaction has discarded the times far ahead of it.
 pub(crate) fn follow_compaction(tables: &mut TableWriter, revisions: Revisions) -> Result<(), StateError> {
     Newest::load(tables)?.map_or(Ok(()), |newest| advance(tables, revisions, newest.clock_ms))
 }

@@ -81,8 +81,8 @@ pub(crate) fn open_change<'a>(
     Ok((changed, StoredValue { at, form }))
 }
 
-/// The length that the row of a change would have without compression. The row is not verified, but even a corrupt one
-/// claims no more than a log entry can hold.
+/// The length that the row of a change would have without compression. The row is not verified, but a corrupt length of a compressed value
+/// never counts as more than `ENTRY_MAX_BYTES`.
 pub(crate) fn original_row_bytes(sealed: &[u8]) -> usize {
     match postcard::take_from_bytes(sealed.get(CHECKSUM_BYTES..).unwrap_or_default()) {
         Ok((ChangeHeader { is_compressed: true, .. }, tail)) => {

@@ -70,7 +70,7 @@ fn advice(damage: &StorageFault) -> String {
 }
 
 impl RecoverError {
-    /// Whether nothing was changed.
+    /// Whether the recovery was refused before it could change any file.
     pub fn is_refusal(&self) -> bool {
         matches!(self, Self::Verify(_) | Self::Damaged(_) | Self::NoCluster | Self::SnapshotPending)
     }
@@ -199,7 +199,7 @@ fn last_membership(log: &VerifiedLog, of_state: StoredMembership) -> Result<Stor
 /// of acknowledged writes that the survivor lacks.
 fn raise_revision_request(node_id: NodeId) -> Proposal {
     let step = RestoreStep::raise_revision(RestoreId::random());
-    // The detail must not end in "alone", by which `aspen restore` recognizes an older release's record.
+    // The detail must not end in "alone", because `aspen restore` takes that ending for a recovery by an older release.
     let detail = format!("forced a new cluster of node {node_id} alone, with a related ID");
     let record = AuditRecord::begin(node_id, "owner of the data directory", "recover", &detail).done();
     encode_request(&Request { audit: Some(Box::new(record)), ..Request::new(step) })

@@ -204,7 +204,8 @@ fn decide(verification: &Verification) -> (Action, Option<SnapshotSummary>) {
     }
 }
 
-/// The newest snapshot that the log continues; none if the log goes back to the beginning.
+/// The snapshot to rebuild from: the newest one, or `None` if there is none and the log is not purged. It fails if no snapshot covers the
+/// purged entries, or if the log has another ID at the snapshot's last index.
 fn base(log: &VerifiedLog, snapshots: &[SnapshotSummary]) -> Result<Option<SnapshotSummary>, String> {
     let purged = log.facts.purged;
     let newest = snapshots.iter().max_by_key(|snapshot| snapshot.meta.last_log_id);
@@ -228,7 +229,7 @@ fn base(log: &VerifiedLog, snapshots: &[SnapshotSummary]) -> Result<Option<Snaps
 }
 
 impl Plan {
-    /// Whether it rebuilds the state from a log that is known to be complete. If the log's end was overwritten, the corrupt
+    /// Whether the plan rebuilds the state from a log whose end shows no sign of lost entries. If that end was overwritten, the corrupt
     /// state may have held later writes.
     pub fn is_lossless(&self) -> bool {
         matches!(self.action, Action::RebuildState { .. })

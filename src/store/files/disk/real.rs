@@ -72,8 +72,7 @@ impl Disk for RealDisk {
 
     #[cfg(target_os = "linux")]
     fn write_back(&self, path: &Path, range: std::ops::Range<u64>) {
-        // Linux reports a failed write once to each descriptor, so the writer's descriptor still gets an
-        // error that is ignored here.
+        // Ignoring an error here hides nothing: Linux reports a failed write to each open descriptor, including the writer's.
         if let Ok(file) = File::open(path) {
             sync_file_range(&file, range, libc::SYNC_FILE_RANGE_WRITE | libc::SYNC_FILE_RANGE_WAIT_AFTER)
                 .ok();
@@ -196,7 +195,7 @@ impl Drop for OpenFile {
     fn drop(&mut self) {
         if let Some(file) = self.file.take() {
             let counts_links = self.counts_links;
-            // After an error, closing the file frees the rest.
+            // An error of `free_in_steps` is ignored, because closing an unlinked file frees its remaining space.
             runtime::hand_off(move || drop(counts_links.then(|| free_in_steps(&file))));
         }
     }
@@ -237,7 +236,7 @@ impl DiskFile for OpenFile {
             0..self.len()?,
             SYNC_FILE_RANGE_WAIT_BEFORE | SYNC_FILE_RANGE_WRITE,
         ) {
-            // A sandbox may lack the call.
+            // A sandbox may forbid or lack `sync_file_range`. A full sync then takes its place.
             Err(error) if matches!(error.raw_os_error(), Some(ENOSYS | EOPNOTSUPP | EPERM)) => self.sync(),
             started => started,
         }

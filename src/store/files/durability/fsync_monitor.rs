@@ -29,7 +29,7 @@ const DISK_COOL_DOWN_MS: u64 = 30_000;
 /// Time after a heartbeat for which the process counts as running. A pause adds at most this much to a sync.
 pub(crate) const HEARTBEAT_GAP_MAX_MS: u64 = 750;
 
-/// Syncs over which the log's usual time is averaged. One checkpoint delays far fewer.
+/// The number of log syncs over which their usual duration is averaged. One checkpoint slows down far fewer syncs.
 const USUAL_SYNCS_COUNT: u32 = 256;
 
 const _: () = assert!(HEARTBEAT_GAP_MAX_MS < SYNC_SLOW_MS && SYNC_SLOW_MS < SYNC_STALLED_MS);
@@ -93,7 +93,7 @@ struct RunningClock {
     last_heartbeat: Instant,
     /// The running time at the last heartbeat.
     running: Duration,
-    /// How long the clock goes on without a heartbeat. It has no limit while nobody sends any.
+    /// The most time after a heartbeat that counts as running time. It is unlimited before heartbeats begin and after they end.
     gap_max: Duration,
 }
 
@@ -146,7 +146,7 @@ impl SyncMonitor {
         let began = self.running(Instant::now());
         let synced = self.watch(file, sync);
         let took = self.running(Instant::now()).saturating_sub(began);
-        // Of a write that has reported progress, only the last sync counts.
+        // If `note_progress` has restarted the clock of the enclosing write, only the time since that restart counts.
         let took = self.under_way_to(file, Instant::now()).map_or(took, |last| took.min(last));
         metrics::histogram!("aspen_storage_fsync_seconds", "file" => file.name()).record(took);
         if file == SyncedFile::Log {
@@ -169,7 +169,7 @@ impl SyncMonitor {
         }
     }
 
-    /// The moving average of the log's syncs in microseconds, in which the last one weighs an eighth.
+    /// The moving average of the durations of the log's syncs, in microseconds. The newest sync has a weight of one eighth.
     pub fn log_average_us(&self) -> Option<u64> {
         Some(self.log_average_us.load(Ordering::Relaxed)).filter(|average| *average > 0)
     }

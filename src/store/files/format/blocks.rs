@@ -19,15 +19,15 @@ use std::io::{self, Read, Write};
 
 use aspen_model::limits;
 
-/// Bytes of one checksummed chunk of a snapshot file. Building a chunk takes less than the scheduler's time
-/// slice, so it delays a write by no more than that.
+/// The size limit of a snapshot's chunk, unless it is a single larger row. It is small so that building a chunk usually fits into one time
+/// slice of the scheduler, and hardly delays a client's write.
 pub(crate) const SNAPSHOT_CHUNK_MAX_BYTES: usize = 256 * 1024;
 
 /// The longest chunk that is read. A single large row can exceed the usual size of a chunk. A length above
 /// this limit is corrupt, so no memory is allocated for it.
 pub(crate) const SNAPSHOT_CHUNK_READ_MAX_BYTES: usize = limits::ENTRY_MAX_BYTES + 2 * 1024 * 1024;
 
-/// Bytes that an operation takes in a session's reply beside its keys.
+/// The bytes allowed for each operation of a transaction in a session's stored reply, in addition to the data that it has read.
 const SESSION_OP_BYTES: usize = 32;
 
 const _: () = assert!(
@@ -161,7 +161,7 @@ impl<W: Write> ChunkWriter<W> {
         &mut self.out
     }
 
-    /// Adds a row of `row_bytes`, which `encode` appends.
+    /// Adds a row, in a new chunk if it does not fit into the open one. `encode` must append exactly `row_bytes` bytes.
     pub(crate) fn push(&mut self, row_bytes: usize, encode: impl FnOnce(&mut Vec<u8>)) -> io::Result<()> {
         if self.chunk.len() + row_bytes > SNAPSHOT_CHUNK_MAX_BYTES {
             self.end_chunk()?;

@@ -40,7 +40,7 @@ const SAMPLE_BYTES: usize = 4 * 1024;
 
 const _: () = assert!(SAMPLES_COUNT * SAMPLE_BYTES <= SAMPLED_MIN_BYTES);
 
-/// Why a packed value does not give its original bytes.
+/// Why a tagged value cannot be parsed or decompressed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ExpandError {
     #[error("a compressed value has an unknown or incomplete header")]
@@ -133,7 +133,7 @@ pub(crate) fn compress(value: &[u8]) -> Option<Vec<u8>> {
     }
     let (mut buffer, packed_bytes) = shrink(value)?;
     let packed = buffer[..packed_bytes].to_vec();
-    // All replicas keep these bytes, so no replica could repair a fault of the compressor.
+    // The result is decompressed and compared, because all replicas would store the same wrong bytes of a faulty compressor.
     let expanded = &mut buffer[..value.len()];
     Value::unpack(&packed).ok()?.write_to(expanded).ok()?;
     (expanded == value).then_some(packed)

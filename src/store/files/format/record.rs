@@ -54,7 +54,7 @@ pub enum DecodeProblem {
     /// The checksum is right, but the payload does not decode as the expected type.
     #[error("its payload cannot be decoded: {0}")]
     Payload(String),
-    /// The record is intact, but belongs elsewhere.
+    /// The record passes its checksum, but is not the one expected at its place in the log. The string says what it holds.
     #[error("it holds {0}")]
     Misplaced(String),
 }

@@ -24,8 +24,8 @@ use crate::mvcc::encoding::{self, ChangeHeader, ChangeId, Previous};
 use crate::mvcc::error::StateError;
 use crate::mvcc::table::Table;
 
-/// Rows that are scanned for one span, a key range whose count is cached. A count scans up to three times as many,
-/// which takes about a millisecond.
+/// Rows that are scanned for one span, a key range whose count is cached. Once a range's spans are cached, counting it scans up to three
+/// times as many rows, which takes about a millisecond.
 const SPAN_ROWS: usize = if cfg!(test) { 4 } else { 1_024 };
 
 /// Keys above which a span that has grown by later writes is counted again, and so is split.
@@ -74,7 +74,7 @@ impl Count {
         Self { scan, census: None }
     }
 
-    /// Adds keys to `total` for about `rows_left` rows. Returns whether all are counted.
+    /// Scans about `rows_left` more rows, and adds the number of keys counted to `total`. Returns whether the count is complete.
     pub(super) fn run(
         &mut self,
         source: &Source<'_>,
@@ -98,7 +98,7 @@ impl Count {
             if let Some(next) = next_span.filter(|next| *next <= self.scan.rest().key) {
                 self.scan.move_to(next);
             }
-            // The state in the middle of a revision is read once, so its counts are not cached.
+            // Counts at a point inside a revision (`sub` above 0) are not cached, because no later request reads at that point.
             if let Some(censuses) =
                 source.censuses.filter(|_| self.census.is_none() && self.scan.before().sub == 0)
             {
@@ -132,13 +132,13 @@ impl Spans {
         self.0.range::<Bytes, _>((Excluded(reached), Unbounded)).next().map(|(start, _)| start.clone())
     }
 
-    /// Adds a span, unless it overlaps another. A short one is added only if it continues another.
+    /// Caches a key range's count, unless it overlaps a cached range. Without `is_long`, it must also start where a cached range ends.
     fn add(&mut self, start: &Bytes, span: Span, is_long: bool) {
         let end_before = self.0.range::<Bytes, _>(..&span.end).next_back().map(|(_, before)| &before.end);
         let fits =
             if is_long { end_before.is_none_or(|end| end <= start) } else { end_before == Some(start) };
         if fits && *start < span.end {
-            // The first key may be a slice of a large request.
+            // The key is copied, because a slice of a large request would keep that whole request in memory.
             self.0.insert(Bytes::copy_from_slice(start), span);
         }
     }

@@ -25,7 +25,7 @@ pub(crate) struct Scan {
     rest: KeyRange,
     /// The scan sees the changes before this one.
     before: ChangeId,
-    /// How far back the history of the first key of `rest` was followed.
+    /// The change at which to resume, if the scan paused while it walked back through the history of the first key of `rest`.
     followed: Option<Previous>,
 }
 

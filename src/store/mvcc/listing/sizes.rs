@@ -16,7 +16,7 @@ use crate::mvcc::table::Table;
 use crate::mvcc::tables::Tables;
 use crate::mvcc::value::open_change;
 
-/// The most rows in each list of the reply. A longer prefix shows more detail.
+/// The most prefixes, and the most keys, that the reply lists. Only the largest ones are kept.
 const ROWS_MAX_COUNT: usize = 200;
 
 /// Bytes after which a step ends. It takes a few milliseconds.
@@ -33,7 +33,7 @@ pub struct SizeScan {
     paused: Option<Versions>,
     /// The totals of the current group: the keys that share their next path segment after the prefix.
     group: SizeForm,
-    /// The keys without a further path segment, which lie between the groups.
+    /// The totals of the keys directly under the prefix, which belong to no group and need not be adjacent.
     ungrouped: SizeForm,
     reply: DuReplyForm,
 }

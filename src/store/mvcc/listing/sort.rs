@@ -14,8 +14,8 @@ use crate::mvcc::encoding::KeyMeta;
 use crate::mvcc::error::StateError;
 use crate::mvcc::read;
 
-/// The memory for selected keys that a sort may use without a grant. It uses twice as much before it prunes
-/// them.
+/// The memory for selected keys that a sort may use before `grant_memory` is called. Its candidates may grow to twice as much before the
+/// surplus is dropped.
 const SMALL_BYTES: usize = if cfg!(test) { 3 * ENTRY_BYTES } else { 32 * 1024 };
 
 /// The most memory for selected keys, however much is granted.

@@ -13,7 +13,7 @@ use super::spill::unreadable;
 use crate::mvcc::error::StateError;
 use crate::mvcc::table::Table;
 
-/// Rows that a scan copies at a time. The writer waits for some microseconds at the most.
+/// Rows that a scan copies each time that it locks a layer. They are few, because the lock blocks the writer.
 const SCAN_ROWS: usize = 64;
 
 /// The changes of a range of rows, in the order of their keys, as of one write.

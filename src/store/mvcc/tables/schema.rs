@@ -12,7 +12,7 @@ use crate::mvcc::table::Table;
 
 pub(super) type Raw = &'static [u8];
 
-/// The format that release 7a7473f reads. It wrote the format without a number, and ignores the number. Format 1 is that of
+/// The format that stores each row in one part. Release 7a7473f uses it, but neither writes nor checks its number. Format 1 is that of
 /// release 9a7cb37, whose tables have other names.
 const WHOLE_ROWS_FORMAT: u32 = 2;
 
@@ -112,7 +112,7 @@ pub(crate) fn has_discarded(database: &Database) -> Result<bool, StateError> {
     Ok(names.any(|handle| handle.name().starts_with(DISCARDED)))
 }
 
-/// Removes some rows of a discarded table, or the table once it is empty. Returns whether there was one.
+/// Removes up to `max_rows` rows of a discarded table, and the table once it is empty. Returns whether it found such a table.
 pub(crate) fn sweep(transaction: &WriteTransaction, max_rows: usize) -> Result<bool, StateError> {
     let mut names = transaction.list_tables().map_err(StateError::database)?;
     let Some(name) = names.find(|handle| handle.name().starts_with(DISCARDED)) else { return Ok(false) };

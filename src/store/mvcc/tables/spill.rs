@@ -27,7 +27,7 @@ use crate::runtime;
 /// The largest page cache of one file. Rows are mostly appended and then read in order, so more would not help.
 const CACHE_MAX_BYTES: usize = 16 * 1024 * 1024;
 
-/// Changes after which the file is synced. The system would otherwise write all of it in one burst, which delays the log.
+/// Bytes of changes between two syncs of the file. The kernel would otherwise write it in one burst, which delays the log's syncs.
 const SYNC_INTERVAL_BYTES: usize = 16 * 1024 * 1024;
 
 /// When and where large writes move their changes from memory to temporary files.
@@ -73,7 +73,7 @@ impl SpillArea {
 
     fn create(&self) -> io::Result<Arc<SpillFile>> {
         let (path, cache_bytes) = ((self.new_path)(), self.threshold_bytes.min(CACHE_MAX_BYTES));
-        // The file needs no alarm, because a corrupt page also fails its read, which stops the node.
+        // Nothing listens to this file's corruption alarm: a corrupt page also fails its read, which stops the node.
         let (database, _) =
             db::create_checked(&self.disk, &path, &path, cache_bytes, &CorruptionAlarm::default())
                 .inspect_err(|_| self.disk.discard(&path))
@@ -114,7 +114,7 @@ pub(super) fn unreadable(error: StateError) -> StateError {
 
 impl Drop for SpillFile {
     fn drop(&mut self) {
-        // Closing waits for the disk, and a task may be the last reader.
+        // The file is closed on a blocking thread, because closing waits for the disk and an async task may drop the last reference.
         let (database, disk, path) = (self.database.take(), self.disk.clone(), self.path.clone());
         runtime::hand_off(move || {
             drop(database);

@@ -11,7 +11,7 @@ use crate::mvcc::encoding;
 use crate::mvcc::error::StateError;
 use crate::mvcc::table::Table;
 
-/// Size of the blocks that keys and short rows are cut from. A block is freed with the last of them.
+/// Size of the shared buffers into which keys and short rows are copied. A buffer is freed when its last slice is dropped.
 const BLOCK_BYTES: usize = 16 * 1024;
 
 /// The most rows of one request that are listed for undoing it. With more, the whole layer is searched
@@ -27,7 +27,7 @@ pub(crate) struct TableWriter {
     written: Vec<(Table, Bytes, u64)>,
     /// Whether the tables hold a part of a batch, because it is in progress or has failed.
     is_partial: bool,
-    /// The rest of the newest block. Values of clients are not kept here: a reply would keep the whole block alive.
+    /// The unused part of the buffer that keys and short rows share. Clients' values stay out of it, because a reply would pin it all.
     block: BytesMut,
     /// The buffer in which short rows are encoded.
     row: Vec<u8>,
@@ -92,8 +92,8 @@ impl TableWriter {
         self.spill_area.as_ref().map_or(usize::MAX, |area| area.threshold_bytes)
     }
 
-    /// Keeps the changes since the last savepoint within twice the threshold. A write must call this between its rows if they
-    /// can be much larger than its request.
+    /// Moves changes to a temporary file, so that those since the last savepoint take about twice the spill threshold of memory at most. A
+    /// write must call this between its rows if they can be much larger than its request.
     ///
     /// The first rows stay where they are, and the others get a layer of their own. So a rollback only drops that layer,
     /// and never has to change its file.
@@ -146,7 +146,7 @@ impl TableWriter {
         self.is_partial
     }
 
-    /// Does work that must not wait for the disk.
+    /// Runs `work` without access to the disk. A read that needs the disk fails with `NotInMemory` instead of blocking.
     pub(crate) fn without_disk<T>(&mut self, work: impl FnOnce(&mut Self) -> T) -> T {
         let in_memory = self.tables.in_memory().disk;
         let disk = std::mem::replace(&mut self.tables.disk, in_memory);
@@ -305,7 +305,7 @@ impl TableWriter {
     }
 }
 
-/// Copies bytes into a block, or into a new one if they do not fit.
+/// Copies bytes into the shared buffer `block`, which is replaced if they do not fit, and returns the copy.
 fn cut(block: &mut BytesMut, bytes: &[u8]) -> Bytes {
     if block.capacity() < bytes.len() {
         *block = BytesMut::with_capacity(BLOCK_BYTES);

@@ -42,7 +42,7 @@ const CACHE_BYTES: usize = 64 * 1024 * 1024;
 /// The stage of a directory's migration.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Stage {
-    /// The metadata has the old format. The state shows which release wrote it.
+    /// The metadata has format 1. Only the state file shows whether release 9a7cb37 or 7a7473f wrote the directory.
     Old,
     /// The migration has passed its commit point.
     Committed,
@@ -165,7 +165,7 @@ fn write_new(
 fn remove_new(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
     let state = dir.join(MIGRATED_STATE_FILE);
     disk::remove_if_there(disk, &state)?;
-    // A file system may keep the blocks until the removal is durable.
+    // The directory is synced, because a file system may free the removed file's space only once the removal is durable.
     disk.sync_dir(disk::parent(&state))?;
     remove_files(disk, &dir.join(LOG_DIR))
 }

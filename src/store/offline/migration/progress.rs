@@ -8,7 +8,7 @@ use super::error::MigrationError;
 /// Time between two reports about the same stage.
 const REPORT_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Counts the rows of one stage after the other.
+/// Counts the rows that the current stage of a migration has processed, and reports the progress at intervals.
 pub(super) struct Progress<'r> {
     report: &'r mut dyn FnMut(&str) -> ControlFlow<()>,
     stage: &'static str,

@@ -85,7 +85,7 @@ fn verify_migrated(dir: &Path, mut report: Report) -> Report {
     report
 }
 
-/// Runs a part of the migration that writes nothing.
+/// Runs a read-only part of the migration, and reports a panic in it as corruption of `file`.
 fn reading<T>(file: &Path, read: impl FnOnce() -> Result<T, MigrationError>) -> Result<T, StorageFault> {
     panic_as_corruption(file, || match read() {
         Ok(found) => Ok(found),
