@@ -4,8 +4,8 @@
 //! function that a rule knows decides: what a library does on its own account is the library's, and what it
 //! calls of ours is ours.
 
-use std::collections::{BTreeMap};
-use std::io::{BufRead};
+use std::collections::BTreeMap;
+use std::io::BufRead;
 
 /// A part of a node, as the table calls it.
 pub type Component = &'static str;
