@@ -31,6 +31,6 @@ fn view(status: ClusterStatus) -> NodeView {
     };
     let (node_id, peers) =
         (status.node_id, status.members.iter().map(|member| path(member.node_id)).collect());
-    let report = NodeReport { peers, ..aspen_raft::doctor::report_of(status) };
+    let report = NodeReport { peers, ..aspen_service::doctor::report_of(status) };
     NodeView { node_id, reachable: true, unreachable_since_ms: None, reason: None, report: Some(report) }
 }
