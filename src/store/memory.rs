@@ -20,7 +20,7 @@ pub const AMPLE_BYTES: u64 = 1024 * 1024 * 1024;
 /// The least memory for a node under load. A lower limit gets the same sizes as this one.
 pub const MEMORY_MIN_BYTES: u64 = 96 * 1024 * 1024;
 
-/// Memory from which no limit of a request shrinks.
+/// The memory limit at and above which all limits on requests have their full size.
 const VAST_BYTES: u64 = 4 * AMPLE_BYTES;
 
 /// The largest memory limit that is divided among the components. A higher limit gets the same sizes as this one.

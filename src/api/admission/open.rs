@@ -26,7 +26,7 @@ const ALLOWANCE_BYTES: usize = 28 * 1024;
 /// What a call takes beside its headers: its future, its HTTP/2 stream, and a short body or reply.
 pub(crate) const CALL_BYTES: usize = 7 * 1024;
 
-/// What a stream takes beyond that: its state, and a few short messages.
+/// The memory that a stream takes in addition to that of a call: its state, and a few short messages.
 pub(crate) const STREAM_BYTES: usize = 12 * 1024;
 
 /// The account's capacity divided by this is the reserve that each of the four highest priorities keeps from all lower ones.
