@@ -99,7 +99,7 @@ impl Error {
             Self::BackupUnderWay { .. } => ("busy_file", "wait for it to finish, or choose another file"),
             Self::HistoryGone(_) => (
                 "compacted",
-                "restore the prefix from a backup or a backup chain: `aspen restore FILE --prefix PREFIX`",
+                "restore the prefix from a backup or a backup chain: `aspen restore FILE --prefix PREFIX`. With a chain, keep your `--at` or `--rev`",
             ),
             Self::RevisionsMissing { .. } => (
                 "bad_backup",

@@ -248,7 +248,7 @@ impl<'a> Plan<'a> {
         let present: BTreeSet<String> = present.map(|listed| listed.entry()).collect();
         for (_, label) in by_entry.iter().filter(|(entry, _)| !present.contains(*entry)) {
             let message = format!("{label} is declared in `{setting}`, but is not a member");
-            let action = "start it with the same list, or take it off the lists. If it runs, its log says what it waits for";
+            let action = "start it with the same list, or take it off the lists. If it runs or was removed, its log says what it needs";
             self.findings.push(Finding::new(Severity::Warning, "declared_not_member", message, action));
         }
         for member in view.members.values().filter(|it| view.is_unlisted(it) && !view.is_dropped(it)) {
