@@ -1,7 +1,7 @@
 //! The log on disk: entries, votes, committed and purged ids, as records in segment files (`wal/format.rs`).
 //!
 //! A call changes the view (`wal/view.rs`) at once, except for a vote, and queues the write. One thread owns the files and puts
-//! all queued changes on disk with one write and one sync. Votes, appends, truncations and purges share the
+//! the queued changes on disk in batches, each with one write and one sync. Votes, appends, truncations and purges share the
 //! queue, because reordering them loses data. The log must never report a write before it is on disk. It must
 //! never write again after a write failed, because the disk's content is then unknown.
 //!

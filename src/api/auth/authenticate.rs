@@ -23,7 +23,7 @@ const PROXY_HEADERS: [&str; 4] = ["forwarded", "x-forwarded-for", "x-real-ip", "
 #[derive(Clone)]
 pub(crate) struct Credentials {
     token: Option<Vec<u8>>,
-    /// When the token arrived. A user's token must be unexpired then, and not later: streams and waiting locks identify
+    /// When the token arrived. The expiry of a user's token is checked against this time, because streams and waiting locks identify
     /// their sender again after each change of users, and outlive the token.
     arrived_at_ms: u64,
     pub(crate) connection: Arc<Connection>,

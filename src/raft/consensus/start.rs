@@ -41,8 +41,8 @@ pub const APPEND_BATCH_MAX_ENTRIES: u64 = 1_024;
 /// The default heartbeat interval, for round trips of up to 300 ms.
 pub const HEARTBEAT_LAN_INTERVAL_MS: u64 = 200;
 
-/// The minimum and the maximum of the default election timeout. A leader that stalls for 600 ms keeps its leadership, and on a
-/// local network a dead leader is replaced within a second.
+/// The minimum and the maximum of the default election timeout. No voter elects another leader until the maximum has passed since
+/// it last heard this one. With a heartbeat every 200 ms, a leader therefore survives a stall of 600 ms.
 pub const ELECTION_LAN_TIMEOUT_MS: (u64, u64) = (500, 800);
 
 /// Heartbeat interval for links with longer round trips, or with pauses of seconds.

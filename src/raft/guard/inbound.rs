@@ -32,7 +32,7 @@ pub enum Withheld {
     /// The node has stopped serving, because a recovery has replaced its cluster.
     #[error("the node has stopped serving, because `aspen-node recover` replaced its cluster")]
     Replaced,
-    /// The candidate's log is too short.
+    /// This node has just started, and another reachable voter has a longer log than the candidate.
     #[error("the node has just started, and supports a voter with a longer log")]
     LongerLog,
     /// The leader's history is not known to be this node's.

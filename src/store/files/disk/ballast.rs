@@ -67,7 +67,7 @@ fn lacks_space(path: &Path) -> io::Result<bool> {
     Ok(start == [0; 16])
 }
 
-/// Deletes the reserve's file. Returns whether there was one.
+/// Deletes the reserve's file. Returns whether it was deleted.
 pub(super) fn take(dir: &Path) -> bool {
     let is_taken = fs::remove_file(dir.join(EMERGENCY_RESERVE_FILE)).is_ok();
     if is_taken {
