@@ -83,7 +83,7 @@ async fn replies_that_take_turns_on_a_narrow_link_are_not_stalled() {
 }
 
 /// A stream that always has more to send, and that holds `kept` until it is reset.
-fn endless_stream(shared: &Arc<Shared>, kept: Charge) -> Sending {
+fn endless_stream(shared: &Arc<Shared>, kept: impl Send + 'static) -> Sending {
     let frames = futures::stream::repeat_with(move || {
         let _held_until_the_end = &kept;
         Ok::<_, axum::Error>(vec![7_u8; REPLY_BYTES])
@@ -106,5 +106,15 @@ async fn a_paused_stream_releases_its_messages_once_writes_are_refused() {
     let _all = Vec::from_iter(std::iter::from_fn(|| shared.open.try_charge(Priority::Bulk, CALL_BYTES)));
     tokio::time::sleep(Duration::from_secs(4)).await;
     assert!(shared.open.try_charge(Priority::Bulk, CALL_BYTES).is_some());
+    assert!(piece(&mut paused).await.is_err());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_paused_stream_releases_its_line_for_another_line_of_the_gateway() {
+    let shared = smallest();
+    let spare = &shared.replies.spare;
+    let mut paused = endless_stream(&shared, spare.try_acquire(spare.usage().capacity).unwrap());
+    piece(&mut paused).await.unwrap();
+    assert!(spare.acquire(Flow(2), 100_000, Duration::from_secs(5)).await.is_some());
     assert!(piece(&mut paused).await.is_err());
 }
