@@ -51,8 +51,8 @@ fn expected_after_kill(release: &str) -> Value {
 /// Reads an expected file of d3cc058 or a later release, and adds what its samples hold but the file leaves out.
 fn expected_of(release: &str, file: &str) -> Value {
     let (cluster_id, cluster_version) = match release {
-        "d3cc058" => ("d2864eb3-d50e-4ce5-a627-c07814139ba1", 4),
-        "cd91eba" => ("f64450c5-d11f-4f37-be1f-76dbe578ad74", 5),
+        "d3cc058" => ("2b7034a7-5d0b-4891-81d7-781d9293868f", 4),
+        "cd91eba" => ("ee9b8c5a-178a-49b9-ab36-4b21504f12bf", 5),
         _ => panic!("the cluster of {release} is not listed"),
     };
     let mut expected = read_json(&format!("{release}/{file}"));
