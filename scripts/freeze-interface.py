@@ -46,7 +46,8 @@ def command_line(program: Path, words: list[str], inherited: set[str]) -> Iterat
     arguments = re.findall(r"^  [<\[]", section(text, "Arguments"), re.M)
     yield f"command {name}: {len(arguments)}"
     own = set()
-    for short, long, value, description in OPTION.findall(section(text, "Options") + section(text, "Flags of etcd")):
+    options = "".join(section(text, title) for title in ("Options", "Global options", "Flags of etcd"))
+    for short, long, value, description in OPTION.findall(options):
         variable = re.search(r"\[env: (\w+)", description)
         for flag in {short, long} - {"", "-h", "--help"} - inherited:
             own.add(flag)
