@@ -13,7 +13,7 @@ set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/../.."
 
 # Release 9a7cb37 has none of the crates. Its programs are in tests/fixtures/programs-9a7cb37.
-RELEASES=(7a7473f e7f28e7 d3cc058 cd91eba)
+RELEASES=(7a7473f e7f28e7 d3cc058 cd91eba 5da5aa8)
 # The last release that broke programs. It never moves: no later break is accepted.
 BASELINE=d3cc058
 TOOLS=scripts/check/api

@@ -154,7 +154,8 @@ const MODULES: &[(&str, &[&str])] = &[
     ("aspen_transport::wire::mux", &["aspen::transport::numbered", "aspen_node::transport::numbered"]),
 ];
 
-/// Today's path of a module that logs, and its path in release cd91eba. When such a module moves, change its first column or add a row.
+/// Today's path of a module that logs, and its paths from release 0.1.4 on. When such a module moves, add a row, or put
+/// the new path first and add the old one to the list.
 const MOVED_MODULES: Modules<'static> = &[
     ("aspen_raft::consensus::checked_network", &["aspen_raft::consensus::timed_network"]),
     ("aspen_service", &["aspen_raft::service"]),

@@ -62,6 +62,14 @@ const DIFFERENCES: &[Difference] = &[
         documented: r#""supports_version":5"#,
         today: r#""supports_version":…"#,
     },
+    Difference {
+        release: "5da5aa8", documented: r#""cluster_version":5"#, today: r#""cluster_version":…"#
+    },
+    Difference {
+        release: "5da5aa8",
+        documented: r#""supports_version":5"#,
+        today: r#""supports_version":…"#,
+    },
 ];
 
 /// Parses a documented reply. `…` in place of a value becomes the string `"…"`, and in place of fields it is dropped.

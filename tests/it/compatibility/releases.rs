@@ -4,7 +4,8 @@
 //! stop, one after `kill -9`, a backup, and what they hold (`expected*.json`). Its secrets are for tests alone.
 //! Release e7f28e7 also has a backup with a value that is stored in several rows, and a snapshot in etcd's format.
 //! From release d3cc058 on, each also has a backup chain, and its data has compressed values and times of revisions.
-//! Release cd91eba also has an export. Its backups are compressed, and its log has a lineage.
+//! From release cd91eba on, each also has an export, its backups are compressed, and its log has a lineage.
+//! Release 5da5aa8 has the same formats, but openraft 0.10.2 and redb 5 wrote them.
 
 mod backup;
 mod chain;
@@ -53,6 +54,7 @@ fn expected_of(release: &str, file: &str) -> Value {
     let (cluster_id, cluster_version) = match release {
         "d3cc058" => ("2b7034a7-5d0b-4891-81d7-781d9293868f", 4),
         "cd91eba" => ("ee9b8c5a-178a-49b9-ab36-4b21504f12bf", 5),
+        "5da5aa8" => ("94f16037-7041-44ee-ae41-0041ea2d9cde", 5),
         _ => panic!("the cluster of {release} is not listed"),
     };
     let mut expected = read_json(&format!("{release}/{file}"));
@@ -344,6 +346,19 @@ fn assert_opens_with_times(archive: &str, expected: &Value) {
     write_and_restart(&mut node, number(&expected["revision"]));
     assert_intact(&node);
     assert_passwords(&node, expected);
+}
+
+#[test]
+fn the_data_directory_of_a_stopped_5da5aa8_opens_intact() {
+    assert_opens_with_times("5da5aa8/data-dir.tar.gz", &expected_of("5da5aa8", "expected.json"));
+}
+
+#[test]
+fn the_data_directory_of_a_killed_5da5aa8_opens_intact() {
+    assert_opens_with_times(
+        "5da5aa8/data-dir-killed.tar.gz",
+        &expected_of("5da5aa8", "expected-killed.json"),
+    );
 }
 
 #[test]

@@ -107,3 +107,12 @@ fn a_compressed_backup_of_cd91eba_is_restored_with_its_users() {
     assert_access(&node, &expected);
     assert_passwords(&node, &expected);
 }
+
+#[test]
+fn a_compressed_backup_of_5da5aa8_is_restored_with_its_users() {
+    let expected = expected_of("5da5aa8", "expected.json");
+    let base = tempfile::tempdir().unwrap();
+    let node = assert_backup_restores(&fixture("5da5aa8/backup.aspen"), &expected, base.path());
+    assert_access(&node, &expected);
+    assert_passwords(&node, &expected);
+}

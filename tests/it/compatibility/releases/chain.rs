@@ -100,3 +100,13 @@ fn a_hole_in_a_chain_of_cd91eba_is_reported_and_refuses_a_restore_of_users() {
     assert!(String::from_utf8_lossy(&refused.stderr).contains("--users skip"), "{refused:?}");
     assert_keys(&node, 0, &[]);
 }
+
+#[test]
+fn a_chain_of_5da5aa8_is_checked_and_restored_with_its_leases_and_users() {
+    assert_end_restores("5da5aa8");
+}
+
+#[test]
+fn a_chain_of_5da5aa8_is_restored_as_of_earlier_times_and_revisions() {
+    assert_history_restores("5da5aa8", &[]);
+}

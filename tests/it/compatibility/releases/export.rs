@@ -1,4 +1,4 @@
-//! The export of release cd91eba is imported, and this build exports the same.
+//! The export of a release is imported, and this build exports the same.
 
 use serde_json::Value;
 
@@ -10,12 +10,13 @@ fn key_and_value(kv: &Value) -> (&Value, &Value) {
     (&kv["key"], &kv["value"])
 }
 
-#[test]
-fn an_export_of_cd91eba_is_imported_and_exported_again() {
-    let (expected, base) = (expected_of("cd91eba", "expected.json"), tempfile::tempdir().unwrap());
+fn assert_imports_and_exports_again(release: &str) {
+    let expected = expected_of(release, "expected.json");
+    let export = format!("{release}/export.json");
+    let base = tempfile::tempdir().unwrap();
     let mut node = Node::new(1, base.path(), &[]);
     node.start_serving();
-    aspen(&node, &["import", "--file", fixture("cd91eba/export.json").to_str().unwrap()]);
+    aspen(&node, &["import", "--file", fixture(&export).to_str().unwrap()]);
 
     // An export leaves out the keys that have a lease.
     let exported: Vec<_> = list(&expected["kvs"]).iter().filter(|kv| number(&kv["lease"]) == 0).collect();
@@ -24,5 +25,15 @@ fn an_export_of_cd91eba_is_imported_and_exported_again() {
     for (kv, expected) in list(&reply["kvs"]).iter().zip(exported) {
         assert_eq!(key_and_value(kv), key_and_value(expected));
     }
-    assert_eq!(aspen(&node, &["export", "--prefix", ""]), read_json("cd91eba/export.json"));
+    assert_eq!(aspen(&node, &["export", "--prefix", ""]), read_json(&export));
+}
+
+#[test]
+fn an_export_of_cd91eba_is_imported_and_exported_again() {
+    assert_imports_and_exports_again("cd91eba");
+}
+
+#[test]
+fn an_export_of_5da5aa8_is_imported_and_exported_again() {
+    assert_imports_and_exports_again("5da5aa8");
 }
