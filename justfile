@@ -9,9 +9,9 @@ _default:
 verify:
     @scripts/test.sh
 
-# Run the unit tests of a crate in src, or the scenarios of `router`, whose names contain FILTER.
-unit CRATE *FILTER:
-    @crate=$1 && shift && cargo test --package "aspen-$crate" --tests -- "$@"
+# Test an edit: the tests of a crate in src, of `router` or of `it`, whose names contain FILTER.
+quick WHAT *FILTER:
+    @scripts/quick.sh "$@"
 
 # Format, and apply clippy's suggestions.
 fix:
@@ -48,9 +48,9 @@ fuzz *ARGS:
 power-cuts *CUTS:
     @scripts/check/power-cuts.sh "$@"
 
-# Compare line coverage with its baseline.
-coverage *ARGS:
-    @scripts/check/coverage.sh "$@"
+# Report the line coverage of each crate.
+coverage:
+    @scripts/check/coverage.sh
 
 # Compare the Rust API with that of each release, or of one.
 api *RELEASE:
