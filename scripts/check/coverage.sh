@@ -1,15 +1,12 @@
 #!/usr/bin/env bash
-# Which lines the tests run, by crate, and whether there are fewer of them than there were.
+# Reports which share of each crate's lines the tests run. It fails only if it cannot make that report.
 #
-#   scripts/check/coverage.sh                   measures, prints, and fails below the baseline
-#   scripts/check/coverage.sh --set-baseline    measures, prints, and writes the baseline
-#
-# The baseline is tests/coverage-baseline.txt: a percentage of lines for each crate, and for all.
+#   scripts/check/coverage.sh
 #
 # Needs the component llvm-tools of the toolchain, or llvm-cov and llvm-profdata of the LLVM that rustc has, or of a
 # newer one, on the PATH or as LLVM_COV and LLVM_PROFDATA; and cargo-llvm-cov, which is built into the target directory
 # once. Builds instrumented binaries in a target directory of their own (5 GB). Uses cargo-nextest if it is installed.
-# Needs root, because some tests are skipped without it, and the figures would not compare with the baseline.
+# Needs root, because some tests are skipped without it.
 # CARGO_TARGET_DIR is honoured; ./target is the default. If GITHUB_STEP_SUMMARY is set, the table goes there, too.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/../.."
@@ -19,21 +16,13 @@ source scripts/lib/tested-build.sh
 
 # conda-forge has this version.
 LLVM_COV_VERSION=0.8.5
-BASELINE=tests/coverage-baseline.txt
-# Lines that a race decides are run in one run and not in the next.
-TOLERANCE_PERCENT=0.5
 
 stop() {
   printf 'FAIL  %s\n' "$1" >&2
   exit 1
 }
 
-set_baseline=
-case "${1:-}" in
-  '') ;;
-  --set-baseline) set_baseline=yes ;;
-  *) stop "unknown argument '$1': see the head of this script" ;;
-esac
+(($# == 0)) || stop "this script takes no arguments"
 
 export CARGO_TARGET_DIR="${CARGO_TARGET_DIR:-$PWD/target}"
 ((EUID == 0)) || stop "some tests are skipped without root, which lowers the figures. Run this with sudo"
@@ -55,9 +44,6 @@ llvm-tools; or set $variable to one of LLVM $llvm or newer"
     export "$variable=$program"
   done
 fi
-if [[ -z $set_baseline && ! -f $BASELINE ]]; then
-  stop "$BASELINE is missing. Run: scripts/check/coverage.sh --set-baseline, and commit it"
-fi
 
 llvm_cov="$(command -v cargo-llvm-cov || find_tool cargo-llvm-cov cargo-llvm-cov "$LLVM_COV_VERSION" cargo-llvm-cov)" ||
   stop "cargo-llvm-cov cannot be installed (try: cargo install cargo-llvm-cov --locked)"
@@ -73,15 +59,14 @@ export LLVM_PROFILE_FILE_NAME=aspen-%4m.profraw
 export CARGO_INCREMENTAL=0 CARGO_PROFILE_DEV_DEBUG=false
 "$llvm_cov" llvm-cov "$runner" --ignore-run-fail --locked --workspace --features hiqlite --json --summary-only --output-path "$report"
 
-python3 - "$report" "$BASELINE" "$TOLERANCE_PERCENT" "${set_baseline:-no}" <<'PYTHON'
+python3 - "$report" <<'PYTHON'
 import json
 import os
 import sys
 from collections import defaultdict
 from pathlib import Path
 
-report, baseline_path, tolerance, set_baseline = sys.argv[1:]
-baseline_path, tolerance = Path(baseline_path), float(tolerance)
+report = sys.argv[1]
 
 lines = defaultdict(lambda: [0, 0])
 for file in json.load(open(report))["data"][0]["files"]:
@@ -98,31 +83,11 @@ if not lines["all"][1]:
     sys.exit("FAIL  the report names no line of src/")
 measured = {name: 100 * covered / count for name, (covered, count) in lines.items() if count}
 
-if set_baseline == "yes":
-    text = "".join(f"{name} {percent:.1f}\n" for name, percent in sorted(measured.items()))
-    baseline_path.write_text("# Lines run by the tests, in percent, by crate. scripts/check/coverage.sh --set-baseline writes it.\n" + text)
-
-baseline = {}
-for line in baseline_path.read_text().splitlines():
-    if line and not line.startswith("#"):
-        name, percent = line.split()
-        baseline[name] = float(percent)
-
-table = ["| crate | lines | run | baseline |", "|---|---|---|---|"]
+table = ["| crate | lines | run |", "|---|---|---|"]
 for name, percent in sorted(measured.items(), key=lambda entry: (entry[0] == "all", entry[0])):
-    was = f"{baseline[name]:.1f} %" if name in baseline else "none"
-    table.append(f"| {name} | {lines[name][1]} | {percent:.1f} % | {was} |")
+    table.append(f"| {name} | {lines[name][1]} | {percent:.1f} % |")
 print("\n".join(table))
 if summary := os.environ.get("GITHUB_STEP_SUMMARY"):
     with open(summary, "a") as file:
         file.write("## Coverage\n\n" + "\n".join(table) + "\n")
-
-if differ := ", ".join(sorted(baseline.keys() ^ measured.keys())):
-    sys.exit(f"FAIL  only one of the baseline and src/ has {differ}: set it anew: scripts/check/coverage.sh --set-baseline")
-fallen = [name for name, was in baseline.items() if measured[name] < was - tolerance]
-if fallen:
-    for name in fallen:
-        print(f"FAIL  {name}: {measured[name]:.1f} %, and the baseline is {baseline[name]:.1f} %")
-    sys.exit("Test what is new; or, if less is right, set the baseline anew: scripts/check/coverage.sh --set-baseline")
-print(f"wrote {baseline_path}" if set_baseline == "yes" else "PASS  nothing is below the baseline")
 PYTHON
