@@ -11,6 +11,7 @@ pub mod grpc_stream;
 pub mod hiqlite;
 pub mod hosts;
 pub mod http;
+pub mod memory;
 pub mod node;
 mod ports;
 pub mod preload;

@@ -162,7 +162,7 @@ fn open_connections(node: &Node) -> f64 {
 async fn ten_thousand_strangers_get_nothing_leave_nothing_and_stop_nobody() {
     // Without optimization, a busy machine takes longer for 64 handshakes than the election timeout of a LAN.
     let profile = if cfg!(debug_assertions) { "wan" } else { "lan" };
-    let three = Cluster::start(3, &["--network-profile", profile]).await;
+    let three = Cluster::start_with_fixed_memory(3, &["--network-profile", profile]).await;
     let leader = three.leader().await;
     let node = &three.nodes[leader];
     let before = node.status().await;

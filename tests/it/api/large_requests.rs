@@ -23,6 +23,7 @@ use tempfile::TempDir;
 use crate::support::cluster::Cluster;
 use crate::support::grpc::{self, Grpc, Status};
 use crate::support::http::request;
+use crate::support::memory::{SIZES, growth_max_mib};
 use crate::support::node::Node;
 use crate::support::noise;
 
@@ -339,18 +340,28 @@ async fn updates_of_kubernetes_wait_for_a_commit_that_is_held_up() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn large_requests_on_one_connection_wait_for_memory_and_all_succeed() {
-    let (_dir, node, client) = single(&[]).await;
+    const REQUESTS_COUNT: usize = 200;
+    const BODY_BYTES: usize = 1_000_000;
+    // A request that waits fills its stream's window.
+    const GROWTH_MAX_MIB: u64 =
+        growth_max_mib(SIZES.input_bytes + REQUESTS_COUNT * SIZES.stream_window_bytes);
+    // If no request waited, the bodies alone would take twice the limit.
+    const _: () = assert!((REQUESTS_COUNT * BODY_BYTES) as u64 >> 20 > 2 * GROWTH_MAX_MIB);
+
+    let cluster = Cluster::start_with_fixed_memory(1, &[]).await;
+    let node = &cluster.nodes[0];
+    let client = Grpc::connect(node.http()).await;
     let before_mib = node.peak_mib();
     // They take the memory of large bodies, and write nothing.
-    let compare = vec![Compare::new("absent", CompareResult::Equal, TargetUnion::Value(value(0, 1_000_000)))];
+    let compare =
+        vec![Compare::new("absent", CompareResult::Equal, TargetUnion::Value(value(0, BODY_BYTES)))];
     let write = TxnRequest { compare, ..all_of(vec![RangeRequest::get("a").into()]) };
-    for ran in join_all((0..200).map(|_| txn(&client, &write))).await {
+    for ran in join_all((0..REQUESTS_COUNT).map(|_| txn(&client, &write))).await {
         assert!(!ran.unwrap().succeeded);
     }
-    // The bodies alone would take 190 MiB if none had waited for the 64 MiB of their pool.
     let grown_mib = node.peak_mib() - before_mib;
-    println!("the node has grown by {grown_mib} MiB");
-    assert!(grown_mib < 160);
+    println!("the node has grown by {grown_mib} of {GROWTH_MAX_MIB} MiB");
+    assert!(grown_mib < GROWTH_MAX_MIB);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -13,6 +13,7 @@ use serde_json::{Value, json};
 use crate::support::bearer::{begin, text};
 use crate::support::cluster::Cluster;
 use crate::support::grpc_stream::GrpcStream;
+use crate::support::memory::{SIZES, growth_max_mib};
 use crate::support::node::Node;
 
 fn request(request: RequestUnion) -> WatchRequest {
@@ -166,7 +167,10 @@ fn resident_mib(node: &Node) -> u64 {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn slow_watchers_of_a_large_revision_hold_no_copy_and_outlive_a_compaction() {
-    let cluster = Cluster::start(1, &[]).await;
+    // With a copy of the revision's 8 MB for each of the 50 watchers, the node would grow by 380 MiB.
+    const GROWTH_MAX_MIB: u64 = growth_max_mib(SIZES.watch_events_bytes + SIZES.output_bytes);
+
+    let cluster = Cluster::start_with_fixed_memory(1, &[]).await;
     let node = &cluster.nodes[0];
     let (keys, revision) = fill(node, 8, &"x".repeat(1_000_000)).await;
     let mut slow = Vec::new();
@@ -179,7 +183,8 @@ async fn slow_watchers_of_a_large_revision_hold_no_copy_and_outlive_a_compaction
         stream.receive(1_000).await.unwrap();
     }
     let grown_mib = resident_mib(node).saturating_sub(before_mib);
-    assert!(grown_mib < 100, "50 watchers of 8 MB take {grown_mib} MiB");
+    println!("the node has grown by {grown_mib} of {GROWTH_MAX_MIB} MiB");
+    assert!(grown_mib < GROWTH_MAX_MIB);
 
     node.put("other", "1");
     node.post("/write", &json!({"compact": {"revision": revision + 1}})).ok();

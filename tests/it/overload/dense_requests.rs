@@ -8,6 +8,10 @@ use serde_json::json;
 
 use crate::support::cluster::Cluster;
 use crate::support::grpc::Grpc;
+use crate::support::memory::{SIZES, growth_max_mib};
+
+/// The most that a node may grow while its account for decoded operations is full.
+const GROWTH_MAX_MIB: u64 = growth_max_mib(SIZES.operations_bytes);
 
 fn all(success: Vec<RequestOp>) -> TxnRequest {
     TxnRequest { success, ..TxnRequest::default() }
@@ -15,12 +19,13 @@ fn all(success: Vec<RequestOp>) -> TxnRequest {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn dense_requests_take_little_memory_on_every_way_in() {
-    let cluster = Cluster::start(1, &[]).await;
+    let cluster = Cluster::start_with_fixed_memory(1, &[]).await;
     let node = &cluster.nodes[0];
     let (grpc, before) = (Grpc::connect(node.http()).await, node.peak_mib());
     let assert_small = |what: &str| {
         let grown = node.peak_mib().saturating_sub(before);
-        assert!(grown < 64, "after {what}, the node has grown by {grown} MiB");
+        println!("after {what}, the node has grown by {grown} of {GROWTH_MAX_MIB} MiB");
+        assert!(grown < GROWTH_MAX_MIB);
     };
     let list = |element: &str, count: usize| vec![element; count].join(",");
 
@@ -62,7 +67,7 @@ async fn dense_requests_take_little_memory_on_every_way_in() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn nested_transactions_at_once_wait_for_memory() {
-    let cluster = Cluster::start(1, &[]).await;
+    let cluster = Cluster::start_with_fixed_memory(1, &[]).await;
     let node = &cluster.nodes[0];
     let (grpc, before) = (Grpc::connect(node.http()).await, node.peak_mib());
     // The branch that does not run takes memory too, and little time.
@@ -72,7 +77,8 @@ async fn nested_transactions_at_once_wait_for_memory() {
         assert!(reply.unwrap().succeeded);
     }
     let grown = node.peak_mib().saturating_sub(before);
-    assert!(grown < 64, "the node has grown by {grown} MiB");
+    println!("the node has grown by {grown} of {GROWTH_MAX_MIB} MiB");
+    assert!(grown < GROWTH_MAX_MIB);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -36,7 +36,7 @@ const LIMIT_BYTES: u64 = 1 << 30;
 const PAGES_COUNT: usize = MemorySizes::within(LIMIT_BYTES).output_bytes / 4 / limits::RANGE_MAX_BYTES;
 
 fn limited(dir: &std::path::Path) -> Node {
-    Node::new(1, dir, &[]).with_launcher(&["prlimit", &format!("--data={LIMIT_BYTES}:")])
+    Node::new(1, dir, &[]).with_memory(LIMIT_BYTES)
 }
 
 /// Connections on which a request was begun that never goes on.

@@ -17,7 +17,7 @@ const MIB: u64 = 1024 * 1024;
 
 /// Starts a node with a limit of 512 MiB.
 fn limited(dir: &Path, cache_mib: Option<u64>) -> Node {
-    let mut node = Node::new(1, dir, &[]).with_launcher(&["prlimit", &format!("--data={}:", 512 * MIB)]);
+    let mut node = Node::new(1, dir, &[]).with_memory(512 * MIB);
     if let Some(mib) = cache_mib {
         node = node.with_env("ASPEN_STORAGE_OPTIONS__CACHE_BYTES", &(mib * MIB).to_string());
     }
@@ -97,7 +97,8 @@ async fn a_large_delete_and_a_large_revocation_take_little_memory() {
         let before_mib = node.peak_mib();
         node.post(route, &body).ok();
         let growth_mib = node.peak_mib() - before_mib;
-        assert!(growth_mib < 40, "{route} took {growth_mib} MiB");
+        println!("{route} took {growth_mib} MiB");
+        assert!(growth_mib < 40);
 
         node.kill();
         node.start_serving();

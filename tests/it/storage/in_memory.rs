@@ -226,7 +226,7 @@ async fn a_full_node_refuses_writes_until_keys_are_deleted() {
     let base = tempfile::tempdir().unwrap();
     // The large reserve keeps the test short. The stacks of threads count towards the limit.
     let mut node = in_memory(Node::new(1, base.path(), &[]))
-        .with_launcher(&["prlimit", &format!("--data={LIMIT}:")])
+        .with_memory(LIMIT)
         .with_env("ASPEN_THREADS", "2")
         .with_env("ASPEN_STORAGE_OPTIONS__DISK_RESERVE_BYTES", &(32 * MIB).to_string());
     node.start_serving();

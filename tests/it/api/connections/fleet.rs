@@ -13,6 +13,7 @@ use super::write_secret;
 use crate::support::bearer::post;
 use crate::support::hosts::{Host, Hosts};
 use crate::support::http::connect;
+use crate::support::memory::{MEMORY_BYTES, growth_max_mib};
 use crate::support::node::Node;
 use crate::support::{skipped, wait_until};
 
@@ -97,8 +98,11 @@ async fn fleet_keeps_spare_connections_and_logs_in_beside_a_flood() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn logins_with_argon2_give_their_memory_back() {
+    // A node hashes two passwords at a time, each in 19 MiB. A hole for each of the 60 logins would take a gigabyte.
+    const GROWTH_MAX_MIB: u64 = growth_max_mib(2 * (19 << 20));
+
     let dir = tempfile::tempdir().unwrap();
-    let mut node = Node::new(1, dir.path(), &[]);
+    let mut node = Node::new(1, dir.path(), &[]).with_memory(MEMORY_BYTES);
     node.start_serving();
     // bcrypt would truncate it.
     let password = "long".repeat(20);
@@ -118,5 +122,7 @@ async fn logins_with_argon2_give_their_memory_back() {
     for (client, login) in &mut fleet {
         assert!(!client.body_of(*login).await.is_empty());
     }
-    assert!(node.peak_mib() < before_mib + 60, "{before_mib} MiB grew to {}", node.peak_mib());
+    let grown_mib = node.peak_mib() - before_mib;
+    println!("the node has grown by {grown_mib} of {GROWTH_MAX_MIB} MiB");
+    assert!(grown_mib < GROWTH_MAX_MIB);
 }
