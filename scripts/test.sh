@@ -22,7 +22,7 @@ source scripts/lib/test-steps.sh
 ALL_GROUPS=(short processes suites hiqlite simulation static)
 # Each name is a function `step_NAME` of scripts/lib/test-steps.sh, or a suite of tests/e2e.
 declare -A STEPS_OF=(
-  [short]='format lint-scripts imports messages runner shared-build nextest build clippy short-tests'
+  [short]='format lint-scripts imports messages runner suites-are-run shared-build nextest build clippy short-tests'
   [processes]='next-version without-hiqlite long-tests'
   # The longest come first.
   [suites]='hosts kubernetes etcd-clients locks memory openapi console s3 smoke sites monitoring nat nix documents deploy'

@@ -72,6 +72,46 @@ jobs:
             target/test-logs
             target/test-times.tsv
           retention-days: 14
+
+  # The suites that take too long for the group `suites`. scripts/check/suites.sh fails for a suite that is in neither.
+  long-suites:
+    name: ${{ matrix.command }}
+    if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
+    strategy:
+      fail-fast: false
+      matrix:
+        command:
+          - tests/e2e/across-sites/run.sh bulk
+          - tests/e2e/across-sites/run.sh catch-up
+          - tests/e2e/across-sites/run.sh changing-paths
+          - tests/e2e/across-sites/run.sh leaders
+          - tests/e2e/fleet/run.sh
+          - tests/e2e/healing/run.sh
+          - tests/e2e/import/run.sh
+          # The full sizes of this suite and of `sizes` need more memory and disk space than a runner has.
+          - tests/e2e/kubernetes-at-size/run.sh --size small --store aspen
+          - tests/e2e/kubernetes-moving/run.sh
+          - tests/e2e/kubernetes-quorum/run.sh
+          - tests/e2e/kubernetes-undo/run.sh
+          - tests/e2e/migration/run.sh
+          - tests/e2e/sizes/run.sh --scale 0.25
+          - tests/e2e/soak/run.sh
+          - tests/e2e/upgrade/run.sh
+    runs-on: ubuntu-24.04
+    timeout-minutes: 180
+    steps:
+      - uses: actions/checkout@de0fac2e4500dabe0009e67214ff5f5447ce83dd # v6.0.2
+        with:
+          persist-credentials: false
+          # `migration` and `upgrade` build earlier releases from the history.
+          fetch-depth: 0
+      - uses: ./.github/actions/setup
+      - uses: mamba-org/setup-micromamba@d7c9bd84e824b79d2af72a2d4196c7f4300d3476 # v3.0.0
+        with:
+          init-shell: none
+          post-cleanup: none
+      - run: sudo --preserve-env=CI,CARGO_HOME,RUSTUP_HOME,CARGO_INCREMENTAL env "HOME=$HOME" "PATH=$PATH" ${{ matrix.command }}
+
   advisories:
     name: security advisories
     runs-on: ubuntu-24.04
@@ -168,7 +208,7 @@ jobs:
           retention-days: 30
 
   coverage:
-    name: coverage
+    name: coverage, as a report
     runs-on: ubuntu-24.04
     timeout-minutes: 120
     steps:

@@ -75,16 +75,21 @@ check_format() {
   return "$code"
 }
 
-# dependencies EDGES: prints the libraries that cargo builds for these kinds of dependencies, with their features.
+# dependencies EDGES [FLAG...]: prints the libraries that cargo builds for these kinds of dependencies, with their features.
 dependencies() {
-  cargo tree --locked --edges "$1" --prefix none --format '{p} {f}' | sed -e '/^aspen/d' -e 's/ (\*)$//' | sort -u
+  cargo tree --locked --edges "$@" --prefix none --format '{p} {f}' | sed -e '/^aspen/d' -e 's/ (\*)$//' | sort -u
 }
 
 shares_dependencies() {
-  local plain tested
+  local plain tested quick
   plain="$(dependencies normal,build)" && tested="$(dependencies normal,build,dev)" || return
+  quick="$(dependencies normal,build,dev --package aspen-features)" || return
+  ! comm -23 <(echo "$plain") <(echo "$quick") | grep . || {
+    echo "scripts/quick.sh enables other features of these libraries, and so builds them again. See tests/features/Cargo.toml."
+    return 1
+  }
   ! comm -23 <(echo "$plain") <(echo "$tested") | grep . || {
-    echo "The tests enable more features of these libraries, and so build them again. See tests/router/Cargo.toml."
+    echo "The tests enable more features of these libraries, and so build them again. See tests/features/Cargo.toml."
     return 1
   }
 }
@@ -115,7 +120,8 @@ step_lint-scripts() { step lint-scripts 'shellcheck, ruff and mypy on shell and 
 step_imports() { step imports 'cycles between modules' scripts/check/imports.py; }
 step_messages() { step messages 'help, errors and log lines against their snapshot' scripts/check/messages.py; }
 step_runner() { step runner 'that failures and skipped tests fail this script' tests/steps.sh; }
-step_shared-build() { step shared-build 'that the tests share the dependencies of cargo run' shares_dependencies; }
+step_suites-are-run() { step suites-are-run 'that a group or the workflow runs each suite' scripts/check/suites.sh; }
+step_shared-build() { step shared-build 'that the tests and scripts/quick.sh share the libraries of cargo run' shares_dependencies; }
 step_nextest() { step nextest 'the test runner, installed if it is missing' use_tool cargo-nextest "$NEXTEST_VERSION"; }
 step_build() { step build 'the programs and their tests, compiled by clippy' build_all_targets; }
 step_clippy() { ! needs_build clippy || step clippy 'the warnings of that build' has_no_warnings build; }
