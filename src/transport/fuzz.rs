@@ -1,7 +1,8 @@
-//! What must hold of the bytes on each kind of stream, and of tickets, whatever they are: targets of `fuzz/`.
+//! The fuzz targets that `fuzz/` runs. Each checks what must hold for any bytes on one kind of stream, or in a
+//! ticket.
 //!
-//! Requests go through the functions that read them from a connection; what irpc reads itself is decoded as
-//! it does. An input begins with a byte that says which side it is for.
+//! Requests are read by the same functions that read them from a connection. Messages that irpc reads itself are
+//! decoded as irpc decodes them. The first byte of an input selects the side of the protocol that the rest is for.
 
 use std::fmt::Display;
 use std::str::FromStr;
@@ -60,7 +61,7 @@ thread_local! {
         .expect("a runtime needs little");
 }
 
-/// Ends work that never has to wait: all its bytes are there.
+/// Runs a future to completion. It must never wait, because all of its input is in memory.
 fn at_once<T>(work: impl Future<Output = T>) -> T {
     RUNTIME.with(|runtime| {
         let _clock = runtime.enter();
@@ -68,14 +69,14 @@ fn at_once<T>(work: impl Future<Output = T>) -> T {
     })
 }
 
-/// The first message of a stream.
+/// Reads the first message of a stream.
 fn first<T: Serialize + DeserializeOwned>(recv: &mut &[u8]) -> Option<T> {
     let value: T = at_once(read_first(recv)).ok()?;
     comes_back(&value);
     Some(value)
 }
 
-/// The further messages of a stream, until it ends; false if it ends inside one.
+/// Passes each further message of a stream to `take`. Returns false if a message is truncated or invalid.
 fn further<T: Serialize + DeserializeOwned>(
     recv: &mut &[u8],
     max_bytes: u64,
@@ -160,7 +161,7 @@ fn forwarded(request: &ForwardRequest) {
         ForwardRequest::Propose(proposal) => {
             fuzz::request(proposal);
         }
-        // Where it says that it is, is where it will be looked for.
+        // The addresses that a node claims are dialed later, so converting them must not panic.
         ForwardRequest::AddLearner(peer) | ForwardRequest::AddSuccessor { new: peer, .. } => {
             endpoint_addr(&peer.info);
         }
@@ -171,7 +172,8 @@ fn forwarded(request: &ForwardRequest) {
     }
 }
 
-/// The hello of `aspen/client/2`, which anybody may send, a report on its stream, or a request, which is answered.
+/// Fuzzes `aspen/client/2`: the hello, which any caller may send, a report on the hello's stream, or a request,
+/// which is then answered.
 pub fn wire_client(input: &[u8]) -> bool {
     let Some((&kind, mut recv)) = input.split_first() else { return false };
     match kind {
@@ -183,7 +185,7 @@ pub fn wire_client(input: &[u8]) -> bool {
     }
 }
 
-/// The stream of `aspen/join/2`, which is open to anybody, or the answer on it.
+/// Fuzzes the stream of `aspen/join/2`, which any caller may open, and the answer on it.
 pub fn wire_join(input: &[u8]) -> bool {
     let Some((&kind, mut recv)) = input.split_first() else { return false };
     match kind {
@@ -191,7 +193,7 @@ pub fn wire_join(input: &[u8]) -> bool {
             let taken = at_once(read_first_within(&mut recv, JOIN_REQUEST_MAX_BYTES));
             let Ok::<JoinProtocol, _>(JoinProtocol::Join(request)) = taken else { return false };
             comes_back(&request);
-            // Where it says that it is, is where it will be looked for.
+            // The addresses that a node claims are dialed later, so converting them must not panic.
             if let Some(info) = &request.info {
                 endpoint_addr(info);
             }
@@ -215,7 +217,7 @@ pub fn wire_join(input: &[u8]) -> bool {
 
 /// The stream of `aspen/snapshot/2` with the snapshot that arrives on it, or the answer.
 ///
-/// What arrives is as long as was announced, and is a snapshot or is refused.
+/// A file that is received must have the announced length, and must be a valid snapshot or be refused.
 pub fn wire_snapshot(input: &[u8]) -> bool {
     let Some((&kind, mut recv)) = input.split_first() else { return false };
     match kind {
@@ -253,16 +255,18 @@ pub fn wire_snapshot(input: &[u8]) -> bool {
     }
 }
 
-/// What people copy: tickets of both kinds, ids, keys and addresses. The first byte says which.
+/// Fuzzes the texts that people copy: tickets, IDs, keys and addresses. The first byte selects the kind.
 ///
-/// It is taken or refused with a sentence. What is taken prints as text with the same meaning.
+/// Each text must parse, or be refused with an error message. A parsed value must print as text that parses to the
+/// same value.
 pub fn ticket(input: &[u8]) -> bool {
     let Some((&kind, rest)) = input.split_first() else { return false };
     let text = String::from_utf8_lossy(rest);
     match kind {
         b'n' => is_text_of::<NodeTicket>(&text).is_some_and(usable),
         b'j' => is_text_of::<JoinTicket>(&text).is_some(),
-        // The same without the letters around the bytes, which keep a fuzzer from them.
+        // These kinds take a ticket's raw bytes, because a fuzzer rarely gets through the prefix and the base32
+        // encoding.
         b'N' => is_text_of::<NodeTicket>(&as_text::<NodeTicket>(rest)).is_some_and(usable),
         b'J' => is_text_of::<JoinTicket>(&as_text::<JoinTicket>(rest)).is_some(),
         b'C' => is_text_of::<ClientTicket>(&as_text::<ClientTicket>(rest)).is_some(),
@@ -274,7 +278,7 @@ pub fn ticket(input: &[u8]) -> bool {
     }
 }
 
-/// A ticket that is taken leads somewhere.
+/// Checks that a ticket that has parsed converts to an address that iroh can dial.
 fn usable(ticket: NodeTicket) -> bool {
     endpoint_addr(&ticket.0.info).expect("its key was checked");
     true
@@ -305,7 +309,7 @@ where
 
 fn message(value: &impl Serialize) -> Vec<u8> {
     let content = postcard::to_stdvec(value).expect("messages can be encoded");
-    // A number in postcard is one on the wire.
+    // postcard encodes a number as the same varint that the wire uses for a length.
     let mut message = postcard::to_stdvec(&(content.len() as u64)).expect("a number can be encoded");
     message.extend(content);
     message
@@ -321,7 +325,7 @@ fn answer(kind: u8, value: &impl Serialize) -> Vec<u8> {
 
 fn some_info() -> NodeInfo {
     NodeInfo {
-        // The public key of a secret of sevens.
+        // The public key of a secret key whose bytes are all 7.
         public_key: crate::ticket::node::public_key(&iroh::SecretKey::from_bytes(&[7; 32]).public()),
         addresses: vec!["192.0.2.1:4601".parse().expect("an address")],
         relay_url: Some("https://relay.example/".to_owned()),

@@ -1,19 +1,19 @@
-//! The network of a node: one iroh endpoint, known by its key, with QUIC connections by purpose.
+//! The network of a node: one iroh endpoint, which its public key identifies, with separate QUIC connections for each
+//! purpose.
 //!
-//! It carries Raft's messages, snapshots, requests that followers forward, those of clients, and the sessions of actors.
-//! It must never take more from an unknown peer than one short message with a ticket or a proof of the cluster secret,
-//! and never let one stream's trouble become another's.
+//! It carries Raft's messages, snapshots, requests that followers forward, requests of clients, and the sessions of
+//! actors. It must never read more from an unknown peer than one short message with a ticket or a proof of the cluster
+//! secret. A failure of one stream must never affect another stream.
 //!
 //! Each stage is built from the one before it: the [`NodeEndpoint`] is bound, the [`Dialer`] needs the open storage, Raft
 //! starts on the dialer's [`Network`](peer::raft::network::Network), and the [`Server`](peer::server::Server) needs Raft.
 //!
 //! # Invariants
-//! - A connection is admitted by key and purpose in the handshake, and again by what it says at its
-//!   hello.
-//! - Until then it has two streams and a window of 64 KiB, and strangers use up their own share of
-//!   handshakes.
-//! - Every message has a size limit, checked before memory is taken, and every wait a bound.
-//! - Bulk never shares a connection with heartbeats and votes.
+//! - A connection is checked twice: its key and protocol in the handshake, and then the content of its hello.
+//! - Until it is admitted, a connection has two streams and a window of 64 KiB. Unauthenticated callers have a limited
+//!   share of the handshakes.
+//! - Every message has a size limit, which is checked before memory is allocated. Every wait has a timeout.
+//! - Bulk data, such as log entries and snapshots, never shares a connection with heartbeats and votes.
 
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzz;

@@ -1,9 +1,8 @@
 //! Files that hold a key or a token.
 //!
-//! What is read must never be shown: [`Secret`] prints as nothing. A file that group or others can
-//! read is refused, as its secret may be known already. Credentials of systemd are shown as readable
-//! by their group because of an access control list for the unit's user; they are refused only if
-//! others can read them.
+//! A secret must never be shown, so the debug output of [`Secret`] omits it. A file that its group or others can read
+//! is refused, because its secret may have leaked. systemd's credentials appear to be readable by their group, because
+//! of an access control list for the unit's user. They are refused only if others can read them.
 //!
 //! # Invariants
 //!
@@ -28,7 +27,7 @@ const SECRET_FILE_MAX_BYTES: u64 = 16 * 1024;
 pub struct Secret(String);
 
 impl Secret {
-    /// A secret, unless there is nothing but white space.
+    /// Trims the text and makes a secret of it. Returns `None` if the text has only white space.
     pub fn new(text: &str) -> Option<Self> {
         Some(text.trim()).filter(|secret| !secret.is_empty()).map(|secret| Self(secret.to_owned()))
     }
@@ -104,7 +103,7 @@ pub enum SecretFileError {
     },
 }
 
-/// Reads a secret, without comments and empty lines. Files under `credentials_dir` are held to the rule for credentials.
+/// Reads a secret, without comments and empty lines. A file under `credentials_dir` may be readable by its group.
 ///
 /// # Errors
 /// [`SecretFileError`]: one for each thing that may be wrong with the file.
@@ -112,7 +111,8 @@ pub fn read(path: &Path, credentials_dir: Option<&Path>) -> Result<Secret, Secre
     secret_in(&read_text(path, credentials_dir)?, path.to_owned())
 }
 
-/// Like [`read`], but also takes a pipe, such as `<(pass show aspen)`. A node cannot, because it reads its files repeatedly.
+/// Like [`read`], but also accepts a pipe, such as `<(pass show aspen)`. A node cannot use a pipe, because it reads its
+/// files repeatedly.
 ///
 /// # Errors
 /// Those of [`read`].
@@ -132,7 +132,8 @@ fn secret_in(saved: &str, path: PathBuf) -> Result<Secret, SecretFileError> {
     })
 }
 
-/// What may not be meant as it is read, in a file with a token or a shared secret.
+/// Returns a warning if a file with a token or a shared secret may be read differently than its author meant, for
+/// example because the secret is in quotes.
 pub fn warning(path: &Path, credentials_dir: Option<&Path>) -> Option<String> {
     let saved = read_text(path, credentials_dir).ok()?;
     let secrets = text::secret_lines(&saved);
@@ -168,7 +169,7 @@ pub fn check_mode(
 
 fn read_text(path: &Path, credentials_dir: Option<&Path>) -> Result<String, SecretFileError> {
     let failed = |source| SecretFileError::Read { path: path.to_owned(), source };
-    // Asked before the file is opened: opening a pipe would wait for its other end.
+    // Check the type before opening the file, because opening a pipe would wait for its other end.
     if !fs::metadata(path).map_err(failed)?.is_file() {
         return Err(SecretFileError::NotAFile { path: path.to_owned() });
     }

@@ -1,8 +1,8 @@
-//! The nodes that this one knows, and where they are.
+//! The address book: the nodes that this node knows, and their addresses.
 //!
-//! [`KnownNodes`] decides which keys are admitted. The book shares it between tasks, and adds the addresses. Newer
-//! addresses come from the nodes themselves, when they say hello. What others say of a node's addresses is unverified: it
-//! is tried, and forgotten once the node has spoken.
+//! [`KnownNodes`] decides which keys are admitted. The address book shares it between tasks, and adds the addresses.
+//! Each node sends its current addresses in its hello. Addresses that a third node reports for it are unverified: they
+//! are dialed too, and are forgotten at the node's next hello.
 //!
 //! # Invariants
 //! Each source gives at most [`PEER_ADDRESSES_MAX_COUNT`] addresses of a node. Unverified addresses are never written
@@ -41,18 +41,19 @@ struct Inner {
 #[derive(Debug)]
 struct State {
     known: KnownNodes,
-    /// What a node said last about its own addresses.
+    /// The addresses that each node sent in its last hello.
     heard: BTreeMap<NodeId, NodeInfo>,
     /// The address on the last direct path to the owner of each key.
     working: BTreeMap<PublicKey, SocketAddr>,
-    /// What others said since about a node's addresses.
+    /// Unverified addresses of each node, which other sources have reported since its last hello.
     hearsay: BTreeMap<NodeId, NodeInfo>,
     /// The host names in the settings, each with the addresses that it last resolved to.
     host_names: BTreeMap<PublicKey, BTreeMap<HostName, Vec<SocketAddr>>>,
     lookup: Option<MemoryLookup>,
-    /// The relay that iroh is given in place of any node's own.
+    /// If the relay multiplexer runs, iroh is given this relay on loopback in place of each node's real relay.
     loopback_relay: Option<String>,
-    /// With the endpoint's sockets, they limit the addresses that iroh is given.
+    /// The permitted networks. Together with the endpoint's sockets in `bound`, they limit the addresses that iroh is
+    /// given.
     networks: Networks,
     bound: Vec<SocketAddr>,
 }
@@ -65,12 +66,12 @@ impl From<KnownNodes> for AddressBook {
 }
 
 impl AddressBook {
-    /// An empty book of the node with this id and key.
+    /// Creates an empty address book for the node with this ID and key.
     pub fn new(node_id: NodeId, public_key: PublicKey) -> Self {
         Self::from(KnownNodes::new(node_id, public_key))
     }
 
-    /// Takes a node that an operator names now: it is let in, and its addresses replace older ones.
+    /// Adds a node that an operator has just named. The node is admitted, and its addresses replace older ones.
     ///
     /// # Errors
     /// [`DeclareError`] if the ticket contradicts what is known.
@@ -85,7 +86,7 @@ impl AddressBook {
         Ok(())
     }
 
-    /// Whether a node could be declared.
+    /// Checks whether a node could be declared, and changes nothing.
     ///
     /// # Errors
     /// [`DeclareError`] if the ticket contradicts what is known.
@@ -112,12 +113,12 @@ impl AddressBook {
         Some(key)
     }
 
-    /// All who were members at some time, to be kept; who was it longest ago comes first.
+    /// Returns the keys of all past members, to be stored. The key whose membership is the oldest comes first.
     pub fn once_members(&self) -> Vec<PublicKey> {
         self.lock().known.past_members().to_vec()
     }
 
-    /// Takes over the membership in the own log, and returns the keys of those who are no longer let in.
+    /// Applies the membership in this node's log, and returns the keys that are no longer admitted.
     pub fn set_members(&self, members: Members) -> Vec<PublicKey> {
         let mut state = self.lock();
         let dismissed = state.known.set_members(members);
@@ -128,7 +129,7 @@ impl AddressBook {
         keys
     }
 
-    /// Takes over the removed members in the own state, and returns the keys that are no longer admitted.
+    /// Applies the list of removed members in this node's state, and returns the keys that are no longer admitted.
     pub fn set_former_members(&self, told: &[PublicKey]) -> Vec<PublicKey> {
         let mut state = self.lock();
         let dismissed = state.known.set_former_members(told);
@@ -138,12 +139,13 @@ impl AddressBook {
         keys
     }
 
-    /// Takes the membership that another node has reported, if [`KnownNodes::vouched`] believes it.
+    /// Applies the membership that another node has reported, if [`KnownNodes::vouched`] accepts it.
     pub fn vouched(&self, by: NodeId, members: Members) {
         self.apply_membership_reports(|known| Vec::from_iter(known.vouched(by, members).then_some(by)));
     }
 
-    /// Takes reports of the membership. `reports` returns the nodes whose reports counted.
+    /// Lets `reports` apply reported memberships, and publishes the result. `reports` returns the nodes whose reports
+    /// were accepted.
     pub(crate) fn apply_membership_reports(&self, reports: impl FnOnce(&mut KnownNodes) -> Vec<NodeId>) {
         let mut state = self.lock();
         let believed = reports(&mut state.known);
@@ -175,7 +177,7 @@ impl AddressBook {
         self.lock().known.members()
     }
 
-    /// The membership in the own log, without this node.
+    /// The membership in this node's log, without this node.
     pub(crate) fn logged_members(&self) -> Members {
         self.lock().known.logged_members().clone()
     }
@@ -185,8 +187,8 @@ impl AddressBook {
         self.lock().known.is_member(key)
     }
 
-    /// Whether this node is alone in its cluster, and the key is not that of a former member: its owner knows
-    /// this node from elsewhere.
+    /// Whether this node is alone in its cluster, and the key is not a past member's. A caller with such a key must
+    /// know this node from another cluster.
     pub(crate) fn is_alone_and_never_knew(&self, key: &PublicKey) -> bool {
         self.lock().known.is_alone_and_never_knew(key)
     }
@@ -196,18 +198,19 @@ impl AddressBook {
         self.lock().known.was_member(key)
     }
 
-    /// The members should be asked: somebody unknown has called or is to be called, or a node does not
-    /// answer where it was.
+    /// Wakes the gossip task, which asks the members for their membership and addresses. Call it if an unknown node has
+    /// called or must be dialed, or if a node does not answer at its known addresses.
     pub(crate) fn have_members_asked(&self) {
         self.0.question.notify_one();
     }
 
-    /// Waits for a reason to ask the members.
+    /// Waits until a task has called `have_members_asked`.
     pub(crate) async fn members_are_to_be_asked(&self) {
         self.0.question.notified().await;
     }
 
-    /// A node said where it is now. Returns the addresses that it named the last time and names no more.
+    /// Records the addresses in a node's hello. Returns the addresses that were in its previous hello and are not in
+    /// this one.
     pub fn heard_from(&self, node_id: NodeId, mut info: NodeInfo) -> Vec<SocketAddr> {
         let mut state = self.lock();
         let known = state.known.info(node_id).is_some_and(|known| known.public_key == info.public_key);
@@ -228,8 +231,8 @@ impl AddressBook {
         left
     }
 
-    /// Somebody else says where the owner of a key is. It counts only if it says something new, and only
-    /// until the node says hello.
+    /// Records unverified addresses for the owner of a key, such as those from gossip or mDNS. They are ignored unless
+    /// one of them is new, and are forgotten at the node's next hello.
     pub(crate) fn told_of(&self, key: &PublicKey, addresses: impl IntoIterator<Item = SocketAddr>) {
         let mut state = self.lock();
         let Some(node_id) = state.known.admitted(key) else { return };
@@ -244,12 +247,13 @@ impl AddressBook {
         self.notify();
     }
 
-    /// The id of the node with this key, if it is let in.
+    /// Returns the ID of the node with this key, if the key is admitted.
     pub fn admitted(&self, key: &PublicKey) -> Option<NodeId> {
         self.lock().known.admitted(key)
     }
 
-    /// Whether a known node has this address, by anybody's word.
+    /// Whether a known node has this address: in a membership or declaration, in its last hello, by its host names, or
+    /// on its last direct path.
     pub(crate) fn is_known_address(&self, addr: &SocketAddr) -> bool {
         let state = self.lock();
         let mut infos = state.known.infos().chain(state.heard.values());
@@ -260,17 +264,17 @@ impl AddressBook {
         })
     }
 
-    /// What a node has said about itself since this process started.
+    /// Returns the addresses in a node's last hello, if it has sent one since this process started.
     pub fn heard_of(&self, node_id: NodeId) -> Option<NodeInfo> {
         self.lock().heard.get(&node_id).cloned()
     }
 
-    /// Tells of every change to the book.
+    /// Returns a receiver that is notified of every change to the address book.
     pub fn changes(&self) -> watch::Receiver<()> {
         self.0.changed.subscribe()
     }
 
-    /// From now on, addresses go to where iroh looks them up.
+    /// Publishes the addresses of all known nodes to `lookup`, where iroh finds them, now and after each change.
     pub(crate) fn publish_to(
         &self,
         lookup: MemoryLookup,
@@ -329,7 +333,8 @@ impl State {
         }
     }
 
-    /// An id that comes back with another key is another node, somewhere else.
+    /// Forgets the addresses of nodes that are no longer known. If an ID returns with another key, it belongs to
+    /// another node, so the old addresses do not apply.
     fn forget_what_strangers_said(&mut self) {
         let (mut heard, mut hearsay) = (std::mem::take(&mut self.heard), std::mem::take(&mut self.hearsay));
         for said in [&mut heard, &mut hearsay] {

@@ -1,8 +1,8 @@
 //! Explains why a connection has failed, or why a port does not open.
 //!
 //! # Invariants
-//! A cause was observed: the kernel, the resolver, TLS or a proxy reported it, or a probe measured it. A node that is
-//! merely down has none.
+//! A cause is reported only if it was observed: the kernel, the resolver, TLS or a proxy reported it, or a probe
+//! measured it. No cause is reported for a node that is merely down.
 
 mod path;
 
@@ -32,7 +32,7 @@ impl Cause {
         }
     }
 
-    /// None if this machine has a route to one of a host's addresses.
+    /// Returns the cause "no route", unless this machine has a route to one of the host's addresses.
     pub(crate) fn unless_routed(host: &str, ips: &[IpAddr]) -> Option<Self> {
         let first = ips.first().filter(|_| ips.iter().all(|ip| path::lacks_route(*ip)))?;
         let is_one_version = ips.iter().all(|ip| ip.is_ipv4() == first.is_ipv4());
@@ -115,14 +115,15 @@ fn version(ip: IpAddr) -> &'static str {
     if ip.is_ipv4() { "IPv4" } else { "IPv6" }
 }
 
-/// A failure, followed by its causes and their remedies.
+/// Appends each cause and its remedy to the message of a failure.
 pub(crate) fn append(failure: String, causes: &[Cause]) -> String {
     causes
         .iter()
         .fold(failure, |text, Cause { observation, action }| format!("{text}; {observation}: {action}"))
 }
 
-/// Why none of a node's addresses has answered.
+/// Examines the paths to a node's addresses, and returns why none has answered. Only the `dialed` addresses are
+/// probed.
 pub(crate) fn of_paths<'a>(
     endpoint: &'a Endpoint,
     addresses: &'a [SocketAddr],
@@ -142,7 +143,8 @@ pub(crate) fn of_paths<'a>(
     })
 }
 
-/// A path without an obstacle suggests that the node is down, unless it has answered a probe on another.
+/// Picks the obstacle to report. If one path has no obstacle, the node is probably down, so nothing is reported. The
+/// exception is a node that has answered the small probes on another path, and so is running.
 fn decisive(paths: &[(SocketAddr, Option<Obstacle>)]) -> Option<(SocketAddr, Obstacle)> {
     let are_all_blocked = paths.iter().all(|(_, obstacle)| obstacle.is_some());
     let blocked = paths.iter().filter_map(|(addr, obstacle)| Some((*addr, (*obstacle)?)));
@@ -151,7 +153,7 @@ fn decisive(paths: &[(SocketAddr, Option<Obstacle>)]) -> Option<(SocketAddr, Obs
         .filter(|(_, obstacle)| are_all_blocked || *obstacle == Obstacle::LargePacketsLost)
 }
 
-/// What to do about an address at which no port opens. `flag` sets the address.
+/// Returns advice for an address that cannot be bound. `flag` is the flag that sets the address.
 pub fn bind_advice(addr: &SocketAddr, kind: ErrorKind, flag: &str) -> String {
     match kind {
         ErrorKind::AddrInUse => {

@@ -1,9 +1,9 @@
-//! Which of the cryptographic libraries in the process TLS uses.
+//! Selects the cryptographic library that TLS uses in this process.
 
-/// Has TLS use ring wherever nothing else is said. ractor_cluster brings a second library, and rustls panics rather
+/// Makes ring the default provider of rustls. `ractor_cluster` links a second library, and rustls panics rather
 /// than choose between the two.
 pub fn choose_provider() {
-    // It counts once a process; whoever was first has chosen.
+    // The default can be set only once in a process, so a later call has no effect.
     #[allow(deprecated, reason = "ring lacks post-quantum algorithms, but iroh uses it too")]
     rustls::crypto::ring::default_provider().install_default().ok();
 }

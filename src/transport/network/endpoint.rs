@@ -46,22 +46,22 @@ use super::relay_mux::RelayMux;
 use crate::ticket::node::endpoint_addr;
 use crate::wire;
 
-/// What the endpoint is made of.
+/// The settings of a node's endpoint.
 #[derive(Clone, Debug)]
 pub struct EndpointSettings {
     /// This node's key.
     pub secret_key: SecretKey,
-    /// How to reach others.
+    /// The socket address, the relays and the kinds of paths that the endpoint uses.
     pub reach: Reach,
     /// The networks that direct paths may use.
     pub networks: Networks,
     /// Whether to announce this node on the local network, and to look for others there.
     pub mdns: bool,
-    /// How long to wait.
+    /// The timeouts of connections.
     pub timeouts: LinkTimeouts,
     /// The clients that may open a tunnel.
     pub access: AccessList,
-    /// Where this node's HTTP API listens, told to others as a hint for clients.
+    /// The address of this node's HTTP API. Other nodes receive it, and pass it to clients as a hint.
     pub http_addr: Option<SocketAddr>,
     /// Whether this node serves a relay.
     pub serves_relay: bool,
@@ -89,7 +89,7 @@ pub enum BindError {
 
 impl BindError {
     pub(crate) fn socket(addr: SocketAddr, reason: String) -> Self {
-        // iroh wraps the system's error in several of its own, and a second attempt yields it plainly.
+        // iroh wraps the system's error in several of its own, so bind again to get the plain error.
         let kind = UdpSocket::bind(addr).err().map_or(ErrorKind::Other, |error| error.kind());
         Self::Socket { addr, reason, kind }
     }
@@ -112,7 +112,7 @@ pub struct NodeEndpoint {
     pub(crate) observed: ObservedAddresses,
     announced: watch::Receiver<Vec<SocketAddr>>,
     pub(crate) stranger_log: StrangerLog,
-    /// Connections of unknown keys that iroh has been given.
+    /// Counts the connections of unknown keys that iroh has been given.
     pub(crate) unknown_count: Arc<AtomicU64>,
     pub(crate) relay_metrics: Option<Arc<RelayMetrics>>,
     http_addr: Option<SocketAddr>,
@@ -208,7 +208,7 @@ impl NodeEndpoint {
         self.metadata.node_id()
     }
 
-    /// The number of this process among those of the same node, drawn when it started.
+    /// The random number that identifies this process among all starts of the same node.
     pub fn boot(&self) -> u64 {
         self.boot
     }
@@ -218,11 +218,12 @@ impl NodeEndpoint {
         &self.book
     }
 
-    /// What others need to know to reach this node, at this moment.
+    /// Returns this node's ID, key and current addresses, which others need in order to reach it.
     pub fn own_peer(&self) -> Peer {
         let addr = self.iroh.addr();
         let addresses = self.announced.borrow().clone();
-        // iroh may not have reached the configured relay yet, or may know only the one on loopback.
+        // The configured relay comes first, because iroh may not have reached it yet, or may know only the relay on
+        // loopback.
         let own = match &self.reach.relay {
             Relay::Url(url) => Some(url),
             Relay::Disabled | Relay::N0 => None,
@@ -240,8 +241,9 @@ impl NodeEndpoint {
         info
     }
 
-    /// Where to dial a known node. That includes this node's relay, because both may have been given a new one while they
-    /// were down. The multiplexer tries all relays by itself.
+    /// Returns the address at which iroh dials a known node. It includes this node's own relay, because both nodes may
+    /// have been given a new relay while they were down. The multiplexer does not need that, because it tries all
+    /// relays.
     pub(crate) fn addr_of(&self, info: &NodeInfo) -> Option<EndpointAddr> {
         let addr = endpoint_addr(&self.dialable(info))?;
         Some(match &self.reach.relay {
@@ -257,7 +259,7 @@ impl NodeEndpoint {
         self.outbound.causes_of_dial(&self.iroh, info, &self.dialable(info).addresses).await
     }
 
-    /// This node, and other members, up to a number.
+    /// Returns this node and other members, at most `max_count` in total.
     pub fn some_members(&self, max_count: usize) -> Vec<Peer> {
         let others = self.book().members().into_iter().filter_map(|node_id| self.book().lookup(node_id));
         [self.own_peer()].into_iter().chain(others).take(max_count).collect()
@@ -275,10 +277,10 @@ impl NodeEndpoint {
         futures::stream::select(addresses.boxed(), relays).chain(futures::stream::pending())
     }
 
-    /// iroh's own figures, as OpenMetrics text.
+    /// Returns iroh's own metrics, as OpenMetrics text.
     ///
     /// # Errors
-    /// If a figure cannot be formatted.
+    /// If a metric cannot be formatted.
     pub fn metrics_text(&self) -> Result<String, std::fmt::Error> {
         let mut registry = Registry::default();
         let sub_registry = registry.sub_registry_with_prefix("aspen_iroh");
@@ -291,7 +293,7 @@ impl NodeEndpoint {
         Ok(text)
     }
 
-    /// Says goodbye to all peers and closes the endpoint, within a second.
+    /// Notifies all peers and closes the endpoint, within a second.
     pub fn close(&self) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             close_endpoint(&self.iroh).await;
@@ -310,7 +312,7 @@ async fn follow_relays(mux: Arc<RelayMux>, own: RelayUrl, book: AddressBook) {
 }
 
 pub(crate) async fn close_endpoint(endpoint: &Endpoint) {
-    // With dead peers the orderly way takes seconds, and they cannot hear it.
+    // An orderly close waits seconds for dead peers, which cannot receive it anyway.
     if tokio::time::timeout(Duration::from_secs(1), endpoint.close()).await.is_err() {
         tracing::debug!("the iroh endpoint was closed without waiting for all peers");
     }

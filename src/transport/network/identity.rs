@@ -1,9 +1,9 @@
 //! The node's secret key: where it is found, and how it is made.
 //!
-//! The key is the node's identity on the network. It is looked for in the configured file, then among
-//! systemd's credentials, then in the data directory, where it is made on the first start. Whether it
-//! is the key that the data directory belongs to is for `aspen_store::metadata` to say. The secret must
-//! never be logged, printed, or replaced once it stands.
+//! The key is the node's identity on the network. The node looks for it in the configured file, then among
+//! systemd's credentials, then in the data directory, where the first start generates it. `aspen_store::metadata`
+//! checks whether the data directory belongs to this key. The secret must never be logged or printed, and never
+//! be replaced once it is stored.
 
 use std::fs::{self, OpenOptions};
 use std::io::{self, Write};
@@ -33,7 +33,7 @@ pub enum IdentityError {
     /// A file with a key cannot be used.
     #[error(transparent)]
     SecretFile(#[from] SecretFileError),
-    /// A file holds something else.
+    /// The file does not hold a valid key.
     #[error(
         "the secret key file {} does not hold a valid secret key (64 hex digits). Restore it from a backup. A new key from `aspen-node keygen --out FILE` makes this a different node",
         path.display()
@@ -42,7 +42,7 @@ pub enum IdentityError {
         /// The file.
         path: PathBuf,
     },
-    /// A key stands there already.
+    /// The file for a new key already exists.
     #[error("{} already exists and was not overwritten. Move it away, or choose another path", path.display())]
     Exists {
         /// The file.
@@ -147,7 +147,7 @@ impl Identity {
         &self.secret_key
     }
 
-    /// What others know the node by.
+    /// The public key, by which others identify the node.
     pub fn public_key(&self) -> PublicKey {
         PublicKey(*self.secret_key.public().as_bytes())
     }
@@ -166,8 +166,7 @@ pub fn keygen(out: &Path) -> Result<PublicKey, IdentityError> {
     Identity::generate(out.to_owned()).map(|identity| identity.public_key())
 }
 
-/// Writes the key whole or not at all: a crash half way must not leave a file that looks like a
-/// broken key.
+/// Writes the key atomically, so that a crash cannot leave a file that looks like a corrupt key.
 fn write_new(path: &Path, secret_key: &SecretKey) -> Result<(), IdentityError> {
     let failed = |source: io::Error| match source.kind() {
         io::ErrorKind::AlreadyExists => IdentityError::Exists { path: path.to_owned() },
@@ -183,7 +182,8 @@ fn write_new(path: &Path, secret_key: &SecretKey) -> Result<(), IdentityError> {
     RealDisk.sync_dir(disk::parent(path)).map_err(failed)
 }
 
-/// Gives a file a new name unless that is taken. A hard link does so in one step, but many shares have none.
+/// Renames a file, unless the new name is taken. A hard link does that atomically, but many network file systems
+/// lack hard links.
 fn rename_new(from: &Path, to: &Path) -> io::Result<()> {
     if fs::hard_link(from, to).is_ok() {
         return Ok(());

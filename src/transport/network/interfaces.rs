@@ -2,7 +2,7 @@
 //!
 //! # Invariants
 //! - The routing table is never listed, and no task of a node waits for a list of interfaces after the first.
-//! - A listing that a change has interrupted never makes an address look lost.
+//! - If a change interrupts a listing, an address that the listing has missed is not reported as lost.
 
 mod kind;
 pub mod networks;
@@ -20,14 +20,15 @@ pub(crate) use self::kind::Kind;
 /// Pause between a change and the next listing, because changes come in groups.
 const PAUSE_MIN_MS: u64 = 100;
 
-/// The pause grows to this many times the duration of a listing, which limits the thread's share of a processor.
+/// The pause grows to this many times the duration of a listing, which limits the thread's CPU time.
 const PAUSE_FACTOR: u32 = 20;
 
 /// The longest pause, so that a move is noticed in time. The default route is checked as often.
 const PAUSE_MAX_MS: u64 = 2_000;
 const _: () = assert!(PAUSE_MAX_MS < crate::FOLLOWED_WITHIN_MS);
 
-/// Addresses that are reserved for documentation, so that the default route covers them.
+/// Addresses for finding the source address of the default route. They are reserved for documentation, so only
+/// the default route covers them.
 const ELSEWHERE: [IpAddr; 2] =
     [IpAddr::V4(Ipv4Addr::new(203, 0, 113, 254)), IpAddr::V6(Ipv6Addr::new(0x3fff, 0, 0, 0, 0, 0, 0, 1))];
 
@@ -43,12 +44,13 @@ pub(crate) struct Address {
     pub(crate) is_default: bool,
 }
 
-/// The addresses, those of the oldest interface first.
+/// Returns this machine's current addresses, those of the oldest interface first.
 pub(crate) fn current() -> Arc<[Address]> {
     subscribe().borrow().clone()
 }
 
-/// Asks the kernel now, for a client whose iroh notices changes by itself. It does not start the thread.
+/// Lists the addresses once, without starting the thread. It is for a client, whose iroh endpoint notices
+/// changes by itself.
 pub(crate) fn list() -> Vec<Address> {
     let links = netlink::list().map(|listing| listing.links).unwrap_or_default();
     kind::classify(&links, &ELSEWHERE.map(source_for))
@@ -113,7 +115,7 @@ fn start(sender: watch::Sender<Arc<[Address]>>) -> std::io::Result<()> {
     std::thread::Builder::new().name("interfaces".to_owned()).spawn(follow).map(drop)
 }
 
-/// Returns whether the listing was complete.
+/// Lists the addresses and publishes them. Returns whether the listing was complete.
 fn refresh(sender: &watch::Sender<Arc<[Address]>>, defaults: &[Option<IpAddr>]) -> std::io::Result<bool> {
     let Listing { links, is_complete } = netlink::list()?;
     let mut now = kind::classify(&links, defaults);

@@ -6,7 +6,8 @@ use std::os::fd::{BorrowedFd, RawFd};
 
 use socket2::{SockRef, Socket};
 
-/// Visits each descriptor of this process. Any may be no socket or closed by now, so `visit` must identify it first.
+/// Visits each file descriptor of this process. A descriptor may not be a socket, or may be closed by now, so
+/// `visit` must identify it first.
 pub(crate) fn for_each(mut visit: impl FnMut(&Socket)) {
     let entries = std::fs::read_dir("/proc/self/fd").into_iter().flatten().flatten();
     for number in entries.filter_map(|entry| entry.file_name().to_str()?.parse::<RawFd>().ok()) {

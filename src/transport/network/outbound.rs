@@ -1,6 +1,7 @@
 //! How an endpoint reaches relays: with the system's resolver, its CAs and its proxy.
 //!
-//! iroh does not report why a relay is unreachable, so each of the three records its own failures.
+//! iroh does not report why a relay is unreachable, so the resolver, the certificate check and the proxy each
+//! record their own failures.
 //!
 //! # Invariants
 //! - No name is sent to a DNS server that the system has not configured.
@@ -30,7 +31,8 @@ use self::trust::SystemTrust;
 use self::upstream::Upstream;
 use super::cause::{Cause, of_paths};
 
-/// One endpoint's way to its relays. Clones share it, and one of them must live as long as the endpoint.
+/// The resolver, the CAs and the proxy with which one endpoint reaches its relays. Clones share them, and one
+/// clone must live as long as the endpoint.
 #[derive(Clone, Debug)]
 pub(crate) struct Outbound {
     pub(crate) failures: Failures,
@@ -48,7 +50,8 @@ impl Outbound {
         Self { failures, has_relays: false, resolver, trust, gateway: None }
     }
 
-    /// Reads the proxy variables and the system's CAs. It fails if one is set and no port opens on loopback.
+    /// Reads the proxy variables and the system's CAs. It fails if a proxy is set and no port can be opened on
+    /// loopback.
     pub(crate) async fn with_relays() -> io::Result<Self> {
         let mut outbound = Self { has_relays: true, ..Self::without_relays() };
         outbound.trust.load().await?;
@@ -61,7 +64,8 @@ impl Outbound {
         Ok(outbound)
     }
 
-    /// The part that iroh itself needs. Behind a multiplexer its only relay is on loopback, so it gets no proxy.
+    /// Returns a copy for iroh itself. Behind a multiplexer, iroh's only relay is on loopback, so the copy has
+    /// no proxy.
     pub(crate) fn behind<Mux>(&self, mux: Option<&Mux>) -> Self {
         Self { gateway: self.gateway.clone().filter(|_| mux.is_none()), ..self.clone() }
     }
@@ -69,7 +73,7 @@ impl Outbound {
     /// Configures an endpoint.
     pub(crate) fn configure(&self, builder: Builder) -> Builder {
         let mut reports = NetReportConfig::default();
-        // It calls port 80 of a relay's host, and Aspen has no use for the result.
+        // This check calls port 80 of a relay's host, and Aspen has no use for the result.
         reports.captive_portal_check = false;
         let builder = builder
             .dns_resolver(self.resolver.for_iroh())
@@ -81,7 +85,8 @@ impl Outbound {
     /// The known reasons why a relay is unreachable.
     pub(crate) fn causes_of(&self, relay: &RelayUrl) -> Vec<Cause> {
         let host = relay.host_str().unwrap_or_default();
-        // An IP address does not pass the resolver, which checks the route for a name.
+        // The resolver checks the route to a name. An IP address never reaches the resolver, so its route is
+        // checked here.
         if let Ok(ip) = host.trim_matches(['[', ']']).parse() {
             self.failures.note(host, Step::Name, Cause::unless_routed(host, &[ip]));
         }
@@ -100,8 +105,8 @@ impl Outbound {
             let mut causes = Vec::new();
             if let Some(relay) = relay.filter(|_| self.has_relays) {
                 causes = self.causes_of(&relay);
-                // With a relay that works, the node would answer whatever is wrong with the direct paths.
-                // An endpoint without sockets is not meant to have any.
+                // If the relay works, the node would have answered through it, so the direct paths are not the
+                // cause. An endpoint without sockets is not meant to have direct paths.
                 if causes.is_empty() || endpoint.bound_sockets().is_empty() {
                     return causes;
                 }

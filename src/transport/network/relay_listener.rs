@@ -1,15 +1,14 @@
-//! Connections to the relay on which nobody has been let in yet.
+//! Accepts connections to the relay, and limits those that are not admitted yet.
 //!
-//! Once the relay's library has agreed to speak the relay's protocol it goes on by itself, and waits for the
-//! proof of a key for as long as the socket is open. So a connection has its place here until the proof is
-//! decided on, which shows by the end of the request that it came with; and if that takes too long, its
-//! socket is shut down behind the library's back.
+//! After the HTTP upgrade, the relay's library takes over the connection, and waits without a timeout for the proof
+//! of a key. So a connection keeps its slot here until the library has accepted or rejected the proof, which is
+//! when it drops the HTTP request. If that takes too long, the socket is shut down through a second handle.
 //!
 //! # Invariants
-//! - At most `RELAY_ARRIVALS_MAX_COUNT` connections; further ones wait in the system's backlog.
+//! - At most `RELAY_ARRIVALS_MAX_COUNT` connections wait for admission. Further ones wait in the system's backlog.
 //! - At most `RELAY_ARRIVALS_OF_SOURCE_MAX_COUNT` of them come from one source; further ones from
 //!   there are closed.
-//! - Each is let in, or ends, within `RELAY_HANDSHAKE_TIMEOUT_MS`, and at a stop.
+//! - Each connection is admitted or closed within `RELAY_HANDSHAKE_TIMEOUT_MS`, and is closed when the relay stops.
 
 use std::net::Shutdown;
 use std::os::fd::AsFd;
@@ -34,20 +33,21 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-/// Connections from one address, or of IPv6 from one network, that are not admitted yet. As many are left to
-/// all others.
+/// The most connections from one IPv4 address or IPv6 network that are not admitted yet. At least as many slots are
+/// left for all other sources.
 pub(crate) const RELAY_ARRIVALS_OF_SOURCE_MAX_COUNT: usize = 64;
 
 /// Time for a connection to the relay to prove its key, and for all connections to end at a stop.
 pub(crate) const RELAY_HANDSHAKE_TIMEOUT_MS: u64 = 5_000;
 
-/// What a key that is not admitted is told. Clients recognize it, so it must stay stable.
+/// The reason that is sent to a key that is not admitted. Clients recognize it, so it must stay stable.
 pub(crate) const NOT_ADMITTED: &str =
     "this relay serves only a cluster's members, declared peers and clients";
 
 const _: () = assert!(RELAY_ARRIVALS_OF_SOURCE_MAX_COUNT * 2 <= RELAY_ARRIVALS_MAX_COUNT);
 
-/// What is answered beside the relay itself: what endpoints measure the way to it by.
+/// Returns the HTTP routes beside the relay itself: the probe with which endpoints measure their latency to the
+/// relay.
 pub(crate) fn handlers() -> Handlers {
     let mut handlers = Handlers::default();
     handlers.insert(
@@ -60,7 +60,7 @@ pub(crate) fn handlers() -> Handlers {
     handlers
 }
 
-/// Takes connections. It never ends.
+/// Accepts connections. It never returns.
 pub(crate) async fn accept(listener: TcpListener, service: &RelayService, figures: &Arc<RelayFigures>) {
     let places = ConnectionLimit::new(RELAY_ARRIVALS_MAX_COUNT, RELAY_ARRIVALS_OF_SOURCE_MAX_COUNT);
     let mut closed = LogThrottle::default();
@@ -88,7 +88,7 @@ pub(crate) async fn accept(listener: TcpListener, service: &RelayService, figure
     }
 }
 
-/// Sees a connection through until somebody is let in on it, or it has ended.
+/// Serves a connection, and holds its slot, until its caller is admitted or the connection has ended.
 async fn see_in(stream: TcpStream, service: RelayService, figures: Arc<RelayFigures>, place: Place) {
     let tether = match Tether::to(&stream) {
         Ok(tether) => tether,
@@ -114,15 +114,17 @@ async fn see_in(stream: TcpStream, service: RelayService, figures: Arc<RelayFigu
         tether.let_go();
     } else {
         drop(tether);
-        // It follows from the socket's end. Until then the place is taken.
+        // The library drops the request once it sees that the socket is shut down. The slot stays taken until then.
         decided.cancelled().await;
     }
     figures.http_connections_closed.inc();
     drop(place);
 }
 
-/// Answers HTTP until the connection ends or becomes one of the relay's protocol. Nothing is to be decided about it
-/// any more once the guard is dropped: it goes with each request, which the library keeps until then.
+/// Serves HTTP until the connection ends or is upgraded to the relay's protocol.
+///
+/// `undecided` is attached to each request, which the library keeps until it has admitted or rejected the caller.
+/// So the guard is dropped once no decision about the connection is pending.
 fn speak(
     stream: TcpStream,
     service: RelayService,
@@ -134,7 +136,7 @@ fn speak(
         request.extensions_mut().insert(undecided.clone());
         relay.call(request)
     });
-    // The library finds the socket again by this type.
+    // After the upgrade, the library gets the socket back by a downcast to this type.
     let io = TokioIo::new(MaybeTlsStream::Plain(stream));
     http1::Builder::new().serve_connection(io, answer).with_upgrades()
 }
@@ -155,7 +157,7 @@ impl Tether {
 
 impl Drop for Tether {
     fn drop(&mut self) {
-        // An error says that it has ended already.
+        // An error means that the connection has already ended.
         if let Some(socket) = &self.0 {
             socket.shutdown(Shutdown::Both).ok();
         }

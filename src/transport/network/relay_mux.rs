@@ -9,8 +9,9 @@
 //! iroh <-> loopback relay <-> stand-in for a peer <-> link to each relay <-> the peer
 //! ```
 //!
-//! Datagrams go through the relay that the peer is heard on. If it has not been heard for `ROUTE_FRESH_MS`, they go
-//! through all relays, and QUIC discards the duplicates. Nothing differs on the wire, so the peer may use plain iroh.
+//! Datagrams go through the relay on which the peer's own datagrams arrive. If none has arrived for `ROUTE_FRESH_MS`,
+//! they go through all relays, and QUIC discards the duplicates. Nothing differs on the wire, so the peer may use plain
+//! iroh.
 //!
 //! # Invariants
 //! - Sending never waits. A datagram that does not fit in a queue is dropped.
@@ -45,7 +46,8 @@ use crate::ticket::node::endpoint_id;
 /// Relays that one endpoint uses. Each has a TCP connection, and gets a copy of the datagrams for an unresponsive peer.
 const RELAYS_MAX_COUNT: usize = 8;
 
-/// Peers with a route, which is several times the clients of one relay. The one used longest ago is dropped first.
+/// The most peers with a route, which is several times the clients of one relay. The least recently used route is
+/// dropped first.
 const ROUTES_MAX_COUNT: usize = 1_024;
 
 /// Time without a datagram from a peer after which all relays are tried. The loss of a relay costs about this much.
@@ -58,7 +60,7 @@ pub(crate) struct RelayMux {
     own: EndpointId,
     url: RelayUrl,
     service: RelayService,
-    /// Those of the loopback relay, which are not exported.
+    /// The metrics of the loopback relay, which are not exported.
     metrics: Arc<Metrics>,
     client: Box<dyn Fn(RelayUrl) -> ClientBuilder + Send + Sync>,
     links: Mutex<BTreeMap<RelayUrl, Link>>,
@@ -66,10 +68,10 @@ pub(crate) struct RelayMux {
     _accepting: AbortOnDropHandle<()>,
 }
 
-/// The way to one peer.
+/// The route to one peer.
 struct Route {
     stand_in: StandIn,
-    /// The relay in use, and when the peer was last heard on it.
+    /// The relay in use, and when the peer's last datagram arrived on it.
     heard: Option<(RelayUrl, Instant)>,
     used_at: Instant,
 }
@@ -88,7 +90,7 @@ impl RelayMux {
         relay.scheme() == "http"
     }
 
-    /// Opens the loopback relay. The real relays are shown `pass`.
+    /// Starts the loopback relay. `pass` is presented to the real relays.
     pub(crate) async fn start(
         secret_key: SecretKey,
         pass: Option<String>,
@@ -157,19 +159,19 @@ impl RelayMux {
         NodeInfo { relay_url: info.relay_url.as_ref().map(|_| self.url.to_string()), ..info.clone() }
     }
 
-    /// The relay that a peer was last heard on.
+    /// Returns the relay that was last chosen for a peer, because the peer's datagrams arrived on it.
     pub(crate) fn relay_to(&self, key: &PublicKey) -> Option<RelayUrl> {
         lock(&self.routes).get(&endpoint_id(key)?)?.heard.clone().map(|(relay, _)| relay)
     }
 
     fn receive(self: &Arc<Self>, relay: &RelayUrl, peer: EndpointId, datagrams: &Datagrams) {
-        // A stand-in for the own key would take iroh's place at the loopback relay.
+        // A stand-in for this endpoint's own key would replace iroh's connection to the loopback relay.
         if peer == self.own {
             return;
         }
         let mut routes = lock(&self.routes);
         let route = self.route(&mut routes, peer);
-        // Of the copies of a datagram the first one decides, so the fastest relay is chosen.
+        // The first copy of a datagram to arrive selects the relay, so the fastest relay is chosen.
         if route.fresh_relay().is_none_or(|used| used == relay) {
             route.heard = Some((relay.clone(), route.used_at));
         }

@@ -1,4 +1,4 @@
-//! The protocols of a node that is no member yet.
+//! The protocols of a node that is not a member yet.
 
 pub mod apply;
 pub mod by_name;

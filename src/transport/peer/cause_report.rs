@@ -30,7 +30,7 @@ pub fn report_causes(
             let found = findings(&dialer).await;
             before.retain(|finding| found.contains(finding));
             for Finding { severity, message, action, .. } in publish(std::mem::replace(&mut before, found)) {
-                // A bypassed proxy is logged where that happens.
+                // A bypassed proxy, the only note, is already logged by the code that bypasses it.
                 if severity != Severity::Note {
                     tracing::warn!("{message}; {action}");
                 }
@@ -82,7 +82,8 @@ fn of_bypassed_proxy(endpoint: &NodeEndpoint) -> Option<Finding> {
     Some(Finding::new(Severity::Note, CONNECTION_FAILS, message, cause.action))
 }
 
-/// None unless the last dial has failed, and no connection is open.
+/// Returns why a peer cannot be reached. Returns `None` unless the last dial failed to reach it and no
+/// connection is open.
 async fn of_peer(dialer: &Dialer, node_id: NodeId) -> Option<Vec<Cause>> {
     dialer.links.lost_for(node_id)?;
     let info = dialer.book().to_dial(node_id)?.info;
@@ -101,7 +102,8 @@ async fn of_peer(dialer: &Dialer, node_id: NodeId) -> Option<Vec<Cause>> {
     Some(causes)
 }
 
-/// Left alone, iroh tries a relay that it has never reached only every 25 seconds.
+/// Makes iroh retry this node's relay. By itself, iroh tries a relay that it has never reached only every 25
+/// seconds.
 async fn retry_own_relay(endpoint: &NodeEndpoint) {
     let is_unreached = endpoint.relays.is_none() && endpoint.iroh.home_relay_status().get().is_empty();
     if is_unreached && let Relay::Url(url) = &endpoint.reach.relay {

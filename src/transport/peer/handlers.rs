@@ -1,4 +1,4 @@
-//! What serves the requests of peers.
+//! The components that serve the requests of peers.
 
 use std::sync::Arc;
 
@@ -12,22 +12,22 @@ use aspen_store::state::disk_health::DiskHealth;
 use super::connection::control::ControlConnection;
 use super::tunnel::Tunnels;
 
-/// Who answers.
+/// The components to which the server passes requests.
 #[derive(Clone)]
 pub struct Handlers {
-    /// Votes, appends, snapshots.
+    /// Handles votes, appends and snapshots.
     pub raft: RaftHandle,
     /// Where snapshots are received.
     pub inbox: SnapshotInbox,
-    /// Requests that others forward to this node.
+    /// Serves the requests that other nodes forward to this node.
     pub forward: Arc<dyn ForwardHandler>,
-    /// Connections of clients; absent if the node has no client port.
+    /// Serves the connections of clients. It is `None` if the node has no client port.
     pub tunnels: Option<Tunnels>,
-    /// Told whenever the leader speaks.
+    /// Is notified of each message from the leader.
     pub consensus: Arc<ConsensusState>,
-    /// How far this node has applied.
+    /// Reads this node's state, such as its applied index.
     pub reader: StateReader,
-    /// Whether its disk takes more entries.
+    /// Reports whether the disk has space for more entries.
     pub disk: Arc<DiskHealth>,
     /// Takes the connections that members open for the control plane.
     pub control: tokio::sync::mpsc::Sender<ControlConnection>,

@@ -1,7 +1,7 @@
-//! Recognizes nodes and clients of release 9a7cb37, so that both sides can report why they do not talk.
+//! Recognizes nodes and clients of release 0.1.0, so that both sides can report why they cannot connect.
 //!
-//! That release and 7a7473f use the ALPNs `aspen/*/1` for different messages. A caller is recognized by its first
-//! message. A node that is called is recognized by the ALPN that only its release has.
+//! Releases 0.1.0 and 0.1.1 use the ALPNs `aspen/*/1` for different messages. A caller is recognized by its first
+//! message. A callee is recognized by the ALPN that only its release accepts.
 
 use std::time::Duration;
 
@@ -17,13 +17,13 @@ use crate::ticket::node::public_key;
 use crate::wire::frame::{StreamError, read_first_bytes};
 use crate::wire::messages::{ALPN_CLIENT, ALPN_JOIN, REFUSED, protocol_of, uses_alias};
 
-/// A node of 9a7cb37 accepts this ALPN. No later build may accept it.
+/// A node of release 0.1.0 accepts this ALPN. No later build may accept it.
 const ONLY_IN_9A7CB37: &[u8] = b"aspen/actor/1";
 
-/// A node of 7a7473f accepts this ALPN, and one of 9a7cb37 does not.
+/// A node of release 0.1.1 accepts this ALPN, and one of 0.1.0 does not.
 const ONLY_IN_7A7473F: &[u8] = b"aspen/agent/1";
 
-// The first messages of 9a7cb37. Each begins with the number of its variant, which is 0.
+// The first messages of release 0.1.0. Each begins with the number of its variant, which is 0.
 
 /// Variant, caller, callee, cluster, the caller's addresses, boot, incarnation.
 type NodeHello = (u8, NodeId, NodeId, Option<ClusterId>, NodeInfo, u64, u64);
@@ -34,14 +34,14 @@ type JoinRequest = (u8, ClusterId, JoinSecret, u64, bool, Option<NodeInfo>);
 /// Variant, cluster, boot.
 type ClientHello = (u8, Option<ClusterId>, u64);
 
-/// Tells the operator of two nodes that they cannot be in one cluster.
+/// Returns the error message for two nodes whose releases cannot be in one cluster.
 pub(crate) fn cannot_mix(old: &str, new: &str) -> String {
     format!(
         "{old} runs Aspen 0.1.0 (protocol version 1), and {new} runs a later build (protocol version 2). The two cannot be in one cluster: stop all members, then start the later build on each of them. It migrates their data"
     )
 }
 
-/// Tells the user of a client that its node is too old.
+/// Returns the error message for a client whose node is too old.
 pub(crate) fn node_too_old(node_id: NodeId) -> String {
     format!(
         "node {node_id} runs Aspen 0.1.0 (protocol version 1), and this client is of a later build (protocol version 2): stop all members, then start the later build on each of them"
@@ -54,8 +54,8 @@ fn client_too_old(node_id: NodeId) -> String {
     )
 }
 
-/// Reads the first message of a connection. If it is one of 9a7cb37, the connection is closed with a reason that the
-/// caller prints.
+/// Reads the first message of a connection. If it is a message of release 0.1.0, the connection is closed with a
+/// reason that the caller prints.
 pub(crate) async fn read_opening<T: DeserializeOwned>(
     endpoint: &NodeEndpoint,
     connection: &Connection,
@@ -77,7 +77,7 @@ pub(crate) async fn read_opening<T: DeserializeOwned>(
     Ok(postcard::from_bytes(&bytes)?)
 }
 
-/// The reason to refuse a first message, if it is one of 9a7cb37.
+/// Returns the reason to refuse a first message, if it is a message of release 0.1.0.
 fn refusal(protocol: &[u8], message: &[u8], own: NodeId) -> Option<String> {
     let this_node = format!("node {own}");
     match protocol {
@@ -99,8 +99,8 @@ fn decode_all<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
     rest.is_empty().then_some(message)
 }
 
-/// Whether the node at the other end of a connection runs 9a7cb37 rather than 7a7473f. This takes a second handshake,
-/// and sends no message. The caller limits its time.
+/// Whether the node at the other end of a connection runs release 0.1.0 rather than 0.1.1. This takes a second
+/// handshake, and sends no message. The caller must set a timeout.
 pub(crate) async fn probe(endpoint: &Endpoint, connection: &Connection) -> Result<bool, ConnectError> {
     let options = ConnectOptions::new().with_additional_alpns(vec![ONLY_IN_9A7CB37.to_vec()]);
     let connecting = Box::pin(endpoint.connect_with_opts(connection.remote_id(), ONLY_IN_7A7473F, options));
@@ -109,7 +109,7 @@ pub(crate) async fn probe(endpoint: &Endpoint, connection: &Connection) -> Resul
     Ok(probe.alpn() == ONLY_IN_9A7CB37)
 }
 
-/// Whether the first exchange on a connection failed because the node runs 9a7cb37.
+/// Whether the first exchange on a connection failed because the node runs release 0.1.0.
 pub(crate) async fn explains_failure(endpoint: &Endpoint, connection: &Connection) -> bool {
     let limit = Duration::from_millis(WIRE_CONNECT_TIMEOUT_MS);
     uses_alias(connection)

@@ -1,9 +1,9 @@
-//! What other nodes and clients ask of this one: a loop that accepts connections, a task for each
-//! connection, and one for each stream.
+//! Serves the requests of other nodes and of clients. One loop accepts connections, and each connection and each stream
+//! has its own task.
 //!
 //! # Invariants
-//! A stream that is malformed, slow or panics ends alone. Who may begin a handshake, `rate_limit`
-//! decides.
+//! A stream that is malformed, is slow or panics affects no other stream. `rate_limit` decides which callers may begin
+//! a handshake.
 
 mod rpc;
 pub(crate) mod screening;
@@ -63,11 +63,11 @@ pub struct Server {
     handlers: Handlers,
     gate: RateLimit,
     screening: Screening,
-    /// What a connection may do before its caller is admitted.
+    /// QUIC's settings for a connection whose caller is not admitted yet.
     unknown: Arc<ServerConfig>,
-    /// The same with fewer pings, for a caller at the address of a known node.
+    /// The same settings with fewer pings, for a caller at the address of a known node.
     of_peer: Arc<ServerConfig>,
-    /// The log lines about callers whose hello was refused. Unknown callers share one.
+    /// Throttles the log lines about refused hellos, for each known caller. All unknown callers share one throttle.
     refused: Mutex<BTreeMap<Option<NodeId>, LogThrottle>>,
     joins: JoinServer,
     names: watch::Receiver<Option<Arc<NameServer>>>,
@@ -77,7 +77,7 @@ pub struct Server {
 }
 
 impl Server {
-    /// A node can answer once Raft and its services run.
+    /// Creates the server. It needs Raft and its services to be running.
     pub fn new(dialer: Dialer, bootstrap: StaticBootstrap, handlers: Handlers) -> Self {
         let endpoint = dialer.endpoint.clone();
         let [unknown, of_peer] = [quic_of_unknown, quic_of_peer].map(|quic| {
@@ -113,7 +113,7 @@ impl Server {
         Self { split: Some(split), ..self }
     }
 
-    /// Answers other nodes and clients until it is told to stop.
+    /// Answers other nodes and clients until `stop` is cancelled.
     ///
     /// # Errors
     /// [`ServeError`] if the endpoint dies.
@@ -219,7 +219,7 @@ impl Server {
         self.gate.note_stranger(source, Instant::now());
     }
 
-    /// Serves a client, which keeps its place among the handshakes until it is admitted.
+    /// Serves a client, which keeps its slot among the handshakes until it is admitted.
     async fn serve_client(
         &self,
         connection: &Connection,
@@ -228,7 +228,7 @@ impl Server {
         tunnels: Option<&Tunnels>,
     ) {
         let Some(tunnels) = tunnels else { return };
-        // A caller with an unknown key counts as a stranger at once, whether or not it goes on to show a ticket.
+        // A caller with an unknown key is charged to the rate limit at once, even if it goes on to present a ticket.
         if !self.dialer.endpoint.allowed_keys.knows(&public_key(&connection.remote_id())) {
             self.gate.note_stranger(source, Instant::now());
         }
@@ -239,7 +239,7 @@ impl Server {
         self.tunnels.serve_tunnel(connection, admitted, tunnels).await;
     }
 
-    /// Does what the gate says about a connection; returns it if it may have its handshake.
+    /// Applies the rate limit to a connection. Returns the connection and its slot if it may begin its handshake.
     fn let_enter(&self, incoming: Incoming, source: Source) -> Option<(Incoming, Place)> {
         let (addr, is_proven) = (incoming.remote_addr(), incoming.remote_addr_validated());
         let now = Instant::now();
@@ -279,7 +279,7 @@ impl Server {
         }
     }
 
-    /// Sees a connection through its handshake.
+    /// Completes the handshake of a connection. Returns `None` if it fails, or if the caller is rejected.
     async fn shake_hands(&self, incoming: Incoming, source: Source) -> Option<Connection> {
         let (addr, is_proven) = (incoming.remote_addr(), incoming.remote_addr_validated());
         let (config, limit) = match self.is_known_at(&addr) {
@@ -295,15 +295,15 @@ impl Server {
             let names = self.names.borrow().clone();
             match self.screening.passes(&connection, names.as_deref()).await {
                 true => connection.handshake_completed().await.map(Some),
-                // Without its key, the handshake has failed.
+                // If the caller has presented no key, the handshake has failed, and this returns its error.
                 false if connection.peer_identity().is_none() => {
                     connection.handshake_completed().await.map(|_| None)
                 }
                 false => Ok(None),
             }
         };
-        // A caller that is turned away is at the address that it claimed, because the handshake got as far as that. Blame
-        // an address for a failed or unfinished handshake only if it was validated before: it may be spoofed.
+        // A rejected caller really is at its address, because the handshake got that far. A failed or unfinished
+        // handshake is charged to an address only if that was validated before, because it may be spoofed.
         let is_there = match tokio::time::timeout(limit, shaken).await {
             Ok(Ok(Some(connection))) => return Some(connection),
             Ok(Ok(None) | Err(ConnectingError::LocallyRejected { .. })) => true,
@@ -316,19 +316,20 @@ impl Server {
                 is_proven
             }
         };
-        // A node that is known is no stranger, whatever it was turned away from.
+        // A known node is never charged to the rate limit, whatever the reason for its rejection.
         if is_there && !self.is_known_at(&addr) {
             self.gate.note_stranger(source, Instant::now());
         }
         None
     }
 
-    /// Sees a connection through its hello. The handshake has proved that the caller is a known node, which may be slow.
+    /// Answers the hello, and returns the connection if it is accepted. The timeout is long, because the handshake has
+    /// proved that the caller is a known node, which may be slow.
     async fn welcome(&self, connection: Connection, began: Instant) -> Option<Connection> {
         match tokio::time::timeout(SLOW_CONNECT_TIMEOUT, self.answer_hello(&connection, began)).await {
             Ok(Ok(true)) => return self.dialer.keep(&connection).then_some(connection),
             Ok(Ok(false)) => {
-                // The refusal is on its way; the caller closes once it has read it.
+                // The refusal is in flight. The caller closes the connection once it has read it.
                 let limit = Duration::from_millis(WIRE_CONNECT_TIMEOUT_MS);
                 tokio::time::timeout(limit, connection.closed()).await.ok();
             }
@@ -341,9 +342,10 @@ impl Server {
         None
     }
 
-    /// Notes a refused hello, and says how many there were since the last line about this caller if one is due.
+    /// Counts a refused hello. If a log line about this caller is due, it returns the number of refusals since the last
+    /// one.
     fn note_refused(&self, key: &PublicKey) -> Option<u64> {
-        // Strangers share a line: there may be any number of them.
+        // Unknown callers share one throttle, because there may be any number of them.
         let caller = self.dialer.endpoint.book.admitted(key);
         let mut lines = self.refused.lock().expect("no code panics while it holds this lock");
         lines.entry(caller).or_default().note(Instant::now())
@@ -372,7 +374,7 @@ impl Server {
     }
 }
 
-/// Where somebody is, for a log line.
+/// Formats a caller's address for a log line.
 fn place(addr: &IncomingAddr) -> String {
     match addr {
         IncomingAddr::Ip(addr) => addr.to_string(),

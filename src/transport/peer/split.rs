@@ -4,9 +4,9 @@
 //! so it also passes between nodes that refuse each other. The crate `membership` decides what follows from it.
 //!
 //! # Invariants
-//! - A node that a recovery has stopped has no connections to members but these exchanges.
-//! - The recovered node dials under a temporary key. If it is a copy, iroh would otherwise take its address for the
-//!   original's.
+//! - A node that a recovery has stopped connects to members only for these exchanges.
+//! - The recovered node dials under a temporary key. If it is a copy of a running node, iroh would otherwise mistake
+//!   its address for the original's.
 
 mod asking;
 pub mod record_file;

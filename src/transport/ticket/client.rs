@@ -10,19 +10,19 @@ use super::join::{CLIENT_TICKET_KIND, JoinSecret, JoinTicket};
 use super::node::NodeTicket;
 use super::saved;
 
-/// Where a cluster is, and perhaps a secret that admits one key to it.
+/// The addresses of a cluster, and optionally a secret that admits one client key to it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, derive_more::Display)]
 #[display("{}", self.encode_string())]
 pub struct ClientTicket {
-    /// Absent if this was made of a node's ticket.
+    /// The cluster's ID. It is absent if this ticket was made from a node's ticket.
     pub cluster_id: Option<ClusterId>,
     /// Some of the members.
     pub members: Vec<Peer>,
-    /// Absent for a key that is admitted already.
+    /// The secret. It is absent in a ticket for a key that is already admitted.
     pub secret: Option<JoinSecret>,
 }
 
-/// A string that is no ticket for a client. The error does not repeat the string, which may be a secret.
+/// Why a string is not a client ticket. The error does not repeat the string, which may be a secret.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ParseClientTicketError {
     /// It is meant for a node.

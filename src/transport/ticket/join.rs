@@ -1,4 +1,4 @@
-//! Tickets with which new nodes come into a cluster.
+//! Tickets with which new nodes join a cluster.
 
 use std::str::FromStr;
 
@@ -17,24 +17,25 @@ pub const JOIN_TICKET_MEMBERS_MAX_COUNT: usize = 5;
 /// Begins the ticket of a client. Must stay stable.
 pub(crate) const CLIENT_TICKET_KIND: &str = "aspenclient";
 
-/// A secret that admits nodes, or a client. It is never printed but in its ticket.
+/// A secret that admits nodes, or a client. It is printed only as part of its ticket.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, derive_more::Debug)]
 #[debug("JoinSecret")]
 pub struct JoinSecret([u8; 32]);
 
 impl JoinSecret {
-    /// Draws one.
+    /// Generates a random secret.
     pub fn random() -> Self {
         Self(rand::random())
     }
 
-    /// What the cluster keeps of it. It is drawn at random, so nobody can guess it from its hash.
+    /// Returns the hash, which is all that the cluster stores. The secret is random, so it cannot be guessed
+    /// from its hash.
     pub fn hash(&self) -> SecretHash {
         SecretHash(Sha256::digest(self.0).into())
     }
 }
 
-/// A secret, and where those are who know its hash.
+/// A secret that admits new nodes, and the addresses of members that can verify it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, derive_more::Display)]
 #[display("{}", self.encode_string())]
 pub struct JoinTicket {
@@ -42,11 +43,11 @@ pub struct JoinTicket {
     pub cluster_id: ClusterId,
     /// Some of its members.
     pub members: Vec<Peer>,
-    /// What lets a node in.
+    /// The secret that admits a node.
     pub secret: JoinSecret,
 }
 
-/// A string that is no join ticket. It says nothing of the string, which may be a secret.
+/// Why a string is not a join ticket. The error does not repeat the string, which may be a secret.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("it is not a join ticket ({reason}): a ticket starts with '{kind}', and `aspen ticket new` on a member prints one. Copy all of it", kind = JoinTicket::KIND)]
 pub struct ParseJoinTicketError {
@@ -67,7 +68,8 @@ impl Ticket for JoinTicket {
 }
 
 impl JoinTicket {
-    /// A message without the secret tickets that it repeats, such as one about a mistyped command line.
+    /// Redacts the join tickets and client tickets in a message, such as an error about a mistyped command
+    /// line.
     pub fn hide_in(message: &str) -> String {
         [Self::KIND, CLIENT_TICKET_KIND].into_iter().fold(message.to_owned(), |message, kind| {
             // A ticket may be wrapped, or in upper case.

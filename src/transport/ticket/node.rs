@@ -1,4 +1,4 @@
-//! Tickets, and the step between Aspen's names for nodes and iroh's.
+//! Node tickets, and the conversions between Aspen's types for keys and addresses and iroh's.
 
 use std::str::FromStr;
 
@@ -15,10 +15,10 @@ use crate::wire::messages::PEER_ADDRESSES_MAX_COUNT;
 #[display("{}", self.encode_string())]
 pub struct NodeTicket(pub Peer);
 
-/// Why a string is no node ticket.
+/// Why a string is not a node ticket.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ParseTicketError {
-    /// It is a secret, and of the other kind.
+    /// The string is a join ticket, which is a secret.
     #[error(
         "it is a join ticket, a secret with which a new node joins by itself: start the new node with it, `aspen-node --join TICKET`"
     )]
@@ -34,7 +34,7 @@ pub enum ParseTicketError {
 }
 
 impl Ticket for NodeTicket {
-    // Must stay stable: tickets stand in people's configurations.
+    // Must stay stable: tickets are stored in users' configurations.
     const KIND: &'static str = "aspennode";
 
     fn encode_bytes(&self) -> Vec<u8> {
@@ -78,17 +78,17 @@ impl From<NodeTicket> for Peer {
     }
 }
 
-/// iroh's form of a public key; none if the bytes are no point on the curve.
+/// Converts a public key to iroh's type. Returns `None` if the bytes are not a point on the curve.
 pub fn endpoint_id(key: &PublicKey) -> Option<EndpointId> {
     EndpointId::from_bytes(&key.0).ok()
 }
 
-/// Aspen's form of iroh's id.
+/// Converts iroh's endpoint ID to Aspen's public key.
 pub fn public_key(id: &EndpointId) -> PublicKey {
     PublicKey(*id.as_bytes())
 }
 
-/// iroh's form of a node's key and addresses.
+/// Converts a node's key and addresses to iroh's type. Returns `None` if the key is invalid.
 pub(crate) fn endpoint_addr(info: &NodeInfo) -> Option<EndpointAddr> {
     let mut addr = EndpointAddr::new(endpoint_id(&info.public_key)?);
     for ip in &info.addresses {

@@ -1,9 +1,9 @@
-//! Messages as they stand on a stream: a length, and as many bytes.
+//! The framing of messages on a stream: a length as a varint, followed by that many bytes.
 //!
 //! # Invariants
-//! - Memory for a long message is taken as its bytes arrive, never as its length promises.
-//! - What has begun to arrive is there within `WIRE_REQUEST_READ_TIMEOUT_MS`, or the stream is
-//!   given up.
+//! - Memory for a long message is allocated as its bytes arrive, and never in advance for its announced length.
+//! - A message that has begun to arrive must be complete within `WIRE_REQUEST_READ_TIMEOUT_MS`, or the stream is
+//!   abandoned.
 
 use std::time::Duration;
 
@@ -17,13 +17,15 @@ use tokio::io::{AsyncRead, AsyncReadExt};
 /// Largest message between nodes.
 pub(crate) const WIRE_MESSAGE_MAX_BYTES: u64 = 16 * 1024 * 1024;
 
-/// Time for a message that has begun, or is the first on a new stream, to arrive whole.
+/// Time for a message to arrive completely, once it has begun or if it is the first on a new stream.
 pub(crate) const WIRE_REQUEST_READ_TIMEOUT_MS: u64 = 5_000;
 
-/// Time for an answer, or a message of answers, to be taken. The node or client that asked gives up earlier.
+/// Time for the peer to read an answer, or a message with several answers. The node or client that asked gives up
+/// earlier.
 pub(crate) const WIRE_ANSWER_TIMEOUT_MS: u64 = 10_000;
 
-/// Memory that is taken for a message before its bytes arrive. Most messages fit, and one byte more shows their end.
+/// The most memory that is allocated for a message before its bytes arrive. Most messages fit. The buffer gets one
+/// more byte, so that the read finds their end without growing it.
 const FIRST_BUFFER_MAX_BYTES: usize = 8 * 1024;
 
 const _: () = assert!((limits::APPEND_BATCH_MAX_BYTES as u64) * 2 < WIRE_MESSAGE_MAX_BYTES);
@@ -66,7 +68,7 @@ pub(crate) async fn read_first<T: DeserializeOwned>(
     read_first_within(recv, WIRE_MESSAGE_MAX_BYTES).await
 }
 
-/// The same, of at most so many bytes.
+/// Reads the first message of a stream, and refuses one that is longer than `max_bytes`.
 pub(crate) async fn read_first_within<T: DeserializeOwned>(
     recv: &mut (impl AsyncRead + Unpin),
     max_bytes: u64,
@@ -74,7 +76,7 @@ pub(crate) async fn read_first_within<T: DeserializeOwned>(
     Ok(postcard::from_bytes(&read_first_bytes(recv, max_bytes).await?)?)
 }
 
-/// The same, without decoding it.
+/// Reads the bytes of a stream's first message, at most `max_bytes`, without decoding them.
 pub(crate) async fn read_first_bytes(
     recv: &mut (impl AsyncRead + Unpin),
     max_bytes: u64,
@@ -87,7 +89,7 @@ pub(crate) async fn read_first_bytes(
     in_time(read).await
 }
 
-/// Waits for a further message, however long, and reads its length. None if the stream ends before it.
+/// Waits for the next message without a timeout, and reads its length. Returns `None` if the stream ends first.
 pub(crate) async fn next_len(
     recv: &mut (impl AsyncRead + Unpin),
     max_bytes: u64,
@@ -104,7 +106,7 @@ pub(crate) async fn next_len(
     in_time(rest).await
 }
 
-/// Reads what stands behind a length.
+/// Reads and decodes a message whose length was already read.
 pub(crate) async fn read_rest<T: DeserializeOwned>(
     recv: &mut (impl AsyncRead + Unpin),
     len: u64,
@@ -112,7 +114,7 @@ pub(crate) async fn read_rest<T: DeserializeOwned>(
     Ok(postcard::from_bytes(&in_time(read_bytes(recv, len)).await?)?)
 }
 
-/// Writes a message behind its length.
+/// Writes a message's length, and then the message.
 pub(crate) async fn write_message(
     send: &mut SendStream,
     message: &impl serde::Serialize,

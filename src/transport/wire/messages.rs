@@ -29,7 +29,7 @@ use super::raft::{
     AppendReply, AppendRequest, SnapshotReply, TransferReply, TransferRequest, VoteReply, VoteRequest,
 };
 
-/// The names that a node accepts. The handshake picks the first one that the caller offers too.
+/// Returns the ALPNs that a node accepts. The handshake picks the first one that the caller offers too.
 pub(crate) fn accepted_alpns() -> Vec<Vec<u8>> {
     let aliases = PROTOCOLS.iter().filter_map(|protocol| protocol.alias);
     PROTOCOLS.iter().map(|protocol| protocol.name).chain(aliases).map(<[u8]>::to_vec).collect()
@@ -40,7 +40,7 @@ pub(crate) fn protocol_of(connection: &Connection) -> &[u8] {
     Protocol::named(connection.alpn()).map_or(connection.alpn(), |protocol| protocol.name)
 }
 
-/// Whether the other side knows the protocol only under the number 1.
+/// Whether the connection uses its protocol's alias, which means that the peer knows only version 1 of the protocol.
 pub(crate) fn uses_alias(connection: &Connection) -> bool {
     protocol_of(connection) != connection.alpn()
 }
@@ -54,7 +54,7 @@ pub(crate) async fn connect(
     connect_with(endpoint, addr, alpn, ConnectOptions::new()).await
 }
 
-/// The same, with other options than the endpoint's.
+/// Like `connect`, but with options that replace those of the endpoint.
 pub(crate) async fn connect_with(
     endpoint: &Endpoint,
     addr: EndpointAddr,
@@ -70,52 +70,52 @@ pub(crate) async fn connect_with(
 #[rpc_requests(message = HelloMessage)]
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum HelloProtocol {
-    /// Who calls whom.
+    /// Introduces the caller.
     #[rpc(tx = oneshot::Sender<Result<Welcome, Refusal>>)]
     Hello(Hello),
 }
 
-/// Who calls whom, in which cluster.
+/// The caller's introduction: which node it is, which node it calls, and in which cluster.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Hello {
     /// The caller.
     pub node_id: NodeId,
-    /// Whom it believes to call.
+    /// The node that the caller means to reach.
     pub target: NodeId,
     /// The caller's cluster, if it belongs to one.
     pub cluster_id: Option<ClusterId>,
-    /// The caller's key and addresses of the moment.
+    /// The caller's key and current addresses.
     pub info: NodeInfo,
     /// The caller's process, and its data directory.
     pub process: Process,
-    /// The numbers of its last starts, the newest first.
+    /// The boot numbers of the caller's last starts, the newest first.
     #[serde(deserialize_with = "or_empty")]
     pub boots: Vec<u64>,
-    /// What it holds.
+    /// The caller's report of how far its log goes, whether it votes and serves, and which rollbacks it knows of.
     #[serde(deserialize_with = "or_empty")]
     pub testimony: Option<Testimony>,
 }
 
-/// The answer of a node that lets the caller in.
+/// The answer of a node that accepts the caller's hello.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Welcome {
     /// The answering node.
     pub node_id: NodeId,
     /// Its cluster, if it belongs to one.
     pub cluster_id: Option<ClusterId>,
-    /// Its key and addresses of the moment.
+    /// The answering node's key and current addresses.
     pub info: NodeInfo,
     /// Its process, and its data directory.
     pub process: Process,
-    /// The numbers of its last starts, the newest first.
+    /// The boot numbers of its last starts, the newest first.
     #[serde(deserialize_with = "or_empty")]
     pub boots: Vec<u64>,
-    /// What it holds, and what it makes of the caller.
+    /// The answering node's report of its log and its stage, with its response to the caller's report.
     #[serde(deserialize_with = "or_empty")]
     pub testimony: Option<Testimony>,
 }
 
-/// Reads a field at the end of a message, which earlier programs do not send.
+/// Reads a field at the end of a message, or returns its default, because earlier releases do not send the field.
 #[expect(clippy::unnecessary_wraps, reason = "serde asks for a result")]
 pub(crate) fn or_empty<'de, D: serde::Deserializer<'de>, T: Deserialize<'de> + Default>(
     deserializer: D,
@@ -152,7 +152,7 @@ pub(crate) enum Refusal {
         "the cluster has version {version}, and the binary of node {node_id} supports versions up to {supports}: it could not apply all log entries. Install the build that the other members run on node {node_id}, and it continues where it stopped"
     )]
     TooOld { node_id: NodeId, version: ClusterVersion, supports: ClusterVersion },
-    /// The histories of the two nodes keep them apart. Only a node that supports cluster version 5 is sent this.
+    /// The histories of the two nodes are incompatible. This is sent only to a node that supports cluster version 5.
     #[error("{0}")]
     Apart(String),
 }
@@ -167,43 +167,43 @@ pub(crate) enum RaftRpcProtocol {
     /// A request for a vote.
     #[rpc(tx = oneshot::Sender<Result<VoteReply, String>>)]
     Vote(CastVote),
-    /// A question whether a vote would be granted.
+    /// Asks whether a vote would be granted.
     #[rpc(tx = oneshot::Sender<Result<VoteReply, String>>)]
     PreVote(CastPreVote),
-    /// The leader hands over.
+    /// The leader transfers its leadership.
     #[rpc(tx = oneshot::Sender<Result<TransferReply, String>>)]
     TransferLeader(HandOver),
     /// A request that only the leader can serve. Only members without a control actor send it.
     #[rpc(tx = oneshot::Sender<ForwardAnswer>)]
     Forward(Forwarded),
-    /// Who belongs to the cluster.
+    /// Asks for the cluster's membership.
     #[rpc(tx = oneshot::Sender<Members>)]
     Members(AskMembers),
     /// A stream of requests that only the leader can serve, each answered when it is served.
     #[rpc(tx = mpsc::Sender<Numbered<ForwardAnswer>>, rx = mpsc::Receiver<Numbered<ForwardRequest>>)]
     ForwardMany(ForwardStream),
-    /// How a node stands to founding a cluster.
+    /// Asks for the callee's state in a static bootstrap.
     #[rpc(tx = oneshot::Sender<FoundingView>)]
     AskFounding(AskFounding),
-    /// A founding to agree to.
+    /// Asks the callee to agree to a static bootstrap.
     #[rpc(tx = oneshot::Sender<Result<(), FoundingRefusal>>)]
     AgreeToFounding(AgreeToFounding),
-    /// A new node that is to be told who belongs to the cluster. The answer is whether it was.
+    /// Asks the callee to send the membership to a new node. The answer is whether that succeeded.
     #[rpc(tx = oneshot::Sender<bool>)]
     VouchTo(VouchTo),
-    /// Who belongs to the cluster, told to a new node.
+    /// Sends the membership to a new node.
     #[rpc(tx = oneshot::Sender<()>)]
     TellMembers(TellMembers),
-    /// How far a member has got on disk. The answer is the furthest that it has said.
+    /// Reports the caller's durable position. The answer is the furthest position that the caller has reported.
     #[rpc(tx = oneshot::Sender<DurablePosition>)]
     TellReached(TellReached),
     /// The address under which the caller sees the callee.
     #[rpc(tx = oneshot::Sender<()>)]
     TellObserved(TellObserved),
-    /// The callee's voucher for its membership, and those that it keeps.
+    /// Asks for the callee's voucher for its membership, and for the vouchers that it keeps.
     #[rpc(tx = oneshot::Sender<Vec<Voucher>>)]
     Vouchers(AskVouchers),
-    /// Whether the callee's log has the caller's entries. It needs cluster version 5.
+    /// Asks whether the callee's log has the caller's entries. It needs cluster version 5.
     #[rpc(tx = oneshot::Sender<Option<Reply>>)]
     Compare(Compare),
 }
@@ -217,7 +217,8 @@ pub(crate) struct AppendStream;
 pub(crate) struct Append {
     /// Raft's request.
     pub request: AppendRequest,
-    /// The leader's view, with a heartbeat. Releases up to 0.1.3 ignore it. Its absence takes no byte.
+    /// The leader's view, which a heartbeat may carry. Releases up to 0.1.3 ignore it. `None` is encoded as no bytes at
+    /// all.
     #[serde(deserialize_with = "or_empty", skip_serializing_if = "Option::is_none")]
     pub view: Option<Box<LeaderView>>,
 }
@@ -226,11 +227,11 @@ pub(crate) struct Append {
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct CastVote(pub VoteRequest);
 
-/// A question whether a vote would be granted.
+/// Asks whether a vote would be granted.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct CastPreVote(pub VoteRequest);
 
-/// The leader hands over.
+/// The leader transfers its leadership.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct HandOver(pub TransferRequest);
 
@@ -242,10 +243,10 @@ pub(crate) struct Forwarded(pub ForwardRequest);
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct ForwardStream;
 
-/// What the leader says to a forwarded request.
+/// The leader's answer to a forwarded request.
 pub(crate) type ForwardAnswer = Result<ForwardReply, ClusterError>;
 
-/// A question who belongs to the cluster.
+/// Asks for the cluster's membership.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct AskMembers;
 
@@ -257,26 +258,26 @@ pub(crate) struct Compare(pub Question);
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct AskVouchers;
 
-/// A question how a node stands to founding a cluster.
+/// Asks for a node's state in a static bootstrap.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct AskFounding;
 
-/// A founding to agree to.
+/// Asks a node to agree to a static bootstrap.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct AgreeToFounding(pub Founding);
 
-/// A new node that is to be told who belongs to the cluster.
+/// Asks a member to send the membership to this new node.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct VouchTo(pub Peer);
 
-/// Who belongs to the cluster, told to a new node.
+/// The cluster's membership, as it is sent to a new node.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct TellMembers(pub Members);
 
-/// How far a member has got on disk.
+/// A member's report of its durable position.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct TellReached {
-    /// The process that says so.
+    /// The boot number of the reporting process.
     pub boot: u64,
     /// Its last committed entry and its vote.
     pub reached: DurablePosition,
@@ -290,14 +291,14 @@ pub(crate) struct TellObserved(pub SocketAddr);
 #[rpc_requests(message = SnapshotRpcMessage)]
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum SnapshotRpcProtocol {
-    /// A whole snapshot, in pieces.
+    /// A complete snapshot, in chunks.
     #[rpc(tx = oneshot::Sender<SnapshotReply>, rx = mpsc::Receiver<Bytes>)]
     Install(InstallSnapshot),
-    /// A snapshot, from the offset that the receiver names. Release 7a7473f drops this stream.
+    /// A snapshot, from the offset that the receiver names. Release 0.1.1 drops this stream.
     #[rpc(tx = mpsc::Sender<OfferAnswer>, rx = mpsc::Receiver<Bytes>)]
     Offer(OfferSnapshot),
-    /// The same while the snapshot is being written. An empty piece marks its end. Release d3cc058 drops this stream, and so
-    /// does a receiver that needs the exact length to know whether it has the space.
+    /// An offer of a snapshot that is still being written. An empty chunk marks its end. Release 0.1.3 drops this
+    /// stream, and so does a receiver that needs the exact length to know whether it has the space.
     #[rpc(tx = mpsc::Sender<OfferAnswer>, rx = mpsc::Receiver<Bytes>)]
     OfferGrowing(OfferGrowing),
 }
@@ -309,22 +310,22 @@ pub(crate) struct OfferGrowing(pub InstallSnapshot);
 /// A snapshot of which the receiver may have a part already.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct OfferSnapshot {
-    /// What it holds, and its whole length.
+    /// The snapshot's metadata and total length.
     pub header: InstallSnapshot,
     /// The checksum of its chunks.
     pub checksum: u32,
 }
 
-/// What the receiver of an offer says.
+/// The answers of the receiver of an offer.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum OfferAnswer {
     /// It has the bytes before this offset, and waits for the rest.
     SendFrom(u64),
-    /// Its last word: the snapshot is installed, or why it is not.
+    /// The final answer: the snapshot is installed, or why it is not.
     Ended(SnapshotReply),
 }
 
-/// What comes before the pieces of a snapshot.
+/// The header that precedes the chunks of a snapshot.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct InstallSnapshot {
     /// The leader's vote.
@@ -338,8 +339,8 @@ pub(crate) struct InstallSnapshot {
 /// The code that a refused connection is closed with.
 pub const REFUSED: u32 = 403;
 
-/// The code that a connection is closed with which is to be opened again.
+/// The code that closes a connection that the peer should dial again.
 pub(crate) const DIAL_AGAIN: u32 = 409;
 
-/// Addresses of one node that others remember.
+/// The most addresses of one node that others remember.
 pub const PEER_ADDRESSES_MAX_COUNT: usize = 16;

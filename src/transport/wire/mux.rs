@@ -1,4 +1,5 @@
-//! Streams of numbered requests and their answers, many in a message, in whatever order they are ready.
+//! Streams of numbered requests and their answers. One message carries many of them, in the order in which
+//! they become ready.
 //!
 //! Nodes forward their clients' requests on such a stream. One end sends
 //! ([`client`]), the other answers ([`server`]).
@@ -19,7 +20,7 @@ use serde::{Deserialize, Deserializer, Serialize};
 
 use super::frame::WIRE_MESSAGE_MAX_BYTES;
 
-/// Requests or answers in one message. The clients of one node seldom have more under way.
+/// The most requests or answers in one message. The clients of one node seldom have more in flight.
 pub(crate) const FORWARD_BATCH_MAX_COUNT: usize = 256;
 
 /// Bytes of requests or of read data after which no more is added to a message.
@@ -28,13 +29,14 @@ const FORWARD_BATCH_MAX_BYTES: usize = 1024 * 1024;
 const _: () =
     assert!((FORWARD_BATCH_MAX_BYTES * 2 + limits::ENTRY_MAX_BYTES) as u64 <= WIRE_MESSAGE_MAX_BYTES);
 
-/// What takes up room in a message.
+/// A request or an answer whose size counts toward the limit of a message.
 pub(crate) trait Payload {
     /// Length of the keys, values or requests in it.
     fn payload_bytes(&self) -> usize;
 }
 
-/// Requests, each with a number of its own on its stream, or answers with the numbers of their requests.
+/// A batch of requests, each with a number that is unique on its stream, or of answers with the numbers of
+/// their requests.
 #[derive(Debug, Serialize)]
 pub(crate) struct Numbered<T>(pub Vec<(u64, T)>);
 

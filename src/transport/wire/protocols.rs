@@ -1,9 +1,10 @@
-//! The protocols of the peer port: their names, who may call each, what proves the caller, and what serves it.
+//! The protocols of the peer port: their names, who may call each, how a caller is authenticated, and which handler
+//! serves it.
 //!
 //! This table is a security boundary. The check after the handshake, the screening after a flood and the server all read it.
 //!
 //! # Invariants
-//! - A protocol that anyone may call reads one message of limited size before its caller is proven.
+//! - A protocol that anyone may call reads one message of limited size before its caller is authenticated.
 //! - Any other protocol reads nothing from a key that may not call it.
 
 use aspen_membership::recovery::notices::NOTICES_MAX_BYTES;
@@ -13,9 +14,9 @@ use aspen_membership::vouchers::VOUCHERS_MAX_BYTES;
 pub(crate) const ALPN_RAFT: &[u8] = b"aspen/raft/2";
 /// Snapshots, on connections of their own.
 pub(crate) const ALPN_SNAPSHOT: &[u8] = b"aspen/snapshot/2";
-/// Requests of clients, which are no nodes.
+/// Requests of clients, which are not nodes.
 pub(crate) const ALPN_CLIENT: &[u8] = b"aspen/client/2";
-/// Strangers that come with a ticket.
+/// New nodes that present a join ticket.
 pub(crate) const ALPN_JOIN: &[u8] = b"aspen/join/2";
 /// Nodes that know a host name and the cluster secret.
 pub(crate) const ALPN_NAME: &[u8] = b"aspen/name/1";
@@ -47,7 +48,7 @@ pub(crate) const STATEMENT_MAX_BYTES: u64 = NOTICES_MAX_BYTES + 2 * 1024;
 pub(crate) struct Protocol {
     /// Its ALPN.
     pub name: &'static [u8],
-    /// The ALPN under which release 7a7473f speaks it. Release 9a7cb37 uses the same one for other messages, which
+    /// The ALPN that release 0.1.1 uses for this protocol. Release 0.1.0 uses the same ALPN for other messages, which
     /// `legacy.rs` recognizes.
     pub alias: Option<&'static [u8]>,
     pub callers: Callers,
@@ -57,16 +58,16 @@ pub(crate) struct Protocol {
     pub handler: Handler,
 }
 
-/// Whose connections outlast the handshake.
+/// The callers that pass the check after the handshake. The connections of all others are closed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Callers {
     Members,
     MembersAndDeclaredPeers,
-    /// The handler must ask for the proof.
+    /// Any key passes, so the handler must authenticate the caller.
     Anyone,
 }
 
-/// What proves a caller.
+/// How a caller is authenticated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Proof {
     /// Its key is admitted, and its hello is accepted.
@@ -83,7 +84,7 @@ pub(crate) enum Proof {
     SignedStatement,
 }
 
-/// What serves a connection.
+/// The handler that serves a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Handler {
     /// The calls between nodes, after a hello.
@@ -98,7 +99,7 @@ pub(crate) enum Handler {
     Recovery,
 }
 
-/// All that this node answers. The handshake prefers earlier rows, and names to aliases.
+/// All protocols that this node serves. The handshake prefers earlier rows, and names to aliases.
 pub(crate) static PROTOCOLS: [Protocol; 10] = [
     Protocol {
         name: ALPN_RAFT,

@@ -2,8 +2,8 @@
 //!
 //! # Invariants
 //! - A dial tries the addresses of all sources, so a wrong source cannot displace a right one.
-//! - A list that is stored or passed on has at most [`PEER_ADDRESSES_MAX_COUNT`]. It begins with the address that last
-//!   worked, and then the first of each source.
+//! - A list that is stored or passed on has at most [`PEER_ADDRESSES_MAX_COUNT`] addresses. It begins with the address
+//!   that last worked, followed by the first address of each source.
 
 use std::net::SocketAddr;
 
@@ -24,12 +24,12 @@ impl AddressBook {
         }
     }
 
-    /// What is known of a node, with as many of its best addresses as a ticket holds.
+    /// Returns a known node, with as many of its best addresses as a ticket holds.
     pub fn lookup(&self, node_id: NodeId) -> Option<Peer> {
         self.lock().merged(node_id).map(|info| limited(node_id, info))
     }
 
-    /// A node with all of its addresses.
+    /// Returns a known node with all of its addresses, for a dial.
     pub(crate) fn to_dial(&self, node_id: NodeId) -> Option<Peer> {
         self.lock().merged(node_id).map(|info| Peer { node_id, info })
     }

@@ -17,7 +17,7 @@ impl AddressBook {
         }
         drop(state);
         for entry in &applied.ignored {
-            // A known key may well be at these addresses, under its right ID.
+            // The entry is ignored, but its key may be known under another ID, and may well be at these addresses.
             self.told_of(&entry.peer.info.public_key, entry.peer.info.addresses.iter().copied());
         }
         self.notify();

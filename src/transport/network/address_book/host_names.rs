@@ -1,6 +1,6 @@
 //! The host names that the settings give for nodes, and the addresses that they last resolved to.
 //!
-//! Like any address, those are only places to try: the handshake proves who answers.
+//! Like any address, a resolved one is only a hint. The handshake proves which node answers there.
 
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};
@@ -14,7 +14,8 @@ use crate::wire::messages::PEER_ADDRESSES_MAX_COUNT;
 /// Longest name in DNS.
 const NAME_MAX_BYTES: usize = 253;
 
-/// Resolved addresses of one node that are dialed. The rest of the limit is left to those that it announces.
+/// The most resolved addresses of one node that are dialed. The other half of the limit is left for the
+/// addresses that the node announces.
 const RESOLVED_MAX_COUNT: usize = PEER_ADDRESSES_MAX_COUNT / 2;
 
 /// A host name and a UDP port.
@@ -24,7 +25,7 @@ pub struct HostName {
     pub(crate) port: u16,
 }
 
-/// Text that is no host name with a port.
+/// The error for text that is not a host name with a port.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
     "'{0}' is not an IP address or a host name with a port, such as 192.0.2.1:4601 or berlin.example.com:4601"
@@ -43,7 +44,7 @@ impl FromStr for HostName {
                     && label.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte))
             };
             let mut labels = host.strip_suffix('.').unwrap_or(host).split('.');
-            // A number at the end is a mistyped IP address.
+            // If the last label is a number, the text is a mistyped IP address.
             let is_number = labels.clone().next_back()?.bytes().all(|byte| byte.is_ascii_digit());
             let is_name = host.len() <= NAME_MAX_BYTES && !is_number && labels.all(is_label);
             is_name.then(|| Self { host: host.to_owned(), port })

@@ -1,7 +1,8 @@
 //! Examines the UDP path to a node that has not answered.
 //!
-//! The kernel knows its routes, and the MTUs that routers have reported. A tunnel that drops large packets silently shows
-//! only to a probe: packets of a reserved QUIC version, which noq answers at any size with their connection ID.
+//! The kernel knows its routes, and the MTUs that routers have reported. Only a probe can detect a tunnel that drops
+//! large packets without reporting it. A probe is a packet with a reserved QUIC version. noq answers such a packet at
+//! any size, and repeats its connection ID.
 //!
 //! ```text
 //! probe    c0  1a 2a 3a 4a  01 ID  00     padding
@@ -21,20 +22,21 @@ const LARGE_BYTES: u16 = 1_200;
 /// A payload that any link carries, and that is larger than the answer.
 const SMALL_BYTES: u16 = 128;
 
-/// Large probes. Each is sent between two small ones, so random loss and a starting node do not look like an MTU.
+/// The number of large probes. Each is sent between two small ones, so that random loss or a starting node is not
+/// mistaken for a small MTU.
 const LARGE_COUNT: u8 = 4;
 
 /// Time for all answers, which is enough between continents.
 const PROBE_TIMEOUT_MS: u64 = 500;
 
-/// What blocks a path. The most specific one comes first.
+/// What blocks a path. The variants are ordered from the most specific to the least.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Obstacle {
     LargePacketsLost,
-    /// The kernel's value, in bytes.
+    /// The path's MTU is too small. The value is the kernel's, in bytes.
     Mtu(u16),
     NoRoute,
-    /// The endpoint has none of this IP version.
+    /// The endpoint has no socket of the address's IP version.
     NoSocket,
 }
 
@@ -48,7 +50,8 @@ pub(super) fn lacks_route(ip: IpAddr) -> bool {
     matches!(open(&any, SocketAddr::new(ip, 1)), Err(Some(Obstacle::NoRoute)))
 }
 
-/// Connects a socket as one of the `bound` ones would, which sends nothing. `Err(None)` says nothing about the path.
+/// Connects a new UDP socket to `addr`, from the IP address of one of the `bound` sockets. This sends nothing.
+/// `Err(None)` is a failure that says nothing about the path.
 pub(super) fn open(bound: &[SocketAddr], addr: SocketAddr) -> Result<UdpSocket, Option<Obstacle>> {
     let own = bound.iter().find(|own| own.is_ipv4() == addr.is_ipv4()).ok_or(Obstacle::NoSocket)?;
     let socket = UdpSocket::bind((own.ip(), 0)).map_err(|_| None)?;
@@ -57,14 +60,15 @@ pub(super) fn open(bound: &[SocketAddr], addr: SocketAddr) -> Result<UdpSocket, 
         matches!(error.kind(), NetworkUnreachable | HostUnreachable | AddrNotAvailable)
             .then_some(Obstacle::NoRoute)
     })?;
-    // The option is IPv4's. The kernel turns IPv6 off on a link whose MTU is too small for QUIC.
+    // This socket option covers only IPv4. That is enough, because the kernel turns IPv6 off on a link whose MTU is too
+    // small for QUIC.
     match getsockopt(&socket, sockopt::IpMtu).ok().and_then(|mtu| u16::try_from(mtu).ok()) {
         Some(mtu) if mtu < needed_mtu(addr) => Err(Some(Obstacle::Mtu(mtu))),
         _ => Ok(socket),
     }
 }
 
-/// What keeps an endpoint with these sockets from an address, if that can be observed.
+/// Returns what prevents an endpoint with the `bound` sockets from reaching `addr`, if an obstacle can be observed.
 pub(super) async fn probe(bound: &[SocketAddr], addr: SocketAddr) -> Option<Obstacle> {
     match open(bound, addr) {
         Ok(socket) => timeout(Duration::from_millis(PROBE_TIMEOUT_MS), measure(socket)).await.ok()?,

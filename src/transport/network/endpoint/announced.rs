@@ -1,11 +1,13 @@
-//! The addresses that this node announces in hellos, tickets and mDNS, and through those in the membership.
+//! Chooses the addresses that this node announces in hellos, tickets and mDNS. From there they also reach the
+//! membership.
 //!
-//! A host of containers has hundreds of addresses, of which perhaps one leads to it. Only those of the best [`Kind`] are
-//! announced, and those that members use or the operator names, unless they are floating.
+//! A machine that runs containers has hundreds of addresses, of which perhaps one is reachable from outside. So only
+//! the addresses of the best [`Kind`] are announced. An address of another kind is added if members use it or the
+//! operator names its interface, unless it is floating.
 //!
 //! # Invariants
 //! - At most [`PEER_ADDRESSES_MAX_COUNT`] are announced. Other nodes refuse a ticket with more.
-//! - Addresses that all fit are not ranked, so a change of the path in use causes no hello.
+//! - If all addresses fit within the limit, they are not ranked, so a change of the path in use causes no new hello.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -15,7 +17,7 @@ use crate::network::interfaces::networks::{Network, Networks};
 use crate::network::interfaces::{Address, Kind};
 use crate::wire::messages::PEER_ADDRESSES_MAX_COUNT;
 
-/// Chooses for sockets at `bound`, on a machine with `addresses`.
+/// Returns the addresses to announce for sockets at `bound`, on a machine that has `addresses`.
 pub(super) fn choose(
     bound: &[SocketAddr],
     addresses: &[Address],
@@ -48,13 +50,14 @@ pub(super) fn choose(
     external.chain(local).filter(|addr| taken.insert(*addr)).take(PEER_ADDRESSES_MAX_COUNT).collect()
 }
 
-/// An address of this machine with the port of the wildcard socket of its IP version.
+/// Combines `ip` with the port of the wildcard socket of the same IP version, if there is such a socket.
 pub(super) fn on_wildcard(bound: &[SocketAddr], ip: IpAddr) -> Option<SocketAddr> {
     let socket = bound.iter().find(|addr| addr.ip().is_unspecified() && addr.is_ipv4() == ip.is_ipv4())?;
     Some(SocketAddr::new(ip, socket.port()))
 }
 
-/// Interfaces take turns, so that one with many addresses does not displace the others.
+/// Sorts addresses: first those that members use, then those of the default routes. Otherwise the interfaces take
+/// turns, so that one with many addresses does not displace the others.
 fn rank(usable: &[(SocketAddr, &Address)], seen: &Seen) -> Vec<SocketAddr> {
     let (mut turns, mut ranked) = (BTreeMap::<_, usize>::new(), Vec::new());
     for (addr, own) in usable {

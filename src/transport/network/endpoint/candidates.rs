@@ -21,12 +21,12 @@ use crate::network::interfaces::is_private;
 pub(super) struct Connections(watch::Sender<Vec<WeakConnectionHandle>>);
 
 impl Connections {
-    /// Changes with each new connection.
+    /// Returns a receiver that is notified of each new connection.
     pub(super) fn subscribe(&self) -> watch::Receiver<Vec<WeakConnectionHandle>> {
         self.0.subscribe()
     }
 
-    /// Returns the open ones, and forgets the others.
+    /// Returns the open connections, and forgets the closed ones.
     pub(super) fn open(&self) -> Vec<Connection> {
         let mut open = Vec::new();
         self.0.send_if_modified(|handles| {
@@ -57,7 +57,8 @@ pub(super) fn local_ip(connection: &Connection) -> Option<IpAddr> {
     }
 }
 
-/// Chooses among `all`. `used` has the [`local_ip`] of each connection, and iroh offers `external` anyway.
+/// Chooses the candidates to offer from `all`. `used` has the [`local_ip`] of each connection. `external` has the
+/// addresses that iroh offers in any case.
 pub(super) fn choose(
     all: &BTreeSet<SocketAddr>,
     used: &BTreeSet<Option<IpAddr>>,

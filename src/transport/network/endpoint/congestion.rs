@@ -1,8 +1,9 @@
-//! Congestion control: CUBIC on one network, and between sites BBR that does not take random loss for congestion.
+//! Congestion control. A path within one network uses CUBIC. A path between sites uses BBR, adapted so that it does not
+//! mistake random packet loss for congestion.
 //!
 //! Both of noq's controllers slow down after single lost packets, so a link with 0.5 % loss carries a fraction of its
-//! rate. BBR needs no loss to find the rate, so it is told of loss only once the loss rate is high. On one network it is
-//! slower than CUBIC, because it nearly stops for 200 ms every few seconds to measure the round trip.
+//! rate. BBR needs no loss to find the rate, so losses are passed to it only once the loss rate is high. Within one
+//! network BBR is slower than CUBIC, because it nearly stops for 200 ms every few seconds to measure the round trip.
 
 use std::any::Any;
 use std::sync::Arc;
@@ -11,21 +12,23 @@ use std::time::{Duration, Instant};
 use noq_proto::RttEstimator;
 use noq_proto::congestion::{Bbr3Config, Controller, ControllerFactory, ControllerMetrics, CubicConfig};
 
-/// A path with a shorter round trip is on one network.
+/// A path whose round trip is shorter than this counts as being within one network.
 const LOCAL_ROUND_TRIP_MAX: Duration = Duration::from_millis(5);
 
-/// The share of lost packets from which loss means congestion. BBR applies the same share to each single round trip.
+/// The loss rate at or above which loss counts as congestion. BBR applies the same threshold to each single round trip.
 const CONGESTED_LOSS_RATE: f64 = 0.02;
 
-/// The weight of one packet in the loss rate. Eleven lost packets in a row exceed the rate on a clean link.
+/// The weight of one packet in the moving average of the loss rate. On a link without earlier losses, eleven lost
+/// packets in a row exceed `CONGESTED_LOSS_RATE`.
 const PACKET_WEIGHT: f64 = 1.0 / 512.0;
 
-/// The least rate at which packets are paced. After a loss on an idle path, BBR takes the traffic of that path for the
-/// link's rate, and would delay a vote by a round trip. The window still limits a slower link.
+/// The lowest pacing rate. After a loss on an idle path, BBR mistakes the little traffic of that path for the link's
+/// rate, and would delay a vote by a round trip. On a slower link, the congestion window still limits the traffic.
 const PACING_MIN_BYTES_PER_S: u64 = 250_000;
 
-/// Packets are paced this much faster than BBR says. noq's pacer saves up only 2 ms of sending, so a busy thread sends less
-/// than it may, and BBR would take that for the link's rate. The window keeps the link's queue near one round trip.
+/// The pacing rate, as a percentage of the rate that BBR asks for. noq's pacer accumulates credit for only 2 ms of
+/// sending, so a busy thread sends less than it may, and BBR would mistake that for the link's rate. The congestion
+/// window keeps the link's queue near one round trip.
 const PACING_PERCENT: u64 = 150;
 
 /// Makes the controller of each path.
@@ -38,7 +41,8 @@ impl ControllerFactory for ByDistance {
     }
 }
 
-/// It begins with BBR, which needs to have seen every packet. CUBIC can take over at any time.
+/// The congestion controller of one path. It begins with BBR, which must have seen every packet. CUBIC can take over at
+/// any time, and does so once the path proves to be local.
 #[derive(Debug)]
 struct PathController {
     inner: Box<dyn Controller>,
@@ -116,8 +120,8 @@ impl Controller for PathController {
 
     fn on_end_acks(&mut self, now: Instant, in_flight: u64, app_limited: bool, largest_pn: Option<u64>) {
         self.inner.on_end_acks(now, in_flight, app_limited, largest_pn);
-        // One call ends BBR's last application-limited phase without beginning the next one. It would take the heartbeats
-        // of an idle path for all that the link can carry.
+        // A single call ends BBR's last application-limited phase without beginning the next one. BBR would then
+        // mistake the heartbeats of an idle path for the link's capacity, so it is called a second time.
         if app_limited && !self.is_local {
             self.inner.on_end_acks(now, in_flight, app_limited, largest_pn);
         }

@@ -1,12 +1,12 @@
-//! Finding nodes on the local network by multicast DNS, where an operator wants that.
+//! Finds nodes on the local network by multicast DNS, if the operator has enabled that.
 //!
-//! A node announces its public key and its addresses to everybody on the network, and hears what others
-//! announce. It only ever learns where a node is that it knows already: who is let in is decided elsewhere,
-//! and an announcement by somebody else leads to an address where the handshake fails.
+//! A node announces its public key and its addresses to the whole network, and receives the announcements of
+//! others. It learns only the addresses of nodes that it already knows, because admission is decided
+//! elsewhere. A forged announcement leads to an address at which the handshake fails.
 //!
 //! # Invariants
-//! - What is announced is never written to disk, and never a reason to let anybody in.
-//! - It is hearsay like that of members, within the same bounds.
+//! - An announcement is never written to disk, and never causes a key to be admitted.
+//! - Announced addresses are unverified, like those from gossip, and have the same limits.
 
 use std::net::SocketAddr;
 
@@ -20,10 +20,12 @@ use tokio_util::task::AbortOnDropHandle;
 use crate::network::address_book::AddressBook;
 use crate::ticket::node::public_key;
 
-/// Aspen's own, so that other programs with iroh are not asked. It must stay stable.
+/// The mDNS service name. Aspen has its own, so that other applications of iroh are not queried. It must stay
+/// stable.
 const SERVICE: &str = "aspen";
 
-/// Announces this node, and notes in the book where others are. It ends with the handle.
+/// Starts a task that announces this node, and records the addresses of others in the address book. Dropping
+/// the handle stops it.
 pub(crate) fn start(
     id: EndpointId,
     book: AddressBook,
@@ -37,7 +39,8 @@ async fn announce(id: EndpointId, book: AddressBook, mut addresses: watch::Recei
         let own = addresses.borrow_and_update().clone();
         if !own.is_empty() {
             let data = EndpointData::new(own.into_iter().map(TransportAddr::Ip).collect());
-            // Anew after each move: the multicast group is joined on an interface, and left with its address.
+            // The lookup is rebuilt after each change of the addresses. The multicast group is joined on an
+            // interface, and the membership ends when the interface loses its address.
             match MdnsAddressLookup::builder().service_name(SERVICE).build(id) {
                 Ok(lookup) => {
                     lookup.publish(&data);
@@ -62,7 +65,7 @@ async fn announce(id: EndpointId, book: AddressBook, mut addresses: watch::Recei
     }
 }
 
-/// Notes where others are, for as long as the search runs.
+/// Records the addresses that other nodes announce, until the lookup ends.
 async fn listen(lookup: &MdnsAddressLookup, book: &AddressBook) {
     let mut events = lookup.subscribe().await;
     while let Some(event) = events.next().await {

@@ -24,15 +24,18 @@ use crate::network::interfaces::{self, Address};
 use crate::network::open_sockets;
 use crate::network::relay_mux::RelayMux;
 
-/// Pauses between the searches for a new subscription, which netwatch makes in a task of its own.
+/// Pauses between the attempts to cancel netwatch's subscription to route changes. There are several attempts, because
+/// netwatch subscribes in a task of its own.
 const UNSUBSCRIBE_PAUSES_MS: [u64; 5] = [0, 10, 100, 1_000, 10_000];
 
-/// Like the list that netwatch gets, it holds for the whole process.
+/// Whether the interfaces are hidden from iroh. Like the list of interfaces that netwatch gets, it applies to the whole
+/// process.
 static IS_HIDDEN: AtomicBool = AtomicBool::new(false);
 
 /// Hides the interfaces from the endpoints of a node, so that iroh knows only the addresses that it is given.
 ///
-/// A node that learns its public address from its relay shows the best ones: iroh asks only if it has found an interface.
+/// A node that learns its public address from its relay shows iroh its best addresses instead, because iroh asks the
+/// relay only if it has found an interface.
 pub fn configure_node(relay: &Relay, networks: Networks) {
     interfaces::subscribe();
     let is_hidden = match relay {
@@ -67,7 +70,8 @@ fn best(addresses: &[Address], networks: &Networks) -> Vec<Interface> {
     vec![Interface::new("best", ips.into_iter().map(Into::into))]
 }
 
-/// Opens an endpoint of a node. Its netwatch looks at the machine again only when it is told to.
+/// Binds an endpoint of a node, and cancels netwatch's subscription to changes. netwatch then reads the machine's
+/// interfaces again only when it is notified.
 pub(crate) fn bind(builder: Builder) -> BoxFuture<'static, Result<Endpoint, BindError>> {
     Box::pin(async move {
         let endpoint = builder.bind().await?;

@@ -1,4 +1,5 @@
-//! The addresses under which members see this endpoint. Behind NAT they are its router's, which it cannot find out alone.
+//! The addresses under which members see this endpoint. Behind NAT these are addresses of the router, which the node
+//! cannot discover by itself.
 //!
 //! iroh offers them to its peers as candidates for hole punching.
 //!
@@ -21,23 +22,23 @@ use tokio_util::task::AbortOnDropHandle;
 use crate::network::interfaces;
 use crate::wire::messages::PEER_ADDRESSES_MAX_COUNT;
 
-/// Advertised addresses. An ordinary NAT needs one for each uplink. A symmetric NAT shows each member another one, and
-/// none of those is of use to a third.
+/// The most observed addresses that are advertised. An ordinary NAT needs one for each uplink. A symmetric NAT shows
+/// each member a different address, which no other member can use.
 const OBSERVED_MAX_COUNT: usize = 4;
 
-/// Reported addresses of this machine that are remembered: as many as can always be announced.
+/// The most reported addresses of this machine that are remembered. This many always fit in an announcement.
 const LOCAL_MAX_COUNT: usize = PEER_ADDRESSES_MAX_COUNT - OBSERVED_MAX_COUNT;
 
 /// The addresses under which members see this endpoint.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Seen {
-    /// Those of routers, which are advertised.
+    /// The addresses of NAT routers, which are advertised.
     pub(super) external: BTreeSet<SocketAddr>,
-    /// Those of this machine, the last reported first. It may have lost some since.
+    /// The addresses of this machine, the most recently reported first. The machine may have lost some since.
     pub(super) local: Vec<SocketAddr>,
 }
 
-/// What members have reported.
+/// The addresses of this endpoint that members have reported.
 #[derive(Debug)]
 pub(crate) struct ObservedAddresses {
     endpoint: Endpoint,
@@ -62,8 +63,8 @@ impl ObservedAddresses {
         self.seen.subscribe()
     }
 
-    /// Records that a member sees this endpoint at `addr`. If the address is new, the reports of members that are not
-    /// `is_current` are dropped, because those cannot correct them.
+    /// Records that a member sees this endpoint at `addr`. If the address is new, the reports of members for which
+    /// `is_current` is false are dropped, because those members cannot correct them.
     pub(crate) fn note(&self, by: NodeId, addr: SocketAddr, is_current: impl Fn(NodeId) -> bool) {
         let mut reports = self.reports.lock().expect("no code panics while it holds this lock");
         let mut seen = self.seen.borrow().clone();

@@ -1,7 +1,7 @@
 //! Applies the changes of this machine's addresses to the endpoint, in place of iroh's own monitor.
 //!
 //! # Invariants
-//! An address that is neither announced nor in use comes and goes without any effect on a connection.
+//! Adding or removing an address that is neither announced nor in use has no effect on any connection.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -24,7 +24,7 @@ use crate::wire::messages::DIAL_AGAIN;
 /// Pause between two checks of the connections' paths. It adds to the time that a connection stays on a relay.
 const CHECK_INTERVAL_MS: u64 = 1_000;
 
-/// The shortest pause, which limits the work for a flood of connections.
+/// The shortest pause between two updates, which limits the work that a flood of connections causes.
 const PAUSE_MS: u64 = 50;
 
 /// Returns the announced addresses, and the task that keeps them current.
@@ -75,7 +75,7 @@ struct OwnAddresses {
     addresses: Arc<[Address]>,
     announced: watch::Sender<Vec<SocketAddr>>,
     offered: BTreeSet<SocketAddr>,
-    /// The rules of the sockets' filters, and the network changes that iroh had counted then.
+    /// The rules that the sockets' filters last got, and iroh's count of network changes at that time.
     filtered: (Rules, u64),
 }
 
@@ -89,7 +89,7 @@ impl OwnAddresses {
             if has_moved {
                 self.endpoint.network_change().await;
             }
-            // A public address of no interface is the one that a relay has seen.
+            // If iroh has a public address that no interface has, it has learned that address from a relay.
             let addr = self.endpoint.addr();
             seen.external
                 .extend(addr.ip_addrs().filter(|addr| !is_private(addr.ip()) && !interfaces::has(addr.ip())));
@@ -119,7 +119,8 @@ impl OwnAddresses {
         addresses.iter().filter(is_relevant).collect()
     }
 
-    /// QUIC would keep sending from a lost address until the path times out.
+    /// Closes the dialed connections whose local address is gone. QUIC would keep sending from that address
+    /// until the path times out.
     fn leave_lost_addresses(&self) {
         for connection in self.connections.open() {
             let is_lost = local_ip(&connection).is_some_and(|ip| !ip.is_loopback() && !interfaces::has(ip));
@@ -134,7 +135,8 @@ impl OwnAddresses {
         if self.iroh_sees_interfaces {
             return;
         }
-        // A firewall opens for the address that probes are sent from, even if that is a temporary one.
+        // A firewall admits replies only to the address that the probes are sent from, so that address is
+        // offered even if it is temporary.
         let sources = self.addresses.iter().filter(|own| own.is_default && rules.permits(own.net.addr()));
         let sources = sources.filter_map(|own| announced::on_wildcard(&self.bound, own.net.addr()));
         let all = announced.iter().copied().chain(sources).filter(|addr| !external.contains(addr)).collect();
@@ -155,7 +157,7 @@ impl OwnAddresses {
             return;
         }
         if self.filtered.1 != wanted.1 {
-            // It counts the change first.
+            // iroh counts the change before it replaces the sockets, so wait for the new ones.
             tokio::time::sleep(Duration::from_millis(PAUSE_MS)).await;
         }
         self.filtered = wanted;

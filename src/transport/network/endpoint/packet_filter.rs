@@ -1,6 +1,7 @@
-//! Has the kernel drop the datagrams that reach the endpoint over a network that is not permitted.
+//! Makes the kernel drop the datagrams that reach the endpoint over a network that is not permitted.
 //!
-//! QUIC uses a path only after a reply has come over it, so this holds whatever the other node's settings are.
+//! QUIC uses a path only after a reply has arrived over it, so the filter blocks the path regardless of the
+//! other node's settings.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};

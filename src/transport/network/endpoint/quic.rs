@@ -12,31 +12,34 @@ use super::reach::Relay;
 /// Streams that one peer may have open at a time on one connection.
 pub(crate) const WIRE_STREAMS_MAX_COUNT: u32 = 1_024;
 
-/// Unread bytes that an admitted peer may have sent on all streams of a connection. Eight busy streams
-/// need less.
+/// The most unread bytes that an admitted peer may have sent on all streams of a connection together. It is enough for
+/// eight busy streams.
 const WIRE_WINDOW_BYTES: u32 = 16 * 1024 * 1024;
 
-/// Unread bytes on one stream: 100 Mbit/s for two round trips of 80 ms, as the repair of a lost packet takes. It must stay
-/// below 2,048 packets of the least size, because noq closes a connection whose stream has more than 1,024 gaps.
+/// The most unread bytes on one stream. It allows 100 Mbit/s for two round trips of 80 ms, which is the time to repair
+/// a lost packet. It must stay below 2,048 packets of the smallest size, because noq closes a connection whose stream
+/// has more than 1,024 gaps.
 const WIRE_STREAM_WINDOW_BYTES: u32 = 2_000_000;
 
-/// Paths of one connection. It needs few, but loses some IDs permanently (`connection/worn_out.rs`).
+/// The most paths of one connection. A connection needs few, but permanently loses some path IDs
+/// (`connection/worn_out.rs`).
 pub(crate) const PATHS_MAX_COUNT: u32 = 16;
 
-/// A path's timeout runs from its first unanswered packet, so the time until a ping delays the change to another path.
+/// Pings within one path timeout. The timeout starts at the first unanswered packet, so the wait for the next ping adds
+/// to the time before a connection changes to another path.
 const PINGS_PER_PATH_TIMEOUT: u32 = 4;
 
-/// It covers a round trip on one network, and a late timer.
+/// How much later than the caller the callee pings. It covers a round trip within one network, and a late timer.
 const PING_DELAY_MS: u64 = 50;
 
 /// Time between QUIC's own pings on a connection that `connection/keep_alive.rs` watches. iroh allows no more.
 const RARE_PING_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Received datagrams that are kept. They are pings, and nothing reads them.
+/// The buffer for received datagrams. It is small, because the only datagrams are pings, which nothing reads.
 const DATAGRAM_BUFFER_BYTES: usize = 256;
 
-/// Streams that a caller may open before it is admitted: one for its hello or its ticket, and a second one,
-/// which shows that it did not wait for the answer.
+/// Streams that a caller may open before it is admitted. One carries its hello or its ticket. The second reveals a
+/// caller that did not wait for the answer.
 pub(crate) const WIRE_UNKNOWN_STREAMS_MAX_COUNT: u32 = 2;
 
 /// Unread bytes that a caller may have sent before it is admitted. Its hello has a few hundred.
@@ -46,18 +49,19 @@ pub(crate) fn quic(timeouts: &LinkTimeouts) -> QuicTransportConfig {
     dialing(timeouts).build()
 }
 
-/// The same for a connection that the dialer keeps.
+/// QUIC's settings for a connection to a peer that the dialer opens and keeps.
 pub(crate) fn quic_to_peer(timeouts: &LinkTimeouts, relay: &Relay) -> QuicTransportConfig {
     let interval = RARE_PING_INTERVAL.saturating_sub(ping_delay(relay));
     with_rare_pings(dialing(timeouts), relay, interval, timeouts.idle).build()
 }
 
-/// The same for callers, of whom nothing is known yet. They get the rest with [`let_loose`].
+/// QUIC's settings for an incoming connection from an unknown caller. [`let_loose`] raises its limits once the caller
+/// is admitted.
 pub(crate) fn quic_of_unknown(timeouts: &LinkTimeouts, relay: &Relay) -> QuicTransportConfig {
     accepting(timeouts, relay).build()
 }
 
-/// The same for a caller at the address of a known node.
+/// QUIC's settings for an incoming connection from the address of a known node.
 pub(crate) fn quic_of_peer(timeouts: &LinkTimeouts, relay: &Relay) -> QuicTransportConfig {
     with_rare_pings(accepting(timeouts, relay), relay, RARE_PING_INTERVAL, LinkTimeouts::wan().idle).build()
 }
@@ -67,14 +71,16 @@ fn dialing(timeouts: &LinkTimeouts) -> QuicTransportConfigBuilder {
 }
 
 fn accepting(timeouts: &LinkTimeouts, relay: &Relay) -> QuicTransportConfigBuilder {
-    // The shorter idle timeout of the two sides counts. Nodes keep theirs, and a client gets time to change its network.
+    // QUIC uses the shorter of the two sides' idle timeouts. This side offers a long one, so that a calling node keeps
+    // its own, and a client gets time to change its network.
     quic_builder(&LinkTimeouts { idle: LinkTimeouts::wan().idle, ..*timeouts })
         .default_path_keep_alive_interval(timeouts.path_idle / PINGS_PER_PATH_TIMEOUT + ping_delay(relay))
         .max_concurrent_bidi_streams(VarInt::from_u32(WIRE_UNKNOWN_STREAMS_MAX_COUNT))
         .receive_window(VarInt::from_u32(WIRE_UNKNOWN_WINDOW_BYTES))
 }
 
-/// Without a relay, a connection has no other path to change to, and QUIC's timers only back up `connection/keep_alive.rs`.
+/// Makes QUIC ping rarely if the node has no relay. A connection then has no other path to change to, and QUIC's timers
+/// are only a fallback for `connection/keep_alive.rs`.
 fn with_rare_pings(
     builder: QuicTransportConfigBuilder,
     relay: &Relay,
@@ -92,7 +98,7 @@ fn with_rare_pings(
         .default_path_max_idle_timeout(timeout)
 }
 
-/// Gives a caller that was let in what a connection may have.
+/// Raises the receive window and the stream limit of a connection whose caller was admitted.
 pub(crate) fn let_loose(connection: &Connection) {
     connection.set_receive_window(VarInt::from_u32(WIRE_WINDOW_BYTES));
     connection.set_max_concurrent_bi_streams(VarInt::from_u32(WIRE_STREAMS_MAX_COUNT));

@@ -1,7 +1,8 @@
-//! Relays: which of them an endpoint uses, and whether it uses anything else.
+//! The settings for how an endpoint reaches others: which relays it uses, and whether it also uses direct
+//! paths.
 //!
-//! A relay carries datagrams between nodes that have no direct path. What they say to each other is
-//! encrypted from end to end, so a relay learns who speaks with whom, and no more.
+//! A relay carries datagrams between nodes that have no direct path. Their traffic is encrypted from end to
+//! end, so a relay learns only which nodes talk to each other.
 
 pub(super) mod ip_versions;
 
@@ -18,16 +19,16 @@ use crate::network::outbound::Outbound;
 /// Which relays the endpoint uses.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Relay {
-    /// None: the node calls nobody but its peers.
+    /// No relay. The node connects only to its peers.
     Disabled,
-    /// The public ones of n0, with their address lookup.
+    /// The public relays of n0, with n0's address lookup.
     N0,
-    /// One's own.
+    /// A relay that the operator runs.
     Url(RelayUrl),
 }
 
 impl Relay {
-    /// The way to these relays.
+    /// Prepares the resolver, the CAs and the proxy with which these relays are reached.
     pub(crate) async fn outbound(&self) -> std::io::Result<Outbound> {
         match self {
             Self::Disabled => Ok(Outbound::without_relays()),
@@ -63,26 +64,26 @@ impl<'de> Deserialize<'de> for Relay {
     }
 }
 
-/// Which ways to others an endpoint uses.
+/// The kinds of paths that an endpoint uses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Paths {
-    /// Direct ones, and relays where there is none.
+    /// Direct paths, and relays if there is no direct path.
     All,
-    /// Relays alone: it opens no UDP port.
+    /// Only relays. The endpoint opens no UDP port.
     Relay,
 }
 
 /// How an endpoint reaches others.
 #[derive(Clone, Debug)]
 pub struct Reach {
-    /// Where to listen for UDP. Either wildcard stands for both IP versions.
+    /// Where to listen for UDP. Either wildcard means both IP versions.
     pub bind_addr: SocketAddr,
     /// Which relays to use.
     pub relay: Relay,
-    /// Which ways to use.
+    /// Which kinds of paths to use.
     pub paths: Paths,
-    /// What the cluster's relays are shown by a node that they do not know yet.
+    /// The pass that this node presents to the cluster's relays while they do not know its key yet.
     pub pass: Option<RelayPass>,
 }
 
@@ -93,10 +94,10 @@ impl Reach {
         Self { bind_addr, relay: Relay::Disabled, paths: Paths::All, pass: None }
     }
 
-    /// An endpoint with this key, not bound yet.
+    /// Returns the builder of an endpoint with this key.
     ///
     /// # Errors
-    /// If no address of this kind can be listened to.
+    /// If iroh rejects `bind_addr`.
     pub(crate) fn builder(&self, secret_key: SecretKey, outbound: &Outbound) -> Result<Builder, String> {
         let builder = match self.relay {
             Relay::N0 => Endpoint::builder(presets::N0),
@@ -125,7 +126,7 @@ impl Reach {
 
 /// The settings for one relay.
 pub(crate) fn config(url: RelayUrl, pass: Option<&RelayPass>) -> RelayConfig {
-    // The discovery of addresses needs TLS on the relay's side.
+    // iroh can learn its public address only from a relay that has TLS.
     let discovery = (url.scheme() == "https").then(Default::default);
     let config = RelayConfig::new(url, discovery);
     match pass {

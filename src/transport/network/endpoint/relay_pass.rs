@@ -1,4 +1,4 @@
-//! What a node that holds a join ticket shows a relay, which does not know its key yet.
+//! The pass with which a node that holds a join ticket is admitted by a relay that does not know its key yet.
 
 use aspen_model::{PublicKey, SecretHash};
 use data_encoding::HEXLOWER;
@@ -7,11 +7,11 @@ use subtle::ConstantTimeEq;
 
 use crate::ticket::join::JoinTicket;
 
-/// Begins what is hashed, so that nothing else comes to the same. It must stay stable.
+/// The prefix of the hashed bytes, which separates this hash from all others. It must stay stable.
 const DOMAIN: &[u8] = b"aspen relay pass 1";
 
-/// Proves that the owner of a key holds a join ticket. It may cross the network in the clear: with another
-/// key it is worth nothing, and the ticket's secret cannot be told from it.
+/// Proves that the owner of a key holds a join ticket. It may cross the network unencrypted, because it is
+/// useless with any other key, and the ticket's secret cannot be derived from it.
 #[derive(Clone, PartialEq, Eq, derive_more::Debug)]
 #[debug("RelayPass")]
 pub struct RelayPass(String);
@@ -31,7 +31,7 @@ impl RelayPass {
         &self.0
     }
 
-    /// Whether what was shown is the pass of this key for one of these tickets.
+    /// Whether `shown` is the pass of this key for one of these tickets.
     pub(crate) fn is_good(shown: &str, key: &PublicKey, tickets: &[SecretHash]) -> bool {
         tickets.iter().any(|hash| bool::from(Self::new(hash, key).0.as_bytes().ct_eq(shown.as_bytes())))
     }

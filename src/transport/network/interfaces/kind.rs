@@ -1,4 +1,5 @@
-//! Tells a machine's own addresses from those of its containers, and from those that move between machines.
+//! Distinguishes a machine's own addresses from those of its containers, and from those that move between
+//! machines.
 //!
 //! An address in doubt counts as the machine's own, because a missing address does more harm than a useless one.
 
@@ -12,7 +13,7 @@ use netlink_packet_route::link::InfoKind;
 
 use super::Address;
 
-/// How the names of interfaces begin that container runtimes and their network plugins create.
+/// Prefixes of the names of interfaces that container runtimes and their network plugins create.
 const CONTAINER_PREFIXES: [&str; 15] = [
     "antrea-", "cali", "cilium_", "cni", "docker", "flannel", "incusbr", "kube-", "lxcbr", "lxdbr",
     "ovn-k8s-", "podman", "tunl0", "virbr", "weave",
@@ -22,7 +23,7 @@ const CONTAINER_PREFIXES: [&str; 15] = [
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Kind {
     Own,
-    /// Its network seems to end within this machine.
+    /// The address's network seems to exist only within this machine.
     Internal,
     /// It may go away or move to another machine: a virtual IP, or a temporary IPv6 address.
     Floating,
@@ -30,9 +31,10 @@ pub(crate) enum Kind {
     Container,
 }
 
-/// `defaults` are the source addresses of the default routes.
+/// Returns the addresses of all links that are up, each with its kind. `defaults` are the source addresses of
+/// the default routes.
 pub(super) fn classify(links: &BTreeMap<u32, Link>, defaults: &[Option<IpAddr>]) -> Vec<Address> {
-    // The bridges that have ports.
+    // For each bridge that has ports, whether one of them leads out of the machine.
     let mut has_uplink = BTreeMap::<u32, bool>::new();
     for port in links.values() {
         let leads_to_guest = matches!(port.driver, Some(InfoKind::Veth | InfoKind::Tun | InfoKind::Dummy));

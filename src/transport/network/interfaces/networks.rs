@@ -18,7 +18,7 @@ use crate::network::interfaces;
 pub enum Network {
     /// A range of addresses.
     Subnet(IpNet),
-    /// The addresses of an interface. A final `*` stands for any rest of the name.
+    /// The addresses of an interface. A final `*` matches any rest of the name, as in `wg*`.
     Interface(String),
 }
 
@@ -62,10 +62,10 @@ impl Network {
     }
 }
 
-/// Both settings. The default permits everything.
+/// The settings `iroh_allow` and `iroh_deny`. The default permits everything.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Networks {
-    /// If there are any, the node uses only its addresses in these.
+    /// If this list is not empty, the node uses only those of its addresses that are in these networks.
     pub allow: Vec<Network>,
     /// The node uses none of these, even if they are allowed.
     pub deny: Vec<Network>,

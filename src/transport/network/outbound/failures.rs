@@ -1,4 +1,4 @@
-//! The last result of each step of a connection to a host.
+//! Records the last result of each step in connecting to a host: the name lookup, the proxy and the certificate.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -47,7 +47,8 @@ impl Failures {
         }
     }
 
-    /// Notes a step that has not ended yet. The failure of the last attempt stays, because it says more.
+    /// Records a step as failed while it is still in progress. If the last attempt failed, its cause is kept,
+    /// because that is more specific.
     pub(super) fn note_stalled(&self, host: &str, step: Step, cause: Cause) {
         let last = self.lock().get(&(bare(host).to_owned(), step)).and_then(|(_, last)| last.clone());
         self.note(host, step, last.or(Some(cause)));
@@ -61,7 +62,8 @@ impl Failures {
         self.select(|_| true)
     }
 
-    /// Why the last connection to a port went around the proxy. It does not expire, because the connection lasts.
+    /// Returns why the last connection to a port bypassed the proxy. This result does not expire, because the
+    /// connection stays open.
     pub(crate) fn bypass(&self, host: &str, port: u16) -> Option<Cause> {
         self.lock().get(&(bare(host).to_owned(), Step::Bypass { port }))?.1.clone()
     }
@@ -86,7 +88,7 @@ impl Failures {
     }
 }
 
-/// URLs, TLS and DNS differ in brackets and in the final dot.
+/// Strips brackets and dots from the ends of a host, because URLs, TLS and DNS write those differently.
 fn bare(host: &str) -> &str {
     host.trim_matches(['[', ']', '.'])
 }

@@ -1,7 +1,7 @@
 //! A proxy on loopback, which iroh gets in place of the real one.
 //!
-//! iroh takes one proxy for all relays and for its whole life. It knows neither `NO_PROXY` nor a fallback, and logs the
-//! credentials. The gateway leaves each connection to [`Upstream`] instead.
+//! iroh uses one proxy for all relays and for its whole lifetime. It supports neither `NO_PROXY` nor a fallback to a
+//! direct connection, and it logs the proxy's credentials. The gateway lets [`Upstream`] open each connection instead.
 //!
 //! # Invariants
 //! It serves only callers with its random password, so other users of the machine cannot borrow the real credentials. The
@@ -32,7 +32,7 @@ use url::Url;
 
 use super::upstream::Upstream;
 
-/// Connections that are not tunnels yet. iroh opens a few for each relay, and further ones wait.
+/// The most connections that are not tunnels yet. iroh opens a few for each relay, and further ones wait.
 const ARRIVALS_MAX_COUNT: usize = 64;
 
 /// Time for a connection to become a tunnel. iroh waits no longer either.
@@ -41,7 +41,7 @@ const ARRIVAL_TIMEOUT_MS: u64 = 10_000;
 /// Pause after a failure to accept, such as for a lack of descriptors.
 const ACCEPT_RETRY_MS: u64 = 100;
 
-/// Dropping it closes the port. A tunnel ends when either of its sides does.
+/// The running proxy on loopback. Dropping it closes the port. A tunnel ends when either of its sides does.
 #[derive(Debug)]
 pub(super) struct Gateway {
     pub(super) url: Url,
@@ -96,7 +96,7 @@ async fn forward(request: Request<Incoming>, upstream: &Upstream) -> Option<Stat
     let authority = request.uri().authority()?.to_string();
     let far = upstream.connect(&format!("http://{authority}").parse().ok()?).await?;
     if request.method() != Method::CONNECT {
-        // It is iroh's probe of an `http` relay, of which only the status counts.
+        // This request is iroh's probe of an `http` relay. iroh uses only the status of the response.
         let probe = Request::get(request.uri().path()).header(HOST, authority);
         return Some(exchange(far, probe).await.ok()?.0.status());
     }

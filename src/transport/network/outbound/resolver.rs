@@ -22,7 +22,8 @@ type Lookup = Shared<BoxFuture<'static, Result<Vec<IpAddr>, String>>>;
 /// Clones share their lookups.
 #[derive(Clone, Debug, Default)]
 pub(super) struct SystemResolver {
-    /// A lookup stays until a caller has seen its result. So a slow one costs one thread, and serves the next attempt.
+    /// The lookups in progress. Each stays until a caller has seen its result, so a slow lookup costs only one thread,
+    /// and its result serves the next attempt.
     running: Arc<Mutex<HashMap<String, Lookup>>>,
     failures: Failures,
 }
@@ -36,7 +37,7 @@ impl SystemResolver {
         DnsResolver::custom(self.clone())
     }
 
-    /// The addresses of a name or of an IP address in a URL. The caller limits the time.
+    /// Returns the addresses of a URL's host, which is a name or an IP address. The caller must set a timeout.
     pub(super) async fn lookup(&self, host: &str) -> Result<Vec<IpAddr>, String> {
         if let Ok(ip) = host.trim_matches(['[', ']']).parse() {
             return Ok(vec![ip]);

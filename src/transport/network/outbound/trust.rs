@@ -16,7 +16,8 @@ use crate::network::cause::Cause;
 
 #[derive(Debug)]
 pub(super) struct SystemTrust {
-    /// A node without relays never needs it, and reading the CAs opens hundreds of files.
+    /// The verifier is loaded only when needed. A node without relays never needs it, and reading the CAs opens
+    /// hundreds of files.
     verifier: OnceLock<CaFile>,
     failures: Failures,
 }

@@ -29,7 +29,8 @@ pub(super) struct Upstream {
     proxy: Proxy,
     resolver: SystemResolver,
     failures: Failures,
-    /// For an `https` proxy. Its certificate is reported as a failure of the proxy, and not of a relay.
+    /// The TLS settings for an `https` proxy. A bad certificate there is reported as a failure of the proxy,
+    /// and not of a relay.
     tls: Arc<ClientConfig>,
     warning: Once,
 }
@@ -86,7 +87,8 @@ impl Upstream {
                     }
                     Err(error) => {
                         of_direct = error.to_string();
-                        // A proxy that hangs must not hide a relay that starts meanwhile.
+                        // Try the direct connection again, so that a proxy that hangs does not hide a relay
+                        // that starts meanwhile.
                         if !proxied.is_terminated() {
                             direct = try_direct().boxed().fuse();
                         }

@@ -1,16 +1,16 @@
 //! The relay that a node serves, for its own cluster.
 //!
-//! It speaks plain HTTP. Who connects proves that it has its key, and has to be somebody whom this node
-//! would talk to: a member, a declared peer, a client, a node that has come in with a ticket and is no
-//! member yet, or one that shows that it holds a ticket which can still be used.
+//! It speaks plain HTTP. A caller must prove that it owns its key, and must be one that this node would talk to. Those
+//! are members, declared peers, clients, nodes that have joined with a ticket and are not members yet, nodes that prove
+//! that they hold a valid ticket, and machines that may apply for a node ID.
 //!
 //! # Invariants
-//! - At most `RELAY_CLIENTS_MAX_COUNT` connections of those who are let in; whoever comes beyond that
-//!   is told so. Others are bounded by themselves (`arrivals`), so that strangers take no place of theirs.
+//! - Admitted callers have at most `RELAY_CLIENTS_MAX_COUNT` connections, and a further one is refused with that
+//!   reason. Connections that are not admitted yet have their own limit (`relay_listener.rs`), so unauthenticated
+//!   callers cannot use up these slots.
 //! - A key that is no longer admitted opens no new connection, and loses its open ones after `RELAY_GRACE_MS`, within
 //!   two checks.
-//! - What a connection has been sent and does not take is dropped: for those who speak through a relay it
-//!   is a network that may lose datagrams.
+//! - Datagrams that a connection does not read are dropped. To its users, a relay is a network that may lose datagrams.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -37,27 +37,27 @@ use crate::ticket::node::public_key;
 /// check at once; clients and tickets change without one.
 const RELAY_CHECK_INTERVAL_MS: u64 = 10_000;
 
-/// Time for which a revoked client or a removed member keeps its connection, because the members' refusals may have no other
-/// way to reach it. If such a packet is lost, there is time to ask again.
+/// Time for which a revoked client or a removed member keeps its connection, because the relay may be the only path on
+/// which the members' refusals reach it. If a refusal is lost, this leaves time to ask again.
 const RELAY_GRACE_MS: u64 = 8_000;
 
 const _: () = assert!(RELAY_GRACE_MS < RELAY_CHECK_INTERVAL_MS);
 
-/// What is told to those for whom there is no room.
+/// The reason that a caller is given if the relay has no free slot.
 const FULL: &str = "this relay has reached its connection limit";
 
 /// The relay that this node serves.
 pub struct RelayServer {
-    /// Knows the keys that are admitted.
+    /// The endpoint, which knows the admitted keys.
     pub endpoint: Arc<NodeEndpoint>,
-    /// Knows the tickets, and the nodes that are joining. A node whose data is corrupt has none.
+    /// The state, which has the tickets and the joining nodes. It is `None` on a node whose data is corrupt.
     pub reader: Option<StateReader>,
     /// Where it listens.
     pub listener: TcpListener,
 }
 
 impl RelayServer {
-    /// Serves a relay until `stop`. It ends with all connections to it.
+    /// Serves the relay until `stop` is cancelled, and then closes all connections to it.
     pub fn run(self, stop: CancellationToken) -> BoxFuture<'static, ()> {
         Box::pin(async move {
             let Self { endpoint, reader, listener } = self;
@@ -79,7 +79,7 @@ impl RelayServer {
     }
 }
 
-/// Decides who may use the relay, and knows who does.
+/// Decides who may use the relay, and tracks the connected clients.
 #[derive(derive_more::Debug)]
 #[debug("RelayAccess({clients:?})")]
 struct RelayAccess {
@@ -110,7 +110,7 @@ impl AccessControl for RelayAccess {
             }
             return Access::Deny { reason: Some(FULL.to_owned()) };
         }
-        // It may belong to the cluster since an entry of the log that has not come here yet.
+        // The caller may have joined the cluster in a log entry that this node has not received yet.
         self.endpoint.book().have_members_asked();
         metrics::counter!("aspen_relay_rejected_total").increment(1);
         if self.endpoint.stranger_log.is_worth_a_line(key) {
@@ -131,7 +131,7 @@ impl RelayAccess {
         self.clients.lock().expect("no code panics while it holds this lock")
     }
 
-    /// Counts a client in, if there is room for one more.
+    /// Registers a client's connection. Returns false if the limit is reached.
     fn seat(&self, connection_id: ConnectionId, client: RelayClient) -> bool {
         let mut clients = self.clients();
         if clients.len() >= RELAY_CLIENTS_MAX_COUNT {
@@ -142,7 +142,7 @@ impl RelayAccess {
         true
     }
 
-    /// Whether somebody is let in, and may stay.
+    /// Whether a client is admitted. It is checked when the client connects, and repeatedly afterwards.
     fn admits(&self, client: &RelayClient) -> bool {
         let Self { endpoint, reader, .. } = self;
         let key = public_key(&client.id);
@@ -150,7 +150,7 @@ impl RelayAccess {
             return true;
         }
         let Some(reader) = reader else { return false };
-        // It needs the relay to apply for an ID, or to learn why it gets none.
+        // Such a machine needs the relay to apply for an ID, or to learn why it gets none.
         let may_apply = || {
             endpoint.book.is_listed(&key)
                 || reader
@@ -159,7 +159,8 @@ impl RelayAccess {
                     .flatten()
                     .is_some_and(|it| returns_to_vote(&it, reader.clock().now_ms()).is_some())
         };
-        // Members are in the book, and those who were one must not come in by what is left of them here.
+        // Only nodes that are still joining count here. Members are in the address book, and a removed member must not
+        // be admitted by a record that remains in the state.
         let is_on_its_way = || {
             let nodes = reader.admitted();
             nodes.is_ok_and(|nodes| nodes.iter().any(|(_, node)| node.public_key == key && !node.is_member))
@@ -172,7 +173,7 @@ impl RelayAccess {
         client.shown.as_ref().is_some_and(holds_ticket) || is_on_its_way() || may_apply()
     }
 
-    /// Cuts off who is let in no more. It never ends.
+    /// Disconnects the clients that are no longer admitted. It never returns.
     async fn keep_watch(&self, service: &RelayService) {
         let mut changes = self.endpoint.book().changes();
         let mut ticks = tokio::time::interval(Duration::from_millis(RELAY_CHECK_INTERVAL_MS));

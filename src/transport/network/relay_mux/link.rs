@@ -184,7 +184,8 @@ async fn read(mut stream: ClientStream, queue: &mpsc::Sender<ClientToRelayMsg>, 
     }
 }
 
-/// A write that blocks ends with the timeout in [`read`], because the pings stop.
+/// Writes the queued messages and the pings. It needs no timeout: if a write blocks, the pings stop, and [`read`] times
+/// out.
 async fn write(mut sink: ClientSink, queued: &mut mpsc::Receiver<ClientToRelayMsg>) -> String {
     let mut pings = tokio::time::interval(Duration::from_millis(PING_INTERVAL_MS));
     pings.set_missed_tick_behavior(MissedTickBehavior::Delay);

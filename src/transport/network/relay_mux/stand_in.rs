@@ -38,7 +38,7 @@ const HEADER_BYTES: usize = EndpointId::LENGTH + 1;
 pub(super) struct StandIn(mpsc::Sender<Bytes>);
 
 impl StandIn {
-    /// Registers one for a peer. `send` gets the datagrams that iroh addresses to the peer.
+    /// Registers a stand-in for a peer. `send` gets the datagrams that iroh addresses to the peer.
     pub(super) fn register(
         service: &RelayService,
         metrics: Arc<Metrics>,
@@ -94,7 +94,7 @@ fn decode(mut frame: Bytes) -> Option<Datagrams> {
     Some(Datagrams { ecn: None, segment_size, contents: frame })
 }
 
-/// What the loopback relay takes for the stand-in's WebSocket.
+/// The stream of frames that the loopback relay uses in place of a WebSocket to the stand-in.
 struct Frames {
     queued: mpsc::Receiver<Bytes>,
     queue: mpsc::WeakSender<Bytes>,

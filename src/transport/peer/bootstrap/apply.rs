@@ -1,6 +1,7 @@
 //! Carries a machine's application for a node ID to a member, and the leader's decision back (ADR 0056).
 //!
-//! The handshake proves the keys of both sides. There is no hello, because the caller's ID is what is in doubt.
+//! The handshake proves the keys of both sides. There is no hello, because a hello states the caller's ID,
+//! which is not settled yet.
 //!
 //! # Invariants
 //! A connection has one request of at most `JOIN_REQUEST_MAX_BYTES`, and every wait has a timeout.
@@ -55,7 +56,8 @@ pub struct ApplyRequest {
 
 /// Asks one node. Returns `None` if it does not answer, or runs a release without this protocol.
 pub fn ask<'a>(endpoint: &'a NodeEndpoint, node: &NodeInfo, request: Ask) -> BoxFuture<'a, Option<Answer>> {
-    // The entry of a node behind NAT may have neither an address nor a relay.
+    // The entry of a node behind NAT may have neither an address nor a relay, so this node's relay is the
+    // fallback.
     let relay_url = node.relay_url.clone().or_else(|| endpoint.own_peer().info.relay_url);
     let addr = endpoint_addr(&endpoint.dialable(&NodeInfo { relay_url, ..node.clone() }));
     Box::pin(async move {
@@ -101,7 +103,8 @@ async fn answer(
     key: PublicKey,
     request: Ask,
 ) -> Option<Answer> {
-    // An empty machine must find only the recovered cluster.
+    // A node of a cluster that a recovery has replaced does not answer, so that an empty machine finds only the
+    // recovered cluster.
     if handlers.tunnels.as_ref()?.service.replica.is_replaced() {
         return None;
     }

@@ -21,7 +21,7 @@ use crate::network::endpoint::quic::WIRE_UNKNOWN_WINDOW_BYTES;
 use crate::ticket::join::JoinSecret;
 pub(crate) use crate::wire::protocols::NAME_REQUEST_MAX_BYTES;
 
-/// Names in `initial_cluster`. Raft gains nothing from more voters, and each name is polled.
+/// The most names in `initial_cluster`. Raft gains nothing from more voters, and each name is polled.
 pub const INITIAL_CLUSTER_MAX_COUNT: usize = 15;
 
 /// Largest answer: all names with their keys.

@@ -1,9 +1,10 @@
-//! Coming into a cluster with a ticket: the one thing that a stranger may ask for, and both sides of it.
+//! Both sides of the protocol by which a new node joins a cluster with a ticket. Any unauthenticated peer may
+//! call it.
 //!
 //! # Invariants
-//! - A stranger sends one message of at most `JOIN_REQUEST_MAX_BYTES`, in
-//!   `WIRE_REQUEST_READ_TIMEOUT_MS`, and gets one answer.
-//! - At most `JOIN_RUNNING_MAX_COUNT` strangers are served at a time; a further one is turned away.
+//! - A caller sends one message of at most `JOIN_REQUEST_MAX_BYTES`, within `WIRE_REQUEST_READ_TIMEOUT_MS`,
+//!   and gets one answer.
+//! - At most `JOIN_RUNNING_MAX_COUNT` callers are served at a time. A further one is rejected.
 //! - Without a ticket that this cluster knows, nothing is written anywhere.
 
 use std::sync::Arc;
@@ -36,44 +37,46 @@ use crate::wire::frame::{StreamError, WIRE_REQUEST_READ_TIMEOUT_MS};
 use crate::wire::messages::{self, ALPN_JOIN, PEER_ADDRESSES_MAX_COUNT};
 pub(crate) use crate::wire::protocols::JOIN_REQUEST_MAX_BYTES;
 
-/// Strangers with a ticket that are served at a time. Further ones are refused and try again.
+/// The most join requests that are served at a time. Further callers are refused, and try again.
 pub(crate) const JOIN_RUNNING_MAX_COUNT: usize = 16;
 
 const _: () = assert!(JOIN_REQUEST_MAX_BYTES < WIRE_UNKNOWN_WINDOW_BYTES as u64);
 
-/// The code that a stranger is turned away with while too many are served.
+/// The code that closes a connection whose caller should try again later, for example because too many are
+/// being served.
 pub(crate) const BUSY: u32 = 503;
 
-/// What a stranger may send.
+/// The requests that a joining node may send.
 #[rpc_requests(message = JoinMessage)]
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum JoinProtocol {
-    /// To be let in.
+    /// Asks to join the cluster.
     #[rpc(tx = oneshot::Sender<Result<Welcomed, ClusterError>>)]
     Join(JoinRequest),
 }
 
-/// To be let in.
+/// A request to join a cluster with a ticket.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct JoinRequest {
     /// The ticket's cluster.
     pub cluster_id: ClusterId,
     /// The ticket's secret.
     pub secret: JoinSecret,
-    /// Drawn when the new node's data directory was made.
+    /// The random number that was generated when the new node's data directory was created.
     pub incarnation: u64,
-    /// Whether it is to get a vote once it has caught up.
+    /// Whether the node should become a voter once it has caught up.
     pub wants_vote: bool,
-    /// The newest cluster version that its program supports.
+    /// The newest cluster version that the node's binary supports.
     pub supports: ClusterVersion,
-    /// Where it is, once it can be reached: then it is made a member.
+    /// The node's addresses, once it has an ID and can be reached. A request with addresses makes the node a
+    /// member.
     pub info: Option<NodeInfo>,
 }
 
-/// The answer to a node that is let in.
+/// The answer to a node whose request to join was accepted.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Welcomed {
-    /// Its id from now on.
+    /// The ID that the cluster has assigned to the node.
     pub node_id: NodeId,
     /// The members.
     pub members: Vec<Peer>,
@@ -82,7 +85,7 @@ pub struct Welcomed {
 /// Why a member gave no answer.
 #[derive(derive_more::From)]
 enum NoAnswer {
-    /// It runs release 9a7cb37.
+    /// The member runs release 0.1.0.
     Legacy,
     /// No connection was made.
     Unreached(String),
@@ -101,7 +104,7 @@ impl JoinServer {
         Self { endpoint, running: Semaphore::new(JOIN_RUNNING_MAX_COUNT) }
     }
 
-    /// Serves one stranger; true if it had a ticket that this cluster took.
+    /// Serves one caller, and returns whether this cluster accepted its ticket.
     pub(crate) async fn serve_join(&self, connection: &Connection, handlers: &Handlers) -> bool {
         let Ok(_permit) = self.running.try_acquire() else {
             connection.close(VarInt::from_u32(BUSY), b"too many new nodes at a time: try again");
@@ -109,7 +112,7 @@ impl JoinServer {
         };
         let came_in = match self.answer_join(connection, handlers).await {
             Ok(came_in) => {
-                // The answer is on its way; the caller closes once it has read it.
+                // The answer is in flight. The caller closes the connection once it has read it.
                 let limit = Duration::from_millis(WIRE_CONNECT_TIMEOUT_MS);
                 tokio::time::timeout(limit, connection.closed()).await.ok();
                 came_in
@@ -123,7 +126,7 @@ impl JoinServer {
         came_in
     }
 
-    /// Answers a request to be let in, and says whether it was.
+    /// Answers a request to join, and returns whether it was accepted.
     async fn answer_join(&self, connection: &Connection, handlers: &Handlers) -> Result<bool, StreamError> {
         let limit = Duration::from_millis(WIRE_REQUEST_READ_TIMEOUT_MS);
         let accepted = tokio::time::timeout(limit, connection.accept_bi()).await;
@@ -141,7 +144,8 @@ impl JoinServer {
                     false => tracing::info!(%key, "a new node joins with a ticket, as node {node_id}"),
                     true => tracing::info!(%key, "node {node_id} was added as a learner"),
                 }
-                // It calls before it is a member here, and comes again.
+                // The new node may call before this node knows it as a member. It will try again, so that
+                // rejection is not logged.
                 self.endpoint.stranger_log.expect_call_of(key);
             }
             Err(error) => {
@@ -171,10 +175,11 @@ impl JoinServer {
     }
 }
 
-/// Takes a ticket to members, one after the other: for an ID, or to be added as a member if this node has one.
+/// Presents a ticket to the members, one after the other. A node without an ID asks for one, and a node with
+/// an ID asks to be added as a member.
 ///
 /// # Errors
-/// [`JoinError`], of the last one that was asked.
+/// The [`JoinError`] of the last member that was asked.
 pub fn ask_to_join<'a>(
     endpoint: &'a NodeEndpoint,
     members: &'a [Peer],
@@ -232,7 +237,7 @@ async fn ask(
     let answer = match answer.await {
         Ok(answer) => Ok(answer),
         Err(error @ CallError::TimedOut(_)) => Err(error.to_string().into()),
-        // Release 9a7cb37 cannot decode the request, and closes the connection.
+        // Release 0.1.0 cannot decode the request, and closes the connection.
         Err(_) if legacy::explains_failure(endpoint, &connection).await => Err(NoAnswer::Legacy),
         Err(error) => {
             Err(connection.close_reason().map_or_else(|| error.to_string(), |why| why.to_string()).into())

@@ -1,5 +1,5 @@
-//! Founding a cluster with the nodes that the configuration names: what the founders ask each other, and
-//! when one may vote for another that has no log yet.
+//! Bootstraps a cluster from the nodes that the configuration names. This file has the calls between the
+//! initial members, and the check whether a node that has no log yet may vote.
 
 use std::time::Duration;
 
@@ -26,17 +26,17 @@ pub struct StaticBootstrap {
 }
 
 impl StaticBootstrap {
-    /// A node without `founders` only answers that it takes no part.
+    /// Creates both sides. A node without `founders` only answers that it takes no part in a bootstrap.
     pub fn new(dialer: Dialer, founders: Option<Founders>) -> Self {
         Self { dialer, founders }
     }
 
-    /// How this node stands to founding a cluster.
+    /// Returns this node's state in the bootstrap, such as its initial members and whether it has a log.
     pub async fn founding_view(&self, raft: &RaftHandle) -> FoundingView {
         answers::founding_view(raft, &self.dialer.endpoint.metadata, self.founders.clone()).await
     }
 
-    /// Asks another node the same.
+    /// Asks another node for its state in the bootstrap.
     ///
     /// # Errors
     /// Why there is no answer.
@@ -46,10 +46,10 @@ impl StaticBootstrap {
         })
     }
 
-    /// Has another node agree to a founding.
+    /// Asks another node to agree to a bootstrap.
     ///
     /// # Errors
-    /// Why there is no answer, or why it does not.
+    /// Why the node did not answer, or why it does not agree.
     pub fn propose_founding<'a>(
         &'a self,
         node_id: NodeId,
@@ -72,17 +72,18 @@ impl StaticBootstrap {
             .connection(node_id, ConnectionClass::Control)
             .await
             .map_err(|error| error.to_string())?;
-        // It includes a write to the disk.
+        // This timeout is the long one, because the callee may write to its disk before it answers.
         let limit: Duration = self.dialer.endpoint.timeouts.stall;
         call(Callee::Connected(&connection), limit, ask).await.map_err(|error| error.to_string())
     }
 
-    /// Closes the connections to a founder: it learns of the cluster by the hello of the next one.
+    /// Closes the connections to an initial member, so that it learns the cluster's ID from the hello of the
+    /// next connection.
     pub fn meet_anew(&self, founder: &Peer) {
         self.dialer.links.close_all_of(founder.info.public_key, b"the cluster was bootstrapped");
     }
 
-    /// Decides on a founding that the first founder proposes.
+    /// Decides whether to agree to the bootstrap that the first initial member proposes.
     pub(crate) async fn agree_to_founding(
         &self,
         connection: &Connection,
@@ -94,8 +95,8 @@ impl StaticBootstrap {
         answers::agree(&own, endpoint.metadata.clone(), caller, founding).await
     }
 
-    /// Whether this node has a say in who leads. One without a log would grant anybody anything, also where
-    /// it lost its disk and with it what it has acknowledged.
+    /// Returns an error if this node must not vote. A node without a log would grant its vote to any
+    /// candidate, even if it has lost its disk, and with it the writes that it has acknowledged.
     pub(crate) fn ensure_may_vote(&self, raft: &RaftHandle) -> Result<(), String> {
         let metadata = &self.dialer.endpoint.metadata;
         if observe::with_metrics(raft, observe::is_initialized)

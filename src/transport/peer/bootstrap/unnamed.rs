@@ -24,10 +24,10 @@ use crate::wire::messages::{ALPN_NAME, accepted_alpns};
 /// Time for iroh to close the endpoint and release its socket. QUIC keeps a failed handshake for about three seconds.
 const RELEASE_TIMEOUT_MS: u64 = 20_000;
 
-/// Pause between two checks whether it has.
+/// Pause between two checks whether the socket is released.
 const RELEASE_CHECK_INTERVAL_MS: u64 = 10;
 
-/// What members are told, who call this machine under its old ID.
+/// The reason that is sent to members that call this machine under its old ID.
 const WAITS: &str = "it has no intact data, and waits for a new node ID";
 
 /// Closes an endpoint, and waits until the node can bind its address again. The caller must drop all other references.
@@ -50,8 +50,8 @@ pub fn release(endpoint: Arc<NodeEndpoint>) -> BoxFuture<'static, ()> {
     })
 }
 
-/// Answers callers by name while there is a server for them, and tells all others that this node waits for an ID. Runs until
-/// it is dropped, or until iroh closes the endpoint.
+/// Answers calls by name while `names` has a server. Closes all other connections with the reason that this node waits
+/// for an ID. Runs until it is dropped, or until iroh closes the endpoint.
 pub fn serve(
     endpoint: Arc<NodeEndpoint>,
     names: watch::Receiver<Option<Arc<NameServer>>>,

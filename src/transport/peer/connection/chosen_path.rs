@@ -1,7 +1,8 @@
-//! Whether the path that iroh has chosen to a node still leads there, which tells a slow dial from a lost one.
+//! Checks whether the path that iroh has selected to a node still works. This distinguishes a slow dial from one that
+//! cannot succeed.
 //!
-//! iroh sends what begins a connection over that path alone, and chooses again only when the last connection
-//! to the node is gone, even if one of them works over another path.
+//! iroh sends the first packets of a new connection only over the selected path. It selects again only when the last
+//! connection to the node has closed, even if one of the connections works over another path.
 //!
 //! # Invariants
 //! Time is counted in checks, so a pause of this node makes no path unresponsive.
@@ -18,7 +19,7 @@ use super::links::{Links, PeerConnection, lock};
 /// Checks in one timeout. The connections are pinged during the second half of them.
 const CHECKS_COUNT: u32 = 6;
 
-/// The least timeout on a congested link. It is about QUIC's three probe timeouts.
+/// The shortest timeout, in round trips, which matters on a congested link. It is about three of QUIC's probe timeouts.
 const TIMEOUT_MIN_ROUND_TRIPS: u32 = 6;
 
 /// Returns once none of the connections has received anything over the chosen path for `timeout`.
@@ -49,7 +50,8 @@ pub(super) async fn dead_from_the_start(timeout: Duration, connections: impl Fn(
     }
 }
 
-/// A connection that is new since `before` has received something on its own.
+/// Whether any connection has received a datagram since `before`. For a connection that is new since then, any datagram
+/// counts.
 fn has_grown(before: &HashMap<usize, u64>, now: &HashMap<usize, u64>) -> bool {
     now.iter().any(|(id, count)| *count > before.get(id).copied().unwrap_or(0))
 }

@@ -1,7 +1,8 @@
-//! Connections of the control plane. The transport authenticates them and hands them over; it does not read them.
+//! Connections of the control plane. The transport authenticates them and passes them on, but does not read from
+//! them.
 //!
 //! # Invariants
-//! - Only members get one, by their key and by their hello.
+//! - Only members get such a connection. Both their key and their hello are checked.
 //! - Their failures never count as a lost member, and close no other connection.
 
 use aspen_model::NodeId;
@@ -15,7 +16,7 @@ use crate::network::address_book::AddressBook;
 use crate::ticket::node::public_key;
 use crate::wire::messages::{ALPN_ACTOR, ALPN_AGENT};
 
-/// What is spoken on a connection of the control plane.
+/// The protocol of a control plane connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ControlProtocol {
     /// A session of `ractor_cluster`.
@@ -40,7 +41,7 @@ impl ControlProtocol {
 pub struct ControlConnection {
     /// The member.
     pub peer: NodeId,
-    /// What is spoken on it.
+    /// The connection's protocol.
     pub protocol: ControlProtocol,
     /// The connection, after its hello.
     pub connection: Connection,
@@ -66,7 +67,8 @@ impl ControlConnection {
         })
     }
 
-    /// Hands an accepted connection over. If the queue is full it is closed, and the member dials again.
+    /// Passes an accepted connection to the control plane. If the queue is full, the connection is closed, and
+    /// the member dials again.
     pub(crate) fn pass_on(
         book: &AddressBook,
         connection: Connection,

@@ -39,8 +39,8 @@ use crate::wire::messages::{self, DIAL_AGAIN, HelloProtocol, REFUSED, Refusal};
 /// a few milliseconds, and a lost packet is sent again after a third of a second.
 const DIAL_SLOW_MS: u64 = 500;
 
-/// How often one dial starts anew with other addresses. Without a limit, new addresses could keep a dial from
-/// ending.
+/// The most attempts in one dial, which starts again whenever it learns new addresses. Without a limit, new addresses
+/// could keep a dial from ending.
 const DIAL_PLACES_MAX_COUNT: usize = 4;
 
 /// Time to set up a connection with a node that is slow but responds. A machine that is short of CPU time needs seconds.
@@ -49,10 +49,10 @@ pub(crate) const SLOW_CONNECT_TIMEOUT: Duration = Duration::from_secs(15);
 const _: () = assert!(DIAL_SLOW_MS < WIRE_CONNECT_TIMEOUT_MS);
 const _: () = assert!((WIRE_CONNECT_TIMEOUT_MS as u128) < SLOW_CONNECT_TIMEOUT.as_millis());
 
-/// Pause before who was told to dial again does so.
+/// Pause before a new dial, after the old connections to the node were closed.
 const RECONNECT_PAUSE: Duration = Duration::from_millis(50);
 
-/// Why a node that a recovery has stopped has no connections to members.
+/// The reason with which a node that a recovery has stopped refuses connections to and from members.
 pub(crate) const STOPPED: &str =
     "the node has stopped serving, because `aspen-node recover` replaced its cluster";
 
@@ -66,7 +66,7 @@ pub struct Dialer {
 }
 
 impl Dialer {
-    /// A node can dial once its storage is open, because its hello states how far the log has got.
+    /// Creates the dialer. It needs the open storage, because a hello states the position of this node's log.
     pub fn new(endpoint: Arc<NodeEndpoint>, storage: OpenedStorage) -> Self {
         endpoint.access.follow(storage.reader.clone());
         let links = Arc::<Links>::default();
@@ -88,7 +88,7 @@ impl Dialer {
         &self.endpoint.book
     }
 
-    /// What keeps this node to the history of its cluster.
+    /// Returns the guard, which keeps this node from taking part with a rolled-back or diverged history.
     ///
     /// # Panics
     /// Before [`start_raft`](crate::peer::raft::start::start_raft) has returned.
@@ -118,7 +118,7 @@ impl Dialer {
         Ok(())
     }
 
-    /// The connection to a node for a purpose; dials it if there is none.
+    /// Returns the open connection of this class to a node, and dials one if there is none.
     pub(crate) async fn connection(
         &self,
         target: NodeId,
@@ -131,12 +131,13 @@ impl Dialer {
         self.dial_into(slot, target, lane).await
     }
 
-    /// A node, for a call over its control connection.
+    /// Returns the callee for a call over the control connection to a node.
     pub(crate) fn callee(&self, target: NodeId) -> Callee<'_> {
         Callee::Dialing(Box::pin(self.connection(target, ConnectionClass::Control)))
     }
 
-    /// Says hello to a node on a new connection, unless it has been told meanwhile where this node is.
+    /// Sends a hello to a node on a new connection, unless the node has received this node's current addresses
+    /// meanwhile.
     pub(crate) async fn say_hello(&self, peer: &Peer) -> Result<(), LinkError> {
         let slot = self.links.slot(peer.node_id, ConnectionClass::Control).lock_owned().await;
         if self.links.is_told(peer.info.public_key, &self.endpoint.own_peer().info) {
@@ -152,7 +153,7 @@ impl Dialer {
         lane: ConnectionClass,
     ) -> Result<Connection, LinkError> {
         self.links.begin_dial(target)?;
-        // In a task of its own: what a caller with little patience began serves the next one.
+        // The dial runs in its own task, so that it still serves the next caller if this one times out.
         let dialer = self.clone();
         let dialed = tokio::spawn(async move {
             let dialed = dialer.dial_within_bound(target, lane).await;
@@ -176,7 +177,8 @@ impl Dialer {
         dialed.await.unwrap_or_else(|error| Err(LinkError::Connect(error.to_string())))
     }
 
-    /// Whether a dial failed because the other node was removed, or because this one was: several members reject it.
+    /// Whether a dial failed because one of the two nodes was removed. This node counts as removed if several members
+    /// reject it.
     fn follows_a_removal(&self, target: NodeId, error: &LinkError) -> bool {
         self.endpoint.book.lookup(target).is_none()
             || matches!(error, LinkError::Renumbered | LinkError::Excluded(_))
@@ -193,7 +195,7 @@ impl Dialer {
         let dialed = async {
             match self.dial(target, lane).await {
                 Err(LinkError::Restarted) => {
-                    // The goodbye of the other side went to where this node was.
+                    // The peer has closed these connections, but sent its notice to this node's old address.
                     close(&before, DIAL_AGAIN, b"this node has changed its address");
                     // Both sides have to see the old connections closed first.
                     tokio::time::sleep(RECONNECT_PAUSE).await;
@@ -257,7 +259,8 @@ impl Dialer {
         Ok(connection)
     }
 
-    /// Says hello first on a new connection and checks the answer. Returns what the node was told about this one.
+    /// Sends the hello on a new connection, and checks the answer. Returns the addresses of this node that the hello
+    /// contained.
     pub(crate) async fn exchange_hellos(
         &self,
         connection: &Connection,
@@ -273,7 +276,8 @@ impl Dialer {
             Ok(answer) => answer,
             Err(CallError::TimedOut(limit)) => return Err(LinkError::ConnectTimeout(limit)),
             Err(error) => {
-                // A stranger is let through the handshake on its own side and closed right after.
+                // If the callee does not know this node's key, the handshake succeeds on this side, and the callee
+                // closes the connection right after it.
                 let closed = connection.close_reason();
                 self.links.note_end(target, closed.clone());
                 let reason = closed.as_ref().map_or_else(|| error.to_string(), ToString::to_string);
@@ -302,11 +306,11 @@ impl Dialer {
         Ok(own)
     }
 
-    /// Notes why a hello or its answer was refused.
+    /// Records that a hello or its answer was refused, and returns the error for the dial.
     async fn take_refusal(&self, key: PublicKey, target: NodeId, refusal: &Refusal) -> LinkError {
         let (guard, own, reason) = (self.guard(), self.node_id(), refusal.to_string());
         match *refusal {
-            // It names no cluster, so it says nothing about a directory that has a log.
+            // This refusal names no cluster, so it proves nothing about this node's data directory if that has a log.
             Refusal::OtherIncarnation { node_id }
                 if node_id == own && self.hellos.storage.log.last().is_some() =>
             {
@@ -325,7 +329,8 @@ impl Dialer {
                 self.refused(target, reason, true)
             }
             Refusal::NotYou { .. } => {
-                // It may have been away while this machine got a new ID, which vouchers prove.
+                // The peer may have been down while this machine got a new ID. Recording the rejection makes this node
+                // show its vouchers, which prove the new ID.
                 self.links.note_shut_out(target);
                 self.refused(target, reason, false)
             }
@@ -333,8 +338,9 @@ impl Dialer {
         }
     }
 
-    /// Keeps the hello from a node of 9a7cb37. That release would misread it: it would note a wrong incarnation for this
-    /// node, or advise its operator to remove this node and empty its directory.
+    /// Fails if the peer runs release 0.1.0, so that no hello is sent to it. That release would misread the hello: it
+    /// would record a wrong incarnation for this node, or advise its operator to remove this node and empty its
+    /// directory.
     async fn ensure_compatible(&self, connection: &Connection, target: NodeId) -> Result<(), LinkError> {
         let key = public_key(&connection.remote_id());
         if !messages::uses_alias(connection) || lock(&self.links.compatible).contains(&key) {
@@ -351,7 +357,8 @@ impl Dialer {
         Ok(())
     }
 
-    /// What it means that a node refused; one that does not know its fellow member has begun anew.
+    /// Returns the error for a refusal. `is_estranged` means that the peer does not know this node, or is in another
+    /// cluster. A member that refuses in this way may have started again without its data.
     fn refused(&self, target: NodeId, reason: String, is_estranged: bool) -> LinkError {
         let is_member = self.endpoint.book.members().contains(&target);
         if is_member && is_estranged {
@@ -360,7 +367,7 @@ impl Dialer {
         LinkError::Refused(reason)
     }
 
-    /// Connects to a node wherever it is known to be, and where it is found while that takes.
+    /// Connects to a node at all of its known addresses, and starts again if new addresses are learned meanwhile.
     async fn connect(&self, target: NodeId, lane: ConnectionClass) -> Result<Connection, LinkError> {
         let mut places = 0;
         let mut path_given_up = false;
@@ -374,7 +381,7 @@ impl Dialer {
             {
                 return Err(LinkError::Renumbered);
             }
-            // With all addresses: iroh asks its lookup only about nodes that it does not know at all.
+            // All addresses are passed, because iroh asks its lookup only about nodes that it does not know at all.
             let addr = self.endpoint.addr_of(&peer.info).ok_or(LinkError::Unknown)?;
             places += 1;
             let connections = || self.links.connections_of(key);
@@ -384,7 +391,7 @@ impl Dialer {
                     return connected.map_err(|error| LinkError::of(target, &error));
                 }
                 () = self.found_elsewhere(&peer), if places < DIAL_PLACES_MAX_COUNT => {}
-                // Long enough for a keep-alive.
+                // This timeout is long enough for a keep-alive to arrive over a working path.
                 () = dead_from_the_start(self.endpoint.timeouts.keep_alive * 3 / 2, connections), if has_chosen_path => {
                     path_given_up = true;
                     self.links.close_all_of(key, b"the selected path is unresponsive");
@@ -404,8 +411,8 @@ impl Dialer {
             .with_transport_config(quic_to_peer(&self.endpoint.timeouts, &self.endpoint.reach.relay))
     }
 
-    /// Waits until a node is known to be where it was not looked for, and has the members asked for that if
-    /// it does not answer soon.
+    /// Waits until the address book has an address of the node that was not tried. After `DIAL_SLOW_MS`, it has the
+    /// members asked for the node's addresses.
     async fn found_elsewhere(&self, tried: &Peer) {
         let mut changes = self.endpoint.book.changes();
         let is_elsewhere = || {
@@ -427,9 +434,11 @@ impl Dialer {
         }
     }
 
-    /// Counts a connection whose hello was accepted among the open ones, unless its node was removed
-    /// meanwhile. It is noted before the book is asked, and [`Self::cut_off`] comes after the book
-    /// was changed: one of the two closes it.
+    /// Registers a connection whose hello was accepted. Closes it and returns false if it may not stay open, for
+    /// example because its node was removed meanwhile.
+    ///
+    /// The connection is registered before the address book is checked, and [`Self::cut_off`] runs after the address
+    /// book has changed. So if a removal races with this call, one of the two closes the connection.
     pub(crate) fn keep(&self, connection: &Connection) -> bool {
         self.links.note(connection);
         if self.guard().is_replaced() {
@@ -455,7 +464,7 @@ impl Dialer {
         is_admitted
     }
 
-    /// Drops the connections of a node that is no longer let in.
+    /// Closes the connections of nodes that are no longer admitted.
     pub fn cut_off(&self, keys: &[PublicKey]) {
         for key in keys {
             self.links.shut_out(*key);

@@ -1,8 +1,8 @@
-//! Why other nodes are not talked to, and what is said about it.
+//! The reasons why a dial fails, and the logging of failed dials.
 //!
 //! # Invariants
-//! One line in the log for each way in which dials to a node fail, until one succeeds: not one for each dial. A
-//! refusal is worth another one where its reason changes.
+//! Each kind of failure is logged once for a node, and not for each dial, until a dial succeeds. A refusal is logged
+//! again if its reason changes.
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::{Mutex, MutexGuard};
@@ -13,14 +13,15 @@ use iroh::endpoint::{ConnectError, ConnectingError, ConnectionError, TransportEr
 
 use crate::network::endpoint::allowlist::STRANGER;
 
-/// Time for which a member must have refused this node before that is logged. A member that was away learns
-/// within a second who has joined meanwhile.
+/// Time for which a member must have refused this node before that is logged. A member that was down learns within a
+/// second which nodes have joined meanwhile.
 const TURNED_AWAY_SAID_AFTER_MS: u64 = 5_000;
 
-/// Time for which a refusal of this node counts. Its sender is dialed again sooner, unless it is no longer a peer.
+/// Time for which a refusal of a node as unfit stays valid. The refusing node is dialed again before that, unless it is
+/// no longer a peer.
 const UNFIT_FOR: Duration = Duration::from_secs(10);
 
-/// What TLS calls it when whoever answers does not have the key that was called.
+/// The TLS alert that occurs if the node that answers does not have the key that was dialed.
 const UNKNOWN_CA: u8 = 48;
 
 /// Why there is no connection.
@@ -39,20 +40,19 @@ pub(crate) enum LinkError {
     OtherKey(NodeId),
     #[error("it refused the connection: {0}")]
     Refused(String),
-    /// A member that takes this one for a stranger.
+    /// A member does not know this node.
     #[error(
         "it rejected this node: {reason}. If the other members do the same, this node was removed from the cluster. If node {target} has been away since before this node joined and this lasts, restart it with `--peer` and the ticket in this node's file `endpoint`. Otherwise, if only node {target} does, either `aspen-node recover` was run there, and this node can join it with an empty data directory, or node {target} {}",
         began_anew(.target)
     )]
     TurnedAway { target: NodeId, reason: String },
-    /// One of the two nodes must not take part: it has lost its data directory, had it rolled back, or has a program that
-    /// is too old.
+    /// One of the two nodes must not take part: its data directory was lost or rolled back, or its binary is too old.
     #[error("{reason}")]
     Unfit { node_id: NodeId, reason: String },
-    /// This node takes no part in its cluster, which its findings say.
+    /// This node is excluded from its cluster. Its findings give the reason.
     #[error("this node takes no part: {0}")]
     Excluded(String),
-    /// It runs a release whose messages this build does not speak.
+    /// The peer runs a release whose messages this build does not support.
     #[error("{0}")]
     Legacy(String),
     #[error("it first closed the stale connections of this node")]
@@ -67,7 +67,7 @@ fn began_anew(node_id: &NodeId) -> String {
     )
 }
 
-/// In which way there is no connection.
+/// The kinds of failure that are logged separately.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Way {
     NotFound,
@@ -77,7 +77,7 @@ enum Way {
 }
 
 impl LinkError {
-    /// An attempt to connect to a node that failed before its hello.
+    /// Converts the error of a connection attempt that failed before the hello.
     pub(crate) fn of(target: NodeId, error: &ConnectError) -> Self {
         let cause = match error {
             ConnectError::Connecting { source: ConnectingError::ConnectionError { source, .. }, .. }
@@ -96,12 +96,12 @@ impl LinkError {
         }
     }
 
-    /// Whether the node was not found, rather than would not talk.
+    /// Whether the node could not be reached. A node that was reached and refused the connection is not lost.
     pub(crate) fn is_lost(&self) -> bool {
         matches!(self, Self::Connect(_) | Self::ConnectTimeout(_) | Self::OtherKey(_))
     }
 
-    /// Whether the node was found and would not talk.
+    /// Whether the node was reached, and one of the two sides refused the connection.
     pub(crate) fn is_refusal(&self) -> bool {
         matches!(self, Self::Refused(_) | Self::TurnedAway { .. } | Self::Unfit { .. } | Self::Legacy(_))
     }
@@ -129,17 +129,17 @@ impl LinkError {
     }
 }
 
-/// Dials to a node that have failed, one after the other.
+/// A series of consecutive failed dials to one node.
 struct Failure {
-    /// When it began to be lost, or to refuse.
+    /// When the node became unreachable, or began to refuse.
     since: Instant,
     last: LinkError,
     last_at: Instant,
-    /// In which ways it was said to fail.
+    /// The kinds of failure that were already logged.
     said: BTreeSet<Way>,
 }
 
-/// Why the last dial to each node failed; nothing once one has succeeded.
+/// Why the last dial to each node failed. A successful dial removes the node's entry.
 #[derive(Default)]
 pub(crate) struct Failures(Mutex<HashMap<NodeId, Failure>>);
 
@@ -162,7 +162,7 @@ impl Failures {
             }
             said = before.said;
             if way == Way::Refused && before.last != *error {
-                // Refused for another reason than before, or again after something else.
+                // Log the refusal again, because it has a new reason or follows a failure of another kind.
                 said.remove(&way);
             }
         }
@@ -194,8 +194,8 @@ impl Failures {
         failure.last = error.clone();
     }
 
-    /// A node came, and was let in: what it once refused is of the past. A node that turned this one away as unfit
-    /// does so whoever calls.
+    /// Forgets an earlier refusal, because a connection with the peer was accepted. A refusal of this node as unfit is
+    /// kept, because the peer upholds it whichever side dials.
     pub(crate) fn note_met(&self, peer: NodeId) {
         let mut failures = self.lock();
         let is_over = |failure: &Failure| match &failure.last {
@@ -207,7 +207,7 @@ impl Failures {
         }
     }
 
-    /// Why a node must not take part, if one of the dials that failed last met with that.
+    /// Returns why a node must not take part, if a recent dial failed because that node is unfit.
     pub(crate) fn unfit_because(&self, node_id: NodeId) -> Option<String> {
         self.lock().values().find_map(|failure| match &failure.last {
             LinkError::Unfit { node_id: unfit, reason }
@@ -223,7 +223,7 @@ impl Failures {
         self.lock().get(&target).map(|failure| failure.last.to_string())
     }
 
-    /// For how long a node has not been found; nothing if the last dial found it, even if it refused.
+    /// Returns how long a node has been unreachable. Returns `None` if the last dial reached it, even if it refused.
     pub(crate) fn lost_for(&self, target: NodeId) -> Option<Duration> {
         let failures = self.lock();
         failures.get(&target).filter(|failure| failure.last.is_lost()).map(|failure| failure.since.elapsed())

@@ -24,8 +24,8 @@ use crate::ticket::node::public_key;
 use crate::wire::frame::{StreamError, WIRE_MESSAGE_MAX_BYTES};
 use crate::wire::messages::{Hello, HelloMessage, HelloProtocol, Refusal, Welcome};
 
-/// Time for which a node waits for the answers of the others. It covers a lost packet or a relay's handshake, and delays the
-/// first election if a member is down.
+/// Time for which a node waits when it asks the other nodes for their statements. It covers a lost packet or a relay's
+/// handshake, and delays the first election if a member is down.
 pub(crate) const ASK_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Writes this node's hellos, and checks those of others.
@@ -33,7 +33,8 @@ pub(crate) struct Hellos {
     endpoint: Arc<NodeEndpoint>,
     links: Arc<Links>,
     pub(crate) storage: OpenedStorage,
-    /// Decides whom this node accepts. Raft dials through these hellos, so the guard comes after both.
+    /// Decides which peers this node accepts. It is set later, because the guard needs Raft, and Raft dials with these
+    /// hellos.
     pub(super) guard: SetOnce<Arc<Guard>>,
 }
 
@@ -65,7 +66,7 @@ impl Hellos {
         Caller { key, admitted, is_connected, began }
     }
 
-    /// What this node says first on a connection to `target`.
+    /// Builds the hello that this node sends on a new connection to `target`.
     pub(crate) async fn hello(&self, target: NodeId) -> Hello {
         let Introduction { node_id, cluster_id, process, boots, testimony } =
             self.guard.wait().await.introduce(None).await;
@@ -80,7 +81,7 @@ impl Hellos {
         Ok(hello.with_remote_channels(recv, send))
     }
 
-    /// Decides on a hello that came in on a connection which `began` then.
+    /// Accepts or refuses the hello of a caller. `began` is the time at which its connection began.
     pub(crate) async fn receive_hello(
         &self,
         connection: &Connection,
@@ -116,7 +117,7 @@ impl Hellos {
         Ok(Welcome { node_id, cluster_id, info: self.endpoint.own_peer().info, process, boots, testimony })
     }
 
-    /// The guard's reason in the words of the wire, for the node that has introduced itself so.
+    /// Converts the guard's reason into a refusal that the release of the `other` node can decode.
     fn refusal(&self, reason: Reason, other: &Introduction) -> Refusal {
         let (own, node_id, supports) = (self.endpoint.node_id(), other.node_id, other.process.supports);
         let apart = |text: String| match supports >= ClusterVersion::FIFTH {
@@ -156,10 +157,10 @@ impl Hellos {
         }
     }
 
-    /// Closes what another process with this key has left open; true if there was something.
+    /// Closes the connections that an earlier process with this key has left open, and returns whether there were any.
     ///
-    /// iroh sends to a peer's one selected path until the last connection to it is closed. Those of a
-    /// process that is gone would keep its old address selected, and swallow requests besides.
+    /// iroh sends to a peer's one selected path until the last connection to the peer is closed. The connections of a
+    /// process that has exited would keep its old address selected, and requests sent on them would be lost.
     fn close_former_process(&self, key: PublicKey, boot: u64) -> bool {
         let left_open = self.links.is_new_boot(key, boot) && !self.links.connections_of(key).is_empty();
         if left_open {
@@ -168,8 +169,8 @@ impl Hellos {
         left_open
     }
 
-    /// Closes the connections of a node that has left the addresses which one of them leads to; true if there
-    /// was one. All of them, for the same reason as above: only then does iroh look for another path.
+    /// Closes all connections of a node if one of them leads to an address that the node has `left`, and returns
+    /// whether it did. All must be closed, because only then does iroh look for another path.
     fn close_where_it_left(&self, key: PublicKey, left: &[SocketAddr]) -> bool {
         if left.is_empty() {
             return false;
@@ -185,7 +186,7 @@ impl Hellos {
         is_in_the_way
     }
 
-    /// Checks the answer to a hello that this node `began` to send then.
+    /// Checks the answer to a hello. `began` is the time at which this node began to send the hello.
     pub(crate) async fn receive_welcome(
         &self,
         connection: &Connection,
@@ -198,7 +199,8 @@ impl Hellos {
         if node_id != target {
             return Err(Refusal::NotMe { own: node_id, asked: target });
         }
-        // A node that is about to be added is not admitted yet. A node adopts a cluster when that calls it, and not here.
+        // The target counts as admitted here, because a node that is about to be added is not admitted yet. The
+        // target's cluster ID is not adopted: a node adopts one only from a peer that calls it.
         let caller = Caller { admitted: Some(target), ..self.caller(key, began) };
         let other = Introduction { node_id, cluster_id, process, boots, testimony };
         match self.guard.wait().await.greet(caller, &other).await {
@@ -214,7 +216,8 @@ impl Hellos {
         Ok(())
     }
 
-    /// A node without a cluster joins that of the peer which calls it, durably before it answers.
+    /// Checks the caller's cluster ID. A node that has none adopts the caller's, and stores it durably before it
+    /// answers.
     async fn agree_on_cluster(&self, theirs: Option<ClusterId>) -> Result<(), Refusal> {
         match (self.endpoint.metadata.cluster_id(), theirs) {
             (_, None) => Ok(()),

@@ -5,8 +5,8 @@
 //!
 //! # Invariants
 //! - A ping is an empty datagram, which only QUIC acknowledges. It never counts as contact for Raft.
-//! - A connection must answer by itself once its path was unresponsive, its own packets go unanswered, or any connection to
-//!   that peer has opened, closed or moved.
+//! - A connection must answer a ping itself if its path was unresponsive, if its own packets go unanswered, or if any
+//!   connection to that peer has opened, closed or moved.
 //! - Time is counted in checks, so a pause of this node closes nothing.
 
 use std::collections::HashMap;
@@ -20,16 +20,17 @@ use super::dialer::Dialer;
 use crate::network::endpoint::observed::observe;
 use crate::network::endpoint::reach::Relay;
 
-/// Checks without a packet after which a path is unresponsive. One connection is pinged at the first.
+/// Checks without a packet after which a path is unresponsive. One connection is pinged after the first such check.
 const UNRESPONSIVE_AFTER_CHECKS: u32 = 2;
 
-/// Packets that a working connection may send without an answer: an acknowledgement, and one that is still on its way.
+/// Packets that a working connection may send without an answer: an acknowledgement, and one packet in flight.
 const UNANSWERED_MAX_COUNT: u64 = 2;
 
 /// Pings and closes the connections that cannot use a relay. It never ends.
 pub(crate) async fn run(dialer: Dialer) {
     let Dialer { endpoint, links, .. } = &dialer;
-    // Longer than the default heartbeat interval, and two of them are shorter than the keep-alive interval.
+    // The interval is longer than the default heartbeat interval, and two intervals are shorter than the keep-alive
+    // interval.
     let interval = endpoint.timeouts.keep_alive * 2 / 5;
     let own_key = endpoint.metadata.public_key();
     let mut peers: HashMap<PublicKey, Vec<Watched>> = HashMap::new();
@@ -41,7 +42,8 @@ pub(crate) async fn run(dialer: Dialer) {
             let samples: Vec<_> = connections.iter().map(Sample::of).collect();
             let all = check(before.get(&key).map_or(&[], Vec::as_slice), &samples);
             for (index, (connection, watched)) in connections.iter().zip(&all).enumerate() {
-                // One ping and its acknowledgement serve both sides.
+                // Only the node with the smaller key pings the path, because one ping and its acknowledgement serve
+                // both sides.
                 let pings_path = index == 0 && own_key < key;
                 let quiet = interval * watched.quiet_checks;
                 if quiet >= endpoint.timeouts.idle && quiet >= least_timeout(&connections) {
@@ -55,8 +57,9 @@ pub(crate) async fn run(dialer: Dialer) {
     }
 }
 
-/// Whether a key is that of a node that cannot use a relay. iroh keeps a dead path selected while any connection has it, so
-/// with a relay each path needs QUIC's timeouts. A client keeps them too, which gives it time to change its network.
+/// Whether this task watches the connections of a key, which it does for a node that cannot use a relay. iroh keeps a
+/// dead path selected while any connection has it, so with a relay each path needs QUIC's timeouts. A client keeps
+/// QUIC's timeouts too, which gives it time to change its network.
 fn is_watched(dialer: &Dialer, key: &PublicKey) -> bool {
     let Some(node_id) = dialer.book().admitted(key) else { return false };
     matches!(dialer.endpoint.reach.relay, Relay::Disabled)
@@ -90,7 +93,7 @@ struct Watched {
     heard: Sample,
     /// Checks since it was last known to work.
     quiet_checks: u32,
-    /// Whether packets on other connections say nothing about it.
+    /// Whether the connection must receive a packet itself, so that packets on other connections do not count for it.
     must_answer: bool,
 }
 

@@ -15,17 +15,18 @@ use crate::network::endpoint::allowlist::STRANGER;
 use crate::ticket::node::public_key;
 use crate::wire::messages::{ALPN_ACTOR, ALPN_AGENT, ALPN_RAFT, ALPN_SNAPSHOT, DIAL_AGAIN, REFUSED};
 
-/// What the connections of a removed node are closed with.
+/// The reason with which the connections of a removed node are closed.
 pub(super) const REMOVED: &[u8] = b"removed from the cluster";
 
-/// Pause between two dials of a node that keeps refusing this one. More would use up its rate limit for unknown callers, which
-/// this node needs in order to apply for a new ID.
+/// Pause between two dials of a node that keeps refusing this one. More frequent dials would use up that node's rate
+/// limit for unknown callers, and this node could not apply for a new ID.
 const REFUSAL_STANDS_FOR: Duration = Duration::from_secs(2);
 
-/// What a connection is for. Each purpose has its own, so that none waits behind another.
+/// The purpose of a connection. Each class has its own connection, so that its traffic never waits behind that of
+/// another class.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum ConnectionClass {
-    /// A leader's log entries and news of their flushes, or the writes that a follower forwards.
+    /// A leader's log entries and the notifications that they are flushed, or the writes that a follower forwards.
     Data,
     /// Votes, heartbeats, lease renewals and read indexes.
     Control,
@@ -47,8 +48,8 @@ impl ConnectionClass {
         }
     }
 
-    /// Whether the cluster's work depends on it. A node that does not answer for anything else, an older
-    /// one for example, is none that cannot be reached.
+    /// Whether the cluster needs this class in order to work. A failed dial of another class, for example to an older
+    /// release, does not make the node count as unreachable.
     pub(super) fn is_vital(self) -> bool {
         !matches!(self, Self::Actor | Self::Agent)
     }
@@ -64,15 +65,17 @@ pub(crate) struct Links {
     /// How often a connection was replaced while it was still open.
     pub(crate) replacements: AtomicU64,
     open: Mutex<HashMap<PublicKey, Vec<WeakConnectionHandle>>>,
-    /// Nodes that do not know this one, by their own word, each with when it first said so and when it was last dialed.
+    /// The nodes that have answered that they do not know this node. Each has the time of its first such answer, and
+    /// the time of the last dial.
     rejected_by: Mutex<HashMap<NodeId, (Instant, Instant)>>,
     /// Nodes whose connections have timed out, until there is a new one.
     pub(super) timed_out: Mutex<BTreeSet<PublicKey>>,
-    /// The process that a node last said hello from.
+    /// The boot number in each node's last hello, which identifies its process.
     boots: Mutex<HashMap<PublicKey, u64>>,
-    /// What others know of this node by its own word.
+    /// The addresses of this node that each peer last received from it.
     told: Mutex<HashMap<PublicKey, NodeInfo>>,
-    /// Nodes that were found to run release 7a7473f. A node cannot go back from that to 9a7cb37.
+    /// The nodes that were found to run release 0.1.1. They need no second probe, because a node cannot downgrade from
+    /// 0.1.1 to 0.1.0.
     pub(super) compatible: Mutex<BTreeSet<PublicKey>>,
 }
 
@@ -91,7 +94,7 @@ impl Links {
         handles.push(connection.weak_handle());
     }
 
-    /// A node told this one, in closing a connection, that it does not belong any more.
+    /// Records a rejection if the peer closed a connection because this node was removed or is unknown to it.
     pub(crate) fn note_end(&self, peer: NodeId, reason: Option<ConnectionError>) {
         let Some(ConnectionError::ApplicationClosed(close)) = reason else { return };
         let is_refusal = close.error_code == VarInt::from_u32(REFUSED);
@@ -104,7 +107,8 @@ impl Links {
         lock(&self.rejected_by).entry(peer).or_insert_with(|| (Instant::now(), Instant::now()));
     }
 
-    /// Notes a dial, or returns the last refusal of a node that is not to be dialed again yet.
+    /// Records the start of a dial. If it is too early to dial a refusing node again, it returns the last error
+    /// instead.
     pub(super) fn begin_dial(&self, peer: NodeId) -> Result<(), LinkError> {
         let mut is_early = false;
         if let Some((since, dialed_at)) = lock(&self.rejected_by).get_mut(&peer) {
@@ -131,22 +135,22 @@ impl Links {
         self.failures.of(target)
     }
 
-    /// Why a node must not take part: it has lost data, or its program is too old.
+    /// Returns why a node must not take part: it has lost data, or its binary is too old.
     pub(crate) fn unfit_because(&self, node_id: NodeId) -> Option<String> {
         self.failures.unfit_because(node_id)
     }
 
-    /// For how long a node has not been found; nothing if the last dial found it, even if it refused.
+    /// Returns how long a node has been unreachable. Returns `None` if the last dial reached it, even if it refused.
     pub(crate) fn lost_for(&self, target: NodeId) -> Option<Duration> {
         self.failures.lost_for(target)
     }
 
-    /// The owner of a key has heard from this node where it is.
+    /// Records that the owner of a key has received these addresses of this node.
     pub(crate) fn note_told(&self, key: PublicKey, own: NodeInfo) {
         lock(&self.told).insert(key, own);
     }
 
-    /// Whether it knows what this node would say now.
+    /// Whether the owner of a key has received `own`, the current addresses of this node.
     pub(crate) fn is_told(&self, key: PublicKey, own: &NodeInfo) -> bool {
         lock(&self.told).get(&key) == Some(own)
     }
@@ -171,12 +175,12 @@ impl Links {
             .collect()
     }
 
-    /// Notes the process that a node says hello from; true if it was another one before.
+    /// Records the boot number in a node's hello, and returns whether it differs from an earlier one.
     pub(crate) fn is_new_boot(&self, key: PublicKey, boot: u64) -> bool {
         lock(&self.boots).insert(key, boot).is_some_and(|before| before != boot)
     }
 
-    /// Closes all connections of a node, for a reason that it is told. It may dial again.
+    /// Closes all connections of a node, and sends it the reason. The node may dial again.
     pub(crate) fn close_all_of(&self, key: PublicKey, reason: &[u8]) {
         close(&self.connections_of(key), DIAL_AGAIN, reason);
         lock(&self.open).remove(&key);
@@ -186,7 +190,7 @@ impl Links {
     pub(crate) fn shut_out(&self, key: PublicKey) {
         close(&self.connections_of(key), REFUSED, REMOVED);
         lock(&self.open).remove(&key);
-        // If it is let in again, it knows nothing.
+        // If the node is admitted again, it must be sent this node's addresses again.
         lock(&self.told).remove(&key);
         lock(&self.timed_out).remove(&key);
         self.drop_closed();
@@ -213,21 +217,22 @@ pub(super) fn close(connections: &[Connection], code: u32, reason: &[u8]) {
 /// One open connection, for operators.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PeerConnection {
-    /// What it is for.
+    /// The connection's protocol.
     pub alpn: String,
     /// Round trip on the path in use.
     pub rtt: Option<Duration>,
     /// The path in use: an address, or a relay.
     pub path: Option<String>,
-    /// Whether that is a relay.
+    /// Whether the path in use is a relay.
     pub is_relayed: bool,
 }
 
 impl PeerConnection {
-    /// `relay` is the real relay, if iroh knows only the one on loopback.
+    /// Describes a connection. `relay` is the real relay, if iroh knows only the one on loopback.
     pub(super) fn of(connection: &Connection, relay: Option<&RelayUrl>) -> Self {
         let paths = connection.paths();
-        // iroh selects one path for all connections to a node, and uses another one where that is not open yet.
+        // iroh selects one path for all connections to a node. A connection on which that path is not open yet uses
+        // another one.
         let used = paths.iter().find(|path| path.is_selected()).or_else(|| paths.iter().next());
         Self {
             alpn: String::from_utf8_lossy(connection.alpn()).into_owned(),

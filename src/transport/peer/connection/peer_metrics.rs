@@ -1,4 +1,5 @@
-//! The traffic with each peer, under etcd's metric names. It is read from QUIC's statistics, so it costs a message nothing.
+//! Metrics of the traffic with each peer, under etcd's names. They are read from QUIC's statistics, so they add no work
+//! to each message.
 //!
 //! # Invariants
 //! - Labels hold only the IDs of admitted nodes.
@@ -17,7 +18,8 @@ use crate::wire::messages::ALPN_RAFT;
 /// Pause between two samples of a connection, well below the usual scrape intervals.
 const SAMPLE_INTERVAL_MS: u64 = 2_000;
 
-/// Counts the failed dials of a member. A late answer is no failure: etcd's alert calls a member down after one a minute.
+/// Counts the failed dials of a member. A late answer is not counted, because one failure a minute is enough for etcd's
+/// alert to report the member as down.
 pub(super) fn send_failures(peer: NodeId) -> Counter {
     counter!("etcd_network_peer_sent_failures_total", "To" => label(peer))
 }
@@ -45,7 +47,8 @@ pub(super) fn sample(peer: NodeId, connection: &Connection) {
             }
             let Some(connection) = handle.upgrade() else { return };
             let received_bytes = count(connection.stats());
-            // QUIC keeps its last estimate for an unresponsive peer.
+            // Record a round trip only if data has arrived, because QUIC keeps its last estimate for an unresponsive
+            // peer.
             if received_bytes > 0
                 && connection.alpn() == ALPN_RAFT
                 && let Some(rtt) = PeerConnection::of(&connection, None).rtt

@@ -1,20 +1,23 @@
 //! Limits who may begin a handshake.
 //!
-//! A handshake costs both sides about a millisecond of a processor, and iroh remembers for a minute whom it
-//! was with, before anybody knows whether the key is let in. So whoever has turned out to be a stranger uses
-//! up what is allowed to strangers, from where it came and altogether; once that is gone, connections from
-//! there are refused by their first packet. Known nodes are never refused for what a stranger does, though
-//! it may be behind the same address. Whoever begins a handshake and leaves it there is a stranger as well.
+//! A handshake costs each side about a millisecond of CPU time, and iroh remembers the peer for a minute.
+//! Both costs arise before this node knows whether the key is admitted. So each caller that turns out to be
+//! unauthenticated is charged to two budgets: that of its source, and one for all sources. Once a budget is
+//! used up, further connections are refused at their first packet.
+//!
+//! A caller that abandons its handshake counts as unauthenticated too. A known node is never refused because
+//! of an unauthenticated caller, even if both are behind the same address.
 //!
 //! # Invariants
-//! - At most `WIRE_HANDSHAKES_MAX_COUNT` handshakes are under way, of which
-//!   `WIRE_HANDSHAKES_OF_SOURCE_MAX_COUNT` are with one source. From half of either on, callers
-//!   first have to show that they can be reached where they say; nothing is kept of those who cannot.
-//! - Another `WIRE_HANDSHAKES_OF_KNOWN_MAX_COUNT` are for addresses at which nodes are known, once
-//!   all of the others are taken.
-//! - A source has a stranger turned away once in `STRANGER_SOURCE_INTERVAL_MS`, all of them
-//!   together once in `STRANGER_INTERVAL_MS`, each after a number at once.
-//! - At most `STRANGER_SOURCES_MAX_COUNT` sources are remembered of either kind.
+//! - At most `WIRE_HANDSHAKES_MAX_COUNT` handshakes are in progress, and at most
+//!   `WIRE_HANDSHAKES_OF_SOURCE_MAX_COUNT` of them with one source. Once half of either limit is reached, a
+//!   caller must first validate its address. No state is kept for a caller that does not.
+//! - Another `WIRE_HANDSHAKES_OF_KNOWN_MAX_COUNT` slots are reserved for the addresses of known nodes. They
+//!   are used once all other slots are taken.
+//! - After an initial burst, one source gets one unauthenticated handshake in `STRANGER_SOURCE_INTERVAL_MS`,
+//!   and all sources together get one in `STRANGER_INTERVAL_MS`.
+//! - At most `STRANGER_SOURCES_MAX_COUNT` sources of unauthenticated callers are remembered, and as many of
+//!   admitted callers.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::{Mutex, MutexGuard};
@@ -25,33 +28,34 @@ use aspen_access::connection_limit::{ConnectionLimit, Place};
 pub(super) use aspen_access::log_throttle::LogThrottle;
 use iroh::endpoint::IncomingAddr;
 
-/// Connections of strangers in their handshake at a time.
+/// The most concurrent handshakes, apart from those that are reserved for known nodes.
 const WIRE_HANDSHAKES_MAX_COUNT: usize = 256;
 
-/// The same from one address, or of IPv6 from one network. A handshake takes milliseconds, unless it is left
-/// half done.
+/// The most concurrent handshakes from one IPv4 address or IPv6 network. A handshake takes milliseconds,
+/// unless the caller abandons it.
 pub(crate) const WIRE_HANDSHAKES_OF_SOURCE_MAX_COUNT: usize = 64;
 
-/// Handshakes at a time that are left for known nodes while strangers use up all others.
+/// Concurrent handshakes that are reserved for known nodes, in case unauthenticated callers take all others.
 const WIRE_HANDSHAKES_OF_KNOWN_MAX_COUNT: usize = 64;
 
-/// Strangers from one source that are refused without a pause. A misconfigured node or client, which tries
-/// every few seconds, never reaches this number.
+/// The burst of unauthenticated callers that one source may send before it is throttled. A misconfigured node
+/// or client, which tries every few seconds, never reaches this number.
 pub(crate) const STRANGERS_OF_SOURCE_MAX_COUNT: u64 = 50;
 
-/// Time after which one more stranger from the same source is refused. Five refusals a second cost less than
-/// a hundredth of a processor.
+/// Time after which a throttled source gets one more handshake. Five rejected handshakes a second cost less
+/// than 1 % of a core.
 const STRANGER_SOURCE_INTERVAL_MS: u64 = 200;
 
-/// Strangers from all sources that are refused without a pause. A handshake takes about a millisecond of a
-/// processor, so this many cost a fifth of a second.
+/// The burst of unauthenticated callers from all sources together before they are throttled. A handshake
+/// takes about a millisecond of CPU time, so this many cost a fifth of a second.
 pub const STRANGERS_MAX_COUNT: u64 = 200;
 
-/// Time after which one more stranger from any source is refused. Twenty refusals a second cost a few
-/// hundredths of a processor.
+/// Time after which all throttled sources together get one more handshake. Twenty rejected handshakes a
+/// second cost a few percent of a core.
 const STRANGER_INTERVAL_MS: u64 = 50;
 
-/// Sources of strangers that are remembered, and as many sources of admitted callers.
+/// The most sources of unauthenticated callers that are remembered. The same limit applies to the sources of
+/// admitted callers.
 const STRANGER_SOURCES_MAX_COUNT: usize = 1_024;
 
 const _: () = assert!(WIRE_HANDSHAKES_OF_SOURCE_MAX_COUNT * 2 <= WIRE_HANDSHAKES_MAX_COUNT);
@@ -66,24 +70,24 @@ pub(crate) fn source_of(addr: &IncomingAddr) -> Source {
     }
 }
 
-/// What is to become of a connection.
+/// The decision about an incoming connection.
 #[derive(Debug)]
 pub(crate) enum Entry {
-    /// It may have its handshake while this is held.
+    /// The handshake may proceed while this slot is held.
     Granted(Place),
-    /// It has to show first that it can be reached where it comes from.
+    /// The caller must first validate its address, by answering a QUIC Retry packet.
     Unproven,
-    /// Too many strangers came from there.
+    /// Too many unauthenticated callers came from this source, or from all sources together.
     Refused,
-    /// There is no room.
+    /// No handshake slot is free.
     Full,
 }
 
-/// Who may begin a handshake.
+/// Decides which callers may begin a handshake.
 #[derive(Debug)]
 pub(crate) struct RateLimit {
     handshakes: ConnectionLimit,
-    /// Those that are left for nodes that are known where they are.
+    /// The slots that are reserved for the addresses of known nodes.
     of_known: ConnectionLimit,
     strangers: Mutex<Strangers>,
 }
@@ -92,12 +96,13 @@ pub(crate) struct RateLimit {
 struct Strangers {
     all: Debt,
     sources: HashMap<Source, Debt>,
-    /// Where somebody came from who was let in.
+    /// The sources from which a caller was admitted. The budget for all sources does not apply to them.
     welcome: HashSet<Source>,
     line: LogThrottle,
 }
 
-/// Strangers that were turned away, as the time by which another one may be.
+/// The used part of a budget, as the time at which the budget is full again. Each rejected caller moves that
+/// time later by one interval.
 #[derive(Clone, Copy, Debug)]
 struct Debt(Instant);
 
@@ -128,8 +133,9 @@ impl RateLimit {
         }
     }
 
-    /// Decides on a connection. `is_known` says whether a known node is at its address, and is asked only
-    /// where that matters.
+    /// Decides whether a connection may begin its handshake. `is_proven` says whether its address is
+    /// validated. `is_known` returns whether a known node has that address, and is called only if the answer
+    /// matters.
     pub(crate) fn knock(
         &self,
         source: Source,
@@ -144,7 +150,8 @@ impl RateLimit {
             return Entry::Unproven;
         }
         let place = self.handshakes.take(source).or_else(|| {
-            // Whoever comes here has shown where it is, so nobody takes these in a node's name.
+            // A caller that gets here has validated its address, so a spoofed address cannot take a reserved
+            // slot.
             if is_known() { self.of_known.take(source) } else { None }
         });
         place.map_or(Entry::Full, Entry::Granted)
@@ -159,21 +166,21 @@ impl RateLimit {
         of_source || of_all && !strangers.welcome.contains(&source)
     }
 
-    /// Notes that whoever came from there was turned away.
+    /// Charges a rejected caller to the budget of its source, and to that of all sources.
     pub(crate) fn note_stranger(&self, source: Source, now: Instant) {
         let mut strangers = self.lock();
         strangers.all.add(now, STRANGER_INTERVAL_MS);
         if strangers.sources.len() >= STRANGER_SOURCES_MAX_COUNT {
             strangers.sources.retain(|_, debt| debt.0 > now);
         }
-        // Beyond that they are only counted among all.
+        // If the table is still full, a new source is charged only to the budget of all sources.
         if strangers.sources.len() < STRANGER_SOURCES_MAX_COUNT || strangers.sources.contains_key(&source) {
             let debt = strangers.sources.entry(source).or_insert(Debt(now));
             debt.add(now, STRANGER_SOURCE_INTERVAL_MS);
         }
     }
 
-    /// Notes that whoever came from there was let in.
+    /// Records that a caller from this source was admitted.
     pub(crate) fn note_admitted(&self, source: Source) {
         let mut strangers = self.lock();
         if strangers.welcome.len() < STRANGER_SOURCES_MAX_COUNT {
@@ -181,7 +188,7 @@ impl RateLimit {
         }
     }
 
-    /// Notes a refusal, and says how many there were since the last line if one is due.
+    /// Counts a refusal. If a log line is due, it returns the number of refusals since the last line.
     pub(crate) fn note_refusal(&self, now: Instant) -> Option<u64> {
         self.lock().line.note(now)
     }

@@ -1,4 +1,4 @@
-//! Tells a stalled connection from a slow one, on which a large message may take longer than any timeout.
+//! Distinguishes a stalled connection from a slow one, on which a large message may take longer than any timeout.
 
 use std::time::Duration;
 
@@ -13,7 +13,8 @@ pub(crate) async fn stalled(connection: &Connection, patience: Duration) {
         let stats = connection.stats();
         stats.udp_tx.bytes + stats.udp_rx.bytes
     };
-    // Most waits end sooner, and need no statistics. What was sent in one burst at the start does not count either.
+    // Most waits end within this first quarter, and so never read the statistics. The pause also keeps a burst at
+    // the start from counting as progress.
     tokio::time::sleep(patience / 4).await;
     loop {
         let before = moved();

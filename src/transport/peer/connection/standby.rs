@@ -17,7 +17,7 @@ const CHECK_INTERVAL_MS: u64 = 1_000;
 
 const CLASSES: [ConnectionClass; 2] = [ConnectionClass::Control, ConnectionClass::Data];
 
-/// Dials the other voters while this node is one. It never ends.
+/// Keeps connections to the other voters open while this node is a voter. It never returns.
 pub fn keep_open(raft: RaftHandle, dialer: Dialer) -> BoxFuture<'static, ()> {
     Box::pin(async move {
         let own = dialer.node_id();
@@ -28,7 +28,8 @@ pub fn keep_open(raft: RaftHandle, dialer: Dialer) -> BoxFuture<'static, ()> {
             if !voters.contains(&own) {
                 continue;
             }
-            // Other tasks look for a voter that is lost, and report it.
+            // Only voters that already have a connection are dialed. Other tasks dial an unreachable voter, and report
+            // it.
             let peers = voters
                 .into_iter()
                 .filter(|voter| *voter != own)

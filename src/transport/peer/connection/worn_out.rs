@@ -15,7 +15,8 @@ use super::links::{ConnectionClass, close};
 use crate::network::endpoint::quic::PATHS_MAX_COUNT;
 use crate::wire::messages::DIAL_AGAIN;
 
-/// Lost IDs at which a connection is replaced. The rest is for its open paths and for one more failure.
+/// The number of lost path IDs at which a connection is replaced. The remaining IDs are for its open paths and for one
+/// more failure.
 const LOST_PATH_IDS_MAX_COUNT: u64 = PATHS_MAX_COUNT as u64 / 2;
 
 /// Replaced connections, each with the time until which its requests in flight may still be answered.
@@ -42,7 +43,8 @@ impl Draining {
             return Ok(());
         }
         let mut drain_ms = limits::REQUEST_TIMEOUT_MS;
-        // The others are dialed again by their owners, once the old one is closed.
+        // Only these two classes are replaced here. Connections of other classes are dialed again by their owners, once
+        // the old one is closed.
         for class in [ConnectionClass::Control, ConnectionClass::Data] {
             let slot = dialer.links.slot(peer, class);
             let is_here = slot.lock().await.as_ref().is_some_and(|used| used.stable_id() == old.stable_id());

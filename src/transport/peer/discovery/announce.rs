@@ -1,12 +1,11 @@
-//! Where nodes are: this one tells all others whenever its addresses change, until each has heard it.
+//! Announces this node's addresses to all other nodes whenever they change, until each node has received them.
 //!
-//! A node that is not reached is called again and again, since it may be looking for this one where it is no
-//! more. Those that were told are left alone.
+//! A node that cannot be reached is dialed repeatedly, because it may be looking for this node at an old address.
+//! A node that has the current addresses is not dialed again.
 //!
 //! # Invariants
-//! - One hello to a node is under way at a time, and there are `HELLO_RETRY_INTERVAL_MS` between
-//!   two.
-//! - One line in the log when this node loses all others, and one when that is over.
+//! - At most one hello to a node is in flight, and a failed one is repeated after `HELLO_RETRY_INTERVAL_MS`.
+//! - One line is logged when this node loses contact with all others, and one when it regains contact.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -25,7 +24,7 @@ use crate::network::endpoint::reach::Paths;
 use crate::peer::connection::dialer::Dialer;
 use crate::{FOLLOWED_WITHIN_MS, WIRE_CONNECT_TIMEOUT_MS};
 
-/// Pause before a node that was not reached is told this node's addresses again.
+/// Pause before this node's addresses are sent again to a node that was not reached.
 const HELLO_RETRY_INTERVAL_MS: u64 = 500;
 
 /// Pause between two checks whether any other node can be reached.
@@ -49,8 +48,8 @@ impl Announcer {
         Self { dialer }
     }
 
-    /// Keeps all known nodes told where this one is, and says so when none of them can be found. It never
-    /// ends.
+    /// Sends this node's addresses to all known nodes after each change, and logs a warning if no other member
+    /// can be reached. It never returns.
     pub fn keep_in_touch(&self) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             let mut changes = self.dialer.endpoint.book.changes();
@@ -71,7 +70,8 @@ impl Announcer {
                         }))
                     });
                 }
-                // A node that joins is known here a moment before it knows this one.
+                // Nodes that are added later get their first hello after a pause, because a joining node is known
+                // here a moment before it knows this node.
                 pause = Duration::from_millis(HELLO_RETRY_INTERVAL_MS);
                 tokio::select! {
                     _ = changes.changed() => {}
@@ -105,10 +105,10 @@ impl Announcer {
                 continue;
             }
             match self.dialer.say_hello(&peer).await {
-                // Where this one was away, others may have moved. Of two that did, the one that told this node
-                // last learns from it where the other is.
+                // Ask the members, because others may have moved while this node was out of contact. If two nodes
+                // have moved, the one that announces itself last learns the other's address in this way.
                 Ok(()) => self.dialer.endpoint.book.have_members_asked(),
-                // It says hello itself once it knows this node.
+                // A node that refuses is not polled. It sends a hello itself once it knows this node.
                 Err(error) if error.is_refusal() => {
                     tracing::debug!(peer = %node_id, "could not announce this node's addresses to node {node_id}: {error}");
                     tokio::select! {
@@ -124,12 +124,13 @@ impl Announcer {
         }
     }
 
-    /// What keeps this node from all others, and what an operator can do about it.
+    /// Returns why this node can reach no other node, and what an operator can do about it.
     pub(crate) fn what_keeps_it_from_all_others(&self) -> Option<String> {
         self.left_by_its_address().unwrap_or(None).or_else(|| self.lost())
     }
 
-    /// An endpoint that was given an address stays there, also when the machine has another one.
+    /// Returns an error message if the machine has lost the address in `iroh_addr`. An endpoint that is bound to
+    /// one address does not follow the machine to a new one.
     pub(crate) fn left_by_its_address(&self) -> io::Result<Option<String>> {
         let addr = self.dialer.endpoint.reach.bind_addr;
         if self.dialer.endpoint.reach.paths == Paths::Relay || addr.ip().is_unspecified() {
@@ -138,7 +139,7 @@ impl Announcer {
         left_by(addr, UdpSocket::bind((addr.ip(), 0)).map(drop))
     }
 
-    /// All members have been out of reach for a while.
+    /// Returns an error message if all other members have been unreachable for `LOST_AFTER_MS`.
     fn lost(&self) -> Option<String> {
         let members = self.dialer.endpoint.book.members();
         let mut shortest = None;
@@ -175,8 +176,8 @@ async fn known_otherwise(peer: &Peer, changes: &mut tokio::sync::watch::Receiver
     }
 }
 
-/// What it means whether a socket opens at an address. Only one error says that the machine does not have it; any
-/// other, such as too many open files, says nothing about the address.
+/// Interprets the result of binding a socket at `addr`. Only `AddrNotAvailable` means that the machine lacks the
+/// address. Any other error, such as too many open files, says nothing about the address.
 fn left_by(addr: SocketAddr, opened: io::Result<()>) -> io::Result<Option<String>> {
     let (ip, port) = (addr.ip(), addr.port());
     match opened {

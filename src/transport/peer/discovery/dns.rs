@@ -96,7 +96,7 @@ fn in_dial_order(mut addresses: Vec<SocketAddr>) -> Vec<SocketAddr> {
     for addr in &mut addresses {
         addr.set_ip(addr.ip().to_canonical());
     }
-    // Name servers rotate their answers.
+    // Sorting gives a stable order, because name servers rotate their answers.
     addresses.sort_unstable();
     addresses.dedup();
     let (v4, v6) = addresses.split_at(addresses.partition_point(SocketAddr::is_ipv4));

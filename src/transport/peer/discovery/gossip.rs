@@ -1,22 +1,23 @@
-//! Learning from the members that this node knows who else belongs to the cluster, and where they are.
+//! Gossip: asks the known members which other nodes belong to the cluster, and at which addresses.
 //!
-//! A node that was away does not know who joined meanwhile: its own log will tell, but if a newcomer leads
-//! now, it is the newcomer who sends that log, and would never be let in. So when somebody unknown calls,
-//! or is to be called, the known members are asked. Their answers count until the own log is as new. An answer
-//! only ever lets somebody in: a member that is missing in it stays.
+//! A node that was down does not know which nodes joined meanwhile. It would learn that from the log, but if a new node
+//! now leads, that node sends the log, and would never be admitted. So the known members are asked whenever an unknown
+//! node calls or must be dialed. Their answers apply until this node's log has an equally new membership. An answer can
+//! only admit nodes: a member that is missing from it stays admitted.
 //!
-//! They are asked as well when a node does not answer where it was: of two nodes that have moved, each has
-//! told those that stayed. What they answer is only a place to look: who is there shows by its key.
+//! The members are also asked if a node does not answer at its known addresses. If two nodes have both moved, each has
+//! announced itself to the nodes that stayed. The addresses in an answer are only hints, because the handshake proves
+//! which node is there.
 //!
-//! A new node knows the one member whose ticket it was given, and no members that it could ask. That member does
-//! not let it in yet either. So when the leader is turned away by a new node, it asks the other members to tell
-//! that node who belongs to the cluster.
+//! A new node knows only the member whose ticket it was given, and has no members to ask. That member does not admit it
+//! yet either. So if a new node rejects the leader, the leader asks the other members to send the membership to the new
+//! node.
 //!
 //! # Invariants
-//! - Only nodes that are let in themselves are asked, and believed. Of these, a declared peer is believed only by a
+//! - Only admitted nodes are asked, and only their answers are used. The answer of a declared peer is used only by a
 //!   node that knows of no cluster yet.
-//! - Strangers and lost nodes cause one round of questions in [`limits::VOUCHING_INTERVAL_MS`], however
-//!   many they are.
+//! - Unknown callers and unreachable nodes cause at most one round of queries in [`limits::VOUCHING_INTERVAL_MS`],
+//!   however many they are.
 
 use std::time::Duration;
 
@@ -33,7 +34,7 @@ use crate::peer::connection::dialer::Dialer;
 use crate::ticket::node::{endpoint_addr, public_key};
 use crate::wire::messages::{ALPN_RAFT, AskMembers, TellMembers, VouchTo, connect};
 
-/// Asks and answers who belongs to the cluster.
+/// Asks other nodes for the cluster's membership, and answers their queries.
 #[derive(Clone)]
 pub struct Gossip {
     dialer: Dialer,
@@ -45,7 +46,7 @@ impl Gossip {
         Self { dialer }
     }
 
-    /// Asks whenever there is a reason to. It never ends.
+    /// Asks the members whenever the address book requests it. It never returns.
     pub fn ask_members(&self) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             loop {
@@ -56,7 +57,7 @@ impl Gossip {
         })
     }
 
-    /// A membership with what its nodes have said since about where they are.
+    /// Returns the membership with each node's addresses from its last hello, and with this node's current addresses.
     pub(crate) fn members_where_they_are(&self, membership: &StoredMembership) -> Members {
         let mut members = Members::of(membership);
         for (node_id, info) in &mut members.nodes {
@@ -71,8 +72,8 @@ impl Gossip {
         members
     }
 
-    /// Asks all members once that can be reached as far as is known. Those that do not answer in time are
-    /// left out.
+    /// Asks each member once, except those that are known to be unreachable. An answer that does not arrive in time is
+    /// ignored.
     async fn ask_who_belongs(&self) {
         let limit = self.dialer.endpoint.timeouts.connect + self.dialer.endpoint.timeouts.rpc;
         let is_lost = |peer: &Peer| {
@@ -100,8 +101,8 @@ impl Gossip {
         futures::future::join_all(answers).await;
     }
 
-    /// Has another member tell a new node, which turned this one away, who belongs to the cluster. Returns whether
-    /// one did: the new node was given its ticket.
+    /// Asks the other members to send the membership to a new node that has rejected this node. Returns whether one of
+    /// them succeeded, which needs the new node to have been given that member's ticket.
     pub(crate) async fn have_vouched_for_members(&self, newcomer: &Peer) -> bool {
         let others =
             self.dialer.endpoint.book.members().into_iter().filter(|node_id| *node_id != newcomer.node_id);
@@ -114,8 +115,8 @@ impl Gossip {
         told.collect::<FuturesUnordered<_>>().any(async |told| told).await
     }
 
-    /// Tells a new node who belongs to the cluster, if it lets this one in. The connection is of no other use: this
-    /// node does not let the new one in before it is a member.
+    /// Sends the membership to a new node, and returns whether that succeeded. The new node must admit this one. The
+    /// connection is closed afterwards, because this node does not admit the new node before it is a member.
     pub(crate) async fn vouch_to(&self, newcomer: &Peer, members: Members) -> bool {
         let limit = self.dialer.endpoint.timeouts.connect;
         let told = tokio::time::timeout(limit, async {
@@ -139,7 +140,7 @@ impl Gossip {
         tell_members(&connection, self.dialer.endpoint.timeouts.rpc, members).await;
     }
 
-    /// Another node tells unasked who belongs to the cluster.
+    /// Applies a membership that another node has sent without being asked.
     pub(crate) fn hear_of_members(&self, connection: &Connection, members: Members) {
         if let Some(by) = self.dialer.endpoint.book.admitted(&public_key(&connection.remote_id())) {
             self.dialer.endpoint.book.vouched(by, members);

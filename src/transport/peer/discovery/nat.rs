@@ -27,7 +27,7 @@ use crate::wire::messages::TellObserved;
 /// Pause between two checks of the path to a member.
 const CHECK_INTERVAL_MS: u64 = 500;
 
-/// Pause before a report is repeated that has had no effect. Release 7a7473f drops all of them.
+/// Pause before a report that has had no effect is repeated. Release 0.1.1 drops all reports.
 const REPEAT_INTERVAL_MS: u64 = 5_000;
 
 /// Pause before a member that has refused this node is dialed again.
@@ -36,7 +36,7 @@ const REFUSED_PAUSE_MS: u64 = 30_000;
 /// The last report to a member.
 struct Sent {
     addr: SocketAddr,
-    /// The member's process. The next one knows nothing of the report.
+    /// The boot number of the member's process. After a restart, the member needs the report again.
     boot: Option<u64>,
     at: Instant,
 }
@@ -102,7 +102,7 @@ fn observe_all(dialer: &Dialer, key: PublicKey) -> Option<(SocketAddr, u64)> {
     connections.iter().filter_map(observe).reduce(|(addr, sum), (_, count)| (addr, sum + count))
 }
 
-/// Takes the report of the node at the other end of a connection.
+/// Records the address under which the peer of a connection sees this node.
 pub(crate) fn receive_report(dialer: &Dialer, connection: &Connection, addr: SocketAddr) {
     let Some(by) = dialer.book().admitted(&public_key(&connection.remote_id())) else { return };
     let is_connected = |node_id| {

@@ -28,9 +28,9 @@ impl KnownPeers {
         Self { dialer }
     }
 
-    /// Connects to a node that was given the ticket of a member, whichever member that is.
+    /// Connects to a node that was given the ticket of any member, not necessarily of this one.
     async fn meet(&self, peer: &Peer) -> Result<(), LinkError> {
-        // An earlier refusal must not stand in for this attempt.
+        // Forget an earlier refusal, so that it is not returned in place of a new dial.
         self.dialer.links.note_let_in(peer.node_id);
         let error = match self.dialer.connection(peer.node_id, ConnectionClass::Control).await {
             Ok(connection) => {

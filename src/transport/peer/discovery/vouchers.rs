@@ -26,7 +26,8 @@ use crate::wire::messages::{ALPN_VOUCHER, AskVouchers, RaftRpcProtocol, connect}
 /// Pause between two checks for a missing voucher, or for a member that rejects this node.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Further pause after showing the vouchers, which a removed node does for as long as it runs.
+/// An additional pause after the vouchers were shown. A removed node keeps showing them for as long as it
+/// runs.
 const SHOW_PAUSE: Duration = Duration::from_secs(2);
 
 /// Gets a voucher from each member after each change of the membership. Runs until it is dropped.
@@ -129,7 +130,7 @@ pub(crate) async fn receive(endpoint: &NodeEndpoint, raft: &RaftHandle, mut recv
     });
 }
 
-/// What the log has at an index. It is unknown if Raft has stopped.
+/// Returns what the log has at an index, or `None` if Raft has stopped.
 async fn logged_at(raft: &RaftHandle, index: u64) -> Option<Logged> {
     let logged = raft.with_raft_state(move |state| match state.log_ids.get(index) {
         Some(log_id) => Logged::Entry(log_id),

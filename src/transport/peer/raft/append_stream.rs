@@ -21,7 +21,7 @@ pub(crate) type AppendRequest = AppendEntriesRequest<TypeConfig>;
 
 pub(crate) type AppendResult = openraft::raft::AppendResult<TypeConfig>;
 
-/// Opens a stream of appends on a connection. One on which none can be opened in time is closed.
+/// Opens a stream of appends on a connection. If that times out, the connection is closed.
 pub(crate) async fn open_append_stream(
     connection: &Connection,
     patience: Duration,
@@ -46,5 +46,5 @@ pub(crate) fn broken(reason: &str) -> RpcError {
     RpcError::Unreachable(Unreachable::from_string(reason))
 }
 
-/// Requests that may be on their way on one stream.
+/// The most requests in flight on one stream.
 const PIPELINE_DEPTH: usize = 64;

@@ -1,11 +1,11 @@
-//! The stream of heartbeats to one node, kept open from one beat to the next.
+//! The stream of heartbeats to one node, which stays open from one heartbeat to the next.
 //!
-//! An idle cluster does little but beat, and to open a stream for each costs more than the beat itself.
-//! A stream is used again only after its last request was answered: an answer that comes late must
-//! never be taken for that of another beat.
+//! An idle cluster sends little but heartbeats, and opening a stream costs more than the heartbeat itself. A
+//! stream is reused only after its last request was answered, so that a late answer is never mistaken for that of
+//! another heartbeat.
 //!
 //! # Invariants
-//! - One beat is on its way at a time.
+//! - At most one heartbeat is in flight.
 //! - A late answer ends only the stream. The follower may just be slow, and a new handshake would slow it further.
 
 use std::time::{Duration, Instant};
@@ -18,7 +18,7 @@ use super::append_stream::{AppendRequest, AppendResult, RpcError, broken, open_a
 use crate::wire::messages::Append;
 use crate::wire::raft::{AppendReply, append_result};
 
-/// The stream, where one is open.
+/// The stream of heartbeats, if one is open.
 #[derive(Default)]
 pub(crate) struct HeartbeatLine(Option<OpenLine>);
 
@@ -31,7 +31,7 @@ struct OpenLine {
 }
 
 impl HeartbeatLine {
-    /// Sends one beat and returns its answer. Opens a stream on the connection if there is none on it.
+    /// Sends one heartbeat and returns its answer. Opens a stream first, unless one is open on this connection.
     pub(crate) async fn beat(
         &mut self,
         connection: Connection,
@@ -39,7 +39,7 @@ impl HeartbeatLine {
         request: AppendRequest,
         consensus: &ConsensusState,
     ) -> Result<AppendResult, RpcError> {
-        // Taken out: who gives this beat up half way gives the stream up.
+        // The stream is taken out of `self`, so that it is dropped if this heartbeat is cancelled or fails.
         let mut line = match self.0.take() {
             Some(line) if line.connection.stable_id() == connection.stable_id() => line,
             _ => {

@@ -42,8 +42,8 @@ use crate::wire::raft::{AppendReply, append_result};
 /// A stream without requests ends after this time. The follower would otherwise end it, which counts as a failure.
 const IDLE: Duration = Duration::from_millis(limits::STREAM_IDLE_MS);
 
-/// How often a stream looks whether it is idle or stalled, in the time after which it is. To be told of each
-/// request would wake it once more a write.
+/// How often a stream checks whether it is idle or stalled, within the shorter of the two timeouts. It polls,
+/// because a notification of each request would wake its task once more for each write.
 const LOOKS: u32 = 4;
 
 /// Makes clients of other nodes for Raft.
@@ -78,7 +78,7 @@ impl RaftNetworkFactory<TypeConfig> for Network {
 pub struct PeerClient {
     dialer: Dialer,
     target: NodeId,
-    /// Present if all that is appended here are heartbeats.
+    /// The stream of heartbeats. It is present only in a client that sends nothing but heartbeats.
     heartbeats: Option<HeartbeatLine>,
 }
 
@@ -87,7 +87,7 @@ impl PeerClient {
         self.dialer.connection(self.target, lane).await.map_err(|error| unreachable(&error))
     }
 
-    /// One request and its answer on the control connection.
+    /// Sends one request on the control connection, and returns its answer.
     async fn call<Res, F>(
         &self,
         rpc: Rpc,
@@ -111,7 +111,7 @@ impl PeerClient {
         answer
     }
 
-    /// One beat after the other, until one fails or is refused.
+    /// Sends the heartbeats of `input` one at a time, until one fails or is refused.
     fn beats<S>(
         &mut self,
         input: S,
@@ -175,14 +175,14 @@ struct AppendPipe {
 }
 
 impl AppendPipe {
-    /// The next answer; none once all requests are answered and no more will come.
+    /// Returns the next answer, or `None` once all requests are answered and no more will come.
     async fn next(&mut self) -> Option<Result<AppendResult, RpcError>> {
-        // Never dropped before it is done: a message that is half read cannot be read again.
+        // This future is kept across the loop, because a message that is half read cannot be read again.
         let mut result = std::pin::pin!(self.results.recv());
         let (began, period) = (Instant::now(), self.stall.min(IDLE) / LOOKS);
-        // A first tick at once would wake the thread again after each answer.
+        // An immediate first tick would wake the thread again after each answer.
         let mut look = tokio::time::interval_at(began + period, period);
-        // It runs from the first look that finds something to wait for.
+        // The stall timer starts when a check first finds an unanswered request.
         let mut stall = std::pin::pin!(stalled(&self.connection, self.stall));
         // A stream is opened for a request, which the pump may not have counted yet.
         let mut is_owed = self.sent.load(Ordering::Acquire).max(1) > self.received;
@@ -234,7 +234,7 @@ impl NetStreamAppend<TypeConfig> for PeerClient {
     {
         async move {
             if self.heartbeats.is_some() {
-                // openraft waits for a heartbeat until it ends here, and counts a late answer too.
+                // openraft has no timeout of its own for a heartbeat, and also counts a late answer.
                 let timeout = option.hard_ttl().max(self.dialer.endpoint.timeouts.rpc);
                 return Ok(self.beats(input, timeout).boxed());
             }
@@ -246,7 +246,7 @@ impl NetStreamAppend<TypeConfig> for PeerClient {
                 let mut pipe = pipe?;
                 let result = pipe.next().await?;
                 append.count(result.is_ok());
-                // A refusal or an error is the stream's last word.
+                // A refusal or an error ends the stream.
                 let goes_on = matches!(result, Ok(Ok(_)));
                 // A replaced connection stays open for forwarded requests. Raft's next stream takes the new one.
                 let moves = replacements.load(Ordering::Acquire) > opened_at
@@ -305,7 +305,7 @@ impl NetSnapshot<TypeConfig> for PeerClient {
         _option: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
         let sent = super::snapshot::send(&self.dialer, self.target, vote, snapshot, cancel).await;
-        // One that is called off was not for the peer to answer.
+        // A cancelled transfer is not counted, because the peer did not fail.
         if !matches!(sent, Err(StreamingError::Closed(_))) {
             Traffic::Rpc(Rpc::Snapshot).count(sent.is_ok());
         }

@@ -1,10 +1,10 @@
-//! Snapshots on the wire: from a file, in pieces, on a connection of their own.
+//! Sends snapshots from a file, in chunks, on a connection of their own.
 //!
-//! The leader offers a snapshot, and the receiver names the offset from which it needs it. A transfer that was cut therefore
-//! continues where it was. A snapshot that is still being written is sent as it grows.
+//! The leader offers a snapshot, and the receiver answers with the offset from which it needs it. An interrupted
+//! transfer therefore resumes where it stopped. A snapshot that is still being written is sent as it grows.
 //!
 //! # Invariants
-//! Each piece has a timeout, and so has the installation. A transfer as a whole has none, because links can be slow.
+//! Each chunk has a timeout, and so has the installation. A transfer as a whole has none, because links can be slow.
 
 use std::time::Duration;
 
@@ -29,30 +29,34 @@ use crate::wire::raft::SnapshotReply;
 
 pub(crate) mod receive;
 
-/// Time for the next piece of a snapshot to arrive. The leader waits as long for a piece to be written, and to be taken.
+/// Time for the next chunk of a snapshot to arrive. The leader waits equally long for a chunk to be written to its
+/// file, and for the receiver to accept it.
 const WIRE_SNAPSHOT_PIECE_TIMEOUT_MS: u64 = 15_000;
 
 /// Time for the receiver to verify and install a small snapshot.
 const INSTALL_TIMEOUT_MS: u64 = 30_000;
 
-/// Bytes of a snapshot for which that time grows by a second. An SD card is faster, and QUIC notices a dead peer sooner.
+/// The installation timeout grows by a second for this many bytes of a snapshot. Even an SD card is faster, and QUIC
+/// notices a dead peer sooner.
 const INSTALL_BYTES_PER_S: u64 = 1024 * 1024;
 
-/// Pieces that may wait for the stream.
+/// The most chunks that may be queued for the stream.
 const PIECES_QUEUED_MAX_COUNT: usize = 8;
 
-/// Time for the answer of a receiver that has stopped taking pieces. It has sent that answer first.
+/// Time to wait for the answer of a receiver that has stopped accepting chunks. It is short, because the receiver sends
+/// its answer before it stops.
 const LAST_ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// How a receiver's answer begins if the snapshot fails its checks. Must stay stable.
+/// The prefix of a receiver's answer if the snapshot fails its checks. It must stay stable.
 const ARRIVED_CORRUPT: &str = "it arrived corrupt or incomplete";
 
-/// How an error of the sender's own file begins.
+/// The prefix of an error in reading the sender's own file.
 const UNREADABLE: &str = "the snapshot cannot be read";
 
 type Snapshot = SnapshotOf<TypeConfig, SnapshotData>;
 
-/// The receiver's vote, or why the transfer has failed. An offer has no reply if the receiver drops it.
+/// The receiver's vote, or why the transfer has failed. It is `Ok(None)` if the receiver dropped the offer without a
+/// reply.
 type Offered = Result<Option<Vote>, String>;
 
 /// The announced length of a snapshot.
@@ -60,7 +64,7 @@ type Offered = Result<Option<Vote>, String>;
 pub(crate) enum Length {
     #[display("{}", ByteSize(*_0))]
     Exactly(u64),
-    /// The snapshot still grows, and an empty piece marks its end.
+    /// The snapshot still grows, and an empty chunk marks its end.
     #[display("up to {}", ByteSize(*_0))]
     AtMost(u64),
 }
@@ -116,11 +120,12 @@ struct Transfer<'d> {
 }
 
 impl Transfer<'_> {
-    /// Uses the newest way that the receiver accepts.
+    /// Sends the snapshot with the newest protocol that the receiver accepts.
     async fn run(&self) -> SnapshotReply {
         let data = &self.snapshot.snapshot;
         if !data.is_complete() {
-            // Rows take more space in the state's file, unless the file system compresses it.
+            // The size of the state's file is an upper limit for the snapshot, because rows take more space there,
+            // unless the file system compresses the file.
             let max_bytes = self.reader().last_file_bytes();
             if data.len() < max_bytes
                 && let Some(installed) = self.offer_growing(max_bytes).await?
@@ -198,7 +203,7 @@ impl Transfer<'_> {
         }
     }
 
-    /// Sends the snapshot from its start, as release 7a7473f expects it.
+    /// Sends the snapshot from its start, as release 0.1.1 expects it.
     async fn send_all(&self) -> SnapshotReply {
         self.verify().await?;
         let len = self.snapshot.snapshot.len();

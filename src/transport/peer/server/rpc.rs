@@ -170,7 +170,8 @@ async fn vote_request(
     raft: &RaftHandle,
     request: wire::raft::VoteRequest,
 ) -> Result<VoteRequest<TypeConfig>, String> {
-    // Raft's metrics would not show a vote that is still being written.
+    // The vote is read from Raft's state, because its metrics would not show a vote that is still being
+    // written.
     let own = raft.with_raft_state(|state| *state.vote_ref()).await;
     Ok(request.for_voter(own.map_err(|error| error.to_string())?))
 }
@@ -195,10 +196,11 @@ struct Appends {
 }
 
 impl Appends {
-    /// The next request that may reach Raft; none ends the stream.
+    /// Returns the next request that may be passed to Raft. `None` ends the stream.
     async fn next(&mut self) -> Option<AppendEntriesRequest<TypeConfig>> {
         let Handlers { disk, consensus, reader, .. } = &self.handlers;
-        // The leader ends a stream that has nothing to do. What is left then is half a message.
+        // The leader ends an idle stream itself. A stream that stalls for longer was abandoned, perhaps in
+        // the middle of a message.
         let received = tokio::select! {
             biased;
             received = self.messages.recv() => received,
@@ -211,7 +213,8 @@ impl Appends {
             received.inspect_err(|error| tracing::debug!("a stream of appends failed: {error}")).ok()??;
         let request = AppendEntriesRequest::from(request);
         self.check.append(&request).await.inspect_err(|withheld| tracing::debug!("{withheld}")).ok()?;
-        // Heartbeats pass a full disk, so that the leader is not lost; it sends the entries again later.
+        // Entries are refused if the disk is full, and the leader sends them again later. Heartbeats still
+        // pass, so that this node keeps its leader.
         if !request.entries.is_empty() {
             return disk.space_for_entries(payload_bytes(&request)).await.then_some(request);
         }
@@ -245,7 +248,7 @@ async fn append(
 fn payload_bytes(request: &AppendEntriesRequest<TypeConfig>) -> u64 {
     let payloads = request.entries.iter().map(|entry| match &entry.payload {
         EntryPayload::Normal(proposal) => proposal.0.len() as u64,
-        // So small that the last reserve holds any number of them.
+        // These entries are so small that the last reserve of disk space holds any number of them.
         EntryPayload::Blank | EntryPayload::Membership(_) => 0,
     });
     payloads.sum()
@@ -258,7 +261,8 @@ async fn serve_snapshot_stream(
     handlers: Handlers,
 ) -> Result<(), StreamError> {
     let request = read_request::<SnapshotRpcProtocol>(send, recv).await?;
-    // In its own task, so that a snapshot which has arrived is installed even if its connection is lost.
+    // This runs in its own task, so that a snapshot that has arrived is installed even if its connection is
+    // lost.
     log_panic(tokio::spawn(crate::peer::raft::snapshot::receive::serve(handlers, check, request)).await);
     Ok(())
 }

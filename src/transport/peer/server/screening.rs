@@ -1,11 +1,11 @@
-//! Bounds the memory that unknown keys take.
+//! Limits the memory that the keys of unknown callers take.
 //!
-//! iroh keeps about 200 bytes for the key of each connection that it is given, until the process exits. After a number of
-//! unknown callers, a connection is therefore given to iroh only if its key is known. Any other caller may show a ticket,
-//! vouchers or the cluster secret, which makes its key pass when it tries again.
+//! iroh keeps about 200 bytes for the key of each connection that it is given, until the process exits. After
+//! `UNSCREENED_MAX_COUNT` unknown callers, a connection is therefore given to iroh only if its key is known. Any other
+//! caller may present a ticket, vouchers or the cluster secret. Its key then passes at its next attempt.
 //!
 //! # Invariants
-//! Screening only refuses. A caller that passes meets all the usual checks.
+//! Screening never admits a caller. One that passes still goes through all the usual checks.
 
 use std::collections::VecDeque;
 use std::sync::atomic::Ordering;
@@ -28,10 +28,11 @@ use crate::wire::frame::read_first_within;
 use crate::wire::messages::REFUSED;
 use crate::wire::protocols::{Proof, Protocol};
 
-/// Connections of unknown keys that iroh is given, which take 4 MB. A flood at the rate limit needs 17 minutes for them.
+/// Connections of unknown keys that iroh is given before screening begins. They take 4 MB, and a flood at the rate
+/// limit needs 17 minutes to reach this number.
 pub(crate) const UNSCREENED_MAX_COUNT: u64 = 20_000;
 
-/// Keys that have shown a ticket or the secret, and pass. The oldest one is forgotten first.
+/// The most keys that are remembered for having presented a ticket or the secret. The oldest one is forgotten first.
 const VOUCHED_MAX_COUNT: usize = 1_024;
 
 /// Pause between two checks whether a caller has shown its key. iroh reports that only for a connection that it is given.
@@ -53,7 +54,7 @@ impl Screening {
         self.endpoint.unknown_count.load(Ordering::Relaxed) >= UNSCREENED_MAX_COUNT
     }
 
-    /// Whether iroh may be given a connection. One that may not is closed. The caller bounds the time.
+    /// Returns whether iroh may be given a connection, and closes the connection if not. The caller must set a timeout.
     pub(super) async fn passes(
         &self,
         connection: &IncomingZeroRttConnection,
@@ -137,7 +138,8 @@ impl Screening {
         self.handlers.reader.knows_ticket(&request.secret.hash()).ok()
     }
 
-    /// The code and the reason for a client without a key or a ticket that the newest state knows.
+    /// Returns the code and the reason with which to refuse a client, or `None` if the newest state knows its key or
+    /// its ticket.
     async fn refusal_of_client(
         &self,
         connection: &IncomingZeroRttConnection,

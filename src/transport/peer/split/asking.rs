@@ -35,10 +35,11 @@ use crate::ticket::node::{endpoint_addr, public_key};
 use crate::wire::frame::{read_first_within, write_message};
 use crate::wire::messages::{ALPN_RECOVERY, connect};
 
-/// Least time from one round of exchanges to the next, which stays below the rate limit for unknown callers.
+/// The shortest time between two rounds of exchanges. It keeps the rounds below the rate limit for unknown callers.
 const ROUND_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The same on a node that its cluster does not admit, which needs that limit for its applications.
+/// The shortest time between two rounds on a node that its cluster does not admit. Such a node needs the rest of the
+/// rate limit to apply for an ID.
 const OUTSIDE_ROUND_INTERVAL: Duration = Duration::from_secs(4);
 
 /// Pause before a member that could not be dialed is dialed again in the first round. The network may just be coming up.
@@ -46,7 +47,8 @@ const OUTSIDE_ROUND_INTERVAL: Duration = Duration::from_secs(4);
 const REDIAL_PAUSE: Duration = Duration::from_millis(400);
 
 impl SplitWatch {
-    /// Asks the members that are not connected. It asks all that it knows of at the start, and when a decision has changed.
+    /// Asks the members that are not connected, round after round. It asks all known members at the start, and after a
+    /// decision has changed.
     pub(super) async fn keep_asking(&self) {
         let (guard, replica, mut sent) = (self.parts.dialer.guard(), &self.parts.replica, None);
         loop {
@@ -107,7 +109,8 @@ impl SplitWatch {
         }
     }
 
-    /// Asks one of the listed machines that are not `members`. A resolver that fails at a boot must not end the first round.
+    /// Asks one of the listed machines that are not `members`. It retries during the first round, which must not end
+    /// just because the resolver fails while the machine boots.
     async fn ask_listed(&self, members: &BTreeMap<PublicKey, NodeId>, number: usize) {
         while let Some(search) = (self.parts.listed)(members).into_iter().nth(number) {
             let is_reached = match search.await {
@@ -123,7 +126,7 @@ impl SplitWatch {
         }
     }
 
-    /// Returns whether a node has answered with a testimony, or nothing if it was not reached.
+    /// Asks one node, and returns whether it answered with a testimony. Returns `None` if the node was not reached.
     async fn ask(&self, callee: NodeInfo) -> Option<bool> {
         let (dialer, key) = (&self.parts.dialer, callee.public_key);
         let addr = endpoint_addr(&dialer.endpoint.dialable(&callee))?;
@@ -133,12 +136,13 @@ impl SplitWatch {
         let began = Instant::now();
         let Some(answer) = self.exchange(&connection, &statement).await else { return Some(false) };
         let Some(other) = answer.introduction() else { return Some(false) };
-        // The verdict is for hellos. An answer only informs the guard.
+        // The guard's decision is dropped, because it applies only to hellos. An answer only informs the guard.
         drop(dialer.guard().meet(dialer.caller(key, began), other).await);
         Some(true)
     }
 
-    /// Calls the lost members under a temporary key. It needs no relay, because through one they can call this node.
+    /// Calls the lost members under a temporary key. It needs no relay, because through a relay they can call this node
+    /// themselves.
     pub(super) async fn call_lost(&self, temporary: &mut Option<Endpoint>) {
         let lost = || -> Vec<NodeInfo> {
             self.lock()
@@ -196,7 +200,8 @@ impl SplitWatch {
 
     /// Answers a caller. Returns whether it is a current or a past member, or a listed machine.
     ///
-    /// The connection `began` before its handshake. The caller may make its statement before that ends on this side.
+    /// `began` must be a time before the handshake, because the caller may create its statement before the handshake
+    /// ends on this side.
     pub(crate) async fn serve(&self, connection: &Connection, began: Instant) -> bool {
         let exchange = async {
             let (mut send, mut recv) = connection.accept_bi().await.ok()?;
@@ -213,7 +218,7 @@ impl SplitWatch {
         is_known
     }
 
-    /// What this node makes of a caller, unless that is unknown and gets no answer.
+    /// Returns this node's response to a caller's statement, or `None` for an unknown caller, which gets no answer.
     async fn respond(&self, author: PublicKey, began: Instant, statement: &Statement) -> Option<Response> {
         let (dialer, book) = (&self.parts.dialer, self.parts.dialer.book());
         let is_trusted = book.admitted(&author).is_some()
@@ -236,7 +241,7 @@ impl SplitWatch {
 
     fn notices(&self) -> Option<Notices> {
         let cluster_id = self.parts.dialer.endpoint.metadata.cluster_id()?;
-        // An empty node takes the ID of any cluster that calls it.
+        // A node without a log sends no notices, because it adopts the ID of any cluster that calls it.
         let has_log = observe::with_metrics(&self.parts.raft, observe::is_initialized);
         has_log.then(|| Notices::of(self.lock().record(), cluster_id, now_ms()))
     }

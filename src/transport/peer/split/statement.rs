@@ -10,13 +10,13 @@ use crate::ticket::node::{endpoint_id, public_key};
 use crate::wire::messages::or_empty;
 pub(crate) use crate::wire::protocols::STATEMENT_MAX_BYTES;
 
-/// Starts whose numbers a statement has. A hello has all that are known.
+/// The most boot numbers in a statement. A hello has all that are known.
 const BOOTS_MAX_COUNT: usize = 64;
 
 /// Sets these signatures apart from all others by the same key. Must stay stable.
 const CONTEXT: &str = "aspen recovery 1";
 
-/// What a node states.
+/// A node's notices about recoveries, with either its introduction or its signature.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Statement {
     pub(super) notices: Notices,
@@ -33,20 +33,23 @@ impl Statement {
         Self { notices, signed: None, introduction: Some(introduction) }
     }
 
-    /// A statement for connections of the key `caller`, which no other caller can repeat.
+    /// Creates a signed statement that is valid only on connections from the key `caller`, so that no other
+    /// caller can replay it.
     pub(super) fn signed(notices: Notices, key: &SecretKey, caller: PublicKey) -> Self {
         let signature = key.sign(&signed_bytes(&notices, caller)).to_bytes().to_vec();
         Self { notices, signed: Some((public_key(&key.public()), signature)), introduction: None }
     }
 
-    /// The key that stands for it, if it came from the key `remote`.
+    /// Returns the author of a statement that came from the key `remote`: the signer if it is signed, and
+    /// otherwise `remote`. Returns `None` if the signature is invalid.
     pub(crate) fn author(&self, remote: PublicKey) -> Option<PublicKey> {
         let Some((key, signature)) = &self.signed else { return Some(remote) };
         let signature = Signature::from_bytes(signature[..].try_into().ok()?);
         endpoint_id(key)?.verify(&signed_bytes(&self.notices, remote), &signature).ok().map(|()| *key)
     }
 
-    /// Its introduction, which no signature covers.
+    /// Returns the introduction. That of a signed statement is ignored, because the signature does not cover
+    /// it.
     pub(super) fn introduction(&self) -> Option<&Introduction> {
         self.introduction.as_ref().filter(|_| self.signed.is_none())
     }

@@ -1,6 +1,7 @@
 //! The UDP sockets of the peer port. iroh needs one for each IP version.
 //!
-//! Either wildcard stands for both versions, so that the default, `0.0.0.0`, keeps a node on IPv4 after a downgrade to 0.1.2.
+//! Either wildcard address means both IP versions. The default can therefore stay `0.0.0.0`, which keeps a node on IPv4
+//! after a downgrade to 0.1.2.
 //!
 //! # Invariants
 //! - Any other address gets one socket, at exactly that address.
@@ -10,7 +11,7 @@ use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 
 use iroh::endpoint::{BindOpts, Builder, InvalidSocketAddr};
 
-/// Adds the sockets that `addr` stands for.
+/// Adds the sockets for `addr`: one for each IP version if it is a wildcard, and otherwise one.
 pub(super) fn bind(builder: Builder, addr: SocketAddr) -> Result<Builder, InvalidSocketAddr> {
     let (required, optional) = sockets(addr);
     let builder = builder.bind_addr(required)?;
@@ -20,7 +21,7 @@ pub(super) fn bind(builder: Builder, addr: SocketAddr) -> Result<Builder, Invali
     }
 }
 
-/// Logs it if only one of the two sockets of `addr` is among those that are `bound`.
+/// Logs a warning if `addr` needs two sockets and only one of them is `bound`.
 pub(crate) fn warn_of_missing(addr: SocketAddr, bound: &[SocketAddr]) {
     if let ([only], (_, Some(missing))) = (bound, sockets(addr)) {
         tracing::warn!(
@@ -29,7 +30,7 @@ pub(crate) fn warn_of_missing(addr: SocketAddr, bound: &[SocketAddr]) {
     }
 }
 
-/// The socket without which a node does not start, and that of the other IP version.
+/// Returns the socket address that must be bound for the node to start, and the optional one of the other IP version.
 fn sockets(addr: SocketAddr) -> (SocketAddr, Option<SocketAddr>) {
     if !addr.ip().is_unspecified() {
         return (addr, None);

@@ -34,13 +34,13 @@ impl PolledName {
         Self { name, lookup: None }
     }
 
-    /// Its addresses; none if it does not resolve.
+    /// Resolves the name. The list is empty if the name does not resolve.
     pub fn addresses(&mut self) -> BoxFuture<'_, Vec<SocketAddr>> {
         Box::pin(async move { resolve(&self.name, &mut self.lookup).await.unwrap_or_default() })
     }
 }
 
-/// The calling side of an endpoint.
+/// Makes calls by name from this node's endpoint.
 #[derive(Clone)]
 pub struct Caller {
     iroh: Endpoint,

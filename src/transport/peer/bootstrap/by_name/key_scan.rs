@@ -19,7 +19,8 @@ use rustls::{CertificateError, DigitallySignedStruct, SignatureScheme};
 
 use crate::wire::messages::ALPN_NAME;
 
-/// Time that one IP version still gets once a node has answered on the other: the delay of Happy Eyeballs (RFC 8305).
+/// How long to wait for the second IP version once a node has answered on the first. It is the delay of Happy Eyeballs
+/// (RFC 8305).
 const OTHER_VERSION_TIMEOUT_MS: u64 = 250;
 
 /// Scans the addresses of one name. An IP version that does not answer is left out if the other one does.
@@ -70,7 +71,8 @@ fn client_config(recorder: Arc<KeyRecorder>) -> noq::ClientConfig {
     noq::ClientConfig::new(Arc::new(QuicClientConfig::try_from(tls).expect("ring has QUIC's cipher suite")))
 }
 
-/// Offers a raw public key, without which iroh ends the handshake at once. It is aborted before that key is due.
+/// Claims to have a raw public key, because iroh otherwise ends the handshake at once. The scan aborts before the key
+/// must be sent.
 #[derive(Debug)]
 struct NoRawKey;
 

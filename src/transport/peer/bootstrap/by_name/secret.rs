@@ -31,7 +31,7 @@ impl Binding {
         Self::so_far(connection).expect("the handshake is complete, and TLS exports 32 bytes")
     }
 
-    /// Absent while the handshake is not complete.
+    /// Returns the binding of a connection, or `None` if its handshake is not complete yet.
     pub(super) fn so_far(connection: &Connection<impl ConnectionState>) -> Option<Self> {
         let mut bytes = [0; 32];
         connection.export_keying_material(&mut bytes, EXPORTER_LABEL, &[]).ok().map(|()| Self(bytes))

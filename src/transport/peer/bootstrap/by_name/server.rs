@@ -20,7 +20,7 @@ const SECRET_IS_MISSING: &str = "this node has no cluster secret";
 
 type Handler = Box<dyn Fn(PublicKey, Request) -> BoxFuture<'static, Answer> + Send + Sync>;
 
-/// The answering side of an endpoint.
+/// Answers calls by name on this node's endpoint.
 pub struct NameServer {
     secret: ClusterSecret,
     handler: Handler,
@@ -67,7 +67,7 @@ impl NameServer {
         true
     }
 
-    /// Whether a caller proves the secret; absent without a request.
+    /// Returns whether a caller proves the secret, or `None` if it sends no valid request.
     async fn is_proved_on(&self, connection: &IncomingZeroRttConnection) -> Option<bool> {
         let (_send, mut recv) = connection.accept_bi().await.ok()?;
         let request: Proved<Request> = read_first_within(&mut recv, NAME_REQUEST_MAX_BYTES).await.ok()?;
@@ -80,7 +80,8 @@ pub(crate) fn refuse(connection: &Connection) {
     connection.close(VarInt::from_u32(NO_SECRET), SECRET_IS_MISSING.as_bytes());
 }
 
-/// The code and the reason to close a connection with, unless its caller proves the secret.
+/// Returns the code and the reason with which to close a connection, or `None` if its caller proves the
+/// secret.
 pub(crate) async fn refusal(
     server: Option<&NameServer>,
     connection: &IncomingZeroRttConnection,

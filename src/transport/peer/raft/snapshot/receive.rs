@@ -1,7 +1,7 @@
-//! Receives a snapshot, and verifies it and builds its database meanwhile.
+//! Receives a snapshot. While it arrives, it is verified and its database is built.
 //!
-//! Raft takes a snapshot that cannot be installed for a failed disk of this node, and ends. So it must never get one that is not
-//! verified.
+//! If a snapshot cannot be installed, Raft assumes that this node's disk has failed, and stops. So Raft must never get
+//! an unverified snapshot.
 
 use std::io;
 use std::time::Duration;
@@ -45,7 +45,8 @@ pub(crate) async fn serve(handlers: Handlers, mut check: LeaderCheck, request: S
         SnapshotRpcMessage::OfferGrowing(WithChannels {
             inner: OfferGrowing(header), tx, mut rx, ..
         }) => {
-            // The snapshot may be far smaller than its limit. The leader offers it again with its exact length.
+            // The snapshot may be far smaller than its announced limit, so drop the offer instead of refusing it. The
+            // leader then offers it again with its exact length.
             if header.len > handlers.reader.spare_disk_bytes() / DISK_BYTES_PER_SNAPSHOT_BYTE {
                 return;
             }
@@ -85,7 +86,7 @@ async fn receive_rest(
     let resumed = handlers.inbox.resume(header.meta.clone(), bytes, checksum);
     let mut incoming = match in_install_time(bytes, resumed).await? {
         Resumed::Partial(incoming) => incoming,
-        // Only the answer to the last attempt was lost.
+        // The snapshot has already arrived, and only the answer to the last attempt was lost.
         Resumed::Complete(snapshot) => {
             let snapshot = Snapshot { meta: header.meta, snapshot };
             let intact = handlers.reader.check_snapshot(&snapshot).await;
@@ -162,14 +163,14 @@ async fn install(
     installed
 }
 
-/// Returns once all that the snapshot covers is on disk.
+/// Has Raft install a snapshot. Returns once all that the snapshot covers is on disk.
 async fn pass_to_raft(handlers: &Handlers, vote: Vote, snapshot: Snapshot) -> SnapshotReply {
     let response = handlers.raft.install_full_snapshot(vote, snapshot).await;
     response.map(|SnapshotResponse { vote }| vote).map_err(|error| error.to_string())
 }
 
-/// Takes in the missing pieces of a snapshot. After each step it calls `build` with the bytes that have arrived, and the sender
-/// waits for that.
+/// Writes the missing chunks of a snapshot to `incoming`. After each step it calls `build` with the number of bytes
+/// received so far. The sender waits while `build` runs.
 pub(crate) async fn take_in<F: Future<Output = io::Result<()>>>(
     length: Length,
     pieces: impl Stream<Item = Result<Bytes, String>>,
