@@ -1,5 +1,5 @@
-//! What strangers, who have yet to show who they are, may take of a node: places, of which one source never gets all,
-//! and lines in the log.
+//! Limits the connections that unauthenticated peers and clients may hold on a node, in total and from each
+//! source, so that one source never takes all slots.
 
 use std::collections::HashMap;
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
@@ -7,19 +7,19 @@ use std::sync::{Arc, Mutex, MutexGuard};
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-/// Where a connection comes from, as far as it tells who it may be.
+/// The origin of a connection. The limit for one source counts all connections of the same origin.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Source {
-    /// An address; of version 6 the network, in which a machine takes addresses as it likes.
+    /// An IPv4 address, or an IPv6 /64 network, because a machine can take any address in its IPv6 network.
     Ip(IpAddr),
-    /// A relay, which hides where whoever comes through it is.
+    /// Any relay. A relay hides the caller's address, so all relayed callers count as one source.
     Relay,
-    /// An admitted client, wherever it is.
+    /// An admitted client, identified by its key and not by its address.
     Client(aspen_model::PublicKey),
 }
 
 impl Source {
-    /// What an address stands for.
+    /// Returns the source under which connections from `addr` are counted.
     pub fn at(addr: SocketAddr) -> Self {
         match addr.ip().to_canonical() {
             IpAddr::V6(ip) => Self::Ip(IpAddr::V6(network(ip))),
@@ -28,12 +28,12 @@ impl Source {
     }
 }
 
-/// The upper half, which is what a site is given.
+/// Keeps the upper 64 bits of an address, which are the network that a site is assigned.
 fn network(ip: Ipv6Addr) -> Ipv6Addr {
     Ipv6Addr::from_bits(ip.to_bits() >> 64 << 64)
 }
 
-/// A number of places.
+/// A fixed number of connection slots, with a separate limit for each source.
 #[derive(Debug)]
 pub struct ConnectionLimit {
     room: Arc<Semaphore>,
@@ -42,54 +42,54 @@ pub struct ConnectionLimit {
     taken: Arc<Taken>,
 }
 
-/// How many places each source has. Those that have none are not in it.
+/// The number of slots that each source holds. A source that holds none has no entry.
 type Taken = Mutex<HashMap<Source, usize>>;
 
-/// Room for one more, whoever it is.
+/// A permit for one more connection, which is not yet counted against a source.
 pub type Room = OwnedSemaphorePermit;
 
-/// A place that is taken while this is held.
+/// A slot that one source holds. Dropping it frees the slot.
 #[derive(Debug)]
 pub struct Place {
     source: Source,
     taken: Arc<Taken>,
-    // Dropped after the source has been counted down.
+    // The permit is released only after `drop` has lowered the source's count.
     _room: Room,
 }
 
 impl ConnectionLimit {
-    /// So many in all, and so many of them for one source.
+    /// Allows `max` connections in total, and `of_source_max` of them from one source.
     pub fn new(max: usize, of_source_max: usize) -> Self {
         Self { room: Arc::new(Semaphore::new(max)), max, of_source_max, taken: Arc::default() }
     }
 
-    /// Whether half of all places, or of those for this source, are taken.
+    /// Whether at least half of all slots are taken, or this source holds at least half of its limit.
     pub fn are_half_taken(&self, source: Source) -> bool {
         let of_source = lock(&self.taken).get(&source).copied().unwrap_or(0);
         self.room.available_permits() * 2 <= self.max || of_source * 2 >= self.of_source_max
     }
 
-    /// Whether a place is one of these.
+    /// Whether `place` was taken from this limit, and not from another one.
     pub fn contains(&self, place: &Place) -> bool {
         Arc::ptr_eq(&self.taken, &place.taken)
     }
 
-    /// Waits until there is room.
+    /// Waits until a slot is free, and returns the permit for it.
     pub async fn room(&self) -> Room {
         self.room.clone().acquire_owned().await.expect("the semaphore is never closed")
     }
 
-    /// Room for one more, if there is some.
+    /// Returns a permit if a slot is free now.
     pub fn free_room(&self) -> Option<Room> {
         self.room.clone().try_acquire_owned().ok()
     }
 
-    /// A place, if there is one left for this source.
+    /// Takes a slot, unless all slots are taken or this source has reached its limit.
     pub fn take(&self, source: Source) -> Option<Place> {
         self.take_in(self.free_room()?, source)
     }
 
-    /// The same where there is room.
+    /// Turns a permit into a slot of this source, unless the source has reached its limit.
     pub fn take_in(&self, room: Room, source: Source) -> Option<Place> {
         let mut taken = lock(&self.taken);
         let of_source = taken.get(&source).copied().unwrap_or(0);
@@ -117,8 +117,8 @@ fn lock(taken: &Taken) -> MutexGuard<'_, HashMap<Source, usize>> {
     taken.lock().expect("no code panics while it holds this lock")
 }
 
-/// Pause after a failed accept. It fails for want of file descriptors or memory, so the next one would fail
-/// as well.
+/// Pause after a failed accept. The cause is a lack of file descriptors or memory, so an immediate retry
+/// would fail as well.
 pub const ACCEPT_RETRY_MS: u64 = 100;
 
 #[cfg(test)]

@@ -1,11 +1,12 @@
-//! The users and roles that a node's settings declare, with their passwords read.
+//! The users and roles that a node's settings declare, with the passwords already read from their files.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
 use crate::{CLIENT_TOKEN_PREFIX, looks_like_client_token};
 
-/// Longest password. Anyone may have one hashed, by trying to log in.
+/// Maximum length of a password. It limits the work of hashing, which any client can cause by trying to log
+/// in.
 pub const PASSWORD_MAX_BYTES: usize = 1024;
 
 /// The settings `users`, `roles` and `auth_enabled`.
@@ -22,27 +23,28 @@ pub struct Declared {
 }
 
 impl Declared {
-    /// Whether nothing is declared. Authentication needs a user.
+    /// Whether no user and no role is declared. `enables_auth` is not checked, because it requires a user.
     pub fn is_empty(&self) -> bool {
         self.users.is_empty() && self.skipped.is_empty() && self.roles.is_empty()
     }
 
-    /// The names of all users, also of the skipped ones.
+    /// The names of all declared users, including the skipped ones.
     pub fn names(&self) -> impl Iterator<Item = &String> {
         self.users.keys().chain(self.skipped.keys())
     }
 }
 
-/// What a user must have.
+/// The password and roles that the settings declare for one user.
 #[derive(Clone, Debug, Default)]
 pub struct DeclaredUser {
-    /// Without one, a new user has no password, and an existing one keeps its own.
+    /// The user's password. If it is `None`, a new user has no password, and an existing user keeps its
+    /// current one.
     pub password: Option<Password>,
     /// The names of its roles.
     pub roles: BTreeSet<String>,
 }
 
-/// What a role must allow.
+/// The permissions that the settings declare for one role.
 #[derive(Clone, Debug, Default)]
 pub struct DeclaredRole {
     /// The prefixes that it may read.
@@ -51,12 +53,12 @@ pub struct DeclaredRole {
     pub write: BTreeSet<String>,
 }
 
-/// A password with which a user can log in. It prints as nothing.
+/// A password with which a user can log in. Its `Debug` output hides the text.
 #[derive(Clone, PartialEq, Eq, derive_more::Debug)]
 #[debug("Password")]
 pub struct Password(String);
 
-/// Why a text is not a password. It never quotes the text.
+/// The reason why a text is not a valid password. The message never quotes the text.
 #[derive(Debug, thiserror::Error)]
 pub enum PasswordError {
     #[error("it has several lines or a control character. Write only the password, on one line")]
@@ -71,7 +73,7 @@ impl Password {
     /// Checks a password.
     ///
     /// # Errors
-    /// If a login with it would be refused, or it cannot be typed.
+    /// If a login with this password would be refused, or if it contains a control character.
     pub fn new(text: &str) -> Result<Self, PasswordError> {
         if text.contains(char::is_control) {
             Err(PasswordError::NotOneLine)

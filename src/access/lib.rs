@@ -1,7 +1,8 @@
-//! Which tokens and keys this node admits: those of its settings, and the clients of the cluster.
+//! Decides which tokens and keys this node admits: those in its settings, and those in the cluster's
+//! replicated list of clients.
 //!
 //! # Invariants
-//! A node that started with a token keeps asking for one. No reload opens it to everybody.
+//! A node that started with a token requires one until it exits. A reload cannot turn that requirement off.
 
 pub mod connection_limit;
 pub mod declared;
@@ -25,21 +26,21 @@ use sha2::{Digest, Sha256};
 
 use self::declared::Declared;
 
-/// Begins the token of a client, which tells it from that of a user. Must stay stable.
+/// The prefix of every client token, which distinguishes it from a user's token. Must stay stable.
 pub const CLIENT_TOKEN_PREFIX: &str = "aspentoken";
 
 /// The tokens, keys and users of a node's settings.
 #[derive(Clone, Debug, Default)]
 pub struct Configured {
-    /// The node's own token, and a second one while it is replaced.
+    /// The node's own token, and a second one while the token is being rotated.
     pub tokens: Vec<HttpToken>,
     /// The clients of `client_keys`.
     pub clients: Vec<Arc<Client>>,
-    /// The users and roles that the node ensures.
+    /// The users and roles that the node must create in the cluster.
     pub declared: Arc<Declared>,
 }
 
-/// Looks up tokens and keys. Clones share it.
+/// Looks up the tokens and keys that this node admits. Clones share the same list.
 #[derive(Clone, Default, derive_more::Debug)]
 #[debug("AccessList")]
 pub struct AccessList(Arc<Inner>);
@@ -47,23 +48,23 @@ pub struct AccessList(Arc<Inner>);
 #[derive(Default)]
 struct Inner {
     needs_token: bool,
-    /// A copy of the setting, so that an anonymous request takes no lock.
+    /// A copy of the setting `auth_enabled`, so that an anonymous request takes no lock.
     needs_auth: AtomicBool,
     configured: Mutex<Configured>,
-    /// The last declaration whose users, roles and grants have all existed.
+    /// The last declaration for which all users, roles and grants were found to exist.
     ensured: Mutex<Weak<Declared>>,
     reader: OnceLock<StateReader>,
-    /// The clients of the cluster, with the revision of users and roles at which they were read.
+    /// A cache of the cluster's clients, with the revision of users and roles at which they were read.
     replicated: Mutex<(u64, Arc<[Arc<Client>]>)>,
 }
 
-/// A reload that would switch tokens on or off.
+/// The error for a reload that would add the node's first token or remove its last one.
 #[derive(Debug, thiserror::Error)]
 #[error("turning the HTTP token on or off requires a restart")]
 pub struct TokenSwitched;
 
 impl AccessList {
-    /// Admits what the settings name.
+    /// Creates a list that admits the tokens and keys of the settings.
     pub fn new(configured: Configured) -> Self {
         let needs_token = !configured.tokens.is_empty();
         let needs_auth = configured.declared.enables_auth.into();
@@ -75,13 +76,14 @@ impl AccessList {
         }))
     }
 
-    /// Also admits the clients in this state, from now on.
+    /// From now on, also admits the clients that are stored in the replicated state of `reader`.
     pub fn follow(&self, reader: StateReader) {
-        // A second reader would read the same state.
+        // A second call is ignored, because its reader would read the same state.
         self.0.reader.set(reader).ok();
     }
 
-    /// Replaces what the settings name. Returns each change in words, without any secret.
+    /// Replaces the tokens, keys and users of the settings. Returns a description of each added or removed
+    /// token and client, such as "removed a node token". The descriptions contain no secrets.
     pub fn reload(&self, new: Configured) -> Result<Vec<String>, TokenSwitched> {
         if new.tokens.is_empty() == self.0.needs_token {
             return Err(TokenSwitched);
@@ -120,7 +122,7 @@ impl AccessList {
         !declared.is_empty() && !lock(&self.0.ensured).ptr_eq(&Arc::downgrade(&declared))
     }
 
-    /// Notes that those of a declaration exist.
+    /// Records that all users, roles and grants of `declared` exist.
     pub fn note_ensured(&self, declared: &Arc<Declared>) {
         *lock(&self.0.ensured) = Arc::downgrade(declared);
     }
@@ -141,12 +143,12 @@ impl AccessList {
     }
 
     pub fn client_with_token(&self, sent: &[u8]) -> Option<Arc<Client>> {
-        // The time that it takes to compare hashes tells nothing about a token.
+        // Only hashes are compared, so the time of the comparison reveals nothing about a token.
         let hash = token_hash(sent);
         self.replicated().iter().find(|client| client.token_hash == hash).cloned()
     }
 
-    /// The client of a key. The node's settings come before the cluster's list.
+    /// Returns the client that has this key. The node's settings take precedence over the cluster's list.
     pub fn client_with_key(&self, key: &PublicKey) -> Option<Arc<Client>> {
         let find =
             |clients: &[Arc<Client>]| clients.iter().find(|client| *client.public_key == key.0).cloned();
@@ -158,7 +160,8 @@ impl AccessList {
         self.replicated().iter().find(|client| *client.ticket_hash == hash.0).cloned()
     }
 
-    /// The hashes of the tickets that have not expired. Used ones count, so that their holders can be told what happened.
+    /// Returns the hashes of the clients' tickets that have not expired. Used tickets are included, so that
+    /// their holders can get an error that says what happened.
     pub fn unexpired_tickets(&self) -> Vec<SecretHash> {
         let (clients, now_ms) = (self.replicated(), self.now_ms());
         let invited = clients.iter().filter(|client| now_ms < client.ticket_expires_at_ms);
@@ -170,11 +173,13 @@ impl AccessList {
         lock(&self.0.configured).clients.clone()
     }
 
-    /// The clients of the cluster, as of the newest applied state. A state that cannot be read admits nobody.
+    /// Returns the cluster's clients, as of the newest applied state. If the state cannot be read, the list
+    /// is empty, so all of these clients are refused.
     pub fn replicated(&self) -> Arc<[Arc<Client>]> {
         let Some(reader) = self.0.reader.get() else { return Arc::default() };
         let mut known = lock(&self.0.replicated);
-        // The revision is published after the rows, so the rows are at least as new.
+        // The store publishes the revision after it writes the rows, so the rows read below are at least as
+        // new as this revision.
         let revision = reader.auth_mark().revision;
         if known.0 != revision {
             let clients = reader.auth().clients();
@@ -198,7 +203,7 @@ impl Configured {
     }
 }
 
-/// Draws a token for a client, and returns it with the hash that the cluster keeps.
+/// Generates a random client token, and returns it with the hash that the cluster stores.
 pub fn draw_client_token() -> (String, Bytes) {
     let token = format!("{CLIENT_TOKEN_PREFIX}{}", HEXLOWER.encode(&rand::random::<[u8; 32]>()));
     let hash = token_hash(token.as_bytes());

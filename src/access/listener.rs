@@ -6,8 +6,8 @@ use std::net::{Ipv4Addr, SocketAddr};
 use socket2::SockRef;
 use tokio::net::{TcpListener, TcpSocket};
 
-/// Connections that may wait to be accepted. The default of 128 overflows when the clients of a dead member all arrive at
-/// once, and each dropped one waits a second before it tries again.
+/// Maximum number of connections that wait to be accepted. The default of 128 overflows when the clients of a
+/// dead member all arrive at once, and each client whose attempt is dropped waits a second before it retries.
 pub(crate) const BACKLOG_MAX_COUNT: u32 = 4_096;
 
 /// Opens a socket for clients. `[::]` serves all IP versions that the machine has, and shows IPv4 callers at IPv4-mapped
@@ -17,7 +17,7 @@ pub(crate) const BACKLOG_MAX_COUNT: u32 = 4_096;
 /// If the address cannot be used.
 pub fn listen(addr: SocketAddr) -> io::Result<TcpListener> {
     let socket = match if addr.is_ipv4() { TcpSocket::new_v4() } else { dual_stack_socket() } {
-        // The kernel or a sandbox lacks the address family.
+        // The kernel or a sandbox does not support IPv6, so listen on IPv4 only.
         Err(_) if addr.is_ipv6() && addr.ip().is_unspecified() => {
             return listen((Ipv4Addr::UNSPECIFIED, addr.port()).into());
         }
@@ -30,7 +30,7 @@ pub fn listen(addr: SocketAddr) -> io::Result<TcpListener> {
 
 fn dual_stack_socket() -> io::Result<TcpSocket> {
     let socket = TcpSocket::new_v6()?;
-    // The default depends on net.ipv6.bindv6only.
+    // Accept IPv4 explicitly, because the default depends on the sysctl net.ipv6.bindv6only.
     SockRef::from(&socket).set_only_v6(false)?;
     Ok(socket)
 }

@@ -3,11 +3,12 @@
 use std::time::Duration;
 use std::time::Instant;
 
-/// Time between two log lines about the same stranger, or about strangers turned away for the same reason.
+/// Minimum time between two log lines about the same unauthenticated peer, or about peers that were rejected
+/// for the same reason.
 pub const STRANGER_LOG_INTERVAL_MS: u64 = 10_000;
 
-/// A line in the log about what strangers may cause as often as they like: it is written once in a while, with
-/// their number.
+/// Throttles the log line for an event that unauthenticated peers can cause at any rate. The line is written
+/// at most once in each interval, with the number of events since the previous line.
 #[derive(Debug, Default)]
 pub struct LogThrottle {
     since: u64,
@@ -15,7 +16,7 @@ pub struct LogThrottle {
 }
 
 impl LogThrottle {
-    /// Notes one more, and says how many there were since the last line if one is due.
+    /// Counts one event. If a log line is due, returns the number of events since the previous line.
     pub fn note(&mut self, now: Instant) -> Option<u64> {
         let interval = Duration::from_millis(STRANGER_LOG_INTERVAL_MS);
         self.since += 1;

@@ -1,4 +1,5 @@
-//! Sends the messages of sd_notify(3). The crate `sd-notify` would take an abstract socket's name for a path.
+//! Sends the messages of sd_notify(3). The crate `sd-notify` is not used, because it would treat the name of
+//! an abstract socket as a file path.
 
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::ffi::OsStrExt;

@@ -1,20 +1,22 @@
 //! How many files and sockets the process may have open at a time.
 //!
-//! Systems start processes with a limit of 1,024, for the sake of old programs that break above it. It
-//! would be used up by silent HTTP connections long before their own bound, and then nothing could be
-//! opened any more: no connection of a probe or a peer, no snapshot.
+//! Systems start processes with a limit of 1,024, because old programs break above it. Idle HTTP connections
+//! would use up that limit long before they reach their own. The node could then open nothing else: no
+//! connection of a health probe or a peer, and no snapshot file.
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-/// Files and sockets that are not for client connections: probes, the relay (each connection takes two until it is
-/// admitted), and 1,024 for segments of the log, databases, snapshots, peers and the runtime.
+/// File descriptors that are reserved for other uses than client connections: health probes, the relay (where
+/// a connection takes two until it is admitted), and 1,024 for log segments, databases, snapshots, peers and
+/// the runtime.
 const RESERVED_COUNT: usize =
     HTTP_PROBES_MAX_COUNT + RELAY_CLIENTS_MAX_COUNT + 2 * RELAY_ARRIVALS_MAX_COUNT + 1_024;
 
-/// The limit below which the node warns. Unauthenticated connections can take half of what it leaves for clients.
+/// The node warns if its limit on open files is below this number. Unauthenticated connections can take half
+/// of the descriptors that are left for clients.
 const OPEN_FILES_MIN_COUNT: u64 = RESERVED_COUNT as u64 + 4_096;
 
-/// Returns how many client connections the node accepts: as many as its limit on open files has room for, up to
+/// Returns how many client connections the node accepts: as many as its limit on open files allows, up to
 /// [`HTTP_CONNECTIONS_MAX_COUNT`].
 pub fn connections_max_count() -> usize {
     let allowed = getrlimit(Resource::Nofile).current.and_then(|allowed| usize::try_from(allowed).ok());
@@ -25,11 +27,11 @@ fn connections_within(open_files: usize) -> usize {
     open_files.saturating_sub(RESERVED_COUNT).max(open_files / 2).min(HTTP_CONNECTIONS_MAX_COUNT)
 }
 
-/// Raises the limit as far as the system allows, and warns where that is too little.
+/// Raises the limit on open files as far as the system allows, and warns if it is still too low.
 pub fn raise_limit() {
     let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
     let raised = setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum });
-    // Absent: there is no limit.
+    // `None` means that there is no limit.
     let allowed = if raised.is_ok() { maximum } else { current };
     if let Some(allowed) = allowed.filter(|allowed| *allowed < OPEN_FILES_MIN_COUNT) {
         tracing::warn!(
@@ -38,19 +40,22 @@ pub fn raise_limit() {
     }
 }
 
-/// Open client connections, if the limit on open files has room for them: six for each node of the largest Kubernetes
-/// cluster.
+/// Maximum number of open client connections, if the limit on open files allows that many. It is six for each
+/// node of the largest Kubernetes cluster.
 pub const HTTP_CONNECTIONS_MAX_COUNT: usize = 32_768;
 
-/// Connections beyond all others, open for one request each, so that probes are answered. A new one ends the
-/// oldest, which has long been answered: a probe takes a millisecond.
+/// Extra connections that are accepted when all other slots are taken, so that health probes are still
+/// answered. Each serves one request. A new one closes the oldest, which has long been answered, because a
+/// probe takes a millisecond.
 pub const HTTP_PROBES_MAX_COUNT: usize = 64;
 
-/// Connections of admitted callers to the relay that a node serves: one for each node and client.
+/// Maximum number of admitted connections to the relay that a node serves. Each node and each client needs
+/// one.
 pub const RELAY_CLIENTS_MAX_COUNT: usize = 256;
 
-/// Connections to the relay that are not admitted yet: those that are proving their key, short ones by which
-/// nodes measure latency, and strangers'. All nodes of a cluster may connect at once.
+/// Maximum number of relay connections that are not admitted yet: callers that are proving their key, the
+/// short connections with which nodes measure latency, and unauthenticated peers. It allows all nodes of a
+/// cluster to connect at once.
 pub const RELAY_ARRIVALS_MAX_COUNT: usize = 128;
 
 #[cfg(test)]

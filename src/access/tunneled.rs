@@ -6,15 +6,15 @@ use aspen_model::PublicKey;
 use tokio::io::AsyncRead;
 use tokio::io::AsyncWrite;
 
-/// The two directions of a connection, whatever carries it.
+/// The read half and the write half of a connection, over any transport.
 pub type Halves = (Box<dyn AsyncRead + Send + Unpin>, Box<dyn AsyncWrite + Send + Unpin>);
 
 /// A connection that came through `aspen connect`.
 pub struct Tunneled {
-    /// Its bytes.
+    /// The byte streams from and to the client.
     pub halves: Halves,
     /// The key of the client.
     pub key: PublicKey,
-    /// The address at which programs reach that client.
+    /// The address on which that `aspen connect` listens for applications.
     pub listen: SocketAddr,
 }

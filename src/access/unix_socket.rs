@@ -2,7 +2,7 @@
 //!
 //! # Invariants
 //! * No client can connect before the file has its group and its mode.
-//! * The only files that are removed are a socket on which no process listens, and the node's own.
+//! * The node removes only its own socket file, or a socket file on which no process listens.
 //! * A deleted socket is created again, but not its directory, whose permissions only the operator knows.
 
 use std::fs::{self, Permissions};
@@ -17,7 +17,8 @@ use tokio::task::spawn_blocking;
 
 use crate::listener::BACKLOG_MAX_COUNT;
 
-/// Time without a new client after which the socket's file is checked. Clients retry for longer.
+/// If no client connects for this long, the node checks that the socket's file still exists. Clients retry
+/// for longer than that.
 const FILE_CHECK_INTERVAL_MS: u64 = 1_000;
 
 /// A listening socket. Dropping it removes its file.
@@ -26,7 +27,8 @@ pub struct SocketFile {
     listener: UnixListener,
     settings: Settings,
     file_id: FileId,
-    /// Why the file could not be created again, as it was last logged.
+    /// The last logged error of creating the file again. It keeps the same error from being logged at each
+    /// check.
     logged: Option<String>,
 }
 
@@ -37,38 +39,39 @@ struct Settings {
     gid: Option<u32>,
 }
 
-/// A device and an inode.
+/// The device and inode numbers that identify a file.
 type FileId = (u64, u64);
 
 /// Why a socket cannot be opened.
 #[derive(Debug, thiserror::Error)]
 pub enum SocketError {
-    /// Another kind of file has the path.
+    /// A file that is not a socket exists at the path.
     #[error("the path exists and is not a socket; move that file, or set unix_socket to another path")]
     NotASocket,
-    /// The socket has a listener.
+    /// Another process listens on the socket.
     #[error("another process listens there; stop it, or set unix_socket to another path")]
     InUse,
     /// No group has this name.
     #[error("/etc/group has no group {0:?}; create it, or set unix_socket_group to its number")]
     UnknownGroup(String),
-    /// The system refused the group.
+    /// The system refused to set the file's group.
     #[error(
         "its group cannot be set: {0}; add the node's user to unix_socket_group, or set Group= in its systemd unit"
     )]
     Group(io::Error),
-    /// The file has kept a mode that admits more users.
+    /// The file system ignored the requested mode, and the file's actual mode admits more users.
     #[error(
         "its file system ignores unix_socket_mode, and shows mode {0:04o}; set unix_socket to a path below /run"
     )]
     FixedMode(u32),
-    /// The system refused the path.
+    /// Another system call failed, for example because the directory is missing.
     #[error("{0}; check that its directory exists, and that the node's user may write there")]
     Io(#[from] io::Error),
 }
 
 impl SocketFile {
-    /// Creates the socket, in place of one that a killed process has left. `group` is a name or a number.
+    /// Creates the socket, and replaces a stale one that a killed process has left. `group` is a name or a
+    /// number.
     ///
     /// # Errors
     /// If the path or the group cannot be used.
@@ -77,8 +80,8 @@ impl SocketFile {
         spawn_blocking(move || Self::create(settings)).await.map_err(io::Error::from)?
     }
 
-    /// Refuses a group or a file for which [`SocketFile::listen`] would fail, and changes nothing. The directory may be missing,
-    /// because systemd creates it at the start. It blocks.
+    /// Checks for a group or a file that would make [`SocketFile::listen`] fail, and changes nothing. A
+    /// missing directory is accepted, because systemd creates it when the node starts. This function blocks.
     ///
     /// # Errors
     /// If the group is unknown, or another kind of file has the path.
@@ -90,7 +93,8 @@ impl SocketFile {
         }
     }
 
-    /// Waits for a client. Meanwhile it creates the file again if that is deleted, and logs why it cannot.
+    /// Waits for a client. If the socket's file is deleted meanwhile, creates it again, or logs why that
+    /// fails.
     ///
     /// # Errors
     /// If the system cannot accept a connection.
@@ -132,7 +136,8 @@ impl SocketFile {
         let socket = UnixSocket::new_stream()?;
         socket.bind(path)?;
         let file = fs::symlink_metadata(path)?;
-        // The systemd unit forbids this call, even if it changes nothing.
+        // Call `lchown` only if the group differs: the systemd unit forbids the call even if it changes
+        // nothing.
         if gid.is_some_and(|gid| gid != file.gid()) {
             lchown(path, None, *gid).map_err(SocketError::Group)?;
         }
@@ -172,7 +177,8 @@ fn remove_stale(path: &Path) -> Result<(), SocketError> {
     }
 }
 
-/// Reads the file itself, because the static programs cannot load the C library's name services.
+/// Resolves a group's name or number to its ID. It parses `/etc/group` directly, because a statically linked
+/// binary cannot load the C library's name services.
 fn group_id(group: &str) -> Result<u32, SocketError> {
     let by_name = || {
         let groups = fs::read_to_string("/etc/group").ok()?;
