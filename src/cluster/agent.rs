@@ -1,4 +1,4 @@
-//! What the agent of a node works with.
+//! A node's agent, and the trait through which the agent reaches the rest of the node's process.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -18,21 +18,21 @@ use aspen_transport::Dialer;
 
 /// The agent of a node: it reports on the node, operates it, and serves the leader's control calls.
 pub struct Agent {
-    /// The node's Raft.
+    /// The node's Raft instance.
     pub raft: RaftHandle,
-    /// Its service.
+    /// The node's services, which serve forwarded calls and transfer the leadership.
     pub service: Services,
-    /// Its state.
+    /// Reads the node's state.
     pub reader: StateReader,
-    /// Its disk.
+    /// The health of the node's disk.
     pub disk: Arc<DiskHealth>,
-    /// Its view of the cluster.
+    /// The node's view of the cluster.
     pub cluster: Arc<RaftCluster>,
-    /// Its connections to other nodes.
+    /// The node's connections to other nodes.
     pub dialer: Dialer,
-    /// What it knows from comparisons of keys.
+    /// The results of comparing the members' keys by their hashes.
     pub hashes: Arc<Hashes>,
-    /// Its process.
+    /// The process that the node runs in.
     pub host: Box<dyn Host>,
     /// When the process started.
     pub started: Instant,
@@ -51,42 +51,43 @@ impl Agent {
 /// The process that a node runs in: its settings, logs, metrics and files.
 #[async_trait]
 pub trait Host: Send + Sync + 'static {
-    /// The setting `leader_priority` in force.
+    /// The current value of the setting `leader_priority`.
     fn leader_priority(&self) -> u32;
 
-    /// Whether the node was told to stop.
+    /// Whether the node has been asked to stop.
     fn is_stopping(&self) -> bool;
 
-    /// The progress of its restart, once it was asked for one.
+    /// The node's progress in waiting for its turn to restart, or `None` if it is not waiting for one.
     fn restart_turn(&self) -> Option<RestartTurn>;
 
-    /// The log filter in force.
+    /// The current log filter.
     fn log_filter(&self) -> String;
 
     /// Sets the log filter, or restores the configured one. Returns the new filter and the previous one.
     ///
     /// # Errors
-    /// What is wrong with the filter.
+    /// If the filter is invalid. The string says why.
     fn set_log_filter(&self, filter: Option<&str>) -> Result<(String, String), String>;
 
     /// The last warnings and errors, as a JSON array.
     fn recent_problems(&self) -> Value;
 
-    /// The settings in force, as a configuration file without secrets.
+    /// The current settings, as a configuration file without secrets.
     fn settings(&self) -> String;
 
     /// The metrics, as Prometheus text.
     fn metrics(&self) -> String;
 
-    /// The load of the last minutes.
+    /// The node's load during the last minutes.
     fn activity(&self) -> Activity;
 
-    /// Counts the load of the node's clients for a while, unless too many measurements are in progress.
+    /// Measures the load of the node's clients for the duration in `form`. Returns `None` if too many
+    /// measurements are in progress.
     async fn measure_load(&self, form: TopForm) -> Option<TopReplyForm>;
 
     /// The files in the data directory, as a JSON array.
     ///
     /// # Errors
-    /// If the disk does not list them within `timeout`.
+    /// If listing the directory takes longer than `timeout`.
     async fn files(&self, timeout: Duration) -> Result<Value, String>;
 }

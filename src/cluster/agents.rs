@@ -1,7 +1,8 @@
-//! The agents of all members, as one node calls them, and the poller that fills its table of their reports.
+//! Calls the agents of all members from one node, and polls them to fill that node's table of reports.
 //!
 //! # Invariants
-//! A call ends within the time for its kind of request. Calls to different nodes never wait for each other.
+//! A call ends within the timeout for its kind of request. Calls to different nodes never wait for each
+//! other.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -31,11 +32,11 @@ use super::legacy::REQUEST_MAX_BYTES;
 use super::messages::AgentAnswer;
 use super::reachability::Lost;
 
-/// Pause between two checks for members that are new or have not answered. A node that has just started uses its own
-/// clock for so long.
+/// Pause between two checks for members that are new or have not answered. A node that has just started uses
+/// its own clock, and not the cluster's time, for this long.
 const CHECK_INTERVAL_MS: u64 = 250;
 
-/// The same once this node serves and has read the clocks of all voters.
+/// Pause between those checks once this node is serving and has read the clocks of all voters.
 const CHECK_SETTLED_INTERVAL_MS: u64 = 1_000;
 
 /// Longest log filter that can be set.
@@ -56,7 +57,7 @@ impl Agents {
         Self { actors, cluster, replica }
     }
 
-    /// The reconciler's way to the members.
+    /// Returns the function with which the reconciler polls each member's report.
     pub fn declarations(self: Arc<Self>) -> Poll {
         Arc::new(move || {
             let agents = self.clone();
@@ -67,7 +68,8 @@ impl Agents {
         })
     }
 
-    /// Makes the calls that the table of reports asks for, and derives the cluster's time from it. It never ends.
+    /// Polls the members whenever the table of reports asks for it, and derives the cluster's time from the
+    /// reports. The future never completes.
     pub fn keep_polling(self: Arc<Self>) -> BoxFuture<'static, ()> {
         Box::pin(async move {
             let (agents, reports) = (&*self, &self.replica.reports);
@@ -95,7 +97,8 @@ impl Agents {
                     tokio::select! {
                         () = &mut pause => break,
                         due = reports.due_calls() => calls.extend(due.into_iter().map(ask)),
-                        // The first answer alone could be that of a wrong clock.
+                        // Set the time only when all calls have ended: the first answer could come from a
+                        // wrong clock.
                         Some(()) = calls.next() => if calls.is_empty() {
                             set_time();
                         },
@@ -126,11 +129,12 @@ impl Agents {
         (view, clock)
     }
 
-    /// The rows of all members, as an operator is to see them.
+    /// Returns the answers of all members, adjusted for an operator: the lag of each member is counted from
+    /// the highest committed index that any member reports.
     async fn answers(&self, status: &ClusterStatus, max_age: Duration) -> Vec<Answer> {
         let mut views = self.replica.reports.answers(max_age).await;
         if status.state == NodeState::Removed {
-            // To one that was removed, members look as if they had lost their data.
+            // A removed node would otherwise report that the members have lost their data.
             for reason in views.iter_mut().filter_map(|(view, _)| view.reason.as_mut()) {
                 "it no longer admits this node".clone_into(reason);
             }
@@ -143,13 +147,14 @@ impl Agents {
     }
 
     fn is_member(&self, node_id: NodeId) -> bool {
-        // A node without a cluster can be asked about itself.
+        // A node that belongs to no cluster can still be asked about itself.
         node_id == self.actors.own.node_id()
             || self.cluster.status().members.iter().any(|member| member.node_id == node_id)
     }
 }
 
-/// A member by the answer of its agent. Where there is none, `lost` says since when; this node itself is never lost.
+/// Builds the view of a member from its agent's answer. If the call got no answer, `lost` returns since when
+/// and why the member is unreachable. It returns `None` for this node, which is never unreachable.
 fn view_of(node_id: NodeId, answer: AgentAnswer, lost: impl FnOnce() -> Option<Lost>) -> NodeView {
     let (unreachable_since_ms, reason) = match answer {
         Ok(AgentReply::Report(report)) => {
@@ -161,7 +166,7 @@ fn view_of(node_id: NodeId, answer: AgentAnswer, lost: impl FnOnce() -> Option<L
             Some(Lost { since_ms, reason }) => (Some(since_ms), reason),
             None => (None, format!("its agent gave no answer within {waited_ms} ms")),
         },
-        // It is there, but does not say how it is.
+        // The member is reachable, but sent no report.
         Ok(_) => (None, "it sent the response to a different request".to_owned()),
         Err(error) => (None, error.to_string()),
     };
@@ -179,11 +184,11 @@ impl NodeAgents for Agents {
         let mut status = self.cluster.status();
         let (own, joint_voters) = (status.node_id, self.cluster.joint_voters());
         let mut answers = self.answers(&status, max_age).await;
-        // A node that is no member knows why.
+        // If this node is not a member, add its own report, which says why.
         if status.members.iter().all(|member| member.node_id != own) {
             answers.push(self.view(own).await);
         }
-        // The reports may have brought names.
+        // The reports may contain names of members that the status did not have yet.
         for member in status.members.iter_mut().filter(|member| member.name.is_none()) {
             member.name = self.replica.name_of(member.node_id);
         }
@@ -193,7 +198,7 @@ impl NodeAgents for Agents {
     async fn share_chain_progress(&self) {
         let (chain, timeout) = (&self.replica.chain, timeout_of(&AgentRequest::Report));
         let exchange = |node_id| async move {
-            // An older version drops the call.
+            // A build that does not support cluster version 5 would drop the call without an answer.
             if self.actors.dialer.version_supported_by(node_id) >= Some(ClusterVersion::FIFTH)
                 && let Some(actor) = self.actors.control_actor_of(node_id)
             {
@@ -206,7 +211,7 @@ impl NodeAgents for Agents {
     async fn measure_load(&self, form: &TopForm) -> Vec<(NodeId, Option<TopReplyForm>)> {
         let timeout = form.duration() + timeout_of(&AgentRequest::Activity);
         let measure = |node_id| async move {
-            // An older version drops the call.
+            // A build that does not support cluster version 5 would drop the call without an answer.
             let knows_call = node_id == self.actors.own.node_id()
                 || self.actors.dialer.version_supported_by(node_id) >= Some(ClusterVersion::FIFTH);
             match self.actors.control_actor_of(node_id).filter(|_| knows_call) {

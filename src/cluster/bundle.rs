@@ -1,6 +1,6 @@
-//! The support bundle: one JSON object with all that somebody needs who is to find out what is wrong.
+//! The support bundle: one JSON object with everything that is needed to diagnose a node.
 //!
-//! It must never hold a secret key, a token, or a key or value of the store. So it has figures, sentences
+//! It must never hold a secret key, a token, or a key or value of the store. So it contains metrics, messages
 //! and addresses, and nothing that was read from the store or from a file of secrets.
 
 use std::time::Duration;
@@ -12,12 +12,14 @@ use serde_json::{Value, json};
 use super::agent::Agent;
 use super::report;
 
-/// Collects a bundle within a bound. Only the list of files needs the disk, and is missing where that hangs.
+/// Collects a bundle within the timeout `bound`. Only the list of files needs the disk, and that list is left
+/// out if the disk hangs.
 pub(crate) async fn of(parts: &Agent, bound: Duration) -> Value {
     let host = &parts.host;
     let mut report = report::of(parts);
     if let Some(declaration) = report.vitals.as_mut().and_then(|vitals| vitals.declaration.as_mut()) {
-        // A bundle is passed on to people who do not administer the cluster.
+        // Remove the check value of the secret: a bundle is passed on to people who do not administer the
+        // cluster.
         declaration.secret_check = None;
     }
     let mut bundle = json!({

@@ -8,7 +8,8 @@ use std::ops::RangeInclusive;
 use aspen_model::{ClusterStatus, NodeId, Role};
 use aspen_service::replica::reports::Reports;
 
-/// Difference from the median that is not corrected. A reading is late by the time that its report travels.
+/// A clock that is within this distance of the median is not corrected, because each reading is late by the
+/// travel time of its report.
 const TOLERANCE_MS: u64 = 1_000;
 
 /// Whether this node is a member, and all other voters have reported.
@@ -17,7 +18,8 @@ pub(crate) fn are_read(reports: &Reports, status: &ClusterStatus) -> bool {
         && other_voters(status).all(|node_id| reports.last(node_id).is_some())
 }
 
-/// The range into which this node's time must be moved to give the median.
+/// Returns the range to which this node's clock is clamped to give the cluster's time: the median of the
+/// voters' clocks, within the tolerance.
 pub(crate) fn range_ms(reports: &Reports, status: &ClusterStatus) -> RangeInclusive<u64> {
     let now_ms = |node_id: NodeId| {
         let (at, clock_ms) = reports.last(node_id)?.clock?;
@@ -31,7 +33,8 @@ fn other_voters(status: &ClusterStatus) -> impl Iterator<Item = NodeId> {
     voters.map(|member| member.node_id).filter(|node_id| *node_id != status.node_id)
 }
 
-/// Of two clocks in the middle the later one counts, because a clock without a battery is behind.
+/// Computes that range from the other voters' clocks. With an even number of clocks, the later of the two
+/// middle ones is the median, because a clock without a battery is behind, not ahead.
 fn median_range(mut others_ms: Vec<u64>, own: Role) -> RangeInclusive<u64> {
     others_ms.sort_unstable();
     let own_count = usize::from(own != Role::Learner);

@@ -1,12 +1,14 @@
 //! Compares the keys of all members by their hashes, to find differences that no checksum shows.
 //!
-//! One member goes through the keys chunk by chunk. All members hash a chunk at the same revision, which is the newest one
-//! at that moment. So no member holds on to history, and a comparison of gigabytes outlasts any compaction or restore.
-//! At the end, all members get the outcome, and report it.
+//! One member goes through the keys chunk by chunk. All members hash a chunk at the same revision, which is
+//! the newest one at that moment. So no member has to retain history, and a comparison of gigabytes continues
+//! across any compaction or restore. At the end, all members receive the outcome, and include it in their
+//! reports.
 //!
 //! # Invariants
 //! - A difference counts only if the members have it at the same log index. A member that lags or fails is left out.
-//! - A member leaves the comparison to one with a lower ID, so that the keys are read about once for each scrub.
+//! - A member stops its comparison if a member with a lower ID is running one, so that the keys are read
+//!   about once for each scrub.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -22,13 +24,14 @@ use super::hashes::chunk::{CHUNK_BYTES, Chunk, Hashed};
 use super::hashes::differences::Outcome;
 use super::hashes::{HASH_TIMEOUT, HashCall};
 
-/// Attempts at one chunk before a member is left out. A compaction may overtake an attempt.
+/// Attempts at one chunk before a member that sends no hash is left out. An attempt can fail because a
+/// compaction has removed its revision.
 const ATTEMPTS_MAX_COUNT: usize = 4;
 
 /// Runs comparisons from this node.
 #[derive(Clone)]
 pub struct Comparison {
-    /// The way to the members.
+    /// Calls the members' control actors.
     pub actors: ActorCluster,
     /// This node's view of the cluster.
     pub cluster: Arc<dyn ClusterController>,
@@ -39,7 +42,7 @@ impl Comparison {
     pub fn run(&self, bytes_per_second: u64) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             let status = self.cluster.status();
-            // An older version drops the calls.
+            // A build that does not support cluster version 4 would drop the calls without an answer.
             let can_hash =
                 |member: &&Member| member.supports_version.is_none_or(|it| it >= ClusterVersion::FOURTH);
             let members: BTreeSet<NodeId> =
@@ -80,14 +83,15 @@ impl Comparison {
         Outcome { compared: BTreeSet::new(), ..outcome }
     }
 
-    /// The hashes of one chunk that can be compared.
+    /// Asks the members to hash the chunk that starts at `from`, and returns those hashes that can be
+    /// compared.
     async fn hash(
         &self,
         members: &BTreeSet<NodeId>,
         from: Vec<u8>,
         pause: Duration,
     ) -> BTreeMap<NodeId, Hashed> {
-        // The index is read last, so that it includes the revision.
+        // The index is read after the revision, so a member that has applied the index also has the revision.
         let (revision, index) =
             (self.cluster.status().revision, self.cluster.status().applied_index.unwrap_or(0));
         let chunk = Chunk { caller: self.actors.own.node_id(), from, revision, index };
@@ -95,8 +99,9 @@ impl Comparison {
         if first.values().zip(first.values().skip(1)).all(|(one, other)| one.digest == other.digest) {
             return first;
         }
-        // The members have read at different log indexes, and a revision need not be the work of one entry. A hash that is the
-        // same before and after the highest of these indexes is also the hash at that index.
+        // The hashes differ, but the members have read at different log indexes, and several log entries can
+        // contribute to one revision. So hash again after the highest of these indexes. A hash that is the
+        // same before and after that index is also the hash at that index.
         let index = first.values().map(|hashed| hashed.index).fold(index, u64::max);
         tokio::time::sleep(pause).await;
         let second = self.call(members, HashCall::Hash(Chunk { index, ..chunk })).await;

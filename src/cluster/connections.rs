@@ -23,19 +23,22 @@ use super::legacy;
 use super::node_server::{ByteStream, Session, Side};
 use aspen_transport::peer::connection::control::{ControlConnection, ControlProtocol};
 
-/// Accepted connections that wait to be taken. Each member opens one at a time.
+/// Maximum number of accepted connections that wait to be served. Each member opens one at a time.
 const ACCEPTED_MAX_COUNT: usize = 64;
 
-/// Pause after a session has ended, and after the first failed dial. It doubles up to the longest.
+/// First pause before the next dial, after a session has ended or a dial has failed. It doubles after each
+/// attempt, up to `RECONNECT_MAX_MS`.
 const RECONNECT_MIN_MS: u64 = 50;
 
-/// Longest pause. A membership change through a member that has just returned waits five seconds for the session.
+/// Longest pause between two dials. It must be well below the five seconds for which a membership change
+/// waits for the session, if the change goes through a member that has just returned.
 const RECONNECT_MAX_MS: u64 = 1_000;
 
 /// Time for the member that dialed to open the session's stream, which it does at once.
 const STREAM_OPEN_TIMEOUT_MS: u64 = 5_000;
 
-/// Dials members and takes their connections. Clones share it, and one of them runs at a time.
+/// Dials members and serves the connections that they dial. Clones share one queue of accepted connections,
+/// and only one clone runs at a time.
 #[derive(Clone)]
 pub struct Connections {
     cluster: ActorCluster,
@@ -43,13 +46,13 @@ pub struct Connections {
 }
 
 impl Connections {
-    /// Also returns the queue that the transport puts accepted connections into.
+    /// Returns the new value, and the queue into which the transport puts accepted connections.
     pub fn new(cluster: ActorCluster) -> (Self, mpsc::Sender<ControlConnection>) {
         let (queue, accepted) = mpsc::channel(ACCEPTED_MAX_COUNT);
         (Self { cluster, accepted: Arc::new(Mutex::new(accepted)) }, queue)
     }
 
-    /// Keeps the sessions until it is dropped, which ends them.
+    /// Maintains the sessions. Dropping the future ends them.
     pub fn run(self) -> BoxFuture<'static, ()> {
         Box::pin(async move {
             let (dialer, mut accepted) = (&self.cluster.dialer, self.accepted.lock().await);
@@ -99,7 +102,8 @@ async fn dial(cluster: &ActorCluster, peer: NodeId) -> Result<ControlConnection,
         false => ControlProtocol::Actors,
     };
     let dialed = ControlConnection::dial(&cluster.dialer, peer, protocol()).await?;
-    // The hello on this connection may be the first one of an upgraded member.
+    // Check the protocol again: the hello on this connection may be the first to show that the member was
+    // upgraded.
     if dialed.protocol != protocol() {
         return Err("it was restarted with another version".to_owned());
     }
@@ -140,7 +144,7 @@ async fn open_session(
     let stream = async {
         match side {
             Side::Opener => connection.open_bi().await,
-            // The stream appears with the opener's first message.
+            // QUIC reports the stream only when the opener's first message arrives.
             Side::Acceptor => connection.accept_bi().await,
         }
     };

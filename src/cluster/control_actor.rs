@@ -3,10 +3,11 @@
 //! The actor only dispatches. What a call does is in [`ControlHandler`], whose implementation calls plain functions.
 //!
 //! # Invariants
-//! - Each call runs in a task of its own, so a slow one holds up no other. It goes on when its caller gives up.
+//! - Each call runs in a task of its own, so a slow call delays no other. A call continues when its caller
+//!   gives up.
 //! - At most `CALLS_MAX_COUNT` operations and as many leader calls run at a time; further ones are refused at once.
 //!   Reports wait for nothing, and are never refused.
-//! - Every call has a timeout. A call that was sent and not answered is reported as of unknown outcome.
+//! - Every call has a timeout. If a call was sent and not answered, its outcome is reported as unknown.
 
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
@@ -29,10 +30,11 @@ use super::messages::{ANSWER_MAX_BYTES, AgentAnswer, ControlMessage, Json, Leade
 use super::node_server::NodeServerHandle;
 use super::report_delta::{Base, Encoder};
 
-/// Calls of one kind that run at a time. Operators and joining nodes make a few.
+/// Maximum number of concurrent operations, and separately of concurrent leader calls. Operators and joining
+/// nodes make only a few.
 pub(crate) const CALLS_MAX_COUNT: usize = 64;
 
-/// What a control actor's calls do on its node.
+/// Carries out the calls that a node's control actor receives.
 #[async_trait]
 pub trait ControlHandler: Send + Sync + 'static {
     /// Reports on the node, or operates it.
@@ -44,16 +46,17 @@ pub trait ControlHandler: Send + Sync + 'static {
     /// Serves a control call if the node leads, and refuses it otherwise.
     async fn lead(&self, request: ForwardRequest) -> LeaderAnswer;
 
-    /// Makes a cluster of the node alone.
+    /// Bootstraps a cluster whose only member is this node.
     async fn init(&self) -> Result<ClusterStatus, ClusterError>;
 
     /// Takes part in a comparison of keys.
     async fn hash(&self, call: HashCall) -> Option<Hashed>;
 
-    /// Returns the later one of the caller's report of a backup chain and the node's, and keeps it.
+    /// Stores and returns the later of two reports on a backup chain: the caller's and this node's.
     fn chain(&self, report: Option<ChainReport>) -> Option<ChainReport>;
 
-    /// Counts the load of the node's clients for a while, unless too many measurements are in progress.
+    /// Measures the load of the node's clients for the duration in `form`. Returns `None` if too many
+    /// measurements are in progress.
     async fn measure_load(&self, form: TopForm) -> Option<TopReplyForm>;
 }
 
@@ -68,9 +71,9 @@ pub struct ControlRef {
 pub struct HandlerSlot(oneshot::Sender<Arc<dyn ControlHandler>>);
 
 impl HandlerSlot {
-    /// Starts the serving of calls.
+    /// Passes the handler to the actor, which then begins to serve calls.
     pub fn fill(self, handler: Arc<dyn ControlHandler>) {
-        // If the actor has ended, its supervisor reports that.
+        // Sending fails only if the actor has ended, and its supervisor reports that.
         self.0.send(handler).ok();
     }
 }
@@ -81,7 +84,7 @@ enum CallError {
     NotSent,
     /// The call may have taken effect, or may still do so.
     NoAnswer(&'static str),
-    /// The answer is of another version.
+    /// The answer cannot be decoded, as when it comes from a different version.
     Undecodable(String),
 }
 
@@ -89,7 +92,8 @@ enum CallError {
 const NOT_SENT: &str = "its control actor, or the session with it, has ended";
 
 impl ControlRef {
-    /// Starts the control actor of this node. The handler comes later, because it calls the actor itself.
+    /// Starts the control actor of this node. The handler is supplied later through the returned slot,
+    /// because the handler itself calls the actor.
     ///
     /// # Errors
     /// If the process has a control actor for this node already.
@@ -121,7 +125,8 @@ impl ControlRef {
         self.agent_answer(answer, began)
     }
 
-    /// Asks for a report as its difference from `base`, which the answer may replace.
+    /// Asks for a report, which the member sends as edits to `base`. If the answer includes a new base, it
+    /// replaces `base`.
     pub(crate) async fn report(&self, base: &mut Option<Base>, timeout: Duration) -> AgentAnswer {
         let (known, began) = (base.as_ref().map(|base| base.id), Instant::now());
         let delta = self.call(|reply| ControlMessage::Report(Json::new(known), reply), timeout).await;
@@ -162,7 +167,7 @@ impl ControlRef {
         })
     }
 
-    /// Has the node make a cluster of itself alone.
+    /// Asks the node to bootstrap a cluster whose only member it is.
     ///
     /// # Errors
     /// The node's refusal, or [`KvError::OutcomeUnknown`].
@@ -177,7 +182,8 @@ impl ControlRef {
         }
     }
 
-    /// Makes a call of a comparison. Returns `None` if the member has sent no hash, for whatever reason.
+    /// Sends one call of a comparison of keys. Returns `None` if the member has sent no hash, for whatever
+    /// reason.
     pub(crate) async fn hash(&self, call: HashCall, timeout: Duration) -> Option<Hashed> {
         self.call(|reply| ControlMessage::Hash(Json::new(call), reply), timeout).await.ok()?
     }
@@ -187,7 +193,7 @@ impl ControlRef {
         self.call(|reply| ControlMessage::Chain(Json::new(own), reply), timeout).await.ok()?
     }
 
-    /// Has the member count its load. Returns `None` if it has sent no counts, for whatever reason.
+    /// Asks the member to measure its load. Returns `None` if it has sent no result, for whatever reason.
     pub(crate) async fn measure_load(&self, form: TopForm, timeout: Duration) -> Option<TopReplyForm> {
         self.call(|reply| ControlMessage::Top(Json::new(form), reply), timeout).await.ok()?
     }
@@ -254,7 +260,8 @@ impl Actor for ControlActor {
         message: ControlMessage,
         state: &mut ControlState,
     ) -> Result<(), ActorProcessingErr> {
-        // A call that panicked has dropped its reply port, so its caller reports an unknown outcome.
+        // Discard finished calls. A call that panicked has dropped its reply port, so its caller reports an
+        // unknown outcome.
         while state.calls.try_join_next().is_some() {}
         let (node_id, handler) = (self.node_id, state.handler.clone().await?);
         match message {
@@ -321,7 +328,8 @@ async fn operate(
         permits.try_acquire().map_err(|_| AgentError::Busy { node_id, in_work: CALLS_MAX_COUNT })?;
     tracing::info!("operator request for node {node_id}: {request:?}");
     let answer = handler.operate(request).await;
-    // A larger frame would end the session, and with it all other calls.
+    // An answer above the limit would exceed the frame size. That would end the session and all other calls
+    // on it.
     if serde_json::to_vec(&answer).is_ok_and(|bytes| bytes.len() > ANSWER_MAX_BYTES) {
         let reason = format!("it exceeds the limit of {}", ByteSize(ANSWER_MAX_BYTES as u64));
         return Err(AgentError::Failed { node_id, what: "sending the response".to_owned(), reason });
@@ -329,7 +337,7 @@ async fn operate(
     answer
 }
 
-/// The answer to a request of another version.
+/// Returns the error for a request that this build cannot decode, as when it comes from a different version.
 pub(crate) fn not_understood(node_id: NodeId, reason: String) -> AgentError {
     AgentError::NotUnderstood { node_id, version: env!("CARGO_PKG_VERSION").to_owned(), reason }
 }
@@ -344,8 +352,9 @@ async fn lead(
     let LeaderCall { from, request } = call.map_err(unknown)?;
     let what = describe(&request).ok_or_else(|| unknown("it is not a control call".to_owned()))?;
     let _permit = permits.try_acquire().map_err(|_| KvError::Overloaded { in_work: CALLS_MAX_COUNT })?;
-    // A node that does not lead refuses the call, and its caller retries many times a second. A machine that waits
-    // keeps applying, and the reconciler logs why.
+    // Two cases would flood the log. A node that does not lead refuses the call, and its caller retries many
+    // times a second. And a machine that waits for a node ID keeps applying, for a reason that the reconciler
+    // logs.
     if handler.is_leader() && !matches!(request, ForwardRequest::Apply(_)) {
         let from =
             from.map_or_else(|| "a member of an older version".to_owned(), |from| format!("node {from}"));
@@ -354,7 +363,8 @@ async fn lead(
     handler.lead(request).await
 }
 
-/// A control call in a few words, without secrets. Returns `None` for any other request.
+/// Describes a control call for the log, without secrets. Returns `None` if the request is not a control
+/// call.
 fn describe(request: &ForwardRequest) -> Option<String> {
     Some(match request {
         ForwardRequest::AddLearner(peer) | ForwardRequest::AddSuccessor { new: peer, .. } => {

@@ -1,4 +1,4 @@
-//! The control actors of all members, as one node calls them.
+//! Sends calls from one node to the control actor of any member.
 //!
 //! # Invariants
 //! A call never dials. Without a session it fails at once, and says that nothing was sent.
@@ -29,7 +29,7 @@ pub struct ActorCluster {
     pub own: ControlRef,
     /// This node's node server.
     pub server: NodeServerHandle,
-    /// What this node knows from comparisons of keys.
+    /// The results of comparing the members' keys by their hashes.
     pub hashes: Arc<Hashes>,
     pub(crate) dialer: Dialer,
     pub(crate) members: Arc<Reachability>,
@@ -42,7 +42,8 @@ impl ActorCluster {
     /// If an actor cannot be started.
     pub fn start(dialer: Dialer) -> BoxFuture<'static, Result<(Self, HandlerSlot), SpawnErr>> {
         Box::pin(async move {
-            // First, so that every session announces it before it is ready.
+            // The control actor starts before the server, so that every session announces the actor before
+            // the session is ready.
             let (own, slot) = ControlRef::spawn(dialer.node_id()).await?;
             let server = start_on_own_thread(dialer.node_id(), dialer.endpoint.boot()).await?;
             Ok((Self { own, server, hashes: Arc::default(), dialer, members: Arc::default() }, slot))
@@ -82,7 +83,8 @@ impl ActorCluster {
             Err(AgentError::NoAnswer { .. }) if is_report => {
                 self.members.note_lost(node_id, began_ms, "it gave no answer in time".to_owned());
             }
-            // An operation may take longer on a healthy node.
+            // An operation can time out on a healthy node, so only an unanswered report marks the member as
+            // lost.
             Err(AgentError::NoAnswer { .. } | AgentError::Unreachable { .. }) => {}
             _ => self.members.note_answer(node_id),
         }
@@ -92,7 +94,7 @@ impl ActorCluster {
     /// Why a member cannot be called, and since when.
     pub(crate) fn lost(&self, node_id: NodeId) -> Lost {
         let lost = self.members.lost(node_id);
-        // The failure of Raft's connections is closer to the cause.
+        // Prefer the last error of Raft's connections, which is closer to the cause.
         Lost { reason: self.dialer.last_error(node_id).unwrap_or(lost.reason), ..lost }
     }
 
@@ -100,15 +102,16 @@ impl ActorCluster {
         if node_id == self.own.node_id() {
             return Some(self.own.clone());
         }
-        // A session outlives its connection for a moment. A call on it would have an unknown outcome needlessly.
+        // Check the connection too, because a session outlives it for a moment. A call on such a session
+        // would end with an unknown outcome, although it could have been refused before it was sent.
         self.members.connection(node_id).and_then(|_| ControlRef::of(&self.server, node_id))
     }
 }
 
 /// Runs the node server and its sessions on a thread of their own, which ends with the server.
 ///
-/// A call passes about eight of their tasks on each node. On a runtime that clients saturate, each of them would wait its
-/// turn, and reports would time out.
+/// A call passes through about eight tasks of the server and its sessions on each node. On a runtime that
+/// clients saturate, each of these tasks would wait to be scheduled, and reports would time out.
 async fn start_on_own_thread(node_id: NodeId, boot: u64) -> Result<NodeServerHandle, SpawnErr> {
     let (started, result) = oneshot::channel();
     let run = move || match tokio::runtime::Builder::new_current_thread().enable_all().build() {

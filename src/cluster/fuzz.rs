@@ -1,4 +1,4 @@
-//! What must hold of the decoders of the control actor's payloads, for the fuzzer and the tests.
+//! Checks the decoders of the control actor's payloads. The fuzzer and the tests call these functions.
 
 use aspen_model::json::{TopForm, TopReplyForm};
 use aspen_model::{AgentError, AgentRequest, ClusterError, NodeId};
@@ -14,7 +14,8 @@ use super::hashes::chunk::{Chunk, Hashed};
 use super::messages::{AgentAnswer, Json, LeaderAnswer, LeaderCall};
 use super::report_delta::Delta;
 
-/// A payload, whose kind the first byte chooses. What is accepted survives another encoding.
+/// Decodes a payload, whose kind the first byte selects, and returns whether it was accepted. Panics if an
+/// accepted payload changes when it is encoded and decoded again.
 pub fn wire_agent(input: &[u8]) -> bool {
     let Some((&kind, bytes)) = input.split_first() else { return false };
     match kind {
@@ -45,7 +46,7 @@ fn survives<T: Serialize + DeserializeOwned>(bytes: &[u8]) -> bool {
     true
 }
 
-/// Real payloads to begin with.
+/// Returns valid payloads with which the fuzzer begins.
 pub fn agent_seeds() -> Seeds {
     fn of<T: Serialize + DeserializeOwned>(kind: u8, value: T) -> Vec<u8> {
         [vec![kind], Json::new(value).into_bytes()].concat()

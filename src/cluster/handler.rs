@@ -1,7 +1,8 @@
-//! What the calls to a control actor do: each is passed to a plain function of the agent or of the service.
+//! Carries out the calls to a control actor, by passing each to a plain function of the agent or of the
+//! service.
 //!
 //! # Invariants
-//! Every operation ends within the time that its caller waits, less `AGENT_ANSWER_MARGIN_MS`.
+//! Every operation ends at least `AGENT_ANSWER_MARGIN_MS` before its caller's timeout.
 
 use std::time::Duration;
 
@@ -21,17 +22,17 @@ use super::messages::{AgentAnswer, LeaderAnswer};
 use super::operations::AGENT_ELECTION_WAIT_MS;
 use super::{bundle, operations, report};
 
-/// Time for an agent to report how its node is. All members are asked at once, and the overview must be
-/// complete within a second.
+/// Timeout for an agent's report. All members are asked at once, and the overview must be complete within a
+/// second.
 const AGENT_REPORT_TIMEOUT_MS: u64 = 600;
 
-/// Time for a request that takes a moment, such as an election or another log filter.
+/// Timeout for a quick request, such as an election or a change of the log filter.
 const AGENT_CALL_TIMEOUT_MS: u64 = 5_000;
 
-/// Time for a request that takes longer the more data there is: a snapshot, or smaller files.
+/// Timeout for a request whose duration grows with the data: a snapshot or a defragmentation.
 const AGENT_SLOW_CALL_TIMEOUT_MS: u64 = 30_000;
 
-/// Part of that time that an agent leaves for its answer to arrive.
+/// The part of a request's timeout that an agent reserves for its answer to reach the caller.
 const AGENT_ANSWER_MARGIN_MS: u64 = 1_000;
 
 const _: () = assert!(AGENT_REPORT_TIMEOUT_MS < 1_000);

@@ -14,7 +14,8 @@ use serde::{Deserialize, Serialize};
 use self::chunk::{Chunk, Hashed};
 use self::differences::{Differences, Names, Outcome};
 
-/// Time for a member to catch up with the caller and to hash a chunk. A healthy one is at most half of it behind.
+/// Time for a member to catch up with the caller and to hash a chunk. A healthy member lags by at most half
+/// of this time.
 pub(crate) const HASH_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// What the member that runs a comparison asks of the others. Its JSON must stay stable.
@@ -22,11 +23,11 @@ pub(crate) const HASH_TIMEOUT: Duration = Duration::from_secs(10);
 pub enum HashCall {
     /// Hash a chunk.
     Hash(Chunk),
-    /// Keep the outcome.
+    /// Store the outcome of the comparison.
     Note(Outcome),
 }
 
-/// What this process knows from comparisons.
+/// The results of the comparisons in which this process has taken part.
 #[derive(Default)]
 pub struct Hashes {
     differences: Mutex<Differences>,
@@ -34,7 +35,7 @@ pub struct Hashes {
 }
 
 impl Hashes {
-    /// Serves a call. Returns a hash if one was asked for and can be had.
+    /// Serves a call. Returns a hash if the call asks for one and this node computes it in time.
     pub(crate) async fn serve(
         &self,
         reader: &StateReader,
@@ -61,7 +62,7 @@ impl Hashes {
         }
     }
 
-    /// Whether a member with a lower ID has compared keys of this node since the last call.
+    /// Whether a member with a lower ID has asked this node for a hash since the last call of this function.
     pub(crate) fn take_is_covered(&self) -> bool {
         self.is_covered.swap(false, Ordering::Relaxed)
     }

@@ -1,10 +1,11 @@
 //! The control plane: a `ractor_cluster::NodeServer` on each node, and one control actor that all members call.
 //!
-//! A call goes from [`control_plane`] through a session of the [`node_server`] to the [`control_actor`] of a member.
-//! That one has its [`agent`] report on the node or operate it, or, at the leader, has the Raft actor change the
-//! membership. Reads and writes have no part in any of this.
+//! A call goes from [`control_plane`] through a session of the [`node_server`] to the [`control_actor`] of a
+//! member. That actor asks its [`agent`] to report on the node or to operate it. On the leader, it also asks
+//! the Raft actor to change the membership. Reads and writes do not pass through this crate.
 //!
-//! It uses `transport` and the crates below it. What needs the whole node is passed in as an [`agent::Host`].
+//! The crate uses `transport` and the crates below it. Functions that need the whole node are passed in as an
+//! [`agent::Host`].
 
 pub mod agent;
 pub mod agents;

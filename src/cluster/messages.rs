@@ -1,7 +1,8 @@
 //! The messages of the control actor.
 //!
-//! The derive of `ractor_cluster` encodes the variant's name and bridges the reply port; the payloads are JSON. A payload
-//! of another version must be answered rather than dropped, so decoding yields a result.
+//! The derive macro of `ractor_cluster` encodes the variant's name and connects the reply port across nodes.
+//! The payloads are JSON. A payload of another version must get an answer and not be dropped, so decoding
+//! yields a `Result` that the actor can answer with an error.
 
 use aspen_model::json::{TopForm, TopReplyForm};
 use aspen_model::{AgentError, AgentReply, AgentRequest, ClusterError, ClusterStatus, NodeId};
@@ -28,19 +29,20 @@ pub enum ControlMessage {
     /// Change members, tickets or the leader. Only the leader accepts it.
     #[rpc]
     Leader(Json<LeaderCall>, RpcReplyPort<Json<LeaderAnswer>>),
-    /// Make a cluster of the node alone.
+    /// Bootstrap a cluster whose only member is the receiving node.
     #[rpc]
     Init(RpcReplyPort<Json<Result<ClusterStatus, ClusterError>>>),
     /// Take part in a comparison of keys.
     #[rpc]
     Hash(Json<HashCall>, RpcReplyPort<Json<Option<Hashed>>>),
-    /// Report on the node, to a caller that has the base with this ID. Builds that support cluster version 4 know it.
+    /// Report on the node, as edits to an earlier report. The argument is the ID of the earlier report that
+    /// the caller has. Only builds that support cluster version 4 know this call.
     #[rpc]
     Report(Json<Option<u64>>, RpcReplyPort<Json<Delta>>),
-    /// Exchange the last report of a backup chain. Builds that support cluster version 5 know it.
+    /// Exchange the last report on a backup chain. Only builds that support cluster version 5 know this call.
     #[rpc]
     Chain(Json<Option<ChainReport>>, RpcReplyPort<Json<Option<ChainReport>>>),
-    /// Count the load of the node's clients for a while. Builds that support cluster version 5 know it.
+    /// Measure the load of the node's clients. Only builds that support cluster version 5 know this call.
     #[rpc]
     Top(Json<TopForm>, RpcReplyPort<Json<Option<TopReplyForm>>>),
 }
@@ -54,13 +56,14 @@ pub type LeaderAnswer = Result<ForwardReply, ClusterError>;
 /// A control call for the leader.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct LeaderCall {
-    /// The calling member, for the log. A member without a control actor does not name itself.
+    /// The calling member, for the log. It is `None` if the caller is an older build without a control actor.
     pub from: Option<NodeId>,
-    /// What it asks for.
+    /// The request that the leader is to serve.
     pub request: ForwardRequest,
 }
 
-/// A value that travels as JSON, or the reason why the bytes that arrived are no such value.
+/// A value that is sent as JSON. On the receiving side, it holds the error message if the bytes cannot be
+/// decoded.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Json<T>(pub Result<T, String>);
 
@@ -73,7 +76,7 @@ impl<T> Json<T> {
 
 impl<T: Serialize + DeserializeOwned> BytesConvertable for Json<T> {
     fn into_bytes(self) -> Vec<u8> {
-        // An error is sent as no bytes, which the receiver cannot decode either.
+        // An `Err` is sent as an empty payload, so that decoding fails for the receiver too.
         self.0.map(|value| serde_json::to_vec(&value).expect("payloads are JSON")).unwrap_or_default()
     }
 

@@ -1,12 +1,15 @@
 //! A typed handle on a `ractor_cluster::NodeServer`, whose sessions run over any [`ClusterBidiStream`].
 //!
-//! The handle authenticates nobody: the caller of [`NodeServerHandle::attach`] says whom a stream leads to.
+//! The handle does no authentication: the caller of [`NodeServerHandle::attach`] states which node a stream
+//! leads to.
 //!
 //! # Invariants
-//! - Sessions exist only over attached streams. The TCP listener that the server always opens is bound to loopback and
-//!   closed before the start returns, and a session that came through it meanwhile is killed.
-//! - The server dials nobody by itself.
-//! - Its name is that of one process, so a session with a restarted peer is never taken for a duplicate of an old one.
+//! - Sessions exist only over attached streams. The server always opens a TCP listener. That listener is
+//!   bound to loopback and closed before `start` returns, and any session that came through it meanwhile is
+//!   killed.
+//! - The server never dials by itself.
+//! - The server's name is unique to this process, so a session with a restarted peer is never mistaken for a
+//!   duplicate of an old session.
 //! - A new session with a node replaces the older one. It is ready within `SESSION_READY_TIMEOUT_MS`, or is ended.
 
 use std::net::{IpAddr, Ipv4Addr};
@@ -28,7 +31,7 @@ const FRAME_MAX_BYTES: u64 = ANSWER_MAX_BYTES as u64 + 1_024;
 /// Time for a new session to become ready, which takes three round trips.
 const SESSION_READY_TIMEOUT_MS: u64 = 5_000;
 
-/// Time for an older session with the same node, or for the listener, to end.
+/// Longest wait for the listener, or for an older session with the same node, to end.
 const ACTOR_END_TIMEOUT_MS: u64 = 1_000;
 
 /// The cookie that `ractor_cluster` asks for. It is no secret: streams are authenticated before they are attached.
@@ -37,7 +40,7 @@ const COOKIE: &str = "aspen";
 /// Which end of a stream this node is. The two ends of a session must differ.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Side {
-    /// It opened the stream, and writes first.
+    /// This node opened the stream, and writes first.
     Opener,
     /// The other node opened it.
     Acceptor,
@@ -75,12 +78,14 @@ pub struct NodeServerHandle {
 }
 
 impl NodeServerHandle {
-    /// Starts the node server of a node. `boot` tells this process from earlier ones of the same node.
+    /// Starts the node server of a node. `boot` distinguishes this process from earlier ones of the same
+    /// node.
     ///
     /// # Errors
     /// If an actor cannot be started, for example because the machine has no address 127.0.0.1.
     pub async fn start(node_id: NodeId, boot: u64) -> Result<Self, SpawnErr> {
-        // Two servers with the same name or the same host take each other for themselves.
+        // The name also serves as the host, because a server mistakes a peer with the same name or host for
+        // itself.
         let name = format!("node-{node_id}-{boot:016x}");
         let mode = Some(NodeConnectionMode::Isolated);
         let server = NodeServer::new(0, COOKIE.to_owned(), name.clone(), name, None, mode)
@@ -95,7 +100,8 @@ impl NodeServerHandle {
         let subscribed =
             server.cast(NodeServerMessage::SubscribeToEvents { id: "aspen".to_owned(), subscription });
         subscribed.map_err(|_| SpawnErr::StartupFailed(AttachError::ServerStopped.into()))?;
-        // Its children are the listener and whoever has connected to it. It would restart a listener that ends while linked.
+        // Kill the server's children: the listener, and any session that has come through it. Unlink each
+        // first, because the server would restart a listener that ends while it is linked.
         for child in server.get_children() {
             child.unlink(server.get_cell());
             child.kill_and_wait(Some(Duration::from_millis(ACTOR_END_TIMEOUT_MS))).await.ok();
@@ -108,7 +114,8 @@ impl NodeServerHandle {
         self.server.get_cell()
     }
 
-    /// Runs a session over a stream to `peer`, and waits until it is ready. It ends when the result is dropped.
+    /// Runs a session over a stream to `peer`, and waits until the session is ready. Dropping the returned
+    /// value ends the session.
     ///
     /// # Errors
     /// [`AttachError`]. The stream is closed then.
@@ -118,7 +125,8 @@ impl NodeServerHandle {
         stream: impl ClusterBidiStream,
         side: Side,
     ) -> Result<Session, AttachError> {
-        // `ractor_cluster` would pick one of two sessions with the same process at random.
+        // End older sessions first, because `ractor_cluster` would keep a random one of two sessions with the
+        // same process.
         let replaced = self.sessions.end_all_with(peer);
         if tokio::time::timeout(Duration::from_millis(ACTOR_END_TIMEOUT_MS), replaced).await.is_err() {
             tracing::debug!(%peer, "an older session with node {peer} has not ended yet");
@@ -137,7 +145,8 @@ impl NodeServerHandle {
 
     /// The actor with this name on `peer`, while there is a session with it. `M` must be that actor's message type.
     pub fn actor<M: Message>(&self, peer: NodeId, name: &str) -> Option<ActorRef<M>> {
-        // A session supervises a proxy for each actor of its peer. Process groups would mix up the peers' proxies.
+        // A session supervises a proxy for each actor of its peer, so search its children. A lookup through
+        // ractor's process groups would mix up the proxies of different peers.
         let proxies = self.sessions.with(peer)?.get_children();
         proxies.into_iter().find(|proxy| proxy.get_name().as_deref() == Some(name)).map(ActorRef::from)
     }

@@ -1,4 +1,5 @@
-//! What an agent does to its node.
+//! The operations that an agent runs on its node: snapshot, defragmentation, election, leadership transfer
+//! and a change of the log filter.
 
 use std::time::Duration;
 
@@ -10,16 +11,17 @@ use openraft::ServerState;
 
 use super::agent::Agent;
 
-/// Time for an election that an operator asked for: a few round trips and syncs.
+/// Longest wait for the result of an election that an operator asked for. An election takes a few round trips
+/// and disk syncs.
 pub(crate) const AGENT_ELECTION_WAIT_MS: u64 = 2_000;
 
-/// Makes a snapshot of all that is applied by now.
+/// Makes a snapshot that includes all entries applied so far.
 pub(crate) async fn snapshot(parts: &Agent, bound: Duration) -> Result<SnapshotMade, AgentError> {
     const WHAT: &str = "a snapshot";
     let node_id = parts.node_id();
     let applied = observe::metrics(&parts.raft).last_applied.map(|log_id| log_id.index());
     let making = async {
-        // Raft would put it off without a word.
+        // Check the disk space first, because Raft would defer the snapshot without reporting why.
         parts.reader.ensure_space_for_snapshot().await.map_err(|full| failed(node_id, WHAT, full))?;
         let made =
             snapshot_up_to(&parts.raft, applied).await.map_err(|fatal| failed(node_id, WHAT, fatal))?;
@@ -30,12 +32,12 @@ pub(crate) async fn snapshot(parts: &Agent, bound: Duration) -> Result<SnapshotM
     Ok(SnapshotMade { node_id, snapshot_index: made? })
 }
 
-/// Copies the state into a file without free pages.
+/// Defragments the state, by copying it into a file without free pages.
 pub(crate) async fn compact_files(parts: &Agent, bound: Duration) -> Result<FilesCompacted, AgentError> {
     const WHAT: &str = "defragmentation";
     let node_id = parts.node_id();
     let reader = parts.reader.clone();
-    // It goes on when its caller gives up, and is refused while it does.
+    // The defragmentation continues after a timeout, and another one is refused until it has finished.
     let shrinking = tokio::task::spawn_blocking(move || reader.defragment());
     let shrunk = tokio::time::timeout(bound, shrinking).await.map_err(|_| not_done(node_id, WHAT, bound))?;
     let shrunk = shrunk.map_err(|panic| failed(node_id, WHAT, panic))?;
@@ -47,8 +49,8 @@ pub(crate) async fn compact_files(parts: &Agent, bound: Duration) -> Result<File
     }
 }
 
-/// Has the node stand for election. It asks first whether a majority would vote for it, so a leader that a
-/// majority hears stays.
+/// Makes the node campaign. It begins with a pre-vote, so a leader that a majority still hears from stays the
+/// leader.
 pub(crate) async fn elect(parts: &Agent, bound: Duration) -> Result<Election, AgentError> {
     let node_id = parts.node_id();
     let stage = parts.dialer.guard().stage();
@@ -58,14 +60,14 @@ pub(crate) async fn elect(parts: &Agent, bound: Duration) -> Result<Election, Ag
     }
     let begun = parts.raft.trigger().elect(true).await;
     begun.map_err(|fatal| failed(node_id, "an election", fatal))?;
-    // It is won within an election's time, or not at all.
+    // The node wins within the time of one election or not at all, so a longer wait is useless.
     let bound = bound.min(Duration::from_millis(AGENT_ELECTION_WAIT_MS));
     let wait = parts.raft.wait(Some(bound));
     let won = wait.metrics(|metrics| metrics.current_leader == Some(node_id), "the node leads").await;
     Ok(outcome(node_id, &won.unwrap_or_else(|_| observe::metrics(&parts.raft))))
 }
 
-/// Hands the leadership over.
+/// Transfers the leadership to `to`, or to a voter that the leader chooses if `to` is `None`.
 pub(crate) async fn transfer_leader(
     parts: &Agent,
     to: Option<NodeId>,
@@ -91,7 +93,7 @@ pub(crate) async fn transfer_leader(
     }
 }
 
-/// Changes what is logged.
+/// Sets the log filter, or restores the configured one if `filter` is `None`.
 pub(crate) fn set_log_filter(parts: &Agent, filter: Option<&str>) -> Result<LogFilterSet, AgentError> {
     let node_id = parts.node_id();
     let refused = |reason: String| {

@@ -21,16 +21,18 @@ use self::policy::{Policy, Poll};
 /// Pause between two polls while another voter outranks the leader, and between two checks whether this node leads.
 const POLL_INTERVAL_MS: u64 = 500;
 
-/// Pause between two polls otherwise.
+/// Pause between two polls while no transfer is likely. These are the idle polls.
 const IDLE_POLL_INTERVAL_MS: u64 = 2_000;
 
-/// Such a poll takes the reconciler's reports. A changed priority or a returned voter is noticed within the sum of both times.
+/// An idle poll reuses reports up to this age, such as those that the reconciler has fetched. So a changed
+/// priority or a returned voter is noticed within this age plus `IDLE_POLL_INTERVAL_MS`.
 const IDLE_REPORT_MAX_AGE_MS: u64 = 3_000;
 
-/// Age up to which any other poll takes the reports that another task has asked for.
+/// Any other poll reuses the reports that another task has fetched only up to this age.
 const REPORT_MAX_AGE_MS: u64 = 100;
 
-// The policy compares each report with the previous poll, and a pause may last only half of its interval.
+// The policy compares each report with the previous poll, so a report must be newer than that poll. A pause
+// may last only half of its interval.
 const _: () = assert!(REPORT_MAX_AGE_MS < POLL_INTERVAL_MS / 2);
 
 /// Transfers the leadership whenever the priorities call for it. Runs until it is dropped.
@@ -54,7 +56,7 @@ pub fn keep<'a>(raft: &'a RaftHandle, services: &'a Services) -> BoxFuture<'a, (
             let now = Instant::now();
             idle = (!poll.is_urgent()).then(|| (term, now + Duration::from_millis(IDLE_POLL_INTERVAL_MS)));
             let Some(to) = policy.successor(&poll, now) else { continue };
-            // The poll took time.
+            // Check again, because the leader, the term or the voters may have changed during the poll.
             if leadership(raft, services) == Some((own, term, voters)) {
                 let has_failed = !transfer(services, own, to).await;
                 policy.note_transfer(to, has_failed, Instant::now());
@@ -63,7 +65,8 @@ pub fn keep<'a>(raft: &'a RaftHandle, services: &'a Services) -> BoxFuture<'a, (
     })
 }
 
-/// This node's ID, its term and the voters, if it leads other voters and their set is not changing.
+/// Returns this node's ID, its term and the voters, if this node leads, is not the only voter, and no change
+/// of the voters is in progress.
 fn leadership(raft: &RaftHandle, services: &Services) -> Option<(NodeId, u64, Vec<NodeId>)> {
     if !services.replica.is_leader() {
         return None;

@@ -1,6 +1,7 @@
-//! The control connection with each member, or since when and why the member is unreachable.
+//! Tracks the control connection with each member, or since when and why the member is unreachable.
 //!
-//! It is known before a call is made, so a status request answers for a dead member at once.
+//! This is known before a call is made, so a status request reports a dead member without waiting for a
+//! timeout.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard};
@@ -20,7 +21,7 @@ pub(crate) struct Lost {
     pub reason: String,
 }
 
-/// What is known of all members.
+/// The connection and reachability of each member.
 pub(crate) struct Reachability {
     began_ms: u64,
     members: Mutex<BTreeMap<NodeId, Member>>,
@@ -47,10 +48,11 @@ impl Reachability {
         open.filter(|connection| connection.close_reason().is_none())
     }
 
-    /// Makes this the member's connection, even if an older one has not been seen to end.
+    /// Records a member's new connection. It replaces the older one, even if that has not been seen to end.
     pub fn note_open(&self, peer: NodeId, connection: &Connection) {
         let mut members = self.lock();
-        // A closed connection keeps its buffers, and that of a removed member is never replaced.
+        // Drop all closed connections: they keep their buffers, and that of a removed member would never be
+        // replaced.
         for member in members.values_mut() {
             if member.connection.take_if(|older| older.close_reason().is_some()).is_some() {
                 member.report_base = None;
@@ -59,13 +61,15 @@ impl Reachability {
         members.insert(peer, Member { connection: Some(connection.clone()), ..Member::default() });
     }
 
-    /// A connection ended, at most `idle` after the member last sent a packet.
+    /// Records that a connection has ended, unless a newer one is open. `idle` is the idle timeout: the
+    /// connection ended at most that long after the member last sent a packet.
     pub fn note_end(&self, peer: NodeId, connection: &Connection, idle: Duration, reason: &str) {
         if self.connection(peer).is_some_and(|newer| newer.stable_id() != connection.stable_id()) {
             return;
         }
         let now_ms = now_ms();
-        // A call that timed out long before that had another cause.
+        // A failure from more than two idle timeouts ago had another cause, so the outage is not dated from
+        // it.
         let was_alive_ms = now_ms.saturating_sub(u64::try_from((idle * 2).as_millis()).unwrap_or(u64::MAX));
         if self.lost(peer).since_ms < was_alive_ms {
             self.note_answer(peer);
@@ -73,7 +77,7 @@ impl Reachability {
         self.note_lost(peer, now_ms, format!("the connection to it ended: {reason}"));
     }
 
-    /// The report from which a member's next ones are sent as differences.
+    /// Returns the earlier report against which a member sends its next reports as edits.
     pub fn report_base(&self, peer: NodeId) -> Option<Base> {
         self.lock().get(&peer)?.report_base.clone()
     }
@@ -86,7 +90,8 @@ impl Reachability {
         self.lock().entry(peer).or_default().lost = None;
     }
 
-    /// A member did not answer. The time of the first failure is kept.
+    /// Records that a member did not answer. If it is already marked as lost, the time of the first failure
+    /// is kept.
     pub fn note_lost(&self, peer: NodeId, since_ms: u64, reason: String) {
         let mut members = self.lock();
         let lost = &mut members.entry(peer).or_default().lost;
@@ -94,7 +99,8 @@ impl Reachability {
         *lost = Some(Lost { since_ms, reason });
     }
 
-    /// Why a member cannot be called, and since when: at the earliest since this process started.
+    /// Returns why a member cannot be called, and since when. If no failure is recorded, the time is the
+    /// start of this process.
     pub fn lost(&self, peer: NodeId) -> Lost {
         let never =
             || Lost { since_ms: self.began_ms, reason: "there has been no connection to it yet".to_owned() };

@@ -1,4 +1,4 @@
-//! How a node is, from what it knows at once: nothing here waits for a disk or another node.
+//! Builds a node's report on itself from values in memory. Nothing here waits for a disk or another node.
 
 use aspen_model::clock::now_ms;
 use aspen_model::{NodeReport, NodeVitals, PathType, Peer, PeerPath};
@@ -33,10 +33,11 @@ pub(crate) fn of(parts: &Agent) -> NodeReport {
     report
 }
 
-/// The ways to all known nodes.
+/// Returns the network path, direct or relayed, to each node in the address book.
 pub(crate) fn paths(dialer: &Dialer) -> Vec<PeerPath> {
     let path = |Peer { node_id, info }: Peer| {
-        // One that was just set up may have no path yet. As long as one of them needs the relay, the way there does.
+        // A new connection may have no path yet. If any connection to the node uses the relay, the path is
+        // reported as relayed.
         let connections = dialer.connections_of(info.public_key).into_iter();
         let used =
             connections.filter(|connection| connection.path.is_some()).max_by_key(|used| used.is_relayed);

@@ -1,7 +1,9 @@
-//! A report as its difference from an earlier one. Members poll each other's reports, in which few numbers change.
+//! Encodes a report as edits to an earlier one, which is called the base. This saves traffic, because members
+//! poll each other's reports, in which few numbers change.
 //!
-//! The JSON is cut at its commas. Against the base `{"a":1,"b":2}`, the report `{"a":1,"b":35}` is the edit `[1,4,"35}"]`:
-//! piece 1 keeps four bytes, and continues with that text. A node has one base for all callers, and sends it to each that lacks it.
+//! The JSON is split into chunks at its commas. Against the base `{"a":1,"b":2}`, the report `{"a":1,"b":35}`
+//! is the edit `[1,4,"35}"]`: chunk 1 keeps its first four bytes, and continues with that text. A node has
+//! one base for all callers, and sends it to each caller that lacks it.
 //!
 //! # Invariants
 //! The caller gets the exact text of a report that was made for its call. No lost or concurrent call can change that.
@@ -10,13 +12,15 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 
 use serde::{Deserialize, Serialize};
 
-/// Edits above which a report becomes the new base. Writes change about ten numbers.
+/// A report that needs more edits than this becomes the new base. Writes change about ten numbers of a
+/// report.
 const EDITS_MAX_COUNT: usize = 24;
 
-/// Deltas after which a report becomes the new base, so that what has changed once is not sent forever.
+/// After this many deltas, the next report becomes the new base, so that a value that changed once is not
+/// sent forever.
 const BASE_USES_MAX_COUNT: u32 = 256;
 
-/// An earlier report. It is sent, and must stay stable.
+/// The earlier report to which edits apply. It is sent between nodes, so its JSON must stay stable.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Base {
     /// A hash of the text, which only the sender computes.
@@ -24,17 +28,20 @@ pub(crate) struct Base {
     text: String,
 }
 
-/// The index of a piece, the length of the start that it keeps, and its new end.
+/// The index of a chunk, the number of leading bytes that the chunk keeps, and the text that replaces the
+/// rest.
 type Edit = (u32, u32, String);
 
-/// The base if the caller lacks it, and the edits in the order of their pieces. It is sent, and must stay stable.
+/// A report as edits to an earlier one, which is included if the caller lacks it. The edits are ordered by
+/// chunk. It is sent between nodes, so its JSON must stay stable.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Delta(Option<Base>, Vec<Edit>);
 
 impl Delta {
-    /// Returns the report. `base` is the one that the call named, and becomes the one for the next call.
+    /// Applies the edits, and returns the report's JSON. `base` is the base whose ID the caller sent. If the
+    /// delta includes a new base, that replaces `base` for this call and the next.
     ///
-    /// Returns `None` if the edits do not fit it.
+    /// Returns `None` if there is no base, or if the edits do not fit it.
     pub(crate) fn apply(self, base: &mut Option<Base>) -> Option<String> {
         *base = self.0.or(base.take());
         let (mut edits, mut text) = (self.1.into_iter().peekable(), String::new());
@@ -49,7 +56,7 @@ impl Delta {
     }
 }
 
-/// The sender's base.
+/// Encodes a node's reports, and keeps the base that all its callers share.
 #[derive(Default)]
 pub(crate) struct Encoder {
     base: Base,
@@ -71,7 +78,7 @@ impl Encoder {
     }
 }
 
-/// Returns `None` if the texts have different numbers of pieces.
+/// Returns the edits that turn `base` into `text`, or `None` if the two have different numbers of chunks.
 fn edits(base: &str, text: &str) -> Option<Vec<Edit>> {
     let (mut old_pieces, mut edits) = (base.split(','), Vec::new());
     for (index, new) in (0..).zip(text.split(',')) {

@@ -1,4 +1,4 @@
-//! The sessions of a node server, and whom each is with.
+//! Tracks the sessions of a node server, and the peer of each.
 //!
 //! A session is known by the label that its stream got when it was attached. So its peer is the one that the transport
 //! authenticated, whatever the session itself claims. A session without such a label is killed before it is authenticated.
@@ -27,7 +27,7 @@ pub(crate) struct Sessions(Arc<Mutex<Table>>);
 
 #[derive(Default)]
 struct Table {
-    /// The number of labels so far. None is used twice.
+    /// The number of labels issued so far. No label is used twice.
     labels: u64,
     by_label: HashMap<String, Entry>,
 }
@@ -61,7 +61,7 @@ impl Sessions {
     pub(crate) async fn end_all_with(&self, peer: NodeId) {
         let stages: Vec<_> = {
             let mut table = self.lock();
-            // One that has not begun loses its label, and is killed when it begins.
+            // A session that has no actor yet loses its entry, and is therefore killed when it opens.
             table.by_label.retain(|_, entry| entry.peer != peer || entry.actor.is_some());
             let older = table.by_label.values().filter(|entry| entry.peer == peer);
             older.map(Entry::stop).collect()
@@ -102,7 +102,7 @@ impl Session {
 
     /// Waits until the session has ended.
     pub async fn ended(&mut self) {
-        // An entry that was removed has ended too.
+        // The wait fails if the entry was removed, which also means that the session has ended.
         self.stage.wait_for(|stage| *stage == Stage::Ended).await.ok();
     }
 }
@@ -111,7 +111,7 @@ impl Drop for Session {
     fn drop(&mut self) {
         let mut table = self.sessions.lock();
         match table.by_label.get(&self.label).and_then(|entry| entry.actor.as_ref()) {
-            // Its entry is removed when it has ended.
+            // The entry is removed when the node server reports that the session has ended.
             Some(actor) => actor.stop(None),
             None => drop(table.by_label.remove(&self.label)),
         }
@@ -127,7 +127,7 @@ impl Subscription {
         match self.0.lock().by_label.get_mut(&session.peer_addr) {
             Some(entry) => update(entry),
             None => {
-                // A kill, unlike a stop, does not let it finish the message that it is handling.
+                // Unlike `stop`, `kill` does not let the session finish the message that it is handling.
                 session.actor.kill();
                 tracing::debug!(peer = %session.peer_addr, "killed an actor session that was not attached");
             }

@@ -3,8 +3,8 @@
 //! A voter polls the members' reports, in which each shows its [`RestartTurn`], and `decision` says whom it waits for.
 //!
 //! # Invariants
-//! - A voter shows its claim before the poll that lets it stop. So of two that reach each other, at least one sees the
-//!   other's claim, and waits.
+//! - A voter publishes its claim to stop, and then polls once more before it stops. So if two voters can
+//!   reach each other, at least one sees the other's claim, and waits.
 //! - The wait ends within `WAIT_MAX_MS`.
 
 mod decision;
@@ -22,16 +22,19 @@ use tokio::time::{Instant, sleep, timeout};
 
 use self::decision::{Condition, Decision, Voter, decide, restarts_with_valid_settings};
 
-/// Longest wait: half of the unit's `TimeoutStopSec`, and enough for six others that take seven seconds each.
+/// Longest wait for a turn. It is half of the systemd unit's `TimeoutStopSec`, and enough for six other
+/// voters that take seven seconds each.
 const WAIT_MAX_MS: u64 = 45_000;
 
 /// Pause between two polls.
 const POLL_INTERVAL_MS: u64 = 100;
 
-/// Time that a leader gives its followers to receive their signals. If it goes last, the leadership moves only once.
+/// Time for which a leader waits, so that its followers can receive their own restart signals. If the leader
+/// restarts last, the leadership moves only once.
 const LEADER_DELAY_MS: u64 = 500;
 
-/// Returns when this node should stop. Its reports must show the value of `turn`.
+/// Waits until it is this node's turn to stop. The caller must publish the value of `turn` in the node's
+/// reports.
 pub fn wait<'a>(
     cluster: &'a dyn ClusterController,
     agents: &'a dyn NodeAgents,
@@ -55,8 +58,9 @@ pub fn wait<'a>(
     })
 }
 
-/// A node that has refused its settings may not return, and the others need its vote during their turns. It shows no turn
-/// meanwhile, so that no release waits for it.
+/// Waits until no member with valid settings is restarting or waiting to restart. A node that has refused its
+/// settings may not start again, and the others need its vote during their turns. It publishes no turn
+/// meanwhile, so that no member waits for it, whichever release that member runs.
 async fn let_others_go_first(agents: &dyn NodeAgents) {
     tracing::warn!("the node restarts last, because it has refused its last reload and may not start again");
     sleep(Duration::from_millis(LEADER_DELAY_MS)).await;
@@ -78,7 +82,8 @@ async fn poll(
     let (began, mut fit_at, mut logged) = (Instant::now(), BTreeMap::new(), None);
     let mut answered = BTreeSet::new();
     loop {
-        // The index is that of the previous poll, so a voter that keeps pace has caught up at any rate of writes.
+        // Use the committed index from before this poll, so that a voter that keeps up counts as caught up at
+        // any rate of writes.
         let (committed, views) = (status.committed_index, agents.overview().await);
         status = cluster.status();
         let voters = status.members.iter().filter(|member| member.role != Role::Learner).map(|member| {

@@ -11,32 +11,35 @@ use aspen_store::state::query::Query;
 use crc32c::crc32c_append;
 use serde::{Deserialize, Serialize};
 
-/// Bytes after which a chunk ends. At the scrub's rate, they take longer than a round trip between continents.
+/// A chunk ends after this many bytes. At the scrub's rate, reading them takes longer than a round trip
+/// between continents.
 pub(crate) const CHUNK_BYTES: usize = 1024 * 1024;
 
-/// Keys and values that are in memory at a time, unless one key alone has more.
+/// Maximum size of the keys and values that are in memory at a time, unless one key with its value is larger.
 const STEP_MAX_BYTES: usize = 128 * 1024;
 
-/// Longest start of a chunk. A whole key may be too long for a message.
+/// Maximum length of the key prefix that marks the start of a chunk. A complete key may be too long for a
+/// message.
 const START_MAX_BYTES: usize = 4 * 1024;
 
 /// The keys that are to be hashed.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Chunk {
     pub(crate) caller: NodeId,
-    /// The lowest key.
+    /// The chunk starts at this key, or at the next key after it.
     pub(crate) from: Vec<u8>,
     pub(crate) revision: Revision,
-    /// The log index that must be applied first.
+    /// The log index that the member must have applied before it hashes the chunk.
     pub(crate) index: u64,
 }
 
 /// A member's result for a chunk.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Hashed {
-    /// Absent if the member's state lacks the revision, which is a difference too.
+    /// The hash and the end of the chunk. It is `None` if the member's state lacks the revision, which also
+    /// counts as a difference.
     pub(crate) digest: Option<Digest>,
-    /// The log index that it had applied afterwards.
+    /// The log index that the member had applied when it finished hashing.
     pub(crate) index: u64,
 }
 
@@ -48,7 +51,7 @@ pub(crate) struct Digest {
 }
 
 impl Chunk {
-    /// Hashes it in this node's state. The caller limits the time.
+    /// Hashes the chunk in this node's state. The caller must apply a timeout.
     pub(super) async fn hash(&self, reader: &StateReader) -> Result<Hashed, KvError> {
         reader.applied(self.index).await;
         let digest = match self.digest(reader).await {
@@ -80,7 +83,7 @@ impl Chunk {
 struct Hasher {
     digest: Digest,
     bytes: usize,
-    /// The start of the last key.
+    /// The first bytes of the last hashed key, up to `START_MAX_BYTES`.
     last: Vec<u8>,
 }
 

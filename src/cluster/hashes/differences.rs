@@ -1,8 +1,10 @@
-//! Which members hold different keys, and which of them are wrong.
+//! Tracks which members hold different keys, and decides which of them are wrong.
 //!
 //! # Invariants
-//! - A difference stays until both members have agreed on all keys, or one of them is no longer a member.
-//! - A member is called wrong only if it differs from a majority of all members, who agree.
+//! - A difference is kept until a comparison finds all keys of both members equal, or one of them is no
+//!   longer a member.
+//! - A member is reported as wrong only if it differs from a majority of all members, and that majority
+//!   agrees.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,7 +21,7 @@ pub(super) type Names<'a> = BTreeMap<NodeId, Option<&'a str>>;
 pub struct Outcome {
     /// The members that have hashed every chunk.
     pub(crate) compared: BTreeSet<NodeId>,
-    /// The pairs that differ in some chunk, in both orders.
+    /// The pairs of members that differ in some chunk. Each pair is stored in both orders.
     pub(crate) differing: BTreeSet<(NodeId, NodeId)>,
 }
 
@@ -34,7 +36,7 @@ impl Outcome {
     }
 }
 
-/// The pairs of members that differ, in both orders.
+/// The pairs of members that differ. Each pair is stored in both orders.
 #[derive(Default)]
 pub(super) struct Differences(BTreeSet<(NodeId, NodeId)>);
 

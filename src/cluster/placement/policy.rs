@@ -2,24 +2,28 @@
 //!
 //! # Invariants
 //! - The leadership only moves to a strictly higher priority, so transfers alone never form a cycle.
-//! - The target was fit in every poll of this term for `STEADY_MS`, or for `STEADY_AT_ZERO_MS` if the leader has priority 0.
-//! - Repeated transfers to one voter are ever further apart, whether they fail or the voter loses the leadership again.
+//! - The target was fit to lead (see `is_fit`) in every poll of this term for `STEADY_MS`, or for
+//!   `STEADY_AT_ZERO_MS` if the leader has priority 0.
+//! - The pause between repeated transfers to one voter grows, whether the transfers fail or the voter loses
+//!   the leadership again. Only successful transfers from a leader of priority 0 keep the shortest pause.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use aspen_model::{LEADER_PRIORITY_DEFAULT, NodeId, NodeReport, NodeState, NodeView};
 
-/// Time for which a voter must be fit before it gets the leadership. A node that crashes soon after each start never does.
+/// Time for which a voter must be fit before it gets the leadership. So a node that crashes soon after each
+/// start never gets it.
 const STEADY_MS: u64 = 10_000;
 
-/// The same if the leader has priority 0: three polls.
+/// Time for which a voter must be fit if the leader has priority 0. It spans three polls.
 const STEADY_AT_ZERO_MS: u64 = 1_000;
 
-/// Least time between two transfers to the same voter. It doubles with each one, because each pauses the writes.
+/// Shortest pause between two transfers to the same voter. It doubles with each transfer, because each one
+/// interrupts writes.
 const BACKOFF_MIN_MS: u64 = 15_000;
 
-/// Most time between them.
+/// Longest pause between two transfers to the same voter.
 const BACKOFF_MAX_MS: u64 = 600_000;
 
 /// Time without a transfer to a voter after which its backoff starts over.
@@ -46,15 +50,15 @@ impl Poll<'_> {
         self.views.iter().find(|view| view.node_id == node_id)?.report.as_ref()
     }
 
-    /// The voters that have answered with a higher priority than this one.
+    /// Returns the voters that have reported a higher priority than the one in `own`.
     fn above(&self, own: &NodeReport) -> impl Iterator<Item = (NodeId, &NodeReport)> {
         let own = priority(own);
         let reports = self.voters.iter().filter_map(|voter| Some((*voter, self.report_of(*voter)?)));
         reports.filter(move |(_, report)| priority(report) > own)
     }
 
-    /// Whether a voter could lead now. `committed` is the leader's index at the previous poll, so that a voter that keeps
-    /// pace has caught up at any rate of writes.
+    /// Whether a voter could lead now. `committed` is the leader's committed index at the previous poll, and
+    /// not its current one, so that a voter that keeps up counts as caught up at any rate of writes.
     fn is_fit(&self, report: &NodeReport, committed: Option<u64>) -> bool {
         let paths = report.peers.iter().filter(|path| path.path_type.is_some());
         let reached = 1 + paths.filter(|path| self.voters.contains(&path.node_id)).count();
@@ -84,7 +88,7 @@ pub(super) struct Policy {
     committed: Option<u64>,
     /// Since when each voter of a higher priority has been fit.
     fit_since: BTreeMap<NodeId, Instant>,
-    /// The recent transfers to each voter. They outlast terms, because each transfer ends one.
+    /// The recent transfers to each voter. They are kept across terms, because each transfer ends a term.
     transfers: BTreeMap<NodeId, Transfers>,
 }
 
@@ -95,14 +99,14 @@ struct Transfers {
 }
 
 impl Policy {
-    /// Takes in a poll, and returns the voter that should get the leadership now.
+    /// Records a poll, and returns the voter that should get the leadership now, if any.
     pub fn successor(&mut self, poll: &Poll<'_>, now: Instant) -> Option<NodeId> {
         if std::mem::replace(&mut self.term, poll.term) != poll.term {
             self.forget_polls();
         }
         self.transfers.retain(|_, past| now - past.last_at < Duration::from_millis(BACKOFF_RESET_MS));
         let before = std::mem::take(&mut self.fit_since);
-        // A leader that stops makes its own transfer.
+        // A leader that is stopping transfers the leadership as part of its shutdown.
         let own = poll.report_of(poll.leader).filter(|own| !is_stopping(own))?;
         let committed = std::mem::replace(&mut self.committed, own.committed_index);
         let fit: Vec<_> = poll.above(own).filter(|(_, report)| poll.is_fit(report, committed)).collect();
@@ -110,7 +114,7 @@ impl Policy {
 
         let steady = Duration::from_millis(if priority(own) == 0 { STEADY_AT_ZERO_MS } else { STEADY_MS });
         let allowed = || fit.iter().filter(|(id, _)| !self.is_backing_off(*id, priority(own), now));
-        // Waiting for the best one saves a second transfer.
+        // Wait until the voter with the highest priority is steady, which avoids a second transfer.
         let highest = allowed().map(|(_, report)| priority(report)).max()?;
         let successor = allowed().find(|(id, report)| {
             // The uptime reveals a restart between two polls.
@@ -120,12 +124,12 @@ impl Policy {
         successor.map(|(id, _)| *id)
     }
 
-    /// Makes every voter prove again that it is steady.
+    /// Forgets since when the voters have been fit, so that each must be fit for the full time again.
     pub fn forget_polls(&mut self) {
         self.fit_since.clear();
     }
 
-    /// Notes the end of a transfer.
+    /// Records that a transfer has succeeded or failed, which starts the backoff for that voter.
     pub fn note_transfer(&mut self, to: NodeId, has_failed: bool, now: Instant) {
         let count = self.transfers.get(&to).map_or(0, |past| past.count).saturating_add(1);
         self.transfers.insert(to, Transfers { count, last_at: now, has_failed });
@@ -134,7 +138,8 @@ impl Policy {
 
     fn is_backing_off(&self, to: NodeId, own_priority: u32, now: Instant) -> bool {
         self.transfers.get(&to).is_some_and(|past| {
-            // Priority 0 must not keep the leadership for minutes while transfers work.
+            // A leader of priority 0 must not keep the leadership for minutes, so its pause doubles only if
+            // the last transfer failed.
             let doublings = if own_priority == 0 && !past.has_failed { 0 } else { past.count - 1 };
             let pause_ms = BACKOFF_MIN_MS.saturating_mul(2_u64.saturating_pow(doublings));
             now - past.last_at < Duration::from_millis(pause_ms.min(BACKOFF_MAX_MS))

@@ -5,22 +5,22 @@ use std::time::Duration;
 use aspen_model::{NodeId, NodeReport, NodeState, NodeView, RestartTurn};
 use aspen_service::replica::own_findings::RELOAD_REFUSED;
 
-/// Time for a voter to restart and catch up. After it, the voter is awaited only if the quorum needs it and it has
-/// answered during this wait.
+/// Time for a voter to restart and catch up. After this time, the node waits for that voter only if the
+/// quorum needs it and it has answered during this wait.
 const RETURN_TIMEOUT_MS: u64 = 20_000;
 
-/// Time for a majority to elect a leader. A node has none for a moment whenever the leader takes its turn.
+/// Time for a majority to elect a leader. A node briefly has no leader whenever the leader restarts.
 const ELECTION_TIMEOUT_MS: u64 = 5_000;
 
 /// What a poll has found of a voter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Condition {
     Serving,
-    /// It serves, and is to restart.
+    /// The voter is serving, and waits for its turn to restart.
     Waiting,
     Stopping,
     Absent,
-    /// It answers, but lacks a leader or committed entries.
+    /// The voter answers, but has no leader or lacks committed entries.
     Behind,
 }
 
@@ -61,7 +61,7 @@ pub(super) struct Voter {
 
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Decision {
-    /// With the reason, for the log.
+    /// The node stops now. The string is the reason, for the log.
     Stop(&'static str),
     WaitFor(NodeId, Condition),
 }
