@@ -1,7 +1,7 @@
-//! Forming the Hiqlite cluster and changing its members, by its own management calls.
+//! Bootstraps the Hiqlite cluster and changes its members, through Hiqlite's management API.
 //!
-//! Hiqlite changes the membership a step at a time: to promote, to demote and to remove are calls of their
-//! own. A change that fails on its way leaves what was done until then; to ask again goes on from there.
+//! Hiqlite changes the membership one step at a time: promoting, demoting and removing are separate calls. If
+//! a change fails halfway, its completed steps remain, and repeating the request continues from there.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -24,18 +24,18 @@ use crate::connection::{LOOK_INTERVAL_MS, Link, Stage, no_quorum};
 use crate::management::PING_TIMEOUT_MS;
 use crate::raft_metrics::View;
 
-/// Log entries by which a member may be behind and still get a vote.
+/// Maximum number of log entries by which a learner may lag and still be promoted to a voter.
 const PROMOTION_LAG_MAX_ENTRIES: u64 = 1_000;
 
-/// How an embedded node gets to found its cluster.
+/// Whether an embedded node may bootstrap its cluster.
 pub enum Founding {
-    /// It may, and does once it is told so.
+    /// The node bootstraps the cluster when `init` sends this notification.
     OnInit(Arc<Notify>),
-    /// It never does, for this reason.
+    /// The node never bootstraps a cluster. The string says why.
     Never(String),
 }
 
-/// Forms the cluster and changes its members.
+/// Bootstraps the cluster and changes its members.
 pub struct HiqliteCluster {
     link: Arc<Link>,
     management: Management,
@@ -43,7 +43,8 @@ pub struct HiqliteCluster {
 }
 
 impl HiqliteCluster {
-    /// Over this link, with these calls.
+    /// Creates a controller that reads the cluster's state through `link` and changes it through
+    /// `management`.
     pub fn new(link: Arc<Link>, management: Management, founding: Founding) -> Self {
         Self { link, management, founding }
     }
@@ -72,19 +73,19 @@ impl HiqliteCluster {
         Ok((addr.clone(), asked.map_err(|error| failed(leader, &error))?))
     }
 
-    /// The membership as the leader has it.
+    /// Returns the membership as the leader reports it.
     async fn membership(&self, deadline: Instant) -> Result<MembershipChanged, ClusterError> {
         Ok(self.leader(deadline).await?.1.membership())
     }
 
-    /// Waits until a node takes the secret, for the time of a request: one that has just started opens its
-    /// ports last.
+    /// Waits until the node at `addr` accepts the API secret, for at most the timeout of a request. The wait
+    /// is needed because a node that has just started opens its ports last.
     async fn await_answer(&self, addr: &str) -> Result<(), CallError> {
         let until = Instant::now() + Duration::from_millis(limits::REQUEST_TIMEOUT_MS);
         let bound = Duration::from_millis(PING_TIMEOUT_MS);
         loop {
             match self.management.view(addr, bound).await {
-                // It knows the secret, and has no cluster that it could tell of.
+                // `Refused` also counts: the node accepted the secret, but has no cluster to report on.
                 Ok(_) | Err(CallError::Refused { .. }) => return Ok(()),
                 Err(CallError::SecretRefused { addr }) => return Err(CallError::SecretRefused { addr }),
                 Err(error) if Instant::now() >= until => return Err(error),
@@ -94,8 +95,9 @@ impl HiqliteCluster {
         }
     }
 
-    /// Waits until the leader has brought a member's log as far as its own, but for what it may be behind. A vote
-    /// of one that it does not reach would be missing from then on.
+    /// Waits until the leader has replicated its log to a member, except for at most
+    /// `PROMOTION_LAG_MAX_ENTRIES`. If a member that the leader cannot reach were promoted, its vote would be
+    /// missing from then on.
     async fn await_log(&self, node_id: NodeId, deadline: Instant) -> Result<(), ClusterError> {
         let waited_ms = limits::REQUEST_TIMEOUT_MS;
         let until = deadline.min(Instant::now() + Duration::from_millis(waited_ms));
@@ -145,7 +147,7 @@ impl HiqliteCluster {
         self.await_log(peer.node_id, deadline).await
     }
 
-    /// Gives votes to those that have none and shall.
+    /// Promotes those of `voters` that are not voters yet.
     async fn promote(&self, voters: &BTreeSet<NodeId>, deadline: Instant) -> Result<(), ClusterError> {
         let (leader, view) = self.leader(deadline).await?;
         let current = view.voters();
@@ -155,13 +157,14 @@ impl HiqliteCluster {
         for node_id in voters.difference(&current) {
             self.await_log(*node_id, deadline).await?;
         }
-        // One that is not named would leave: those that are to go do so later, one by one.
+        // Hiqlite removes any voter that is not listed, so list the current ones too. Those that are to leave
+        // are demoted later, one by one.
         let all: Vec<NodeId> = current.union(voters).copied().collect();
         let set = self.management.set_voters(&leader, &all, left(deadline)).await;
         set.map_err(|error| failed(view.node_id(), &error))
     }
 
-    /// Takes a node's vote, and removes it unless it stays.
+    /// Demotes a node to a learner if `stays` is true, and otherwise removes it from the cluster.
     async fn demote(&self, node_id: NodeId, stays: bool, deadline: Instant) -> Result<(), ClusterError> {
         let (leader, view) = self.leader(deadline).await?;
         let is_done = if stays { !view.voters().contains(&node_id) } else { !view.is_member(node_id) };
@@ -172,7 +175,7 @@ impl HiqliteCluster {
         left_.map_err(|error| failed(node_id, &error))
     }
 
-    /// Refuses voters of which too few answer.
+    /// Refuses a new set of voters unless a majority of them answers a ping.
     async fn check_quorum(&self, voters: &BTreeSet<NodeId>, view: &View) -> Result<(), ClusterError> {
         let bound = Duration::from_millis(PING_TIMEOUT_MS);
         let asked = voters.iter().map(async |id| {
@@ -207,7 +210,7 @@ impl HiqliteCluster {
             self.check_quorum(&voters, &view).await?;
         }
         self.promote(&voters, deadline).await?;
-        // The leader last: whatever is left to do would have to wait for another one.
+        // Demote the leader last, because any step after that would have to wait for a new leader.
         let leader = view.node_id();
         let goes = |id: &NodeId| !voters.contains(id) || change.remove.contains(id);
         let mut going: Vec<NodeId> = current.union(&change.remove).copied().filter(goes).collect();
@@ -220,7 +223,7 @@ impl HiqliteCluster {
 }
 
 fn deadline() -> Instant {
-    // The answer of the last call must still get out.
+    // Reserve time for the answer of the last call to be sent before the request times out.
     let bound = limits::MEMBERSHIP_TIMEOUT_MS - PING_TIMEOUT_MS;
     Instant::now() + Duration::from_millis(bound)
 }
@@ -236,7 +239,7 @@ fn failed(node_id: NodeId, error: &CallError) -> ClusterError {
     }
 }
 
-/// The errors of a time that is up, in place of none at all.
+/// Runs a membership change, and returns `OutcomeUnknown` if it does not finish within its timeout.
 async fn within<T>(work: impl Future<Output = Result<T, ClusterError>>) -> Result<T, ClusterError> {
     let bound = limits::MEMBERSHIP_TIMEOUT_MS;
     let done = tokio::time::timeout(Duration::from_millis(bound), work).await;
@@ -344,7 +347,7 @@ impl ClusterController for HiqliteCluster {
             members: Vec::new(),
         };
         if let Ok(view) = view {
-            // It keeps no history: only the newest revision can be read.
+            // This backend keeps no history, so only the newest revision can be read.
             status.compacted_revision = status.revision;
             [status.last_log_index, status.applied_index, status.snapshot_index, status.purged_index] =
                 view.indexes();
@@ -356,7 +359,7 @@ impl ClusterController for HiqliteCluster {
         status
     }
 
-    /// Hiqlite gives its clusters none.
+    /// Returns `None`, because Hiqlite clusters have no ID.
     fn cluster_id(&self) -> Option<ClusterId> {
         None
     }

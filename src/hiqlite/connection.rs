@@ -1,11 +1,13 @@
-//! The way to the replicated SQLite, whether this process is a node of it or a client.
+//! The connection to the replicated SQLite, whether this process is a node of the Hiqlite cluster or its
+//! client.
 //!
-//! Hiqlite's client keeps one connection, to the leader. It notices the end of one that is younger than ten seconds
-//! only when it writes to it, and what was under way then is answered by nobody. So the link asks each new leader
-//! something at once ([`Link::refresh`]), and gives up what was sent to the one before.
+//! Hiqlite's client keeps one connection, to the leader. If that connection breaks within its first ten
+//! seconds, the client notices only when it writes to it, and the calls that were in flight never get an
+//! answer. So the link queries each new leader at once ([`Link::refresh`]), and abandons the calls that were
+//! sent to the previous leader.
 //!
 //! # Invariants
-//! No wait is Hiqlite's own, whose bounds are up to two minutes: each call has a deadline.
+//! Each call has its own deadline. None relies on Hiqlite's timeouts, which are up to two minutes long.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -26,14 +28,15 @@ use crate::raft_metrics::View;
 /// Time for a query that only refreshes the revision that this process reports.
 pub const REFRESH_TIMEOUT_MS: u64 = 500;
 
-/// Queries to a new leader, sent over the connection to the old one. The first two may be written before the
-/// end of a dead connection shows; the third one reveals it.
+/// Number of queries that are sent after a leader change, while the client may still be connected to the old
+/// leader. The first two may be written to a dead connection without an error, and the third reveals that it
+/// is dead.
 const ROUSING_COUNT: u64 = 4;
 
 /// Pause between two of these queries.
 const ROUSING_PAUSE_MS: u64 = 50;
 
-/// Time from the election of another leader until a call to the old one is given up. Hiqlite's client
+/// Time from the election of another leader until a call to the old one is abandoned. Hiqlite's client
 /// connects to the new leader after a second.
 const DEPOSED_WAIT_MS: u64 = 2_000;
 
@@ -46,54 +49,55 @@ const RETRY_PAUSE_MS: u64 = 20;
 const _: () = assert!(ROUSING_COUNT * ROUSING_PAUSE_MS < REFRESH_TIMEOUT_MS);
 const _: () = assert!(DEPOSED_WAIT_MS < limits::REQUEST_TIMEOUT_MS);
 
-/// How far this node is.
+/// This node's progress in connecting to its cluster.
 #[derive(Clone)]
 pub enum Stage {
-    /// It belongs to no cluster.
+    /// The node belongs to no cluster.
     Waiting {
-        /// What it waits for.
+        /// What the node waits for.
         reason: String,
     },
-    /// Its cluster is not there yet.
+    /// The node has a cluster, but cannot use it yet.
     Connecting {
         /// What is missing.
         reason: String,
     },
-    /// It is there.
+    /// The node is connected, through this client.
     Up(Client),
 }
 
-/// The way to the cluster. Copies share it.
+/// The connection to the Hiqlite cluster, which the store and the cluster controller share.
 pub struct Link {
-    /// This node, as its clients know it.
+    /// The node ID that this process reports to its clients.
     pub node_id: NodeId,
     /// Whether this process is a node of the cluster itself.
     pub is_embedded: bool,
     stage: watch::Sender<Stage>,
-    /// The last view of a cluster that this process is a client of, or why there is none.
+    /// If this process is a client of the cluster: the last view that it fetched, or the reason why it has
+    /// none.
     seen: watch::Sender<Result<View, String>>,
     revision: AtomicU64,
-    /// The leader, as it was seen last; of a cluster that has none, the one before.
+    /// The last known leader. While the cluster has no leader, this is still the previous one.
     led_by: watch::Sender<Option<NodeId>>,
-    /// The leader that has answered a question since it leads; 0 is none.
+    /// The ID of the leader that has answered a query since it was elected, or 0 if none has.
     reached: AtomicU64,
 }
 
-/// Why a statement did not run.
+/// The ways in which a statement can fail.
 #[derive(Debug)]
 pub(super) enum Fault {
-    /// It was not applied, and may be later.
+    /// The statement was not applied, and a retry may succeed.
     NotApplied(String),
-    /// It may have been applied.
+    /// The statement may have been applied.
     Unknown(String),
-    /// The tables are not there yet.
+    /// The tables have not been created yet.
     NoTables,
-    /// SQLite refused it.
+    /// SQLite refused the statement.
     Refused(KvError),
 }
 
 impl Link {
-    /// A way that leads nowhere yet.
+    /// Creates a link in the given stage, with no view of the cluster yet.
     pub fn new(node_id: NodeId, is_embedded: bool, stage: Stage) -> Self {
         Self {
             node_id,
@@ -106,22 +110,22 @@ impl Link {
         }
     }
 
-    /// Takes a new stage.
+    /// Moves the link to a new stage.
     pub fn enter(&self, stage: Stage) {
         self.stage.send_replace(stage);
     }
 
-    /// Takes what a cluster was seen to be, or why it was not seen.
+    /// Stores the latest view of a remote cluster, or the reason why it could not be fetched.
     pub fn saw(&self, view: Result<View, String>) {
         drop(self.seen.send_replace(view));
     }
 
-    /// Whether there is a client.
+    /// Whether the link is connected, and so has a Hiqlite client.
     pub fn is_up(&self) -> bool {
         matches!(&*self.stage.borrow(), Stage::Up(_))
     }
 
-    /// The client of a node in this process.
+    /// Returns the Hiqlite client, if this process is itself a node of the cluster and is connected.
     pub fn embedded_client(&self) -> Option<Client> {
         match self.stage() {
             Stage::Up(client) if self.is_embedded => Some(client),
@@ -133,17 +137,17 @@ impl Link {
         self.stage.borrow().clone()
     }
 
-    /// The cluster as it is known here, at once.
+    /// Returns this process's current view of the cluster, without waiting.
     ///
     /// # Errors
-    /// Why nothing is known of it, in a sentence.
+    /// If there is no view. The string says why.
     pub fn view(&self) -> Result<View, String> {
         if !self.is_embedded {
             return self.seen.borrow().clone();
         }
         match self.stage() {
             Stage::Waiting { reason } | Stage::Connecting { reason } => Err(reason),
-            // The node's own metrics are in memory.
+            // The embedded node's metrics are in memory, so the future is ready at once.
             Stage::Up(client) => match client.metrics_db().now_or_never() {
                 Some(Ok(metrics)) => serde_json::to_value(&metrics)
                     .and_then(serde_json::from_value)
@@ -154,7 +158,7 @@ impl Link {
         }
     }
 
-    /// Waits until the view is one that is looked for.
+    /// Waits until the view satisfies `holds`, and returns it. Returns `None` at the deadline.
     pub(super) async fn await_view(&self, deadline: Instant, holds: impl Fn(&View) -> bool) -> Option<View> {
         let mut ticks = tokio::time::interval(Duration::from_millis(LOOK_INTERVAL_MS));
         let found = async {
@@ -170,7 +174,7 @@ impl Link {
         timeout_at(deadline, found).await.ok()
     }
 
-    /// The newest revision that was seen through here.
+    /// The newest revision that a read or write through this link has returned.
     pub fn revision(&self) -> Revision {
         Revision(self.revision.load(Ordering::Relaxed))
     }
@@ -179,7 +183,7 @@ impl Link {
         self.revision.fetch_max(revision.0, Ordering::Relaxed);
     }
 
-    /// The client, once there is one.
+    /// Returns the Hiqlite client. While the link is connecting, waits for it until the deadline.
     pub(super) async fn client(&self, deadline: Instant) -> Result<Client, KvError> {
         let mut stage = self.stage.subscribe();
         let settled =
@@ -201,8 +205,9 @@ impl Link {
         Err(no_quorum(&reason))
     }
 
-    /// Looks at the store as it is at one moment, until it works or the time is up. A linearizable look sees
-    /// all that was acknowledged before; a stale one asks nobody where this process is a node.
+    /// Reads the wanted spans and the session's last write in one consistent query, and retries until the
+    /// deadline. A linearizable query sees all writes that were acknowledged before it. A stale query
+    /// contacts no other node if this process is itself a node.
     pub(super) async fn look(
         &self,
         deadline: Instant,
@@ -228,8 +233,8 @@ impl Link {
         }
     }
 
-    /// Keeps up to date what this node shows of the cluster, and its connection to the leader. What fails is told
-    /// by the next read or write.
+    /// Refreshes the leader and the revision that this node reports, and its connection to the leader. A
+    /// failure is not returned: the next read or write reports it.
     pub async fn refresh(&self) {
         let Stage::Up(client) = self.stage() else { return };
         if let Some(leader) = self.view().ok().and_then(|view| view.leader()) {
@@ -244,7 +249,8 @@ impl Link {
         }
     }
 
-    /// Asks the leader something, over whatever connection there is, several times: a dead one shows by that.
+    /// Sends the leader several queries over the current connection, so that the client notices if that
+    /// connection is dead.
     async fn rouse(&self, client: &Client, leader: NodeId) {
         self.reached.store(0, Ordering::Relaxed);
         let bound = Duration::from_millis(REFRESH_TIMEOUT_MS);
@@ -258,8 +264,9 @@ impl Link {
         }
     }
 
-    /// What a call comes to; none where the time is up. One that another node has led for a while since it was
-    /// made is given up: the old leader's answer does not come any more.
+    /// Waits for the result of a call, and returns `None` at the deadline. If another node has been the
+    /// leader for `DEPOSED_WAIT_MS`, the call is abandoned with an unknown outcome, because the old leader's
+    /// answer will not arrive.
     async fn answered<T>(
         &self,
         deadline: Instant,
@@ -280,7 +287,8 @@ impl Link {
         }
     }
 
-    /// Runs the statement of a write, once, and gives the revision; none where a condition failed.
+    /// Runs the statement of a write once, without retries. Returns the write's revision, or `None` if one of
+    /// the statement's conditions failed.
     pub(super) async fn run(
         &self,
         client: &Client,
@@ -301,7 +309,7 @@ impl Link {
         Ok(revision)
     }
 
-    /// Makes the tables. To do it twice changes nothing.
+    /// Creates the tables. A second call changes nothing.
     pub(super) async fn make_tables(&self, client: &Client, deadline: Instant) -> Result<(), KvError> {
         let made = timeout_at(deadline, client.batch(schema())).await;
         let made = made.map_err(|_| no_quorum("no leader responded to the request to create the tables"))?;
@@ -339,7 +347,7 @@ async fn look_once(
     query::gather(wanted, lines.map_err(fault)?).ok_or(Fault::NoTables)
 }
 
-/// Waits a little before the next attempt, if there is time for one.
+/// Pauses before the next attempt. If the deadline leaves no time for one, fails with the last error, `last`.
 pub(super) async fn pause(deadline: Instant, last: &str) -> Result<(), KvError> {
     let pause = Duration::from_millis(RETRY_PAUSE_MS);
     if Instant::now() + pause >= deadline {
@@ -353,7 +361,7 @@ pub(super) fn no_quorum(reason: &str) -> KvError {
     KvError::hiqlite_unavailable(limits::REQUEST_TIMEOUT_MS, reason)
 }
 
-/// What an error of Hiqlite means for the statement.
+/// Classifies an error of Hiqlite by whether the statement may have been applied.
 pub(super) fn fault(error: Error) -> Fault {
     let reason = error.to_string();
     if error.is_forward_to_leader().is_some() {

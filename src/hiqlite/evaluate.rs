@@ -1,9 +1,9 @@
-//! What a transaction does to what was seen: which list runs, what each operation answers, and the steps
-//! that are left to be done.
+//! Evaluates a transaction against the rows that a query has read. The outcome says which branch runs, what
+//! each operation returns, and which changes must be written.
 //!
-//! The outcome holds while the keys that it was worked out from are as they were seen, which the statement
-//! of the write makes sure of. The revision is not known before: where a reply would name it, it has
-//! [`PENDING`], which [`settle`] replaces.
+//! The outcome is valid only while the keys that were read are unchanged, which the statement of the write
+//! checks. The write's revision is not known in advance, so a reply holds [`PENDING`] in its place until
+//! [`settle`] replaces it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,13 +20,14 @@ use super::statement::{Guard, Step};
 use super::unsupported;
 use crate::query::{Found, Seen, Span, Wanted};
 
-/// Keys that one write deletes. Each of them is read before.
+/// Maximum number of keys that one range delete removes. Each of them is read first.
 const DELETE_MAX_KEYS: usize = 10_000;
 
-/// Stands for the revision of a write that is not applied yet.
+/// The placeholder for the revision of a write that is not applied yet.
 const PENDING: i64 = i64::MAX;
 
-/// What a transaction comes to.
+/// The result of evaluating a transaction: its response, its changes, and the conditions under which they are
+/// valid.
 #[derive(Clone, Debug)]
 pub(super) struct Outcome {
     pub response: TxnResponse,
@@ -34,7 +35,7 @@ pub(super) struct Outcome {
     pub guards: Vec<Guard>,
 }
 
-/// Where the spans of a transaction's parts are among those that were looked at.
+/// For each comparison and operation of a transaction, the index of its span among the spans that are read.
 pub(super) struct ConnectionLimit {
     compare: Vec<usize>,
     success: Vec<Option<usize>>,
@@ -59,14 +60,15 @@ fn plain(put: &PutRequest) -> PutRequest {
     PutRequest::new(put.key.clone(), put.value.clone())
 }
 
-/// Refuses a read that sorts, counts, or looks for revisions.
+/// Refuses a read that sorts, counts, or filters by revision.
 pub(super) fn ensure_plain(range: &RangeRequest) -> Result<(), KvError> {
     let RangeRequest { limit, keys_only, serializable, revision, .. } = *range;
     let plain = RangeRequest { limit, keys_only, serializable, revision, ..range.range().into() };
     if *range == plain { Ok(()) } else { Err(unsupported("reads that sort, count, or select by revision")) }
 }
 
-/// The outcome of a transaction that only sets keys, without a condition: nothing must be known before.
+/// Returns the outcome of a transaction that only puts keys and has no comparisons, so that nothing must be
+/// read first. Returns `None` for any other transaction.
 pub(super) fn blind(txn: &TxnRequest) -> Option<Outcome> {
     if !txn.compare.is_empty() || txn.success.is_empty() {
         return None;
@@ -86,7 +88,8 @@ fn put_step(op: &RequestOp) -> Option<Step> {
     }
 }
 
-/// What must be looked at to run a transaction.
+/// Returns the spans that must be read to evaluate a transaction, and which span each comparison and
+/// operation uses.
 pub(super) fn wanted(txn: &TxnRequest) -> (Vec<Wanted>, ConnectionLimit) {
     let mut wanted = Vec::new();
     let mut place = |want: Wanted| {
@@ -100,7 +103,7 @@ pub(super) fn wanted(txn: &TxnRequest) -> (Vec<Wanted>, ConnectionLimit) {
     });
     let compare = compare.collect();
     let mut of_op = |op: &RequestOp| {
-        // Keys that earlier operations have set or deleted may stand among them.
+        // Read extra rows, because earlier operations of the transaction may set or delete some of the keys.
         let spare = limits::TXN_OPS_MAX_COUNT;
         let (range, rows, bytes_max, keys_only) = match op.request.as_ref()? {
             OneOf::RequestDeleteRange(delete) => {
@@ -125,7 +128,7 @@ pub(super) fn page_keys(request: &RangeRequest) -> usize {
     limit.unwrap_or(usize::MAX).min(limits::RANGE_MAX_KEYS)
 }
 
-/// Runs a transaction on what was seen.
+/// Evaluates a transaction against the rows in `seen`.
 ///
 /// # Errors
 /// [`KvError::DeletesTooMuch`].
@@ -146,7 +149,7 @@ pub(super) fn run(txn: &TxnRequest, places: &ConnectionLimit, seen: &Seen) -> Re
     Ok(Outcome { response: TxnResponse { header: None, succeeded, responses }, steps: run.steps, guards })
 }
 
-/// Puts the revision where a reply names that of the write itself.
+/// Replaces each `PENDING` in a response with the revision at which the write was applied.
 pub(super) fn settle(response: &mut TxnResponse, revision: Revision) {
     for op in &mut response.responses {
         let Some(Response::ResponseRange(range)) = &mut op.response else { continue };
@@ -163,7 +166,7 @@ pub(super) fn settle(response: &mut TxnResponse, revision: Revision) {
 fn holds(compare: &Compare, row: Option<&KeyValue>) -> bool {
     let number = |of: fn(&KeyValue) -> i64| row.map_or(0, of);
     let ordering = match compare.target_union.as_ref() {
-        // Nothing that is said of the value of an absent key holds.
+        // Every comparison of the value of an absent key is false.
         Some(TargetUnion::Value(value)) => match row {
             None => return false,
             Some(row) => row.value.cmp(value),
@@ -195,9 +198,9 @@ fn holds(compare: &Compare, row: Option<&KeyValue>) -> bool {
 /// A key that an earlier operation of the same transaction has changed.
 #[derive(Default)]
 struct Touched {
-    /// Whether what was there before is gone.
+    /// Whether the transaction has deleted the key, so that a later put creates it again.
     is_new: bool,
-    /// What was set since, unless it was deleted.
+    /// The key's latest put in this transaction, or `None` if the key was deleted last.
     put: Option<Put>,
 }
 
@@ -207,7 +210,7 @@ struct Put {
     times: i64,
 }
 
-/// A list of operations on its way.
+/// The state of a transaction's branch while its operations are evaluated in order.
 struct Run {
     touched: BTreeMap<Bytes, Touched>,
     steps: Vec<Step>,
@@ -272,7 +275,7 @@ impl Run {
         response
     }
 
-    /// The keys of a span as they are by now.
+    /// Returns the keys of a span, with the changes of the transaction's earlier operations applied.
     fn live(&self, found: &Found) -> BTreeMap<Bytes, KeyValue> {
         let mut live: BTreeMap<Bytes, KeyValue> =
             found.rows.iter().map(|row| (row.key.clone(), row.clone())).collect();

@@ -1,14 +1,15 @@
-//! The second control backend: a table in the replicated SQLite of Hiqlite.
+//! The second backend, which stores the keys in a table of Hiqlite's replicated SQLite.
 //!
-//! For those who want SQL beside their keys, or run Hiqlite already. The process is a node of the Hiqlite
-//! cluster itself (embedded) or a client of one (remote); [`Link`] hides which. Both interfaces of
-//! [`aspen_raft::backend`] stand on it: [`HiqliteStore`] and [`HiqliteCluster`]. What the backend cannot
-//! do is answered with `unsupported_by_backend`, by name; `docs/backends.md` lists it.
+//! It is for users who want SQL beside their keys, or who already run Hiqlite. The process is either a node
+//! of the Hiqlite cluster (embedded) or a client of one (remote), and [`Link`] hides the difference.
+//! [`HiqliteStore`] and [`HiqliteCluster`] implement the two interfaces of [`aspen_raft::backend`] on top of
+//! the link. A request that the backend cannot serve fails with `unsupported_by_backend`, which names the
+//! missing feature. `docs/backends.md` lists these features.
 //!
 //! # Invariants
 //! * Each read and write ends within [`aspen_model::limits::REQUEST_TIMEOUT_MS`], each change of the membership
 //!   within [`aspen_model::limits::MEMBERSHIP_TIMEOUT_MS`], whatever Hiqlite does meanwhile.
-//! * A write is one SQL statement, so it is applied whole or not at all.
+//! * A write is one SQL statement, so it is applied completely or not at all.
 //! * Keys and values are parameters and never part of a statement's text.
 
 mod cluster;
@@ -37,7 +38,7 @@ use aspen_model::KvError;
 /// The backend's name, in errors and settings.
 pub const BACKEND: &str = "hiqlite";
 
-/// What this backend has no way to do.
+/// Returns the error for an operation that this backend does not support.
 fn unsupported(operation: &str) -> KvError {
     KvError::UnsupportedByBackend { backend: BACKEND.to_owned(), operation: operation.to_owned() }
 }

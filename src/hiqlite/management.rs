@@ -1,8 +1,7 @@
 //! The management calls of a Hiqlite cluster, over its HTTP API.
 //!
 //! # Invariants
-//! A call ends within the bound that it is given; an answer is at most
-//! `ANSWER_MAX_BYTES` long.
+//! A call ends within the timeout that it is given. An answer is at most `ANSWER_MAX_BYTES` long.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -18,13 +17,14 @@ use crate::raft_metrics::View;
 /// Time to connect to a node.
 const CONNECT_TIMEOUT_MS: u64 = 1_000;
 
-/// Time in which a node must answer what it knows of the cluster.
+/// Timeout for a ping, and for asking a node for its view of the cluster.
 pub const PING_TIMEOUT_MS: u64 = 2_000;
 
-/// Longest answer. The metrics of a large cluster have some ten kilobytes.
+/// Maximum size of an answer. The metrics of a large cluster take tens of kilobytes.
 const ANSWER_MAX_BYTES: usize = 1024 * 1024;
 
-/// Characters that an error quotes of an answer that is not JSON.
+/// Maximum number of characters that an error message quotes from an answer that is not one of Hiqlite's JSON
+/// errors.
 const REASON_MAX_CHARS: usize = 200;
 
 const _: () = assert!(PING_TIMEOUT_MS < limits::REQUEST_TIMEOUT_MS);
@@ -43,53 +43,54 @@ pub struct Management {
 /// Why a call failed. [`CallError::told`] adds what to do.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CallError {
-    /// Nothing was sent, or nothing came back.
+    /// The connection could not be opened, or the call timed out.
     #[error("the Hiqlite node at {addr} cannot be reached over {scheme}: {reason}")]
     Unreachable {
-        /// Where.
+        /// The node's API address.
         addr: String,
-        /// How.
+        /// `http` or `https`.
         scheme: &'static str,
-        /// Why.
+        /// The underlying error.
         reason: String,
     },
-    /// It listens and gives no answer: it ends, or there is TLS where there should be none, or the other way round.
+    /// The node accepted the connection, but closed it without an answer. Either the node is exiting, or only
+    /// one of the two sides uses TLS.
     #[error("the Hiqlite node at {addr} closed the {scheme} connection without a response: {reason}")]
     BrokenOff {
-        /// Where.
+        /// The node's API address.
         addr: String,
-        /// How.
+        /// `http` or `https`.
         scheme: &'static str,
-        /// Why.
+        /// The underlying error.
         reason: String,
     },
-    /// Its certificate is not one that is taken.
+    /// The node's certificate failed verification.
     #[error("the certificate of the Hiqlite node at {addr} is not trusted: {reason}")]
     NotTrusted {
-        /// Where.
+        /// The node's API address.
         addr: String,
-        /// Why.
+        /// Why the certificate was rejected.
         reason: String,
     },
-    /// The secret is another.
+    /// The node has a different API secret.
     #[error("the Hiqlite node at {addr} rejected the API secret")]
     SecretRefused {
-        /// Where.
+        /// The node's API address.
         addr: String,
     },
-    /// It answered with an error.
+    /// The node answered with an error, or its answer is too long or cannot be parsed.
     #[error("the Hiqlite node at {addr} returned status {status}: {reason}")]
     Refused {
-        /// Where.
+        /// The node's API address.
         addr: String,
-        /// The status.
+        /// The HTTP status.
         status: u16,
-        /// What it said.
+        /// The node's error message, or what is wrong with its answer.
         reason: String,
     },
 }
 
-/// A node, as the API names it.
+/// The request body that adds a learner: the node's ID and addresses.
 #[derive(Clone, Debug, Serialize)]
 pub(super) struct Learner {
     pub node_id: u64,
@@ -104,10 +105,11 @@ struct Leave {
 }
 
 impl Management {
-    /// Calls that carry the secret, with TLS or without, and with certificates that are checked or not.
+    /// Creates a client whose calls carry the API secret. `tls` selects HTTPS, and `is_verified` says whether
+    /// the nodes' certificates are verified.
     ///
     /// # Errors
-    /// The reason, where the certificates of the system cannot be read.
+    /// If the system's certificates cannot be read. The string says why.
     pub fn new(secret: String, tls: bool, is_verified: bool) -> Result<Self, String> {
         let http = reqwest::Client::builder()
             .http2_prior_knowledge()
@@ -120,7 +122,7 @@ impl Management {
         Ok(Self { http, scheme: if tls { "https" } else { "http" }, secret })
     }
 
-    /// What a node says of its cluster.
+    /// Fetches a node's view of its cluster.
     ///
     /// # Errors
     /// [`CallError`].
@@ -133,12 +135,12 @@ impl Management {
         })
     }
 
-    /// Whether anything answers there.
+    /// Whether the node at `addr` answers a ping with success.
     pub(super) async fn answers(&self, addr: &str, bound: Duration) -> bool {
         self.call(Method::GET, addr, "/ping", None::<&()>, bound).await.is_ok()
     }
 
-    /// Has the leader add a node without a vote.
+    /// Asks the leader to add a node as a learner.
     pub(super) async fn add_learner(
         &self,
         leader: &str,
@@ -148,7 +150,8 @@ impl Management {
         self.call(Method::POST, leader, "/cluster/add_learner/sqlite", Some(new), bound).await.map(drop)
     }
 
-    /// Has the leader set the voters. A voter that is not named would leave the cluster.
+    /// Asks the leader to set the voters. A current voter that is not in `voters` is removed from the
+    /// cluster.
     pub(super) async fn set_voters(
         &self,
         leader: &str,
@@ -159,7 +162,7 @@ impl Management {
         self.call(Method::POST, leader, path, Some(&voters), bound).await.map(drop)
     }
 
-    /// Has the leader take a node's vote, and remove it unless it stays as a learner.
+    /// Asks the leader to demote a node to a learner, or to remove it if `stay_as_learner` is false.
     pub(super) async fn leave(
         &self,
         leader: &str,
@@ -210,7 +213,7 @@ impl Management {
         }
     }
 
-    /// A call that brought no answer.
+    /// Classifies the error of a call that got no answer.
     fn failed(&self, addr: &str, error: &reqwest::Error) -> CallError {
         let (addr, scheme, reason) = (addr.to_owned(), self.scheme, sentence(error));
         match tls_error(error) {
@@ -218,14 +221,14 @@ impl Management {
             None if error.is_connect() || error.is_timeout() => {
                 CallError::Unreachable { addr, scheme, reason }
             }
-            // What speaks TLS breaks off at the first word without.
+            // For example, a server that expects TLS closes the connection at the first plaintext bytes.
             _ => CallError::BrokenOff { addr, scheme, reason },
         }
     }
 }
 
 impl CallError {
-    /// What to do about it.
+    /// Returns what the operator can do about this error, if there is specific advice.
     fn advice(&self) -> Option<&'static str> {
         match self {
             Self::Unreachable { .. } | Self::Refused { .. } => None,
@@ -241,7 +244,7 @@ impl CallError {
         }
     }
 
-    /// Why calls failed, and once what to do about it.
+    /// Joins the messages of several errors, and appends each distinct piece of advice once.
     #[must_use]
     pub fn told(errors: &[Self]) -> String {
         let mut text = errors.iter().map(ToString::to_string).collect::<Vec<_>>().join("; ");
@@ -254,17 +257,19 @@ impl CallError {
     }
 }
 
-/// What TLS found wrong, if that is why.
+/// Returns the TLS error among the causes of `error`, if there is one.
 fn tls_error<'a>(error: &'a (dyn std::error::Error + 'static)) -> Option<&'a rustls::Error> {
     if let Some(error) = error.downcast_ref() {
         return Some(error);
     }
-    // An I/O error passes the one that it holds over, and names that one's source as its own.
+    // The `source` of an I/O error skips the error that it wraps, so the wrapped error must be checked
+    // separately.
     let held = error.downcast_ref::<io::Error>().and_then(io::Error::get_ref);
     held.and_then(|held| tls_error(held)).or_else(|| error.source().and_then(tls_error))
 }
 
-/// Hiqlite's errors are objects of one field.
+/// Extracts the message from the body of an error response. Hiqlite's errors are JSON objects with one field.
+/// Any other body is quoted, up to `REASON_MAX_CHARS`.
 pub(super) fn said(text: &str) -> String {
     match serde_json::from_str(text) {
         Ok(Value::Object(fields)) if fields.len() == 1 => {
@@ -274,7 +279,7 @@ pub(super) fn said(text: &str) -> String {
     }
 }
 
-/// An error with its causes, without the address, which the caller names.
+/// Returns the message of the error's innermost cause. That leaves out the address, which the caller adds.
 fn sentence(error: &reqwest::Error) -> String {
     let mut cause = std::error::Error::source(error);
     let mut last = if error.is_timeout() { "timed out".to_owned() } else { error.to_string() };

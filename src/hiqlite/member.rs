@@ -1,7 +1,8 @@
-//! What an embedded node's directory says about itself: who it is, and where the cluster knows it to be.
+//! The files in which an embedded node's directory records the node's ID, its addresses, and whether it has
+//! been a member.
 //!
-//! A vote hangs on the directory, so its node id never changes. The addresses stand in the membership, which
-//! Hiqlite has no way to change, so they stay as well.
+//! The directory stores a vote, so its node ID is fixed. The addresses are fixed too, because they are stored
+//! in the cluster's membership, where Hiqlite cannot change them.
 
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, Write};
@@ -10,9 +11,9 @@ use std::path::{Path, PathBuf};
 
 use super::ticket::Ticket;
 
-/// Holds the ticket of the node whose directory it is. The name must stay stable.
+/// The file that holds the ticket of the node that owns the directory. The name must stay stable.
 const TICKET_FILE: &str = "node";
-/// Is there once the node has been a member. The name must stay stable.
+/// The file that exists once the node has been a member. The name must stay stable.
 const MEMBER_FILE: &str = "member";
 /// Hiqlite keeps its Raft log here.
 const LOG_DIR: &str = "logs";
@@ -23,14 +24,14 @@ const RESET_VARIABLE: &str = "HQL_DANGER_RAFT_STATE_RESET";
 #[derive(Clone, Debug)]
 pub struct Membership {
     dir: PathBuf,
-    /// Whether it was there before this start.
+    /// Whether the directory already held this node's ticket before this start.
     pub is_known: bool,
 }
 
 /// Why an embedded node's directory cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum MemberError {
-    /// It is another node's.
+    /// The directory's ticket has another node ID or other addresses.
     #[error(
         "{} belongs to node {found}, not to {given}. The cluster's membership records a node's ID and addresses: start the node with the original ones, or remove it from the cluster and add it again with an empty directory and a new ID",
         dir.display()
@@ -38,23 +39,23 @@ pub enum MemberError {
     Another {
         /// The directory.
         dir: PathBuf,
-        /// Whose it is.
+        /// The ticket that the directory holds.
         found: String,
-        /// Whose it should be.
+        /// The ticket of the node that is starting.
         given: Ticket,
     },
-    /// It cannot be read or written.
+    /// The directory or one of its files cannot be read or written.
     #[error("cannot use {}: {source}", path.display())]
     Io {
-        /// What was to be used.
+        /// The path of that directory or file.
         path: PathBuf,
-        /// Why.
+        /// The underlying error.
         source: io::Error,
     },
 }
 
 impl Membership {
-    /// Makes the directory a node's, or checks that it is.
+    /// Checks that the directory holds this node's ticket or no ticket yet. It writes nothing.
     ///
     /// # Errors
     /// [`MemberError`].
@@ -77,7 +78,7 @@ impl Membership {
         }
     }
 
-    /// Writes down whose the directory is, before anything else is in it.
+    /// Creates the directory and stores the node's ticket in it, before anything else is written there.
     ///
     /// # Errors
     /// [`MemberError::Io`].
@@ -98,7 +99,7 @@ impl Membership {
         self.was_member() && has_log && !std::env::var(RESET_VARIABLE).is_ok_and(|reset| reset == "true")
     }
 
-    /// Writes down that it is one.
+    /// Records in the directory that the node has become a member.
     ///
     /// # Errors
     /// [`MemberError::Io`].

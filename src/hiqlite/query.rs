@@ -1,8 +1,10 @@
-//! A look at some of the store, in one statement: head, a session, and spans of keys, all of one moment.
+//! Reads the store's revision (its head), one session and some spans of keys. All are read in one SQL
+//! statement, so they are consistent with each other.
 //!
 //! # Invariants
-//! A span gives at most the rows and the bytes that it asks for, and one row more, which says that there
-//! is more. SQLite takes at most 500 selects in one statement; a transaction has at most three lists.
+//! A span returns at most the rows and bytes that were asked for, plus one row that shows whether more keys
+//! follow. SQLite allows at most 500 selects in one statement, which is enough for the three lists of a
+//! transaction: its comparisons and its two branches.
 
 use aspen_model::next_key;
 use std::ops::Bound;
@@ -15,21 +17,22 @@ use uuid::Uuid;
 /// Most selects that SQLite takes in one statement.
 const SELECTS_MAX_COUNT: usize = 500;
 
-// Three lists of operations, the head and the session.
+// A statement has one select for each element of a transaction's three lists, one for the head, and one for
+// the session.
 const _: () = assert!(3 * limits::TXN_OPS_MAX_COUNT + 2 <= SELECTS_MAX_COUNT);
 
 const HEAD: i64 = 0;
 const SESSION: i64 = 1;
 const FIRST_SPAN: i64 = 2;
 
-/// Keys from `start` on up to `end`, or to the last one.
+/// The keys from `start` up to but excluding `end`. If `end` is `None`, the span has no upper limit.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Span {
     pub start: Bytes,
     pub end: Option<Bytes>,
 }
 
-/// What to look at.
+/// A span to read, with limits on the rows and bytes that it returns.
 #[derive(Clone, Debug)]
 pub(super) struct Wanted {
     pub span: Span,
@@ -38,12 +41,12 @@ pub(super) struct Wanted {
     pub keys_only: bool,
 }
 
-/// What a span held.
+/// The rows that were read from one span.
 #[derive(Clone, Debug)]
 pub(super) struct Found {
-    /// Its keys in order, as far as they fit.
+    /// The span's first keys in order, as many as fit the limits.
     pub rows: Vec<KeyValue>,
-    /// The span that `rows` is all of: shorter than what was asked for where not all did fit.
+    /// The span of which `rows` holds every key. It is shorter than the requested span if not all rows fit.
     pub covered: Span,
     /// Whether the span that was asked for may hold more.
     pub more: bool,
@@ -57,7 +60,8 @@ pub(super) struct LastWrite {
     pub reply: Vec<u8>,
 }
 
-/// All that was seen.
+/// The result of one query: the store's revision, the revision up to which sessions were forgotten, the
+/// session's last write, and the rows of each span.
 #[derive(Clone, Debug)]
 pub(super) struct Seen {
     pub revision: Revision,
@@ -67,7 +71,7 @@ pub(super) struct Seen {
 }
 
 impl Span {
-    /// The span of a range; none if no key can be in it.
+    /// Converts a range to a span. Returns `None` if no key can be in the range.
     pub fn of(range: &KeyRange) -> Option<Self> {
         if range.is_empty() {
             return None;
@@ -84,7 +88,7 @@ impl Span {
         key >= &self.start[..] && self.end.as_ref().is_none_or(|end| key < &end[..])
     }
 
-    /// The condition of a `WHERE`.
+    /// Returns the `WHERE` condition that selects the span's keys, and appends its parameters to `params`.
     pub fn condition(&self, params: &mut Params) -> &'static str {
         params.push(Param::Blob(self.start.to_vec()));
         match &self.end {
@@ -97,7 +101,7 @@ impl Span {
     }
 }
 
-/// The statement of a look.
+/// Builds the SQL statement that reads the head, the session and the wanted spans.
 pub(super) fn statement(session: Option<Uuid>, wanted: &[Wanted]) -> (String, Params) {
     let mut params = Params::new();
     let mut sql = format!(
@@ -118,7 +122,7 @@ pub(super) fn statement(session: Option<Uuid>, wanted: &[Wanted]) -> (String, Pa
             false => (format!("length(key) + length(value) + {overhead}"), "kv.value"),
         };
         let (rows, bytes) = (wanted.rows_max_count + 1, wanted.bytes_max);
-        // Lengths first: a value is read only where it fits.
+        // The inner query sums the lengths first, so that a value is read only if it fits the byte limit.
         sql += &format!(
             " UNION ALL SELECT {place}, kv.key, CASE WHEN page.bytes <= {bytes} THEN {value} END, \
              kv.create_revision, kv.mod_revision, kv.version, kv.lease, page.bytes FROM (\
@@ -130,7 +134,7 @@ pub(super) fn statement(session: Option<Uuid>, wanted: &[Wanted]) -> (String, Pa
     (sql, params)
 }
 
-/// One row of a look's answer.
+/// One row of the query's result.
 pub(super) struct Line {
     part: i64,
     key: Option<Vec<u8>>,
@@ -156,7 +160,8 @@ impl TryFrom<&mut Row<'_>> for Line {
     }
 }
 
-/// Puts the rows of the answer together. Absent where the head is missing: the tables are not made yet.
+/// Groups the result's rows into head, session and spans. Returns `None` if the head is missing, which means
+/// that the tables have not been created yet.
 pub(super) fn gather(wanted: &[Wanted], lines: Vec<Line>) -> Option<Seen> {
     let mut head = None;
     let mut session = None;
@@ -191,7 +196,7 @@ pub(super) fn gather(wanted: &[Wanted], lines: Vec<Line>) -> Option<Seen> {
     Some(Seen { revision, forgotten, session, spans })
 }
 
-/// The rows that fit, and how far they reach.
+/// Keeps the rows that fit the limits, and computes the span that they cover.
 fn found(wanted: &Wanted, mut rows: Vec<(Bytes, Option<KeyValue>)>) -> Found {
     rows.sort_by(|(a, _), (b, _)| a.cmp(b));
     let fit = rows.iter().take(wanted.rows_max_count).take_while(|(_, row)| row.is_some()).count();

@@ -1,16 +1,16 @@
-//! The metrics of a Hiqlite node, of which there is one shape: what the node itself gives, and what its API
-//! answers.
+//! The Raft metrics of a Hiqlite node. An embedded node and the HTTP API return the same structure, so one
+//! type decodes both.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use aspen_model::{BackendAddresses, Member, MembershipChanged, NodeId, Role};
 use serde::Deserialize;
 
-/// Time without an answer from a majority after which a leader is taken to have lost its leadership. It is
-/// the longest election timeout of a cluster that others run.
+/// If a majority has not answered a leader for this long, it no longer counts as the leader. This is the
+/// longest election timeout of a Hiqlite cluster that Aspen does not run itself.
 pub const QUORUM_LOST_AFTER_MS: u64 = 3_000;
 
-/// A Hiqlite node, as it sees its cluster.
+/// One Hiqlite node's view of its cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 pub struct View {
     id: u64,
@@ -55,31 +55,32 @@ struct Config {
 /// Where a Hiqlite node listens.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 pub(super) struct Addresses {
-    /// For the other nodes.
+    /// The address for Raft traffic from the other nodes.
     pub addr_raft: String,
-    /// For clients and management.
+    /// The address for clients and management calls.
     pub addr_api: String,
 }
 
 impl View {
-    /// The node that says so.
+    /// The ID of the node whose view this is.
     pub fn node_id(&self) -> NodeId {
         NodeId(self.id)
     }
 
-    /// Its term.
+    /// The node's current term.
     pub fn term(&self) -> u64 {
         self.current_term
     }
 
-    /// The leader, if a majority follows it as far as this node knows.
+    /// The leader that the node knows. Returns `None` if the node itself leads but has lost contact with a
+    /// majority.
     pub fn leader(&self) -> Option<NodeId> {
         let is_deserted = self.current_leader == Some(self.id)
             && self.millis_since_quorum_ack.is_some_and(|ms| ms > QUORUM_LOST_AFTER_MS);
         self.current_leader.filter(|_| !is_deserted).map(NodeId)
     }
 
-    /// Its part.
+    /// The node's role in Raft. A stopped node counts as a learner.
     pub fn role(&self) -> Role {
         match self.state {
             State::Leader => Role::Leader,
@@ -89,17 +90,18 @@ impl View {
         }
     }
 
-    /// Whether it has stopped.
+    /// Whether the node's Raft has shut down.
     pub fn is_stopped(&self) -> bool {
         self.state == State::Shutdown
     }
 
-    /// Time since a majority answered it, where it leads.
+    /// The time since a majority last answered the node, if it is the leader.
     pub fn since_quorum_ms(&self) -> Option<u64> {
         self.millis_since_quorum_ack.filter(|_| self.state == State::Leader)
     }
 
-    /// Last indexes of its log, its state, its snapshot, and what was purged.
+    /// Returns the last log index, the applied index, the snapshot's index and the purged index, in this
+    /// order.
     pub(super) fn indexes(&self) -> [Option<u64>; 4] {
         let index = |id: &Option<LogId>| id.map(|id| id.index);
         [self.last_log_index, index(&self.last_applied), index(&self.snapshot), index(&self.purged)]
@@ -109,7 +111,7 @@ impl View {
         self.last_log_index.unwrap_or(0)
     }
 
-    /// How far a member's log is known to be; only the leader knows.
+    /// The last log index that is known to be replicated to a member. Only the leader's view has it.
     pub(super) fn matched_index(&self, node_id: NodeId) -> Option<u64> {
         self.replication.as_ref()?.get(&node_id.0)?.map(|id| id.index)
     }
@@ -122,7 +124,7 @@ impl View {
         self.membership_config.membership.nodes.get(&id.0)
     }
 
-    /// Who votes.
+    /// The IDs of the voters. During a membership change, these are both the old and the new voters.
     pub fn voters(&self) -> BTreeSet<NodeId> {
         self.membership_config.membership.configs.iter().flatten().copied().map(NodeId).collect()
     }
@@ -131,7 +133,7 @@ impl View {
         self.membership_config.membership.nodes.keys().copied().map(NodeId)
     }
 
-    /// The membership, as the answer to a change of it.
+    /// Returns the voters and learners, in the format of the reply to a membership change.
     pub(super) fn membership(&self) -> MembershipChanged {
         let voters = self.voters();
         MembershipChanged {

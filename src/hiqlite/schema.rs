@@ -1,38 +1,40 @@
-//! The tables, and the triggers that do what a write asks for.
+//! The SQL tables, and the triggers that apply the steps of a write.
 //!
 //! A write is one `INSERT` of its steps into the view `aspen_steps`, whose triggers run them in order.
 //! One statement can both carry conditions and return the revision that it was applied at, which a
 //! transaction of several statements cannot: Hiqlite returns nothing but counts for it.
 //!
-//! Names of tables and columns must stay stable: people read them with SQL, and they are on disk. To read
-//! them is safe; to change them past the view would leave the revision behind.
+//! The names of tables and columns must stay stable: users query them with SQL, and they are stored on disk.
+//! Reading the tables is safe. Changing them directly, and not through the view, would not advance the
+//! revision.
 //!
 //! # Invariants
-//! The trigger of a session forgets those used longest ago once there are more than [`SESSIONS_MAX_COUNT`] of
-//! them, or their replies are larger than [`SESSION_REPLIES_MAX_BYTES`], a tenth at a time: to find them takes
-//! a look at all.
+//! The session trigger forgets the least recently used sessions once there are more than
+//! [`SESSIONS_MAX_COUNT`] of them, or their replies are larger than [`SESSION_REPLIES_MAX_BYTES`]. It frees a
+//! tenth of the limit at a time, because finding these sessions scans the whole table.
 
 use aspen_model::limits::{SESSION_REPLIES_MAX_BYTES, SESSIONS_MAX_COUNT};
 
-/// Sets `key` to `operand`; `number` is the lease. It must stay stable, as the next ones.
+/// Sets `key` to `operand`, with the lease `number`. The numbers of this step and the following ones must
+/// stay stable.
 pub(super) const STEP_PUT: i64 = 1;
-/// Deletes the keys from `key` on up to `operand`.
+/// Deletes the keys from `key` up to but excluding `operand`.
 pub(super) const STEP_DELETE: i64 = 2;
-/// Deletes the keys from `key` on.
+/// Deletes `key` and all keys after it.
 pub(super) const STEP_DELETE_FROM: i64 = 3;
-/// Remembers for session `key` that its write `number` was answered with `operand`.
+/// Stores `operand` as the reply to the write with the sequence number `number` in the session `key`.
 pub(super) const STEP_SESSION: i64 = 4;
 
-/// Sessions that are left when some are forgotten.
+/// Maximum number of sessions that remain after the trigger has forgotten the oldest ones.
 const SESSIONS_KEPT_COUNT: u64 = SESSIONS_MAX_COUNT / 10 * 9;
 
-/// Replies that are left then, in bytes.
+/// Maximum total size of the replies that remain after the trigger has forgotten the oldest sessions.
 const SESSION_REPLIES_KEPT_BYTES: u64 = SESSION_REPLIES_MAX_BYTES / 10 * 9;
 
-/// What a statement's error says where the tables were never made.
+/// The text in SQLite's error message that shows that the tables have not been created.
 pub(super) const NO_TABLES: &str = "no such table: aspen_";
 
-/// Makes whatever is missing. Each statement can be run again.
+/// Returns the SQL that creates any missing table, index, view or trigger. It can safely be run again.
 pub(super) fn schema() -> String {
     format!(
         "

@@ -1,4 +1,5 @@
-//! The statement of a write: its steps, under the conditions that they were worked out for.
+//! Builds the SQL statement of a write. The statement applies the write's steps only if the keys from which
+//! they were computed are unchanged.
 
 use aspen_model::{KvError, Session};
 use bytes::Bytes;
@@ -7,14 +8,14 @@ use hiqlite::{Param, Params};
 use super::schema::{STEP_DELETE, STEP_DELETE_FROM, STEP_PUT, STEP_SESSION};
 use crate::query::{Found, Span};
 
-/// One change.
+/// One change that a write makes to the keys.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Step {
     Put { key: Bytes, value: Bytes, lease: i64 },
     Delete(Span),
 }
 
-/// Keys that must be as they were.
+/// The condition that the keys of a span have not changed since they were read.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Guard {
     span: Span,
@@ -23,15 +24,15 @@ pub(super) struct Guard {
 }
 
 impl Guard {
-    /// The keys are as they were while the span holds as many, none of them newer. A key that was set
-    /// since is newer; if it is gone again, or another is gone, there are fewer.
+    /// Makes the guard for the rows that were read. The span is unchanged if it holds the same number of keys
+    /// and has the same highest `mod_revision`: a put raises that revision, and a delete lowers the number.
     pub fn of(found: &Found) -> Self {
         let newest = found.rows.iter().map(|row| row.mod_revision).max().unwrap_or(0);
         Self { span: found.covered.clone(), count: found.rows.len(), newest }
     }
 }
 
-/// The statement, which returns the revision once for each step, or nothing where a condition fails.
+/// Builds the statement. It returns one row with the revision for each step, or no row if a condition fails.
 pub(super) fn statement(
     steps: &[Step],
     guards: &[Guard],
@@ -78,7 +79,7 @@ pub(super) fn statement(
     Ok((sql, params))
 }
 
-/// SQLite has no integers above 2^63.
+/// Converts a number to SQLite's signed 64-bit integer, and refuses one that does not fit.
 fn number(value: u64) -> Result<i64, KvError> {
     i64::try_from(value).map_err(|_| super::unsupported("numbers above 9223372036854775807"))
 }

@@ -1,8 +1,8 @@
-//! Reads and writes.
+//! Serves reads and writes from Hiqlite.
 //!
-//! A write that only sets keys goes out at once. Any other one looks first, works out what it comes to, and
-//! is sent under the condition that what it saw is still so; where it is not, it looks again. Either way a
-//! write is one statement.
+//! A write that only puts keys is sent at once. Any other write first reads the keys that it depends on, and
+//! computes its outcome from them. It is then sent with the condition that these keys are unchanged, and
+//! starts over if they have changed. In both cases, the write is one SQL statement.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -30,7 +30,7 @@ use crate::query::{Found, LastWrite, Seen, Span, Wanted};
 pub struct HiqliteStore(Arc<Link>, ReplyMemory);
 
 impl HiqliteStore {
-    /// Over this link.
+    /// Creates a store that sends its statements through `link`.
     pub fn new(link: Arc<Link>) -> Self {
         Self(link, ReplyMemory::default())
     }
@@ -39,7 +39,8 @@ impl HiqliteStore {
         let deadline = deadline();
         let blind = evaluate::blind(txn);
         let mut look_first = blind.is_none();
-        // Until when it could be found out, where a sending before has left its outcome open.
+        // This holds the deadline once an attempt has had an unknown outcome. From then on, any error is
+        // reported as an unknown outcome.
         let mut in_doubt = None;
         loop {
             let prepared = match (&blind, look_first) {
@@ -65,7 +66,7 @@ impl HiqliteStore {
                     "the tables were just created".to_owned()
                 }
                 Err(Fault::NotApplied(reason)) => reason,
-                // Only a session tells whether it was applied.
+                // Without a session, a retry cannot find out whether this attempt was applied.
                 Err(Fault::Unknown(_)) if session.is_none() => return Err(unknown(deadline)),
                 Err(Fault::Unknown(reason)) => {
                     in_doubt = Some(deadline);
@@ -78,7 +79,8 @@ impl HiqliteStore {
         }
     }
 
-    /// Looks, and works out what is to be sent, if anything is.
+    /// Reads the keys that the transaction depends on. Returns the outcome to write, or the reply if nothing
+    /// must be written.
     async fn prepare(
         &self,
         session: Option<&Session>,
@@ -97,7 +99,8 @@ impl HiqliteStore {
         }
         let outcome = evaluate::run(txn, &places, &seen)?;
         if outcome.steps.is_empty() {
-            // It changes nothing: what was seen is the answer, and a retry may see something else.
+            // The transaction changes nothing, so its reply is not stored in the session, and a retry may
+            // read newer data.
             return Ok(Prepared::Done(outcome.reply(seen.revision)));
         }
         Ok(Prepared::Send(outcome))
@@ -138,7 +141,7 @@ fn page(Found { mut rows, more, .. }: Found) -> RangeResponse {
     RangeResponse { kvs: rows, more, ..RangeResponse::default() }
 }
 
-/// A write that is worked out.
+/// An evaluated write: either its final reply, or the outcome that must still be written.
 enum Prepared {
     Done(Reply),
     Send(Outcome),
@@ -160,7 +163,8 @@ fn reply(response: TxnResponse, revision: Revision) -> Reply {
     Reply { revision: revision.into(), replayed: false, outcome: Some(ReplyOutcome::Txn(response)) }
 }
 
-/// The reply of a write that was applied before, or why it cannot be told from one.
+/// Returns the stored reply if the session's write was already applied, and `None` if the write is new. Fails
+/// if that cannot be decided, for example because the session has expired.
 fn answered(session: &Session, seen: &Seen) -> Result<Option<Reply>, KvError> {
     let Some(LastWrite { sequence, revision, reply: remembered }) = &seen.session else {
         return match Revision::from(session.since) {
@@ -198,12 +202,13 @@ fn unknown(deadline: Instant) -> KvError {
     KvError::OutcomeUnknown { waited_ms: u64::try_from(waited).unwrap_or(limits::REQUEST_TIMEOUT_MS) }
 }
 
-/// An error that ends the attempts, of which an earlier one may have been applied.
+/// Returns the error that ends a write's attempts: `OutcomeUnknown` if an earlier attempt may have been
+/// applied, and otherwise `error`.
 fn doubt(in_doubt: Option<Instant>, error: KvError) -> KvError {
     in_doubt.map_or(error, unknown)
 }
 
-/// The outcome of an operation that was run as a transaction of its own.
+/// Extracts the outcome of a single put or delete from the transaction in which it was run.
 fn alone(outcome: Option<ReplyOutcome>) -> Option<ReplyOutcome> {
     let Some(ReplyOutcome::Txn(txn)) = outcome else { return outcome };
     match txn.responses.into_iter().next()?.response? {

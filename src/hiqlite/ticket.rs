@@ -1,6 +1,7 @@
-//! What names an embedded node to the cluster that it is to join: its id and its two addresses.
+//! The ticket that identifies an embedded node to the cluster that it is to join: its ID and its two
+//! addresses.
 //!
-//! It is no secret. The secrets of the cluster let a node in, and both sides have them already.
+//! A ticket is not a secret. A node is admitted by the cluster's secrets, which both sides already have.
 
 use std::net::SocketAddr;
 use std::str::FromStr;
@@ -10,11 +11,11 @@ use aspen_model::{NodeId, NodeInfo, Peer};
 /// What a ticket begins with. It must stay stable.
 const PREFIX: &str = "hiqlite:";
 
-/// An embedded node: `hiqlite:ID@RAFT_ADDR@API_ADDR`.
+/// The ID and addresses of an embedded node, written as `hiqlite:ID@RAFT_ADDR@API_ADDR`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, derive_more::Display)]
 #[display("{PREFIX}{node_id}@{raft_addr}@{api_addr}")]
 pub struct Ticket {
-    /// Its id.
+    /// The node's ID.
     pub node_id: NodeId,
     /// Where it listens for the other nodes.
     pub raft_addr: SocketAddr,
@@ -22,7 +23,7 @@ pub struct Ticket {
     pub api_addr: SocketAddr,
 }
 
-/// Text that is no ticket of an embedded node.
+/// The error for a text that is not the ticket of an embedded node.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
     "a ticket of the 'hiqlite' backend has the format {PREFIX}ID@RAFT_ADDR@API_ADDR, and is stored in the file `endpoint` in the node's data directory"
