@@ -11,10 +11,11 @@ pub struct Activity {
     pub samples: Vec<ActivitySample>,
 }
 
-/// The load since the sample before.
+/// The load during one interval, which began with the previous sample.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub struct ActivitySample {
-    /// The end of the interval, since 1970. It is a multiple of the interval, so the samples of all nodes line up.
+    /// The end of the interval, in milliseconds since 1970. It is a multiple of the interval, so the samples
+    /// of all nodes line up.
     pub at_ms: u64,
     /// Writes per second.
     pub puts_per_s: f64,

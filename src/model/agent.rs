@@ -1,37 +1,39 @@
-//! What the agent of a node can be asked for, and what it answers.
+//! The requests to a node's agent, which reports on the node and operates it, and the agent's answers.
 //!
-//! Both go from node to node as JSON. An answer may get new fields, each with a default; older nodes ignore them. A
-//! request never gets one: an older node would do something else than it was asked for. It becomes a new request instead.
+//! Both are sent between nodes as JSON. An answer may get new fields, each with a default, which older nodes
+//! ignore. A request must never get a new field, because an older node would do something other than what was
+//! asked. Add a new kind of request instead.
 
 use serde::{Deserialize, Serialize};
 
 use super::{Activity, ClusterStatus, Declaration, DiskStatus, Finding, NodeId, NodeState, Revision, Role};
 
-/// What an agent is asked for.
+/// A request to a node's agent.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 pub enum AgentRequest {
-    /// How the node is.
+    /// Report the node's status.
     Report,
     /// Make a snapshot of the state now.
     Snapshot,
-    /// Copy the state into a smaller file.
+    /// Defragment the state, by copying it into a smaller file.
     CompactFiles,
-    /// Stand for election.
+    /// Campaign for the leadership.
     Elect,
-    /// Hand the leadership over.
+    /// Transfer the leadership to another voter.
     TransferLeader {
-        /// To this voter; to the fittest if absent.
+        /// The voter that should lead. If it is absent, the leader chooses the responsive voter with the
+        /// longest log, and prefers those with healthy disks.
         to: Option<NodeId>,
     },
-    /// Log by another filter.
+    /// Change the log filter.
     SetLogFilter {
-        /// The filter; the configured one if absent.
+        /// The new filter. If it is absent, the configured filter is restored.
         filter: Option<String>,
     },
-    /// All that somebody needs who is to find out what is wrong.
+    /// Collect a support bundle, which has everything that is needed to diagnose the node.
     SupportBundle,
-    /// The node's load in the last minutes.
+    /// Report the node's load in the last minutes.
     Activity,
 }
 
@@ -39,17 +41,17 @@ pub enum AgentRequest {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum AgentReply {
-    /// How the node is.
+    /// The node's status.
     Report(Box<NodeReport>),
     /// The snapshot was made.
     Snapshot(SnapshotMade),
-    /// The file was made smaller.
+    /// The state's file was defragmented.
     CompactFiles(FilesCompacted),
-    /// How the election went.
+    /// The result of the election.
     Elect(Election),
-    /// Another node leads.
+    /// The leadership was transferred to another node.
     TransferLeader(Election),
-    /// The filter is in force.
+    /// The new log filter is in effect.
     SetLogFilter(LogFilterSet),
     /// The bundle, a JSON object.
     SupportBundle(serde_json::Value),
@@ -57,18 +59,18 @@ pub enum AgentReply {
     Activity(Activity),
 }
 
-/// A node, as its own agent says.
+/// A node's status, as its own agent reports it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeReport {
     /// The version of Aspen that it runs.
     pub version: String,
     /// Time since its process started, in seconds.
     pub uptime_s: u64,
-    /// What it can do.
+    /// Whether the node is serving, or why it is not.
     pub state: NodeState,
-    /// The state in a sentence.
+    /// A description of the state, for people.
     pub detail: String,
-    /// Its part.
+    /// Its role in Raft.
     pub role: Role,
     /// Its term.
     pub term: u64,
@@ -86,13 +88,13 @@ pub struct NodeReport {
     pub snapshot_index: Option<u64>,
     /// Entries that are committed and that it has not applied.
     pub lag_entries: u64,
-    /// Its disk; absent if it does not watch it.
+    /// The status of its disk; absent if the node does not monitor its disk.
     pub disk: Option<DiskStatus>,
-    /// What its state takes up on disk; absent if that is in memory.
+    /// The size of its state on disk; absent if the state is in memory.
     pub state_bytes: Option<u64>,
-    /// What it logs.
+    /// Its current log filter.
     pub log_filter: String,
-    /// How it reaches the others.
+    /// Its network path to each other node.
     pub peers: Vec<PeerPath>,
     /// Its setting `advertise_client_urls`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -110,9 +112,9 @@ pub const LEADER_PRIORITY_DEFAULT: u32 = 1;
 pub struct NodeVitals {
     /// Its setting `leader_priority`.
     pub leader_priority: u32,
-    /// Whether it was told to stop. It still serves while it finishes its requests.
+    /// Whether it has been asked to stop. It still serves while it finishes its requests.
     pub is_stopping: bool,
-    /// Its place among the members that take turns to restart, once it was asked to.
+    /// Its progress in waiting for its turn to restart; absent unless it was asked to restart in turn.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restart: Option<RestartTurn>,
     /// Its setting `serve_relay`.
@@ -121,7 +123,8 @@ pub struct NodeVitals {
     pub clock_ms: u64,
     /// The moving average of its log's fsync time, in microseconds; absent before the first fsync.
     pub fsync_us: Option<u64>,
-    /// How much older its state is than its newest answer from the leader, in milliseconds.
+    /// How much older its state is than the last confirmation of the leader that it knows of, in
+    /// milliseconds.
     #[serde(default)]
     pub lag_ms: u64,
     /// What its settings say about the members. Absent in the report of an older version.
@@ -132,70 +135,72 @@ pub struct NodeVitals {
     pub findings: Vec<Finding>,
 }
 
-/// The progress of a member that restarts in turn. The names must stay stable.
+/// The progress of a member that waits for its turn to restart. The names must stay stable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum RestartTurn {
-    /// It serves, and waits for other members.
+    /// The member is serving, and waits for other members to restart first.
     Waiting,
-    /// It stops, unless its next poll finds a member to wait for.
+    /// The member is about to stop, unless its next poll finds a member to wait for.
     Claimed,
 }
 
 impl NodeReport {
-    /// Counts its lag from the newest entry that any node knows to be committed.
+    /// Sets `lag_entries` to the distance between the node's applied index and `committed`, which should be
+    /// the highest committed index that any node knows.
     pub fn count_lag_from(&mut self, committed: Option<u64>) {
         let behind = |index: Option<u64>| index.map_or(0, |index| index + 1);
         self.lag_entries = behind(committed).saturating_sub(behind(self.applied_index));
     }
 }
 
-/// What leads from one node to another.
+/// Whether the network path from one node to another is direct or relayed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum PathType {
     /// Packets go straight to the other node.
     Direct,
-    /// They go through a relay.
+    /// Packets go through a relay.
     Relay,
 }
 
-/// The way from one node to another.
+/// The network path from one node to another.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PeerPath {
     /// The other node.
     pub node_id: NodeId,
-    /// What the path in use is; absent if there is no connection.
+    /// The type of the path in use; absent if there is no connection.
     pub path_type: Option<PathType>,
-    /// The address or the relay that it leads to.
+    /// The address or the relay to which packets are sent.
     pub path: Option<String>,
-    /// The time of a round trip on it, in microseconds.
+    /// The path's round-trip time, in microseconds.
     pub rtt_us: Option<u64>,
     /// Why the last attempt to connect failed, if it did.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_error: Option<String>,
 }
 
-/// A member as one node gets to see it: its own word, or since when there is none.
+/// A member as another node sees it: either the member's own report, or the reason why there is none.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeView {
     /// The member.
     pub node_id: NodeId,
-    /// Whether its agent answered.
+    /// False if the member's agent could not be reached. It can be true without a report, for example if the
+    /// agent answered with an error.
     pub reachable: bool,
-    /// When it was last known to be reachable, or when this process began to look for it: milliseconds
-    /// since 1970.
+    /// When the member was last known to be reachable, or else when this process began trying to reach it, in
+    /// milliseconds since 1970.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unreachable_since_ms: Option<u64>,
-    /// Why it is not reachable.
+    /// Why there is no report.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
-    /// Its own word.
+    /// The member's own report.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub report: Option<NodeReport>,
 }
 
-/// The cluster as one node sees it, and each member by its own word.
+/// The cluster as one node sees it, with each member's own report.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClusterOverview {
     /// The cluster as the answering node sees it.
@@ -211,61 +216,61 @@ pub struct ClusterOverview {
 pub struct SnapshotMade {
     /// The node.
     pub node_id: NodeId,
-    /// The last log index that the snapshot covers; absent where nothing has been applied.
+    /// The last log index that the snapshot covers; absent if no entry has been applied.
     pub snapshot_index: Option<u64>,
 }
 
-/// The file of the state was made smaller.
+/// The result of defragmenting the state's file.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FilesCompacted {
     /// The node.
     pub node_id: NodeId,
-    /// What it took up before.
+    /// The file's size before the defragmentation.
     pub before_bytes: u64,
-    /// What it takes up now.
+    /// The file's size now.
     pub after_bytes: u64,
 }
 
-/// Who leads after an operation that may have changed it.
+/// The leader after an election or a leadership transfer.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Election {
     /// The node that was asked.
     pub node_id: NodeId,
-    /// Whom it knows to lead.
+    /// The leader that this node knows, if any.
     pub leader: Option<NodeId>,
-    /// In which term.
+    /// The node's current term.
     pub term: u64,
 }
 
-/// A log filter is in force.
+/// The result of changing a node's log filter.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LogFilterSet {
     /// The node.
     pub node_id: NodeId,
-    /// What is logged now.
+    /// The new filter.
     pub filter: String,
-    /// What was logged before.
+    /// The previous filter.
     pub before: String,
 }
 
-/// Why an agent did not do what it was asked for.
+/// Why a request to an agent failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum AgentError {
-    /// The node is no member.
+    /// The node is not a member of the cluster.
     #[error("node {node_id} is not a member of the cluster")]
     NotAMember {
         /// The node.
         node_id: NodeId,
     },
-    /// There is no way to the node's agent. Nothing was sent.
+    /// The node's agent cannot be reached. The request was not sent.
     #[error("the agent of node {node_id} cannot be reached: {reason}")]
     Unreachable {
         /// The node.
         node_id: NodeId,
-        /// Since when, in milliseconds since 1970.
+        /// Since when it has been unreachable, in milliseconds since 1970.
         since_ms: u64,
-        /// Why.
+        /// Why it cannot be reached.
         reason: String,
     },
     /// The agent did not answer.
@@ -275,15 +280,15 @@ pub enum AgentError {
     NoAnswer {
         /// The node.
         node_id: NodeId,
-        /// How long was waited.
+        /// How long the caller waited.
         waited_ms: u64,
     },
-    /// More requests at a time than an agent takes.
+    /// The agent is at its limit of concurrent requests.
     #[error("the agent of node {node_id} is at its limit of {in_work} requests in flight")]
     Busy {
         /// The node.
         node_id: NodeId,
-        /// How many.
+        /// The number of requests in flight, which is the limit.
         in_work: usize,
     },
     /// The node runs a version that does not know the request.
@@ -293,10 +298,10 @@ pub enum AgentError {
         node_id: NodeId,
         /// Its version.
         version: String,
-        /// What is wrong.
+        /// Why it could not decode the request.
         reason: String,
     },
-    /// A filter that makes no sense.
+    /// The log filter is invalid.
     #[error("invalid log filter '{filter}': {reason}")]
     BadLogFilter {
         /// The filter.
@@ -304,20 +309,20 @@ pub enum AgentError {
         /// What is wrong with it.
         reason: String,
     },
-    /// Only a leader can hand over.
+    /// The node cannot transfer the leadership, because it is not the leader.
     #[error("node {node_id} is not the leader{}", leader_hint(*.leader))]
     NotLeading {
         /// The node.
         node_id: NodeId,
-        /// Who does, as far as it knows.
+        /// The leader, if the node knows one.
         leader: Option<NodeId>,
     },
-    /// The leadership cannot go there.
+    /// The target of a leadership transfer is not another voter.
     #[error("node {node_id} cannot transfer leadership to node {to}: the target must be another voter")]
     NotAVoter {
         /// The node that leads.
         node_id: NodeId,
-        /// The node that should.
+        /// The requested target.
         to: NodeId,
     },
     /// The leadership stayed where it was, or went to another node than the requested one.
@@ -325,41 +330,41 @@ pub enum AgentError {
     NotHandedOver {
         /// The node that leads.
         node_id: NodeId,
-        /// Why.
+        /// Why the transfer failed.
         reason: String,
     },
-    /// It was begun and is not done yet.
+    /// The operation has started, but did not finish in time. It may still complete.
     #[error("{what} on node {node_id} has not finished after {waited_ms} ms; it may still complete")]
     NotDone {
         /// The node.
         node_id: NodeId,
-        /// What was begun.
+        /// The operation, such as "a snapshot".
         what: String,
-        /// How long was waited.
+        /// How long the agent waited.
         waited_ms: u64,
     },
-    /// It failed.
+    /// The operation failed.
     #[error("{what} on node {node_id} failed: {reason}")]
     Failed {
         /// The node.
         node_id: NodeId,
-        /// What was tried.
+        /// The operation, such as "a snapshot".
         what: String,
-        /// Why.
+        /// Why it failed.
         reason: String,
     },
-    /// The chosen control backend has no agents.
+    /// The configured backend has no agents.
     #[error("the '{backend}' backend does not support operations on individual nodes")]
     UnsupportedByBackend {
         /// The backend.
         backend: String,
     },
-    /// The node has done what it was asked for, and runs a version that answers it otherwise.
+    /// The node has served the request, but runs a version whose answer this build cannot decode.
     #[error("this version cannot decode the response of node {node_id}: {reason}")]
     AnswerNotUnderstood {
         /// The node.
         node_id: NodeId,
-        /// What is wrong.
+        /// The decoding error.
         reason: String,
     },
 }
@@ -383,7 +388,7 @@ impl AgentError {
         }
     }
 
-    /// What to do about it.
+    /// What the operator can do about the error.
     pub fn action(&self) -> &'static str {
         match self {
             Self::NotAMember { .. } => "specify a member; `aspen member list` (GET /cluster) lists them",

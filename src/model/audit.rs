@@ -41,7 +41,8 @@ impl AuditRecord {
     }
 }
 
-/// Makes one short line of a text, so that a name cannot forge a further record on a terminal or in a log.
+/// Truncates a text and replaces its control characters, so that a name cannot forge another record on a
+/// terminal or in a log.
 fn line(text: &str) -> String {
     text[..text.floor_char_boundary(TEXT_MAX_BYTES)].replace(char::is_control, "?")
 }

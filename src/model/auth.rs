@@ -7,7 +7,8 @@ use super::{AuthChange, KeyRange, KvError};
 use crate::auth_error::{AuthError, AuthNoun};
 use crate::error::bad;
 
-/// The user, and the role, who may do everything. Without them nobody could administer the others.
+/// The name of the user, and of the role, that may do everything. They are needed to administer the other
+/// users and roles.
 pub const ROOT: &str = "root";
 
 /// Longest name of a user or a role.
@@ -91,7 +92,8 @@ pub(crate) fn name(what: AuthNoun, name: &str) -> Result<(), KvError> {
         .ok_or_else(|| bad(format!("the {what} name is longer than {NAME_MAX_BYTES} bytes")))
 }
 
-/// A password must not be logged, and its hash must be there.
+/// Checks that a change holds no plaintext password, which must not reach the Raft log. It must hold the
+/// password's hash, unless the user has no password.
 fn secret(password: &str, hash: &str, has_none: bool) -> Result<(), KvError> {
     if !password.is_empty() || hash.len() > SECRET_MAX_BYTES || hash.is_empty() != has_none {
         return Err(bad("the password is not hashed".to_owned()));
@@ -100,7 +102,8 @@ fn secret(password: &str, hash: &str, has_none: bool) -> Result<(), KvError> {
 }
 
 impl Permission {
-    /// The keys that it is for. An empty key stands for the least one, as etcd's tools send it for all keys.
+    /// The keys that the permission covers. An empty key means the lowest key, because etcd's tools send it
+    /// to mean all keys.
     pub fn range(&self) -> KeyRange {
         let key = if self.key.is_empty() { bytes::Bytes::from_static(b"\0") } else { self.key.clone() };
         KeyRange { key, range_end: self.range_end.clone() }

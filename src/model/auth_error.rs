@@ -6,49 +6,49 @@ use serde::Serialize;
 /// Why a request about users and roles, or one that a user made, was refused.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
 pub enum AuthError {
-    /// A login while nobody has to log in.
+    /// A user tried to log in while authentication is disabled.
     #[error("authentication is not enabled")]
     NotEnabled,
-    /// The request needs a user.
+    /// Authentication is enabled, and the request has no user token.
     #[error("authentication is enabled, and the request has no user token")]
     NoUser,
-    /// The token is of no user, or has expired.
+    /// The token belongs to no user, or has expired.
     #[error(
         "invalid token: it has expired, the user's password has changed, or it is not a token of this cluster"
     )]
     BadToken,
-    /// The user does not exist, or has another password.
+    /// The user does not exist, or the password is wrong.
     #[error("authentication failed: invalid user name or password")]
     BadPassword,
-    /// The user may not do this.
+    /// None of the user's roles allows the request.
     #[error("permission denied: none of the user's roles allows this request")]
     Denied,
-    /// Users or roles were changed while the request was under way. Nothing was changed.
+    /// Users or roles were changed while the request was in progress. The request changed nothing.
     #[error("users or roles changed while the request was in progress")]
     Outdated,
     /// A name is missing.
     #[error("the {what} name is empty")]
     NoName {
-        /// What it must name.
+        /// The kind of name that is missing.
         what: AuthNoun,
     },
     /// The name is taken.
     #[error("{what} '{name}' already exists")]
     Exists {
-        /// What there is.
+        /// Whether it is a user, a role or a client.
         what: AuthNoun,
         /// Its name.
         name: String,
     },
-    /// There is nothing of this name.
+    /// No user, role or client has this name.
     #[error("{what} '{name}' does not exist")]
     NotFound {
-        /// What is missing.
+        /// Whether it is a user, a role or a client.
         what: AuthNoun,
         /// Its name.
         name: String,
     },
-    /// A role that the user does not have.
+    /// The user does not have the role.
     #[error("user '{user}' does not have role '{role}'")]
     RoleNotGranted {
         /// The user.
@@ -56,59 +56,59 @@ pub enum AuthError {
         /// The role.
         role: String,
     },
-    /// A permission that the role does not have.
+    /// The role does not have the permission.
     #[error("role '{role}' has no permission on exactly this key range")]
     PermissionNotGranted {
         /// The role.
         role: String,
     },
-    /// A grant that says nothing.
+    /// A request to grant a permission contains no permission.
     #[error("the request specifies no permission")]
     NoPermission,
-    /// Authentication cannot be enabled without somebody who can administer it.
+    /// Authentication cannot be enabled, because the user `root`, who administers it, does not exist.
     #[error("user 'root' does not exist; it is required to manage users once authentication is enabled")]
     NoRootUser,
-    /// The same.
+    /// Authentication cannot be enabled, because the user `root` does not have the role `root`.
     #[error(
         "user 'root' does not have role 'root'; it is required to manage users once authentication is enabled"
     )]
     NoRootRole,
-    /// The last administrator would be locked out.
+    /// The change would remove the user `root` or its role `root` while authentication is enabled.
     #[error("user 'root' and its role 'root' cannot be removed while authentication is enabled")]
     RootNeeded,
-    /// The client's rights do not reach so far.
+    /// The client's permissions do not allow the request.
     #[error("permission denied for client '{name}', which has {rights}")]
     ClientDenied {
         /// The client.
         name: String,
-        /// Its rights, in words.
+        /// A description of its permissions.
         rights: String,
     },
     /// No client or node has the key or the token.
     #[error("the key or token was revoked, or this cluster never admitted it")]
     NotAdmitted,
-    /// Another key came first.
+    /// Another key has already used the client's ticket.
     #[error("the ticket of client '{name}' was already used by another key")]
     TicketUsed {
         /// The client.
         name: String,
     },
-    /// The key came too late.
+    /// The client's ticket expired before it was used.
     #[error("the ticket of client '{name}' expired before it was used")]
     TicketExpired {
         /// The client.
         name: String,
     },
-    /// One key would have two sets of rights.
+    /// The key already belongs to another client. One key cannot have two sets of permissions.
     #[error("the key already belongs to client '{name}'")]
     KeyTaken {
         /// The client that has it.
         name: String,
     },
-    /// There is no room for another client.
+    /// The cluster has reached its limit of clients.
     #[error("the cluster has reached its limit of {CLIENTS_MAX_COUNT} clients")]
     TooManyClients,
-    /// A member cannot change its own settings.
+    /// The client is defined in the node's settings, which a request cannot change.
     #[error("client '{name}' is defined in this node's configuration")]
     ClientConfigured {
         /// The client.
@@ -116,10 +116,10 @@ pub enum AuthError {
     },
 }
 
-/// What names stand for.
+/// The kind of thing that a name in an error refers to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum AuthNoun {
-    /// Who logs in.
+    /// An account that logs in.
     User,
     /// A set of permissions.
     Role,
@@ -188,5 +188,5 @@ impl AuthError {
     }
 }
 
-/// Clients of one cluster. Every member keeps all of them in memory.
+/// Maximum number of clients of one cluster. Every member keeps all of them in memory.
 pub const CLIENTS_MAX_COUNT: usize = 1_024;

@@ -28,7 +28,8 @@ pub struct WithBackups<T> {
     /// The other fields.
     #[serde(flatten)]
     pub reply: T,
-    /// Absent in the reply of an older node, of one without a cluster, and with the backend `hiqlite`.
+    /// The status of the backups. It is absent if the node runs an older version, belongs to no cluster, or
+    /// uses the backend `hiqlite`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub backups: Option<BackupStatus>,
 }

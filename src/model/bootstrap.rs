@@ -1,4 +1,4 @@
-//! A cluster that several nodes found together, because their configurations name each other.
+//! The bootstrap of a cluster by several nodes together, whose configurations name each other.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -7,28 +7,28 @@ use serde::{Deserialize, Serialize};
 
 use super::{ClusterId, NodeId, PublicKey};
 
-/// The nodes that are to found a cluster: one, and the peers that it was given. All of them must name the
-/// same.
+/// The initial members of a cluster: one node and its configured peers. All of them must be configured with
+/// the same set.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Founders(BTreeMap<NodeId, PublicKey>);
 
 impl Founders {
-    /// A node and its peers.
+    /// Builds the set from a node and its peers.
     pub fn new(own: (NodeId, PublicKey), peers: impl IntoIterator<Item = (NodeId, PublicKey)>) -> Self {
         Self(peers.into_iter().chain([own]).collect())
     }
 
-    /// The one that founds, and no other: that of the lowest id.
+    /// The initial member with the lowest ID. Only this member bootstraps the cluster.
     pub fn first(&self) -> NodeId {
         *self.0.keys().next().expect("a node is one of its own founders")
     }
 
-    /// All of them, in order.
+    /// The IDs of all initial members, in ascending order.
     pub fn ids(&self) -> impl Iterator<Item = NodeId> {
         self.0.keys().copied()
     }
 
-    /// Whether a node is one of them, under its key.
+    /// Whether an initial member has this ID and this key.
     pub fn has(&self, node_id: NodeId, public_key: &PublicKey) -> bool {
         self.0.get(&node_id) == Some(public_key)
     }
@@ -44,19 +44,21 @@ impl fmt::Display for Founders {
     }
 }
 
-/// A founding that nodes have agreed to. It stands in their metadata: fields are only ever added at the end.
+/// A bootstrap that the initial members have agreed to. It is stored in their metadata, so fields may only be
+/// added at the end.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Founding {
     /// The cluster.
     pub cluster_id: ClusterId,
-    /// Who founds it.
+    /// The initial members.
     pub founders: Founders,
-    /// The data directory of each founder, which is what its vote hangs on.
+    /// The incarnation of each initial member. It identifies the data directory that stores the member's
+    /// vote.
     pub incarnations: BTreeMap<NodeId, u64>,
 }
 
 impl Founding {
-    /// The data directory that a founder had.
+    /// The incarnation that an initial member had at the bootstrap, if one has this ID and this key.
     pub fn incarnation_of(&self, node_id: NodeId, public_key: &PublicKey) -> Option<u64> {
         self.incarnations.get(&node_id).copied().filter(|_| self.founders.has(node_id, public_key))
     }

@@ -7,7 +7,8 @@ use super::messages::authpb::{Permission, Role, User};
 use super::{AuthNoun, BackupCatalog, BackupLease, Client, limits};
 use crate::auth::{self, SECRET_MAX_BYTES};
 
-/// Bytes after which a part of a catalog gets no more entries. It is about as long as a chunk of keys.
+/// Once a part of a catalog has this many bytes, a new part begins. That is about the size of a chunk of
+/// keys.
 const PART_MAX_BYTES: usize = 256 * 1024;
 
 impl BackupCatalog {
@@ -16,7 +17,7 @@ impl BackupCatalog {
         self.auth_enabled || !(self.users.is_empty() && self.roles.is_empty() && self.clients.is_empty())
     }
 
-    /// Checks that a store can hold all of it.
+    /// Checks that every lease, user, role and client in the catalog is valid for a store.
     ///
     /// # Errors
     /// A message that names the first entry at fault.
@@ -93,7 +94,8 @@ fn check_role(role: &Role) -> Result<(), String> {
 }
 
 fn check_client(client: &Client) -> Result<(), String> {
-    // A client that has used its ticket has both the ticket and a key, which no new client may have.
+    // A client that has used its ticket has both the ticket and a key. `validate` refuses that combination,
+    // because it checks new clients, so check a copy without the ticket.
     let is_redeemed = client.ticket_hash.len() == 32 && !client.public_key.is_empty();
     let ticket_hash = if is_redeemed { Default::default() } else { client.ticket_hash.clone() };
     let checked = Client { ticket_hash, ..client.clone() }.validate();

@@ -5,7 +5,7 @@ use crate::error::bad;
 
 const NAME_MAX_BYTES: usize = 64;
 
-/// Roles and key ranges of one client. A role can hold more ranges.
+/// Maximum number of roles and key ranges of one client, together. Further ranges can be grouped in a role.
 const GRANTS_MAX_COUNT: usize = 16;
 
 impl Client {
@@ -31,7 +31,7 @@ impl Client {
     /// Checks a new client.
     ///
     /// # Errors
-    /// [`KvError::BadRequest`], and those of a key range.
+    /// [`KvError::BadRequest`], or the error of an invalid key range.
     pub fn validate(&self) -> Result<(), KvError> {
         let is_name = self.name.len() <= NAME_MAX_BYTES
             && self.name.starts_with(|first: char| first.is_ascii_alphanumeric())

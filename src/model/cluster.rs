@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{ClusterId, ClusterVersion, NodeId, NodeInfo, PendingUpgrade, PublicKey, Revision};
 
-/// A node that can be talked to: what a ticket holds.
+/// The ID, key and addresses with which a node can be contacted. A node's ticket holds them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Peer {
     /// The node's id.
@@ -18,7 +18,7 @@ pub struct Peer {
     pub info: NodeInfo,
 }
 
-/// A member's part in the cluster.
+/// A member's role in Raft.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Role {
@@ -26,7 +26,7 @@ pub enum Role {
     Leader,
     /// Voter that follows.
     Follower,
-    /// Voter that stands for election.
+    /// Voter that campaigns for the leadership.
     Candidate,
     /// Replicates without a vote.
     Learner,
@@ -43,7 +43,7 @@ impl fmt::Display for Role {
     }
 }
 
-/// What a node can do right now.
+/// Whether a node is serving, or why it is not.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum NodeState {
@@ -53,15 +53,15 @@ pub enum NodeState {
     Recovering,
     /// It knows no leader that a quorum follows: reads and writes must wait.
     NoLeader,
-    /// It serves.
+    /// It serves reads and writes.
     Serving,
-    /// It stops.
+    /// It is shutting down.
     Stopping,
-    /// Its disk does not finish a write: it can keep nothing, and lags behind the others.
+    /// A write to its disk does not finish, so the node can store nothing, and lags behind the others.
     DiskStalled,
-    /// It follows, and its disk has no room for what the leader sends: it falls behind.
+    /// It is a follower whose disk has no space for the leader's entries, so it falls behind.
     DiskExhausted,
-    /// It was removed: the members let it in no more.
+    /// It was removed from the cluster, and the members no longer admit it.
     Removed,
 }
 
@@ -81,20 +81,21 @@ impl NodeState {
     }
 }
 
-/// How a node's disk is.
+/// The health of a node's disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum DiskState {
-    /// It has room and is quick enough.
+    /// The disk has enough space and is fast enough.
     Well,
-    /// A write has been under way for longer than is normal.
+    /// A write has been in progress for longer than is normal.
     Slow,
-    /// Its reserve is touched: it takes deletes and compaction, but no write that adds data.
+    /// The free space has fallen into the reserve. The node accepts deletes and compactions, but no write
+    /// that adds data.
     Full,
-    /// The reserve is all but used up as well: it takes nothing from clients, and no entries from a
+    /// The reserve is almost used up too. The node accepts no writes from clients, and no entries from a
     /// leader.
     Exhausted,
-    /// A write has been under way for so long that the node must not lead, or was lately.
+    /// A write is taking, or recently took, so long that the node must not lead.
     Stalled,
 }
 
@@ -110,31 +111,31 @@ impl DiskState {
         }
     }
 
-    /// Whether a node with such a disk may lead while another could.
+    /// Whether a node whose disk is in this state may lead although another voter could.
     pub fn may_lead(self) -> bool {
         matches!(self, Self::Well | Self::Slow)
     }
 }
 
-/// A node's disk, in figures.
+/// The health, free space and sync time of a node's disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DiskStatus {
-    /// How it is.
+    /// The disk's health.
     pub state: DiskState,
-    /// Bytes that are free on the data directory's file system; absent where data is in memory.
+    /// Bytes that are free on the data directory's file system; absent if the data is in memory.
     pub free_bytes: Option<u64>,
-    /// Bytes that are kept free of data; absent where data is in memory.
+    /// Bytes of free space that are reserved, and not filled with data; absent if the data is in memory.
     pub reserve_bytes: Option<u64>,
-    /// Time that the sync under way has taken so far, in milliseconds; 0 if there is none.
+    /// Time that the sync in progress has taken so far, in milliseconds; 0 if there is none.
     pub sync_ms: u64,
 }
 
-/// Where a node of a backend with addresses of its own listens: a host and a port each.
+/// The addresses on which a node of the backend `hiqlite` listens. Each is a host and a port.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BackendAddresses {
-    /// For the other nodes.
+    /// The address for Raft traffic from the other nodes.
     pub raft_addr: String,
-    /// For clients and management.
+    /// The address for clients and management calls.
     pub api_addr: String,
 }
 
@@ -143,11 +144,12 @@ pub struct BackendAddresses {
 pub struct Member {
     /// Its id.
     pub node_id: NodeId,
-    /// Its part, as far as the answering node knows.
+    /// Its role, as far as the answering node knows.
     pub role: Role,
-    /// The key that its connections prove; none on a backend whose nodes prove shared secrets.
+    /// The key with which it authenticates its connections; absent on a backend whose nodes use shared
+    /// secrets.
     pub public_key: Option<PublicKey>,
-    /// Where it was reachable last.
+    /// The addresses at which it was last reachable.
     pub addresses: Vec<SocketAddr>,
     /// The relay that it can be reached through.
     pub relay_url: Option<String>,
@@ -156,20 +158,22 @@ pub struct Member {
     /// Where the backend `hiqlite` reaches it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backend: Option<BackendAddresses>,
-    /// The last log index that the leader knows to be on its disk; absent where no leader is heard.
+    /// The last log index that the leader knows to be on its disk; absent if the answering node hears from no
+    /// leader.
     pub matched_index: Option<u64>,
-    /// Time since the leader last heard from it, in milliseconds; absent for the leader itself, and where no leader is
-    /// heard.
+    /// Time since the leader last heard from it, in milliseconds; absent for the leader itself, and if the
+    /// answering node hears from no leader.
     pub last_heard_ms: Option<u64>,
-    /// The newest cluster version that its program supports, by its own word; absent until the leader has heard it.
+    /// The newest cluster version that its build supports, as it reports itself; absent until the leader has
+    /// received that report.
     #[serde(default)]
     pub supports_version: Option<ClusterVersion>,
-    /// The name of its machine, if that is known. It outlasts the ID.
+    /// The name of its machine, if that is known. The name stays if the machine rejoins with a new ID.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub name: Option<String>,
 }
 
-/// How far a member has got, as its leader knows.
+/// A member's replication progress, as its leader knows it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MemberProgress {
     /// The member.
@@ -180,7 +184,7 @@ pub struct MemberProgress {
     pub last_heard_ms: Option<u64>,
 }
 
-/// What only a leader knows.
+/// The facts about the cluster that only its leader knows.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LeaderView {
     /// A state that is applied up to this log index holds every write that was acknowledged before the majority's
@@ -199,17 +203,18 @@ pub struct ClusterStatus {
     pub node_id: NodeId,
     /// Its cluster, once it belongs to one.
     pub cluster_id: Option<ClusterId>,
-    /// The cluster's version, which says which requests it takes. Absent on a backend that has none.
+    /// The cluster version, which determines the requests that the cluster accepts. Absent on a backend that
+    /// has none.
     #[serde(default)]
     pub cluster_version: Option<ClusterVersion>,
     /// Present while a member supports a newer cluster version.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub upgrade: Option<Box<PendingUpgrade>>,
-    /// What it can do.
+    /// Whether the node is serving, or why it is not.
     pub state: NodeState,
-    /// The state in a sentence, with what to do where something is to be done.
+    /// A description of the state for people, with advice if the operator must act.
     pub detail: String,
-    /// Its part.
+    /// The node's role in Raft.
     pub role: Role,
     /// The current term.
     pub term: u64,
@@ -229,7 +234,7 @@ pub struct ClusterStatus {
     pub snapshot_index: Option<u64>,
     /// Last index purged from its log.
     pub purged_index: Option<u64>,
-    /// Its disk. Absent in the answer of a node that does not watch it.
+    /// The status of its disk. Absent if the node does not monitor its disk.
     #[serde(default)]
     pub disk: Option<DiskStatus>,
     /// All members, by id.
@@ -239,14 +244,14 @@ pub struct ClusterStatus {
 /// A change to who belongs to the cluster and who votes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MembershipChange {
-    /// The voters afterwards. Each must be a member already; a voter that is not named becomes a
-    /// learner. Absent: the voters stay, less those that are removed.
+    /// The voters after the change. Each must be a member already, and a voter that is not listed becomes a
+    /// learner. If it is absent, the current voters stay, except those in `remove`.
     pub voters: Option<BTreeSet<NodeId>>,
-    /// Members that get a vote besides those.
+    /// Members that become voters in addition to those.
     pub promote: BTreeSet<NodeId>,
     /// Members that leave the cluster altogether.
     pub remove: BTreeSet<NodeId>,
-    /// Do it although too few of the voters afterwards would answer.
+    /// Make the change even if too few of the resulting voters respond to form a quorum.
     pub force: bool,
 }
 
@@ -266,7 +271,7 @@ impl std::fmt::Display for MembershipChange {
 }
 
 impl MembershipChange {
-    /// The voters afterwards, of a cluster with these.
+    /// Returns the voters that result from applying this change to the `current` ones.
     pub fn voters_after(&self, current: &BTreeSet<NodeId>) -> BTreeSet<NodeId> {
         let voters = self.voters.as_ref().unwrap_or(current).union(&self.promote);
         voters.filter(|voter| !self.remove.contains(voter)).copied().collect()
@@ -276,17 +281,17 @@ impl MembershipChange {
 /// The membership after a change.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MembershipChanged {
-    /// Who votes now.
+    /// The voters.
     pub voters: BTreeSet<NodeId>,
-    /// Who replicates without a vote.
+    /// The learners, which replicate the log without a vote.
     pub learners: BTreeSet<NodeId>,
-    /// The log index of the change; in the answer of a node that was removed by it, that of the last one that it
-    /// was told of.
+    /// The log index of the change. If the change removed the answering node, this is the index of the last
+    /// change that the node received.
     pub log_index: u64,
 }
 
 impl MembershipChanged {
-    /// The same after some have left.
+    /// Returns this membership without the nodes in `gone`.
     pub fn without(mut self, gone: &BTreeSet<NodeId>) -> Self {
         self.voters.retain(|node_id| !gone.contains(node_id));
         self.learners.retain(|node_id| !gone.contains(node_id));

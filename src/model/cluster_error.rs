@@ -1,6 +1,7 @@
-//! Why an operation on the cluster failed. Each error has a stable code, a sentence, and what to do about it.
+//! Why an operation on the cluster failed. Each error has a stable code, a message, and advice on what to do.
 //!
-//! They travel between nodes: new variants go to the end, and the fields of a variant never change.
+//! The errors are sent between nodes, so new variants go to the end, and the fields of a variant never
+//! change.
 
 use std::collections::BTreeSet;
 
@@ -12,28 +13,28 @@ use crate::error::{are, list};
 /// Why an operation on the cluster failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
 pub enum ClusterError {
-    /// `init` on a node that belongs to a cluster.
+    /// `init` was sent to a node that already belongs to a cluster.
     #[error("node {node_id} already belongs to a cluster")]
     AlreadyInitialized {
         /// The node.
         node_id: NodeId,
     },
-    /// A node that is no member.
+    /// The node is not a member of the cluster.
     #[error("node {node_id} is not a member of the cluster")]
     UnknownNode {
         /// The node.
         node_id: NodeId,
     },
-    /// A voter set without voters.
+    /// The change would leave the cluster without a voter.
     #[error("the change would leave the cluster without a voter")]
     NoVoters,
-    /// A node id that another key already has.
+    /// A member with a different key already has this node ID.
     #[error("node {node_id} is already a member, with a different key")]
     NodeIdTaken {
         /// The node.
         node_id: NodeId,
     },
-    /// Another change is under way.
+    /// Another membership change is in progress.
     #[error("another membership change is in progress")]
     ChangeInProgress,
     /// A new learner could not be reached.
@@ -41,22 +42,22 @@ pub enum ClusterError {
     Unreachable {
         /// The node.
         node_id: NodeId,
-        /// What was tried.
+        /// Why it could not be reached.
         reason: String,
     },
-    /// The same conditions as for reads and writes.
+    /// An error that reads and writes can have too, such as a missing quorum.
     #[error(transparent)]
     Kv(#[from] KvError),
-    /// `init` on a node that comes to its cluster in another way.
+    /// `init` was sent to a node that is configured to bootstrap or join its cluster in another way.
     #[error("this node cannot bootstrap a cluster by itself: {waits_for}")]
     MakesNoCluster {
         /// What it waits for.
         waits_for: String,
     },
-    /// A node that does not come in with its ticket.
+    /// The cluster refused a node that tried to join with a ticket.
     #[error(transparent)]
     JoinRefused(#[from] JoinRefusal),
-    /// A change after which too few voters would answer.
+    /// After the change, too few voters would be responsive to form a quorum.
     #[error(
         "the change would lose quorum: the voters would be {}, a quorum needs {needed}, and {} unresponsive. The cluster would accept no writes until enough voters are back",
         list(voters),
@@ -75,24 +76,24 @@ pub enum ClusterError {
     NotHandedOver {
         /// The leader.
         node_id: NodeId,
-        /// Why.
+        /// Why the transfer failed.
         reason: String,
     },
-    /// A node that answers and has not caught up yet. It goes on by itself.
+    /// The node responds, but has not caught up yet. It continues to catch up by itself.
     #[error(
         "node {node_id} is still catching up: after {waited_ms} ms its log is at index {matched}, and must reach {needed}"
     )]
     CatchingUp {
         /// The node.
         node_id: NodeId,
-        /// How far its log is.
+        /// The last index that is replicated to it.
         matched: u64,
-        /// How far it must be.
+        /// The index that it must reach.
         needed: u64,
-        /// How long it was waited for.
+        /// How long the request waited.
         waited_ms: u64,
     },
-    /// A ticket that cannot be revoked.
+    /// The ticket cannot be revoked, because no outstanding ticket has its ID.
     #[error(
         "there is no outstanding ticket with ID {id}: it was used up, expired, was revoked, or never existed"
     )]
@@ -144,7 +145,8 @@ impl ClusterError {
             Self::Unreachable { .. } => {
                 "check that the node is running, that its ticket is current, and that its UDP port is reachable"
             }
-            // No session, and no key, says whether it took effect.
+            // The advice for writes does not apply here: no session or key shows whether the operation took
+            // effect.
             Self::Kv(KvError::OutcomeUnknown { .. }) => {
                 "before you retry, check whether it took effect with `aspen member list` or `aspen ticket list`"
             }

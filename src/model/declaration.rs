@@ -1,6 +1,6 @@
 //! What the settings of a node say about its machine and about the members of its cluster.
 //!
-//! It travels in reports, as JSON. These types may get more fields, each with a default.
+//! A declaration is sent as JSON in a node's report. These types may get more fields, each with a default.
 
 use std::collections::BTreeSet;
 
@@ -31,7 +31,7 @@ pub struct Declaration {
     /// Its declared users and roles, if it has any.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub users: Option<UsersReport>,
-    /// When the cluster version may rise.
+    /// The settings and the timer that determine when the cluster version may be raised.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub rollback: Option<RollbackTerms>,
 }
@@ -45,20 +45,20 @@ pub struct UsersReport {
     pub auth_revision: Option<u64>,
     /// A digest of each declared user and role, and of `auth_enabled`.
     pub entries: BTreeSet<u32>,
-    /// The stored passwords that it declares too, each as a digest of its salt.
+    /// The stored passwords that match the ones that this node declares, each as a digest of its salt.
     pub held: BTreeSet<u32>,
-    /// The stored passwords that it has yet to verify, in the same form.
+    /// The stored passwords that this node has yet to verify, each as a digest of its salt.
     pub unverified: BTreeSet<u32>,
 }
 
-/// A machine in a list.
+/// One machine in a node's list of the intended members.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Listed {
-    /// Its host and port, in a list of hosts.
+    /// Its host and port, if the list is `initial_cluster`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub host: Option<String>,
-    /// Its declared key, or the key of the member that the host has last led to.
+    /// Its declared key, or the key of the member that was last found at its host.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub public_key: Option<PublicKey>,
     /// The ID that it should get when it first joins.
@@ -70,12 +70,12 @@ pub struct Listed {
 }
 
 impl Listed {
-    /// What identifies it in any list: its host, or else its key.
+    /// The text that identifies the machine in any node's list: its host, or else its key.
     pub fn entry(&self) -> String {
         self.host.clone().or_else(|| self.public_key.map(|key| key.to_string())).unwrap_or_default()
     }
 
-    /// What an operator knows it by.
+    /// The text that names the machine in messages: its name, or else its host, or else its key.
     pub fn label(&self) -> String {
         let key = || self.public_key.map(|key| format!("the key {}", key.short()));
         self.name.clone().or_else(|| self.host.clone()).or_else(key).unwrap_or_default()
@@ -83,12 +83,12 @@ impl Listed {
 }
 
 impl Declaration {
-    /// The entry of its list that has a key.
+    /// Returns the entry of the list that has this key.
     pub fn listing(&self, key: PublicKey) -> Option<&Listed> {
         self.list.iter().flatten().find(|listed| listed.public_key == Some(key))
     }
 
-    /// The setting that holds its list.
+    /// The name of the setting from which the list comes, if there is a list.
     pub fn setting(&self) -> Option<&'static str> {
         let has_hosts = self.list.as_ref()?.iter().any(|listed| listed.host.is_some());
         Some(if has_hosts { "initial_cluster" } else { "peers" })

@@ -57,7 +57,7 @@ pub struct MemberCheck {
     pub fsync_us: Option<u64>,
     /// Its paths to the other members.
     pub paths: Vec<PeerPath>,
-    /// The name of its machine, if that is known. It outlasts the ID.
+    /// The name of its machine, if that is known. The name stays if the machine rejoins with a new ID.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub name: Option<String>,
 }

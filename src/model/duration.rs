@@ -41,7 +41,7 @@ pub fn human(duration: Duration) -> String {
     }
 }
 
-/// The same for a number of milliseconds.
+/// Formats a number of milliseconds as `human` does.
 pub fn human_ms(ms: u64) -> String {
     human(Duration::from_millis(ms))
 }

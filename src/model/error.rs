@@ -1,7 +1,7 @@
-//! Why a read or a write failed. Each error has a stable code, a sentence, and what to do about it.
+//! Why a read or a write failed. Each error has a stable code, a message, and advice on what to do.
 //!
-//! They travel between nodes and are stored in the session table: new variants go to the end, and the fields of a
-//! variant never change.
+//! The errors are sent between nodes and stored in the session table, so new variants go to the end, and the
+//! fields of a variant never change.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -11,7 +11,8 @@ use serde::{Deserialize, Serialize};
 
 use super::{AuthError, ClusterVersion, JoinRefusal, NodeId, RestoreId, Revision};
 
-/// How the reason of a [`KvError::NoQuorum`] begins if the backend is Hiqlite, whose cluster needs other advice.
+/// The prefix of the reason in a [`KvError::NoQuorum`] of the Hiqlite backend. `action` recognizes it,
+/// because a Hiqlite cluster needs different advice.
 const HIQLITE_UNAVAILABLE: &str = "Hiqlite is unavailable: ";
 
 /// Where the leader is, as far as the answering node knows.
@@ -26,10 +27,10 @@ pub struct LeaderHint {
 /// Why a read or a write failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
 pub enum KvError {
-    /// A key of no bytes.
+    /// The key is empty.
     #[error("the key is empty")]
     EmptyKey,
-    /// A key, prefix or bound over the limit.
+    /// A key, a prefix or the end of a range is longer than the limit.
     #[error("the key is too large: {bytes} bytes, and the limit is {max_bytes}")]
     KeyTooLarge {
         /// Its length.
@@ -50,7 +51,7 @@ pub enum KvError {
         "the transaction has too many comparisons or operations, in one list or in total: at least {ops}, and the limit is {max_ops}"
     )]
     TooManyOps {
-        /// How many.
+        /// The number of comparisons or operations, or a lower bound for it.
         ops: usize,
         /// The limit.
         max_ops: usize,
@@ -66,7 +67,7 @@ pub enum KvError {
     /// Session sequences start at 1.
     #[error("the session's sequence is 0; sequences start at 1")]
     ZeroSequence,
-    /// A sequence below the session's last one.
+    /// The write's sequence number is below the last one that its session has applied.
     #[error("sequence {sequence} was not applied again: the session has already applied sequence {last}")]
     SequenceTooOld {
         /// The sequence sent.
@@ -74,15 +75,17 @@ pub enum KvError {
         /// The last one applied.
         last: u64,
     },
-    /// The session may have been forgotten, so the write may be a retry.
+    /// The session is unknown and may have expired, so the write may be a retry of one that was already
+    /// applied.
     #[error(
         "the session is unknown, and sessions up to revision {forgotten} have expired: this write may already have been applied"
     )]
     SessionExpired {
-        /// A write whose `since` is at least this is taken as new.
+        /// The revision up to which sessions have expired. A write whose `since` is at least this is treated
+        /// as new.
         forgotten: Revision,
     },
-    /// A read of a revision whose history is gone.
+    /// The requested revision has been compacted.
     #[error("revision {requested} has been compacted: the history starts at revision {compacted}")]
     Compacted {
         /// The revision asked for.
@@ -90,7 +93,7 @@ pub enum KvError {
         /// The oldest readable one.
         compacted: Revision,
     },
-    /// A read of, or compaction to, a revision that is not there yet.
+    /// A read or a compaction names a revision that does not exist yet.
     #[error("revision {requested} is in the future; the current revision is {current}")]
     FutureRevision {
         /// The revision asked for.
@@ -106,15 +109,15 @@ pub enum KvError {
         /// Why forwarding failed.
         reason: String,
     },
-    /// No leader with a quorum showed up in time.
+    /// No leader with a quorum was found in time.
     #[error("no leader with a quorum for at least {}: {reason}", crate::duration::human_ms(*waited_ms))]
     NoQuorum {
         /// How long the request waited.
         waited_ms: u64,
-        /// What was seen last.
+        /// The last failure that the node observed.
         reason: String,
     },
-    /// The request was begun, but its outcome was not learnt in time.
+    /// The request was started, but its outcome was not known before the timeout. It may still take effect.
     #[error(
         "no response within {waited_ms} ms because the leader changed, was unreachable or was too slow: the request may or may not take effect"
     )]
@@ -131,13 +134,13 @@ pub enum KvError {
     /// Too many requests at once.
     #[error("the node is overloaded: it is at its limit of {in_work} requests in flight")]
     Overloaded {
-        /// How many are in work.
+        /// The number of requests in flight, which is the limit.
         in_work: usize,
     },
-    /// The node stops, or a part of it failed for good.
+    /// The node is stopping, or one of its components has failed permanently.
     #[error("the node is stopping: {reason}")]
     Stopping {
-        /// Why.
+        /// Why it is stopping.
         reason: String,
     },
     /// The state could not be read.
@@ -146,7 +149,7 @@ pub enum KvError {
         /// The error of the storage engine.
         reason: String,
     },
-    /// The chosen control backend has no such operation.
+    /// The configured backend does not support the operation.
     #[error("the '{backend}' backend does not support {operation}")]
     UnsupportedByBackend {
         /// The backend.
@@ -154,7 +157,7 @@ pub enum KvError {
         /// The operation.
         operation: String,
     },
-    /// A disk has too little room for what the write adds. Nothing was changed.
+    /// A node has too little disk space for the write. Nothing was changed.
     #[error(
         "node {node_id} is out of storage space: {} free, {} reserved, and this request may need {}",
         ByteSize(*free_bytes),
@@ -164,22 +167,23 @@ pub enum KvError {
     DiskFull {
         /// The node.
         node_id: NodeId,
-        /// What is free there.
+        /// The free space on its disk.
         free_bytes: u64,
-        /// What must stay free for writes of this kind.
+        /// The space that must stay free after writes of this kind.
         kept_bytes: u64,
         /// By how much the write may grow the files.
         needed_bytes: u64,
     },
-    /// A restore that was not told to replace keys found some. Nothing was changed.
+    /// The store has keys, and the restore was not allowed to replace them. Nothing was changed.
     #[error("the store is not empty: it holds {} at revision {revision}, and the restore is not allowed to replace keys", key_count(*keys))]
     NotEmpty {
-        /// The keys there are.
+        /// The number of keys in the store.
         keys: u64,
         /// The store's revision.
         revision: Revision,
     },
-    /// A step of a restore that is not under way. What it had staged is gone; the keys are as they were.
+    /// The step belongs to a restore that is not in progress. Its staged data is gone, and the keys are
+    /// unchanged.
     #[error(
         "restore {id} is not in progress: it was aborted, or another restore has started; no keys were changed"
     )]
@@ -187,33 +191,33 @@ pub enum KvError {
         /// The restore.
         id: RestoreId,
     },
-    /// A chunk of a restore that cannot come next.
+    /// A chunk of a restore arrived out of order.
     #[error("received chunk {given} of the restore, but expected chunk {expected}")]
     RestoreOutOfOrder {
-        /// The chunk that came.
+        /// The number of the chunk that arrived.
         given: u64,
-        /// The chunk that is missing.
+        /// The number of the chunk that must come next.
         expected: u64,
     },
-    /// As many backups are being made as the node makes at a time.
+    /// The node is at its limit of concurrent backups.
     #[error("the node is at its limit of {in_work} backup in progress")]
     BackupsFull {
-        /// How many are in work.
+        /// The number of backups in progress.
         in_work: usize,
     },
-    /// A step of a restore that holds something else than a backup does.
+    /// A step of a restore holds data that no valid backup contains.
     #[error("the restore was refused: {reason}; no keys were changed")]
     BadRestore {
         /// What is wrong.
         reason: String,
     },
-    /// A request that only the cluster itself makes.
+    /// A client sent a request that only the cluster itself may make.
     #[error("this request is internal to the leader; clients cannot send it")]
     NotForClients,
-    /// Other writes came between, again and again. Nothing was changed.
+    /// Concurrent writes kept changing the keys that this write depends on. Nothing was changed.
     #[error("concurrent writes kept changing the keys that this write depends on for {waited_ms} ms")]
     Contended {
-        /// How long it was tried.
+        /// How long the write was retried.
         waited_ms: u64,
     },
     /// The disk of the answering node hangs. Nothing was changed.
@@ -223,16 +227,17 @@ pub enum KvError {
     DiskStalled {
         /// The node.
         node_id: NodeId,
-        /// How long its disk has been waited for.
+        /// How long the request waited for the disk.
         waited_ms: u64,
     },
-    /// The node is no member any more. Nothing was changed.
+    /// The node is no longer a member. Nothing was changed.
     #[error("node {node_id} was removed from the cluster and no longer serves requests")]
     Removed {
         /// The node.
         node_id: NodeId,
     },
-    /// Another member passed the write on to a leader that cannot read it, or does not allow it. Nothing was changed.
+    /// A member forwarded the write to a leader that cannot decode it, or does not allow it. Nothing was
+    /// changed.
     #[error("the leader, node {node_id}, refused this write: {reason}")]
     LeaderVersion {
         /// The leader.
@@ -240,16 +245,16 @@ pub enum KvError {
         /// What is wrong with the write.
         reason: String,
     },
-    /// The replies of other reads take up the memory for them.
+    /// The replies of other reads have used up the node's memory for replies.
     #[error("the node is overloaded: reads in progress and unsent replies have used up its {} of reply memory", ByteSize(*max_bytes as u64))]
     RepliesFull {
-        /// The most it holds.
+        /// The size of that memory.
         max_bytes: usize,
     },
     /// The keys and values of a range are too many for one reply.
     #[error("the range is larger than the limit of {} for one reply", ByteSize(*max_bytes as u64))]
     RangeTooLarge {
-        /// That bound.
+        /// The limit for one reply.
         max_bytes: usize,
     },
     /// Too many changes lie between the revision asked for and the newest one.
@@ -257,10 +262,10 @@ pub enum KvError {
     HistoryTooLong {
         /// The revision asked for.
         requested: Revision,
-        /// How many one read goes through.
+        /// The most changes that one read may scan.
         max_rows: usize,
     },
-    /// A request that makes no sense, or that a newer version would understand.
+    /// The request is invalid, or only a newer version understands it.
     #[error("invalid request: {reason}")]
     BadRequest {
         /// What is wrong with it.
@@ -269,51 +274,51 @@ pub enum KvError {
     /// A key that a transaction writes more than once.
     #[error("the transaction puts key '{key}' twice, or both puts and deletes it")]
     DuplicateKey {
-        /// The key, as far as it is text.
+        /// The key, with any bytes that are not UTF-8 replaced.
         key: String,
     },
-    /// A put that keeps the value or the lease of a key that is not there. Nothing was changed.
+    /// A put asks to keep the value or the lease of a key that does not exist. Nothing was changed.
     #[error("key '{key}' does not exist, so the put cannot keep its value or lease")]
     KeyNotFound {
-        /// The key, as far as it is text.
+        /// The key, with any bytes that are not UTF-8 replaced.
         key: String,
     },
-    /// A put that keeps the key's value, and brings another.
+    /// A put sets `ignore_value`, but also provides a value.
     #[error("the put sets ignore_value but also provides a value")]
     ValueProvided,
-    /// A put that keeps the key's lease, and brings another.
+    /// A put sets `ignore_lease`, but also provides a lease.
     #[error("the put sets ignore_lease but also provides a lease")]
     LeaseProvided,
     /// A lease that was never granted, or has ended.
     #[error("the lease does not exist: it has expired, was revoked, or was never granted")]
     LeaseNotFound,
-    /// A deletion of more than one write deletes. Nothing was changed.
+    /// The write would delete more than the limit for one write. Nothing was changed.
     #[error(
         "the write would delete too much: the limit for one write is {max_keys} keys and {} of keys and values",
         ByteSize(*max_bytes as u64)
     )]
     DeletesTooMuch {
-        /// Keys that one write deletes.
+        /// The most keys that one write may delete.
         max_keys: usize,
-        /// Keys and values that one write deletes, in bytes.
+        /// The most bytes of keys and values that one write may delete.
         max_bytes: usize,
     },
     /// A transaction whose reply would be too long. Nothing was changed.
     #[error("the transaction's reply would exceed the limit of {}", ByteSize(*max_bytes as u64))]
     ReturnsTooMuch {
-        /// Keys and values that a transaction returns, in bytes.
+        /// The most bytes of keys and values that a transaction may return.
         max_bytes: usize,
     },
-    /// A transaction that would look at too much. Nothing was changed.
+    /// A transaction would scan more data than the limit. Nothing was changed.
     #[error("the transaction would read more than the limit of {} of keys and values", ByteSize(*max_bytes as u64))]
     ReadsTooMuch {
-        /// Keys and values that a transaction goes through, in bytes.
+        /// The most bytes of keys and values that a transaction may scan.
         max_bytes: usize,
     },
-    /// The cluster does not let a node in.
+    /// The cluster refused to admit a node.
     #[error(transparent)]
     JoinRefused(JoinRefusal),
-    /// A request that is newer than the cluster's version. Nothing was changed.
+    /// The request needs a newer cluster version than the cluster has. Nothing was changed.
     #[error(
         "the request requires cluster version {needed}, but the cluster is at version {version}: {}",
         if outdated.is_empty() {
@@ -323,34 +328,34 @@ pub enum KvError {
         }
     )]
     ClusterVersion {
-        /// The version that knows the request.
+        /// The cluster version that the request needs.
         needed: ClusterVersion,
-        /// The cluster's.
+        /// The cluster's current version.
         version: ClusterVersion,
-        /// The members whose programs are not known to support it.
+        /// The members whose builds are not known to support the needed version.
         outdated: BTreeSet<NodeId>,
     },
-    /// A lease with an id that another one has.
+    /// A lease with the requested ID already exists.
     #[error("lease {id:x} already exists")]
     LeaseExists {
         /// The id.
         id: i64,
     },
-    /// A lease that would last for ages.
+    /// The lease's TTL exceeds the limit.
     #[error("the lease TTL of {ttl_s} s exceeds the limit of {max_s} s")]
     LeaseTooLong {
-        /// What was asked for.
+        /// The requested TTL.
         ttl_s: i64,
         /// The limit.
         max_s: i64,
     },
-    /// No further lease is granted.
+    /// The cluster has reached its limit of leases.
     #[error("the cluster has reached its limit of {max_count} leases")]
     TooManyLeases {
         /// The limit.
         max_count: u64,
     },
-    /// Users and roles.
+    /// An error of authentication or permissions, or of a change to users, roles or clients.
     #[error(transparent)]
     Auth(AuthError),
     /// A read missed its deadline on the answering node, whose disk is not known to hang.
@@ -363,7 +368,8 @@ pub enum KvError {
         /// How long the request waited.
         waited_ms: u64,
     },
-    /// Other members refuse the answering node: it has lost data, or its program is too old. Nothing was changed.
+    /// Other members refuse the answering node, because it has lost data or its build is too old. Nothing was
+    /// changed.
     #[error("other members refuse node {node_id}: {reason}")]
     MemberRefused {
         /// The node.
@@ -534,7 +540,7 @@ impl KvError {
         "member_refused",
     ];
 
-    /// Whether a caller that sends the request to another member, or again, may be served.
+    /// Whether the request may succeed if the caller retries it or sends it to another member.
     pub fn is_transient(&self) -> bool {
         Self::TRANSIENT_CODES.contains(&self.code())
     }
@@ -553,7 +559,7 @@ pub(crate) fn list(nodes: &BTreeSet<NodeId>) -> String {
     nodes.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
 }
 
-/// "node 1 is", or "nodes 1 and 2 are".
+/// Returns the start of a sentence about these nodes: "node 1 is", or "nodes 1, 2 are".
 pub(super) fn are(nodes: &BTreeSet<NodeId>) -> String {
     if nodes.len() == 1 { format!("node {} is", list(nodes)) } else { format!("nodes {} are", list(nodes)) }
 }

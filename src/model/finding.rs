@@ -10,7 +10,7 @@ pub enum Severity {
     Critical,
     /// The cluster tolerates fewer failures than it should.
     Warning,
-    /// It does not affect which failures the cluster survives.
+    /// The finding does not affect which failures the cluster survives.
     Note,
 }
 

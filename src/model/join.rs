@@ -1,5 +1,5 @@
-//! Who may come into the cluster: tickets, their redemption, and the data directories that members are
-//! known by.
+//! How nodes join the cluster: tickets, their redemption, and the incarnations that identify the members'
+//! data directories.
 
 use std::fmt;
 use std::str::FromStr;
@@ -13,15 +13,15 @@ use super::{
     NodeId, NodeInfo, PublicKey, TicketIssue, TicketRedemption, TicketRevocation, VersionRaise, admission,
 };
 
-/// Hash of a ticket's secret, all that the cluster keeps of it.
+/// The hash of a ticket's secret. The cluster stores only this hash, never the secret.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct SecretHash(pub [u8; 32]);
 
 impl SecretHash {
-    /// The hash in a request that the leader made.
+    /// Reads the hash from a field of a request that the leader made.
     ///
     /// # Panics
-    /// If it has not 32 bytes.
+    /// If the field does not have 32 bytes.
     pub fn of_message(bytes: &[u8]) -> Self {
         Self(bytes.try_into().expect("a leader writes the whole hash"))
     }
@@ -33,7 +33,7 @@ impl fmt::Debug for SecretHash {
     }
 }
 
-/// Names a ticket: the first bytes of its secret's hash, from which nobody can tell the secret. Printed as 16
+/// Identifies a ticket by the first bytes of its secret's hash, which do not reveal the secret. Printed as 16
 /// hex digits.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct TicketId([u8; 8]);
@@ -44,10 +44,10 @@ impl TicketId {
         Self(*hash.0.first_chunk().expect("a hash has 32 bytes"))
     }
 
-    /// The id in a request that the leader made.
+    /// Reads the ID from a field of a request that the leader made.
     ///
     /// # Panics
-    /// If it has not 8 bytes.
+    /// If the field does not have 8 bytes.
     pub fn of_message(bytes: &[u8]) -> Self {
         Self(bytes.try_into().expect("a leader writes the whole id"))
     }
@@ -65,7 +65,7 @@ impl fmt::Debug for TicketId {
     }
 }
 
-/// A string that is no ticket's id.
+/// The error for a string that is not a ticket ID.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("not a ticket ID: an ID has 16 hex digits, and `aspen ticket list` shows them")]
 pub struct ParseTicketIdError;
@@ -73,7 +73,7 @@ pub struct ParseTicketIdError;
 impl FromStr for TicketId {
     type Err = ParseTicketIdError;
 
-    // What was given instead is not repeated: it may be a ticket, which is a secret.
+    // The error does not quote the input, which may be a complete ticket and so a secret.
     fn from_str(s: &str) -> Result<Self, Self::Err> {
         let bytes = HEXLOWER_PERMISSIVE.decode(s.as_bytes()).ok().and_then(|bytes| bytes.try_into().ok());
         bytes.map(Self).ok_or(ParseTicketIdError)
@@ -100,43 +100,45 @@ impl<'de> Deserialize<'de> for TicketId {
     }
 }
 
-/// A ticket that nodes can still come in with.
+/// A ticket with which nodes can still join.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OutstandingTicket {
     /// Its id.
     pub id: TicketId,
     /// When it expires, in milliseconds of the Unix epoch.
     pub expires_at_ms: u64,
-    /// How many more nodes may come in with it.
+    /// How many more nodes may join with it.
     pub uses_left: u32,
 }
 
-/// A node that comes in with a ticket.
+/// A node that joins with a ticket.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Joiner {
-    /// Its key, which its connection proves.
+    /// Its public key, with which its connection was authenticated.
     pub public_key: PublicKey,
-    /// Drawn when its data directory was made.
+    /// The random number that was generated when its data directory was created.
     pub incarnation: u64,
     /// Whether it is to get a vote once it has caught up.
     pub wants_vote: bool,
-    /// The newest cluster version that its program supports.
+    /// The newest cluster version that its build supports.
     pub supports: ClusterVersion,
 }
 
 impl Admission {
-    /// Takes tickets with this secret until a time, in milliseconds of the Unix epoch, from so many nodes.
+    /// Issues a ticket with this secret. It admits `uses` nodes until `expires_at_ms`, in milliseconds of the
+    /// Unix epoch.
     pub fn issue(hash: &SecretHash, expires_at_ms: u64, uses: u32) -> Self {
         let secret_hash = Bytes::copy_from_slice(&hash.0);
         Self { op: Some(admission::Op::IssueTicket(TicketIssue { secret_hash, expires_at_ms, uses })) }
     }
 
-    /// Takes one use of a ticket, and allots a node id.
+    /// Consumes one use of a ticket, and assigns the joiner a node ID.
     pub fn redeem(hash: &SecretHash, joiner: &Joiner) -> Self {
         Self { op: Some(admission::Op::RedeemTicket(Self::redemption(hash, joiner))) }
     }
 
-    /// The same under an ID that was never used. If another node has got it meanwhile, the next ID is assigned.
+    /// Consumes one use of a ticket, and assigns the given node ID, which must never have been used. If
+    /// another node has got that ID meanwhile, the next ID is assigned.
     pub fn redeem_listed(hash: &SecretHash, joiner: &Joiner, NodeId(node_id): NodeId) -> Self {
         let redemption = Some(Self::redemption(hash, joiner));
         Self { op: Some(admission::Op::RedeemListed(ListedRedemption { redemption, node_id })) }
@@ -149,12 +151,12 @@ impl Admission {
         TicketRedemption { secret_hash, public_key, incarnation, wants_vote, supports }
     }
 
-    /// Takes a ticket no more.
+    /// Revokes a ticket.
     pub fn revoke(id: TicketId) -> Self {
         Self { op: Some(admission::Op::RevokeTicket(TicketRevocation { id: Bytes::copy_from_slice(&id.0) })) }
     }
 
-    /// Records which data directories members have, and what their programs support.
+    /// Records each member's incarnation, and the cluster version that its build supports.
     pub fn record(members: Vec<MemberRecord>) -> Self {
         Self { op: Some(admission::Op::RecordMembers(MemberRecords { members })) }
     }
@@ -179,22 +181,22 @@ impl Admission {
     }
 }
 
-/// Why a node does not come in.
+/// Why the cluster refuses a node that tries to join.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
 pub enum JoinRefusal {
-    /// No such secret.
+    /// The cluster knows no ticket with this secret.
     #[error("unknown ticket: this cluster never issued it, or it expired long ago")]
     UnknownTicket,
-    /// Its time is up.
+    /// The ticket has expired.
     #[error("the ticket expired {} ago", crate::duration::human_ms(*ago_ms))]
     Expired {
         /// How long ago.
         ago_ms: u64,
     },
-    /// It was taken by others.
+    /// Other nodes have consumed all uses of the ticket.
     #[error("the ticket is used up: it has admitted as many nodes as it was issued for")]
     UsedUp,
-    /// A member that comes in again.
+    /// The node's key already belongs to a member.
     #[error(
         "the node's key already belongs to node {node_id}, which has a different data directory or joined in another way"
     )]
@@ -202,35 +204,35 @@ pub enum JoinRefusal {
         /// The member.
         node_id: NodeId,
     },
-    /// Another cluster's ticket.
+    /// The ticket is for another cluster.
     #[error("the ticket is for cluster {given}, but this node belongs to {}", cluster_name(*.own))]
     OtherCluster {
-        /// The ticket's.
+        /// The cluster that the ticket is for.
         given: ClusterId,
-        /// The answering node's.
+        /// The cluster of the answering node, if it has one.
         own: Option<ClusterId>,
     },
-    /// Too many of them.
+    /// The cluster has reached its limit of unexpired tickets.
     #[error("the cluster has reached its limit of {max} unexpired tickets")]
     TooManyTickets {
-        /// The bound.
+        /// The limit.
         max: usize,
     },
-    /// The highest id that there is was given to a node by hand.
+    /// No ID can be assigned, because the highest possible ID was given to a node by hand.
     #[error("no node ID is left: the highest possible ID has already been used")]
     NoIdLeft,
-    /// Too many nodes.
+    /// The cluster has reached its limit of admitted nodes.
     #[error("the cluster has reached its limit of {max} admitted nodes")]
     TooManyNodes {
-        /// The bound.
+        /// The limit.
         max: usize,
     },
-    /// It would not understand what the cluster logs.
+    /// The node's build does not support the cluster's version, so it could not apply the log.
     #[error(
         "the cluster is at version {version}, but the new node's build supports only versions up to {supports}"
     )]
     TooOld {
-        /// The cluster's.
+        /// The cluster's version.
         version: ClusterVersion,
         /// The newest that the node supports.
         supports: ClusterVersion,
@@ -266,34 +268,34 @@ impl JoinRefusal {
     }
 }
 
-/// What the cluster knows of a node that it let in.
+/// The cluster's record of a node that it has admitted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Admitted {
     /// Its key.
     pub public_key: PublicKey,
-    /// The data directory that its vote hangs on.
+    /// The random number that identifies the data directory in which its vote is stored.
     pub incarnation: u64,
-    /// How often it was started there when it said what it supports.
+    /// How often the node had started on that data directory when it reported `supports`.
     pub starts: u64,
-    /// The newest cluster version that its program supports.
+    /// The newest cluster version that its build supports.
     pub supports: ClusterVersion,
     /// Whether it is to get a vote once it has caught up.
     pub wants_vote: bool,
-    /// Whether it has been a member. Until then it is remembered for a while only.
+    /// Whether it has become a member. If it does not become one, its record expires.
     pub is_member: bool,
-    /// The ticket that it came in with, if it did.
+    /// The hash of the ticket with which it joined, if it used one.
     pub ticket: Option<SecretHash>,
-    /// When it came in with it, in milliseconds of the Unix epoch.
+    /// When it redeemed that ticket, in milliseconds of the Unix epoch.
     pub since_ms: u64,
 }
 
-/// A node that asks the leader to be let in.
+/// A node's request to the leader to join the cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct JoinCall {
     /// The hash of its ticket's secret.
     pub hash: SecretHash,
-    /// Who it is.
+    /// The node's identity.
     pub joiner: Joiner,
-    /// Where it is, once it can be reached: then it is made a member.
+    /// The node's addresses, once it can be reached. A call that has them makes the node a member.
     pub info: Option<NodeInfo>,
 }

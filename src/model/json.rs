@@ -1,9 +1,9 @@
-//! The JSON forms of the HTTP API, one source of truth for the server and the client library.
+//! The JSON bodies of the HTTP API. The server and the client library both use these types.
 //!
-//! A form is what stands in JSON; the types of [`crate`] are what it means. Keys and values
-//! are text in JSON: UTF-8 as it is, or base64, as the request's `encoding` says for all of them and
-//! for the reply. Requests refuse unknown fields, so that a misspelt option is an error and not a
-//! default; replies ignore them, so that an older client understands a newer node.
+//! A type whose name ends in `Form` mirrors the JSON, and converts to or from the types of [`crate`]. Keys
+//! and values are JSON strings, in UTF-8 or in base64. The request's `encoding` chooses one for all of them
+//! and for the reply. Requests refuse unknown fields, so that a misspelt option is an error and does not
+//! silently get its default. Replies ignore unknown fields, so that an older client understands a newer node.
 
 mod access;
 mod cluster;
@@ -57,21 +57,21 @@ use crate::KvError;
 use crate::range::validate_key;
 use crate::requests::validate_value;
 
-/// How bytes stand in JSON strings.
+/// How keys and values are written in JSON strings.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Encoding {
-    /// As text; bytes that are no UTF-8 cannot be said.
+    /// As plain text. Bytes that are not valid UTF-8 cannot be represented.
     #[default]
     Utf8,
-    /// As base64 with padding; any bytes.
+    /// As base64 with padding, which can represent any bytes.
     Base64,
 }
 
-/// Why a form has no meaning, or a meaning no form.
+/// Why a JSON body is invalid, or why a request or reply cannot be written as JSON.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum FormError {
-    /// A string that is no base64.
+    /// A string is not valid base64.
     #[error("{field} is not valid base64: {reason}")]
     NotBase64 {
         /// Which field.
@@ -79,7 +79,7 @@ pub enum FormError {
         /// What is wrong, and where.
         reason: String,
     },
-    /// None or several of fields that exclude each other.
+    /// An object must have exactly one of some fields, but has none or several.
     #[error("{form} must have exactly one of {allowed}; it has {given}")]
     NotExactlyOne {
         /// The object.
@@ -89,7 +89,7 @@ pub enum FormError {
         /// Those that were sent.
         given: String,
     },
-    /// A field that the others rule out or ask for.
+    /// A field is invalid, missing, or in conflict with another field.
     #[error("{field} {problem}")]
     Field {
         /// Which field.
@@ -97,15 +97,15 @@ pub enum FormError {
         /// What is wrong with it, and what is allowed.
         problem: &'static str,
     },
-    /// A key or value out of bounds.
+    /// A key or value violates a limit.
     #[error("{field}: {error}")]
     Limit {
         /// Which field.
         field: String,
-        /// The bound.
+        /// The error that names the limit.
         error: KvError,
     },
-    /// Bytes that a UTF-8 reply cannot say.
+    /// A key or value is not valid UTF-8, and the encoding is not base64.
     #[error("{field} is not valid UTF-8")]
     NotUtf8 {
         /// Which field.
@@ -137,7 +137,7 @@ impl FormError {
         Self::Field { field: field.to_string(), problem }
     }
 
-    /// Exactly one of `fields` (name, whether sent) must be there.
+    /// Checks that exactly one of `fields` was sent. Each is given as its name and whether it was sent.
     fn exactly_one(
         form: impl Display,
         allowed: &'static str,
@@ -153,12 +153,12 @@ impl FormError {
 }
 
 impl Encoding {
-    /// Whether this is what a request gets that does not ask.
+    /// Whether this is the encoding of a request that names none.
     pub fn is_default(&self) -> bool {
         *self == Self::default()
     }
 
-    /// The bytes that a string stands for; `field` says which one in an error.
+    /// Decodes a JSON string into bytes. `field` names the string in an error.
     ///
     /// # Errors
     /// [`FormError::NotBase64`].
@@ -174,7 +174,7 @@ impl Encoding {
         }
     }
 
-    /// The string that stands for bytes; `field` says which ones in an error.
+    /// Encodes bytes as a JSON string. `field` names the bytes in an error.
     ///
     /// # Errors
     /// [`FormError::NotUtf8`].

@@ -1,6 +1,8 @@
-//! The data model: what is stored, sent and answered. No logic beyond parsing and validation.
+//! The data model: the types that Aspen stores, sends and returns. It has no logic beyond parsing and
+//! validation.
 //!
-//! A client's request is one message from the edge to the disk, and so is its reply (`messages.rs`).
+//! A client's request keeps the same message type from the API to the disk, and so does its reply
+//! (`messages.rs`).
 
 mod activity;
 mod agent;

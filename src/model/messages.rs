@@ -1,8 +1,9 @@
 //! The messages that clients send, members forward and the log holds. `proto/` describes them.
 //!
-//! All but `aspen` and `health` are etcd's packages, as far as Aspen serves them: names, numbers and types are those of
-//! every client of etcd v3. `aspen` has the header of a write, and Aspen's own requests. After a change of `proto/`,
-//! `ASPEN_WRITE_MESSAGES=1 cargo test --package aspen-messages` writes the code.
+//! All packages but `aspen` and `health` are etcd's, as far as Aspen serves them, with the names, field
+//! numbers and types that every client of etcd v3 uses. `aspen` has the header of a write, and Aspen's own
+//! requests. After a change of `proto/`, regenerate the code with
+//! `ASPEN_WRITE_MESSAGES=1 cargo test --package aspen-messages`.
 
 #[rustfmt::skip]
 #[allow(clippy::doc_markdown)]
@@ -23,7 +24,7 @@ pub mod v3electionpb;
 #[rustfmt::skip]
 pub mod v3lockpb;
 
-/// Describes all packages, in the form in which compilers of protobuf pass it on.
+/// The descriptors of all packages, as an encoded protobuf `FileDescriptorSet`.
 pub const DESCRIPTORS: &[u8] = include_bytes!("messages/descriptors.bin");
 
 use bytes::Bytes;
@@ -31,7 +32,8 @@ use prost::Message;
 use serde::de::Error;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-/// Has serde carry a message as the bytes of its own encoding, to which fields can be added.
+/// Implements serde for protobuf messages by writing their protobuf encoding as bytes, so that fields can be
+/// added to a message without breaking the serde format.
 macro_rules! carried_by_serde {
     ($($message:ty),*) => {$(
         impl Serialize for $message {

@@ -8,8 +8,8 @@ use data_encoding::HEXLOWER_PERMISSIVE;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-/// A node's number in its cluster, 1 or more. It belongs to one data directory for good: a node that
-/// lost its disk comes back under another id.
+/// A node's number in its cluster, 1 or more. It belongs to one data directory permanently: a node that has
+/// lost its disk rejoins with another ID.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct NodeId(pub u64);
@@ -35,7 +35,7 @@ impl From<u64> for NodeId {
     }
 }
 
-/// A string that is no node id.
+/// The error for a string that is not a node ID.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("'{0}' is not a node ID: it must be an integer, 1 or greater")]
 pub struct ParseNodeIdError(String);
@@ -63,10 +63,10 @@ impl PublicKey {
 }
 
 impl PublicKey {
-    /// The key in a request that the leader made.
+    /// Reads the key from a field of a request that the leader made.
     ///
     /// # Panics
-    /// If it has not 32 bytes.
+    /// If the field does not have 32 bytes.
     pub fn of_message(bytes: &[u8]) -> Self {
         Self(bytes.try_into().expect("a leader writes the whole key"))
     }
@@ -84,7 +84,7 @@ impl fmt::Debug for PublicKey {
     }
 }
 
-/// A string that is no public key.
+/// The error for a string that is not a public key.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("'{0}' is not a public key: it must be 64 hex digits")]
 pub struct ParsePublicKeyError(String);
@@ -122,10 +122,10 @@ impl<'de> Deserialize<'de> for PublicKey {
     }
 }
 
-/// How a node is known and reached. It is part of the membership, so it stands in logs and snapshots.
+/// A node's key and addresses. They are part of the membership, so they are stored in logs and snapshots.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeInfo {
-    /// The key that every connection of the node proves.
+    /// The key with which the node authenticates every connection.
     pub public_key: PublicKey,
     /// Where its iroh endpoint was reachable last; newer addresses may be known at runtime.
     pub addresses: Vec<SocketAddr>,
@@ -135,17 +135,18 @@ pub struct NodeInfo {
     pub http_addr: Option<SocketAddr>,
 }
 
-/// A cluster's identity, drawn at random when it is initialized.
+/// A cluster's identity, generated at random when the cluster is bootstrapped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct ClusterId(pub Uuid);
 
-/// The bits of an ID that a recovery keeps, 58 of which are random. Its start and its end, which people compare, change.
-/// Backups are recognized by them, so they must stay stable.
+/// The bits of a cluster ID that a recovery keeps, 58 of which are random. The start and the end of the ID
+/// change, because people compare those. These bits show that a backup belongs to the cluster, so the mask
+/// must stay stable.
 const ANCESTRY_BITS: u128 = 0x0000_0000_ffff_ffff_ffff_ffff_0000_0000;
 
 impl ClusterId {
-    /// Draws a new id.
+    /// Generates a random ID.
     pub fn random() -> Self {
         Self(Uuid::new_v4())
     }
@@ -162,7 +163,7 @@ impl ClusterId {
         self.0.as_u128() & ANCESTRY_BITS == other.0.as_u128() & ANCESTRY_BITS
     }
 
-    /// The id as etcd's messages have it.
+    /// The ID as the 64-bit number that etcd's messages carry.
     pub fn number(self) -> u64 {
         self.0.as_u64_pair().1
     }
@@ -174,7 +175,7 @@ impl fmt::Display for ClusterId {
     }
 }
 
-/// A string that is no cluster id.
+/// The error for a string that is not a cluster ID.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("'{0}' is not a cluster ID: it must be a UUID such as 7ab6271e-ca92-46c2-865a-39464a5ce2dd")]
 pub struct ParseClusterIdError(String);

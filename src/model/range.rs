@@ -11,11 +11,12 @@ use serde::{Deserialize, Serialize};
 use super::{KvError, RangeRequest, RangeResponse, Revision, SortOrder, SortTarget, limits};
 use crate::error::bad;
 
-/// As `range_end`: up to the last key.
+/// The value of `range_end` that means that the range has no upper limit.
 const LAST: &[u8] = b"\0";
 
-/// A set of keys in the form that messages have: `key` alone where `range_end` is empty, else from `key` on up to, and
-/// without, `range_end`, of which a single zero byte means the last key.
+/// A set of keys, as etcd's messages write it. If `range_end` is empty, the set is `key` alone. Otherwise it
+/// is the keys from `key` up to but excluding `range_end`. A `range_end` of one zero byte means no upper
+/// limit.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct KeyRange {
     pub key: Bytes,
@@ -40,13 +41,14 @@ impl KeyRange {
         Self::span(prefix, end)
     }
 
-    /// From `start` on, up to `end` and without it; to the last key if it is absent.
+    /// The keys from `start` up to but excluding `end`. If `end` is absent, the range has no upper limit.
     pub fn span(start: impl Into<Bytes>, end: Option<Bytes>) -> Self {
         let last = Bytes::from_static(LAST);
         let start = Some(start.into()).filter(|start| !start.is_empty()).unwrap_or_else(|| last.clone());
         match end {
             None => Self { key: start, range_end: last },
-            // Messages have no way to end before the first key but a range that is reversed.
+            // The range ends before the first key. Use an empty range, because these values of `range_end`
+            // have special meanings in a message.
             Some(end) if end.is_empty() || end == last => {
                 Self { key: Bytes::from_static(b"\x01"), range_end: Bytes::from_static(b"\x01") }
             }
@@ -54,12 +56,13 @@ impl KeyRange {
         }
     }
 
-    /// Whether it names one key, and not the ends of a range.
+    /// Whether this is a single key, and not a range with two ends.
     pub fn is_key(&self) -> bool {
         self.range_end.is_empty()
     }
 
-    /// Whether no key can be in the range. Such bounds must not reach an ordered map: it would panic.
+    /// Whether no key can be in the range. The bounds of such a range must not be passed to an ordered map,
+    /// which would panic.
     pub fn is_empty(&self) -> bool {
         !self.is_key() && self.range_end != LAST && self.range_end <= self.key
     }
@@ -82,7 +85,7 @@ impl KeyRange {
         }
     }
 
-    /// Checks the range of a permission.
+    /// Checks the lengths of the key and of `range_end`, for example in a permission.
     ///
     /// # Errors
     /// [`KvError::EmptyKey`] and [`KvError::KeyTooLarge`].
@@ -94,12 +97,12 @@ impl KeyRange {
     }
 }
 
-/// The least key that is greater.
+/// Returns the smallest key that is greater than `key`.
 pub fn next_key(key: &[u8]) -> Bytes {
     [key, &[0]].concat().into()
 }
 
-/// The first key behind all keys with this prefix; none if the prefix is empty or all 0xff.
+/// Returns the first key after all keys with this prefix, or `None` if the prefix is empty or all 0xff.
 fn prefix_end(prefix: &[u8]) -> Option<Bytes> {
     let kept = prefix.iter().rposition(|byte| *byte != 0xff)?;
     let mut end = prefix[..=kept].to_vec();
@@ -107,7 +110,8 @@ fn prefix_end(prefix: &[u8]) -> Option<Bytes> {
     Some(end.into())
 }
 
-/// Checks that some cluster can hold a key: it has at least one byte, and fits into a request.
+/// Checks the limits on a key that hold whatever a cluster's settings are: it has at least one byte, and fits
+/// into the largest possible request.
 pub(super) fn validate_key(key: &[u8]) -> Result<(), KvError> {
     if key.is_empty() {
         return Err(KvError::EmptyKey);
@@ -133,7 +137,7 @@ impl RangeRequest {
         KeyRange::key(key).into()
     }
 
-    /// The same as of a revision.
+    /// Returns this read, but at the given revision.
     #[must_use]
     pub fn at(self, revision: Revision) -> Self {
         Self { revision: revision.into(), ..self }
@@ -149,7 +153,7 @@ impl RangeRequest {
         (self.revision > 0).then(|| self.revision.into())
     }
 
-    /// Whether it asks for another order than that of the keys.
+    /// Whether the read asks for an order other than ascending by key.
     pub fn is_sorted(&self) -> bool {
         self.sort_target() != SortTarget::Key || self.sort_order() == SortOrder::Descend
     }
@@ -161,10 +165,10 @@ impl RangeRequest {
             .any(|bound| *bound > 0)
     }
 
-    /// Checks a request that came from outside.
+    /// Validates a read that a client has sent.
     ///
     /// # Errors
-    /// Those of keys that are too long, and [`KvError::BadRequest`].
+    /// If the key is empty or too long, and [`KvError::BadRequest`] for an unknown sort order or sort target.
     pub fn validate(&self) -> Result<(), KvError> {
         validate_key(&self.key)?;
         if !self.is_known() {
@@ -173,13 +177,13 @@ impl RangeRequest {
         Ok(())
     }
 
-    /// Whether this version knows the order that it asks for.
+    /// Whether this build knows the requested sort order and sort target.
     pub(super) fn is_known(&self) -> bool {
         SortOrder::try_from(self.sort_order).is_ok() && SortTarget::try_from(self.sort_target).is_ok()
     }
 }
 
-/// How old the answer of a read without the leader may be.
+/// How old the answer to a stale read may be. A stale read does not contact the leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Staleness {
     /// Every write that was acknowledged longer ago than this is in the answer. Absent if the node does not know.
@@ -193,19 +197,20 @@ pub struct ReadReply {
     pub revision: Revision,
     /// What was found.
     pub range: RangeResponse,
-    /// Only for reads without the leader: how old the answer may be.
+    /// Only for stale reads: how old the answer may be.
     pub staleness: Option<Staleness>,
-    /// Its share in the node's memory for replies.
+    /// The reply's reservation in the node's memory for replies.
     #[serde(skip)]
     pub share: ReplyShare,
 }
 
-/// Memory that is set aside for a reply until this is dropped. It is no part of what the reply says.
+/// A reservation of memory for a reply, which is released when the last clone is dropped. It is not part of
+/// the reply's content, so all values compare as equal.
 #[derive(Clone, Default)]
 pub struct ReplyShare(Option<Arc<dyn Any + Send + Sync>>);
 
 impl ReplyShare {
-    /// Holds on to whatever gives the memory back when it is dropped.
+    /// Wraps a guard that releases the memory when it is dropped.
     pub fn new(held: impl Any + Send + Sync) -> Self {
         Self(Some(Arc::new(held)))
     }

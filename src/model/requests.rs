@@ -1,4 +1,4 @@
-//! Writes: what is asked for, and what makes it safe to send it again.
+//! Builds and validates write requests, and the sessions that make them safe to retry.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -23,12 +23,12 @@ impl Session {
         Self::of(Uuid::new_v4(), 1, since)
     }
 
-    /// A session's write with a number.
+    /// Identifies the write with the number `sequence` in the session `id`.
     pub fn of(id: Uuid, sequence: u64, since: Revision) -> Self {
         Self { id: Bytes::copy_from_slice(id.as_bytes()), sequence, since: since.into() }
     }
 
-    /// The session's id; none if it has not 16 bytes.
+    /// The session's ID, or `None` if the field does not have 16 bytes.
     pub fn uuid(&self) -> Option<Uuid> {
         Uuid::from_slice(&self.id).ok()
     }
@@ -55,21 +55,21 @@ impl Request {
         Self::new(TxnRequest { success, ..TxnRequest::default() })
     }
 
-    /// Forgets the history before a revision.
+    /// Compacts the history before a revision.
     pub fn compact(revision: Revision) -> Self {
         Self::new(CompactionRequest { revision: revision.into(), physical: false })
     }
 
-    /// The same request as a write of a session.
+    /// Attaches a session to the request, which makes it safe to retry.
     #[must_use]
     pub fn within(self, session: Session) -> Self {
         Self { session: Some(session), ..self }
     }
 
-    /// What is to be done.
+    /// Returns the request's operation.
     ///
     /// # Panics
-    /// If it says nothing, which [`Request::validate`] refuses.
+    /// If the request has no operation. [`Request::validate`] refuses such a request.
     pub fn op(&self) -> &Op {
         self.op.as_ref().expect("a request is validated before it is used")
     }
@@ -84,7 +84,8 @@ impl Request {
         }
     }
 
-    /// Whether it may delete a number of keys that its own length does not limit.
+    /// Whether the request may delete any number of keys, however short it is: a range delete, or a lease
+    /// revocation.
     pub fn may_delete_many(&self) -> bool {
         match &self.op {
             Some(Op::DeleteRange(delete)) => !delete.range_end.is_empty(),
@@ -96,7 +97,8 @@ impl Request {
         }
     }
 
-    /// Whether this program knows every enum value in the request. An unknown value would be read as the enum's first one.
+    /// Whether this build knows every enum value in the request. An unknown value would be read as the enum's
+    /// first one.
     pub fn is_known(&self) -> bool {
         match &self.op {
             None => false,
@@ -124,11 +126,11 @@ impl Request {
         [&txn.success, &txn.failure].into_iter().try_for_each(|list| Written::by(list).map(drop))
     }
 
-    /// Checks that some cluster can take a request. A node also checks it against its settings, with
-    /// [`Self::ensure_within`].
+    /// Checks the rules and limits that hold whatever a cluster's settings are. A node also checks the
+    /// request against its own settings, with [`Self::ensure_within`].
     ///
     /// # Errors
-    /// One for each bound of [`limits`] that a request can break, and for what makes no sense.
+    /// If the request exceeds one of the [`limits`], each of which has its own error, or is malformed.
     pub fn validate(&self) -> Result<(), KvError> {
         self.ensure_within(&limits::RequestLimits::CEILING)?;
         if let Some(session) = &self.session {
@@ -148,7 +150,7 @@ impl Request {
             Some(Op::LeaseGrant(grant)) => grant.validate(),
             Some(Op::Restore(step)) => step.validate(),
             Some(Op::Auth(change)) => change.validate(),
-            // The leader makes it: whoever could send it would let in whom he likes.
+            // Only the leader may make this request: a client that could send it could admit any node.
             Some(Op::Admission(_)) => Err(KvError::NotForClients),
         }
     }
@@ -178,7 +180,8 @@ impl LeaseGrantRequest {
         if self.ttl > max_s {
             return Err(KvError::LeaseTooLong { ttl_s: self.ttl, max_s });
         }
-        // The member that accepts the request chooses an id where the client does not: every replica must grant the same.
+        // If the client names no ID, the member that accepts the request must have chosen one, because every
+        // replica must grant the same lease.
         if self.id == 0 { Err(bad("the lease has no ID".to_owned())) } else { Ok(()) }
     }
 }
@@ -202,7 +205,8 @@ impl DeleteRangeRequest {
 }
 
 impl Compare {
-    /// Holds where the key's target stands in this relation to the operand.
+    /// Creates a comparison of one property of a key with the operand. The kind of the operand selects the
+    /// property, such as the value or the version.
     pub fn new(key: impl Into<Bytes>, result: CompareResult, operand: TargetUnion) -> Self {
         let target = match operand {
             TargetUnion::Version(_) => CompareTarget::Version,
@@ -215,7 +219,7 @@ impl Compare {
         Self { result, target, key: key.into(), range_end: Bytes::new(), target_union: Some(operand) }
     }
 
-    /// The keys that are looked at.
+    /// The keys that are compared.
     pub fn range(&self) -> KeyRange {
         KeyRange { key: self.key.clone(), range_end: self.range_end.clone() }
     }
@@ -259,7 +263,7 @@ impl TxnRequest {
         })
     }
 
-    /// Whether this version knows all ways of comparing and sorting in it.
+    /// Whether this build knows every comparison and sort option in the transaction.
     fn is_known(&self) -> bool {
         let is_known = |op: &RequestOp| match &op.request {
             Some(OneOf::RequestRange(range)) => range.is_known(),
@@ -361,7 +365,7 @@ impl From<Admission> for Op {
     }
 }
 
-/// The reply to a write, with its share in the node's memory for replies.
+/// The reply to a write, with its reservation in the node's memory for replies.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct WriteReply {
     pub reply: Reply,
@@ -384,7 +388,7 @@ impl Reply {
         }
     }
 
-    /// Whether every comparison held; true where there was nothing to compare.
+    /// Whether every comparison was true. It is also true if the request had no comparisons.
     pub fn succeeded(&self) -> bool {
         match &self.outcome {
             Some(Outcome::Txn(txn)) => txn.succeeded,

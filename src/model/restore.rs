@@ -28,7 +28,8 @@ impl RestoreStep {
         Self::of(id, Step::Catalog(RestoreCatalog { part: Some(part), token_key: Bytes::new() }))
     }
 
-    /// Applies changes of the source whose keys this restore has committed with their revisions.
+    /// Applies later changes of an import's source, after this restore has committed the source's keys with
+    /// their original revisions.
     pub fn mirror(id: RestoreId, number: u64, events: Vec<Event>) -> Self {
         Self::of(id, Step::Mirror(RestoreMirror { number, events }))
     }
@@ -43,7 +44,7 @@ impl RestoreStep {
         Self::of(id, Step::Commit(totals))
     }
 
-    /// Discards what a restore has staged, or whichever is under way.
+    /// Discards what a restore has staged. Without an ID, it aborts any restore in progress.
     pub fn abort(id: Option<RestoreId>) -> Self {
         let id = id.map_or_else(Bytes::new, |id| Bytes::copy_from_slice(id.0.as_bytes()));
         Self { id, step: Some(Step::Abort(RestoreAbort {})) }
@@ -54,7 +55,7 @@ impl RestoreStep {
         Self::of(id, Step::RaiseRevision(RevisionRaise {}))
     }
 
-    /// The restore that is meant; none for an abort of whichever is under way.
+    /// The ID of the step's restore. It is `None` for an abort of any restore in progress.
     pub fn restore_id(&self) -> Option<RestoreId> {
         Uuid::from_slice(&self.id).ok().map(RestoreId)
     }
@@ -65,7 +66,7 @@ impl RestoreStep {
         self.restore_id().is_some() && !matches!(self.step, Some(Step::Begin(_)))
     }
 
-    /// Checks what can be said of a step without the store and the form of a backup's rows.
+    /// Runs the checks on a step that need neither the store nor the format of a backup's rows.
     pub(super) fn validate(&self) -> Result<(), KvError> {
         let names_any = self.id.is_empty() && matches!(self.step, Some(Step::Abort(_)));
         if self.restore_id().is_none() && !names_any {
@@ -95,7 +96,7 @@ impl RestoreStep {
     }
 }
 
-/// Checks that an event is one that a store can have made.
+/// Checks that an event has a key, a size and revisions that a real store could have produced.
 fn check_event(event: &Event) -> Result<(), String> {
     let (Ok(kind), Some(kv)) = (EventType::try_from(event.r#type), &event.kv) else {
         return Err("an event has no key, or an unknown type".to_owned());
@@ -118,7 +119,7 @@ impl From<RestoreStep> for Op {
     }
 }
 
-/// Checks that a store can have come to a revision that a backup claims to be of.
+/// Checks that a backup's revision is low enough for a real store to have reached it.
 pub fn ensure_reached(revision: Revision) -> Result<(), String> {
     let max = limits::BACKUP_REVISION_MAX;
     if revision.0 <= max {

@@ -4,13 +4,13 @@ use serde::Deserialize;
 use serde::Serialize;
 use uuid::Uuid;
 
-/// Names one restore, so that a step which is sent again is known.
+/// Identifies one restore, so that the store recognizes a step that is sent again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct RestoreId(pub Uuid);
 
 impl RestoreId {
-    /// Draws a new id.
+    /// Generates a random ID.
     pub fn random() -> Self {
         Self(Uuid::new_v4())
     }

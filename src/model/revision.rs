@@ -4,8 +4,8 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-/// The cluster-wide counter of writes. It grows by one with each request that changes a key, from 1 for the empty store;
-/// 0 stands for no revision. Messages have it as a signed number, as etcd's do.
+/// The cluster-wide counter of writes. It grows by one with each request that changes a key, from 1 for the
+/// empty store. 0 means no revision. Messages carry it as a signed number, as etcd's do.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Revision(pub u64);
@@ -17,12 +17,13 @@ impl Revision {
     }
 }
 
-/// A number as messages have it. One that does not fit is as far out of reach as the highest.
+/// Converts a number to the signed type of messages. A number that does not fit becomes `i64::MAX`, which no
+/// store reaches either.
 pub fn signed(number: u64) -> i64 {
     i64::try_from(number).unwrap_or(i64::MAX)
 }
 
-/// A negative number is no revision, and means 0 to etcd as well.
+/// A negative number is not a revision, and is converted to 0, as etcd treats it.
 impl From<i64> for Revision {
     fn from(number: i64) -> Self {
         Self(u64::try_from(number).unwrap_or(0))

@@ -8,14 +8,15 @@ use super::request::Op;
 use super::request_op::Request as OneOf;
 use super::{KvError, PutRequest, Request, TxnRequest};
 
-/// What one write may have.
+/// The size limits against which one write is checked.
 #[derive(Clone, Copy)]
 struct Sizes {
     key_max_bytes: usize,
     value_max_bytes: usize,
-    /// Comparisons of a transaction, and operations of one of its branches.
+    /// The most comparisons in a transaction, and the most operations in each of its branches.
     branch_ops_max_count: usize,
-    /// The same for a transaction and all that are nested in it. It counts down during a check.
+    /// How many more comparisons and operations are allowed in total, including nested transactions. It
+    /// counts down from `ops_max_count` during a check.
     ops_left: usize,
     ops_max_count: usize,
 }
@@ -29,7 +30,7 @@ impl Request {
         let max_bytes = match &self.op {
             // A backup must be restorable whatever the settings of the cluster that made it were.
             Some(Op::Restore(_)) => return Ok(()),
-            // The limit of etcd applies only to what it logs.
+            // As in etcd, the configured limit applies only to requests that are written to the log.
             Some(Op::Txn(txn)) if txn.only_reads() => limits::REQUEST_CEILING_BYTES,
             _ => limits.request_max_bytes,
         };
@@ -59,7 +60,7 @@ impl Request {
 }
 
 impl TxnRequest {
-    /// The comparisons and the operations of both branches, at any depth.
+    /// Counts the comparisons and the operations of both branches, including those of nested transactions.
     pub fn operation_count(&self) -> usize {
         let ops = self.success.iter().chain(&self.failure).map(|op| match &op.request {
             Some(OneOf::RequestTxn(txn)) => 1 + txn.operation_count(),

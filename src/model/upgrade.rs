@@ -9,18 +9,18 @@ use super::{ClusterVersion, NodeId};
 /// A cluster version that a member supports, and the cluster does not have yet.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PendingUpgrade {
-    /// That version.
+    /// The newer cluster version.
     pub version: ClusterVersion,
-    /// The earliest end of the downgrade window, in milliseconds of the Unix epoch. Absent if a pin or an older build
-    /// keeps the window open.
+    /// The earliest end of the downgrade window, in milliseconds of the Unix epoch. Absent if a member's
+    /// `cluster_version_max` or an older build keeps the window open.
     pub rollback_until_ms: Option<u64>,
-    /// A sentence for each member that holds the version back.
+    /// For each member that holds the version back, a message that says why.
     pub held_by: Vec<String>,
     /// The features that wait for the version.
     pub waiting: Vec<String>,
 }
 
-/// What a node declares about the rise of the cluster version.
+/// A node's settings and timer that determine when the cluster version may be raised.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct RollbackTerms {
@@ -28,16 +28,17 @@ pub struct RollbackTerms {
     pub window_s: u64,
     /// Its setting `cluster_version_max`.
     pub version_max: Option<ClusterVersion>,
-    /// How often it was started, this time included.
+    /// How often the node has started, including this start.
     pub starts: u64,
-    /// How much of the window it knows to have passed.
+    /// How much of the downgrade window has passed, as far as the node knows.
     pub timer: WindowTimer,
 }
 
-/// The time for which all members have supported a version. It is stored, and must stay stable.
+/// Measures how long all members have supported a cluster version. It is stored, so its format must stay
+/// stable.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WindowTimer {
-    /// That version.
+    /// The cluster version that the timer is for.
     pub version: ClusterVersion,
     /// The nodes that have run an older build, in order, each with the number of its last such start.
     pub old_starts: Vec<(NodeId, u64)>,
@@ -46,7 +47,7 @@ pub struct WindowTimer {
 }
 
 impl WindowTimer {
-    /// A timer at zero for this build's version.
+    /// Returns a timer at zero for the newest cluster version that this build supports.
     pub fn after(old_starts: Vec<(NodeId, u64)>) -> Self {
         Self { version: ClusterVersion::NEWEST, old_starts, elapsed_ms: 0 }
     }

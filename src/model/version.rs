@@ -1,8 +1,9 @@
 //! The cluster's version: which requests may be in its log.
 //!
-//! A member that skips a field which it does not know applies something else than the others, and one that refuses the
-//! request stops. So a request is logged only once every member has a program that knows all of it. The version is part
-//! of the replicated state. The leader raises it when all members support the next one, and it never falls.
+//! A member that skips an unknown field applies the request differently from the others, and a member that
+//! refuses the request stops. So a request is logged only once every member runs a build that knows all of
+//! it. The version is part of the replicated state. The leader raises it when all members support the next
+//! one, and it is never lowered.
 //!
 //! [`Request::needs`] has the versions of the released requests, which get no new fields. A new kind of request, or a new
 //! field, belongs in the log's trailer, and gets its version in `LoggedRequest::needs` (`store/mvcc/logged.rs`).
@@ -31,18 +32,19 @@ use super::{
     TicketRedemption, TicketRevocation, TxnRequest, VersionRaise,
 };
 
-/// A version of a cluster. It says nothing of formats on disk, and is not the version of a program: many programs
-/// support the same cluster versions.
+/// A version of a cluster. It says nothing about formats on disk, and is not the version of a build: many
+/// builds support the same cluster versions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct ClusterVersion(pub u32);
 
 impl ClusterVersion {
-    /// The version of a new cluster, which every program supports.
+    /// The version of a new cluster, which every build supports.
     pub const FIRST: Self = Self(1);
 
-    /// The version that takes every request that etcd takes: long keys, large deletes, and large replies to writes.
-    /// Through Aspen's own API, a transaction may write a key twice, and its ranges are cut instead of refused.
+    /// The version that accepts every request that etcd accepts: long keys, large deletes, and large replies
+    /// to writes. Through Aspen's own API, a transaction may write a key twice, and a range that exceeds its
+    /// reply's limit is truncated instead of refused.
     pub const SECOND: Self = Self(2);
 
     /// The version whose restores bring users, roles, clients and leases without keys, and can keep the revisions of
@@ -53,14 +55,16 @@ impl ClusterVersion {
     /// Its revisions have times, and its values may be compressed.
     pub const FOURTH: Self = Self(4);
 
-    /// The version whose state tells two histories apart even if their entries have the same log IDs.
+    /// The version whose state can distinguish two diverged histories even if their entries have the same log
+    /// IDs.
     pub const FIFTH: Self = Self(5);
 
-    /// The newest one that this program supports, and all before it.
+    /// The newest version that this build supports. It also supports all earlier ones.
     pub const NEWEST: Self = if cfg!(feature = "next-version") { NEXT } else { Self::FIFTH };
 }
 
-/// What the feature `next-version` supports: it makes the program that tests of an upgrade upgrade to.
+/// The version that a build with the feature `next-version` supports. The upgrade tests use that build as the
+/// release to which they upgrade.
 const NEXT: ClusterVersion = ClusterVersion(6);
 
 impl Default for ClusterVersion {

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use super::request_op::Request as OneOf;
 use super::{KeyRange, KvError, RequestOp, next_key};
 
-/// What a list of operations may write.
+/// The keys that a list of operations may put or delete.
 #[derive(Default)]
 pub(super) struct Written<'r> {
     puts: BTreeSet<&'r [u8]>,
@@ -27,7 +27,7 @@ impl<'r> Written<'r> {
         for op in ops {
             let Some(OneOf::RequestTxn(txn)) = &op.request else { continue };
             let (success, failure) = (Self::by(&txn.success)?, Self::by(&txn.failure)?);
-            // One of the two lists runs, so both may put the same key.
+            // Only one of the two branches runs, so both may put the same key.
             for key in success.puts.union(&failure.puts) {
                 all.put(key)?;
             }
@@ -50,7 +50,7 @@ impl<'r> Written<'r> {
         Ok(())
     }
 
-    /// The first key of the deleted range that holds a key.
+    /// If `key` is in a deleted range, returns the first key of that range.
     fn deleted_from(&self, key: &[u8]) -> Option<&Bytes> {
         let (start, end) =
             self.deletes.range::<[u8], _>((Bound::Unbounded, Bound::Included(key))).next_back()?;

@@ -9,8 +9,8 @@ use crate::messages::authpb::Permission;
 use crate::messages::authpb::permission::Type;
 use crate::{AuditRecord, Client, KeyRange, NodeId, PublicKey};
 
-/// The rights of a client: all keys that its roles, prefixes and ranges grant. A new client without any of them gets every
-/// key, which is the empty prefix.
+/// The permissions of a client, which cover all keys of its roles, prefixes and ranges. A new client that has
+/// none of these gets the empty prefix, which covers every key.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct RightsForm {
@@ -22,7 +22,7 @@ pub struct RightsForm {
 }
 
 impl RightsForm {
-    /// A client with these rights, which has no key or token yet.
+    /// Creates a client with these permissions, which has no key or token yet.
     pub fn for_client(self, name: String) -> Client {
         let Self { roles, mut prefixes, ranges, read_only } = self;
         if roles.is_empty() && prefixes.is_empty() && ranges.is_empty() {
@@ -90,9 +90,9 @@ pub struct NewClientForm {
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum NewClient {
-    /// For `aspen connect`.
+    /// A ticket to pass to `aspen connect`.
     Ticket(String),
-    /// For the header `authorization`.
+    /// A token to send in the header `authorization`.
     Token(String),
 }
 
@@ -128,7 +128,7 @@ pub struct ClientsForm {
 /// `GET /audit`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AuditForm {
-    /// The oldest first.
+    /// The records, oldest first.
     pub records: Vec<AuditRecordForm>,
     /// False if no quorum confirmed that the answering node has the newest records.
     pub is_current: bool,

@@ -1,5 +1,5 @@
-//! Health, membership and peers. `GET /cluster`, `POST /init` and the replies about membership are
-//! the types of [`crate`] as they are.
+//! The JSON bodies for health, membership and peers. `GET /cluster`, `POST /init` and the replies to
+//! membership changes have none here, because they serialize the types of [`crate`] directly.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -11,13 +11,13 @@ use crate::{
     OutstandingTicket, PublicKey, Role, TicketId,
 };
 
-/// Life of a join ticket by default. It is enough time to set up a machine.
+/// Default lifetime of a join ticket. It is enough time to set up a machine.
 const JOIN_TICKET_TTL_DEFAULT_S: u64 = 60 * 60;
 
-/// The code of an answer to a request that was meant for another cluster.
+/// The error code for a request that was meant for another cluster.
 pub const OTHER_CLUSTER: &str = "other_cluster";
 
-/// What to do about it.
+/// The advice that goes with the error code `OTHER_CLUSTER`.
 pub const OTHER_CLUSTER_ACTION: &str = "use the addresses of the intended cluster: a node that lost its data directory may have bootstrapped a new, empty cluster at its old address. If this is the intended cluster, for example after `aspen-node recover`, specify its ID or restart the client";
 
 /// `GET /health`: whether this node serves, and the cluster as it sees it.
@@ -25,18 +25,18 @@ pub const OTHER_CLUSTER_ACTION: &str = "use the addresses of the intended cluste
 pub struct HealthForm {
     /// Whether it takes reads and writes.
     pub healthy: bool,
-    /// The same as clients of etcd read it: "true" or "false".
+    /// The value of `healthy` as a string, "true" or "false", which is what etcd's clients read.
     #[serde(default)]
     pub health: String,
-    /// What it can do.
+    /// Whether the node is serving, or why it is not.
     pub state: NodeState,
-    /// The state in a sentence.
+    /// A description of the state, for people.
     pub detail: String,
     /// The answering node.
     pub node_id: NodeId,
     /// Its cluster, once it belongs to one.
     pub cluster_id: Option<ClusterId>,
-    /// Its part.
+    /// The node's role in Raft.
     pub role: Role,
     /// The leader that it follows, or itself.
     pub leader: Option<NodeId>,
@@ -44,11 +44,11 @@ pub struct HealthForm {
     pub term: u64,
     /// The store's revision on this node.
     pub revision: u64,
-    /// How many members vote.
+    /// The number of voters.
     pub voters: usize,
-    /// How many members do not.
+    /// The number of learners.
     pub learners: usize,
-    /// How its disk is. Absent in the answer of a node that does not watch it.
+    /// The health of its disk. Absent if the node does not monitor its disk.
     #[serde(default)]
     pub disk: Option<DiskState>,
 }
@@ -82,20 +82,20 @@ pub struct AddLearnerForm {
     pub ticket: String,
 }
 
-/// `POST /change-membership`: voters, removals or both.
+/// `POST /change-membership`: sets the voters, removes members, or does both.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ChangeMembershipForm {
-    /// The voters afterwards; absent: they stay, less those that are removed.
+    /// The voters after the change. If it is absent, the current voters stay, except those in `remove`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub voters: Option<BTreeSet<NodeId>>,
-    /// Members that get a vote besides those.
+    /// Members that become voters in addition to those.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub promote: BTreeSet<NodeId>,
     /// Members that leave the cluster.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub remove: BTreeSet<NodeId>,
-    /// Do it although too few of the voters afterwards would answer.
+    /// Make the change even if too few of the resulting voters respond to form a quorum.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub force: bool,
 }
@@ -104,17 +104,18 @@ pub struct ChangeMembershipForm {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ReplaceMemberForm {
-    /// The member that goes.
+    /// The member that is replaced.
     pub node_id: NodeId,
     /// The new node's ticket.
     pub ticket: String,
 }
 
-/// `POST /transfer-leader` and `POST /nodes/{id}/transfer-leader`: who shall lead.
+/// `POST /transfer-leader` and `POST /nodes/{id}/transfer-leader`: transfers the leadership.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct TransferLeaderForm {
-    /// A voter; absent: the one whose log is longest.
+    /// The voter that should lead. If it is absent, the leader chooses the responsive voter with the longest
+    /// log, and prefers those with healthy disks.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub to: Option<NodeId>,
 }
@@ -142,14 +143,14 @@ impl From<ChangeMembershipForm> for MembershipChange {
     }
 }
 
-/// `POST /tickets`: a ticket for nodes that shall come into the cluster.
+/// `POST /tickets`: creates a ticket with which nodes can join the cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct NewTicketForm {
     /// Seconds until it expires.
     #[serde(default = "default_ttl_s")]
     pub ttl_s: u64,
-    /// How many nodes may come in with it.
+    /// How many nodes may join with it.
     #[serde(default = "default_uses")]
     pub uses: u32,
 }
@@ -162,7 +163,7 @@ fn default_uses() -> u32 {
     1
 }
 
-/// `GET /tickets`: those that nodes can still come in with.
+/// `GET /tickets`: the tickets with which nodes can still join.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TicketsForm {
     /// The tickets, without their secrets.
@@ -172,7 +173,7 @@ pub struct TicketsForm {
 /// The answer to `DELETE /tickets/{id}`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RevokedForm {
-    /// The ticket that is taken no more.
+    /// The ID of the revoked ticket.
     pub revoked: TicketId,
 }
 
@@ -185,7 +186,7 @@ pub struct NewTicket {
     pub ticket: String,
     /// When it expires, in milliseconds of the Unix epoch.
     pub expires_at_ms: u64,
-    /// How many nodes may come in with it.
+    /// How many nodes may join with it.
     pub uses: u32,
 }
 
@@ -193,11 +194,11 @@ pub struct NewTicket {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Connection {
-    /// A connection stands.
+    /// A connection is open.
     Connected,
-    /// One is being set up.
+    /// A connection is being opened.
     Connecting,
-    /// There is none.
+    /// There is no connection.
     None,
 }
 
@@ -234,7 +235,7 @@ pub struct PeersForm {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct AddPeersForm {
-    /// Tickets of nodes to know of.
+    /// The tickets of the nodes that the receiving node should add to its known peers.
     pub peers: Vec<String>,
 }
 
@@ -242,7 +243,7 @@ pub struct AddPeersForm {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct LogFilterForm {
-    /// What shall be logged; absent: what the node was started with.
+    /// The new log filter. If it is absent, the configured filter is restored.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub filter: Option<String>,
 }

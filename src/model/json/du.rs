@@ -17,9 +17,9 @@ pub struct DuForm {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct DuReplyForm {
-    /// All keys, including those of rows which are left out.
+    /// The size of all keys below the prefix, including those that the lists leave out.
     pub total: SizeForm,
-    /// By next path segment.
+    /// The sizes grouped by the next path segment, such as `/registry/pods/` below `/registry/`.
     pub prefixes: Vec<SizeForm>,
     /// Single keys, including deleted ones that have a history.
     pub largest_keys: Vec<SizeForm>,

@@ -1,4 +1,4 @@
-//! What every failed request is answered with.
+//! The JSON body with which every failed request is answered.
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
@@ -24,7 +24,7 @@ pub struct ErrorBody {
     /// Where the leader is, if this is known and matters.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub leader: Option<LeaderHint>,
-    /// The values that the sentence names, by name.
+    /// The error's values by field name, such as `max_bytes`, so that a program need not parse the message.
     #[serde(default, skip_serializing_if = "Map::is_empty")]
     pub details: Map<String, Value>,
 }
@@ -41,7 +41,7 @@ impl ErrorBody {
         }
     }
 
-    /// A whole number of the details.
+    /// Returns the detail with this name, if it is an unsigned integer.
     pub fn number(&self, name: &str) -> Option<u64> {
         self.details.get(name)?.as_u64()
     }
@@ -70,7 +70,8 @@ impl From<&ClusterError> for ErrorBody {
     }
 }
 
-/// The fields of an error's variant that the sentence names; the leader has a place of its own.
+/// Returns the fields of an error's variant, for `details`. `leader` is left out, because the body has its
+/// own field for it.
 fn fields(error: &impl Serialize) -> Map<String, Value> {
     let Ok(Value::Object(tagged)) = serde_json::to_value(error) else {
         return Map::new();

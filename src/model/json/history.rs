@@ -14,7 +14,7 @@ pub struct RevisionAtForm {
     pub time_ms: u64,
 }
 
-/// The revisions of one second.
+/// The revisions that were made within one second.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TimeSpan {
     /// The first revision.
@@ -28,7 +28,8 @@ pub struct TimeSpan {
 /// The times of a range of revisions.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RevisionTimesForm {
-    /// In ascending order. Compacted revisions, and those from before cluster version 4, are in none.
+    /// The spans, in ascending order. No span covers compacted revisions, or those from before cluster
+    /// version 4.
     pub spans: Vec<TimeSpan>,
     /// Whether the range continues after the last span.
     pub more: bool,
@@ -85,7 +86,7 @@ pub struct HistoryPosition {
     pub index: u32,
 }
 
-/// What a [`HistoryForm`] means.
+/// A [`HistoryForm`] after it has been decoded and validated.
 #[derive(Clone, Debug)]
 pub struct HistoryQuery {
     /// The keys.
@@ -101,10 +102,10 @@ pub struct HistoryQuery {
 }
 
 impl HistoryForm {
-    /// The query that the form means.
+    /// Decodes and validates the request.
     ///
     /// # Errors
-    /// One that names the field at fault.
+    /// If a field is invalid. The error names the field.
     pub fn into_query(self) -> Result<HistoryQuery, FormError> {
         let Self { key, prefix, from, to, resume, limit, keys_only, encoding } = self;
         let sent = [("key", key.is_some()), ("prefix", prefix.is_some())];
@@ -130,7 +131,7 @@ pub struct HistoryReplyForm {
     pub revision: u64,
     /// The oldest revision that is kept.
     pub compacted_revision: u64,
-    /// It may be empty although further pages follow.
+    /// The changes. The list may be empty although further pages follow.
     pub changes: Vec<PastChangeForm>,
     /// Where the next page begins; absent on the last one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -169,7 +170,7 @@ pub struct PastChangeForm {
 }
 
 impl PastChangeForm {
-    /// The change that made a key what `kv` says. A deleted key has version 0.
+    /// Describes the change that resulted in `kv`. A `kv` with version 0 is a deletion.
     ///
     /// # Errors
     /// [`FormError::NotUtf8`].

@@ -3,7 +3,7 @@
 use data_encoding::BASE64;
 use serde::{Deserialize, Serialize};
 
-/// Bytes of a key that a report or a log line has. Kubernetes' longest keys are shorter.
+/// The most bytes of a key that a report or a log line shows. Kubernetes' longest keys are shorter.
 const NAME_MAX_BYTES: usize = 512;
 
 /// A prefix, or the start of a key. In JSON it is a string, or `{"base64": ...}` if it is not UTF-8.
@@ -37,7 +37,7 @@ impl KeyName {
         rest.iter().position(|byte| *byte == b'/').map_or(&self.bytes, |slash| &key[..=start + slash])
     }
 
-    /// Shortens it to the prefix that it shares with a key.
+    /// Shortens this name to the prefix that it shares with `key`.
     pub fn widen_to(&mut self, key: &[u8]) {
         if !key.starts_with(&self.bytes) {
             let shared = self.bytes.iter().zip(key).take_while(|(own, other)| own == other).count();

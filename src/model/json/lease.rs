@@ -21,20 +21,20 @@ pub struct GrantForm {
 pub struct LeaseForm {
     /// Its id.
     pub lease: u64,
-    /// Its time to live, all of which is left.
+    /// Its time to live in seconds. The full time remains, because the lease was just granted or renewed.
     pub ttl_s: u64,
 }
 
-/// What is left of a lease.
+/// A lease with its remaining time and its keys.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LeaseLeftForm {
     /// Its id.
     pub lease: u64,
     /// Its time to live when it was granted or renewed.
     pub ttl_s: u64,
-    /// What is left of that.
+    /// The seconds that remain until it expires.
     pub left_s: u64,
-    /// The keys that end with it, in base64 where the request asks for it.
+    /// The keys that are deleted when it ends, in base64 if the request asks for that.
     pub keys: Vec<String>,
 }
 
@@ -52,21 +52,21 @@ pub struct WatchForm {
     /// One key.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub key: Option<String>,
-    /// Every key that starts so.
+    /// Every key with this prefix.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub prefix: Option<String>,
-    /// The first revision to tell of; the next one if absent.
+    /// The first revision whose changes are sent. If it is absent, the watch starts with the next revision.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub from: Option<u64>,
-    /// Tell also what keys were before.
+    /// Also send each key as it was before the change.
     #[serde(default)]
     pub previous: bool,
-    /// How bytes stand in these parameters and in what follows.
+    /// The encoding of keys and values in these parameters and in the events.
     #[serde(default)]
     pub encoding: Encoding,
 }
 
-/// All changes of one revision that a watch has to tell.
+/// All changes that one revision made to the watched keys.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ChangesForm {
     /// The revision.
@@ -79,20 +79,20 @@ pub struct ChangesForm {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ChangeForm {
-    /// It was set.
+    /// The key was set.
     Put {
-        /// What it is now.
+        /// The key and its new value.
         #[serde(flatten)]
         kv: KeyValueForm,
-        /// What it was before, if that was asked for and is not compacted.
+        /// The key as it was before the put, if that was asked for and is not compacted.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         previous: Option<KeyValueForm>,
     },
-    /// It was deleted.
+    /// The key was deleted.
     Delete {
         /// The key.
         key: String,
-        /// The same.
+        /// The key as it was before the deletion, if that was asked for and is not compacted.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         previous: Option<KeyValueForm>,
     },
@@ -102,7 +102,7 @@ impl WatchForm {
     /// The keys that are watched.
     ///
     /// # Errors
-    /// One that names the field at fault.
+    /// If a field is invalid. The error names the field.
     pub fn range(&self) -> Result<KeyRange, FormError> {
         match (self.key.clone(), self.prefix.clone()) {
             (Some(_), Some(_)) => {
@@ -120,16 +120,16 @@ impl ChangesForm {
     /// The changes of one revision.
     ///
     /// # Errors
-    /// [`FormError::NotUtf8`], which base64 never gives.
+    /// [`FormError::NotUtf8`], unless the encoding is base64.
     pub fn new(revision: Revision, events: &[Event], encoding: Encoding) -> Result<Self, FormError> {
         let changes = events.iter().map(|event| ChangeForm::new(event, encoding));
         Ok(Self { revision: revision.0, changes: changes.collect::<Result<_, _>>()? })
     }
 
-    /// The changes that the form means.
+    /// Decodes the changes into events.
     ///
     /// # Errors
-    /// One that names the field at fault.
+    /// If a field is invalid. The error names the field.
     pub fn events(&self, encoding: Encoding) -> Result<Vec<Event>, FormError> {
         let events = self.changes.iter().map(|change| change.event(self.revision, encoding));
         events.collect()

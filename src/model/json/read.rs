@@ -1,4 +1,4 @@
-//! `POST /read`: what is asked for, and what comes back.
+//! The request and response bodies of `POST /read`.
 
 use std::fmt::Display;
 
@@ -20,13 +20,13 @@ pub struct ReadForm {
     /// Several keys.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub range: Option<RangeForm>,
-    /// As of this revision; the newest if absent.
+    /// The revision at which to read; the newest if absent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub revision: Option<u64>,
-    /// How fresh it must be.
+    /// How fresh the read must be.
     #[serde(default)]
     pub consistency: Consistency,
-    /// How bytes stand in this request and its reply.
+    /// The encoding of keys and values in this request and its reply.
     #[serde(default, skip_serializing_if = "Encoding::is_default")]
     pub encoding: Encoding,
 }
@@ -35,10 +35,10 @@ pub struct ReadForm {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Consistency {
-    /// It sees every write that was acknowledged before it began, wherever it was sent.
+    /// The read sees every write that was acknowledged before it began, whichever node it is sent to.
     #[default]
     Linearizable,
-    /// It sees what this node has applied. Nobody else is asked.
+    /// The read sees what this node has applied. No other node is contacted.
     Stale,
 }
 
@@ -54,16 +54,16 @@ pub struct GetForm {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct RangeForm {
-    /// Every key that starts so.
+    /// Every key with this prefix.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub prefix: Option<String>,
-    /// The first key; from the very first on if absent.
+    /// The first key of the range. If it is absent, the range starts at the lowest key.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub start: Option<String>,
-    /// The first key behind the range; to the last key if absent.
+    /// The end of the range, which is excluded. If it is absent, the range includes the last key.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub end: Option<String>,
-    /// At most so many keys.
+    /// The most keys to return.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub limit: Option<u64>,
     /// Leave the values out.
@@ -71,12 +71,12 @@ pub struct RangeForm {
     pub keys_only: bool,
 }
 
-/// A key with its value and where they come from.
+/// A key with its value, revisions, version and lease.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KeyValueForm {
     /// The key.
     pub key: String,
-    /// The value; empty where only keys were asked for.
+    /// The value; empty if only keys were asked for.
     pub value: String,
     /// The revision that created the key.
     pub create_revision: u64,
@@ -84,7 +84,7 @@ pub struct KeyValueForm {
     pub mod_revision: u64,
     /// How often it was written since it was created.
     pub version: u64,
-    /// The lease that it hangs on; 0 for none.
+    /// The lease that the key is attached to; 0 for none.
     pub lease: u64,
 }
 
@@ -95,7 +95,7 @@ pub struct ReadReplyForm {
     pub revision: u64,
     /// What was found, in order.
     pub kvs: Vec<KeyValueForm>,
-    /// Whether the range holds more keys behind the last one.
+    /// Whether the range holds more keys after the last one returned.
     pub more: bool,
     /// Only for stale reads: how old the answer may be.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -103,10 +103,10 @@ pub struct ReadReplyForm {
 }
 
 impl ReadForm {
-    /// The request that the form means.
+    /// Decodes and validates the request.
     ///
     /// # Errors
-    /// One that names the field at fault.
+    /// If a field is invalid. The error names the field.
     pub fn into_request(self) -> Result<RangeRequest, FormError> {
         let encoding = self.encoding;
         FormError::exactly_one(
@@ -120,7 +120,7 @@ impl ReadForm {
             (None, None) => unreachable!("exactly one of the two was sent"),
         };
         if self.revision == Some(0) {
-            // In messages it stands for the newest.
+            // Revision 0 cannot be passed on, because in a `RangeRequest` it means the newest revision.
             let problem = "is 0, which is before any key was written; omit it to read the current values";
             return Err(FormError::field("revision", problem));
         }
@@ -131,10 +131,11 @@ impl ReadForm {
         })
     }
 
-    /// The form that means `request`.
+    /// Converts `request` to its JSON body.
     ///
     /// # Errors
-    /// [`FormError::NotUtf8`], which base64 never gives, and [`FormError::Field`] for what JSON cannot say.
+    /// [`FormError::NotUtf8`], unless the encoding is base64, and [`FormError::Field`] for an option that the
+    /// JSON API does not support.
     pub fn from_request(request: &RangeRequest, encoding: Encoding) -> Result<Self, FormError> {
         let RangeRequest { revision, serializable, .. } = *request;
         let form = Self {
@@ -172,7 +173,7 @@ impl RangeForm {
             Some(prefix) => KeyRange::prefix(encoding.decode(prefix, &format_args!("{at}.prefix"))?),
             None => KeyRange::span(bytes(self.start, "start")?.unwrap_or_default(), bytes(self.end, "end")?),
         };
-        // A page says whether there are more keys.
+        // The limit can be capped at one page, because the reply says whether more keys follow.
         let limit = signed(self.limit.unwrap_or(u64::MAX).min(limits::RANGE_MAX_KEYS as u64));
         Ok(RangeRequest { limit, keys_only: self.keys_only, ..range.into() })
     }
@@ -200,7 +201,7 @@ impl RangeForm {
 }
 
 impl KeyValueForm {
-    /// The form of `kv`; `at` says which one in an error.
+    /// Converts `kv` to its JSON format. `at` names it in an error.
     ///
     /// # Errors
     /// [`FormError::NotUtf8`].
@@ -243,7 +244,7 @@ impl KeyValueForm {
 }
 
 impl ReadReplyForm {
-    /// The form of `reply`.
+    /// Converts `reply` to its JSON body.
     ///
     /// # Errors
     /// [`FormError::NotUtf8`].
@@ -256,10 +257,10 @@ impl ReadReplyForm {
         })
     }
 
-    /// The reply that the form means.
+    /// Decodes the JSON body into a reply.
     ///
     /// # Errors
-    /// One that names the field at fault.
+    /// If a field is invalid. The error names the field.
     pub fn into_reply(self, encoding: Encoding) -> Result<ReadReply, FormError> {
         let kvs = KeyValueForm::into_list(self.kvs, encoding)?;
         Ok(ReadReply {

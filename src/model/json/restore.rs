@@ -1,4 +1,4 @@
-//! `POST /restore`: the steps of a restore. Rows, catalogs and events are base64, whatever they hold.
+//! `POST /restore`: the steps of a restore. Rows, catalogs and events are always in base64.
 
 use data_encoding::BASE64;
 use prost::Message;
@@ -53,11 +53,11 @@ impl CatalogForm {
     }
 }
 
-/// Exactly one step.
+/// A request for one step of a restore. Exactly one field must be set.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct RestoreForm {
-    /// Begin to stage.
+    /// Begin a restore, whose data is staged until it is committed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub begin: Option<BeginRestoreForm>,
     /// Stage a chunk.
@@ -75,7 +75,7 @@ pub struct RestoreForm {
     /// Stage a part of the catalog.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub catalog: Option<RestoreCatalogForm>,
-    /// Apply changes of an import's source.
+    /// Apply changes that an import's source has made since its keys were copied.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub mirror: Option<RestoreMirrorForm>,
 }
@@ -90,11 +90,11 @@ pub struct RestoreCatalogForm {
     pub part: String,
 }
 
-/// Changes of an import's source.
+/// Changes that an import's source has made since its keys were copied.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct RestoreMirrorForm {
-    /// The restore, which is committed.
+    /// The restore that copied the keys. It must have been committed.
     pub id: RestoreId,
     /// The message `aspen.RestoreMirror`, in base64.
     pub changes: String,
@@ -103,7 +103,7 @@ pub struct RestoreMirrorForm {
 /// The answer to a step.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RestoreReplyForm {
-    /// What every write answers.
+    /// The fields that the reply to every write has.
     #[serde(flatten)]
     pub write: WriteReplyForm,
     /// Present for the commit of a restore with a catalog, and for a mirror step.
@@ -124,7 +124,7 @@ pub struct RestoreReportForm {
     pub added_clients: u64,
     /// Users, roles and clients of the backup that were left out, because they conflict with the store's own.
     pub skipped: u64,
-    /// The first of them, such as "user root".
+    /// The names of the first skipped entries, such as "user root".
     pub skipped_names: Vec<String>,
     /// Authentication is on after the commit.
     pub auth_enabled: bool,
@@ -133,7 +133,7 @@ pub struct RestoreReportForm {
 }
 
 impl RestoreReplyForm {
-    /// The form of `reply`.
+    /// Converts `reply` to its JSON body.
     ///
     /// # Errors
     /// Those of [`WriteReplyForm::new`].
@@ -166,15 +166,15 @@ fn decode<M: Message + Default>(text: String, field: &'static str) -> Result<M, 
     M::decode(bytes).map_err(|_| FormError::field(field, "is not a valid protobuf message"))
 }
 
-/// The begin of a restore.
+/// The step that begins a restore.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct BeginRestoreForm {
-    /// The restore, a UUID that the client drew.
+    /// The restore's ID, a random UUID that the client generates.
     pub id: RestoreId,
     /// The revision that the backup holds.
     pub revision: u64,
-    /// Whether keys that are there may be replaced.
+    /// Whether the restore may replace existing keys.
     #[serde(default)]
     pub replace: bool,
 }
@@ -189,7 +189,7 @@ pub struct RestoreChunkForm {
     pub number: u64,
     /// CRC32C of the rows.
     pub checksum: u32,
-    /// The rows, as they stand in the backup, in base64.
+    /// The rows as they are stored in the backup, in base64.
     pub rows: String,
 }
 
@@ -207,28 +207,28 @@ pub struct CommitRestoreForm {
     pub checksum: u32,
 }
 
-/// The end of a restore that is not to be committed.
+/// The step that aborts a restore, and discards what it has staged.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct AbortRestoreForm {
-    /// The restore; absent: whichever is under way.
+    /// The restore to abort. If it is absent, any restore in progress is aborted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub id: Option<RestoreId>,
 }
 
-/// A higher revision for the keys that there are.
+/// The step that raises the store's revision and keeps its keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct RaiseRevisionForm {
-    /// Names the step, a UUID that the client drew.
+    /// The step's ID, a random UUID that the client generates.
     pub id: RestoreId,
 }
 
 impl RestoreForm {
-    /// The step that the form means.
+    /// Decodes the JSON body into a step.
     ///
     /// # Errors
-    /// One that names the field at fault.
+    /// If a field is invalid. The error names the field.
     pub fn into_step(self) -> Result<RestoreStep, FormError> {
         FormError::exactly_one(
             "the request",
@@ -263,7 +263,7 @@ impl RestoreForm {
 }
 
 /// # Panics
-/// If the step is none that [`RestoreStep`]'s constructors make.
+/// If the step was not made by one of [`RestoreStep`]'s constructors, and lacks its kind or its ID.
 impl From<&RestoreStep> for RestoreForm {
     fn from(step: &RestoreStep) -> Self {
         let id = step.restore_id();

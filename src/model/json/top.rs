@@ -10,7 +10,8 @@ use crate::NodeId;
 /// Length of a measurement unless the request has one.
 const DEFAULT_DURATION_MS: u64 = 2_000;
 
-/// Longest measurement. It leaves a request time to wait for its turn and for the members.
+/// Longest measurement. It leaves time within the request's timeout to wait for a turn and for the members'
+/// answers.
 const DURATION_MAX_MS: u64 = 20_000;
 
 /// What to measure.
@@ -38,13 +39,14 @@ impl TopForm {
 pub struct TopReplyForm {
     /// For how long the members have counted.
     pub duration_ms: u64,
-    /// All load, including that of rows which are left out.
+    /// The total load, including that of the rows which the lists leave out.
     pub total: LoadForm,
-    /// By address and user. It is empty unless the caller may list users.
+    /// The load grouped by address and user. It is empty unless the caller may list users.
     pub clients: Vec<TopRowForm>,
-    /// By next path segment.
+    /// The load grouped by the next path segment after the requested prefix.
     pub prefixes: Vec<TopRowForm>,
-    /// By connection, user and next path segment. It is empty unless the caller may list users.
+    /// The load grouped by connection, user and next path segment. It is empty unless the caller may list
+    /// users.
     pub connections: Vec<TopRowForm>,
     /// The members that have sent no counts.
     pub missing: Vec<NodeId>,

@@ -15,7 +15,7 @@ use crate::{
     Revision, Session, TxnRequest, signed,
 };
 
-/// A write: exactly one operation, with what makes it safe to send again.
+/// A write: exactly one operation, and optionally a session that makes it safe to retry.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct WriteForm {
@@ -34,16 +34,16 @@ pub struct WriteForm {
     /// Compare, then run one of two lists of operations.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub txn: Option<TxnForm>,
-    /// Forget history.
+    /// Compact the history before a revision.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub compact: Option<CompactForm>,
     /// Makes the write safe to send again.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub session: Option<SessionForm>,
-    /// How bytes stand in this request and its reply.
+    /// The encoding of keys and values in this request and its reply.
     #[serde(default, skip_serializing_if = "Encoding::is_default")]
     pub encoding: Encoding,
-    /// Do it twice.
+    /// Apply the write twice. This field exists only in the build with which upgrades are tested.
     #[cfg(feature = "next-version")]
     #[serde(default, skip_serializing)]
     pub runs_twice: bool,
@@ -57,7 +57,7 @@ pub struct PutForm {
     pub key: String,
     /// The value.
     pub value: String,
-    /// The lease with which the key ends; none if absent.
+    /// The lease to attach the key to, so that the key is deleted when the lease ends; none if absent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lease: Option<u64>,
 }
@@ -76,7 +76,7 @@ pub struct PrefixForm {
 pub struct DeleteRangeForm {
     /// The first key; may be empty.
     pub start: String,
-    /// The first key behind the span; to the last key if absent.
+    /// The end of the span, which is excluded. If it is absent, the span includes the last key.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub end: Option<String>,
 }
@@ -93,50 +93,51 @@ pub struct SetMultiForm {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct TxnForm {
-    /// All must hold for `success` to run.
+    /// The comparisons, which must all be true for `success` to run.
     #[serde(default)]
     pub compare: Vec<CompareForm>,
-    /// Runs if they do.
+    /// The operations that run if all comparisons are true.
     #[serde(default)]
     pub success: Vec<OpForm>,
-    /// Runs otherwise.
+    /// The operations that run otherwise.
     #[serde(default)]
     pub failure: Vec<OpForm>,
 }
 
-/// One comparison: of the value with `value`, of anything else with `number`.
+/// One comparison. Its operand is `value` if the target is the key's value, and `number` for any other
+/// target.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct CompareForm {
-    /// The key looked at.
+    /// The key to compare.
     pub key: String,
-    /// What of it.
+    /// The property of the key that is compared.
     pub target: CompareWith,
-    /// How the two are compared.
+    /// How that property is compared with the operand.
     pub op: CompareOp,
-    /// The operand for `value`.
+    /// The operand if the target is `value`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub value: Option<String>,
-    /// The operand for everything else.
+    /// The operand for any other target.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub number: Option<u64>,
 }
 
-/// How a comparison compares.
+/// The operator of a comparison.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum CompareOp {
-    /// They are the same.
+    /// The target equals the operand.
     Equal,
-    /// They differ.
+    /// The target differs from the operand.
     NotEqual,
-    /// The key's is greater than the operand.
+    /// The target is greater than the operand.
     Greater,
-    /// The key's is less than the operand.
+    /// The target is less than the operand.
     Less,
 }
 
-/// What a comparison looks at.
+/// The target of a comparison: the property of the key that is compared.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum CompareWith {
@@ -182,7 +183,7 @@ pub struct CompactForm {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct SessionForm {
-    /// The session, a UUID that the client drew.
+    /// The session's ID, a random UUID that the client generates.
     pub id: Uuid,
     /// The write's number in its session, from 1 on. A retry repeats it.
     pub sequence: u64,
@@ -191,7 +192,7 @@ pub struct SessionForm {
     pub since: u64,
 }
 
-/// A place in a list of operations, for errors.
+/// A position in a list of a request, which errors show as `txn.success[2]`.
 struct At(&'static str, usize);
 
 impl Display for At {
@@ -201,10 +202,10 @@ impl Display for At {
 }
 
 impl WriteForm {
-    /// The request that the form means.
+    /// Decodes and validates the request.
     ///
     /// # Errors
-    /// One that names the field at fault.
+    /// If a field is invalid. The error names the field.
     pub fn into_request(self) -> Result<Request, FormError> {
         self.check_one_operation()?;
         let encoding = self.encoding;
@@ -222,7 +223,7 @@ impl WriteForm {
             txn.into_txn(encoding)?.into()
         } else {
             let CompactForm { revision } = self.compact.expect("exactly one operation was sent");
-            // An operator who compacts by hand waits for the room on the disk.
+            // The compaction is physical, because an operator who compacts by hand is waiting for disk space.
             CompactionRequest { revision: signed(revision), physical: true }.into()
         };
         let session = self.session.map(|form| Session::of(form.id, form.sequence, signed(form.since).into()));
@@ -249,10 +250,11 @@ impl WriteForm {
         )
     }
 
-    /// The form that means a request: a transaction or a compaction.
+    /// Converts a request to its JSON body. The request must be a transaction or a compaction.
     ///
     /// # Errors
-    /// [`FormError::NotUtf8`], which base64 never gives, and [`FormError::Field`] for what JSON cannot say.
+    /// [`FormError::NotUtf8`], unless the encoding is base64, and [`FormError::Field`] for a request that the
+    /// JSON API does not support.
     pub fn from_request(request: &Request, encoding: Encoding) -> Result<Self, FormError> {
         let session = request.session.as_ref().map(|session| SessionForm {
             id: session.uuid().expect("a client draws whole ids"),
@@ -285,10 +287,10 @@ impl SetMultiForm {
 }
 
 impl TxnForm {
-    /// The transaction that the form means.
+    /// Decodes and validates the transaction.
     ///
     /// # Errors
-    /// One that names the field at fault.
+    /// If a field is invalid. The error names the field.
     pub fn into_txn(self, encoding: Encoding) -> Result<TxnRequest, FormError> {
         let ops = |forms: Vec<OpForm>, name| {
             forms

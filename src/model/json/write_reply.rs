@@ -17,9 +17,9 @@ pub struct WriteReplyForm {
     pub revision: u64,
     /// Whether every comparison held.
     pub succeeded: bool,
-    /// One for each operation that ran.
+    /// One result for each operation that ran.
     pub results: Vec<OpResultForm>,
-    /// Whether this is the reply to an earlier sending of the same session and sequence.
+    /// Whether this is the stored reply to an earlier attempt with the same session and sequence.
     pub replayed: bool,
 }
 
@@ -44,7 +44,8 @@ pub enum OpResultForm {
     },
 }
 
-/// A delete is never partial. Clients of release 9a7cb37 require the field `more` that says so.
+/// Adds `"more": false` to the result of a delete. A delete is never partial, but clients of release 0.1.0
+/// require the field.
 fn serialize_delete<S: Serializer>(deleted: &u64, serializer: S) -> Result<S::Ok, S::Error> {
     let mut fields = serializer.serialize_struct("Delete", 2)?;
     fields.serialize_field("deleted", deleted)?;
@@ -53,10 +54,10 @@ fn serialize_delete<S: Serializer>(deleted: &u64, serializer: S) -> Result<S::Ok
 }
 
 impl WriteReplyForm {
-    /// The form of `reply`.
+    /// Converts `reply` to its JSON body.
     ///
     /// # Errors
-    /// [`FormError::NotUtf8`], and [`FormError::Field`] for what JSON cannot say.
+    /// [`FormError::NotUtf8`], and [`FormError::Field`] for a result that the JSON API cannot represent.
     pub fn new(reply: &Reply, encoding: Encoding) -> Result<Self, FormError> {
         let results = match &reply.outcome {
             Some(Outcome::Put(_)) => vec![OpResultForm::Put {}],
@@ -72,10 +73,10 @@ impl WriteReplyForm {
         Ok(Self { revision, succeeded: reply.succeeded(), results, replayed: reply.replayed })
     }
 
-    /// The reply that the form means, to a transaction.
+    /// Decodes the JSON body into the reply to a transaction.
     ///
     /// # Errors
-    /// One that names the field at fault.
+    /// If a field is invalid. The error names the field.
     pub fn into_reply(self, encoding: Encoding) -> Result<Reply, FormError> {
         let responses = self.results.into_iter().map(|result| result.into_response(encoding));
         let responses = responses.collect::<Result<_, _>>()?;
