@@ -38,8 +38,8 @@ const cancel = () => button("Cancel", ({ target }) => target.closest("dialog").c
 export const ask = (title, fields, verb, submit) =>
   open(title, fields, [cancel(), h("button", { class: "primary" }, verb)], submit);
 
-/** Asks before a destructive action. Cancel has the focus, so a stray Enter destroys nothing. */
-export const confirm = (title, consequence, verb, submit) =>
-  open(title, h("p", {}, consequence), [cancel(), h("button", { class: "primary danger" }, verb)], submit);
+/** Asks before a destructive action. Cancel or the `details` have the focus, so a stray Enter destroys nothing. */
+export const confirm = (title, consequence, verb, submit, details) =>
+  open(title, [h("p", {}, consequence), details], [cancel(), h("button", { class: "primary danger" }, verb)], submit);
 
 export const inform = (title, ...content) => open(title, content, h("button", { class: "primary" }, "Done"), () => {});

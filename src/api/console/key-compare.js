@@ -1,4 +1,4 @@
-// The dialog that shows the difference between two versions of a key.
+// Shows the difference between two versions of a key, in a dialog of its own or as a part of another.
 
 import { escaped, toText } from "./bytes.js";
 import { inform } from "./dialogs.js";
@@ -31,12 +31,19 @@ export function compareVersions(versions) {
   inform("Compare versions", h("div", { class: "compare stack" }, row(from, to), view));
 }
 
+/** What changes if a key gets the value `to`. `from` is undefined for an absent key. */
+export function differenceView(from, to) {
+  const { view, show } = pagedView();
+  show(differencePages(from, to));
+  return h("div", { class: "compare" }, view);
+}
+
 function differencePages(from, to) {
   const message = (text) => ({ total: 1, draw: () => empty(text) });
   if (from === to) return message("Both versions have the same value.");
-  const isText = toText(from) !== null && toText(to) !== null;
+  const isText = toText(from ?? "") !== null && toText(to) !== null;
   const lines = (bytes) => (isText ? `\n${formatJson(bytes)}`.match(TEXT_LINE) : bytes.match(BINARY_LINE) ?? []);
-  const before = lines(from);
+  const before = from === undefined ? [] : lines(from);
   const steps = diff(before, lines(to));
   if (!steps) return message("These versions differ in too many lines to compare. Load each version to read it.");
   if (steps.length === 1) return message("These versions differ only in the white space of their JSON.");

@@ -2,10 +2,12 @@
 //
 // Every write compares the revision that the person has seen, so it never replaces somebody else's change unnoticed.
 
-import { escaped, preview } from "./bytes.js";
+import { escaped } from "./bytes.js";
 import { ask, confirm, form } from "./dialogs.js";
 import { h, update } from "./dom.js";
 import { count, size } from "./format.js";
+import { isJson, jsonMistake } from "./json.js";
+import { differenceView } from "./key-compare.js";
 import { keyHistory } from "./key-history.js";
 import { deleteIfUnchanged, follow, putIfUnchanged, readKey } from "./store.js";
 import { valueEditor } from "./value-editor.js";
@@ -64,7 +66,17 @@ export function keyDetail(key, signal, onClose) {
   }
 
   async function save() {
-    const isSaved = await putIfUnchanged(key, base, editor.get(), lease);
+    const value = editor.get();
+    // The write is fixed now, so that it replaces no version that arrives while the question is open.
+    const write = put.bind(null, base, value, lease);
+    const mistake = base && isJson(base.value) && jsonMistake(value);
+    if (!mistake) return write();
+    const consequence = [code(escaped(key)), " holds JSON, and your edit is not valid JSON. Programs may fail to read it."];
+    confirm("Save invalid JSON?", consequence, "Save anyway", write, notice("warn", mistake));
+  }
+
+  async function put(seen, value, lease) {
+    const isSaved = await putIfUnchanged(key, seen, value, lease);
     toast(isSaved ? "Saved" : "Not saved, because the key has changed");
     await load();
   }
@@ -116,7 +128,8 @@ function askToRestore(key, { mod_revision, value, lease }, seen) {
     if (!isRestored) throw new Error("The key has changed, so it was not restored. Review its new value first.");
     toast("Restored");
   }
-  const effect = [code(escaped(key)), ` will get its value of revision ${count(mod_revision)}, `, code(preview(value))];
-  if (seen) confirm("Replace the current value?", [effect, ", in place of ", code(preview(seen.value)), "."], "Replace", restore);
-  else ask("Restore this key?", h("p", {}, effect, "."), "Restore", restore);
+  const effect = [code(escaped(key)), ` will get its value of revision ${count(mod_revision)}.`];
+  const difference = differenceView(seen?.value, value);
+  if (seen) confirm("Replace the current value?", effect, "Replace", restore, difference);
+  else ask("Restore this key?", [h("p", {}, effect), difference], "Restore", restore);
 }

@@ -201,6 +201,7 @@ def deleted_key_is_restored(person, node, other, _):
     person.see_match("v2 second .* v1 first", ".history")
     person.photograph("deleted")
     person.click("Restore version 2")
+    person.see("+ second", "dialog")
     person.answer("Restore")
     person.see_value("second")
     assert node.get("undone") == b"second"
@@ -208,7 +209,7 @@ def deleted_key_is_restored(person, node, other, _):
     other.put("undone", "wrong")
     person.see_value("wrong")
     person.click("Restore version 1")
-    person.see("in place of wrong", "dialog")
+    person.see("- wrong + second", "dialog")
     other.put("undone", "newer")
     person.click("Replace")
     person.see("has changed, so it was not restored", "dialog")

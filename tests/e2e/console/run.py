@@ -42,6 +42,8 @@ SCENARIOS = [
     (values.binary_value_has_text_beside_hexadecimal, None),
     (values.json_is_formatted_but_stored_unchanged, None),
     (values.any_two_versions_are_compared, None),
+    (values.restoring_a_version_shows_the_difference, None),
+    (values.invalid_json_over_valid_json_needs_consent, None),
     (values.difference_is_complete_and_shortest, None),
     (values.large_values_are_shown_in_pages, None),
     (cluster.members_connections_and_activity_are_shown, "/activity .* status of 504"),

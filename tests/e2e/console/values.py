@@ -91,6 +91,55 @@ def any_two_versions_are_compared(person, node, *_):
     person.see("the same value", "dialog")
 
 
+def restoring_a_version_shows_the_difference(person, node, *_):
+    right = {"ports": list(range(8080, 8130)), "host": "db1", "motd": "<img src=x>"}
+    _open(person, node, "restored", POD, json.dumps(right), json.dumps(right | {"host": "db2"}))
+    person.click("Restore version 2")
+    _see_changes(person, '-   "host": "db2",', '+   "host": "db1",')
+    person.photograph("restore")
+    person.answer("Replace")
+    person.see("v4", ".history")
+    assert node.get("values/restored") == json.dumps(right).encode()
+    person.click("Restore version 1")
+    person.see("+ k8s", "dialog")
+    person.answer("Cancel")
+
+
+def invalid_json_over_valid_json_needs_consent(person, node, *_):
+    def save(value):
+        person.fill("Value", value)
+        person.click("Save")
+
+    _open(person, node, "checked", '{"a": 1}')
+    person.click("Edit")
+    save('{"a": 2}')
+    person.see("v2", ".history")
+    save('{"a": 3,}')
+    person.see("Save invalid JSON?", "dialog")
+    person.photograph("invalid-json")
+    person.answer("Cancel")
+    person.see_value('{"a": 3,}')
+    assert node.get("values/checked") == b'{"a": 2}'
+
+    # The consent does not cover a value that arrives while the question is open.
+    person.click("Save")
+    person.see("Save invalid JSON?", "dialog")
+    node.put("values/checked", "[]")
+    person.see("v3", ".history")
+    person.answer("Save anyway")
+    person.see("Not saved")
+    assert node.get("values/checked") == b"[]"
+    person.click("Keep my edit")
+    person.click("Save")
+    person.answer("Save anyway")
+    person.see("v4", ".history")
+    assert node.get("values/checked") == b'{"a": 3,}'
+
+    # The key holds no JSON now, so nothing is asked.
+    save("plain")
+    person.see("v5 plain", ".history")
+
+
 def difference_is_complete_and_shortest(person, node, *_):
     @cache
     def distance(before, after):
