@@ -105,9 +105,7 @@ impl Error {
                 "bad_backup",
                 "choose times or revisions within one chain; `aspen backup --check DIRECTORY` shows the holes",
             ),
-            Self::RevisionNotReached { .. } => {
-                ("bad_input", "choose another end, or omit it to read all changes")
-            }
+            Self::RevisionNotReached { .. } => ("bad_input", "end at an earlier revision"),
             Self::PrefixBusy => ("busy_prefix", "stop the applications that write to the prefix"),
             Self::NoCatalog { .. } => ("bad_input", "restore or copy the file as it is"),
             Self::BadExport(error) => ("bad_json", error.action()),

@@ -140,6 +140,9 @@ impl<'c> Rows<'c> {
 
     /// Skips all lower keys, and takes this one if it exists.
     pub(crate) async fn seek(&mut self, key: &[u8]) -> Result<Option<KeyValue>, Error> {
+        if let Some(Origin::Cluster(pager)) = &mut self.origin {
+            pager.skip_to(key);
+        }
         while self.page().await?.front().is_some_and(|row| row.key <= key) {
             if let Some(row) = self.page.pop_front().filter(|row| row.key == key) {
                 return Ok(Some(row));
@@ -173,6 +176,14 @@ struct Pager<'c> {
 }
 
 impl Pager<'_> {
+    /// Makes the next page begin at a key that is still to be read, so that a few keys are found without reading all others.
+    fn skip_to(&mut self, key: &[u8]) {
+        if let Some(index) = self.ranges.iter().position(|range| range.contains(key)) {
+            self.ranges.drain(..index);
+            self.ranges[0].key = Bytes::copy_from_slice(key);
+        }
+    }
+
     async fn read(&mut self) -> Result<Option<(Vec<KeyValue>, Revision)>, Error> {
         let Some(range) = self.ranges.pop_front() else { return Ok(None) };
         let Reading { at, is_stale, keys_only, needed } = self.reading;

@@ -31,7 +31,7 @@ impl Selector {
     }
 
     /// The key or the prefix that must be read to find its keys.
-    fn range(&self) -> KeyRange {
+    pub fn range(&self) -> KeyRange {
         match self {
             Self::Key(key) => KeyRange::key(key.clone()),
             Self::Prefix(prefix) => KeyRange::prefix(prefix.clone()),

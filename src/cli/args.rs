@@ -9,6 +9,7 @@ mod keys;
 mod member_ref;
 mod moment;
 mod restore;
+mod undo;
 mod usage;
 mod users;
 
@@ -35,6 +36,7 @@ pub use self::keys::{
 pub use self::member_ref::MemberRef;
 pub use self::moment::Moment;
 pub use self::restore::{RestoreArgs, RestoreUsers};
+pub use self::undo::UndoArgs;
 pub use self::usage::{DuArgs, TopArgs};
 pub use self::users::{Access, AccountArgs, AuthCommand, PermittedKeys, RoleCommand, UserCommand};
 use crate::local_node::{DEFAULT_ADDR, LocalNode};
@@ -216,9 +218,12 @@ pub enum Command {
     Range(RangeArgs),
     /// List the past changes of a key or a prefix with their times, the oldest first
     #[command(
-        after_help = "Examples:\n  aspen history greeting\n  aspen history --prefix config/ --since 10m\n  aspen history greeting --backup chain/"
+        after_help = "Examples:\n  aspen history greeting\n  aspen history --prefix config/ --since 10m\n  aspen history greeting --backup chain/\n\nTo take back a change, pass its revision to `aspen undo`."
     )]
     History(HistoryArgs),
+    /// Take back the changes of a revision or of a range of revisions, and keep all other writes
+    #[command(after_help = undo::HELP)]
+    Undo(UndoArgs),
     /// Run a transaction: compare keys, then atomically apply the success or the failure operations
     #[command(after_help = TXN_HELP)]
     Txn(TxnArgs),
@@ -417,6 +422,8 @@ With --prefix, --key or --match, only those keys are restored, by ordinary write
 It is atomic if the changes fit into one write; otherwise it says so, and can be repeated. Keys whose lease has ended
 are left out. A key that a client writes meanwhile is kept, and with --replace the exit code is then 1.
 
+To take back one wrong change, use `aspen undo` instead: --replace also reverts every later write to the selected keys.
+
 Examples:
   aspen restore monday.aspen
   aspen restore monday.aspen --replace
@@ -436,7 +443,7 @@ const EXPORT_HELP: &str = r#"Keys with a lease are left out. A prefix, key or va
 
 Examples:
   aspen export --prefix config/ > config.json
-  aspen import --file config.json --overwrite --dry-run"#;
+  aspen import --file config.json --overwrite --dry-run --diff"#;
 
 const IMPORT_HELP: &str = "\
 For etcd, the cluster at --addr must be empty. It receives all keys in one step, then every later change. A new cluster
@@ -445,6 +452,7 @@ To switch over, stop the applications, interrupt this command, and then start th
 
 Examples:
   aspen import --file config.json --overwrite
+  aspen import --file config.json --dry-run --exit-code
   aspen import http://old:2379
   aspen import http://old:2379 --source-user root --source-password-file root.password
   aspen import https://old:2379 --source-ca-cert ca.crt --source-cert client.crt --source-cert-key client.key";

@@ -11,6 +11,7 @@ use std::process::{ExitCode, ExitStatus};
 use std::time::Duration;
 
 use aspen_backup::error::storage::{Cause, StorageError};
+use aspen_backup::undo::Revisions;
 use aspen_bench::OperationError;
 use aspen_client::token::HttpTokenError;
 use aspen_client::{Address, BuildError, ClientError};
@@ -151,8 +152,27 @@ pub(super) enum CliError {
     ReversedWindow { start: u64, end: u64 },
     #[error("{} did not fit into one write, starting with {key}; all other changes were made", key_count(*count))]
     TooLargeToRestore { count: u64, key: String },
-    #[error("the {} stopped after {done} of {planned} changes: {source}", if revision.is_some() { "restore" } else { "import" })]
-    PartlyRestored { done: u64, planned: usize, revision: Option<u64>, previous: u64, source: Box<CliError> },
+    #[error("found no change of the selected keys in {}; nothing was changed", revisions.describe())]
+    NothingToUndo { revisions: Revisions },
+    #[error("{source}; nothing was changed")]
+    CannotUndo { action: &'static str, source: Box<CliError> },
+    #[error("the chain in {} is of another cluster, or of this one before a recovery; nothing was changed", path.display())]
+    ForeignChain { path: PathBuf },
+    #[error("a later write has changed {} of this undo, starting with {key}; nothing was changed", key_count(*count))]
+    ChangedSince { count: u64, key: String },
+    #[error("the undo kept {} that a client wrote meanwhile, starting with {key}; all other changes were made", key_count(*count))]
+    ChangedMeanwhile { count: u64, key: String },
+    #[error("the cluster differs from the file in {}", key_count(*count))]
+    Drift { count: u64 },
+    #[error("the {command} stopped after {done} of {planned} changes: {source}")]
+    PartlyRestored {
+        command: &'static str,
+        done: u64,
+        planned: usize,
+        revision: Option<u64>,
+        previous: u64,
+        source: Box<CliError>,
+    },
     #[error("it was interrupted, and one more write may take effect")]
     WritesInterrupted,
     #[error("the restore was interrupted; nothing was changed")]
@@ -241,7 +261,9 @@ impl CliError {
             Self::KeyExists { .. } | Self::LockHeld { .. } | Self::Edit(EditError::Conflict { .. }) => {
                 Exit::NotFound
             }
-            Self::Unsaved { source, .. } => source.exit(),
+            Self::NothingToUndo { .. } | Self::Drift { .. } => Exit::NotFound,
+            Self::ChangedSince { .. } | Self::ChangedMeanwhile { .. } => Exit::NotFound,
+            Self::Unsaved { source, .. } | Self::CannotUndo { source, .. } => source.exit(),
             Self::TooLargeToRestore { .. } => Exit::Refused,
             Self::PartlyRestored { source, .. } => source.exit(),
             Self::WritesInterrupted => Exit::OutcomeUnknown,
@@ -337,7 +359,7 @@ impl CliError {
             ),
             Self::WouldReplace { .. } => (
                 "not_empty",
-                "back up the cluster first, then repeat the command with --replace. To bring back only some keys, add --prefix instead",
+                "back up the cluster first, then repeat the command with --replace. To bring back only some keys, add --prefix instead. To take back one change, use `aspen undo`",
             ),
             Self::FileChanged { .. } => ("bad_backup", "try again when no process is writing to the file"),
             Self::Program { .. } => {
@@ -388,11 +410,27 @@ impl CliError {
             Self::TooLargeToRestore { .. } => {
                 ("request_too_large", "raise kv.max_request_bytes on all members, and repeat the command")
             }
-            Self::PartlyRestored { revision, previous, source, .. } => {
+            Self::NothingToUndo { .. } => ("no_such_key", "find the revision with `aspen history`"),
+            Self::CannotUndo { action, source } => {
+                let action = (*action).to_owned();
+                return ErrorBody { message: self.to_string(), action, ..source.body() };
+            }
+            Self::ForeignChain { .. } => (
+                "bad_backup",
+                "pass a chain of this cluster, or copy keys from that one with `aspen restore DIRECTORY --prefix PREFIX --rev REVISION`",
+            ),
+            Self::ChangedSince { .. } => (
+                "changed_since",
+                "add --skip-changed to keep the listed keys and undo the others. To take back the later write too, include its revision in a range",
+            ),
+            Self::ChangedMeanwhile { .. } => ("changed_meanwhile", "see `aspen history` for those keys"),
+            Self::Drift { .. } => ("drift", "import the file with --replace, or export the prefix again"),
+            Self::PartlyRestored { command, revision, previous, source, .. } => {
                 let mut cause = source.body();
                 cause.details.insert("source_revision".to_owned(), (*revision).into());
                 cause.details.insert("previous_revision".to_owned(), (*previous).into());
                 let mut action = format!("{}. To finish it, repeat the command", cause.action);
+                let revision = revision.filter(|_| *command == "restore");
                 action
                     .extend(revision.map(|revision| format!(", with --rev {revision} in place of any --at")));
                 return ErrorBody { message: self.to_string(), action, ..cause };

@@ -27,9 +27,9 @@ use super::hints::Words;
 /// The hint for a rejected command line, if it has the syntax of `etcdctl`.
 pub(super) fn hint(arguments: &[OsString]) -> Option<String> {
     let (connection, rest) = Connection::split_off(arguments);
-    // `restore` has a `--key` of its own, without which the suggested command would restore every key.
+    // `restore` and `undo` have a `--key` of their own, without which the suggested command would change other keys too.
     let has_key = arguments.iter().any(|word| word.as_encoded_bytes().starts_with(b"--key"));
-    if has_key && rest.iter().any(|word| word == "restore") {
+    if has_key && rest.iter().any(|word| word == "restore" || word == "undo") {
         return None;
     }
     let typed = if rest.is_empty() { Words::of(&["status"]) } else { Words::of(&rest) };

@@ -5,7 +5,7 @@ use aspen_backup::chain::is_chain;
 use aspen_backup::error::chain::ChainError;
 use aspen_backup::history::{self, Event, Window};
 use aspen_backup::rows::Rows;
-use aspen_backup::selection::Selection;
+use aspen_backup::selection::{Selection, Selector};
 use aspen_client::KvClient;
 use aspen_model::json::PastChangeForm;
 use aspen_model::{KeyRange, KeyValue, Revision};
@@ -14,16 +14,20 @@ use super::args::HistoryArgs;
 use super::colour::{BAD, GOOD};
 use super::error::{CliError, Exit};
 use super::output::{Encoded, Leased, Terminal, cell, readable, time_of};
-use crate::stored::Stored;
+use crate::hints::Reach;
+use crate::restore::undo_command;
+use crate::stored::{Stored, with_backup};
 use crate::{kv, past};
 
 pub(super) async fn run(
     client: &KvClient,
     terminal: &mut Terminal<'_>,
+    reach: &Reach,
     args: HistoryArgs,
 ) -> Result<Exit, CliError> {
     let key = kv::bytes(args.key.clone());
-    let range = if args.prefix { KeyRange::prefix(key) } else { KeyRange::key(key) };
+    let selector = if args.prefix { Selector::Prefix(key) } else { Selector::Key(key) };
+    let range = selector.range();
     let stored = Stored::offline(terminal, &args.offline);
     let mut listing = Listing { terminal, args: &args, has_any: false, lacks_times: false };
     match stored {
@@ -33,6 +37,11 @@ pub(super) async fn run(
     }
     if !listing.has_any {
         listing.remark("no changes were found");
+    } else if !terminal.is_json() && args.offline.backup.as_deref().is_none_or(is_chain) {
+        let undo = undo_command("REVISION", &[selector]);
+        let undo = reach.aspen(&with_backup(undo, args.offline.backup.as_deref(), &args.offline.source));
+        terminal.flush()?;
+        terminal.note_with_keys(&format!("to take back one of these changes, use: {undo}"));
     }
     Ok(Exit::Done)
 }

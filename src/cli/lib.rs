@@ -12,6 +12,7 @@ mod catalog;
 mod cluster;
 mod colour;
 mod connect;
+mod diff;
 mod doctor;
 mod du;
 mod edit;
@@ -44,6 +45,7 @@ mod tests;
 mod tickets;
 mod top;
 mod ui;
+mod undo;
 mod upgrade;
 mod usage;
 mod users;
@@ -215,7 +217,7 @@ async fn dispatch(
         Command::Del(args) => kv::del(client, terminal, args).await,
         Command::Range(args) => read::range(client, terminal, &reach, args).await,
         Command::Export(args) => read::export(client, terminal, args).await,
-        Command::History(args) => history::run(client, terminal, args).await,
+        Command::History(args) => history::run(client, terminal, &reach, args).await,
         Command::Txn(args) => kv::txn(client, terminal, args).await,
         Command::Compact { revision } => kv::compact(client, terminal, revision).await,
         Command::Watch(args) => Box::pin(watch::watch(client, terminal, outage, args)).await,
@@ -247,9 +249,10 @@ async fn dispatch(
         Command::Backup(args) if args.follow => Box::pin(backup::follow::run(client, terminal, &args)).await,
         Command::Backup(args) if args.list => Box::pin(backup::list(terminal, &args)).await,
         Command::Backup(args) => Box::pin(backup::run(client, terminal, args)).await,
-        Command::Restore(args) => restore::run(client, terminal, args).await,
+        Command::Undo(args) => Box::pin(undo::run(client, terminal, &reach, args)).await,
+        Command::Restore(args) => restore::run(client, terminal, &reach, args).await,
         Command::Import(args) => match &args.file {
-            Some(path) => Box::pin(restore::import(client, terminal, path, &args)).await,
+            Some(path) => Box::pin(restore::import(client, terminal, &reach, path, &args)).await,
             None => Box::pin(import::import(client, &globals, terminal, args)).await,
         },
         Command::Bench(args) => {

@@ -16,7 +16,7 @@ use crate::hints::{Reach, Words, quoted};
 use crate::kv::bytes;
 use crate::output::{Terminal, cell, encoded_kv, readable};
 use crate::past;
-use crate::stored::Stored;
+use crate::stored::{Stored, with_backup};
 
 /// Also returns the backup that is read, which can be one file of the given directory.
 async fn open<'c>(
@@ -138,17 +138,10 @@ fn next_page(args: &RangeArgs, from: &[u8], revision: Revision, backup: Option<P
 
 /// Adds the flags with which a command reads the same revision of the same source.
 fn of_same_state(words: Words, state: &StateArgs, revision: Revision, backup: Option<PathBuf>) -> Words {
-    let source = &state.offline.source;
     let words = words
         .flag("--rev", backup.as_deref().is_none_or(is_chain).then(|| revision.to_string()))
-        .switch("--stale", state.stale)
-        .flag("--backup", backup.as_ref())
-        .flag("--s3-endpoint", source.s3.s3_endpoint.as_ref())
-        .flag("--s3-region", source.s3.s3_region.as_ref())
-        .flag("--s3-credentials-file", source.s3.s3_credentials_file.as_ref())
-        .flag("--s3-ca-cert", source.s3.s3_ca_cert.as_ref())
-        .switch("--s3-virtual-host", backup.is_some() && source.s3.s3_virtual_host);
-    source.identity.iter().fold(words, |words, file| words.flag("--identity", Some(file)))
+        .switch("--stale", state.stale);
+    with_backup(words, backup.as_deref(), &state.offline.source)
 }
 
 /// Prints keys as they come: a table for each page, or one JSON array.

@@ -2,13 +2,13 @@
 //!
 //! The file is read twice: once to know that it is whole before a byte is sent, and once to send it. What
 //! is sent is staged, and counts only when all of it is there and the cluster has compared the sums.
-//! With `--prefix`, `--key` or `--match`, [`undo`] puts some keys back instead.
+//! With `--prefix`, `--key` or `--match`, [`selected`] puts some keys back instead.
 
 mod plan;
 mod preview;
 mod report;
+mod selected;
 mod to_file;
-mod undo;
 
 use std::path::Path;
 
@@ -21,16 +21,19 @@ use aspen_model::{RestoreId, RestoreStep, key_count};
 use aspen_store::copies::backup::{BackupHeader, Decoded};
 
 use self::plan::Plan;
-pub(super) use self::undo::import;
+pub(super) use self::report::undo_command;
+pub(super) use self::selected::{carry_out, import};
 use super::args::RestoreArgs;
 use super::catalog::{self, give_up};
 use super::error::{CliError, Exit};
+use super::hints::Reach;
 use super::output::Terminal;
 use super::stored::Stored;
 
 pub(super) async fn run(
     client: &KvClient,
     terminal: &mut Terminal<'_>,
+    reach: &Reach,
     args: RestoreArgs,
 ) -> Result<Exit, CliError> {
     let mut stored = args.file.as_ref().map(|path| Stored::new(terminal, path, &args.source));
@@ -40,8 +43,8 @@ pub(super) async fn run(
             None => stored.use_clock_of(client, &[args.at, args.until]).await?,
         }
     }
-    if !args.selectors().is_empty() {
-        return Box::pin(undo::run(client, terminal, stored, &args)).await;
+    if !args.keys.selectors().is_empty() {
+        return Box::pin(selected::run(client, terminal, reach, stored, &args)).await;
     }
     let Some(stored) = stored else { return abort(client, terminal).await };
     let source = stored.open(terminal, args.rev, args.at, args.part())?;

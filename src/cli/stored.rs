@@ -15,6 +15,7 @@ use aspen_model::clock::now_ms;
 use crate::args::{Moment, OfflineArgs, SourceArgs};
 use crate::backup::warn_of_exposed_secrets;
 use crate::error::CliError;
+use crate::hints::Words;
 use crate::output::{Terminal, time_of};
 
 pub(crate) struct Stored<'a> {
@@ -104,6 +105,18 @@ impl<'a> Stored<'a> {
         check_file(&source, &mut |note| terminal.note(note))?;
         Ok(source)
     }
+}
+
+/// Adds the flags with which a suggested command reads the same backup.
+pub(crate) fn with_backup(words: Words, backup: Option<&Path>, source: &SourceArgs) -> Words {
+    let words = words
+        .flag("--backup", backup)
+        .flag("--s3-endpoint", source.s3.s3_endpoint.as_ref())
+        .flag("--s3-region", source.s3.s3_region.as_ref())
+        .flag("--s3-credentials-file", source.s3.s3_credentials_file.as_ref())
+        .flag("--s3-ca-cert", source.s3.s3_ca_cert.as_ref())
+        .switch("--s3-virtual-host", backup.is_some() && source.s3.s3_virtual_host);
+    source.identity.iter().fold(words, |words, file| words.flag("--identity", Some(file)))
 }
 
 /// Warns of what the conversion of an etcd snapshot has left out.

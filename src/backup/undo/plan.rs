@@ -7,9 +7,11 @@ use aspen_client::KvClient;
 use aspen_model::limits::RequestLimits;
 use aspen_model::{KeyValue, Revision};
 use bytes::Bytes;
+use prost::Message;
 
 use super::leases::Leases;
-use super::rules::{Action, Basis, Rules};
+use super::revisions::{LastChanges, Revisions};
+use super::rules::{Action, Basis, Rules, decide_undo};
 use crate::error::Error;
 use crate::progress::key_counter;
 use crate::rows::Rows;
@@ -23,36 +25,39 @@ const CHANGE_OVERHEAD_BYTES: usize = 64;
 pub struct Change {
     pub action: Action,
     pub key: Bytes,
-    pub(super) value: Bytes,
+    /// It is absent if the source lacks the key, or if it is neither written nor shown.
+    pub value: Option<Bytes>,
+    /// The value that the key has now, if it exists and is shown.
+    pub current_value: Option<Bytes>,
     /// In a dry run, this is the lease that the key has now.
     pub lease: i64,
     /// The revision of the key's last change when it was compared; 0 if it was missing.
     pub(super) seen_revision: i64,
 }
 
+/// A [`Change`] in the spool, where it is the value of a row.
+#[derive(prost::Message)]
+struct SpooledChange {
+    #[prost(int64, tag = "1")]
+    action: i64,
+    #[prost(bytes = "bytes", optional, tag = "2")]
+    value: Option<Bytes>,
+    #[prost(bytes = "bytes", optional, tag = "3")]
+    current_value: Option<Bytes>,
+}
+
 impl Change {
-    /// In the spool, the action takes the place of the version.
     fn into_row(self) -> KeyValue {
-        let Self { action, key, value, lease, seen_revision } = self;
-        KeyValue {
-            key,
-            value,
-            lease,
-            mod_revision: seen_revision,
-            version: action as i64,
-            create_revision: 0,
-        }
+        let Self { action, key, value, current_value, lease, seen_revision } = self;
+        let value = SpooledChange { action: action as i64, value, current_value }.encode_to_vec().into();
+        KeyValue { key, value, lease, mod_revision: seen_revision, ..KeyValue::default() }
     }
 
-    fn from_row(KeyValue { key, value, lease, mod_revision, version, .. }: KeyValue) -> Self {
-        let action = Action::ALL.into_iter().find(|action| *action as i64 == version);
-        Self {
-            action: action.expect("all actions are listed"),
-            key,
-            value,
-            lease,
-            seen_revision: mod_revision,
-        }
+    fn from_row(KeyValue { key, value, lease, mod_revision, .. }: KeyValue) -> Self {
+        let SpooledChange { action, value, current_value } =
+            SpooledChange::decode(value).expect("this process has encoded the change");
+        let action = Action::ALL.into_iter().find(|it| *it as i64 == action).expect("all actions are listed");
+        Self { action, key, value, current_value, lease, seen_revision: mod_revision }
     }
 }
 
@@ -65,7 +70,8 @@ pub(super) struct Size {
 
 impl Size {
     pub(super) fn with(self, change: &Change) -> Self {
-        let bytes = 2 * change.key.len() + change.value.len() + CHANGE_OVERHEAD_BYTES;
+        let bytes =
+            2 * change.key.len() + change.value.as_ref().map_or(0, Bytes::len) + CHANGE_OVERHEAD_BYTES;
         Self { changes: self.changes + 1, bytes: self.bytes.saturating_add(bytes) }
     }
 
@@ -75,7 +81,7 @@ impl Size {
 }
 
 /// What has been done, or what a dry run would do. It is the JSON output, so the names must stay stable.
-#[derive(serde::Serialize)]
+#[derive(Default, serde::Serialize)]
 pub struct Tally {
     /// An export has none.
     pub source_revision: Option<Revision>,
@@ -88,63 +94,88 @@ pub struct Tally {
     pub granted_leases: u64,
     /// The keys that an import keeps because they have a lease. `counts` has them as `keep_changed` or as `conflict`.
     pub leased_keys: u64,
-    /// Whether a selector matches every key, so that `--replace` would be refused.
-    #[serde(skip)]
-    pub selects_all: bool,
+    /// The revisions of the writes, unless another client has written between them.
+    pub own_revisions: Option<Revisions>,
 }
 
 impl Tally {
-    pub(super) fn count(&mut self, action: Action) {
-        *self.counts.entry(action).or_default() += 1;
+    pub(super) fn count_write(&mut self, revision: Revision) {
+        self.own_revisions = match self.own_revisions {
+            None if self.writes == 0 => Some(Revisions { first: revision, last: revision }),
+            Some(own) if own.last.0 + 1 == revision.0 => Some(Revisions { last: revision, ..own }),
+            _ => None,
+        };
+        self.writes += 1;
+        self.revision = revision;
     }
 
     pub fn changed(&self) -> u64 {
-        self.counts.iter().filter(|(action, _)| action.writes()).map(|(_, count)| count).sum()
+        self.sum(&[Action::Create, Action::Overwrite, Action::Delete])
+    }
+
+    pub fn sum(&self, actions: &[Action]) -> u64 {
+        actions.iter().map(|action| self.counts[action]).sum()
     }
 }
 
 pub struct Plan {
     pub tally: Tally,
+    pub rules: Rules,
+    pub selectors: Vec<Selector>,
     /// The selectors without a key in the source, which are probably mistyped.
     pub unmatched: Vec<Selector>,
     /// The first changed key that a prefix matches in the middle of a name, and the number of such keys.
     pub neighbours: Option<(Bytes, u64)>,
-    pub(super) rules: Rules,
+    /// The first key for which an undo fails, because it was written since.
+    pub refused_key: Option<Bytes>,
     pub(super) size: Size,
     changes: Spooled,
+    /// The keys that an undo does not bring back.
+    left_out: Spool,
 }
 
 impl Plan {
-    /// Reads both sides to their ends.
+    /// Reads both sides to their ends. An undo passes `last_changes`, and only their keys are compared.
     pub async fn new(
         client: &KvClient,
         mut old: Rows<'_>,
         mut current: Rows<'_>,
+        last_changes: Option<LastChanges>,
         rules: Rules,
     ) -> Result<Self, Error> {
         let (selection, began) = (current.selection.clone(), current.revision());
-        let mut tally = Tally {
-            source_revision: (rules.basis != Basis::Export).then_some(old.revision()),
-            previous_revision: began,
-            revision: began,
-            writes: 0,
-            counts: Action::ALL.map(|action| (action, 0)).into(),
-            granted_leases: 0,
-            leased_keys: 0,
-            selects_all: selection.selectors.iter().any(Selector::is_blank),
+        let mut plan = Self {
+            tally: Tally {
+                source_revision: (rules.basis != Basis::Export).then_some(old.revision()),
+                previous_revision: began,
+                revision: began,
+                counts: Action::ALL.map(|action| (action, 0)).into(),
+                ..Tally::default()
+            },
+            rules,
+            selectors: selection.selectors.clone(),
+            unmatched: selection.selectors.clone(),
+            neighbours: None,
+            refused_key: None,
+            size: Size::default(),
+            changes: Spool::default().finish()?,
+            left_out: Spool::default(),
         };
-        let (mut unmatched, mut neighbours, mut granted) =
-            (selection.selectors.clone(), None, BTreeSet::new());
-        let (mut spool, mut size, mut leases) = (Spool::default(), Size::default(), Leases::Unknown);
+        let mut last_changes = last_changes.map(|changes| changes.0.finish()).transpose()?;
+        let (mut spool, mut granted, mut leases) = (Spool::default(), BTreeSet::new(), Leases::Unknown);
         old.progress = key_counter("compare");
         current.progress = old.progress.clone();
-        while let Some(Pair { key, old, now }) = next_pair(&mut old, &mut current).await? {
-            let Some(mut action) = rules.decide(old.as_ref(), now.as_ref(), began) else { continue };
-            if old.is_some() || rules.may_empty() {
-                unmatched.retain(|selector| !selector.contains(&key));
+        while let Some(pair) = next_pair(&mut old, &mut current, last_changes.as_mut()).await? {
+            let decision = match &pair.last {
+                Some(last) => Some(decide_undo(pair.old.as_ref(), last, pair.now.as_ref())),
+                None => rules.decide(pair.old.as_ref(), pair.now.as_ref(), began),
+            };
+            let Some(mut action) = decision else { continue };
+            if pair.old.is_some() || rules.may_empty() {
+                plan.unmatched.retain(|selector| !selector.contains(&pair.key));
             }
-            let (old, now) = (old.unwrap_or_default(), now.unwrap_or_default());
-            tally.leased_keys += u64::from(rules.basis == Basis::Export && now.lease != 0);
+            let [old, now] = [&pair.old, &pair.now].map(|row| row.clone().unwrap_or_default());
+            plan.tally.leased_keys += u64::from(rules.basis == Basis::Export && now.lease != 0);
             if action.writes()
                 && rules.basis != Basis::FullRestore
                 && leases.has_ended(client, old.lease).await?
@@ -152,31 +183,59 @@ impl Plan {
                 if !rules.may_grant(&now) {
                     action = Action::LeaseEnded;
                 } else if rules.is_dry_run {
-                    tally.granted_leases += u64::from(granted.insert(old.lease));
+                    plan.tally.granted_leases += u64::from(granted.insert(old.lease));
                 }
             }
-            let rank = rules.rank(&old);
-            let change =
-                Change { action, key, value: old.value, lease: old.lease, seen_revision: now.mod_revision };
-            if action.writes() {
-                size = size.with(&change);
-                if rules.replaces && selection.is_neighbour(&change.key) {
-                    neighbours.get_or_insert((change.key.clone(), 0)).1 += 1;
-                }
+            if action.writes() && rules.replaces && selection.is_neighbour(&pair.key) {
+                plan.neighbours.get_or_insert((pair.key.clone(), 0)).1 += 1;
             }
-            if rules.is_dry_run && action != Action::Unchanged {
-                tally.count(action);
-                spool.push(rank, &Change { value: Bytes::new(), lease: now.lease, ..change }.into_row())?;
-            } else if action.writes() {
-                spool.push(rank, &change.into_row())?;
-            } else {
-                tally.count(action);
-            }
+            let change = Change {
+                action,
+                key: pair.key,
+                value: pair.old.map(|row| row.value),
+                current_value: pair.now.filter(|_| rules.shows_values).map(|row| row.value),
+                lease: if rules.is_dry_run { now.lease } else { old.lease },
+                seen_revision: now.mod_revision,
+            };
+            plan.add(change, rules.rank(&old), &mut spool)?;
         }
-        Ok(Self { tally, unmatched, neighbours, rules, size, changes: spool.finish()? })
+        Ok(Self { changes: spool.finish()?, ..plan })
     }
 
-    /// The next change to write. A dry run has all keys that differ, without their values.
+    /// Puts a change into the spool if it is to be written or listed. The writer settles those that it gets.
+    fn add(&mut self, mut change: Change, rank: u64, spool: &mut Spool) -> Result<(), Error> {
+        if change.action.writes() {
+            self.size = self.size.with(&change);
+        }
+        if self.rules.is_dry_run && change.action != Action::Unchanged {
+            self.settle(&change, change.action)?;
+            change.value.take_if(|_| !self.rules.shows_values);
+        } else if !change.action.writes() {
+            return self.settle(&change, change.action);
+        }
+        spool.push(rank, &change.into_row())
+    }
+
+    /// Records what has become of a key.
+    pub(super) fn settle(&mut self, change: &Change, action: Action) -> Result<(), Error> {
+        *self.tally.counts.entry(action).or_default() += 1;
+        if self.rules.refuses_changed && matches!(action, Action::KeepChanged | Action::Conflict) {
+            self.refused_key.get_or_insert_with(|| change.key.clone());
+        }
+        if !self.rules.is_undo() || self.rules.is_dry_run || action.writes() || action == Action::Unchanged {
+            return Ok(());
+        }
+        let named = Change { action, key: change.key.clone(), value: None, current_value: None, ..*change };
+        self.left_out.push(0, &named.into_row())
+    }
+
+    /// Drops the changes that were not written, and puts the keys that an undo has left out in their place.
+    pub(super) fn end_writes(&mut self) -> Result<(), Error> {
+        self.changes = std::mem::take(&mut self.left_out).finish()?;
+        Ok(())
+    }
+
+    /// The next change to write. A dry run has all keys that differ. After its writes, an undo has those that it left out.
     pub fn pop(&mut self) -> Result<Option<Change>, Error> {
         Ok(self.changes.pop()?.map(Change::from_row))
     }
@@ -196,14 +255,27 @@ struct Pair {
     key: Bytes,
     old: Option<KeyValue>,
     now: Option<KeyValue>,
+    /// In an undo, this is the key's last change in the undone revisions.
+    last: Option<KeyValue>,
 }
 
-/// Takes the lowest key that either side has.
-async fn next_pair(old: &mut Rows<'_>, current: &mut Rows<'_>) -> Result<Option<Pair>, Error> {
+/// Takes the next key of an undo, or else the lowest key that either side has.
+async fn next_pair(
+    old: &mut Rows<'_>,
+    current: &mut Rows<'_>,
+    last_changes: Option<&mut Spooled>,
+) -> Result<Option<Pair>, Error> {
+    if let Some(last_changes) = last_changes {
+        let Some(last) = last_changes.pop()? else { return Ok(None) };
+        let key = last.key.clone();
+        let old = old.seek(&key).await?;
+        let now = current.seek(&key).await?;
+        return Ok(Some(Pair { key, old, now, last: Some(last) }));
+    }
     let (old, current) = (old.page().await?, current.page().await?);
     let order = old.front().zip(current.front()).map_or(Ordering::Equal, |(old, now)| old.key.cmp(&now.key));
     let old = if order.is_le() { old.pop_front() } else { None };
     let now = if order.is_ge() { current.pop_front() } else { None };
     let key = old.as_ref().or(now.as_ref()).map(|row| row.key.clone());
-    Ok(key.map(|key| Pair { key, old, now }))
+    Ok(key.map(|key| Pair { key, old, now, last: None }))
 }

@@ -3,6 +3,8 @@
 use aspen_model::{KeyValue, Revision};
 use serde::Serialize;
 
+use super::revisions::Revisions;
+
 /// What happens to a key. The names are in the JSON output, so they must stay stable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "snake_case")]
@@ -12,7 +14,7 @@ pub enum Action {
     Delete,
     /// It has its old value and lease.
     Unchanged,
-    /// `--replace` would overwrite it.
+    /// `--replace` would overwrite it. In an undo, a later revision has changed it.
     KeepChanged,
     /// `--replace` would delete it.
     KeepNew,
@@ -53,6 +55,8 @@ pub enum Basis {
     Export,
     /// A backup that would replace all keys and leases, whatever clients write meanwhile. It is only for dry runs.
     FullRestore,
+    /// The state before these revisions, of only the keys that they changed.
+    Undo(Revisions),
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -62,12 +66,33 @@ pub struct Rules {
     pub replaces: bool,
     /// Whether they may be overwritten even without `replaces`.
     pub overwrites: bool,
+    /// Whether an undo fails if one of its keys was written since.
+    pub refuses_changed: bool,
     /// The time to live with which ended leases are granted again.
     pub lease_ttl_s: Option<u64>,
     pub is_dry_run: bool,
+    /// Whether a dry run lists both values of each key.
+    pub shows_values: bool,
 }
 
 impl Rules {
+    /// The rules of a command without flags.
+    pub fn of(basis: Basis) -> Self {
+        Self {
+            basis,
+            replaces: false,
+            overwrites: false,
+            refuses_changed: false,
+            lease_ttl_s: None,
+            is_dry_run: false,
+            shows_values: false,
+        }
+    }
+
+    pub fn is_undo(self) -> bool {
+        matches!(self.basis, Basis::Undo(_))
+    }
+
     /// Returns none for a key that is not concerned. `began` is the cluster's revision when the command began.
     pub(super) fn decide(
         self,
@@ -78,7 +103,7 @@ impl Rules {
         let action = match (old, now) {
             (None, None) => return None,
             (Some(_), None) => Action::Create,
-            (Some(old), Some(now)) if old.value == now.value && old.lease == now.lease => Action::Unchanged,
+            (Some(old), Some(now)) if content(old) == content(now) => Action::Unchanged,
             (Some(_), Some(_)) if self.replaces || self.overwrites => Action::Overwrite,
             (Some(_), Some(_)) => Action::KeepChanged,
             (None, Some(_)) if self.basis == Basis::Deletions => return None,
@@ -112,6 +137,25 @@ impl Rules {
     }
 }
 
+/// Decides about a key of an undo. `last` is its last change in the undone revisions, which has version 0 if it is a delete.
+///
+/// A later put counts even if it repeats the value, because its client relies on that value. The values are compared too,
+/// because a full restore can bring another cluster's key with the same revision.
+pub(super) fn decide_undo(before: Option<&KeyValue>, last: &KeyValue, now: Option<&KeyValue>) -> Action {
+    let left = (last.version != 0).then_some((last.mod_revision, content(last)));
+    match (before, now) {
+        _ if before.map(content) == now.map(content) => Action::Unchanged,
+        _ if left != now.map(|now| (now.mod_revision, content(now))) => Action::KeepChanged,
+        (None, _) => Action::Delete,
+        (_, None) => Action::Create,
+        _ => Action::Overwrite,
+    }
+}
+
+fn content(row: &KeyValue) -> (&[u8], i64) {
+    (&row.value, row.lease)
+}
+
 #[cfg(test)]
 mod tests {
     use rand::rngs::StdRng;
@@ -133,13 +177,7 @@ mod tests {
         let mut random = StdRng::seed_from_u64(1);
         let content = |row: &Option<KeyValue>| row.as_ref().map(|row| (row.value.clone(), row.lease));
         for basis in [Basis::History, Basis::Backup, Basis::Deletions, Basis::Export].repeat(1_000) {
-            let rules = Rules {
-                basis,
-                replaces: random.random(),
-                overwrites: random.random(),
-                lease_ttl_s: None,
-                is_dry_run: false,
-            };
+            let rules = Rules { replaces: random.random(), overwrites: random.random(), ..Rules::of(basis) };
             let (old, now) = (row(&mut random), row(&mut random));
             let is_protected = now.as_ref().is_some_and(|now| {
                 let is_unknown = (basis == Basis::Deletions && old.is_none())
@@ -152,6 +190,20 @@ mod tests {
                 _ => content(&now),
             };
             assert_eq!(after, content(if is_protected { &now } else { &old }), "{rules:?} {old:?} {now:?}");
+        }
+    }
+
+    #[test]
+    fn undo_writes_only_over_the_very_row_that_its_revisions_left() {
+        let mut random = StdRng::seed_from_u64(1);
+        for _ in 0..10_000 {
+            let [before, left, now] = [(); 3].map(|()| row(&mut random));
+            let last = left.clone().map_or_else(KeyValue::default, |put| KeyValue { version: 1, ..put });
+            let action = decide_undo(before.as_ref(), &last, now.as_ref());
+            let is_done = before.as_ref().map(content) == now.as_ref().map(content);
+            assert_eq!(action == Action::Unchanged, is_done, "{before:?} {left:?} {now:?}");
+            assert_eq!(action.writes(), !is_done && left == now, "{before:?} {left:?} {now:?}");
+            assert!(!action.writes() || (action == Action::Delete) == before.is_none());
         }
     }
 }

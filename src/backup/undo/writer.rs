@@ -71,7 +71,9 @@ impl<'a> Writer<'a> {
     pub async fn run(mut self, mut on_split: impl FnMut(&Plan)) -> Result<Option<Bytes>, Error> {
         loop {
             let batch = self.next_batch()?;
-            if batch.is_empty() {
+            // Before the first of several writes, nothing has been written, so a refusal leaves no half of an undo.
+            if batch.is_empty() || (self.plan.refused_key.is_some() && self.bar.is_none()) {
+                self.plan.end_writes()?;
                 return Ok(self.first_too_large);
             }
             if !self.pending.is_empty() && self.bar.is_none() {
@@ -105,9 +107,8 @@ impl<'a> Writer<'a> {
         let (compare, success) = batch.iter().map(|change| (guard(change), operation(change))).unzip();
         match self.client.txn(TxnRequest { compare, success, failure: Vec::new() }).await {
             Ok(reply) if reply.succeeded() => {
-                self.plan.tally.writes += 1;
-                self.plan.tally.revision = reply.revision.into();
-                batch.iter().for_each(|change| self.settle(change.action));
+                self.plan.tally.count_write(reply.revision.into());
+                batch.iter().try_for_each(|change| self.settle(change, change.action))?;
                 Ok(Vec::new())
             }
             Ok(_) => {
@@ -172,7 +173,9 @@ impl<'a> Writer<'a> {
         reason: Action,
     ) -> Result<Vec<Change>, Error> {
         self.unexplained_failures += 1;
-        marks.iter().filter(|is_marked| **is_marked).for_each(|_| self.settle(reason));
+        for (change, _) in batch.iter().zip(marks).filter(|(_, is_marked)| **is_marked) {
+            self.settle(change, reason)?;
+        }
         if self.unexplained_failures >= UNEXPLAINED_FAILURES_MAX_COUNT {
             return Err(Error::PrefixBusy);
         }
@@ -181,12 +184,12 @@ impl<'a> Writer<'a> {
         Ok(batch)
     }
 
-    fn settle(&mut self, action: Action) {
+    fn settle(&mut self, change: &Change, action: Action) -> Result<(), Error> {
         self.unexplained_failures = 0;
-        self.plan.tally.count(action);
         if let Some(bar) = &self.bar {
             bar.inc(1);
         }
+        self.plan.settle(change, action)
     }
 
     /// Afterwards a transaction of the refused size does not fit.
@@ -203,7 +206,14 @@ impl<'a> Writer<'a> {
 
 /// Whether the cluster refuses a key for its size. The comparison never holds, so nothing is written.
 pub(crate) async fn is_too_large(client: &KvClient, KeyValue { key, value, .. }: KeyValue) -> bool {
-    let change = Change { action: Action::Create, key, value, lease: 0, seen_revision: i64::MAX };
+    let change = Change {
+        action: Action::Create,
+        key,
+        value: Some(value),
+        current_value: None,
+        lease: 0,
+        seen_revision: i64::MAX,
+    };
     let probe =
         TxnRequest { compare: vec![guard(&change)], success: vec![operation(&change)], failure: Vec::new() };
     client.txn(probe).await.is_err_and(|error| SIZE_CODES.contains(&error.code()))
@@ -215,8 +225,8 @@ fn guard(change: &Change) -> Compare {
 
 fn operation(change: &Change) -> RequestOp {
     let key = change.key.clone();
-    match change.action {
-        Action::Delete => DeleteRangeRequest::from(KeyRange::key(key)).into(),
-        _ => PutRequest { lease: change.lease, ..PutRequest::new(key, change.value.clone()) }.into(),
+    match change.value.clone() {
+        None => DeleteRangeRequest::from(KeyRange::key(key)).into(),
+        Some(value) => PutRequest { lease: change.lease, ..PutRequest::new(key, value) }.into(),
     }
 }

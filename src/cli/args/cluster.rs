@@ -1,6 +1,6 @@
 //! Arguments of the commands about a cluster as a whole, its nodes, and who may join.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use aspen_client::Address;
 use aspen_model::{NodeId, TicketId, limits};
@@ -26,12 +26,12 @@ pub enum UpgradeCommand {
 
 /// Arguments of `aspen import`.
 #[derive(Debug, Args)]
-#[command(group = clap::ArgGroup::new("of_file").args(["file", "overwrite", "replace", "dry_run"]).multiple(true).conflicts_with_all([
+#[command(group = clap::ArgGroup::new("of_file").args(["file", "overwrite", "replace", "dry_run", "diff", "exit_code"]).multiple(true).conflicts_with_all([
     "old", "once", "source_user", "source_password_file", "source_ca_cert", "source_cert", "source_cert_key",
 ]))]
 pub struct ImportArgs {
     /// Client URL of the source etcd, at which it serves gRPC
-    #[arg(value_name = "http://HOST:PORT", required_unless_present = "file")]
+    #[arg(value_name = "http://HOST:PORT", required_unless_present = "file", value_parser = source_address)]
     pub old: Option<Address>,
     /// Import this file of `aspen export` instead, or - for standard input
     #[arg(long, value_name = "FILE", value_parser = super::home_path())]
@@ -45,6 +45,12 @@ pub struct ImportArgs {
     /// With --file, list the keys that differ, without changing them
     #[arg(long)]
     pub dry_run: bool,
+    /// With --dry-run, also show the values: - marks the cluster's lines, and + those of the file
+    #[arg(long, requires = "dry_run")]
+    pub diff: bool,
+    /// With --dry-run, exit with 1 if the keys of the file's prefix differ from the file in any way
+    #[arg(long, requires = "dry_run")]
+    pub exit_code: bool,
     /// Exit after the initial copy; the copied leases then expire unless applications renew them
     #[arg(long)]
     pub once: bool,
@@ -63,6 +69,14 @@ pub struct ImportArgs {
     /// PEM file with the private key of --source-cert [default: the file of --source-cert]
     #[arg(long, value_name = "FILE", requires = "source_cert", value_parser = super::home_path())]
     pub source_cert_key: Option<PathBuf>,
+}
+
+/// Parses the source of an import. Without a colon it has neither a scheme nor a port, so it is probably a file.
+fn source_address(text: &str) -> Result<Address, String> {
+    if !text.contains(':') || Path::new(text).is_file() {
+        return Err("it is no URL such as http://old:2379; to import a file, pass it with --file".to_owned());
+    }
+    text.parse::<Address>().map_err(|error| error.to_string())
 }
 
 /// A command about tickets.

@@ -22,20 +22,15 @@ use super::moment::Moment;
     .conflicts_with_all(["users", "bump_revision", "abort"]))]
 #[command(group = ArgGroup::new("to_file").multiple(true).requires("output")
     .args(["output", "force", "recipient", "recipients_file"])
-    .conflicts_with_all(["some_keys", "replace", "dry_run", "bump_revision", "abort"]))]
+    .conflicts_with_all(["some_keys", "replace", "dry_run", "diff", "bump_revision", "abort"]))]
 pub struct RestoreArgs {
     /// The backup or etcd snapshot (a file, s3://BUCKET/KEY, or - for standard input), or the directory of a backup chain
+    /// [default: with --prefix, --key or --match, the cluster's history]
     #[arg(required_unless_present_any = ["abort", "prefix", "key", "pattern"])]
     pub file: Option<PathBuf>,
-    /// Restore only the keys with this prefix; may be repeated. Without FILE, they come from the cluster's history
-    #[arg(long, value_name = "PREFIX")]
-    pub prefix: Vec<OsString>,
-    /// Like --prefix, for exactly this key
-    #[arg(long, value_name = "KEY")]
-    pub key: Vec<OsString>,
-    /// Like --prefix, for a pattern in which * matches any text, including /. A final / selects all keys below
-    #[arg(long = "match", value_name = "PATTERN")]
-    pub pattern: Vec<OsString>,
+    /// Which keys to restore. A full restore has no selectors.
+    #[command(flatten)]
+    pub keys: SelectorArgs,
     /// Restore the state of the history or the chain at this time, such as 2026-03-01T12:00:00Z, or 10m for ten minutes ago
     #[arg(long, value_name = "TIME")]
     pub at: Option<Moment>,
@@ -60,6 +55,9 @@ pub struct RestoreArgs {
     /// List the keys that differ, without changing them
     #[arg(long)]
     pub dry_run: bool,
+    /// With --dry-run, also show the values: - marks the cluster's lines, and + those of the source
+    #[arg(long, requires = "dry_run")]
+    pub diff: bool,
     /// What to do with the backup's users, roles and clients [default: skip for a backup of this cluster, otherwise add]
     #[arg(long, value_name = "ACTION")]
     pub users: Option<RestoreUsers>,
@@ -67,7 +65,7 @@ pub struct RestoreArgs {
     #[arg(long)]
     pub bump_revision: bool,
     /// Discard the data that an interrupted restore has uploaded
-    #[arg(long, conflicts_with_all = ["file", "at", "rev", "replace", "dry_run", "users", "bump_revision"])]
+    #[arg(long, conflicts_with_all = ["file", "at", "rev", "replace", "dry_run", "diff", "users", "bump_revision"])]
     pub abort: bool,
     /// Write an ordinary backup to this file or s3://BUCKET/KEY, without contacting a node
     #[arg(long, value_name = "FILE", value_parser = super::home_path())]
@@ -87,17 +85,32 @@ pub struct RestoreArgs {
 }
 
 impl RestoreArgs {
-    /// A full restore has none.
+    /// What a full restore needs of a chain.
+    pub(crate) fn part(&self) -> Part<'static> {
+        if self.users == Some(RestoreUsers::Skip) { Part::Keys(&|_| true) } else { Part::Everything }
+    }
+}
+
+/// The flags with which `aspen restore` and `aspen undo` select keys.
+#[derive(Debug, Args)]
+pub struct SelectorArgs {
+    /// Change only the keys with this prefix; may be repeated
+    #[arg(long, value_name = "PREFIX")]
+    pub prefix: Vec<OsString>,
+    /// Like --prefix, for exactly this key
+    #[arg(long, value_name = "KEY")]
+    pub key: Vec<OsString>,
+    /// Like --prefix, for a pattern in which * matches any text, including /. A final / selects all keys below
+    #[arg(long = "match", value_name = "PATTERN")]
+    pub pattern: Vec<OsString>,
+}
+
+impl SelectorArgs {
     pub(crate) fn selectors(&self) -> Vec<Selector> {
         let bytes = |text: &OsString| text.clone().into_encoded_bytes().into();
         let keys = self.key.iter().map(bytes).map(Selector::Key);
         let prefixes = self.prefix.iter().map(bytes).map(Selector::Prefix);
         keys.chain(prefixes).chain(self.pattern.iter().map(bytes).map(Selector::Pattern)).collect()
-    }
-
-    /// What a full restore needs of a chain.
-    pub(crate) fn part(&self) -> Part<'static> {
-        if self.users == Some(RestoreUsers::Skip) { Part::Keys(&|_| true) } else { Part::Everything }
     }
 }
 

@@ -36,20 +36,14 @@ pub(super) async fn run(
     }
     let users = Plan::new(client, &header, catalog.as_ref(), args).await?;
     let current = Rows::of_cluster(client, KeyRange::all().into(), At::EachPage.into()).await?;
-    let rules = Rules {
-        basis: Basis::FullRestore,
-        replaces: true,
-        overwrites: false,
-        lease_ttl_s: None,
-        is_dry_run: true,
-    };
-    let mut plan =
-        undo::Plan::new(client, Rows::of_backup(source, KeyRange::all().into())?, current, rules).await?;
-    let printed = report::preview(terminal, &mut plan).and_then(|()| terminal.flush());
+    let rules =
+        Rules { replaces: true, is_dry_run: true, shows_values: args.diff, ..Rules::of(Basis::FullRestore) };
+    let old = Rows::of_backup(source, KeyRange::all().into())?;
+    let mut plan = undo::Plan::new(client, old, current, None, rules).await?;
+    let printed = report::print(terminal, &mut plan).and_then(|()| terminal.flush());
     terminal.note("a full restore also replaces all leases, and ends the history and all watches");
     users.predict(terminal);
-    let existing = [Action::Overwrite, Action::Delete, Action::Unchanged];
-    let keys = existing.iter().map(|action| plan.tally.counts[action]).sum();
+    let keys = plan.tally.sum(&[Action::Overwrite, Action::Delete, Action::Unchanged]);
     if keys > 0 && !args.replace {
         return Err(CliError::WouldReplace {
             keys,

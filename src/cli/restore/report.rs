@@ -1,28 +1,37 @@
-//! Prints what the restore or the import of some keys does, as text or JSON.
+//! Prints what the restore, the import or the undo of some keys does, as text or JSON.
 
-use aspen_backup::undo::{Action, Change, Plan, Tally};
+use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt;
+
+use aspen_backup::selection::Selector;
+use aspen_backup::undo::{Action, Basis, Change, Plan, Tally};
 use aspen_model::key_count;
+use bytes::Bytes;
 use serde_json::json;
 
+use crate::diff;
 use crate::error::CliError;
+use crate::hints::{Reach, Words};
 use crate::output::{Encoded, Terminal, readable};
 
-/// An action's word in the list of a dry run, and its line in the summary.
-fn texts(action: Action, tally: &Tally) -> (&'static str, &'static str) {
+/// An action's word in the list of keys, and its line in the summary.
+fn texts(action: Action, plan: &Plan) -> (&'static str, &'static str) {
     // A file has no revision, so nothing has changed "since".
-    let is_import = tally.source_revision.is_none();
+    let is_import = plan.rules.basis == Basis::Export;
+    // An undo has no `--replace`, and the other commands refuse it for all keys.
+    let lacks_replace = plan.rules.is_undo() || plan.selectors.iter().any(Selector::is_blank);
     match action {
         Action::Create if is_import => ("add", "added"),
         Action::Overwrite if is_import => ("change", "changed"),
         Action::KeepChanged if is_import => {
             ("keep value", "kept with a different value; add --overwrite to write the file's")
         }
-        Action::KeepNew if is_import && tally.selects_all => ("keep extra", "kept, although not in the file"),
+        Action::KeepNew if is_import && lacks_replace => ("keep extra", "kept, although not in the file"),
         Action::KeepNew if is_import => {
             ("keep extra", "kept, although not in the file; use --replace to delete")
         }
-        Action::KeepChanged if tally.selects_all => ("keep changed", "changed since, and kept"),
-        Action::KeepNew if tally.selects_all => ("keep new", "created since, and kept"),
+        Action::KeepChanged if lacks_replace => ("keep changed", "changed since, and kept"),
+        Action::KeepNew if lacks_replace => ("keep new", "created since, and kept"),
         Action::Create => ("create", "created"),
         Action::Overwrite => ("overwrite", "overwritten"),
         Action::Delete => ("delete", "deleted"),
@@ -35,31 +44,41 @@ fn texts(action: Action, tally: &Tally) -> (&'static str, &'static str) {
     }
 }
 
-/// Lists the keys that differ. Values are not printed, because they can be secrets.
-pub(super) fn preview(terminal: &mut Terminal<'_>, plan: &mut Plan) -> Result<(), CliError> {
+/// Lists the keys that differ or that an undo has left out, and sums up. Values can be secrets, so they need `--diff`.
+pub(super) fn print(terminal: &mut Terminal<'_>, plan: &mut Plan) -> Result<(), CliError> {
     if terminal.is_json() {
-        return preview_as_json(terminal, plan);
+        let has_list = plan.rules.is_dry_run || plan.rules.is_undo();
+        return if has_list { list_as_json(terminal, plan) } else { terminal.json(&plan.tally) };
     }
-    while let Some(Change { action, key, lease, .. }) = plan.pop()? {
-        let is_leased = plan.tally.source_revision.is_none() && lease != 0;
-        let word = if is_leased { "keep leased" } else { texts(action, &plan.tally).0 };
+    while let Some(Change { action, key, value, current_value, lease, .. }) = plan.pop()? {
+        let is_leased = plan.rules.basis == Basis::Export && lease != 0;
+        let word = if is_leased { "keep leased" } else { texts(action, plan).0 };
         terminal.line(&format!("{word:12}  {}", readable(&key)))?;
+        if plan.rules.shows_values {
+            diff::print(terminal, current_value.as_deref(), value.as_deref())?;
+        }
     }
-    let keys = key_count(plan.tally.changed());
-    terminal.line(&match plan.tally.source_revision {
-        Some(source) => format!("would restore {keys} as of revision {source}; nothing was changed"),
-        None => format!("would import {keys}; nothing was changed"),
-    })?;
-    print_counts(terminal, &plan.tally)
+    // The error of a refused undo takes the place of the summary.
+    if plan.refused_key.is_some() && plan.tally.writes == 0 {
+        return Ok(());
+    }
+    terminal.line(&if plan.rules.is_dry_run { prediction(plan) } else { outcome(plan) })?;
+    print_counts(terminal, plan)
 }
 
-fn preview_as_json(terminal: &mut Terminal<'_>, plan: &mut Plan) -> Result<(), CliError> {
+fn list_as_json(terminal: &mut Terminal<'_>, plan: &mut Plan) -> Result<(), CliError> {
     write!(terminal.stdout, r#"{{"differences":["#)?;
     let mut has_any = false;
-    while let Some(Change { action, key, .. }) = plan.pop()? {
+    while let Some(Change { action, key, value, current_value, .. }) = plan.pop()? {
         writeln!(terminal.stdout, "{}", if has_any { "," } else { "" })?;
         terminal.json_element(&Encoded::new(|encoding| {
-            Ok(json!({ "action": action, "key": encoding.encode(&key, &"key")? }))
+            let mut form = json!({ "action": action, "key": encoding.encode(&key, &"key")? });
+            if plan.rules.shows_values {
+                let encode = |value: &Bytes| encoding.encode(value, &"value");
+                form["old_value"] = json!(current_value.as_ref().map(encode).transpose()?);
+                form["new_value"] = json!(value.as_ref().map(encode).transpose()?);
+            }
+            Ok(form)
         })?)?;
         has_any = true;
     }
@@ -67,11 +86,83 @@ fn preview_as_json(terminal: &mut Terminal<'_>, plan: &mut Plan) -> Result<(), C
     Ok(writeln!(terminal.stdout, "{before}],{}", &json!(plan.tally).to_string()[1..])?)
 }
 
+fn prediction(plan: &Plan) -> String {
+    let keys = key_count(plan.tally.changed());
+    let what = match (plan.rules.basis, plan.tally.source_revision) {
+        (Basis::Undo(revisions), _) => format!("undo {} for {keys}", revisions.describe()),
+        (_, Some(source)) => format!("restore {keys} as of revision {source}"),
+        (_, None) => of_import(&plan.tally, "import", "delete"),
+    };
+    format!("would {what}; nothing was changed")
+}
+
+fn outcome(plan: &Plan) -> String {
+    let Tally { source_revision, previous_revision, revision, writes, .. } = plan.tally;
+    let keys = key_count(plan.tally.changed());
+    let how = if writes == 1 { "one write".to_owned() } else { format!("{writes} writes") };
+    let how = format!("in {how}; the cluster went from revision {previous_revision} to {revision}");
+    match (plan.rules.basis, source_revision, writes) {
+        (Basis::Undo(revisions), _, 0) => {
+            format!("undid no keys of {}; nothing was changed", revisions.describe())
+        }
+        (Basis::Undo(revisions), ..) => format!("undid {} for {keys} {how}", revisions.describe()),
+        (_, Some(source), 0) => format!("restored no keys of revision {source}; nothing was changed"),
+        (_, Some(source), _) => format!("restored {keys} as of revision {source} {how}"),
+        (_, None, 0) => "imported no keys; nothing was changed".to_owned(),
+        (_, None, _) => format!("{} {how}", of_import(&plan.tally, "imported", "deleted")),
+    }
+}
+
+/// What an import does, with the given forms of both verbs. A key that it deletes is not imported.
+fn of_import(tally: &Tally, import: &str, delete: &str) -> String {
+    match (tally.sum(&[Action::Create, Action::Overwrite]), tally.counts[&Action::Delete]) {
+        (imported, 0) => format!("{import} {}", key_count(imported)),
+        (0, deleted) => format!("{delete} {}", key_count(deleted)),
+        (imported, deleted) => format!("{import} {} and {delete} {deleted}", key_count(imported)),
+    }
+}
+
+/// Says what follows from the result: whether the writes would be atomic, and what `aspen undo` can do.
+pub(super) fn advise(terminal: &mut Terminal<'_>, reach: &Reach, plan: &Plan) -> Result<(), CliError> {
+    if terminal.is_json() {
+        return Ok(());
+    }
+    if plan.rules.is_dry_run && !plan.fits_one_write() {
+        terminal.line("the changes exceed the default limits of one write, so they may not be atomic")?;
+    }
+    let undo = |revisions: &str| reach.aspen(&undo_command(revisions, &plan.selectors));
+    let later_writes =
+        plan.tally.sum(&[Action::Overwrite, Action::Delete, Action::KeepChanged, Action::KeepNew]);
+    if plan.rules.basis == Basis::History && later_writes > 0 {
+        terminal
+            .line(&format!("to take back one change and keep later writes, use: {}", undo("REVISION")))?;
+    }
+    match plan.tally.own_revisions {
+        Some(own) => terminal.line(&format!("to undo this, run: {}", undo(&own.to_string()))),
+        None if plan.tally.writes == 0 => Ok(()),
+        None => terminal.line(
+            "other clients wrote in between, so an undo of these revisions would cover their writes too",
+        ),
+    }
+}
+
+/// The arguments of an undo. They have selectors, because a user who may not read all keys needs them.
+pub(crate) fn undo_command(revisions: &str, selectors: &[Selector]) -> Words {
+    selectors.iter().fold(Words::of(&["undo", revisions]), |words, selector| {
+        let (flag, text) = match selector {
+            Selector::Key(key) => ("--key", key),
+            Selector::Prefix(prefix) => ("--prefix", prefix),
+            Selector::Pattern(pattern) => ("--match", pattern),
+        };
+        words.flag(flag, Some(OsStr::from_bytes(text)))
+    })
+}
+
 pub(super) fn several_writes(plan: &Plan) -> String {
-    let what = plan
-        .tally
-        .source_revision
-        .map_or("import".to_owned(), |source| format!("restore of revision {source}"));
+    let what = match plan.tally.source_revision {
+        Some(source) if !plan.rules.is_undo() => format!("restore of revision {source}"),
+        _ => command(plan).to_owned(),
+    };
     format!(
         "the {} changes do not fit into one write, so the {what} is not atomic; if it stops, repeat it. The cluster was at revision {} before",
         plan.planned(),
@@ -79,26 +170,10 @@ pub(super) fn several_writes(plan: &Plan) -> String {
     )
 }
 
-pub(super) fn print(terminal: &mut Terminal<'_>, tally: &Tally) -> Result<(), CliError> {
-    if terminal.is_json() {
-        return terminal.json(tally);
-    }
-    let Tally { source_revision, previous_revision, revision, writes, .. } = *tally;
-    let keys = key_count(tally.changed());
-    let how = if writes == 1 { "one write".to_owned() } else { format!("{writes} writes") };
-    let how = format!("in {how}; the cluster went from revision {previous_revision} to {revision}");
-    terminal.line(&match (source_revision, writes) {
-        (Some(source), 0) => format!("restored no keys of revision {source}; nothing was changed"),
-        (Some(source), _) => format!("restored {keys} as of revision {source} {how}"),
-        (None, 0) => "imported no keys; nothing was changed".to_owned(),
-        (None, _) => format!("imported {keys} {how}"),
-    })?;
-    print_counts(terminal, tally)
-}
-
-/// The error of a restore that stopped while it wrote.
+/// The error of a command that stopped while it wrote.
 pub(super) fn failure(plan: &Plan, cause: CliError) -> CliError {
     CliError::PartlyRestored {
+        command: command(plan),
         done: plan.tally.changed(),
         planned: plan.planned(),
         revision: plan.tally.source_revision.map(|source| source.0),
@@ -107,11 +182,20 @@ pub(super) fn failure(plan: &Plan, cause: CliError) -> CliError {
     }
 }
 
-fn print_counts(terminal: &mut Terminal<'_>, tally: &Tally) -> Result<(), CliError> {
+fn command(plan: &Plan) -> &'static str {
+    match plan.rules.basis {
+        Basis::Undo(_) => "undo",
+        Basis::Export => "import",
+        _ => "restore",
+    }
+}
+
+fn print_counts(terminal: &mut Terminal<'_>, plan: &Plan) -> Result<(), CliError> {
+    let tally = &plan.tally;
     let of_leased =
         if tally.counts[&Action::KeepChanged] > 0 { Action::KeepChanged } else { Action::Conflict };
     let lines = tally.counts.iter().map(|(&action, count)| {
-        (count - if action == of_leased { tally.leased_keys } else { 0 }, texts(action, tally).1)
+        (count - if action == of_leased { tally.leased_keys } else { 0 }, texts(action, plan).1)
     });
     let leased = (tally.leased_keys, "kept, because an import changes no key that has a lease");
     for (count, text) in lines.chain([leased]).filter(|(count, _)| *count > 0) {

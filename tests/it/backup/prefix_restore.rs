@@ -1,8 +1,10 @@
-//! `aspen restore --prefix` against real nodes.
+//! `aspen restore --prefix`, and the commands that are built from its parts, against real nodes.
 
 mod export;
 mod offline;
 mod selection;
+mod undo;
+mod undo_model;
 
 use std::fs;
 use std::io::{Read, Write};

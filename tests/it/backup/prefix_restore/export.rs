@@ -87,3 +87,41 @@ async fn report_does_not_advise_a_replace_that_would_be_refused() {
         assert!(!said.contains("--replace"), "{said}");
     }
 }
+
+#[tokio::test]
+async fn dry_run_shows_values_only_on_request_and_can_fail_on_drift() {
+    let store = Store::start(&[]).await;
+    fs::write(store.0.dir().join("app.json"), EXPORT).unwrap();
+    store.json("import --file app.json");
+    store.put_leased("app/leased", 1);
+    let check = "import --file app.json --dry-run --exit-code";
+    store.expect(check, 0, &["3 already equal"]);
+
+    store.put("app/extra=secret");
+    assert!(!store.expect(check, 1, &["differs from the file in 1 key"]).contains("secret"));
+    store.expect("import --file app.json --replace --dry-run", 0, &["would delete 1 key;"]);
+    let deleted = store.expect("import --file app.json --replace", 0, &["deleted 1 key in one write"]);
+    assert!(!deleted.contains("imported"), "{deleted}");
+
+    store.put("app/a=grüße app/extra=secret");
+    let listed = "change        app/a\n-grüße\n+grüße\\r\n+\ndelete        app/extra\n-secret\n";
+    store.expect(&format!("{check} --replace --diff"), 1, &[listed, "would import 1 key and delete 1;"]);
+    assert_eq!(
+        store.json("import --file app.json --dry-run --diff")["differences"][1],
+        serde_json::json!({
+            "action": "keep_new", "key": "app/extra", "old_value": "secret", "new_value": null, "encoding": "utf8"
+        })
+    );
+    let before = store.revision();
+    for (words, part) in [
+        ("import --file app.json --replace --diff", "--dry-run"),
+        ("import --file app.json --replace --exit-code", "--dry-run"),
+        ("import app.json", "pass it with --file"),
+        ("restore --prefix app/ --rev 2 --replace --diff", "--dry-run"),
+        ("restore old.aspen --output copy --diff", "cannot be used with"),
+        ("restore --abort --diff", "cannot be used with"),
+    ] {
+        store.expect(words, 2, &[part]);
+    }
+    assert_eq!(store.revision(), before);
+}

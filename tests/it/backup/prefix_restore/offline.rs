@@ -31,7 +31,8 @@ async fn chain_and_its_file_read_like_the_cluster() {
         assert_eq!(offline(&store, &format!("{words} --backup five.aspen")), expected);
     }
     for words in ["history k/b", "history --prefix k/ --json --keys-only", "history k/b --from 3 --rev 5"] {
-        assert_eq!(offline(&store, &format!("{words} --backup chain/")), store.expect(words, 0, &[]));
+        let live = store.spawn(store.node().http(), words).wait_with_output().unwrap();
+        assert_eq!(offline(&store, &format!("{words} --backup chain/")).as_bytes(), live.stdout);
     }
     store.expect("history k/b --backup five.aspen", 0, &["4  put     k/b  three"]);
     store.expect("get k/b --backup chain/", 1, &["at revision 6", "range --rev 6 --backup chain/`"]);

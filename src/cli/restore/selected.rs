@@ -11,10 +11,12 @@ use aspen_backup::selection::{Selection, Selector};
 use aspen_backup::undo::{Action, Basis, Deletions, Plan, Rules, Writer};
 use aspen_client::KvClient;
 use aspen_model::{Revision, key_count};
+use bytes::Bytes;
 
 use super::report;
 use crate::args::{ImportArgs, RestoreArgs};
 use crate::error::{CliError, Exit};
+use crate::hints::Reach;
 use crate::output::{Terminal, cell, readable};
 use crate::stored::{Stored, warn_of_conversion};
 use crate::{kv, past};
@@ -23,6 +25,7 @@ use crate::{kv, past};
 pub(super) async fn run(
     client: &KvClient,
     terminal: &mut Terminal<'_>,
+    reach: &Reach,
     stored: Option<Stored<'_>>,
     args: &RestoreArgs,
 ) -> Result<Exit, CliError> {
@@ -32,13 +35,13 @@ pub(super) async fn run(
         None => Basis::History,
     };
     let mut rules = Rules {
-        basis,
         replaces: args.replace,
-        overwrites: false,
         lease_ttl_s: args.grant_leases,
         is_dry_run: args.dry_run,
+        shows_values: args.diff,
+        ..Rules::of(basis)
     };
-    let selection = select(args.selectors(), rules)?;
+    let selection = select(args.keys.selectors(), rules)?;
     // This read comes first, because later writes are kept, and a chain or a snapshot can take minutes to open.
     let current = Rows::of_cluster(client, selection.clone(), At::EachPage.into()).await?;
     let old = match stored {
@@ -53,9 +56,9 @@ pub(super) async fn run(
         rules.basis = Basis::History;
     }
     let revision = old.revision();
-    let plan = Plan::new(client, old, current, rules).await.map_err(explain_compaction)?;
+    let mut plan = Plan::new(client, old, current, None, rules).await.map_err(explain_compaction)?;
     let wanted = match plan.unmatched.first() {
-        None => return carry_out(client, terminal, plan, rules).await,
+        None => return carry_out(client, terminal, reach, &mut plan).await,
         Some(Selector::Key(key)) => format!("the name '{}'", readable(key)),
         Some(Selector::Prefix(prefix)) => format!("the prefix '{}'", readable(prefix)),
         Some(Selector::Pattern(pattern)) => format!("a name that matches '{}'", readable(pattern)),
@@ -69,21 +72,24 @@ pub(super) async fn run(
 pub(crate) async fn import(
     client: &KvClient,
     terminal: &mut Terminal<'_>,
+    reach: &Reach,
     path: &Path,
     args: &ImportArgs,
 ) -> Result<Exit, CliError> {
     let rules = Rules {
-        basis: Basis::Export,
         replaces: args.replace,
         overwrites: args.overwrite,
-        lease_ttl_s: None,
         is_dry_run: args.dry_run,
+        shows_values: args.diff,
+        ..Rules::of(Basis::Export)
     };
     let (prefix, rows) = export::read(client, &kv::read_input(path, terminal, EXPORT_MAX_BYTES)?).await?;
     let current =
         Rows::of_cluster(client, select(vec![Selector::Prefix(prefix)], rules)?, At::EachPage.into()).await?;
-    let plan = Plan::new(client, rows, current, rules).await?;
-    carry_out(client, terminal, plan, rules).await
+    let mut plan = Plan::new(client, rows, current, None, rules).await?;
+    let done = carry_out(client, terminal, reach, &mut plan).await;
+    let count = plan.tally.sum(&Action::ALL) - plan.tally.counts[&Action::Unchanged];
+    if args.exit_code && count > 0 { Err(CliError::Drift { count }) } else { done }
 }
 
 fn select(selectors: Vec<Selector>, rules: Rules) -> Result<Selection, CliError> {
@@ -166,12 +172,13 @@ fn explain_compaction(error: impl Into<CliError>) -> CliError {
 }
 
 /// Lists or writes the changes. An error says how far the writes came.
-async fn carry_out(
+pub(crate) async fn carry_out(
     client: &KvClient,
     terminal: &mut Terminal<'_>,
-    mut plan: Plan,
-    rules: Rules,
+    reach: &Reach,
+    plan: &mut Plan,
 ) -> Result<Exit, CliError> {
+    let rules = plan.rules;
     if let Some((first, count)) = &plan.neighbours {
         let or_key = if rules.basis == Basis::Export { "" } else { ", or restore one key with --key" };
         terminal.note(&format!(
@@ -180,28 +187,42 @@ async fn carry_out(
             readable(first)
         ));
     }
-    if rules.is_dry_run {
-        report::preview(terminal, &mut plan)?;
-        if !terminal.is_json() && !plan.fits_one_write() {
-            terminal.line("the changes exceed the default limits of one write, so they may not be atomic")?;
+    let too_large = if rules.is_dry_run { None } else { write(client, terminal, plan).await? };
+    // A closed pipe must not hide a failure, so the result of printing comes last.
+    let printed = report::print(terminal, plan)
+        .and_then(|()| report::advise(terminal, reach, plan))
+        .and_then(|()| terminal.flush());
+    let tally = &plan.tally;
+    let count = tally.sum(&[Action::KeepChanged, Action::Conflict]);
+    match (too_large, plan.refused_key.as_deref().map(readable)) {
+        (Some(key), _) => {
+            Err(CliError::TooLargeToRestore { count: tally.counts[&Action::TooLarge], key: cell(&key) })
         }
-        return Ok(Exit::Done);
+        (None, Some(key)) if tally.writes == 0 => Err(CliError::ChangedSince { count, key }),
+        (None, Some(key)) => Err(CliError::ChangedMeanwhile { count, key }),
+        _ if rules.is_dry_run => printed.map(|()| Exit::Done),
+        // Without these flags, a key that exists is to be kept anyway.
+        _ if (rules.replaces || rules.overwrites) && tally.counts[&Action::Conflict] > 0 => {
+            Ok(Exit::NotFound)
+        }
+        _ => printed.map(|()| Exit::Done),
     }
+}
+
+/// Returns the first key that was left out because it is too large.
+async fn write(
+    client: &KvClient,
+    terminal: &mut Terminal<'_>,
+    plan: &mut Plan,
+) -> Result<Option<Bytes>, CliError> {
     let announce = |plan: &Plan| {
         if !terminal.is_json() {
             terminal.note(&report::several_writes(plan));
         }
     };
     let written = tokio::select! {
-        written = Writer::new(client, &mut plan).run(announce) => written.map_err(CliError::from),
+        written = Writer::new(client, plan).run(announce) => written.map_err(CliError::from),
         _ = tokio::signal::ctrl_c() => Err(CliError::WritesInterrupted),
     };
-    let too_large = written.map_err(|cause| report::failure(&plan, cause))?;
-    let (printed, counts) = (report::print(terminal, &plan.tally), &plan.tally.counts);
-    match too_large {
-        Some(key) => Err(CliError::TooLargeToRestore { count: counts[&Action::TooLarge], key: cell(&key) }),
-        // Without these flags, a key that exists is to be kept anyway.
-        None if (rules.replaces || rules.overwrites) && counts[&Action::Conflict] > 0 => Ok(Exit::NotFound),
-        None => printed.map(|()| Exit::Done),
-    }
+    written.map_err(|cause| report::failure(plan, cause))
 }

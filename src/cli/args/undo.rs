@@ -1,0 +1,49 @@
+//! Arguments of `aspen undo`.
+
+use std::path::PathBuf;
+
+use aspen_backup::undo::Revisions;
+use clap::Args;
+
+use super::backup::SourceArgs;
+use super::restore::SelectorArgs;
+
+pub(super) const HELP: &str = "\
+Each key that the revisions changed gets the value and the lease that it had before them, or is deleted if it did not
+exist. A range covers the writes of all clients, so preview it. If one of the keys was written since, nothing is
+changed, and the exit code is 1. The undo is atomic if it fits into one write; otherwise it says so, and can be repeated.
+
+Examples:
+  aspen history --prefix config/ --since 10m
+  aspen undo 162 --dry-run --diff
+  aspen undo 162
+  aspen undo 162..170 --prefix config/ --backup chain/";
+
+/// Arguments of `aspen undo`.
+#[derive(Debug, Args)]
+pub struct UndoArgs {
+    /// The revision to take back, or FIRST..LAST, which includes both ends
+    #[arg(value_name = "REVISION")]
+    pub revisions: Revisions,
+    /// Which keys to undo. Without selectors, all are.
+    #[command(flatten)]
+    pub keys: SelectorArgs,
+    /// Keep the keys that were written since, and undo the others
+    #[arg(long)]
+    pub skip_changed: bool,
+    /// Also bring back the keys whose leases have ended, and grant those leases again with this time to live
+    #[arg(long, value_name = "TIME", value_parser = super::duration::lease_ttl_s)]
+    pub grant_leases: Option<u64>,
+    /// List the keys that would change, without changing them
+    #[arg(long)]
+    pub dry_run: bool,
+    /// With --dry-run, also show the values: - marks the present lines, and + those that would come back
+    #[arg(long, requires = "dry_run")]
+    pub diff: bool,
+    /// Read the revisions from this directory of the cluster's backup chains, instead of its history
+    #[arg(long, value_name = "LOCATION", value_parser = super::home_path())]
+    pub backup: Option<PathBuf>,
+    /// How to read the chain.
+    #[command(flatten)]
+    pub source: SourceArgs,
+}

@@ -1,0 +1,227 @@
+//! Mixes random transactions with random undos, and compares each undo with a model.
+//!
+//! The undos become part of the history, so later ones cover them too. Some are held before their write while another
+//! client writes.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use rand::rngs::StdRng;
+use rand::seq::IndexedRandom;
+use rand::{RngExt, SeedableRng};
+use serde_json::{Value, json};
+
+use super::Store;
+use crate::support::wait_until;
+
+/// They are few, so that a transaction often changes one of them several times. So are the values.
+const KEYS: [&str; 7] = ["a/1", "a/2", "a/3", "b/1", "b/2", "b/3", "c"];
+
+const SELECTORS: [(&str, &[&str]); 4] = [
+    ("", &KEYS),
+    (" --prefix a/", &["a/1", "a/2", "a/3"]),
+    (" --match */1 --key c", &["a/1", "b/1", "c"]),
+    (" --prefix b/ --prefix a/ --key b/2", &["a/1", "a/2", "a/3", "b/1", "b/2", "b/3"]),
+];
+
+type Key = &'static str;
+
+/// The value and the lease of a key.
+type Content = (String, u64);
+
+/// The keys at one revision, and those that it has put or deleted.
+#[derive(Clone, Default)]
+struct Step {
+    keys: BTreeMap<Key, Content>,
+    changed: BTreeSet<Key>,
+}
+
+struct Model<'s> {
+    store: &'s Store,
+    random: StdRng,
+    /// The index is the revision.
+    steps: Vec<Step>,
+    /// The only lease that has not ended.
+    lease: u64,
+    /// What has happened at least once, which shows that the seeds reach each outcome.
+    seen: BTreeSet<&'static str>,
+}
+
+impl Model<'_> {
+    fn newest(&self) -> usize {
+        self.steps.len() - 1
+    }
+
+    /// Sets or deletes keys at a new revision, unless nothing changes.
+    fn commit(&mut self, changes: Vec<(Key, Option<Content>)>) {
+        let mut step = Step { changed: BTreeSet::new(), ..self.steps[self.newest()].clone() };
+        for (key, content) in changes {
+            if step.keys.remove(key).is_some() || content.is_some() {
+                step.changed.insert(key);
+            }
+            step.keys.extend(content.map(|content| (key, content)));
+        }
+        if !step.changed.is_empty() {
+            self.steps.push(step);
+        }
+    }
+
+    /// Runs a transaction of another client.
+    fn write(&mut self) {
+        let (mut operations, mut changes) = (Vec::new(), Vec::new());
+        for _ in 0..self.random.random_range(1..6) {
+            let key = *KEYS.choose(&mut self.random).unwrap();
+            match self.random.random_range(0..12) {
+                0 => {
+                    operations.push(json!({"delete_prefix": {"prefix": &key[..1]}}));
+                    changes.extend(KEYS.into_iter().filter(|it| it[..1] == key[..1]).map(|it| (it, None)));
+                }
+                1..4 => {
+                    operations.push(json!({"delete": {"key": key}}));
+                    changes.push((key, None));
+                }
+                kind => {
+                    let value = format!("v{}", self.random.random_range(0..4));
+                    let lease = (kind < 6).then_some(self.lease);
+                    operations.push(json!({"put": {"key": key, "value": value, "lease": lease}}));
+                    changes.push((key, Some((value, lease.unwrap_or(0)))));
+                }
+            }
+        }
+        self.store.node().post("/write", &json!({"txn": {"success": operations}})).ok();
+        self.commit(changes);
+    }
+
+    fn replace_lease(&mut self) {
+        if self.lease != 0 {
+            self.store.node().post("/v3/lease/revoke", &json!({"ID": self.lease})).ok();
+            let leased = self.steps[self.newest()].keys.iter().filter(|(_, (_, lease))| *lease != 0);
+            self.commit(leased.map(|(key, _)| (*key, None)).collect());
+        }
+        self.lease += 1;
+        self.store.node().post("/leases", &json!({"ttl_s": 3600, "lease": self.lease})).ok();
+    }
+
+    /// Whether a key was written after a revision, unless it was absent then and is absent now.
+    fn has_changed(&self, key: Key, revision: usize) -> bool {
+        let exists = [revision, self.newest()].iter().any(|at| self.steps[*at].keys.contains_key(key));
+        exists && self.steps[revision + 1..].iter().any(|step| step.changed.contains(key))
+    }
+
+    fn undo(&mut self, source: &str) {
+        let compared = self.newest();
+        let last = compared - self.random.random_range(0..3);
+        let first = last - self.random.random_range(0..3);
+        let (selector, selected) = *SELECTORS.choose(&mut self.random).unwrap();
+        let skips: bool = self.random.random();
+        let flag = if skips { " --skip-changed" } else { "" };
+        let words = format!("--json undo {first}..{last}{selector}{flag}{source}");
+
+        let is_covered = |key: &Key| self.steps[first..=last].iter().any(|step| step.changed.contains(key));
+        let covered: Vec<Key> = selected.iter().copied().filter(is_covered).collect();
+        let before = self.steps[first - 1].keys.clone();
+        let differing = covered.iter().filter(|key| before.get(*key) != self.steps[compared].keys.get(*key));
+        let (mut kept, mut undone): (Vec<Key>, Vec<Key>) =
+            differing.copied().partition(|key| self.has_changed(key, last));
+        let ended: Vec<Key> = undone
+            .extract_if(.., |key| before.get(key).is_some_and(|(_, lease)| ![0, self.lease].contains(lease)))
+            .collect();
+
+        let store = self.store;
+        let writes = !undone.is_empty() && (skips || kept.is_empty());
+        let child = if writes && self.random.random() {
+            let child = store.race(&words, "POST /write", 1, |_| self.write());
+            let raced: Vec<Key> = undone.extract_if(.., |key| self.has_changed(key, compared)).collect();
+            self.seen.extend((!raced.is_empty()).then_some(if skips {
+                "raced"
+            } else {
+                "raced and refused"
+            }));
+            kept.extend(raced);
+            child
+        } else {
+            store.spawn(store.node().http(), &words)
+        };
+        let output = child.wait_with_output().unwrap();
+        let fails = covered.is_empty() || !(skips || kept.is_empty());
+        assert_eq!(output.status.code(), Some(fails.into()), "{words}: {output:?}");
+        if !fails {
+            self.seen.extend((!undone.is_empty()).then_some("undone"));
+            self.commit(undone.iter().map(|key| (*key, before.get(key).cloned())).collect());
+        }
+        self.seen.extend((!kept.is_empty()).then_some(if skips { "skipped" } else { "refused" }));
+        self.seen.extend((!ended.is_empty()).then_some("lease ended"));
+
+        let report: Value = serde_json::from_slice(&output.stdout).unwrap_or_default();
+        let named =
+            report["differences"].as_array().into_iter().flatten().map(|it| it["key"].as_str().unwrap());
+        assert_eq!(BTreeSet::from_iter(named), BTreeSet::from_iter(kept.into_iter().chain(ended)), "{words}");
+        self.assert_equal(&words);
+    }
+
+    fn assert_equal(&self, words: &str) {
+        let found = self.store.node().post("/read", &json!({"range": {"prefix": ""}})).ok();
+        let row = |kv: &Value| {
+            let key = KEYS.into_iter().find(|key| kv["key"] == *key).unwrap();
+            (key, (kv["value"].as_str().unwrap().to_owned(), kv["lease"].as_u64().unwrap()))
+        };
+        let keys: BTreeMap<_, _> = found["kvs"].as_array().unwrap().iter().map(row).collect();
+        assert_eq!(keys, self.steps[self.newest()].keys, "{words}");
+        assert_eq!(found["revision"], self.newest(), "{words}");
+    }
+
+    fn await_chain(&self) {
+        let words = format!("range --backup chain/ --rev {}", self.newest());
+        let is_stored = || self.store.spawn(self.store.node().http(), &words).wait_with_output().unwrap();
+        wait_until("the chain has the changes", || is_stored().status.success());
+    }
+}
+
+/// Returns the outcomes that occurred.
+async fn run(seed: u64, rounds: usize, source: &str) -> BTreeSet<&'static str> {
+    println!("seed {seed}");
+    let store = Store::start(&[]).await;
+    // A new cluster is at revision 1.
+    let steps = vec![Step::default(); 2];
+    let random = StdRng::seed_from_u64(seed);
+    let mut model = Model { store: &store, random, steps, lease: 0, seen: BTreeSet::new() };
+    model.replace_lease();
+    store.record(|| {
+        while model.newest() < 6 {
+            model.write();
+        }
+        for _ in 0..rounds {
+            for _ in 0..model.random.random_range(0..3) {
+                model.write();
+            }
+            if model.random.random_bool(0.2) {
+                model.replace_lease();
+            }
+            if !source.is_empty() {
+                model.await_chain();
+                // Only the chain has the revisions then.
+                store.json(&format!("compact {}", model.newest()));
+            }
+            model.undo(source);
+        }
+    });
+    model.seen
+}
+
+#[tokio::test]
+async fn undos_from_the_history_agree_with_a_model() {
+    let mut seen: BTreeSet<&str> = BTreeSet::new();
+    for seed in 0..3 {
+        seen.extend(run(seed, 100, "").await);
+    }
+    assert_eq!(
+        seen,
+        BTreeSet::from(["lease ended", "raced", "raced and refused", "refused", "skipped", "undone"])
+    );
+}
+
+#[tokio::test]
+async fn undos_from_a_chain_agree_with_a_model() {
+    // Each round waits for the chain, so there are too few to reach the rare outcomes.
+    let seen = run(3, 40, " --backup chain/").await;
+    assert!(seen.is_superset(&BTreeSet::from(["refused", "skipped", "undone"])), "{seen:?}");
+}
