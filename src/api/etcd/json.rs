@@ -74,7 +74,7 @@ mod tests {
     }
 
     #[test]
-    fn lists_and_nested_messages_are_read_as_the_library_reads_them() {
+    fn standard_json_of_protobuf_is_read_as_the_library_reads_it() {
         for (name, json) in [
             ("Txn", r#"{"compare":[{},{"version":0}],"failure":null,"other":[[{}]]}"#),
             ("Txn", r#"{"success":[{"requestTxn":{"failure":[{"request_put":{"key":"YQ"}}]}}]}"#),
@@ -82,11 +82,26 @@ mod tests {
             ("Txn", r#"{"success":[{"request_put":{},"request_range":{}}]}"#),
             ("Txn", r#"{"success":[null]}"#),
             ("Txn", r#"{"success":{}}"#),
-            ("Watch", r#"{"create_request":{"filters":["NODELETE",0,"other",-1],"key":"YQ"}}"#),
+            ("Watch", r#"{"create_request":{"filters":["NODELETE",0],"key":"YQ"}}"#),
             ("Watch", r#"{"create_request":{"filters":[4294967296]}}"#),
             ("Watch", r#"{"progress_request":[]}"#),
             ("MemberAdd", r#"{"peerURLs":["","a"],"isLearner":true}"#),
             ("MemberAdd", r#"{"peerURLs":[1]}"#),
+            ("MemberAdd", r#"{"isLearner":"true"}"#),
+            ("MemberRemove", r#"{"ID":"18446744073709551615"}"#),
+            ("MemberRemove", r#"{"ID":-1}"#),
+            ("LeaseGrant", r#"{"ID":"-9223372036854775808","TTL":6e1}"#),
+            ("LeaseGrant", r#"{"ID":9223372036854775808}"#),
+            ("LeaseGrant", r#"{"TTL":1.5}"#),
+            ("LeaseGrant", r#"{"TTL":""}"#),
+            ("Put", r#"{"key":"-_8","value":"YR=","lease":null,"prev_kv":false}"#),
+            ("Put", r#"{"value":"YWJj="}"#),
+            ("Put", r#"{"value":"YQ==YQ=="}"#),
+            ("Put", r#"{"value":"Y"}"#),
+            ("Put", r#"{"value":"a b"}"#),
+            ("Put", r#"{"value":1}"#),
+            ("Txn", r#"{"compare":[{"version":1,"mod_revision":2}]}"#),
+            ("Txn", r#"{"compare":[{"value":"","version":null,"result":null}]}"#),
         ] {
             let name = format!("etcdserverpb.{name}Request");
             let value: serde_json::Value = serde_json::from_str(json).unwrap();
@@ -99,6 +114,42 @@ mod tests {
                 expected.map(|message| as_json(&message.encode_to_vec())),
                 "{json}"
             );
+        }
+    }
+
+    /// etcd 3.4.23 has given these results.
+    #[test]
+    fn values_are_read_as_leniently_as_by_etcd() {
+        let read = |json: &str| decode::<RangeRequest>(json.as_bytes()).ok().map(|mut all| all.remove(0));
+        for (lenient, standard) in [
+            (r#"{"key":"YQ==\n"}"#, r#"{"key":"YQ=="}"#),
+            (r#"{"key":"Y\r\nQ=\n="}"#, r#"{"key":"YQ=="}"#),
+            (r#"{"key":[97],"range_end":[]}"#, r#"{"key":"YQ=="}"#),
+            (r#"{"limit":" 1 ","revision":"null"}"#, r#"{"limit":1}"#),
+            ("null\n", "{}"),
+        ] {
+            assert_eq!(read(lenient), Some(read(standard).unwrap()), "{lenient}");
+        }
+        for refused in [r#"{"key":[300]}"#, r#"{"key":["97"]}"#, r#"{"key":{}}"#, r#"{"limit":[]}"#, "[]"] {
+            assert_eq!(read(refused), None, "{refused}");
+        }
+    }
+
+    #[test]
+    fn unknown_value_of_an_enum_is_refused_with_the_known_ones() {
+        for (name, json, known) in [
+            ("Txn", r#"{"compare":[{"result":"not_equal"}]}"#, "NOT_EQUAL in the field result"),
+            ("Txn", r#"{"success":[{"request_txn":{"compare":[{"target":9}]}}]}"#, "VERSION"),
+            ("AuthRoleGrantPermission", r#"{"perm":{"permType":"readwrite"}}"#, "READ, WRITE, READWRITE"),
+            ("Range", r#"{"sort_order":"2"}"#, "DESCEND"),
+            ("Range", r#"{"sort_target":-1}"#, "CREATE"),
+            ("Watch", r#"{"create_request":{"filters":["NOPUT","other"]}}"#, "NODELETE"),
+            ("Alarm", r#"{"action":""}"#, "ACTIVATE"),
+        ] {
+            let refusal = super::decode(&format!("etcdserverpb.{name}Request"), json.as_bytes()).err();
+            let status = tonic::Status::from(refusal.expect(json));
+            assert_eq!(status.code(), tonic::Code::InvalidArgument);
+            assert!(status.message().contains(known), "{json}: {}", status.message());
         }
     }
 

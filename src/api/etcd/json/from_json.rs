@@ -1,26 +1,36 @@
-//! Turns JSON into protobuf while it is parsed.
+//! Turns JSON into protobuf while it is parsed, because a tree of JSON values takes a hundred times the length of its text.
 //!
-//! A tree of JSON values or of dynamic messages takes a hundred times the length of its text. So lists and nested messages
-//! are encoded as they are read, and prost-reflect sees only the scalar fields of one message at a time.
+//! It takes every value that etcd 3.4 takes, and ignores unknown fields. It refuses an unknown value of an enum, whose default
+//! could turn a comparison round or narrow a permission.
 
 use std::cell::Cell;
 use std::fmt;
+use std::sync::LazyLock;
 
 use aspen_client::text;
 use bytes::Bytes;
-use prost::Message;
-use prost::encoding::{self, WireType, encode_key, encode_varint};
-use prost_reflect::{DeserializeOptions, DynamicMessage, FieldDescriptor, Kind, MessageDescriptor};
-use serde::de::value::MapAccessDeserializer;
+use data_encoding::{BASE64_NOPAD, Encoding};
+use prost::encoding::{WireType, encode_key, encode_varint};
+use prost_reflect::{FieldDescriptor, Kind, MessageDescriptor};
+use serde::Deserialize;
+use serde::de::value::SeqAccessDeserializer;
 use serde::de::{
-    DeserializeSeed, Deserializer, Error, IntoDeserializer, MapAccess, SeqAccess, Unexpected, Visitor,
+    DeserializeSeed, Deserializer, Error, IgnoredAny, MapAccess, SeqAccess, Unexpected, Visitor,
 };
 use tonic::Status;
 
 use crate::admission::elements::{describe, ensure_within_ceiling};
 use crate::refusal::{Refusal, shortened};
 
-const OPTIONS: DeserializeOptions = DeserializeOptions::new().deny_unknown_fields(false);
+/// Base64 in the standard or the URL-safe alphabet, without its padding. It may have line breaks, as the program `base64` writes them.
+static BASE64: LazyLock<Encoding> = LazyLock::new(|| {
+    let mut lenient = BASE64_NOPAD.specification();
+    lenient.check_trailing_bits = false;
+    lenient.ignore.push_str("\r\n");
+    lenient.translate.from.push_str("-_");
+    lenient.translate.to.push_str("+/");
+    lenient.encoding().expect("no character has two meanings")
+});
 
 /// The messages of a body in one buffer, each after its length.
 pub(crate) struct Transcoded(Bytes);
@@ -37,12 +47,12 @@ impl Iterator for Transcoded {
     }
 }
 
-/// Reads consecutive messages, as the body of a stream has them. A blank body is one empty message.
+/// Reads consecutive messages, as the body of a stream has them. A blank body or `null` is one empty message.
 pub(crate) fn decode(name: &str, json: &[u8]) -> Result<Transcoded, Refusal> {
     let json =
         text::to_utf8(json).map_err(|error| Status::invalid_argument(format!("invalid JSON: {error}")))?;
     let json = match json.trim_ascii_end() {
-        [] => b"{}",
+        b"" | b"null" => b"{}",
         json => json,
     };
     let (descriptor, mut all, mut rest) = (describe(name), Vec::new(), json);
@@ -78,61 +88,36 @@ impl<'de> Visitor<'de> for Object<'_> {
         f.write_str("a map")
     }
 
-    fn visit_map<A: MapAccess<'de>>(self, map: A) -> Result<Vec<u8>, A::Error> {
-        let descriptor = self.descriptor.clone();
-        let mut scalars = Scalars { object: self, map, others: Vec::new() };
-        let fields = MapAccessDeserializer::new(&mut scalars);
-        let mut encoded =
-            DynamicMessage::deserialize_with_options(descriptor, fields, &OPTIONS)?.encode_to_vec();
-        for (_, field) in scalars.others {
-            encoded.extend(field);
-        }
-        Ok(encoded)
-    }
-}
-
-/// Shows prost-reflect only the scalar and unknown fields of a JSON object, and encodes its lists and nested messages into `others`.
-struct Scalars<'a, A> {
-    object: Object<'a>,
-    map: A,
-    others: Vec<(FieldDescriptor, Vec<u8>)>,
-}
-
-impl<'de, A: MapAccess<'de>> MapAccess<'de> for Scalars<'_, A> {
-    type Error = A::Error;
-
-    fn next_key_seed<K: DeserializeSeed<'de>>(&mut self, seed: K) -> Result<Option<K::Value>, A::Error> {
-        let Object { descriptor, elements } = self.object;
-        while let Some(name) = self.map.next_key::<String>()? {
+    fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Vec<u8>, A::Error> {
+        let Self { descriptor, elements } = self;
+        let mut fields: Vec<(FieldDescriptor, Vec<u8>)> = Vec::new();
+        while let Some(name) = map.next_key::<String>()? {
             let field =
                 descriptor.get_field_by_json_name(&name).or_else(|| descriptor.get_field_by_name(&name));
-            let Some(field) = field.filter(|field| field.is_list() || field.kind().as_message().is_some())
-            else {
-                return seed.deserialize(name.into_deserializer()).map(Some);
+            let Some(field) = field else {
+                map.next_value::<IgnoredAny>()?;
+                continue;
             };
             // If a field is given twice, the last value counts.
-            self.others.retain(|(other, _)| *other != field);
+            fields.retain(|(other, _)| *other != field);
             let mut encoded = Vec::new();
-            self.map.next_value_seed(Field(Element { field: &field, elements, to: &mut encoded }))?;
+            map.next_value_seed(Field(Element { field: &field, elements, to: &mut encoded }))?;
             if encoded.is_empty() {
                 continue;
             }
             if let Some(oneof) = field.containing_oneof()
-                && self.others.iter().any(|(other, _)| other.containing_oneof().as_ref() == Some(&oneof))
+                && fields.iter().any(|(other, _)| other.containing_oneof().as_ref() == Some(&oneof))
             {
                 return Err(Error::custom(format!("multiple fields provided for oneof '{}'", oneof.name())));
             }
-            self.others.push((field, encoded));
+            fields.push((field, encoded));
         }
-        Ok(None)
-    }
-
-    fn next_value_seed<V: DeserializeSeed<'de>>(&mut self, seed: V) -> Result<V::Value, A::Error> {
-        self.map.next_value_seed(seed)
+        let encoded: Vec<&[u8]> = fields.iter().map(|(_, encoded)| &encoded[..]).collect();
+        Ok(encoded.concat())
     }
 }
 
-/// Encodes the value of a field: a list, a message, or null.
+/// Encodes the value of a field: a list, a single value, or null.
 struct Field<'a>(Element<'a>);
 
 impl<'de> DeserializeSeed<'de> for Field<'_> {
@@ -168,51 +153,121 @@ impl<'de> Visitor<'de> for Field<'_> {
     }
 }
 
-/// Encodes a message, a string or an enum value with its field's key. Requests have no lists of other types.
+/// Encodes a single value with its field's key. Requests have no maps, and no numbers but integers of variable length.
 struct Element<'a> {
     field: &'a FieldDescriptor,
     elements: &'a Cell<usize>,
     to: &'a mut Vec<u8>,
 }
 
-impl<'de> DeserializeSeed<'de> for Element<'_> {
-    type Value = ();
-
-    fn deserialize<D: Deserializer<'de>>(self, json: D) -> Result<(), D::Error> {
-        let content = match self.field.kind() {
-            Kind::Message(inner) => {
-                json.deserialize_map(Object { descriptor: &inner, elements: self.elements })?
-            }
-            Kind::String => <String as serde::Deserialize>::deserialize(json)?.into_bytes(),
-            _ => return json.deserialize_any(self),
-        };
+impl Element<'_> {
+    fn write_bytes(self, content: &[u8]) {
         encode_key(self.field.number(), WireType::LengthDelimited, self.to);
-        append_with_length(&content, self.to);
+        append_with_length(content, self.to);
+    }
+
+    fn write_varint(self, bits: u64) {
+        encode_key(self.field.number(), WireType::Varint, self.to);
+        encode_varint(bits, self.to);
+    }
+
+    /// Encodes a number, unless the field cannot hold it.
+    fn write_number<E: Error>(self, number: i128) -> Result<(), E> {
+        let bits = match self.field.kind() {
+            Kind::Int64 => i64::try_from(number).ok().map(i64::cast_unsigned),
+            Kind::Uint64 => u64::try_from(number).ok(),
+            Kind::Enum(values) if values.values().any(|known| i128::from(known.number()) == number) => {
+                u64::try_from(number).ok()
+            }
+            _ => None,
+        };
+        let bits = bits.ok_or_else(|| E::invalid_value(Unexpected::Other(&number.to_string()), &self))?;
+        self.write_varint(bits);
         Ok(())
     }
 }
 
-impl Visitor<'_> for Element<'_> {
+impl<'de> DeserializeSeed<'de> for Element<'_> {
+    type Value = ();
+
+    fn deserialize<D: Deserializer<'de>>(self, json: D) -> Result<(), D::Error> {
+        match self.field.kind() {
+            Kind::Message(inner) => {
+                let message = json.deserialize_map(Object { descriptor: &inner, elements: self.elements })?;
+                self.write_bytes(&message);
+            }
+            Kind::String => self.write_bytes(String::deserialize(json)?.as_bytes()),
+            Kind::Bool => self.write_varint(bool::deserialize(json)?.into()),
+            _ => return json.deserialize_any(self),
+        }
+        Ok(())
+    }
+}
+
+/// Reads bytes, an enum's value or an integer, each of which has several forms.
+impl<'de> Visitor<'de> for Element<'_> {
     type Value = ();
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("a string or integer")
-    }
-
-    fn visit_str<E: Error>(self, name: &str) -> Result<(), E> {
         let Kind::Enum(values) = self.field.kind() else {
-            return Err(E::invalid_type(Unexpected::Str(name), &self));
+            return write!(f, "the type {:?} in the field {}", self.field.kind(), self.field.name());
         };
-        // An unknown name is skipped, like an unknown field.
-        values.get_value_by_name(name).map_or(Ok(()), |value| self.visit_i64(value.number().into()))
+        let names: Vec<String> = values.values().map(|value| value.name().to_owned()).collect();
+        write!(f, "one of {} in the field {}", names.join(", "), self.field.name())
     }
 
-    fn visit_i64<E: Error>(self, number: i64) -> Result<(), E> {
-        encoding::int32::encode(self.field.number(), &i32::try_from(number).map_err(E::custom)?, self.to);
+    fn visit_str<E: Error>(self, text: &str) -> Result<(), E> {
+        let number = match self.field.kind() {
+            Kind::Bytes => {
+                self.write_bytes(&decode_base64(text)?);
+                return Ok(());
+            }
+            Kind::Enum(values) => values.get_value_by_name(text).map(|value| value.number().into()),
+            // etcd reads the content of the string as JSON.
+            _ if text.trim_ascii() == "null" => return Ok(()),
+            _ => text.trim_ascii().parse().ok(),
+        };
+        let number = number.ok_or_else(|| E::invalid_value(Unexpected::Str(text), &self))?;
+        self.write_number(number)
+    }
+
+    /// Takes bytes as a list of numbers.
+    fn visit_seq<A: SeqAccess<'de>>(self, list: A) -> Result<(), A::Error> {
+        if self.field.kind() != Kind::Bytes {
+            return Err(Error::invalid_type(Unexpected::Seq, &self));
+        }
+        self.write_bytes(&Vec::<u8>::deserialize(SeqAccessDeserializer::new(list))?);
         Ok(())
     }
 
-    fn visit_u64<E: Error>(self, number: u64) -> Result<(), E> {
-        self.visit_i64(i64::try_from(number).map_err(E::custom)?)
+    fn visit_i64<E: Error>(self, number: i64) -> Result<(), E> {
+        self.write_number(number.into())
     }
+
+    fn visit_u64<E: Error>(self, number: u64) -> Result<(), E> {
+        self.write_number(number.into())
+    }
+
+    #[expect(
+        clippy::cast_possible_truncation,
+        reason = "the cast saturates, at a number that no field holds"
+    )]
+    fn visit_f64<E: Error>(self, number: f64) -> Result<(), E> {
+        if number.fract() != 0.0 {
+            return Err(E::invalid_value(Unexpected::Float(number), &self));
+        }
+        self.write_number(number as i128)
+    }
+}
+
+/// Decodes base64, whose padding may be missing.
+fn decode_base64<E: Error>(text: &str) -> Result<Vec<u8>, E> {
+    let symbols = text.trim_end_matches(['=', '\r', '\n']);
+    let bytes =
+        BASE64.decode(symbols.as_bytes()).map_err(|error| E::custom(format!("invalid base64: {error}")))?;
+    let padding_max_count = bytes.len().next_multiple_of(3) - bytes.len();
+    if text[symbols.len()..].matches('=').count() > padding_max_count {
+        return Err(E::custom("invalid base64: it has too much padding"));
+    }
+    Ok(bytes)
 }
