@@ -14,6 +14,7 @@ mod framing;
 pub(crate) mod fuzz;
 mod gateway;
 mod grpc;
+pub(crate) mod grpc_message;
 mod guard;
 mod health;
 mod json;

@@ -121,7 +121,7 @@ impl<'a> Answer<'a> {
         let head = std::str::from_utf8(head).expect("the head of an answer is text");
         let status = head.split(' ').nth(1).and_then(|status| status.parse().ok());
         let status = status.expect("an answer begins with its status");
-        let length = head.lines().find_map(|line| line.strip_prefix("content-length: "));
+        let length = head.lines().find_map(|line| line.strip_prefix("Content-Length: "));
         let length = length.map_or(0, |length| length.parse().expect("a length is a number"));
         // A HEAD request gets the length alone.
         let (body, behind) = behind.split_at(behind.len().min(length));

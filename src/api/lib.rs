@@ -45,7 +45,7 @@ use std::time::Duration;
 
 use axum::Router;
 use axum::extract::Request;
-use axum::http::{Method, header};
+use axum::http::{Method, StatusCode, header};
 use axum::middleware::from_fn_with_state;
 use axum::response::{IntoResponse, Response};
 use axum::routing::{MethodFilter, delete, get, on, post};
@@ -70,7 +70,7 @@ pub use self::server::tls::expiry::{CertificateRole, Expiry};
 pub use self::server::tls::{Tls, TlsPaths, TlsProblem};
 pub use client_urls::ClientUrls;
 use error::ApiError;
-use etcd::Etcd;
+use etcd::{Etcd, grpc_message};
 pub use metrics_port::serve_metrics;
 pub use server::listeners::ClientListener;
 pub use server::{ClientPort, serve};
@@ -102,6 +102,10 @@ const HEALTH_CALLS_MAX_COUNT: usize = 2_048;
 
 /// Connections beyond the limit that operators may have, for `aspen status`, `doctor` or `backup`.
 const OPERATOR_PLACES_COUNT: usize = 16;
+
+/// The reply to clients of etcd's API v2. It is plain text, as in etcd, because they take status 404 with any JSON for a missing key.
+const NO_API_V2: &str =
+    "404 page not found: Aspen serves etcd's API v3, and not v2. Set the client to use v3\n";
 
 /// Renders a page of metrics in the text format of Prometheus.
 pub type RenderMetrics = Arc<dyn Fn() -> String + Send + Sync>;
@@ -276,7 +280,8 @@ impl Api {
             Ok(call) => call,
             Err(full) => {
                 self.shared.request_metrics.count(None, full.status().as_u16(), Duration::ZERO);
-                let refusal = full.into_response_as(middleware::is_grpc(request.headers()));
+                let mut refusal = full.into_response_as(middleware::is_grpc(request.headers()));
+                grpc_message::escape_as_go(refusal.headers_mut());
                 return future::ready(refusal.map(|body| Sending::Short(body, None))).left_future();
             }
         };
@@ -284,13 +289,16 @@ impl Api {
         // The future is boxed once, so that hyper and Tokio move a pointer and not kilobytes.
         let mut routed = boxed_in_place(|| self.dispatch(connection, request));
         future::poll_fn(move |context| flow.enter(|| routed.poll_unpin(context)))
-            .map(move |response| sending::send(shared, flow, version, call, response))
+            .map(move |mut response| {
+                grpc_message::escape_as_go(response.headers_mut());
+                sending::send(shared, flow, version, call, response)
+            })
             .right_future()
     }
 
     /// Runs the handler of a request. The methods of etcd are looked up in a table: the router allocates 17 times for each request.
     async fn dispatch(self, connection: Arc<Connection>, mut request: Request) -> Response {
-        let sender = Credentials::of(request.headers(), connection, &self.shared.api);
+        let sender = Credentials::of(&request, connection, &self.shared.api);
         match self.shared.methods.find(request.uri().path()) {
             Some((path, route)) if request.method() == Method::POST => {
                 let serve = |request| route.serve(Etcd(self.shared.clone()), &sender, request);
@@ -303,6 +311,9 @@ impl Api {
                 let refused =
                     ApiError::WrongMethod { path: path.to_owned(), method: request.method().clone() };
                 ([(header::ALLOW, "POST")], refused).into_response()
+            }
+            None if request.uri().path().starts_with("/v2/") => {
+                (StatusCode::NOT_FOUND, NO_API_V2).into_response()
             }
             None => {
                 request.extensions_mut().insert(sender.clone());

@@ -75,6 +75,7 @@ async fn serve_one(stream: TcpStream, routes: Router) {
         .timer(TokioTimer::new())
         .max_header_size(HTTP_HEADER_MAX_BYTES)
         .keep_alive(false)
+        .title_case_headers(true)
         .serve_connection(TokioIo::new(stream), TowerToHyperService::new(routes));
     tokio::time::timeout(Duration::from_millis(CONNECTION_TIMEOUT_MS), connection).await.ok();
 }

@@ -3,6 +3,7 @@
 
 pub(crate) mod cluster_id;
 mod cross_site;
+mod refused_login;
 mod request_id;
 pub(crate) mod stream_end;
 
@@ -28,7 +29,7 @@ use super::Shared;
 use super::error::{ApiError, InternalCause};
 use crate::admission::{body, output};
 use crate::auth::authenticate::{Credentials, Who};
-use crate::auth::policy::{Audience, Policy};
+use crate::auth::policy::{Audience, MONITORING_PATHS, Policy};
 use crate::server::connection::Channel;
 use aspen_access::looks_like_client_token;
 
@@ -44,9 +45,6 @@ const OPEN_PATHS: [&str; 8] = [
     "/console/{file}",
     "/openapi.json",
 ];
-
-/// The routes that are served even on connections beyond the limit, in addition to [`OPEN_PATHS`].
-const MONITORING_PATHS: [&str; 4] = ["/health", "/metrics", "/iroh-metrics", "/activity"];
 
 /// What the paths of etcd's methods begin with.
 const ETCD_PATHS: [&str; 6] =
@@ -97,6 +95,11 @@ pub(crate) async fn enter<F: Future<Output = Response>>(
     let (sent_id, is_grpc) = (RequestId::sent(request.headers()), is_grpc(request.headers()));
     let (head, body) = request.into_parts();
     let bound = shared.bounds.request_timeout;
+    let is_of_etcd = route.is_some_and(is_etcd_route);
+    let refuse = |error: ApiError| {
+        let of_login = is_of_etcd.then(|| refused_login::response(&error, sender, is_grpc));
+        of_login.flatten().unwrap_or_else(|| error.into_response_as(is_grpc))
+    };
     let admitted = lazy_timeout(bound, pin!(admit(shared, route, kind, &head, sender))).await;
     let mut response = match admitted.unwrap_or_else(|| Err(timed_out(bound))) {
         Ok(()) => {
@@ -106,7 +109,7 @@ pub(crate) async fn enter<F: Future<Output = Response>>(
             }
             let answered =
                 answer(shared, route, kind, sender, Request::from_parts(head, body), handler).await;
-            let mut response = answered.unwrap_or_else(|refused| refused.into_response_as(is_grpc));
+            let mut response = answered.unwrap_or_else(refuse);
             // Probes reveal nothing to unauthenticated clients, and etcd's messages name the cluster by themselves.
             if !is_open(route)
                 && !is_grpc
@@ -116,10 +119,10 @@ pub(crate) async fn enter<F: Future<Output = Response>>(
             }
             response
         }
-        Err(ApiError::Kv(error)) if !is_grpc && route.is_some_and(is_etcd_route) => {
+        Err(ApiError::Kv(error)) if is_of_etcd && !is_grpc && error != AuthError::NotAdmitted.into() => {
             crate::refusal::refused_as_json(error.into())
         }
-        Err(refused) => refused.into_response_as(is_grpc),
+        Err(refused) => refuse(refused),
     };
     let (status, elapsed) = (crate::refusal::counted_status(&response).as_u16(), start.elapsed());
     pending.note_response(status, elapsed, &mut response);

@@ -358,6 +358,8 @@ async fn serve_http((mut read, write): Halves, known: Arc<Connection>, server: &
             .max_header_size(HTTP_HEADER_MAX_BYTES)
             .max_buf_size(HTTP1_BUFFER_MAX_BYTES)
             .keep_alive(!is_for_probe)
+            // Some of etcd's clients find a header only in Go's spelling, such as `Content-Length`.
+            .title_case_headers(true)
             .serve_connection(TokioIo::new(stream), service);
         return finish(connection, shutdown).await;
     }

@@ -24,18 +24,18 @@ pub(super) struct Subject {
 #[derive(Deserialize)]
 struct GatewayError {
     error: String,
+    /// Why the node has refused the token, which etcd's text does not say.
+    aspen: Option<ErrorBody>,
 }
 
 impl Subject {
     /// Rewrites an error of the gateway, and leaves any other outcome as it is.
     pub(super) fn translate(&self, attempt: &mut Attempt, login: Option<&Login>) {
         let Attempt::Answered { status, body } = attempt else { return };
-        let Ok(GatewayError { error }) = serde_json::from_slice(body) else { return };
+        let Ok(GatewayError { error, aspen }) = serde_json::from_slice(body) else { return };
         let text = error.trim_start_matches("etcdserver: ");
-        let mut error = match self.auth_error(text) {
-            Some(error) => ErrorBody::from(&KvError::Auth(error)),
-            None => other_error(*status, text),
-        };
+        let of_auth = || self.auth_error(text).map(|error| ErrorBody::from(&KvError::Auth(error)));
+        let mut error = aspen.or_else(of_auth).unwrap_or_else(|| other_error(*status, text));
         if let ("permission denied", Some(Login { name, .. })) = (text, login) {
             error.message = format!("permission denied: none of the user's roles allows '{name}' to do this");
         }

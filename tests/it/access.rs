@@ -4,6 +4,7 @@ mod administration;
 mod audit;
 mod connect;
 mod declared;
+mod etcd_answers;
 mod local_node;
 mod logs;
 mod permission_ranges;

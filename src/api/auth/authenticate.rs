@@ -5,8 +5,10 @@ use std::time::Duration;
 
 use aspen_model::messages::authpb::User;
 use aspen_model::{AuthError, Client};
-use axum::http::HeaderMap;
+use axum::extract::Request;
+use data_encoding::BASE64;
 
+use super::policy::MONITORING_PATHS;
 use super::user_token;
 use crate::deadline::Deadline;
 use crate::refusal::Refusal;
@@ -38,7 +40,8 @@ pub(crate) struct Credentials {
 
 impl Credentials {
     /// Reads the credentials from the headers that etcd's clients and Aspen's clients use.
-    pub(crate) fn of(headers: &HeaderMap, connection: Arc<Connection>, api: &ApiState) -> Self {
+    pub(crate) fn of(request: &Request, connection: Arc<Connection>, api: &ApiState) -> Self {
+        let headers = request.headers();
         let (mut sent, mut has_leader, mut proxy) = (None, None, None);
         // Most requests have none of these headers, and one pass costs far less than a lookup of each.
         for name in headers.keys() {
@@ -54,12 +57,8 @@ impl Credentials {
                 _ => {}
             }
         }
-        let bare = |sent: &[u8]| match sent.split_at_checked("Bearer ".len()) {
-            Some((scheme, token)) if scheme.eq_ignore_ascii_case(b"Bearer ") => token.trim_ascii().to_vec(),
-            _ => sent.to_vec(),
-        };
         let needs_leader = has_leader.is_some_and(|value| value == "true");
-        let token = sent.map(|sent| bare(sent.as_bytes()));
+        let token = sent.map(|sent| token_in(sent.as_bytes(), request.uri().path()));
         let socket = &connection.caller;
         Self {
             arrived_at_ms: if token.is_some() { api.access.now_ms() } else { 0 },
@@ -88,6 +87,23 @@ impl Credentials {
     pub(crate) fn token(&self) -> Option<&[u8]> {
         self.token.as_deref()
     }
+}
+
+/// The token in a header, which has it bare, after `Bearer`, or as the password of basic authentication.
+///
+/// Many monitors can send only the last. Other routes do not take it, because a browser that has once sent it would add it to
+/// the requests of any web page.
+fn token_in(header: &[u8], path: &str) -> Vec<u8> {
+    let after = |scheme: &str| {
+        let (start, rest) = header.split_at_checked(scheme.len())?;
+        start.eq_ignore_ascii_case(scheme.as_bytes()).then(|| rest.trim_ascii())
+    };
+    let password = || {
+        let encoded = after("Basic ").filter(|_| MONITORING_PATHS.contains(&path))?;
+        let login = BASE64.decode(encoded).ok()?;
+        Some(login.splitn(2, |byte| *byte == b':').nth(1)?.to_vec())
+    };
+    password().unwrap_or_else(|| after("Bearer ").unwrap_or(header).to_vec())
 }
 
 /// The sender of a request.

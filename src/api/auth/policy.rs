@@ -6,6 +6,9 @@
 use aspen_store::mvcc::auth::Access;
 use axum::http::Method;
 
+/// The routes of monitors. They take basic authentication, and are served even on connections beyond the limit.
+pub(crate) const MONITORING_PATHS: [&str; 4] = ["/health", "/metrics", "/iroh-metrics", "/activity"];
+
 /// What [`super::authorize`] enforces for one route.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Policy(pub(super) Audience, pub(super) Class);

@@ -15,6 +15,7 @@ use hyper::body::Frame;
 use tonic::Status;
 
 use super::framing::{Messages, plain_prefix};
+use super::grpc_message;
 use super::long_watch_response::LongResponse;
 use crate::Shared;
 
@@ -85,5 +86,6 @@ impl Frames {
 pub(super) fn trailers(status: Status) -> Frame<Bytes> {
     let mut trailers = HeaderMap::new();
     status.add_header(&mut trailers).expect("the text of a status is percent-encoded");
+    grpc_message::escape_as_go(&mut trailers);
     Frame::trailers(trailers)
 }

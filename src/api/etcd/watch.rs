@@ -16,7 +16,7 @@ use aspen_model::messages::etcdserverpb::watch_request::RequestUnion;
 use aspen_model::messages::etcdserverpb::{
     WatchCancelRequest, WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse,
 };
-use aspen_model::{Event, KeyRange, Revision};
+use aspen_model::{AuthError, Event, KeyRange, Revision};
 use aspen_store::state::watch::{ChunkError, Chunks, LargeRevision, News, WatchStream, Watched};
 use bytes::Bytes;
 use futures::{StreamExt, stream};
@@ -27,6 +27,7 @@ use super::framing::Messages;
 use super::outgoing::Outgoing;
 use super::{Caller, Etcd};
 use crate::admission::open::{Charge, Priority};
+use crate::auth::authenticate::Who;
 use crate::conditions::{LEADERLESS_MAX_COUNT, Subscription};
 use crate::refusal::Refusal;
 use crate::traffic::OpenWatch;
@@ -375,12 +376,22 @@ impl Session {
         progress.try_for_each(|(watch_id, revision)| self.send_progress(watch_id, revision))
     }
 
-    /// Ends the watches that the client may not have any more, if users, roles or clients were changed.
+    /// Ends the watches that the client may not have any more, if users, roles or clients were changed. If the client must log in,
+    /// this ends the stream instead, because a stream cannot change its token.
     fn check_permissions(&mut self) -> Result<(), Refusal> {
         if self.etcd.ensure_current(&self.caller).is_ok() {
             return Ok(());
         }
-        self.caller = self.etcd.caller(self.caller.credentials())?;
+        let current = self.etcd.caller(self.caller.credentials())?;
+        match (&self.caller.who, &current.who) {
+            // Authentication was turned on. After this code, etcd's clients log in and resume their watches.
+            (Who::Anyone, Who::Nobody(reason @ (AuthError::NoUser | AuthError::BadToken))) => {
+                let refusal = Status::from(Refusal::from(reason.clone()));
+                return Err(Status::unavailable(refusal.message()).into());
+            }
+            (Who::User(_), Who::Nobody(AuthError::BadToken)) => return Err(AuthError::BadToken.into()),
+            _ => self.caller = current,
+        }
         let is_denied = |options: &Options| self.etcd.ensure_may_read(&self.caller, &options.range).is_err();
         let denied: BTreeSet<i64> =
             self.watches.iter().filter(|(_, options)| is_denied(options)).map(|(id, _)| *id).collect();

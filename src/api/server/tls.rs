@@ -244,8 +244,8 @@ fn readable(error: io::Error) -> io::Error {
 
 async fn refuse_plain(stream: &mut TcpStream) -> io::Result<()> {
     let length = PLAIN_REFUSAL.len();
-    let head = "HTTP/1.1 400 Bad Request\r\ncontent-type: application/json\r\nconnection: close";
-    stream.write_all(format!("{head}\r\ncontent-length: {length}\r\n\r\n{PLAIN_REFUSAL}").as_bytes()).await?;
+    let head = "HTTP/1.1 400 Bad Request\r\nContent-Type: application/json\r\nConnection: close";
+    stream.write_all(format!("{head}\r\nContent-Length: {length}\r\n\r\n{PLAIN_REFUSAL}").as_bytes()).await?;
     linger(stream).await
 }
 

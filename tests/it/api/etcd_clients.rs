@@ -247,7 +247,7 @@ async fn token_of_a_node_is_the_password_of_its_first_administrator() {
         let user = json!({"name": "root", "password": "r"}).to_string();
         request(node.http(), "POST", "/v3/auth/user/add", headers, user.as_bytes()).status
     };
-    assert_eq!(add("content-type: application/json\r\n"), 401);
+    assert_eq!(add("content-type: application/json\r\n"), 400);
     assert_eq!(add(&format!("authorization: {token}\r\ncontent-type: application/json\r\n")), 200);
 }
 

@@ -157,8 +157,8 @@ async fn streams_leases_and_waiting_locks_outlive_their_token_and_end_with_their
     println!("phase: the user is deleted");
     call(&node, &root, "auth/user/delete", &json!({"name": "ann"}));
     call(&node, &root, "kv/put", &json!({"key": text("a/leader"), "value": text("secret")}));
-    for (stream, end) in streams.iter_mut().zip(["canceled", "error", "error"]) {
-        assert!(!read_until(stream, end).contains(text("secret").as_str().unwrap()));
+    for stream in &mut streams {
+        assert!(!read_until(stream, "error").contains(text("secret").as_str().unwrap()));
     }
     renewals.send(&LeaseKeepAliveRequest { id: 1 });
     assert_eq!(renewals.next::<LeaseKeepAliveResponse>().await, Err("16".to_owned()));

@@ -90,7 +90,7 @@ fn malformed_requests_are_refused_with_the_place_and_write_nothing() {
     let addr = node.http();
     let plain = request(addr, "POST", "/write", "content-type: text/plain\r\n", b"{}");
     assert_error(&plain, 415, "wrong_content_type", &["text/plain", "application/json"]);
-    assert_error(&node.get("/v2/keys"), 404, "unknown_path", &["/v2/keys", "docs/http-api.md"]);
+    assert_error(&node.get("/keys"), 404, "unknown_path", &["/keys", "docs/http-api.md"]);
     let wrong = node.get("/write");
     assert_error(&wrong, 405, "wrong_method", &["GET is not allowed for /write", "'allow'"]);
     assert!(wrong.head.contains("allow: post"), "{wrong:?}");

@@ -14,7 +14,7 @@ use prost::Message;
 #[derive(Clone)]
 pub struct Grpc(SendRequest<Full<Bytes>>);
 
-/// The code and the percent-encoded message of a call that failed.
+/// The code and the message of a call that failed.
 pub type Status = (u32, String);
 
 impl Grpc {
@@ -71,7 +71,7 @@ pub async fn messages<A: Message + Default>(response: Response<Incoming>) -> Res
 }
 
 fn ensure_ok(headers: &HeaderMap) -> Result<(), Status> {
-    let text = |name| headers.get(name).map_or("", |value| value.to_str().unwrap()).replace("%20", " ");
+    let text = |name| headers.get(name).map_or("", |value| value.to_str().unwrap()).to_owned();
     match text("grpc-status").parse().unwrap() {
         0 => Ok(()),
         code => Err((code, text("grpc-message"))),

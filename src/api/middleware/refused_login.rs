@@ -1,0 +1,35 @@
+//! Refuses a request without a valid token as etcd does, because etcd's clients log in again only if they get its code and text.
+//!
+//! Aspen has reasons that etcd lacks, such as a node's token or a revoked client. They go beside etcd's text: in the gRPC
+//! metadata `aspen-reason`, and in the field `aspen` of the gateway's JSON.
+
+use aspen_model::{AuthError, KvError};
+use axum::Json;
+use axum::response::{IntoResponse, Response};
+use serde_json::json;
+use tonic::Status;
+
+use crate::auth::authenticate::Credentials;
+use crate::error::ApiError;
+use crate::refusal::{Refusal, error_form, refused, refused_as_json};
+
+/// The response to a call of one of etcd's methods, if `error` means that its token is missing, wrong or revoked.
+pub(super) fn response(error: &ApiError, sender: &Credentials, is_grpc: bool) -> Option<Response> {
+    let refusal = Refusal::from(match error {
+        ApiError::Unauthorized { .. } if sender.token().is_none() => AuthError::NoUser,
+        ApiError::Unauthorized { .. } => AuthError::BadToken,
+        ApiError::Kv(KvError::Auth(AuthError::NotAdmitted)) => AuthError::BadToken,
+        _ => return None,
+    });
+    sender.trace.note_refusal(&refusal);
+    let mut status = Status::from(refusal);
+    if is_grpc {
+        let reason = error.to_string().parse().expect("these errors have fixed texts in ASCII");
+        status.metadata_mut().insert("aspen-reason", reason);
+        return Some(refused(status.into()));
+    }
+    let mut body = error_form(&status);
+    body["aspen"] = json!(error.form().error);
+    let (head, _) = refused_as_json(status.into()).into_parts();
+    Some((head, Json(body)).into_response())
+}
