@@ -36,7 +36,7 @@ pub use self::writer::flush;
 /// `openraft::raft` logs errors that it also returns, even during an orderly stop. The only error of its heartbeats is a
 /// reply that arrives after the stop. `ractor_cluster` warns of each session that ends. netwatch warns again and again
 /// where netlink is not permitted.
-pub const DEFAULT_FILTER: &str = "warn,aspen=info,aspen_node=info,openraft=error,openraft::raft=off,openraft::core::heartbeat=off,ractor_cluster=error,iroh=error,iroh::socket=off,iroh_relay::server=off,netwatch::netmon=error,noq_proto=error,hiqlite=error,hiqlite::init=off";
+pub const DEFAULT_FILTER: &str = "warn,aspen=info,aspen_node=info,openraft=error,openraft::raft=off,openraft::core::heartbeat=off,ractor_cluster=error,iroh=error,iroh::socket=off,iroh_relay::server=off,netwatch::netmon=error,noq_proto=error,rustls=error,hiqlite=error,hiqlite::init=off";
 
 /// How logs are written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
