@@ -87,17 +87,18 @@ async fn run_command(mut cli: Cli, known: Option<KnownClusters>, mut terminal: T
         terminal.colours = Colours::OF_JSON;
     }
     // With `--json`, the standard error holds one document, so a warning must wait for the outcome.
-    let warning = mistakes::find(&cli.command);
-    if !json && let Some(warning) = warning {
-        terminal.note(&format!("warning: {warning}"));
+    let ignored_user = password::ignored_user_warning(&cli.globals).filter(|_| cli.command.logs_in());
+    let warnings: Vec<_> = ignored_user.into_iter().chain(mistakes::find(&cli.command)).collect();
+    if !json {
+        warnings.iter().for_each(|warning| terminal.note(&format!("warning: {warning}")));
     }
     let result = match client_for(&mut cli, known.clone(), &mut terminal).await {
         Ok(client) => dispatch(cli, &client, known.as_ref(), &mut terminal).await,
         Err(error) => Err(error),
     };
     let result = result.and_then(|exit| terminal.flush().map(|()| exit));
-    if json && result.is_ok() && warning.is_some() {
-        writeln!(terminal.stderr, "{}", serde_json::json!({ "warning": warning })).ok();
+    if json && result.is_ok() && !warnings.is_empty() {
+        writeln!(terminal.stderr, "{}", serde_json::json!({ "warning": warnings.join("; ") })).ok();
     }
     result.unwrap_or_else(|error| {
         // A reader that has seen enough is no failure.

@@ -47,6 +47,15 @@ pub(super) fn of_user(globals: &Globals) -> Result<Option<(String, String)>, Cli
     Ok(Some((user, password)))
 }
 
+/// A warning if a token file overrides `ASPEN_USER`, because the token may have more permissions than that user.
+pub(super) fn ignored_user_warning(globals: &Globals) -> Option<&'static str> {
+    let is_ignored =
+        globals.user.is_none() && globals.token_file.is_some() && variable("ASPEN_USER").is_some();
+    is_ignored.then_some(
+        "ASPEN_USER is ignored, and the command has the permissions of the token in --token-file or ASPEN_TOKEN_FILE. To log in instead, pass --user NAME",
+    )
+}
+
 fn file_of(globals: &Globals) -> Option<PathBuf> {
     globals.password_file.clone().or_else(|| Some(home::expand(variable("ASPEN_PASSWORD_FILE")?.into())))
 }

@@ -20,6 +20,18 @@ fn with_ann() -> User {
 }
 
 #[test]
+fn a_user_in_the_environment_that_a_token_overrides_gets_a_warning() {
+    let user = User::of_serving_node();
+    let both = "ASPEN_USER=ann ASPEN_PASSWORD=secret aspen";
+    user.runs(&format!("{both} put a 1"), 0, "warning: ASPEN_USER is ignored");
+    user.runs(&format!("{both} --json get a"), 0, r#"{"warning":"ASPEN_USER is ignored"#);
+    for (arguments, code) in [("--user ann get a", REFUSED), ("wait-ready", 0)] {
+        let said = user.runs(&format!("{both} {arguments}"), code, "");
+        assert!(!said.contains("ASPEN_USER"), "{said}");
+    }
+}
+
+#[test]
 fn users_and_roles_are_managed_and_enforced() {
     let user = with_ann();
     user.runs("aspen auth status; aspen user list; aspen user get ann", 0, "enabled\nann\nroot\napp\n");
