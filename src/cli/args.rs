@@ -79,7 +79,7 @@ pub struct Globals {
     #[arg(long, global = true, env = "ASPEN_CLUSTER_ID", value_name = "ID")]
     pub cluster_id: Option<ClusterId>,
 
-    /// File that contains the bearer token [default: without --addr and --cert, that of the local node, if it is readable]
+    /// File that contains the bearer token [default: for the local node, its own token if that is readable and --cert is not given]
     #[arg(long, global = true, env = "ASPEN_TOKEN_FILE", value_name = "FILE", value_parser = home_path())]
     pub token_file: Option<PathBuf>,
 
@@ -95,7 +95,8 @@ pub struct Globals {
     #[arg(skip)]
     pub(crate) login: Option<Login>,
 
-    /// PEM file with the CA certificates for https:// addresses [default: the system's CAs]
+    /// PEM file with the CA certificates for the https:// addresses in --addr [default: the local node's certificate for
+    /// that node, and otherwise the system's CAs]
     #[arg(long, global = true, env = "ASPEN_CA_CERT", value_name = "FILE", alias = "cacert", value_parser = home_path())]
     pub ca_cert: Option<PathBuf>,
 
@@ -142,13 +143,25 @@ impl Globals {
         TlsFiles { authorities: self.ca_cert.clone(), identity }
     }
 
+    /// The node on this machine, unless `--addr` names anything else.
+    pub(super) fn local_node(&self) -> Option<LocalNode> {
+        match &self.addr[..] {
+            [] => Some(LocalNode::find()),
+            [address] => Some(LocalNode::find()).filter(|node| node.listens_at(address)),
+            _ => None,
+        }
+    }
+
     /// Where members listen, as was said or by default.
     pub(super) fn addresses(&self) -> Vec<Address> {
-        if !self.addr.is_empty() {
-            return self.addr.clone();
+        // The settings also supply the `https://` that the address of a local node lacks.
+        let lacks_tls = |node: &LocalNode| self.addr.iter().all(|given| node.has_tls() && !given.has_tls());
+        let Some(node) = self.local_node().filter(lacks_tls) else { return self.addr.clone() };
+        match node.socket_instead_of_port() {
+            Some(socket) if self.cert.is_none() => vec![socket],
+            _ if node.certificate().is_some() => vec![node.address()],
+            _ => vec![node.certified_address()],
         }
-        let node = LocalNode::find();
-        vec![if self.pinned_certificate().is_some() { node.address() } else { node.certified_address() }]
     }
 
     /// Opens connections to those addresses.
@@ -164,8 +177,10 @@ impl Globals {
         Self { addr: self.addr.iter().filter(|given| *given == address).cloned().collect(), ..self.clone() }
     }
 
+    /// The certificate by which the local node is recognised, unless the user names both an `https://` address and a CA to check it.
     fn pinned_certificate(&self) -> Option<PathBuf> {
-        (self.addr.is_empty() && self.ca_cert.is_none()).then(LocalNode::find)?.certificate()
+        let is_checked_by_ca = self.ca_cert.is_some() && self.addr.iter().any(Address::has_tls);
+        self.local_node().filter(|_| !is_checked_by_ca)?.certificate()
     }
 }
 

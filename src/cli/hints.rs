@@ -123,8 +123,11 @@ impl Reach {
         let words = match &words[..] {
             // `init` takes one address, and only the user knows which.
             ["init", ..] if !several.is_empty() => [&["--addr", "NODE_ADDRESS"], &words[..]].concat(),
-            // A cluster's ID must be confirmed for all of its addresses.
-            ["--addr", one, rest @ ..] if several.contains(one) && rest.first() == Some(&"--cluster-id") => {
+            // A cluster's ID must be confirmed for all of its addresses. The local node needs none, and is reached as before.
+            ["--addr", one, rest @ ..]
+                if (several.contains(one) || addresses.is_none())
+                    && rest.first() == Some(&"--cluster-id") =>
+            {
                 rest.to_vec()
             }
             _ => words,
@@ -184,5 +187,12 @@ mod tests {
         }
         let unchanged = "`aspen ticket new` there, `aspen doctor` on node 2, aspen status, `aspen backup`, `aspen txn --help`";
         assert_eq!(reach.complete(unchanged), unchanged);
+    }
+
+    #[test]
+    fn a_command_for_the_local_node_gets_no_address() {
+        let reach = Reach::of(&Globals::try_parse_from(["aspen", "--ca-cert", "ca.pem"]).unwrap());
+        let completed = reach.complete("`aspen --addr https://127.0.0.1:1 --cluster-id 7 status`");
+        assert_eq!(completed, "`aspen --ca-cert ca.pem --cluster-id 7 status`");
     }
 }

@@ -64,7 +64,6 @@ use std::pin::Pin;
 
 use self::error::CliError;
 use self::hints::Reach;
-use self::local_node::LocalNode;
 use self::outage::Outage;
 use aspen_bench::http::HttpNodes;
 use aspen_client::token::HttpToken;
@@ -154,7 +153,7 @@ fn token_of(globals: &Globals) -> Result<Option<HttpToken>, CliError> {
         _ if globals.login.is_some() => Ok(None),
         Some(path) => Ok(Some(HttpToken::read(path)?)),
         // The node's token goes to no other address, and does not override the user of a certificate.
-        None if globals.addr.is_empty() && globals.cert.is_none() => Ok(LocalNode::find().token()),
+        None if globals.cert.is_none() => Ok(globals.local_node().and_then(|node| node.token())),
         None => Ok(None),
     }
 }

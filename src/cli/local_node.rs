@@ -1,9 +1,12 @@
 //! Finds the client port of this machine's node, and its token, in the node's settings.
 //!
 //! A file that cannot be read or understood counts as absent: it is the node's job to report it.
+//!
+//! # Invariants
+//! The node's token goes only to the node's own port or socket.
 
 use std::env;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs, UdpSocket};
 use std::path::{Path, PathBuf};
 
 use aspen_client::tls::read_certificates;
@@ -30,6 +33,8 @@ pub(super) struct LocalNode {
     http_addr: String,
     http_token_file: Option<PathBuf>,
     tls_cert: Option<PathBuf>,
+    client_ca: Option<PathBuf>,
+    unix_socket: Option<PathBuf>,
     advertise_client_urls: Vec<String>,
 }
 
@@ -68,32 +73,90 @@ impl LocalNode {
         HttpToken::read(&path.filter(|path| path.is_absolute() && path.is_file())?).ok()
     }
 
+    pub fn has_tls(&self) -> bool {
+        self.tls_cert.is_some()
+    }
+
+    /// The node's Unix socket, if its port demands a client certificate.
+    pub fn socket_instead_of_port(&self) -> Option<Address> {
+        let path = self.unix_socket.as_ref().filter(|path| self.client_ca.is_some() && path.is_absolute())?;
+        format!("unix://{}", path.to_str()?).parse().ok()
+    }
+
+    /// Whether an address leads to the node's port, and to no other.
+    pub fn listens_at(&self, address: &Address) -> bool {
+        let own = self.http_addr();
+        let is_own = |addr: SocketAddr| {
+            let is_covered = own.ip().is_unspecified() && (own.is_ipv6() || addr.is_ipv4());
+            addr == own || (is_covered && addr.port() == own.port() && is_of_this_machine(addr))
+        };
+        if let Ok(addr) = address.authority().parse() {
+            return is_own(addr);
+        }
+        // A name may resolve differently when the client connects, which only TLS would notice.
+        self.has_tls() && address.authority().to_socket_addrs().is_ok_and(|mut all| all.all(is_own))
+    }
+
+    fn http_addr(&self) -> SocketAddr {
+        let set = self.http_addr.to_ascii_lowercase().replace("localhost", "127.0.0.1").parse().ok();
+        set.filter(|addr: &SocketAddr| addr.port() != 0).unwrap_or(DEFAULT_ADDR)
+    }
+
     /// Where the node listens.
     pub fn address(&self) -> Address {
-        let set = self.http_addr.to_ascii_lowercase().replace("localhost", "127.0.0.1").parse().ok();
-        let set = set.filter(|addr: &SocketAddr| addr.port() != 0);
-        let mut addr = set.unwrap_or(DEFAULT_ADDR);
+        let mut addr = self.http_addr();
         if addr.ip().is_unspecified() {
             // `[::]` also serves IPv4, and many containers have no `::1`.
             addr.set_ip(Ipv4Addr::LOCALHOST.into());
         }
-        let scheme = if self.tls_cert.is_some() { "https" } else { "http" };
+        let scheme = if self.has_tls() { "https" } else { "http" };
         format!("{scheme}://{addr}").parse().expect("a socket address with a port is valid")
     }
 
     /// The address for a client that checks the names in the certificate.
     pub fn certified_address(&self) -> Address {
         let mut advertised = self.advertise_client_urls.iter().filter_map(|url| url.parse().ok());
-        advertised
-            .find(Address::has_tls)
-            .filter(|_| self.tls_cert.is_some())
-            .unwrap_or_else(|| self.address())
+        advertised.find(Address::has_tls).filter(|_| self.has_tls()).unwrap_or_else(|| self.address())
     }
+}
+
+/// The kernel sends to an address of this machine from that same address. Connecting a UDP socket shows that, and sends nothing.
+fn is_of_this_machine(addr: SocketAddr) -> bool {
+    let any: IpAddr =
+        if addr.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
+    let source = || {
+        let socket = UdpSocket::bind((any, 0))?;
+        socket.connect(addr)?;
+        socket.local_addr()
+    };
+    addr.ip().is_loopback() || source().is_ok_and(|source| source.ip() == addr.ip())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_an_address_of_its_own_port_is_the_node() {
+        for (settings, address, is_own) in [
+            ("", "127.0.0.1:4600", true),
+            ("", "127.0.0.1:4601", false),
+            ("", "127.0.0.2:4600", false),
+            ("", "localhost:4600", false),
+            ("", "unix:///run/aspen/client.sock", false),
+            ("http_addr = '10.0.0.1:1'\ntls_cert = 'a'", "https://10.0.0.1:1", true),
+            ("http_addr = '10.0.0.1:1'\ntls_cert = 'a'", "https://10.0.0.2:1", false),
+            ("http_addr = '10.0.0.1:1'\ntls_cert = 'a'", "https://localhost:1", false),
+            ("http_addr = '0.0.0.0:1'", "127.0.0.2:1", true),
+            ("http_addr = '0.0.0.0:1'", "127.0.0.1:2", false),
+            ("http_addr = '0.0.0.0:1'", "[::1]:1", false),
+            ("http_addr = '[::]:1'", "localhost:1", false),
+            ("http_addr = '[::]:1'\ntls_cert = 'a'", "https://localhost:1", true),
+        ] {
+            let node: LocalNode = toml::from_str(settings).unwrap();
+            assert_eq!(node.listens_at(&address.parse().unwrap()), is_own, "{address} with {settings}");
+        }
+    }
 
     #[test]
     fn the_address_follows_the_settings_and_odd_ones_give_the_default() {

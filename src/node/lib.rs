@@ -33,6 +33,7 @@ mod startup;
 pub mod supervisor;
 mod tasks;
 
+use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -126,6 +127,7 @@ async fn run_on_raft(
 ) -> Result<(), NodeError> {
     // The parts go on while this node, which was told to stop, hands the leadership over.
     let parts_stop = CancellationToken::new();
+    let tls_settings = Banner::tls_settings(&around.settings);
     let node = match (around.failure.is_some(), Node::start(around, &stop, parts_stop.clone()).await) {
         (_, Err(error @ (NodeError::Stopped | NodeError::Restart(_)))) | (false, Err(error)) => {
             return Err(error);
@@ -135,7 +137,7 @@ async fn run_on_raft(
         (_, Ok(node)) => node,
     };
     readiness.started(&node.api);
-    announce(&node.banner());
+    announce(&node.banner(tls_settings));
     os::systemd::ready(&node.running.cluster.status());
     tokio::select! {
         () = node.await_stop(&stop) => {
@@ -287,7 +289,7 @@ impl Node {
         stop.now.cancel();
     }
 
-    fn banner(&self) -> Banner {
+    fn banner(&self, tls_settings: Option<PathBuf>) -> Banner {
         let Resources { config, data_dir, endpoint, http_addr, ticket, founders, .. } = &self.resources;
         Banner {
             peer: endpoint.own_peer(),
@@ -295,7 +297,8 @@ impl Node {
             http_addr: *http_addr,
             token_file: config.http_token_path(),
             login: Banner::login_flags(config),
-            has_tls: config.tls_cert.is_some(),
+            tls_flags: Banner::tls_flags(config),
+            tls_settings,
             data_dir: data_dir.path().to_owned(),
             status: self.running.cluster.status(),
             in_memory: config.storage == Storage::Memory,

@@ -256,7 +256,7 @@ fn check_range(loaded: &Loaded, key: &Key) -> Result<(), ConfigError> {
 
 impl Loaded {
     /// The layer that set a key.
-    pub(super) fn origin(&self, key: &str) -> Origin {
+    pub(crate) fn origin(&self, key: &str) -> Origin {
         self.values.get(key).map_or(Origin::Default, |(_, origin)| origin.clone())
     }
 

@@ -6,6 +6,8 @@ use aspen_store::offline::recover::{Recovered, RecoveryPlan};
 use aspen_store::offline::verify::Report;
 use aspen_store::suggest::quoted;
 
+use crate::startup::banner::reachable;
+
 /// How an empty node joins a cluster.
 #[derive(Clone, Copy)]
 pub(super) enum JoinsBy {
@@ -48,7 +50,7 @@ pub(super) fn new_cluster(plan: &RecoveryPlan, recovered: &Recovered, joins_by: 
     let Recovered { cluster_id, log_id } = recovered;
     let id = plan.node_id;
     let own = plan.members.iter().find(|member| member.node_id == id);
-    let addr = own.and_then(|member| member.info.http_addr);
+    let addr = own.and_then(|member| member.info.http_addr).map(reachable);
     let addr = addr.map_or_else(String::new, |addr| format!(" --addr {}", quoted(addr.to_string())));
     let aspen = format!("aspen{addr} --cluster-id {cluster_id}");
     let (settings, join) = match joins_by {
@@ -66,7 +68,8 @@ pub(super) fn new_cluster(plan: &RecoveryPlan, recovered: &Recovered, joins_by: 
         "node {id} is the only member of the new cluster {cluster_id}, as of log entry {log_id}. Next:\n\
          \x20 1. Start the node with its usual settings{settings}.\n\
          \x20    If this directory is only a copy to read, start it with free ports and no other settings, and skip step 3.\n\
-         \x20 2. Check its data. Add --token-file, or https:// and the TLS flags, if the node requires them:\n\
+         \x20 2. Check its data, as root on this machine. `aspen` takes the token and the certificate from the settings in\n\
+         \x20    ASPEN_CONFIG or /etc/aspen/aspen.toml. If the node has users and no token, add --user root.\n\
          \x20      {aspen} status\n\
          \x20      {aspen} range --limit 10\n\
          \x20 3. Start each other node on an empty data directory, {join}\n\

@@ -1,14 +1,14 @@
 //! What a node says when its ports are open: who it is, and what to try next.
 
 use std::fmt;
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 
 use aspen_model::{ClusterStatus, NodeState, Peer, ROOT};
 use aspen_store::suggest::{quoted, quoted_absolute};
 use aspen_transport::secret_file;
 
-use crate::config::Config;
+use crate::config::{Config, Loaded, Origin};
 
 /// Who a node is, and what to try next.
 #[derive(Clone, Debug)]
@@ -19,8 +19,10 @@ pub struct Banner {
     pub name: Option<String>,
     /// Where its HTTP API listens.
     pub http_addr: SocketAddr,
-    /// Whether that port speaks TLS.
-    pub has_tls: bool,
+    /// The flags with which `aspen` gets through the TLS of that port, if it has any.
+    pub tls_flags: Option<String>,
+    /// The file of settings that `aspen` can read instead of those flags.
+    pub tls_settings: Option<PathBuf>,
     /// The file with the token that it asks for.
     pub token_file: Option<PathBuf>,
     /// The flags with which `aspen` logs in, if it must.
@@ -37,10 +39,15 @@ pub struct Banner {
     pub hiqlite: Option<String>,
 }
 
+/// The address at which this machine reaches a port. For a wildcard that is IPv4's loopback address, which `[::]` serves too.
+pub(crate) fn reachable(addr: SocketAddr) -> SocketAddr {
+    if addr.ip().is_unspecified() { (Ipv4Addr::LOCALHOST, addr.port()).into() } else { addr }
+}
+
 impl fmt::Display for Banner {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { peer, http_addr, has_tls, data_dir, status, in_memory, hiqlite, .. } = self;
-        let url = format!("{}://{http_addr}", if *has_tls { "https" } else { "http" });
+        let Self { peer, http_addr, tls_flags, data_dir, status, in_memory, hiqlite, .. } = self;
+        let url = format!("{}://{http_addr}", if tls_flags.is_some() { "https" } else { "http" });
         writeln!(f, "Aspen {} — node {}", env!("CARGO_PKG_VERSION"), peer.node_id)?;
         if let Some(hiqlite) = hiqlite {
             writeln!(f, "  hiqlite     {hiqlite}")?;
@@ -55,9 +62,9 @@ impl fmt::Display for Banner {
             }
         }
         // Browsers and certificates do not accept a wildcard address.
-        let url = match (http_addr.ip().is_unspecified(), has_tls) {
+        let url = match (http_addr.ip().is_unspecified(), tls_flags.is_some()) {
             (false, _) => url,
-            (true, false) => format!("http://127.0.0.1:{}", http_addr.port()),
+            (true, false) => format!("http://{}", reachable(*http_addr)),
             (true, true) => format!("https://NAME_IN_CERTIFICATE:{}", http_addr.port()),
         };
         writeln!(f, "  console     {url}/")?;
@@ -90,34 +97,64 @@ impl Banner {
         })
     }
 
+    /// The flags for a node with TLS. They trust its own certificate, because the node does not know its CA's file.
+    pub(crate) fn tls_flags(config: &Config) -> Option<String> {
+        let client = if config.client_ca.is_some() { " --cert FILE --cert-key FILE" } else { "" };
+        Some(format!(" --ca-cert {}{client}", quoted_absolute(config.tls_cert.as_ref()?)))
+    }
+
+    /// The file of settings of a node with TLS, if `aspen` finds all that it needs there.
+    pub(crate) fn tls_settings(settings: &Loaded) -> Option<PathBuf> {
+        let Origin::File(file) = settings.origin("tls_cert") else { return None };
+        let Config { tls_cert, client_ca, unix_socket, .. } = &settings.config;
+        let has_address = matches!(settings.origin("http_addr"), Origin::File(_) | Origin::Default);
+        let is_admitted = client_ca.is_none() || unix_socket.is_some();
+        (has_address && is_admitted && tls_cert.as_ref()?.is_absolute()).then_some(file)
+    }
+
     /// Writes the commands to try next.
     fn suggest(&self, f: &mut fmt::Formatter<'_>, url: &str) -> fmt::Result {
         let addr = url.trim_start_matches("http://");
         let token = self.token_file.as_deref().map(|file| format!(" --token-file {}", quoted_absolute(file)));
         let token = token.unwrap_or_default();
-        let aspen = format!("aspen --addr {}{token}", quoted(addr));
-        let with =
-            if self.has_tls { ", adding the TLS flags that this node requires (docs/access.md)" } else { "" };
+        let tls = self.tls_flags.as_deref().unwrap_or_default();
+        let aspen = match &self.tls_settings {
+            Some(file) => format!("ASPEN_CONFIG={} aspen{token}", quoted_absolute(file)),
+            None => format!("aspen --addr {}{tls}{token}", quoted(addr)),
+        };
         if self.status.state != NodeState::WaitingForInit {
             let aspen = aspen + self.login.as_deref().unwrap_or_default();
-            writeln!(f, "\nTry{with}:")?;
+            writeln!(f, "\nTry:")?;
             writeln!(f, "  {aspen} put greeting hello")?;
             writeln!(f, "  {aspen} get greeting")?;
-            // Only the probes answer without a token.
-            let path = if self.token_file.is_some() { "readyz" } else { "health" };
-            return writeln!(f, "  curl -s {}", quoted(format!("{url}/{path}")));
+            return writeln!(f, "  {aspen} status");
         }
         let ticket = self.data_dir.join("endpoint");
         writeln!(f, "\nThis node's ticket, for other nodes, is in {}", ticket.display())?;
         if self.makes_no_cluster {
             return Ok(());
         }
-        writeln!(f, "Try one of these{with}:")?;
+        writeln!(f, "Try one of these:")?;
         writeln!(f, "  {aspen} init   # bootstrap a new cluster")?;
+        let member = if tls.is_empty() { "MEMBER" } else { "https://MEMBER --ca-cert FILE" };
         writeln!(
             f,
-            "  aspen --addr MEMBER{token} member add-learner \"$(cat {})\"   # join an existing cluster",
+            "  aspen --addr {member}{token} member add-learner \"$(cat {})\"   # join an existing cluster",
             quoted_absolute(&ticket)
         )
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_wildcard_address_is_never_suggested() {
+        for (listens, suggested) in
+            [("0.0.0.0:1", "127.0.0.1:1"), ("[::]:1", "127.0.0.1:1"), ("10.0.0.1:1", "10.0.0.1:1")]
+        {
+            assert_eq!(reachable(listens.parse().unwrap()).to_string(), suggested);
+        }
     }
 }

@@ -31,8 +31,7 @@ pub(super) fn of_outsider(own: &str, report: &NodeReport) -> Option<Vec<Finding>
         if report.state != NodeState::Removed {
             return None;
         }
-        let action =
-            "ask a member about the cluster with --addr. This node's log says whether it can join again";
+        let action = "run `aspen doctor` on a member. This node's log says whether it can join again";
         findings.push(Finding::new(
             Severity::Critical,
             "node_removed",
@@ -93,7 +92,7 @@ fn availability(own: &str, topology: &Topology<'_>) -> Option<Finding> {
         let action = if topology.has_running_quorum() {
             "resolve the other findings. Enough voters are running, so the cluster will then serve again"
         } else {
-            "start the voters that are down. If they are running, ask one of them with --addr, because this node may be cut off or removed. If a majority is permanently lost, see `aspen-node recover --help`"
+            "start the voters that are down. If they are running, run `aspen doctor` on one of them, because this node may be cut off or removed. If a majority is permanently lost, see `aspen-node recover --help`"
         };
         return Some(Finding::new(Severity::Critical, "no_quorum", message, action));
     }

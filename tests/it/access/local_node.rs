@@ -8,7 +8,7 @@ use std::process::Command;
 use std::time::Instant;
 
 use super::write_secret;
-use crate::support::node::Node;
+use crate::support::node::{Node, free_tcp_port};
 use crate::support::tunnel::aspen;
 use crate::support::{PATIENCE, skipped};
 
@@ -16,13 +16,15 @@ use crate::support::{PATIENCE, skipped};
 const OTHER_USER: u32 = 47_110;
 
 #[test]
-fn the_token_of_the_local_node_is_sent_to_it_and_to_no_given_address() {
+fn the_token_of_the_local_node_is_sent_to_it_and_to_no_other_address() {
     let temporary = tempfile::tempdir().unwrap();
     let dir = temporary.path();
     let [token, other, settings] = ["token", "other", "aspen.toml"].map(|name| dir.join(name));
     write_secret(&token, "the-token-of-this-node");
     write_secret(&other, "the-token-of-another-node");
-    let mut node = Node::new(1, dir, &["--http-token-file", token.to_str().unwrap()]);
+    let extra = free_tcp_port().to_string();
+    let mut node =
+        Node::new(1, dir, &["--http-token-file", token.to_str().unwrap(), "--extra-http-addrs", &extra]);
     node.start_serving();
     let addr = node.http().to_string();
     let exit_code = |token_file: &str, flags: &[&str]| {
@@ -33,7 +35,9 @@ fn the_token_of_the_local_node_is_sent_to_it_and_to_no_given_address() {
     };
     let token = token.to_str().unwrap();
     assert_eq!(exit_code(token, &[]), Some(0));
-    assert_eq!(exit_code(token, &["--addr", &addr]), Some(4));
+    assert_eq!(exit_code(token, &["--addr", &addr]), Some(0));
+    // The settings that `aspen` reads do not say that this address is the node's too.
+    assert_eq!(exit_code(token, &["--addr", &extra]), Some(4));
     assert_eq!(exit_code(token, &["--token-file", other.to_str().unwrap()]), Some(4));
     for unusable in ["token", dir.to_str().unwrap(), dir.join("missing").to_str().unwrap()] {
         assert_eq!(exit_code(unusable, &[]), Some(4), "the node refuses the request for {unusable}");

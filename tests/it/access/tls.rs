@@ -4,6 +4,7 @@ mod chains;
 mod expiry;
 mod kinds;
 mod like_etcd;
+mod on_the_node;
 mod remedies;
 
 use std::io::{Read, Write};
