@@ -13,6 +13,7 @@ mod revocation;
 mod rights;
 mod sockets;
 mod tls;
+mod turning_on;
 mod unauthenticated_peers;
 
 use std::io::{ErrorKind, Read};
