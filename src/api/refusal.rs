@@ -151,7 +151,7 @@ fn of_auth(error: &AuthError) -> Option<(Code, &'static str)> {
     Some(match error {
         AuthError::NotEnabled => (FailedPrecondition, "authentication is not enabled"),
         AuthError::NoUser | AuthError::NoName { what: User } => (InvalidArgument, "user name is empty"),
-        AuthError::BadToken => (Unauthenticated, "invalid auth token"),
+        AuthError::BadToken | AuthError::NotAdmitted => (Unauthenticated, "invalid auth token"),
         AuthError::BadPassword => (InvalidArgument, "authentication failed, invalid user ID or password"),
         AuthError::Denied | AuthError::ClientDenied { .. } => (PermissionDenied, "permission denied"),
         AuthError::Outdated => (InvalidArgument, "revision of auth store is old"),
@@ -176,7 +176,6 @@ fn of_auth(error: &AuthError) -> Option<(Code, &'static str)> {
 fn code_of(error: &KvError) -> Code {
     match error {
         KvError::UnsupportedByBackend { .. } => Code::Unimplemented,
-        KvError::Auth(AuthError::NotAdmitted) => Code::Unauthenticated,
         KvError::Storage { .. } => Code::Internal,
         KvError::ClusterVersion { .. } | KvError::LeaderVersion { .. } => Code::FailedPrecondition,
         KvError::DeletesTooMuch { .. }
