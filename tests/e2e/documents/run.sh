@@ -29,7 +29,7 @@ exit_if_setup_only "$@"
 source scripts/lib/tested-build.sh
 find_binaries
 
-run=(python3 tests/e2e/documents/run.py --binaries "$ASPEN_BINARIES")
+run=(env "PYTHONPATH=$PWD/tests/e2e/support" python3 -B tests/e2e/documents/run.py --binaries "$ASPEN_BINARIES")
 # In a user namespace, root could not enter the directories of other users.
 unshare=(unshare --net)
 ((EUID == 0)) || unshare+=(--map-root-user)
