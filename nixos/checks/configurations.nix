@@ -60,6 +60,7 @@ let
   systems = {
     berlin = evaluate "berlin" threeSites;
     home = evaluate "home" threeSites;
+    secured = evaluate "paris" ../examples/secured.nix;
     named = evaluate "paris" {
       imports = [ ../examples/patroni.nix ];
       services.patroni.scope = "main";
@@ -85,7 +86,12 @@ let
       };
     };
   };
-  inherit (systems) berlin home named;
+  inherit (systems)
+    berlin
+    home
+    named
+    secured
+    ;
 
   template = (import ../template/flake.nix).outputs {
     inherit nixpkgs;
@@ -93,12 +99,24 @@ let
   };
   rome = template.nixosConfigurations.rome.config;
 
+  # The settings that the manual writes under systemd, where tests/e2e/hosts runs them.
+  recipeSettings = lib.pipe ../../docs/operating/secured-cluster.md [
+    builtins.readFile
+    (lib.splitString "aspen.toml <<END\n")
+    lib.last
+    (lib.splitString "END\n")
+    lib.head
+    (lib.replaceStrings [ "$host" ] [ "paris" ])
+    fromTOML
+  ];
+  withRecipeSettings = lib.recursiveUpdate (settings secured) recipeSettings;
+
   settings = system: system.services.aspen.settings;
   file = system: system.environment.etc."aspen/aspen.toml".source;
   expect = expr: expected: { inherit expr expected; };
   expectLines =
-    unit: lines:
-    expect (lib.subtractLists (lib.splitString "\n" named.systemd.units.${unit}.text) lines) [ ];
+    system: unit: lines:
+    expect (lib.subtractLists (lib.splitString "\n" system.systemd.units.${unit}.text) lines) [ ];
 
   failures = lib.runTests {
     "test: NixOS accepts each system" = expect (lib.concatMap (
@@ -123,16 +141,32 @@ let
     "test: the initial cluster" = expect (settings named).initial_cluster names;
     "test: the peer port is open" = expect named.networking.firewall.allowedUDPPorts [ 4601 ];
     "test: the client port is open" = expect named.networking.firewall.allowedTCPPorts [ 4600 ];
-    "test: the unit of readiness" = expectLines "aspen-ready.service" [
+    "test: the unit of readiness" = expectLines named "aspen-ready.service" [
       ''Environment="READY_TIMEOUT=120"''
     ];
-    "test: the backup's unit" = expectLines "aspen-backup.service" [
+    "test: the backup's unit" = expectLines named "aspen-backup.service" [
       ''Environment="ASPEN_ADDR=http://127.0.0.1:4600"''
       ''Environment="AWS_ENDPOINT_URL=https://s3.example.com"''
       ''Environment="BACKUP_RECIPIENTS=${recipient}"''
       ''Environment="BACKUP_S3_URL=s3://backups/aspen"''
       "LoadCredential=http-token:/run/secrets/token"
       "LoadCredential=s3-credentials:/run/secrets/s3"
+    ];
+
+    "test: the secured cluster has no warnings" = expect secured.warnings [ ];
+    "test: its ports" = expect secured.networking.firewall.allowedTCPPorts [
+      2381
+      4600
+    ];
+    "test: it has the settings of the recipe" = expect withRecipeSettings (settings secured);
+    "test: its node's unit" = expectLines secured "aspen.service" [
+      "MemoryMax=512M"
+      "SupplementaryGroups=aspen-tls"
+    ];
+    "test: its backup's unit" = expectLines secured "aspen-backup.service" [
+      ''Environment="ASPEN_ADDR=https://127.0.0.1:4600"''
+      "LoadCredential=ca-cert:/etc/aspen-tls/ca.pem"
+      "LoadCredential=http-token:/etc/credstore/aspen.http-token"
     ];
   };
 in

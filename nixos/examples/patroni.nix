@@ -19,7 +19,8 @@ in
   services.patroni = {
     settings.etcd3 = {
       host = config.services.aspen.settings.http_addr;
-      use_proxies = true; # only this machine's member
+      # Patroni would otherwise ask for the member list before it logs in, which is refused.
+      use_proxies = true;
       username = "patroni";
     };
     environmentFiles.PATRONI_ETCD3_PASSWORD = passwordFile;

@@ -5,9 +5,9 @@ import os
 from pathlib import Path
 
 from api_server import ApiServer
+from certified import CertifiedAspen
 from host import Host, wait_for
 from scenario import phase, run
-from stores import Aspen
 
 NAMESPACE = "/api/v1/namespaces/shop"
 # Without its cache the API server passes these pages and watches on to the store.
@@ -17,9 +17,9 @@ PAGE_SIZE = 50
 
 
 class ControlPlane:
-    def __init__(self, host: Host, cluster: Aspen):
+    def __init__(self, host: Host, cluster: CertifiedAspen):
         self.host = host
-        self.server = ApiServer(host, f"--etcd-servers {cluster.urls()} {API_SERVER_FLAGS}")
+        self.server = ApiServer(host, f"--etcd-servers {cluster.urls()} {cluster.api_server_flags} {API_SERVER_FLAGS}")
         self.server.write_kubeconfig(Path(".kube/config"))
         # With an election it would end itself when the test stops the API server.
         self.manager = host.start(
@@ -67,7 +67,7 @@ def list_in_pages(plane: ControlPlane) -> str:
     return path
 
 
-def kill_leader_while_scaling(cluster: Aspen, plane: ControlPlane) -> None:
+def kill_leader_while_scaling(cluster: CertifiedAspen, plane: ControlPlane) -> None:
     watch = plane.host.start("watch", "kubectl -n shop get pods --watch --output name")
     wait_for("the watch's first lines", watch.lines)
     leader = cluster.leader()
@@ -81,7 +81,7 @@ def kill_leader_while_scaling(cluster: Aspen, plane: ControlPlane) -> None:
     cluster.start([leader])
 
 
-def undo_delete(cluster: Aspen, plane: ControlPlane, kind: str) -> None:
+def undo_delete(cluster: CertifiedAspen, plane: ControlPlane, kind: str) -> None:
     def objects() -> dict[str, tuple[str, dict]]:
         items = plane.read(f"{kind}?labelSelector=undo")["items"]
         return {item["metadata"]["name"]: (item["metadata"]["uid"], item["data"]) for item in items}
@@ -95,7 +95,7 @@ def undo_delete(cluster: Aspen, plane: ControlPlane, kind: str) -> None:
     host.run(f"kubectl -n shop delete {kind} --selector undo")
     assert not objects()
     plane.create(kind, "after-the-delete")
-    host.run(f"aspen --addr {cluster.urls()} restore --prefix /registry/{kind}/shop/ --rev {revision}")
+    cluster.aspen(f"restore --prefix /registry/{kind}/shop/ --rev {revision}")
     events = [[event, name] for event in ("ADDED", "DELETED", "ADDED") for name in names]
     wait_for("the watch to show them again", lambda: [line.split()[:2] for line in watch.lines()] == events)
     assert objects() == before
@@ -104,8 +104,8 @@ def undo_delete(cluster: Aspen, plane: ControlPlane, kind: str) -> None:
 
 def play() -> None:
     host = Host(os.getpid())
-    with phase("the API server and the controller manager start on three nodes"):
-        cluster = Aspen(host)
+    with phase("the API server and the controller manager start on three nodes that require certificates"):
+        cluster = CertifiedAspen(host)
         plane = ControlPlane(host, cluster)
     with phase("the controllers fill a new namespace, and create the pods of a deployment"):
         host.run("kubectl create namespace shop")

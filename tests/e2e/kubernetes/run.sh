@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
-# Runs a Kubernetes API server and a controller manager on three nodes of Aspen, and uses them with kubectl while nodes
-# are killed. Then it runs the small form of tests/e2e/kubernetes-at-size/run.sh, with this API server and with an old one.
+# Runs a Kubernetes API server and a controller manager on three nodes of Aspen that require client certificates, and
+# uses them with kubectl while nodes are killed. Then it runs the small form of tests/e2e/kubernetes-at-size/run.sh, with
+# this API server and with an old one.
 # kubeadm's preflight checks of the store come first.
 #
 #   tests/e2e/kubernetes/run.sh              runs the test

@@ -8,6 +8,7 @@ import json
 import os
 import re
 import shutil
+import ssl
 import subprocess
 from abc import ABC, abstractmethod
 from collections.abc import Iterable, Sequence
@@ -29,6 +30,8 @@ class Store(ABC):
     """Members are numbered from 1. The end of a `with` block removes them."""
 
     name: str
+    scheme = "http"
+    tls: ssl.SSLContext | None = None
 
     def __init__(self, host: Host, size: int):
         self.host = host
@@ -56,7 +59,7 @@ class Store(ABC):
         return f"127.0.0.1:{4600 + 10 * member}"
 
     def urls(self) -> str:
-        return ",".join(f"http://{self.address(member)}" for member in self.members)
+        return ",".join(f"{self.scheme}://{self.address(member)}" for member in self.members)
 
     def running(self) -> list[int]:
         return [member for member, program in self.programs.items() if program.poll() is None]
@@ -75,9 +78,9 @@ class Store(ABC):
     def request(self, member: int, path: str, body: dict[str, Any] | None = None) -> Any:
         """Sends a GET, or a POST if there is a body. Returns the reply's JSON, or None after any failure."""
         data = None if body is None else json.dumps(body).encode()
-        request = Request(f"http://{self.address(member)}{path}", data, {"content-type": "application/json"})
+        request = Request(f"{self.scheme}://{self.address(member)}{path}", data, {"content-type": "application/json"})
         try:
-            with urlopen(request, timeout=30) as reply:
+            with urlopen(request, timeout=30, context=self.tls) as reply:
                 return json.load(reply)
         except (OSError, HTTPException):
             return None
