@@ -89,7 +89,7 @@ compile_scenario() { python3 -c 'import sys; compile(open(sys.argv[1]).read(), s
 scenarios_are_tests() {
   local scenario
   diff <(printf '%s\n' "${scenarios[@]}" | sed 's#.*/##; s#\.py$##' | grep -vE "$NIXOS_ONLY" | sort) \
-    <(tests/e2e/hosts/run.sh --list | grep -vx untidy | sort) ||
+    <(tests/e2e/hosts/run.sh --list | grep -vxE 'untidy|procedures|programs' | sort) ||
     { echo "tests/e2e/hosts/machines.py has other scenarios"; return 1; }
   for scenario in "${scenarios[@]}"; do
     grep -qE "^  $(basename "$scenario" .py)(\.node)? =( |$)" nixos/tests/default.nix ||
@@ -102,7 +102,7 @@ examples_are_documented() {
   python3 - <<'END'
 from pathlib import Path
 
-pages = ["docs/kubernetes.md", "docs/operating/deploy.md"]
+pages = ["docs/kubernetes.md", "docs/operating/deploy.md", "docs/operating/secured-cluster.md"]
 document = "".join(Path(page).read_text() for page in pages)
 examples = list(Path("nixos/examples").glob("*.nix"))
 assert examples, "there are no examples"

@@ -15,6 +15,8 @@ from dataclasses import dataclass
 from pathlib import Path
 
 import guest_check
+import procedures
+import programs
 import untidy
 from driver import Driver, run, subtest
 from guest import Guest
@@ -30,8 +32,11 @@ WANTED_BY = {"aspen-backup.timer": "timers.target", "aspen-ready.service": "aspe
 GUEST_CHECK = "guests"
 GUEST_SCENARIOS = (GUEST_CHECK, "cluster", "partition", "crash")
 UNTIDY = "untidy"
-CONTAINER_SCENARIOS = (*SCENARIOS, UNTIDY)
+# Scenarios on the manual's secured cluster.
+SECURED = {"procedures": procedures, "programs": programs}
+CONTAINER_SCENARIOS = (*SCENARIOS, UNTIDY, *SECURED)
 HOSTS = SCENARIOS | {GUEST_CHECK: guest_check.hosts, UNTIDY: untidy.hosts}
+HOSTS |= {name: scenario.hosts for name, scenario in SECURED.items()}
 
 
 @dataclass
@@ -100,6 +105,8 @@ def play(scenario: str, kind: type[Driver], debian: Path, package: Path, scratch
             elif scenario == UNTIDY:
                 run_script("cluster", machines)
                 untidy.check(machines)
+            elif scenario in SECURED:
+                SECURED[scenario].check(machines)
             else:
                 run_script(scenario, machines)
         except Exception as failure:

@@ -1,6 +1,8 @@
 #!/usr/bin/env bash
 # Runs the scenarios of nixos/tests on real systemd hosts: Debian under systemd-nspawn, each with an address of
 # its own on a bridge, the packaged units, and the binaries of this checkout.
+# Two more scenarios set up the manual's secured cluster with the manual's own commands: `procedures` then follows its
+# operating guides, and `programs` runs Patroni and other clients of etcd.
 #
 #   tests/e2e/hosts/run.sh                  all scenarios
 #   tests/e2e/hosts/run.sh SCENARIO...      only these
@@ -13,8 +15,8 @@
 # KVM is not needed, but this machine must be x86-64. The scenarios are cluster, partition and crash, and before them
 # guests, which checks the kernel, cgroup v2, the firewall and the loss of unsynced data.
 #
-# Needs root, Linux with systemd-nspawn, and Debian's archive for the first run; on Debian or Ubuntu it installs what is
-# missing. The hosts' system is made once and kept in ~/.cache/aspen (ASPEN_HOSTS_CACHE). The hosts are in a
+# Needs root, Linux with systemd-nspawn, and Debian's archive and npm for the first run; on Debian or Ubuntu it installs
+# what is missing. The hosts' system is made once and kept in ~/.cache/aspen (ASPEN_HOSTS_CACHE). The hosts are in a
 # network namespace of their own, and all is removed at the end; the journals of a scenario that failed are kept.
 # ASPEN_BINARIES is a directory with aspen-node and aspen; without it they are built with the profile dev, or
 # release with --vm.
@@ -24,8 +26,14 @@ cd "$(dirname "${BASH_SOURCE[0]}")/../../.."
 
 SUITE=bookworm
 PACKAGES=systemd,systemd-sysv,dbus,iproute2,nftables,procps,curl,udev,libnss-myhostname,libfaketime
+# A scenario starts the servers that it needs.
+# shellcheck disable=SC2016 # mmdebstrap passes the root as $1.
+DISABLE_SERVERS='rm -f "$1"/etc/systemd/system/multi-user.target.wants/patroni.service \
+  "$1"/etc/systemd/system/multi-user.target.wants/postgresql.service \
+  "$1"/etc/systemd/system/multi-user.target.wants/prometheus.service'
 
 vm=
+NPM_PACKAGE=
 TOOLS=(python3:python3 mmdebstrap:mmdebstrap ip:iproute2 nsenter:util-linux)
 if [[ ${1:-} == --vm ]]; then
   shift
@@ -34,9 +42,13 @@ if [[ ${1:-} == --vm ]]; then
   TOOLS+=(qemu-system-x86_64:qemu-system-x86 mkfs.ext4:e2fsprogs setpriv:util-linux)
 else
   TOOLS+=(systemd-nspawn:systemd-container cc:gcc)
+  # The programs that use the secured cluster.
+  PACKAGES+=,openssl,etcd-client,nodejs,patroni,python3-etcd,postgresql,prometheus
+  NPM_PACKAGE=etcd3@1.1.2
 fi
 
 source scripts/lib/suite.sh
+export PYTHONPATH="$PWD/tests/e2e/support"
 if [[ ${1:-} == --list ]]; then
   install_missing python3:python3
   exec python3 -c 'import sys; sys.path.insert(0, "tests/e2e/hosts"); import run
@@ -50,7 +62,7 @@ for tool in "${TOOLS[@]%%:*}"; do
 done
 
 CACHE="${ASPEN_HOSTS_CACHE:-${XDG_CACHE_HOME:-$HOME/.cache}/aspen}"
-DEBIAN="$CACHE/debian-$SUITE-$(printf %s "$PACKAGES" | cksum | cut -d ' ' -f 1)"
+DEBIAN="$CACHE/debian-$SUITE-$(printf %s "$PACKAGES$NPM_PACKAGE" | cksum | cut -d ' ' -f 1)"
 if [[ ! -d $DEBIAN ]]; then
   # Ubuntu's apt does not know the keys of Debian's archive. mmdebstrap hands them to it, and asks gpg whether it must.
   install_missing /usr/share/keyrings/debian-archive-keyring.gpg:debian-archive-keyring gpg:gpg
@@ -58,8 +70,14 @@ if [[ ! -d $DEBIAN ]]; then
   making="$(mktemp -d "$CACHE/making-XXXXXX")"
   trap 'rm -rf --one-file-system "$making"' EXIT
   # The guests' kernel boots without an initrd.
-  INITRD=No mmdebstrap --quiet --variant=minbase --include="$PACKAGES" "$SUITE" "$making/root" ||
+  INITRD=No mmdebstrap --quiet --variant=minbase --include="$PACKAGES" --dpkgopt=force-unsafe-io \
+    --customize-hook="$DISABLE_SERVERS" "$SUITE" "$making/root" ||
     cannot "the system of the hosts could not be made"
+  if [[ -n $NPM_PACKAGE ]]; then
+    install_missing npm:npm
+    npm install --silent --ignore-scripts --no-audit --prefix "$making/root/opt/clients" "$NPM_PACKAGE" >&2 ||
+      cannot "npm could not install $NPM_PACKAGE"
+  fi
   mv "$making/root" "$DEBIAN" 2>/dev/null || [[ -d $DEBIAN ]]
   rm -rf --one-file-system "$making"
   trap - EXIT

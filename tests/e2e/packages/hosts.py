@@ -9,9 +9,9 @@ import sys
 from collections.abc import Iterator
 from pathlib import Path
 
+from driver import subtest
 from machine import Machine
 from network import PREFIX_LENGTH, Network, address, bridge
-from run import subtest
 
 WAIT_S = 60
 CONFIG = "/etc/aspen/aspen.toml"

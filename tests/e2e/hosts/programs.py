@@ -1,0 +1,126 @@
+"""The scenario `programs`: programs that were written for etcd use the secured cluster, as its user `app`.
+
+Patroni speaks to the JSON gateway. etcdctl and npm's etcd3 speak gRPC.
+"""
+
+import json
+import shlex
+
+from driver import Driver, subtest
+from machines import Host
+from patroni import API_PORT, POSTGRES_PORT, Patroni
+from secured import DESK, MEMBERS, WAIT_S, SecuredCluster, fresh_hosts, restart, write
+
+ROWS_COUNT = 1000
+ALL_ROWS = "SELECT count(*), md5(string_agg(id || item, ',' ORDER BY id)) FROM orders"
+# Patroni restarts PostgreSQL to demote it.
+PRIMARY_STATE = "SELECT pg_postmaster_start_time(), pg_is_in_recovery(), timeline_id FROM pg_control_checkpoint()"
+
+# Each client writes once, waits for the file `login-ended`, and writes again.
+AWAIT_END = "until [ -e login-ended ]; do sleep 0.1; done"
+ETCDCTL = f"etcdctl lock --ttl 3600 /app/lock -- sh -c 'touch etcdctl-began; {AWAIT_END}'"
+ETCD3 = f"""\
+const {{ execSync }} = require("child_process");
+const {{ Etcd3 }} = require("/opt/clients/node_modules/etcd3");
+const [username, password] = process.env.ETCDCTL_USER.split(":");
+const client = new Etcd3({{
+  hosts: process.env.ETCDCTL_ENDPOINTS.split(","),
+  credentials: {{ rootCertificate: require("fs").readFileSync("ca.pem") }},
+  auth: {{ username, password }},
+}});
+(async () => {{
+  await client.put("/app/etcd3").value("before");
+  execSync("touch etcd3-began; {AWAIT_END}");
+  await client.put("/app/etcd3").value("after");
+  client.close();
+}})();
+"""
+
+
+def hosts() -> dict[str, Host]:
+    return fresh_hosts((*MEMBERS, DESK), (POSTGRES_PORT, API_PORT))
+
+
+def add_rows(primary: Patroni) -> None:
+    primary.sql(f"INSERT INTO orders (item) SELECT md5(random()::text) FROM generate_series(1, {ROWS_COUNT})")
+
+
+def post(cluster: SecuredCluster, member: str, path: str, body: dict[str, str], token: str = "") -> dict:
+    header = f"--header 'authorization: {token}'" if token else ""
+    url = f"https://{member}:4600/v3/{path}"
+    return json.loads(cluster.at_desk(f"curl -sS --cacert ca.pem {header} {url} -d {shlex.quote(json.dumps(body))}"))
+
+
+def end_logins(cluster: SecuredCluster, password: str) -> None:
+    """Sets the program's password again, and checks that this has ended a login on every member."""
+    token = post(cluster, MEMBERS[0], "auth/authenticate", {"name": "app", "password": password})["token"]
+    key = {"key": "L2FwcC9h"}  # /app/a
+    assert "header" in post(cluster, MEMBERS[0], "kv/range", key, token)
+    cluster.at_desk(cluster.login("root") + "aspen user passwd app --new-password-file aspen.password.app")
+    for member in MEMBERS:
+        refusal = post(cluster, member, "kv/range", key, token)
+        assert refusal.get("message") == "etcdserver: invalid auth token", refusal
+
+
+def check_logins(cluster: SecuredCluster, password: str, primary: Patroni, standby: Patroni) -> None:
+    with subtest("etcdctl and etcd3 log in, and all logins end"):
+        write(cluster.desk, "/root/etcd3.js", ETCD3)
+        for client, command in {"etcdctl": ETCDCTL, "etcd3": "node /root/etcd3.js"}.items():
+            cluster.start_at_desk(client, cluster.login("app") + command)
+            cluster.await_at_desk(client, f"test -e {client}-began")
+        assert "/app/lock/" in cluster.members[0].succeed("aspen --json range --prefix /app/lock/")
+        end_logins(cluster, password)
+        cluster.at_desk("touch login-ended")
+    with subtest("etcdctl logs in again, and releases its lock"):
+        cluster.finish_at_desk("etcdctl")
+        assert "/app/lock/" not in cluster.members[0].succeed("aspen --json range --prefix /app/lock/")
+    with subtest("etcd3 logs in again, and writes"):
+        cluster.finish_at_desk("etcd3")
+        assert cluster.members[0].succeed("aspen get /app/etcd3") == "after"
+    with subtest("Patroni logs in again, and a setting reaches both databases through the store"):
+        primary.await_renewal()
+        change = json.dumps({"postgresql": {"parameters": {"work_mem": "7MB"}}})
+        primary.host.succeed(f"curl -fsS -X PATCH -d '{change}' http://127.0.0.1:{API_PORT}/config")
+        for patroni in (primary, standby):
+            patroni.await_result("SHOW work_mem", "7MB")
+
+
+def check_tunnel(cluster: SecuredCluster) -> None:
+    with subtest("a program that asks for the status before it logs in, as RabbitMQ does, needs a tunnel"):
+        assert "version" not in post(cluster, MEMBERS[0], "maintenance/status", {})
+        cluster.at_desk(cluster.login("root") + "umask 077; aspen client add broker --prefix /broker/ >ticket")
+        cluster.start_at_desk("tunnel", "exec aspen connect --ticket-file ticket --listen 127.0.0.1:2379")
+        cluster.await_at_desk("tunnel", "etcdctl endpoint status")
+        cluster.desk.succeed("systemctl stop tunnel")
+
+
+def check(machines: dict[str, Driver]) -> None:
+    cluster = SecuredCluster(machines)
+    password = cluster.at_desk("cat aspen.password.app").strip()
+    check_tunnel(cluster)
+    with subtest("Patroni starts a primary and a synchronous standby"):
+        primary = Patroni(cluster.members[0], password)
+        primary.await_role("primary")
+        standby = Patroni(cluster.members[1], password)
+        standby.await_role("sync")
+        primary.sql("CREATE TABLE orders (id serial PRIMARY KEY, item text)")
+        state = primary.sql(PRIMARY_STATE)
+    with subtest("it keeps its primary through a rolling restart of Aspen"):
+        for member in cluster.members:
+            restart(member)
+            primary.await_renewal()
+            add_rows(primary)
+        assert primary.sql(PRIMARY_STATE) == state
+    check_logins(cluster, password, primary, standby)
+    with subtest("the standby takes over with all rows when the primary's machine dies, and a member with it"):
+        assert primary.sql(PRIMARY_STATE) == state
+        standby.await_role("sync")
+        add_rows(primary)
+        rows = primary.sql(ALL_ROWS)
+        assert rows.startswith(f"{(len(MEMBERS) + 1) * ROWS_COUNT}|"), rows
+        primary.host.crash()
+        standby.await_result("SELECT pg_is_in_recovery()", "f")
+        assert standby.sql(ALL_ROWS) == rows
+        add_rows(standby)
+        leader = cluster.members[2].succeed(f"aspen --timeout {WAIT_S} get /app/shop/leader")
+        assert leader == standby.host.name, leader
