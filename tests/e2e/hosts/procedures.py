@@ -91,6 +91,13 @@ def edit_unit(member: Driver, commands: str, drop_in: str) -> None:
     run_in(member, "/root", f"SYSTEMD_EDITOR='cp drop-in' script -qec {shlex.quote('set -e; ' + commands)} /dev/null")
 
 
+def follow_suggestions(member: Driver, output: str) -> None:
+    """Runs the commands of `aspen` that a node has printed on lines of their own."""
+    suggested = re.findall(r"^ +((?:ASPEN_\w+=\S+ )?aspen .*)", output, re.MULTILINE)
+    assert suggested, f"no command is suggested in:\n{output}"
+    member.succeed(*suggested, timeout=WAIT_S)
+
+
 def undo(cluster: SecuredCluster) -> None:
     # The examples name revisions, so they must be the cluster's first writes.
     with subtest("the examples of an undo print what the guide shows"):
@@ -117,6 +124,9 @@ def restart_and_upgrade(cluster: SecuredCluster) -> None:
     with subtest("a rolling restart fails no write"), writing(cluster, "restart"):
         for member in cluster.members:
             restart(member)
+    with subtest("the commands that a node suggests at its start work as printed"):
+        member = cluster.members[0]
+        follow_suggestions(member, member.succeed(f"journalctl -o cat _SYSTEMD_INVOCATION_ID={invocation(member)}"))
     backup, upgrade, finalize = blocks(UPGRADE, "Rolling upgrade", "sh")
     [downgrade] = blocks(UPGRADE, "Downgrade", "sh")
     with subtest("nor do the steps of a downgrade and an upgrade"), writing(cluster, "upgrade"):
@@ -218,7 +228,9 @@ def recover(cluster: SecuredCluster) -> str:
         before = content(survivor)
         for member in others:
             member.succeed("systemctl stop aspen", "rm -r /var/lib/private/aspen/*")
-        cluster_id = re.findall(UUID, run_in(survivor, "/root", f"exec 2>&1\n{on_survivor}"))[-1]
+        printed = run_in(survivor, "/root", on_survivor)
+        follow_suggestions(survivor, printed)
+        cluster_id = re.search(f"new cluster ({UUID})", printed)[1]
         for member in others:
             run_in(member, "/root", on_others)
         accept = fill_in(on_all, "NEW_CLUSTER_ID", cluster_id)
@@ -231,6 +243,17 @@ def recover(cluster: SecuredCluster) -> str:
         assert cluster.at_desk(cluster.login("app") + "etcdctl get --print-value-only /app/greeting") == "hello\n"
         survivor.wait_until_succeeds(f"ls /mnt/backup/aspen/chain-{cluster_id}*", WAIT_S)
     return cluster_id
+
+
+def renew_certificates(cluster: SecuredCluster) -> None:
+    with subtest("the members serve renewed certificates without a restart"):
+        cluster.fill_directories()
+        for member in cluster.members:
+            before = invocation(member)
+            cluster.run_in_copy(member, blocks(RECIPE, "Renew the certificates", "sh")[0])
+            served = f"openssl s_client -connect {member.name}:4600 </dev/null | openssl x509"
+            cluster.desk.wait_until_succeeds(f"{served} | cmp - {SECRETS}/{member.name}/node.pem", WAIT_S)
+            assert invocation(member) == before
 
 
 def require_certificates(cluster: SecuredCluster, cluster_id: str) -> None:
@@ -260,4 +283,5 @@ def check(machines: dict[str, Driver]) -> None:
     keep_chain(cluster)
     replace_machine(cluster)
     cluster_id = recover(cluster)
+    renew_certificates(cluster)
     require_certificates(cluster, cluster_id)

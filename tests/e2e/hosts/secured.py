@@ -118,14 +118,22 @@ class SecuredCluster:
     def at_desk(self, commands: str) -> str:
         return run_in(self.desk, SECRETS, commands)
 
-    def set_up(self, machines: list[Driver]) -> None:
-        """Follows the recipe from the machines' directories on."""
+    def fill_directories(self) -> None:
+        """Makes a directory with a new certificate for each member, on the desk."""
         self.at_desk(self.with_names(blocks(RECIPE, "Make the secrets", "sh")[1]))
+
+    def run_in_copy(self, machine: Driver, commands: str) -> None:
+        """Copies the machine's directory to it, runs the commands there, and deletes the copy."""
+        copy(self.desk, f"{SECRETS}/{machine.name}", machine, "/root")
+        run_in(machine, f"/root/{machine.name}", commands)
+        machine.succeed(f"rm -r /root/{machine.name}")
+
+    def set_up(self, machines: list[Driver]) -> None:
+        """Follows the recipe with the secrets and the CA that the desk has."""
+        self.fill_directories()
         start, finish = blocks(RECIPE, "Start under systemd", "sh")
         for machine in machines:
-            copy(self.desk, f"{SECRETS}/{machine.name}", machine, "/root")
-            run_in(machine, f"/root/{machine.name}", blocks(RECIPE, "Install the secrets", "sh")[0])
-            machine.succeed(f"rm -r /root/{machine.name}")
+            self.run_in_copy(machine, blocks(RECIPE, "Install the secrets", "sh")[0])
             install_package(machine, blocks("install.md", "Debian and Ubuntu", "sh")[0])
             run_in(machine, "/root", fill_in(self.with_names(start), "host=berlin", f"host={machine.name}"))
         for machine in machines:
@@ -159,7 +167,7 @@ class SecuredCluster:
 
 def invocation(member: Driver) -> str:
     """An ID that changes with each start of the node."""
-    return member.succeed("systemctl show -P InvocationID aspen")
+    return member.succeed("systemctl show -P InvocationID aspen").strip()
 
 
 def restart(member: Driver) -> None:
