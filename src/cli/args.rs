@@ -404,10 +404,11 @@ lock for them, end the script with `wait`.
 
 Signals such as SIGHUP, SIGINT and SIGTERM go to the command and its descendants, which are continued if they were
 stopped. Those that outlive the command by 5 s get SIGTERM. The lock is held until all of them have ended, so a job
-that ignores the signals keeps it. SIGUSR1 and SIGUSR2 go only to the command.
+that ignores the signals keeps it. SIGUSR1 and SIGUSR2 go only to the command. After Ctrl-C, aspen dies by SIGINT.
+Ctrl-Z suspends the job too. The job can outlast its lock if aspen gets SIGSTOP, or may not signal one of its processes.
 
 If aspen itself gets SIGKILL, Linux sends SIGTERM to the command, but not to its descendants. To end those too,
-run aspen as a systemd service with a TimeoutStopSec below half of --ttl.
+run aspen as a systemd service with KillMode=mixed.
 
 The command gets ASPEN_LOCK_KEY and ASPEN_LOCK_REVISION. The lock is held while that key has this create_revision,
 which a transaction can compare. Each later holder has a higher revision, so it also serves as a fencing token.

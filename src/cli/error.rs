@@ -97,7 +97,7 @@ pub(super) enum CliError {
     #[error("the key {key} already exists; nothing was changed")]
     KeyExists { key: String },
     #[error("the lock '{name}' is held by {holder}; the command was not run")]
-    LockHeld { name: String, holder: String },
+    LockHeld { name: String, holder: String, action: &'static str },
     /// A key or value out of bounds.
     #[error(transparent)]
     Limit(#[from] KvError),
@@ -324,7 +324,7 @@ impl CliError {
                 return ErrorBody { message: self.to_string(), ..cause };
             }
             Self::KeyExists { .. } => ("key_exists", "to overwrite it, leave out --if-absent"),
-            Self::LockHeld { .. } => ("lock_held", "try again later, or with a longer --wait"),
+            Self::LockHeld { action, .. } => ("lock_held", *action),
             Self::Token(_) => ("bad_token", TOKEN_ACTION),
             Self::EmptyPrefix => ("empty_prefix", "to delete every key, run `aspen del --all`"),
             Self::NoSuchKey { .. } => ("no_such_key", "list the existing keys with `aspen range`"),

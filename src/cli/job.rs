@@ -3,15 +3,19 @@
 //! They are found in `/proc`, by their parents or by a variable that they inherit. A process group
 //! of their own would take the terminal away from them.
 
+mod witness;
+
 use std::os::unix::process::ExitStatusExt;
 use std::process::ExitStatus;
 use std::time::Duration;
 use std::{fs, io};
 
 use rustix::process::{Pid, Signal, kill_process, set_parent_process_death_signal};
+use rustix::time::{ClockId, clock_gettime};
 use tokio::process::{Child, Command};
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout_at};
 
+use self::witness::Witness;
 use crate::error::CliError;
 use crate::password::SHELL_VARIABLE;
 use crate::signals::Caught;
@@ -20,13 +24,26 @@ use crate::signals::Caught;
 pub(super) const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Pause between two looks at processes that were told to end.
-const POLL_INTERVAL: Duration = Duration::from_millis(20);
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Rounds of SIGKILL. A process can start another one between being found and being killed.
-const KILLS_MAX_COUNT: usize = 10;
+/// Rounds of a signal that no process may miss. A process can start another one between being found and getting the signal.
+const ROUNDS_MAX_COUNT: usize = 10;
+
+/// Time that a busy machine may take until this process learns of a signal.
+const CATCH_DELAY_MAX: Duration = Duration::from_millis(250);
+
+/// The unit of a process's start time in `/proc`, on all architectures that Aspen supports.
+const TICK_MS: u64 = 10;
+
+/// A process of the job runs as another user, as under `sudo`.
+#[derive(Debug, thiserror::Error)]
+#[error("its process {0} still runs, and this user has no permission to signal it")]
+pub(super) struct Denied(i32);
 
 pub(super) struct Job {
     child: Child,
+    /// It starts after the command, so a signal that ends it has not come too early for the command.
+    witness: Witness,
     /// The variable with its value, as `/proc` shows it.
     mark: String,
     /// The processes that the job had at its last signal. They stay known when their parents end.
@@ -39,18 +56,12 @@ impl Job {
     /// Starts a command, which gets SIGTERM if this process dies. The variable `mark` identifies the job's processes, also
     /// after their parents have ended.
     pub(super) fn start(mut command: Command, mark: &str) -> Result<Self, CliError> {
-        // SAFETY: The closure makes one system call. It neither allocates nor takes a lock.
-        #[expect(unsafe_code, reason = "only the child itself can ask for this signal")]
-        unsafe {
-            command.pre_exec(|| Ok(set_parent_process_death_signal(Some(Signal::TERM))?));
-        }
         let job = format!("{}-{}", std::process::id(), aspen_model::clock::now_ms());
-        let child = command.env_remove(SHELL_VARIABLE).env(mark, &job).kill_on_drop(true).spawn();
+        let child = spawn(command.env(mark, &job))
+            .map_err(|source| CliError::Program { program: command.as_std().get_program().into(), source })?;
         Ok(Self {
-            child: child.map_err(|source| CliError::Program {
-                program: command.as_std().get_program().into(),
-                source,
-            })?,
+            child,
+            witness: Witness::start(),
             mark: format!("{mark}={job}"),
             found: Vec::new(),
             has_got_sigterm: false,
@@ -69,42 +80,71 @@ impl Job {
         while self.found.iter().any(Process::is_running) {
             // For example, the background steps of a shell script ignore SIGINT.
             if !self.has_got_sigterm && ended_at.elapsed() >= STOP_TIMEOUT {
-                self.signal(Signal::TERM);
+                self.signal(Signal::TERM).ok();
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }
         Ok(status)
     }
 
-    /// Passes on a signal that this process has caught, unless the job has got it too.
-    pub(super) fn forward(&mut self, Caught { signal, is_from_keyboard }: Caught) {
-        let command = self.child.id().map(u32::cast_signed);
-        if is_from_keyboard {
-            // The terminal reaches only this process group. For example, `timeout` leaves that group.
-            let group_of = |id| Process::read(id).map(|process| process.group);
-            self.find_processes(|id| {
-                if group_of(id) != group_of(std::process::id().cast_signed()) {
-                    kill(id, signal);
-                }
-                kill(id, Signal::CONT);
-            });
-        } else if [Signal::USR1, Signal::USR2].contains(&signal) {
+    /// Passes on a signal that this process has caught, unless the job has got it too. A second signal would interrupt the
+    /// cleanup that the first one has started.
+    pub(super) async fn forward(&mut self, caught: Caught) -> Result<(), Denied> {
+        let signal = caught.signal;
+        if [Signal::USR1, Signal::USR2].contains(&signal) {
             // Only the command knows what these mean. They would kill most of its descendants.
-            command.into_iter().for_each(|id| kill(id, signal));
-        } else {
-            self.signal(signal);
+            return self.child.id().map_or(Ok(()), |id| kill(id.cast_signed(), signal));
         }
+        let uptime = Duration::try_from(clock_gettime(ClockId::Boottime)).expect("the boot is in the past");
+        let cleanup_until = Instant::now() + STOP_TIMEOUT;
+        // The command may end by the signal, and its descendants are hard to find after that.
+        self.find_processes(|_| {});
+        if !(self.witness.has_got_signal().await || caught.is_from_keyboard) {
+            return self.signal(signal);
+        }
+        self.has_got_sigterm |= signal == Signal::TERM;
+        // The signal may have reached only this process group. For example, `timeout` leaves that group.
+        let own_group = Process::read(std::process::id().cast_signed()).map(|own| own.group);
+        self.found.sort_by_key(|process| process.start_time);
+        for process in self.found.clone() {
+            let has_missed_it = Some(process.group) != own_group;
+            let is_new = Duration::from_millis(process.start_time * TICK_MS) + CATCH_DELAY_MAX > uptime;
+            // A descendant that may have begun after the signal may be a cleanup.
+            if has_missed_it && is_new && self.child.id() != Some(process.id.cast_unsigned()) {
+                timeout_at(cleanup_until, self.wait()).await.ok();
+            }
+            if has_missed_it && process.is_running() {
+                kill(process.id, signal).ok();
+            }
+            kill(process.id, Signal::CONT).ok();
+        }
+        Ok(())
     }
 
     /// Sends a signal to the command and to its descendants.
-    fn signal(&mut self, signal: Signal) {
+    fn signal(&mut self, signal: Signal) -> Result<(), Denied> {
         self.has_got_sigterm |= signal == Signal::TERM;
-        // A stopped process acts on a signal only once it continues.
-        self.find_processes(|id| [signal, Signal::CONT].into_iter().for_each(|signal| kill(id, signal)));
+        let mut sent = Ok(());
+        self.find_processes(|id| match kill(id, signal) {
+            Ok(()) if signal == Signal::STOP => {}
+            // A stopped process acts on a signal only once it continues.
+            Ok(()) => kill(id, Signal::CONT).unwrap_or_default(),
+            denied => sent = denied,
+        });
+        sent
+    }
+
+    /// Sends SIGKILL, SIGSTOP or SIGCONT to all processes, also to those that begin meanwhile.
+    pub(super) fn force(&mut self, signal: Signal) -> Result<(), Denied> {
+        // A suspension must not make the end of the job wait for its daemons.
+        let awaited = self.found.clone();
+        let sent = (1..ROUNDS_MAX_COUNT).fold(self.signal(signal), |_, _| self.signal(signal));
+        self.found = awaited;
+        sent
     }
 
     /// Searches for the job's processes, and calls `visit` with each one's ID as soon as it is found.
-    fn find_processes(&mut self, visit: impl Fn(i32)) {
+    fn find_processes(&mut self, mut visit: impl FnMut(i32)) {
         let command = self.child.id().map(u32::cast_signed);
         let known = std::mem::take(&mut self.found);
         let mut others: Vec<_> = Process::all().collect();
@@ -112,19 +152,21 @@ impl Job {
         if let Some(id) = command.filter(|id| others.iter().all(|process| process.id != *id)) {
             others.push(Process { id, parent: 0, group: 0, start_time: 0 });
         }
-        self.take_trees(&mut others, &visit, |process| Some(process.id) == command);
-        self.take_trees(&mut others, &visit, |process| known.iter().any(|known| known.is(process)));
+        self.take_trees(&mut others, &mut visit, |process| Some(process.id) == command);
+        self.take_trees(&mut others, &mut visit, |process| known.iter().any(|known| known.is(process)));
         // These come last, because reading the environment of a process that is stuck can block.
         let own_start = Process::read(std::process::id().cast_signed()).map_or(0, |own| own.start_time);
         let mark = self.mark.clone();
-        self.take_trees(&mut others, &visit, |process| process.start_time >= own_start && process.has(&mark));
+        self.take_trees(&mut others, &mut visit, |process| {
+            process.start_time >= own_start && process.has(&mark)
+        });
     }
 
     /// Takes the chosen processes and their descendants out of `others`, and visits them.
     fn take_trees(
         &mut self,
         others: &mut Vec<Process>,
-        visit: impl Fn(i32),
+        mut visit: impl FnMut(i32),
         is_chosen: impl Fn(&Process) -> bool,
     ) {
         let mut pending: Vec<_> = others.extract_if(.., |process| is_chosen(process)).collect();
@@ -136,29 +178,37 @@ impl Job {
     }
 
     /// Tells all processes to end, and kills those that still run at the given time.
-    pub(super) async fn end_by(&mut self, at: Instant) -> io::Result<()> {
+    pub(super) async fn end_by(&mut self, at: Instant) -> Result<(), Denied> {
         if !self.has_got_sigterm {
-            self.signal(Signal::TERM);
+            // A process that cannot be signalled may still end by itself, or by `sudo`, which passes the signal on.
+            self.signal(Signal::TERM).ok();
         }
-        tokio::time::timeout_at(at, self.wait()).await.ok();
-        for _ in 0..KILLS_MAX_COUNT {
-            self.signal(Signal::KILL);
-            if self.found.is_empty() {
-                break;
-            }
-        }
-        if self.child.try_wait()?.is_none() {
-            self.child.kill().await?;
-        }
-        Ok(())
+        timeout_at(at, self.wait()).await.ok();
+        self.force(Signal::KILL)
     }
 }
 
-fn kill(id: i32, signal: Signal) {
-    // The process may have ended meanwhile.
-    kill_process(Pid::from_raw(id).expect("no process has id 0"), signal).ok();
+/// Starts a process that gets SIGTERM if this process dies.
+///
+/// The closure also rules out `posix_spawn`, in which Ctrl-Z could suspend the child before its `exec`, and so block this process.
+pub(super) fn spawn(command: &mut Command) -> io::Result<Child> {
+    // SAFETY: The closure makes one system call. It neither allocates nor takes a lock.
+    #[expect(unsafe_code, reason = "only the child itself can ask for this signal")]
+    unsafe {
+        command.pre_exec(|| Ok(set_parent_process_death_signal(Some(Signal::TERM))?));
+    }
+    command.env_remove(SHELL_VARIABLE).kill_on_drop(true).spawn()
 }
 
+fn kill(id: i32, signal: Signal) -> Result<(), Denied> {
+    match kill_process(Pid::from_raw(id).expect("no process has id 0"), signal) {
+        // The process may have ended meanwhile.
+        Ok(()) | Err(rustix::io::Errno::SRCH) => Ok(()),
+        Err(_) => Err(Denied(id)),
+    }
+}
+
+#[derive(Clone)]
 struct Process {
     id: i32,
     parent: i32,

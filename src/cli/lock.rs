@@ -1,6 +1,7 @@
 //! Locks and elections: one client at a time holds a name.
 
 use std::ffi::OsStr;
+use std::ops::ControlFlow::{self, Break, Continue};
 use std::os::unix::ffi::OsStrExt;
 use std::time::Duration;
 
@@ -8,17 +9,18 @@ use aspen_client::{ClientError, Held, KvClient};
 use aspen_model::KeyValue;
 use bytes::Bytes;
 use futures::{FutureExt, TryFutureExt};
+use rustix::process::Signal;
 use tokio::process::Command;
 use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::args::{ElectArgs, LockArgs};
 use super::error::{CliError, Exit};
-use super::job::{Job, STOP_TIMEOUT};
+use super::job::{Job, POLL_INTERVAL, STOP_TIMEOUT};
 use super::kv::bytes;
 use super::outage::Outage;
 use super::output::{Terminal, cell, readable};
-use super::signals::Signals;
+use super::signals::{Caught, Signals};
 
 /// Time before the possible end of the lease at which a job is killed. Finding its processes takes a moment.
 const KILL_MARGIN: Duration = Duration::from_millis(100);
@@ -29,21 +31,45 @@ const STOP_PART_OF_TTL: u32 = 4;
 /// Time that a release still gets after a signal. It is enough to pass a silent member, and for an election.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(3);
 
+/// Time before a job is suspended. A program such as an editor first restores the terminal, and then repeats the signal.
+const SUSPEND_DELAY: Duration = Duration::from_millis(100);
+
+/// The advice if another client holds the lock.
+const HELD_ACTION: &str = "try again later, or with a longer --wait";
+
+/// The advice if a key that is no lock's is first in the queue.
+const ORDINARY_KEY_ACTION: &str = "choose a name with no other keys under it: any older key blocks a lock";
+
 /// Runs a command while a lock is held.
 pub(super) async fn lock(
     client: &KvClient,
     terminal: &mut Terminal<'_>,
     args: LockArgs,
 ) -> Result<Exit, CliError> {
-    let name = bytes(args.name.clone());
     let mut signals = Signals::catch()?;
+    let ended = run_locked(client, terminal, &mut signals, args).await;
+    let Some(ctrl_c) = signals.ctrl_c else { return ended };
+    if let Err(error) = ended {
+        terminal.note(&error.to_string());
+    }
+    // A shell ends its script only if the step has died by SIGINT. After an exit code, it would go on to the next step.
+    Ok(ctrl_c.die()?)
+}
+
+async fn run_locked(
+    client: &KvClient,
+    terminal: &mut Terminal<'_>,
+    signals: &mut Signals,
+    args: LockArgs,
+) -> Result<Exit, CliError> {
+    let name = bytes(args.name.clone());
     let claim = Claim {
         name: name.clone(),
         value: bytes(args.holder.unwrap_or_default()),
         ttl_s: args.ttl,
         wait: args.wait,
     };
-    let mut held = match claim.acquire(client, terminal, &mut signals).await? {
+    let mut held = match claim.acquire(client, terminal, signals).await? {
         Ok(held) => held,
         Err(signalled) => {
             terminal.note("the command was not run");
@@ -62,27 +88,69 @@ pub(super) async fn lock(
         }
     };
     let stop_timeout = STOP_TIMEOUT.min(Duration::from_secs(args.ttl) / STOP_PART_OF_TTL);
-    let status = loop {
-        tokio::select! {
-            // The job must know of a Ctrl-C before it counts as ended.
+    let exit = loop {
+        let suspension = tokio::select! {
             biased;
-            caught = signals.next() => job.forward(caught),
-            status = job.wait() => break status?,
+            event = attend(&mut job, signals, terminal) => match event? {
+                Break(exit) => break exit,
+                Continue(caught) => caught,
+            },
             source = held.lost_but_for(stop_timeout) => {
-                job.end_by(held.ends_at() - KILL_MARGIN).await?;
-                terminal.note("the command was stopped");
+                terminal.note(&match job.end_by(held.ends_at() - KILL_MARGIN).await {
+                    Ok(()) => "the command was stopped".to_owned(),
+                    Err(denied) => format!("the command could not be stopped, and runs without the lock: {denied}"),
+                });
                 return Err(CliError::Lost { name: readable(&name), source: source.into() });
             }
+        };
+        suspension.suspend();
+        // If it is too late for a renewal, the job stays suspended, and the next round ends it.
+        if Instant::now() + stop_timeout < held.ends_at() {
+            job.force(Signal::CONT).ok();
         }
     };
-    let reason = match release(client, held, &mut signals).await {
+    let reason = match release(client, held, signals).await {
         Some(released) => released.err().map(|error| error.to_string()),
         None => Some("the cluster is not responding".to_owned()),
     };
     if let Some(reason) = reason {
         terminal.note(&format!("could not release the lock, which expires within {} s: {reason}", args.ttl));
     }
-    Ok(status.into())
+    Ok(exit)
+}
+
+/// Passes signals on to a job until it has ended, or until it is suspended and this process is to follow. It runs beside the
+/// renewals, so no signal delays those.
+async fn attend(
+    job: &mut Job,
+    signals: &mut Signals,
+    terminal: &mut Terminal<'_>,
+) -> Result<ControlFlow<Exit, Caught>, CliError> {
+    let mut suspension = None;
+    loop {
+        let caught = tokio::select! {
+            // The job must know of a Ctrl-C before it counts as ended.
+            biased;
+            caught = signals.next_of_any_kind() => caught,
+            status = job.wait() => return Ok(Break(status?.into())),
+            () = tokio::time::sleep(SUSPEND_DELAY), if suspension.is_some() => {
+                let caught = suspension.take().expect("the branch has this condition");
+                let Err(denied) = job.force(Signal::STOP) else { return Ok(Continue(caught)) };
+                terminal.note(&format!("the command cannot be suspended, and keeps the lock: {denied}"));
+                job.force(Signal::CONT).ok();
+                continue;
+            }
+        };
+        if caught.suspends {
+            suspension = Some(caught);
+        } else if let Err(denied) = job.forward(caught).await {
+            terminal.note(&format!("the lock is held until the command has ended: {denied}"));
+        }
+        // A steady stream of signals must neither hide the job's end nor keep the renewals from running.
+        if let Ok(status) = timeout(POLL_INTERVAL, job.wait()).await {
+            return Ok(Break(status?.into()));
+        }
+    }
 }
 
 /// What a client queues for.
@@ -138,7 +206,7 @@ impl Claim {
         };
         // Cron would send a mail for each note, so without a terminal there is one only if the wait may never end.
         if let Some(holder) = holder
-            && (terminal.is_interactive || holder.lease == 0)
+            && (terminal.is_interactive || is_ordinary(&holder))
             && !terminal.is_json()
             && !time_left().is_zero()
         {
@@ -150,7 +218,12 @@ impl Claim {
             match client.hold_or_resume(name, value, *ttl_s, &mut lease, give_up).await {
                 Ok(Ok(held)) => return Ok(held),
                 Ok(Err(holder)) => {
-                    return Err(CliError::LockHeld { name: readable(name), holder: describe(&holder) });
+                    let action = if is_ordinary(&holder) { ORDINARY_KEY_ACTION } else { HELD_ACTION };
+                    return Err(CliError::LockHeld {
+                        name: readable(name),
+                        holder: describe(&holder),
+                        action,
+                    });
                 }
                 Err(error) if time_left().is_zero() || leave.is_cancelled() => return Err(error.into()),
                 Err(error) if error.code() == "lease_not_found" => {}
@@ -158,6 +231,11 @@ impl Claim {
             }
         }
     }
+}
+
+/// Whether a key is not that of a lock, which ends in the ID of its lease. Such a key may stay forever, even with a lease.
+fn is_ordinary(key: &KeyValue) -> bool {
+    key.lease == 0 || !key.key.ends_with(format!("/{:x}", key.lease).as_bytes())
 }
 
 fn describe(holder: &KeyValue) -> String {

@@ -1,10 +1,11 @@
-//! Catches the signals that would end this process, so that it can end its job first.
+//! Catches the signals that would end or suspend this process, so that it can do the same to its job first.
 
 use std::os::unix::process::ExitStatusExt;
 use std::process::ExitStatus;
 use std::{fs, io};
 
 use futures::StreamExt;
+use nix::sys::signal::{self as native, SigAction, SigHandler};
 use rustix::process::Signal;
 use signal_hook::iterator::exfiltrator::WithRawSiginfo;
 use signal_hook_tokio::SignalsInfo;
@@ -13,23 +14,53 @@ use tokio::signal::unix::{self, SignalKind};
 const CAUGHT: [Signal; 7] =
     [Signal::HUP, Signal::INT, Signal::QUIT, Signal::TERM, Signal::ALARM, Signal::USR1, Signal::USR2];
 
+/// Ctrl-Z, and a read from the terminal in the background. SIGTTOU is not caught, because a write that causes it would be
+/// repeated forever.
+const SUSPENDING: [Signal; 2] = [Signal::TSTP, Signal::TTIN];
+
 /// A signal that has arrived.
 #[derive(Clone, Copy)]
 pub(super) struct Caught {
     pub(super) signal: Signal,
     /// Whether it comes from a key such as Ctrl-C. The terminal has then sent it to the whole process group.
     pub(super) is_from_keyboard: bool,
+    /// Whether it would suspend this process, instead of ending it.
+    pub(super) suspends: bool,
 }
 
 impl Caught {
     pub(super) fn exit(self) -> crate::Exit {
         ExitStatus::from_raw(self.signal.as_raw()).into()
     }
+
+    /// Ends this process by the signal. The first process of a container cannot kill itself, and gets an exit code instead.
+    pub(super) fn die(self) -> io::Result<crate::Exit> {
+        if std::process::id() != 1 {
+            signal_hook::low_level::emulate_default_handler(self.signal.as_raw())?;
+        }
+        Ok(self.exit())
+    }
+
+    /// Lets a signal that [suspends](Self::suspends) take its usual effect, and returns when this process continues.
+    ///
+    /// SIGSTOP would not do: the kernel ignores only these signals if no shell could continue the process, as under `ssh -t`.
+    #[expect(unsafe_code, reason = "no library restores the default action of a signal for a moment")]
+    pub(super) fn suspend(self) {
+        let signal = native::Signal::try_from(self.signal.as_raw()).expect("only named signals are caught");
+        let default = SigAction::new(SigHandler::SigDfl, native::SaFlags::empty(), native::SigSet::empty());
+        // SAFETY: The default action runs no code of this process.
+        let handler = unsafe { native::sigaction(signal, &default) }.expect("the signal was caught");
+        native::raise(signal).expect("a process may signal itself");
+        // SAFETY: This is the handler that was installed a moment ago, unchanged.
+        unsafe { native::sigaction(signal, &handler) }.expect("the signal was caught");
+    }
 }
 
 pub(super) struct Signals {
     stream: SignalsInfo<WithRawSiginfo>,
     has_caught: bool,
+    /// The keyboard's SIGINT, if one has come.
+    pub(super) ctrl_c: Option<Caught>,
 }
 
 impl Signals {
@@ -38,9 +69,9 @@ impl Signals {
         let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
         let ignored = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
         let ignored = ignored.and_then(|mask| u128::from_str_radix(mask.trim(), 16).ok()).unwrap_or(0);
-        let numbers = CAUGHT.into_iter().map(Signal::as_raw);
+        let numbers = CAUGHT.into_iter().chain(SUSPENDING).map(Signal::as_raw);
         let stream = SignalsInfo::new(numbers.filter(|number| ignored & (1 << (number - 1)) == 0))?;
-        Ok(Self { stream, has_caught: false })
+        Ok(Self { stream, has_caught: false, ctrl_c: None })
     }
 
     /// Waits for a signal, unless one has already been caught.
@@ -50,13 +81,28 @@ impl Signals {
         }
     }
 
-    /// Waits for the next signal. It can be dropped at any time.
+    /// Waits for the next signal that would end this process. It can be dropped at any time.
     pub(super) async fn next(&mut self) -> Caught {
+        loop {
+            match self.next_of_any_kind().await {
+                caught if caught.suspends => caught.suspend(),
+                caught => return caught,
+            }
+        }
+    }
+
+    /// Like [`Self::next`], but also returns a signal that would suspend this process.
+    pub(super) async fn next_of_any_kind(&mut self) -> Caught {
         let info = self.stream.next().await.expect("nothing closes the stream");
-        self.has_caught = true;
         let signal = Signal::from_named_raw(info.si_signo).expect("only named signals are caught");
         // The code is positive if the kernel has sent the signal, and not a process.
-        Caught { signal, is_from_keyboard: info.si_code > 0 && [Signal::INT, Signal::QUIT].contains(&signal) }
+        let is_from_keyboard = info.si_code > 0 && [Signal::INT, Signal::QUIT].contains(&signal);
+        let caught = Caught { signal, is_from_keyboard, suspends: SUSPENDING.contains(&signal) };
+        self.has_caught |= !caught.suspends;
+        if is_from_keyboard && signal == Signal::INT {
+            self.ctrl_c = Some(caught);
+        }
+        caught
     }
 }
 

@@ -82,16 +82,16 @@ pub(super) async fn watch(
         exit = async { if args.sync { watcher.sync().await } else { watcher.follow().await } } => return exit,
     };
     if let Some(job) = &mut watcher.job {
-        job.forward(caught);
+        // A process that cannot be signalled is reported below, if it has not ended by then.
+        job.forward(caught).await.ok();
         timeout(STOP_TIMEOUT, job.wait()).await.ok();
-        job.end_by(Instant::now() + STOP_TIMEOUT).await?;
+        if let Err(denied) = job.end_by(Instant::now() + STOP_TIMEOUT).await {
+            watcher.terminal.note(&format!("the command could not be stopped: {denied}"));
+            return Ok(Exit::Unavailable);
+        }
     }
     // Shells and systemd must see that the signal has ended this process. An exit code would count as a failure.
-    // The first process of a container cannot kill itself.
-    if std::process::id() != 1 {
-        signal_hook::low_level::emulate_default_handler(caught.signal.as_raw())?;
-    }
-    Ok(caught.exit())
+    Ok(caught.die()?)
 }
 
 /// The state of `aspen watch`.

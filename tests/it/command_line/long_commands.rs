@@ -1,9 +1,14 @@
 //! Commands that run for long: `aspen lock`, `aspen watch` and `aspen lease keep-alive`.
 
+mod jobs;
+
 use std::fs::{self, File};
+use std::io::{self, Read, Write};
+use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::os::unix::process::ExitStatusExt;
 use std::path::PathBuf;
-use std::process::{Child, Stdio};
+use std::process::{Child, Command, ExitStatus, Stdio};
+use std::thread;
 
 use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
@@ -20,10 +25,11 @@ struct Running {
 
 impl Running {
     fn start(node: &Node, arguments: &[&str]) -> Self {
-        let output = node.dir.with_extension(arguments[0]);
+        Self::spawn(&mut aspen_at(node, &[node.http()], arguments), node.dir.with_extension(arguments[0]))
+    }
+
+    fn spawn(command: &mut Command, output: PathBuf) -> Self {
         let file = File::create(&output).unwrap();
-        let mut command = aspen(&node.dir.with_extension("home"));
-        command.args(["--addr", &node.http().to_string()]).args(arguments);
         command.stdin(Stdio::null()).stdout(file.try_clone().unwrap()).stderr(file);
         Self { process: command.spawn().unwrap(), output }
     }
@@ -36,6 +42,11 @@ impl Running {
         wait_until(&format!("the command prints {text:?}"), || self.said().contains(text));
     }
 
+    fn await_end(&mut self) -> ExitStatus {
+        wait_until("the command ends", || self.process.try_wait().unwrap().is_some());
+        self.process.wait().unwrap()
+    }
+
     fn signal(&self, signal: Signal) {
         kill_process(Pid::from_child(&self.process), signal).unwrap();
     }
@@ -46,6 +57,39 @@ impl Drop for Running {
         self.process.kill().ok();
         self.process.wait().ok();
     }
+}
+
+/// `aspen` with these addresses, and with its home beside a node's directory.
+fn aspen_at(node: &Node, addresses: &[SocketAddr], arguments: &[&str]) -> Command {
+    let addresses: Vec<_> = addresses.iter().map(ToString::to_string).collect();
+    let mut command = aspen(&node.dir.with_extension("home"));
+    command.args(["--addr", &addresses.join(",")]).args(arguments);
+    command
+}
+
+/// A proxy for a node. It calls `before` with each chunk of a request and the client's connection, and then passes the chunk on.
+fn proxy(node: &Node, before: impl Fn(&[u8], &mut TcpStream) + Clone + Send + 'static) -> SocketAddr {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = listener.local_addr().unwrap();
+    let node = node.http();
+    let carry = move |mut client: TcpStream| -> io::Result<()> {
+        let mut upstream = TcpStream::connect(node)?;
+        let mut replies = (upstream.try_clone()?, client.try_clone()?);
+        thread::spawn(move || io::copy(&mut replies.0, &mut replies.1));
+        let mut buffer = [0; 4096];
+        while let length @ 1.. = client.read(&mut buffer)? {
+            before(&buffer[..length], &mut client);
+            upstream.write_all(&buffer[..length])?;
+        }
+        Ok(())
+    };
+    thread::spawn(move || {
+        for client in listener.incoming().flatten() {
+            let carry = carry.clone();
+            thread::spawn(move || carry(client));
+        }
+    });
+    address
 }
 
 fn serving_node() -> (TempDir, Node) {
@@ -140,7 +184,7 @@ fn a_lock_is_held_until_each_process_of_an_interrupted_job_has_ended() {
 #[test]
 fn a_job_under_nohup_ignores_a_hangup() {
     let (dir, node) = serving_node();
-    let mut nohup = std::process::Command::new("nohup");
+    let mut nohup = Command::new("nohup");
     nohup.arg(env!("CARGO_BIN_EXE_aspen")).env("XDG_STATE_HOME", dir.path());
     nohup.args([
         "--addr",
