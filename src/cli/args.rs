@@ -385,7 +385,7 @@ ASPEN_VALUE are set only if one key is watched and exists. A command that fails 
 If a node fails or loses its leader, the watch resumes where it stopped. Without --timeout, it keeps retrying through
 an outage. A signal that ends the watch also goes to a running command and its descendants. They get SIGTERM 5 s
 later, and SIGKILL after 10 s. Processes that a finished command has left in the background keep running.
-Without --sync, a restore ends the watch with the error `compacted`.
+Without --sync, a restore ends the watch with the error `compacted`. A recovery of the cluster ends any watch.
 
 Examples:
   aspen watch --prefix config/

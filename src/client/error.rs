@@ -14,6 +14,9 @@ const SAY_SO: [&str; 2] = ["outcome_unknown", "timeout"];
 /// Advice for when another cluster answers than the remembered one.
 const CHANGED_CLUSTER_ACTION: &str = "the node has probably lost its data directory and bootstrapped a new, empty cluster. Stop it, then put the directory back, or remove the node and let it join again. If you expect the new cluster, as after `aspen-node recover`, confirm its ID once";
 
+/// Advice for when a recovery of the client's cluster answers. The IDs do not show which of the two clusters is the newer one.
+const RECOVERED_ACTION: &str = "`aspen-node recover` keeps the data, and gives the cluster a new ID. If this node is in the recovered cluster, confirm its ID, and restart the clients with it";
+
 /// Why a client could not be made.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BuildError {
@@ -82,8 +85,9 @@ pub enum ClientError {
     },
     /// All nodes that answered belong to another cluster than this client.
     #[error(
-        "{address} belongs to cluster {found}, but {}{asked}{}{}",
+        "{address} belongs to cluster {found}, but {}{asked}{}{}{}",
         if *.is_remembered { "previously belonged to cluster " } else { "this client expects cluster " },
+        if .found.is_related_to(*.asked) { "; one of these clusters was recovered from the other" } else { "" },
         and(.elsewhere.as_deref()),
         unknown_in_either(*.outcome_unknown)
     )]
@@ -189,6 +193,7 @@ impl ClientError {
         }
         match self {
             Self::Refused { error, .. } => &error.action,
+            Self::OtherCluster { .. } if self.is_after_recovery() => RECOVERED_ACTION,
             Self::OtherCluster { is_remembered: true, .. } => CHANGED_CLUSTER_ACTION,
             Self::OtherCluster { .. } => OTHER_CLUSTER_ACTION,
             Self::Unreachable { reason, .. } if is_denial(reason) => {
@@ -226,8 +231,14 @@ impl ClientError {
 
     /// Whether waiting may help: the cluster [is unavailable](Self::is_unavailable), and no other one has taken its place.
     pub fn is_outage(&self) -> bool {
-        // While another address is silent, the client's own cluster may return there.
-        self.is_unavailable() && !matches!(self, Self::OtherCluster { elsewhere: None, .. })
+        // While another address is silent, the client's own cluster may return there, unless it was recovered.
+        let is_replaced = matches!(self, Self::OtherCluster { elsewhere: None, .. });
+        self.is_unavailable() && !is_replaced && !self.is_after_recovery()
+    }
+
+    /// Whether a node has answered whose cluster [is related](ClusterId::is_related_to) to the client's by a recovery.
+    pub(super) fn is_after_recovery(&self) -> bool {
+        matches!(self, Self::OtherCluster { asked, found, .. } if found.is_related_to(*asked))
     }
 
     /// Adds the failure at an address where nothing answered.

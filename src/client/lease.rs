@@ -87,7 +87,8 @@ impl KvClient {
 
     /// Waits until this client holds a name, with a lease of its own. `value` is what others read there.
     ///
-    /// It waits through any outage. It keeps its place in the queue if its lease survives, and otherwise queues again.
+    /// It waits through any outage, but not past a recovery of the cluster. It keeps its place in the queue if its lease
+    /// survives, and otherwise queues again.
     ///
     /// # Errors
     /// See [`ClientError`]. An outage is an error only if the cluster has never served this client, whose addresses may be wrong.
@@ -190,9 +191,9 @@ impl KvClient {
         let turn = async {
             loop {
                 match self.await_turn(name, key.clone(), created).await {
+                    Err(error @ ClientError::OutOfQueue { .. }) => return Err(error),
                     // Only the renewals decide whether an outage has lasted too long.
-                    Err(error)
-                        if error.is_unavailable() && !matches!(error, ClientError::OutOfQueue { .. }) => {}
+                    Err(error) if error.is_unavailable() && !error.is_after_recovery() => {}
                     turn => return turn,
                 }
                 tokio::time::sleep(RETRY_PAUSE).await;
@@ -278,19 +279,24 @@ impl Held {
 
     /// Does the same as [`Held::lost`], but gives up while so much of the lease's time is left, in which the caller can
     /// stop what needs the lease. Where the cluster says that the lease or the key is gone, nothing is left.
+    /// The same holds after a recovery of the cluster, which may have lost the key.
     pub async fn lost_but_for(&mut self, left: Duration) -> ClientError {
         let (client, key, created) = (self.client.clone(), self.key.clone(), self.created);
         let deleted = async {
-            // Only the renewals decide whether an outage has lasted too long.
-            while client.await_end_of(&key, created).await.is_err() {
-                tokio::time::sleep(RETRY_PAUSE).await;
+            loop {
+                match client.await_end_of(&key, created).await {
+                    Ok(()) => return ClientError::OutOfQueue { key },
+                    Err(error) if error.is_after_recovery() => return error,
+                    // Only the renewals decide whether an outage has lasted too long.
+                    Err(_) => tokio::time::sleep(RETRY_PAUSE).await,
+                }
             }
         };
         tokio::select! {
             error = self.renew(left) => error,
-            () = Box::pin(deleted) => {
+            error = Box::pin(deleted) => {
                 self.ends_at = Instant::now();
-                ClientError::OutOfQueue { key: self.key.clone() }
+                error
             }
         }
     }
@@ -328,7 +334,7 @@ impl Held {
                         outcome_unknown: None,
                     });
                 }
-                Ok(Err(error)) if error.code() == "lease_not_found" => {
+                Ok(Err(error)) if error.code() == "lease_not_found" || error.is_after_recovery() => {
                     self.ends_at = asked_at;
                     return Err(error);
                 }

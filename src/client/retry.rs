@@ -96,6 +96,12 @@ impl Again {
         }
     }
 
+    /// Whether a node answered that is still a member of the client's cluster, and so may serve later.
+    pub(super) fn is_from_member(&self) -> bool {
+        matches!(&self.error, Some(ClientError::Refused { error, .. })
+            if may_pass(&error.code) && !["not_initialized", REMOVED].contains(&error.code.as_str()))
+    }
+
     /// Whether it was another cluster that answered.
     pub(super) fn is_stray(&self) -> bool {
         matches!(self.error, Some(ClientError::OtherCluster { .. }))

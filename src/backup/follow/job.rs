@@ -131,7 +131,7 @@ impl<'j> Job<'j> {
     /// stored the arguments are right, and any other failure of the store is an outage.
     pub(super) fn outlasts(&self, error: &Error) -> bool {
         match error {
-            Error::Client(ClientError::OtherCluster { .. }) => false,
+            Error::Client(error @ ClientError::OtherCluster { .. }) => error.is_outage(),
             error if error.cause() == Cause::Outage || error.is_full() => true,
             Error::BackupUnderWay { .. } => true,
             Error::Storage(StorageError::Request { failure, .. }) => {

@@ -64,6 +64,10 @@ impl ConnectError {
                 "not_admitted",
                 "get a new ticket from `aspen client add NAME` on a member; each machine needs its own",
             ),
+            Self::Tunnel { source: TunnelError::Recovered(_), .. } => (
+                "other_cluster",
+                "a client ticket names its cluster, so revoke this client on the recovered node, and get a new ticket there from `aspen client add NAME`. With a node ticket, just start the tunnel again",
+            ),
             Self::Tunnel { .. } => (
                 "unreachable",
                 "check that the nodes are running, and that this machine can reach their relay (--iroh-relay) or their UDP port. A cluster's own relay also ignores clients with a revoked key or an expired ticket",

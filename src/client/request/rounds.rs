@@ -56,7 +56,9 @@ struct Progress {
     unsure: bool,
     was_token_refused: bool,
     last_refusal: Option<ClientError>,
-    /// The last refusal by another cluster's node, which says nothing of the own cluster.
+    /// Whether a member of the client's cluster has said that it cannot serve now.
+    has_member_answered: bool,
+    /// The last refusal by another cluster's node. That of a recovered cluster is kept, because it explains the outage.
     last_stray: Option<ClientError>,
     last_reason: String,
     /// The failure at the last address where nothing answered.
@@ -68,9 +70,11 @@ impl Progress {
     fn note(&mut self, address: &Address, again: Again) -> Option<Address> {
         self.hope = self.hope.max(again.hope());
         self.unsure |= again.unsure;
+        self.has_member_answered |= again.is_from_member();
         self.last_reason = again.reason;
         // A node's own words say more than a later silence.
         match again.error {
+            Some(ClientError::OtherCluster { .. }) if self.has_met_recovery() => {}
             Some(error @ ClientError::OtherCluster { .. }) => self.last_stray = Some(error),
             // A removed or wiped member knows nothing of the cluster any more.
             Some(error)
@@ -79,6 +83,10 @@ impl Progress {
             None => self.last_silence = Some(format!("{address}: {}", self.last_reason)),
         }
         again.leader
+    }
+
+    fn has_met_recovery(&self) -> bool {
+        self.last_stray.as_ref().is_some_and(ClientError::is_after_recovery)
     }
 
     /// The pause before the next round, at most as long as `pause`. None if there is to be no further round.
@@ -100,6 +108,10 @@ impl Progress {
     }
 
     fn error(&mut self, call: &Call) -> ClientError {
+        if self.has_met_recovery() && !self.has_member_answered {
+            // The refusal is that of a wiped machine, of a member that the recovery has stopped, or of a proxy.
+            self.last_refusal = None;
+        }
         // A silent member might have served a client that a wiped one does not know.
         let refusal =
             self.last_refusal.take().filter(|it| it.is_unavailable() || self.last_silence.is_none());

@@ -191,3 +191,41 @@ async fn a_cluster_that_cannot_be_written_down_serves_all_the_same() {
     let member = FakeNode::start_in(Some(own), [written(1)]).await;
     put(&client_that_remembers(&dir, &[&member]).build().unwrap()).await.unwrap();
 }
+
+/// The error of a read by a client of the cluster `own`.
+async fn failure_at(own: ClusterId, addresses: &[SocketAddr]) -> ClientError {
+    let client = KvClient::builder().addresses(addresses.iter().copied().map(Address::from)).cluster_id(own);
+    get(&client.impatient().build().unwrap()).await.unwrap_err()
+}
+
+#[tokio::test]
+async fn a_recovery_is_no_outage_whatever_else_has_gone() {
+    let [own, other] = both();
+    let recovered = FakeNode::start_in(Some(own.successor()), [empty()]).await.address;
+    let removed = json!({"error": ErrorBody::new("removed", "it was removed", "none")});
+    for gone in [
+        dead().await,
+        FakeNode::start_in(Some(other), [empty()]).await.address,
+        FakeNode::start([refused(503, &KvError::NotInitialized)]).await.address,
+        FakeNode::start_in(Some(own), [Act::Answer(503, removed)]).await.address,
+    ] {
+        for addresses in [[recovered, gone], [gone, recovered]] {
+            let error = failure_at(own, &addresses).await;
+            assert!(!error.is_outage() && error.to_string().contains("was recovered"), "{error}");
+            assert!(error.action().starts_with("`aspen-node recover` keeps the data"), "{}", error.action());
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_cluster_may_return_while_a_member_answers_or_only_an_unrelated_cluster_does() {
+    let [own, other] = both();
+    let recovered = FakeNode::start_in(Some(own.successor()), [empty()]).await;
+    let stalled = json!({"error": ErrorBody::new("disk_stalled", "its disk hangs", "none")});
+    let member = FakeNode::start_in(Some(own), [Act::Answer(503, stalled)]).await;
+    let unrelated = FakeNode::start_in(Some(other), [empty()]).await;
+    for addresses in [[member.address, recovered.address], [unrelated.address, dead().await]] {
+        let error = failure_at(own, &addresses).await;
+        assert!(error.is_outage() && !error.to_string().contains("was recovered"), "{error}");
+    }
+}

@@ -95,6 +95,7 @@ impl ClientEndpoint {
         let node_id = node.node_id;
         let connection = self.0.connect(node).await.map_err(|error| match error {
             TunnelError::Refused(reason) => ConnectError::Refused { node_id, reason },
+            TunnelError::Recovered(_) => ConnectError::Unreachable { node_id, reason: error.to_string() },
             TunnelError::Unreachable(reason) | TunnelError::Socket(reason) => {
                 ConnectError::Unreachable { node_id, reason }
             }

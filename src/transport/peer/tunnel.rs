@@ -37,6 +37,12 @@ pub(crate) const HELLO_MAX_BYTES: u64 = crate::wire::protocols::CLIENT_HELLO_MAX
 /// The code with which a node closes a connection that may be tried again.
 const NOT_NOW: u32 = 503;
 
+/// The reason of a node that is not in the cluster that a client looks for. Clients compare it, so it must stay stable.
+const OTHER_CLUSTER: &str = "it is not a member of the ticket's cluster";
+
+/// The reason instead, if a recovery has made one of the two clusters from the other. It must stay stable too.
+const RECOVERED: &str = "its cluster has another ID than the ticket's, because of `aspen-node recover`";
+
 /// The first message of a client. Must stay stable.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Hello {

@@ -23,7 +23,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::endpoint::{ClientEndpoint, TunnelError};
 use super::member::{Member, Trouble};
-use super::{ClientTicket, DRAIN_TIMEOUT, Hello, nat};
+use super::{ClientTicket, DRAIN_TIMEOUT, Hello, OTHER_CLUSTER, RECOVERED, nat};
 use crate::network::cause;
 use crate::network::endpoint::close_endpoint;
 use crate::network::endpoint::observed::ObservedAddresses;
@@ -104,7 +104,7 @@ impl Tunnel {
         })
     }
 
-    /// Keeps a member connected until the cluster refuses the key. Only the first connection has a time limit.
+    /// Keeps a member connected until the cluster refuses the key or is recovered. Only the first connection has a time limit.
     pub fn run<'a>(
         &'a mut self,
         first_within: Duration,
@@ -233,18 +233,20 @@ impl Tunnel {
         used: &Member,
         tell: &mut dyn FnMut(TunnelEvent),
     ) -> Result<Member, TunnelError> {
-        // Each set of refusals is told once, because a relay that comes and goes would repeat them.
+        // Each set of refusals is told once, because a relay that comes and goes would repeat them. A node that has
+        // joined another cluster meanwhile is reported too.
         let mut told = Vec::new();
         loop {
             let found = self.find(Some(used)).await;
             let answers = used.trouble() == Some(Trouble::NoLeader);
             self.current.send_replace(answers.then(|| used.connection.clone()));
-            let refusals = self.endpoint.relay_refusals();
+            let has_met_other = found.as_ref().is_err_and(|error| error.to_string().contains(OTHER_CLUSTER));
+            let report = (self.endpoint.relay_refusals(), has_met_other);
             match found {
                 Ok(next) if next.trouble().is_none() || !answers => return Ok(next),
-                Err(TunnelError::Unreachable(reasons)) if !answers && !told.contains(&refusals) => {
-                    tell(TunnelEvent::Unreachable(cause::append(reasons, &refusals)));
-                    told.push(refusals);
+                Err(TunnelError::Unreachable(reasons)) if !answers && !told.contains(&report) => {
+                    tell(TunnelEvent::Unreachable(cause::append(reasons, &report.0)));
+                    told.push(report);
                 }
                 Ok(_) | Err(TunnelError::Unreachable(_)) => {}
                 Err(error) => return Err(error),
@@ -298,6 +300,11 @@ impl Tunnel {
 
 fn error_of(mut troubles: Vec<(NodeId, Trouble)>) -> TunnelError {
     troubles.sort_by_key(|(node_id, _)| *node_id);
+    let is_gone = |(_, trouble): &(_, Trouble)| matches!(trouble, Trouble::Closed(_) | Trouble::Silent);
+    let recovered = troubles.iter().find(|(_, trouble)| trouble.to_string() == RECOVERED);
+    if let Some((node_id, _)) = recovered.filter(|_| troubles.iter().all(is_gone)) {
+        return TunnelError::Recovered(*node_id);
+    }
     match troubles.first() {
         Some((_, first)) if troubles.iter().all(|(_, trouble)| matches!(trouble, Trouble::Refused(_))) => {
             TunnelError::Refused(first.to_string())
@@ -370,5 +377,21 @@ async fn carry(mut local: TcpStream, mut current: watch::Receiver<Option<Connect
     tokio::select! {
         () = upload => None,
         done = download => done,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_recovered_node_ends_the_tunnel_unless_a_member_answers() {
+        let closed = |reason: &str| Trouble::Closed(reason.to_owned());
+        let beside = |first, second| error_of(vec![(NodeId(1), first), (NodeId(2), second)]);
+        for gone in [Trouble::Silent, closed("it has stopped"), closed(OTHER_CLUSTER)] {
+            assert!(matches!(beside(gone, closed(RECOVERED)), TunnelError::Recovered(NodeId(2))));
+        }
+        assert!(matches!(beside(Trouble::NoLeader, closed(RECOVERED)), TunnelError::Unreachable(_)));
+        assert!(matches!(beside(Trouble::Silent, closed(OTHER_CLUSTER)), TunnelError::Unreachable(_)));
     }
 }

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use aspen_model::{NodeInfo, Peer};
+use aspen_model::{NodeId, NodeInfo, Peer};
 use iroh::endpoint::{PortmapperConfig, VarInt, presets};
 use iroh::{Endpoint, RelayMap, RelayMode, RelayUrl, SecretKey};
 
@@ -28,6 +28,9 @@ pub enum TunnelError {
     /// No member answered at the start.
     #[error("no member of the cluster can be reached ({0})")]
     Unreachable(String),
+    /// This node has answered for a recovery of the cluster, and no member has answered for the cluster itself.
+    #[error("the cluster was recovered: node {0} has a new cluster ID, and no old member answers")]
+    Recovered(NodeId),
 }
 
 /// An endpoint that contacts only the members of a cluster and their relays. Clones share it.

@@ -19,7 +19,7 @@ use iroh::endpoint::{Connection, SendStream, VarInt};
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
-use super::{HELLO_MAX_BYTES, Hello, NOT_NOW, REPORT_INTERVAL_MS, Report};
+use super::{HELLO_MAX_BYTES, Hello, NOT_NOW, OTHER_CLUSTER, RECOVERED, REPORT_INTERVAL_MS, Report};
 use crate::WIRE_CONNECT_TIMEOUT_MS;
 use crate::network::endpoint::observed::observe;
 use crate::peer::connection::dialer::Dialer;
@@ -108,8 +108,10 @@ impl TunnelServer {
             connection.accept_bi().await.map_err(|error| End::NotNow(error.to_string()))?;
         let hello = read_opening(&self.dialer.endpoint, connection, &mut recv, HELLO_MAX_BYTES).await;
         let Hello { cluster_id, secret, listen } = hello.map_err(|error| End::NotNow(error.to_string()))?;
-        if cluster_id.is_some_and(|asked| Some(asked) != self.dialer.endpoint.metadata.cluster_id()) {
-            return Err(End::NotNow("it is not a member of the ticket's cluster".to_owned()));
+        let own = self.dialer.endpoint.metadata.cluster_id();
+        if let Some(asked) = cluster_id.filter(|asked| Some(*asked) != own) {
+            let is_recovered = own.is_some_and(|own| own.is_related_to(asked));
+            return Err(End::NotNow(if is_recovered { RECOVERED } else { OTHER_CLUSTER }.to_owned()));
         }
         let key = public_key(&connection.remote_id());
         if self.dialer.endpoint.book.admitted(&key).is_some() {
