@@ -9,7 +9,7 @@ use aspen_model::json::{ChangeForm, ChangesForm, Encoding, FormError, KeyValueFo
 use aspen_model::{EventType, KeyRange, KeyValue, RangeRequest, Revision};
 use serde::Serialize;
 use tokio::process::Command;
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::args::WatchArgs;
 use super::colour::{BAD, GOOD};
@@ -31,6 +31,10 @@ const BURST_MAX: Duration = Duration::from_secs(2);
 
 /// Time after which `--sync` repeats a command that has failed, if no key changes before.
 const FAILED_RETRY: Duration = Duration::from_secs(5);
+
+/// Time between two reads of the cluster's revision by `--sync`, in which its watch must reach that revision. A member reports
+/// its progress every 5 s.
+const LAG_MAX: Duration = Duration::from_secs(7);
 
 /// A [`ChangesForm`] with hexadecimal lease IDs.
 #[derive(Serialize)]
@@ -169,14 +173,27 @@ impl Watcher<'_, '_> {
         }
     }
 
-    /// Waits until keys have changed and are quiet again, or until a compaction or a restore hides whether they have changed.
+    /// Waits until keys have changed and are quiet again, or until the watch cannot show whether they have changed: after a
+    /// compaction, a restore or a rollback, and at a member that lags.
     async fn await_burst_after(&mut self, revision: Revision) -> Result<(), ClientError> {
         let mut watch = self.client.watch(&self.range, Some(revision.next()))?;
-        while let Err(error) = watch.next_reporting(|| self.outage.warn_of_lost_watch(self.terminal)).await {
-            if error.code() == "compacted" {
-                return Ok(());
+        let mut due = revision;
+        loop {
+            tokio::select! {
+                next = watch.next_reporting(|| self.outage.warn_of_lost_watch(self.terminal)) => match next {
+                    Ok(_) => break,
+                    Err(error) if ["compacted", "future_revision"].contains(&error.code()) => return Ok(()),
+                    Err(error) => self.outage.pause(self.terminal, error).await?,
+                },
+                current = Box::pin(next_reading(self.client, &self.range)) => {
+                    if watch.revision() < Some(due) {
+                        self.terminal.note("the watch's member lags behind the cluster, so the command runs again");
+                        watch.leave_member();
+                        return Ok(());
+                    }
+                    due = current;
+                }
             }
-            self.outage.pause(self.terminal, error).await?;
         }
         let began = Instant::now();
         while began.elapsed() < BURST_MAX && matches!(timeout(BURST_QUIET, watch.next()).await, Ok(Ok(_))) {}
@@ -217,6 +234,18 @@ impl Watcher<'_, '_> {
             ));
         }
         Ok(status.into())
+    }
+}
+
+/// Reads the cluster's revision after [`LAG_MAX`]. A member that lags gets it from the leader. The watch reports any outage.
+async fn next_reading(client: &KvClient, range: &KeyRange) -> Revision {
+    // A client may be limited to the watched keys.
+    let request = RangeRequest { keys_only: true, ..RangeRequest::get(range.key.clone()) };
+    loop {
+        sleep(LAG_MAX).await;
+        if let Ok(read) = client.read(request.clone()).await {
+            return read.revision;
+        }
     }
 }
 

@@ -98,6 +98,15 @@ impl Watch {
         self.seen
     }
 
+    /// Has the watch resume at another member, if there is one. A caller does this if [`Self::revision`] stays behind
+    /// the revision of a linearizable read.
+    pub fn leave_member(&mut self) {
+        if let Some((address, _)) = self.body.take() {
+            self.client.inner.http.avoid(&address);
+        }
+        self.ready.clear();
+    }
+
     /// The next changes. It waits for them as long as it takes, and can be dropped at any time.
     ///
     /// # Errors
@@ -159,7 +168,7 @@ impl Watch {
                 (self.has_begun, self.heard_at) = (true, Instant::now());
                 self.input.clear();
             }
-            let (address, body) = self.body.as_mut().expect("it was just opened");
+            let (_, body) = self.body.as_mut().expect("it was just opened");
             let frame =
                 tokio::time::timeout_at(self.heard_at + Duration::from_millis(SILENCE_MAX_MS), body.frame())
                     .await;
@@ -175,10 +184,7 @@ impl Watch {
                     }
                 }
                 // The member is silent, stops, or has lost its leader. Another member goes on.
-                Ok(None | Some(Err(_))) | Err(_) => {
-                    self.client.inner.http.avoid(address);
-                    self.body = None;
-                }
+                Ok(None | Some(Err(_))) | Err(_) => self.leave_member(),
             }
         }
     }

@@ -1,5 +1,6 @@
 //! Commands that run for long: `aspen lock`, `aspen watch` and `aspen lease keep-alive`.
 
+mod aftermath;
 mod jobs;
 
 use std::fs::{self, File};
