@@ -15,6 +15,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 import guest_check
+import jobs
 import procedures
 import programs
 import untidy
@@ -32,8 +33,8 @@ WANTED_BY = {"aspen-backup.timer": "timers.target", "aspen-ready.service": "aspe
 GUEST_CHECK = "guests"
 GUEST_SCENARIOS = (GUEST_CHECK, "cluster", "partition", "crash")
 UNTIDY = "untidy"
-# Scenarios on the manual's secured cluster.
-SECURED = {"procedures": procedures, "programs": programs}
+# Scenarios that run the manual's own commands on hosts with TLS and logins.
+SECURED = {"jobs": jobs, "procedures": procedures, "programs": programs}
 CONTAINER_SCENARIOS = (*SCENARIOS, UNTIDY, *SECURED)
 HOSTS = SCENARIOS | {GUEST_CHECK: guest_check.hosts, UNTIDY: untidy.hosts}
 HOSTS |= {name: scenario.hosts for name, scenario in SECURED.items()}

@@ -41,7 +41,7 @@ if [[ ${1:-} == --vm ]]; then
   PACKAGES+=,linux-image-cloud-amd64,qemu-guest-agent
   TOOLS+=(qemu-system-x86_64:qemu-system-x86 mkfs.ext4:e2fsprogs setpriv:util-linux)
 else
-  TOOLS+=(systemd-nspawn:systemd-container cc:gcc)
+  TOOLS+=(systemd-nspawn:systemd-container cc:gcc openssl:openssl)
   # The programs that use the secured cluster.
   PACKAGES+=,openssl,etcd-client,nodejs,patroni,python3-etcd,postgresql,prometheus
   NPM_PACKAGE=etcd3@1.1.2

@@ -1,0 +1,130 @@
+"""The scenario `jobs`: runs the commands of docs/jobs.md on the members of a cluster with TLS and logins."""
+
+import json
+import re
+import subprocess
+import tempfile
+from pathlib import Path
+
+from driver import Driver, subtest
+from machines import IROH_PORT, Host
+from network import address
+
+PAGE = Path(__file__).parents[3] / "docs/jobs.md"
+EXAMPLE_CLUSTER_ID = "7ab6271e-ca92-46c2-865a-39464a5ce2dd"
+MEMBERS = ("berlin", "paris", "rome")
+# The limit of every wait, with much to spare for busy machines.
+WAIT_S = 120
+ADMIN = "aspen --addr https://berlin:4600 --ca-cert /etc/aspen-tls/ca.pem --token-file /etc/credstore/aspen.http-token"
+
+# By default, systemd may itself signal the first step of the cleanup, so only the second one must succeed.
+WORKER = """\
+#!/bin/sh
+log() { echo "$(date +%s%N) $1" >>/var/log/worker; }
+trap 'sleep 0.2; log signal; sleep 1 && log cleaned; exit' TERM
+(log began; exec sleep infinity) &
+wait
+"""
+APP_UNIT = "[Service]\nExecStart=tail -f /dev/null\nExecReload=cp /etc/app.conf /run/app.loaded\n"
+
+
+def certificate_files() -> dict[str, str]:
+    """A self-signed certificate for all members, which is also their clients' CA file."""
+    names = ",".join(f"DNS:{name}" for name in MEMBERS)
+    command = f"openssl req -x509 -newkey rsa:2048 -noenc -subj /CN=aspen -addext subjectAltName={names}"
+    with tempfile.TemporaryDirectory() as directory:
+        words = [*command.split(), "-keyout", "key.pem", "-out", "ca.pem"]
+        subprocess.run(words, cwd=directory, check=True, capture_output=True)
+        return {f"/etc/aspen-tls/{file.name}": file.read_text() for file in Path(directory).iterdir()}
+
+
+def hosts() -> dict[str, Host]:
+    settings: dict[str, object] = {
+        "initial_cluster": MEMBERS,
+        "http_addr": "0.0.0.0:4600",
+        "tls_cert": "/etc/aspen-tls/ca.pem",
+        "tls_key": "/etc/aspen-tls/key.pem",
+    }
+    files: dict[str, str | bytes] = {
+        "/etc/hosts": "".join(f"{address(1, number)} {name}\n" for number, name in enumerate(MEMBERS, 1)),
+        "/usr/local/bin/worker": WORKER,
+        "/etc/systemd/system/app.service": APP_UNIT,
+        **certificate_files(),
+    }
+    for secret in ("cluster-secret", "http-token", "password.app"):
+        files[f"/etc/credstore/aspen.{secret}"] = f"the-{secret}-for-tests-as-everyone-can-read-it\n"
+    ports = f"udp dport {IROH_PORT} accept; tcp dport 4600 accept"
+    return {name: Host(number, settings, open_ports=ports, files=files) for number, name in enumerate(MEMBERS, 1)}
+
+
+def enable_logins(member: Driver) -> None:
+    member.wait_until_succeeds(f"{ADMIN} put /app/config first", WAIT_S)
+    member.succeed(f"{ADMIN} role add app", f"{ADMIN} role grant-permission app readwrite --prefix /app/")
+    for user in ("root", "app"):
+        member.succeed(f"{ADMIN} user add {user} --new-password-file /etc/credstore/aspen.password.app")
+        member.succeed(f"{ADMIN} user grant-role {user} {user}")
+    member.succeed(f"{ADMIN} auth enable")
+
+
+def events(machines: list[Driver]) -> list[str]:
+    """What the workers have logged, in its order. The hosts share one clock."""
+    logs = {host.name: host.execute("cat /var/log/worker")[1].splitlines() for host in machines}
+    timed = sorted((*line.split(), name) for name, lines in logs.items() for line in lines)
+    return [f"{name} {event}" for _, event, name in timed]
+
+
+def await_queue(member: Driver, count: int) -> None:
+    queue = f"{ADMIN} range --prefix /app/worker.lock/ --keys-only"
+    member.wait_until_succeeds(f"test $({queue} | wc -l) = {count}", WAIT_S)
+
+
+def await_start(host: Driver, count: int) -> None:
+    host.wait_until_succeeds(f"test $(grep -c began /var/log/worker) = {count}", WAIT_S)
+
+
+def stop_cleanly(host: Driver, unit: str) -> None:
+    host.succeed(f"systemctl stop {unit}", timeout=WAIT_S)
+    assert host.execute(f"systemctl is-active {unit}")[1] == "inactive\n", f"{unit} has failed"
+
+
+def check(machines: dict[str, Driver]) -> None:
+    for machine in machines.values():
+        machine.start()
+    berlin, paris, rome = (machines[name] for name in MEMBERS)
+    enable_logins(berlin)
+    cluster_id = json.loads(berlin.succeed(f"{ADMIN} --json status"))["cluster_id"]
+    settings, lock_unit, watch_unit = re.findall(r"```sh systemd\n(.*?)```", PAGE.read_text(), re.DOTALL)
+    for machine in machines.values():
+        machine.succeed(settings.replace(EXAMPLE_CLUSTER_ID, cluster_id))
+
+    with subtest("the watch's unit keeps the file up to date, and stops without a failure"):
+        rome.succeed("systemctl start app", watch_unit)
+        rome.wait_until_succeeds("grep -x first /run/app.loaded", WAIT_S)
+        berlin.succeed(f"{ADMIN} put /app/config second")
+        rome.wait_until_succeeds("grep -x second /run/app.loaded", WAIT_S)
+        stop_cleanly(rome, "render-config")
+
+    with subtest("the lock's unit hands over after its worker has cleaned up"):
+        berlin.succeed(lock_unit)
+        await_start(berlin, 1)
+        paris.succeed(lock_unit)
+        await_queue(berlin, 2)
+        stop_cleanly(berlin, "worker")
+        await_start(paris, 1)
+        seen = events([berlin, paris])
+        assert seen == ["berlin began", "berlin signal", "berlin cleaned", "paris began"], seen
+
+    with subtest("no process of the worker outlives a killed aspen, and the unit takes the lock again"):
+        step = paris.wait_until_succeeds("pgrep -xf 'sleep infinity'", WAIT_S).strip()
+        paris.succeed("systemctl kill --kill-whom=main --signal=KILL worker")
+        await_start(paris, 2)
+        paris.fail(f"test -e /proc/{step}")
+        stop_cleanly(paris, "worker")
+
+    with subtest("a worker cleans up once if systemd signals all of its processes"):
+        rome.succeed(lock_unit.replace("KillMode=mixed", "KillMode=control-group"))
+        await_start(rome, 1)
+        rome.wait_until_succeeds("pgrep --parent $(systemctl show -P MainPID worker) -x sh", WAIT_S)
+        stop_cleanly(rome, "worker")
+        seen = events([rome])
+        assert seen == ["rome began", "rome signal", "rome cleaned"], seen
