@@ -1,6 +1,7 @@
-"""The scenario `programs`: programs that were written for etcd use the secured cluster, as its user `app`.
+"""The scenario `programs`: programs that were written for etcd use the secured cluster.
 
-Patroni speaks to the JSON gateway. etcdctl and npm's etcd3 speak gRPC.
+Patroni has a client token. Three clients log in as the user `app`, with a password: etcdctl and npm's etcd3 speak gRPC,
+and Patroni's library speaks to the JSON gateway.
 """
 
 import json
@@ -8,6 +9,7 @@ import shlex
 
 from driver import Driver, subtest
 from machines import Host
+from manual import blocks
 from patroni import API_PORT, POSTGRES_PORT, Patroni
 from secured import DESK, MEMBERS, WAIT_S, SecuredCluster, fresh_hosts, restart, write
 
@@ -35,6 +37,20 @@ const client = new Etcd3({{
   client.close();
 }})();
 """
+GATEWAY = f"""\
+import os
+from patroni.dcs.etcd3 import Etcd3
+username, password = os.environ["ETCDCTL_USER"].split(":")
+hosts = os.environ["ETCDCTL_ENDPOINTS"].replace("https://", "")
+store = Etcd3(dict(
+    hosts=hosts, use_proxies=True, protocol="https", cacert="ca.pem", retry_timeout={WAIT_S},
+    username=username, password=password, namespace="/app/", scope="gateway", name="desk", patronictl=True,
+))
+assert store.set_config_value("before")
+os.system("touch gateway-began; {AWAIT_END}")
+assert store.set_config_value("after")
+"""
+CLIENTS = {"etcdctl": ETCDCTL, "etcd3": "node /root/etcd3.js", "gateway": "python3 /root/gateway.py"}
 
 
 def hosts() -> dict[str, Host]:
@@ -51,8 +67,9 @@ def post(cluster: SecuredCluster, member: str, path: str, body: dict[str, str], 
     return json.loads(cluster.at_desk(f"curl -sS --cacert ca.pem {header} {url} -d {shlex.quote(json.dumps(body))}"))
 
 
-def end_logins(cluster: SecuredCluster, password: str) -> None:
+def end_logins(cluster: SecuredCluster) -> None:
     """Sets the program's password again, and checks that this has ended a login on every member."""
+    password = cluster.at_desk("cat aspen.password.app").strip()
     token = post(cluster, MEMBERS[0], "auth/authenticate", {"name": "app", "password": password})["token"]
     key = {"key": "L2FwcC9h"}  # /app/a
     assert "header" in post(cluster, MEMBERS[0], "kv/range", key, token)
@@ -62,14 +79,15 @@ def end_logins(cluster: SecuredCluster, password: str) -> None:
         assert refusal.get("message") == "etcdserver: invalid auth token", refusal
 
 
-def check_logins(cluster: SecuredCluster, password: str, primary: Patroni, standby: Patroni) -> None:
-    with subtest("etcdctl and etcd3 log in, and all logins end"):
+def check_logins(cluster: SecuredCluster) -> None:
+    with subtest("three clients log in, and their logins end"):
         write(cluster.desk, "/root/etcd3.js", ETCD3)
-        for client, command in {"etcdctl": ETCDCTL, "etcd3": "node /root/etcd3.js"}.items():
+        write(cluster.desk, "/root/gateway.py", GATEWAY)
+        for client, command in CLIENTS.items():
             cluster.start_at_desk(client, cluster.login("app") + command)
             cluster.await_at_desk(client, f"test -e {client}-began")
         assert "/app/lock/" in cluster.members[0].succeed("aspen --json range --prefix /app/lock/")
-        end_logins(cluster, password)
+        end_logins(cluster)
         cluster.at_desk("touch login-ended")
     with subtest("etcdctl logs in again, and releases its lock"):
         cluster.finish_at_desk("etcdctl")
@@ -77,12 +95,9 @@ def check_logins(cluster: SecuredCluster, password: str, primary: Patroni, stand
     with subtest("etcd3 logs in again, and writes"):
         cluster.finish_at_desk("etcd3")
         assert cluster.members[0].succeed("aspen get /app/etcd3") == "after"
-    with subtest("Patroni logs in again, and a setting reaches both databases through the store"):
-        primary.await_renewal()
-        change = json.dumps({"postgresql": {"parameters": {"work_mem": "7MB"}}})
-        primary.host.succeed(f"curl -fsS -X PATCH -d '{change}' http://127.0.0.1:{API_PORT}/config")
-        for patroni in (primary, standby):
-            patroni.await_result("SHOW work_mem", "7MB")
+    with subtest("so does the client of the gateway"):
+        cluster.finish_at_desk("gateway")
+        assert cluster.members[0].succeed("aspen get /app/gateway/config") == "after"
 
 
 def check_tunnel(cluster: SecuredCluster) -> None:
@@ -96,12 +111,12 @@ def check_tunnel(cluster: SecuredCluster) -> None:
 
 def check(machines: dict[str, Driver]) -> None:
     cluster = SecuredCluster(machines)
-    password = cluster.at_desk("cat aspen.password.app").strip()
     check_tunnel(cluster)
     with subtest("Patroni starts a primary and a synchronous standby"):
-        primary = Patroni(cluster.members[0], password)
+        token = cluster.at_desk(cluster.login("root") + blocks("etcd.md", "Patroni", "sh")[0]).strip()
+        primary = Patroni(cluster.members[0], token)
         primary.await_role("primary")
-        standby = Patroni(cluster.members[1], password)
+        standby = Patroni(cluster.members[1], token)
         standby.await_role("sync")
         primary.sql("CREATE TABLE orders (id serial PRIMARY KEY, item text)")
         state = primary.sql(PRIMARY_STATE)
@@ -111,7 +126,12 @@ def check(machines: dict[str, Driver]) -> None:
             primary.await_renewal()
             add_rows(primary)
         assert primary.sql(PRIMARY_STATE) == state
-    check_logins(cluster, password, primary, standby)
+    check_logins(cluster)
+    with subtest("a setting of Patroni reaches both databases through the store"):
+        change = json.dumps({"postgresql": {"parameters": {"work_mem": "7MB"}}})
+        primary.host.succeed(f"curl -fsS -X PATCH -d '{change}' http://127.0.0.1:{API_PORT}/config")
+        for patroni in (primary, standby):
+            patroni.await_result("SHOW work_mem", "7MB")
     with subtest("the standby takes over with all rows when the primary's machine dies, and a member with it"):
         assert primary.sql(PRIMARY_STATE) == state
         standby.await_role("sync")
@@ -122,5 +142,5 @@ def check(machines: dict[str, Driver]) -> None:
         standby.await_result("SELECT pg_is_in_recovery()", "f")
         assert standby.sql(ALL_ROWS) == rows
         add_rows(standby)
-        leader = cluster.members[2].succeed(f"aspen --timeout {WAIT_S} get /app/shop/leader")
+        leader = cluster.members[2].succeed(f"aspen --timeout {WAIT_S} get /service/shop/leader")
         assert leader == standby.host.name, leader
