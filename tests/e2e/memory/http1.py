@@ -25,7 +25,7 @@ async def stall(client: Client, request: bytes, tick_bytes: int = 0) -> None:
         client.resources.callback(lambda: writer.transport.abort())
         writer.write(request)
         head = await reader.readuntil(b"\r\n\r\n")
-        status, length = int(head.split()[1]), re.search(rb"content-length: (\d+)", head)
+        status, length = int(head.split()[1]), re.search(rb"content-length: (\d+)", head, re.IGNORECASE)
         body = await reader.readexactly(int(length[1])) if status != 200 and length else b""
         client.report_stalled(of_http(status, body), f"status {status}, {body!r}")
         while await reader.read(tick_bytes):
