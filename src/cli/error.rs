@@ -198,6 +198,8 @@ pub(super) enum CliError {
     Program { program: PathBuf, source: io::Error },
     #[error("lost the lock or leadership '{name}': {source}")]
     Lost { name: String, source: Box<ClientError> },
+    #[error("lost the lock '{name}': aspen was suspended for too long to renew it")]
+    SuspendedTooLong { name: String },
     #[error("cannot import from {url}: {reason}")]
     OldStore { url: String, reason: String, action: &'static str },
     #[error(transparent)]
@@ -267,7 +269,7 @@ impl CliError {
             Self::TooLargeToRestore { .. } => Exit::Refused,
             Self::PartlyRestored { source, .. } => source.exit(),
             Self::WritesInterrupted => Exit::OutcomeUnknown,
-            Self::Lost { .. } | Self::OldStore { .. } => Exit::Unavailable,
+            Self::Lost { .. } | Self::SuspendedTooLong { .. } | Self::OldStore { .. } => Exit::Unavailable,
             Self::Behind { source, .. } => source.exit(),
             Self::NotEmpty | Self::SameCluster { .. } | Self::UnknownMember { .. } => Exit::Refused,
             Self::Uncopyable { .. } | Self::ChangedInBoth | Self::ImportTooLarge { .. } => Exit::Refused,
@@ -369,6 +371,9 @@ impl CliError {
                 "lost",
                 "check with `aspen status` that the cluster is reachable and serving, then try again",
             ),
+            Self::SuspendedTooLong { .. } => {
+                ("lost", "run the command again; a longer --ttl allows a longer pause")
+            }
             Self::OldStore { action, .. } => ("old_store", *action),
             Self::SourceTlsFile(_) => {
                 ("bad_tls_file", "check --source-ca-cert, --source-cert and --source-cert-key")

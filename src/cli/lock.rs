@@ -96,18 +96,17 @@ async fn run_locked(
                 Continue(caught) => caught,
             },
             source = held.lost_but_for(stop_timeout) => {
-                terminal.note(&match job.end_by(held.ends_at() - KILL_MARGIN).await {
-                    Ok(()) => "the command was stopped".to_owned(),
-                    Err(denied) => format!("the command could not be stopped, and runs without the lock: {denied}"),
-                });
+                stop(&mut job, held.ends_at(), terminal).await;
                 return Err(CliError::Lost { name: readable(&name), source: source.into() });
             }
         };
         suspension.suspend();
-        // If it is too late for a renewal, the job stays suspended, and the next round ends it.
-        if Instant::now() + stop_timeout < held.ends_at() {
-            job.force(Signal::CONT).ok();
+        // It is too late for a renewal. The shell has continued the job too, so even its success would not count.
+        if Instant::now() + stop_timeout >= held.ends_at() {
+            stop(&mut job, held.ends_at(), terminal).await;
+            return Err(CliError::SuspendedTooLong { name: readable(&name) });
         }
+        job.force(Signal::CONT).ok();
     };
     let reason = match release(client, held, signals).await {
         Some(released) => released.err().map(|error| error.to_string()),
@@ -117,6 +116,14 @@ async fn run_locked(
         terminal.note(&format!("could not release the lock, which expires within {} s: {reason}", args.ttl));
     }
     Ok(exit)
+}
+
+/// Ends a job before its lease can end, and says whether that has worked.
+async fn stop(job: &mut Job, lease_ends_at: Instant, terminal: &mut Terminal<'_>) {
+    terminal.note(&match job.end_by(lease_ends_at - KILL_MARGIN).await {
+        Ok(()) => "the command was stopped".to_owned(),
+        Err(denied) => format!("the command could not be stopped, and runs without the lock: {denied}"),
+    });
 }
 
 /// Passes signals on to a job until it has ended, or until it is suspended and this process is to follow. It runs beside the

@@ -134,6 +134,21 @@ fn a_job_whose_lock_expires_during_ctrl_z_is_killed() {
 }
 
 #[test]
+fn a_job_that_ends_after_its_lock_has_expired_during_ctrl_z_is_no_success() {
+    let (_dir, node) = serving_node();
+    let script = "trap 'exit 0' CONT; sleep 300 & echo $$; wait";
+    let mut lock = Running::start_group(&node, &["lock", "job", "--ttl", "6", "--", "sh", "-c", script]);
+    lock.signal_group(Signal::TSTP);
+    wait_until("the lock expires", || queue(&node).is_empty());
+    // A shell continues the job and aspen together, and the job may be faster.
+    kill_process(Pid::from_raw(lock.step().cast_signed()).unwrap(), Signal::CONT).unwrap();
+    wait_until("the job ends", || state_of(lock.step()).is_none());
+    lock.signal_group(Signal::CONT);
+    assert_eq!(lock.await_end().code(), Some(3), "{}", lock.said());
+    assert_parts(&lock.said(), &["suspended for too long"]);
+}
+
+#[test]
 fn signals_do_not_restart_a_renewal() {
     let (_dir, node) = serving_node();
     let renewals = Arc::new(AtomicUsize::new(0));
