@@ -3,9 +3,11 @@
 //! systemd signals every process of a unit, and a shell signals a whole process group. The receiver cannot see that. So an idle
 //! shell runs beside the job: if the signal has ended that shell, the job has got it too.
 
+use std::os::unix::process::ExitStatusExt;
 use std::process::Stdio;
 use std::time::Duration;
 
+use rustix::process::Signal;
 use tokio::process::{Child, Command};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -38,10 +40,12 @@ impl Witness {
         }
         sleep(SENDING_TIME).await;
         let Some(mut shell) = std::mem::replace(self, Self::start()).shell else { return false };
-        // The wait closes the input. A shell with a pending signal cannot succeed, however late it is scheduled.
+        // The wait closes the input. A shell with a pending signal dies by it, however late it is scheduled.
         let ended = timeout(STOP_TIMEOUT, shell.wait()).await;
-        let has_failed = matches!(ended, Ok(Ok(status)) if !status.success());
-        self.ended_at = has_failed.then(Instant::now);
-        has_failed
+        let Ok(Ok(status)) = ended else { return false };
+        // A shell that cannot run, or that was killed for lack of memory, says nothing about the job.
+        let has_got_it = status.signal().is_some_and(|number| number != Signal::KILL.as_raw());
+        self.ended_at = has_got_it.then(Instant::now);
+        has_got_it
     }
 }

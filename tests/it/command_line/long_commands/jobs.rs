@@ -67,6 +67,17 @@ fn a_job_cleans_up_once_whether_a_signal_goes_to_its_group_or_only_to_aspen() {
 }
 
 #[test]
+fn a_signal_reaches_the_job_after_the_idle_shell_was_killed() {
+    let (_dir, node) = serving_node();
+    let mut lock = Running::start_group(&node, &["lock", "job", "--", "sh", "-c", "echo $$; exec sleep 300"]);
+    let children = fs::read_to_string(format!("/proc/{0}/task/{0}/children", lock.process.id())).unwrap();
+    let shell: i32 = children.split_whitespace().nth(1).unwrap().parse().unwrap();
+    kill_process(Pid::from_raw(shell).unwrap(), Signal::KILL).unwrap();
+    lock.signal(Signal::TERM);
+    assert_eq!(lock.await_end().code(), Some(128 + Signal::TERM.as_raw()));
+}
+
+#[test]
 fn a_cleanup_in_another_process_group_gets_its_time() {
     let (_dir, node) = serving_node();
     let script = "trap 'timeout 300 sleep 1 && echo cleaned; exit' TERM; (echo began; exec sleep 300) & wait";
