@@ -426,7 +426,7 @@ impl CliError {
             ),
             Self::ChangedSince { .. } => (
                 "changed_since",
-                "add --skip-changed to keep the listed keys and undo the others. To take back the later write too, include its revision in a range",
+                "add --skip-changed to keep the listed keys and undo the others. To take back the later write too, undo a range up to its revision, and select the keys with --key, because a range covers the writes of all clients",
             ),
             Self::ChangedMeanwhile { .. } => ("changed_meanwhile", "see `aspen history` for those keys"),
             Self::Drift { .. } => ("drift", "import the file with --replace, or export the prefix again"),

@@ -66,6 +66,11 @@ async fn later_write_refuses_the_undo_even_if_it_repeats_the_value() {
     assert_eq!(store.revision(), before);
     store.expect(&format!("{undo} --skip-changed"), 0, &[named, "3 changed since, and kept\n"]);
     assert_eq!(store.content().join(" "), "a=right b=wrong c=repaired");
+
+    // The error advises this range, which must spare the write of `b` in between.
+    store.expect(&undo, 1, &["select the keys with --key"]);
+    store.expect(&format!("{undo}..{before} --key c --key d"), 0, &["for 2 keys"]);
+    assert_eq!(store.content().join(" "), "a=right b=wrong c=right d=right");
 }
 
 #[tokio::test]
