@@ -152,6 +152,8 @@ pub(super) enum CliError {
     ReversedWindow { start: u64, end: u64 },
     #[error("{} did not fit into one write, starting with {key}; all other changes were made", key_count(*count))]
     TooLargeToRestore { count: u64, key: String },
+    #[error("an empty prefix matches every key, so it does not narrow the undo; nothing was changed")]
+    UndoOfEmptyPrefix,
     #[error("found no change of the selected keys in {}; nothing was changed", revisions.describe())]
     NothingToUndo { revisions: Revisions },
     #[error("{source}; nothing was changed")]
@@ -415,6 +417,7 @@ impl CliError {
             Self::TooLargeToRestore { .. } => {
                 ("request_too_large", "raise kv.max_request_bytes on all members, and repeat the command")
             }
+            Self::UndoOfEmptyPrefix => ("empty_prefix", "name a prefix, or omit it to undo all keys"),
             Self::NothingToUndo { .. } => ("no_such_key", "find the revision with `aspen history`"),
             Self::CannotUndo { action, source } => {
                 let action = (*action).to_owned();

@@ -7,7 +7,7 @@ use aspen_backup::chain::Part;
 use aspen_backup::error::chain::ChainError::{Broken, NotCovered, SingleBackup};
 use aspen_backup::history;
 use aspen_backup::rows::{At, Rows};
-use aspen_backup::selection::Selection;
+use aspen_backup::selection::{Selection, Selector};
 use aspen_backup::undo::{Action, Basis, LastChanges, Plan, Revisions, Rules};
 use aspen_client::KvClient;
 use aspen_model::KeyRange;
@@ -40,6 +40,10 @@ pub(super) async fn run(
 
 async fn plan(client: &KvClient, terminal: &mut Terminal<'_>, args: &UndoArgs) -> Result<Plan, CliError> {
     let selectors = args.keys.selectors();
+    // An unset shell variable must not widen the undo to the writes of all clients.
+    if selectors.iter().any(Selector::is_blank) {
+        return Err(CliError::UndoOfEmptyPrefix);
+    }
     let selection = if selectors.is_empty() { KeyRange::all().into() } else { Selection::new(selectors) };
     let current = Rows::of_cluster(client, selection.clone(), At::EachPage.into()).await?;
     if args.revisions.last > current.revision() {

@@ -148,7 +148,12 @@ pub(super) fn advise(terminal: &mut Terminal<'_>, reach: &Reach, plan: &Plan) ->
 
 /// The arguments of an undo. They have selectors, because a user who may not read all keys needs them.
 pub(crate) fn undo_command(revisions: &str, selectors: &[Selector]) -> Words {
-    selectors.iter().fold(Words::of(&["undo", revisions]), |words, selector| {
+    let words = Words::of(&["undo", revisions]);
+    // An undo refuses a selector of all keys, and means all keys without one.
+    if selectors.iter().any(Selector::is_blank) {
+        return words;
+    }
+    selectors.iter().fold(words, |words, selector| {
         let (flag, text) = match selector {
             Selector::Key(key) => ("--key", key),
             Selector::Prefix(prefix) => ("--prefix", prefix),

@@ -194,6 +194,8 @@ async fn range_across_a_hole_a_compaction_or_a_full_restore_is_refused() {
         ("6 --backup all.aspen", 2, "single backup"),
         ("6..7", 2, "do not reach revision 7"),
         ("6 --prefix typo/", 1, "no change of the selected keys in revision 6"),
+        ("6 --prefix=", 2, "empty prefix"),
+        ("6 --key e --match *", 2, "empty prefix"),
         ("6..5", 2, "earlier revision must come first"),
         ("6 --diff", 2, "--dry-run"),
     ] {
@@ -231,6 +233,10 @@ async fn import_and_restore_suggest_an_undo_of_only_their_own_revisions() {
     fs::write(store.0.dir().join("app.json"), r#"{"prefix": "app/", "keys": []}"#).unwrap();
     store.expect(suggested(&store.expect("import --file app.json --replace", 0, &[])), 0, &["302 created"]);
     assert_eq!(store.content(), content);
+
+    let restore = format!("restore --prefix= --rev {}", store.revision());
+    store.json("del app/early");
+    store.expect(suggested(&store.expect(&restore, 0, &[])), 0, &["1 deleted"]);
 }
 
 #[tokio::test]
