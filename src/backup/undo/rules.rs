@@ -44,9 +44,10 @@ impl Action {
 }
 
 /// What the cluster is compared with.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Basis {
     /// An earlier state of this cluster, from its history or from its chain.
+    #[default]
     History,
     Backup,
     /// The rows of [`super::Deletions`], which say nothing about other keys.
@@ -59,7 +60,7 @@ pub enum Basis {
     Undo(Revisions),
 }
 
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default)]
 pub struct Rules {
     pub basis: Basis,
     /// Whether existing keys may be overwritten and deleted.
@@ -78,15 +79,7 @@ pub struct Rules {
 impl Rules {
     /// The rules of a command without flags.
     pub fn of(basis: Basis) -> Self {
-        Self {
-            basis,
-            replaces: false,
-            overwrites: false,
-            refuses_changed: false,
-            lease_ttl_s: None,
-            is_dry_run: false,
-            shows_values: false,
-        }
+        Self { basis, ..Self::default() }
     }
 
     pub fn is_undo(self) -> bool {
