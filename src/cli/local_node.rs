@@ -94,7 +94,8 @@ impl LocalNode {
             return is_own(addr);
         }
         // A name may resolve differently when the client connects, which only TLS would notice.
-        self.has_tls() && address.authority().to_socket_addrs().is_ok_and(|mut all| all.all(is_own))
+        let is_verified = self.has_tls() && address.has_tls();
+        is_verified && address.authority().to_socket_addrs().is_ok_and(|mut all| all.all(is_own))
     }
 
     fn http_addr(&self) -> SocketAddr {
@@ -151,6 +152,7 @@ mod tests {
             ("http_addr = '0.0.0.0:1'", "127.0.0.1:2", false),
             ("http_addr = '0.0.0.0:1'", "[::1]:1", false),
             ("http_addr = '[::]:1'", "localhost:1", false),
+            ("http_addr = '[::]:1'\ntls_cert = 'a'", "localhost:1", false),
             ("http_addr = '[::]:1'\ntls_cert = 'a'", "https://localhost:1", true),
         ] {
             let node: LocalNode = toml::from_str(settings).unwrap();
