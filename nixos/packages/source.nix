@@ -9,6 +9,7 @@ lib.fileset.toSource {
     ../../benches/storage
     ../../scripts/tools
     ../../src
+    ../../tests/features
     ../../tests/messages
     ../../tests/router
     ../../tests/sim
