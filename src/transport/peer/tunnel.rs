@@ -38,7 +38,7 @@ pub(crate) const HELLO_MAX_BYTES: u64 = crate::wire::protocols::CLIENT_HELLO_MAX
 const NOT_NOW: u32 = 503;
 
 /// The reason of a node that is not in the cluster that a client looks for. Clients compare it, so it must stay stable.
-const OTHER_CLUSTER: &str = "it is not a member of the ticket's cluster";
+const OTHER_CLUSTER_REASON: &str = "it is not a member of the ticket's cluster";
 
 /// The reason instead, if a recovery has made one of the two clusters from the other. It must stay stable too.
 const RECOVERED: &str = "its cluster has another ID than the ticket's, because of `aspen-node recover`";

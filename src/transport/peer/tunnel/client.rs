@@ -23,7 +23,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::endpoint::{ClientEndpoint, TunnelError};
 use super::member::{Member, Trouble};
-use super::{ClientTicket, DRAIN_TIMEOUT, Hello, OTHER_CLUSTER, RECOVERED, nat};
+use super::{ClientTicket, DRAIN_TIMEOUT, Hello, OTHER_CLUSTER_REASON, RECOVERED, nat};
 use crate::network::cause;
 use crate::network::endpoint::close_endpoint;
 use crate::network::endpoint::observed::ObservedAddresses;
@@ -240,7 +240,8 @@ impl Tunnel {
             let found = self.find(Some(used)).await;
             let answers = used.trouble() == Some(Trouble::NoLeader);
             self.current.send_replace(answers.then(|| used.connection.clone()));
-            let has_met_other = found.as_ref().is_err_and(|error| error.to_string().contains(OTHER_CLUSTER));
+            let has_met_other =
+                found.as_ref().is_err_and(|error| error.to_string().contains(OTHER_CLUSTER_REASON));
             let report = (self.endpoint.relay_refusals(), has_met_other);
             match found {
                 Ok(next) if next.trouble().is_none() || !answers => return Ok(next),
@@ -388,10 +389,10 @@ mod tests {
     fn a_recovered_node_ends_the_tunnel_unless_a_member_answers() {
         let closed = |reason: &str| Trouble::Closed(reason.to_owned());
         let beside = |first, second| error_of(vec![(NodeId(1), first), (NodeId(2), second)]);
-        for gone in [Trouble::Silent, closed("it has stopped"), closed(OTHER_CLUSTER)] {
+        for gone in [Trouble::Silent, closed("it has stopped"), closed(OTHER_CLUSTER_REASON)] {
             assert!(matches!(beside(gone, closed(RECOVERED)), TunnelError::Recovered(NodeId(2))));
         }
         assert!(matches!(beside(Trouble::NoLeader, closed(RECOVERED)), TunnelError::Unreachable(_)));
-        assert!(matches!(beside(Trouble::Silent, closed(OTHER_CLUSTER)), TunnelError::Unreachable(_)));
+        assert!(matches!(beside(Trouble::Silent, closed(OTHER_CLUSTER_REASON)), TunnelError::Unreachable(_)));
     }
 }

@@ -19,7 +19,7 @@ use iroh::endpoint::{Connection, SendStream, VarInt};
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
-use super::{HELLO_MAX_BYTES, Hello, NOT_NOW, OTHER_CLUSTER, RECOVERED, REPORT_INTERVAL_MS, Report};
+use super::{HELLO_MAX_BYTES, Hello, NOT_NOW, OTHER_CLUSTER_REASON, RECOVERED, REPORT_INTERVAL_MS, Report};
 use crate::WIRE_CONNECT_TIMEOUT_MS;
 use crate::network::endpoint::observed::observe;
 use crate::peer::connection::dialer::Dialer;
@@ -111,7 +111,7 @@ impl TunnelServer {
         let own = self.dialer.endpoint.metadata.cluster_id();
         if let Some(asked) = cluster_id.filter(|asked| Some(*asked) != own) {
             let is_recovered = own.is_some_and(|own| own.is_related_to(asked));
-            return Err(End::NotNow(if is_recovered { RECOVERED } else { OTHER_CLUSTER }.to_owned()));
+            return Err(End::NotNow(if is_recovered { RECOVERED } else { OTHER_CLUSTER_REASON }.to_owned()));
         }
         let key = public_key(&connection.remote_id());
         if self.dialer.endpoint.book.admitted(&key).is_some() {
