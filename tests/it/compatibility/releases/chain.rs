@@ -108,5 +108,6 @@ fn a_chain_of_5da5aa8_is_checked_and_restored_with_its_leases_and_users() {
 
 #[test]
 fn a_chain_of_5da5aa8_is_restored_as_of_earlier_times_and_revisions() {
-    assert_history_restores("5da5aa8", &[]);
+    // Revision 61 is in a hole, in which only the keys are known.
+    assert_history_restores("5da5aa8", &["--users", "skip"]);
 }
