@@ -13,7 +13,7 @@ in_workflow="$(sed 's/#.*//' "$WORKFLOW" | grep -oE 'tests/e2e/[^/ ]+/run\.sh' |
 status=0
 for run in tests/e2e/*/run.sh; do
   suite="$(basename "$(dirname "$run")")"
-  [[ "$in_group " != *" $suite "* ]] && ! grep -qxF "$run" <<<"$in_workflow" || continue
+  if [[ "$in_group " == *" $suite "* ]] || grep -qxF "$run" <<<"$in_workflow"; then continue; fi
   echo "nothing runs $run. Add it to the group 'suites' of scripts/test.sh or to the job 'long-suites' of $WORKFLOW, or delete it"
   status=1
 done
