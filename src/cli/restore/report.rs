@@ -6,12 +6,13 @@ use std::os::unix::ffi::OsStrExt;
 use aspen_backup::selection::Selector;
 use aspen_backup::undo::{Action, Basis, Change, Plan, Tally};
 use aspen_model::key_count;
+use aspen_store::suggest::PLACEHOLDER;
 use bytes::Bytes;
 use serde_json::json;
 
 use crate::diff;
 use crate::error::CliError;
-use crate::hints::{Reach, Words};
+use crate::hints::{Reach, Words, quoted};
 use crate::output::{Encoded, Terminal, readable};
 
 /// An action's word in the list of keys, and its line in the summary.
@@ -149,18 +150,17 @@ pub(super) fn advise(terminal: &mut Terminal<'_>, reach: &Reach, plan: &Plan) ->
 /// The arguments of an undo. They have selectors, because a user who may not read all keys needs them.
 pub(crate) fn undo_command(revisions: &str, selectors: &[Selector]) -> Words {
     let words = Words::of(&["undo", revisions]);
-    // An undo refuses a selector of all keys, and means all keys without one.
-    if selectors.iter().any(Selector::is_blank) {
+    let flags = selectors.iter().map(|selector| match selector {
+        Selector::Key(key) => ("--key", OsStr::from_bytes(key)),
+        Selector::Prefix(prefix) => ("--prefix", OsStr::from_bytes(prefix)),
+        Selector::Pattern(pattern) => ("--match", OsStr::from_bytes(pattern)),
+    });
+    // An undo refuses a selector of all keys. With a placeholder for one selector, it would silently miss that one's keys.
+    if selectors.iter().any(Selector::is_blank) || flags.clone().any(|(_, text)| quoted(text) == PLACEHOLDER)
+    {
         return words;
     }
-    selectors.iter().fold(words, |words, selector| {
-        let (flag, text) = match selector {
-            Selector::Key(key) => ("--key", key),
-            Selector::Prefix(prefix) => ("--prefix", prefix),
-            Selector::Pattern(pattern) => ("--match", pattern),
-        };
-        words.flag(flag, Some(OsStr::from_bytes(text)))
-    })
+    flags.fold(words, |words, (flag, text)| words.flag(flag, Some(text)))
 }
 
 pub(super) fn several_writes(plan: &Plan) -> String {
@@ -210,5 +210,20 @@ fn print_counts(terminal: &mut Terminal<'_>, plan: &Plan) -> Result<(), CliError
         0 => Ok(()),
         count => terminal
             .line(&format!("leases granted again: {count}; their keys expire unless the leases are renewed")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn suggested_undo_has_all_selectors_or_none() {
+        let command = |second: &'static str| {
+            undo_command("7", &[Selector::Key("a".into()), Selector::Prefix(second.into())]).to_string()
+        };
+        assert_eq!(command("b/"), "undo 7 --key a --prefix b/");
+        assert_eq!(command("b\t"), "undo 7");
+        assert_eq!(command(""), "undo 7");
     }
 }
