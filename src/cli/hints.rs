@@ -94,7 +94,9 @@ impl Reach {
             ("--cert", globals.cert.clone().map(Into::into)),
             ("--cert-key", globals.cert_key.clone().map(Into::into)),
         ];
-        Self(flags.into_iter().filter_map(|(flag, value)| Some((flag, value?))).collect())
+        let given = flags.into_iter().filter_map(|(flag, value)| Some((flag, value?)));
+        // A systemd unit's credentials exist only while it runs, and the reader of its journal has their own.
+        Self(given.filter(|(_, value)| !value.as_bytes().starts_with(b"/run/credentials/")).collect())
     }
 
     /// The command line that runs a command of `aspen` against the same cluster.
@@ -187,6 +189,13 @@ mod tests {
         }
         let unchanged = "`aspen ticket new` there, `aspen doctor` on node 2, aspen status, `aspen backup`, `aspen txn --help`";
         assert_eq!(reach.complete(unchanged), unchanged);
+    }
+
+    #[test]
+    fn a_command_names_no_credential_of_a_systemd_unit() {
+        let words = ["aspen", "--token-file", "/run/credentials/aspen-backup.service/http-token"];
+        let reach = Reach::of(&Globals::try_parse_from(words).unwrap());
+        assert_eq!(reach.complete("`aspen status`"), "`aspen status`");
     }
 
     #[test]
