@@ -432,7 +432,10 @@ impl CliError {
                 "add --skip-changed to keep the listed keys and undo the others. To take back the later write too, undo a range up to its revision, and select the keys with --key, because a range covers the writes of all clients",
             ),
             Self::ChangedMeanwhile { .. } => ("changed_meanwhile", "see `aspen history` for those keys"),
-            Self::Drift { .. } => ("drift", "import the file with --replace, or export the prefix again"),
+            Self::Drift { .. } => (
+                "drift",
+                "import the file with --replace, or export the prefix again. An import changes no key that has a lease",
+            ),
             Self::PartlyRestored { command, revision, previous, source, .. } => {
                 let mut cause = source.body();
                 cause.details.insert("source_revision".to_owned(), (*revision).into());

@@ -25,6 +25,8 @@ const PERMISSION_ACTION: &str = "an undo reads all keys, unless you select your 
 
 const CHAIN_ACTION: &str = "pass a directory of intact chains that have these revisions and the one before them; `aspen backup --check DIRECTORY` shows what they have";
 
+const NOT_REACHED_ACTION: &str = "check the revision with `aspen history`. A chain is some seconds behind its cluster, so with --backup, wait or leave that flag out";
+
 pub(super) async fn run(
     client: &KvClient,
     terminal: &mut Terminal<'_>,
@@ -106,6 +108,7 @@ fn explain(error: CliError) -> CliError {
         CliError::Backup(Error::Chain(SingleBackup { .. } | NotCovered { .. } | Broken { .. })) => {
             CHAIN_ACTION
         }
+        CliError::Backup(Error::RevisionNotReached { .. }) => NOT_REACHED_ACTION,
         _ => return error,
     };
     CliError::CannotUndo { action, source: Box::new(error) }
