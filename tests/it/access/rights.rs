@@ -97,7 +97,7 @@ async fn a_revoked_token_loses_its_watches_and_its_place_in_a_queue_on_another_m
     node.aspen("client revoke app");
     let revoked = Instant::now();
     node.put("a", "secret");
-    for (mut stream, end) in [(events, "not_admitted"), (gateway, "auth token"), (waiting, "was revoked")] {
+    for (mut stream, end) in [(events, "not_admitted"), (gateway, "auth token"), (waiting, "auth token")] {
         let rest = read_until(&mut stream, end);
         assert!(!rest.contains("mod_revision"), "{rest}");
     }
