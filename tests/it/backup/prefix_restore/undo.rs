@@ -206,7 +206,8 @@ async fn range_across_a_hole_a_compaction_or_a_full_restore_is_refused() {
     store.expect("undo 3 --backup chain/", 0, &["1 deleted"]);
 
     store.expect("restore all.aspen --replace --dry-run --diff", 0, &["create        b\n+3\n"]);
-    let restored = store.json("restore all.aspen --replace")["revision"].as_u64().unwrap();
+    store.expect("restore all.aspen --replace", 0, &[]);
+    let restored = store.revision();
     store.record(|| store.put("f=after"));
     for range in [restored.to_string(), format!("6..{}", restored + 1)] {
         store.expect(&format!("undo {range}"), 4, &["full restore"]);
