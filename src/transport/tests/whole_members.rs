@@ -204,5 +204,8 @@ pub(super) async fn leader(nodes: &[Member]) -> &Member {
     let agreed =
         async || nodes[0].leader().is_some() && nodes.iter().all(|n| n.leader() == nodes[0].leader());
     eventually("all follow one leader", agreed).await;
+    // A heartbeat can name the leader before the first entry arrives, and until then a node refuses requests.
+    let has_voters = |node: &Member| observe::metrics(&node.raft).membership_config.voter_ids().count() > 0;
+    eventually("all know the membership", async || nodes.iter().all(has_voters)).await;
     nodes.iter().find(|node| Some(node.id()) == nodes[0].leader()).unwrap()
 }
