@@ -390,6 +390,7 @@ impl Session {
                 return Err(Status::unavailable(refusal.message()).into());
             }
             (Who::User(_), Who::Nobody(AuthError::BadToken)) => return Err(AuthError::BadToken.into()),
+            (_, Who::Nobody(AuthError::NotAdmitted)) => return Err(AuthError::NotAdmitted.into()),
             _ => self.caller = current,
         }
         let is_denied = |options: &Options| self.etcd.ensure_may_read(&self.caller, &options.range).is_err();
