@@ -113,7 +113,8 @@ def log_in(cluster: SecuredCluster) -> None:
         assert cluster.at_desk(cluster.login("root") + "aspen get /app/greeting") == "hello"
     with subtest("other keys, clients without a login, and other users of a member are refused"):
         assert "permission denied" in cluster.at_desk(cluster.login("app") + "! etcdctl put /other value 2>&1")
-        read = "curl -s -o /dev/null -w '%{http_code}' --cacert ca.pem https://berlin:4600/read --json"
+        # Over HTTP/2, Debian's curl fails if a refusal arrives before it has sent the body.
+        read = "curl -s --http1.1 -o /dev/null -w '%{http_code}' --cacert ca.pem https://berlin:4600/read --json"
         assert cluster.at_desk(read + """ '{"get": {"key": "/app/greeting"}}'""") == "401"
         nobody = "runuser -u nobody -- "
         assert cluster.members[0].execute(nobody + "aspen get /app/greeting")[0] == 4
