@@ -64,7 +64,8 @@ def add_rows(primary: Patroni) -> None:
 def post(cluster: SecuredCluster, member: str, path: str, body: dict[str, str], token: str = "") -> dict:
     header = f"--header 'authorization: {token}'" if token else ""
     url = f"https://{member}:4600/v3/{path}"
-    return json.loads(cluster.at_desk(f"curl -sS --http1.1 --cacert ca.pem {header} {url} -d {shlex.quote(json.dumps(body))}"))
+    data = shlex.quote(json.dumps(body))
+    return json.loads(cluster.at_desk(f"curl -sS --http1.1 --cacert ca.pem {header} {url} -d {data}"))
 
 
 def end_logins(cluster: SecuredCluster) -> None:
