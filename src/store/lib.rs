@@ -66,6 +66,11 @@ impl StorageOptions {
         self.unsaved_max_bytes / 3
     }
 
+    /// The memory for all changes: those since the last checkpoint, those of one large write, and older ones that views keep alive.
+    fn changes_max_bytes(&self) -> usize {
+        self.unsaved_max_bytes.saturating_add(self.spill_threshold_bytes.saturating_mul(3))
+    }
+
     fn cache(&self) -> usize {
         usize::try_from(self.cache_bytes).unwrap_or(usize::MAX)
     }

@@ -162,6 +162,20 @@ impl Tables {
         Self { at: self.at, layers: self.layers.clone(), disk }
     }
 
+    /// The same view without the layer that is only a read cache.
+    pub(crate) fn without_cache(self) -> Self {
+        let layers = self.layers.iter().filter(|stacked| !stacked.is_saved).cloned().collect();
+        Self { layers, ..self }
+    }
+
+    /// The address and the size of each layer and each cache of a temporary file that this view keeps alive. Views can share them.
+    pub(crate) fn allocations(&self) -> impl Iterator<Item = (usize, usize)> {
+        let layers =
+            self.layers.iter().map(|stacked| (Arc::as_ptr(&stacked.layer).addr(), stacked.layer.bytes()));
+        let files = self.layers.iter().filter_map(|stacked| Some(&stacked.spilled.as_ref()?.file));
+        layers.chain(files.map(|file| (Arc::as_ptr(file).addr(), file.cache_bytes)))
+    }
+
     /// Whether the caller may wait for the disk.
     pub(crate) fn has_disk(&self) -> bool {
         !matches!(self.disk, OnDisk::OutOfReach)

@@ -79,7 +79,8 @@ impl StateReader {
     /// timeout.
     ///
     /// # Errors
-    /// [`KvError::Storage`] if the state cannot be read.
+    /// [`KvError::Storage`] if the state cannot be read, and [`KvError::RepliesFull`] if the listing's revision was compacted and there
+    /// was no memory to keep it readable.
     pub async fn step<T: Send + 'static>(
         &self,
         view: View,
@@ -92,7 +93,7 @@ impl StateReader {
             listing.step(source, allowance, &mut kvs)?;
             Ok(map(kvs))
         });
-        step.await.map_err(|error| unreadable(&error))
+        step.await.map_err(|error| unreadable(&error))?
     }
 
     /// Like [`Self::step`], but encodes the keys as the repeated protobuf field number `field`, which must be
@@ -110,7 +111,7 @@ impl StateReader {
         let step = self.state.step(view, listing, max_bytes, move |listing, source, allowance| {
             listing.step_encoded(source, allowance, field)
         });
-        step.await.map_err(|error| unreadable(&error))
+        step.await.map_err(|error| unreadable(&error))?
     }
 
     /// The nodes that were admitted to the cluster, as of the newest applied state.

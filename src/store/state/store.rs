@@ -333,9 +333,14 @@ impl Store {
         self.with_alarm(|| read(&self.tables()))
     }
 
-    /// A view of the newest state, in which later compactions do not remove the revisions from `oldest` on.
-    pub(crate) fn view(&self, oldest: aspen_model::Revision) -> View {
-        self.views.open(self.tables(), oldest)
+    /// A view of the newest state. While there is memory for it, compactions within `lifetime` do not remove the revisions from `oldest` on.
+    pub(crate) fn view(&self, oldest: Revision, lifetime: Duration) -> View {
+        self.views.open(self.tables(), oldest, Some(tokio::time::Instant::now() + lifetime))
+    }
+
+    /// The memory that the changes since the last checkpoint leave to views.
+    fn room_for_views(&self, writer: &TableWriter) -> usize {
+        self.options.changes_max_bytes().saturating_sub(writer.unsaved_bytes())
     }
 
     pub(crate) fn leases(&self) -> &Arc<LeaseClock> {
@@ -388,8 +393,9 @@ impl Store {
     /// Applies as many of the entries as it can without waiting for the disk or for another thread.
     pub(crate) fn apply_in_task(&self, entries: &[BatchEntry]) -> Result<Vec<Applied>, StateError> {
         let Ok(mut writer) = self.writer.try_lock() else { return Ok(Vec::new()) };
-        let is_long =
-            entries.len() > IN_TASK_MAX_ENTRIES || writer.backlog_bytes() >= self.options.unsaved_max_bytes;
+        let is_long = entries.len() > IN_TASK_MAX_ENTRIES
+            || writer.backlog_bytes() >= self.options.unsaved_max_bytes
+            || self.views.retained_bytes() > self.room_for_views(&writer);
         if is_long || entries.iter().any(BatchEntry::may_change_access) {
             return Ok(Vec::new());
         }

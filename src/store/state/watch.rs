@@ -14,7 +14,6 @@ mod inbox;
 mod index;
 mod large;
 mod reservations;
-mod retained;
 mod shared;
 mod stream;
 mod task;
@@ -30,13 +29,12 @@ use tokio::sync::{Notify, Semaphore};
 use self::history::{Candidate, Changed, History, Interest, Next, PIECE_MAX_BYTES};
 use self::inbox::{Delivery, Inbox, Inboxes};
 use self::index::Index;
-use self::large::Spans;
 pub use self::large::{ChunkError, Chunks, LargeRevision};
+use self::large::{Spans, retain};
 use self::reservations::Reservations;
-use self::retained::Retained;
 use self::shared::SharedBytes;
 pub use self::stream::WatchStream;
-use super::store::OpenStore;
+use super::store::{OpenStore, View};
 use crate::memory::fair_queue::FairQueue;
 use crate::mvcc::error::StateError;
 use crate::mvcc::tables::Tables;
@@ -225,7 +223,7 @@ impl Watches {
             Next::Large => {
                 let watches =
                     self.registry().watchers.values().map(|watcher| watcher.watched.clone()).collect();
-                let retained = Retained::new(state, from);
+                let retained = retain(state, from);
                 match Spans::find(state, from, &retained, watches)? {
                     Some(spans) => self.registry().deliver_large(from, &spans, &retained),
                     None => self.registry().leave_behind(),
@@ -319,7 +317,7 @@ impl Registry {
 
     /// Tells each watcher which changes to read of a revision that is too large for memory. Returns the inboxes whose
     /// streams must be woken.
-    fn deliver_large(&mut self, revision: Revision, spans: &Spans, retained: &Retained) -> Vec<Arc<Inbox>> {
+    fn deliver_large(&mut self, revision: Revision, spans: &Spans, retained: &View) -> Vec<Arc<Inbox>> {
         let (mut filled, mut behind) = (Vec::new(), Vec::new());
         for (number, watcher) in self.watchers.iter().filter(|(_, watcher)| watcher.from <= revision) {
             let Some(span) = spans.of(&watcher.watched) else { continue };

@@ -12,8 +12,8 @@ use aspen_model::ClusterVersion;
 use redb::WriteTransaction;
 use tracing::{error, warn};
 
+use super::Store;
 use super::backlog::BacklogFile;
-use super::{Store, views};
 use crate::files::durability::watermarks::FLUSH_POLL_INTERVAL_MS;
 use crate::mvcc::admissions;
 use crate::mvcc::error::StateError;
@@ -55,8 +55,13 @@ impl Store {
         self.with_alarm(|| self.checkpoint_locked(&mut self.checkpointer(), log_wait))
     }
 
-    /// Writes a checkpoint if the changes in memory have reached their limit, and blocks until it is done.
+    /// Closes the views whose memory is needed. Then it writes a checkpoint if the changes in memory have reached their limit, and blocks
+    /// until that is done.
     pub(super) fn make_room(&self) -> Result<(), StateError> {
+        let room_bytes = self.room_for_views(&self.writer());
+        if self.views.retained_bytes() > room_bytes {
+            self.move_views()?;
+        }
         let is_full = || self.writer().backlog_bytes() >= self.options.unsaved_max_bytes;
         while is_full() {
             let mut checkpointer = self.checkpointer();
@@ -137,13 +142,15 @@ impl Store {
     }
 
     /// Switches the views of unfinished replies to the newest tables, so that older tables can be freed. A view that needs compacted
-    /// revisions keeps its tables.
+    /// revisions keeps its tables if there is memory for them.
     fn move_views(&self) -> Result<(), StateError> {
         let open = self.views.all();
-        if !open.is_empty() {
-            let tables = self.tables();
-            views::move_to(&open, &tables, Head::load(&tables)?.revisions.compacted);
+        if open.is_empty() && self.views.retained_bytes() == 0 {
+            return Ok(());
         }
+        let room_bytes = self.room_for_views(&self.writer());
+        let tables = self.tables();
+        self.views.move_to(&open, &tables, Head::load(&tables)?.revisions.compacted, room_bytes);
         Ok(())
     }
 

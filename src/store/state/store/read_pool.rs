@@ -85,25 +85,28 @@ impl OpenStore {
         self.read_on_pool(ReadPriority::Last, move |tables, is_wanted| {
             Ok(query.borrow().run(&store.source(tables)?, is_wanted)?.map(|found| {
                 let oldest = found.missing.iter().map(|(_, listing)| listing.oldest_revision()).min();
-                (found, oldest.map(|oldest| store.views.open(tables.clone(), oldest)))
+                (found, oldest.map(|oldest| store.views.open(tables.clone(), oldest, None)))
             }))
         })
         .await
     }
 
-    /// Runs the next step of a listing on a thread that may block.
+    /// Runs the next step of a listing on a thread that may block. It is refused if the view was closed to free its memory.
     pub(crate) async fn step<T: Send + 'static>(
         self: &Arc<Self>,
         view: View,
         mut listing: Box<Listing>,
         max_bytes: usize,
         step: impl FnOnce(&mut Listing, &Source<'_>, &mut Allowance) -> Result<T, StateError> + Send + 'static,
-    ) -> Result<(Box<Listing>, T), StateError> {
+    ) -> Result<Result<(Box<Listing>, T), KvError>, StateError> {
         let store = self.store.clone();
         self.read_on_pool(ReadPriority::Last, move |_, _| {
+            let Some(tables) = view.tables() else {
+                return Ok(Err(KvError::RepliesFull { max_bytes: store.options.changes_max_bytes() }));
+            };
             let mut allowance = Allowance { bytes: max_bytes, rows: STEP_MAX_ROWS };
-            let keys = step(&mut listing, &store.source(&view.tables())?, &mut allowance)?;
-            Ok((listing, keys))
+            let keys = step(&mut listing, &store.source(&tables)?, &mut allowance)?;
+            Ok(Ok((listing, keys)))
         })
         .await
     }

@@ -1,12 +1,20 @@
-//! Keeps the history readable for replies that are being sent.
+//! Keeps the history readable for replies and watch events that are being sent.
 //!
 //! Tables that a reader holds keep their layers in memory and their pages from being reused. A slow client must not cause
 //! that, so each checkpoint moves all views to the newest tables, where older revisions are read from the history. Only
-//! a view whose revision was compacted meanwhile stays where it is.
+//! a view whose revision was compacted meanwhile keeps its old tables.
+//!
+//! # Invariants
+//! The layers that only views keep alive share the memory for changes with the layers of the newest tables. If that memory is short, the
+//! oldest views are closed, so applying an entry never waits for a reader.
 
+use std::collections::HashSet;
+use std::fmt;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
 use aspen_model::Revision;
+use tokio::time::Instant;
 
 use crate::mvcc::tables::Tables;
 use crate::runtime;
@@ -16,18 +24,44 @@ use crate::runtime;
 pub struct View(Arc<Held>);
 
 struct Held {
-    /// `None` only while the view is being dropped.
+    /// `None` once the view is closed.
     tables: Mutex<Option<Tables>>,
     oldest: Revision,
+    /// The time after which a compaction closes the view, even if there is memory for it.
+    expires_at: Option<Instant>,
 }
 
 /// All views of a store.
 #[derive(Default)]
-pub(super) struct Views(Mutex<Vec<Weak<Held>>>);
+pub(super) struct Views {
+    /// The oldest view comes first.
+    open: Mutex<Vec<Weak<Held>>>,
+    /// The memory that only views kept alive at the last call of [`Self::move_to`].
+    retained_bytes: AtomicUsize,
+}
 
 impl View {
-    pub(crate) fn tables(&self) -> Tables {
-        lock(&self.0.tables).clone().expect("a view has tables")
+    /// Returns `None` if the view was closed, which happens only after its revision was compacted.
+    pub(crate) fn tables(&self) -> Option<Tables> {
+        lock(&self.0.tables).clone()
+    }
+
+    fn replace(&self, tables: Option<Tables>) {
+        let old = std::mem::replace(&mut *lock(&self.0.tables), tables);
+        // Freeing the layers takes time, so it happens after the lock is released.
+        drop(old);
+    }
+}
+
+impl PartialEq for View {
+    fn eq(&self, other: &Self) -> bool {
+        Arc::ptr_eq(&self.0, &other.0)
+    }
+}
+
+impl fmt::Debug for View {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "a view from revision {}", self.0.oldest)
     }
 }
 
@@ -42,9 +76,9 @@ impl Drop for Held {
 
 impl Views {
     /// A view of tables in which the revision `oldest` is not compacted.
-    pub(super) fn open(&self, tables: Tables, oldest: Revision) -> View {
-        let held = Arc::new(Held { tables: Mutex::new(Some(tables)), oldest });
-        let mut all = lock(&self.0);
+    pub(super) fn open(&self, tables: Tables, oldest: Revision, expires_at: Option<Instant>) -> View {
+        let held = Arc::new(Held { tables: Mutex::new(Some(tables)), oldest, expires_at });
+        let mut all = lock(&self.open);
         // Dropped views are removed before the list would have to grow.
         if all.len() == all.capacity() {
             all.retain(|held| held.strong_count() > 0);
@@ -53,17 +87,39 @@ impl Views {
         View(held)
     }
 
-    /// The views that are open. The tables for [`move_to`] must be taken after this, so that they are newer than all of these.
+    /// The views that are open. The tables for [`Self::move_to`] must be taken after this, so that they are newer than all of these.
     pub(super) fn all(&self) -> Vec<View> {
-        lock(&self.0).iter().filter_map(Weak::upgrade).map(View).collect()
+        lock(&self.open).iter().filter_map(Weak::upgrade).map(View).collect()
     }
-}
 
-/// Switches each view to `tables`, unless the view needs a revision before `compacted`.
-pub(super) fn move_to(views: &[View], tables: &Tables, compacted: Revision) {
-    for View(held) in views.iter().filter(|View(held)| compacted <= held.oldest) {
-        let old = lock(&held.tables).replace(tables.clone());
-        drop(old);
+    pub(super) fn retained_bytes(&self) -> usize {
+        self.retained_bytes.load(Ordering::Relaxed)
+    }
+
+    /// Switches each view to `newest`, unless the view needs a revision before `compacted`. The newest of those views keep their tables,
+    /// as long as the layers that `newest` lacks fit into `max_bytes`. The others are closed.
+    pub(super) fn move_to(&self, views: &[View], newest: &Tables, compacted: Revision, max_bytes: usize) {
+        let mut counted: HashSet<usize> = newest.allocations().map(|(address, _)| address).collect();
+        let mut retained_bytes = 0;
+        for view in views.iter().rev() {
+            let Some(own) = view.tables() else { continue };
+            if compacted <= view.0.oldest {
+                view.replace(Some(newest.clone()));
+                continue;
+            }
+            let own = own.without_cache();
+            let uncounted = own.allocations().filter(|(address, _)| !counted.contains(address));
+            let added_bytes: usize = uncounted.map(|(_, bytes)| bytes).sum();
+            let has_expired = view.0.expires_at.is_some_and(|at| at <= Instant::now());
+            if has_expired || retained_bytes + added_bytes > max_bytes {
+                view.replace(None);
+                continue;
+            }
+            retained_bytes += added_bytes;
+            counted.extend(own.allocations().map(|(address, _)| address));
+            view.replace(Some(own));
+        }
+        self.retained_bytes.store(retained_bytes, Ordering::Relaxed);
     }
 }
 

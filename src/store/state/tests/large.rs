@@ -1,6 +1,6 @@
 //! Long replies and large writes beside checkpoints.
 
-use aspen_model::{HistoryPurge, PutRequest};
+use aspen_model::{HistoryPurge, KvError, PutRequest};
 
 use super::*;
 use crate::apply::batch::{BatchEntry, BatchPayload};
@@ -32,6 +32,54 @@ async fn long_reply_outlives_checkpoints_and_the_compaction_of_its_revision() {
         assert!(kvs.len() == 1 && kvs[0].key == expected && kvs[0].value == value, "{expected}");
     }
     assert_eq!((listing.is_done(), listing.count()), (true, 3));
+}
+
+#[tokio::test]
+async fn compacted_views_are_closed_from_the_oldest_on_when_changes_need_their_memory() {
+    let disk = Disk::new();
+    let options = StorageOptions {
+        unsaved_max_bytes: 1_500_000,
+        spill_threshold_bytes: 100_000,
+        checkpoint_interval: Duration::from_secs(3_600),
+        ..StorageOptions::default()
+    };
+    let mut state = store::open(disk.dir.path(), options, disk.watermarks.clone()).unwrap();
+    let reader = state.reader();
+    let mut indexes = 1..;
+    let mut write =
+        async |request: Request| apply(&mut state, vec![entry(indexes.next().unwrap(), &request)]).await;
+    let value = |round: u8| vec![round; 400_000];
+
+    // Each round leaves a paused list, whose view alone keeps a layer of 400 kB alive.
+    let mut paused = Vec::new();
+    for round in 0..10 {
+        write(Request::put("k", value(round))).await;
+        let (mut found, view) = reader.find(Query::Range(KeyRange::all().into())).await.unwrap();
+        paused.push((round, view.unwrap(), found.missing.remove(0).1));
+        write(put("k", "")).await;
+        write(Request::compact(reader.revision())).await;
+        write(Request::new(HistoryPurge {})).await;
+        assert!(reader.checkpoint().unwrap());
+    }
+    let readable_rounds = async || {
+        let mut rounds = Vec::new();
+        for (round, view, listing) in paused.clone() {
+            match reader.step(view, listing, 500_000, |kvs| kvs).await {
+                Ok((_, kvs)) => {
+                    assert!(kvs[0].value == value(round), "round {round}");
+                    rounds.push(round);
+                }
+                Err(error) => assert_eq!(error, KvError::RepliesFull { max_bytes: 1_800_000 }),
+            }
+        }
+        rounds
+    };
+    assert_eq!(readable_rounds().await, [5, 6, 7, 8, 9], "the newest layer is also the state's read cache");
+
+    // These changes are too few for a checkpoint.
+    write(Request::put("other", value(0))).await;
+    write(put("other", "")).await;
+    assert_eq!(readable_rounds().await, [6, 7, 8, 9]);
 }
 
 #[tokio::test]

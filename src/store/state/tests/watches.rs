@@ -258,6 +258,7 @@ async fn watches_share_long_values_from_the_disk_and_outlive_a_compaction_for_so
 
     tokio::time::pause();
     tokio::time::sleep(Duration::from_secs(600)).await;
+    assert!(state.reader().checkpoint().unwrap());
     assert!(matches!(one.next().await, Err(ChunkError::Compacted { oldest }) if oldest == revision.next()));
 }
 

@@ -8,27 +8,37 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use aspen_model::{Event, ReplyShare, Revision};
 use bytes::Bytes;
 
 use super::history::{Candidate, History, Interest, Piece, Span};
 use super::index::Index;
-use super::retained::Retained;
 use super::task::read_history;
 use super::{Watched, WatchedState, bytes_of};
 use crate::memory::fair_queue::Flow;
 use crate::mvcc::error::StateError;
+use crate::state::store::View;
 
 /// Memory of a chunk, apart from its last event. An HTTP stream buffers more than that.
 const CHUNK_MAX_BYTES: usize = 128 * 1024;
+
+/// Time for which a revision stays readable despite a compaction: enough for a gigabyte on a slow network. A client that stops reading
+/// keeps pages from being reused only that long.
+const RETAINED_MAX_MS: u64 = 120_000;
+
+/// Keeps a revision and the previous values of its keys readable for the watches that are sending it.
+pub(super) fn retain(state: &WatchedState, revision: Revision) -> View {
+    state.view(Revision(revision.0 - 1), Duration::from_millis(RETAINED_MAX_MS))
+}
 
 /// The events of one watch at one revision, of which there is at least one. [`super::WatchStream::chunks`] reads them.
 #[derive(Clone, Debug, PartialEq)]
 pub struct LargeRevision {
     pub(super) watched: Arc<Watched>,
     pub(super) span: Span,
-    pub(super) retained: Retained,
+    pub(super) retained: View,
 }
 
 impl LargeRevision {
@@ -41,7 +51,7 @@ impl LargeRevision {
 /// Why the rest of a large revision cannot be read.
 #[derive(Debug, thiserror::Error)]
 pub enum ChunkError {
-    /// The revision was compacted, and the time for which it is kept readable for watches has run out.
+    /// The revision was compacted, and the time or the memory to keep it readable for watches has run out.
     #[error("the revision was compacted while its events were read; the oldest revision is {oldest}")]
     Compacted {
         /// The oldest revision that can be watched.
@@ -54,14 +64,14 @@ pub enum ChunkError {
 
 /// Reads the events of a large revision. A clone goes on from the same event.
 ///
-/// If the history is compacted at exactly this revision, events that are read after `RETAINED_MAX_MS` lack their previous values. So two
+/// If the history is compacted at exactly this revision, events that are read after its view was closed lack their previous values. So two
 /// readers can return the same event with and without that value.
 #[derive(Clone)]
 pub struct Chunks {
     state: Arc<WatchedState>,
     watched: Arc<Watched>,
     rest: Option<Span>,
-    retained: Retained,
+    retained: View,
     flow: Flow,
     /// The memory reservation for the chunk that was read last.
     memory: ReplyShare,
@@ -142,7 +152,7 @@ impl Spans {
     pub(super) fn find(
         state: &WatchedState,
         revision: Revision,
-        retained: &Retained,
+        retained: &View,
         watches: Vec<Arc<Watched>>,
     ) -> Result<Option<Self>, StateError> {
         let whole = Span::of_revisions(revision, revision);

@@ -12,8 +12,7 @@ use aspen_model::{Event, ReplyShare, Revision};
 
 use super::history::{History, Next, PIECE_MAX_BYTES, Span};
 use super::inbox::{Delivery, Inbox};
-use super::large::{ChunkError, Chunks, LargeRevision};
-use super::retained::Retained;
+use super::large::{ChunkError, Chunks, LargeRevision, retain};
 use super::task::{Task, read_history};
 use super::{News, Watched, WatchedState, Watcher};
 use crate::memory::fair_queue::Flow;
@@ -274,7 +273,7 @@ async fn read_from(
             Read::Events { events: changes.iter().map(|change| change.event(true)).collect(), up_to, memory }
         }
         Next::Large => {
-            let (span, retained) = (Span::of_revisions(from, from), Retained::new(&state, from));
+            let (span, retained) = (Span::of_revisions(from, from), retain(&state, from));
             read_if_few(state, flow, LargeRevision { watched, span, retained }).await?
         }
         Next::Compacted => Read::Compacted,
