@@ -1,7 +1,7 @@
 //! Lets the state machine read committed entries from the log in small batches, while it applies them.
 //!
 //! openraft 0.10.2 loads a whole committed range into memory before it applies any of it, and up to 1,024 further entries
-//! meanwhile. After a restart, or while a member catches up, that can be gigabytes. So openraft gets such entries without their
+//! meanwhile. While a member catches up, or replays its log at a start, that can be gigabytes. So openraft gets such entries without their
 //! requests (`Placeholders`), and [`ApplyFromLog`] reads each of them again just before it is applied. A short range of small
 //! requests, which is the usual case, is read only once.
 //!
@@ -75,11 +75,17 @@ impl<R: RaftLogReader<TypeConfig>> RaftLogReader<TypeConfig> for Placeholders<R>
         reads.try_flatten()
     }
 
+    /// openraft reads several entries through this method only while it starts: to apply them again, and to find memberships. It asks
+    /// for 64 at a time, whatever their size, and all of them are in the log.
     async fn try_get_log_entries<RB>(&mut self, range: RB) -> io::Result<Vec<Entry>>
     where
         RB: RangeBounds<u64> + Clone + Debug + OptionalSend,
     {
-        self.0.try_get_log_entries(range).await
+        let Range { start, end } = half_open(&range);
+        if end.saturating_sub(start) <= 1 {
+            return self.0.try_get_log_entries(range).await;
+        }
+        self.entries_stream(range).await.try_collect().await
     }
 
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
@@ -200,6 +206,8 @@ mod tests {
             assert_eq!(given.last(), entries.last());
             let held_bytes: usize = given.iter().filter_map(request_bytes).sum();
             assert!((kept_bytes * 9 / 10..=kept_bytes).contains(&held_bytes), "{held_bytes} bytes");
+            let replayed = reader.try_get_log_entries(0..=count as u64).await.unwrap();
+            assert!(replayed == given, "the replay at a start gets placeholders too");
 
             let asked = stream::iter(given.into_iter().map(|entry| Ok((entry, None))));
             let applied = replace_placeholders(asked, &mut log).map_ok(|(entry, _)| entry);
