@@ -38,9 +38,12 @@ const NO_STORAGE_BYTES: u64 = 48 * 1024 * 1024;
 const STATE_CACHE_BYTES: usize = 128 * 1024 * 1024;
 pub(crate) const UNSAVED_MAX_BYTES: usize = 96 * 1024 * 1024;
 const LOG_TAIL_MAX_BYTES: usize = 16 * 1024 * 1024;
-pub(crate) const LOG_QUEUE_MAX_BYTES: usize = 64 * 1024 * 1024;
+pub(crate) const LOG_QUEUE_MAX_BYTES: usize = 48 * 1024 * 1024;
 const OPERATIONS_MAX_BYTES: usize = 96 * 1024 * 1024;
 const OUTPUT_MAX_BYTES: usize = 768 * 1024 * 1024;
+
+/// The batches of entries that a node holds beside its log: two on their way to or from peers, one to apply, and one of proposals.
+const LOG_BATCHES_COUNT: usize = 4;
 
 /// What each member keeps in memory for one lease.
 const LEASE_BYTES: usize = 128;
@@ -68,6 +71,8 @@ pub struct MemorySizes {
     pub log_tail_bytes: usize,
     /// Entries that wait for the disk. Further appends wait: a stalled disk must slow Raft down, not fill the memory.
     pub log_queue_bytes: usize,
+    /// The entries of one read of the log or of one append, unless it is a single entry.
+    pub log_batch_bytes: usize,
     /// The number of leases in the cluster beyond which this node proposes no further lease grant.
     pub leases_count: usize,
     /// Memory outside all budgets. It is for one request that exceeds its budget, and for the allocator's fragmentation.
@@ -105,6 +110,7 @@ impl MemorySizes {
         let unsaved_bytes = scaled(UNSAVED_MAX_BYTES, limit);
         let log_tail_bytes = scaled(LOG_TAIL_MAX_BYTES, limit);
         let log_queue_bytes = scaled(LOG_QUEUE_MAX_BYTES, limit);
+        let log_batch_bytes = scaled(limits::APPEND_BATCH_MAX_BYTES, limit);
         let leases_count = scaled(limits::LEASES_MAX_COUNT as usize, limit);
         // With 16 GiB, the deletion of a million keys needs no file, and so delays other writes less.
         let spill_threshold_bytes = unsaved_bytes / 6 + limit.saturating_sub(VAST_BYTES as usize) / 16;
@@ -112,7 +118,8 @@ impl MemorySizes {
 
         let state_bytes =
             cache_bytes + unsaved_bytes + 3 * spill_threshold_bytes + leases_count * LEASE_BYTES;
-        let fixed_bytes = PROCESS_BYTES + state_bytes + log_tail_bytes + log_queue_bytes + headroom_bytes;
+        let log_bytes = log_tail_bytes + log_queue_bytes + LOG_BATCHES_COUNT * log_batch_bytes;
+        let fixed_bytes = PROCESS_BYTES + state_bytes + log_bytes + headroom_bytes;
         let left_bytes = limit - fixed_bytes - watch_events_bytes;
         let input_bytes = at_most(left_bytes / 6, limits::CLIENT_REQUESTS_MAX_BYTES);
         let operations_bytes = at_most(left_bytes / 16, OPERATIONS_MAX_BYTES);
@@ -123,6 +130,7 @@ impl MemorySizes {
             spill_threshold_bytes,
             log_tail_bytes,
             log_queue_bytes,
+            log_batch_bytes,
             leases_count,
             headroom_bytes,
             input_bytes,
@@ -183,7 +191,7 @@ mod tests {
                 sizes.unsaved_bytes,
                 3 * sizes.spill_threshold_bytes,
                 sizes.log_tail_bytes,
-                sizes.log_queue_bytes,
+                sizes.log_queue_bytes + LOG_BATCHES_COUNT * sizes.log_batch_bytes,
                 sizes.leases_count * LEASE_BYTES,
                 sizes.headroom_bytes,
                 sizes.input_bytes,

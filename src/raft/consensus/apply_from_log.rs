@@ -43,7 +43,7 @@ async fn read_committed(log: &mut dyn LimitedRead, range: Range<u64>) -> io::Res
 }
 
 /// The length of the entry's request, if it has one. A placeholder's request is empty.
-fn request_bytes(entry: &Entry) -> Option<usize> {
+pub(super) fn request_bytes(entry: &Entry) -> Option<usize> {
     match &entry.payload {
         EntryPayload::Normal(Proposal(request)) => Some(request.len()),
         EntryPayload::Blank | EntryPayload::Membership(_) => None,

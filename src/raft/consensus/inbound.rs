@@ -8,24 +8,29 @@
 //! - Such an answer acknowledges only entries that are flushed under the leader's vote, and Raft still had that vote
 //!   after the heartbeat arrived.
 //! - A follower whose log is stalled accepts no heartbeat, because it cannot be part of a quorum. openraft alone would accept them.
+//! - While Raft waits for its disk, about one request with entries waits for Raft. The others stay with the leader.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use aspen_store::files::durability::fsync_monitor::{SYNC_STALLED_MS, SyncedFile};
 use aspen_store::state::disk_health::DiskHealth;
-use aspen_store::types::{LogId, TypeConfig, Vote};
+use aspen_store::types::{Entry, LogId, TypeConfig, Vote};
 use futures::stream::{self, BoxStream};
 use futures::{Stream, StreamExt};
 use openraft::errors::{Fatal, RaftError};
 use openraft::raft::{AppendEntriesRequest, AppendResult, VoteRequest, VoteResponse};
 
+use super::apply_from_log::request_bytes;
 use super::staleness::ConsensusState;
 use crate::RaftHandle;
 
 /// How long openraft gets to answer a heartbeat before this module tries to. openraft's own answer is
 /// cheaper.
 const OWN_ANSWER_WAIT: Duration = Duration::from_millis(20);
+
+/// Bytes of requests after which a stream is not read until Raft has taken them. openraft alone would queue 64 requests of any size.
+const READ_AHEAD_MAX_BYTES: usize = 256 * 1024;
 
 type Request = AppendEntriesRequest<TypeConfig>;
 type Answer = Result<AppendResult<TypeConfig>, Fatal<TypeConfig>>;
@@ -57,7 +62,7 @@ pub fn appends(
         let request = requests.next().await?;
         if !request.entries.is_empty() {
             // This stream replicates the log, so the rest of it is pipelined.
-            let rest = raft.stream_append(stream::iter([request]).chain(requests));
+            let rest = raft.stream_append(paced(raft.clone(), stream::iter([request]).chain(requests)));
             return Some((rest.boxed().left_stream(), None));
         }
         let answer = heartbeat(&raft, request).await;
@@ -68,6 +73,28 @@ pub fn appends(
         Some((stream::iter([answer]).right_stream(), next))
     });
     answers.flatten().boxed()
+}
+
+/// Reads requests no faster than Raft takes them.
+fn paced(
+    raft: RaftHandle,
+    requests: impl Stream<Item = Request> + Unpin + Send,
+) -> impl Stream<Item = Request> + Send {
+    // The first request waits too, because those of a stream that the leader has given up may still be queued.
+    stream::unfold(
+        (raft, requests, READ_AHEAD_MAX_BYTES),
+        |(raft, mut requests, mut queued_bytes)| async move {
+            if queued_bytes >= READ_AHEAD_MAX_BYTES {
+                // Raft takes its messages in order, and none while its log's queue is full. If it has stopped, the answers say so.
+                raft.with_raft_state(|_| ()).await.ok();
+                queued_bytes = 0;
+            }
+            let request = requests.next().await?;
+            let entry_bytes = |entry: &Entry| size_of::<Entry>() + request_bytes(entry).unwrap_or(0);
+            queued_bytes += request.entries.iter().map(entry_bytes).sum::<usize>();
+            Some((request, (raft, requests, queued_bytes)))
+        },
+    )
 }
 
 async fn heartbeat(raft: &RaftHandle, request: Request) -> Answer {

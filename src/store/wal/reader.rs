@@ -1,7 +1,7 @@
 //! Reads the log: the newest entries from memory, and older entries from disk.
 //!
 //! # Invariants
-//! A read for replication or for apply takes at most [`limits::APPEND_BATCH_MAX_BYTES`], but at least one entry. Each record
+//! A read for replication or for apply takes at most `MemorySizes::log_batch_bytes`, but at least one entry. Each record
 //! that is read is checked.
 
 use std::fmt::Debug;
@@ -9,7 +9,6 @@ use std::io;
 use std::ops::{Range, RangeBounds};
 use std::sync::Arc;
 
-use aspen_model::limits;
 use openraft::OptionalSend;
 use openraft::storage::RaftLogReader;
 
@@ -132,7 +131,8 @@ impl RaftLogReader<TypeConfig> for DiskLogReader {
     /// Refuses a range that begins with purged entries: a follower would get entries that do not
     /// continue its log.
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<Entry>, io::Error> {
-        let entries = self.read(start..end, limits::APPEND_BATCH_MAX_BYTES).await?;
+        let max_bytes = self.shared.lock().memory.log_batch_bytes;
+        let entries = self.read(start..end, max_bytes).await?;
         // The start is checked after the read, because a purge may run meanwhile. If it removed the whole
         // range, no entry was read.
         let first = match entries.first() {

@@ -17,6 +17,7 @@ use aspen_service::members::RaftCluster;
 use aspen_service::{ServiceParts, Services};
 use aspen_store::files::disk::SimulatedDisk;
 use aspen_store::files::durability::watermarks::Watermarks;
+use aspen_store::memory::MemorySizes;
 use aspen_store::metadata::Metadata;
 use aspen_store::metadata::rollback::DurablePosition;
 use aspen_store::state::disk_health::DiskHealth;
@@ -43,7 +44,7 @@ use crate::{Dialer, EndpointSettings, LinkTimeouts, NodeEndpoint, OpenedStorage}
 pub(super) struct Member {
     pub transport: Dialer,
     pub raft: RaftHandle,
-    consensus: Arc<ConsensusState>,
+    pub consensus: Arc<ConsensusState>,
     pub service: Services,
     pub cluster: RaftCluster,
     pub disk: SimulatedDisk,
@@ -54,6 +55,10 @@ pub(super) struct Member {
 
 impl Member {
     pub async fn start(id: u64) -> Self {
+        Self::start_within(id, MemorySizes::LARGEST).await
+    }
+
+    pub async fn start_within(id: u64, memory: MemorySizes) -> Self {
         let node_id = NodeId(id);
         let secret_key = iroh::SecretKey::generate();
         let key = public_key(&secret_key.public());
@@ -74,7 +79,7 @@ impl Member {
         let watermarks = Arc::new(Watermarks::default());
         let disk = SimulatedDisk::new("/disk", id);
         let path = Path::new("/disk").join(LOG_DIR);
-        let log = DiskLog::open_on(disk.mount(), &path, watermarks.clone()).unwrap();
+        let log = DiskLog::open_on(disk.mount(), &path, watermarks.clone()).unwrap().within(memory);
         let state = store::in_memory(watermarks.clone());
         let (reader, inbox) = (state.reader(), state.inbox());
         let pressure = Arc::new(DiskHealth::new(Arc::new(Space::unlimited()), watermarks, reader.clone()));
@@ -97,7 +102,7 @@ impl Member {
             disk: pressure.clone(),
             limits: Default::default(),
             compresses_values: true,
-            memory: Default::default(),
+            memory,
         });
         let forward = service.forwarded.clone();
         let handlers = Handlers {
