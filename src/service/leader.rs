@@ -16,6 +16,7 @@ use std::time::Duration;
 use aspen_model::{ClusterError, NodeId, Reply, limits};
 use aspen_raft::consensus::observe::{self, Route};
 use aspen_raft::consensus::read_quorum::ReadQuorum;
+use aspen_store::memory::MemorySizes;
 use aspen_store::types::{Applied, Proposal, TypeConfig, Vote};
 use openraft::LinearizerOption;
 use openraft::errors::{ClientWriteError, RaftError};
@@ -42,9 +43,9 @@ pub(super) struct Leader {
 }
 
 impl Leader {
-    pub(super) fn start(replica: Arc<Replica>, read_quorum: ReadQuorum) -> Self {
+    pub(super) fn start(replica: Arc<Replica>, read_quorum: ReadQuorum, memory: &MemorySizes) -> Self {
         let notifier = replica.consensus.commit_notifier.clone();
-        let proposals = Proposals::start(replica.raft.clone(), replica.reader.clone(), notifier);
+        let proposals = Proposals::start(replica.raft.clone(), replica.reader.clone(), notifier, memory);
         let disk_admission = DiskAdmission { replica: replica.clone() };
         Self {
             replica,

@@ -100,7 +100,7 @@ pub struct ServiceParts {
     pub limits: limits::RequestLimits,
     /// Whether this node compresses the values that its clients write.
     pub compresses_values: bool,
-    /// The sizes of the pools for replies.
+    /// The sizes of the queues for writes, and of the pools for replies.
     pub memory: MemorySizes,
 }
 
@@ -181,7 +181,7 @@ impl Services {
         });
         tokio::spawn(timers::send_heartbeats(Arc::downgrade(&replica)));
         let transfer = LeaderTransfer { replica: replica.clone() };
-        let leader = Arc::new(Leader::start(replica.clone(), read_quorum));
+        let leader = Arc::new(Leader::start(replica.clone(), read_quorum, &memory));
         let lease_keeper = Arc::new(LeaseKeeper::start(leader.clone()));
         let reconfiguration = Arc::new(Reconfiguration::new(leader.clone(), operations, transfer.clone()));
         let router = Arc::new(Router {

@@ -18,10 +18,12 @@ use aspen_store::state::disk_health::DiskHealth;
 use aspen_store::types::{Entry, LogId, TypeConfig, Vote};
 use futures::stream::{self, BoxStream};
 use futures::{Stream, StreamExt};
+use openraft::LogIdOptionExt;
 use openraft::errors::{Fatal, RaftError};
 use openraft::raft::{AppendEntriesRequest, AppendResult, VoteRequest, VoteResponse};
 
 use super::apply_from_log::request_bytes;
+use super::observe::{self, Metrics};
 use super::staleness::ConsensusState;
 use crate::RaftHandle;
 
@@ -31,6 +33,10 @@ const OWN_ANSWER_WAIT: Duration = Duration::from_millis(20);
 
 /// Bytes of requests after which a stream is not read until Raft has taken them. openraft alone would queue 64 requests of any size.
 const READ_AHEAD_MAX_BYTES: usize = 256 * 1024;
+
+/// Committed entries that may wait to be applied before a follower stops reading appends. A leader's own limit is lower, so this one is
+/// reached only by a follower that applies more slowly than its leader.
+pub const UNAPPLIED_MAX_ENTRIES: u64 = 16_384;
 
 type Request = AppendEntriesRequest<TypeConfig>;
 type Answer = Result<AppendResult<TypeConfig>, Fatal<TypeConfig>>;
@@ -75,7 +81,7 @@ pub fn appends(
     answers.flatten().boxed()
 }
 
-/// Reads requests no faster than Raft takes them.
+/// Reads requests no faster than Raft takes them, and none while too many entries wait to be applied.
 fn paced(
     raft: RaftHandle,
     requests: impl Stream<Item = Request> + Unpin + Send,
@@ -89,12 +95,20 @@ fn paced(
                 raft.with_raft_state(|_| ()).await.ok();
                 queued_bytes = 0;
             }
+            if !observe::with_metrics(&raft, keeps_up) {
+                raft.wait(None).metrics(keeps_up, "the state machine keeps up").await.ok();
+            }
             let request = requests.next().await?;
             let entry_bytes = |entry: &Entry| size_of::<Entry>() + request_bytes(entry).unwrap_or(0);
             queued_bytes += request.entries.iter().map(entry_bytes).sum::<usize>();
             Some((request, (raft, requests, queued_bytes)))
         },
     )
+}
+
+/// Whether few entries wait to be applied. Only committed ones count, because the others may need further appends to be committed.
+fn keeps_up(metrics: &Metrics) -> bool {
+    metrics.local_committed.next_index() < metrics.last_applied.next_index() + UNAPPLIED_MAX_ENTRIES
 }
 
 async fn heartbeat(raft: &RaftHandle, request: Request) -> Answer {

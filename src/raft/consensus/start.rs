@@ -20,6 +20,7 @@ use openraft::{Config, ConfigError, RaftNetworkFactory, SnapshotPolicy};
 
 use super::apply_from_log::ApplyFromLog;
 use super::checked_network::CheckedNetwork;
+use super::inbound::UNAPPLIED_MAX_ENTRIES;
 use super::read_quorum::ReadQuorum;
 use super::staleness::ConsensusState;
 use super::timed_log::TimedLog;
@@ -37,6 +38,10 @@ pub const REPLICATION_LAG_MAX_ENTRIES: u64 = 40_000;
 
 /// The most entries in one append request.
 pub const APPEND_BATCH_MAX_ENTRIES: u64 = 1_024;
+
+/// The commands that may wait for the state machine. Raft would block on a full channel, but leaders and followers stop taking entries
+/// much earlier. A command has at least one entry, and the channel takes memory only for what it holds.
+const STATE_MACHINE_COMMANDS_MAX_COUNT: u64 = 4 * UNAPPLIED_MAX_ENTRIES;
 
 /// The default heartbeat interval, for round trips of up to 300 ms.
 pub const HEARTBEAT_LAN_INTERVAL_MS: u64 = 200;
@@ -165,6 +170,7 @@ fn config(settings: &RaftSettings) -> Config {
         replication_lag_threshold: settings.replication_lag_max_entries,
         snapshot_policy: SnapshotPolicy::LogsSinceLast(settings.snapshot_every_entries),
         max_in_snapshot_log_to_keep: settings.log_kept_entries,
+        state_machine_channel_size: Some(STATE_MACHINE_COMMANDS_MAX_COUNT),
         ..Config::default()
     }
 }
