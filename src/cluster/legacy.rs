@@ -78,6 +78,10 @@ impl ForwardHandler for Forwarded {
         })?
     }
 
+    fn in_flight_max_bytes(&self) -> usize {
+        self.requests.in_flight_max_bytes()
+    }
+
     async fn join(&self, call: JoinCall) -> Result<NodeId, ClusterError> {
         self.requests.join(call).await
     }

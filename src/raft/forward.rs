@@ -270,6 +270,11 @@ pub trait ForwardHandler: Send + Sync + 'static {
     /// does not lead.
     async fn handle(&self, request: ForwardRequest) -> Result<ForwardReply, ClusterError>;
 
+    /// The memory for the requests in flight from one stream of another member. Further ones stay with that member.
+    fn in_flight_max_bytes(&self) -> usize {
+        usize::MAX
+    }
+
     /// Asks the leader, on this node or another, to admit a node that has a ticket.
     ///
     /// # Errors

@@ -35,6 +35,7 @@ pub struct ForwardedRequests {
     pub(super) reads: Arc<ServedReads>,
     /// Moves the validation of large writes, and the start of reads with many operations, to blocking threads.
     pub(super) offload: Offload,
+    pub(super) in_flight_max_bytes: usize,
 }
 
 impl ForwardedRequests {
@@ -179,6 +180,10 @@ impl ForwardHandler for ForwardedRequests {
             Route::NotInitialized => Err(KvError::NotInitialized.into()),
             Route::Stopped(reason) => Err(KvError::Stopping { reason }.into()),
         }
+    }
+
+    fn in_flight_max_bytes(&self) -> usize {
+        self.in_flight_max_bytes
     }
 
     async fn join(&self, call: JoinCall) -> Result<NodeId, ClusterError> {

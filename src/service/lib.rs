@@ -207,6 +207,8 @@ impl Services {
             state: state.clone(),
             audit: audit.clone(),
             offload: Default::default(),
+            // This is half of what one member may hold of small or of large request bodies.
+            in_flight_max_bytes: memory.input_bytes / 4,
             reads,
         };
         Self {

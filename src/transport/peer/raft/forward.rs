@@ -24,7 +24,7 @@ use crate::wire::frame::{StreamError, WIRE_MESSAGE_MAX_BYTES, next_len, read_res
 use crate::wire::messages::{ForwardAnswer, ForwardStream, Forwarded};
 use crate::wire::mux::client::{Line, PIPELINE_DEPTH};
 use crate::wire::mux::server::serve as answer_all;
-use crate::wire::mux::{Numbered, Payload};
+use crate::wire::mux::{FORWARD_BATCH_MAX_COUNT, Numbered, Payload};
 
 type ForwardLine = Line<ForwardRequest, ForwardAnswer>;
 
@@ -49,6 +49,14 @@ impl Traffic {
             ForwardRequest::IdleLeases => Self::Bulk,
             _ if request.payload_bytes() > SMALL_WRITE_MAX_BYTES => Self::Bulk,
             _ => Self::Small,
+        }
+    }
+
+    /// The requests that may be queued for a stream. Values of megabytes wait with their callers instead, whose memory is charged.
+    fn queued_max_count(self) -> usize {
+        match self {
+            Self::Urgent | Self::Small => FORWARD_BATCH_MAX_COUNT,
+            Self::Bulk => 1,
         }
     }
 
@@ -136,7 +144,9 @@ impl Forwarding {
         }
         let connection = Box::pin(self.forward_connection(leader, traffic.connection_class(), until)).await?;
         let patience = self.dialer.endpoint.timeouts.rpc;
-        Ok(self.lines.open((leader, traffic), replacements, || open_line(leader, connection, patience)))
+        Ok(self
+            .lines
+            .open((leader, traffic), replacements, || open_line(leader, traffic, connection, patience)))
     }
 
     /// Sends a request on a stream of its own, so that it does not wait behind forwarded writes.
@@ -175,7 +185,7 @@ impl Forwarding {
 }
 
 /// Opens a stream on a connection to a node, within `patience`.
-fn open_line(node_id: NodeId, connection: Connection, patience: Duration) -> ForwardLine {
+fn open_line(node_id: NodeId, traffic: Traffic, connection: Connection, patience: Duration) -> ForwardLine {
     let opened = async move {
         let opened = call(Callee::Connected(&connection), patience, |client| {
             client.bidi_streaming(ForwardStream, PIPELINE_DEPTH, PIPELINE_DEPTH)
@@ -185,7 +195,7 @@ fn open_line(node_id: NodeId, connection: Connection, patience: Duration) -> For
             CallError::NotSent(reason) | CallError::Interrupted(reason) => reason,
         })
     };
-    Line::open(node_id, opened)
+    Line::open(node_id, traffic.queued_max_count(), opened)
 }
 
 /// Answers what another node forwards on a stream.
@@ -195,7 +205,8 @@ pub(crate) async fn serve(
     handler: &dyn ForwardHandler,
 ) -> Result<(), StreamError> {
     let answer = |request| handler.handle(request);
-    answer_all(messages(recv), send.into(), limits::CLIENT_REQUESTS_MAX_COUNT, answer).await
+    let max_bytes = handler.in_flight_max_bytes();
+    answer_all(messages(recv), send.into(), limits::CLIENT_REQUESTS_MAX_COUNT, max_bytes, answer).await
 }
 
 /// The messages of a stream, as a stream in the other sense: one that is half read is not dropped.

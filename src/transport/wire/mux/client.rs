@@ -48,12 +48,14 @@ struct Queued<Q, A> {
 type Opened<Q, A> = (wire::Sender<Numbered<Q>>, wire::Receiver<Numbered<A>>);
 
 impl<Q: RpcMessage + Payload, A: RpcMessage> Line<Q, A> {
-    /// Takes requests for a stream to a node while it is still being opened.
+    /// Takes requests for a stream to a node while it is still being opened. While the stream is blocked, twice `queued_max_count`
+    /// requests can stay in memory after their callers have gone.
     pub(crate) fn open(
         node_id: NodeId,
+        queued_max_count: usize,
         opened: impl Future<Output = Result<Opened<Q, A>, String>> + Send + 'static,
     ) -> Self {
-        let (requests, queue) = mpsc::channel(FORWARD_BATCH_MAX_COUNT);
+        let (requests, queue) = mpsc::channel(queued_max_count);
         tokio::spawn(run(node_id, opened, queue));
         Self { node_id, requests }
     }

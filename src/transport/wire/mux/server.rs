@@ -1,13 +1,15 @@
 //! The answering end of a stream.
 //!
 //! # Invariants
-//! - At most a given number of requests of one stream are in work, and those of the message that
-//!   reached it.
+//! - The requests of one stream that are in flight stay within a given number and size, apart from the message that
+//!   reached the limit.
 //! - A message of answers holds at most `FORWARD_BATCH_MAX_COUNT` and, but for its last one,
 //!   `FORWARD_BATCH_MAX_BYTES` of what was read. It is taken within
 //!   `WIRE_ANSWER_TIMEOUT_MS`, or the stream is given up.
 
 use std::pin::pin;
+use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use futures::stream::FuturesUnordered;
@@ -20,22 +22,33 @@ use crate::wire::frame::{StreamError, WIRE_ANSWER_TIMEOUT_MS};
 
 const TIMEOUT: Duration = Duration::from_millis(WIRE_ANSWER_TIMEOUT_MS);
 
+/// The memory of a request in flight, beside its payload.
+const REQUEST_OVERHEAD_BYTES: usize = 2 * 1024;
+
 /// Answers the requests of a stream side by side, until it ends and all are answered.
-pub(crate) async fn serve<Q, A: RpcMessage + Payload, F: Future<Output = A>>(
+pub(crate) async fn serve<Q: Payload, A: RpcMessage + Payload, F: Future<Output = A>>(
     messages: impl Stream<Item = Numbered<Q>>,
     answers: mpsc::Sender<Numbered<A>>,
     running_max_count: usize,
+    running_max_bytes: usize,
     answer: impl Fn(Q) -> F,
 ) -> Result<(), StreamError> {
     let mut messages = pin!(messages);
+    let running_bytes = &AtomicUsize::new(0);
     let mut running = FuturesUnordered::new();
     let mut has_ended = false;
     loop {
+        let has_room = running.len() < running_max_count && running_bytes.load(Relaxed) < running_max_bytes;
         tokio::select! {
-            message = messages.next(), if !has_ended && running.len() < running_max_count => {
+            message = messages.next(), if !has_ended && has_room => {
                 has_ended = message.is_none();
                 for (number, request) in message.into_iter().flat_map(|message| message.0) {
-                    running.push(answer(request).map(move |answer| (number, answer)));
+                    let bytes = request.payload_bytes() + REQUEST_OVERHEAD_BYTES;
+                    running_bytes.fetch_add(bytes, Relaxed);
+                    running.push(answer(request).map(move |answer| {
+                        running_bytes.fetch_sub(bytes, Relaxed);
+                        (number, answer)
+                    }));
                 }
             }
             Some(first) = running.next(), if !running.is_empty() => {
@@ -55,5 +68,38 @@ pub(crate) async fn serve<Q, A: RpcMessage + Payload, F: Future<Output = A>>(
             }
             else => return Ok(()),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::stream;
+    use tokio::sync::Semaphore;
+
+    use super::*;
+
+    impl Payload for u32 {
+        fn payload_bytes(&self) -> usize {
+            *self as usize
+        }
+    }
+
+    #[tokio::test]
+    async fn a_stream_is_not_read_while_its_requests_fill_their_memory() {
+        let messages = stream::iter(0..10).map(|number| Numbered(vec![(number, 100_000_u32)]));
+        let (answers, _answered) = mpsc::channel(10);
+        let begun_count = AtomicUsize::new(0);
+        let finishing = Semaphore::new(0);
+        let answer = |request| {
+            begun_count.fetch_add(1, Relaxed);
+            finishing.acquire().map(move |_| request)
+        };
+        let mut served = pin!(serve(messages, answers, 100, 300_000, answer));
+        assert!(futures::poll!(&mut served).is_pending());
+        assert_eq!(begun_count.load(Relaxed), 3);
+
+        finishing.add_permits(1);
+        served.await.unwrap();
+        assert_eq!(begun_count.load(Relaxed), 10);
     }
 }
