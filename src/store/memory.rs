@@ -40,7 +40,7 @@ pub(crate) const UNSAVED_MAX_BYTES: usize = 96 * 1024 * 1024;
 const LOG_TAIL_MAX_BYTES: usize = 16 * 1024 * 1024;
 pub(crate) const LOG_QUEUE_MAX_BYTES: usize = 48 * 1024 * 1024;
 const OPERATIONS_MAX_BYTES: usize = 96 * 1024 * 1024;
-const OUTPUT_MAX_BYTES: usize = 768 * 1024 * 1024;
+const OUTPUT_MAX_BYTES: usize = 512 * 1024 * 1024;
 
 /// The batches of entries that a node holds beside its log: two on their way to or from peers, one to apply, and one of proposals.
 const LOG_BATCHES_COUNT: usize = 4;
@@ -123,7 +123,7 @@ impl MemorySizes {
         let left_bytes = limit - fixed_bytes - watch_events_bytes;
         let input_bytes = at_most(left_bytes / 6, limits::CLIENT_REQUESTS_MAX_BYTES);
         let operations_bytes = at_most(left_bytes / 16, OPERATIONS_MAX_BYTES);
-        let output_bytes = at_most(left_bytes / 4, OUTPUT_MAX_BYTES);
+        let output_bytes = at_most(left_bytes / 6, OUTPUT_MAX_BYTES);
         Self {
             cache_bytes,
             unsaved_bytes,

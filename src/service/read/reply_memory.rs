@@ -37,13 +37,10 @@ const _: () = assert!(WAIT_MS + limits::REQUEST_TIMEOUT_MS < limits::HTTP_REQUES
 pub struct ReplyMemory {
     /// Memory for replies that are read at once instead of in chunks. They never wait behind large ones.
     pub(crate) small: Pool,
-    /// Memory for the pages of paginated reads, and for the chunks of long replies.
+    /// Memory for the pages of paginated reads, the chunks of long replies, and replies that hold all keys of a write.
     pub(crate) large: Pool,
     /// Memory that a reply can do without: for caching chunks so that they are read only once, and for whole lines of JSON.
     pub spare: FairQueue,
-    /// Replies that hold all keys of a write, and whose size is not known before it is applied. They come from Aspen's own
-    /// API, or from a cluster of version 1.
-    whole_writes: Pool,
     /// Memory for sorting large ranges, and for listing the keys of large leases.
     pub(crate) workspaces: Pool,
     pub(crate) workspace_bytes: usize,
@@ -68,14 +65,13 @@ impl Default for ReplyMemory {
 impl ReplyMemory {
     pub(crate) fn new(sizes: &MemorySizes) -> Self {
         let queue = |bytes| FairQueue::new(bytes, usize::MAX);
-        let twelfth = sizes.output_bytes / 12;
+        let eighth = sizes.output_bytes / 8;
         Self {
-            small: Pool(queue(twelfth)),
-            large: Pool(queue(3 * twelfth)),
-            spare: queue(twelfth),
-            whole_writes: Pool(queue(5 * twelfth)),
-            workspaces: Pool(queue(2 * twelfth)),
-            workspace_bytes: WORKSPACE_MAX_BYTES.min(2 * twelfth),
+            small: Pool(queue(eighth)),
+            large: Pool(queue(4 * eighth)),
+            spare: queue(eighth),
+            workspaces: Pool(queue(2 * eighth)),
+            workspace_bytes: WORKSPACE_MAX_BYTES.min(2 * eighth),
             whole_max_bytes: sizes.headroom_bytes / 4,
             few_operations: Pool(queue(sizes.operations_bytes / 3)),
             many_operations: Pool(queue(sizes.operations_bytes / 3 * 2)),
@@ -83,13 +79,13 @@ impl ReplyMemory {
     }
 
     /// Reserves the most memory that a write's reply may take, if the write returns keys and cannot leave them to be read later.
-    /// It must be called before the write is proposed.
+    /// Such writes come from Aspen's own API, or from a cluster of version 1. It must be called before the write is proposed.
     ///
     /// # Errors
     /// [`KvError::RepliesFull`] if memory stays short.
     pub async fn reserve_for_write(&self, request: &Request) -> Result<Option<Permit>, KvError> {
         match request.reads() && !request.may_defer_keys {
-            true => self.whole_writes.reserve(limits::TXN_READ_MAX_BYTES).await.map(Some),
+            true => self.large.reserve(limits::TXN_READ_MAX_BYTES).await.map(Some),
             false => Ok(None),
         }
     }
@@ -118,9 +114,9 @@ impl ReplyMemory {
     }
 
     /// The queues at which requests can wait for the memory that unsent replies hold.
-    pub fn queues(&self) -> [&FairQueue; 6] {
-        let Self { small, large, whole_writes, workspaces, few_operations, many_operations, .. } = self;
-        [small, large, whole_writes, workspaces, few_operations, many_operations].map(|pool| &pool.0)
+    pub fn queues(&self) -> [&FairQueue; 5] {
+        let Self { small, large, workspaces, few_operations, many_operations, .. } = self;
+        [small, large, workspaces, few_operations, many_operations].map(|pool| &pool.0)
     }
 
     /// Whether any request is waiting for memory for its operations or its reply.
@@ -160,7 +156,7 @@ mod tests {
 
     use super::*;
 
-    const REPLIES_MAX_BYTES: usize = MemorySizes::LARGEST.output_bytes / 4;
+    const REPLIES_MAX_BYTES: usize = MemorySizes::LARGEST.output_bytes / 2;
 
     #[tokio::test(start_paused = true)]
     async fn large_replies_wait_in_order_and_small_ones_pass_them() {

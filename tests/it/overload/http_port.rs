@@ -32,8 +32,8 @@ const FLOOD_COUNT: usize = 4_096;
 /// The memory of a node whose accounts the tests fill.
 const LIMIT_BYTES: u64 = 1 << 30;
 
-/// Full pages that leave no room for another one. Large replies have a quarter of the account for output.
-const PAGES_COUNT: usize = MemorySizes::within(LIMIT_BYTES).output_bytes / 4 / limits::RANGE_MAX_BYTES;
+/// Full pages that leave no room for another one. Large replies have half of the account for output.
+const PAGES_COUNT: usize = MemorySizes::within(LIMIT_BYTES).output_bytes / 2 / limits::RANGE_MAX_BYTES;
 
 fn limited(dir: &std::path::Path) -> Node {
     Node::new(1, dir, &[]).with_memory(LIMIT_BYTES)
