@@ -114,7 +114,10 @@ impl MemorySizes {
         let leases_count = scaled(limits::LEASES_MAX_COUNT as usize, limit);
         // With 16 GiB, the deletion of a million keys needs no file, and so delays other writes less.
         let spill_threshold_bytes = unsaved_bytes / 6 + limit.saturating_sub(VAST_BYTES as usize) / 16;
-        let (headroom_bytes, watch_events_bytes) = (limit / 16, limit / 32);
+        let headroom_bytes = limit / 16;
+        // From 256 MiB on, there are 10 MiB more for events, so that a few slow watchers of the largest values leave room for others.
+        let watch_events_bytes =
+            limit / 32 + (at_most(limit, SCARCE_BYTES as usize) - MEMORY_MIN_BYTES as usize) / 16;
 
         let state_bytes =
             cache_bytes + unsaved_bytes + 3 * spill_threshold_bytes + leases_count * LEASE_BYTES;

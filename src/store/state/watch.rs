@@ -35,7 +35,6 @@ use self::reservations::Reservations;
 use self::shared::SharedBytes;
 pub use self::stream::WatchStream;
 use super::store::{OpenStore, View};
-use crate::memory::fair_queue::FairQueue;
 use crate::mvcc::error::StateError;
 use crate::mvcc::tables::Tables;
 use crate::runtime;
@@ -125,8 +124,6 @@ pub(crate) struct Watches {
     open: Arc<()>,
     shared: SharedBytes,
     inboxes: Arc<Inboxes>,
-    /// The memory for events that were read from the history and are not sent yet. The inboxes have a limit of the same size.
-    pub(crate) history_memory: FairQueue,
     reservations: Reservations,
 }
 
@@ -139,9 +136,8 @@ impl Watches {
             readers: Arc::new(Semaphore::new(HISTORY_READERS_MAX_COUNT)),
             open: Arc::default(),
             shared: SharedBytes::default(),
-            inboxes: Arc::new(Inboxes::new(events_max_bytes / 2)),
-            history_memory: FairQueue::new(events_max_bytes / 2, usize::MAX),
-            reservations: Reservations::default(),
+            inboxes: Arc::new(Inboxes::new(events_max_bytes / 3)),
+            reservations: Reservations::new(events_max_bytes / 3 * 2),
         }
     }
 }
@@ -196,6 +192,10 @@ pub(crate) fn tell(state: &Arc<WatchedState>) {
 impl Watches {
     pub(crate) fn count(&self) -> u64 {
         Arc::strong_count(&self.open) as u64 - 1
+    }
+
+    pub(crate) fn is_short_of_memory(&self) -> bool {
+        self.reservations.has_waiter()
     }
 
     /// Delivers the next changes to the inboxes. Returns whether there may be more.

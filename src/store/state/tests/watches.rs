@@ -264,7 +264,7 @@ async fn watches_share_long_values_from_the_disk_and_outlive_a_compaction_for_so
 
 /// A state whose event memory holds one long value. Revision 2 has a short value, and revisions 3 and 4 have long ones.
 async fn with_long_values(disk: &Disk) -> StateMachine {
-    let options = StorageOptions { watch_events_bytes: 3 << 20, ..StorageOptions::default() };
+    let options = StorageOptions { watch_events_bytes: 2 << 20, ..StorageOptions::default() };
     let mut state = store::open(disk.dir.path(), options, disk.watermarks.clone()).unwrap();
     for (index, bytes) in [(1, 5_000), (2, 1_000_000), (3, 1_000_000)] {
         apply(&mut state, vec![entry(index, &put(&format!("k{index}"), &"x".repeat(bytes)))]).await;
@@ -324,4 +324,39 @@ async fn a_late_watch_of_a_long_value_does_not_keep_its_memory_from_a_watch_that
     assert!(next_value(&mut late).await.is_none());
     drop(first);
     assert!(next_value(&mut waiting).await.is_some());
+}
+
+#[tokio::test]
+async fn slow_watchers_leave_memory_for_a_fast_one() {
+    let disk = Disk::new();
+    // There is memory for six long values, and slow watchers may hold four.
+    let options = StorageOptions { watch_events_bytes: 9 << 20, ..StorageOptions::default() };
+    let mut state = store::open(disk.dir.path(), options, disk.watermarks.clone()).unwrap();
+    let value = "x".repeat(1_000_000);
+    apply(&mut state, (1..=15).map(|index| entry(index, &put("k", &value))).collect()).await;
+    tokio::time::pause();
+    let watch_from = |revision| {
+        let mut stream = state.reader().watch();
+        stream.add(0, Watched { with_previous: false, ..watched(KeyRange::all()) }, Some(Revision(revision)));
+        stream
+    };
+    let mut slow = [2, 4, 6, 8, 10, 12].map(watch_from);
+    for stream in &mut slow {
+        next_value(stream).await.unwrap();
+    }
+    tokio::time::sleep(Duration::from_secs(8)).await;
+    let mut served_count = 0;
+    for stream in &mut slow {
+        served_count += usize::from(next_value(stream).await.is_some());
+    }
+    assert_eq!(served_count, 4);
+    assert!(
+        state.reader().is_short_of_event_memory(),
+        "a stalled watcher must give way to the slow ones that wait"
+    );
+
+    let mut fast = watch_from(14);
+    for _ in 14..=16 {
+        assert!(next_value(&mut fast).await.is_some());
+    }
 }

@@ -15,9 +15,9 @@ use bytes::Bytes;
 
 use super::history::{Candidate, History, Interest, Piece, Span};
 use super::index::Index;
+use super::reservations::Recipient;
 use super::task::read_history;
 use super::{Watched, WatchedState, bytes_of};
-use crate::memory::fair_queue::Flow;
 use crate::mvcc::error::StateError;
 use crate::state::store::View;
 
@@ -72,7 +72,7 @@ pub struct Chunks {
     watched: Arc<Watched>,
     rest: Option<Span>,
     retained: View,
-    flow: Flow,
+    recipient: Recipient,
     /// The memory reservation for the chunk that was read last.
     memory: ReplyShare,
 }
@@ -80,10 +80,10 @@ pub struct Chunks {
 impl Chunks {
     pub(super) fn new(
         state: Arc<WatchedState>,
-        flow: Flow,
+        recipient: Recipient,
         LargeRevision { watched, span, retained }: LargeRevision,
     ) -> Self {
-        Self { state, watched, rest: Some(span), retained, flow, memory: ReplyShare::default() }
+        Self { state, watched, rest: Some(span), retained, recipient, memory: ReplyShare::default() }
     }
 
     /// The next events, at least one; `None` after the last.
@@ -91,6 +91,7 @@ impl Chunks {
     /// # Errors
     /// [`ChunkError`].
     pub async fn next(&mut self) -> Result<Option<Vec<Event>>, ChunkError> {
+        self.recipient.end_sending();
         while let Some(span) = self.rest {
             let (watched, retained) = (self.watched.clone(), self.retained.clone());
             let read = move |newest: &History<'_>| {
@@ -99,7 +100,7 @@ impl Chunks {
                 history.piece(span, CHUNK_MAX_BYTES, |change| watched.interest(change))
             };
             self.memory = ReplyShare::default();
-            let piece = read_history(&self.state, self.flow, read, |piece| {
+            let piece = read_history(&self.state, self.recipient, read, |piece| {
                 piece.as_ref().map_or(&[], |piece| &piece.changes)
             });
             let (Some(Piece { changes, rest }), memory) = piece.await? else {
@@ -107,7 +108,9 @@ impl Chunks {
             };
             (self.rest, self.memory) = (rest, memory);
             if !changes.is_empty() {
-                return Ok(Some(changes.iter().map(|change| change.event(true)).collect()));
+                let events = Vec::from_iter(changes.iter().map(|change| change.event(true)));
+                self.recipient.begin_sending(&events);
+                return Ok(Some(events));
             }
         }
         Ok(None)

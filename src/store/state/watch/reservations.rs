@@ -1,6 +1,6 @@
-//! Reserves the memory for events from the history, once for all watches that send the same long value.
+//! Reserves the memory for events from the history, so that slow watchers do not set the pace for fast ones.
 //!
-//! Those watches get the memory at the same time. If their clients do not read, their streams stall and are reset at the same time too.
+//! Watches that send the same long value share one reservation. Slow clients together get only a part of the memory.
 //!
 //! # Invariants
 //! A watch that shares a reservation holds at most `UNCOUNTED_EVENTS_MAX_BYTES` of events that are its own. Encoders must
@@ -10,13 +10,13 @@ use std::collections::BTreeMap;
 use std::sync::Mutex;
 use std::time::Duration;
 
-use aspen_model::ReplyShare;
+use aspen_model::{Event, ReplyShare};
 use futures::FutureExt;
 use futures::future::{BoxFuture, Shared, WeakShared};
 use tokio::time::Instant;
 
-use super::UNCOUNTED_EVENTS_MAX_BYTES;
 use super::history::Changed;
+use super::{UNCOUNTED_EVENTS_MAX_BYTES, bytes_of};
 use crate::memory::fair_queue::{FairQueue, Flow};
 use crate::mvcc::encoding::ChangeId;
 
@@ -26,28 +26,74 @@ const MEMORY_WAIT_MS: u64 = 30_000;
 /// Time for which more watches may join a granted reservation. A steady flow of them could otherwise keep it for ever.
 const JOINABLE_MS: u64 = 2_000;
 
+/// A client is slow if it takes longer to read its events than this time, plus the time for their bytes at `FAST_BYTES_PER_MS`.
+const FAST_DELAY_MS: u64 = 250;
+const FAST_BYTES_PER_MS: u64 = 2_000;
+
 /// Waits for the memory, and returns it with the time of the grant. Returns `None` if the wait times out.
 type Grant = BoxFuture<'static, Option<(ReplyShare, Instant)>>;
 
 /// Holds a place in the queue, and then the memory, until its last clone is dropped.
 pub(super) type Reservation = Shared<Grant>;
 
-/// The reservations that more watches may join, by change and by the bytes of its long keys and values. Those bytes are part of the map's
-/// key because some watches also hold the previous value.
-#[derive(Default)]
-pub(super) struct Reservations(Mutex<BTreeMap<(ChangeId, usize), WeakShared<Grant>>>);
+/// The client of a stream, as it waits for memory.
+#[derive(Clone, Copy)]
+pub(super) struct Recipient {
+    flow: Flow,
+    /// Whether it was slow to read the last events that were large enough to need a reservation.
+    is_slow: bool,
+    /// When a fast client would have read the events that are being sent.
+    due_at: Option<Instant>,
+}
+
+impl Recipient {
+    pub(super) fn current() -> Self {
+        Self { flow: Flow::current(), is_slow: false, due_at: None }
+    }
+
+    pub(super) fn begin_sending(&mut self, events: &[Event]) {
+        let bytes = bytes_of(events);
+        let time = Duration::from_millis(FAST_DELAY_MS + bytes as u64 / FAST_BYTES_PER_MS);
+        self.due_at = (bytes > UNCOUNTED_EVENTS_MAX_BYTES).then(|| Instant::now() + time);
+    }
+
+    pub(super) fn end_sending(&mut self) {
+        self.is_slow = self.due_at.take().map_or(self.is_slow, |due_at| due_at < Instant::now());
+    }
+}
+
+/// The memory for events that were read from the history and are not sent yet.
+pub(super) struct Reservations {
+    pub(super) memory: FairQueue,
+    /// The part of `memory` that slow clients may hold. They wait here first.
+    slow_part: FairQueue,
+    /// The reservations that more watches may join: by change, by the bytes of its long keys and values, and by whether the clients are
+    /// slow. The bytes differ because some watches also hold the previous value.
+    joinable: Mutex<BTreeMap<(ChangeId, usize, bool), WeakShared<Grant>>>,
+}
 
 impl Reservations {
+    pub(super) fn new(bytes: usize) -> Self {
+        let queue = |bytes| FairQueue::new(bytes, usize::MAX);
+        Self { memory: queue(bytes), slow_part: queue(bytes / 4 * 3), joinable: Mutex::default() }
+    }
+
+    pub(super) fn has_waiter(&self) -> bool {
+        self.memory.has_waiter_of(|_| true) || self.slow_part.has_waiter_of(|_| true)
+    }
+
     /// Begins or joins the reservation for these changes. Returns `None` if they are too small to need one.
-    pub(super) fn reserve(&self, memory: &FairQueue, flow: Flow, changes: &[Changed]) -> Option<Reservation> {
+    pub(super) fn reserve(&self, recipient: Recipient, changes: &[Changed]) -> Option<Reservation> {
         let bytes: usize = changes.iter().map(Changed::bytes).sum();
         let last = changes.last().filter(|_| bytes > UNCOUNTED_EVENTS_MAX_BYTES)?;
-        let own = grant(memory.clone(), flow, bytes).boxed().shared();
+        let slow_part = recipient.is_slow.then(|| self.slow_part.clone());
+        let own =
+            grant(slow_part.into_iter().chain([self.memory.clone()]), recipient.flow, bytes).boxed().shared();
         if bytes - last.shared_bytes() > UNCOUNTED_EVENTS_MAX_BYTES {
             return Some(own);
         }
-        let name = (last.at, last.shared_bytes());
-        let mut joinable = self.0.lock().expect("no code panics while it holds this lock");
+        let name = (last.at, last.shared_bytes(), recipient.is_slow);
+        let mut joinable = self.joinable.lock().expect("no code panics while it holds this lock");
         joinable.retain(|_, other| other.upgrade().is_some_and(|other| is_joinable(&other)));
         let reservation = joinable.get(&name).and_then(WeakShared::upgrade).unwrap_or(own);
         joinable.extend(reservation.downgrade().map(|weak| (name, weak)));
@@ -55,9 +101,16 @@ impl Reservations {
     }
 }
 
-async fn grant(memory: FairQueue, flow: Flow, bytes: usize) -> Option<(ReplyShare, Instant)> {
-    let permit = memory.acquire(flow, bytes, Duration::from_millis(MEMORY_WAIT_MS)).await?;
-    Some((ReplyShare::new(permit), Instant::now()))
+async fn grant(
+    queues: impl Iterator<Item = FairQueue>,
+    flow: Flow,
+    bytes: usize,
+) -> Option<(ReplyShare, Instant)> {
+    let mut permits = Vec::new();
+    for queue in queues {
+        permits.push(queue.acquire(flow, bytes, Duration::from_millis(MEMORY_WAIT_MS)).await?);
+    }
+    Some((ReplyShare::new(permits), Instant::now()))
 }
 
 fn is_joinable(reservation: &Reservation) -> bool {

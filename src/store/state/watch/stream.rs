@@ -13,9 +13,9 @@ use aspen_model::{Event, ReplyShare, Revision};
 use super::history::{History, Next, PIECE_MAX_BYTES, Span};
 use super::inbox::{Delivery, Inbox};
 use super::large::{ChunkError, Chunks, LargeRevision, retain};
+use super::reservations::Recipient;
 use super::task::{Task, read_history};
 use super::{News, Watched, WatchedState, Watcher};
-use crate::memory::fair_queue::Flow;
 use crate::mvcc::error::StateError;
 #[cfg(madsim)]
 use crate::testing::planted::{self, Bug};
@@ -35,7 +35,7 @@ pub struct WatchStream {
     reading: Option<(i64, Task<Read>)>,
     /// The revision that all watches must reach before the client's progress request is answered.
     progress_of: Option<Revision>,
-    flow: Flow,
+    recipient: Recipient,
     /// The memory reservation for the events that were reported last, if they came from the history.
     memory: ReplyShare,
 }
@@ -71,7 +71,16 @@ impl WatchStream {
     pub(crate) fn new(state: Arc<WatchedState>) -> Self {
         let (known, behind, memory) = Default::default();
         let inbox = Arc::new(Inbox::new(state.watches().inboxes.clone()));
-        Self { state, inbox, known, behind, reading: None, progress_of: None, flow: Flow::current(), memory }
+        Self {
+            state,
+            inbox,
+            known,
+            behind,
+            reading: None,
+            progress_of: None,
+            recipient: Recipient::current(),
+            memory,
+        }
     }
 
     /// Begins a watch at a revision, or with the next change. Returns the newest revision.
@@ -132,7 +141,7 @@ impl WatchStream {
 
     /// A reader of the events of [`News::Large`].
     pub fn chunks(&self, large: LargeRevision) -> Chunks {
-        Chunks::new(self.state.clone(), self.flow, large)
+        Chunks::new(self.state.clone(), self.recipient, large)
     }
 
     /// Waits for the next news, without a timeout. Dropping the future loses nothing. The call releases the memory
@@ -145,6 +154,7 @@ impl WatchStream {
         if let Some(revision) = self.progress_of.take_if(|_| planted::has(Bug::ProgressTooEarly)) {
             return Ok(News::Progress { revision });
         }
+        self.recipient.end_sending();
         let (state, inbox) = (self.state.clone(), self.inbox.clone());
         loop {
             self.memory = ReplyShare::default();
@@ -165,7 +175,7 @@ impl WatchStream {
             } else if let Some(id) = self.behind.pop_front() {
                 let Known { watched, from, .. } = &self.known[&id];
                 self.reading =
-                    Some((id, Task::spawn(read_from(state.clone(), self.flow, watched.clone(), *from))));
+                    Some((id, Task::spawn(read_from(state.clone(), self.recipient, watched.clone(), *from))));
             } else if let Some(revision) = self.progress() {
                 self.progress_of = None;
                 return Ok(News::Progress { revision });
@@ -182,10 +192,12 @@ impl WatchStream {
         let known = self.known.get_mut(&id)?;
         match delivery {
             Delivery::Changes { events, revision } => {
+                self.recipient.begin_sending(&events);
                 return Some(News::Changes { id, events, up_to: revision });
             }
             Delivery::Large(large) => {
-                self.reading = Some((id, Task::spawn(read_if_few(self.state.clone(), self.flow, large))));
+                self.reading =
+                    Some((id, Task::spawn(read_if_few(self.state.clone(), self.recipient, large))));
             }
             Delivery::Behind { from } => {
                 (known.number, known.from) = (None, from);
@@ -199,6 +211,7 @@ impl WatchStream {
         let (news, up_to) = match read {
             Read::Events { events, up_to, memory } => {
                 self.memory = memory;
+                self.recipient.begin_sending(&events);
                 #[cfg(madsim)]
                 let events = planted::in_history(events);
                 ((!events.is_empty()).then_some(News::Changes { id, events, up_to }), up_to)
@@ -258,31 +271,36 @@ impl Drop for WatchStream {
 /// Reads the next events of a watch from the history.
 async fn read_from(
     state: Arc<WatchedState>,
-    flow: Flow,
+    recipient: Recipient,
     watched: Arc<Watched>,
     from: Revision,
 ) -> Result<Read, StateError> {
     // The summary is published after the tables, so the tables that are read below have this revision.
     let (newest, wanted) = (state.summary().revision(), watched.clone());
-    let max_bytes = PIECE_MAX_BYTES.min(state.watches().history_memory.usage().capacity / PIECES_MIN_COUNT);
+    let max_bytes =
+        PIECE_MAX_BYTES.min(state.watches().reservations.memory.usage().capacity / PIECES_MIN_COUNT);
     let read =
         move |history: &History<'_>| history.next(from, newest, max_bytes, |change| wanted.interest(change));
-    let (next, memory) = read_history(&state, flow, read, Next::changes).await?;
+    let (next, memory) = read_history(&state, recipient, read, Next::changes).await?;
     Ok(match next {
         Next::Revisions { changes, up_to } => {
             Read::Events { events: changes.iter().map(|change| change.event(true)).collect(), up_to, memory }
         }
         Next::Large => {
             let (span, retained) = (Span::of_revisions(from, from), retain(&state, from));
-            read_if_few(state, flow, LargeRevision { watched, span, retained }).await?
+            read_if_few(state, recipient, LargeRevision { watched, span, retained }).await?
         }
         Next::Compacted => Read::Compacted,
     })
 }
 
 /// Reads a watch's part of a large revision if that part is small.
-async fn read_if_few(state: Arc<WatchedState>, flow: Flow, large: LargeRevision) -> Result<Read, StateError> {
-    match Chunks::new(state, flow, large.clone()).all_if_few().await {
+async fn read_if_few(
+    state: Arc<WatchedState>,
+    recipient: Recipient,
+    large: LargeRevision,
+) -> Result<Read, StateError> {
+    match Chunks::new(state, recipient, large.clone()).all_if_few().await {
         Ok(Some((events, memory))) => Ok(Read::Events { events, up_to: large.revision(), memory }),
         Ok(None) => Ok(Read::Large(large)),
         Err(ChunkError::Compacted { .. }) => Ok(Read::Compacted),

@@ -12,7 +12,7 @@ use tokio::task::JoinHandle;
 
 use super::WatchedState;
 use super::history::{Changed, History};
-use crate::memory::fair_queue::Flow;
+use super::reservations::Recipient;
 use crate::mvcc::error::StateError;
 use crate::runtime;
 
@@ -38,10 +38,10 @@ impl<T> Drop for Task<T> {
 
 /// Reads the history on a thread that may block, and returns the result with a memory reservation for the changes in it.
 ///
-/// If that memory is not available, the result is dropped, and read again after `flow` has waited for the memory.
+/// If that memory is not available, the result is dropped, and read again after `recipient` has waited for the memory.
 pub(super) async fn read_history<T: Send + 'static>(
     state: &Arc<WatchedState>,
-    flow: Flow,
+    recipient: Recipient,
     read: impl Fn(&History<'_>) -> Result<T, StateError> + Clone + Send + 'static,
     changes_in: fn(&T) -> &[Changed],
 ) -> Result<(T, ReplyShare), StateError> {
@@ -57,8 +57,8 @@ pub(super) async fn read_history<T: Send + 'static>(
             // The permit is held until the result has reserved its memory or is dropped, so only a few uncharged results exist at once.
             let (result, turn) = reading.await.map_err(ended)?;
             let result = result?;
-            let reservation = reserved
-                .or_else(|| watches.reservations.reserve(&watches.history_memory, flow, changes_in(&result)));
+            let reservation =
+                reserved.or_else(|| watches.reservations.reserve(recipient, changes_in(&result)));
             let Some(reservation) = reservation else { return Ok((result, ReplyShare::default())) };
             if reservation.clone().now_or_never().flatten().is_some() {
                 return Ok((result, ReplyShare::new(reservation)));
