@@ -46,13 +46,6 @@ const PIECE_OVERHEAD_BYTES: usize = 512;
 /// was compacted meanwhile keeps the state's file from reusing pages.
 const IDLE_CHECKS_MAX_COUNT: u32 = 1_200;
 
-/// A connection counts as slow if reading `STEP_BYTES` of one reply takes its client at least this many stall checks (one second).
-const NARROW_LINK_CHECKS_COUNT: u32 = 4;
-
-/// The most stall checks that do not count against a reply while other replies of its slow connection progress. They last 20 s, in which
-/// 150 replies can send one frame each at 1 Mbit/s.
-const EXCUSED_CHECKS_MAX_COUNT: u32 = 80;
-
 /// The extension that marks the response of a stream. A stream may pause for as long as nobody needs its memory.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Streamed {
@@ -99,8 +92,6 @@ struct Progress {
     /// The bytes handed to the connection, and the stall checks that have passed, since the client last read `STEP_BYTES`.
     handed_bytes: usize,
     checks_count: u32,
-    /// The part of `checks_count` that is no stall, because the reply merely waited behind others on a slow connection.
-    excused_count: u32,
     /// Whether the reply is in the list for the next stall check, [`Unsent`].
     is_listed: bool,
     /// Closes once the connection has sent the one chunk that a reply may queue without charging its memory.
@@ -214,23 +205,15 @@ fn check_soon(shared: &Arc<Shared>, transfer: &Arc<Mutex<Transfer>>) {
 /// Drops the stalled replies whose memory is needed, and those other than streams that have stalled beyond `IDLE_CHECKS_MAX_COUNT`.
 fn check(shared: &Arc<Shared>) {
     let (unsent, mut stalled_flows) = (std::mem::take(&mut *lock(&shared.unsent)), HashSet::new());
-    let (unsent, mut narrow_flows) =
-        (Vec::from_iter(unsent.iter().filter_map(Weak::upgrade)), HashSet::new());
-    for transfer in &unsent {
-        let Transfer { flow, progress, .. } = &mut *lock(transfer);
-        if !progress.awaits_client || progress.handed_bytes >= STEP_BYTES {
-            narrow_flows.extend((progress.checks_count >= NARROW_LINK_CHECKS_COUNT).then_some(*flow));
-            (progress.handed_bytes, progress.checks_count, progress.excused_count) = (0, 0, 0);
-        }
-    }
-    for transfer in unsent {
+    for transfer in unsent.iter().filter_map(Weak::upgrade) {
         let Transfer { flow, is_stream, content, progress, .. } = &mut *lock(&transfer);
-        if narrow_flows.contains(flow) {
-            progress.excused_count = progress.checks_count.min(EXCUSED_CHECKS_MAX_COUNT);
+        if !progress.awaits_client || progress.handed_bytes >= STEP_BYTES {
+            progress.handed_bytes = 0;
+            progress.checks_count = 0;
         }
         progress.checks_count = progress.checks_count.saturating_add(1);
         progress.is_listed = progress.awaits_client;
-        if must_give_way(shared, *is_stream, progress.checks_count - progress.excused_count) {
+        if must_give_way(shared, *is_stream, progress.checks_count) {
             tracing::debug!("reset a response whose client has stopped reading");
             *content = None;
             stalled_flows.extend((!*is_stream).then_some(*flow));

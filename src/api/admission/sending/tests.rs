@@ -65,23 +65,6 @@ async fn without_spare_memory_a_reply_is_sent_in_full_with_one_short_piece_at_a_
     assert!(received == vec![7; REPLY_BYTES]);
 }
 
-#[tokio::test(start_paused = true)]
-async fn replies_that_take_turns_on_a_narrow_link_are_not_stalled() {
-    let shared = smallest();
-    let mut replies = Vec::from_iter((0..50).map(|_| {
-        let response = crate::admission::output::json(vec![7; REPLY_BYTES], ReplyShare::default());
-        let call = shared.open.try_charge(Priority::Call, 1).unwrap();
-        send(shared.clone(), Flow(1), Version::HTTP_2, call, response).into_body()
-    }));
-    let _all = Vec::from_iter(std::iter::from_fn(|| shared.open.try_charge(Priority::Call, 1_000)));
-    for pause_ms in [0, 130, 130, 130] {
-        for reply in &mut replies {
-            piece(reply).await.unwrap();
-            tokio::time::sleep(Duration::from_millis(pause_ms)).await;
-        }
-    }
-}
-
 /// A stream that always has more to send, and that holds `kept` until it is reset.
 fn endless_stream(shared: &Arc<Shared>, kept: impl Send + 'static) -> Sending {
     let frames = futures::stream::repeat_with(move || {
