@@ -10,7 +10,7 @@
 //! * with HTTP/2, which clients of etcd keep open and silent: an answer to each ping (see [`http2`]), and a
 //!   request that was admitted within [`limits::HTTP_HEADER_TIMEOUT_MS`] unless the client's address is known; a login
 //!   that has begun by then is answered first, and a health watch may go on,
-//! * taking a reply: some of it each `HTTP_WRITE_TIMEOUT_MS`, and see `admission/sending.rs`,
+//! * taking a reply: see [`write_timeout`] and `admission/sending.rs`,
 //! * stopping: [`limits::STOP_TIMEOUT_MS`] for requests in flight, and then the connection is closed.
 //!
 //! Input that is not HTTP gets status 400 without a body, and its connection is closed.
@@ -29,6 +29,7 @@ pub(crate) mod peer_uid;
 mod tests;
 pub(crate) mod tls;
 mod write_coalescing;
+mod write_timeout;
 
 use std::io::{self, Cursor};
 use std::pin::pin;
@@ -50,7 +51,6 @@ use socket2::{SockRef, TcpKeepalive};
 use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::net::TcpStream;
 use tokio::sync::mpsc;
-use tokio_io_timeout::TimeoutWriter;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::{AbortOnDropHandle, TaskTracker};
 
@@ -63,6 +63,7 @@ use self::listeners::{Accepted, ClientListener};
 use self::peer_uid::SocketOwner;
 use self::tls::Tls;
 use self::write_coalescing::CoalescingStream;
+use self::write_timeout::WriteTimeout;
 use super::{Api, HTTP_HEADER_MAX_BYTES};
 use aspen_access::connection_limit::{ACCEPT_RETRY_MS, Place};
 use aspen_access::log_throttle::LogThrottle;
@@ -86,9 +87,6 @@ const UNAUTHENTICATED_ANSWERS_MAX_COUNT: usize = 4_096;
 
 /// The bytes that begin every HTTP/2 connection. All of them are awaited here, where the wait has a limit.
 const HTTP2_PREFACE: [u8; 24] = *b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
-
-/// Time in which the client must take some more of a reply.
-const HTTP_WRITE_TIMEOUT_MS: u64 = 10_000;
 
 /// What hyper buffers of an HTTP/1.1 connection in each direction. Its default of 400 KiB exceeds what a connection is charged.
 const HTTP1_BUFFER_MAX_BYTES: usize = 2 * HTTP_HEADER_MAX_BYTES;
@@ -346,9 +344,7 @@ async fn serve_http((mut read, write): Halves, known: Arc<Connection>, server: &
         };
         answer.inspect(count).never_error()
     });
-    let mut write = TimeoutWriter::new(write);
-    write.set_timeout(Some(Duration::from_millis(HTTP_WRITE_TIMEOUT_MS)));
-    let write = Box::pin(write);
+    let write = WriteTimeout::new(write, known.clone());
     if !is_http2 {
         let timer = HeadTimer::new(known.authenticated.clone());
         let stream = timer.observe(read, write);

@@ -16,7 +16,7 @@ use tokio::task::JoinHandle;
 const STEP_BYTES: usize = 1024 * 1024;
 
 /// Time that a step waits for the sync of the one before it. A node ends a backup whose receiver stalls.
-const STEP_TIMEOUT_MS: u64 = aspen_model::limits::BACKUP_PIECE_TIMEOUT_MS / 10;
+const STEP_TIMEOUT_MS: u64 = 1_000;
 
 #[derive(Default)]
 pub struct Writeback {

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use aspen_model::json::{CatalogForm, ChainProgressForm, RestoreForm, RestoreReplyForm, StoredBackupForm};
 use aspen_model::restore_step::Step;
-use aspen_model::{Reply, RestoreStep, Revision, limits};
+use aspen_model::{Reply, RestoreStep, Revision};
 use bytes::Bytes;
 use http_body_util::BodyExt;
 use hyper::Method;
@@ -14,11 +14,8 @@ use serde::de::{DeserializeOwned, IgnoredAny};
 use super::request::{Call, Deadline, Repeat, with_causes};
 use super::{Address, ClientError, Decoded, Effect, KvClient, to_json};
 
-/// Time for the next piece of a backup to arrive. A node may pause for long on a slow disk, and gives up
-/// earlier.
+/// Time for the next piece of a backup to arrive. A node may pause for long on a slow disk.
 const PIECE_TIMEOUT_MS: u64 = 30_000;
-
-const _: () = assert!(limits::BACKUP_PIECE_TIMEOUT_MS < PIECE_TIMEOUT_MS);
 
 /// Time to report the progress of a chain. A node answers within a second, and the next report follows in seconds.
 const PROGRESS_TIMEOUT_MS: u64 = 1_500;

@@ -157,8 +157,8 @@ pub const CLIENT_REQUESTS_MAX_BYTES: usize = 128 * 1024 * 1024;
 /// Further ones wait.
 pub const CLIENT_REQUESTS_MAX_COUNT: usize = 8_192;
 
-/// Time in which the receiver of a backup must take the next piece of it.
-pub const BACKUP_PIECE_TIMEOUT_MS: u64 = 10_000;
+/// Time in which the receiver of a backup must take the next piece of it. It outlasts a pause of two minutes.
+pub const BACKUP_PIECE_TIMEOUT_MS: u64 = 150_000;
 
 /// Time after which the leader ends an idle stream of log entries. It opens a new one when there is something
 /// to send.

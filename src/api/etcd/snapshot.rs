@@ -1,5 +1,7 @@
 //! `etcdctl snapshot save`: the state as etcd's database, followed by its SHA-256.
 
+use std::sync::atomic::Ordering;
+
 use aspen_model::BackupOrigin;
 use aspen_model::messages::etcdserverpb::{SnapshotRequest, SnapshotResponse};
 use aspen_store::copies::etcd_snapshot::Export;
@@ -33,6 +35,7 @@ pub(super) async fn snapshot(
     };
     let begun = etcd.service()?.kv.etcd_snapshot(Export { origin, root_password });
     let chunks = etcd.audit(&caller).run("backup", "", begun).await?;
+    caller.credentials().connection.has_backup.store(true, Ordering::Relaxed);
     log_differences(&etcd)?;
     let header = etcd.header_applied()?;
     let response = move |blob: Bytes, remaining_bytes| SnapshotResponse {

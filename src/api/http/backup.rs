@@ -3,6 +3,7 @@
 use std::io;
 use std::num::NonZeroU64;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use aspen_client::BackupBody;
@@ -105,6 +106,7 @@ async fn origin(shared: &Shared) -> Result<BackupOrigin, KvError> {
 
 /// Streams a backup until it ends, or its receiver is revoked.
 fn send(shared: &Shared, sender: &Credentials, headers: &HeaderMap, chunks: BackupStream) -> Response {
+    sender.connection.has_backup.store(true, Ordering::Relaxed);
     let revoked = shared.revocation(sender).map(|()| io::Error::other(AuthError::NotAdmitted));
     let (kind, chunks) = ([(header::CONTENT_TYPE, "application/octet-stream")], until(chunks, revoked));
     // A client that has not asked for the error trailer must see the connection fail. Browsers send `TE`, but ignore trailers.

@@ -16,7 +16,7 @@
 
 use std::collections::VecDeque;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
-use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
 use aspen_model::PublicKey;
@@ -104,6 +104,8 @@ pub(crate) struct Connection {
     /// while they still wait in the queue for memory, so that their frames do not block those of other bodies.
     pub(crate) needs_read_ahead: CancellationToken,
     pub(crate) inflow: Arc<Inflow>,
+    /// Set once a backup or a snapshot has begun on this connection. Its client may then pause for longer.
+    pub(crate) has_backup: AtomicBool,
 }
 
 /// Connections from one address. Nearly all can come from there, as behind a proxy, and other clients still get in.
@@ -195,6 +197,7 @@ impl Connection {
             used_allowance_bytes: Arc::default(),
             needs_read_ahead: CancellationToken::new(),
             inflow: Arc::default(),
+            has_backup: AtomicBool::default(),
         }
     }
 

@@ -32,8 +32,9 @@ use crate::HTTP_HEADER_MAX_BYTES;
 /// Silence after which the node pings a client.
 const PING_INTERVAL_MS: u64 = 30_000;
 
-/// Time for the answer to a ping. The client may be short of CPU, with megabytes of replies to read before the ping.
-const PING_TIMEOUT_MS: u64 = 60_000;
+/// Time for the answer to a ping. The client may be short of CPU, with megabytes of replies to read before the ping, or may pause
+/// in a backup.
+const PING_TIMEOUT_MS: u64 = aspen_model::limits::BACKUP_PIECE_TIMEOUT_MS;
 
 /// A connection may have one stream for each this many bytes of the account for open calls. A call is charged more, so
 /// the account refuses it with an error before the client reaches the stream limit, at which it would wait silently.
