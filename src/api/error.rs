@@ -403,6 +403,7 @@ impl From<Refusal> for ApiError {
             Refusal::Kv(error) => Self::Kv(error),
             Refusal::Cluster(error) => Self::Cluster(error),
             Refusal::Denied(denied) => Self::Denied(denied),
+            Refusal::NoMemory(reason) => Self::Kv(KvError::BadRequest { reason }),
             Refusal::Status(status) => Self::Kv(KvError::BadRequest { reason: status.message().to_owned() }),
         }
     }
@@ -431,9 +432,13 @@ impl From<ApiError> for Refusal {
         if let ApiError::Denied(denied) = error {
             return Self::Denied(denied);
         }
-        let code = crate::refusal::grpc_code(error.status());
         let body = error.body();
-        Status::new(code, format!("{}: {}", body.message, body.action)).into()
+        let message = format!("{}: {}", body.message, body.action);
+        match error {
+            ApiError::ConnectionsFull { .. } => Self::no_connection(message),
+            ApiError::OpenFull { .. } | ApiError::BodiesFull { .. } => Self::NoMemory(message),
+            _ => Status::new(crate::refusal::grpc_code(error.status()), message).into(),
+        }
     }
 }
 

@@ -65,6 +65,7 @@ pub use self::error::PeerError;
 pub use self::http::peers::PeerExchange;
 use self::metrics::requests::{RequestMetrics, TunnelMetrics};
 use self::middleware::cluster_id::OwnCluster;
+use self::refusal::Refusal;
 use self::server::connection::Connection;
 pub use self::server::tls::expiry::{CertificateRole, Expiry};
 pub use self::server::tls::{Tls, TlsPaths, TlsProblem};
@@ -280,7 +281,7 @@ impl Api {
             Ok(call) => call,
             Err(full) => {
                 self.shared.request_metrics.count(None, full.status().as_u16(), Duration::ZERO);
-                let mut refusal = full.into_response_as(middleware::is_grpc(request.headers()));
+                let mut refusal = self.refuse_call(full, &connection, &request);
                 grpc_message::escape_as_go(refusal.headers_mut());
                 return future::ready(refusal.map(|body| Sending::Short(body, None))).left_future();
             }
@@ -294,6 +295,18 @@ impl Api {
                 sending::send(shared, flow, version, call, response)
             })
             .right_future()
+    }
+
+    /// The response to a call for which there is no memory.
+    fn refuse_call(&self, full: ApiError, connection: &Connection, request: &Request) -> Response {
+        if !middleware::is_grpc(request.headers()) {
+            return full.into_response();
+        }
+        refusal::refused(match self.shared.methods.find(request.uri().path()) {
+            _ if connection.is_for_probe => Refusal::no_connection(full.to_string()),
+            Some((_, route)) => route.refusal(full.into()),
+            None => full.into(),
+        })
     }
 
     /// Runs the handler of a request. The methods of etcd are looked up in a table: the router allocates 17 times for each request.

@@ -18,6 +18,9 @@ const REASON: &str = "aspen-reason";
 /// Longest reason. It may quote a long key, and clients close a connection that brings a long header.
 const REASON_MAX_BYTES: usize = 1_024;
 
+/// The text on which etcd's Go client retries any call, even a write. It must be sent only if the call had no effect.
+const NO_CONNECTION: &str = "there is no connection available";
+
 /// Why one of etcd's methods failed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Refusal {
@@ -27,6 +30,10 @@ pub(crate) enum Refusal {
     Cluster(#[from] ClusterError),
     #[error(transparent)]
     Denied(#[from] Denied),
+    /// The node lacks the memory for a call, which had no effect. etcd's Go client retries reads and streams only after `UNAVAILABLE`, so
+    /// that is the code. A write gets another one from [`Self::of_write`].
+    #[error("{0}")]
+    NoMemory(String),
     /// An error that exists only in etcd's API.
     #[error("{}", .0.message())]
     Status(#[from] Status),
@@ -47,6 +54,23 @@ impl Refusal {
     /// The error for a node that is shutting down. The client retries on another member.
     pub(crate) fn stopping() -> Self {
         Self::Kv(KvError::Stopping { reason: "shutdown was requested".to_owned() })
+    }
+
+    /// The error for any call on a connection that the node has no room for. The client retries on another member.
+    pub(crate) fn no_connection(reason: String) -> Self {
+        Self::Status(with_reason(Status::unavailable(NO_CONNECTION), reason))
+    }
+
+    /// The same error for a write. A lack of memory becomes `RESOURCE_EXHAUSTED`, because `UNAVAILABLE` would leave its outcome open.
+    pub(crate) fn of_write(self) -> Self {
+        match self {
+            Self::NoMemory(message) => Status::resource_exhausted(message).into(),
+            Self::Kv(error @ KvError::RepliesFull { .. }) => {
+                with_reason(Status::resource_exhausted("etcdserver: too many requests"), error.to_string())
+                    .into()
+            }
+            other => other,
+        }
     }
 
     /// Whether the request can be sent again because users or roles were changed meanwhile.
@@ -76,6 +100,7 @@ impl From<Refusal> for Status {
             }
             Refusal::Cluster(other) => Self::failed_precondition(format!("{other}: {}", other.action())),
             Refusal::Denied(denied) => with_reason(of(&AuthError::Denied.into()), denied.to_string()),
+            Refusal::NoMemory(message) => Self::unavailable(message),
             Refusal::Status(status) => status,
         }
     }
@@ -128,9 +153,7 @@ fn known(error: &KvError) -> Option<(Code, &'static str)> {
         KvError::LeaseExists { .. } => (FailedPrecondition, "lease already exists"),
         KvError::LeaseTooLong { .. } => (OutOfRange, "too large lease TTL"),
         KvError::DiskFull { .. } => (ResourceExhausted, "mvcc: database space exceeded"),
-        KvError::Overloaded { .. } | KvError::RepliesFull { .. } | KvError::BackupsFull { .. } => {
-            (ResourceExhausted, "too many requests")
-        }
+        KvError::Overloaded { .. } | KvError::BackupsFull { .. } => (ResourceExhausted, "too many requests"),
         KvError::NoQuorum { .. }
         | KvError::NotLeader { .. }
         | KvError::NotInitialized
@@ -184,6 +207,8 @@ fn code_of(error: &KvError) -> Code {
         | KvError::TooManyLeases { .. }
         | KvError::RangeTooLarge { .. }
         | KvError::HistoryTooLong { .. } => Code::ResourceExhausted,
+        // The text must not be etcd's "too many requests", from which the Go client would take the code.
+        KvError::RepliesFull { .. } => Code::Unavailable,
         error if error.is_transient() => Code::Unavailable,
         _ => Code::InvalidArgument,
     }

@@ -44,7 +44,8 @@ pub(super) async fn serve(
 ) -> Response {
     match RawBody::take(&mut request, &etcd, sender, etcd.request_limits().json_max_bytes()).await {
         Ok(RawBody { bytes, held }) => {
-            answer(etcd, method.clone(), sender, bytes, Some(held)).await.unwrap_or_else(refused_as_json)
+            let answered = answer(etcd, method.clone(), sender, bytes, Some(held)).await;
+            answered.unwrap_or_else(|refusal| refused_as_json(method.refusal(refusal)))
         }
         Err(error) => error.into_response(),
     }

@@ -65,7 +65,7 @@ pub(super) async fn unary(
         Ok(Answered::Chunked(answer)) => {
             (with_trailers(long_reply::as_grpc_stream(*answer)), Some(ReplyShare::default()))
         }
-        Err(refusal) => return refused(refusal),
+        Err(refusal) => return refused(method.refusal(refusal)),
     };
     let mut response = Response::new(body);
     // The response reuses the memory of the request's headers.

@@ -23,6 +23,25 @@ use crate::refusal::Refusal;
 /// Attempts at a request while users or roles keep changing.
 const OUTDATED_MAX_COUNT: usize = 3;
 
+/// The requests of the unary methods that change nothing.
+const READS: [&str; 15] = [
+    "etcdserverpb.RangeRequest",
+    "etcdserverpb.LeaseTimeToLiveRequest",
+    "etcdserverpb.LeaseLeasesRequest",
+    "etcdserverpb.MemberListRequest",
+    "etcdserverpb.StatusRequest",
+    "etcdserverpb.HashRequest",
+    "etcdserverpb.HashKVRequest",
+    "etcdserverpb.AuthenticateRequest",
+    "etcdserverpb.AuthStatusRequest",
+    "etcdserverpb.AuthUserGetRequest",
+    "etcdserverpb.AuthUserListRequest",
+    "etcdserverpb.AuthRoleGetRequest",
+    "etcdserverpb.AuthRoleListRequest",
+    "v3electionpb.LeaderRequest",
+    "grpc.health.v1.HealthCheckRequest",
+];
+
 pub(super) type Call<Q, A> =
     Box<dyn Fn(Etcd, Caller, Q) -> BoxFuture<'static, Result<A, Refusal>> + Send + Sync>;
 
@@ -53,6 +72,14 @@ pub(super) struct Method {
 pub(super) enum Handler {
     Unary(Unary),
     Streaming(Streaming),
+}
+
+impl Method {
+    /// Gives a refusal for lack of memory the code that suits this method.
+    pub(super) fn refusal(&self, refusal: Refusal) -> Refusal {
+        let may_write = matches!(self.handler, Handler::Unary(_)) && !READS.contains(&self.request.as_str());
+        if may_write { refusal.of_write() } else { refusal }
+    }
 }
 
 impl From<Answer> for Answered {

@@ -51,6 +51,11 @@ impl Route {
         self.method.kind
     }
 
+    /// Gives a refusal for lack of memory the code that suits this route's method.
+    pub(crate) fn refusal(&self, refusal: Refusal) -> Refusal {
+        self.method.refusal(refusal)
+    }
+
     pub(crate) async fn serve(&self, etcd: Etcd, sender: &Credentials, request: Request) -> Response {
         let method = &self.method;
         let is_anonymous = matches!(method.kind, Kind::LogsIn | Kind::Probes);

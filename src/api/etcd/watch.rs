@@ -161,15 +161,15 @@ impl Session {
         let key = Bytes::copy_from_slice(if create.key.is_empty() { b"\0" } else { &create.key });
         let range = KeyRange { key, range_end: Bytes::copy_from_slice(&create.range_end) };
         self.check_permissions()?;
-        let charge = match self.refusal(&create, &range).map_or_else(|| self.charge(&range), Err) {
-            Ok(charge) => charge,
-            Err(cancel_reason) => {
-                let refused =
-                    WatchResponse { watch_id: -1, created: true, canceled: true, ..Default::default() };
-                self.send(WatchResponse { header: self.etcd.header_now()?, cancel_reason, ..refused });
-                return Ok(());
-            }
-        };
+        if let Some(cancel_reason) = self.refusal(&create, &range) {
+            let refused = WatchResponse { watch_id: -1, created: true, canceled: true, ..Default::default() };
+            self.send(WatchResponse { header: self.etcd.header_now()?, cancel_reason, ..refused });
+            return Ok(());
+        }
+        // A lack of memory ends the stream, whose watches the client then resumes on any member. It would give up a cancelled watch,
+        // even one that it was resuming.
+        let bytes = WATCH_BYTES + range.key.len() + range.range_end.len();
+        let charge = self.etcd.open.charge(&self.caller.credentials().connection, Priority::Stream, bytes)?;
         let watch_id = if create.watch_id == 0 { self.unused_id() } else { create.watch_id };
         let from = (create.start_revision > 0).then(|| Revision::from(create.start_revision));
         // A watch without a start revision begins after any revision that this node has passed on from the leader but not yet applied.
@@ -192,13 +192,6 @@ impl Session {
         self.send(WatchResponse { header, watch_id, created: true, ..Default::default() });
         let oldest = self.etcd.service()?.replica.reader().compacted_revision();
         if from.is_some_and(|from| from < oldest) { self.end_compacted(watch_id, oldest) } else { Ok(()) }
-    }
-
-    /// Charges a watch and its keys, or says why the node has no memory for it.
-    fn charge(&self, range: &KeyRange) -> Result<Charge, String> {
-        let bytes = WATCH_BYTES + range.key.len() + range.range_end.len();
-        let charge = self.etcd.open.charge(&self.caller.credentials().connection, Priority::Stream, bytes);
-        charge.map_err(|error| format!("{error}: use another member"))
     }
 
     /// Why a watch is not created, if it is not.

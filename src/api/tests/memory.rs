@@ -9,6 +9,7 @@ use futures::stream;
 use tonic::Code;
 
 use super::*;
+use crate::admission::open::{CALL_BYTES, Priority};
 use crate::server::connection::Connection;
 use crate::server::peer_uid::SocketOwner;
 use aspen_access::connection_limit::{ConnectionLimit, Source};
@@ -259,4 +260,48 @@ async fn burst_that_a_proxy_forwards_in_order_never_deadlocks() {
     });
     let began = tokio::time::Instant::now();
     assert_eq!((count_served(&router, requests).await, began.elapsed().as_secs()), (10, 1));
+}
+
+#[tokio::test]
+async fn full_node_refuses_with_codes_on_which_reads_streams_and_new_connections_are_retried() {
+    let memory = aspen_store::memory::MemorySizes::within(0);
+    let api = Api::new(ApiState { memory, ..state(FakeStore::default()) });
+    let admitted = connection_of(0);
+    let beyond_limit = Arc::new(Connection::new(SocketOwner::default(), None, true));
+    let refusal = async |connection: &Arc<Connection>, method: &str| {
+        let request = grpc(&format!("/etcdserverpb.{method}"), false, &[]);
+        let response = api.clone().answer(connection.clone(), request).await;
+        tonic::Status::from_header_map(response.headers()).unwrap()
+    };
+    let assert_connection_refused = async || {
+        let status = refusal(&beyond_limit, "KV/Put").await;
+        assert_eq!(
+            (status.code(), status.message()),
+            (Code::Unavailable, "there is no connection available")
+        );
+    };
+    assert_connection_refused().await;
+
+    let _all = [&admitted, &beyond_limit].map(|connection| {
+        let charge = || api.shared.open.charge(connection, Priority::Reply, CALL_BYTES).ok();
+        Vec::from_iter(std::iter::from_fn(charge))
+    });
+    assert_connection_refused().await;
+    for (code, methods) in [
+        (Code::Unavailable, ["KV/Range", "Watch/Watch", "Lease/LeaseKeepAlive", "Auth/Authenticate"]),
+        (Code::ResourceExhausted, ["KV/Put", "KV/Txn", "Lease/LeaseGrant", "Auth/UserAdd"]),
+    ] {
+        for method in methods {
+            let status = refusal(&admitted, method).await;
+            assert!(status.code() == code && status.message().contains("memory limit"), "{method}: {status}");
+        }
+    }
+}
+
+#[test]
+fn read_without_reply_memory_gets_no_text_that_the_go_client_takes_for_another_code() {
+    let full = || crate::refusal::Refusal::from(KvError::RepliesFull { max_bytes: 1 });
+    let [read, write] = [full(), full().of_write()].map(tonic::Status::from);
+    assert!(read.code() == Code::Unavailable && !read.message().starts_with("etcdserver"), "{read}");
+    assert_eq!((write.code(), write.message()), (Code::ResourceExhausted, "etcdserver: too many requests"));
 }

@@ -27,6 +27,12 @@ def of_grpc(status: str | None, text: str) -> Outcome:
             return Outcome.SERVED
         case StatusCode.RESOURCE_EXHAUSTED if text:
             return Outcome.REFUSED
+        # The node has no room for the connection.
+        case StatusCode.UNAVAILABLE if text == "there is no connection available":
+            return Outcome.REFUSED
+        # Reads and streams get this code if memory is short.
+        case StatusCode.UNAVAILABLE if "memory" in text:
+            return Outcome.REFUSED
         # A small node has a lower limit for nested transactions.
         case StatusCode.INVALID_ARGUMENT if "too many operations" in text:
             return Outcome.REFUSED

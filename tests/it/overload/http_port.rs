@@ -236,7 +236,7 @@ async fn streams_by_the_thousand_share_a_connection_and_have_a_bound_in_all() {
     assert!(
         streams.len() > 8_000 && streams.iter().all(|stream| !stream.headers().contains_key("grpc-status"))
     );
-    assert_eq!(refused.headers()["grpc-status"], "8", "{refused:?}");
+    assert_eq!(refused.headers()["grpc-status"], "14", "{refused:?}");
     assert!(refused.headers()["grpc-message"].to_str().unwrap().contains("memory limit"), "{refused:?}");
     let (grown_mib, account_mib) =
         (node.peak_mib() - before_mib, MemorySizes::within(LIMIT_BYTES).open_bytes >> 20);
