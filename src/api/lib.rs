@@ -210,7 +210,7 @@ struct Shared {
 impl Shared {
     fn connections_max_count(&self) -> usize {
         aspen_access::open_files::connections_max_count()
-            .min(self.open.limit_bytes(Priority::Bulk) / CONNECTION_BYTES)
+            .min(self.open.idle_limit_bytes(Priority::Connection) / CONNECTION_BYTES)
     }
 
     fn request_limits(&self) -> limits::RequestLimits {

@@ -5,7 +5,8 @@
 //! served however full the account is.
 //!
 //! # Invariants
-//! The charges together stay within the account's capacity.
+//! - The charges together stay within the account's capacity.
+//! - Connections and streams may idle for ever, so they always leave room for writes.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -17,20 +18,20 @@ use tokio::time::Instant;
 use crate::error::ApiError;
 use crate::server::connection::Connection;
 
-/// What a connection takes: its buffers, its task and its allowance.
-pub(crate) const CONNECTION_BYTES: usize = 64 * 1024;
+/// What a connection takes: its buffers, its task and its allowance. With TLS, an idle one uses about three quarters of that.
+pub(crate) const CONNECTION_BYTES: usize = 36 * 1024 + ALLOWANCE_BYTES;
 
-/// The memory that each connection may still use while the shared account is full: three small calls, or a stream and a call.
-const ALLOWANCE_BYTES: usize = 28 * 1024;
+/// The memory that each connection may still use while the shared account is full: two small calls, or a stream with a watch.
+const ALLOWANCE_BYTES: usize = 16 * 1024;
 
 /// What a call takes beside its headers: its future, its HTTP/2 stream, and a short body or reply.
 pub(crate) const CALL_BYTES: usize = 7 * 1024;
 
 /// The memory that a stream takes in addition to that of a call: its state, and a few short messages.
-pub(crate) const STREAM_BYTES: usize = 12 * 1024;
+pub(crate) const STREAM_BYTES: usize = 6 * 1024;
 
 /// The account's capacity divided by this is the reserve that each of the four highest priorities keeps from all lower ones.
-const RESERVE_DIVISOR: usize = 24;
+const RESERVE_DIVISOR: usize = 64;
 
 /// The most memory that one priority keeps from all lower ones. It holds thousands of calls.
 const RESERVE_MAX_BYTES: usize = 16 * 1024 * 1024;
@@ -54,7 +55,7 @@ pub(crate) enum Priority {
     Bulk,
     /// Streams, watches, and calls that wait for a lock.
     Stream,
-    /// All other calls, such as reads.
+    /// All other calls, such as reads, and the messages of streams.
     Call,
     Connection,
     /// A reply that exists already, such as the metrics.
@@ -65,6 +66,8 @@ pub(crate) enum Priority {
 #[derive(Clone)]
 pub(crate) struct OpenAccount {
     used_bytes: Arc<AtomicUsize>,
+    /// The part of `used_bytes` that has the priority `Bulk`.
+    used_bulk_bytes: Arc<AtomicUsize>,
     used_spare_bytes: Arc<AtomicUsize>,
     /// The clock of the rate limit on refusals. Each refusal advances it, and pauses its connection if it is over `REFUSAL_BURST` ahead.
     refusals_end: Arc<Mutex<Instant>>,
@@ -74,18 +77,32 @@ pub(crate) struct OpenAccount {
 /// Bytes of the account or of an allowance, which are released when this is dropped.
 pub(crate) struct Charge {
     used_bytes: Arc<AtomicUsize>,
+    used_bulk_bytes: Option<Arc<AtomicUsize>>,
     bytes: usize,
 }
 
 impl OpenAccount {
     pub(crate) fn new(capacity_bytes: usize) -> Self {
         let refusals_end = Arc::new(Mutex::new(Instant::now()));
-        Self { used_bytes: Arc::default(), used_spare_bytes: Arc::default(), refusals_end, capacity_bytes }
+        Self {
+            used_bytes: Arc::default(),
+            used_bulk_bytes: Arc::default(),
+            used_spare_bytes: Arc::default(),
+            refusals_end,
+            capacity_bytes,
+        }
     }
 
     /// Charges the account, unless it is too full for this priority.
     pub(crate) fn try_charge(&self, priority: Priority, bytes: usize) -> Option<Charge> {
-        Charge::within(&self.used_bytes, bytes, self.limit_bytes(priority))
+        let idle_max_bytes = self.idle_limit_bytes(priority) + self.used_bulk_bytes.load(Ordering::Relaxed);
+        let mut charge =
+            Charge::within(&self.used_bytes, bytes, self.limit_bytes(priority).min(idle_max_bytes))?;
+        if let Priority::Bulk = priority {
+            self.used_bulk_bytes.fetch_add(bytes, Ordering::Relaxed);
+            charge.used_bulk_bytes = Some(self.used_bulk_bytes.clone());
+        }
+        Some(charge)
     }
 
     /// Charges an optional buffer to a separate part of the account, so that such buffers never cause a request to be refused.
@@ -133,27 +150,42 @@ impl OpenAccount {
         self.used_bytes.load(Ordering::Relaxed) + CALL_BYTES > self.limit_bytes(Priority::Call)
     }
 
-    pub(crate) fn limit_bytes(&self, priority: Priority) -> usize {
-        let reserve_bytes = RESERVE_MAX_BYTES.min(self.capacity_bytes / RESERVE_DIVISOR);
+    /// How far a priority may fill the account with other things than writes. A flood of writes therefore locks out no new connection.
+    pub(crate) fn idle_limit_bytes(&self, priority: Priority) -> usize {
+        match priority {
+            Priority::Stream => self.limit_bytes(Priority::Bulk) - 3 * self.reserve_bytes(),
+            Priority::Connection => self.limit_bytes(Priority::Bulk) - 2 * self.reserve_bytes(),
+            _ => self.limit_bytes(priority),
+        }
+    }
+
+    fn limit_bytes(&self, priority: Priority) -> usize {
         let all_bytes = self.capacity_bytes - self.capacity_bytes / SPARE_DIVISOR;
         match priority {
             Priority::Unauthenticated => all_bytes / 3 * 2,
-            _ => all_bytes - reserve_bytes * (Priority::Reply as usize - priority as usize),
+            _ => all_bytes - self.reserve_bytes() * (Priority::Reply as usize - priority as usize),
         }
+    }
+
+    fn reserve_bytes(&self) -> usize {
+        RESERVE_MAX_BYTES.min(self.capacity_bytes / RESERVE_DIVISOR)
     }
 }
 
 impl Charge {
-    fn within(used_bytes: &Arc<AtomicUsize>, bytes: usize, max_bytes: usize) -> Option<Self> {
+    /// Adds to a counter, unless it would exceed `max_bytes`.
+    pub(crate) fn within(used_bytes: &Arc<AtomicUsize>, bytes: usize, max_bytes: usize) -> Option<Self> {
         let add = |used: usize| Some(used + bytes).filter(|sum| *sum <= max_bytes);
         used_bytes.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add).ok()?;
-        Some(Self { used_bytes: used_bytes.clone(), bytes })
+        Some(Self { used_bytes: used_bytes.clone(), used_bulk_bytes: None, bytes })
     }
 }
 
 impl Drop for Charge {
     fn drop(&mut self) {
-        self.used_bytes.fetch_sub(self.bytes, Ordering::Relaxed);
+        for counter in self.used_bulk_bytes.iter().chain([&self.used_bytes]) {
+            counter.fetch_sub(self.bytes, Ordering::Relaxed);
+        }
     }
 }
 
@@ -161,6 +193,7 @@ impl Drop for Charge {
 mod tests {
     use aspen_store::memory::MemorySizes;
 
+    use super::Priority::{Bulk, Call, Reply, Stream};
     use super::*;
 
     #[test]
@@ -171,17 +204,10 @@ mod tests {
         let fill = |connection, priority| {
             Vec::from_iter(std::iter::from_fn(|| account.charge(connection, priority, CALL_BYTES).ok()))
         };
-        let priorities = [
-            Priority::Unauthenticated,
-            Priority::Bulk,
-            Priority::Stream,
-            Priority::Call,
-            Priority::Connection,
-            Priority::Reply,
-        ];
+        let priorities = [Bulk, Stream, Call, Priority::Connection, Reply];
         let floods = priorities.map(|priority| fill(&flooding, priority));
-        assert!(floods.iter().all(|charges| charges.len() > 100));
-        assert_eq!(fill(&modest, Priority::Bulk).len(), ALLOWANCE_BYTES / CALL_BYTES);
+        assert!(floods.iter().all(|charges| charges.len() > 40));
+        assert_eq!(fill(&modest, Bulk).len(), ALLOWANCE_BYTES / CALL_BYTES);
         drop(floods);
         assert_eq!(account.used_bytes.load(Ordering::Relaxed), 0);
     }
@@ -200,13 +226,15 @@ mod tests {
     #[test]
     fn four_gibibytes_hold_each_load_that_the_released_limits_allow() {
         let memory = MemorySizes::within(4 << 30);
-        let limit_bytes = OpenAccount::new(memory.open_bytes).limit_bytes(Priority::Bulk);
-        for (load, bytes) in [
-            ("connections", 32_768 * CONNECTION_BYTES),
-            ("streams and locks", (65_536 + 32_768) * (CALL_BYTES + STREAM_BYTES)),
-            ("large puts", 4_096 * (CALL_BYTES + memory.stream_window_bytes + 16 * 1024)),
+        for (priority, bytes) in [
+            (Priority::Connection, 32_768 * CONNECTION_BYTES),
+            (Stream, (65_536 + 32_768) * (CALL_BYTES + STREAM_BYTES)),
+            (Bulk, 4_096 * (CALL_BYTES + memory.stream_window_bytes + 16 * 1024)),
         ] {
-            assert!(bytes <= limit_bytes, "{load} take {bytes} of {limit_bytes} bytes");
+            assert!(
+                OpenAccount::new(memory.open_bytes).try_charge(priority, bytes).is_some(),
+                "{bytes} bytes"
+            );
         }
     }
 }

@@ -9,7 +9,7 @@ use futures::stream;
 use tonic::Code;
 
 use super::*;
-use crate::admission::open::{CALL_BYTES, Priority};
+use crate::admission::open::{CALL_BYTES, CONNECTION_BYTES, OpenAccount, Priority, STREAM_BYTES};
 use crate::server::connection::Connection;
 use crate::server::peer_uid::SocketOwner;
 use aspen_access::connection_limit::{ConnectionLimit, Source};
@@ -304,4 +304,17 @@ fn read_without_reply_memory_gets_no_text_that_the_go_client_takes_for_another_c
     let [read, write] = [full(), full().of_write()].map(tonic::Status::from);
     assert!(read.code() == Code::Unavailable && !read.message().starts_with("etcdserver"), "{read}");
     assert_eq!((write.code(), write.message()), (Code::ResourceExhausted, "etcdserver: too many requests"));
+}
+
+#[test]
+fn api_servers_fit_and_idle_connections_leave_room_for_writes() {
+    for (mib, kinds_count) in [(256, 700), (512, 1_800)] {
+        let account = OpenAccount::new(aspen_store::memory::MemorySizes::within(mib << 20).open_bytes);
+        let fill =
+            |priority, bytes| Vec::from_iter(std::iter::from_fn(|| account.try_charge(priority, bytes)));
+        let watchers = fill(Priority::Stream, CONNECTION_BYTES + CALL_BYTES + STREAM_BYTES + 1_024);
+        assert!(watchers.len() >= kinds_count, "{mib} MiB hold {} connections with a watch", watchers.len());
+        let _idle = fill(Priority::Connection, CONNECTION_BYTES);
+        assert!(fill(Priority::Bulk, CALL_BYTES).len() > 250, "{mib} MiB");
+    }
 }

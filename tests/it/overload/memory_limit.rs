@@ -72,7 +72,7 @@ fn smallest_node_limits_its_connections() {
     let dir = tempfile::tempdir().unwrap();
     let node = limited(dir.path(), Some(480));
     let _open: Vec<_> = (0..500).map(|_| connect(node.http())).collect();
-    wait_until("the limit is logged", || node.log().contains("237 connections from one address"));
+    wait_until("the limit is logged", || node.log().contains("370 connections from one address"));
 }
 
 /// In memory, the changes of each of these writes would take about 80 MB.
