@@ -17,6 +17,7 @@ use super::framing::{Framed, Messages};
 use super::kv::outcome;
 use super::method::Answered;
 use super::{Caller, Credentials, Etcd};
+use crate::admission::open::Priority;
 use crate::refusal::Refusal;
 
 /// Highest lease ID that the cluster chooses. Programs that read JSON numbers as doubles would round larger ones.
@@ -25,7 +26,7 @@ const ID_MAX: i64 = (1 << 53) - 1;
 /// The most renewals that one stream has in progress. They share a round trip to the leader, so 10,000 take ten round trips.
 const RENEWALS_MAX_COUNT: usize = 1_024;
 
-/// Renewals that a stream may have in progress even if the node has no spare memory. The stream's own reservation covers them.
+/// Renewals that a stream may have in progress even if the node has no memory left. The stream's own reservation covers them.
 const OWN_RENEWALS_MAX_COUNT: usize = 4;
 
 /// The memory of a renewal in progress.
@@ -98,7 +99,9 @@ pub(super) async fn keep_alive(
     etcd.ensure_writer(&caller)?;
     let (own, open) = (Arc::new(Semaphore::new(OWN_RENEWALS_MAX_COUNT)), etcd.open.clone());
     let requests = requests.and_then(move |request| {
-        let (own, charge) = (own.clone(), open.try_spare(RENEWAL_BYTES));
+        let own = own.clone();
+        // Stalled replies can hold all spare memory, and leases must not expire because of them.
+        let charge = open.try_spare(RENEWAL_BYTES).or_else(|| open.try_charge(Priority::Bulk, RENEWAL_BYTES));
         async move {
             let permit = if charge.is_none() { own.acquire_owned().await.ok() } else { None };
             Ok((request, (charge, permit)))

@@ -3,6 +3,8 @@
 //! A task reads each stream ahead of its handler, and charges the messages that wait. Otherwise they would wait in h2 and
 //! outside of any account, because a handler is not polled while its client reads nothing.
 
+use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
 use std::time::Duration;
 
 use axum::body::Body;
@@ -15,7 +17,7 @@ use tonic::Status;
 use super::framing::{self, Messages, PREFIX_BYTES, SHORT_MAX_BYTES, unframe};
 use super::{Credentials, Etcd};
 use crate::admission::body::read_beyond;
-use crate::admission::open::Priority;
+use crate::admission::open::{Charge, Priority};
 use crate::admission::output::held;
 use crate::refusal::Refusal;
 
@@ -26,6 +28,9 @@ const RENEWAL_MIN_BYTES: usize = 8;
 /// frames again once the queue is full.
 const WAITING_OVERHEAD_BYTES: usize = 640;
 
+/// The memory for queued messages that a stream's fixed charge covers. The requests of a watch fit, so no load of other calls ends it.
+const OWN_MAX_BYTES: usize = 3 * 1024;
+
 /// Time in which a message that has begun must arrive. The longest one takes 17 s at 1 Mbit/s.
 const ARRIVAL_TIMEOUT_MS: u64 = aspen_model::limits::HTTP_REQUEST_TIMEOUT_MS;
 
@@ -33,12 +38,14 @@ struct Reader {
     body: Body,
     /// What has arrived after the last message.
     rest: Bytes,
+    /// The part of `OWN_MAX_BYTES` that is in use.
+    own_bytes: Arc<AtomicUsize>,
 }
 
 pub(super) fn messages(etcd: Etcd, sender: Credentials, body: Body) -> Messages<Bytes> {
     let (mut waiting, messages) = mpsc::channel(etcd.api.memory.stream_window_bytes / RENEWAL_MIN_BYTES);
     let task = AbortOnDropHandle::new(tokio::spawn(async move {
-        let mut reader = Reader { body, rest: Bytes::new() };
+        let mut reader = Reader { body, rest: Bytes::new(), own_bytes: Arc::default() };
         while let Some(message) = reader.next(&etcd, &sender).await.transpose() {
             let is_last = message.is_err();
             if waiting.feed(message.map_err(Box::new)).await.is_err() || is_last {
@@ -64,9 +71,7 @@ impl Reader {
         if bytes > max_bytes {
             return Err(framing::too_long(bytes, max_bytes).into());
         }
-        let charge =
-            |bytes| etcd.open.charge(&sender.connection, Priority::Stream, bytes + WAITING_OVERHEAD_BYTES);
-        let arriving = charge(bytes)?;
+        let arriving = self.charge(etcd, sender, bytes)?;
         let filled = tokio::time::timeout(Duration::from_millis(ARRIVAL_TIMEOUT_MS), self.fill(bytes)).await;
         if !filled
             .map_err(|_| Status::deadline_exceeded("timed out waiting for the rest of a stream message"))??
@@ -81,8 +86,16 @@ impl Reader {
         let message = unframe(etcd, framed, max_bytes).boxed().await?;
         // The message is charged again at its final length, because decompression may have made it longer.
         drop(arriving);
-        let charge = charge(message.len())?;
+        let charge = self.charge(etcd, sender, message.len())?;
         Ok(Some(held(message, charge)))
+    }
+
+    fn charge(&self, etcd: &Etcd, sender: &Credentials, message_bytes: usize) -> Result<Charge, Refusal> {
+        let bytes = message_bytes + WAITING_OVERHEAD_BYTES;
+        match Charge::within(&self.own_bytes, bytes, OWN_MAX_BYTES) {
+            Some(own) => Ok(own),
+            None => Ok(etcd.open.charge(&sender.connection, Priority::Call, bytes)?),
+        }
     }
 
     /// Reads until `rest` has at least `bytes` bytes. Returns false if the body ends first.
@@ -95,4 +108,40 @@ impl Reader {
 
 fn cut_off() -> Refusal {
     Status::internal("the stream ended in the middle of a message").into()
+}
+
+#[cfg(test)]
+mod tests {
+    use aspen_store::memory::MemorySizes;
+    use futures::stream;
+
+    use super::*;
+    use crate::fakes::FakeStore;
+    use crate::server::connection::Connection;
+    use crate::server::peer_uid::SocketOwner;
+    use crate::{Api, ApiState};
+
+    #[tokio::test]
+    async fn a_full_node_reads_single_messages_and_ends_a_flood_so_that_it_is_resumed() {
+        let state = ApiState { memory: MemorySizes::within(0), ..crate::tests::state(FakeStore::default()) };
+        let etcd = Etcd(Api::new(state).shared);
+        let connection = Arc::new(Connection::new(SocketOwner::default(), None, false));
+        let _all =
+            Vec::from_iter(std::iter::from_fn(|| etcd.open.charge(&connection, Priority::Reply, 500).ok()));
+        let sender = Credentials::of(&axum::extract::Request::default(), connection, &etcd.api);
+        let body =
+            Body::from_stream(stream::repeat(Ok::<_, std::convert::Infallible>(&b"\0\0\0\0\x02\x1a\0"[..])));
+        let mut reader = Reader { body, rest: Bytes::new(), own_bytes: Arc::default() };
+        for _ in 0..100 {
+            reader.next(&etcd, &sender).await.unwrap().unwrap();
+        }
+        let mut unhandled = Vec::new();
+        let refusal = loop {
+            match reader.next(&etcd, &sender).await {
+                Ok(message) => unhandled.push(message),
+                Err(refusal) => break refusal,
+            }
+        };
+        assert_eq!((unhandled.len(), Status::from(refusal).code()), (4, tonic::Code::Unavailable));
+    }
 }
