@@ -95,6 +95,8 @@ spec:
             periodSeconds: 5
           resources:
             requests: { cpu: 100m, memory: 512Mi }
+            # Without a limit, the node would size its caches and queues for the whole host.
+            limits: { memory: 512Mi }
           securityContext:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true
