@@ -12,7 +12,6 @@
 #[cfg(test)]
 mod tests;
 
-use std::collections::HashSet;
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::task::{Context, Poll, ready};
@@ -26,7 +25,6 @@ use axum::response::Response;
 use futures::FutureExt;
 use hyper::body::{Frame, SizeHint};
 use tokio::sync::oneshot;
-use tokio::time::Instant;
 
 use super::open::{CALL_BYTES, Charge, Priority};
 use super::output::held;
@@ -204,9 +202,9 @@ fn check_soon(shared: &Arc<Shared>, transfer: &Arc<Mutex<Transfer>>) {
 
 /// Drops the stalled replies whose memory is needed, and those other than streams that have stalled beyond `IDLE_CHECKS_MAX_COUNT`.
 fn check(shared: &Arc<Shared>) {
-    let (unsent, mut stalled_flows) = (std::mem::take(&mut *lock(&shared.unsent)), HashSet::new());
+    let unsent = std::mem::take(&mut *lock(&shared.unsent));
     for transfer in unsent.iter().filter_map(Weak::upgrade) {
-        let Transfer { flow, is_stream, content, progress, .. } = &mut *lock(&transfer);
+        let Transfer { is_stream, content, progress, .. } = &mut *lock(&transfer);
         if !progress.awaits_client || progress.handed_bytes >= STEP_BYTES {
             progress.handed_bytes = 0;
             progress.checks_count = 0;
@@ -216,17 +214,8 @@ fn check(shared: &Arc<Shared>) {
         if must_give_way(shared, *is_stream, progress.checks_count) {
             tracing::debug!("reset a response whose client has stopped reading");
             *content = None;
-            stalled_flows.extend((!*is_stream).then_some(*flow));
         } else if progress.is_listed {
             check_soon(shared, &transfer);
-        }
-    }
-    // A stalled connection's older requests that wait for reply memory are refused. They would take what was freed, and stall too.
-    if !stalled_flows.is_empty() {
-        let middle_of_stall =
-            Instant::now() - Duration::from_millis(CHECK_INTERVAL_MS) * STALLED_CHECKS_COUNT / 2;
-        for queue in shared.replies.queues() {
-            queue.refuse_waiters(middle_of_stall, |flow, _| stalled_flows.contains(&flow));
         }
     }
 }

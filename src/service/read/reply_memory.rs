@@ -113,15 +113,12 @@ impl ReplyMemory {
         Ok(pool.reserve(bytes).await?.into_share(bytes))
     }
 
-    /// The queues at which requests can wait for the memory that unsent replies hold.
-    pub fn queues(&self) -> [&FairQueue; 5] {
-        let Self { small, large, workspaces, few_operations, many_operations, .. } = self;
-        [small, large, workspaces, few_operations, many_operations].map(|pool| &pool.0)
-    }
-
     /// Whether any request is waiting for memory for its operations or its reply.
     pub fn is_short(&self) -> bool {
-        self.queues().iter().any(|queue| queue.has_waiter_of(|_| true))
+        let Self { small, large, workspaces, few_operations, many_operations, .. } = self;
+        [small, large, workspaces, few_operations, many_operations]
+            .iter()
+            .any(|pool| pool.0.has_waiter_of(|_| true))
     }
 }
 

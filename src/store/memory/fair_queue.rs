@@ -85,7 +85,6 @@ struct Position {
 struct Waiter {
     flow: Flow,
     amount: usize,
-    since: Instant,
     grant: oneshot::Sender<Permit>,
 }
 
@@ -124,7 +123,7 @@ impl FairQueue {
     async fn wait(&self, flow: Flow, amount: usize, timeout: Duration) -> Option<Permit> {
         let (grant, mut granted) = oneshot::channel();
         let mut since = Instant::now();
-        let _queued = Queued(self, self.change(|state| state.enqueue(Waiter { flow, amount, since, grant })));
+        let _queued = Queued(self, self.change(|state| state.enqueue(Waiter { flow, amount, grant })));
         loop {
             match tokio::time::timeout(timeout.saturating_sub(since.elapsed()), &mut granted).await {
                 Ok(permit) => return permit.ok(),
@@ -144,17 +143,6 @@ impl FairQueue {
     /// Restarts the timeouts of all waiters, because the holder of a permit has made progress with its work.
     pub fn note_progress(&self) {
         self.lock().moved_at = Some(Instant::now());
-    }
-
-    /// Refuses each waiter that arrived before `before` and whose flow and amount match `is_meant`. Returns whether there were any.
-    pub fn refuse_waiters(&self, before: Instant, is_meant: impl Fn(Flow, usize) -> bool) -> bool {
-        self.change(|state| {
-            let chosen =
-                state.waiting.iter().filter(|(_, it)| is_meant(it.flow, it.amount) && it.since < before);
-            let positions = Vec::from_iter(chosen.map(|(position, _)| *position));
-            positions.iter().for_each(|position| state.cancel(*position));
-            !positions.is_empty()
-        })
     }
 
     /// Changes the capacity. Permits that were already granted stay valid, even if they exceed it.

@@ -2,6 +2,7 @@
 
 use aspen_store::memory::MemorySizes;
 use http_body_util::BodyExt;
+use tokio::time::Instant;
 
 use super::*;
 use crate::fakes::FakeStore;
@@ -32,9 +33,7 @@ async fn a_paused_reply_stays_until_another_needs_its_memory_and_then_ends_with_
     piece(&mut paused).await.unwrap();
     tokio::time::sleep(Duration::from_secs(100)).await;
     let (_unsent, began) = (piece(&mut paused).await.unwrap(), Instant::now());
-    let (_next, other, backlog) =
-        tokio::join!(reply(&shared, 2).map(|it| it.is_some()), reply(&shared, 3), reply(&shared, 1));
-    assert!(other.is_some() && backlog.is_none());
+    assert!(reply(&shared, 2).await.is_some());
     assert_eq!(began.elapsed().as_secs(), 3);
     assert!(piece(&mut paused).await.is_err());
 }

@@ -314,19 +314,6 @@ async fn watches_of_one_long_value_wait_together_and_hold_one_copy_until_the_las
 }
 
 #[tokio::test]
-async fn a_late_watch_of_a_long_value_does_not_keep_its_memory_from_a_watch_that_waits() {
-    let disk = Disk::new();
-    let state = with_long_values(&disk).await;
-    tokio::time::pause();
-    let [mut first, mut waiting, mut late] = [3, 4, 3].map(|revision| watch_from(&state, revision));
-    assert!(next_value(&mut first).await.is_some());
-    assert!(next_value(&mut waiting).await.is_none());
-    assert!(next_value(&mut late).await.is_none());
-    drop(first);
-    assert!(next_value(&mut waiting).await.is_some());
-}
-
-#[tokio::test]
 async fn slow_watchers_leave_memory_for_a_fast_one() {
     let disk = Disk::new();
     // There is memory for six long values, and slow watchers may hold four.

@@ -23,15 +23,12 @@ use crate::mvcc::encoding::ChangeId;
 /// Time after which a watch that gets no memory reads again, and so learns of a compaction.
 const MEMORY_WAIT_MS: u64 = 30_000;
 
-/// Time for which more watches may join a granted reservation. A steady flow of them could otherwise keep it for ever.
-const JOINABLE_MS: u64 = 2_000;
-
 /// A client is slow if it takes longer to read its events than this time, plus the time for their bytes at `FAST_BYTES_PER_MS`.
 const FAST_DELAY_MS: u64 = 250;
 const FAST_BYTES_PER_MS: u64 = 2_000;
 
-/// Waits for the memory, and returns it with the time of the grant. Returns `None` if the wait times out.
-type Grant = BoxFuture<'static, Option<(ReplyShare, Instant)>>;
+/// Waits for the memory. Returns `None` if the wait times out.
+type Grant = BoxFuture<'static, Option<ReplyShare>>;
 
 /// Holds a place in the queue, and then the memory, until its last clone is dropped.
 pub(super) type Reservation = Shared<Grant>;
@@ -94,27 +91,17 @@ impl Reservations {
         }
         let name = (last.at, last.shared_bytes(), recipient.is_slow);
         let mut joinable = self.joinable.lock().expect("no code panics while it holds this lock");
-        joinable.retain(|_, other| other.upgrade().is_some_and(|other| is_joinable(&other)));
+        joinable.retain(|_, other| other.upgrade().is_some_and(|other| !matches!(other.peek(), Some(None))));
         let reservation = joinable.get(&name).and_then(WeakShared::upgrade).unwrap_or(own);
         joinable.extend(reservation.downgrade().map(|weak| (name, weak)));
         Some(reservation)
     }
 }
 
-async fn grant(
-    queues: impl Iterator<Item = FairQueue>,
-    flow: Flow,
-    bytes: usize,
-) -> Option<(ReplyShare, Instant)> {
+async fn grant(queues: impl Iterator<Item = FairQueue>, flow: Flow, bytes: usize) -> Option<ReplyShare> {
     let mut permits = Vec::new();
     for queue in queues {
         permits.push(queue.acquire(flow, bytes, Duration::from_millis(MEMORY_WAIT_MS)).await?);
     }
-    Some((ReplyShare::new(permits), Instant::now()))
-}
-
-fn is_joinable(reservation: &Reservation) -> bool {
-    reservation.peek().is_none_or(|granted| {
-        granted.as_ref().is_some_and(|(_, at)| at.elapsed() < Duration::from_millis(JOINABLE_MS))
-    })
+    Some(ReplyShare::new(permits))
 }
