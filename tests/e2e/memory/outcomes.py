@@ -46,4 +46,7 @@ def of_http(status: int, body: bytes) -> Outcome:
         return Outcome.SERVED
     if b'"message":' not in body:
         return Outcome.UNCLEAR
-    return {429: Outcome.REFUSED, 503: Outcome.REFUSED, 504: Outcome.TIMED_OUT}.get(status, Outcome.UNCLEAR)
+    # A watch of the history gets 410 after another client's compaction.
+    if status in (410, 429, 503):
+        return Outcome.REFUSED
+    return Outcome.TIMED_OUT if status == 504 else Outcome.UNCLEAR

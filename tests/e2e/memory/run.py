@@ -13,6 +13,7 @@ from behaviours import BEHAVIOURS
 from client import Client
 from cluster import Cluster
 from control_group import ControlGroup
+from faults import FAULTS
 from inspector import Inspector
 from model import Model
 from trial import run_trial
@@ -35,7 +36,8 @@ def parse_arguments() -> argparse.Namespace:
     parser.add_argument("--group", type=Path, help=argparse.SUPPRESS)
     parser.add_argument("--only", type=lambda text: list(dict.fromkeys(text.split(","))), default=[])
     parser.add_argument("--singly", action="store_true")
-    parser.add_argument("--members", type=int, choices=[1, 3], default=1)
+    parser.add_argument("--members", type=int, choices=[1, 3], default=3)
+    parser.add_argument("--fault", choices=FAULTS)
     parser.add_argument("--seconds", type=positive, default=5)
     parser.add_argument("--keys", type=positive, default=100_000)
     for name, default in ("mib", 96), ("seeds", 3), ("first_seed", 1):
@@ -43,6 +45,10 @@ def parse_arguments() -> argparse.Namespace:
     arguments = parser.parse_intermixed_args()
     if unknown := set(arguments.only) - set(BEHAVIOURS):
         parser.error(f"no behaviour is named {min(unknown)}; --help lists them")
+    if arguments.members == 1:
+        if arguments.fault not in (None, "none"):
+            parser.error("a fault needs three members")
+        arguments.fault = "none"
     return arguments
 
 
@@ -54,6 +60,18 @@ def mixes(arguments: argparse.Namespace):
         else:
             randomness = random.Random(seed)
             yield seed, arguments.only or randomness.sample(list(BEHAVIOURS), randomness.randint(3, 6))
+
+
+def play_seed(cluster: Cluster, model: Model, seed: int, names: list[str], arguments: argparse.Namespace) -> None:
+    # Consecutive seeds have all faults in turn.
+    fault = arguments.fault or list(FAULTS)[seed % len(FAULTS)]
+    with phase(f"seed {seed}: {','.join(names)}; fault: {fault}"):
+        cluster.reset()
+        leader = cluster.leader()
+        victim = max(cluster.members, key=lambda member: member != leader)
+        addresses = [cluster.address(member) for member in cluster.members if fault == "none" or member != victim]
+        clients = [Client(name, seed, arguments.mib, addresses, model) for name in names]
+        run_trial(cluster, clients, model, FAULTS[fault], victim, arguments.seconds)
 
 
 def play() -> None:
@@ -70,12 +88,9 @@ def play() -> None:
             fingerprints = dataset.load(etcd, arguments.keys)
         cluster.save()
     for seed, names in mixes(arguments):
-        model, addresses = Model(fingerprints), [cluster.address(member) for member in members]
-        clients = [Client(name, seed, arguments.mib, addresses, model) for name in names]
         gc.collect()
         try:
-            with phase(f"seed {seed}: {','.join(names)}"):
-                run_trial(cluster, clients, model, arguments.seconds)
+            play_seed(cluster, Model(fingerprints), seed, names, arguments)
         except AssertionError as error:
             failed_seeds.add(seed)
             print(f"{'error:':14}{error}")

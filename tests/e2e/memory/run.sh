@@ -1,14 +1,16 @@
 #!/usr/bin/env bash
-# Runs random mixes of misbehaving clients against a node with default settings, under a memory limit and without swap.
-# A seed fails if the node exits, if a well-behaved client gets an error or loses an event, if a refusal is no clear
+# Runs random mixes of misbehaving clients against three members with default settings, each under a memory limit and
+# without swap. Meanwhile one follower has a slow disk, catches up on a slow disk, or is killed.
+# A seed fails if a member exits, if a well-behaved client gets an error or loses an event, if a refusal is no clear
 # error, or if the data differs from a model, before or after a restart. A seed fixes the mix, but not the timing.
 #
 #   tests/e2e/memory/run.sh        3 seeds in 96 MiB with --keys 5000, which a debug build deletes in time
-#   tests/e2e/memory/run.sh [OPTION...] [MIB [SEEDS [FIRST_SEED]]]        a seed takes about 10 s with a release build
+#   tests/e2e/memory/run.sh [OPTION...] [MIB [SEEDS [FIRST_SEED]]]
 #
 #   --only NAME,...    runs these behaviours instead of a random mix; --help lists their names
 #   --singly           runs each behaviour by itself: all of them, or those of --only
-#   --members 3        runs three members, each under its own limit
+#   --fault NAME       gives each seed this fault: none, slow_disk, catching_up or kill
+#   --members 1        runs a single node, without faults
 #   --seconds N        how long the clients misbehave (5)
 #   --keys N           how many keys a list, a prefix delete or a revocation covers (100000)
 #
@@ -39,7 +41,7 @@ prepare_group() {
   mkdir "$group/probe" && (echo 0 >"$group/probe/cgroup.procs") && ls "$group/probe/memory.stat"
 }
 
-require install_missing python3:python3 ip:iproute2 unshare:util-linux
+require install_missing python3:python3 cc:gcc ip:iproute2 unshare:util-linux
 require isolated true
 use_python_env memory tests/e2e/memory/requirements.txt
 group="$(mktemp -d "$(parent_group)/aspen-memory-XXXXXX" 2>&1)" || cannot "$group"

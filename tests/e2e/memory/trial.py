@@ -2,12 +2,14 @@
 
 import asyncio
 import time
+from collections.abc import Awaitable
 
 from behaviours import BEHAVIOURS
 from bystander import Bystander
 from client import Client
 from cluster import Cluster
 from encoding import LARGE_BYTES, noise
+from faults import Fault
 from inspector import Inspector
 from model import WRITTEN, Model
 
@@ -23,9 +25,10 @@ async def begin(client: Client, delay_s: float) -> None:
     await BEHAVIOURS[client.name](client)
 
 
-async def misbehave(cluster: Cluster, clients: list[Client], duration_s: float) -> None:
+async def misbehave(cluster: Cluster, clients: list[Client], beside: Awaitable[None], duration_s: float) -> None:
     interval_s = min(START_INTERVAL_S, duration_s / 2 / len(clients))
     tasks = [asyncio.create_task(begin(client, number * interval_s)) for number, client in enumerate(clients)]
+    tasks.append(asyncio.ensure_future(beside))
     until = time.monotonic() + duration_s
     try:
         while time.monotonic() < until:
@@ -61,15 +64,18 @@ def check_data(cluster: Cluster, model: Model) -> None:
             model.check(etcd)
 
 
-def run_trial(cluster: Cluster, clients: list[Client], model: Model, duration_s: float) -> None:
-    cluster.reset()
+def run_trial(
+    cluster: Cluster, clients: list[Client], model: Model, fault: Fault, victim: int, duration_s: float
+) -> None:
+    fault.prepare(cluster, victim, model)
     # The well-behaved client shares its member with at least one other.
     bystander = Bystander(":".join(clients[0].address))
     stage = "while the clients misbehaved"
     try:
-        asyncio.run(misbehave(cluster, clients, duration_s))
+        asyncio.run(misbehave(cluster, clients, fault.accompany(cluster, victim, duration_s), duration_s))
         check_clients(bystander, clients, model)
         stage = "after the clients had left"
+        cluster.slow_disk_file(victim).unlink(missing_ok=True)
         check_data(cluster, model)
         stage = "after the restart"
         cluster.restart()

@@ -58,6 +58,26 @@ async def paused_sse_watchers(client: Client) -> None:
     await asyncio.gather(*(http1.stall(client, watch) for watch in watches), feed(client))
 
 
+async def compacted_watchers(client: Client) -> None:
+    """A loader rewrites its keys in large revisions, and compacts those that its paused watcher has not read."""
+    (paused,) = await client.connect_stalling(1)
+    paused.open("Watch/Watch").send(request("Watch", create_request=prefix(client.prefix)))
+    (connection,) = await client.connect(1)
+    pairs = dict(client.new_pair(10_000) for _ in range(128))
+    rewrite, previous_revision = request("Txn", success=put_operations(pairs)), 0
+    while connection.is_open:
+        call = connection.open("KV/Txn").finish(rewrite)
+        call.reply = bytearray()
+        client.model.puts.append((call, pairs))
+        if await call.ended != Outcome.SERVED:
+            continue
+        # The newest revision stays, because the well-behaved client may not have its event yet.
+        if previous_revision:
+            await connection.open("KV/Compact").finish(request("Compaction", revision=previous_revision)).ended
+        (reply,) = messages_in(call.reply)
+        previous_revision = decode("TxnResponse", reply).header.revision
+
+
 async def history_watchers(client: Client) -> None:
     watch = request("Watch", create_request=prefix(client.choose("prefix", PLAIN, LARGE)) | {"start_revision": 1})
     async for connection in spread(await client.connect_paused(), client.count_for(LARGE_BYTES // 2)):
@@ -91,4 +111,11 @@ async def many_watches(client: Client) -> None:
             await asyncio.sleep(TICK_S)
 
 
-BEHAVIOURS = [paused_watchers, paused_sse_watchers, history_watchers, history_sse_watchers, many_watches]
+BEHAVIOURS = [
+    paused_watchers,
+    paused_sse_watchers,
+    compacted_watchers,
+    history_watchers,
+    history_sse_watchers,
+    many_watches,
+]
