@@ -7,7 +7,7 @@ use aspen_store::metadata::proofs::Exclusion;
 use aspen_store::suggest::{offline_command, quoted_absolute};
 
 use super::participation::{Objection, Own, Participation};
-use super::testimony::{Prospect, Stage};
+use super::testimony::{Introduction, Prospect, Stage};
 
 /// The code of the finding of a node whose data directory was rolled back.
 pub const NODE_ROLLED_BACK: &str = "node_rolled_back";
@@ -112,9 +112,12 @@ impl Participation {
 
     /// Names the directory to recover if the voters that are not proven rolled back are no majority, and so cannot assign new IDs.
     fn too_many_rolled_back(&self, own: &Own) -> Option<Finding> {
+        // A barred node adopts no proofs against the others, so what each says about itself counts too.
+        let is_barred = |other: &&Introduction| {
+            self.is_barred(other) || other.testimony.as_ref().is_some_and(|it| it.stage == Stage::Barred)
+        };
         let answering = self.witnessed.values().map(|it| &it.introduction);
-        let mut barred: Vec<NodeId> =
-            answering.filter(|it| self.is_barred(it)).map(|it| it.node_id).collect();
+        let mut barred: Vec<NodeId> = answering.filter(is_barred).map(|it| it.node_id).collect();
         // A voter does not count as rolled back if only a copy is barred, and its original has lately agreed with this node.
         barred.retain(|node_id| !self.agreed_at.contains_key(node_id));
         barred.extend((self.stage() == Stage::Barred).then_some(own.node_id()));

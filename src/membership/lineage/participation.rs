@@ -11,6 +11,7 @@
 //! # Invariants
 //! - [`Action::Store`] follows each change of the proofs. A proof holds, and is passed on, even if the disk never takes it.
 //! - An exclusion neither ends nor changes within a process. Only a divergence ends at all, with the next start.
+//! - A barred node records no position of another node, and adopts no proof against one. What it knew before still counts.
 
 mod elections;
 mod meeting;
@@ -240,6 +241,9 @@ impl Participation {
                 self.foreign.insert(key, (node_id, cluster_id, own.now));
             }
             Event::Refused(by) => self.objection = Some((Objection::Refused(by), own.now)),
+            Event::Told { reached, .. } if !self.may_learn(own, &self.proofs.known) => {
+                last.push(Action::Remind(reached));
+            }
             Event::Told { key, boot, reached } => {
                 let furthest = self.evidence.get_mut(&key).map(|it| it.advance(boot, reached, own.now));
                 last.push(Action::Remind(furthest.unwrap_or(reached)));
@@ -363,6 +367,16 @@ impl Participation {
 
     pub(super) fn is_barred(&self, other: &Introduction) -> bool {
         self.proofs.known.iter().any(|proof| other.is_bound_by(proof))
+    }
+
+    /// Whether this node may learn facts that could accuse other nodes. It may not if it is barred, or if one of `proofs` is about to
+    /// bar it: it may be a copy in a restore drill, and what the other copies do there says nothing about their originals.
+    fn may_learn(&self, own: &Own, proofs: &BTreeSet<Proof>) -> bool {
+        #[cfg(madsim)]
+        if planted::has(Bug::BarredNodeAccuses) || planted::has(Bug::BarredNodeVotes) {
+            return true;
+        }
+        self.stage != Stage::Barred && !proofs.iter().any(|proof| own.introduction.is_bound_by(proof))
     }
 
     fn forget_what_is_stale(&mut self, now: Instant) {

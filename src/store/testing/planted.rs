@@ -125,11 +125,13 @@ pub enum Bug {
     DivergenceLasts,
     /// A copy never learns that its original runs, and replaces it at a reboot.
     CopyReplacesOriginal,
+    /// A barred node keeps recording the others' positions, and makes proofs from them.
+    BarredNodeAccuses,
 }
 
 impl Bug {
     /// All of them.
-    pub const ALL: [Self; 57] = [
+    pub const ALL: [Self; 58] = [
         Self::FlushBeforeSync,
         Self::VoteNotSynced,
         Self::PurgePastCheckpoint,
@@ -187,6 +189,7 @@ impl Bug {
         Self::FailingWitnessIsSilent,
         Self::DivergenceLasts,
         Self::CopyReplacesOriginal,
+        Self::BarredNodeAccuses,
     ];
 
     /// The bug in a few words.
@@ -249,6 +252,7 @@ impl Bug {
             Self::FailingWitnessIsSilent => "rollback: witness with a failing disk bars no node",
             Self::DivergenceLasts => "rollback: divergence never ends",
             Self::CopyReplacesOriginal => "rollback: copy replaces its rebooting original",
+            Self::BarredNodeAccuses => "rollback: barred copy bars the originals of its drill",
         }
     }
 }

@@ -187,7 +187,8 @@ impl Participation {
         if is_overruled {
             return;
         }
-        for proof in &testimony.proofs {
+        let may_learn = self.may_learn(own, &testimony.proofs);
+        for proof in testimony.proofs.iter().filter(|proof| may_learn || proof.node_id == own.node_id()) {
             #[cfg(madsim)]
             if planted::has(Bug::BarredNodeVotes) && proof.node_id != own.node_id() {
                 continue;
@@ -208,7 +209,7 @@ impl Participation {
         }
     }
 
-    /// Decides on the other's process, and notes it if it is accepted.
+    /// Decides on the other's process, and records it if it is accepted and this node is not barred.
     fn judge(&mut self, own: &Own, meeting: &Meeting<'_>, differs: bool) -> Verdict {
         let Meeting { key, other, began, .. } = *meeting;
         let (node_id, process) = (other.node_id, other.process);
@@ -275,7 +276,9 @@ impl Participation {
             evidence.accept(other, began, own.now);
             self.agreed_at.insert(node_id, own.now);
         }
-        self.evidence.insert(key, evidence);
+        if self.may_learn(own, &self.proofs.known) {
+            self.evidence.insert(key, evidence);
+        }
         Verdict::Accept
     }
 }

@@ -534,3 +534,48 @@ fn an_excluded_node_advises_to_stop_copies_before_any_destructive_step() {
         assert!(advice.find(first).unwrap() < advice.find(later).unwrap(), "{advice}");
     }
 }
+
+/// Node 2 as it runs in a restore drill: it has started once more than its original, and has voted in a higher term.
+fn copy_in_a_drill() -> Introduction {
+    let mut copy = introduction(2, 11).restarted(20).with(|it| it.response = Some(Response::default()));
+    copy.process.reached.vote = Some(Vote::new_committed(3, NodeId(2)));
+    copy
+}
+
+#[test]
+fn a_barred_node_accuses_no_original_by_what_it_sees_in_a_drill() {
+    let barring = copy_in_a_drill().with(|it| it.proofs = [against_itself()].into());
+    for (is_barred_before, copy) in [(true, copy_in_a_drill()), (false, barring)] {
+        let mut node = Node::new();
+        if is_barred_before {
+            node.after(SECOND, Event::Copy);
+        }
+        node.meets(&copy);
+        let further = introduction(2, 50).process.reached;
+        assert_eq!(node.after(SECOND, Event::Told { key: key(2), boot: 2, reached: further }), Stage::Barred);
+        assert_eq!(Vec::from_iter(node.machine.processes()), [(key(2), introduction(2, 10).process)]);
+        node.meets(&introduction(2, 12));
+        assert!(node.machine.proofs().known.iter().all(|proof| proof.node_id == NodeId(1)));
+    }
+}
+
+#[test]
+fn a_barred_node_passes_on_only_the_proofs_and_the_evidence_that_it_had_before() {
+    let against_3 = |boot| Proof { node_id: NodeId(3), boot, witness: NodeId(2), ..against_itself() };
+    let mut node = Node::new();
+    node.meets(&introduction(2, 10).with(|it| it.proofs = [against_3(30)].into()));
+    node.meets(&introduction(2, 10).with(|it| it.proofs = [against_itself(), against_3(31)].into()));
+    node.meets(&introduction(2, 10).with(|it| it.proofs = [against_3(32)].into()));
+    assert_eq!(node.machine.proofs().known, BTreeSet::from([against_itself(), against_3(30)]));
+    let behind = introduction(2, 8).restarted(20);
+    node.meets(&behind);
+    assert!(node.machine.is_barred(&behind), "it had seen entry 10 of node 2 before it was barred");
+}
+
+#[test]
+fn a_barred_node_names_the_newest_directory_when_another_voter_is_barred_too() {
+    let mut node = Node::new();
+    node.after(SECOND, Event::Copy);
+    node.meets(&introduction(3, 12).with(|it| it.stage = Stage::Barred));
+    assert!(node.says().contains("no majority: 1, 3") && node.says().contains("recover` on node 3"));
+}

@@ -29,6 +29,8 @@ pub struct Config {
     pub version_max: Option<ClusterVersion>,
     /// The first pause between repeated healings.
     pub healing_backoff_s: u64,
+    /// Whether `healing` is off.
+    pub forbids_healing: bool,
 }
 
 /// Is told of each application that a cluster admits, with the new ID.
@@ -51,14 +53,14 @@ impl Host {
 
     /// What the state machine is told of them.
     pub fn settings(&self) -> Settings {
-        let Config { peers, names, .. } = self.config.borrow().clone();
+        let Config { peers, names, forbids_healing, .. } = self.config.borrow().clone();
         Settings {
             key: self.key,
             declares_members: !peers.is_empty() || !names.is_empty(),
             peers,
             names,
             may_bootstrap: true,
-            heals: true,
+            heals: !forbids_healing,
             wants_vote: true,
             is_on_disk: true,
             ..Settings::default()
@@ -90,6 +92,7 @@ impl Host {
                 name: listed_name.unwrap_or(config.name),
                 list: (!list.is_empty()).then_some(list),
                 healing_backoff_s: config.healing_backoff_s,
+                forbids_healing: config.forbids_healing,
                 rollback: Some(RollbackTerms { window_s: 0, version_max, starts, timer }),
                 ..Declaration::default()
             };

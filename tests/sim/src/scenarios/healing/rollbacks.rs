@@ -61,6 +61,7 @@ pub(crate) fn rule_and_seed_for(bug: Bug) -> Option<(&'static str, u64)> {
         Bug::FailingWitnessIsSilent => (state_machine_safety::NAME, Schedule::WitnessFails),
         Bug::DivergenceLasts => ("liveness", Schedule::CurrentDisks),
         Bug::CopyReplacesOriginal => (rules::SILENCE, Schedule::Copies),
+        Bug::BarredNodeAccuses => (NEEDLESS_EXCLUSION, Schedule::BarredCopy),
         _ => return None,
     };
     (0..).zip(Schedule::CYCLE).find(|(_, it)| *it == schedule).map(|(seed, _)| (rule, seed))
@@ -103,10 +104,12 @@ enum Schedule {
     CurrentDisks,
     /// A runs when B returns, but its disk has failed.
     WitnessFails,
+    /// A barred copy meets a drill that serves in a higher term, and still runs when the firewall opens.
+    BarredCopy,
 }
 
 impl Schedule {
-    const CYCLE: [Self; 17] = [
+    const CYCLE: [Self; 18] = [
         Self::AmongAll,
         Self::Refused,
         Self::WitnessLeaves,
@@ -124,6 +127,7 @@ impl Schedule {
         Self::Drill,
         Self::CurrentDisks,
         Self::WitnessFails,
+        Self::BarredCopy,
     ];
 
     fn of_this_seed() -> Self {
@@ -139,7 +143,7 @@ impl Schedule {
     fn versions(self) -> &'static [ClusterVersion] {
         const NEWEST: ClusterVersion = ClusterVersion::NEWEST;
         match self {
-            Self::Fork | Self::Resumed | Self::Drill | Self::CurrentDisks => &[NEWEST],
+            Self::Fork | Self::Resumed | Self::Drill | Self::CurrentDisks | Self::BarredCopy => &[NEWEST],
             _ => &[NEWEST, NEWEST, ClusterVersion::FOURTH, ClusterVersion::THIRD],
         }
     }
@@ -157,6 +161,7 @@ impl Schedule {
             Self::HiddenFork => one_disk::hide_a_fork(fleet, ledger).await,
             Self::Copies => copies::run_beside_originals(fleet, ledger).await,
             Self::Drill => copies::run_drill(fleet, ledger).await,
+            Self::BarredCopy => copies::run_drill_with_barred_copy(fleet, ledger).await,
             Self::CurrentDisks => copies::return_current_disks(fleet, ledger).await,
             Self::WitnessFails => one_disk::fail_witness(fleet, ledger).await,
             Self::Majority => return many_disks::roll_back_majority(fleet, ledger).await,
@@ -240,4 +245,11 @@ async fn wipe_diverged(server: &Server) {
 fn shuffled(fleet: &Fleet) -> [Arc<Server>; 3] {
     let mut servers = fleet.declared.clone();
     [(); 3].map(|()| lists::take_any(&mut servers))
+}
+
+/// Whether a witness has the running process of another host on its disk.
+fn has_stored_start(witness: &Server, other: &Server) -> bool {
+    let stored = witness.machine.running().map(|it| it.metadata.processes()).unwrap_or_default();
+    let boot = other.machine.running().map(|it| it.metadata.boots()[0]);
+    stored.iter().any(|(_, process)| Some(process.boot) == boot)
 }

@@ -17,7 +17,7 @@ use super::super::fleet::Fleet;
 use super::super::ledger::Ledger;
 use super::super::server::Server;
 use super::super::{linger, until};
-use super::{TELLING, shuffled, start_writers};
+use super::{TELLING, has_stored_start, shuffled, start_writers};
 use crate::chance;
 use crate::machine::{Corruption, Past};
 
@@ -91,6 +91,71 @@ pub(super) async fn run_drill(fleet: &Fleet, ledger: &Ledger) {
         copy.stop();
         sleep(chance::millis(0, 6_000)).await;
     }
+}
+
+/// The copy of A is barred, and the copies of B and C serve behind a firewall, in a higher term than their originals. The barred copy
+/// meets those two, and still runs when the firewall opens.
+pub(super) async fn run_drill_with_barred_copy(fleet: &Fleet, ledger: &Ledger) {
+    let (network, originals) = (fleet.cluster.network(), shuffled(fleet));
+    sleep(TELLING).await;
+    let copies = match chance::happens(0.6) {
+        true => copies_with_one_refused(fleet, ledger, &originals).await,
+        false => copies_with_one_older(fleet, &originals).await,
+    };
+    let (barred, serving) = copies.split_first().expect("each original has a copy");
+    network.close_firewall(copies.iter().map(|copy| copy.machine.address()).collect());
+    for original in &originals {
+        ledger.write(original, chance::between(1, 10)).await;
+    }
+    let term = |server: &Arc<Server>| server.machine.view().map(|view| view.vote.leader_id().term);
+    let drill = Ledger::new(&fleet.cluster);
+    while term(&serving[0]) <= originals.iter().filter_map(term).max() {
+        serving.iter().for_each(|copy| copy.restart());
+        drill.write(&serving[0], chance::one_of(&[1, 20])).await;
+    }
+    barred.machine.start();
+    until(|| barred.machine.stage() == Some(Stage::Barred)).await;
+    linger().await;
+    if chance::happens(0.3) {
+        barred.restart();
+    }
+    network.open_firewall();
+    // The barred copy finds an original once the copy with the same key is gone.
+    for copy in serving {
+        sleep(chance::millis(0, chance::one_of(&[0, 6_000]))).await;
+        copy.stop();
+    }
+    linger().await;
+    barred.stop();
+}
+
+/// Copies of which the first has booted beside its original, and is marked as refused. The copy of an idle cluster is not behind.
+async fn copies_with_one_refused(
+    fleet: &Fleet,
+    ledger: &Ledger,
+    originals: &[Arc<Server>],
+) -> Vec<Arc<Server>> {
+    let copies = copies_of(fleet, originals);
+    if chance::happens(0.7) {
+        ledger.write(&originals[0], chance::between(1, 20)).await;
+        sleep(TELLING).await;
+    }
+    copies[0].machine.start();
+    until(|| copies[0].machine.decision() == Some(Decision::Copy)).await;
+    sleep(TELLING).await;
+    copies[0].crash();
+    copies
+}
+
+/// Copies of which the first lacks a start that the others have witnessed, so that they bar it.
+async fn copies_with_one_older(fleet: &Fleet, originals: &[Arc<Server>]) -> Vec<Arc<Server>> {
+    let (first, witnesses) = originals.split_at(1);
+    let older = copies_of(fleet, first);
+    // It would otherwise get a new ID from the drill, and no longer be barred when the firewall opens.
+    older[0].configure(|config| config.forbids_healing = true);
+    first[0].restart();
+    until(|| witnesses.iter().all(|witness| has_stored_start(witness, &first[0]))).await;
+    [older, copies_of(fleet, witnesses)].concat()
 }
 
 /// B and C serve from their backups until A has stopped as diverged. Then they get their current disks back.

@@ -8,9 +8,8 @@ use madsim::time::sleep;
 
 use super::super::fleet::{Fleet, JoinMethod};
 use super::super::ledger::Ledger;
-use super::super::server::Server;
 use super::super::{POLL_INTERVAL, linger, until};
-use super::{Schedule, TELLING, roll_back, shuffled, start_writers, wipe_diverged};
+use super::{Schedule, TELLING, has_stored_start, roll_back, shuffled, start_writers, wipe_diverged};
 use crate::chance;
 use crate::invariants::Invariants;
 use crate::machine::{End, Past};
@@ -249,11 +248,4 @@ pub(super) async fn fork(fleet: &Fleet, ledger: &Ledger) {
         cluster.world().count("diverged nodes wiped");
         wipe_diverged(&a).await;
     }
-}
-
-/// Whether a witness has the running process of another host on its disk.
-fn has_stored_start(witness: &Server, other: &Server) -> bool {
-    let stored = witness.machine.running().map(|it| it.metadata.processes()).unwrap_or_default();
-    let boot = other.machine.running().map(|it| it.metadata.boots()[0]);
-    stored.iter().any(|(_, process)| Some(process.boot) == boot)
 }
