@@ -190,6 +190,10 @@ impl ApiError {
             Self::BadClusterId { .. } => {
                 ("bad_request", "send the ID that GET /cluster shows, or omit the header")
             }
+            Self::OtherCluster { own, asked } if own.is_related_to(*asked) => (
+                OTHER_CLUSTER,
+                "`aspen-node recover` has separated the two clusters. To use this one, specify its ID or restart the client",
+            ),
             Self::OtherCluster { .. } => (OTHER_CLUSTER, OTHER_CLUSTER_ACTION),
             Self::FromPage { .. } => (
                 "not_from_pages",

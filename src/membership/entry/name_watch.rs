@@ -16,7 +16,7 @@ use super::names::{assign, member_at};
 use super::newcomer::{DIALED_AS_VALID, RETRY_INTERVAL};
 use super::{Action, Context, Failure, Keys, Level, Observation, Record};
 use crate::bootstrap::by_name::{Affiliation, Decision, Polled, Reached, decide};
-use crate::lineage::findings::OTHER_CLUSTER_ACTION;
+use crate::lineage::findings::other_cluster_action;
 
 /// The code of the finding that a host name in `initial_cluster` leads to a node of another cluster.
 pub(super) const LISTS_OTHER_CLUSTER: &str = "other_cluster";
@@ -97,19 +97,23 @@ impl NameWatch {
 
     fn report(&mut self, cx: &mut Context, node: &Observation) {
         let (mut split, mut mismatches, mut since) = (Vec::new(), Vec::new(), BTreeMap::new());
-        let is_foreign = |it: &Reached| matches!(it, Reached::Other(_, Affiliation::Member { cluster_id, .. }) if Some(*cluster_id) != node.directory.cluster_id);
+        let own = node.directory.cluster_id;
+        let foreign_cluster = |it: &Reached| match it {
+            Reached::Other(_, Affiliation::Member { cluster_id, .. }) if Some(*cluster_id) != own => {
+                Some(*cluster_id)
+            }
+            _ => None,
+        };
         self.reached.retain(|name, _| cx.settings.names.contains(name));
         for (name, reached) in self.reached.iter().filter(|_| !node.is_replaced) {
-            if connected_holder(node, name).is_none() && reached.iter().any(is_foreign) {
+            if connected_holder(node, name).is_none()
+                && let Some(theirs) = reached.iter().find_map(foreign_cluster)
+            {
                 let message = format!(
                     "{name} is listed in initial_cluster, but its node belongs to another cluster, so the two hold different data"
                 );
-                split.push(Finding::new(
-                    Severity::Critical,
-                    LISTS_OTHER_CLUSTER,
-                    message,
-                    OTHER_CLUSTER_ACTION,
-                ));
+                let action = other_cluster_action(own, theirs);
+                split.push(Finding::new(Severity::Critical, LISTS_OTHER_CLUSTER, message, action));
             }
             if let Some(message) = mismatch(node, name, reached) {
                 let began = self.mismatched_since.get(name).copied().unwrap_or(cx.now);

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use aspen_model::{Finding, NodeId, Revision, Severity};
+use aspen_model::{ClusterId, Finding, NodeId, Revision, Severity};
 use aspen_store::metadata::proofs::Exclusion;
 use aspen_store::suggest::{offline_command, quoted_absolute};
 
@@ -18,8 +18,14 @@ pub const NODE_DIVERGED: &str = "node_diverged";
 /// The code of the finding that names the directory to recover.
 pub const TOO_MANY_ROLLED_BACK: &str = "too_many_rolled_back";
 
-/// What to do about a machine that runs in another cluster.
-pub(crate) const OTHER_CLUSTER_ACTION: &str = "if a machine runs without its volume, stop its node and mount that. Otherwise keep one of the clusters: `aspen status` on each side shows how far its data goes. Stop the nodes of the other, move their data directories aside, and start them again";
+/// What to do about a machine that runs in another cluster. The two IDs show whether a recovery has separated the clusters.
+pub(crate) fn other_cluster_action(own: Option<ClusterId>, theirs: ClusterId) -> &'static str {
+    if own.is_some_and(|own| own.is_related_to(theirs)) { AFTER_RECOVERY_ACTION } else { UNRELATED_ACTION }
+}
+
+const AFTER_RECOVERY_ACTION: &str = "choose one of the clusters, which `aspen-node recover` has separated. To keep the recovered one, move the data directories of the old members aside, and join their machines again. To keep the old one, follow `aspen doctor` on one of its members";
+
+const UNRELATED_ACTION: &str = "if a machine runs without its volume, stop its node and mount that. Otherwise keep one of the clusters: `aspen status` on each side shows how far its data goes. Stop the nodes of the other, move their data directories aside, and start them again";
 
 /// The settings of this node that the advice in its findings depends on.
 #[derive(Clone, Copy)]
@@ -96,7 +102,8 @@ impl Participation {
                 "node {} has met the machine of node {other} in cluster {cluster_id}, so the two hold different data",
                 own.node_id()
             );
-            Finding::new(Severity::Critical, "other_cluster", message, OTHER_CLUSTER_ACTION)
+            let action = other_cluster_action(own.introduction.cluster_id, *cluster_id);
+            Finding::new(Severity::Critical, "other_cluster", message, action)
         });
         let exclusion = self.proofs().exclusion.map(|exclusion| self.excluded(own, exclusion, setting));
         let differing = self.differing().filter(|_| self.stage() != Stage::Diverged).map(|(other, _)| {

@@ -2,11 +2,27 @@
 
 use std::path::Path;
 
-use aspen_model::{Finding, NodeId, Severity};
+use aspen_model::{ClusterId, Finding, NodeId, Severity};
 use aspen_store::suggest::{offline_command, quoted_absolute};
 
 /// The source and the code of the finding of a node that has stopped, because a recovery has replaced its cluster.
 pub const CLUSTER_REPLACED: &str = "cluster_replaced";
+
+/// The code of the note that a node was recovered, and is still the only member of its new cluster.
+pub const NODE_RECOVERED: &str = "node_recovered";
+
+/// The note of a recovered node that no other machine has joined yet. `has_list` says whether its settings let an empty node join.
+pub(super) fn recovered_alone(own: &str, from: ClusterId, has_list: bool) -> Finding {
+    let message = format!(
+        "node {own} was recovered from cluster {from}, and has the only copy of its new cluster's data"
+    );
+    let how =
+        if has_list { "with the same settings" } else { "with `--join TICKET`, from `aspen ticket new`" };
+    let action = format!(
+        "keep this node and its data, and take a new backup. Move the data directories of the other machines aside, and start them {how}. Restart the clients with the new cluster ID"
+    );
+    Finding::new(Severity::Note, NODE_RECOVERED, message, action)
+}
 
 /// The finding of an old member that has stopped. `has_list` says whether its settings let an empty node join.
 pub(super) fn stopped(own: &str, recovered: &str, dir: &Path, has_list: bool) -> Finding {
@@ -29,7 +45,7 @@ pub(super) fn recovered_node(recovered: &str) -> Finding {
     let message = format!(
         "`aspen-node recover` made a second cluster of node {recovered} or of a copy of it, and both clusters accept writes"
     );
-    let action = "keep clients away from the recovered node, and stop it. Unless it is a copy, move its data directory aside, and join its machine again";
+    let action = "choose one cluster, and keep clients away from the other. To keep this one, stop the recovered node. Unless it is a copy, move its data directory aside, and join its machine again. To keep the recovered one, follow `aspen doctor` on its node";
     Finding::new(Severity::Critical, "recovered_node_runs", message, action)
 }
 

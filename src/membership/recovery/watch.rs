@@ -11,7 +11,7 @@ use aspen_model::{ClusterId, Finding, NodeId, PublicKey};
 
 use super::decision::{Decision, Evidence, decide};
 use super::findings;
-pub use super::findings::CLUSTER_REPLACED;
+pub use super::findings::{CLUSTER_REPLACED, NODE_RECOVERED};
 use super::notices::Notices;
 use super::record::{Heard, Record, Recovery};
 
@@ -198,6 +198,18 @@ impl Watch {
             .iter()
             .map(|(id, (_, has_stopped))| findings::old_member(&label(own), *id, *has_stopped));
         (stopped, kept.chain(old).collect())
+    }
+
+    /// The note that this node was recovered. It lasts while the node is the only member. `label` names a node.
+    pub fn own_recovery(
+        &self,
+        own: &Own,
+        node_id: NodeId,
+        label: impl Fn(NodeId) -> String,
+    ) -> Option<Finding> {
+        // The record outlasts a healing, after which the node has a new ID, and at first knows no member.
+        let recovery = self.record.own.keys().rfind(|it| it.node_id == node_id && own.members.is_empty())?;
+        Some(findings::recovered_alone(&label(node_id), recovery.from, own.has_list))
     }
 
     fn note_members(&mut self, Own { members, .. }: &Own, since_ms: u64, connected: Vec<(PublicKey, u64)>) {

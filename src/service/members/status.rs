@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use aspen_membership::lineage::findings::{NODE_DIVERGED, NODE_ROLLED_BACK, TOO_MANY_ROLLED_BACK};
 use aspen_membership::lineage::testimony::Stage;
-use aspen_membership::recovery::watch::CLUSTER_REPLACED;
+use aspen_membership::recovery::watch::{CLUSTER_REPLACED, NODE_RECOVERED};
 use aspen_model::duration::human;
 use aspen_model::{
     ClusterStatus, DiskState, DiskStatus, Finding, KvError, Member, NodeId, NodeInfo, NodeState, Role,
@@ -93,6 +93,9 @@ pub(super) fn status(
                 "{detail}; node {new} replaces node {old} once it has caught up, unless you remove node {new}"
             );
         }
+    }
+    if let Some(Finding { message, .. }) = replica.findings.first_of(NODE_RECOVERED) {
+        detail = format!("{detail}; {message}");
     }
     if state == NodeState::Serving && awaits_vote(replica) {
         detail.push_str("; it is not ready until it has been promoted to voter");

@@ -8,7 +8,7 @@ use std::fs;
 use std::path::Path;
 use std::process::{Command, Output};
 
-use aspen_model::{NodeId, NodeState, Role};
+use aspen_model::{NodeId, NodeState, Role, Severity};
 use bytes::Bytes;
 
 use crate::support::cluster::Cluster;
@@ -94,6 +94,11 @@ async fn survivor_of_a_lost_quorum_serves_alone_with_all_that_it_held() {
     assert_says(&recovered, 0, &[&new_id.to_string()]);
     let members: Vec<_> = status.members.iter().map(|member| (member.node_id, member.role)).collect();
     assert_eq!(members, [(NodeId(1), Role::Leader)]);
+    let described = format!("was recovered from cluster {old_id}");
+    eventually("its status describes it", async || node.status().await.detail.contains(&described)).await;
+    let findings = node.client().diagnose().await.unwrap().findings;
+    let note = findings.iter().find(|finding| finding.code == "node_recovered").unwrap();
+    assert!(note.severity == Severity::Note && note.action.starts_with("keep this node"), "{note:?}");
     for number in 0..50 {
         let kv = node.client().get(key(&format!("key-{number}"))).await.unwrap().unwrap();
         assert_eq!(kv.value, format!("value {number}").as_bytes());
@@ -120,6 +125,8 @@ async fn survivor_of_a_lost_quorum_serves_alone_with_all_that_it_held() {
         kv.is_ok_and(|kv| kv.is_some_and(|kv| kv.value == "2"))
     })
     .await;
+    let node = &cluster.nodes[0];
+    eventually("the note ends", async || !node.status().await.detail.contains(&described)).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -579,3 +579,13 @@ fn a_barred_node_names_the_newest_directory_when_another_voter_is_barred_too() {
     node.meets(&introduction(3, 12).with(|it| it.stage = Stage::Barred));
     assert!(node.says().contains("no majority: 1, 3") && node.says().contains("recover` on node 3"));
 }
+
+#[test]
+fn a_cluster_that_a_recovery_has_made_is_not_taken_for_a_machine_without_its_volume() {
+    for (theirs, is_recovery) in [(cluster(1).successor(), true), (ClusterId::random(), false)] {
+        let mut node = Node::new();
+        node.after(SECOND, Event::Foreign(key(2), NodeId(2), theirs));
+        assert_eq!(node.says().contains("`aspen-node recover` has separated"), is_recovery);
+        assert_eq!(node.says().contains("stop its node"), !is_recovery);
+    }
+}

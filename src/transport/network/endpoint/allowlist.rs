@@ -129,7 +129,7 @@ impl HandshakeCheck {
         }
         let cluster = self.metadata.cluster_id().map(|id| id.to_string()).unwrap_or_default();
         format!(
-            "it keeps connecting to this node, which is the only member of cluster {cluster}; {to_add}. If this node was in another cluster before, it lost its data directory and bootstrapped a new one: stop it and restore the directory, or remove it there (`aspen member remove ID`) and join it again with an empty directory (`aspen-node --join TICKET`)"
+            "it keeps connecting to this node, which is the only member of cluster {cluster}; {to_add}. After `aspen-node recover` on this node, keep it, and join the caller's machine with an empty data directory. Otherwise, if this node was in another cluster before, it lost its data directory and bootstrapped a new one: stop it and restore the directory, or remove it there (`aspen member remove ID`) and join it again with an empty directory (`aspen-node --join TICKET`)"
         )
     }
 }

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use aspen_access::log_throttle::LogThrottle;
 use aspen_membership::recovery::record::Record;
-use aspen_membership::recovery::watch::{Event, Own, Stage, Watch};
+use aspen_membership::recovery::watch::{Event, NODE_RECOVERED, Own, Stage, Watch};
 use aspen_model::clock::now_ms;
 use aspen_model::{Finding, NodeId, NodeInfo, PublicKey};
 use aspen_raft::RaftHandle;
@@ -145,6 +145,8 @@ impl SplitWatch {
         dialer.endpoint.allowed_keys.set_lost(lost().map(|peer| peer.info.public_key).collect());
         replica.declarations.change(|own| own.lost = lost().map(|peer| peer.node_id).collect());
         let label = |node_id: NodeId| node_id.named(replica.name_of(node_id).as_deref());
+        let recovery = watch.own_recovery(&own, dialer.node_id(), label);
+        replica.findings.set(NODE_RECOVERED, recovery.into_iter().collect());
         let (stopped, others) = watch.findings(dialer.node_id(), dir, label);
         let new = [replica.set_replaced(stopped), replica.findings.set("second_cluster", others)];
         for Finding { message, action, .. } in new.into_iter().flatten() {
