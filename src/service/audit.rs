@@ -33,6 +33,9 @@ const PENDING_MAX_COUNT: usize = 256;
 /// backups have stopped.
 const BACKUP_AHEAD_MAX_MS: u64 = 60 * 60 * 1_000;
 
+/// The action under which `aspen-node recover` records a recovery.
+const RECOVERY_ACTION: &str = "recover";
+
 /// A user's reads of the catalog (leases, users, roles and clients) are recorded at most once in this interval. The writer of a
 /// backup chain reads the catalog every few seconds, which would otherwise displace all other records.
 const CATALOG_RECORD_INTERVAL_S: u64 = 6 * 60 * 60;
@@ -114,16 +117,19 @@ impl AuditLog {
         self.record(record, limits::REQUEST_TIMEOUT_MS).await
     }
 
-    /// The time of the last stored backup, or 0 if this node's state has none. Only audit records since the previous result are
-    /// read. Returns `None` if the state is unreadable, or this node is still replaying its log after a restart.
+    /// The time of the last stored backup, or 0 if this node's state has none since the cluster's last recovery. Only audit records
+    /// since the previous result are read. Returns `None` if the state is unreadable, or this node still replays its log.
     pub async fn last_backup_ms(&self) -> Option<u64> {
         if !self.replica.is_recovered() {
             return None;
         }
         let until_ms = self.replica.reader().clock().now_ms().saturating_add(BACKUP_AHEAD_MAX_MS);
         let since_ms = self.known_backup_ms().filter(|known_ms| *known_ms <= until_ms).unwrap_or(0);
-        let last = self.replica.reader().last_audited_ms(AuditRecord::BACKUP_STORED, since_ms..=until_ms);
-        let last_ms = Some(last.await.ok()?.unwrap_or(since_ms));
+        let last = |action, since_ms: u64| self.replica.reader().last_audited_ms(action, since_ms..=until_ms);
+        let stored_ms = last(AuditRecord::BACKUP_STORED, since_ms).await.ok()?.unwrap_or(since_ms);
+        // A recovery keeps the audit log, but an earlier backup is one of the cluster that was lost.
+        let is_of_lost_cluster = stored_ms > 0 && last(RECOVERY_ACTION, stored_ms).await.ok()?.is_some();
+        let last_ms = Some(if is_of_lost_cluster { 0 } else { stored_ms });
         *self.last_backup_ms.lock().expect("no holder panics") = last_ms;
         last_ms
     }

@@ -12,7 +12,8 @@ use aspen_model::{NodeId, NodeState, Role, Severity};
 use bytes::Bytes;
 
 use crate::support::cluster::Cluster;
-use crate::support::eventually;
+use crate::support::node::Node;
+use crate::support::{eventually, wait_until};
 
 fn recover(dir: &Path, words: &[&str]) -> Output {
     let mut command = Command::new(env!("CARGO_BIN_EXE_aspen-node"));
@@ -151,4 +152,24 @@ async fn backup_from_before_two_recoveries_brings_no_revoked_client_back() {
         node.aspen(&format!("--cluster-id {cluster_id} restore {backup} {flags}"));
         assert_eq!(node.get("/clients").body.contains("former"), is_back);
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_backup_of_the_lost_cluster_is_not_the_last_backup_of_the_recovered_one() {
+    let mut cluster = Cluster::start(1, &[]).await;
+    let backup = cluster.dir().join("backup").display().to_string();
+    let last_backup_ms = |node: &Node| node.get("/doctor").ok()["backups"]["last_backup_ms"].as_u64();
+    cluster.nodes[0].aspen(&format!("backup {backup}.old"));
+    wait_until("the backup counts", || last_backup_ms(&cluster.nodes[0]) > Some(0));
+    let lost = cluster.join(2).await;
+    cluster.nodes[lost].kill();
+    let node = &mut cluster.nodes[0];
+    node.kill();
+    assert_says(&recover(&node.dir, &["--yes"]), 0, &["of the new cluster"]);
+    node.start_serving();
+    wait_until("the new cluster has no backup", || last_backup_ms(node) == Some(0));
+
+    let cluster_id = node.status().await.cluster_id.unwrap();
+    node.aspen(&format!("--cluster-id {cluster_id} backup {backup}.new"));
+    wait_until("its own backup counts", || last_backup_ms(node) > Some(0));
 }
