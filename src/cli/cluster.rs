@@ -131,11 +131,14 @@ async fn voters_without(client: &KvClient, demoted: &[MemberRef]) -> Result<BTre
     }
     let members = client.status().await?.members;
     let voters = members.iter().filter(|member| member.role != Role::Learner);
-    let mut voters: BTreeSet<_> = voters.map(|voter| voter.node_id).collect();
-    for member in demoted {
-        voters.remove(&names::find(&members, member)?);
+    let voters: BTreeSet<_> = voters.map(|voter| voter.node_id).collect();
+    let demoted = demoted.iter().map(|member| names::find(&members, member));
+    let demoted = demoted.collect::<Result<BTreeSet<_>, _>>()?;
+    if !demoted.is_subset(&voters) && !demoted.is_disjoint(&voters) {
+        // The cluster refuses to demote a learner that is about to get a vote, but only in a request that demotes no voter.
+        client.set_voters(voters.clone()).await?;
     }
-    Ok(voters)
+    Ok(&voters - &demoted)
 }
 
 /// Takes votes away. A forced change is first tried without force, so that its risk can be printed.

@@ -4,6 +4,7 @@
 pub mod answers;
 pub mod applicant;
 pub mod bootstrap_status;
+mod demotion;
 pub mod facts;
 pub mod markers;
 pub mod name_ticket;
@@ -300,6 +301,7 @@ impl ClusterController for RaftCluster {
     }
 
     async fn change_membership(&self, change: MembershipChange) -> Result<MembershipChanged, ClusterError> {
+        demotion::ensure_effective(&self.replica, &change)?;
         let (began, bound) = (Instant::now(), Duration::from_millis(limits::MEMBERSHIP_TIMEOUT_MS));
         let changed = self.change(ForwardRequest::ChangeMembership(change.clone())).await;
         if let Err(ClusterError::Kv(KvError::OutcomeUnknown { .. })) = &changed

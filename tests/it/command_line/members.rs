@@ -51,6 +51,30 @@ async fn names_are_shown_and_accepted_in_place_of_ids() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_learner_that_is_about_to_get_a_vote_is_not_reported_as_demoted() {
+    let mut cluster = Cluster::start(3, &[]).await;
+    let ticket = says(&cluster.nodes[0], &["ticket", "new"]);
+    let mut joining = Node::new(4, cluster.dir(), &["--join", &ticket]).without_id();
+    let [first, _, third] = &mut cluster.nodes[..] else { panic!("there are three nodes") };
+    let role = |node: &Node| node.get("/cluster").ok()["members"][3]["role"].clone();
+
+    println!("phase: the promotion waits for a voter that is down");
+    third.kill();
+    first.wait_until_writable();
+    joining.start();
+    wait_until("it has joined", || role(first) == "learner");
+    for command in [&["member", "demote", "4"][..], &["member", "demote", "3", "4"]] {
+        assert_parts(&refusal(first, command, REFUSED), &["another membership change is in progress"]);
+    }
+
+    println!("phase: it is demoted after its promotion");
+    third.start_serving();
+    wait_until("it votes", || role(first) == "follower");
+    wait_until("the promotion is complete", || aspen(first, &["member", "demote", "4"]).status.success());
+    assert_eq!(says(first, &["member", "demote", "4"]), "voters: 1, 2, 3\nlearners: 4");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_wrong_member_is_refused_with_the_true_reason() {
     let cluster = named(&["twin", "twin"]).await;
     let (node, ticket) = (&cluster.nodes[0], cluster.nodes[1].endpoint());

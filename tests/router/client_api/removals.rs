@@ -1,10 +1,13 @@
-//! Removals, and what a node answers if it is not a member.
+//! Removals and demotions, and what a node answers if it is not a member.
 
 use std::time::Duration;
 
-use aspen_model::{ClusterError, KvError, NodeId, RangeRequest, limits};
+use aspen_model::{ClusterError, KvError, MembershipChange, NodeId, RangeRequest, Request, limits};
 use aspen_raft::backend::{ClusterController, KeyValueStore};
 use aspen_service::members::removal;
+use aspen_store::mvcc::encoding::encode_request;
+use aspen_store::mvcc::machine::Machine;
+use aspen_store::mvcc::release::AutomaticRemoval;
 use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
 
@@ -12,13 +15,14 @@ use super::{cluster_of, disturb_answer, get, key, put, removal_of, three};
 use crate::support::faults::{Failure, Fate, Gate};
 use crate::support::rpc::RpcKind;
 use crate::support::storage::Storage;
-use crate::support::{AspenRouter, ids};
+use crate::support::{AspenRouter, commit, ids, info};
 
 in_memory!(
     a_node_of_no_cluster_serves_nobody,
     a_removed_node_says_so_at_once,
     a_removal_whose_answer_is_lost_is_known_to_be_made,
     a_node_that_removes_itself_knows_that_it_did,
+    a_learner_whose_healing_was_interrupted_is_not_reported_as_demoted,
 );
 
 /// A node that was told of no cluster says so at once, to readers of any kind and to writers.
@@ -82,4 +86,19 @@ async fn a_node_that_removes_itself_knows_that_it_did(storage: Storage) {
         began.elapsed()
     );
     assert_eq!((changed.voters, changed.learners), (ids(&[1, 2]), ids(&[])));
+}
+
+/// The leader had recorded the healing of node 4 and taken its vote away. The node votes again if its data returns.
+async fn a_learner_whose_healing_was_interrupted_is_not_reported_as_demoted(storage: Storage) {
+    let mut router = AspenRouter::new(storage);
+    router.new_cluster(&[1, 2, 3], &[4]).await;
+    let cluster = cluster_of(&router.serve(1).await, 1);
+    let to = |voters: &[u64]| MembershipChange { voters: Some(ids(voters)), ..MembershipChange::default() };
+    assert_eq!(cluster.change_membership(to(&[1, 2, 3])).await.unwrap().learners, ids(&[4]));
+
+    let machine = Machine { node_id: NodeId(4), returns_to_vote: Some(true), ..Machine::default() };
+    let healing = AutomaticRemoval::new(&info(4).public_key, &machine, router.reader(1).clock().now_ms());
+    commit(router.raft(1), encode_request(&Request::new(healing.record())).unwrap()).await;
+    assert_eq!(cluster.change_membership(to(&[1, 2, 3])).await, Err(ClusterError::ChangeInProgress));
+    assert_eq!(cluster.change_membership(to(&[1, 2])).await.unwrap().learners, ids(&[3, 4]));
 }
