@@ -62,7 +62,7 @@ pub(super) fn bring_back(topology: &Topology<'_>, node: &Node<'_>) -> String {
             "if that is its machine, put its new key in `peers` on all members"
         }
         (Some(_), _) => {
-            "read its log, which says what it waits for. To get a new ID, it needs a quorum of the others"
+            "read its log, which says what it waits for. To get a new ID, it needs a quorum of the others. If its disk was moved or restored while the old machine still ran, it was refused as a copy: keep the old machine off, and delete the file `refused-copy` in the data directory of the new one"
         }
     };
     let replace = match setting {
@@ -115,5 +115,13 @@ mod tests {
             assert!(!advice.contains("start it") && !advice.contains("member remove"), "{advice}");
         }
         assert!(advice_for("timeout").starts_with("start it"));
+    }
+
+    #[test]
+    fn a_running_machine_that_stays_out_may_have_been_refused_as_a_copy() {
+        for reason in ["the data directory of node 3 was rolled back", "its machine waits for a new node ID"]
+        {
+            assert!(advice_for(reason).contains("delete the file `refused-copy`"), "{reason}");
+        }
     }
 }

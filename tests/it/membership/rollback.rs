@@ -246,6 +246,11 @@ async fn a_copy_that_has_run_beside_its_original_needs_an_operator() {
     wait_until("the marker is stored", || marker.exists());
 
     original.kill();
+    wait_until("a member's advice on the missing voter names the marker", || {
+        let diagnosis = leader.get("/doctor").ok();
+        let mut findings = diagnosis["findings"].as_array().expect("findings are a list").iter();
+        findings.any(|it| it["code"] == "member_down" && it["action"].to_string().contains("`refused-copy`"))
+    });
     restored.kill();
     restored.start();
     wait_until("the doctor names the steps", || {
