@@ -272,10 +272,10 @@ tests:
           - {labels: '{alertname="AspenBackupOverdue"}', value: 1}
       - {expr: *firing, eval_time: 48h40m, exp_samples: []}
 
-  - name: a backup chain moves to another node, stops while that node restarts, resumes, and is abandoned
+  - name: a backup chain moves to another node, stops while that node restarts, and resumes
     interval: 1m
     input_series:
-      - {series: 'aspen_backup_chain_timestamp_seconds{job="aspen", instance="a"}', values: 0+60x10 600x3000}
+      - {series: 'aspen_backup_chain_timestamp_seconds{job="aspen", instance="a"}', values: 0+60x10 600x30}
       - {series: 'aspen_backup_chain_timestamp_seconds{job="aspen", instance="b"}', values: 0x10 660+60x9 0x9 1860+60x9}
       - {series: 'aspen_backup_chain_timestamp_seconds{job="aspen-without-chain", instance="c"}', values: 0x40}
     promql_expr_test:
@@ -285,7 +285,6 @@ tests:
         exp_samples:
           - {labels: '{alertname="AspenBackupChainBehind"}', value: 1}
       - {expr: *firing, eval_time: 32m, exp_samples: []}
-      - {expr: *firing, eval_time: 49h, exp_samples: []}
 
   - name: a certificate runs out and is renewed
     interval: 1m

@@ -230,13 +230,15 @@ groups:
             Read `journalctl -u aspen-backup` on the machine that takes the backups. If none does, see
             docs/operating/backup.md#schedule-backups.
       - alert: AspenBackupChainBehind
-        # A chain reports to one node at a time, and a restart resets the gauge. After two days the chain counts as abandoned.
-        expr: time() - max by (job) (max_over_time(aspen_backup_chain_timestamp_seconds[2d]) > 0) > 120 < 2 * 86400
+        # A chain reports to one node at a time, and a restart resets the gauge. After four weeks the chain counts as abandoned.
+        expr: time() - max by (job) (max_over_time(aspen_backup_chain_timestamp_seconds[4w]) > 0) > 120 < 28 * 86400
         for: 3m
         labels: {severity: warning}
         annotations:
           summary: The backup chain of {{ $labels.job }} is {{ $value | humanizeDuration }} behind.
-          description: Read `journalctl -u aspen-backup-follow` on the machine that writes the chain.
+          description: >-
+            Read `journalctl -u aspen-backup-follow` on the machine that writes the chain. If you have ended the chain
+            on purpose, silence this alert for four weeks (docs/operating/monitoring.md#alerts).
 
   - name: aspen-access
     rules:

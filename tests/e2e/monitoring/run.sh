@@ -17,5 +17,5 @@ exit_if_setup_only "$@"
 find_binaries
 
 promtool check rules --lint-fatal nixos/monitoring/alerts.yml
-promtool test rules nixos/monitoring/alerts.test.yml
+promtool test rules nixos/monitoring/alerts.test.yml nixos/monitoring/alerts.weeks.test.yml
 PATH="$(realpath "$ASPEN_BINARIES"):$PATH" PYTHONPATH="$PWD/tests/e2e/support" python3 -B tests/e2e/monitoring/check.py
