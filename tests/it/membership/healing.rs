@@ -8,6 +8,7 @@ use aspen_node::identity;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
+use super::recover::{assert_says, recover};
 use super::rollback::{copy, put_back};
 use super::{cluster, temporary_directory, voters, wait_for_log};
 use crate::support::node::Node;
@@ -81,6 +82,32 @@ impl Fleet {
     fn wipe(&mut self, n: usize) {
         self.nodes[n].kill();
         fs::remove_dir_all(&self.nodes[n].dir).unwrap();
+    }
+
+    /// Copies the disk of a machine, which then starts again. The copy lacks that start, so it is rolled back at any speed of the test.
+    fn back_up(&mut self, n: usize, members: &[(usize, u64)]) -> TempDir {
+        let backup = self.unmount(n);
+        self.nodes[n].spawn();
+        self.settles(members);
+        backup
+    }
+
+    /// Starts a machine on another disk, at the same address. Returns the disk that it had.
+    fn swap_disk(&mut self, n: usize, disk: &TempDir) -> TempDir {
+        let before = self.unmount(n);
+        put_back(&self.nodes[n], disk.path());
+        self.nodes[n].spawn();
+        before
+    }
+
+    /// Kills a machine, and returns a copy of its disk.
+    fn unmount(&mut self, n: usize) -> TempDir {
+        if self.nodes[n].is_running() {
+            self.nodes[n].kill();
+        }
+        let disk = temporary_directory();
+        copy(&self.nodes[n].dir, disk.path());
+        disk
     }
 
     /// Waits until exactly these machines are members, and vote under these IDs. Each must have all earlier writes.
@@ -326,4 +353,40 @@ fn members_that_have_exchanged_their_hosts_heal_after_a_wipe() {
     fleet.wipe(1);
     fleet.nodes[1].spawn();
     fleet.settles(&[(0, 1), (2, 2), (1, 4)]);
+}
+
+/// To the members, a copy that takes the address of its original looks as if that had been switched off and restored.
+#[test]
+fn originals_return_after_copies_have_taken_their_addresses() {
+    let mut fleet = Fleet::new(3);
+    fleet.deploy_keys(&[0, 1, 2], &[0, 1, 2]);
+    fleet.settles(&[(0, 1), (1, 2), (2, 3)]);
+
+    println!("phase: the original returns while the cluster has its quorum");
+    let backup = fleet.back_up(2, &[(0, 1), (1, 2), (2, 3)]);
+    let original = fleet.swap_disk(2, &backup);
+    fleet.settles(&[(0, 1), (1, 2), (2, 4)]);
+    fleet.swap_disk(2, &original);
+    fleet.settles(&[(0, 1), (1, 2), (2, 5)]);
+
+    println!("phase: two copies replace their originals in turn, and are deleted together");
+    let backups = [1, 2].map(|n| fleet.back_up(n, &[(0, 1), (1, 2), (2, 5)]));
+    let second = fleet.swap_disk(1, &backups[0]);
+    fleet.settles(&[(0, 1), (2, 5), (1, 6)]);
+    let third = fleet.swap_disk(2, &backups[1]);
+    fleet.settles(&[(0, 1), (1, 6), (2, 7)]);
+    fleet.nodes[2].kill();
+    fleet.swap_disk(1, &second);
+    fleet.swap_disk(2, &third);
+    fleet.doctor_says("no_quorum");
+
+    println!("phase: the machine that has stayed a member is recovered");
+    fleet.nodes[0].kill();
+    [1, 2].into_iter().for_each(|n| fleet.wipe(n));
+    assert_says(&recover(&fleet.nodes[0].dir, &["--yes"]), 0, &["It joins by itself"]);
+    fleet.nodes[0].start_serving();
+    fleet.nodes[1].spawn();
+    wait_until("it has joined", || cluster(&fleet.nodes[0])["members"][1]["node_id"] == 8);
+    fleet.nodes[2].spawn();
+    fleet.settles(&[(0, 1), (1, 8), (2, 9)]);
 }

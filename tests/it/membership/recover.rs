@@ -15,12 +15,12 @@ use crate::support::cluster::Cluster;
 use crate::support::node::Node;
 use crate::support::{eventually, wait_until};
 
-fn recover(dir: &Path, words: &[&str]) -> Output {
+pub(super) fn recover(dir: &Path, words: &[&str]) -> Output {
     let mut command = Command::new(env!("CARGO_BIN_EXE_aspen-node"));
     command.arg("recover").args(words).arg("--data-dir").arg(dir).output().expect("the node's binary runs")
 }
 
-fn assert_says(output: &Output, code: i32, parts: &[&str]) {
+pub(super) fn assert_says(output: &Output, code: i32, parts: &[&str]) {
     let text =
         String::from_utf8_lossy(&output.stdout).into_owned() + &String::from_utf8_lossy(&output.stderr);
     assert_eq!(output.status.code(), Some(code), "{text}");
