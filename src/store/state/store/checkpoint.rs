@@ -124,6 +124,8 @@ impl Store {
             if !is_leftover {
                 break;
             }
+            // On a slow disk, the next wait for the log can time out at every checkpoint, and the views would keep each written layer.
+            self.move_views()?;
         }
         self.watermarks.count_checkpoint();
         self.move_views()?;
@@ -266,7 +268,7 @@ fn blocking(wait: Duration) -> Duration {
 
 #[cfg(test)]
 mod tests {
-    use aspen_model::{Request, RestoreId};
+    use aspen_model::{Request, RestoreId, Revision};
 
     use super::*;
     use crate::apply::batch::{BatchEntry, BatchPayload};
@@ -275,6 +277,27 @@ mod tests {
     use crate::mvcc::table::Table;
     use crate::offline::verify::tests::store::id;
     use crate::state::store::in_memory;
+
+    #[tokio::test]
+    async fn views_release_written_layers_although_every_checkpoint_is_deferred() {
+        let watermarks = Arc::new(Watermarks::default());
+        let state = in_memory(watermarks.clone());
+        let store = &state.state;
+        let mut views = Vec::new();
+        for index in 0..4_u64 {
+            let put = BatchPayload::Request(Request::put("k", "v").into());
+            store.apply(&[BatchEntry::awaited(id(index), put)]).unwrap();
+            views.push(store.view(Revision(1), Duration::from_secs(3_600)));
+            // The log's disk is always one entry behind the state.
+            watermarks.set_flushed(index.checked_sub(1));
+            assert!(!store.checkpoint_within(Duration::ZERO).unwrap());
+        }
+        assert_eq!(watermarks.checkpointed(), Some(2));
+        let newest = Vec::from_iter(store.tables().allocations());
+        for view in views {
+            assert_eq!(Vec::from_iter(view.tables().unwrap().allocations()), newest);
+        }
+    }
 
     #[test]
     fn a_batch_that_fails_after_its_entries_are_applied_is_never_checkpointed() {
