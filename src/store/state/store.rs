@@ -164,6 +164,8 @@ pub(crate) struct Store {
     /// What readers see: the tables after the last batch.
     tables: RwLock<Tables>,
     views: Views,
+    /// Held while views are moved, so that none returns to older tables; taken after `checkpointer` and before `writer`.
+    moving_views: Mutex<()>,
     censuses: Censuses,
     /// Held while entries are applied. The published summary and tables change only under this lock.
     writer: Mutex<TableWriter>,
@@ -279,6 +281,7 @@ impl Store {
             handle: RwLock::new(handle),
             tables: RwLock::new(Tables::from(&writer)),
             views: Views::default(),
+            moving_views: Mutex::default(),
             censuses: Censuses::default(),
             writer: Mutex::new(writer),
             checkpointer: Mutex::default(),

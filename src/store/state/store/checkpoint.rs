@@ -4,8 +4,8 @@
 //! transaction, once the log is flushed up to their last entry.
 
 use std::io;
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::sync::{Arc, PoisonError};
 use std::time::{Duration, Instant};
 
 use aspen_model::ClusterVersion;
@@ -146,6 +146,7 @@ impl Store {
     /// Switches the views of unfinished replies to the newest tables, so that older tables can be freed. A view that needs compacted
     /// revisions keeps its tables if there is memory for them.
     fn move_views(&self) -> Result<(), StateError> {
+        let _moving = self.moving_views.lock().unwrap_or_else(PoisonError::into_inner);
         let open = self.views.all();
         if open.is_empty() && self.views.retained_bytes() == 0 {
             return Ok(());
