@@ -195,7 +195,10 @@ impl Applicant {
 
     fn choose(&self, cx: &mut Context, round: &mut Round, mut found: Vec<Found>) -> Option<Outcome> {
         if round.is_copy() {
-            bar_copy(cx, round.request.application.cause);
+            // A member that only hears no leader is not barred, because the marker may be left over from an earlier directory.
+            if round.request.application.cause == Cause::Disputed {
+                cx.act(Action::Store(Record::Copy));
+            }
             return Some(Outcome::Decided(Decision::Copy));
         }
         let (probe, cause) = (&mut round.probe, round.request.application.cause);
@@ -297,10 +300,11 @@ impl Applicant {
     }
 }
 
-/// Stores the proof that keeps a node on a copied data directory from voting once its original is down. Call it before storing the
-/// marker file: after a power cut in between, the copy is barred and applies again, whereas the file alone would let it vote.
+/// Stores the proof that keeps a node on a copied data directory from voting, and from accusing other nodes. Call it before storing
+/// the marker file: after a power cut in between, the copy is barred and applies again, whereas the file alone would let it vote.
 fn bar_copy(cx: &mut Context, cause: Cause) {
-    if cause == Cause::Disputed {
+    // No member disputes or bars a copy from before its original got a new node ID. That copy only hears no leader.
+    if matches!(cause, Cause::Disputed | Cause::NoLeader) {
         cx.act(Action::Store(Record::Copy));
     }
 }

@@ -236,7 +236,9 @@ fn a_divergence_ends_with_the_marker_and_then_with_the_exclusion_that_the_node_a
 fn a_copy_applies_no_more_while_it_has_its_marker() {
     let cluster_id = ClusterId::random();
     let stored = [Record::Copy, Record::Marker(Marker::Copy, cluster_id)].map(Action::Store);
-    assert_eq!(Applying::new(directory(cluster_id), Cause::Disputed).is_told(Decision::Copy), stored);
+    for cause in [Cause::Disputed, Cause::NoLeader] {
+        assert_eq!(Applying::new(directory(cluster_id), cause).is_told(Decision::Copy), stored);
+    }
     let probes = |cause, marked| {
         Applying::new(directory(cluster_id), cause).probes(true, [(Marker::Copy, marked)].into())
     };
