@@ -573,6 +573,22 @@ fn a_barred_node_passes_on_only_the_proofs_and_the_evidence_that_it_had_before()
 }
 
 #[test]
+fn a_barred_node_keeps_its_evidence_and_gathers_none_after_a_restart() {
+    let mut node = Node::new();
+    node.after(SECOND, Event::Copy);
+    let processes = Vec::from_iter(node.machine.processes());
+    node.own.introduction = node.own.introduction.clone().restarted(77);
+    node.machine = Participation::new(&node.own, TIMING, node.machine.to_store(), processes);
+    node.meets(&copy_in_a_drill());
+    let original = introduction(2, 12);
+    node.meets(&original);
+    assert!(!node.machine.is_barred(&original));
+    let behind = introduction(2, 8).restarted(21);
+    node.meets(&behind);
+    assert!(node.machine.is_barred(&behind));
+}
+
+#[test]
 fn a_barred_node_names_the_newest_directory_when_another_voter_is_barred_too() {
     let mut node = Node::new();
     node.after(SECOND, Event::Copy);
