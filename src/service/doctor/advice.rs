@@ -62,7 +62,7 @@ pub(super) fn bring_back(topology: &Topology<'_>, node: &Node<'_>) -> String {
             "if that is its machine, put its new key in `peers` on all members"
         }
         (Some(_), _) => {
-            "read its log, which says what it waits for. To get a new ID, it needs a quorum of the others. If its disk was moved or restored while the old machine still ran, it was refused as a copy: keep the old machine off, and delete the file `refused-copy` in the data directory of the new one"
+            "read its log, which says what it waits for. To get a new ID, it needs a quorum of the others. If its disk was moved or restored while the old machine still ran, it was refused as a copy: stop the copy, and start the old machine. To keep the copy instead, switch the old machine off permanently, and delete the file `refused-copy` in the data directory of the copy"
         }
     };
     let replace = match setting {
