@@ -397,7 +397,8 @@ const LOCK_HELP: &str = "\
 The lock is released when the command exits, and expires after --ttl if this machine fails. It is the same lock
 that etcd clients take under this name. If its lease cannot be renewed, the command and its descendants get
 SIGTERM and then SIGKILL, both before the lease can expire. --timeout limits each request, and --wait the wait for
-the lock. Once aspen has reached the cluster, it waits through any outage, and queues again if it has lost its place.
+the lock. Once aspen has reached the cluster, it waits through an outage, and queues again if it has lost its place.
+It exits with 3 if an address answers for a recovery of its cluster, and none for the cluster itself.
 
 Processes that the command leaves in the background, such as a daemon, keep running after a normal exit. To hold the
 lock for them, end the script with `wait`.
