@@ -110,7 +110,7 @@ pub(super) async fn list(
 
 pub(super) async fn add(_: Etcd, _: Caller, _: MemberAddRequest) -> Result<MemberAddResponse, Refusal> {
     Err(Status::unimplemented(
-        "Aspen adds members by join ticket, not by peer URL: run `aspen ticket new` on a member, then `aspen-node --join TICKET` on the new node",
+        "Aspen adds no members by peer URL: list the new machine with the others in `initial_cluster` or `peers` on all of them, reload the members, and start the new node. Without a list, run `aspen ticket new` on a member, then `aspen-node --join TICKET` on the new node",
     ).into())
 }
 

@@ -180,8 +180,8 @@ fn administration(call: &Call) -> Translation {
         ),
         "member list" => aspen("`aspen member list` takes no arguments.", Words::of(&["member", "list"])),
         "member add" => aspen(
-            "A node joins with a ticket. Create one, then start the new node with `aspen-node --join TICKET`.",
-            Words::of(&["ticket", "new"]),
+            "List the new machine with the others in `initial_cluster` or `peers` on all of them, reload the members, and start the new node. Then check the member list.\nWithout a list, use `aspen ticket new` and `aspen-node --join TICKET`. Such a member usually needs a new ticket if it loses its data.",
+            Words::of(&["member", "list"]),
         ),
         "member update" => aspen(
             "Members announce their own addresses: restart the node at its new address, then check the member list.",

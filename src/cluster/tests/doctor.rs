@@ -295,6 +295,7 @@ fn lists_and_secrets_are_compared_between_the_members_that_have_them() {
 
 #[test]
 fn advice_fits_the_way_of_forming_and_yields_to_the_reconciler() {
+    Cluster::new(1, 0).advises("too_few_voters", "list this machine and two more in `initial_cluster`");
     Cluster::new(2, 0).advises("too_few_voters", "ticket new");
     Cluster::new(2, 1).listing(&[&[2]]).advises("too_few_voters", "add a machine to `peers`");
     let growing = Cluster::new(2, 1).reporting(1, Severity::Note, "membership_changes", "node 3 gets a vote");

@@ -10,6 +10,12 @@ const CHANGE_CODES: [&str; 4] =
 
 const CONFLICT_ACTION: &str = "it is running, so keep it and its data. If copies of machines run, as in a restore drill, stop all copies first. Then follow `aspen status` on that member and on this node";
 
+/// A single node can still choose how its cluster is formed, and the members of a list can heal.
+const GROW_ACTION: &str = "list this machine and two more in `initial_cluster` on all three, and give them the same `cluster_secret_file`. Then restart this node, and start the others";
+
+/// The advice for a cluster that was formed with join tickets.
+const JOIN_ACTION: &str = "add a voter with `aspen ticket new` and `aspen-node --join TICKET`. Unlike a machine in `initial_cluster`, it usually needs a new ticket if it loses its data";
+
 /// The setting that lists the members. A cluster that was formed with tickets has none.
 fn setting(topology: &Topology<'_>) -> Option<&'static str> {
     topology.voters().filter_map(Node::declaration).find_map(Declaration::setting)
@@ -38,7 +44,8 @@ pub(super) fn add_voter(topology: &Topology<'_>, more: &str) -> String {
     let add = match (setting(topology), learner) {
         (Some(setting), _) => format!("add a machine to `{setting}` on all members and start it"),
         (None, Some(learner)) => format!("promote a learner with `aspen member promote {}`", learner.id()),
-        (None, None) => "add a voter with `aspen ticket new` and `aspen-node --join TICKET`".to_owned(),
+        (None, None) if topology.nodes.len() == 1 => GROW_ACTION.to_owned(),
+        (None, None) => JOIN_ACTION.to_owned(),
     };
     add + more
 }

@@ -145,7 +145,7 @@ fn hints_for_administration_work_when_pasted() {
         ("endpoint health --cluster", "node 1: serving"),
         ("alarm list", "storage healthy"),
         ("member list -w table", "ADDRESSES"),
-        ("member add second --peer-urls=http://127.0.0.1:2380", "aspenjoin"),
+        ("member add second --peer-urls=http://127.0.0.1:2380", "ADDRESSES"),
         ("move-leader 1", "node 1 is the leader"),
         ("version", env!("CARGO_PKG_VERSION")),
     ] {
