@@ -63,8 +63,8 @@ fn home_path() -> impl TypedValueParser<Value = PathBuf> {
 #[derive(Clone, Debug, Parser)]
 #[command(next_help_heading = "Global options")]
 pub struct Globals {
-    /// Comma-separated client addresses of members, or `unix:///PATH`; if one fails, the next is tried [default: that of the node
-    /// in ASPEN_CONFIG or /etc/aspen/aspen.toml, or http://127.0.0.1:4600]
+    /// Comma-separated client addresses of members (port 4600 if omitted), or `unix:///PATH`; if one fails, the next is tried
+    /// [default: that of the node in ASPEN_CONFIG or /etc/aspen/aspen.toml, or http://127.0.0.1:4600]
     #[arg(
         long,
         global = true,

@@ -11,7 +11,14 @@ use hyper::http::uri::Authority;
 
 use crate::printable::address_without_password;
 
+/// The port of a node whose `http_addr` is not set.
+const DEFAULT_PORT: u16 = 4600;
+
+/// Longest part of a host name between two dots (RFC 1035).
+const LABEL_MAX_BYTES: usize = 63;
+
 /// The address of a member's HTTP API: `https://host:port`, `http://host:port`, `host:port`, or `unix:///path`.
+/// Without `:port`, the port is 4600.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Address {
     has_tls: bool,
@@ -47,12 +54,27 @@ impl FromStr for Address {
         if authority.as_str().contains('@') {
             return Err(error("it must contain no credentials; pass a token in a file instead"));
         }
+        let authority = with_default_port(&authority).unwrap_or(authority);
         match authority.port_u16() {
-            None | Some(0) => Err(error("it needs a port, as in http://127.0.0.1:4600")),
+            None | Some(0) => {
+                Err(error("it needs a host and a port from 1 to 65535, as in http://127.0.0.1:4600"))
+            }
             Some(_) if authority.host().is_empty() => Err(error("it needs a host")),
             Some(_) => Ok(Self { has_tls: encrypted.is_some(), authority, is_unix: false }),
         }
     }
+}
+
+/// Adds the default port to a host that has none. A number alone is probably a port, and an overlong word may be a
+/// ticket, which must not be sent to a name server. Both get no port, so that they are refused.
+fn with_default_port(authority: &Authority) -> Option<Authority> {
+    let host = authority.host();
+    let is_number = host.bytes().all(|byte| byte.is_ascii_digit());
+    let is_overlong = host.split('.').any(|label| label.len() > LABEL_MAX_BYTES);
+    if host != authority.as_str() || is_number || is_overlong {
+        return None;
+    }
+    format!("{host}:{DEFAULT_PORT}").parse().ok()
 }
 
 /// The path in `unix://PATH` or `unix:PATH`. In `unix:4600` and `unix:password@host`, `unix` is a host or a user.
@@ -208,10 +230,12 @@ mod tests {
 
     #[test]
     fn addresses_are_taken_with_and_without_a_scheme() {
-        for text in ["http://127.0.0.1:4600", "127.0.0.1:4600", " http://127.0.0.1:4600/ "] {
+        for text in ["http://127.0.0.1:4600", "127.0.0.1:4600", " http://127.0.0.1:4600/ ", "127.0.0.1"] {
             assert_eq!(address(text).to_string(), "http://127.0.0.1:4600");
         }
         assert_eq!(address("unix:/run/a b").to_string(), "unix:///run/a b");
+        assert_eq!(address("https://berlin/").to_string(), "https://berlin:4600");
+        assert_eq!(address("[::1]").to_string(), "http://[::1]:4600");
         assert_eq!(address("[::1]:4600").to_string(), "http://[::1]:4600");
         assert_eq!(address("node-a.example:80").uri("/read"), "http://node-a.example:80/read");
     }
@@ -221,11 +245,12 @@ mod tests {
         for (text, problem) in [
             ("", "must be like"),
             ("unix://", "needs a path"),
-            ("127.0.0.1", "needs a port"),
-            ("https://127.0.0.1", "needs a port"),
+            ("4600", "needs a host and a port"),
+            ("berlin:", "needs a host and a port"),
+            ("a".repeat(LABEL_MAX_BYTES + 1).as_str(), "needs a host and a port"),
             ("http://a:b@127.0.0.1:4600", "a:***@127.0.0.1:4600': it must contain no credentials"),
             ("http://127.0.0.1:4600/path", "must be like"),
-            ("127.0.0.1:99999", "needs a port"),
+            ("127.0.0.1:99999", "needs a host and a port"),
         ] {
             let error = text.parse::<Address>().unwrap_err().to_string();
             assert!(error.contains(problem), "{text}: {error}");

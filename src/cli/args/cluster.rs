@@ -76,7 +76,12 @@ fn source_address(text: &str) -> Result<Address, String> {
     if !text.contains(':') || Path::new(text).is_file() {
         return Err("it is no URL such as http://old:2379; to import a file, pass it with --file".to_owned());
     }
-    text.parse::<Address>().map_err(|error| error.to_string())
+    let address = text.parse::<Address>().map_err(|error| error.to_string())?;
+    // An address without a port gets the default port of Aspen, which is not that of etcd.
+    if !text.starts_with("unix:") && !text.contains(address.authority()) {
+        return Err("it needs a port, as in http://old:2379".to_owned());
+    }
+    Ok(address)
 }
 
 /// A command about tickets.

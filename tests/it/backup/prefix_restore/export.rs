@@ -117,6 +117,7 @@ async fn dry_run_shows_values_only_on_request_and_can_fail_on_drift() {
         ("import --file app.json --replace --diff", "--dry-run"),
         ("import --file app.json --replace --exit-code", "--dry-run"),
         ("import app.json", "pass it with --file"),
+        ("import http://localhost", "it needs a port"),
         ("restore --prefix app/ --rev 2 --replace --diff", "--dry-run"),
         ("restore old.aspen --output copy --diff", "cannot be used with"),
         ("restore --abort --diff", "cannot be used with"),
