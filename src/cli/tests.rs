@@ -327,6 +327,9 @@ async fn each_kind_of_failure_has_its_exit_code() {
     }
     let dead = TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap().to_string();
     assert_eq!(run_at(&dead, &["get", "a"], b"").await.exit, Exit::Unavailable);
+    let both = format!("{dead},{}", dead.replace("127.0.0.1", "localhost"));
+    let advice = run_at(&both, &["status"], b"").await.stderr;
+    assert!(advice.contains("addresses are correct") && !advice.contains(" status`"), "{advice}");
     let run = run_at(&dead, &["get", ""], b"").await;
     assert_eq!(run.exit, Exit::Usage, "an empty key is no matter of the cluster");
 }

@@ -203,7 +203,7 @@ impl ClientError {
                 "check that the nodes serve TLS at these addresses, that their CA is trusted (--ca-cert), and that they accept this client's certificate if they require one (--cert)"
             }
             Self::Unreachable { .. } => {
-                "check that the nodes are running and that the addresses are correct; `aspen status` shows whether they have a quorum"
+                "check that the nodes are running, that the addresses are correct, and that no firewall blocks them"
             }
             Self::NotUnderstood { .. } => "check that the address is the client port of an Aspen node",
             Self::Busy { .. } => "send fewer concurrent writes, or raise the timeout",
