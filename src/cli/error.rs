@@ -17,6 +17,7 @@ use aspen_client::token::HttpTokenError;
 use aspen_client::{Address, BuildError, ClientError};
 use aspen_model::json::{ErrorBody, FormError};
 use aspen_model::{ClusterId, KvError, NodeId, key_count};
+use aspen_transport::ticket::is_ticket;
 use bytesize::ByteSize;
 
 use self::connect::ConnectError;
@@ -28,6 +29,9 @@ use crate::local_node::LocalNode;
 /// The advice about a missing or wrong token. The node's own answer names the header that carries it.
 const TOKEN_ACTION: &str =
     "pass the file that contains the token with --token-file FILE, or set ASPEN_TOKEN_FILE";
+
+/// The advice about a ticket in the place of a token.
+const TICKET_ACTION: &str = "get a token from `aspen client add NAME --token` on a member. A client ticket opens a tunnel instead, with `aspen connect --ticket-file FILE`";
 
 /// The advice while authentication is on.
 const USER_ACTION: &str = "log in with --user NAME and that user's current password, or pass the token of the node or a client with --token-file FILE";
@@ -84,6 +88,8 @@ pub(super) enum CliError {
     Build(#[from] BuildError),
     #[error(transparent)]
     Token(#[from] HttpTokenError),
+    #[error("the token file {} holds a ticket, which is not a token", path.display())]
+    TicketAsToken { path: PathBuf, source: Box<CliError> },
     #[error(transparent)]
     Connect(#[from] ConnectError),
     #[error(transparent)]
@@ -269,7 +275,7 @@ impl CliError {
             Self::ChangedSince { .. } | Self::ChangedMeanwhile { .. } => Exit::NotFound,
             Self::Unsaved { source, .. } | Self::CannotUndo { source, .. } => source.exit(),
             Self::TooLargeToRestore { .. } => Exit::Refused,
-            Self::PartlyRestored { source, .. } => source.exit(),
+            Self::PartlyRestored { source, .. } | Self::TicketAsToken { source, .. } => source.exit(),
             Self::WritesInterrupted => Exit::OutcomeUnknown,
             Self::Lost { .. } | Self::SuspendedTooLong { .. } | Self::OldStore { .. } => Exit::Unavailable,
             Self::Behind { source, .. } => source.exit(),
@@ -280,6 +286,20 @@ impl CliError {
             Self::Bench(_) | Self::NotReady { .. } => Exit::Unavailable,
             _ => Exit::Usage,
         }
+    }
+
+    /// Names the cause of a refused token if its file holds a ticket.
+    pub(super) fn explain_ticket(self, token_file: Option<PathBuf>) -> Self {
+        let is_refused = match &self {
+            Self::Client(error) => matches!(error.code(), "unauthorized" | "unauthenticated"),
+            _ => false,
+        };
+        // A pipe cannot be read a second time.
+        let Some(path) = token_file.filter(|path| is_refused && path.is_file()) else { return self };
+        if std::fs::read_to_string(&path).is_ok_and(|text| is_ticket(&text)) {
+            return Self::TicketAsToken { path, source: Box::new(self) };
+        }
+        self
     }
 
     /// Whether whoever read the output has gone.
@@ -330,6 +350,10 @@ impl CliError {
             Self::KeyExists { .. } => ("key_exists", "to overwrite it, leave out --if-absent"),
             Self::LockHeld { action, .. } => ("lock_held", *action),
             Self::Token(_) => ("bad_token", TOKEN_ACTION),
+            Self::TicketAsToken { source, .. } => {
+                let action = TICKET_ACTION.to_owned();
+                return ErrorBody { message: self.to_string(), action, ..source.body() };
+            }
             Self::EmptyPrefix => ("empty_prefix", "to delete every key, run `aspen del --all`"),
             Self::NoSuchKey { .. } => ("no_such_key", "list the existing keys with `aspen range`"),
             Self::NoSuchPastKey { range, .. } => {

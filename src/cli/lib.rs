@@ -91,6 +91,8 @@ async fn run_command(mut cli: Cli, known: Option<KnownClusters>, mut terminal: T
     if !json {
         warnings.iter().for_each(|warning| terminal.note(&format!("warning: {warning}")));
     }
+    // With `--user`, no token is sent.
+    let token_file = cli.globals.token_file.clone().filter(|_| cli.globals.user.is_none());
     let result = match client_for(&mut cli, known.clone(), &mut terminal).await {
         Ok(client) => dispatch(cli, &client, known.as_ref(), &mut terminal).await,
         Err(error) => Err(error),
@@ -104,6 +106,7 @@ async fn run_command(mut cli: Cli, known: Option<KnownClusters>, mut terminal: T
         if error.is_closed_pipe() {
             return Exit::Done;
         }
+        let error = error.explain_ticket(token_file);
         terminal.complain(&error, &reach);
         error.exit()
     })

@@ -387,6 +387,23 @@ async fn a_missing_token_and_a_missing_backup_are_answered_with_what_to_type() {
 }
 
 #[tokio::test]
+async fn a_ticket_in_the_place_of_a_token_is_named_and_not_repeated() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let args = ["--token-file", file.path().to_str().unwrap(), "get", "a"];
+    for (kind, code, is_ticket) in [
+        ("aspenclient", "unauthorized", true),
+        ("aspenjoin", "unauthenticated", true),
+        ("aspentoken", "unauthorized", false),
+    ] {
+        std::fs::write(file.path(), format!("{kind}secretsecret\n")).unwrap();
+        let run = run_on(move |_, _| refused(401, code), &args, b"").await;
+        assert_eq!(run.exit, Exit::Refused, "{}", run.stderr);
+        assert_eq!(run.stderr.contains("holds a ticket"), is_ticket, "{}", run.stderr);
+        assert!(!run.stderr.contains("secretsecret"), "{}", run.stderr);
+    }
+}
+
+#[tokio::test]
 async fn sizes_are_for_people_unless_json_is_asked_for() {
     let mut reply = cluster(&["leader"], "serving");
     reply["disk"] =

@@ -4,3 +4,10 @@ pub(crate) mod client;
 pub mod join;
 pub mod node;
 mod saved;
+
+/// Whether a saved text begins like a ticket of any kind.
+pub fn is_ticket(text: &str) -> bool {
+    saved::is_kind::<client::ClientTicket>(text)
+        || saved::is_kind::<join::JoinTicket>(text)
+        || saved::is_kind::<node::NodeTicket>(text)
+}

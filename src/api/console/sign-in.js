@@ -7,7 +7,9 @@ import { sentence } from "./format.js";
 import { button, checkbox, field, notice, prose } from "./widgets.js";
 
 async function checked(secret) {
-  const refused = new Error("The node does not accept this token. Check that you copied all of it.");
+  const refused = new Error(/^aspen(client|join|node)/i.test(secret)
+    ? "This is a ticket, which is not a token. Ask an administrator for a token."
+    : "The node does not accept this token. Check that you copied all of it.");
   if (!/^[ -~]+$/.test(secret)) throw refused;
   await get("/cluster", { secret }).catch((error) => Promise.reject(error.status === 401 ? refused : error));
   return secret;
