@@ -40,6 +40,8 @@ pub(super) struct Running {
     due: Duration,
     /// Whether this node may be an intact member. If so, a request for a new ID that no leader answers adds no finding to its status.
     may_be_member: bool,
+    /// Whether a member of a cluster has answered the last request for a new ID.
+    has_found_cluster: bool,
     /// Why the node last asked for a new ID.
     cause: Cause,
     /// Whether the status shows `Decision::Wait` or `Decision::Copy`. The next attempt's outcome replaces those even if no leader answers.
@@ -61,6 +63,7 @@ impl Running {
             joining: None,
             is_calling: false,
             may_be_member: false,
+            has_found_cluster: false,
             cause: Cause::NoLeader,
             is_waiting: false,
         }
@@ -187,7 +190,9 @@ impl Running {
             return self.join(cx);
         };
         let (directory, cause) = (&node.directory, application.cause);
-        let is_expected = directory.came_in || directory.founding.is_some();
+        // An initial member may agree to a bootstrap during this round, and then find the new cluster before its first election.
+        let may_yet_agree = cause == Cause::Empty && self.founder.is_some() && !self.has_found_cluster;
+        let is_expected = directory.came_in || directory.founding.is_some() || may_yet_agree;
         self.may_be_member = cause == Cause::Disputed
             || application.refused_boot.is_none() && (cause == Cause::NoLeader || is_expected);
         (self.is_calling, self.cause) = (true, cause);
@@ -198,6 +203,7 @@ impl Running {
     }
 
     fn applied(&mut self, cx: &mut Context, outcome: Outcome) {
+        self.has_found_cluster = !matches!(outcome, Outcome::NoCluster);
         match outcome {
             Outcome::Admitted(admission) if self.has_id_of(&admission) => {
                 self.applicant.ticket = Some(admission.ticket.clone());

@@ -1,6 +1,6 @@
 use std::collections::BTreeSet;
 
-use aspen_model::{ClusterId, Founders, JoinRefusal, NodeId, NodeInfo, Peer, PublicKey};
+use aspen_model::{ClusterId, Founders, Founding, JoinRefusal, NodeId, NodeInfo, Peer, PublicKey};
 use aspen_store::metadata::proofs::{Exclusion, Proofs};
 use aspen_store::types::LogId;
 
@@ -269,6 +269,27 @@ fn a_machine_that_cannot_read_its_markers_does_not_apply() {
     assert!(
         matches!(&actions[..], [_, Action::Show(status), Action::Pause(_)] if status.contains("unreadable"))
     );
+}
+
+#[test]
+fn an_initial_member_reports_a_lost_quorum_only_of_a_cluster_that_it_has_not_agreed_to() {
+    for has_agreed in [true, false] {
+        let cluster_id = ClusterId::random();
+        let founders = Founders::new((NodeId(1), key(1)), [(NodeId(2), key(2))]);
+        let mut entry = machine(&[]);
+        let application = Some(Stopped::application(&entry.cx, Cause::Empty, Held::default()));
+        let node = Observation { directory: directory(cluster_id), application, ..Observation::default() };
+        entry.step(START, Event::Started { ticket: None, founders: Some(founders.clone()) });
+        entry.step(START, Event::Observed(Box::new(node.clone())));
+        let mut applying = Applying { entry, node };
+        assert_eq!(applying.probes(false, Markers::new()), []);
+
+        let founding = Founding { cluster_id, founders, incarnations: [(NodeId(1), 7)].into() };
+        applying.node.directory.founding = has_agreed.then_some(founding);
+        let actions = applying.probes(false, Markers::new());
+        let warns = matches!(&actions[..], [Action::Note(Decision::Wait { .. })]);
+        assert_eq!(warns, !has_agreed, "{actions:?}");
+    }
 }
 
 #[test]
