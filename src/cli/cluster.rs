@@ -1,6 +1,7 @@
 //! The cluster and its members.
 
 use std::collections::BTreeSet;
+use std::net::{IpAddr, SocketAddr};
 
 use aspen_client::{Address, ClientError, KnownClusters, KvClient, printable};
 use aspen_model::duration::human_ms;
@@ -218,7 +219,7 @@ fn print_members(terminal: &mut Terminal<'_>, status: &ClusterStatus) -> Result<
             member.node_id.to_string(),
             shown_role(status, member).to_string(),
             addresses.join(", "),
-            text(member.http_addr.map(|address| address.to_string())),
+            text(client_address(member)),
             text(member.matched_index.map(|index| index.to_string())),
             text(member.last_heard_ms.map(|ms| format!("{} ago", human_ms(ms)))),
             text(member.name.clone()),
@@ -226,6 +227,20 @@ fn print_members(terminal: &mut Terminal<'_>, status: &ClusterStatus) -> Result<
     };
     let header = ["ID", "ROLE", "ADDRESSES", "HTTP", "LOG", "HEARD FROM", "NAME"];
     terminal.table(&header, status.members.iter().map(row))
+}
+
+/// A member's client address. No client can connect to a wildcard, so an address of the member's machine takes its place.
+fn client_address(member: &Member) -> Option<String> {
+    let listens = member.http_addr?;
+    if !listens.ip().is_unspecified() {
+        return Some(listens.to_string());
+    }
+    // A socket on [::] takes IPv4 too, but one on 0.0.0.0 takes no IPv6.
+    let served = member.addresses.iter().map(SocketAddr::ip).filter(|ip| ip.is_ipv4() || listens.is_ipv6());
+    Some(match served.min_by_key(IpAddr::is_loopback) {
+        Some(ip) => SocketAddr::new(ip, listens.port()).to_string(),
+        None => format!("*:{}", listens.port()),
+    })
 }
 
 fn print_membership(terminal: &mut Terminal<'_>, changed: &MembershipChanged) -> Result<(), CliError> {

@@ -50,8 +50,18 @@ function summary({ members, revision, term, backups }) {
 
 const below = (text) => h("div", { class: "small" }, muted(text));
 
-function memberRow({ node_id, name, role, http_addr, reachable, report, reason, unreachable_since_ms }, members) {
-  const node = [h("strong", {}, `Node ${named({ node_id, name })}`), below(http_addr)];
+/** A member's client address. No client can connect to a wildcard, so an address of the member's machine takes its place. */
+export function clientAddress({ http_addr, addresses }) {
+  const [, wildcard, port] = http_addr?.match(/^(0\.0\.0\.0|\[::\]):(\d+)$/) ?? [];
+  if (!wildcard) return http_addr;
+  // A socket on [::] takes IPv4 too, but one on 0.0.0.0 takes no IPv6.
+  const served = addresses.filter((address) => wildcard === "[::]" || !address.startsWith("["));
+  const chosen = served.find((address) => !/^(127\.|\[::1\])/.test(address)) ?? served[0];
+  return chosen ? chosen.replace(/\d+$/, port) : `*:${port}`;
+}
+
+function memberRow({ node_id, name, role, http_addr, addresses, reachable, report, reason, unreachable_since_ms }, members) {
+  const node = [h("strong", {}, `Node ${named({ node_id, name })}`), below(clientAddress({ http_addr, addresses }))];
   if (!report) {
     const since = unreachable_since_ms && below(`since ${dateTime(unreachable_since_ms)}`);
     const state = reachable === false ? [badge("unreachable", "bad"), since] : badge(role);

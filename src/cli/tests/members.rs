@@ -35,6 +35,15 @@ async fn an_unreachable_member_is_shown_as_the_leader_only_while_there_is_one() 
 }
 
 #[tokio::test]
+async fn a_wildcard_is_not_shown_as_the_client_address_of_a_member() {
+    let mut reply = cluster(&["leader"], "serving");
+    reply["members"][0]["http_addr"] = json!("0.0.0.0:4600");
+    reply["members"][0]["addresses"] = json!(["127.0.0.1:4601", "[fd00::1]:4601", "10.0.0.1:4601"]);
+    let text = printed(&reply, &["member", "list"]).await;
+    assert!(text.contains(" 10.0.0.1:4600 "), "{text}");
+}
+
+#[tokio::test]
 async fn releases_that_report_the_same_version_are_told_apart_except_in_json() {
     let vitals = json!({"leader_priority": 1, "is_stopping": false, "clock_ms": 0});
     for (reported, cluster_version, vitals, shown) in [

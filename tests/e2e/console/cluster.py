@@ -39,6 +39,15 @@ def members_connections_and_activity_are_shown(person, node, other, _):
     with_slow_clock = person.driver.execute_script(script, [[sample(900_000, 30, 1)], [sample(2_000, 10, 5)]])
     assert with_slow_clock == [sample(900_000, 40, 2)], with_slow_clock
 
+    script = "return import('/console/cluster.js').then(({clientAddress}) => clientAddress(arguments[0]))"
+    for http_addr, addresses, shown in [
+        ("0.0.0.0:4600", ["127.0.0.1:4601", "[fd00::1]:4601", "10.0.0.1:4601"], "10.0.0.1:4600"),
+        ("[::]:4600", ["[fd00::1]:4601"], "[fd00::1]:4600"),
+        ("0.0.0.0:4600", [], "*:4600"),
+        ("10.0.0.2:4600", ["10.0.0.1:4601"], "10.0.0.2:4600"),
+    ]:
+        assert person.driver.execute_script(script, {"http_addr": http_addr, "addresses": addresses}) == shown
+
 
 def worst_trouble_comes_first(person, node, *_):
     def labels():
