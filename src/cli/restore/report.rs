@@ -5,6 +5,7 @@ use std::os::unix::ffi::OsStrExt;
 
 use aspen_backup::selection::Selector;
 use aspen_backup::undo::{Action, Basis, Change, Plan, Tally};
+use aspen_client::KvClient;
 use aspen_model::key_count;
 use aspen_store::suggest::PLACEHOLDER;
 use bytes::Bytes;
@@ -124,12 +125,21 @@ fn of_import(tally: &Tally, import: &str, delete: &str) -> String {
 }
 
 /// Says what follows from the result: whether the writes would be atomic, and what `aspen undo` can do.
-pub(super) fn advise(terminal: &mut Terminal<'_>, reach: &Reach, plan: &Plan) -> Result<(), CliError> {
+pub(super) fn advise(
+    client: &KvClient,
+    terminal: &mut Terminal<'_>,
+    reach: &Reach,
+    plan: &Plan,
+) -> Result<(), CliError> {
     if terminal.is_json() {
         return Ok(());
     }
     if plan.rules.is_dry_run && !plan.fits_one_write() {
         terminal.line("the changes exceed the default limits of one write, so they may not be atomic")?;
+    }
+    // The Hiqlite backend, whose clusters have no ID, keeps no history from which to undo.
+    if client.cluster_id().is_none() {
+        return Ok(());
     }
     let undo = |revisions: &str| reach.aspen(&undo_command(revisions, &plan.selectors));
     let later_writes =

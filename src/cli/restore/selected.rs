@@ -190,7 +190,7 @@ pub(crate) async fn carry_out(
     let too_large = if rules.is_dry_run { None } else { write(client, terminal, plan).await? };
     // A closed pipe must not hide a failure, so the result of printing comes last.
     let printed = report::print(terminal, plan)
-        .and_then(|()| report::advise(terminal, reach, plan))
+        .and_then(|()| report::advise(client, terminal, reach, plan))
         .and_then(|()| terminal.flush());
     let tally = &plan.tally;
     let count = tally.sum(&[Action::KeepChanged, Action::Conflict]);

@@ -138,6 +138,17 @@ fn a_node_that_stops_in_order_has_everything_when_it_is_back() {
 }
 
 #[test]
+fn an_import_suggests_no_undo_because_there_is_no_history() {
+    let dir = tempfile::tempdir().unwrap();
+    let first = Embedded::founded(dir.path());
+    let file = dir.path().join("app.json");
+    let export = json!({ "prefix": "app/", "keys": [{ "key": "app/a", "value": "1" }] });
+    std::fs::write(&file, export.to_string()).unwrap();
+    let said = first.node.aspen(&format!("import --file {}", file.display()));
+    assert!(said.contains("imported 1 key") && !said.contains("undo"), "{said}");
+}
+
+#[test]
 fn a_client_of_the_cluster_reads_and_writes_and_says_what_is_wrong() {
     let dir = tempfile::tempdir().unwrap();
     let first = Embedded::founded(dir.path());
