@@ -162,7 +162,9 @@ impl Plan {
             left_out: Spool::default(),
         };
         let mut last_changes = last_changes.map(|changes| changes.0.finish()).transpose()?;
-        let (mut spool, mut granted, mut leases) = (Spool::default(), BTreeSet::new(), Leases::Unknown);
+        let mut spool = Spool::default();
+        let mut granted = BTreeSet::new();
+        let mut leases = Leases::Unknown;
         old.progress = key_counter("compare");
         current.progress = old.progress.clone();
         while let Some(pair) = next_pair(&mut old, &mut current, last_changes.as_mut()).await? {
