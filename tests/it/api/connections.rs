@@ -341,7 +341,8 @@ async fn connections_are_limited_by_open_files_and_a_refusal_names_the_limit() {
     open.extend([(); 4].map(|()| connect(node.http())));
     let range = grpc("KV/Range", Full::<Bytes>::from(framed(b"\x0a\x01a")));
     let refused = http2_client(node.http()).await.send_request(range).await.unwrap();
-    assert_eq!(refused.headers()["grpc-status"], "8");
-    assert!(refused.headers()["grpc-message"].to_str().unwrap().contains("connections"), "{refused:?}");
+    assert_eq!(refused.headers()["grpc-status"], "14");
+    assert_eq!(refused.headers()["grpc-message"], "there is no connection available");
+    assert!(refused.headers()["aspen-reason"].to_str().unwrap().contains("connections"), "{refused:?}");
     assert_gets(&mut open[0], "", "/health");
 }
