@@ -370,7 +370,7 @@ impl StateReader {
 
     /// Whether a watch waits for the memory that the unsent events of others hold.
     pub fn is_short_of_event_memory(&self) -> bool {
-        self.watched.watches().is_short_of_memory()
+        self.watched.watches().reservations.has_waiter()
     }
 
     /// The number of open watches on this node.

@@ -124,7 +124,7 @@ pub(crate) struct Watches {
     open: Arc<()>,
     shared: SharedBytes,
     inboxes: Arc<Inboxes>,
-    reservations: Reservations,
+    pub(crate) reservations: Reservations,
 }
 
 impl Watches {
@@ -192,10 +192,6 @@ pub(crate) fn tell(state: &Arc<WatchedState>) {
 impl Watches {
     pub(crate) fn count(&self) -> u64 {
         Arc::strong_count(&self.open) as u64 - 1
-    }
-
-    pub(crate) fn is_short_of_memory(&self) -> bool {
-        self.reservations.has_waiter()
     }
 
     /// Delivers the next changes to the inboxes. Returns whether there may be more.

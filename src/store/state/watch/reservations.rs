@@ -60,7 +60,7 @@ impl Recipient {
 }
 
 /// The memory for events that were read from the history and are not sent yet.
-pub(super) struct Reservations {
+pub(crate) struct Reservations {
     pub(super) memory: FairQueue,
     /// The part of `memory` that slow clients may hold. They wait here first.
     slow_part: FairQueue,
@@ -75,7 +75,7 @@ impl Reservations {
         Self { memory: queue(bytes), slow_part: queue(bytes / 4 * 3), joinable: Mutex::default() }
     }
 
-    pub(super) fn has_waiter(&self) -> bool {
+    pub(crate) fn has_waiter(&self) -> bool {
         self.memory.has_waiter_of(|_| true) || self.slow_part.has_waiter_of(|_| true)
     }
 
