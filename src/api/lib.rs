@@ -28,6 +28,7 @@ mod fakes;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzz;
 mod http;
+mod idling;
 pub mod metrics;
 mod metrics_port;
 mod middleware;

@@ -134,10 +134,11 @@ impl OpenAccount {
 
     /// Charges the fixed memory of a call and the bytes of its headers, before its body is read.
     pub(crate) fn charge_call(&self, connection: &Connection, request: &Request) -> Result<Charge, ApiError> {
-        let priority = match super::is_write(request.uri().path()) {
+        let priority = match request.uri().path() {
             _ if connection.is_unauthenticated() || connection.is_for_probe => Priority::Unauthenticated,
-            true => Priority::Bulk,
-            false => Priority::Call,
+            path if super::is_write(path) => Priority::Bulk,
+            path if crate::idling::may_idle(path) => Priority::Stream,
+            _ => Priority::Call,
         };
         let fields = request.headers().iter().map(|(name, value)| name.as_str().len() + value.len());
         let head_bytes =

@@ -1,0 +1,20 @@
+//! Recognizes the calls that may stay open for ever: streams, and calls that wait for a lock.
+
+const PATHS: [&str; 6] = [
+    "/watch",
+    "/etcdserverpb.Watch/Watch",
+    "/etcdserverpb.Lease/LeaseKeepAlive",
+    "/v3lockpb.Lock/Lock",
+    "/v3electionpb.Election/Campaign",
+    "/v3electionpb.Election/Observe",
+];
+
+/// The paths of etcd's JSON gateway, without the prefix that names its version.
+const GATEWAY_PATHS: [&str; 5] =
+    ["watch", "lease/keepalive", "lock/lock", "election/campaign", "election/observe"];
+
+/// Whether a call of this path may stay open for ever.
+pub(crate) fn may_idle(path: &str) -> bool {
+    let of_gateway = path.strip_prefix("/v3/").or_else(|| path.strip_prefix("/v3beta/"));
+    of_gateway.is_some_and(|path| GATEWAY_PATHS.contains(&path)) || PATHS.contains(&path)
+}
