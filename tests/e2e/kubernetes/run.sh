@@ -4,9 +4,11 @@
 # this API server and with an old one.
 # kubeadm's preflight checks of the store come first.
 #
-#   tests/e2e/kubernetes/run.sh              runs the test
-#   tests/e2e/kubernetes/run.sh --check      only finds out whether it can run here
-#   tests/e2e/kubernetes/run.sh --prepare    only installs what it needs
+#   tests/e2e/kubernetes/run.sh                 runs the test
+#   tests/e2e/kubernetes/run.sh --many-kinds    instead runs an API server with 600 custom kinds on members of 256 MiB;
+#                                               it needs the permission to create a control group with a memory limit
+#   tests/e2e/kubernetes/run.sh --check         only finds out whether it can run here
+#   tests/e2e/kubernetes/run.sh --prepare       only installs what it needs
 #
 # Needs root or user namespaces. Kubernetes is taken from the PATH, or is installed by micromamba in the target directory.
 # ASPEN_BINARIES is a directory with aspen-node and aspen; without it they are built with the profile dev.
@@ -15,8 +17,12 @@ set -euo pipefail
 cd "$(dirname "$(realpath "${BASH_SOURCE[0]}")")/../../.."
 
 source scripts/lib/isolated.sh
+source scripts/lib/control-group.sh
 
-[[ $* =~ ^(|--check|--prepare)$ ]] || { echo "usage: tests/e2e/kubernetes/run.sh [--check | --prepare]" >&2; exit 2; }
+if [[ ! $* =~ ^(|--many-kinds|--check|--prepare)$ ]]; then
+  echo "usage: tests/e2e/kubernetes/run.sh [--many-kinds | --check | --prepare]" >&2
+  exit 2
+fi
 require install_missing python3:python3 ip:iproute2 unshare:util-linux openssl:openssl
 require isolated true
 find_kubernetes || cannot "it needs kube-apiserver, kube-controller-manager and kubectl, or micromamba to install them"
@@ -24,6 +30,13 @@ find_kubernetes || cannot "it needs kube-apiserver, kube-controller-manager and 
 if [[ $* == --prepare ]]; then
   prepare_grpc_scenario
   find_api_server "$KUBERNETES_OLD_VERSION"
+  exit
+fi
+
+if [[ $* == --many-kinds ]]; then
+  make_control_group
+  ulimit -n hard
+  run_scenario tests/e2e/kubernetes/many_kinds.py "$CONTROL_GROUP"
   exit
 fi
 

@@ -4,7 +4,6 @@ import shutil
 from pathlib import Path
 
 from control_group import ControlGroup
-
 from host import PATIENCE_S, Host
 from stores import MeasuredAspen
 

@@ -12,12 +12,12 @@ import dataset
 from behaviours import BEHAVIOURS
 from client import Client
 from cluster import Cluster
-from control_group import ControlGroup
 from faults import FAULTS
 from inspector import Inspector
 from model import Model
 from trial import run_trial
 
+from control_group import ControlGroup
 from host import Host
 from scenario import phase, print_logs, run
 

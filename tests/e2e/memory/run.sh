@@ -22,32 +22,13 @@ set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/../../.."
 
 source scripts/lib/isolated.sh
-
-# Prints the control group in which the test creates its own.
-parent_group() {
-  local own
-  own="$(awk -F: '$2 == "memory" { print $3 }' /proc/self/cgroup)"
-  if [[ -n $own ]]; then
-    echo "/sys/fs/cgroup/memory$own"
-  else
-    # In cgroup v2, only the root may have both processes and children with limits.
-    echo "/sys/fs/cgroup$(dirname "$(sed -n 's/^0:://p' /proc/self/cgroup)")"
-  fi
-}
-
-# Fails unless a process can enter a child of the group that has the memory controller.
-prepare_group() {
-  [[ -e $group/memory.limit_in_bytes ]] || echo +memory >"$group/cgroup.subtree_control" || return
-  mkdir "$group/probe" && (echo 0 >"$group/probe/cgroup.procs") && ls "$group/probe/memory.stat"
-}
+source scripts/lib/control-group.sh
 
 require install_missing python3:python3 cc:gcc ip:iproute2 unshare:util-linux
 require isolated true
 use_python_env memory tests/e2e/memory/requirements.txt
-group="$(mktemp -d "$(parent_group)/aspen-memory-XXXXXX" 2>&1)" || cannot "$group"
-trap 'find "$group" -depth -type d -exec rmdir {} +' EXIT
-require prepare_group
+make_control_group
 exit_if_setup_only "$@"
 (($# > 0)) || set -- --keys 5000
 ulimit -n hard
-run_scenario tests/e2e/memory/run.py --group "$group" "$@"
+run_scenario tests/e2e/memory/run.py --group "$CONTROL_GROUP" "$@"
