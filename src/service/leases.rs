@@ -6,6 +6,7 @@ use std::time::Duration;
 use aspen_model::{ClusterVersion, KeyRange, KvError, ReplyShare, Revision, limits};
 use aspen_raft::forward::{ForwardReply, ForwardRequest};
 use aspen_store::apply::lease_clock::LeaseTime;
+use aspen_store::mvcc::lease_keys::keys_in;
 use aspen_store::state::query::FIRST_STEP_MAX_BYTES;
 use bytes::Bytes;
 
@@ -19,13 +20,16 @@ use crate::{deadline, kv_error, left, millis, unreadable};
 /// How long a revocation waits for the leader to delete the lease's remaining keys. Each log entry deletes about a million.
 const REVOCATION_TIMEOUT_MS: u64 = 4 * limits::LARGE_DELETE_TIMEOUT_MS;
 
+/// The least memory that a key counts for if a lease's keys are written as JSON, because each of them becomes a value of its own.
+const JSON_KEY_MIN_BYTES: usize = 32;
+
 /// The details of a lease that a client receives.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LeaseView {
     pub time: LeaseTime,
-    /// The keys that are attached to it, if they were asked for.
-    pub keys: Vec<Bytes>,
-    /// The memory reservation for `keys`.
+    /// The keys that are attached to it, if they were asked for. [`keys_in`] reads them.
+    pub encoded_keys: Vec<u8>,
+    /// The memory reservation for `encoded_keys`.
     pub share: ReplyShare,
 }
 
@@ -115,20 +119,31 @@ impl Leases {
         };
         let Some(time) = time else { return Ok(None) };
         if !with_keys {
-            return Ok(Some(LeaseView { time, keys: Vec::new(), share: ReplyShare::default() }));
+            return Ok(Some(LeaseView { time, encoded_keys: Vec::new(), share: ReplyShare::default() }));
         }
         self.state.await_linearizable(until).await?;
-        let ReplyMemory { small, workspaces, whole_max_bytes, .. } = &*self.replies;
-        for (pool, max_bytes) in [(small, FIRST_STEP_MAX_BYTES), (workspaces, *whole_max_bytes)] {
-            // Twice the limit is reserved, because the vector of `Bytes` handles can take as much memory as the keys themselves.
-            let reserved = pool.reserve(2 * max_bytes).await?;
-            if let (keys, false) = self.replica.keys_of_lease(id, max_bytes).await? {
-                let share =
-                    reserved.into_share(size_of_val(&*keys) + keys.iter().map(Bytes::len).sum::<usize>());
-                return Ok(Some(LeaseView { time, keys, share }));
+        let ReplyMemory { small, workspaces, lease_keys_max_bytes, .. } = &*self.replies;
+        for (pool, max_bytes) in [(small, FIRST_STEP_MAX_BYTES), (workspaces, *lease_keys_max_bytes)] {
+            let reserved = pool.reserve(max_bytes).await?;
+            if let Some(encoded_keys) = self.replica.keys_of_lease(id, max_bytes).await? {
+                let share = reserved.into_share(encoded_keys.len());
+                return Ok(Some(LeaseView { time, encoded_keys, share }));
             }
         }
-        Err(KvError::RangeTooLarge { max_bytes: *whole_max_bytes })
+        Err(KvError::RangeTooLarge { max_bytes: *lease_keys_max_bytes })
+    }
+
+    /// Refuses to write a lease's encoded keys as JSON if they are too many for that. JSON takes several times their memory.
+    ///
+    /// # Errors
+    /// [`KvError::RangeTooLarge`].
+    pub fn ensure_keys_fit_json(&self, encoded_keys: &[u8]) -> Result<(), KvError> {
+        let max_bytes = self.replies.whole_max_bytes;
+        let bytes: usize = keys_in(encoded_keys).map(<[u8]>::len).sum();
+        if bytes.max(keys_in(encoded_keys).count() * JSON_KEY_MIN_BYTES) > max_bytes {
+            return Err(KvError::RangeTooLarge { max_bytes });
+        }
+        Ok(())
     }
 
     /// Returns enough of a lease's keys to decide whether permissions for `ranges` cover all of them. It reads this node's state,

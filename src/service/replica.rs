@@ -27,7 +27,6 @@ use aspen_store::state::StateReader;
 use aspen_store::state::disk_health::{DISK_WATCH_INTERVAL_MS, DiskHealth};
 use aspen_store::state::disk_space::NoSpace;
 use aspen_store::types::Vote;
-use bytes::Bytes;
 use futures::future::BoxFuture;
 
 use self::chain_progress::ChainProgress;
@@ -394,12 +393,8 @@ impl Replica {
         self.reader.cluster_version().map_err(unreadable)
     }
 
-    /// The first keys that are attached to a lease in this node's state, and whether there are more.
-    pub(crate) async fn keys_of_lease(
-        &self,
-        id: i64,
-        max_bytes: usize,
-    ) -> Result<(Vec<Bytes>, bool), KvError> {
+    /// The encoded keys of a lease in this node's state, or `None` if they exceed `max_bytes`.
+    pub(crate) async fn keys_of_lease(&self, id: i64, max_bytes: usize) -> Result<Option<Vec<u8>>, KvError> {
         self.read_in_time(deadline(), self.reader.keys_of_lease(id, max_bytes)).await?.map_err(unreadable)
     }
 

@@ -7,6 +7,7 @@ pub(crate) mod check;
 pub mod encoding;
 pub mod error;
 pub(crate) mod head;
+pub mod lease_keys;
 pub(crate) mod leases;
 pub(crate) mod lineage;
 pub mod listing;

@@ -35,6 +35,14 @@ impl Framed {
         Self(bytes)
     }
 
+    /// A message whose last fields are encoded already. Those are not copied if their vector has room for the rest.
+    pub(super) fn with_tail(message: &impl Message, mut tail: Vec<u8>) -> Self {
+        let mut head = plain_prefix(message.encoded_len() + tail.len()).to_vec();
+        message.encode(&mut head).expect("a vector grows");
+        tail.splice(..0, head);
+        Self(tail)
+    }
+
     pub(super) fn message(&self) -> &[u8] {
         &self.0[PREFIX_BYTES..]
     }

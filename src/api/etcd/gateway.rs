@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use aspen_model::messages::etcdserverpb::LeaseTimeToLiveResponse;
 use aspen_model::{ReplyShare, TxnResponse, limits};
 use aspen_store::memory::fair_queue::FairQueue;
 use axum::Extension;
@@ -83,6 +84,9 @@ pub(super) async fn answer(
                 }
             };
             drop(held);
+            if method.response.ends_with(LeaseTimeToLiveResponse::NAME) {
+                etcd.service()?.leases.ensure_keys_fit_json(answer.message())?;
+            }
             let factor = if method.response.ends_with(TxnResponse::NAME) { TXN_JSON_FACTOR } else { 1 };
             let reply_bytes = answer.message().len() * factor;
             let write = move || json::to_text(&method.response, answer.message());

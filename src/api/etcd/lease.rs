@@ -10,6 +10,8 @@ use aspen_model::messages::etcdserverpb::{
 use aspen_model::reply::Outcome;
 use aspen_model::{KeyRange, KvError, LeaseRevocation, Reply, ReplyShare};
 use aspen_store::mvcc::auth::Access;
+use aspen_store::mvcc::lease_keys::keys_in;
+use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt};
 use tokio::sync::Semaphore;
 
@@ -139,14 +141,14 @@ pub(super) async fn time_to_live(
         let unknown = LeaseTimeToLiveResponse { header, id, ttl: -1, ..LeaseTimeToLiveResponse::default() };
         return Ok(Answered::Whole(Framed::of(&unknown), ReplyShare::default()));
     };
-    for key in &lease.keys {
-        etcd.ensure_may_for_lease(&caller, &KeyRange::key(key.clone()), Access::Read)?;
+    for key in keys_in(&lease.encoded_keys) {
+        etcd.ensure_may_for_lease(&caller, &KeyRange::key(Bytes::copy_from_slice(key)), Access::Read)?;
     }
     etcd.ensure_current(&caller)?;
     let seconds = |time: std::time::Duration| i64::try_from(time.as_secs()).unwrap_or(i64::MAX);
     let (ttl, granted_ttl) = (seconds(lease.time.left), seconds(lease.time.ttl));
-    let response = LeaseTimeToLiveResponse { header, id, ttl, granted_ttl, keys: lease.keys };
-    Ok(Answered::Whole(Framed::of(&response), lease.share))
+    let response = LeaseTimeToLiveResponse { header, id, ttl, granted_ttl, keys: Vec::new() };
+    Ok(Answered::Whole(Framed::with_tail(&response, lease.encoded_keys), lease.share))
 }
 
 pub(super) async fn leases(

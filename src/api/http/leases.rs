@@ -6,8 +6,10 @@ use aspen_model::json::{Encoding, GrantForm, LeaseForm, LeaseLeftForm, LeasesFor
 use aspen_model::messages::etcdserverpb::{LeaseGrantRequest, LeaseRevokeRequest};
 use aspen_model::{KeyRange, KvError, signed};
 use aspen_store::mvcc::auth::Access;
+use aspen_store::mvcc::lease_keys::keys_in;
 use axum::extract::State;
 use axum::{Extension, Json};
+use bytes::Bytes;
 
 use super::extract::{PathParam, QueryParams};
 use crate::Shared;
@@ -57,12 +59,13 @@ pub(crate) async fn show(
 ) -> Result<Json<LeaseLeftForm>, ApiError> {
     let id = lease_id(id)?;
     let lease = shared.service()?.leases.get(id, true).await?.ok_or(KvError::LeaseNotFound)?;
+    shared.service()?.leases.ensure_keys_fit_json(&lease.encoded_keys)?;
     // This node may have lagged behind a change of permissions when the request came.
     let caller = shared.caller(&sender)?;
-    for key in &lease.keys {
-        shared.ensure_may_for_lease(&caller, &KeyRange::key(key.clone()), Access::Read)?;
+    for key in keys_in(&lease.encoded_keys) {
+        shared.ensure_may_for_lease(&caller, &KeyRange::key(Bytes::copy_from_slice(key)), Access::Read)?;
     }
-    let keys = lease.keys.iter().map(|key| encoding.encode(key, &"keys"));
+    let keys = keys_in(&lease.encoded_keys).map(|key| encoding.encode(key, &"keys"));
     Ok(Json(LeaseLeftForm {
         lease: id.cast_unsigned(),
         ttl_s: lease.time.ttl.as_secs(),

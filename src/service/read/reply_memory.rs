@@ -28,6 +28,9 @@ pub const FEW_OPERATIONS_MAX_COUNT: usize = 512;
 /// The most memory for one sort.
 const WORKSPACE_MAX_BYTES: usize = 64 * 1024 * 1024;
 
+/// The most memory for the keys of one lease. A gRPC message must stay below 2 GiB.
+const LEASE_KEYS_MAX_BYTES: usize = 1024 * 1024 * 1024;
+
 /// Time that a request waits for a pool in which no memory is released. A client that reads nothing gives way sooner.
 const WAIT_MS: u64 = 28_000;
 
@@ -46,6 +49,8 @@ pub struct ReplyMemory {
     pub(crate) workspace_bytes: usize,
     /// The most bytes of keys and values in a reply that is in memory all at once. Encoding it takes three times as much again.
     pub(crate) whole_max_bytes: usize,
+    /// The most bytes of a lease's encoded keys. gRPC sends them without a copy, so they may take more than other replies.
+    pub(crate) lease_keys_max_bytes: usize,
     few_operations: Pool,
     many_operations: Pool,
 }
@@ -73,6 +78,11 @@ impl ReplyMemory {
             workspaces: Pool(queue(2 * eighth)),
             workspace_bytes: WORKSPACE_MAX_BYTES.min(2 * eighth),
             whole_max_bytes: sizes.headroom_bytes / 4,
+            lease_keys_max_bytes: if sizes.is_scarce {
+                sizes.headroom_bytes / 2
+            } else {
+                LEASE_KEYS_MAX_BYTES.min(sizes.headroom_bytes)
+            },
             few_operations: Pool(queue(sizes.operations_bytes / 3)),
             many_operations: Pool(queue(sizes.operations_bytes / 3 * 2)),
         }

@@ -41,21 +41,6 @@ pub(crate) fn lease(tables: &Tables, id: u64) -> Result<Option<Lease>, StateErro
     read::header(tables, Table::Leases, &lease_key(id))
 }
 
-/// A lease's keys in key order, up to `max_count` keys and `max_bytes` in total, and whether it has more.
-pub(crate) fn keys_of_lease(
-    tables: &Tables,
-    id: u64,
-    max_count: usize,
-    max_bytes: usize,
-) -> Result<(Vec<Bytes>, bool), StateError> {
-    let mut keys = Vec::new();
-    let more = visit_keys_of_lease(tables, id, max_count, max_bytes, |key| {
-        keys.push(Bytes::copy_from_slice(key));
-        Ok(())
-    })?;
-    Ok((keys, more))
-}
-
 /// Visits a lease's keys in key order, up to `max_count` keys and `max_bytes` in total. Returns whether it has more.
 pub(crate) fn visit_keys_of_lease(
     tables: &Tables,

@@ -30,7 +30,7 @@ use crate::mvcc::lineage::{self, Lineage};
 use crate::mvcc::listing::Listing;
 use crate::mvcc::machine::Machine;
 use crate::mvcc::release::{self, AutomaticRemoval};
-use crate::mvcc::{admissions, audit, read};
+use crate::mvcc::{admissions, audit, lease_keys, read};
 use crate::{apply, runtime};
 
 /// On a full disk, the state is defragmented only if that frees at least this many bytes. Even a new file has
@@ -249,18 +249,13 @@ impl StateReader {
         self.state.leases()
     }
 
-    /// The first keys that are attached to a lease in the newest applied state, and whether there are more. The caller must set a timeout.
+    /// The [encoded keys](lease_keys) of a lease in the newest applied state, or `None` if they exceed `max_bytes`. The caller must set a timeout.
     ///
     /// # Errors
     /// If the state cannot be read.
-    pub async fn keys_of_lease(&self, id: i64, max_bytes: usize) -> Result<(Vec<Bytes>, bool), StateError> {
+    pub async fn keys_of_lease(&self, id: i64, max_bytes: usize) -> Result<Option<Vec<u8>>, StateError> {
         let keys = self.state.read_on_pool(ReadPriority::Last, move |tables, _| {
-            crate::mvcc::leases::keys_of_lease(
-                tables,
-                id.cast_unsigned(),
-                max_bytes / size_of::<Bytes>(),
-                max_bytes,
-            )
+            lease_keys::encode(tables, id.cast_unsigned(), max_bytes)
         });
         keys.await
     }

@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use aspen_model::messages::etcdserverpb::{LeaseTimeToLiveRequest, LeaseTimeToLiveResponse};
 use aspen_model::{
     KeyRange, LeaseGrantRequest, LeaseGrantResponse, PutRequest, PutResponse, RangeRequest, RangeResponse,
     TxnRequest, TxnResponse, limits,
@@ -105,6 +106,35 @@ async fn a_large_delete_and_a_large_revocation_take_little_memory() {
         let (client, all) = (Grpc::connect(node.http()).await, RangeRequest::from(KeyRange::all()));
         assert_eq!(client.call::<RangeResponse>("KV/Range", &all).await.unwrap().count, 0);
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn smallest_node_lists_more_keys_of_a_lease_over_grpc_than_as_json() {
+    let dir = tempfile::tempdir().unwrap();
+    let node = limited(dir.path(), Some(480));
+    let client = Grpc::connect(node.http()).await;
+    let grant = LeaseGrantRequest { id: 1, ttl: 600 };
+    client.call::<LeaseGrantResponse>("Lease/LeaseGrant", &grant).await.unwrap();
+    let attach = async |keys: &[String]| {
+        for batch in keys.chunks(100) {
+            let put = |key: &String| PutRequest { lease: 1, ..PutRequest::new(key.clone(), "") }.into();
+            let txn = TxnRequest { success: batch.iter().map(put).collect(), ..TxnRequest::default() };
+            client.call::<TxnResponse>("KV/Txn", &txn).await.unwrap();
+        }
+    };
+    let request = LeaseTimeToLiveRequest { id: 1, keys: true };
+    let keys = Vec::from_iter((1_000..3_000).map(|number| format!("{number:.<2000}")));
+
+    // 3 MB are above the limit of JSON, which is 1.5 MiB, and below that of gRPC.
+    attach(&keys[..1_500]).await;
+    let lease: LeaseTimeToLiveResponse = client.call("Lease/LeaseTimeToLive", &request).await.unwrap();
+    assert_eq!((lease.id, lease.granted_ttl), (1, 600));
+    assert!(lease.keys.iter().eq(&keys[..1_500]));
+    assert_eq!(node.get("/leases/1").json()["error"]["code"], "range_too_large");
+    assert_eq!(node.post("/v3/lease/timetolive", &json!({"ID": 1, "keys": true})).status, 429);
+
+    attach(&keys[1_500..]).await;
+    client.call::<LeaseTimeToLiveResponse>("Lease/LeaseTimeToLive", &request).await.unwrap_err();
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -4,7 +4,7 @@ use aspen_model::LeaseRevocation;
 
 use super::*;
 use crate::apply::lease_clock::LeaseChange;
-use crate::mvcc::leases::keys_of_lease;
+use crate::mvcc::lease_keys;
 
 fn grant(id: i64) -> Request {
     Request::new(LeaseGrantRequest { ttl: 60, id })
@@ -19,7 +19,8 @@ fn put_with(k: &str, lease: i64) -> Request {
 }
 
 fn attached(tables: &Tables, id: u64) -> Vec<Bytes> {
-    keys_of_lease(tables, id, usize::MAX, usize::MAX).unwrap().0
+    let encoded = lease_keys::encode(tables, id, usize::MAX).unwrap().unwrap();
+    lease_keys::keys_in(&encoded).map(Bytes::copy_from_slice).collect()
 }
 
 #[test]
