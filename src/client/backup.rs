@@ -17,6 +17,9 @@ use super::{Address, ClientError, Decoded, Effect, KvClient, to_json};
 /// Time for the next piece of a backup to arrive. A node may pause for long on a slow disk.
 const PIECE_TIMEOUT_MS: u64 = 30_000;
 
+/// The most time that a pause of this process, as by Ctrl-Z, takes from `PIECE_TIMEOUT_MS`.
+const WAIT_STEP_MS: u64 = 1_000;
+
 /// Time to report the progress of a chain. A node answers within a second, and the next report follows in seconds.
 const PROGRESS_TIMEOUT_MS: u64 = 1_500;
 
@@ -174,8 +177,8 @@ impl BackupBody {
         let broken_off = |reason| ClientError::BrokenOff { address: self.address.clone(), reason };
         let bound_ms = PIECE_TIMEOUT_MS;
         loop {
-            let frame = tokio::time::timeout(Duration::from_millis(bound_ms), self.body.frame()).await;
-            match frame.map_err(|_| broken_off(format!("no data arrived for {bound_ms} ms")))? {
+            let frame = within_running_time(bound_ms, self.body.frame()).await;
+            match frame.ok_or_else(|| broken_off(format!("no data arrived for {bound_ms} ms")))? {
                 None => return Ok(None),
                 Some(Err(error)) => return Err(broken_off(with_causes(&error))),
                 Some(Ok(frame)) => {
@@ -188,5 +191,35 @@ impl BackupBody {
                 }
             }
         }
+    }
+}
+
+/// Waits for `work` until this process has run for `bound_ms`. A single timer would expire during a pause of the process, before the
+/// connection could read what has arrived meanwhile.
+async fn within_running_time<T>(bound_ms: u64, work: impl Future<Output = T>) -> Option<T> {
+    let mut work = std::pin::pin!(work);
+    for _ in 0..bound_ms / WAIT_STEP_MS {
+        if let Ok(result) = tokio::time::timeout(Duration::from_millis(WAIT_STEP_MS), &mut work).await {
+            return Some(result);
+        }
+    }
+    None
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::FutureExt;
+    use tokio::time::Instant;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn pause_of_the_process_does_not_use_up_the_time_for_a_piece() {
+        let mut waiting = Box::pin(within_running_time(PIECE_TIMEOUT_MS, std::future::pending::<()>()));
+        assert_eq!((&mut waiting).now_or_never(), None);
+        tokio::time::advance(Duration::from_secs(120)).await;
+        let resumed = Instant::now();
+        assert_eq!(waiting.await, None);
+        assert_eq!(resumed.elapsed().as_secs(), 29);
     }
 }
