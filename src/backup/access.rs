@@ -11,7 +11,7 @@ pub struct Access {
     pub s3: S3Settings,
 }
 
-/// How to reach `s3://` locations. What is not set comes from the environment.
+/// How to reach `s3://` locations. Settings that are not given come from the environment.
 #[derive(Clone, Debug, Default)]
 pub struct S3Settings {
     pub endpoint: Option<String>,

@@ -24,7 +24,7 @@ pub enum Destination {
     Object(Object),
 }
 
-/// A backup that is being written. It is invisible under its name until it is kept.
+/// A backup that is being written. It appears under its name only after [`Output::keep`].
 pub enum Output {
     File { path: PathBuf, partial: Option<Partial>, writeback: Writeback, may_replace: bool },
     Object(Upload),
@@ -198,7 +198,7 @@ impl Output {
     /// Returns once the backup is stored under its name.
     pub async fn keep(&mut self) -> Result<(), Error> {
         match self {
-            // Another one may have been made meanwhile.
+            // Another backup may have created the file since this one began.
             Self::File { path, may_replace: false, .. } if path.exists() => {
                 Err(Error::FileExists { path: path.clone() })
             }
@@ -207,7 +207,7 @@ impl Output {
                     .finish()
                     .await
                     .map_err(|source| Error::OutputFile { path: path.clone(), source })?;
-                // A chain is written on this thread while a large backup is synced.
+                // The sync runs on another thread, because this thread must go on writing a chain.
                 let (partial, path) = (partial.take().expect(OPEN), path.clone());
                 tokio::task::spawn_blocking(move || partial.keep(&path))
                     .await

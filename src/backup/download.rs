@@ -18,7 +18,7 @@ pub async fn download<E: From<Error>>(
     download_after(Bytes::new(), body, recipients, write).await
 }
 
-/// The same for a response from which `front` was read already.
+/// Like [`download`], for a response whose first bytes were already read into `front`.
 pub(crate) async fn download_after<E: From<Error>>(
     front: Bytes,
     mut body: BackupBody,

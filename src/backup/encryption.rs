@@ -17,7 +17,7 @@ use crate::error::storage::StorageError;
 /// Longest header of an encrypted file. The library would read one of any length into memory.
 pub const HEADER_MAX_BYTES: usize = 64 * 1024;
 
-/// Recipients of one backup.
+/// The most recipients of one backup.
 const RECIPIENTS_MAX_COUNT: usize = 32;
 
 // A post-quantum recipient takes 1.6 kB of the header.
@@ -55,7 +55,8 @@ impl Recipients {
         !self.0.is_empty()
     }
 
-    /// A number that shows whether the keys were changed, whatever their order. It is in names, so it must stay stable.
+    /// Returns a digest of the keys that does not depend on their order. It is part of file names, so it must
+    /// stay stable.
     pub fn digest(&self) -> u64 {
         let keys: BTreeSet<_> = self.0.iter().map(|(_, text)| text.to_ascii_lowercase()).collect();
         let digest = Md5::digest(String::from_iter(keys));
@@ -107,7 +108,8 @@ pub struct Encryption {
     ciphertext: Ciphertext,
 }
 
-/// What was encrypted and not yet taken. It is shared, because the library's writer does not lend out its output.
+/// Encrypted bytes that the caller has not taken yet. The buffer is shared, because age's writer gives no
+/// access to its output.
 #[derive(Clone, Default)]
 struct Ciphertext(Rc<RefCell<Vec<u8>>>);
 

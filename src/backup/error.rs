@@ -79,7 +79,7 @@ impl Error {
         }
     }
 
-    /// The error in the format of the HTTP API's.
+    /// Converts the error to the error format of the HTTP API.
     pub fn body(&self) -> ErrorBody {
         let (code, action) = match self {
             Self::Client(error) => (error.code(), error.action()),

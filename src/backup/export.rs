@@ -70,7 +70,7 @@ fn encode(bytes: &[u8]) -> String {
     }
 }
 
-/// Raw values point into the text, which gives each mistake its line.
+/// An export as it is parsed. The raw values point into the text, so that an error can name its line.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields, expecting = "an object with `prefix` and `keys`")]
 struct JsonFile<'t> {

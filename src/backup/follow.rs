@@ -5,7 +5,8 @@
 //! # Invariants
 //! - A chain is continued only while the cluster still has the history that the chain holds.
 //! - A chain is written until the next one is restorable, and only then are older ones deleted.
-//! - Any number of copies can write to one directory. None waits for another, and none holds a lock.
+//! - Any number of copies of the command can write to one directory. None waits for another, and none holds a
+//!   lock.
 
 mod base;
 mod clock;
@@ -52,7 +53,8 @@ const RENEWAL_BACKOFF_MAX_MS: u64 = 600_000;
 /// A full backup is delayed at random by up to this share of `--full-every`, so that one of several copies takes it.
 const JITTER_SHARE: f64 = 0.05;
 
-/// Follows the cluster until `stop` is ready, or an error arises that waiting does not resolve. Each `demand` starts a new chain.
+/// Follows the cluster until `stop` is ready, or an error arises that waiting does not resolve. Each signal
+/// on `demand` starts a new chain.
 pub fn run<'r>(
     settings: Settings<'r>,
     stop: LocalBoxFuture<'r, ()>,
@@ -133,7 +135,8 @@ fn age(clock: Clock, time_ms: u64) -> Duration {
     Duration::from_millis(clock.ms_at(Instant::now()).saturating_sub(time_ms))
 }
 
-/// Ends a broken chain, and moves the cluster's metric back to what can still be restored of it.
+/// Ends a broken chain, and moves the cluster's chain metric back to the last time that can still be
+/// restored.
 async fn report_break(job: &Job<'_>, id: ChainId, clock: Clock, (reason, last): scrub::Break) {
     job.announce_end(id, last.unwrap_or(id.base), &reason);
     job.note("the newest changes cannot be restored until another chain has started");
@@ -144,7 +147,7 @@ fn jitter(period: Duration) -> Duration {
     period.mul_f64(JITTER_SHARE * (RandomState::new().hash_one(()) as f64 / u64::MAX as f64))
 }
 
-/// Finds a chain to write while there is none.
+/// Resumes or starts a chain while none is being written. It retries until an error is permanent.
 async fn first_chain(
     job: &Job<'_>,
     previous: Option<ChainId>,
@@ -197,7 +200,7 @@ async fn next_chain(
         previous.is_none_or(|previous| id != previous && is_recent) && !job.broken.borrow().contains(&id)
     };
     let attempt = async {
-        // A chain that is to be replaced is no successor.
+        // A chain without a seal must itself be replaced, so it cannot succeed the previous chain.
         if let Some(chain) =
             own().next().filter(|it| is_wanted(it.id) && (previous.is_none() || it.seal().is_some()))
         {
@@ -215,13 +218,14 @@ async fn next_chain(
     if matches!(&result, Err(Halt::Failed(error)) if error.is_full())
         && let Some(chain) = own().find(|chain| job.is_sound(chain))
     {
-        // A lower `--keep` must free a full store, to which nothing can be written first.
+        // Apply `--keep` now, because lowering it must free a full store, in which no chain can start.
         expiry::apply(job, chain.id, chain.end()).await.ok();
     }
     result
 }
 
-/// The chains that a cluster at this revision may continue, the newest first. A later one is of a history that was rolled back.
+/// Returns the chains that a cluster at this revision may continue, the newest first. A chain that begins at
+/// a higher revision is of a history that was rolled back.
 fn continuable(chains: &[Chain], cluster_id: ClusterId, revision: Revision) -> impl Iterator<Item = &Chain> {
     chains.iter().rev().filter(move |it| {
         it.id.cluster_id == cluster_id && it.base.is_some() && it.id.base.revision <= revision
@@ -234,7 +238,8 @@ async fn resume(job: &Job<'_>, chain: &Chain, clock: Clock, users: u64) -> Resul
     if scrub::is_archived(job, chain.id).await {
         return Err(Halt::Ended(End::Archived));
     }
-    // Nothing can verify the files of a chain without a seal, or that the cluster still has the changes of a provisional file.
+    // Without a seal, the chain's files cannot be verified. After a provisional file, the cluster may no
+    // longer have the last changes. In both cases a new chain must follow.
     let is_to_be_replaced = chain.seal().is_none() || chain.end().revision > tail.end.revision;
     let mut writer = Writer::new(job, tail);
     (writer.has_base, writer.is_to_be_replaced) = (true, is_to_be_replaced);

@@ -118,7 +118,7 @@ pub fn of_chain<E: From<Error>>(
 }
 
 struct Listing {
-    /// No change up to this revision is still to be listed.
+    /// All changes up to this revision have been listed.
     listed: Revision,
     /// The rows of a full backup, which come in the order of their keys.
     puts: Spool,

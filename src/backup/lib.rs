@@ -1,5 +1,6 @@
 //! Reads and writes backups: single ones, chains and snapshots of etcd, in files, pipes and S3 stores.
-//! [`rows`] and [`history`] read them like the cluster, and [`undo`] puts some of their keys back.
+//! [`rows`] and [`history`] read a backup and the cluster through one interface, and [`undo`] puts some of
+//! their keys back.
 //!
 //! The formats are in `aspen-store`, because nodes write them too. `aspen-cli` passes in the arguments, and prints the results.
 

@@ -1,4 +1,4 @@
-//! Tells a file from an S3 object.
+//! Parses a location as a file or an S3 object.
 
 use std::path::Path;
 

@@ -12,15 +12,15 @@ use std::path::{Path, PathBuf};
 
 use crate::error::Error;
 
-/// How often the partial file of a backup is opened. One attempt may remove a stale file, and others can fail because
-/// another backup to the same file ended at that moment.
+/// The most attempts to open the partial file of a backup. One attempt may remove a stale file, and others
+/// can fail because another backup to the same file ended at that moment.
 const PARTIAL_OPENS_MAX_COUNT: usize = 10;
 
-/// Behind the name of a file that is not whole yet.
+/// The suffix of a file that is not complete yet.
 pub const PARTIAL: &str = ".partial";
 
-/// A file that is not complete yet. It is removed unless it is kept. Whoever holds the lock on the file that has
-/// the name is the only one who writes to it, renames it or removes it.
+/// A file that is not complete yet. It is removed on drop unless it was kept. Only the process that has
+/// locked the file at this path writes, renames or removes it.
 pub struct Partial {
     path: PathBuf,
     file: Option<File>,
@@ -34,7 +34,8 @@ impl Partial {
         for _ in 0..PARTIAL_OPENS_MAX_COUNT {
             match lock(&path) {
                 Ok(Some(file)) => return Ok(Self { path, file: Some(file) }),
-                // A stale file was removed, or another backup has ended and taken the name from the opened file.
+                // Try again: a stale file was removed, or another backup has finished and renamed or removed
+                // the opened file.
                 Ok(None) => {}
                 Err(TryLockError::WouldBlock) => break,
                 Err(TryLockError::Error(source)) => return Err(Error::OutputFile { path, source }),
@@ -52,7 +53,7 @@ impl Partial {
         written.map_err(|source| Error::OutputFile { path: self.path.clone(), source })
     }
 
-    /// Gives it its name, once it is on the disk.
+    /// Syncs the file, and renames it to `path`.
     pub fn keep(mut self, path: &Path) -> Result<(), Error> {
         let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
         let mut keep = || -> io::Result<()> {
@@ -84,7 +85,8 @@ pub fn remove_if_abandoned(path: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Opens a file in order to lock it. To open a named pipe would block, and a dangling link has nothing to lock.
+/// Opens an existing file in order to lock it. It refuses a named pipe, whose open would block, and a
+/// dangling link, which has nothing to lock.
 fn open_existing(path: &Path) -> io::Result<File> {
     if !fs::symlink_metadata(path)?.is_file() && !path.is_file() {
         return Err(io::Error::other("it exists and is not a regular file; remove it"));
@@ -92,9 +94,10 @@ fn open_existing(path: &Path) -> io::Result<File> {
     OpenOptions::new().write(true).open(path)
 }
 
-/// Creates and locks a file, and returns it if it still has the name. A stale file is removed, because others may read it.
+/// Creates and locks a file, and returns it if it is still at `path`. A stale file is removed instead of
+/// reused, because other users may be able to read it.
 fn lock(path: &Path) -> Result<Option<File>, TryLockError> {
-    // For its owner alone: all that the cluster holds is in it.
+    // Only the owner may read the file, because it has all of the cluster's data.
     let created = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path);
     let is_new = created.is_ok();
     let opened = match created {

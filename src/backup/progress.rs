@@ -1,4 +1,4 @@
-//! What long work shows while it runs.
+//! Progress bars and notes for long operations.
 
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
 

@@ -24,12 +24,13 @@ pub struct Whole {
 }
 
 impl Whole {
-    /// Whether an etcd wrote it. Aspen's nodes are numbered from 1.
+    /// Whether the backup was converted from a snapshot of etcd. It then has node ID 0, whereas Aspen's nodes
+    /// are numbered from 1.
     pub fn is_of_etcd(&self) -> bool {
         self.header.origin.node_id.0 == 0
     }
 
-    /// Says how much the backup holds, and of which cluster.
+    /// Describes the backup's size, revision and cluster in one line.
     pub fn describe(&self) -> String {
         let BackupHeader { origin, revision, keys } = self.header;
         let cluster = match origin.cluster_id {
@@ -55,7 +56,7 @@ pub fn check_file(source: &Source, notes: Notes<'_>) -> Result<Whole, Error> {
     Ok(Whole { bytes: converted.bytes, ..whole })
 }
 
-/// A backup that is decoded, and what was found in it so far.
+/// Verifies a backup chunk by chunk, and collects its header and totals.
 #[derive(Default)]
 pub(crate) struct Check {
     decoder: BackupDecoder,
@@ -113,7 +114,7 @@ impl BackupReader {
         Self { path: path.to_owned(), file, piece: vec![0; READ_BYTES], check: Check::default() }
     }
 
-    /// Reads the first part.
+    /// Reads the header, which is the first part of the file.
     pub fn header(&mut self) -> Result<BackupHeader, Error> {
         let Some(Decoded::Header(header)) = self.next_part()? else {
             unreachable!("the decoder returns the header first, or an error");
@@ -126,7 +127,7 @@ impl BackupReader {
         self.check.decoder.catalog()
     }
 
-    /// The next part; none at the end of the file, which is then whole.
+    /// Returns the next part, or `None` once the entire file is read and verified.
     pub fn next_part(&mut self) -> Result<Option<Decoded>, Error> {
         let bad = |source| Error::BadBackup { path: self.path.clone(), source };
         loop {

@@ -19,7 +19,7 @@ use futures::{StreamExt, stream};
 use super::destination::Destination;
 use crate::error::storage::StorageError;
 
-// Backups of earlier runs are recognized by these, so they must stay stable.
+// The parts of a generated name. Backups of earlier runs are recognized by them, so they must stay stable.
 pub(crate) const PREFIX: &str = "aspen-";
 const TIME: &str = "%Y-%m-%dT%H-%M-%S%.3fZ";
 const SUFFIX: &str = ".backup";
@@ -104,20 +104,20 @@ pub async fn delete(
 ) -> Result<(), StorageError> {
     let deletes = stream::iter(names).map(|name| directory.join(&name).delete());
     let mut deletes = deletes.buffer_unordered(DELETES_MAX_COUNT);
-    // One backup that is locked against deletion must not keep all others.
+    // One backup that is locked against deletion must not prevent the deletion of the others.
     let mut refusal = None;
     while let Some(deleted) = deletes.next().await {
         match deleted {
             Err(error) if error.failure().is_some_and(|failure| failure.is_transient()) => return Err(error),
             Err(error) => refusal = refusal.or(Some(error)),
-            // A local file is deleted without a wait, and a chain is written on the same thread.
+            // Deleting a local file never yields, and the same thread must go on writing a chain.
             Ok(()) => tokio::task::yield_now().await,
         }
     }
     refusal.map_or(Ok(()), Err)
 }
 
-/// The backups to delete, out of all in a directory in their order.
+/// Returns the backups to delete. `names` are all backups in the directory, the oldest first.
 fn expired(names: impl Iterator<Item = Name>, new: &Name, cluster_id: ClusterId, keep: u32) -> Vec<Name> {
     let mut older: Vec<_> =
         names.filter(|name| name.cluster_id == Some(cluster_id) && name.time < new.time).collect();

@@ -18,7 +18,7 @@ use crate::selection::Selection;
 use crate::source::Source;
 use crate::spool::{Spool, Spooled};
 
-/// Keys of one page. The node also limits its bytes.
+/// The most keys in one page. The node also limits a page's bytes.
 const PAGE_MAX_KEYS: u64 = 1_000;
 
 /// The revision at which the cluster is read.
@@ -27,7 +27,7 @@ pub enum At {
     /// The newest one at the time of the first page.
     #[default]
     FirstPage,
-    /// The newest one at the time of each page, which no compaction can overtake.
+    /// The newest revision at the time of each page, so that a compaction cannot fail the read.
     EachPage,
     Revision(Revision),
 }
@@ -56,7 +56,7 @@ pub struct Rows<'c> {
     pub cluster_id: Option<ClusterId>,
     revision: Revision,
     page: VecDeque<KeyValue>,
-    /// It also counts the keys that are not selected.
+    /// Counts the keys that were read, including those that are not selected.
     pub(crate) progress: ProgressBar,
 }
 
@@ -87,7 +87,7 @@ impl<'c> Rows<'c> {
         Ok(Self { cluster_id: header.origin.cluster_id, ..rows })
     }
 
-    /// All rows of the spool must have one rank.
+    /// Reads the rows of a spool. All of them must have the same rank.
     pub(crate) fn of_spool(spool: Spool, revision: Revision) -> Result<Self, Error> {
         Ok(Self::new(Origin::Spool(spool.finish()?), KeyRange::all().into(), revision))
     }
@@ -108,7 +108,8 @@ impl<'c> Rows<'c> {
         self.revision
     }
 
-    /// The keys that come next, until the caller removes them. It is empty only at the end.
+    /// Returns the next keys, which stay in the page until the caller removes them. The page is empty only at
+    /// the end.
     pub async fn page(&mut self) -> Result<&mut VecDeque<KeyValue>, Error> {
         while self.page.is_empty()
             && let Some(origin) = &mut self.origin

@@ -17,7 +17,7 @@ use age::{Decryptor, Encryptor, Identity, Recipient, pq};
 
 use crate::error::Error;
 
-/// The place for large temporary files. `/tmp` is often in memory.
+/// The directory for large temporary files. `/tmp` is often in memory.
 const LARGE_TEMPORARY_DIRECTORY: &str = "/var/tmp";
 
 /// The buffer of each open file. It equals a chunk of age's format.
@@ -112,7 +112,7 @@ pub struct Run {
     file: Rc<File>,
     key: Option<Rc<pq::Identity>>,
     pub records: u64,
-    /// Of all rows.
+    /// The total size of the rows.
     pub bytes: u64,
 }
 

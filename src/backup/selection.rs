@@ -30,7 +30,7 @@ impl Selector {
         }
     }
 
-    /// The key or the prefix that must be read to find its keys.
+    /// Returns the key or the prefix that must be read to find all selected keys.
     pub fn range(&self) -> KeyRange {
         match self {
             Self::Key(key) => KeyRange::key(key.clone()),
@@ -42,7 +42,8 @@ impl Selector {
         }
     }
 
-    /// Whether it is a prefix that ends inside a name of the key, as `shop` does in `shop-test`.
+    /// Whether this is a prefix that ends in the middle of one of the key's path segments, as `shop` does in
+    /// `shop-test`.
     fn splits_name_of(&self, key: &[u8]) -> bool {
         let Self::Prefix(prefix) = self else { return false };
         prefix.last().is_some_and(|last| !last.is_ascii_punctuation())
@@ -88,12 +89,12 @@ impl Selection {
         }
     }
 
-    /// They hold all selected keys, are in ascending order, and do not overlap.
+    /// Returns ranges that contain all selected keys. They are in ascending order, and do not overlap.
     pub fn ranges(&self) -> &[KeyRange] {
         &self.ranges
     }
 
-    /// Whether the key is selected only because a prefix ends inside one of its names.
+    /// Whether the key is selected only by prefixes that end in the middle of one of its path segments.
     pub(crate) fn is_neighbour(&self, key: &[u8]) -> bool {
         let mut matching = self.selectors.iter().filter(|selector| selector.contains(key)).peekable();
         matching.peek().is_some() && matching.all(|selector| selector.splits_name_of(key))

@@ -14,7 +14,7 @@ pub const SORT_BUFFER_BYTES: usize = 64 * 1024 * 1024;
 /// Memory of a change beside its key and row: its share of a half-full tree node, and two allocations.
 pub const ENTRY_OVERHEAD_BYTES: usize = 160;
 
-/// Runs that are merged at once. With the buffer's size, it lets 3 GiB of changes be sorted in one pass.
+/// The most runs that are merged at once. With the default buffer, 3 GiB of changes are sorted in one pass.
 const MERGED_RUNS_MAX_COUNT: usize = 64;
 
 pub struct Sorter {
@@ -23,7 +23,7 @@ pub struct Sorter {
     bytes: usize,
     max_bytes: usize,
     longest_key_bytes: usize,
-    /// The oldest first, each with the number of merges that it has been through.
+    /// The sorted temporary files, the oldest first. Each has the number of merges that it has been through.
     runs: Vec<(u32, Run)>,
 }
 
@@ -82,7 +82,7 @@ impl Sorter {
 pub struct Sorted {
     /// The unfinished runs with their numbers, ordered by their next key and then from old to new.
     readers: Vec<(usize, RunReader)>,
-    /// Of the rows that have not been read.
+    /// The total size of the rows that have not been read.
     pub bytes_left: u64,
 }
 

@@ -42,10 +42,10 @@ pub struct Source {
     generator: Option<Generator>,
 }
 
-/// Opens a backup that is stored nowhere.
+/// Opens a backup that is computed on demand instead of stored.
 type Generator = Box<dyn Fn() -> io::Result<Box<dyn Read>>>;
 
-/// Bytes whose start was read ahead, to tell their format.
+/// A stream whose first bytes were read ahead to detect its format.
 struct Input {
     start: Vec<u8>,
     rest: Box<dyn Read>,
@@ -93,7 +93,7 @@ impl Source {
         }
     }
 
-    /// Promises that it is opened only once, so that a pipe needs no copy.
+    /// Declares that the source is opened only once, so that a pipe needs no copy.
     pub fn read_once(self) -> Self {
         Self { is_read_once: true, ..self }
     }
@@ -103,7 +103,8 @@ impl Source {
         &self.path
     }
 
-    /// Returns its plain bytes. Reads block, and [`read_error`] explains their errors.
+    /// Returns a reader of the decrypted, unzipped backup. Reads block, and [`read_error`] converts their
+    /// errors.
     pub fn open(&self) -> Result<Box<dyn Read>, Error> {
         let failed = |error| read_error(&self.path, error);
         if let Some(generator) = &self.generator {
@@ -128,7 +129,8 @@ impl Source {
         self.converted.get()
     }
 
-    /// Also returns the content of an archive, if this call has unzipped one.
+    /// Opens the decrypted and unzipped content. Also returns the unzipped file, if this call has created
+    /// one.
     fn open_plain(&self) -> Result<(Input, Option<File>), Error> {
         let open =
             |file: &File| self.decrypt(Input::of_file(file).map_err(|error| read_error(&self.path, error))?);
@@ -154,7 +156,7 @@ impl Source {
         Ok((open(&unzipped)?, Some(unzipped)))
     }
 
-    /// Refuses content by its first bytes, before all of it is expanded.
+    /// Refuses content whose first bytes are of no known format, before all of it is unzipped.
     fn ensure_known(&self, start: &[u8]) -> Result<(), Error> {
         if is_snapshot(start) || is_encrypted(&self.path, start)? {
             return Ok(());
@@ -216,7 +218,8 @@ impl Source {
         input.file.take().map_or_else(|| self.copy("read", &mut input.into_reader(), 0), Ok)
     }
 
-    /// Copies at least `min_bytes` to a temporary file. It does not begin if they cannot fit, because a node may need that disk.
+    /// Copies `from`, which has at least `min_bytes`, to a temporary file. It fails at once if those do not
+    /// fit, because a node may need that disk.
     fn copy(&self, what: &'static str, from: &mut dyn Read, min_bytes: u64) -> Result<File, Error> {
         use io::ErrorKind::{FileTooLarge, QuotaExceeded, StorageFull};
         let (directory, mut copy) = temporary_file()?;
@@ -237,7 +240,7 @@ impl Source {
     }
 }
 
-/// Says whether a read failed in the store, in the decryption or on the disk.
+/// Converts a read error to an error that names its cause: the store, the decryption or the disk.
 pub fn read_error(path: &Path, error: io::Error) -> Error {
     let path = path.to_owned();
     let error = match error.downcast::<Error>() {

@@ -17,7 +17,8 @@ const _: () = assert!(REQUEST_CEILING_BYTES < SPOOL_MEMORY_MAX_BYTES);
 
 #[derive(Default)]
 pub(crate) struct Spool {
-    /// Copies, because a row would keep its entire page in memory.
+    /// The encoded rows by sort key. They are copies, because a row's own bytes would keep its entire page in
+    /// memory.
     memory: BTreeMap<Vec<u8>, Vec<u8>>,
     bytes: usize,
     files: Option<(Scratch, Sorter)>,
@@ -29,9 +30,10 @@ impl Spool {
         self.insert([&rank.to_be_bytes(), &row.key[..]].concat(), row.encode_to_vec())
     }
 
-    /// Orders rows by key, then by revision, and then by `number` instead.
+    /// Like [`Self::push`], but orders rows by key, then by revision, and then by `number`.
     pub(crate) fn push_change(&mut self, row: &KeyValue, number: u64) -> Result<(), Error> {
-        // With its zeros escaped and two at its end, a key is before all that it is a prefix of.
+        // Zero bytes are escaped and two zeros end the key, so that a key sorts before every longer key that
+        // begins with it.
         let escaped = Vec::from_iter(row.key.split(|byte| *byte == 0)).join(&[0, 1][..]);
         let order = [&escaped[..], &[0, 0], &row.mod_revision.to_be_bytes(), &number.to_be_bytes()].concat();
         self.insert(order, row.encode_to_vec())

@@ -7,7 +7,7 @@ use aspen_client::text;
 /// Largest such file. A post-quantum recipient has 2 kB.
 const TEXT_MAX_BYTES: u64 = 1024 * 1024;
 
-/// The text of a file, or why there is none.
+/// Returns the text of a file, or the reason why it cannot be read.
 pub fn read(path: &Path) -> Result<String, String> {
     text::read(path, TEXT_MAX_BYTES).map_err(|error| error.to_string())
 }

@@ -1,4 +1,4 @@
-//! Makes selected keys of the cluster equal to other rows, with ordinary writes.
+//! Restores selected keys of the cluster from a source of rows, such as a backup, with ordinary writes.
 //!
 //! `rules` decides about one key, `plan` collects those decisions, and `writer` carries them out.
 //!
@@ -6,8 +6,8 @@
 //! - Nothing is written before the source has been read to its end. A corrupt backup therefore changes nothing, and a
 //!   compaction cannot stop a restore halfway.
 //! - A value that a client writes after the command has begun is never overwritten or deleted.
-//! - An undo writes only keys that are as its revisions left them. If it refuses changed keys and fits into one write, it
-//!   writes nothing once one of them has changed.
+//! - An undo writes only keys that no later revision has changed. If it refuses changed keys and fits into
+//!   one write, it writes nothing once one of them has changed.
 //! - No key is written without the lease that it had, and a lease is granted only on request.
 
 mod deletions;

@@ -15,7 +15,8 @@ use tokio::task::JoinHandle;
 /// Bytes between two syncs. A sync of the log waits for one step at most, which takes 10 ms at 100 MB/s.
 const STEP_BYTES: usize = 1024 * 1024;
 
-/// Time that a step waits for the sync of the one before it. A node ends a backup whose receiver stalls.
+/// The longest wait for the previous step's sync. It is short, because a node aborts a backup whose receiver
+/// stalls.
 const STEP_TIMEOUT_MS: u64 = 1_000;
 
 #[derive(Default)]

@@ -1,4 +1,5 @@
-//! Opens the files of a chain, and separates their faults from other errors.
+//! Opens the files of a chain. It distinguishes a [`Fault`] in those files from other errors, such as an
+//! outage.
 
 use std::io::Read;
 use std::path::{Path, PathBuf};
@@ -78,7 +79,7 @@ pub(super) fn change_error(path: &Path, error: ChangeError) -> Error {
     }
 }
 
-/// An error whose last restorable position the caller fills in.
+/// Wraps a fault in an error. The caller fills in the last restorable position.
 fn broken(fault: Fault) -> Error {
     ChainError::Broken { fault, last: None }.into()
 }
@@ -103,7 +104,7 @@ fn as_fault(error: Error) -> Error {
     }
 }
 
-/// The fault of one change file, or an error that other files cannot make up for.
+/// Returns the fault of one change file, which other files may make up for. Any other error is passed on.
 pub(super) fn fault_of(path: &Path, error: Error) -> Result<Fault, Error> {
     let reason = match as_fault(error) {
         Error::Chain(ChainError::Broken { fault, last: None }) => return Ok(fault),

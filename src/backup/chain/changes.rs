@@ -1,7 +1,7 @@
 //! Lists the changes in the chains of a directory, in the order of their revisions.
 //!
 //! # Invariants
-//! - Each change comes once, and revisions that no chain has are reported.
+//! - Each change is listed once, and revisions that no chain has are reported.
 //! - Memory holds one chunk of a file.
 
 use std::ops::ControlFlow;
@@ -21,7 +21,7 @@ use crate::error::Error;
 use crate::error::chain::{ChainError, Fault};
 use crate::progress::byte_bar;
 
-/// A step of a listing.
+/// One item that [`changes`] passes to its visitor.
 pub enum Entry<'e> {
     /// The listing continues from the full backup of this revision, because no chain has the changes just before it. Its
     /// rows follow. `fault` is the reason if a file was unusable.
@@ -39,7 +39,7 @@ pub struct Query<'q> {
     pub is_wanted: &'q dyn Fn(&[u8]) -> bool,
     /// With 0, the listing begins with the oldest full backup.
     pub after: Revision,
-    /// The listing ends with this revision, or else with the chains.
+    /// The listing ends with this revision, or with the last one in the chains if that is lower.
     pub through: Revision,
 }
 
@@ -57,10 +57,11 @@ pub fn changes(path: &Path, access: &Access, query: Query<'_>, visit: Visit<'_>)
     let mut listing =
         Listing { query, visit, reached: query.after, last_listed: (query.after, 0), fault: None };
     while listing.reached < through && !chains.is_empty() {
-        // The last chain that has begun needs the fewest files. They are ordered by their first revisions.
+        // Of the chains that begin at or before `reached`, the last needs the fewest files. The chains are
+        // ordered by their first revisions.
         let index = chains.iter().rposition(|chain| chain.id.base.revision <= listing.reached).unwrap_or(0);
         match listing.read(&mut directory, chains.remove(index)) {
-            // The changes of a fork have been listed by now, so no other chain can make up for it.
+            // The changes of a fork have already been listed, so no other chain can replace them.
             Err(Error::Chain(ChainError::Broken { fault, last })) if !matches!(fault, Fault::Fork { .. }) => {
                 listing.reached = listing.reached.max(last.unwrap_or_default().revision);
                 listing.fault = Some((fault, last));
@@ -74,7 +75,8 @@ pub fn changes(path: &Path, access: &Access, query: Query<'_>, visit: Visit<'_>)
     }
 }
 
-/// After a rollback, two chains have different changes under the same revisions.
+/// Refuses chains of different histories. After a rollback, two chains have different changes under the same
+/// revisions.
 fn ensure_one_history(directory: &Directory, chains: &[Chain]) -> Result<(), ChainError> {
     for chain in chains {
         if let Some(other) =
@@ -90,7 +92,7 @@ fn ensure_one_history(directory: &Directory, chains: &[Chain]) -> Result<(), Cha
 struct Listing<'q, 'v> {
     query: Query<'q>,
     visit: Visit<'v>,
-    /// All up to this revision is listed.
+    /// All changes up to this revision have been listed.
     reached: Revision,
     /// The revision and the number of the last listed change. If its file proves corrupt, another file repeats the changes.
     last_listed: (Revision, u64),
@@ -113,7 +115,7 @@ impl Listing<'_, '_> {
             )?;
             self.reached = header.revision;
         }
-        // The files that repeat provisional ones have the times.
+        // Skip provisional files that a final file repeats, because only the final file has the log's times.
         let repeated = chain.last_final().map(|file| file.to.revision);
         chain.changes.retain(|file| file.is_final() || Some(file.to.revision) > repeated);
         Replay::run(directory, &chain, Stop::at(last), &mut |change| self.add(change))?;

@@ -26,7 +26,7 @@ pub struct Report<'c> {
     pub fault: Option<Fault>,
 }
 
-/// What it has found in all of them.
+/// What the check has found in all chains of the directory.
 pub struct Checked {
     pub holes: Vec<Hole>,
     /// The fault of the newest chain that is broken, or could not be read.

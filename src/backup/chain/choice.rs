@@ -3,7 +3,8 @@
 //! # Invariants
 //! - The newest state is the one with the highest revision, whatever the clocks said.
 //! - Another chain replaces a broken one only if it reaches the target too.
-//! - A time or a revision is restored with the users that it had, or only on the caller's word without them.
+//! - A time or a revision is restored with the users that it had, or without users if the caller asks only
+//!   for keys.
 
 use std::path::Path;
 use std::rc::Rc;
@@ -27,8 +28,8 @@ use crate::progress::Notes;
 use crate::reader::BackupReader;
 use crate::source::Source;
 
-/// Opens a backup, or the merge of a chain up to `target`. It blocks until the merge is complete. A single backup keeps the
-/// keys outside of `part`.
+/// Opens a backup, or the merge of a chain up to `target`. It blocks until the merge is complete. `part`
+/// filters only a chain: a single backup is opened with all its keys.
 pub fn open(
     path: &Path,
     access: &Access,
@@ -83,7 +84,7 @@ pub fn open(
     Ok(Source::generated(path, Box::new(move || merged.open())))
 }
 
-/// The newest single backup in the directory, if it has a later state of the same cluster than all chains.
+/// Returns the newest single backup in the directory, if it is of the same cluster and newer than all chains.
 fn newer_backup(
     directory: &Directory,
     chains: &[Chain],
@@ -154,7 +155,7 @@ fn merge<'c>(
                 return Ok((candidate.chain, merged));
             }
             Err(Error::Chain(ChainError::Broken { fault, last })) => {
-                // An unfinished chain must not hide the fault of the one that it was to follow.
+                // A chain whose full backup is unfinished must not hide the fault of the chain before it.
                 if matches!(first_fault, None | Some(Fault::NoBase { .. })) {
                     first_fault = Some(fault);
                 }
@@ -170,7 +171,7 @@ fn merge<'c>(
     }))
 }
 
-/// The best one comes first.
+/// Returns the chains that should have the target, the best one first.
 fn candidates<'c>(
     directory: &mut Directory,
     chains: &'c [Chain],

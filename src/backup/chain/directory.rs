@@ -36,7 +36,7 @@ pub fn is_chain(path: &Path) -> bool {
     split(path).is_some()
 }
 
-/// The directory, and the start of the names of the chains that are meant.
+/// Splits a location into its directory and the name prefix that selects chains in it.
 fn split(path: &Path) -> Option<(PathBuf, &str)> {
     let is_directory = match Location::parse(path) {
         Ok(Location::Object { key, .. }) => key.is_empty() || key.ends_with('/'),
@@ -55,7 +55,7 @@ fn split(path: &Path) -> Option<(PathBuf, &str)> {
 pub(super) struct Directory {
     path: PathBuf,
     is_remote: bool,
-    /// The start of the names of the chains that are meant.
+    /// The name prefix that selects chains. It is empty if the location is a directory.
     start: String,
     s3: S3Settings,
     identities: Identities,
@@ -81,7 +81,7 @@ impl Directory {
         ))
     }
 
-    /// The same, with at least one chain and no more than one cluster.
+    /// Like [`Self::list`], but fails unless there is at least one chain, and all chains are of one cluster.
     pub(super) fn of_one_cluster(location: &Path, args: &Access) -> Result<(Self, Vec<Chain>), Error> {
         let (directory, chains) = Self::list(location, args)?;
         let clusters: BTreeSet<_> = chains.iter().map(|chain| chain.id.cluster_id).collect();
@@ -115,7 +115,7 @@ impl Directory {
         self.path.join(name)
     }
 
-    /// Downloads the first few of the files that will be opened next, unless that is done.
+    /// Downloads the first few of the files that will be opened next, unless they are already prefetched.
     pub(super) fn prefetch(&mut self, chain: ChainId, next: &[ChangeFile]) -> Result<(), StorageError> {
         if !self.is_remote || next.first().is_none_or(|file| self.prefetched.contains_key(&file.name(chain)))
         {
@@ -150,7 +150,7 @@ impl Directory {
         })
     }
 
-    /// The plain bytes of a file. The bar advances by the stored bytes.
+    /// Opens a file, and decrypts it if needed. The progress bar counts the bytes as they are stored.
     pub(super) fn open(&mut self, name: &str, bar: &ProgressBar) -> Result<Box<dyn Read>, Error> {
         let path = self.path(name);
         let failed = |error| read_error(&path, error);
@@ -173,7 +173,7 @@ fn list_blocking(path: &Path, s3: &S3Settings) -> Result<Vec<Chain>, StorageErro
     block_on(async || listing::list(&Destination::new(path, s3)?.into_directory()).await)
 }
 
-/// Runs requests on a thread with its own runtime, because the caller blocks the command's.
+/// Runs requests on a thread with its own runtime, because the caller blocks the command's runtime.
 fn block_on<T: Send>(requests: impl AsyncFnOnce() -> T + Send) -> T {
     let run = || {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();

@@ -9,10 +9,11 @@ use super::name::{self, Base, ChangeFile, Entry, PREFIX};
 use crate::destination::Destination;
 use crate::error::storage::StorageError;
 
-/// How far an old chain may be behind its successor while a writer adds to both: as far as it may be behind the cluster.
+/// How far an old chain may lag its successor while a writer adds to both. It equals the lag that a chain may
+/// have behind the cluster.
 const HANDOVER_LAG_MAX_MS: u64 = 10_000;
 
-/// A chain that lacks its full backup and spans no more than this is taken for an interrupted start.
+/// A chain that lacks its full backup, and spans no more than this time, counts as an interrupted start.
 const START_MAX_MS: u64 = 10 * 60 * 1000;
 
 #[derive(Clone, Debug)]
@@ -24,7 +25,7 @@ pub struct Chain {
 }
 
 impl Chain {
-    /// The newest state of some chains.
+    /// Returns the newest position that any of these chains reaches. Superseded chains do not count.
     pub(super) fn newest(all: &[Self]) -> Position {
         all.iter().filter(|chain| !chain.is_superseded(all)).map(Self::extent).max().unwrap_or_default()
     }
@@ -41,12 +42,12 @@ impl Chain {
         })
     }
 
-    /// The furthest of them.
+    /// Returns the furthest file that no gap separates from the base.
     pub fn last(&self) -> Option<&ChangeFile> {
         self.linked().max_by_key(|file| file.to)
     }
 
-    /// The one from which a writer resumes.
+    /// Returns the file from which a writer resumes: the furthest final one before any gap.
     pub fn last_final(&self) -> Option<&ChangeFile> {
         self.linked().filter(|file| file.is_final()).max_by_key(|file| file.to)
     }
@@ -79,15 +80,17 @@ impl Chain {
         self.base.is_none() && others.any(|other| is_as_far(other.extent()))
     }
 
-    /// Whether it is superseded, and the missing full backup costs no more times than an interrupted start does.
+    /// Whether the chain is superseded, and its missing full backup loses no more restorable time than an
+    /// interrupted start does.
     pub(super) fn is_dispensable(&self, all: &[Self]) -> bool {
-        // A seal shows that the upload had ended.
+        // A seal file shows that the full backup had been uploaded, so the start was not interrupted.
         let is_short = self.seal().is_none() && self.extent().time_ms <= self.id.base.time_ms + START_MAX_MS;
         let earlier = all.partition_point(|other| other.id.base.revision <= self.id.base.revision);
         self.is_superseded(if is_short { all } else { &all[..earlier] })
     }
 
-    /// Whether no file is missing or has another size than it was written with, even if other files make up for it.
+    /// Whether every file is present and has the size that it was written with. A bad file counts even if
+    /// other files have its changes.
     pub fn is_intact(&self) -> bool {
         let sound = self.without_truncated();
         let lacks_seal =
@@ -103,7 +106,8 @@ impl Chain {
         self.changes.iter().all(|file| ends.contains(&file.from))
     }
 
-    /// The file that describes the full backup. Release 0.1.3 writes none.
+    /// Returns the seal: the file whose name has the full backup's size and checksum. Release 0.1.3 writes
+    /// none.
     pub fn seal(&self) -> Option<&ChangeFile> {
         self.changes.iter().find(|file| file.mark.kind() == Kind::Seal)
     }
@@ -128,7 +132,7 @@ impl Chain {
         self.changes.iter().any(|file| file.mark.has_recipients(recipients))
     }
 
-    /// A chain that begins after this one's end, but at a lower revision.
+    /// Returns a chain that begins later than this one ends, but at a lower revision, as after a rollback.
     pub(super) fn out_of_order<'c>(&self, all: &'c [Self]) -> Option<&'c Self> {
         let end = self.extent();
         all.iter().rfind(|other| other.id.base.time_ms > end.time_ms && other.id.base.revision < end.revision)
@@ -155,7 +159,7 @@ pub async fn list(directory: &Destination) -> Result<Vec<Chain>, StorageError> {
     list_named(directory, PREFIX).await
 }
 
-/// One chain, which has no files if it was deleted.
+/// Lists one chain. If the chain was deleted, the result has no files.
 pub async fn list_one(directory: &Destination, id: ChainId) -> Result<Chain, StorageError> {
     Ok(list_named(directory, &name::stem(id)).await?.pop().unwrap_or(Chain {
         id,
@@ -169,7 +173,8 @@ async fn list_named(directory: &Destination, prefix: &str) -> Result<Vec<Chain>,
     if first.iter().all(Chain::is_continuous) {
         return Ok(first);
     }
-    // A listing can miss a file that is added meanwhile, and show its successor. The next listing has both.
+    // A listing can miss a file that is added while it runs, and still show the next file. A second listing
+    // has both.
     let mut second = list_once(directory, prefix).await?;
     for chain in &mut second {
         let extent = first.iter().find(|seen| seen.id == chain.id).map_or(chain.id.base, Chain::extent);

@@ -1,4 +1,5 @@
-//! The number in a change file's name. It has what a writer and a listing must know, neither of which can decrypt the file.
+//! The mark: the number in a change file's name. It encodes what a writer and a listing must know about the
+//! file, because neither can decrypt it.
 //!
 //! Bit 39 is the layout. It is set in layout 2, and the other 63 bits are, from the highest:
 //!
@@ -27,7 +28,8 @@ const CHECKSUM_BITS: u32 = 18;
 const SECOND_BITS: u32 = 15;
 const RECIPIENTS_BITS: u32 = 28;
 
-/// It is a prime, so that a file which loses whole blocks gets another remainder.
+/// A mark stores a file's size modulo this. It is a prime, so that a file which loses entire blocks gets
+/// another remainder.
 const SIZE_MODULUS: u64 = 16_381;
 
 /// The number of different digests of users.
@@ -40,13 +42,14 @@ fn low(number: u64, bits: u32) -> u64 {
 /// What a file says about the time between its two positions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
-    /// It has the state of each second.
+    /// The file has the time of each change, so the state at each second can be restored.
     Timed = 0,
-    /// It has all changes, but not their times.
+    /// The file has all changes, but not their times.
     Untimed = 1,
-    /// The same, because the cluster did not answer. A later file repeats the changes, and none continues this one.
+    /// The file has changes without their times, because the cluster did not answer a poll. A later file
+    /// repeats the changes, and no file continues this one.
     Provisional = 2,
-    /// It has no changes, and its name describes the full backup.
+    /// The file has no changes. Its name describes the full backup.
     Seal = 3,
 }
 
@@ -68,7 +71,8 @@ impl Sum {
     }
 }
 
-/// A stored revision with the time that the cluster gave it. A cluster that was rolled back gives it another time.
+/// A stored revision with the time that the cluster gave it. It reveals a rollback, after which the same
+/// revision has another time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Witness {
     pub revision: Revision,
@@ -84,9 +88,9 @@ impl Witness {
 /// What a file says about users, roles and clients.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Users {
-    /// Whether they may have changed between its two positions.
+    /// Whether they may have changed between the file's start and its end.
     pub may_differ: bool,
-    /// Their digest at its end, which is below [`USERS_MODULUS`].
+    /// Their digest at the file's end. It is below [`USERS_MODULUS`].
     pub digest: Option<u64>,
 }
 
@@ -94,7 +98,7 @@ impl Users {
     pub const UNKNOWN: Self = Self { may_differ: true, digest: None };
 }
 
-/// See the module.
+/// The number in a change file's name. The module's documentation shows its bits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Mark(pub u64);
 
@@ -119,7 +123,7 @@ impl Mark {
         self.0 & (1 << LAYOUT_BIT) == 0
     }
 
-    /// A field of layout 2.
+    /// Extracts a field of layout 2. Returns `None` for a mark of layout 1.
     fn field(self, lowest_bit: u32, bits: u32) -> Option<u64> {
         let fields = ((self.0 >> (LAYOUT_BIT + 1)) << LAYOUT_BIT) | low(self.0, LAYOUT_BIT);
         (!self.is_of_layout_1()).then(|| low(fields >> lowest_bit, bits))
@@ -148,7 +152,7 @@ impl Mark {
         bytes > 0 && self.field(28 + CHECKSUM_BITS, 14).is_none_or(|size| size == bytes % SIZE_MODULUS)
     }
 
-    /// Whether it can have this content.
+    /// Whether the file that the mark describes can have this size and checksum.
     pub fn allows(self, sum: Sum) -> bool {
         self.field(28, 32).is_none_or(|field| field == sum.field())
     }

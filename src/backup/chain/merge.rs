@@ -24,10 +24,11 @@ use crate::progress::byte_bar;
 use crate::scratch::{Run, RunReader, RunWriter, Scratch};
 use crate::sort::{SORT_BUFFER_BYTES, Sorted, Sorter};
 
-/// Files after the target that are searched for a catalog. Each writer stores one without it during a failover.
+/// How many files after the target are searched for a catalog. During a failover, each writer stores one file
+/// without a catalog.
 const LOOK_AHEAD_MAX_COUNT: usize = 4;
 
-/// What the caller needs of a state.
+/// How much of the restored state the caller needs.
 #[derive(Clone, Copy)]
 pub enum Part<'p> {
     Everything,
@@ -48,7 +49,7 @@ pub(super) struct Merged {
     pub(super) at: Position,
     pub(super) passed_over: Option<Fault>,
     pub(super) unrecorded_leases: usize,
-    /// Present if the users of the target are not certain.
+    /// The last position whose users are known. It is present only if the users at the target are uncertain.
     pub(super) users_known_until: Option<Position>,
     header: BackupHeader,
     pub(super) catalog: BackupCatalog,
@@ -104,7 +105,7 @@ impl Merged {
         })
     }
 
-    /// The bytes of the backup.
+    /// Returns a reader that encodes the merged state as a backup.
     pub(super) fn open(self: &Rc<Self>) -> io::Result<Box<dyn Read>> {
         let writer = BackupWriter::begin(VecDeque::new(), self.header, &self.catalog)?;
         Ok(Box::new(Encoder { merged: self.clone(), rows: Some(self.rows.open()?), writer }))
@@ -121,7 +122,8 @@ fn next_leases(directory: &mut Directory, chain: &Chain, stop: Stop) -> Option<V
     })
 }
 
-/// The leases to restore, ordered by ID. `used` are those of the keys. An unknown time to live is 0.
+/// Returns the leases to restore, ordered by ID. `used` has the leases that keys are attached to. An unknown
+/// time to live is 0.
 fn leases(mut used: BTreeMap<i64, u64>, recorded: &[BackupLease], later: &[BackupLease]) -> Vec<BackupLease> {
     for lease in recorded {
         // The catalog is a little older than the keys, so both together can exceed the limit.
@@ -160,7 +162,7 @@ impl Join {
         if self.changes.peek() == Some(row.key) { Ok(()) } else { self.add(row.key, &encode(row)) }
     }
 
-    /// Returns whether a change was left.
+    /// Adds the next change. Returns false if there is none left.
     fn add_change(&mut self) -> io::Result<bool> {
         let before = self.changes.bytes_left;
         let Some((key, encoded)) = self.changes.pop()? else { return Ok(false) };

@@ -1,4 +1,5 @@
-//! The names of a chain's files. They have all that a writer needs to resume, because it cannot decrypt the files.
+//! The names of a chain's files. The names have all that a writer needs to resume, because a writer cannot
+//! decrypt the files.
 //!
 //! ```text
 //! chain-CLUSTER-BASE-TAG.backup

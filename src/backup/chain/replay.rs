@@ -3,7 +3,7 @@
 //! # Invariants
 //! - A file is used only if it continues from a position that intact files have reached.
 //! - Files that overlap have the same changes, or the chain is refused from where they begin to overlap.
-//! - A missing or corrupt file is passed over only if other files have all of its changes.
+//! - A missing or corrupt file is skipped only if other files have all of its changes.
 
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -29,33 +29,33 @@ use crate::progress::byte_bar;
 #[derive(Clone, Copy)]
 pub struct Change<'c> {
     pub revision: Revision,
-    /// Its place among the changes of its revision, from 1. A transaction may change one key several times.
+    /// The index of this change within its revision, from 1. A transaction may change one key several times.
     pub number: u64,
-    /// It is not known in a hole.
+    /// When the change was written. It is `None` if the file is not timed.
     pub time_ms: Option<u64>,
     pub key: &'c [u8],
     /// The new row, or `None` for a delete.
     pub put: Option<BackupRow<'c>>,
 }
 
-/// After a corrupt file, it gets that file's changes again.
+/// Receives each change. If a file proves corrupt, it receives that file's changes again from another file.
 type Apply<'a> = &'a mut dyn FnMut(Change<'_>) -> Result<(), Error>;
 
-/// Hashes of the changes of revisions.
+/// A hash of each revision's changes, by which overlapping files are compared.
 type Digests = BTreeMap<Revision, u64>;
 
 pub(super) struct Replay {
     stop: Stop,
-    /// How far intact files lead, which may be past the target.
+    /// The furthest position that intact files have reached. It may be past the target.
     reached: Position,
     /// The last position at or before the target.
     pub(super) at: Position,
     /// The last revision that was applied, possibly in part, from a file that then proved corrupt.
     begun: Revision,
     pub(super) catalogs: Catalogs,
-    /// The first unusable file that was not needed.
+    /// The fault of the first unusable file, which was skipped.
     pub(super) passed_over: Option<Fault>,
-    /// Only revisions that another file may repeat are kept.
+    /// The hashes of the revisions that a later file may repeat.
     digests: Digests,
 }
 
@@ -120,7 +120,7 @@ impl Replay {
         }
     }
 
-    /// Applies what is new in a file. No later file repeats a revision up to `next`.
+    /// Applies the changes in a file that are not applied yet. No later file repeats a revision up to `next`.
     fn read(
         &mut self,
         mut reader: ChangeReader<Box<dyn Read>>,
@@ -174,7 +174,7 @@ impl Replay {
         Ok(())
     }
 
-    /// The first revision that a file repeats with other changes.
+    /// Returns the first revision for which this file and an earlier one have different changes.
     fn disagreement(&self, file: &ChangeFile, digests: &Digests) -> Option<Revision> {
         let (after, last) = (file.from.revision, file.to.revision.min(self.reached.revision));
         let shared = digests.keys().chain(self.digests.keys()).filter(|at| after < **at && **at <= last);
@@ -182,7 +182,7 @@ impl Replay {
     }
 }
 
-/// Leaves out the lease's time to live, which only one of two writers may have known.
+/// Hashes one change. It leaves out the lease's time to live, which only one of two writers may have known.
 fn digest(key: &[u8], put: Option<BackupRow<'_>>) -> u64 {
     let mut hasher = DefaultHasher::new();
     (key, put.map(|row| (row.create_revision, row.version, row.lease, row.value))).hash(&mut hasher);

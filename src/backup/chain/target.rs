@@ -10,10 +10,10 @@ use crate::error::chain::{ChainError, time};
 /// The state that is to be restored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, derive_more::Display)]
 pub enum Target {
-    /// The newest one.
+    /// The newest state.
     #[display("the end")]
     End,
-    /// The one just before this time, in milliseconds since 1970.
+    /// The state just before this time, in milliseconds since 1970.
     #[display("{}", time(*_0))]
     Time(u64),
     #[display("revision {_0}")]
@@ -50,7 +50,8 @@ impl Target {
     }
 }
 
-/// A target with its revision. Keys go by the revision alone, and leases and users also by a time.
+/// Where a replay stops: a target, and the revision that it resolves to. Keys depend only on the revision.
+/// Leases and users also depend on the target's time.
 #[derive(Clone, Copy)]
 pub(super) struct Stop {
     pub(super) target: Target,

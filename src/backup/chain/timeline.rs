@@ -1,7 +1,8 @@
 //! The times that the chains of one cluster can restore, and the holes between them, by the names of their files alone.
 //!
 //! # Invariants
-//! - Only a timed file covers a time, or two chains of which one ends at the revision with which the other begins.
+//! - A time is covered only by a timed file, or by lying between two chains of which the first ends at the
+//!   revision with which the second begins.
 //! - A file that spans a pause of its writer may instead span a jump of the clock. It counts only if no other file
 //!   contradicts it.
 
@@ -13,7 +14,8 @@ use super::mark::Kind;
 use super::name::ChangeFile;
 use crate::error::chain::Why;
 
-/// A running writer stores a file at least once a minute.
+/// A file that spans more time than this includes a pause of its writer. A running writer stores a file at
+/// least once a minute.
 const UNPAUSED_MAX_MS: u64 = 90_000;
 
 /// How far two writers may disagree about the time of a revision.
@@ -33,12 +35,12 @@ pub(super) struct Span<'c> {
 #[derive(Clone, Copy)]
 pub(super) enum Proof<'c> {
     File(&'c ChangeFile),
-    /// This chain begins at the same revision, so no key has changed.
+    /// The next chain begins at the revision at which this one ends, so no key has changed in between.
     Successor(&'c Chain),
 }
 
 impl Span<'_> {
-    /// Why it does not give the whole state of its times.
+    /// Returns why the span cannot restore the complete state of its times, if there is such a reason.
     pub(super) fn flaw(&self) -> Option<Why> {
         let is_paused = self.to.time_ms > self.from.time_ms + UNPAUSED_MAX_MS;
         match self.proof {
@@ -57,14 +59,15 @@ impl Span<'_> {
     }
 }
 
-/// Whether a chain begins with the users with which another has ended, as far as the names show.
+/// Whether `next` begins with the users with which `chain` has ended, as far as the file names show.
 pub(super) fn keeps_users(chain: &Chain, next: &Chain) -> bool {
     let (last, first) = (chain.last_final(), next.changes.iter().find(|file| file.is_final()));
     let digests = [last, first].map(|file| file.and_then(|file| file.mark.users().digest));
     digests[0] == digests[1] || last.is_some_and(|file| file.mark.is_of_layout_1())
 }
 
-/// Times that cannot be restored. Those of `from` and after `to` can, unless another hole has them.
+/// A period that cannot be restored. The time of `from` and the times after `to` can, unless they are in
+/// another hole.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Hole {
     /// The chain in or after which it begins.
@@ -85,7 +88,8 @@ impl<'c> Timeline<'c> {
             spans.push(span(chain.id.base, chain.id.base, Proof::Successor(chain)));
             let files = chain.linked().filter(|file| file.mark.kind() != Kind::Seal);
             spans.extend(files.map(|file| span(file.from, file.to, Proof::File(file))));
-            // The time of any other file may be before its last change.
+            // Extend the chain to its successor only if its end time is reliable. An untimed or provisional
+            // file may have an end time before its last change.
             if chain.last().is_none_or(|last| matches!(last.mark.kind(), Kind::Timed | Kind::Seal)) {
                 let end = chain.end();
                 let next = chains.iter().find(|it| it.id.base.revision == end.revision && it.id.base > end);

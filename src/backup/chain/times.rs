@@ -1,4 +1,4 @@
-//! Finds the revision that a cluster had at a time, or says why its chains do not know it.
+//! Finds the revision that a cluster had at a time, or reports why its chains do not know it.
 
 use std::cmp::Reverse;
 use std::path::Path;
@@ -20,14 +20,15 @@ use crate::error::Error;
 use crate::error::chain::{ChainError, Fault, Why, time};
 use crate::progress::Notes;
 
-/// The newest revision before a time, by the chains that `path` names.
+/// Returns the newest revision before a time, according to the chains that `path` names.
 pub fn revision_at(path: &Path, access: &Access, time_ms: u64, notes: Notes<'_>) -> Result<Revision, Error> {
     let (mut directory, chains) = Directory::of_one_cluster(path, access)?;
     Target::Time(time_ms).begun(&chains)?;
     Ok(resolve(&mut directory, &chains, time_ms, notes)?[0].1)
 }
 
-/// The answer of each chain that has one, the best first. There is at least one.
+/// Returns the revision at `time_ms` in each chain that covers that time, the best chain first. The result is
+/// never empty.
 pub(super) fn resolve<'c>(
     directory: &mut Directory,
     chains: &'c [Chain],
@@ -64,7 +65,7 @@ pub(super) fn resolve<'c>(
         }
     }
     let Some((chain, file, error)) = failure.filter(|_| found.is_empty()) else { return Ok(found) };
-    // A wrong key or an earlier fault comes first, so that the error names what can be restored.
+    // Report a wrong key or an earlier fault first, so that the error names a position that can be restored.
     Replay::run(directory, chain, Stop::at(file.from.revision), &mut |_| Ok(()))?;
     let fault = fault_of(&directory.path(&file.name(chain.id)), error)?;
     Err(ChainError::Broken { fault, last: Some(file.from) }.into())
@@ -81,7 +82,8 @@ fn search(
     let (mut revision, mut is_of_receipt) = (file.from.revision, false);
     while let Some(row) = reader.next_row().map_err(|error| change_error(&path, error))? {
         let ChangeRow::Revision(at) = row else { continue };
-        // The log has whole seconds, which a writer raises if they are before the file's start.
+        // Times from the log are whole seconds, unless a writer raised them to just after the file's start.
+        // Any other time is when the writer received the change.
         is_of_receipt |= !at.time_ms.is_multiple_of(SECOND_MS) && at.time_ms != file.from.time_ms + 1;
         if at.time_ms < time_ms {
             revision = at.revision;

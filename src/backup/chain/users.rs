@@ -1,7 +1,7 @@
 //! Finds the leases, users, roles and clients of a replay's target.
 //!
-//! A file has them as of its end. If the users have changed during a file's time, those of the positions inside it are not
-//! known, and a key could come back with less protection than it had.
+//! A file's catalog has them as of the file's end. If the users have changed during a file's time, those of
+//! the positions inside it are not known, and a key could come back with less protection than it had.
 
 use aspen_model::{BackupCatalog, BackupLease};
 use aspen_store::copies::backup::Position;
@@ -15,13 +15,14 @@ pub(super) struct Catalogs {
     /// The newest catalog up to the target.
     pub(super) newest: BackupCatalog,
     at: Position,
-    /// What the name of its file says. The full backup gets its digest from the file after it.
+    /// What the name of that catalog's file says about users. The full backup gets its digest from the file
+    /// after it.
     users: Users,
     /// The leases at the end of the file that contains the target.
     pub(super) later_leases: Option<Vec<BackupLease>>,
-    /// The digests of the files that contain the target, and during whose time the users have not changed.
+    /// The user digests of the files that contain the target, and during which the users have not changed.
     vouched: Vec<Option<u64>>,
-    /// The start of the last stretch of files during whose time they may have.
+    /// The last position, up to the target, at which the users are known.
     pub(super) last_known: Position,
     /// Files of release 0.1.3 with a change of users, which their names do not show.
     pub(super) unmarked: Vec<ChangeFile>,
@@ -42,7 +43,7 @@ impl Catalogs {
         }
     }
 
-    /// Takes an intact file, and its catalog if it has one.
+    /// Records an intact file, and its catalog if it has one.
     pub(super) fn add(&mut self, file: &ChangeFile, catalog: Option<BackupCatalog>) {
         let users = file.mark.users();
         if self.users.digest.is_none() && file.from == self.at && !users.may_differ {
@@ -59,7 +60,8 @@ impl Catalogs {
             self.last_known = self.last_known.max(file.to);
         }
         let Some(mut catalog) = catalog else { return };
-        // Such a catalog was read some time after the file's last revision. The newest state has no better one.
+        // The catalog of such a file was read some time after its last revision. It is used only to restore
+        // the newest state, for which there is no better one.
         let is_late = users == Users::UNKNOWN;
         if !self.stop.includes(file.to) || (is_late && self.stop.target != Target::End) {
             self.later_leases = Some(catalog.leases);
@@ -78,7 +80,7 @@ impl Catalogs {
     }
 }
 
-/// Whether both admit the same callers to the same keys.
+/// Whether both catalogs give the same callers access to the same keys.
 pub(super) fn protect_alike(one: &BackupCatalog, other: &BackupCatalog) -> bool {
     let is_open = !one.auth_enabled && one.clients.is_empty();
     (one.auth_enabled, &one.clients) == (other.auth_enabled, &other.clients)

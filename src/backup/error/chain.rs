@@ -18,7 +18,7 @@ pub enum Fault {
     Unusable { path: PathBuf, reason: String },
     #[error("{} and another file of its chain disagree about revision {revision}, so they are of different histories", path.display())]
     Fork { path: PathBuf, revision: Revision },
-    /// It needs another key, or is archived.
+    /// A file needs another key, or is archived.
     #[error("{0}")]
     Locked(String),
 }
@@ -129,7 +129,8 @@ fn and_next(next: Option<Position>) -> String {
     next.map(|next| format!(", and the next one is {}", describe(first(next)))).unwrap_or_default()
 }
 
-/// A chain's base with the first time that `--at` finds in it, which is the next whole second.
+/// Returns a chain's base with the earliest time that `--at` can restore from it, which is the next whole
+/// second.
 pub fn first(base: Position) -> Position {
     Position { time_ms: (base.time_ms + 1).next_multiple_of(1000), ..base }
 }

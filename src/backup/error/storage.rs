@@ -124,7 +124,8 @@ impl Failure {
         matches!(self, Self::Refused { code, .. } if code == "InvalidObjectState")
     }
 
-    /// Whether the answer is that of a reverse proxy whose store is away. A store would give a code.
+    /// Whether the response comes from a reverse proxy that cannot reach its store. The store itself would
+    /// send an error code.
     pub fn is_without_store(&self) -> bool {
         matches!(self, Self::Refused { status: 404 | 500.., code, .. } if code.is_empty())
     }
@@ -176,7 +177,7 @@ impl StorageError {
         }
     }
 
-    /// Whether one file needs another key or is archived, which says nothing about others.
+    /// Whether one file needs another key or is archived. Other files may still be readable.
     pub fn is_locked(&self) -> bool {
         matches!(self, Self::NoIdentity { .. } | Self::WrongIdentity { .. })
             || self.failure().is_some_and(Failure::is_archived)

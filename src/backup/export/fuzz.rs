@@ -8,7 +8,8 @@ use super::{Parsed, parse, write};
 
 const READY: &str = "the rows of a file wait for nothing";
 
-/// A file is refused, or has only keys with its prefix, and an export of them has the same content.
+/// Checks that a file is either refused, or has only keys with its prefix and keeps its content when it is
+/// exported again.
 pub fn export_file(input: &[u8]) -> bool {
     let Ok(Parsed { prefix, rows, .. }) = parse(input) else { return false };
     let export = write(&prefix, rows).now_or_never().expect(READY).expect("a small file can be exported");

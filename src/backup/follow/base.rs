@@ -28,11 +28,11 @@ pub(super) async fn start_chain(
     job.throttle_full_backups().await;
     let mut body = client.backup_as(*format, None).await?;
     let (header, front) = read_header(&mut body).await?;
-    // The node has chosen the state by now, so the backup has no write after this reading.
+    // The node has fixed the backup's state by now, so the backup has no write from after this clock reading.
     let (poll, clock) = job.poll(header.revision).await?;
     let cluster_id = header.origin.cluster_id.ok_or(StorageError::NoCluster)?;
     let mut at = clock.position(header.revision, poll.reading);
-    // If the poll was slow, the next write shows until when the state lasted.
+    // If the poll was slow, the time of the next write shows how long the backup's state was current.
     let next_ms = poll
         .time_ms(at.revision.next())
         .filter(|ms| ms + SECOND_MS > before.reading.ms && clock.is_certain());

@@ -1,4 +1,5 @@
-//! The cluster's clock as a writer knows it: a reading, continued by this machine's monotonic clock.
+//! The cluster's clock as a writer estimates it: the last trusted reading, plus the time since on this
+//! machine's monotonic clock.
 //!
 //! # Invariants
 //! A reading that contradicts the earlier ones counts only once further readings have agreed with it for `DOUBT_MS`.
@@ -15,7 +16,7 @@ pub(super) const SKEW_MAX_MS: u64 = 2_500;
 /// A member that has just started can answer with its own wrong clock for some seconds.
 const DOUBT_MS: u64 = 15_000;
 
-/// The time that a member has read between two instants.
+/// A member's clock time, which it read between the local instants `sent` and `received`.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Reading {
     pub(super) ms: u64,
@@ -62,9 +63,9 @@ pub(super) enum Trend {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Clock {
     trusted: Reading,
-    /// The first of the readings that contradict it, and agree with each other.
+    /// The first of the recent readings that contradict `trusted` but agree with each other.
     doubted: Option<Reading>,
-    /// Of the last reading.
+    /// How the last reading relates to the trusted one.
     pub(super) trend: Trend,
 }
 
@@ -78,7 +79,7 @@ impl Clock {
         self.trusted.max_ms_at(instant)
     }
 
-    /// Whether the last reading counts.
+    /// Whether the last reading is trusted.
     pub(super) fn is_certain(self) -> bool {
         self.doubted.is_none()
     }

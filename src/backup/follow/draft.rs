@@ -1,4 +1,4 @@
-//! A change file that is decided on, and its encoding.
+//! The planned content of the next change file, and its encoding.
 
 use std::collections::VecDeque;
 use std::io;
@@ -18,19 +18,19 @@ pub(super) struct Draft {
     pub(super) from: Position,
     pub(super) to: Position,
     pub(super) kind: Kind,
-    /// The times of the first pending revisions, which are the file's.
+    /// The time of each revision in the file. Those revisions are the first of the pending ones.
     pub(super) times_ms: Vec<u64>,
     pub(super) users: Users,
     pub(super) witness: Option<Witness>,
     pub(super) catalog: Option<Catalog>,
     /// Whether the last revision may have been written after the time of `to`.
     pub(super) ends_in_hole: bool,
-    /// Whether the poll leaves nothing for another file.
+    /// Whether the file reaches the poll's revision, so that no further file is needed.
     pub(super) is_complete: bool,
 }
 
 impl Draft {
-    /// A file that vouches for no time and no users.
+    /// Returns a provisional draft, which claims to know neither the times nor the users.
     pub(super) fn between(chain: ChainId, from: Position, to: Position) -> Self {
         Self {
             chain,
@@ -46,7 +46,7 @@ impl Draft {
         }
     }
 
-    /// Whether it has more than the proof that nothing has changed.
+    /// Whether the file would record anything other than that nothing has changed.
     pub(super) fn has_news(&self) -> bool {
         let ends_hole = self.kind == Kind::Untimed && !self.ends_in_hole;
         self.to.revision > self.from.revision || (self.is_complete && (self.catalog.is_some() || ends_hole))
@@ -79,7 +79,8 @@ impl Draft {
     }
 }
 
-/// The file whose name describes a chain's full backup.
+/// Encodes the seal: a file without changes, whose name has the size and the checksum of the chain's full
+/// backup.
 pub(super) fn seal(chain: ChainId, base: Sum, recipients: &Recipients) -> io::Result<(ChangeFile, Bytes)> {
     let (file, content) =
         Draft::between(chain, chain.base, chain.base).encode(&VecDeque::new(), recipients)?;
@@ -96,7 +97,7 @@ fn add(writer: &mut ChangeWriter<Vec<u8>>, event: &Event) -> io::Result<()> {
             mod_revision: kv.mod_revision.into(),
             version: kv.version.cast_unsigned(),
             lease: kv.lease.cast_unsigned(),
-            // A restore takes it from the catalogs.
+            // A restore takes the time to live from the catalogs.
             lease_ttl_s: 0,
             value: &kv.value,
         }),

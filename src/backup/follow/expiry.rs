@@ -2,7 +2,8 @@
 //!
 //! # Invariants
 //! - Chains are ordered by revision. A time can only spare a chain, because a clock may have been corrected.
-//! - Only whole chains of the same cluster are deleted, and only those before the current one, which is read first.
+//! - Only entire chains of the same cluster are deleted, and only those before the current one, whose files
+//!   are verified first.
 //! - A chain that cannot be restored to its end does not count as kept.
 //! - A series of short chains, as after several restores, neither displaces the long ones nor grows without a limit.
 
@@ -23,7 +24,7 @@ const ACTIVE_MS: u64 = 5 * 60_000;
 /// Recent chains that are spared, in addition to as many as `--keep`. A restore splits the time of one chain into two.
 const SPARED_EXTRA_COUNT: usize = 2;
 
-/// Files in a directory at which the command warns. A listing of S3 ends at twice as many.
+/// The number of files in a directory above which the command warns. A listing of S3 fails at twice as many.
 const FILES_WARNING_COUNT: usize = 500_000;
 
 /// Deletes chains so that `--keep` remain with the current one, which has reached `end`.
@@ -43,7 +44,7 @@ pub(super) async fn apply(job: &Job<'_>, current: ChainId, end: Position) -> Res
         return Ok(());
     }
     for chain in expired {
-        // A chain that is locked against deletion must not keep all others.
+        // A chain that is locked against deletion must not prevent the deletion of the others.
         match retention::delete(&job.settings.directory, chain.names()).await {
             Ok(()) => {
                 files -= chain.changes.len();

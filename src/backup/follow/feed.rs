@@ -1,7 +1,7 @@
 //! The changes that a watch has delivered and that are not stored yet.
 //!
 //! # Invariants
-//! - It holds whole revisions in their order, and at most one revision more than `PENDING_MAX_BYTES`.
+//! - It holds complete revisions in their order, and at most one revision more than `PENDING_MAX_BYTES`.
 //! - Every wait can be cancelled without losing a change.
 
 use std::collections::VecDeque;
@@ -12,14 +12,16 @@ use aspen_client::{Changes, ClientError, KvClient, Watch};
 use aspen_model::{Event, KeyRange, Revision};
 use tokio::time::{Instant, timeout_at};
 
-/// Changes in memory at which a file is written early. The cluster's history holds the rest meanwhile.
+/// The size of the pending changes at which a file is written early. Meanwhile, further changes wait in the
+/// cluster's history.
 const PENDING_MAX_BYTES: usize = 8 * 1024 * 1024;
 
 /// Time for the watch to deliver changes that the cluster is known to have. If none arrives, its member is probably cut
 /// off, and the watch moves to the one that answered last.
 const STALL_MIN_MS: u64 = 1_000;
 
-/// The time doubles up to this while nothing arrives, because one revision can delete a million keys.
+/// The stall timeout doubles up to this limit while nothing arrives, because one revision can delete a
+/// million keys.
 const STALL_MAX_MS: u64 = 512_000;
 
 pub(super) struct Pending {

@@ -21,7 +21,8 @@ use crate::encryption::Recipients;
 use crate::error::Error;
 use crate::error::storage::{Cause, StorageError};
 
-/// The least time between two full backups doubles from the first of these to the second while they keep being needed.
+/// Limits of the pause between two full backups. The pause doubles from the minimum to the maximum while full
+/// backups keep being needed.
 const FULL_PAUSE_MIN: Duration = Duration::from_millis(500);
 const FULL_PAUSE_MAX: Duration = Duration::from_secs(120);
 
@@ -30,7 +31,7 @@ pub struct Settings<'s> {
     pub client: &'s KvClient,
     pub directory: Destination,
     pub recipients: Recipients,
-    /// Of the full backups.
+    /// The format of the full backups.
     pub format: aspen_client::BackupFormat,
     pub keep: Option<u32>,
     pub full_every: Duration,
@@ -90,7 +91,8 @@ impl<'j> Job<'j> {
         }
     }
 
-    /// Also returns the clock that all polls so far have shown, so that a new chain does not rely on one reading.
+    /// Polls the cluster. Also returns the clock as estimated from all polls so far, so that a new chain does
+    /// not rely on one reading.
     pub(super) async fn poll(&self, from: Revision) -> Result<(Poll, Clock), ClientError> {
         let poll = Box::pin(self.poller.take(self.settings.client, from)).await?;
         let mut clock = self.clock.get().unwrap_or(Clock::new(poll.reading));
@@ -105,7 +107,8 @@ impl<'j> Job<'j> {
         Ok((poll, clock))
     }
 
-    /// Each full backup loads a member, so a store in which every chain breaks must not cause one after another.
+    /// Waits until the next full backup may begin. Each one loads a member, so a store in which every chain
+    /// breaks must not cause one after another.
     pub(super) async fn throttle_full_backups(&self) {
         let (began, pause) = self.last_full.get();
         sleep_until(began + pause.min(self.settings.full_every)).await;
@@ -127,8 +130,9 @@ impl<'j> Job<'j> {
         Ok(file)
     }
 
-    /// Whether an error may pass without a restart. Credentials are read once, so their refusal does not. Once a file was
-    /// stored the arguments are right, and any other failure of the store is an outage.
+    /// Whether the command retries after this error. Credentials are read only once, so a refusal of them is
+    /// permanent. Once a file was stored, the arguments are known to be right, and any other failure of the
+    /// store is an outage.
     pub(super) fn outlasts(&self, error: &Error) -> bool {
         match error {
             Error::Client(error @ ClientError::OtherCluster { .. }) => error.is_outage(),

@@ -1,4 +1,5 @@
-//! What a watch does not carry: how far the cluster is, the times of its revisions, its leases and its users.
+//! Polls the cluster for what a watch does not deliver: its current revision, the times of its revisions, its
+//! leases and its users.
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -15,25 +16,28 @@ use super::clock::Reading;
 /// A catalog with the checksum by which the cluster knows it.
 pub(super) type Catalog = (u32, Rc<BackupCatalog>);
 
-/// Linearizable reads, in the order of the fields. No write that was acknowledged before the reading is after `revision`.
+/// The results of linearizable reads, made in the order of the fields. `revision` includes every write that
+/// was acknowledged before `reading`.
 pub(super) struct Poll {
     pub(super) reading: Reading,
     pub(super) revision: Revision,
-    /// Below cluster version 4, the log has none.
+    /// The times of the revisions. Below cluster version 4, the log has none.
     pub(super) times: Option<RevisionTimesForm>,
-    /// A node of release 0.1.2 serves none.
+    /// The leases, users, roles and clients. A node of release 0.1.2 serves no catalog.
     pub(super) catalog: Option<Catalog>,
     /// The count of changes to users, roles and clients. Unlike the catalog, it shows a change that was undone.
     pub(super) users: u64,
 }
 
 impl Poll {
-    /// The cluster has no time for a revision that is compacted, or was written below cluster version 4.
+    /// Returns when a revision was written. The cluster has no time for one that is compacted, or was written
+    /// below cluster version 4.
     pub(super) fn time_ms(&self, revision: Revision) -> Option<u64> {
         self.times.as_ref()?.time_ms(revision)
     }
 
-    /// The last revision that the reply covers. A single span may be of stored revisions alone, so it sets no limit.
+    /// Returns the last revision that the reply covers. A truncated reply with a single span sets no limit,
+    /// because that span may have only revisions that are already stored.
     pub(super) fn reach(&self) -> Revision {
         let cut = self
             .times
@@ -44,7 +48,7 @@ impl Poll {
     }
 }
 
-/// Remembers what need not be asked for again.
+/// Polls the cluster, and caches the answers that need not be requested again.
 #[derive(Default)]
 pub(super) struct Poller {
     catalog: RefCell<Option<Catalog>>,
@@ -67,7 +71,8 @@ impl Poller {
         }
         let catalog = self.catalog(client).await?;
         let users = match client.auth_revision().await {
-            // A node of release 0.1.3 serves the count only to root. The watch reports a caller who may not write a chain.
+            // A node of release 0.1.3 serves the count only to root, so use a checksum of the users instead.
+            // If the caller lacks the permissions for a chain, the watch reports that.
             Err(ClientError::NotUnderstood { status: 400 | 401 | 403, .. }) => {
                 let mut users =
                     catalog.as_ref().map(|(_, all)| BackupCatalog::clone(all)).unwrap_or_default();

@@ -1,4 +1,5 @@
-//! Finds out whether the chain that is being written can still be restored: often from a listing, and slowly from the files.
+//! Checks that the chain which is being written can still be restored. It lists the files often, and reads
+//! their content slowly.
 //!
 //! # Invariants
 //! - It needs no secret key, because the names have the sizes and checksums.
@@ -18,10 +19,12 @@ use crate::chain::mark::{Kind, Sum};
 use crate::chain::{self, Chain, ChangeFile};
 use crate::error::storage::{Failure, StorageError};
 
-/// Pause between two listings. It grows by a millisecond for each file, because S3 charges for each thousand.
+/// Shortest pause between two listings. It grows by a millisecond for each file, because S3 charges for each
+/// thousand listed files.
 const LIST_PAUSE_MIN_MS: u64 = 10_000;
 
-/// With the confirmation and the listings themselves, a fault is found within a minute.
+/// Longest pause between two listings. Including the confirmation and the listings themselves, a fault is
+/// found within a minute.
 const LIST_PAUSE_MAX_MS: u64 = 40_000;
 
 /// Time after which a second listing must show a fault too. Some stores list a new object with a delay.
@@ -44,7 +47,8 @@ const NEW_FILES_PAUSE_MAX: Duration = Duration::from_secs(600);
 /// A fault, and the last position that can be restored in spite of it.
 pub(super) type Break = (End, Option<Position>);
 
-/// Returns the first fault of a chain, whose writer has stored all up to `end`.
+/// Runs until it finds a fault in a chain, and returns that fault. The writer has stored all files up to
+/// `end`.
 pub(super) async fn run(job: &Job<'_>, id: ChainId, end: &Cell<Position>) -> Break {
     tokio::select! {
         found = keep_listing(job, id, end) => found,
@@ -72,7 +76,8 @@ async fn keep_listing(job: &Job<'_>, id: ChainId, end: &Cell<Position>) -> Break
     }
 }
 
-/// Whether the full backup must be thawed before it can be read. A lifecycle rule takes it first, as the oldest file.
+/// Whether the store has archived the full backup, so that it cannot be read. A lifecycle rule archives it
+/// first, because it is the oldest file.
 pub(super) async fn is_archived(job: &Job<'_>, id: ChainId) -> bool {
     job.base(id).exists().await.is_err_and(|error| error.failure().is_some_and(Failure::is_archived))
 }
@@ -149,7 +154,8 @@ async fn verify(
         (Err(error), _) => return Err(error),
     };
     job.broken.borrow_mut().insert(chain.id);
-    // No restore needs the seal. Without it, other copies and later starts see the fault too, even in a full store.
+    // Delete the seal, which no restore needs. Other copies of the command and later starts then see the
+    // fault too, even in a full store.
     if let Some(seal) = seal {
         seal.delete().await.ok();
     }

@@ -2,8 +2,9 @@
 //!
 //! # Invariants
 //! - From cluster version 4 on, a revision has its time from the log, or is in a file that is marked as untimed.
-//! - A file ends at a reading of the clock only if that is trusted, and the file has all changes up to it.
-//! - Users are known at a position only if a poll before it and a poll after it have found the same.
+//! - A file ends at a reading of the clock only if that reading is trusted, and the file has all changes up
+//!   to it.
+//! - Users are known at a position only if a poll before it and a poll after it have found the same users.
 //! - The end moves only once a file is stored, so an upload can fail anywhere. If its file appears nevertheless, the next
 //!   one overlaps it.
 
@@ -25,8 +26,8 @@ use crate::chain::{Chain, ChangeFile};
 /// How far a chain may be ahead of the cluster's clock. Its times cannot go back, so it has a hole for that long.
 const AHEAD_MAX_MS: u64 = 30_000;
 
-/// How far a revision's time may be before the end of the chain. The leader notes the start of the second in which it
-/// proposes a write, and commits the write later.
+/// How far a revision's time may be before the end of the chain. The leader records the start of the second
+/// in which it proposes a write, and commits the write later.
 const EARLY_MAX_MS: u64 = 6_000;
 
 /// Why a chain cannot be continued.
@@ -57,11 +58,12 @@ pub(super) struct Tail {
     witness: Option<Witness>,
     /// Whether the end's revision may have been written after the end's time.
     is_in_hole: bool,
-    /// The clock may have been behind up to this revision, and the log's times then stand still.
+    /// Revisions up to this one count as untimed. The clock may have been behind, and the log's times do not
+    /// advance then.
     untimed_through: Revision,
     /// The digest of the users, if they have not changed since the end.
     users: Option<u64>,
-    /// What the last two polls said about them, the newer one first.
+    /// The counts of user changes that the last two polls returned, the newer one first.
     polled_users: [Option<u64>; 2],
     /// The checksum of the catalog that is stored with those users.
     checksum: Option<u32>,
@@ -129,7 +131,8 @@ impl Tail {
         Ok(())
     }
 
-    /// Whether only another poll can show which users the last one's revision had.
+    /// Whether the users changed between the last two polls. Only another poll can then show which users the
+    /// last poll's revision had.
     pub(super) fn are_users_changing(&self) -> bool {
         self.polled_users[0] != self.polled_users[1]
     }
@@ -140,7 +143,8 @@ impl Tail {
         let available = pending.iter().take_while(|it| it.changes.revision <= limit);
         let mut times: Vec<_> = available.map(|it| self.time_ms(poll, it)).collect();
         let is_hole = self.is_in_hole || times.first() == Some(&None);
-        // A hole ends with the first revision that has a time, and a timed file before the first one that has none.
+        // A file is either timed or untimed. An untimed file ends with the first revision that has a time. A
+        // timed file ends before the first revision that has none.
         let turn = times.iter().position(|time| time.is_some() == is_hole);
         let count = turn.map_or(times.len(), |turn| turn + usize::from(is_hole));
         let revision = if turn.is_some() { pending[count - 1].changes.revision } else { limit };
@@ -168,7 +172,8 @@ impl Tail {
         }
     }
 
-    /// The file with the last changes of a cluster that does not answer, and may never again.
+    /// Drafts a provisional file with the last changes of a cluster that does not answer, and may never
+    /// answer again.
     pub(super) fn provisional(&self, pending: &VecDeque<Pending>, seen: Revision, now: Instant) -> Draft {
         let times_ms: Vec<_> = pending.iter().map(|it| self.clock.ms_at(it.received)).collect();
         let time_ms = times_ms.last().copied().unwrap_or(self.clock.ms_at(now));
@@ -180,7 +185,8 @@ impl Tail {
         assert!(file.from == self.end && file.is_final(), "a chain is continued from its end");
         (self.end, self.witness, self.is_in_hole) = (file.to, draft.witness, draft.ends_in_hole);
         self.users = draft.users.digest;
-        // A reader takes users only from a file that knows them.
+        // The catalog counts as stored only if the file has a user digest, because a reader takes users only
+        // from such a file.
         if let (Some((checksum, _)), Some(_)) = (&draft.catalog, self.users) {
             self.checksum = Some(*checksum);
         }

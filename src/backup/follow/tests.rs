@@ -38,7 +38,7 @@ enum Fault {
     Killed(usize),
     /// The clock of all members is off by so many seconds.
     Clock(i64),
-    /// Only that of the member that answers.
+    /// Only the clock of the member that answers is off.
     MemberClock(i64),
 }
 

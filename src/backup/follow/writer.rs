@@ -19,13 +19,15 @@ use super::tail::{End, Tail};
 use crate::chain::ChangeFile;
 use crate::chain::mark::Kind;
 
-/// Time between two polls. It leaves most of ten seconds for a failover and an upload.
+/// Time between two polls. A change should be stored within ten seconds, and this leaves most of them for a
+/// failover and an upload.
 const ROUND_MS: u64 = 3_000;
 
 /// Time after which the changes are stored without the poll's reply. The cluster may never answer again.
 const POLL_WAIT_MS: u64 = 4_000;
 
-/// Time after a complete round in which that is done. Later, the watch may have found a cluster that was rolled back.
+/// Time after a complete round during which changes may be stored without a poll. Later, the watch may have
+/// reconnected to a cluster that was rolled back.
 const FRESH_MS: u64 = 10_000;
 
 const _: () = assert!(ROUND_MS + POLL_WAIT_MS < FRESH_MS);
@@ -33,7 +35,7 @@ const _: () = assert!(ROUND_MS + POLL_WAIT_MS < FRESH_MS);
 /// Time after which an idle cluster gets a file without changes, which proves that there were none.
 const IDLE_MAX_MS: u64 = 60_000;
 
-/// Pause after a round that failed, or found other users.
+/// Pause after a round that failed, or that found changed users.
 const RETRY_PAUSE_MS: u64 = 500;
 
 /// Time to store the last changes when a chain is closed.
@@ -45,16 +47,16 @@ pub(super) struct Writer {
     pub(super) end: Rc<Cell<Position>>,
     /// False while the full backup is uploaded.
     pub(super) has_base: bool,
-    /// Whether it is written only until another chain can be restored.
+    /// Whether this chain is written only until a new chain can be restored.
     pub(super) is_to_be_replaced: bool,
     feed: Feed,
     /// Until when changes may be stored without a poll.
     fresh_until: Instant,
-    /// The next poll.
+    /// When the next poll is due.
     due: Instant,
     /// When a file is written even without changes.
     file_due: Instant,
-    /// When the chain last had all changes, until the cluster has been notified of it.
+    /// When the chain last had all changes. It is cleared when that time is reported to the cluster.
     complete_at: Option<Instant>,
     last_kind: Kind,
 }
@@ -165,7 +167,8 @@ impl Writer {
         let (complete_at, from) = (self.complete_at.take(), self.tail.first_to_poll());
         let mut asking = pin!(async {
             if let Some(complete_at) = complete_at {
-                // Its short timeout also moves the client away from a member that hangs. The poll reports any lasting failure.
+                // The report's short timeout also moves the client away from a member that hangs. If a
+                // failure lasts, the poll returns it.
                 job.settings.client.report_backup_chain(complete_at.elapsed()).await.ok();
             }
             job.poll(from).await

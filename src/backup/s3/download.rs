@@ -21,9 +21,10 @@ use crate::error::storage::{Failure, StorageError};
 /// Chunks that are fetched while the reader is busy. Each has up to 400 kB.
 const CHUNKS_AHEAD_MAX_COUNT: usize = 16;
 
-/// Its errors wrap a [`StorageError`].
+/// A blocking reader of an object. Its errors wrap a [`StorageError`].
 pub struct Download {
-    /// The thread closes it after the last chunk or an error, and ends if it is dropped.
+    /// The download thread closes this channel after the last chunk or an error. The thread exits if the
+    /// receiver is dropped.
     chunks: mpsc::Receiver<Result<Bytes, StorageError>>,
     chunk: Bytes,
 }
@@ -50,7 +51,8 @@ impl Download {
         Ok(())
     }
 
-    /// No other runtime may have used the object's connections, because that one is blocked while this reads.
+    /// Starts the download thread. No other runtime may have used the object's connections, because the
+    /// caller's runtime is blocked during reads and could not drive them.
     pub fn start(object: Object) -> io::Result<Self> {
         let (sender, chunks) = mpsc::sync_channel(CHUNKS_AHEAD_MAX_COUNT);
         thread::Builder::new().name("download".to_owned()).spawn(move || {
@@ -90,7 +92,7 @@ impl Read for Download {
 /// The side of a download that sends requests.
 struct Stream {
     object: Object,
-    /// Each attempt takes it, and puts it back.
+    /// Each attempt takes the state out of the cell, and puts it back when it ends.
     state: Cell<State>,
 }
 

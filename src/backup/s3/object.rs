@@ -21,7 +21,7 @@ use crate::error::storage::{Failure, StorageError};
 /// Time for which a signature is valid. It is also the clock skew that stores allow.
 const SIGNATURE_VALID_S: u64 = 15 * 60;
 
-/// Pages of one listing, which hold a million backups. A store whose listing never ends is given up on.
+/// The most pages of one listing, enough for a million backups. The limit stops a listing that never ends.
 const PAGES_MAX_COUNT: usize = 1_000;
 
 struct Store {
@@ -95,7 +95,7 @@ impl Object {
         self.retry_long(verb, &Activity::begin(0), attempt).await
     }
 
-    /// The same for a request that has a large body, or on which the store works for long.
+    /// Like [`Self::retry`], for a request that has a large body, or that takes the store a long time.
     pub(super) async fn retry_long<T, F: Future<Output = Result<T, Failure>>>(
         &self,
         verb: &str,
@@ -114,7 +114,8 @@ impl Object {
         StorageError::Request { operation: format!("{verb} {}", self.url()), endpoint, failure }
     }
 
-    /// It reads a byte, because the response to a HEAD would not say why it was refused.
+    /// Whether the object exists. It reads one byte, because the response to a HEAD request would not say why
+    /// it was refused.
     pub async fn exists(&self) -> Result<bool, StorageError> {
         let (bucket, credentials, key) = self.address();
         let action = bucket.get_object(credentials, key);

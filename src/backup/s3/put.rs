@@ -11,8 +11,8 @@ use super::object::Object;
 use super::retry::Activity;
 use crate::error::storage::StorageError;
 
-/// Time for the first attempt, beside the transfer. It is short, because a chain falls behind while a request hangs. Each
-/// further attempt gets this much more.
+/// Timeout of the first attempt, in addition to the time for the transfer. It is short, because a chain falls
+/// behind while a request hangs. Each further attempt gets this much more.
 const ATTEMPT_TIMEOUT_S: u64 = 4;
 
 /// The slowest transfer that an attempt waits for.

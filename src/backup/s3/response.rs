@@ -11,7 +11,8 @@ use crate::error::storage::Failure;
 /// Time for a response to begin, and for each further chunk of it.
 pub(super) const RESPONSE_TIMEOUT_MS: u64 = 30_000;
 
-/// Largest response that is no object. A page of a listing has 1,000 keys of up to 1 KiB, percent-encoded.
+/// Largest response other than an object's content. A page of a listing has 1,000 keys of up to 1 KiB,
+/// percent-encoded.
 const DOCUMENT_MAX_BYTES: usize = 8 * 1024 * 1024;
 
 /// Characters of a store's error that are shown.
@@ -46,14 +47,14 @@ pub(super) fn network(error: reqwest::Error) -> Failure {
     let error = error.without_url();
     let causes = std::iter::successors(Some(&error as &dyn Error), |error| (*error).source());
     let cause = causes.last().expect("the error itself is the first").to_string();
-    // The error of TLS is wrapped in several of `io`, which hide it from `source`.
+    // The TLS error is wrapped in several `io::Error`s, which hide it from `source`, so its text is compared.
     if cause == rustls::Error::from(rustls::CertificateError::UnknownIssuer).to_string() {
         return Failure::Network(format!("its certificate is not signed by a trusted CA ({cause})"));
     }
     Failure::Network(cause)
 }
 
-/// All of a short response.
+/// Reads the entire body of a short response.
 pub(super) async fn body(response: Response) -> Result<Vec<u8>, Failure> {
     collect(response, || {}).await
 }
@@ -75,7 +76,7 @@ pub(super) async fn document(response: Response, root: &str) -> Result<String, F
     slow_document(response, root, || {}).await
 }
 
-/// The same for a response in which the store sends blanks while it works.
+/// Like [`document`], for a response in which the store sends whitespace while it works.
 pub(super) async fn slow_document(
     response: Response,
     root: &str,
@@ -101,7 +102,8 @@ fn with_namespace(text: &str, root: &str) -> Option<String> {
     Some(format!("<{root} xmlns=\"{NAMESPACE}\">{content}"))
 }
 
-/// Only the code and the message are taken, because other elements repeat the signed request.
+/// Parses an error response. It takes only the code and the message, because other elements repeat the signed
+/// request.
 fn refusal(status: StatusCode, text: &str) -> Failure {
     let element = |name: &str| {
         let content = text.split_once(&format!("<{name}>")).and_then(|(_, rest)| rest.split('<').next());

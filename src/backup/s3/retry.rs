@@ -18,7 +18,7 @@ const RETRY_TIMEOUT: Duration = Duration::from_secs(20);
 /// Time for which a request waits for the store, unless `--timeout` is given. It covers two attempts to complete an upload.
 const STALL_TIMEOUT: Duration = Duration::from_secs(600);
 
-/// The least such time. It lets a request try the proxy and then the direct way.
+/// The shortest stall timeout. It lets a request try the proxy, and then a direct connection.
 const STALL_TIMEOUT_MIN: Duration = Duration::from_secs(2);
 
 /// Time to open a connection, including its DNS lookup and its TLS handshake.
@@ -42,7 +42,8 @@ impl Limits {
         self.0.map_or(STALL_TIMEOUT, |timeout| timeout.max(STALL_TIMEOUT_MIN))
     }
 
-    /// Two connections fit into one request, so that the error has the cause for both the proxy and the direct way.
+    /// Returns the connect timeout. Two attempts to connect fit into the stall timeout, so that the error can
+    /// name the cause for both the proxy and the direct connection.
     pub(super) fn connect(self) -> Duration {
         CONNECT_TIMEOUT.min(self.stall() / 5 * 2)
     }
@@ -54,7 +55,8 @@ impl Limits {
         mut attempt: impl FnMut() -> F,
     ) -> Result<T, Failure> {
         let (mut pause, mut deadline, mut last) = (BACKOFF_MIN, None, None);
-        // Time that failed attempts may have spent on sending. It does not count.
+        // Time that failed attempts may have spent on sending the body. It does not count against the
+        // timeout.
         let mut sending = Duration::ZERO;
         loop {
             let began = Instant::now();
@@ -81,7 +83,7 @@ impl Limits {
     }
 }
 
-/// What extends the time of a request.
+/// The progress and the size of a request, both of which extend its timeout.
 pub(super) struct Activity {
     /// When the request began, or when the store last showed that it is working on it.
     last: Mutex<Instant>,

@@ -16,7 +16,8 @@ use tokio::sync::Mutex;
 use super::response::network;
 use crate::error::storage::Failure;
 
-/// Time after which a dead proxy is asked again. One that hangs then costs less than 2 % of a long upload.
+/// Time after which a dead proxy is tried again. A proxy that hangs then costs less than 2 % of a long
+/// upload.
 const DEAD_FOR_MS: u64 = 600_000;
 
 /// Looks up an environment variable.
@@ -25,11 +26,11 @@ pub(super) type Variables<'a> = &'a dyn Fn(&str) -> Option<String>;
 pub(super) struct Route {
     pub(super) direct: Client,
     proxy: Option<Proxy>,
-    /// It is absent if the variable is malformed.
+    /// The client that uses the proxy. It is absent if there is no proxy, or if its variable is malformed.
     proxied: Option<Client>,
     tls: Arc<ClientConfig>,
     health: Mutex<Health>,
-    /// A proxy that is silent for this long counts as dead.
+    /// A proxy that is unresponsive for this long counts as dead.
     connect_timeout: Duration,
 }
 
@@ -71,7 +72,7 @@ impl Route {
             Err(error) if error.is_connect() => network(error),
             result => return result.map_err(network),
         };
-        // The proxy may be the only way, so the retry asks it again.
+        // The store may be reachable only through the proxy, so the retry tries the proxy again.
         if let Health::Dead { until, .. } = &mut *self.health.lock().await {
             *until = Instant::now();
         }
@@ -87,7 +88,7 @@ impl Route {
             Ok(response) if response.status() == StatusCode::PROXY_AUTHENTICATION_REQUIRED => {
                 Err(refused(response.status()))
             }
-            // reqwest does not tell the status with which a tunnel was refused.
+            // reqwest does not report the status with which a tunnel was refused, so a probe fetches it.
             Err(error) if error.is_connect() => Err(match self.probe(proxy, &store).await {
                 Ok(Some(status)) if !status.is_success() && store.scheme() == "https" => refused(status),
                 _ => Failure::Network(format!("it is not reachable through {proxy} ({})", network(error))),

@@ -29,13 +29,14 @@ use crate::error::storage::{Failure, StorageError};
 /// Size of each part but the last. S3 requires 5 MiB, and some stores require equal sizes.
 const PART_BYTES: usize = 8 * 1024 * 1024;
 
-/// Parts of one upload, as S3 limits them.
+/// The most parts of one upload that S3 allows.
 const PARTS_MAX_COUNT: u16 = 10_000;
 
 /// Parts in flight. The second one uses the link while the store commits the first.
 const PARTS_SENDING_MAX_COUNT: usize = 2;
 
-/// Parts in flight or waiting. At the low rate, they last through two minutes without progress.
+/// The most parts that are in flight or waiting. At the low rate, the queue takes two minutes without
+/// progress to fill.
 const PARTS_QUEUED_MAX_COUNT: usize = 10;
 
 /// The rate at which bytes are taken while parts are waiting. It drains enough of the sockets' buffers that the node can
@@ -59,7 +60,7 @@ pub struct Upload {
     filling: Vec<u8>,
     /// The parts in flight or waiting, in order. Each task returns its ETag.
     queued: VecDeque<AbortOnDropHandle<Result<String, StorageError>>>,
-    /// Of the parts that are stored.
+    /// The `ETag` of each part that is stored.
     etags: Vec<String>,
     bytes: u64,
     tail: Vec<u8>,
@@ -135,7 +136,7 @@ impl Upload {
         Ok(())
     }
 
-    /// Returns once the store serves the whole object.
+    /// Returns once the store serves the complete object.
     pub async fn complete(&mut self) -> Result<(), StorageError> {
         if !self.filling.is_empty() {
             self.queue_part()?;
@@ -157,7 +158,8 @@ impl Upload {
         match object.retry_long("complete the upload of", &activity, attempt).await {
             Ok(_) => {
                 let verified = self.verify().await;
-                // Retention would count it as a backup. The error asks to delete it, in case this fails.
+                // Delete the bad object, because retention would count it as a backup. If that fails, the
+                // error asks the operator to delete it.
                 if matches!(verified, Err(StorageError::NotAsUploaded { .. })) && !self.may_replace {
                     object.delete().await.ok();
                 }
@@ -193,7 +195,7 @@ impl Upload {
         }
     }
 
-    /// Has the store drop the parts, and returns whether none remain.
+    /// Aborts the upload, and returns whether the store has deleted all of its parts.
     pub async fn abort(mut self) -> bool {
         self.queued.clear();
         let (object, Some(id)) = (&self.shared.object, self.shared.id.get()) else { return true };

@@ -29,7 +29,7 @@ impl Pipe {
         Ok(Self { shared: Rc::new(Shared { input, copy, directory }), position: 0 })
     }
 
-    /// The same pipe, from its start.
+    /// Returns another reader of the same pipe, which begins at its start.
     pub(super) fn reader(&self) -> Self {
         Self { shared: self.shared.clone(), position: 0 }
     }

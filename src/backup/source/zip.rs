@@ -13,7 +13,7 @@ use rawzip::{CompressionMethod, RECOMMENDED_BUFFER_SIZE, ZipArchive};
 use crate::error::Error;
 use crate::error::storage::StorageError;
 
-/// The starts of an archive with files, and of an empty one.
+/// The first bytes of an archive with files, and of an empty archive.
 const MAGICS: [&[u8]; 2] = [b"PK\x03\x04", b"PK\x05\x06"];
 
 /// The directory in which macOS adds the attributes of each file.
@@ -59,7 +59,7 @@ pub(super) fn read_only_file<T>(
         _ => return Err(unsupported("a compression other than deflate").into()),
     };
     read(&mut entry.verifying_reader(content.take(bytes)), bytes).map_err(|error| match error {
-        // The inflater reports corrupt data so.
+        // The decompressor reports corrupt data as `InvalidInput`.
         Error::BackupInput { source, .. } if source.kind() == ErrorKind::InvalidInput => {
             corrupt(&source).into()
         }

@@ -25,8 +25,8 @@ impl Deletions {
 
     /// The deleted keys that `start` selects, each with the revision of its deletion as `mod_revision`.
     ///
-    /// A key that existed at the window's start has the value of that time. A later one can be a step of the deletion, such
-    /// as Kubernetes' `deletionTimestamp`.
+    /// A key that existed at the window's start has the value of that time. A later value can be a step of
+    /// the deletion, such as Kubernetes' `deletionTimestamp`.
     ///
     /// Only the outcome of a transaction counts. A key that it deletes and puts again was never missing, and a key that it
     /// creates and deletes again never existed.

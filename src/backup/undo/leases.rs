@@ -1,16 +1,17 @@
-//! Finds out which leases still exist. The answers can be outdated, but the cluster refuses a put with an ended lease.
+//! Finds out which leases still exist. The answers can be outdated, but the cluster refuses a put whose lease
+//! has expired or was revoked.
 
 use std::collections::{HashMap, HashSet};
 
 use aspen_client::{ClientError, KvClient};
 
-/// Answers about single leases that are remembered; about 2 MiB.
+/// The most answers about single leases that are cached. They take about 2 MiB.
 const ANSWERS_MAX_COUNT: usize = 100_000;
 
 pub(super) enum Leases {
-    /// No key with a lease has come yet.
+    /// No key with a lease has been checked yet.
     Unknown,
-    /// All leases of the cluster, which limits their number.
+    /// All leases of the cluster. The cluster limits their number.
     Listed(HashSet<u64>),
     /// Each lease is queried by itself.
     Queried(HashMap<u64, bool>),

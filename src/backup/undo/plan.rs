@@ -18,18 +18,20 @@ use crate::rows::Rows;
 use crate::selection::Selector;
 use crate::spool::{Spool, Spooled};
 
-/// Bytes of one comparison and one operation in a transaction at most, beside keys and value.
+/// The most bytes that one comparison and one operation add to a transaction, apart from the keys and the
+/// value.
 const CHANGE_OVERHEAD_BYTES: usize = 64;
 
 /// One key, with the value and the lease to restore.
 pub struct Change {
     pub action: Action,
     pub key: Bytes,
-    /// It is absent if the source lacks the key, or if it is neither written nor shown.
+    /// The value to restore. It is absent if the source lacks the key, or if the value is neither written nor
+    /// shown.
     pub value: Option<Bytes>,
     /// The value that the key has now, if it exists and is shown.
     pub current_value: Option<Bytes>,
-    /// In a dry run, this is the lease that the key has now.
+    /// The lease to restore. In a dry run, it is the lease that the key has now.
     pub lease: i64,
     /// The revision of the key's last change when it was compared; 0 if it was missing.
     pub(super) seen_revision: i64,
@@ -83,7 +85,7 @@ impl Size {
 /// What has been done, or what a dry run would do. It is the JSON output, so the names must stay stable.
 #[derive(Default, serde::Serialize)]
 pub struct Tally {
-    /// An export has none.
+    /// The revision of the source. An export has none.
     pub source_revision: Option<Revision>,
     /// The cluster's revision when the comparison began.
     pub previous_revision: Revision,
@@ -204,7 +206,8 @@ impl Plan {
         Ok(Self { changes: spool.finish()?, ..plan })
     }
 
-    /// Puts a change into the spool if it is to be written or listed. The writer settles those that it gets.
+    /// Puts a change into the spool if it is to be written or listed. It counts the change at once, unless
+    /// the writer will do that.
     fn add(&mut self, mut change: Change, rank: u64, spool: &mut Spool) -> Result<(), Error> {
         if change.action.writes() {
             self.size = self.size.with(&change);
@@ -231,13 +234,15 @@ impl Plan {
         self.left_out.push(0, &named.into_row())
     }
 
-    /// Drops the changes that were not written, and puts the keys that an undo has left out in their place.
+    /// Drops the changes that were not written. [`Self::pop`] then returns the keys that an undo has left
+    /// out.
     pub(super) fn end_writes(&mut self) -> Result<(), Error> {
         self.changes = std::mem::take(&mut self.left_out).finish()?;
         Ok(())
     }
 
-    /// The next change to write. A dry run has all keys that differ. After its writes, an undo has those that it left out.
+    /// Returns the next change to write. In a dry run, it returns every key that differs. After the writes of
+    /// an undo, it returns the keys that were left out.
     pub fn pop(&mut self) -> Result<Option<Change>, Error> {
         Ok(self.changes.pop()?.map(Change::from_row))
     }

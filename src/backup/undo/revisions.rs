@@ -1,4 +1,4 @@
-//! The revisions that `aspen undo` takes back, and how they left each key.
+//! The revisions that `aspen undo` reverts, and how they left each key.
 
 use std::fmt;
 use std::str::FromStr;

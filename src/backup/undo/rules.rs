@@ -12,11 +12,11 @@ pub enum Action {
     Create,
     Overwrite,
     Delete,
-    /// It has its old value and lease.
+    /// The key already has its old value and lease.
     Unchanged,
-    /// `--replace` would overwrite it. In an undo, a later revision has changed it.
+    /// The key differs, and only `--replace` would overwrite it. In an undo, a later revision has changed it.
     KeepChanged,
-    /// `--replace` would delete it.
+    /// The source lacks the key, and only `--replace` would delete it.
     KeepNew,
     LeaseEnded,
     /// A client wrote it during the restore.
@@ -52,7 +52,7 @@ pub enum Basis {
     Backup,
     /// The rows of [`super::Deletions`], which say nothing about other keys.
     Deletions,
-    /// It says nothing about keys with a lease.
+    /// A file of `aspen export`, which leaves out keys with a lease.
     Export,
     /// A backup that would replace all keys and leases, whatever clients write meanwhile. It is only for dry runs.
     FullRestore,
@@ -86,7 +86,8 @@ impl Rules {
         matches!(self.basis, Basis::Undo(_))
     }
 
-    /// Returns none for a key that is not concerned. `began` is the cluster's revision when the command began.
+    /// Returns `None` for a key that the restore ignores. `began` is the cluster's revision when the command
+    /// began.
     pub(super) fn decide(
         self,
         old: Option<&KeyValue>,
@@ -114,12 +115,14 @@ impl Rules {
         })
     }
 
-    /// Whether a key's ended lease is granted again. If its owner has given it a new one, no client would renew the old one.
+    /// Whether a key's ended lease is granted again. It is not if the key has a lease now, because no client
+    /// would renew the old one.
     pub(super) fn may_grant(self, now: &KeyValue) -> bool {
         self.lease_ttl_s.is_some() && now.lease == 0
     }
 
-    /// Whether a selector may match only current keys. A backup without its keys is more likely the wrong file.
+    /// Whether a selector may match no key of the source, so that all its current keys are deleted. Only the
+    /// history allows that: a backup without those keys is more likely the wrong file.
     pub(super) fn may_empty(self) -> bool {
         self.replaces && self.basis == Basis::History
     }

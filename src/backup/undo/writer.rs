@@ -22,7 +22,8 @@ use super::rules::Action;
 use crate::error::Error;
 use crate::progress::key_bar;
 
-/// Failures in a row whose cause had gone when it was looked for, such as a key that was created and deleted again.
+/// The most failed transactions in a row for which no cause is found afterwards, as when a key was created
+/// and deleted again.
 const UNEXPLAINED_FAILURES_MAX_COUNT: usize = 20;
 
 /// The refusals that a smaller transaction may avoid. Cluster version 1 has fixed limits.
@@ -71,7 +72,7 @@ impl<'a> Writer<'a> {
     pub async fn run(mut self, mut on_split: impl FnMut(&Plan)) -> Result<Option<Bytes>, Error> {
         loop {
             let batch = self.next_batch()?;
-            // Before the first of several writes, nothing has been written, so a refusal leaves no half of an undo.
+            // An undo that refuses a changed key can still stop here, because nothing has been written yet.
             if batch.is_empty() || (self.plan.refused_key.is_some() && self.bar.is_none()) {
                 self.plan.end_writes()?;
                 return Ok(self.first_too_large);
@@ -132,7 +133,7 @@ impl<'a> Writer<'a> {
         }
     }
 
-    /// Says for each change whether its key was written since it was compared.
+    /// Returns for each change whether its key was written since it was compared.
     async fn find_changed(&self, batch: &[Change]) -> Result<Vec<bool>, ClientError> {
         let read = |change: &Change| {
             RangeRequest { keys_only: true, ..RangeRequest::get(change.key.clone()) }.into()
@@ -146,7 +147,7 @@ impl<'a> Writer<'a> {
         Ok(batch.iter().zip(reply.responses()).map(has_changed).collect())
     }
 
-    /// Says for each change whether its lease has ended, after granting the leases that the rules allow.
+    /// Grants the leases that the rules allow, and then returns for each change whether its lease has ended.
     async fn find_ended(&mut self, batch: &[Change]) -> Result<Vec<bool>, ClientError> {
         if let Some(ttl_s) = self.plan.rules.lease_ttl_s {
             let leases: BTreeSet<_> = batch.iter().map(|change| change.lease.cast_unsigned()).collect();
@@ -192,7 +193,7 @@ impl<'a> Writer<'a> {
         self.plan.settle(change, action)
     }
 
-    /// Afterwards a transaction of the refused size does not fit.
+    /// Lowers the limits, so that a transaction of the refused size no longer fits.
     fn lower_limits(&mut self, refused: Size, error: &ClientError) {
         if !refused.fits(RequestLimits::default()) {
             self.limits = RequestLimits::default();

@@ -132,8 +132,9 @@ impl Cluster {
         self.states.contains(&state)
     }
 
-    /// The log's times stand still while the clock is behind, which a writer that does not poll then cannot know. So the
-    /// answer of the cluster's own history is right too.
+    /// Whether the cluster had this state at this second. The log's times do not advance while the clock is
+    /// behind, and a writer that does not poll then cannot notice. So the state that the log's times give is
+    /// accepted too.
     pub(super) fn had_at(&self, second: u64, state: State) -> bool {
         let next = self.log_s.partition_point(|logged| *logged < second);
         let is_answered = self.log_s.get(next).is_some_and(|logged| *logged <= self.true_s);
