@@ -1,3 +1,3 @@
-//! A node that bootstraps a cluster by itself. `entry` has the other ways.
+//! Lets a node bootstrap a cluster by itself. `entry` has the other ways to bootstrap or join one.
 
 pub(crate) mod auto;

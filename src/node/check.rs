@@ -49,7 +49,7 @@ fn check_data_dir(config: &Config) -> Result<Vec<IgnoredPeer>, NodeError> {
         return Err(NodeError::OtherBackend { dir: dir.to_owned(), holds: HIQLITE_DIR, backend: "hiqlite" });
     }
     let identity = Identity::find(dir, config.secret_key_file.as_deref(), config.credentials_dir.as_deref())?;
-    // The start would generate a key too.
+    // Without a stored key, a real start would generate one too.
     let key = identity
         .map_or_else(|| PublicKey(*SecretKey::generate().public().as_bytes()), |own| own.public_key());
     refuse_missing_metadata(&Medium::new(config.storage), dir)?;

@@ -1,9 +1,9 @@
 //! Settings: defaults, environment, file and flags in layers, checked once before anything opens.
 //!
-//! A later layer wins: defaults < `ASPEN_*` environment < TOML file < flags. Every key, its default
-//! and what it allows stand in one table (`keys`), from which all layers are read and checked. An
-//! error names the key, the layer that set it, and what is allowed. Loading must never open a port,
-//! create a file, or show a secret: settings hold paths of secret files, not what is in them.
+//! A later layer wins: defaults < `ASPEN_*` environment < TOML file < flags. Every key, its default and its
+//! allowed values are in one table (`keys`), from which all layers are read and checked. An error names the
+//! key, the layer that set it, and what is allowed. Loading must never open a port, create a file, or show a
+//! secret: settings hold paths of secret files, not their content.
 //!
 //! # Invariants
 //!
@@ -72,7 +72,7 @@ pub use self::hiqlite::{HiqliteConfig, HiqliteMode, HiqliteTls};
 pub use self::key::Key;
 pub use self::keys::KEYS;
 
-/// Largest configuration file. A thousand peers fit. A path to some other file by mistake does not fill the
+/// Largest configuration file. A thousand peers fit, and a wrong path to some large file does not fill the
 /// memory.
 const CONFIG_FILE_MAX_BYTES: u64 = 1024 * 1024;
 
@@ -84,16 +84,16 @@ const HTTP_TOKEN_CREDENTIAL: &str = "http-token";
 #[derive(Clone, Debug, PartialEq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Config {
-    /// The node's id. Absent: the data directory's, and 1 in a new one.
+    /// The node's ID. If it is absent, the node uses the stored ID, or 1 in a new data directory.
     pub node_id: Option<NodeId>,
-    /// Where everything is kept.
+    /// The directory for all of the node's files.
     pub data_dir: PathBuf,
     /// Where the HTTP API listens.
     #[serde(deserialize_with = "listen_addr::required")]
     pub http_addr: SocketAddr,
-    /// Where it listens too.
+    /// Further addresses on which the HTTP API listens.
     pub extra_http_addrs: Vec<ExtraAddr>,
-    /// The Unix socket on which it listens too.
+    /// A Unix socket on which the HTTP API listens too.
     pub unix_socket: Option<PathBuf>,
     /// The permissions of that socket.
     pub unix_socket_mode: Option<SocketMode>,
@@ -106,20 +106,21 @@ pub struct Config {
     /// Where probes and metrics are also served, without TLS and without a token.
     #[serde(default, deserialize_with = "listen_addr::optional")]
     pub metrics_addr: Option<SocketAddr>,
-    /// The file with the bearer token that HTTP requests must carry; absent: a credential, else none.
+    /// The file with the bearer token that HTTP requests must carry. Without it, a systemd credential is used
+    /// if there is one.
     pub http_token_file: Option<PathBuf>,
     /// The certificate of the client port; absent: the port has no TLS.
     pub tls_cert: Option<PathBuf>,
     /// The private key of that certificate.
     pub tls_key: Option<PathBuf>,
-    /// The authorities of clients; with them, every client must show a certificate.
+    /// The CAs of clients. If it is set, every client must present a certificate.
     pub client_ca: Option<PathBuf>,
     /// The UDP address of the iroh endpoint.
     #[serde(deserialize_with = "listen_addr::required")]
     pub iroh_addr: SocketAddr,
     /// The relays in use.
     pub iroh_relay: Relay,
-    /// The ways to other nodes in use.
+    /// Which kinds of paths to other nodes are used.
     pub iroh_paths: Paths,
     /// The networks of this machine that direct paths may use; empty: all.
     pub iroh_allow: Vec<Network>,
@@ -130,7 +131,8 @@ pub struct Config {
     pub serve_relay: Option<SocketAddr>,
     /// Whether nodes find each other on the local network by multicast DNS.
     pub iroh_mdns: bool,
-    /// The file with the node's secret key; absent: a credential, or the one in the data directory.
+    /// The file with the node's secret key. Without it, the key comes from a systemd credential or the data
+    /// directory.
     pub secret_key_file: Option<PathBuf>,
     /// Other nodes.
     pub peers: Vec<PeerSetting>,
@@ -138,25 +140,25 @@ pub struct Config {
     pub client_keys: Vec<ClientSetting>,
     /// Whether the node ensures that authentication is on.
     pub auth_enabled: bool,
-    /// The users that it ensures, by name.
+    /// The users that the node creates and keeps as declared, by name.
     #[serde(default)]
     pub users: BTreeMap<String, UserSetting>,
-    /// The roles that it ensures, by name.
+    /// The roles that the node creates and keeps as declared, by name.
     #[serde(default)]
     pub roles: BTreeMap<String, RoleSetting>,
-    /// How a new node comes to its cluster.
+    /// How a new node bootstraps or joins its cluster.
     pub bootstrap: Bootstrap,
     /// The host names of all nodes, which find each other by them.
     pub initial_cluster: Vec<String>,
-    /// The file with the secret that those nodes share; absent: a credential.
+    /// The file with the secret that those nodes share. Without it, a systemd credential is used.
     pub cluster_secret_file: Option<PathBuf>,
     /// The file with a ticket to join a cluster with.
     pub join_ticket_file: Option<PathBuf>,
-    /// Whether a node that joins with a ticket never gets a vote by itself.
+    /// Whether a node that joins with a ticket stays a learner, instead of being promoted automatically.
     pub learner: bool,
     /// The name of this machine.
     pub name: Option<String>,
-    /// Whether a node that has lost its data returns by itself.
+    /// Whether a node that has lost its data rejoins automatically.
     pub healing: Healing,
     /// The first pause between repeated healings of one machine, in seconds.
     pub healing_backoff_s: u64,
@@ -168,15 +170,15 @@ pub struct Config {
     pub leader_priority: u32,
     /// Where the data is kept.
     pub storage: Storage,
-    /// What replicates it.
+    /// The backend that replicates the data.
     pub control_backend: ControlBackend,
     /// How logs are written.
     pub log_format: LogFormat,
     /// Which logs are written.
     pub log_filter: String,
-    /// What the timings in `raft` are taken from where they are not set.
+    /// The source of the defaults for the timings in `raft`.
     pub network_profile: NetworkProfile,
-    /// Threads that run tasks; by the number of cores if it is not set.
+    /// The number of threads that run tasks. If it is not set, it depends on the number of cores.
     pub threads: Option<u16>,
     /// Timings of consensus.
     pub raft: RaftConfig,
@@ -184,12 +186,12 @@ pub struct Config {
     pub storage_options: StorageOptions,
     /// Settings of the key-value store.
     pub kv: KvConfig,
-    /// Settings of the control backend `hiqlite`.
+    /// Settings of the backend `hiqlite`.
     pub hiqlite: HiqliteConfig,
-    /// Where systemd put the unit's credentials; from `$CREDENTIALS_DIRECTORY` alone.
+    /// The directory of the unit's systemd credentials. Only `$CREDENTIALS_DIRECTORY` sets it.
     #[serde(skip)]
     pub credentials_dir: Option<PathBuf>,
-    /// A ticket to join a cluster with; from the flag alone, as it is a secret.
+    /// A ticket to join a cluster with. Only `--join` sets it, because it is a secret.
     #[serde(skip)]
     pub join: Option<Secret>,
 }
@@ -198,19 +200,19 @@ pub struct Config {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Bootstrap {
-    /// It makes a cluster of its own.
+    /// It bootstraps a cluster of its own.
     Auto,
     /// It waits for `init`, or for a leader that adds it.
     Manual,
-    /// It founds a cluster with its peers, all of which name each other.
+    /// It bootstraps a cluster with its peers, all of which list each other.
     Static,
 }
 
-/// Whether a node that has lost its data returns by itself.
+/// Whether a node that has lost its data rejoins automatically.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Healing {
-    /// It does.
+    /// It rejoins automatically.
     On,
     /// It waits for an operator.
     Off,
@@ -226,7 +228,7 @@ pub enum Storage {
     Memory,
 }
 
-/// What replicates the data.
+/// The backend that replicates the data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum ControlBackend {
@@ -252,9 +254,9 @@ pub enum NetworkProfile {
 pub struct RaftConfig {
     /// Pause between two heartbeats of a leader.
     pub heartbeat_interval_ms: u64,
-    /// Shortest silence of a leader after which a follower stands for election.
+    /// Shortest time without a message from the leader after which a follower starts an election.
     pub election_timeout_min_ms: u64,
-    /// Longest such silence.
+    /// Longest such time.
     pub election_timeout_max_ms: u64,
     /// Time after the last start of a member at which the cluster's version is raised.
     pub version_raised_after_ms: Option<u64>,
@@ -272,9 +274,9 @@ pub struct StorageOptions {
     pub cache_bytes: Option<u64>,
     /// Longest time between two durable checkpoints of the state.
     pub checkpoint_interval_ms: u64,
-    /// Room on the disk that is kept free of data. Absent: in proportion to the disk.
+    /// Disk space that is kept free of data. If it is absent, it is proportional to the disk.
     pub disk_reserve_bytes: Option<u64>,
-    /// Pause between two searches of everything on disk for damage.
+    /// Pause between two scrubs, which check all data on disk for corruption.
     pub scrub_interval_s: u64,
 }
 
@@ -282,13 +284,13 @@ pub struct StorageOptions {
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct KvConfig {
-    /// Revisions of history that are kept. Absent: history is bounded by age and size.
+    /// The number of revisions that are kept. If it is absent, history is limited by age and size.
     pub history_revisions: Option<u64>,
     /// Age below which history is kept, unless `history_revisions` is set.
     pub history_min_age_s: u64,
     /// Time without new data after which a restore is aborted.
     pub restore_idle_timeout_s: u64,
-    /// Operations in one branch of a transaction, and its comparisons.
+    /// The most operations in one branch of a transaction, and the most comparisons.
     pub max_txn_ops: usize,
     /// Longest encoded request.
     pub max_request_bytes: usize,
@@ -296,7 +298,7 @@ pub struct KvConfig {
     pub compression: Compression,
 }
 
-/// How a node compresses new values. It reads those of all kinds.
+/// How a node compresses new values. It reads all stored values, whatever this is set to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Compression {
@@ -317,9 +319,9 @@ impl KvConfig {
 pub struct Sources<'a> {
     /// The command line.
     pub flags: &'a Flags,
-    /// The environment, whole: names that begin with `ASPEN_` are settings.
+    /// All environment variables. Those that begin with `ASPEN_` are settings.
     pub environment: Vec<(OsString, OsString)>,
-    /// Says why a peer's ticket is none.
+    /// Checks a peer's ticket, and returns the reason if it is invalid.
     pub validate_peer: fn(&str) -> Result<(), String>,
 }
 
@@ -329,7 +331,7 @@ pub struct Loaded {
     /// The settings.
     pub config: Config,
     values: BTreeMap<&'static str, (Value, Origin)>,
-    /// Variables that look like settings and are none, each with the one that was likely meant.
+    /// Variables that begin with `ASPEN_` but are not settings, each with the one that was likely meant.
     unknown_variables: Vec<(String, Option<String>)>,
     etcd_variables: EtcdVariables,
 }
@@ -346,7 +348,7 @@ impl Config {
         Self::from_layers(environment, file, sources)
     }
 
-    /// The same with a file that is read already.
+    /// Like [`Self::load`], with a file that is already read.
     fn from_layers(
         environment: layers::Environment,
         file: Option<Layer>,
@@ -416,7 +418,8 @@ impl Config {
         self.healing == Healing::On && self.storage == Storage::Redb
     }
 
-    /// The relays that the node uses: where none is named, and it serves one itself, that one.
+    /// Returns the relays that the node uses. If none is configured and the node serves a relay, it uses its
+    /// own.
     pub fn relay(&self) -> Relay {
         match (&self.iroh_relay, self.serve_relay) {
             (Relay::Disabled, Some(addr)) => {
@@ -437,8 +440,7 @@ impl Config {
         advertised.chain(self.allowed_hosts.iter().cloned()).collect()
     }
 
-    /// The ticket to join a cluster with: that of the flag, or in the configured file, or among systemd's
-    /// credentials.
+    /// Reads the join ticket from the flag, the configured file or a systemd credential, in that order.
     ///
     /// # Errors
     /// [`SecretFileError`], if there is a file and it cannot be used.
@@ -450,13 +452,13 @@ impl Config {
         self.join_ticket_path().map(read).transpose()
     }
 
-    /// Where that ticket is, unless the flag has it.
+    /// Returns the path of the join ticket, unless `--join` gives the ticket itself.
     pub(crate) fn join_ticket_path(&self) -> Option<PathBuf> {
         let path = self.join_ticket_file.clone().or_else(|| self.credential(JOIN_TICKET_CREDENTIAL));
         path.filter(|_| self.join.is_none())
     }
 
-    /// The token that HTTP requests must carry, where one is configured.
+    /// Reads the token that HTTP requests must carry, if one is configured.
     ///
     /// # Errors
     /// [`SecretFileError`], if there is a file and it cannot be used.
@@ -477,7 +479,7 @@ impl Config {
 }
 
 impl Loaded {
-    /// Warnings for the operator. The settings are valid all the same.
+    /// Returns a warning about ignored environment variables. The settings are still valid.
     pub fn warning(&self) -> Option<String> {
         let each = self.unknown_variables.iter().map(|(name, nearest)| match nearest {
             Some(nearest) => format!("{name} (did you mean {nearest}?)"),
@@ -510,7 +512,7 @@ fn bad_value(figment: &Figment, error: &figment::Error) -> ConfigError {
     let path = error.path.join(".");
     let key = schema::find(&path).or_else(|| schema::find_parent(&path));
     let Some(key) = key else {
-        // A whole table was given as something else: blame its first key, whose value is the table's.
+        // A table was given a value of another type. Use the table's first key to find the layer that set it.
         let table = error.path.first().cloned().unwrap_or_default();
         let keys = KEYS.iter().find(|key| key.name.starts_with(&format!("{table}.")));
         let key = keys.expect("unknown keys are refused layer by layer, before values are read");

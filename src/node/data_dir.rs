@@ -1,4 +1,4 @@
-//! The data directory: made, told from foreign ones, and locked.
+//! Creates and locks the data directory, and refuses a directory that holds something else.
 //!
 //! Two processes must never write to one data directory, and nothing may be written into a directory
 //! that holds something else. The calls here block on the disk for a moment.
@@ -15,7 +15,7 @@ use rustix::io::Errno;
 
 use super::identity::SECRET_KEY_FILE_NAME;
 
-/// The node's own ticket, for scripts. The name must stay stable.
+/// The file with the node's own ticket, for scripts. The name must stay stable.
 pub const ENDPOINT_FILE_NAME: &str = "endpoint";
 
 const LOCK_FILE_NAME: &str = "lock";
@@ -35,7 +35,7 @@ const OWN_NAMES: &[&str] = &[
     "admission.moved",
 ];
 
-/// Names that Aspen, or a new file system, has too, but that say nothing on their own.
+/// Names that Aspen or a new file system creates, but that do not prove that a directory is Aspen's.
 const NEUTRAL_NAMES: &[&str] = &[
     LOCK_FILE_NAME,
     ENDPOINT_FILE_NAME,
@@ -60,19 +60,19 @@ pub struct DataDir {
 /// Why a data directory cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum DataDirError {
-    /// There is none.
+    /// The directory does not exist.
     #[error("data_dir {} does not exist", path.display())]
     Missing {
         /// The path.
         path: PathBuf,
     },
-    /// A file stands there.
+    /// The path is not a directory.
     #[error("data_dir {} is not a directory. Set data_dir to a directory", path.display())]
     NotADirectory {
         /// The path.
         path: PathBuf,
     },
-    /// It holds something else.
+    /// The directory holds files, but no Aspen data.
     #[error(
         "data_dir {} contains '{found}' and no Aspen data, so it was not touched. Set data_dir to an empty or new directory",
         path.display()
@@ -83,7 +83,7 @@ pub enum DataDirError {
         /// Something in it.
         found: String,
     },
-    /// Another process has it.
+    /// Another process has locked the directory.
     #[error(
         "data_dir {} is in use by {}. Stop that process, or give this node its own directory",
         path.display(),
@@ -92,7 +92,7 @@ pub enum DataDirError {
     InUse {
         /// The directory.
         path: PathBuf,
-        /// The process, where it is known.
+        /// That process's ID, if it is known.
         pid: Option<u32>,
     },
     /// It cannot be written to.
@@ -101,7 +101,7 @@ pub enum DataDirError {
         /// What was to be written.
         path: PathBuf,
     },
-    /// The process may not.
+    /// The process lacks permission.
     #[error(
         "cannot use {}: permission denied. The user that runs the node must own data_dir",
         path.display()
@@ -116,7 +116,7 @@ pub enum DataDirError {
         /// What was to be written.
         path: PathBuf,
     },
-    /// Root cannot become who owns it.
+    /// Root cannot switch to the user who owns the directory.
     #[error(
         "data_dir {} belongs to user {uid}, and root cannot switch to that user: {source}. Run this command as that user",
         path.display()
@@ -126,10 +126,10 @@ pub enum DataDirError {
         path: PathBuf,
         /// Its owner.
         uid: u32,
-        /// Why not.
+        /// The cause.
         source: io::Error,
     },
-    /// It belongs to root, who would follow the links that others can leave in it.
+    /// The directory belongs to root, but other users can create links in it, which root would follow.
     #[error(
         "data_dir {} belongs to root, but other users can write to it. Run `chmod go-w {}`, then check it for files that others created. If its file system has fixed modes, run this command as another user",
         path.display(), aspen_store::suggest::quoted(path)
@@ -138,7 +138,7 @@ pub enum DataDirError {
         /// The directory.
         path: PathBuf,
     },
-    /// It is not there any more.
+    /// The directory has disappeared while the node was running.
     #[error(
         "data_dir {} was removed, replaced or unmounted while the node was running, so further writes would be lost. Put the directory back before you restart the node. If it is lost and the settings list the members, just start the node, and it joins again. Otherwise run `aspen member remove ID` and `aspen ticket new` on another member, then start this node on an empty directory with `--join TICKET`",
         path.display()
@@ -147,7 +147,7 @@ pub enum DataDirError {
         /// The path.
         path: PathBuf,
     },
-    /// Its node keeps nothing in it that could be checked.
+    /// The directory's node runs in memory, so there is no data to check.
     #[error(
         "the node that uses {} was last started with storage = \"memory\", so there is nothing to verify, repair or recover: its keys, log and votes are lost when it exits. If it is still running, `aspen backup FILE` saves its keys",
         path.display()
@@ -161,7 +161,7 @@ pub enum DataDirError {
     Io {
         /// What was to be used.
         path: PathBuf,
-        /// Why.
+        /// The cause.
         source: io::Error,
     },
 }
@@ -183,14 +183,15 @@ impl DataDirError {
 }
 
 impl DataDir {
-    /// Makes the directory if it is missing, and locks it.
+    /// Creates the directory if it is missing, and locks it.
     ///
     /// # Errors
-    /// [`DataDirError`], if it cannot be made or locked, or holds what is not a node's.
+    /// [`DataDirError`], if it cannot be created or locked, or holds files but no Aspen data.
     pub fn open(path: &Path) -> Result<Self, DataDirError> {
         create(path, |dir| RealDisk.sync_dir(dir))?;
         refuse_foreign(path)?;
-        // The lock is left to the kernel: threads may have log and state open until the process ends.
+        // The descriptor is leaked, so that the lock lasts until the process exits. Threads may have the log
+        // and the state open until then.
         let _ = lock(&find(path)?, path)?.into_raw_fd();
         Ok(Self { path: path.to_owned() })
     }
@@ -213,7 +214,7 @@ impl DataDir {
         &self.path
     }
 
-    /// Writes the node's ticket for scripts to read: at any time they find a whole one.
+    /// Writes the node's ticket for scripts to read. The file is replaced atomically.
     ///
     /// # Errors
     /// [`DataDirError`], if it cannot be written.
@@ -222,8 +223,8 @@ impl DataDir {
     }
 }
 
-/// Tells whether a data directory is still at its path. Open files outlive their directory, so writes to them would go on
-/// and be lost.
+/// Checks that a data directory is still at its path. Open files outlive their directory, so writes to them
+/// would succeed and be lost.
 #[derive(Clone, Debug)]
 pub(super) struct Presence {
     dir: PathBuf,
@@ -232,14 +233,14 @@ pub(super) struct Presence {
 }
 
 impl Presence {
-    /// Looks for a file in it that is never replaced while the node runs.
+    /// Records the identity of a file in the directory. That file must never be replaced while the node runs.
     pub(super) fn of(dir: &Path, file_name: &str) -> Result<Self, DataDirError> {
         let file = dir.join(file_name);
         let found = fs::symlink_metadata(&file).map_err(|source| DataDirError::of(&file, source))?;
         Ok(Self { dir: dir.to_owned(), file, id: (found.dev(), found.ino()) })
     }
 
-    /// Refuses a directory that is gone. What the file system does not tell is no error.
+    /// Fails if the directory is gone. Other errors of the file system prove nothing, and are ignored.
     pub(super) fn ensure(&self) -> Result<(), DataDirError> {
         let is_there = match fs::symlink_metadata(&self.file) {
             Ok(found) => (found.dev(), found.ino()) == self.id,
@@ -262,8 +263,9 @@ pub(super) fn write_endpoint_file(dir: &Path, ticket: &str) -> Result<(), DataDi
     written.map_err(|source| DataDirError::of(&path, source))
 }
 
-/// Makes the directory, and those above it, where they are missing. As long as it holds no node's data, their names
-/// are made durable with `sync_dir`: what is acknowledged in a directory must not go with it in a power cut.
+/// Creates the directory and its ancestors if they are missing. Until the directory holds a node's data, each
+/// start syncs their parents with `sync_dir`, so that a power cut cannot lose the directory with acknowledged
+/// writes in it.
 fn create(path: &Path, sync_dir: impl Fn(&Path) -> io::Result<()>) -> Result<(), DataDirError> {
     let missing = missing_directories(path);
     match fs::metadata(path) {
@@ -282,13 +284,14 @@ fn create(path: &Path, sync_dir: impl Fn(&Path) -> io::Result<()>) -> Result<(),
     if OWN_NAMES.iter().any(|own| path.join(own).exists()) {
         return Ok(());
     }
-    // From the outside in: a name is of no use in a directory that has none.
+    // Sync from the outermost directory inwards, because an entry is lost if its parent's entry is.
     let named: Vec<&Path> = named_directories(path).filter(|dir| dir.file_name().is_some()).collect();
     for dir in named.into_iter().rev() {
         let parent = disk::parent(dir);
         match sync_dir(parent) {
-            // One that was there may have been made a moment ago, by a start that was killed or by somebody else.
-            // Where this process may not ask for that, it was somebody else.
+            // Only a failure for a directory that this call created is an error. An existing one is synced in
+            // case a killed start created it. If this process cannot sync its parent, another user created
+            // it.
             Err(source) if missing.contains(&dir) => return Err(DataDirError::of(parent, source)),
             _ => {}
         }
@@ -301,7 +304,7 @@ fn named_directories(path: &Path) -> impl Iterator<Item = &Path> {
     path.ancestors().take_while(|dir| !dir.as_os_str().is_empty())
 }
 
-/// Which of a path's directories are not there, the path itself first.
+/// Returns the directories of a path that do not exist, the path itself first.
 fn missing_directories(path: &Path) -> Vec<&Path> {
     named_directories(path).take_while(|dir| matches!(dir.try_exists(), Ok(false))).collect()
 }
@@ -326,7 +329,7 @@ fn refuse_foreign(path: &Path) -> Result<(), DataDirError> {
     }
 }
 
-/// Opens a directory that must be there.
+/// Opens a directory that must exist.
 pub(super) fn find(path: &Path) -> Result<File, DataDirError> {
     let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
     match rustix::fs::open(path, flags, Mode::empty()) {
@@ -337,22 +340,23 @@ pub(super) fn find(path: &Path) -> Result<File, DataDirError> {
     }
 }
 
-/// Locks an open directory, which is at `path`, by a file in it that holds the process's id. The kernel releases the
-/// lock when the process ends, however it ends.
+/// Locks the open directory at `path` with a lock file, and writes the process ID into that file. The kernel
+/// releases the lock when the process exits, even if it is killed.
 pub(super) fn lock(dir: &File, path: &Path) -> Result<File, DataDirError> {
     let failed = |source| DataDirError::of(&path.join(LOCK_FILE_NAME), source);
     let mut file = open_lock(dir, OFlags::RDWR | OFlags::CREATE).map_err(failed)?;
     file.try_lock().map_err(|error| not_locked(path, &file, error))?;
-    // In place: a full disk may have no room for what it had room for a moment ago.
+    // Overwrite in place. After a truncation, a full disk may have no space for the same bytes.
     let pid = format!("{}\n", std::process::id());
     match file.write_all(pid.as_bytes()).and_then(|()| file.set_len(pid.len() as u64)) {
-        // The lock holds without it, and nobody learns who holds it.
+        // The lock works without the process ID. Other processes just cannot name its holder.
         Err(full) if full.kind() == io::ErrorKind::StorageFull => Ok(file),
         written => written.map(|()| file).map_err(failed),
     }
 }
 
-/// The same without a change to the directory. A copy of one, in which no node has run, has no lock.
+/// Like [`lock`], but changes nothing. Returns `None` if there is no lock file, as in a copy in which no node
+/// has run.
 pub(super) fn lock_if_there(dir: &File, path: &Path) -> Result<Option<File>, DataDirError> {
     match open_lock(dir, OFlags::RDONLY) {
         // NFS grants an exclusive lock only on a file that is open for writing.
@@ -365,7 +369,7 @@ pub(super) fn lock_if_there(dir: &File, path: &Path) -> Result<Option<File>, Dat
     }
 }
 
-/// Opens the file of the lock. A link in its place is refused: the file that it leads to would be emptied.
+/// Opens the lock file. It refuses a link, because the link's target would be overwritten.
 fn open_lock(dir: &File, access: OFlags) -> io::Result<File> {
     let strange = || io::Error::other("it is not a regular file. Remove it");
     let is_linked = || {
@@ -420,7 +424,7 @@ mod tests {
             let synced = std::cell::RefCell::new(Vec::new());
             create(path, |dir| {
                 synced.borrow_mut().push(dir.to_owned());
-                // As for a directory of somebody else's.
+                // Fails as it would for another user's directory.
                 if dir.starts_with(path.parent().unwrap()) {
                     Ok(())
                 } else {

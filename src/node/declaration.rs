@@ -9,7 +9,7 @@ use aspen_store::metadata::Metadata;
 pub(crate) use self::initial_cluster::InitialCluster;
 use crate::config::{Config, ConfigError, Healing};
 
-/// The end of a host with the default UDP port, which names leave out.
+/// The suffix of a host with the default UDP port. Machine names leave it out.
 const DEFAULT_PORT: &str = ":4601";
 
 /// The settings in force, with their lists parsed. A reload replaces them.
@@ -28,7 +28,7 @@ impl MemberSettings {
         Ok(Self { config: config.clone(), peers, names: InitialCluster::of(config)?, host_name: host_name() })
     }
 
-    /// Puts them into this node's reports.
+    /// Puts these settings into this node's reports to the leader.
     pub fn declare(&self, metadata: &Metadata, replica: &Replica) {
         let (config, list) = (&self.config, self.list(metadata));
         let name = self.name(&list, metadata.public_key());
@@ -40,7 +40,8 @@ impl MemberSettings {
                 forbids_healing: config.healing == Healing::Off,
                 healing_backoff_s: config.healing_backoff_s,
                 lost: std::mem::take(&mut own.lost),
-                // Without this, others could replace its passwords before it has compared them.
+                // Declare at once that this node has users. Otherwise, other nodes could replace its
+                // passwords before it has compared them.
                 users: own.users.take().or_else(|| (!config.users.is_empty()).then(Default::default)),
                 rollback: Some(RollbackTerms {
                     window_s: config.rollback_window_s,
@@ -77,7 +78,8 @@ impl MemberSettings {
             list.iter().find(|listed| listed.public_key == Some(key)).and_then(|listed| listed.name.clone());
         self.config.name.clone().or(declared).unwrap_or_else(|| {
             let host = self.host_name.clone();
-            // The port tells the nodes of one host apart, and a host that is a number from a node ID.
+            // The port distinguishes the nodes of one host. It also keeps a numeric host name from looking
+            // like a node ID.
             let name = match self.config.iroh_addr.port() {
                 0 => format!("{host}:{}", key.short()),
                 port => format!("{host}:{port}"),
@@ -91,7 +93,7 @@ impl MemberSettings {
     }
 }
 
-/// The kernel's name for this host. A sandbox may hide that file, and then the configured name counts.
+/// Returns the kernel's name for this host, or the one in `/etc/hostname` if a sandbox hides the kernel's.
 fn host_name() -> String {
     let read = |path: &str| {
         let text = std::fs::read_to_string(path).ok()?;

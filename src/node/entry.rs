@@ -1,7 +1,7 @@
 //! Drives the state machine of [`aspen_membership::entry`], which decides how this machine gets into its cluster and stays there.
 //!
-//! The driver holds the secrets, and carries out actions: on the parts of a node that is `starting`, or of one that is
-//! `running`. It must never decide anything, because the simulation does not run it.
+//! The driver holds the secrets, and carries out actions: on a node that is `starting` or `running`. It must
+//! never decide anything, because the simulation does not run it.
 
 mod calls;
 pub(crate) mod poll;
@@ -33,10 +33,10 @@ use crate::config::{Bootstrap, Config, Storage};
 use crate::declaration::MemberSettings;
 use crate::error::NodeError;
 
-/// Why a node starts again that has stored a new ID, or the end of its divergence.
+/// The reason for a restart after the node has stored a new ID, or that it is no longer diverged.
 const ADMITTED: &str = "its cluster has admitted this machine";
 
-/// Who answers callers by name, if anything does.
+/// The server, if any, that answers nodes which find this one through `initial_cluster`.
 type NameServers = watch::Sender<Option<Arc<NameServer>>>;
 
 struct Driver<'a> {
@@ -193,7 +193,7 @@ impl<'a> Driver<'a> {
             .clone()
     }
 
-    /// Keeps the secret of a ticket, and returns the rest.
+    /// Stores a ticket's secret in the driver, and returns the ticket without it for the state machine.
     fn conceal(&self, name: Secret, ticket: Option<JoinTicket>) -> Option<Ticket> {
         let ticket = ticket?;
         self.keep(name, ticket.secret.clone());
@@ -211,7 +211,7 @@ impl MemberSettings {
     }
 }
 
-/// All settings but the parsed `peers`.
+/// Returns the state machine's settings, with `peers` left empty.
 fn settings_of(config: &Config, key: PublicKey) -> Settings {
     Settings {
         key,
@@ -250,7 +250,7 @@ pub(crate) fn ticket_of(
     Ok(chosen.and_then(|ticket| if ticket.secret == Secret::Stored { stored } else { given }))
 }
 
-/// The ticket that has got a directory its ID.
+/// Returns the stored ticket with which the cluster assigned this directory its node ID.
 fn stored_ticket(metadata: &Metadata) -> Result<Option<JoinTicket>, NodeError> {
     Ok(metadata.roster().ticket.filter(|_| metadata.came_in()).map(|text| text.parse()).transpose()?)
 }
@@ -270,7 +270,7 @@ pub(crate) fn carry_out_admission(dir: &Path, key: PublicKey) -> Result<(), Node
     Ok(stored_admission::carry_out(&disk, dir, key, own_cluster, text)?)
 }
 
-/// A failure is only logged, because the leader's next answer repeats the change.
+/// Changes the marker files. A failure is only logged, because the leader's next answer repeats the change.
 async fn change_markers(change: impl FnOnce() -> std::io::Result<()> + Send + 'static) {
     if let Err(error) = blocking(change).await {
         tracing::warn!("{error}");

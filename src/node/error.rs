@@ -1,4 +1,4 @@
-//! Why a node did not start, or ended.
+//! Why a node did not start, or exited.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -27,31 +27,31 @@ use super::identity::IdentityError;
 use super::medium::MediumError;
 use crate::config::secret_file::SecretFileError;
 
-/// Why a node did not start, or ended.
+/// Why a node did not start, or exited.
 #[derive(Debug, thiserror::Error)]
 pub enum NodeError {
     /// A certificate or its key cannot be used.
     #[error("{0}. Check tls_cert, tls_key and client_ca")]
     Tls(#[from] aspen_client::tls::TlsFileError),
-    /// The data directory.
+    /// The data directory cannot be used.
     #[error(transparent)]
     DataDir(#[from] DataDirError),
-    /// The setting `storage` does not fit what the node was before.
+    /// The setting `storage` conflicts with how the node ran before.
     #[error(transparent)]
     Medium(#[from] MediumError),
-    /// The data of an earlier release.
+    /// The data of an earlier release cannot be migrated.
     #[error(transparent)]
     Migration(#[from] MigrationError),
-    /// The key.
+    /// The node's secret key cannot be read or created.
     #[error(transparent)]
     Identity(#[from] IdentityError),
-    /// The file of the key that the settings name.
+    /// The file in `secret_key_file` cannot be used.
     #[error("secret_key_file cannot be used: {0}")]
     SecretKeyFile(#[source] IdentityError),
-    /// The file of the join ticket.
+    /// The file of the join ticket cannot be read.
     #[error("join_ticket_file cannot be used: {0}")]
     JoinTicketFile(#[source] SecretFileError),
-    /// The text in that file.
+    /// The text in that file is not a valid join ticket.
     #[error("the join ticket in join_ticket_file {} cannot be used: {source}", path.display())]
     JoinTicketText {
         /// The file.
@@ -59,10 +59,10 @@ pub enum NodeError {
         /// What is wrong with its text.
         source: ParseJoinTicketError,
     },
-    /// The join ticket as such.
+    /// The join ticket is invalid.
     #[error("the join ticket cannot be used: {0}")]
     JoinTicket(#[from] ParseJoinTicketError),
-    /// The node has not got into its cluster.
+    /// The node could not join or bootstrap its cluster.
     #[error(transparent)]
     Entry(Failure),
     /// iroh closed the endpoint.
@@ -70,13 +70,13 @@ pub enum NodeError {
         "the peer port closed while the node waited for its cluster. Check that the machine still has the address in iroh_addr"
     )]
     PortClosed,
-    /// What the data directory says about itself.
+    /// The metadata in the data directory cannot be used.
     #[error(transparent)]
     Metadata(#[from] MetadataError),
-    /// A ticket in the configuration.
+    /// A peer's ticket in the configuration is invalid.
     #[error("invalid peer in the configuration: {0}")]
     Ticket(#[from] ParseTicketError),
-    /// A ticket that contradicts what is known.
+    /// A configured peer contradicts the address book.
     #[error("invalid peer in the configuration: {0}")]
     Declare(#[from] DeclareError),
     /// A new node without an ID cannot find one in its peers.
@@ -87,10 +87,10 @@ pub enum NodeError {
         /// This node's key.
         key: aspen_model::PublicKey,
     },
-    /// The file of the HTTP token.
+    /// The file of the HTTP token cannot be read.
     #[error("http_token_file cannot be used: {0}")]
     TokenFile(#[from] SecretFileError),
-    /// The HTTP token.
+    /// The HTTP token is invalid.
     #[error("invalid HTTP token in http_token_file {}: {source}", path.display())]
     Token {
         /// Its file.
@@ -98,7 +98,7 @@ pub enum NodeError {
         /// What is wrong with it.
         source: HttpTokenError,
     },
-    /// The HTTP address.
+    /// The node cannot listen on the HTTP address.
     #[error(
         "cannot listen on the HTTP address {addr}: {source}; {}", bind_advice(addr, source.kind(), "--http-addr")
     )]
@@ -108,7 +108,7 @@ pub enum NodeError {
         /// The error of the system.
         source: std::io::Error,
     },
-    /// A further address for clients.
+    /// The node cannot listen on a further address for clients.
     #[error("cannot listen on the HTTP address {addr}: {source}; {}", bind_advice(addr, source.kind(), "--extra-http-addrs"))]
     ExtraHttp {
         /// The address.
@@ -116,7 +116,7 @@ pub enum NodeError {
         /// The error of the system.
         source: std::io::Error,
     },
-    /// The Unix socket for clients.
+    /// The node cannot listen on the Unix socket for clients.
     #[error("cannot listen on the Unix socket {}: {source}", path.display())]
     UnixSocket {
         /// Its path.
@@ -124,7 +124,7 @@ pub enum NodeError {
         /// The cause.
         source: aspen_access::unix_socket::SocketError,
     },
-    /// The address for probes and metrics.
+    /// The node cannot listen on the address for probes and metrics.
     #[error(
         "cannot listen on the metrics address {addr}: {source}; {}", bind_advice(addr, source.kind(), "--metrics-addr")
     )]
@@ -134,7 +134,7 @@ pub enum NodeError {
         /// The error of the system.
         source: std::io::Error,
     },
-    /// The address of the relay.
+    /// The node cannot listen on the address of the relay.
     #[error(
         "cannot listen on the relay address {addr}: {source}; {}", bind_advice(addr, source.kind(), "--serve-relay")
     )]
@@ -144,7 +144,7 @@ pub enum NodeError {
         /// The error of the system.
         source: std::io::Error,
     },
-    /// The iroh address.
+    /// The node cannot bind the iroh address.
     #[error(transparent)]
     Bind(#[from] BindError),
     /// A node that finds its cluster by name has an ID from an earlier start.
@@ -153,7 +153,7 @@ pub enum NodeError {
         /// The data directory.
         dir: PathBuf,
     },
-    /// What says whose the directory is, and of which cluster, is gone.
+    /// The metadata, which names the directory's node and cluster, is missing.
     #[error(
         "{} is missing, although this directory holds {holds}, so it is unknown which node the data belongs to. {}",
         path.display(), what_to_do(disk::parent(path))
@@ -161,10 +161,10 @@ pub enum NodeError {
     MetadataMissing {
         /// The file.
         path: PathBuf,
-        /// What is there.
+        /// The log or the state, which the directory still has.
         holds: &'static str,
     },
-    /// A recovery was begun and not ended.
+    /// A recovery was interrupted.
     #[error(
         "a recovery of this node was interrupted, so it cannot start. Run `{} --yes` to complete the recovery",
         offline_command("recover", dir)
@@ -183,13 +183,13 @@ pub enum NodeError {
         /// The node.
         node_id: NodeId,
     },
-    /// The log.
+    /// The log cannot be opened.
     #[error(transparent)]
     Log(#[from] OpenLogError),
-    /// The state.
+    /// The storage cannot be opened, read or written.
     #[error(transparent)]
     Storage(StorageError),
-    /// The state is damaged, and may be made anew from what else is there.
+    /// The state is corrupt. A repair may be able to rebuild it from the snapshot and the log.
     #[error("{source}. `{}` shows what is corrupt", offline_command("verify", dir))]
     StateDamaged {
         /// The data directory.
@@ -206,7 +206,7 @@ pub enum NodeError {
         /// The data directory.
         dir: PathBuf,
     },
-    /// The log continues a state that is not there.
+    /// The state lacks entries that the log has already purged.
     #[error(
         "the state in {} {}, but the log is purged up to entry {purged}: state.redb was lost or replaced. Run `{}`, which rebuilds it if a snapshot covers the purged entries",
         dir.display(), applied.map_or("is empty".to_owned(), |applied| format!("ends at entry {applied}")),
@@ -217,13 +217,13 @@ pub enum NodeError {
         dir: PathBuf,
         /// Where the state ends.
         applied: Option<u64>,
-        /// The last entry that the log does not have any more.
+        /// The last entry that the log has purged.
         purged: u64,
     },
-    /// The state of a cluster with a version that this program does not support.
+    /// The state has a cluster version that this build does not support.
     #[error("{0}")]
     NotSupported(StateError),
-    /// Raft.
+    /// Raft cannot start.
     #[error(transparent)]
     Raft(#[from] RaftStartError),
     /// Raft could not read the stored log, vote or state.
@@ -234,10 +234,10 @@ pub enum NodeError {
         /// Raft's error.
         source: RaftStartError,
     },
-    /// The supervision tree.
+    /// The supervision tree cannot start.
     #[error("cannot start the node's background tasks: {0}")]
     Spawn(#[from] ractor::SpawnErr),
-    /// The first cluster could not be made.
+    /// A single-node cluster could not be bootstrapped.
     #[error("cannot bootstrap a single-node cluster: {0}")]
     Bootstrap(ClusterError),
     /// The directory is another backend's.
@@ -248,15 +248,15 @@ pub enum NodeError {
     OtherBackend {
         /// The data directory.
         dir: PathBuf,
-        /// What is there.
+        /// The file or directory that was found.
         holds: &'static str,
-        /// Whose it is.
+        /// The backend that it belongs to.
         backend: &'static str,
     },
-    /// Settings or a directory of the control backend `hiqlite`.
+    /// The backend `hiqlite` cannot use its settings or its directory.
     #[error("{0}")]
     Hiqlite(String),
-    /// A secret of it.
+    /// A setting, or a secret file that it names, cannot be used.
     #[error(transparent)]
     Config(#[from] crate::config::ConfigError),
     /// The node was asked to stop.
@@ -265,13 +265,14 @@ pub enum NodeError {
     /// The node found corruption while it ran.
     #[error("{0}")]
     Corrupt(String),
-    /// The program must be executed again, for this reason.
+    /// The binary must be executed again, for this reason.
     #[error("{0}, so it must start again")]
     Restart(&'static str),
-    /// The same, to examine the data directory after this failure. See [`crate::ProcessContext::failure`].
+    /// The binary must be executed again to examine the data directory after this failure. See
+    /// [`crate::ProcessContext::failure`].
     #[error("{0}")]
     Examine(String),
-    /// A part failed while the node ran.
+    /// A supervised task failed while the node ran.
     #[error("{0}")]
     PartFailed(String),
 }

@@ -1,7 +1,7 @@
-//! Every decoder of bytes that come from outside, with what must hold of whatever it is fed.
+//! The fuzz targets: every decoder of external bytes, with the properties that must hold for any input.
 //!
-//! A target is a function that `fuzz/` feeds with what a fuzzer makes up, and the tests with what stands in
-//! `fuzz/corpus`: it panics where a property does not hold. It is no part of a node.
+//! A target is a function that panics if a property does not hold. `fuzz/` feeds it generated input, and the
+//! tests feed it the files in `fuzz/corpus`. No node is built with this module.
 
 use aspen_backup::export;
 use aspen_store::fuzz::{Seeds, changes, chunks, values};
@@ -15,16 +15,16 @@ const BYTES_PER_INPUT_BYTE: u64 = 512;
 /// Memory that a target may hold whatever its input, for buffers and for an empty store.
 const FIXED_BYTES: u64 = 256 * 1024;
 
-/// The same for a target that reads a file in chunks, whose lengths it learns before their bytes.
+/// The fixed memory of a target that reads a file in chunks. It allocates each chunk by its declared length.
 const FILE_FIXED_BYTES: u64 = 8 * 1024 * 1024;
 
-/// One decoder, or those of one door.
+/// One decoder, or all decoders of one protocol.
 pub struct Target {
     /// Its name, that of its file in `fuzz/fuzz_targets` and of its directory in `fuzz/corpus`.
     pub name: &'static str,
-    /// Feeds it, and says whether the input was taken for what the target is about.
+    /// Runs the target, and returns whether the decoder accepted the input.
     pub feed: fn(&[u8]) -> bool,
-    /// Real encodings to begin with, by name. They must be taken.
+    /// Named, valid encodings from which the fuzzer starts. The decoder must accept them.
     pub seeds: fn() -> Vec<(&'static str, Vec<u8>)>,
     fixed_bytes: u64,
     bytes_per_input_byte: u64,
@@ -45,7 +45,7 @@ impl Target {
         Self { fixed_bytes: FIXED_BYTES / 4, bytes_per_input_byte: 32, ..self }
     }
 
-    /// Feeds it, and checks the most memory that this thread held meanwhile against the input's length.
+    /// Runs the target, and checks this thread's peak memory against the input's length.
     fn check(&self, input: &[u8]) -> bool {
         let max_bytes = self.fixed_bytes + self.bytes_per_input_byte * input.len() as u64;
         let mut is_taken = false;
@@ -66,7 +66,7 @@ const fn target(name: &'static str, feed: fn(&[u8]) -> bool, seeds: fn() -> Seed
     Target { name, feed, seeds, fixed_bytes: FIXED_BYTES, bytes_per_input_byte: BYTES_PER_INPUT_BYTE }
 }
 
-/// All of them.
+/// All fuzz targets.
 pub const TARGETS: &[Target] = &[
     target("backup_chunk", chunks::backup_chunk, chunks::chunk_seeds).of_file().expanding(),
     target("backup_file", aspen_store::fuzz::backup_file, aspen_store::fuzz::backup_seeds).of_file(),
@@ -95,7 +95,7 @@ pub const TARGETS: &[Target] = &[
 /// Feeds the target of this name.
 ///
 /// # Panics
-/// Where what must hold does not, and where there is no such target.
+/// If a property does not hold, or if there is no such target.
 pub fn feed(name: &str, input: &[u8]) {
     let target = TARGETS.iter().find(|target| target.name == name).expect("the target is in the table");
     target.check(input);

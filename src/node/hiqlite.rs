@@ -1,7 +1,7 @@
-//! A node on the control backend `hiqlite`: no iroh, no Raft of its own, and the same HTTP API.
+//! Runs a node on the backend `hiqlite`. It has the same HTTP API, but uses neither iroh nor Aspen's Raft.
 //!
 //! # Invariants
-//! Hiqlite runs in tasks of its own. What it does not survive ends the node with the reason.
+//! Hiqlite runs in tasks of its own. If it fails permanently, the node exits with the reason.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -73,13 +73,13 @@ const _: () = assert!(ELECTION_LAN_TIMEOUT_MS.0 < ELECTION_LAN_TIMEOUT_MS.1);
 const _: () = assert!(ELECTION_LAN_TIMEOUT_MS.1 < ELECTION_WAN_TIMEOUT_MS.0);
 const _: () = assert!(ELECTION_WAN_TIMEOUT_MS.1 <= QUORUM_LOST_AFTER_MS);
 
-/// A node that Hiqlite asks, besides itself, whether it is let in. Its id belongs to none.
+/// An unused node ID, under which a waiting node lists its own address a second time. See [`node_config`].
 const ECHO_ID: u64 = u64::MAX;
 
-/// What the API shows of a member that is a client alone.
+/// The text that the API returns as the ticket of a process that is only a client.
 const CLIENT_TICKET: &str = "this process is a client of a Hiqlite cluster and cannot be added as a member";
 
-/// Runs a node on Hiqlite until `stop` is asked for or a part fails permanently.
+/// Runs a node on Hiqlite until `stop` is asked for or a task fails permanently.
 pub(super) async fn run(
     around: ProcessContext,
     stop: Stop,
@@ -147,7 +147,7 @@ pub(super) async fn run(
         peers: Arc::new(Tickets { own: ticket }),
         load: figures.load().clone(),
         render_metrics: Arc::new(move || figures.render()),
-        // There is no such endpoint.
+        // This backend has no iroh endpoint.
         render_iroh_metrics: Arc::new(String::new),
         access,
         host_names: config.host_names(),
@@ -172,7 +172,7 @@ pub(super) async fn run(
     }
     systemd::stopping();
     http_stop.cancel();
-    // It serves on for most of its stop.
+    // Hiqlite keeps serving for most of its shutdown, so requests drain at the same time.
     let drain = tokio::time::timeout(stop_timeout(), drained.cancelled());
     let (in_work, ()) = tokio::join!(drain, shut_down(&link));
     if in_work.is_err() {
@@ -219,7 +219,8 @@ pub(crate) fn check(config: &Config) -> Result<(), NodeError> {
     })
 }
 
-/// A directory holds the data of one backend: two would each acknowledge writes that the other one never saw.
+/// Refuses a directory with another backend's data. Each backend would acknowledge writes that the other
+/// never saw.
 fn refuse_other_backend(dir: &Path, home: &Path, mode: HiqliteMode) -> Result<(), NodeError> {
     let other = [LOG_DIR, STATE_FILE, METADATA_FILE].into_iter().find(|name| dir.join(name).exists());
     if let Some(holds) = other {
@@ -235,7 +236,7 @@ fn refuse_other_backend(dir: &Path, home: &Path, mode: HiqliteMode) -> Result<()
     Ok(())
 }
 
-/// Whether the node may found a cluster, and what tells its part to go on.
+/// Returns whether the node may bootstrap a cluster, and the notification that lets its Hiqlite task start.
 fn founding(config: &Config, node_id: NodeId, membership: &Membership) -> (Founding, Option<Arc<Notify>>) {
     if node_id != NodeId(1) {
         let waits_for = "Hiqlite bootstraps a cluster on node 1; run `aspen --addr NODE_1_ADDRESS init`, then add this node with its ticket";
@@ -283,9 +284,9 @@ fn node_config(
         |id: u64| Node { id, addr_raft: ticket.raft_addr.to_string(), addr_api: ticket.api_addr.to_string() };
     let mut nodes = vec![own(ticket.node_id.0)];
     if ticket.node_id != NodeId(1) && !membership.is_still_member() {
-        // A node that waits to be added asks all others without a pause, and would do nothing else where
-        // there are none. This one, itself, has it pause between two times. The leader is never asked: who
-        // comes in is decided there.
+        // A node that waits to be added asks the other listed nodes in a loop, which spins if there are none.
+        // Listing its own address makes it pause between attempts. The leader is not listed, because only the
+        // leader decides who joins.
         nodes.push(own(ECHO_ID));
     }
     let tls = (tls != HiqliteTls::Off).then_some(hiqlite::tls::ServerTlsConfig::TlsAutoCertificates);
@@ -295,7 +296,7 @@ fn node_config(
         listen_addr_api: listen_ip(ticket.api_addr.ip()).into(),
         listen_addr_raft: listen_ip(ticket.raft_addr.ip()).into(),
         data_dir: home.to_string_lossy().into_owned().into(),
-        // What is acknowledged is on disk.
+        // A write is synced before it is acknowledged.
         wal_sync: LogSync::Immediate,
         wal_size: WAL_BYTES,
         raft_config,
@@ -303,15 +304,15 @@ fn node_config(
         tls_api: tls,
         secret_raft,
         secret_api,
-        // A vote is given by whoever asks for it.
+        // A node joins as a learner, and becomes a voter only on request.
         learner_only: true,
         ..NodeConfig::default()
     }
 }
 
-/// How long a leader may be silent. A follower waits for the longest election timeout, then for its own, and looks
-/// at the clock every one and a half heartbeats. Whoever was connected to the old leader has to find the new one in
-/// the seconds after that: Hiqlite's clients try five times, a second apart, and then every five seconds.
+/// Returns the timings of Hiqlite's Raft. A follower waits for the longest election timeout, then for its
+/// own, and checks the time every one and a half heartbeats. Clients of the old leader must then find the new
+/// one: they try five times, a second apart, and then every five seconds.
 fn raft_config(profile: NetworkProfile) -> RaftConfig {
     let (election_timeout_min, election_timeout_max) = match profile {
         NetworkProfile::Lan => ELECTION_LAN_TIMEOUT_MS,
@@ -325,7 +326,7 @@ fn raft_config(profile: NetworkProfile) -> RaftConfig {
     }
 }
 
-/// As Hiqlite puts a port behind it.
+/// Formats an IP address so that Hiqlite can append a port to it.
 fn listen_ip(ip: std::net::IpAddr) -> String {
     if ip.is_ipv6() { format!("[{ip}]") } else { ip.to_string() }
 }
@@ -347,7 +348,7 @@ async fn embedded(
     if !membership.is_known {
         membership.claim(ticket)?;
     }
-    // In a task: what it takes for impossible is a panic.
+    // Start Hiqlite in a task of its own, because it panics on unexpected conditions.
     let starting = tokio::spawn(hiqlite::start_node(settings));
     let abort = starting.abort_handle();
     let Some(started) = stop.run_until_cancelled(starting).await else {
@@ -365,14 +366,14 @@ async fn embedded(
     Ok(())
 }
 
-/// Looks at the cluster come as often as this.
+/// Returns the interval at which the view of the cluster is refreshed.
 fn ticks() -> tokio::time::Interval {
     let mut ticks = tokio::time::interval(Duration::from_millis(POLL_INTERVAL_MS));
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     ticks
 }
 
-/// Stops an embedded node in order, so that its next start need not make the database anew.
+/// Stops an embedded node gracefully, so that its next start need not rebuild the database.
 async fn shut_down(link: &Link) {
     let Some(client) = link.embedded_client() else { return };
     let bound = Duration::from_millis(SHUTDOWN_TIMEOUT_MS);
@@ -392,7 +393,7 @@ struct RemoteClient {
 }
 
 impl RemoteClient {
-    /// Keeps the view of the cluster up to date, and connects once it is there.
+    /// Keeps the view of the cluster up to date, and connects once the cluster has a leader.
     async fn follow(self, link: Arc<Link>, stop: CancellationToken) -> PartResult {
         let mut ticks = ticks();
         let mut connecting = None;
@@ -410,7 +411,7 @@ impl RemoteClient {
                 tracing::debug!("the Hiqlite cluster does not respond: {reason}");
             }
             link.saw(view);
-            // Before it is there, the client would wait for it without an end and say nothing.
+            // Without a leader, Hiqlite's client would wait forever and report nothing.
             if is_there && connecting.is_none() {
                 connecting = Some(tokio::spawn(self.connect(link.clone())));
             }
@@ -420,7 +421,7 @@ impl RemoteClient {
         }
     }
 
-    /// The newest of the views that the nodes have.
+    /// Queries all nodes, and returns the newest of their views.
     async fn look(&self) -> Result<View, String> {
         let bound = Duration::from_millis(PING_TIMEOUT_MS);
         let asked = self.nodes.iter().map(|addr| self.management.view(addr, bound));
@@ -482,7 +483,7 @@ fn banner(
     }
 }
 
-/// Nodes of Hiqlite have no agents of Aspen's.
+/// The agents of a node on Hiqlite, which has none.
 struct NoAgents;
 
 #[async_trait]
@@ -523,7 +524,7 @@ impl PeerExchange for Tickets {
     }
 
     fn draw_join_ticket(&self) -> Option<(String, SecretHash)> {
-        // The cluster refuses to issue it, and says why.
+        // The cluster refuses to issue this placeholder, and returns the reason.
         Some((String::new(), SecretHash([0; 32])))
     }
 

@@ -20,7 +20,7 @@ use crate::config::Loaded;
 use crate::logging::{LogControl, TelemetryError};
 use crate::metrics::Metrics;
 
-/// Files that a support bundle lists. A data directory has some ten.
+/// The most files that a support bundle lists. A data directory has about ten.
 const FILES_MAX_COUNT: usize = 1_000;
 
 const _: () = assert!(RECENT_PROBLEMS_MAX_COUNT * RECENT_PROBLEM_MAX_BYTES * 8 <= ANSWER_MAX_BYTES / 2);
@@ -28,13 +28,14 @@ const _: () = assert!(RECENT_PROBLEMS_MAX_COUNT * RECENT_PROBLEM_MAX_BYTES * 8 <
 /// The process that an agent reports on and changes.
 pub(super) struct ProcessHost {
     pub logs: LogControl,
-    /// Those in force.
+    /// The settings in force.
     pub settings: Arc<Mutex<Loaded>>,
     pub figures: Metrics,
     pub data_dir: PathBuf,
-    /// Held by the thread that lists files. A disk that hangs holds up no second one.
+    /// Held by the thread that lists files, so that a hanging disk blocks at most one thread.
     pub listing: Arc<tokio::sync::Mutex<()>>,
-    /// Cancelled when the node is told to stop, before it transfers the leadership and finishes its requests.
+    /// Cancelled when the node is asked to stop, before it transfers the leadership and finishes its
+    /// requests.
     pub asked_to_stop: CancellationToken,
     pub turn: watch::Receiver<Option<RestartTurn>>,
 }
@@ -66,7 +67,7 @@ impl Host for ProcessHost {
 
     fn set_log_filter(&self, filter: Option<&str>) -> Result<(String, String), String> {
         let reason = |error| match error {
-            // Who asked names the filter.
+            // The caller's error message already quotes the filter.
             TelemetryError::Filter { source, .. } => source.to_string(),
             error => error.to_string(),
         };
@@ -119,7 +120,7 @@ async fn list_within<T: Send + 'static>(
     tokio::time::timeout(bound, listed).await.unwrap_or_else(late)
 }
 
-/// The files in a directory and below it; what cannot be read is left out.
+/// Lists the files in a directory and its subdirectories. Unreadable entries are left out.
 fn files_in(dir: &Path) -> Vec<DataFile> {
     let (mut files, mut directories) = (Vec::new(), vec![dir.to_owned()]);
     while let Some(directory) = directories.pop() {

@@ -1,7 +1,7 @@
-//! One running node: its parts are started in order, and stopped in reverse.
+//! One running node. Its components are started in order, and stopped in reverse.
 //!
-//! Nothing opens before the configuration is valid, no port before the data directory is this node's
-//! alone. A part that fails for good ends the node with the reason.
+//! Nothing is opened before the configuration is valid, and no port is opened before the data directory is
+//! locked. If a task fails permanently, the node exits with the reason.
 
 mod bootstrap;
 mod check;
@@ -78,20 +78,20 @@ use crate::metrics::Metrics;
 
 /// What a node shares with the rest of its process.
 pub struct ProcessContext {
-    /// The figures of the process.
+    /// The metrics of the process.
     pub figures: Metrics,
     /// Its logs.
     pub logs: LogControl,
     /// The settings of the node.
     pub settings: Loaded,
-    /// How they are read again.
+    /// How the settings are read again on a reload.
     pub source: SettingsSource,
-    /// The text of the [`NodeError::Examine`] for which the program was executed again.
+    /// The text of the [`NodeError::Examine`] for which the binary was executed again.
     pub failure: Option<String>,
 }
 
-/// Runs a node until `stop` is asked for or a part fails permanently. `announce` is told once its
-/// ports are open.
+/// Runs a node until `stop` is asked for or a task fails permanently. `announce` is called once its ports are
+/// open.
 ///
 /// # Errors
 /// [`NodeError`], which says what to do.
@@ -108,7 +108,7 @@ pub fn run(
     if around.settings.config.control_backend == crate::config::ControlBackend::Hiqlite {
         return Box::pin(hiqlite::run(around, stop, readiness, announce));
     }
-    // Behind a trait, it is compiled with this crate and not with each program.
+    // The future is boxed, so that it is compiled once with this crate and not with each binary.
     let config = around.settings.config.clone();
     Box::pin(run_on_raft(around, stop, readiness, announce).map(move |ended| match ended {
         Err(NodeError::Stopped) => Ok(()),
@@ -125,14 +125,15 @@ async fn run_on_raft(
     readiness: Readiness,
     announce: fn(&Banner),
 ) -> Result<(), NodeError> {
-    // The parts go on while this node, which was told to stop, hands the leadership over.
+    // The tasks have their own token, because they must keep running while a stopping node transfers
+    // leadership.
     let parts_stop = CancellationToken::new();
     let tls_settings = Banner::tls_settings(&around.settings);
     let node = match (around.failure.is_some(), Node::start(around, &stop, parts_stop.clone()).await) {
         (_, Err(error @ (NodeError::Stopped | NodeError::Restart(_)))) | (false, Err(error)) => {
             return Err(error);
         }
-        // The data directory was examined just now.
+        // The data directory was just examined, so this error must not cause another examination.
         (true, Err(error)) => return Err(NodeError::PartFailed(error.to_string())),
         (_, Ok(node)) => node,
     };
@@ -147,14 +148,15 @@ async fn run_on_raft(
                 () = parts_stop.cancelled() => {}
             }
         }
-        // systemd would not let a unit that has said that it stops go on after the program is executed again.
+        // These cases do not report `stopping`, because systemd would then not let the unit continue after
+        // the binary is executed again.
         () = parts_stop.cancelled() => {}
         _ = node.restart.0.wait() => {}
     }
     node.stop(&parts_stop).await
 }
 
-/// The running parts.
+/// The components of a running node.
 struct Node {
     resources: Resources,
     running: StartedServices,
@@ -167,7 +169,7 @@ struct Node {
     restart: Restart,
     /// Makes the client port finish the requests that it has begun, and take no new ones.
     http_stop: CancellationToken,
-    /// Cancelled once it has.
+    /// Cancelled once the client port has finished those requests.
     drained: CancellationToken,
 }
 
@@ -280,7 +282,7 @@ impl Node {
         })
     }
 
-    /// Returns when the node is to stop, which for a restart is in its turn.
+    /// Returns when the node is to stop. For a restart, it first waits for this node's turn.
     async fn await_stop(&self, stop: &Stop) {
         stop.asked.cancelled().await;
         let findings = &self.running.services.replica.findings;
@@ -318,7 +320,7 @@ impl Node {
         self.resources.endpoint.close().await;
         match self.supervision.failure() {
             Some(reason) => {
-                // Whatever failed first.
+                // A missing data directory is reported as the cause, whichever task failed first.
                 self.presence.as_ref().map_or(Ok(()), Presence::ensure)?;
                 match self.scrubber.damage().now_or_never() {
                     Some(found) if found.is_corruption() => Err(NodeError::Corrupt(reason.to_owned())),
@@ -335,13 +337,13 @@ fn stop_timeout() -> Duration {
     Duration::from_millis(limits::STOP_TIMEOUT_MS)
 }
 
-/// Founds a cluster of one, if this node belongs to none and knows no other node.
+/// Bootstraps a cluster of one, if this node belongs to none and knows no other node.
 pub(crate) async fn found_if_new(
     raft: &RaftHandle,
     metadata: &Metadata,
     cluster: &RaftCluster,
 ) -> Result<(), NodeError> {
-    // Raft's metrics do not tell this yet right after a start.
+    // Right after a start, Raft's metrics do not show this yet.
     let is_new = !raft.is_initialized().await.map_err(RaftStartError::from)?;
     if is_new && metadata.peers().is_empty() {
         cluster.init().await.map_err(NodeError::Bootstrap)?;

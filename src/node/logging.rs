@@ -1,7 +1,7 @@
 //! Logs: to the journal under systemd, as text or JSON on stderr elsewhere.
 //!
-//! It must never write to stdout, which belongs to `--print-config` and its like, and never make an
-//! idle node talk: libraries are at `warn` by default.
+//! It must never write to stdout, which belongs to `--print-config` and its like, and an idle node must log
+//! nothing. So libraries are at `warn` by default.
 
 mod escaped;
 mod journal;
@@ -30,19 +30,19 @@ use self::recent::RecentProblems;
 use self::writer::Writer;
 pub use self::writer::flush;
 
-/// What is logged unless settings say otherwise: everything of Aspen's that an operator should know,
-/// and of libraries what is wrong. openraft warns of each lost connection again and again, which the
-/// transport has said once already. The server of relays has an error of each connection that brings nonsense.
-/// `openraft::raft` logs errors that it also returns, even during an orderly stop. The only error of its heartbeats is a
-/// reply that arrives after the stop. `ractor_cluster` warns of each session that ends. netwatch warns again and again
-/// where netlink is not permitted.
+/// The default filter. It logs all of Aspen's messages that an operator should see, and only the problems of
+/// libraries. openraft warns of each lost connection again and again, although the transport has already
+/// logged it. The relay server logs an error for each connection that sends invalid data. `openraft::raft`
+/// logs errors that it also returns, even during an orderly stop. The only error of its heartbeats is a reply
+/// that arrives after the stop. `ractor_cluster` warns of each session that ends. netwatch warns again and
+/// again where netlink is not permitted.
 pub const DEFAULT_FILTER: &str = "warn,aspen=info,aspen_node=info,openraft=error,openraft::raft=off,openraft::core::heartbeat=off,ractor_cluster=error,iroh=error,iroh::socket=off,iroh_relay::server=off,netwatch::netmon=error,noq_proto=error,rustls=error,hiqlite=error,hiqlite::init=off";
 
 /// How logs are written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum LogFormat {
-    /// To the journal with fields where stderr leads to it, else as text.
+    /// To the journal with fields if stderr is connected to it, and otherwise as text.
     Auto,
     /// As text on stderr.
     Text,
@@ -53,7 +53,7 @@ pub enum LogFormat {
 /// Why logs cannot be set up.
 #[derive(Debug, thiserror::Error)]
 pub enum TelemetryError {
-    /// The filter makes no sense.
+    /// The filter is invalid.
     #[error("invalid log filter '{filter}': {source}")]
     Filter {
         /// The filter.
@@ -61,10 +61,10 @@ pub enum TelemetryError {
         /// What is wrong with it.
         source: ParseError,
     },
-    /// The system gives no thread.
+    /// The logging thread cannot be started.
     #[error("cannot start the logging thread: {0}")]
     Thread(#[from] io::Error),
-    /// The process has a log already.
+    /// Logging is already set up in this process.
     #[error("logging is already initialized: {0}")]
     AlreadyInstalled(#[from] TryInitError),
     /// The log that the filter belonged to is gone.
@@ -88,7 +88,7 @@ struct Filters {
 }
 
 impl LogControl {
-    /// The control of a log that begins with a filter.
+    /// Creates the control for a log that starts with the filter `configured`.
     fn new(
         handle: reload::Handle<EnvFilter, Registry>,
         configured: &str,
@@ -104,11 +104,11 @@ impl LogControl {
         self.filters().in_force.clone()
     }
 
-    /// Logs by another filter from here on, or by the configured one if none is given. Returns the one in
-    /// force now, and the one before.
+    /// Switches to another filter, or back to the configured one if none is given. Returns the new filter and
+    /// the previous one.
     ///
     /// # Errors
-    /// [`TelemetryError::Filter`] if it makes no sense. The one before then stays.
+    /// [`TelemetryError::Filter`] if the filter is invalid. The previous one then stays in force.
     pub fn set_filter(&self, filter: Option<&str>) -> Result<(String, String), TelemetryError> {
         let mut filters = self.filters();
         let filter = filter.unwrap_or(&filters.configured).to_owned();
@@ -117,17 +117,17 @@ impl LogControl {
         Ok((filter, before))
     }
 
-    /// Logs by the filter that is configured from here on. Returns the one before.
+    /// Replaces the configured filter, and switches to it. Returns the previous filter.
     ///
     /// # Errors
-    /// [`TelemetryError::Filter`] if it makes no sense. The one before then stays.
+    /// [`TelemetryError::Filter`] if the filter is invalid. The previous one then stays in force.
     pub fn configure(&self, filter: &str) -> Result<String, TelemetryError> {
         let (_, before) = self.set_filter(Some(filter))?;
         filter.clone_into(&mut self.filters().configured);
         Ok(before)
     }
 
-    /// Has every line in the journal say which node it is of, and in which term.
+    /// Adds this node ID and term to every later line in the journal.
     pub fn name_node(&self, node_id: u64, term: u64) {
         if let Some(journal) = &self.journal {
             journal.name_node(node_id, term);
@@ -147,7 +147,7 @@ impl LogControl {
 /// Reads a filter, such as `info,aspen_transport=debug`. It may use the targets of earlier releases.
 ///
 /// # Errors
-/// [`ParseError`], which says what makes no sense.
+/// [`ParseError`], which names the invalid part.
 pub fn parse_filter(filter: &str) -> Result<EnvFilter, ParseError> {
     let translated = renamed::translate(filter);
     let directives: Vec<&str> = [&*translated].into_iter().chain(library_defaults(filter)).collect();
@@ -183,11 +183,11 @@ fn filter_of(filter: &str) -> Result<EnvFilter, TelemetryError> {
         .map_err(|source| TelemetryError::Filter { filter: filter.to_owned(), source })
 }
 
-/// Sets the process's logs up. `journal_stream` is `$JOURNAL_STREAM`, by which systemd says where it
-/// led stderr.
+/// Sets up logging for the process. `journal_stream` is `$JOURNAL_STREAM`, in which systemd names the stream
+/// that it connected to stderr.
 ///
 /// # Errors
-/// [`TelemetryError`], if the filter makes no sense, or the process logs already.
+/// [`TelemetryError`], if the filter is invalid, or logging is already set up.
 pub fn init(
     format: LogFormat,
     filter: &str,
@@ -205,8 +205,8 @@ type Filter = reload::Layer<EnvFilter, Registry>;
 type Filtered = Layered<Filter, Registry>;
 type Output = Box<dyn Layer<Filtered> + Send + Sync>;
 
-/// Puts the outputs on top of the filter one by one. Were they one layer together with it, the filter would be asked at
-/// each line of each library that could log something.
+/// Stacks the outputs on the filter as separate layers. If they formed one layer with it, the filter would be
+/// evaluated at every log statement of every library.
 fn subscriber(
     filter: Filter,
     output: Output,
@@ -215,8 +215,8 @@ fn subscriber(
     tracing_subscriber::registry().with(filter).with(output).with(problems).with(filter_fn(has_no_password))
 }
 
-/// False for the lines in which iroh prints its request to a proxy, with the password of the node's gateway. It is no
-/// directive, because a more specific one would override that.
+/// Returns false for the lines in which iroh prints its request to a proxy, with the password of the node's
+/// gateway. This is not a directive, because a more specific directive would override it.
 fn has_no_password(metadata: &Metadata<'_>) -> bool {
     metadata.target() != "iroh_relay::client::tls" || *metadata.level() < Level::DEBUG
 }
@@ -240,7 +240,7 @@ fn output(format: LogFormat, journal_stream: Option<&str>) -> io::Result<(Output
     Ok((output, None))
 }
 
-/// Whether stderr still is the stream that systemd opened, and was not led elsewhere since.
+/// Whether stderr is still the stream that systemd opened, and has not been redirected since.
 fn leads_to_stderr(journal_stream: &str) -> bool {
     let Ok(stderr) = io::stderr().as_fd().try_clone_to_owned() else { return false };
     File::from(stderr).metadata().is_ok_and(|metadata| names(journal_stream, metadata.dev(), metadata.ino()))

@@ -5,7 +5,8 @@
 //!
 //! # Invariants
 //! - A node in memory never changes what a node on disk has stored in the same directory.
-//! - No node starts under an id whose log and votes in a cluster with other members it lacks.
+//! - A node never starts under an ID whose log and votes it lacks, if that ID was in a cluster with other
+//!   members.
 
 mod record;
 
@@ -40,7 +41,7 @@ pub enum MediumError {
     /// The metadata of an earlier start on disk cannot be read.
     #[error(transparent)]
     Metadata(#[from] MetadataError),
-    /// The node was a member in memory.
+    /// The node ran in memory as a member of a larger cluster, and has lost its log and votes.
     #[error(
         "node {node_id} ran with storage = \"memory\" in a cluster with other members, and has lost its log and its votes, so it must not start under this ID again. Run `aspen member remove {node_id}` and `aspen ticket new` on another member, then start this node with `--join TICKET` and without node_id. If that cluster no longer exists, delete {} instead",
         record.display()
@@ -51,7 +52,7 @@ pub enum MediumError {
         /// The file that says so.
         record: PathBuf,
     },
-    /// The node is a member on disk.
+    /// The node is to run in memory, but has its log and votes on disk.
     #[error(
         "{} holds the log and the votes of node {node_id}, which has peers. With storage = \"memory\" it would run without them, so it must not start under this ID. Start it with storage = \"redb\", or run `aspen member remove {node_id}` and `aspen ticket new` on another member and start this node with `--join TICKET` and without node_id. Nothing was changed",
         dir.display()
@@ -105,7 +106,7 @@ impl Medium {
         Ok(())
     }
 
-    /// The refusals of [`Medium::claim`]. It changes nothing.
+    /// Runs the checks of [`Medium::claim`], and changes nothing.
     pub(super) fn check(&self, config: &Config, dir: &Path, joins: bool) -> Result<(), MediumError> {
         let before = Record::read(dir)?;
         let is_in_memory = matches!(self, Self::Memory(_));
@@ -149,7 +150,7 @@ impl Medium {
         self.disk().exists(path).unwrap_or(false)
     }
 
-    /// Asks for its free space.
+    /// Returns a function that measures the medium's free space.
     pub(super) fn probe(&self, dir: &Path) -> Probe {
         match self.clone() {
             Self::DataDir => statvfs::probe(dir),
@@ -179,7 +180,8 @@ async fn follow_limit(disk: Arc<MemoryDisk>) -> Result<(), anyhow::Error> {
     }
 }
 
-/// A node that is killed before the record is durable is still refused by the other members, as one that lost its disk is.
+/// Records the node's ID once its cluster has other members. If the node is killed before the record is
+/// durable, the other members still refuse it, as they refuse one that lost its disk.
 async fn record_membership(raft: RaftHandle, node_id: NodeId, dir: PathBuf) -> Result<(), anyhow::Error> {
     let mut metrics = raft.server_metrics();
     while !metrics.borrow_watched().membership_config.nodes().any(|(member, _)| *member != node_id) {
@@ -196,8 +198,9 @@ async fn record_membership(raft: RaftHandle, node_id: NodeId, dir: PathBuf) -> R
     Ok(tokio::task::spawn_blocking(add).await??)
 }
 
-/// Replaces the result of locking a directory for `verify`, `repair` or `recover` by the truth about a node in memory: it has
-/// nothing on disk, and must not be stopped for a check. The directory is the working directory, and is called `name`.
+/// Refuses `verify`, `repair` and `recover` for an in-memory node, which has no data on disk. This error
+/// replaces the result in `locked`, so that the operator is not told to stop the node. The data directory
+/// must be the working directory, and `name` is its path for the message.
 pub(super) fn refuse_offline_tools<T>(
     locked: Result<T, DataDirError>,
     name: &Path,

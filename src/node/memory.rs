@@ -1,6 +1,6 @@
-//! Divides a node's memory among what its settings ask for, and its caches and pools.
+//! Divides a node's memory among its caches and pools, after reserving what its settings ask for.
 //!
-//! The files of a node in memory get half of what the process itself leaves.
+//! The files of an in-memory node get half of the memory that is left after `PROCESS_BYTES`.
 
 use aspen_model::limits;
 use aspen_store::memory::{MEMORY_MIN_BYTES, MemorySizes};
@@ -9,7 +9,7 @@ use bytesize::ByteSize;
 use crate::config::{Config, Storage};
 use crate::os::memory::{available_bytes, limit_bytes};
 
-/// Part of the memory, as a divisor, that the files may take.
+/// The files may take the memory divided by this.
 const FILES_DIVISOR: u64 = 2;
 
 /// Memory that a node in memory never uses for its files.
@@ -18,7 +18,8 @@ const PROCESS_BYTES: u64 = 128 * 1024 * 1024;
 /// Smallest capacity. An empty node needs a few megabytes to start.
 const CAPACITY_MIN_BYTES: u64 = 16 * 1024 * 1024;
 
-/// Part of the capacity in memory, as a divisor, that the page cache may take. Its pages are copies of what is in memory.
+/// The page cache of an in-memory node takes at most the files' capacity divided by this, because its pages
+/// only copy data that is already in memory.
 const CACHE_DIVISOR: u64 = 16;
 
 /// Copies of a write that a leader can hold: as JSON, decoded, as an entry, for two followers, and for the log and the state.

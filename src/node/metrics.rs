@@ -5,9 +5,9 @@
 //!
 //! # Invariants
 //!
-//! Samples of histograms pile up until they are folded into buckets, so [`Metrics::keep_sampling`] must run on every
-//! backend. Labels hold node ids, operations, codes and a limited number of clients' names,
-//! never keys or addresses, so the number of series is bounded.
+//! Samples of histograms pile up until they are folded into buckets, so [`Metrics::keep_sampling`] must run
+//! on every backend. Labels hold node ids, operations, codes and a limited number of clients' names, never
+//! keys or addresses, so the number of series is limited.
 
 pub mod catalog;
 pub mod etcd_names;
@@ -24,13 +24,14 @@ use metrics_exporter_prometheus::{BuildError, Matcher, PrometheusBuilder, Promet
 use self::catalog::{Kind, Metric};
 use self::process::Process;
 
-/// From a local read to the longest request. A write on a fast disk takes about a millisecond.
+/// The buckets for durations, from a local read to the longest request. A write on a fast disk takes about a
+/// millisecond.
 pub const SECONDS_BUCKETS: &[f64] = &[
     0.000_1, 0.000_25, 0.000_5, 0.001, 0.002_5, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0,
     10.0, 30.0,
 ];
 
-/// From one entry to the longest batch.
+/// The buckets for batch sizes, from one entry to the longest batch.
 pub const ENTRIES_BUCKETS: &[f64] =
     &[1.0, 2.0, 4.0, 8.0, 16.0, 32.0, 64.0, 128.0, 256.0, 512.0, 1024.0, 2048.0, 4096.0];
 
@@ -54,7 +55,7 @@ pub struct Metrics {
     started_at_s: f64,
 }
 
-/// Makes the registry that all macros of the process write to. It works once a process.
+/// Installs the registry that all metric macros write to. It can be called only once in a process.
 ///
 /// # Errors
 /// [`MetricsError`], if the process has one already.
@@ -114,7 +115,7 @@ impl Metrics {
         text
     }
 
-    /// Those of the transport alone, as [`Self::render`] has them.
+    /// Renders only the transport's metrics, in the format of [`Self::render`].
     pub fn render_transport(&self) -> String {
         let text = self.registry.render();
         let is_transports = |line: &&str| {

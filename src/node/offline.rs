@@ -1,7 +1,8 @@
 //! `aspen-node verify`, `repair`, `recover` and `resume`: the data directory of a node that does not run.
 //!
-//! All take the lock that a running node holds, and work as the directory's owner (`offline/drop_privileges.rs`). What they find and do
-//! is the storage's; here it is put into words, with the steps that are left to a person.
+//! All take the lock that a running node holds, and work as the directory's owner
+//! (`offline/drop_privileges.rs`). The storage code does the work. This module describes the results, and the
+//! steps that are left to the operator.
 
 mod advice;
 mod drop_privileges;
@@ -30,16 +31,16 @@ use indicatif::{ProgressBar, ProgressStyle};
 use self::advice::JoinsBy;
 use super::data_dir::{self, DataDirError};
 
-/// What an operation has to say, and whether all is well.
+/// The output of an operation, and whether it succeeded.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Outcome {
     /// To be printed.
     pub text: String,
-    /// Whether nothing is damaged any more.
+    /// False if the operation found a problem that remains, or that a repair cannot fix.
     pub is_well: bool,
 }
 
-/// Why an operation did not get to an end.
+/// Why an operation was refused or failed.
 #[derive(Debug, thiserror::Error)]
 pub enum CareError {
     /// The node runs.
@@ -50,10 +51,10 @@ pub enum CareError {
     Running {
         /// The directory.
         dir: PathBuf,
-        /// The process, where it is known.
+        /// The node's process ID, if it is known.
         pid: Option<u32>,
     },
-    /// The directory.
+    /// The data directory cannot be used.
     #[error(transparent)]
     DataDir(DataDirError),
     /// The directory cannot be checked.
@@ -61,15 +62,15 @@ pub enum CareError {
     Verify {
         /// The directory.
         dir: PathBuf,
-        /// Why not.
+        /// The cause.
         source: Box<VerifyError>,
     },
-    /// The repair failed on its way.
+    /// The repair failed partway.
     #[error("{}: {source}", dir.display())]
     Repair {
         /// The directory.
         dir: PathBuf,
-        /// Why.
+        /// The cause.
         source: Box<RepairError>,
     },
     /// The data of an earlier release was not migrated.
@@ -77,7 +78,7 @@ pub enum CareError {
     Migration {
         /// The directory.
         dir: PathBuf,
-        /// Why not.
+        /// The cause.
         source: Box<MigrationError>,
     },
     /// The record of recoveries could not be read or written.
@@ -85,21 +86,21 @@ pub enum CareError {
     Record {
         /// The directory.
         dir: PathBuf,
-        /// Why not.
+        /// The cause.
         source: std::io::Error,
     },
-    /// No cluster was made.
+    /// The recovery was refused or failed.
     #[error("{}: {source}", dir.display())]
     Recover {
         /// The directory.
         dir: PathBuf,
-        /// Why not.
+        /// The cause.
         source: Box<RecoverError>,
     },
 }
 
 impl CareError {
-    /// Whether nothing was begun.
+    /// Whether the operation was refused before it changed anything.
     pub fn is_refusal(&self) -> bool {
         match self {
             Self::Repair { .. } | Self::Migration { .. } | Self::Record { .. } => false,
@@ -121,7 +122,7 @@ impl From<DataDirError> for CareError {
 /// Checks a data directory.
 ///
 /// # Errors
-/// Where it was not checked. Damage is part of the outcome.
+/// If the directory could not be checked. Corruption is reported in the outcome instead.
 pub fn verify(dir: &Path, as_json: bool) -> Result<Outcome, CareError> {
     let _lock = enter(dir, false)?;
     let verified =
@@ -138,10 +139,10 @@ pub fn verify(dir: &Path, as_json: bool) -> Result<Outcome, CareError> {
     Ok(Outcome { text, is_well })
 }
 
-/// Makes a damaged state anew, or says what to do instead.
+/// Rebuilds a corrupt state, or describes what to do instead.
 ///
 /// # Errors
-/// Where nothing could be said, or the repair failed on its way.
+/// If the directory could not be checked, or the repair failed partway.
 pub fn repair(dir: &Path, is_dry: bool) -> Result<Outcome, CareError> {
     let _lock = enter(dir, !is_dry)?;
     if let Some(report) = quietly(|| migration::verify(Path::new(HERE))) {
@@ -171,10 +172,11 @@ pub fn repair(dir: &Path, is_dry: bool) -> Result<Outcome, CareError> {
     Ok(Outcome { text, is_well: true })
 }
 
-/// Says what a survivor holds and what may be lost, and makes a cluster of it if it is told to.
+/// Describes what a surviving node holds and what may be lost. With `yes`, it turns the node into a new
+/// cluster.
 ///
 /// # Errors
-/// Where nothing can be made of it, or that failed on its way.
+/// If the node cannot be recovered, or the recovery failed partway.
 pub fn recover(dir: &Path, yes: bool) -> Result<Outcome, CareError> {
     let _lock = enter(dir, yes)?;
     let mut text = String::new();
@@ -273,8 +275,8 @@ fn unmigrated(dir: &Path, report: &Report, if_intact: &str) -> Outcome {
 /// Path of the directory that this process has entered.
 const HERE: &str = "";
 
-/// Enters a directory and keeps others away. A copy that no node has run on has no lock: one is made where the copy is
-/// to be changed.
+/// Enters a data directory, and locks it. A copy in which no node has run has no lock file, and gets one only
+/// if `is_to_change` is set.
 fn enter(path: &Path, is_to_change: bool) -> Result<Option<File>, DataDirError> {
     let dir = drop_privileges::enter(path)?;
     let locked =
@@ -282,8 +284,8 @@ fn enter(path: &Path, is_to_change: bool) -> Result<Option<File>, DataDirError> 
     super::medium::refuse_offline_tools(locked, path)
 }
 
-/// Runs without the panic messages of the database library, which asserts what damaged files violate:
-/// such a panic is caught, and told of as damage.
+/// Runs a function without printing panic messages. The database library panics on corrupt files. Such a
+/// panic is caught, and reported as corruption.
 fn quietly<T>(run: impl FnOnce() -> T) -> T {
     let hook = std::panic::take_hook();
     std::panic::set_hook(Box::new(|_| {}));
@@ -299,7 +301,7 @@ fn progress_bar() -> ProgressBar {
     ProgressBar::new(0).with_style(style)
 }
 
-/// A report for people.
+/// Formats a report as text for the operator.
 fn describe(dir: &Path, report: &Report) -> String {
     let mut lines = Vec::new();
     let node = report.node_id.map_or("unknown node".to_owned(), |id| format!("node {id}"));

@@ -1,4 +1,4 @@
-//! What the node asks of the operating system, and tells it.
+//! The node's interfaces to the operating system and to systemd.
 
 pub mod malloc;
 pub(crate) mod memory;

@@ -96,7 +96,7 @@ pub(crate) fn serve_peers(
     Ok(sessions)
 }
 
-/// What the client port answers from.
+/// Collects the services from which the client port answers requests.
 pub(crate) fn api_state(
     Resources { config, metadata, endpoint, access, memory, .. }: &Resources,
     started: &StartedRaft,

@@ -1,5 +1,5 @@
-//! Settings read again while the node runs, as SIGHUP asks for: tokens, clients, certificates, the log filter, the
-//! leader priority, and what the node declares.
+//! Reloads the settings on SIGHUP: tokens, clients, certificates, the log filter, the leader priority, and
+//! what the node declares.
 //!
 //! Everything else takes effect with the next start, and the log says what that is. Settings that are refused
 //! change nothing, and the node reports that until a reload succeeds. A reload also refuses files that only the next start
@@ -40,9 +40,10 @@ pub type LoadSettings = Arc<dyn Fn() -> Result<Loaded, anyhow::Error> + Send + S
 pub struct SettingsSource {
     /// Reads them.
     pub load: LoadSettings,
-    /// Told when they are to be read.
+    /// Notified when a reload is requested.
     pub asked: Arc<Notify>,
-    /// Why the settings in force may not be those that were asked for. A deployment must not go on meanwhile.
+    /// Why the settings in force may differ from the configured ones. While it is set, the node is not ready,
+    /// so that a deployment does not go on.
     pub unapplied: watch::Sender<Option<&'static str>>,
 }
 
@@ -122,7 +123,7 @@ pub(super) async fn tokens(source: SettingsSource, access: AccessList, tls: Opti
 #[derive(Clone)]
 pub(super) struct Reload {
     pub source: SettingsSource,
-    /// Those of the start, or read last.
+    /// The settings of the start, or of the last successful reload.
     pub in_force: Arc<Mutex<Loaded>>,
     pub logs: LogControl,
     pub access: AccessList,
@@ -138,9 +139,9 @@ pub(super) struct Reload {
 }
 
 impl Reload {
-    /// Never ends.
+    /// Handles reload requests until it is dropped.
     pub(super) async fn run(self) {
-        // The start may have ended while it was reading the settings again.
+        // A reload may have been interrupted when the start completed. Repeat it.
         if *self.source.unapplied.borrow() == Some(RELOADING) {
             self.source.asked.notify_one();
         }

@@ -1,4 +1,4 @@
-//! The request of a task that the node stop in order, and that its program be executed again.
+//! Lets a task request that the node stop gracefully, and that its binary be executed again.
 
 use std::sync::Arc;
 

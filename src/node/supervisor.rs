@@ -1,17 +1,15 @@
-//! The supervision tree: one root actor, and under it an actor for each part of the node.
+//! The supervision tree: one root actor, and under it an actor for each task of the node.
 //!
-//! A part is something that runs for as long as the node does: the Raft actor, the transport's accept
-//! loop, the HTTP server, housekeeping. A part that may be restarted is, after a pause. One that fails too
-//! often, or for good, takes the node down with the reason, rather than leaving a zombie that holds its
-//! ports and answers nothing.
+//! A task runs for as long as the node does: the Raft actor, the transport's accept loop, the HTTP server,
+//! housekeeping. A restartable task that fails is restarted after a pause. If a task fails too often or
+//! cannot be restarted, the node exits with the reason, instead of holding its ports and answering nothing.
 //!
 //! # Invariants
-//! - A part ends without an error only after the node has been told to stop.
-//! - A part is started again so often in `PART_RESTARTS_WINDOW_MS` as it may be, and no more.
-//! - A part that is told to stop has [`limits::STOP_TIMEOUT_MS`](aspen_model::limits::STOP_TIMEOUT_MS) to end by itself,
-//!   and is aborted then.
-//! - The pause before it doubles from `PART_RESTART_PAUSE_MIN_MS` to
-//!   `PART_RESTART_PAUSE_MAX_MS`.
+//! - A task ends without an error only after the node has been asked to stop.
+//! - A task is restarted at most `restarts_max` times within `PART_RESTARTS_WINDOW_MS`.
+//! - A task that is asked to stop has [`limits::STOP_TIMEOUT_MS`](aspen_model::limits::STOP_TIMEOUT_MS) to
+//!   end by itself, and is aborted then.
+//! - The pause before a restart doubles from `PART_RESTART_PAUSE_MIN_MS` to `PART_RESTART_PAUSE_MAX_MS`.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::{Arc, OnceLock};
@@ -24,39 +22,39 @@ use tokio::task::{AbortHandle, JoinHandle};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-/// Time after which a restart of a part no longer counts. A fault that shows once a day must not end the
-/// node.
+/// Time after which a restart of a task no longer counts. A fault that occurs once a day must not make the
+/// node exit.
 pub const PART_RESTARTS_WINDOW_MS: u64 = 600_000;
 
-/// Pause before the first restart of a part. It doubles with each further one, up to the longest. The cause,
-/// such as a want of file descriptors, may pass meanwhile.
+/// Pause before the first restart of a task. It doubles with each further restart, up to the longest. The
+/// cause, such as a lack of file descriptors, may pass meanwhile.
 const PART_RESTART_PAUSE_MIN_MS: u64 = 100;
 
-/// Longest pause before a restart of a part.
+/// Longest pause before a restart of a task.
 pub const PART_RESTART_PAUSE_MAX_MS: u64 = 1_000;
 
 const _: () = assert!(PART_RESTART_PAUSE_MIN_MS < PART_RESTART_PAUSE_MAX_MS);
 
-/// How a part ends: with an error, or because the node stops.
+/// How a task ends: with an error, or because the node stops.
 pub type PartResult = Result<(), anyhow::Error>;
 
-/// Something that runs for as long as the node does.
+/// A task that runs for as long as the node does.
 #[derive(Clone)]
 pub struct Part {
     name: &'static str,
     restarts_max: usize,
-    /// When it was started again, as far as that counts still.
+    /// The times of the restarts that still count against `restarts_max`.
     restarts: VecDeque<Instant>,
     start: Arc<dyn Fn() -> BoxFuture<'static, PartResult> + Send + Sync>,
 }
 
 impl Part {
-    /// A part whose failure ends the node.
+    /// A task whose failure makes the node exit.
     pub fn vital<F>(name: &'static str, run: F) -> Self
     where
         F: Future<Output = PartResult> + Send + 'static,
     {
-        // It is started once, so the future is there the one time it is asked for.
+        // A vital task is started only once, so the future can be moved out.
         let once = std::sync::Mutex::new(Some(run.boxed()));
         Self {
             name,
@@ -69,7 +67,8 @@ impl Part {
         }
     }
 
-    /// A part that is started again when it fails, at most `restarts_max` times within a while.
+    /// A task that is restarted when it fails, at most `restarts_max` times within
+    /// [`PART_RESTARTS_WINDOW_MS`].
     pub fn restarted<F, R>(name: &'static str, restarts_max: usize, start: F) -> Self
     where
         F: Fn() -> R + Send + Sync + 'static,
@@ -78,7 +77,7 @@ impl Part {
         Self { name, restarts_max, restarts: VecDeque::new(), start: Arc::new(move || start().boxed()) }
     }
 
-    /// Counts a restart, and says what pause comes before it. None if there were too many.
+    /// Counts a restart, and returns the pause before it, or `None` if there were too many restarts.
     fn count_restart(&mut self, now: Instant) -> Option<Duration> {
         let window = Duration::from_millis(PART_RESTARTS_WINDOW_MS);
         self.restarts.retain(|at| now.saturating_duration_since(*at) < window);
@@ -96,9 +95,9 @@ impl Part {
 
 /// What the supervisor is asked for.
 pub enum SupervisorMessage {
-    /// Run this part.
+    /// Run this task.
     Run(Part),
-    /// Watch an actor that was started elsewhere; its end is the node's.
+    /// Watch an actor that was started elsewhere. If it stops, the node exits.
     Adopt(ActorCell, &'static str),
 }
 
@@ -111,7 +110,7 @@ pub struct Supervision {
 }
 
 impl Supervision {
-    /// Starts the root. `stop` is cancelled when a part fails for good.
+    /// Starts the root. `stop` is cancelled when a task fails permanently.
     ///
     /// # Errors
     /// If the actor system refuses to start an actor.
@@ -122,7 +121,7 @@ impl Supervision {
         Ok(Self { root, stop, failure })
     }
 
-    /// Runs a part under the root.
+    /// Runs a task under the root.
     pub fn run(&self, part: Part) {
         self.send(SupervisorMessage::Run(part));
     }
@@ -132,15 +131,15 @@ impl Supervision {
         self.send(SupervisorMessage::Adopt(actor, name));
     }
 
-    /// Why a part failed for good, if one did.
+    /// Returns why a task failed permanently, if one did.
     pub fn failure(&self) -> Option<&str> {
         self.failure.get().map(String::as_str)
     }
 
-    /// Stops all parts that are left, and the root. No part runs any more when this returns, unless it blocks its thread.
+    /// Stops all remaining tasks, and the root. No task runs after this returns, unless it blocks its thread.
     pub async fn stop(&self) {
         self.stop.cancel();
-        // Each part takes up to the half of this by itself.
+        // Each task's actor waits up to half of this time before it aborts the task.
         self.root.stop_children_and_wait(None, Some(super::stop_timeout() * 2)).await;
         if self.root.stop_and_wait(None, Some(super::stop_timeout())).await.is_err() {
             tracing::debug!("the supervisor had already stopped");
@@ -183,7 +182,7 @@ impl Actor for Supervisor {
         tree: &mut Tree,
     ) -> Result<(), ActorProcessingErr> {
         match message {
-            // It was in the pause when the node was told to stop.
+            // The node was asked to stop during the pause before this restart.
             SupervisorMessage::Run(part) if !part.restarts.is_empty() && tree.stop.is_cancelled() => {}
             SupervisorMessage::Run(part) => spawn(&myself, part, tree).await?,
             SupervisorMessage::Adopt(actor, name) => {
@@ -236,29 +235,30 @@ async fn spawn(
     Ok(())
 }
 
-/// The first reason is the one that counts; what fails afterwards fails because of it.
+/// Records a failure, and stops the node. Only the first reason is kept, because later failures follow from
+/// it.
 fn fail(failure: &OnceLock<String>, stop: &CancellationToken, reason: String) {
     if failure.set(reason).is_ok() {
         stop.cancel();
     }
 }
 
-/// Runs one part.
+/// Runs one task.
 struct PartActor;
 
 impl ractor::Message for SupervisorMessage {}
 
 impl ractor::Message for PartMessage {}
 
-/// How a part's future ended.
+/// How a task's future ended.
 enum PartMessage {
     Ended(PartResult),
 }
 
-/// A part that runs.
+/// A task that runs.
 struct Running {
     part: AbortHandle,
-    /// Ends right after the part.
+    /// Reports the task's result to its actor, and then ends.
     report: JoinHandle<()>,
     stop: CancellationToken,
 }
@@ -398,7 +398,8 @@ mod tests {
             }
         }));
         runs.recv().await.expect("it is started");
-        // Time stands still until all has come to rest, which is in the pause.
+        // The paused clock advances only once all tasks are idle, so this wakes up during the pause before
+        // the restart.
         tokio::time::sleep(Duration::from_millis(PART_RESTART_PAUSE_MIN_MS / 2)).await;
         stop.cancel();
         tokio::time::sleep(Duration::from_millis(PART_RESTART_PAUSE_MAX_MS)).await;

@@ -17,7 +17,7 @@ use tokio_util::sync::CancellationToken;
 use super::supervisor::{Part, PartResult, Supervision};
 use crate::supervisor::{PART_RESTART_PAUSE_MAX_MS, PART_RESTARTS_WINDOW_MS};
 
-/// Restarts of a part within [`PART_RESTARTS_WINDOW_MS`]. One more failure ends the node.
+/// The most restarts of a task within [`PART_RESTARTS_WINDOW_MS`]. After one more failure, the node exits.
 const PART_RESTARTS_MAX_COUNT: usize = 5;
 
 const _: () = assert!(PART_RESTART_PAUSE_MAX_MS * (PART_RESTARTS_MAX_COUNT as u64) < PART_RESTARTS_WINDOW_MS);
@@ -31,12 +31,12 @@ pub(super) struct Tasks<'a> {
 }
 
 impl Tasks<'_> {
-    /// Runs a task whose failure ends the node. The task must end by itself when the node stops.
+    /// Runs a task whose failure makes the node exit. The task must end by itself when the node stops.
     pub fn serve(&self, name: &'static str, task: impl Future<Output = PartResult> + Send + 'static) {
         self.supervision.run(Part::vital(name, task));
     }
 
-    /// The same for a task that is dropped when the node stops.
+    /// Like [`Self::serve`], for a task that is dropped when the node stops.
     pub fn vital(&self, name: &'static str, task: impl Future<Output = PartResult> + Send + 'static) {
         let stop = self.stop.clone();
         self.serve(name, async move { stop.run_until_cancelled(task).await.unwrap_or(Ok(())) });
@@ -50,11 +50,11 @@ impl Tasks<'_> {
         }
         let (http_stop, stop) = (self.http_stop.clone(), self.stop.clone());
         let serve = async move {
-            // Also when the server panics.
+            // The guard cancels `drained` even if the server panics.
             let drained = drained.drop_guard();
             aspen_api::serve(port, api, http_stop).await;
             drop(drained);
-            // A part that ends before the others would be taken for one that failed.
+            // The supervisor would count a task that ends before the node stops as failed.
             stop.cancelled().await;
             Ok(())
         };
@@ -70,7 +70,7 @@ impl Tasks<'_> {
         self.keep_fallible(name, handle, move |handle| run(handle).boxed().map(Ok));
     }
 
-    /// The same for a loop that can fail.
+    /// Like [`Self::keep`], for a loop that can fail.
     pub fn keep_fallible<H, R>(
         &self,
         name: &'static str,

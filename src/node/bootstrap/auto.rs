@@ -1,17 +1,18 @@
-//! A node that founds a cluster by itself, and the warning that it logs once there are other members.
+//! A node that bootstraps a cluster by itself, and the warning that it logs once there are other members.
 
 use aspen_raft::RaftHandle;
 use openraft::async_runtime::WatchReceiver;
 
 use crate::config::Config;
 
-/// Whether a node with this configuration founds a cluster when it starts on an empty directory. `joins` is
-/// whether it has a ticket to join one with.
+/// Whether a node with this configuration bootstraps a cluster when it starts on an empty directory. `joins`
+/// is whether it has a ticket to join one with.
 pub(crate) fn founds_by_itself(config: &Config, joins: bool) -> bool {
     config.starts_alone() && !joins
 }
 
-/// Waits until the cluster has other members, and says what the loss of the data directory would lead to.
+/// Waits until the cluster has other members, and then warns that a lost data directory would bootstrap a
+/// second cluster.
 pub(crate) async fn warn_once_there_are_others(raft: RaftHandle) -> Result<(), anyhow::Error> {
     let mut metrics = raft.server_metrics();
     loop {

@@ -1,4 +1,5 @@
-//! A client, as the settings name it: by its key alone, or in a file by a table with its name and rights.
+//! A client, as the settings name it: by its key alone, or in a file by a table with its name and
+//! permissions.
 
 use aspen_model::json::RightsForm;
 use aspen_model::{Client, PublicKey};

@@ -10,12 +10,12 @@ use bytesize::ByteSize;
 use super::NetworkProfile;
 use super::secret_file::SecretFileError;
 
-/// The layer that set a value, as a person finds it.
+/// The layer that set a value, named so that the operator can find it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Origin {
-    /// Nobody set it.
+    /// No layer set the value.
     Default,
-    /// Nobody set it, and the network profile says what it is.
+    /// No layer set the value, and its default comes from the network profile.
     Profile(NetworkProfile),
     /// The environment variable of that name.
     Environment(String),
@@ -49,7 +49,7 @@ pub enum ConfigError {
     ReadFile {
         /// The file.
         path: PathBuf,
-        /// Why.
+        /// The cause.
         source: io::Error,
     },
     /// The file is not text.
@@ -57,7 +57,7 @@ pub enum ConfigError {
     Encoding {
         /// The file.
         path: PathBuf,
-        /// Why.
+        /// The cause.
         source: io::Error,
     },
     /// The file is not TOML, and the refused line has a character that only looks like ASCII.
@@ -81,10 +81,10 @@ pub enum ConfigError {
     FileTooLong {
         /// The file.
         path: PathBuf,
-        /// The bound.
+        /// The size limit.
         max_bytes: u64,
     },
-    /// The file is no TOML.
+    /// The file is not valid TOML.
     #[error("the configuration file {} is not valid TOML: {source}", path.display())]
     SyntaxFile {
         /// The file.
@@ -92,7 +92,7 @@ pub enum ConfigError {
         /// Where and why.
         source: toml::de::Error,
     },
-    /// The file is etcd's.
+    /// The file is a configuration file of etcd.
     #[error(
         "{} looks like a configuration file of etcd, which Aspen does not read: write the settings as TOML, or pass them as flags (docs/etcd.md)",
         path.display()
@@ -112,7 +112,7 @@ pub enum ConfigError {
         /// The members that it lists.
         count: usize,
     },
-    /// Names without a secret.
+    /// `initial_cluster` is set, but there is no cluster secret.
     #[error(
         "initial_cluster is set, but cluster_secret_file is not, and there is no systemd credential cluster-secret. Create the file with `(umask 077; head -c 32 /dev/urandom | base64 >FILE)`, and copy it to all nodes"
     )]
@@ -136,7 +136,7 @@ pub enum ConfigError {
     UnknownKey {
         /// The key as it was written.
         key: String,
-        /// Who set it.
+        /// The layer that set it.
         origin: Origin,
         /// The key that was likely meant.
         nearest: Option<String>,
@@ -173,24 +173,24 @@ pub enum ConfigError {
         key: &'static str,
         /// Its value, shortened.
         value: String,
-        /// Who set it.
+        /// The layer that set it.
         origin: Origin,
         /// What is wrong with it.
         reason: String,
         /// What is allowed.
         allowed: Box<str>,
     },
-    /// A value in the place of a table of keys.
+    /// A table of keys was given a single value.
     #[error(
         "'{table}', set by {origin}, must be a table. Write [{table}] on its own line, and its keys below it"
     )]
     NotATable {
         /// The table.
         table: String,
-        /// Who set it.
+        /// The layer that set it.
         origin: Origin,
     },
-    /// An environment variable that is no text.
+    /// An environment variable that is not valid UTF-8.
     #[error("environment variable {variable} is not valid UTF-8. Set it to text, or unset it")]
     NotUnicode {
         /// Its name.
@@ -206,7 +206,7 @@ pub enum ConfigError {
     TokenMissing {
         /// The address.
         http_addr: SocketAddr,
-        /// Who set it.
+        /// The layer that set it.
         origin: Origin,
     },
     /// A secret file that cannot be used.
@@ -214,7 +214,7 @@ pub enum ConfigError {
     SecretFile {
         /// The key that names the file.
         key: &'static str,
-        /// Who set it.
+        /// The layer that set it.
         origin: Origin,
         /// What is wrong with the file.
         source: SecretFileError,
@@ -227,7 +227,7 @@ pub enum ConfigError {
         /// What is wrong with the file.
         source: SecretFileError,
     },
-    /// A password file whose text is no password.
+    /// A password file whose text is not a valid password.
     #[error("the password_file {} of the user {user} cannot be used: {source}", path.display())]
     Password {
         /// The user.
@@ -257,19 +257,19 @@ pub enum ConfigError {
     TokenNotVisible {
         /// The file.
         path: PathBuf,
-        /// Who set it.
+        /// The layer that set it.
         origin: Origin,
     },
-    /// A backend that this program was built without.
+    /// A backend that this binary was built without.
     #[error(
         "control_backend = \"hiqlite\", set by {origin}, is not built into this program. Set it to \"raft\", \
          or use a build with the feature `hiqlite`"
     )]
     BackendNotBuiltIn {
-        /// Who set it.
+        /// The layer that set it.
         origin: Origin,
     },
-    /// A secret of Hiqlite that nobody gave.
+    /// A secret that Hiqlite needs is not configured.
     #[error(
         "{key} is not set, and there is no systemd credential {credential}. Set it to a file with mode 0600 that holds \
          the shared secret of the Hiqlite cluster"
@@ -288,7 +288,7 @@ pub enum ConfigError {
         /// What is wrong with the file.
         source: SecretFileError,
     },
-    /// A secret that Hiqlite does not take.
+    /// A secret that Hiqlite does not accept.
     #[error(
         "{key} = {} holds an invalid secret. It must be one line of {} or more visible ASCII characters without spaces",
         path.display(), HIQLITE_SECRET_MIN_BYTES

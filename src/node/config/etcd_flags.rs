@@ -7,7 +7,7 @@ use clap::Args;
 use super::Config;
 use super::listen_urls::ListenUrls;
 
-/// History that stands for etcd's "never compact": the most that `kv.history_revisions` allows.
+/// The equivalent of etcd's "never compact": the highest value that `kv.history_revisions` allows.
 const ALL_REVISIONS: &str = "1000000000";
 
 /// The flags. `--data-dir`, `--advertise-client-urls`, `--max-txn-ops` and `--max-request-bytes` are Aspen's own too.
@@ -103,7 +103,8 @@ impl EtcdFlags {
         .filter_map(|(flag, key, value)| Some((flag, key, value?)))
     }
 
-    /// Text that is no amount stays text, and is refused as the key's value.
+    /// Translates `--auto-compaction-retention` to a key and its value. Invalid text is passed on, and is
+    /// refused later as that key's value.
     fn history(&self) -> Option<(&'static str, String)> {
         let amount = self.auto_compaction_retention.clone()?;
         Some(match (self.auto_compaction_mode.as_deref(), seconds(&amount)) {
@@ -113,7 +114,8 @@ impl EtcdFlags {
         })
     }
 
-    /// Why the flags promise a protection that the settings lack, or the reverse.
+    /// Returns an error message if the flags imply TLS or authentication that the settings lack, or the
+    /// reverse.
     pub(crate) fn contradiction(&self, config: &Config) -> Option<&'static str> {
         let (has_certificate, has_client_ca) = (config.tls_cert.is_some(), config.client_ca.is_some());
         let urls = self.listen_client_urls.as_ref();

@@ -1,12 +1,13 @@
-//! What must hold of a configuration file, whatever is in it: a target of `fuzz/`.
+//! The fuzz target for configuration files.
 
 use std::path::Path;
 
 use super::{Config, ConfigError, Flags, Loaded, Sources, layers};
 
-/// The text of a configuration file.
+/// Checks the text of a configuration file.
 ///
-/// It is taken or refused with a sentence. What is taken prints as a file with the same meaning.
+/// The text must be accepted, or refused with an error message. Accepted settings must print as a file with
+/// the same meaning.
 pub(crate) fn config_file(input: &[u8]) -> bool {
     let Ok(text) = aspen_client::text::decode(input) else { return false };
     let loaded = match load(&text) {
@@ -26,7 +27,7 @@ pub(crate) fn config_file(input: &[u8]) -> bool {
     assert_eq!(loaded.config, again.config, "settings change when they are printed");
     assert_eq!(loaded.differing(&again), Vec::<&str>::new(), "settings change when they are printed");
     assert!(loaded.summary().starts_with("configuration OK"));
-    // What the node makes of them.
+    // Deriving the relay from accepted settings must not panic.
     loaded.config.relay();
     true
 }

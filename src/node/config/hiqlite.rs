@@ -1,4 +1,4 @@
-//! Settings of the control backend `hiqlite`, and what types cannot say about them.
+//! The settings of the backend `hiqlite`, and their validation.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -14,7 +14,7 @@ use super::{Config, ControlBackend, Loaded, Storage};
 const SECRET_RAFT_CREDENTIAL: &str = "hiqlite-secret-raft";
 const SECRET_API_CREDENTIAL: &str = "hiqlite-secret-api";
 
-/// Settings of the control backend `hiqlite`.
+/// Settings of the backend `hiqlite`.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct HiqliteConfig {
@@ -28,9 +28,9 @@ pub struct HiqliteConfig {
     pub api_addr: SocketAddr,
     /// API addresses of a cluster that this process is a client of.
     pub nodes: Vec<String>,
-    /// The file with the secret that nodes prove to each other.
+    /// The file with the secret by which nodes authenticate each other.
     pub secret_raft_file: Option<PathBuf>,
-    /// The file with the secret that clients prove.
+    /// The file with the secret by which clients authenticate.
     pub secret_api_file: Option<PathBuf>,
     /// How connections are protected.
     pub tls: HiqliteTls,
@@ -52,26 +52,27 @@ pub enum HiqliteMode {
 pub enum HiqliteTls {
     /// Not at all.
     Off,
-    /// With certificates that nobody checks: against those who listen, not against those who interfere.
+    /// With certificates that are not verified. This protects against eavesdropping, but not against an
+    /// active attacker.
     SelfSigned,
-    /// With certificates of an authority that the system trusts; for clients alone.
+    /// With certificates of a CA that the system trusts. Only the mode `remote` supports it.
     Verified,
 }
 
 impl Config {
-    /// The secret of the API: from its file, or among systemd's credentials.
+    /// Reads the secret of the API from its file, or from a systemd credential.
     ///
     /// # Errors
-    /// The error of the file, or that there is none.
+    /// If the secret is missing, unreadable or invalid.
     pub fn read_hiqlite_secret_api(&self) -> Result<Secret, ConfigError> {
         let file = &self.hiqlite.secret_api_file;
         self.read_hiqlite_secret("hiqlite.secret_api_file", file, SECRET_API_CREDENTIAL)
     }
 
-    /// The secret of the nodes.
+    /// Reads the secret by which nodes authenticate each other.
     ///
     /// # Errors
-    /// The error of the file, or that there is none.
+    /// If the secret is missing, unreadable or invalid.
     pub fn read_hiqlite_secret_raft(&self) -> Result<Secret, ConfigError> {
         let file = &self.hiqlite.secret_raft_file;
         self.read_hiqlite_secret("hiqlite.secret_raft_file", file, SECRET_RAFT_CREDENTIAL)
@@ -105,7 +106,7 @@ impl Config {
     }
 }
 
-/// Refuses settings of Hiqlite that no node could run with. Where another backend runs they do not matter.
+/// Refuses settings of Hiqlite that no node could run with. It is not called for another backend.
 pub(super) fn check(loaded: &Loaded) -> Result<(), ConfigError> {
     if !cfg!(feature = "hiqlite") {
         return Err(ConfigError::BackendNotBuiltIn { origin: loaded.origin("control_backend") });

@@ -1,6 +1,7 @@
 //! Settings whose paths begin with `~`.
 //!
-//! `~/` is the home directory. Releases before that rule made a directory named `~`, and data in one stays in use.
+//! `~/` is the home directory. Earlier releases created a directory named `~` instead. If such a directory
+//! has data, it stays in use.
 
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};

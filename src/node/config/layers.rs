@@ -80,7 +80,7 @@ impl Provider for Layer {
     }
 }
 
-/// The defaults that depend on nothing.
+/// The defaults that do not depend on the network profile.
 pub(super) fn defaults() -> Layer {
     let mut layer = Layer::new(DEFAULTS);
     for key in KEYS {
@@ -108,7 +108,7 @@ pub(super) fn profile(profile: NetworkProfile) -> Layer {
     layer
 }
 
-/// What the environment says.
+/// The settings and paths that come from environment variables.
 pub(super) struct Environment {
     pub settings: Layer,
     /// Names that begin with `ASPEN_` and mean nothing to Aspen, each with the setting that was likely meant.
@@ -117,8 +117,8 @@ pub(super) struct Environment {
     pub credentials_dir: Option<PathBuf>,
 }
 
-/// Reads the environment. Unknown names are no error, although they may be misspelt: Kubernetes sets such as
-/// `ASPEN_SERVICE_HOST` for every container beside a service called `aspen`.
+/// Reads the environment. An unknown name may be a typo, but is not an error: Kubernetes sets variables such
+/// as `ASPEN_SERVICE_HOST` in every container if a service is called `aspen`.
 pub(super) fn environment(variables: &[(OsString, OsString)]) -> Result<Environment, ConfigError> {
     let mut environment = Environment {
         settings: Layer::new(ENVIRONMENT),
@@ -151,14 +151,14 @@ fn is_other(name: &OsStr) -> bool {
 
 /// The known variable that an unknown one was likely meant to be.
 fn nearest_variable(variable: &str) -> Option<String> {
-    // All names begin alike, which must not count.
+    // The common prefix must not count towards the similarity.
     let own = |name: &str| name.trim_start_matches(PREFIX).to_owned();
     let others = schema::OTHER_VARIABLES.iter().map(|&name| own(name));
     let known: Vec<String> = KEYS.iter().map(|key| own(&key.variable())).chain(others).collect();
     schema::nearest(&own(variable), &known).map(|name| format!("{PREFIX}{name}"))
 }
 
-/// Text as a value of the key's type. Text that is no number stays text, and is refused as such later.
+/// Converts text to a value of the key's type. Text that does not parse stays text, and is refused later.
 fn typed(key: &Key, text: &str) -> Value {
     match key.kind {
         Kind::Text => Value::from(text),
@@ -184,7 +184,7 @@ pub(super) fn file(path: &Path) -> Result<Layer, ConfigError> {
     parse(path, &read_file(path)?)
 }
 
-/// Reads what is in the file.
+/// Parses the text of a configuration file.
 pub(super) fn parse(path: &Path, text: &str) -> Result<Layer, ConfigError> {
     let values: Dict = toml::from_str(text).map_err(|source| syntax_error(path, text, source))?;
     refuse_unknown(path, &values)?;
@@ -244,9 +244,10 @@ fn refuse_unknown(path: &Path, values: &Dict) -> Result<(), ConfigError> {
                     }
                 }
             }
-            // A name with a dot is in quotes, and so in no table.
+            // A top-level name with a dot was written in quotes. It is not a key of a table, so it is refused
+            // below.
             _ if schema::find(name).is_some() && !name.contains('.') => {}
-            // Not a table, though it should be one: refused with its type when it is read.
+            // This should be a table, but is not. It is refused later, when its value is read.
             _ if schema::is_table(name) => {}
             _ => {
                 return Err(
@@ -289,7 +290,7 @@ fn unknown_in_file(path: &Path, key: String) -> ConfigError {
     }
 }
 
-/// What etcd's flags say. Each is a layer under its own name, which errors then show.
+/// Returns one layer for each of etcd's flags. A layer has the name of its flag, so that errors can show it.
 pub(super) fn etcd_flags(flags: &Flags) -> impl Iterator<Item = Layer> {
     flags.etcd.settings().map(|(flag, name, text)| {
         let mut layer = Layer::new(flag);
@@ -298,7 +299,7 @@ pub(super) fn etcd_flags(flags: &Flags) -> impl Iterator<Item = Layer> {
     })
 }
 
-/// What the command line says.
+/// Returns the layer of Aspen's own flags.
 pub(super) fn flags(flags: &Flags) -> Layer {
     let mut layer = Layer::new(FLAGS);
     for (key, values) in &flags.settings.values {

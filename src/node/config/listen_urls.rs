@@ -7,7 +7,8 @@ use crate::config::listen_addr::{self, covers, is_loopback};
 /// One list, without the addresses that a wildcard in it covers.
 #[derive(Clone, Debug, Default)]
 pub struct ListenUrls {
-    /// The first is the one to advertise: if possible, it has TLS and other machines reach it.
+    /// The TCP addresses. The first is advertised, so those with TLS sort first, and then those that other
+    /// machines reach.
     pub(crate) tcp: Vec<TcpUrl>,
     pub(crate) socket: Option<String>,
 }
@@ -39,7 +40,8 @@ impl ListenUrls {
         Ok(urls)
     }
 
-    /// The address of the metrics port. A wildcard is never chosen for the operator.
+    /// Parses the address of the metrics port. Several addresses are refused instead of widened to a
+    /// wildcard.
     pub(crate) fn parse_metrics(list: &str) -> Result<SocketAddr, &'static str> {
         let Self { tcp, socket } = Self::parse(list)?;
         match (&tcp[..], socket) {

@@ -1,7 +1,7 @@
-//! Another node, as the settings name it: by its ticket, or by what stands in one.
+//! An entry of `peers`: another node's ticket, or a table with the fields of a ticket.
 //!
-//! The second form is for those who know a node's key and addresses before it has ever run, and describe
-//! all nodes in one place. It is written in files only.
+//! The table is for operators who know a node's key and addresses before it has ever run, and describe all
+//! nodes in one place. Only a configuration file can have a table.
 
 use std::net::SocketAddr;
 
@@ -16,9 +16,9 @@ use super::text_or::TextOr;
 /// A peer in the settings.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum PeerSetting {
-    /// Its ticket, checked by whoever loaded the settings.
+    /// The node's ticket. `Sources::validate_peer` has checked it.
     Ticket(String),
-    /// What a ticket would say, the node's host names, and its machine's name.
+    /// The fields of a ticket, the node's host names, and its machine's name.
     Node(Peer, Vec<HostName>, Option<String>),
 }
 
@@ -75,7 +75,7 @@ impl TryFrom<Table> for PeerSetting {
         }
         addresses.truncate(PEER_ADDRESSES_MAX_COUNT);
         names.truncate(PEER_ADDRESSES_MAX_COUNT);
-        // The node tells its HTTP address itself, when it is met.
+        // The node reports its HTTP address itself when it connects.
         let info = NodeInfo { public_key, addresses, relay_url, http_addr: None };
         Ok(Self::Node(Peer { node_id, info }, names, name))
     }

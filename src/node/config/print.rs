@@ -31,7 +31,7 @@ impl Loaded {
         text
     }
 
-    /// One line for a configuration that is fine.
+    /// Returns the line that `--check-config` prints for a valid configuration.
     pub fn summary(&self) -> String {
         let config = &self.config;
         let node = config.node_id.map_or_else(|| "node".to_owned(), |id| format!("node {id}"));
@@ -50,7 +50,8 @@ impl Loaded {
     }
 }
 
-/// A value without the passwords of its URLs. The tables of users and roles have prefixes of keys, which must stay.
+/// Hides the passwords in a value's URLs. The tables of users and roles are left unchanged, because their key
+/// prefixes may look like URLs.
 fn shown(key: &Key, value: &Value) -> Value {
     match value {
         _ if key.kind == Kind::Tables => value.clone(),
@@ -94,7 +95,7 @@ pub(super) fn toml(value: &Value) -> String {
         .map_or_else(|_| serde_json::to_string(value).unwrap_or_default(), |value| value.to_string())
 }
 
-/// The same, cut to what fits into a message.
+/// Formats a value as TOML for an error message: shortened, and without passwords or join tickets.
 pub(super) fn short(value: &Value) -> String {
     const MAX_CHARS: usize = 80;
     let text = JoinTicket::hide_in(&printable::address_without_password(&toml(value)));

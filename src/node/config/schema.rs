@@ -3,8 +3,8 @@
 use super::key::Key;
 use super::keys::KEYS;
 
-/// Names of the environment that begin with `ASPEN_` and are no settings: the file of settings, and
-/// what the command line client reads.
+/// Variables that begin with `ASPEN_` but are not settings: the path of the configuration file, and those
+/// that the command line client reads.
 pub(super) const OTHER_VARIABLES: &[&str] = &[
     "ASPEN_CONFIG",
     "ASPEN_ADDR",
@@ -31,14 +31,15 @@ pub(super) fn find_parent(path: &str) -> Option<&'static Key> {
     path.rsplit_once('.').and_then(|(parent, _)| find(parent).or_else(|| find_parent(parent)))
 }
 
-/// Whether keys stand in a table of that name.
+/// Whether a table of settings has this name.
 pub(super) fn is_table(name: &str) -> bool {
     KEYS.iter().any(|key| key.name.split_once('.').is_some_and(|(table, _)| table == name))
 }
 
 /// The candidate that an unknown name was likely meant to be.
 pub(super) fn nearest(name: &str, candidates: &[String]) -> Option<String> {
-    /// Above it names share most of their letters in order; below it suggestions mislead.
+    /// The least similarity for a suggestion. Above it, names share most of their letters in order. Below it,
+    /// suggestions mislead.
     const ALIKE: f64 = 0.8;
     let alike = |candidate: &&String| strsim::jaro(name, candidate);
     candidates

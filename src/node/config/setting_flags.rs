@@ -10,7 +10,7 @@ use super::keys::KEYS;
 pub struct SettingFlags {
     /// Each key with the values of its flags. Only a list can have more than one.
     pub(super) values: Vec<(&'static Key, Vec<String>)>,
-    /// A join ticket is a secret, so it has no key.
+    /// The value of `--join`. A join ticket is a secret, so it is not a setting.
     pub(super) join: Option<String>,
 }
 
@@ -64,7 +64,8 @@ fn join() -> Arg {
     )
 }
 
-/// An empty ticket is what a failed `aspen ticket new` leaves. Without one, the node would start a cluster of its own.
+/// Refuses an empty ticket, which is what a failed `$(aspen ticket new)` gives. Without a ticket, the node
+/// would bootstrap a cluster of its own.
 fn not_blank(ticket: &str) -> Result<String, &'static str> {
     if ticket.trim().is_empty() {
         return Err(

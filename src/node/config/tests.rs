@@ -60,7 +60,7 @@ impl Given {
         self.load().unwrap().config
     }
 
-    /// The error's sentence, which must hold all parts.
+    /// Asserts that the settings are refused with an error message that contains all `parts`.
     #[track_caller]
     fn refused(self, parts: &[&str]) {
         let sentence = self.load().unwrap_err().to_string();

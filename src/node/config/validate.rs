@@ -1,4 +1,4 @@
-//! What types cannot say about settings: relations between them, files they name, bounds.
+//! Checks what types cannot: relations between settings, the files that they name, and their ranges.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -92,7 +92,7 @@ fn check_relay(loaded: &Loaded) -> Result<(), ConfigError> {
                           such as http://192.0.2.1:4602";
             return Err(loaded.refused("serve_relay", reason));
         }
-        // It means something on this machine alone, and nothing in a URL.
+        // A scope ID is valid only on this machine, and cannot be part of a URL.
         if matches!(addr, SocketAddr::V6(addr) if addr.scope_id() != 0) && names_none {
             let reason = "an IPv6 address with a scope is valid only on this machine, so set iroh_relay to the \
                           URL at which other nodes reach the relay";
@@ -131,9 +131,9 @@ fn check_text(loaded: &Loaded, validate_peer: fn(&str) -> Result<(), String>) ->
     check_clients(config).map_err(|reason| loaded.refused("client_keys", reason))
 }
 
-/// A name stands in tables and logs, and in commands where a number is a node ID.
+/// Checks a machine's name. It appears in tables and logs, and in commands, which read a number as a node ID.
 fn check_name(name: Option<&str>) -> Result<(), String> {
-    /// That of a name in DNS.
+    /// The longest name in DNS.
     const NAME_MAX_BYTES: usize = 253;
     let Some(name) = name else { return Ok(()) };
     let has_separator = name.contains(|c: char| c.is_whitespace() || c.is_control() || c == ',');

@@ -37,7 +37,8 @@ impl Driver<'_> {
         }
     }
 
-    /// There is none if a reload has just removed the names.
+    /// Returns the client that calls nodes by their host names, or `None` if a reload has just removed
+    /// `initial_cluster`.
     fn caller(&self, endpoint: &NodeEndpoint) -> Option<Caller> {
         Some(Caller::new(endpoint, self.settings.borrow().names.as_ref()?.secret.clone()))
     }
@@ -46,7 +47,8 @@ impl Driver<'_> {
         let Node::Starting(node) = self.node else {
             return Ok(Event::Polled(self.standings(names).await?, BTreeSet::new()));
         };
-        // With metadata that has no ID, a start that lacks the names bootstraps no cluster of one.
+        // Create the metadata without an ID now. A later start without `initial_cluster` then cannot
+        // bootstrap a cluster of one.
         node.incarnation()?;
         Ok(Event::Polled(self.standings(names).await?, node.take_dialed()))
     }

@@ -1,4 +1,4 @@
-//! Asks the nodes that a name leads to for their affiliation.
+//! Resolves a host name, and asks each node there for its affiliation: whether it is a member of a cluster.
 
 use aspen_membership::bootstrap::by_name::{Polled, Reached};
 use aspen_model::NodeInfo;

@@ -31,11 +31,12 @@ pub(crate) struct Running {
     pub raft: RaftHandle,
     pub bootstrap: StaticBootstrap,
     pub tickets: NameTickets,
-    /// What it waits for, unless it may start a cluster by itself.
+    /// Shows what the node waits for. It is `None` if the node may bootstrap a cluster by itself.
     pub progress: Option<BootstrapStatus>,
 }
 
-/// Keeps a node a member. Runs until it is dropped, or until the node must exit.
+/// Drives the state machine that keeps a running node in its cluster. Runs until it is dropped, or until the
+/// node must exit.
 pub(crate) async fn keep_member(
     node: Running,
     settings: watch::Receiver<MemberSettings>,
@@ -51,7 +52,7 @@ pub(crate) async fn keep_member(
         Err(NodeError::Restart(reason)) => restart.ask(reason),
         ended => drop(ended?),
     }
-    // A task that ends before the others would be taken for one that failed.
+    // The supervisor would count a task that ends before the node stops as failed.
     pending().await
 }
 
@@ -125,7 +126,8 @@ impl Running {
         Ok(())
     }
 
-    /// The nodes to ask to be added. A ticket begins with the member that has answered last.
+    /// Returns the nodes that this one asks to add it. The ticket's members come first, beginning with the
+    /// one that answered last.
     pub(super) fn known_members(&self, of_ticket: &[Peer]) -> Vec<Peer> {
         let mut members = self.dialer.book().all();
         let known: Vec<PublicKey> = members.iter().map(|peer| peer.info.public_key).collect();
@@ -165,7 +167,8 @@ impl Running {
         self.tickets.cluster.bootstrap(cluster_id, others).await.map_err(|error| error.to_string())
     }
 
-    /// Serves the names in force, which a reload can change.
+    /// Applies the current `initial_cluster`, which a reload can change, to the address book and the name
+    /// server.
     pub(super) fn follow_names(&self, settings: &watch::Receiver<MemberSettings>, servers: &NameServers) {
         let in_force = settings.borrow().clone();
         self.resolve_names(&in_force);

@@ -39,7 +39,7 @@ use crate::identity::Identity;
 use crate::medium::Medium;
 use crate::os::systemd;
 
-/// Capacity for the metadata of an endpoint without storage.
+/// Capacity of the in-memory disk that holds the temporary endpoint's metadata.
 const METADATA_MAX_BYTES: u64 = 16 * 1024 * 1024;
 
 /// A node whose Raft does not run yet.
@@ -70,7 +70,7 @@ pub(crate) struct Starting {
 }
 
 impl Starting {
-    /// `ticket` is the one in the settings.
+    /// `ticket` is the join ticket from the settings.
     pub fn new(
         settings: &MemberSettings,
         identity: &Identity,
@@ -91,7 +91,7 @@ impl Starting {
             committed: Mutex::default(),
             repaired: OnceLock::new(),
             for_endpoint: endpoint_settings(config, identity, reach, config.http_addr, AccessList::default()),
-            // It takes no part in Raft, so the IDs only tell the nodes apart.
+            // This endpoint takes no part in Raft, so the IDs in its address book only distinguish the nodes.
             book: AddressBook::new(NodeId(u64::MAX), key),
             port: OnceCell::new(),
             relay: OnceLock::new(),
@@ -165,7 +165,8 @@ impl Starting {
     pub(super) fn store(&self, record: Record) -> Result<(), NodeError> {
         match record {
             Record::Id(node_id, cluster_id, members) => {
-                // First, an empty log: once the directory belongs to a cluster, one that is missing was lost.
+                // Create an empty log first. Once the directory belongs to a cluster, a missing log counts as
+                // lost.
                 drop(DiskLog::open_on(self.disk.clone(), &self.dir().join(LOG_DIR), Arc::default())?);
                 Ok(self.open()?.name(node_id, cluster_id, &members)?)
             }
@@ -247,7 +248,8 @@ impl Starting {
         }
     }
 
-    /// The other members may need the relay for their quorum. A node that has applied never starts in this process.
+    /// Starts the configured relay, which the other members may need for their quorum. The port is never
+    /// needed again, because a node that has applied for admission restarts before it runs Raft.
     pub(super) fn serve_relay(&self, endpoint: &Arc<NodeEndpoint>) -> Result<(), NodeError> {
         if self.relay.get().is_none()
             && let Some(listener) = listen_for_relay(&self.settings.config)?
@@ -258,8 +260,8 @@ impl Starting {
         Ok(())
     }
 
-    /// Answers callers by name with an affiliation, or turns them away. An affiliation changes only by
-    /// way of `None`.
+    /// Sets the affiliation with which nodes that call by host name are answered. With `None`, they are
+    /// rejected. The affiliation must be set to `None` before it can change.
     pub(super) fn answer_with(&self, affiliation: Option<Affiliation>) {
         if affiliation.is_some() == self.servers.borrow().is_some() {
             return;

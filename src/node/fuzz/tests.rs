@@ -1,4 +1,4 @@
-//! The corpus, replayed.
+//! Replays the fuzz corpus.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -7,10 +7,10 @@ use std::path::{Path, PathBuf};
 
 use super::*;
 
-/// Set, the seeds are written to the corpus where they differ, rather than compared with it.
+/// If this variable is set, seeds that differ from the corpus are written to it, instead of failing the test.
 const WRITE_SEEDS: &str = "ASPEN_WRITE_SEEDS";
 
-/// Begins the names of the seeds in the corpus.
+/// The prefix of the seeds' file names in the corpus.
 const SEED: &str = "seed-";
 
 fn fuzz() -> PathBuf {
@@ -97,7 +97,7 @@ fn every_target_has_its_program() {
     }
 }
 
-/// So small that every checkout can have it.
+/// The corpus must stay small, because every checkout has it.
 #[test]
 fn corpus_is_small() {
     let files = TARGETS.iter().flat_map(corpus);

@@ -36,7 +36,7 @@ impl Journal {
     /// Opens the journal.
     ///
     /// # Errors
-    /// Where nobody listens at its socket, or a sandbox hides it.
+    /// If journald does not listen on its socket, or a sandbox hides it.
     pub(super) fn open(writer: Arc<Writer>) -> io::Result<Self> {
         Ok(Self { writer, common: Arc::default(), socket: Arc::new(Mutex::new(Socket::open(None)?)) })
     }

@@ -1,10 +1,9 @@
-//! The newest warnings and errors, kept in memory for those who look for what is wrong.
+//! Keeps the newest warnings and errors in memory for troubleshooting.
 //!
-//! It must never keep more than the sentence: what stands beside it in fields may be anything.
+//! It must never keep more than an event's message, because the other fields may hold anything.
 //!
 //! # Invariants
-//! The newest `RECENT_PROBLEMS_MAX_COUNT`, each with the first
-//! `RECENT_PROBLEM_MAX_BYTES` of its sentence.
+//! The newest `RECENT_PROBLEMS_MAX_COUNT`, each with the first `RECENT_PROBLEM_MAX_BYTES` of its message.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -28,7 +27,7 @@ pub struct Problem {
     pub level: &'static str,
     /// The module that it is from.
     pub target: String,
-    /// The sentence.
+    /// The event's message.
     pub message: String,
 }
 

@@ -42,7 +42,8 @@ struct Line {
     written: SyncSender<()>,
 }
 
-/// Returns a receiver that is told when the line is written; none if the queue is full.
+/// Queues a line. Returns a receiver that is notified when the line is written, or `None` if the queue is
+/// full.
 fn enqueue(queue: &SyncSender<Line>, write: impl FnOnce() + Send + 'static) -> Option<Receiver<()>> {
     let (written, wait) = sync_channel(1);
     queue.try_send(Line { write: Box::new(write), written }).ok().map(|()| wait)
@@ -60,7 +61,8 @@ struct Waited {
     time: Duration,
 }
 
-/// The callers' end of the thread. As a [`Write`] it leads to stderr, and each write is one line.
+/// The handle through which callers send lines to the thread. As a [`Write`] it writes to stderr, and each
+/// write is one line.
 pub(super) struct Writer {
     queue: SyncSender<Line>,
     backlog: Arc<Backlog>,

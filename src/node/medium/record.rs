@@ -1,4 +1,4 @@
-//! The one thing that a node in memory keeps on disk about its past: the file `in-memory` in its data directory.
+//! The file `in-memory` in the data directory: all that an in-memory node stores about its past.
 //!
 //! ```json
 //! {"format":1,"is_in_memory":true,"former_ids":[2,4]}

@@ -17,7 +17,7 @@ pub(crate) const PUBLISH_INTERVAL_MS: u64 = 2_000;
 /// Pause between two diagnoses.
 const DIAGNOSIS_INTERVAL_MS: u64 = 10_000;
 
-/// Age up to which a diagnosis takes the reports that another task has asked for.
+/// The greatest age of a report, fetched by another task, that a diagnosis reuses.
 const REPORT_MAX_AGE_MS: u64 = 500;
 
 /// The findings that have alerts. Their series exist from the start, and those of others from their first occurrence.
@@ -35,7 +35,7 @@ const ALERTED_CODES: &[&str] = &[
     "other_cluster",
 ];
 
-/// Pause between two searches for a newer backup, each of which may read the whole audit log.
+/// Pause between two searches for a newer backup, each of which may read the entire audit log.
 const BACKUP_SEARCH_INTERVAL_MS: u64 = 5_000;
 
 /// Keeps the time of the last stored backup in a gauge. It comes from the replicated audit log, so all members report the

@@ -17,7 +17,7 @@ pub(super) struct Process {
 }
 
 impl Process {
-    /// Reads `/proc`, which is memory. Nothing where there is none.
+    /// Reads `/proc`, which does not block. Returns `None` if it is not available.
     pub(super) fn read() -> Option<Self> {
         Some(Self {
             resident_bytes: bytes_in(&fs::read_to_string("/proc/self/status").ok()?, "VmRSS:")?,
@@ -46,11 +46,12 @@ impl Process {
 }
 
 fn cpu_s(stat: &str) -> Option<f64> {
-    /// Fixed by the kernel's interface, whatever its own clock runs at.
+    /// The unit of CPU times in `/proc`. The kernel's interface fixes it, whatever the kernel's own tick
+    /// rate.
     const TICKS_PER_SECOND: f64 = 100.0;
-    /// Of user time, counted behind the program's name; that of system time follows.
+    /// The index of the user time among the fields after the process name. The system time follows it.
     const USER_TIME_FIELD: usize = 11;
-    // The name stands in parentheses and may itself hold spaces and parentheses.
+    // The name is in parentheses and may itself hold spaces and parentheses.
     let (_, fields) = stat.rsplit_once(')')?;
     let mut ticks = fields.split_whitespace().skip(USER_TIME_FIELD).map(str::parse::<f64>);
     let (user, system) = (ticks.next()?.ok()?, ticks.next()?.ok()?);

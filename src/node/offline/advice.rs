@@ -16,7 +16,7 @@ pub(super) enum JoinsBy {
     Ticket,
 }
 
-/// The way back for a node whose log cannot be trusted any more.
+/// Returns the steps that replace a node whose log can no longer be trusted.
 pub(super) fn replacement(dir: &Path, report: &Report, joins_by: JoinsBy) -> String {
     let id = report.node_id.map_or("NAME".to_owned(), |id| id.to_string());
     // `mv` needs the directory's own name, without a trailing slash. This process has entered the directory.
@@ -45,7 +45,7 @@ pub(super) fn replacement(dir: &Path, report: &Report, joins_by: JoinsBy) -> Str
     )
 }
 
-/// What follows a recovery.
+/// Returns the steps that follow a recovery.
 pub(super) fn new_cluster(plan: &RecoveryPlan, recovered: &Recovered, joins_by: JoinsBy) -> String {
     let Recovered { cluster_id, log_id } = recovered;
     let id = plan.node_id;

@@ -1,8 +1,9 @@
-//! Working in a stopped node's data directory with the rights of its owner.
+//! Switches to the owner of a stopped node's data directory before working in it.
 //!
-//! Root runs `verify`, `repair` and `recover` on a directory that the node can write to. Whoever has taken the node over
-//! can leave links there, symbolic and hard ones, and swap them at any moment; root would read, empty or give away
-//! what they lead to. So root becomes the owner before it touches anything in the directory.
+//! Root runs `verify`, `repair` and `recover` on a directory that the node can write to. An attacker who
+//! controls the node can leave symbolic or hard links there, and swap them at any moment. Root would then
+//! read, truncate or change the owner of their targets. So root becomes the owner before it touches anything
+//! in the directory.
 
 use std::fs::File;
 use std::io;
@@ -11,15 +12,15 @@ use std::path::Path;
 
 use crate::data_dir::{DataDirError, find};
 
-/// Makes a directory the working directory of this process, and gives up root's rights for those of the directory's
-/// owner. The path may lead through directories that the owner may not enter, such as `/var/lib/private`: what is in
-/// the directory has relative paths from now on.
+/// Makes a directory the working directory, and switches from root to the directory's owner. The path may
+/// lead through directories that the owner may not enter, such as `/var/lib/private`, so the caller must use
+/// relative paths afterwards.
 ///
 /// Only the calling thread, and those that it starts later, change their user. It must be called before there are
 /// others.
 ///
 /// # Errors
-/// [`DataDirError`], where there is no such directory, or its owner cannot be become.
+/// [`DataDirError`], if there is no such directory, or the process cannot switch to its owner.
 pub(crate) fn enter(path: &Path) -> Result<File, DataDirError> {
     let dir = find(path)?;
     let failed = |source: io::Error| DataDirError::of(path, source);
@@ -42,13 +43,13 @@ pub(crate) fn enter(path: &Path) -> Result<File, DataDirError> {
     Ok(dir)
 }
 
-/// The right of everybody to write, in a file's mode.
+/// The bit in a file's mode that lets all users write.
 const WRITABLE_BY_ALL: u32 = 0o002;
 
-/// The right of the file's group to write.
+/// The bit in a file's mode that lets its group write.
 const WRITABLE_BY_GROUP: u32 = 0o020;
 
-/// Gives up root's rights for good.
+/// Drops root's privileges permanently.
 #[cfg(target_os = "linux")]
 fn become_user(uid: u32, gid: u32) -> io::Result<()> {
     use rustix::process::{Gid, Uid};

@@ -1,10 +1,10 @@
 //! How many heaps the C library's allocator keeps.
 //!
-//! glibc gives threads heaps of their own, up to eight for each processor, and what is free in one is of no
-//! use to the others. A node's pages are read by one thread and let go by another, so that its heaps fill
-//! with holes: under a minute of load it held twice what it used, and went on growing.
+//! glibc gives threads heaps of their own, up to eight for each core, and free memory in one heap is of no
+//! use to the others. A node's pages are read by one thread and freed by another, so the heaps fragment:
+//! without a limit, a minute of load makes a node hold twice what it uses, and it keeps growing.
 
-/// Heaps of the C library's allocator in one process.
+/// The most heaps of the C library's allocator in one process.
 #[cfg(target_env = "gnu")]
 const MEMORY_ARENAS_MAX_COUNT: i32 = 4;
 
@@ -18,11 +18,12 @@ const SEVERAL_ARENAS_MIN_BYTES: u64 = 2 * aspen_store::memory::AMPLE_BYTES;
 #[cfg(target_env = "gnu")]
 const MAPPED_MIN_BYTES: i32 = 8 * 1024 * 1024;
 
-/// The same if memory is scarce, where the holes of large requests matter too.
+/// That size if memory is scarce, when the holes that large requests leave matter too.
 #[cfg(target_env = "gnu")]
 const SCARCE_MAPPED_MIN_BYTES: i32 = 256 * 1024;
 
-/// Bounds the heaps. To be called while the process has one thread: a heap that exists stays.
+/// Limits the number of heaps. It must be called while the process has one thread, because a heap that exists
+/// is never removed.
 pub fn bound() {
     #[cfg(target_env = "gnu")]
     for (parameter, value) in settings(super::memory::limit_bytes()) {
@@ -38,7 +39,7 @@ fn settings(limit_bytes: u64) -> Vec<(i32, i32)> {
         settings.push((libc::M_MMAP_THRESHOLD, SCARCE_MAPPED_MIN_BYTES));
     } else {
         settings.push((libc::M_MMAP_THRESHOLD, MAPPED_MIN_BYTES));
-        // glibc keeps this relation by itself only while neither is set.
+        // glibc keeps the trim threshold at twice the mmap threshold only while neither is set explicitly.
         settings.push((libc::M_TRIM_THRESHOLD, 2 * MAPPED_MIN_BYTES));
     }
     settings

@@ -17,12 +17,12 @@ use tokio_util::sync::CancellationToken;
 
 use super::systemd;
 
-/// The request that a node stop. Clones share it.
+/// A request to stop the node. Clones share it.
 #[derive(Clone)]
 pub struct Stop {
     /// Cancelled when the node is to stop, either now or in its turn.
     pub asked: CancellationToken,
-    /// Cancelled when it is to wait no longer. That cancels `asked` too.
+    /// Cancelled when the node must stop without waiting for its turn. That cancels `asked` too.
     pub now: CancellationToken,
 }
 
@@ -37,7 +37,7 @@ impl Default for Stop {
 pub struct Signals(SignalFd);
 
 impl Signals {
-    /// Blocks only SIGHUP, so that a program that still reads its settings can be interrupted.
+    /// Blocks only SIGHUP, so that a process that still reads its settings can be interrupted.
     pub fn defer_reload() {
         SigSet::from(Signal::SIGHUP).thread_block().expect("the signal is valid");
     }
@@ -52,8 +52,8 @@ impl Signals {
         Ok(Self(SignalFd::with_flags(&signals, SfdFlags::SFD_NONBLOCK | SfdFlags::SFD_CLOEXEC)?))
     }
 
-    /// Unblocks them in this thread. A pending stop then ends the process. A pending reload is dropped, because the next
-    /// program reads the settings anyway.
+    /// Unblocks them in this thread. A pending stop then ends the process. A pending reload is dropped,
+    /// because the next binary reads the settings anyway.
     pub fn unblock() {
         if let Ok(reload) = SignalFd::with_flags(&Signal::SIGHUP.into(), SfdFlags::SFD_NONBLOCK) {
             reload.read_signal().ok();

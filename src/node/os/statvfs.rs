@@ -6,7 +6,8 @@ use std::path::Path;
 use aspen_store::files::disk::Capacity;
 use aspen_store::state::disk_space::Probe;
 
-/// Asks for the room below a directory. A network file system waits for its server.
+/// Returns a function that measures the disk space of a directory. On a network file system, it blocks until
+/// the server answers.
 pub(crate) fn probe(dir: &Path) -> Probe {
     let dir = dir.to_owned();
     Box::new(move || room(&dir))

@@ -1,10 +1,12 @@
-//! What systemd is told: ready, status, reloading, alive, stopping. Elsewhere the calls do nothing.
+//! Notifies systemd of the node's state: ready, status, reloading, alive and stopping. Without systemd, the
+//! calls do nothing.
 //!
-//! A node says that it is alive only while Raft's core answers a question. A core that hangs, or a process
+//! A node sends watchdog keep-alives only while Raft's core answers requests. A core that hangs, or a process
 //! that is stopped, is started again by systemd when the unit's `WatchdogSec` is over.
 //!
 //! # Invariants
-//! Asking the core is bounded by half the watchdog's time, so that one slow answer is no death sentence.
+//! A request to the core times out after half of the watchdog's time, so that one slow answer does not get
+//! the node killed.
 
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
@@ -55,7 +57,7 @@ pub(crate) fn still_starting(progress: &str) {
     notify(&[NotifyState::ExtendTimeoutUsec(EXTENSION_US), NotifyState::Status(progress)]);
 }
 
-/// The node's ports are open and its parts run.
+/// Reports that the node's ports are open and its tasks run.
 pub fn ready(status: &ClusterStatus) {
     notify(&[NotifyState::Ready, NotifyState::Status(&sentence(status))]);
 }
@@ -75,7 +77,7 @@ pub(crate) fn show(progress: &str) {
     notify(&[NotifyState::Status(progress)]);
 }
 
-/// The node reads its settings again.
+/// Reports that the node is reloading its settings.
 pub fn reloading() {
     match NotifyState::monotonic_usec_now() {
         Ok(now) => notify(&[NotifyState::Reloading, now]),
@@ -88,7 +90,7 @@ pub(crate) fn settings_applied() {
     write_reload_result("applied\n");
 }
 
-/// Lets `systemctl reload` fail, which no notification can.
+/// Makes `systemctl reload` fail. No notification can do that, so the result is written to a file.
 pub(crate) fn settings_refused() {
     write_reload_result("refused\n");
 }
@@ -105,7 +107,7 @@ fn write_reload_result(result: &str) {
     }
 }
 
-/// The node stops.
+/// Reports that the node is stopping.
 pub fn stopping() {
     notify(&[
         NotifyState::Stopping,
@@ -113,10 +115,10 @@ pub fn stopping() {
     ]);
 }
 
-/// Keeps systemd told what the node does, and that it is alive.
+/// Sends the node's status and the watchdog's keep-alives to systemd.
 #[derive(Clone)]
 pub(crate) struct Systemd {
-    /// Absent where a library has a core of its own: then the node is alive while it can say so.
+    /// `None` on Hiqlite, which runs its own Raft. Keep-alives are then sent without a check.
     raft: Option<RaftHandle>,
     cluster: Arc<dyn ClusterController>,
     logs: LogControl,
@@ -124,7 +126,7 @@ pub(crate) struct Systemd {
 }
 
 impl Systemd {
-    /// None where the process was not started by systemd with `Type=notify`.
+    /// Returns `None` if systemd did not start the process with `Type=notify`.
     pub(crate) fn find(
         raft: Option<RaftHandle>,
         cluster: Arc<dyn ClusterController>,
@@ -133,10 +135,10 @@ impl Systemd {
         is_supervising().then(|| Self { raft, cluster, logs, watchdog: sd_notify::watchdog_enabled() })
     }
 
-    /// Never ends.
+    /// Sends status changes and keep-alives until it is dropped.
     pub(crate) async fn keep_told(self) {
         let status_interval = Duration::from_millis(SYSTEMD_STATUS_INTERVAL_MS);
-        // Three times as often as it has to be: one may be late, and one lost.
+        // Send three keep-alives in each watchdog period, so that one may be late and one lost.
         let interval = self.watchdog.map_or(status_interval, |watchdog| (watchdog / 3).min(status_interval));
         let mut ticks = tokio::time::interval(interval);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -167,7 +169,7 @@ impl Systemd {
         let asked = Instant::now();
         match tokio::time::timeout(bound, raft.with_raft_state(|_| ())).await {
             Ok(Ok(())) => notify(&[NotifyState::Watchdog]),
-            // Raft has ended; its actor says why, and ends the node.
+            // Raft has stopped. Its actor reports the reason, and the node exits.
             Ok(Err(_)) => {}
             Err(_) => tracing::error!(
                 "Raft has been unresponsive for {} ms: the node sends no watchdog keep-alive, so systemd will restart it",

@@ -4,7 +4,7 @@ use aspen_access::declared::Declared;
 use aspen_model::{Finding, Severity};
 use aspen_service::replica::own_findings::RELOAD_REFUSED;
 
-/// Skipped users that are reported. Each report of the node carries their findings.
+/// The most skipped users that are reported, because each report of the node carries their findings.
 const SKIPPED_USERS_MAX_COUNT: usize = 16;
 
 /// The reason stays in the log, because it may quote a setting, and every client can read findings.

@@ -1,4 +1,4 @@
-//! What a node says when its ports are open: who it is, and what to try next.
+//! The text that a node prints when its ports are open: its identity, and commands to try next.
 
 use std::fmt;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -19,7 +19,7 @@ pub struct Banner {
     pub name: Option<String>,
     /// Where its HTTP API listens.
     pub http_addr: SocketAddr,
-    /// The flags with which `aspen` gets through the TLS of that port, if it has any.
+    /// The flags that `aspen` needs for that port's TLS. It is `None` without TLS.
     pub tls_flags: Option<String>,
     /// The file of settings that `aspen` can read instead of those flags.
     pub tls_settings: Option<PathBuf>,
@@ -29,13 +29,14 @@ pub struct Banner {
     pub login: Option<String>,
     /// Where it keeps its data.
     pub data_dir: PathBuf,
-    /// How it stands.
+    /// The node's status in its cluster.
     pub status: ClusterStatus,
     /// Whether it keeps its data in memory alone.
     pub in_memory: bool,
-    /// Whether it comes to a cluster by itself, and makes none at anybody's word.
+    /// Whether the banner leaves out `aspen init`, because the node finds its cluster by itself or cannot
+    /// bootstrap one.
     pub makes_no_cluster: bool,
-    /// How it takes part in a Hiqlite cluster, where that is its backend.
+    /// The node's role in a Hiqlite cluster, if that is its backend.
     pub hiqlite: Option<String>,
 }
 

@@ -8,7 +8,8 @@ use crate::config::{Config, ControlBackend};
 use crate::error::NodeError;
 use crate::identity::Identity;
 
-/// Checks the files that the settings name, and returns whom they admit. It blocks.
+/// Checks the files that the settings name, and returns the tokens, clients and users that they admit. It
+/// blocks.
 pub(crate) fn check_files(config: &Config) -> Result<Configured, NodeError> {
     let access = configured_access(config)?;
     load_tls(config)?;

@@ -8,7 +8,8 @@ use aspen_transport::network::address_book::AddressBook;
 use crate::config::{Bootstrap, Config};
 use crate::error::NodeError;
 
-/// The peers that the configuration names, and those that were known at the last stop. Also returns the entries to report.
+/// Builds the address book from the configured peers and those stored by the last run. Also returns the
+/// configured entries that it ignores.
 pub(crate) fn book(
     config: &Config,
     metadata: &Metadata,
@@ -51,15 +52,16 @@ fn origin(metadata: &Metadata) -> Origin {
 pub(crate) fn listed_id(config: &Config, key: PublicKey) -> Result<Option<NodeId>, NodeError> {
     let peers = config.listed_peers()?;
     let listed = peers.iter().find(|peer| peer.info.public_key == key);
-    // The default ID would be stored, although it is another node's.
+    // Without this check, the node would store the default ID 1, which is another node's.
     if listed.is_none() && peers.iter().any(|peer| peer.node_id == NodeId(1)) {
         return Err(NodeError::KeyNotListed { key });
     }
     Ok(listed.map(|peer| peer.node_id))
 }
 
-/// Refuses a `node_id` that is not the stored one. It has no say once a cluster has assigned an ID, which is also the case
-/// after a recovery if it is the ID of this key's entry.
+/// Refuses a `node_id` that differs from the stored one. The setting is ignored if a cluster has assigned the
+/// stored ID. It is also ignored if the node is in a cluster and `peers` lists its key under that `node_id`,
+/// as after a recovery.
 pub(crate) fn check_id(config: &Config, stored: &Metadata) -> Result<(), NodeError> {
     let Some(given) = config.node_id.filter(|given| *given != stored.node_id()) else { return Ok(()) };
     let is_own_entry = |peer: &Peer| (peer.node_id, peer.info.public_key) == (given, stored.public_key());
@@ -69,7 +71,8 @@ pub(crate) fn check_id(config: &Config, stored: &Metadata) -> Result<(), NodeErr
     Err(MetadataError::OtherNode { stored: stored.node_id(), given }.into())
 }
 
-/// The nodes that this one is to found a cluster with: those that the configuration names, or those that it found by name.
+/// Returns the initial members with which this node bootstraps a cluster: those in `peers`, or those that it
+/// found by host name.
 pub(super) fn founders(config: &Config, metadata: &Metadata) -> Result<Option<Founders>, NodeError> {
     if config.bootstrap != Bootstrap::Static || metadata.came_in() {
         return Ok(metadata.roster().founders());

@@ -40,7 +40,7 @@ fn timings(config: &Config) -> RaftTimings {
     }
 }
 
-/// Raft with what others need of its storage.
+/// The running Raft, and the handles of its storage that other components need.
 #[derive(Clone)]
 pub(crate) struct StartedRaft {
     pub raft: RaftHandle,
@@ -113,7 +113,8 @@ pub(crate) async fn start(resources: &Resources) -> Result<StartedRaft, NodeErro
 /// Raises the stored vote to the leader of the node's last entry. It can be lower if the log is an older copy than the state.
 /// The node would then campaign for a term that it has led before, and openraft panics if it wins.
 ///
-/// The new vote is not committed, so other members can still tell that the log has forgotten the committed one.
+/// The new vote is not committed, so other members can still detect that the log has forgotten the committed
+/// one.
 async fn raise_outdated_vote(log: &mut DiskLog, found: DurablePosition) -> io::Result<()> {
     let least = found.log.map(|last| Vote::new(last.leader_id.term, last.leader_id.node_id));
     match least {

@@ -1,5 +1,5 @@
-//! What stands before anything of a node runs: its configuration is resolved, its data directory is its own,
-//! and its ports are open.
+//! Prepares what a node needs before any task runs: it resolves the configuration, locks the data directory,
+//! and opens the ports.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -64,7 +64,8 @@ pub(crate) struct Listeners {
 }
 
 impl Resources {
-    /// Prepares it. `failure` has ended the last start. `interrupted` ends any wait for the cluster with its error.
+    /// Prepares the resources. `failure` is the error that ended the last start. `interrupted` ends any wait
+    /// for the cluster with its error.
     pub(crate) async fn prepare(
         mut config: Config,
         failure: Option<String>,
@@ -97,7 +98,7 @@ impl Resources {
             repaired = unless(&mut interrupted, starting.heal(failure)).await?;
         }
         let ticket = match ticket {
-            // The ticket is a secret, which is deleted once it was used.
+            // The ticket is a secret, so the operator may have deleted its file after the join.
             Err(error) if has_joined(&medium, &data_dir, &identity)? => {
                 tracing::info!("the node has already joined, so it starts without its join ticket: {error}");
                 None
@@ -109,7 +110,7 @@ impl Resources {
         {
             config.node_id = listed_id(&config, identity.public_key())?;
         }
-        // Before the node waits for its cluster, or uses its ticket.
+        // Check these files before the node waits for its cluster, or uses up its ticket.
         let (access, tls) = (AccessList::new(configured_access(&config)?), load_tls(&config)?);
         medium.claim(&config, data_dir.path(), ticket.is_some())?;
         refuse_missing_metadata(&medium, data_dir.path())?;
@@ -146,7 +147,8 @@ impl Resources {
     }
 }
 
-/// Whether a cluster has allotted a node id to the directory. A node that was refused has its metadata already.
+/// Whether a cluster has assigned a node ID to the directory. The metadata alone does not show that, because
+/// a refused node has it too.
 fn has_joined(medium: &Medium, data_dir: &DataDir, identity: &Identity) -> Result<bool, NodeError> {
     if !medium.holds(&data_dir.path().join(METADATA_FILE)) {
         return Ok(false);
@@ -240,7 +242,8 @@ pub(crate) fn listen_for_metrics(config: &Config) -> Result<Option<TcpListener>,
     config.metrics_addr.map(listen).transpose()
 }
 
-/// Runs a step that may wait for the cluster. It is on the heap, because it holds a whole endpoint.
+/// Runs a step that may wait for the cluster, unless `interrupted` is ready first. The step is boxed, because
+/// its future holds an entire endpoint.
 async fn unless<T>(
     interrupted: &mut LocalBoxFuture<'_, NodeError>,
     step: impl Future<Output = Result<T, NodeError>>,

@@ -27,7 +27,7 @@ pub(crate) struct StartedServices {
     pub cluster: Arc<RaftCluster>,
     pub actors: ActorCluster,
     pub agents: Arc<Agents>,
-    /// What the node waits for, unless it may start a cluster by itself.
+    /// Shows what the node waits for. It is `None` if the node may bootstrap a cluster by itself.
     pub progress: Option<BootstrapStatus>,
 }
 

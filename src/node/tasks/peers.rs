@@ -15,15 +15,15 @@ use openraft::async_runtime::WatchReceiver;
 use crate::data_dir;
 use crate::data_dir::DataDirError;
 
-/// Pause before a node's ticket is written again to a disk that had no room for it.
+/// Pause before the node's ticket is written again after the disk was full.
 const ENDPOINT_FILE_RETRY_MS: u64 = 1_000;
 
-/// Admits members, and cuts former members off.
+/// Admits members, and disconnects past members.
 pub(super) async fn follow_membership(raft: RaftHandle, dialer: Dialer) -> Result<(), anyhow::Error> {
-    // The other metrics change several times for every entry.
+    // Watch the server metrics, because Raft's other metrics change several times for every entry.
     let mut metrics = raft.server_metrics();
     let mut last = None;
-    // The entry of a membership that the state may not have yet.
+    // The log index of a membership that the state may not have applied yet.
     let mut awaited = None;
     loop {
         let membership = metrics.borrow_watched().membership_config.clone();
@@ -35,7 +35,7 @@ pub(super) async fn follow_membership(raft: RaftHandle, dialer: Dialer) -> Resul
         tokio::select! {
             changed = metrics.changed() => {
                 if changed.is_err() {
-                    // Raft has ended; its actor says why.
+                    // Raft has stopped, and its actor reports the reason.
                     pending::<()>().await;
                 }
             }
@@ -69,7 +69,7 @@ pub(super) async fn write_endpoint_file(dialer: Dialer, dir: PathBuf) -> Result<
         let (dir, ticket) = (dir.clone(), NodeTicket(dialer.endpoint.own_peer()).to_string());
         let write = move || data_dir::write_endpoint_file(&dir, &ticket);
         match tokio::task::spawn_blocking(write).await? {
-            // Nothing but this file depends on it.
+            // A full disk is no reason to exit, because the node itself does not need this file.
             Err(DataDirError::Full { .. }) => {
                 tokio::time::sleep(Duration::from_millis(ENDPOINT_FILE_RETRY_MS)).await;
             }

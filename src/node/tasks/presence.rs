@@ -1,4 +1,4 @@
-//! Ends the node when its data directory is gone, because nothing that it acknowledges would be kept.
+//! Makes the node exit when its data directory is gone, because nothing that it acknowledges would be kept.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use crate::supervisor::PartResult;
 /// Pause between two checks. What the node acknowledges in between may be lost on this member.
 const PRESENCE_CHECK_INTERVAL_MS: u64 = 1_000;
 
-/// Returns only with the error.
+/// Checks the directory periodically. It returns only with an error.
 pub(super) async fn watch(presence: Presence) -> PartResult {
     let mut ticks = aspen_raft::ticks::every(Duration::from_millis(PRESENCE_CHECK_INTERVAL_MS));
     loop {

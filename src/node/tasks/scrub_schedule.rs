@@ -1,4 +1,5 @@
-//! Paces the scrub, which reads log and state in the background to find corruption, and the comparison with the other members after it.
+//! Schedules and throttles the scrub, which reads the log and the state in the background to find corruption.
+//! After each scrub, the state is compared with the other members'.
 
 use std::time::Duration;
 
@@ -15,14 +16,14 @@ const SCRUB_FIRST_AFTER_S: u64 = 60;
 /// one core. A store of 1 GiB takes about four minutes.
 const SCRUB_MAX_BYTES_PER_SECOND: u64 = 4 * 1024 * 1024;
 
-/// Bytes that the first scrub reads in a second. It finds corruption that no read has met in a state that was
-/// too large to be checked at the start, and takes half a minute for 1 GiB.
+/// Bytes that the first scrub reads in a second. It is faster, because a large state is not checked at the
+/// start. It takes half a minute for 1 GiB.
 const SCRUB_FIRST_MAX_BYTES_PER_SECOND: u64 = 32 * 1024 * 1024;
 
 const _: () = assert!(SCRUB_STEP_MAX_BYTES as u64 <= SCRUB_MAX_BYTES_PER_SECOND);
 const _: () = assert!(SCRUB_MAX_BYTES_PER_SECOND <= SCRUB_FIRST_MAX_BYTES_PER_SECOND);
 
-/// Looks for corruption, again and again.
+/// Runs a scrub after each `interval`, until it is dropped.
 pub(super) async fn scrub(
     scrubber: Scrubber,
     comparison: Comparison,
@@ -49,7 +50,7 @@ pub(super) async fn scrub(
                     tokio::time::sleep(Duration::from_micros(bytes * 1_000_000 / bytes_per_second)).await;
                 }
                 Ok(None) => break,
-                // The part that waits for damage has the word.
+                // The task `storage` reports this failure, and makes the node exit.
                 Err(_) => pending().await,
             }
         }

@@ -21,7 +21,7 @@ use crate::os::statvfs;
 /// Pause between two checks. Each lists a few small directories.
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Certificates that a node reports, so that a fleet of clients does not bury the other findings.
+/// The most certificates that a node reports, so that a fleet of clients does not bury the other findings.
 const CERTIFICATE_FINDINGS_MAX_COUNT: usize = 20;
 
 /// What is checked.
@@ -71,7 +71,7 @@ impl SelfCheck {
     }
 }
 
-/// Names the first certificates. The last finding says if there are more.
+/// Returns findings for the first expiring certificates. The last finding mentions it if there are more.
 fn certificates(node: &str, expiring: Vec<Expiry>) -> Vec<Finding> {
     let has_more = expiring.len() > CERTIFICATE_FINDINGS_MAX_COUNT;
     let named = expiring.into_iter().take(CERTIFICATE_FINDINGS_MAX_COUNT);
@@ -166,8 +166,8 @@ fn no_disk_space(node: &str, medium: &str, refusal: NoSpace, dir: Option<&Path>)
     Finding::new(Severity::Warning, NO_DISK_SPACE, message, action)
 }
 
-/// How to get the space of `set-aside`, if that has files. The files of a repair are left out, because they may hold the only copy
-/// of a write.
+/// Returns advice on freeing the space of `set-aside`, if that has files. The files of a repair are left out,
+/// because they may hold the only copy of a write.
 fn set_aside_advice(dir: &Path) -> Option<String> {
     let copies = dir.join(SET_ASIDE_DIR);
     let size = ByteSize(entries(&copies).iter().map(|path| bytes_below(path)).sum());

@@ -1,6 +1,7 @@
 //! What to do instead of etcd's flags that a node does not accept, and instead of its YAML file.
 //!
-//! Such a flag is refused and never ignored, because most of them promise a cluster or a protection.
+//! Such a flag is refused and never ignored, because most of them configure a cluster or security, and the
+//! operator would rely on that.
 
 use std::ffi::OsString;
 

@@ -35,7 +35,8 @@ impl EtcdVariables {
         found
     }
 
-    /// Names them, each with the flag to use instead if there is one. Values may be secrets, and are left out.
+    /// Returns a warning that names the variables, each with the flag to use instead if there is one. Values
+    /// may be secrets, and are left out.
     pub fn warning(&self) -> Option<String> {
         let each = self.names.iter().map(|name| {
             let flag = name[PREFIX.len()..].to_lowercase().replace('_', "-");
