@@ -1,4 +1,5 @@
-//! One node of Aspen: flags, then configuration, then logs, then the node until it is told to stop.
+//! The `aspen-node` binary. It parses the flags, loads the configuration, sets up logging, and runs the node
+//! until a signal stops it.
 
 #![deny(missing_docs)]
 
@@ -25,16 +26,17 @@ use aspen_transport::ticket::node::NodeTicket;
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::watch;
 
-/// Processors up to which all tasks run on one thread. The threads that sync the log and save the state use the second
-/// one, and tasks that wake each other across threads cost more than they gain there.
+/// With up to this many cores, all tasks run on one thread. The threads that sync the log and checkpoint the
+/// state use the second core, and on so few cores, wakeups across threads cost more than they gain.
 const ONE_THREAD_PROCESSORS_MAX_COUNT: usize = 2;
 
 const FAILED: u8 = 1;
 
-/// Flags or configuration were refused, or the data directory is gone: the node is not to be started again by itself.
+/// The exit code for invalid flags or settings, or a lost data directory. The node must not be restarted
+/// automatically.
 const REFUSED: u8 = 2;
 
-/// Carries a failure to the next execution of this program, which then examines the data directory.
+/// Passes a failure to the next execution of this binary, which then examines the data directory.
 const FAILURE_VARIABLE: &str = "_ASPEN_FAILURE";
 
 fn main() -> ExitCode {
@@ -94,7 +96,7 @@ fn main() -> ExitCode {
         Err(error) => {
             // A full queue would drop the next line.
             logging::flush();
-            // Each error's sentence includes that of its cause.
+            // Each error's message includes that of its cause.
             tracing::error!("the node exits: {error}");
             let is_final = |error: &NodeError| match error {
                 // The next start would make an empty directory, and perhaps an empty cluster.
@@ -143,7 +145,7 @@ fn data_dir(flags: &DataDirFlags) -> anyhow::Result<PathBuf> {
     }
 }
 
-/// Runs an operation on a stopped node's directory, and prints what it has to say.
+/// Runs an operation on a stopped node's directory, and prints its result.
 fn run_offline(
     flags: &DataDirFlags,
     operation: impl FnOnce(&Path) -> Result<offline::Outcome, offline::CareError>,
@@ -197,7 +199,7 @@ fn run(flags: Flags, settings: Loaded) -> anyhow::Result<()> {
         anyhow::Ok(())
     };
     let result = runtime.block_on(node());
-    // Everything that matters has stopped; a task that hangs must not keep the process.
+    // All important tasks have stopped. A task that hangs must not keep the process from exiting.
     runtime.shutdown_timeout(std::time::Duration::from_millis(limits::STOP_TIMEOUT_MS));
     let failure = match result.as_ref().err().and_then(anyhow::Error::downcast_ref) {
         Some(NodeError::Restart(_)) if stop.asked.is_cancelled() => return Ok(()),
@@ -217,7 +219,8 @@ fn run(flags: Flags, settings: Loaded) -> anyhow::Result<()> {
 fn execute_again(program: &Path, failure: Option<&String>) -> std::io::Error {
     systemd::reloading();
     logging::flush();
-    // Once its file is replaced, the kernel reports another path for the running program.
+    // If the binary was replaced, the kernel reports another path for it. The new build may need the signals
+    // unblocked.
     if !std::env::current_exe().is_ok_and(|running| running == program) {
         Signals::unblock();
     }
@@ -242,7 +245,7 @@ fn runtime(threads: Option<u16>) -> std::io::Result<Runtime> {
 }
 
 fn announce(banner: &Banner) {
-    // Whoever started the node may have closed its output; that is no reason to stop.
+    // The parent process may have closed the node's output, which is no reason to stop.
     write!(std::io::stdout().lock(), "{}", shown(banner)).ok();
     tracing::info!(node_id = %banner.peer.node_id, http_addr = %banner.http_addr, "the node is up: {}", banner.status.detail);
 }
@@ -259,7 +262,8 @@ fn complain(error: &anyhow::Error) {
     writeln!(std::io::stderr().lock(), "aspen-node: {}", shown(error)).ok();
 }
 
-/// A message that is printed beside the log, and may have several lines.
+/// Hides passwords and control characters in a message that is printed outside the log. It may have several
+/// lines.
 fn shown(message: &impl ToString) -> String {
     printable::lines(&printable::without_passwords(&printable::without_passwords_of_arguments(
         &message.to_string(),

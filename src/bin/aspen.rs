@@ -1,4 +1,5 @@
-//! The command line: arguments in, exit code out. What it does is in `aspen_cli`.
+//! The `aspen` binary. It connects `aspen_cli`, which implements the commands, to the process's arguments,
+//! terminal and exit code.
 
 #![deny(missing_docs)]
 
