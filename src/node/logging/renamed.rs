@@ -13,7 +13,7 @@ use std::collections::BTreeSet;
 
 use tracing::level_filters::LevelFilter;
 
-/// The path of a module in release cd91eba, and its other paths in earlier releases. Submodules follow their parent unless they have a row.
+/// The path of a module in release 0.1.4, and its other paths in earlier releases. Submodules follow their parent unless they have a row.
 const MODULES: &[(&str, &[&str])] = &[
     ("aspen_access", &["aspen_node::access"]),
     ("aspen_access::open_files", &["aspen::node::open_files", "aspen_node::open_files"]),
