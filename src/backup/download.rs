@@ -30,14 +30,14 @@ pub(crate) async fn download_after<E: From<Error>>(
     let (mut check, mut encryption) = (Check::default(), Encryption::begin(recipients).map_err(Error::from)?);
     let bar = key_bar("backup");
     let mut next = Some(front);
-    while let Some(piece) = next {
-        check.take(&piece, &bar).map_err(bad)?;
-        write(&encryption.convert(piece)).await?;
+    while let Some(chunk) = next {
+        check.take(&chunk, &bar).map_err(bad)?;
+        write(&encryption.convert(chunk)).await?;
         next = body.next_piece().await.map_err(Error::from)?;
     }
-    let whole = check.finish().map_err(bad)?;
+    let verified = check.finish().map_err(bad)?;
     write(&encryption.finish()).await?;
-    Ok(whole)
+    Ok(verified)
 }
 
 /// Reports a stored backup to the cluster, and returns a warning if that fails.

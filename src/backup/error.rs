@@ -39,7 +39,7 @@ pub enum Error {
     #[error("{} already exists", path.display())]
     FileExists { path: PathBuf },
     #[error("another backup to {} is in progress", path.display())]
-    BackupUnderWay { path: PathBuf },
+    BackupInProgress { path: PathBuf },
     #[error("{0}; nothing was changed")]
     HistoryGone(Box<ClientError>),
     #[error("the listing was stopped")]
@@ -96,7 +96,7 @@ impl Error {
             }
             Self::BadTransfer { .. } => ("broken_off", "try again, and check the node's log for the cause"),
             Self::FileExists { .. } => ("file_exists", "choose another file, or add --force to overwrite it"),
-            Self::BackupUnderWay { .. } => ("busy_file", "wait for it to finish, or choose another file"),
+            Self::BackupInProgress { .. } => ("busy_file", "wait for it to finish, or choose another file"),
             Self::HistoryGone(_) => (
                 "compacted",
                 "restore the prefix from a backup or a backup chain: `aspen restore FILE --prefix PREFIX`. With a chain, keep your `--at` or `--rev`",

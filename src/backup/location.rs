@@ -55,7 +55,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn files_and_objects_are_told_apart_and_other_urls_are_refused() {
+    fn files_and_objects_are_distinguished_and_other_urls_are_refused() {
         let parse = |text: &'static str| Location::parse(Path::new(text));
         for file in ["monday", "s3:monday", "./s3://b/k", "/mnt/backup/"] {
             assert_eq!(parse(file).unwrap(), Location::File(Path::new(file)));

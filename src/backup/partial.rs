@@ -41,15 +41,15 @@ impl Partial {
                 Err(TryLockError::Error(source)) => return Err(Error::OutputFile { path, source }),
             }
         }
-        Err(Error::BackupUnderWay { path: of.to_owned() })
+        Err(Error::BackupInProgress { path: of.to_owned() })
     }
 
     pub fn file(&self) -> &File {
         self.file.as_ref().expect("it is open until it is kept")
     }
 
-    pub fn write(&mut self, piece: &[u8]) -> Result<(), Error> {
-        let written = self.file().write_all(piece);
+    pub fn write(&mut self, chunk: &[u8]) -> Result<(), Error> {
+        let written = self.file().write_all(chunk);
         written.map_err(|source| Error::OutputFile { path: self.path.clone(), source })
     }
 

@@ -50,10 +50,10 @@ pub fn check_file(source: &Source, notes: Notes<'_>) -> Result<Whole, Error> {
         reader.check.note(&part, &bar);
     }
     let bad = |source| Error::BadBackup { path: path.to_owned(), source };
-    let whole = reader.check.finish().map_err(bad)?;
-    let Some(converted) = source.converted() else { return Ok(whole) };
+    let verified = reader.check.finish().map_err(bad)?;
+    let Some(converted) = source.converted() else { return Ok(verified) };
     converted.warnings.iter().for_each(|warning| notes(&format!("warning: {warning}")));
-    Ok(Whole { bytes: converted.bytes, ..whole })
+    Ok(Whole { bytes: converted.bytes, ..verified })
 }
 
 /// Verifies a backup chunk by chunk, and collects its header and totals.
@@ -66,17 +66,17 @@ pub(crate) struct Check {
 }
 
 impl Check {
-    pub(crate) fn take(&mut self, piece: &[u8], bar: &ProgressBar) -> Result<(), BackupError> {
-        self.feed(piece);
+    pub(crate) fn take(&mut self, chunk: &[u8], bar: &ProgressBar) -> Result<(), BackupError> {
+        self.feed(chunk);
         while let Some(part) = self.decoder.next_part()? {
             self.note(&part, bar);
         }
         Ok(())
     }
 
-    fn feed(&mut self, piece: &[u8]) {
-        self.bytes += piece.len() as u64;
-        self.decoder.feed(piece);
+    fn feed(&mut self, chunk: &[u8]) {
+        self.bytes += chunk.len() as u64;
+        self.decoder.feed(chunk);
     }
 
     fn note(&mut self, part: &Decoded, bar: &ProgressBar) {
@@ -101,7 +101,7 @@ impl Check {
 pub struct BackupReader {
     path: PathBuf,
     file: Box<dyn Read>,
-    piece: Vec<u8>,
+    chunk: Vec<u8>,
     check: Check,
 }
 
@@ -111,7 +111,7 @@ impl BackupReader {
     }
 
     pub(crate) fn new(path: &Path, file: Box<dyn Read>) -> Self {
-        Self { path: path.to_owned(), file, piece: vec![0; READ_BYTES], check: Check::default() }
+        Self { path: path.to_owned(), file, chunk: vec![0; READ_BYTES], check: Check::default() }
     }
 
     /// Reads the header, which is the first part of the file.
@@ -134,10 +134,10 @@ impl BackupReader {
             if let Some(part) = self.check.decoder.next_part().map_err(bad)? {
                 return Ok(Some(part));
             }
-            let read = self.file.read(&mut self.piece);
+            let read = self.file.read(&mut self.chunk);
             match read.map_err(|error| read_error(&self.path, error))? {
                 0 => return self.check.decoder.finish().map(|()| None).map_err(bad),
-                count => self.check.feed(&self.piece[..count]),
+                count => self.check.feed(&self.chunk[..count]),
             }
         }
     }

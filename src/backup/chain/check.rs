@@ -46,7 +46,7 @@ pub fn check(path: &Path, access: &Access, visit: &mut dyn FnMut(&Report<'_>)) -
     for (index, chain) in chains.iter().enumerate() {
         let name = directory.path(&stem(chain.id)).display().to_string();
         let (last, fault) = match verify(&mut directory, chain) {
-            Ok(Replay { at, passed_over, catalogs, .. }) => {
+            Ok(Replay { at, skipped_fault, catalogs, .. }) => {
                 let unmarked = catalogs.unmarked.iter();
                 checked.holes.extend(unmarked.map(|it| Hole {
                     chain: chain.id,
@@ -54,7 +54,7 @@ pub fn check(path: &Path, access: &Access, visit: &mut dyn FnMut(&Report<'_>)) -
                     to: it.to,
                     why: Why::Users,
                 }));
-                (Some(at), passed_over)
+                (Some(at), skipped_fault)
             }
             // Retention never deletes the newest chain.
             Err(_) if index + 1 < chains.len() && directory.is_expiring(chain)? => continue,

@@ -58,7 +58,7 @@ pub fn open(
         return Ok(source);
     }
     let (chain, merged) = merge(&mut directory, &chains, target, part, notes)?;
-    if let Some(fault) = &merged.passed_over {
+    if let Some(fault) = &merged.skipped_fault {
         notes(&format!("warning: {fault}. The restore uses other files"));
     }
     if merged.unrecorded_leases > 0 {
@@ -151,7 +151,7 @@ fn merge<'c>(
                 users_known_until = users_known_until.max(Some(known));
             }
             Ok(mut merged) => {
-                merged.passed_over = first_fault.or(merged.passed_over);
+                merged.skipped_fault = first_fault.or(merged.skipped_fault);
                 return Ok((candidate.chain, merged));
             }
             Err(Error::Chain(ChainError::Broken { fault, last })) => {

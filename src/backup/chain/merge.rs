@@ -47,7 +47,7 @@ impl Part<'_> {
 
 pub(super) struct Merged {
     pub(super) at: Position,
-    pub(super) passed_over: Option<Fault>,
+    pub(super) skipped_fault: Option<Fault>,
     pub(super) unrecorded_leases: usize,
     /// The last position whose users are known. It is present only if the users at the target are uncertain.
     pub(super) users_known_until: Option<Position>,
@@ -96,7 +96,7 @@ impl Merged {
         let header = BackupHeader { origin, revision: replay.at.revision, keys: rows.records };
         Ok(Self {
             at: replay.at,
-            passed_over: replay.passed_over,
+            skipped_fault: replay.skipped_fault,
             unrecorded_leases,
             users_known_until,
             header,

@@ -54,7 +54,7 @@ pub(super) struct Replay {
     begun: Revision,
     pub(super) catalogs: Catalogs,
     /// The fault of the first unusable file, which was skipped.
-    pub(super) passed_over: Option<Fault>,
+    pub(super) skipped_fault: Option<Fault>,
     /// The hashes of the revisions that a later file may repeat.
     digests: Digests,
 }
@@ -84,7 +84,7 @@ impl Replay {
             let read = opened.and_then(|(path, reader)| replay.read(reader, &path, file, next, apply));
             if let Err(error) = read {
                 let fault = fault_of(&directory.path(&file.name(chain.id)), error)?;
-                replay.passed_over.get_or_insert_with(|| fault.clone());
+                replay.skipped_fault.get_or_insert_with(|| fault.clone());
                 if obstacle.as_ref().is_none_or(|(to, _)| *to < file.to) {
                     obstacle = Some((file.to, fault));
                 }
@@ -115,7 +115,7 @@ impl Replay {
             at: base,
             begun: base.revision,
             catalogs,
-            passed_over: None,
+            skipped_fault: None,
             digests: Digests::new(),
         }
     }

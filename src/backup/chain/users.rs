@@ -21,7 +21,7 @@ pub(super) struct Catalogs {
     /// The leases at the end of the file that contains the target.
     pub(super) later_leases: Option<Vec<BackupLease>>,
     /// The user digests of the files that contain the target, and during which the users have not changed.
-    vouched: Vec<Option<u64>>,
+    stable_digests: Vec<Option<u64>>,
     /// The last position, up to the target, at which the users are known.
     pub(super) last_known: Position,
     /// Files of release 0.1.3 with a change of users, which their names do not show.
@@ -37,7 +37,7 @@ impl Catalogs {
             at,
             users,
             later_leases: None,
-            vouched: Vec::new(),
+            stable_digests: Vec::new(),
             last_known: at,
             unmarked: Vec::new(),
         }
@@ -54,7 +54,7 @@ impl Catalogs {
         if is_newer && differs && !users.may_differ && users.digest.is_none() {
             self.unmarked.push(*file);
         } else if !users.may_differ && self.stop.is_within(file) {
-            self.vouched.push(users.digest);
+            self.stable_digests.push(users.digest);
         }
         if users != Users::UNKNOWN && self.stop.includes(file.to) {
             self.last_known = self.last_known.max(file.to);
@@ -76,7 +76,7 @@ impl Catalogs {
         let is_exact = self.at.revision == self.stop.revision && !matches!(self.stop.target, Target::Time(_));
         // Other files can make up for the changes of a lost file, but perhaps not for its catalog.
         let is_same = |digest: &Option<u64>| digest.is_none() || *digest == self.users.digest;
-        self.users != Users::UNKNOWN && (is_exact || self.vouched.iter().any(is_same))
+        self.users != Users::UNKNOWN && (is_exact || self.stable_digests.iter().any(is_same))
     }
 }
 

@@ -50,9 +50,9 @@ pub enum StorageError {
     #[error("invalid S3 endpoint or region: {reason}")]
     Endpoint { reason: String },
     #[error(transparent)]
-    Authorities(#[from] TlsFileError),
+    BadCaFile(#[from] TlsFileError),
     #[error("this system has no CA certificates with which to verify {endpoint}")]
-    NoAuthorities { endpoint: String },
+    NoCaCertificates { endpoint: String },
     #[error("no S3 credentials were given")]
     NoCredentials,
     #[error("cannot use the S3 credentials in {origin}: {reason}")]
@@ -227,7 +227,7 @@ impl StorageError {
             Self::NoEndpoint | Self::Endpoint { .. } => {
                 ("bad_s3_settings", "pass --s3-endpoint https://HOST, or only --s3-region for Amazon S3")
             }
-            Self::Authorities(_) | Self::NoAuthorities { .. } => (
+            Self::BadCaFile(_) | Self::NoCaCertificates { .. } => (
                 "bad_tls_file",
                 "pass the store's CA with --s3-ca-cert FILE, or install the system's CA certificates",
             ),

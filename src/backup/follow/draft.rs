@@ -47,7 +47,7 @@ impl Draft {
     }
 
     /// Whether the file would record anything other than that nothing has changed.
-    pub(super) fn has_news(&self) -> bool {
+    pub(super) fn has_content(&self) -> bool {
         let ends_hole = self.kind == Kind::Untimed && !self.ends_in_hole;
         self.to.revision > self.from.revision || (self.is_complete && (self.catalog.is_some() || ends_hole))
     }

@@ -137,7 +137,7 @@ impl<'j> Job<'j> {
         match error {
             Error::Client(error @ ClientError::OtherCluster { .. }) => error.is_outage(),
             error if error.cause() == Cause::Outage || error.is_full() => true,
-            Error::BackupUnderWay { .. } => true,
+            Error::BackupInProgress { .. } => true,
             Error::Storage(StorageError::Request { failure, .. }) => {
                 failure.is_without_store() || (self.has_stored.get() && !failure.is_denied())
             }

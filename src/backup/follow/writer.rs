@@ -196,7 +196,7 @@ impl Writer {
         let is_due = Instant::now() >= self.file_due;
         loop {
             let draft = self.tail.draft(poll, self.feed.pending(), self.feed.seen());
-            if !(draft.has_news() || (draft.is_complete && is_due)) {
+            if !(draft.has_content() || (draft.is_complete && is_due)) {
                 return Ok(draft.is_complete);
             }
             let file = self.store(job, &draft).await?;

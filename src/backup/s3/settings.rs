@@ -129,21 +129,20 @@ pub(super) fn route(
     args: &S3Settings,
     variable: Variables<'_>,
 ) -> Result<Route, StorageError> {
-    let mut authorities = CaFile::default();
+    let mut ca_file = CaFile::default();
     if let Some(path) = args.ca_cert.clone().or_else(|| variable("AWS_CA_BUNDLE").map(PathBuf::from)) {
-        authorities = CaFile::read(&path)?;
+        ca_file = CaFile::read(&path)?;
     } else if bucket.base_url().scheme() == "https" {
-        authorities = CaFile::of_system();
-        if authorities.certificates().is_empty() {
-            return Err(StorageError::NoAuthorities {
+        ca_file = CaFile::of_system();
+        if ca_file.certificates().is_empty() {
+            return Err(StorageError::NoCaCertificates {
                 endpoint: bucket.base_url().origin().ascii_serialization(),
             });
         }
     }
     let tls = ClientConfig::builder_with_provider(provider());
     let tls = tls.with_safe_default_protocol_versions().expect("ring supports the default versions");
-    let mut tls =
-        tls.dangerous().with_custom_certificate_verifier(Arc::new(authorities)).with_no_client_auth();
+    let mut tls = tls.dangerous().with_custom_certificate_verifier(Arc::new(ca_file)).with_no_client_auth();
     // A resumed session would outlive the expiry of the store's certificate.
     tls.resumption = Resumption::disabled();
     let builder = || {

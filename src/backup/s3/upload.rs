@@ -186,8 +186,8 @@ impl Upload {
                     Err(Failure::Refused { status: 416, .. }) => return Ok(false),
                     response => response?,
                 };
-            let is_whole = response::extent(&response)? == (start, self.bytes);
-            Ok(is_whole && response::body(response).await? == self.tail)
+            let is_complete = response::extent(&response)? == (start, self.bytes);
+            Ok(is_complete && response::body(response).await? == self.tail)
         };
         match object.retry("read back", attempt).await? {
             true => Ok(()),

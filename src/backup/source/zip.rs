@@ -51,8 +51,8 @@ pub(super) fn read_only_file<T>(
             return Err(unsupported("several files").into());
         }
     }
-    let (place, method, bytes) = only.ok_or_else(|| unsupported("no file"))?;
-    let entry = archive.get_entry(place).map_err(|error| corrupt(&error))?;
+    let (location, method, bytes) = only.ok_or_else(|| unsupported("no file"))?;
+    let entry = archive.get_entry(location).map_err(|error| corrupt(&error))?;
     let content: Box<dyn Read + '_> = match method {
         CompressionMethod::STORE => Box::new(entry.reader()),
         CompressionMethod::DEFLATE => Box::new(DeflateDecoder::new(entry.reader())),

@@ -83,7 +83,7 @@ impl Copy {
         loop {
             self.watch(cluster);
             let draft = self.tail.as_ref().unwrap().draft(&poll, &self.pending, Revision(self.seen));
-            if !draft.has_news() && !draft.is_complete {
+            if !draft.has_content() && !draft.is_complete {
                 // The next changes are compacted.
                 self.tail = None;
                 return;
