@@ -28,7 +28,7 @@ use tokio::sync::watch;
 
 /// With up to this many cores, all tasks run on one thread. The threads that sync the log and checkpoint the
 /// state use the second core, and on so few cores, wakeups across threads cost more than they gain.
-const ONE_THREAD_PROCESSORS_MAX_COUNT: usize = 2;
+const ONE_THREAD_CORES_MAX_COUNT: usize = 2;
 
 const FAILED: u8 = 1;
 
@@ -42,7 +42,7 @@ const FAILURE_VARIABLE: &str = "_ASPEN_FAILURE";
 fn main() -> ExitCode {
     let refusals = advice::refusals(std::env::args_os().skip(1));
     if !refusals.is_empty() {
-        refusals.into_iter().for_each(|refusal| complain(&anyhow::Error::msg(refusal)));
+        refusals.into_iter().for_each(|refusal| print_error(&anyhow::Error::msg(refusal)));
         return ExitCode::from(REFUSED);
     }
     let flags: Flags = aspen_cli::parse();
@@ -66,24 +66,24 @@ fn main() -> ExitCode {
     let loaded = match load(&flags) {
         Ok(loaded) => loaded,
         Err(error) => {
-            complain(&error);
+            print_error(&error);
             return ExitCode::from(REFUSED);
         }
     };
     if flags.print_config || flags.check_config {
         for warning in loaded.warning().into_iter().chain(loaded.config.warnings()) {
-            complain(&anyhow::Error::msg(warning));
+            print_error(&anyhow::Error::msg(warning));
         }
         if flags.check_config {
             match check_start(&loaded.config) {
-                Ok(warnings) => warnings.into_iter().for_each(|text| complain(&anyhow::Error::msg(text))),
+                Ok(warnings) => warnings.into_iter().for_each(|text| print_error(&anyhow::Error::msg(text))),
                 Err(error) => {
-                    complain(&error.into());
+                    print_error(&error.into());
                     return ExitCode::from(REFUSED);
                 }
             }
         }
-        return say(&if flags.print_config { loaded.render() } else { loaded.summary() });
+        return print_result(&if flags.print_config { loaded.render() } else { loaded.summary() });
     }
     // A missing or empty file may still be written, for example by an ACME client, so the node is then started again.
     let tls_files = [&loaded.config.tls_cert, &loaded.config.tls_key, &loaded.config.client_ca];
@@ -121,9 +121,9 @@ fn load(flags: &Flags) -> anyhow::Result<Loaded> {
 
 fn keygen(out: &Path) -> ExitCode {
     match identity::keygen(out) {
-        Ok(public_key) => say(&public_key.to_string()),
+        Ok(public_key) => print_result(&public_key.to_string()),
         Err(error) => {
-            complain(&error.into());
+            print_error(&error.into());
             ExitCode::FAILURE
         }
     }
@@ -148,23 +148,23 @@ fn data_dir(flags: &DataDirFlags) -> anyhow::Result<PathBuf> {
 /// Runs an operation on a stopped node's directory, and prints its result.
 fn run_offline(
     flags: &DataDirFlags,
-    operation: impl FnOnce(&Path) -> Result<offline::Outcome, offline::CareError>,
+    operation: impl FnOnce(&Path) -> Result<offline::Outcome, offline::OfflineError>,
 ) -> ExitCode {
     let dir = match data_dir(flags) {
         Ok(dir) => home::expand(dir),
         Err(error) => {
-            complain(&error);
+            print_error(&error);
             return ExitCode::from(REFUSED);
         }
     };
     match operation(&dir) {
-        Ok(offline::Outcome { text, is_well }) => match say(&text) {
-            ExitCode::SUCCESS if !is_well => ExitCode::FAILURE,
+        Ok(offline::Outcome { text, is_healthy }) => match print_result(&text) {
+            ExitCode::SUCCESS if !is_healthy => ExitCode::FAILURE,
             printed => printed,
         },
         Err(error) => {
             let code = if error.is_refusal() { ExitCode::from(REFUSED) } else { ExitCode::FAILURE };
-            complain(&error.into());
+            print_error(&error.into());
             code
         }
     }
@@ -178,9 +178,9 @@ fn run(flags: Flags, settings: Loaded) -> anyhow::Result<()> {
     for warning in settings.warning().into_iter().chain(config.warnings()) {
         tracing::warn!("{warning}");
     }
-    malloc::bound();
+    malloc::limit_heaps();
     open_files::raise_limit();
-    let figures = metrics::install()?;
+    let metrics = metrics::install()?;
     netwatch::configure_node(&config.relay(), config.networks());
     let runtime = runtime(config.threads)?;
     // A package may replace the file while the node runs.
@@ -192,9 +192,9 @@ fn run(flags: Flags, settings: Loaded) -> anyhow::Result<()> {
             unapplied: watch::Sender::new(None),
         };
         signals.follow(stop.clone(), source.asked.clone())?;
-        let around =
-            ProcessContext { figures, logs, settings, source, failure: std::env::var(FAILURE_VARIABLE).ok() };
-        aspen_node::run(around, stop.clone(), announce).await?;
+        let context =
+            ProcessContext { metrics, logs, settings, source, failure: std::env::var(FAILURE_VARIABLE).ok() };
+        aspen_node::run(context, stop.clone(), announce).await?;
         tracing::info!("the node has stopped");
         anyhow::Ok(())
     };
@@ -231,8 +231,8 @@ fn execute_again(program: &Path, failure: Option<&String>) -> std::io::Error {
 }
 
 fn runtime(threads: Option<u16>) -> std::io::Result<Runtime> {
-    let has_few_cores = std::thread::available_parallelism()
-        .is_ok_and(|count| count.get() <= ONE_THREAD_PROCESSORS_MAX_COUNT);
+    let has_few_cores =
+        std::thread::available_parallelism().is_ok_and(|count| count.get() <= ONE_THREAD_CORES_MAX_COUNT);
     let mut builder = Builder::new_multi_thread();
     match threads.or(has_few_cores.then_some(1)) {
         Some(1) => builder = Builder::new_current_thread(),
@@ -250,7 +250,7 @@ fn announce(banner: &Banner) {
     tracing::info!(node_id = %banner.peer.node_id, http_addr = %banner.http_addr, "the node is up: {}", banner.status.detail);
 }
 
-fn say(text: &str) -> ExitCode {
+fn print_result(text: &str) -> ExitCode {
     let text = if std::io::stdout().is_terminal() { printable::lines(text) } else { text.to_owned() };
     match writeln!(std::io::stdout().lock(), "{}", text.trim_end()) {
         Ok(()) => ExitCode::SUCCESS,
@@ -258,7 +258,7 @@ fn say(text: &str) -> ExitCode {
     }
 }
 
-fn complain(error: &anyhow::Error) {
+fn print_error(error: &anyhow::Error) {
     writeln!(std::io::stderr().lock(), "aspen-node: {}", shown(error)).ok();
 }
 

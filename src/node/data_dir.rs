@@ -121,7 +121,7 @@ pub enum DataDirError {
         "data_dir {} belongs to user {uid}, and root cannot switch to that user: {source}. Run this command as that user",
         path.display()
     )]
-    NotAsOwner {
+    CannotSwitchUser {
         /// The directory.
         path: PathBuf,
         /// Its owner.
@@ -134,7 +134,7 @@ pub enum DataDirError {
         "data_dir {} belongs to root, but other users can write to it. Run `chmod go-w {}`, then check it for files that others created. If its file system has fixed modes, run this command as another user",
         path.display(), aspen_store::suggest::quoted(path)
     )]
-    OpenToAll {
+    WritableByOthers {
         /// The directory.
         path: PathBuf,
     },
@@ -418,7 +418,7 @@ mod tests {
     }
 
     #[test]
-    fn every_name_that_was_made_is_made_durable_where_it_stands() {
+    fn every_created_directory_is_made_durable_in_its_parent() {
         let dir = tempfile::tempdir().unwrap();
         let synced = |path: &Path| {
             let synced = std::cell::RefCell::new(Vec::new());
@@ -537,7 +537,7 @@ mod tests {
     }
 
     #[test]
-    fn troubles_of_the_disk_are_told_apart() {
+    fn disk_errors_are_distinguished() {
         let of = |kind: io::ErrorKind| DataDirError::of(Path::new("/data"), kind.into()).to_string();
         assert!(of(io::ErrorKind::ReadOnlyFilesystem).contains("read-only"));
         assert!(of(io::ErrorKind::PermissionDenied).contains("must own data_dir"));
@@ -546,7 +546,7 @@ mod tests {
     }
 
     #[test]
-    fn the_endpoint_file_is_replaced_whole() {
+    fn the_endpoint_file_is_replaced_completely() {
         let dir = tempfile::tempdir().unwrap();
         let data = DataDir::open(dir.path()).unwrap();
         for ticket in ["a-long-ticket", "short"] {

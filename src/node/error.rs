@@ -191,7 +191,7 @@ pub enum NodeError {
     Storage(StorageError),
     /// The state is corrupt. A repair may be able to rebuild it from the snapshot and the log.
     #[error("{source}. `{}` shows what is corrupt", offline_command("verify", dir))]
-    StateDamaged {
+    StateCorrupt {
         /// The data directory.
         dir: PathBuf,
         /// What is wrong.
@@ -274,7 +274,7 @@ pub enum NodeError {
     Examine(String),
     /// A supervised task failed while the node ran.
     #[error("{0}")]
-    PartFailed(String),
+    TaskFailed(String),
 }
 
 impl From<AdmissionError> for NodeError {
@@ -296,7 +296,7 @@ impl NodeError {
     }
 
     /// Whether corrupt or missing files in `dir` may be the cause. Data of another cluster or of release 0.1.0 never heals.
-    pub(super) fn may_be_damage(&self, dir: &Path) -> bool {
+    pub(super) fn may_be_corruption(&self, dir: &Path) -> bool {
         match self {
             Self::Metadata(error) => {
                 matches!(
@@ -310,7 +310,7 @@ impl NodeError {
             Self::MetadataMissing { .. }
             | Self::LogMissing { .. }
             | Self::Storage(_)
-            | Self::StateDamaged { .. }
+            | Self::StateCorrupt { .. }
             | Self::StateBehindLog { .. }
             | Self::RaftStorage { .. }
             | Self::Corrupt(_) => true,
@@ -320,7 +320,7 @@ impl NodeError {
 
     pub(super) fn state(dir: &Path, source: StorageError) -> Self {
         match source.is_corruption() {
-            true => Self::StateDamaged { dir: dir.to_owned(), source },
+            true => Self::StateCorrupt { dir: dir.to_owned(), source },
             false => Self::Storage(source),
         }
     }

@@ -30,7 +30,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::data_dir::{DataDir, HIQLITE_DIR};
 use super::error::NodeError;
-use super::supervisor::{Part, PartResult, Supervision};
+use super::supervisor::{Supervision, Task, TaskResult};
 use super::{Banner, ProcessContext, stop_timeout};
 use crate::config::{Bootstrap, Config, HiqliteConfig, HiqliteMode, HiqliteTls, NetworkProfile};
 use crate::os::signals::Stop;
@@ -81,12 +81,12 @@ const CLIENT_TICKET: &str = "this process is a client of a Hiqlite cluster and c
 
 /// Runs a node on Hiqlite until `stop` is asked for or a task fails permanently.
 pub(super) async fn run(
-    around: ProcessContext,
+    context: ProcessContext,
     stop: Stop,
     readiness: Readiness,
     announce: impl FnOnce(&Banner),
 ) -> Result<(), NodeError> {
-    let ProcessContext { figures, logs, settings, source, .. } = around;
+    let ProcessContext { metrics, logs, settings, source, .. } = context;
     let config = settings.config;
     let data_dir = DataDir::open(&config.data_dir)?;
     let home = data_dir.path().join(HIQLITE_DIR);
@@ -99,12 +99,12 @@ pub(super) async fn run(
     let management = management.map_err(NodeError::Hiqlite)?;
 
     let (listeners, http_addr) = listen_for_clients(&config).await?;
-    let metrics = listen_for_metrics(&config)?;
+    let metrics_listener = listen_for_metrics(&config)?;
 
-    let parts_stop = CancellationToken::new();
-    let supervision = Supervision::start(parts_stop.clone()).await?;
-    let (drained, http_stop) = (CancellationToken::new(), parts_stop.child_token());
-    let tasks = Tasks { supervision: &supervision, stop: &parts_stop, http_stop: &http_stop };
+    let tasks_stop = CancellationToken::new();
+    let supervision = Supervision::start(tasks_stop.clone()).await?;
+    let (drained, http_stop) = (CancellationToken::new(), tasks_stop.child_token());
+    let tasks = Tasks { supervision: &supervision, stop: &tasks_stop, http_stop: &http_stop };
     let node_id = config.node_id.unwrap_or(NodeId(1));
     let (link, founding, ticket) = match config.hiqlite.mode {
         HiqliteMode::Embedded => {
@@ -112,13 +112,14 @@ pub(super) async fn run(
             let ticket = Ticket { node_id, raft_addr, api_addr };
             let membership =
                 Membership::open(&home, ticket).map_err(|error| NodeError::Hiqlite(error.to_string()))?;
-            let (founding, founded) = founding(&config, node_id, &membership);
+            let (founding, may_bootstrap) = founding(&config, node_id, &membership);
             let link = Arc::new(Link::new(node_id, true, first_stage(&config, node_id, &membership)));
             let secret_raft = config.read_hiqlite_secret_raft()?.expose().to_owned();
             let raft = raft_config(config.network_profile);
             let settings = node_config(&ticket, &home, &membership, tls, raft, (secret_raft, secret_api));
-            let part = embedded(settings, link.clone(), membership, ticket, founded, parts_stop.clone());
-            supervision.run(Part::vital("hiqlite", part));
+            let task =
+                embedded(settings, link.clone(), membership, ticket, may_bootstrap, tasks_stop.clone());
+            supervision.run(Task::vital("hiqlite", task));
             (link, founding, ticket.to_string())
         }
         HiqliteMode::Remote => {
@@ -126,7 +127,7 @@ pub(super) async fn run(
             let link = Arc::new(Link::new(node_id, false, Stage::Connecting { reason }));
             let nodes = config.hiqlite.nodes.clone();
             let client = RemoteClient { nodes, tls, secret_api, management: management.clone() };
-            supervision.run(Part::vital("hiqlite", client.follow(link.clone(), parts_stop.clone())));
+            supervision.run(Task::vital("hiqlite", client.follow(link.clone(), tasks_stop.clone())));
             let waits_for =
                 "it is only a client of a Hiqlite cluster, which that cluster's own nodes bootstrap"
                     .to_owned();
@@ -136,7 +137,7 @@ pub(super) async fn run(
     data_dir.write_endpoint_file(&ticket)?;
 
     let cluster = Arc::new(HiqliteCluster::new(link.clone(), management, founding));
-    tasks.keep_fallible("activity", &figures, |metrics| async move { metrics.keep_sampling(|| 0).await });
+    tasks.keep_fallible("activity", &metrics, |metrics| async move { metrics.keep_sampling(|| 0).await });
     let state = ApiState {
         kv: Arc::new(HiqliteStore::new(link.clone())),
         memory: Default::default(),
@@ -145,8 +146,8 @@ pub(super) async fn run(
         cluster: cluster.clone(),
         agents: Arc::new(NoAgents),
         peers: Arc::new(Tickets { own: ticket }),
-        load: figures.load().clone(),
-        render_metrics: Arc::new(move || figures.render()),
+        load: metrics.load().clone(),
+        render_metrics: Arc::new(move || metrics.render()),
         // This backend has no iroh endpoint.
         render_iroh_metrics: Arc::new(String::new),
         access,
@@ -158,30 +159,30 @@ pub(super) async fn run(
         reload::tokens(source, access, tls)
     });
     let api = aspen_api::Api::new(ApiState::clone(&state));
-    tasks.http(ClientPort::new(listeners, port_tls).0, metrics, api, drained.clone());
+    tasks.http(ClientPort::new(listeners, port_tls).0, metrics_listener, api, drained.clone());
     readiness.started(&state);
     announce(&banner(&config, node_id, http_addr, data_dir.path(), &cluster));
     systemd::ready(&cluster.status());
     if let Some(systemd) = Systemd::find(None, cluster.clone(), logs) {
-        tasks.keep("systemd", &systemd, |systemd| async move { systemd.keep_told().await });
+        tasks.keep("systemd", &systemd, |systemd| async move { systemd.keep_notifying().await });
     }
 
     tokio::select! {
         () = stop.asked.cancelled() => stop.now.cancel(),
-        () = parts_stop.cancelled() => {}
+        () = tasks_stop.cancelled() => {}
     }
     systemd::stopping();
     http_stop.cancel();
     // Hiqlite keeps serving for most of its shutdown, so requests drain at the same time.
     let drain = tokio::time::timeout(stop_timeout(), drained.cancelled());
-    let (in_work, ()) = tokio::join!(drain, shut_down(&link));
-    if in_work.is_err() {
+    let (in_flight, ()) = tokio::join!(drain, shut_down(&link));
+    if in_flight.is_err() {
         tracing::warn!("requests were still in flight {} ms after shutdown began", limits::STOP_TIMEOUT_MS);
     }
-    parts_stop.cancel();
+    tasks_stop.cancel();
     supervision.stop().await;
     match supervision.failure() {
-        Some(reason) => Err(NodeError::PartFailed(reason.to_owned())),
+        Some(reason) => Err(NodeError::TaskFailed(reason.to_owned())),
         None => Ok(()),
     }
 }
@@ -242,11 +243,11 @@ fn founding(config: &Config, node_id: NodeId, membership: &Membership) -> (Found
         let waits_for = "Hiqlite bootstraps a cluster on node 1; run `aspen --addr NODE_1_ADDRESS init`, then add this node with its ticket";
         return (Founding::Never(waits_for.to_owned()), None);
     }
-    let founded = Arc::new(Notify::new());
+    let may_bootstrap = Arc::new(Notify::new());
     if bootstraps_now(config, membership) {
-        founded.notify_one();
+        may_bootstrap.notify_one();
     }
-    (Founding::OnInit(founded.clone()), Some(founded))
+    (Founding::OnInit(may_bootstrap.clone()), Some(may_bootstrap))
 }
 
 /// Whether node 1 starts without waiting for `aspen init`.
@@ -337,11 +338,11 @@ async fn embedded(
     link: Arc<Link>,
     membership: Membership,
     ticket: Ticket,
-    founded: Option<Arc<Notify>>,
+    may_bootstrap: Option<Arc<Notify>>,
     stop: CancellationToken,
-) -> PartResult {
-    if let Some(founded) = founded
-        && stop.run_until_cancelled(founded.notified()).await.is_none()
+) -> TaskResult {
+    if let Some(may_bootstrap) = may_bootstrap
+        && stop.run_until_cancelled(may_bootstrap.notified()).await.is_none()
     {
         return Ok(());
     }
@@ -376,11 +377,11 @@ fn ticks() -> tokio::time::Interval {
 /// Stops an embedded node gracefully, so that its next start need not rebuild the database.
 async fn shut_down(link: &Link) {
     let Some(client) = link.embedded_client() else { return };
-    let bound = Duration::from_millis(SHUTDOWN_TIMEOUT_MS);
-    match tokio::time::timeout(bound, client.shutdown()).await {
+    let limit = Duration::from_millis(SHUTDOWN_TIMEOUT_MS);
+    match tokio::time::timeout(limit, client.shutdown()).await {
         Ok(Ok(())) => {}
         Ok(Err(error)) => tracing::warn!("the Hiqlite node did not shut down cleanly: {error}"),
-        Err(_) => tracing::warn!("the Hiqlite node did not stop within {} ms", bound.as_millis()),
+        Err(_) => tracing::warn!("the Hiqlite node did not stop within {} ms", limit.as_millis()),
     }
 }
 
@@ -394,7 +395,7 @@ struct RemoteClient {
 
 impl RemoteClient {
     /// Keeps the view of the cluster up to date, and connects once the cluster has a leader.
-    async fn follow(self, link: Arc<Link>, stop: CancellationToken) -> PartResult {
+    async fn follow(self, link: Arc<Link>, stop: CancellationToken) -> TaskResult {
         let mut ticks = ticks();
         let mut connecting = None;
         loop {
@@ -402,7 +403,7 @@ impl RemoteClient {
                 return Ok(());
             }
             let Some((view, ())) =
-                stop.run_until_cancelled(futures::future::join(self.look(), link.refresh())).await
+                stop.run_until_cancelled(futures::future::join(self.newest_view(), link.refresh())).await
             else {
                 return Ok(());
             };
@@ -422,9 +423,9 @@ impl RemoteClient {
     }
 
     /// Queries all nodes, and returns the newest of their views.
-    async fn look(&self) -> Result<View, String> {
-        let bound = Duration::from_millis(PING_TIMEOUT_MS);
-        let asked = self.nodes.iter().map(|addr| self.management.view(addr, bound));
+    async fn newest_view(&self) -> Result<View, String> {
+        let limit = Duration::from_millis(PING_TIMEOUT_MS);
+        let asked = self.nodes.iter().map(|addr| self.management.view(addr, limit));
         let mut newest: Option<View> = None;
         let mut reasons = Vec::new();
         for answer in futures::future::join_all(asked).await {

@@ -30,7 +30,7 @@ pub(super) struct ProcessHost {
     pub logs: LogControl,
     /// The settings in force.
     pub settings: Arc<Mutex<Loaded>>,
-    pub figures: Metrics,
+    pub metrics: Metrics,
     pub data_dir: PathBuf,
     /// Held by the thread that lists files, so that a hanging disk blocks at most one thread.
     pub listing: Arc<tokio::sync::Mutex<()>>,
@@ -86,15 +86,15 @@ impl Host for ProcessHost {
     }
 
     fn metrics(&self) -> String {
-        self.figures.render()
+        self.metrics.render()
     }
 
     fn activity(&self) -> Activity {
-        self.figures.load().activity()
+        self.metrics.load().activity()
     }
 
     async fn measure_load(&self, form: TopForm) -> Option<TopReplyForm> {
-        self.figures.load().traffic.measure(form).await
+        self.metrics.load().traffic.measure(form).await
     }
 
     async fn files(&self, timeout: Duration) -> Result<Value, String> {
@@ -104,7 +104,7 @@ impl Host for ProcessHost {
 }
 
 async fn list_within<T: Send + 'static>(
-    bound: Duration,
+    limit: Duration,
     listing: Arc<tokio::sync::Mutex<()>>,
     list: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, String> {
@@ -116,8 +116,8 @@ async fn list_within<T: Send + 'static>(
         };
         tokio::task::spawn_blocking(list).await.map_err(|panic| panic.to_string())
     };
-    let late = |_| Err(format!("listing the data directory timed out after {} ms", bound.as_millis()));
-    tokio::time::timeout(bound, listed).await.unwrap_or_else(late)
+    let late = |_| Err(format!("listing the data directory timed out after {} ms", limit.as_millis()));
+    tokio::time::timeout(limit, listed).await.unwrap_or_else(late)
 }
 
 /// Lists the files in a directory and its subdirectories. Unreadable entries are left out.
@@ -147,12 +147,12 @@ mod tests {
 
     #[tokio::test]
     async fn files_of_a_disk_that_hangs_are_given_up_and_hold_one_thread() {
-        let (listing, bound) = (Arc::default(), Duration::from_millis(10));
+        let (listing, limit) = (Arc::default(), Duration::from_millis(10));
         let (disk, hangs) = mpsc::channel::<()>();
-        let hanging = list_within(bound, Arc::clone(&listing), move || hangs.recv().is_err());
+        let hanging = list_within(limit, Arc::clone(&listing), move || hangs.recv().is_err());
         assert_eq!(hanging.await, Err("listing the data directory timed out after 10 ms".to_owned()));
         let second =
-            list_within(bound, Arc::clone(&listing), || panic!("a second thread waits for the disk"));
+            list_within(limit, Arc::clone(&listing), || panic!("a second thread waits for the disk"));
         assert_eq!(second.await, Err::<(), _>("listing the data directory timed out after 10 ms".to_owned()));
         drop(disk);
         assert_eq!(list_within(Duration::from_secs(20), listing, || 7).await, Ok(7));

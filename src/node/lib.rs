@@ -79,7 +79,7 @@ use crate::metrics::Metrics;
 /// What a node shares with the rest of its process.
 pub struct ProcessContext {
     /// The metrics of the process.
-    pub figures: Metrics,
+    pub metrics: Metrics,
     /// Its logs.
     pub logs: LogControl,
     /// The settings of the node.
@@ -96,23 +96,23 @@ pub struct ProcessContext {
 /// # Errors
 /// [`NodeError`], which says what to do.
 pub fn run(
-    around: ProcessContext,
+    context: ProcessContext,
     stop: Stop,
     announce: fn(&Banner),
 ) -> LocalBoxFuture<'static, Result<(), NodeError>> {
     aspen_raft::ticks::align();
     // The gauge of refused reloads and the file with their result exist from the start.
-    around.source.finish();
-    let readiness = Readiness::start(stop.asked.clone(), around.source.unapplied.subscribe());
+    context.source.finish();
+    let readiness = Readiness::start(stop.asked.clone(), context.source.unapplied.subscribe());
     #[cfg(feature = "hiqlite")]
-    if around.settings.config.control_backend == crate::config::ControlBackend::Hiqlite {
-        return Box::pin(hiqlite::run(around, stop, readiness, announce));
+    if context.settings.config.control_backend == crate::config::ControlBackend::Hiqlite {
+        return Box::pin(hiqlite::run(context, stop, readiness, announce));
     }
     // The future is boxed, so that it is compiled once with this crate and not with each binary.
-    let config = around.settings.config.clone();
-    Box::pin(run_on_raft(around, stop, readiness, announce).map(move |ended| match ended {
+    let config = context.settings.config.clone();
+    Box::pin(run_on_raft(context, stop, readiness, announce).map(move |ended| match ended {
         Err(NodeError::Stopped) => Ok(()),
-        Err(error) if config.heals() && error.may_be_damage(&config.data_dir) => {
+        Err(error) if config.heals() && error.may_be_corruption(&config.data_dir) => {
             Err(NodeError::Examine(error.to_string()))
         }
         ended => ended,
@@ -120,21 +120,21 @@ pub fn run(
 }
 
 async fn run_on_raft(
-    around: ProcessContext,
+    context: ProcessContext,
     stop: Stop,
     readiness: Readiness,
     announce: fn(&Banner),
 ) -> Result<(), NodeError> {
     // The tasks have their own token, because they must keep running while a stopping node transfers
     // leadership.
-    let parts_stop = CancellationToken::new();
-    let tls_settings = Banner::tls_settings(&around.settings);
-    let node = match (around.failure.is_some(), Node::start(around, &stop, parts_stop.clone()).await) {
+    let tasks_stop = CancellationToken::new();
+    let tls_settings = Banner::tls_settings(&context.settings);
+    let node = match (context.failure.is_some(), Node::start(context, &stop, tasks_stop.clone()).await) {
         (_, Err(error @ (NodeError::Stopped | NodeError::Restart(_)))) | (false, Err(error)) => {
             return Err(error);
         }
         // The data directory was just examined, so this error must not cause another examination.
-        (true, Err(error)) => return Err(NodeError::PartFailed(error.to_string())),
+        (true, Err(error)) => return Err(NodeError::TaskFailed(error.to_string())),
         (_, Ok(node)) => node,
     };
     readiness.started(&node.api);
@@ -145,15 +145,15 @@ async fn run_on_raft(
             os::systemd::stopping();
             tokio::select! {
                 () = node.running.services.transfer.transfer_before_stop() => {}
-                () = parts_stop.cancelled() => {}
+                () = tasks_stop.cancelled() => {}
             }
         }
         // These cases do not report `stopping`, because systemd would then not let the unit continue after
         // the binary is executed again.
-        () = parts_stop.cancelled() => {}
+        () = tasks_stop.cancelled() => {}
         _ = node.restart.0.wait() => {}
     }
-    node.stop(&parts_stop).await
+    node.stop(&tasks_stop).await
 }
 
 /// The components of a running node.
@@ -175,20 +175,20 @@ struct Node {
 
 impl Node {
     async fn start(
-        around: ProcessContext,
+        context: ProcessContext,
         asked_to_stop: &Stop,
         stop: CancellationToken,
     ) -> Result<Self, NodeError> {
         let interrupted = Box::pin(async {
             let reloaded =
-                asked_to_stop.asked.run_until_cancelled(around.source.asked_with_valid_settings()).await;
+                asked_to_stop.asked.run_until_cancelled(context.source.asked_with_valid_settings()).await;
             reloaded.map_or(NodeError::Stopped, |()| NodeError::Restart(reload::RELOADED))
         });
-        let (config, failure) = (around.settings.config.clone(), around.failure.clone());
+        let (config, failure) = (context.settings.config.clone(), context.failure.clone());
         let (resources, listeners) =
             Box::pin(Resources::prepare(config, failure, &asked_to_stop.asked, interrupted)).await?;
         let endpoint = resources.endpoint.clone();
-        let node = Self::start_on(resources, listeners, around, asked_to_stop.now.clone(), stop).await;
+        let node = Self::start_on(resources, listeners, context, asked_to_stop.now.clone(), stop).await;
         if node.is_err() {
             endpoint.close().await;
         }
@@ -199,7 +199,7 @@ impl Node {
     async fn start_on(
         resources: Resources,
         listeners: Listeners,
-        ProcessContext { figures, logs, settings, source, .. }: ProcessContext,
+        ProcessContext { metrics, logs, settings, source, .. }: ProcessContext,
         asked_to_stop: CancellationToken,
         stop: CancellationToken,
     ) -> Result<Self, NodeError> {
@@ -211,7 +211,7 @@ impl Node {
         let host = ProcessHost {
             logs: logs.clone(),
             settings: settings.clone(),
-            figures: figures.clone(),
+            metrics: metrics.clone(),
             data_dir: data_dir.path().to_owned(),
             listing: Arc::default(),
             asked_to_stop,
@@ -227,7 +227,7 @@ impl Node {
         let restart = Restart::default();
         let sessions =
             ports::serve_peers(&tasks, &resources, &started, &running, tunnels, listeners.relay, &restart)?;
-        let api = ports::api_state(&resources, &started, &running, &figures, http_stop.clone());
+        let api = ports::api_state(&resources, &started, &running, &metrics, http_stop.clone());
 
         let is_on_disk = matches!(resources.medium, Medium::DataDir);
         let presence = is_on_disk.then(|| Presence::of(data_dir.path(), METADATA_FILE)).transpose()?;
@@ -255,15 +255,15 @@ impl Node {
             agents: running.agents.clone(),
             comparison: Comparison { actors: running.actors.clone(), cluster: cluster.clone() },
             sessions,
-            metrics: figures,
+            metrics,
             reload,
             presence: presence.clone(),
             systemd: Systemd::find(Some(started.raft.clone()), cluster.clone(), logs),
         };
         tasks::list::start(&tasks, &member);
-        if bootstrap::auto::founds_by_itself(config, resources.ticket.is_some()) {
+        if bootstrap::auto::bootstraps_by_itself(config, resources.ticket.is_some()) {
             tasks.once("founder", &started.raft, bootstrap::auto::warn_once_there_are_others);
-            found_if_new(&started.raft, metadata, cluster).await?;
+            bootstrap_if_new(&started.raft, metadata, cluster).await?;
         }
         // Early clients wait in the listener's queue until here, so that none is refused by a node about to bootstrap.
         tasks.http(port, listeners.metrics, Api::new(api.clone()), drained.clone());
@@ -309,13 +309,13 @@ impl Node {
         }
     }
 
-    async fn stop(self, parts_stop: &CancellationToken) -> Result<(), NodeError> {
+    async fn stop(self, tasks_stop: &CancellationToken) -> Result<(), NodeError> {
         let limit = stop_timeout();
         self.http_stop.cancel();
         if tokio::time::timeout(limit, self.drained.cancelled()).await.is_err() {
             tracing::warn!("requests were still in flight {} ms after shutdown began", limit.as_millis());
         }
-        parts_stop.cancel();
+        tasks_stop.cancel();
         self.supervision.stop().await;
         self.resources.endpoint.close().await;
         match self.supervision.failure() {
@@ -324,7 +324,7 @@ impl Node {
                 self.presence.as_ref().map_or(Ok(()), Presence::ensure)?;
                 match self.scrubber.damage().now_or_never() {
                     Some(found) if found.is_corruption() => Err(NodeError::Corrupt(reason.to_owned())),
-                    _ => Err(NodeError::PartFailed(reason.to_owned())),
+                    _ => Err(NodeError::TaskFailed(reason.to_owned())),
                 }
             }
             None => self.restart.0.get().map_or(Ok(()), |reason| Err(NodeError::Restart(reason))),
@@ -338,7 +338,7 @@ fn stop_timeout() -> Duration {
 }
 
 /// Bootstraps a cluster of one, if this node belongs to none and knows no other node.
-pub(crate) async fn found_if_new(
+pub(crate) async fn bootstrap_if_new(
     raft: &RaftHandle,
     metadata: &Metadata,
     cluster: &RaftCluster,

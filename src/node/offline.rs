@@ -37,12 +37,12 @@ pub struct Outcome {
     /// To be printed.
     pub text: String,
     /// False if the operation found a problem that remains, or that a repair cannot fix.
-    pub is_well: bool,
+    pub is_healthy: bool,
 }
 
 /// Why an operation was refused or failed.
 #[derive(Debug, thiserror::Error)]
-pub enum CareError {
+pub enum OfflineError {
     /// The node runs.
     #[error(
         "the node that uses {} is running{}: stop it first",
@@ -99,7 +99,7 @@ pub enum CareError {
     },
 }
 
-impl CareError {
+impl OfflineError {
     /// Whether the operation was refused before it changed anything.
     pub fn is_refusal(&self) -> bool {
         match self {
@@ -110,7 +110,7 @@ impl CareError {
     }
 }
 
-impl From<DataDirError> for CareError {
+impl From<DataDirError> for OfflineError {
     fn from(error: DataDirError) -> Self {
         match error {
             DataDirError::InUse { path, pid } => Self::Running { dir: path, pid },
@@ -123,40 +123,41 @@ impl From<DataDirError> for CareError {
 ///
 /// # Errors
 /// If the directory could not be checked. Corruption is reported in the outcome instead.
-pub fn verify(dir: &Path, as_json: bool) -> Result<Outcome, CareError> {
+pub fn verify(dir: &Path, as_json: bool) -> Result<Outcome, OfflineError> {
     let _lock = enter(dir, false)?;
     let verified =
         quietly(|| migration::verify(Path::new(HERE)).map_or_else(|| verify::verify(Path::new(HERE)), Ok));
     let verified =
-        verified.map_err(|source| CareError::Verify { dir: dir.to_owned(), source: Box::new(source) })?;
+        verified.map_err(|source| OfflineError::Verify { dir: dir.to_owned(), source: Box::new(source) })?;
     let report = Report { data_dir: dir.to_owned(), ..verified };
-    let is_well = report.damage.is_empty();
+    let is_healthy = report.damage.is_empty();
     let text = if as_json {
         serde_json::to_string_pretty(&report).expect("a report has only what JSON can hold")
     } else {
         describe(dir, &report)
     };
-    Ok(Outcome { text, is_well })
+    Ok(Outcome { text, is_healthy })
 }
 
 /// Rebuilds a corrupt state, or describes what to do instead.
 ///
 /// # Errors
 /// If the directory could not be checked, or the repair failed partway.
-pub fn repair(dir: &Path, is_dry: bool) -> Result<Outcome, CareError> {
+pub fn repair(dir: &Path, is_dry: bool) -> Result<Outcome, OfflineError> {
     let _lock = enter(dir, !is_dry)?;
     if let Some(report) = quietly(|| migration::verify(Path::new(HERE))) {
         return Ok(unmigrated(dir, &report, "there is nothing to repair"));
     }
     let plan = quietly(|| repair::plan(Path::new(HERE)));
-    let plan = plan.map_err(|source| CareError::Verify { dir: dir.to_owned(), source: Box::new(source) })?;
+    let plan =
+        plan.map_err(|source| OfflineError::Verify { dir: dir.to_owned(), source: Box::new(source) })?;
     let mut text = describe(dir, &plan.report);
     text.push('\n');
-    let is_in_vain = matches!(plan.action, Action::Wait { .. } | Action::Rejoin { .. });
-    if is_dry || is_in_vain || plan.action == Action::Nothing {
-        text.push_str(&intention(dir, &plan));
-        let is_well = !is_in_vain;
-        return Ok(Outcome { text, is_well });
+    let is_unrepairable = matches!(plan.action, Action::Wait { .. } | Action::Rejoin { .. });
+    if is_dry || is_unrepairable || plan.action == Action::Nothing {
+        text.push_str(&describe_plan(dir, &plan));
+        let is_healthy = !is_unrepairable;
+        return Ok(Outcome { text, is_healthy });
     }
     let bar = progress_bar();
     let repaired = quietly(|| {
@@ -167,9 +168,9 @@ pub fn repair(dir: &Path, is_dry: bool) -> Result<Outcome, CareError> {
     });
     bar.finish_and_clear();
     let repaired =
-        repaired.map_err(|source| CareError::Repair { dir: dir.to_owned(), source: Box::new(source) })?;
-    text.push_str(&account(&plan, &repaired));
-    Ok(Outcome { text, is_well: true })
+        repaired.map_err(|source| OfflineError::Repair { dir: dir.to_owned(), source: Box::new(source) })?;
+    text.push_str(&describe_repair(&plan, &repaired));
+    Ok(Outcome { text, is_healthy: true })
 }
 
 /// Describes what a surviving node holds and what may be lost. With `yes`, it turns the node into a new
@@ -177,7 +178,7 @@ pub fn repair(dir: &Path, is_dry: bool) -> Result<Outcome, CareError> {
 ///
 /// # Errors
 /// If the node cannot be recovered, or the recovery failed partway.
-pub fn recover(dir: &Path, yes: bool) -> Result<Outcome, CareError> {
+pub fn recover(dir: &Path, yes: bool) -> Result<Outcome, OfflineError> {
     let _lock = enter(dir, yes)?;
     let mut text = String::new();
     if let Some(report) = quietly(|| migration::verify(Path::new(HERE))) {
@@ -187,10 +188,11 @@ pub fn recover(dir: &Path, yes: bool) -> Result<Outcome, CareError> {
         let disk: Arc<dyn Disk> = Arc::new(RealDisk);
         let migrated =
             quietly(|| migration::migrate(&disk, Path::new(HERE), &mut |_| ControlFlow::Continue(())));
-        migrated.map_err(|source| CareError::Migration { dir: dir.to_owned(), source: Box::new(source) })?;
+        migrated
+            .map_err(|source| OfflineError::Migration { dir: dir.to_owned(), source: Box::new(source) })?;
         text.push_str("The directory was migrated from the format of release 0.1.0.\n");
     }
-    let failed = |source| CareError::Recover { dir: dir.to_owned(), source: Box::new(source) };
+    let failed = |source| OfflineError::Recover { dir: dir.to_owned(), source: Box::new(source) };
     let plan = quietly(|| recover::plan(Path::new(HERE))).map_err(failed)?;
     text.push_str(&survivor(dir, &plan));
     text.push('\n');
@@ -201,13 +203,13 @@ pub fn recover(dir: &Path, yes: bool) -> Result<Outcome, CareError> {
         ));
     } else if yes {
         let joins_by = joins_by();
-        note_recovery(&plan).map_err(|source| CareError::Record { dir: dir.to_owned(), source })?;
+        note_recovery(&plan).map_err(|source| OfflineError::Record { dir: dir.to_owned(), source })?;
         let recovered = quietly(|| plan.carry_out()).map_err(failed)?;
         text.push_str(&advice::new_cluster(&plan, &recovered, joins_by));
     } else {
         text.push_str(&what_recovery_does(dir, &plan));
     }
-    Ok(Outcome { text, is_well: true })
+    Ok(Outcome { text, is_healthy: true })
 }
 
 /// Stores what the node will need to stop the old members, before the recovery removes them.
@@ -231,14 +233,14 @@ fn note_recovery(plan: &RecoveryPlan) -> std::io::Result<()> {
 ///
 /// # Errors
 /// If the node runs, or the choice cannot be stored.
-pub fn resume(dir: &Path) -> Result<Outcome, CareError> {
+pub fn resume(dir: &Path) -> Result<Outcome, OfflineError> {
     let _lock = enter(dir, false)?;
-    let failed = |source| CareError::Record { dir: dir.to_owned(), source };
+    let failed = |source| OfflineError::Record { dir: dir.to_owned(), source };
     let mut record = record_file::load(Path::new(HERE)).map_err(failed)?;
     let Some(Recovery { from, node_id, .. }) = record.keep_cluster().pop() else {
         let text =
             format!("There is nothing to resume: no recovery has stopped a node in {}.", dir.display());
-        return Ok(Outcome { text, is_well: true });
+        return Ok(Outcome { text, is_healthy: true });
     };
     record_file::save(&record, Path::new(HERE)).map_err(failed)?;
     let text = format!(
@@ -247,7 +249,7 @@ pub fn resume(dir: &Path) -> Result<Outcome, CareError> {
          \x20 2. Start this node. The other old members resume when they reach it.\n\
          \x20 3. Join the machines of step 1 again, with empty data directories."
     );
-    Ok(Outcome { text, is_well: true })
+    Ok(Outcome { text, is_healthy: true })
 }
 
 /// How empty nodes join the cluster of the directory that this process has entered.
@@ -267,9 +269,9 @@ const RECOVERY_MIGRATES: &str = "With --yes the directory is migrated, and its n
 
 /// The report on a directory that is not migrated yet, followed by `if_intact` unless something is wrong.
 fn unmigrated(dir: &Path, report: &Report, if_intact: &str) -> Outcome {
-    let is_well = report.damage.is_empty();
-    let end = if is_well { if_intact } else { "nothing was changed" };
-    Outcome { text: format!("{}\n{end}", describe(dir, report)), is_well }
+    let is_healthy = report.damage.is_empty();
+    let end = if is_healthy { if_intact } else { "nothing was changed" };
+    Outcome { text: format!("{}\n{end}", describe(dir, report)), is_healthy }
 }
 
 /// Path of the directory that this process has entered.
@@ -326,8 +328,8 @@ fn describe(dir: &Path, report: &Report) -> String {
         let what = if damage.is_corruption() { "problem" } else { "failure" };
         lines.push(format!("{what}: {damage}"));
     }
-    let damaged = report.damage.iter().filter(|damage| damage.is_corruption()).count();
-    match damaged {
+    let corrupt_count = report.damage.iter().filter(|damage| damage.is_corruption()).count();
+    match corrupt_count {
         0 if report.damage.is_empty() => lines.push("no corruption found".to_owned()),
         0 => lines.push("no corruption found in the files that could be read".to_owned()),
         1 => lines.push("corruption found: 1 problem".to_owned()),
@@ -362,7 +364,7 @@ fn table(checks: &[Check]) -> String {
 }
 
 /// What a repair would do.
-fn intention(dir: &Path, plan: &Plan) -> String {
+fn describe_plan(dir: &Path, plan: &Plan) -> String {
     match &plan.action {
         Action::Nothing => "there is nothing to repair".to_owned(),
         Action::SetSnapshotsAside { files } => {
@@ -395,7 +397,7 @@ fn sources(snapshot: Option<&Path>, from: u64, to: u64) -> String {
 }
 
 /// What a repair has done.
-fn account(plan: &Plan, repaired: &Repaired) -> String {
+fn describe_repair(plan: &Plan, repaired: &Repaired) -> String {
     let mut text = String::new();
     if let Action::RebuildState { snapshot, from, to, .. } = &plan.action {
         let sources = sources(snapshot.as_deref(), *from, *to);

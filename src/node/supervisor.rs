@@ -6,10 +6,10 @@
 //!
 //! # Invariants
 //! - A task ends without an error only after the node has been asked to stop.
-//! - A task is restarted at most `restarts_max` times within `PART_RESTARTS_WINDOW_MS`.
+//! - A task is restarted at most `restarts_max` times within `TASK_RESTARTS_WINDOW_MS`.
 //! - A task that is asked to stop has [`limits::STOP_TIMEOUT_MS`](aspen_model::limits::STOP_TIMEOUT_MS) to
 //!   end by itself, and is aborted then.
-//! - The pause before a restart doubles from `PART_RESTART_PAUSE_MIN_MS` to `PART_RESTART_PAUSE_MAX_MS`.
+//! - The pause before a restart doubles from `TASK_RESTART_PAUSE_MIN_MS` to `TASK_RESTART_PAUSE_MAX_MS`.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::{Arc, OnceLock};
@@ -24,35 +24,35 @@ use tokio_util::sync::CancellationToken;
 
 /// Time after which a restart of a task no longer counts. A fault that occurs once a day must not make the
 /// node exit.
-pub const PART_RESTARTS_WINDOW_MS: u64 = 600_000;
+pub const TASK_RESTARTS_WINDOW_MS: u64 = 600_000;
 
 /// Pause before the first restart of a task. It doubles with each further restart, up to the longest. The
 /// cause, such as a lack of file descriptors, may pass meanwhile.
-const PART_RESTART_PAUSE_MIN_MS: u64 = 100;
+const TASK_RESTART_PAUSE_MIN_MS: u64 = 100;
 
 /// Longest pause before a restart of a task.
-pub const PART_RESTART_PAUSE_MAX_MS: u64 = 1_000;
+pub const TASK_RESTART_PAUSE_MAX_MS: u64 = 1_000;
 
-const _: () = assert!(PART_RESTART_PAUSE_MIN_MS < PART_RESTART_PAUSE_MAX_MS);
+const _: () = assert!(TASK_RESTART_PAUSE_MIN_MS < TASK_RESTART_PAUSE_MAX_MS);
 
 /// How a task ends: with an error, or because the node stops.
-pub type PartResult = Result<(), anyhow::Error>;
+pub type TaskResult = Result<(), anyhow::Error>;
 
 /// A task that runs for as long as the node does.
 #[derive(Clone)]
-pub struct Part {
+pub struct Task {
     name: &'static str,
     restarts_max: usize,
     /// The times of the restarts that still count against `restarts_max`.
     restarts: VecDeque<Instant>,
-    start: Arc<dyn Fn() -> BoxFuture<'static, PartResult> + Send + Sync>,
+    start: Arc<dyn Fn() -> BoxFuture<'static, TaskResult> + Send + Sync>,
 }
 
-impl Part {
+impl Task {
     /// A task whose failure makes the node exit.
     pub fn vital<F>(name: &'static str, run: F) -> Self
     where
-        F: Future<Output = PartResult> + Send + 'static,
+        F: Future<Output = TaskResult> + Send + 'static,
     {
         // A vital task is started only once, so the future can be moved out.
         let once = std::sync::Mutex::new(Some(run.boxed()));
@@ -68,24 +68,24 @@ impl Part {
     }
 
     /// A task that is restarted when it fails, at most `restarts_max` times within
-    /// [`PART_RESTARTS_WINDOW_MS`].
+    /// [`TASK_RESTARTS_WINDOW_MS`].
     pub fn restarted<F, R>(name: &'static str, restarts_max: usize, start: F) -> Self
     where
         F: Fn() -> R + Send + Sync + 'static,
-        R: Future<Output = PartResult> + Send + 'static,
+        R: Future<Output = TaskResult> + Send + 'static,
     {
         Self { name, restarts_max, restarts: VecDeque::new(), start: Arc::new(move || start().boxed()) }
     }
 
     /// Counts a restart, and returns the pause before it, or `None` if there were too many restarts.
     fn count_restart(&mut self, now: Instant) -> Option<Duration> {
-        let window = Duration::from_millis(PART_RESTARTS_WINDOW_MS);
+        let window = Duration::from_millis(TASK_RESTARTS_WINDOW_MS);
         self.restarts.retain(|at| now.saturating_duration_since(*at) < window);
         if self.restarts.len() >= self.restarts_max {
             return None;
         }
-        let mut pauses = std::iter::successors(Some(PART_RESTART_PAUSE_MIN_MS), |pause| {
-            Some((pause * 2).min(PART_RESTART_PAUSE_MAX_MS))
+        let mut pauses = std::iter::successors(Some(TASK_RESTART_PAUSE_MIN_MS), |pause| {
+            Some((pause * 2).min(TASK_RESTART_PAUSE_MAX_MS))
         });
         let pause = pauses.nth(self.restarts.len()).expect("there is no last one");
         self.restarts.push_back(now);
@@ -96,7 +96,7 @@ impl Part {
 /// What the supervisor is asked for.
 pub enum SupervisorMessage {
     /// Run this task.
-    Run(Part),
+    Run(Task),
     /// Watch an actor that was started elsewhere. If it stops, the node exits.
     Adopt(ActorCell, &'static str),
 }
@@ -116,14 +116,14 @@ impl Supervision {
     /// If the actor system refuses to start an actor.
     pub async fn start(stop: CancellationToken) -> Result<Self, SpawnErr> {
         let failure = Arc::new(OnceLock::new());
-        let arguments = Tree { parts: HashMap::new(), stop: stop.clone(), failure: failure.clone() };
+        let arguments = Tree { tasks: HashMap::new(), stop: stop.clone(), failure: failure.clone() };
         let (root, _) = Actor::spawn(None, Supervisor, arguments).await?;
         Ok(Self { root, stop, failure })
     }
 
     /// Runs a task under the root.
-    pub fn run(&self, part: Part) {
-        self.send(SupervisorMessage::Run(part));
+    pub fn run(&self, task: Task) {
+        self.send(SupervisorMessage::Run(task));
     }
 
     /// Puts an actor that was started elsewhere under the root.
@@ -157,7 +157,7 @@ impl Supervision {
 struct Supervisor;
 
 struct Tree {
-    parts: HashMap<ActorId, (&'static str, Option<Part>)>,
+    tasks: HashMap<ActorId, (&'static str, Option<Task>)>,
     stop: CancellationToken,
     failure: Arc<OnceLock<String>>,
 }
@@ -183,11 +183,11 @@ impl Actor for Supervisor {
     ) -> Result<(), ActorProcessingErr> {
         match message {
             // The node was asked to stop during the pause before this restart.
-            SupervisorMessage::Run(part) if !part.restarts.is_empty() && tree.stop.is_cancelled() => {}
-            SupervisorMessage::Run(part) => spawn(&myself, part, tree).await?,
+            SupervisorMessage::Run(task) if !task.restarts.is_empty() && tree.stop.is_cancelled() => {}
+            SupervisorMessage::Run(task) => spawn(&myself, task, tree).await?,
             SupervisorMessage::Adopt(actor, name) => {
                 actor.link(myself.get_cell());
-                tree.parts.insert(actor.get_id(), (name, None));
+                tree.tasks.insert(actor.get_id(), (name, None));
             }
         }
         Ok(())
@@ -206,17 +206,17 @@ impl Actor for Supervisor {
             }
             _ => return Ok(()),
         };
-        let Some((name, part)) = tree.parts.remove(&actor.get_id()) else {
+        let Some((name, task)) = tree.tasks.remove(&actor.get_id()) else {
             return Ok(());
         };
         if tree.stop.is_cancelled() {
             return Ok(());
         }
         let restarted =
-            part.and_then(|mut part| part.count_restart(Instant::now()).map(|pause| (part, pause)));
-        if let Some((part, pause)) = restarted {
+            task.and_then(|mut task| task.count_restart(Instant::now()).map(|pause| (task, pause)));
+        if let Some((task, pause)) = restarted {
             tracing::warn!(part = name, "{name} failed and will restart in {pause:?}: {reason}");
-            myself.send_after(pause, || SupervisorMessage::Run(part));
+            myself.send_after(pause, || SupervisorMessage::Run(task));
         } else {
             fail(&tree.failure, &tree.stop, format!("{name} failed: {reason}"));
         }
@@ -226,12 +226,12 @@ impl Actor for Supervisor {
 
 async fn spawn(
     myself: &ActorRef<SupervisorMessage>,
-    part: Part,
+    task: Task,
     tree: &mut Tree,
 ) -> Result<(), ActorProcessingErr> {
-    let arguments = (part.clone(), tree.stop.clone());
-    let (actor, _) = Actor::spawn_linked(None, PartActor, arguments, myself.get_cell()).await?;
-    tree.parts.insert(actor.get_id(), (part.name, Some(part)));
+    let arguments = (task.clone(), tree.stop.clone());
+    let (actor, _) = Actor::spawn_linked(None, TaskActor, arguments, myself.get_cell()).await?;
+    tree.tasks.insert(actor.get_id(), (task.name, Some(task)));
     Ok(())
 }
 
@@ -244,48 +244,48 @@ fn fail(failure: &OnceLock<String>, stop: &CancellationToken, reason: String) {
 }
 
 /// Runs one task.
-struct PartActor;
+struct TaskActor;
 
 impl ractor::Message for SupervisorMessage {}
 
-impl ractor::Message for PartMessage {}
+impl ractor::Message for TaskMessage {}
 
 /// How a task's future ended.
-enum PartMessage {
-    Ended(PartResult),
+enum TaskMessage {
+    Ended(TaskResult),
 }
 
 /// A task that runs.
 struct Running {
-    part: AbortHandle,
+    task: AbortHandle,
     /// Reports the task's result to its actor, and then ends.
     report: JoinHandle<()>,
     stop: CancellationToken,
 }
 
-impl Actor for PartActor {
-    type Msg = PartMessage;
+impl Actor for TaskActor {
+    type Msg = TaskMessage;
     type State = Running;
-    type Arguments = (Part, CancellationToken);
+    type Arguments = (Task, CancellationToken);
 
     async fn pre_start(
         &self,
-        myself: ActorRef<PartMessage>,
-        (part, stop): Self::Arguments,
+        myself: ActorRef<TaskMessage>,
+        (task, stop): Self::Arguments,
     ) -> Result<Running, ActorProcessingErr> {
-        let run = tokio::spawn((part.start)());
-        let part = run.abort_handle();
+        let run = tokio::spawn((task.start)());
+        let task = run.abort_handle();
         let report = tokio::spawn(async move {
             let result = run.await.unwrap_or_else(|error| Err(error.into()));
-            myself.cast(PartMessage::Ended(result)).ok();
+            myself.cast(TaskMessage::Ended(result)).ok();
         });
-        Ok(Running { part, report, stop })
+        Ok(Running { task, report, stop })
     }
 
     async fn handle(
         &self,
-        myself: ActorRef<PartMessage>,
-        PartMessage::Ended(result): PartMessage,
+        myself: ActorRef<TaskMessage>,
+        TaskMessage::Ended(result): TaskMessage,
         running: &mut Running,
     ) -> Result<(), ActorProcessingErr> {
         match result {
@@ -300,11 +300,11 @@ impl Actor for PartActor {
 
     async fn post_stop(
         &self,
-        _: ActorRef<PartMessage>,
-        Running { part, report, .. }: &mut Running,
+        _: ActorRef<TaskMessage>,
+        Running { task, report, .. }: &mut Running,
     ) -> Result<(), ActorProcessingErr> {
         if tokio::time::timeout(super::stop_timeout(), &mut *report).await.is_err() {
-            part.abort();
+            task.abort();
             report.await?;
         }
         Ok(())
@@ -319,34 +319,34 @@ mod tests {
 
     async fn supervision() -> (Supervision, CancellationToken) {
         let stop = CancellationToken::new();
-        let tree = Tree { parts: HashMap::new(), stop: stop.clone(), failure: Arc::default() };
+        let tree = Tree { tasks: HashMap::new(), stop: stop.clone(), failure: Arc::default() };
         let failure = tree.failure.clone();
         let (root, _) = Actor::spawn(None, Supervisor, tree).await.unwrap();
         (Supervision { root, stop: stop.clone(), failure }, stop)
     }
 
     #[tokio::test]
-    async fn a_vital_part_that_fails_stops_the_node_with_its_reason() {
+    async fn a_vital_task_that_fails_stops_the_node_with_its_reason() {
         let (supervision, stop) = supervision().await;
-        supervision.run(Part::vital("disk", async { anyhow::bail!("it is on fire") }));
+        supervision.run(Task::vital("disk", async { anyhow::bail!("it is on fire") }));
         stop.cancelled().await;
         assert_eq!(supervision.failure(), Some("disk failed: it is on fire"));
     }
 
     #[tokio::test]
-    async fn a_part_that_panics_stops_the_node_with_its_reason() {
+    async fn a_task_that_panics_stops_the_node_with_its_reason() {
         let (supervision, stop) = supervision().await;
-        supervision.run(Part::vital("disk", async { panic!("no sectors left") }));
+        supervision.run(Task::vital("disk", async { panic!("no sectors left") }));
         stop.cancelled().await;
         assert!(supervision.failure().unwrap().contains("no sectors left"));
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_restarted_part_runs_again_and_fails_for_good_when_its_restarts_are_used_up() {
+    async fn a_restarted_task_runs_again_and_fails_permanently_when_its_restarts_are_used_up() {
         let (supervision, stop) = supervision().await;
         let (runs, begun) = (Arc::new(AtomicU32::new(0)), Instant::now());
         let counted = runs.clone();
-        supervision.run(Part::restarted("keeper", 2, move || {
+        supervision.run(Task::restarted("keeper", 2, move || {
             counted.fetch_add(1, Ordering::SeqCst);
             async { anyhow::bail!("tired") }
         }));
@@ -354,18 +354,18 @@ mod tests {
         assert_eq!(runs.load(Ordering::SeqCst), 3);
         assert_eq!(supervision.failure(), Some("keeper failed: tired"));
         let paused = begun.elapsed();
-        assert!(paused >= Duration::from_millis(PART_RESTART_PAUSE_MIN_MS * 3), "{paused:?}");
+        assert!(paused >= Duration::from_millis(TASK_RESTART_PAUSE_MIN_MS * 3), "{paused:?}");
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_part_that_fails_once_in_a_while_runs_on() {
+    async fn a_task_that_fails_once_in_a_while_runs_on() {
         let (supervision, stop) = supervision().await;
         let (ran, mut runs) = tokio::sync::mpsc::channel(1);
-        supervision.run(Part::restarted("keeper", 2, move || {
+        supervision.run(Task::restarted("keeper", 2, move || {
             let ran = ran.clone();
             async move {
                 ran.send(()).await?;
-                tokio::time::sleep(Duration::from_millis(PART_RESTARTS_WINDOW_MS / 2)).await;
+                tokio::time::sleep(Duration::from_millis(TASK_RESTARTS_WINDOW_MS / 2)).await;
                 anyhow::bail!("tired")
             }
         }));
@@ -376,21 +376,21 @@ mod tests {
     }
 
     #[test]
-    fn the_pause_before_a_restart_doubles_up_to_the_longest_and_begins_anew_after_a_while() {
-        let mut part = Part::restarted("keeper", 6, || async { Ok(()) });
+    fn the_pause_before_a_restart_doubles_up_to_the_longest_and_resets_after_a_while() {
+        let mut task = Task::restarted("keeper", 6, || async { Ok(()) });
         let now = Instant::now();
-        let pauses: Vec<u128> = (0..6).map(|_| part.count_restart(now).unwrap().as_millis()).collect();
+        let pauses: Vec<u128> = (0..6).map(|_| task.count_restart(now).unwrap().as_millis()).collect();
         assert_eq!(pauses, [100, 200, 400, 800, 1_000, 1_000]);
-        assert_eq!(part.count_restart(now), None);
-        let later = now + Duration::from_millis(PART_RESTARTS_WINDOW_MS);
-        assert_eq!(part.count_restart(later), Some(Duration::from_millis(PART_RESTART_PAUSE_MIN_MS)));
+        assert_eq!(task.count_restart(now), None);
+        let later = now + Duration::from_millis(TASK_RESTARTS_WINDOW_MS);
+        assert_eq!(task.count_restart(later), Some(Duration::from_millis(TASK_RESTART_PAUSE_MIN_MS)));
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_part_is_not_started_again_after_the_stop() {
+    async fn a_task_is_not_started_again_after_the_stop() {
         let (supervision, stop) = supervision().await;
         let (ran, mut runs) = tokio::sync::mpsc::channel(2);
-        supervision.run(Part::restarted("keeper", 2, move || {
+        supervision.run(Task::restarted("keeper", 2, move || {
             let ran = ran.clone();
             async move {
                 ran.send(()).await?;
@@ -400,25 +400,25 @@ mod tests {
         runs.recv().await.expect("it is started");
         // The paused clock advances only once all tasks are idle, so this wakes up during the pause before
         // the restart.
-        tokio::time::sleep(Duration::from_millis(PART_RESTART_PAUSE_MIN_MS / 2)).await;
+        tokio::time::sleep(Duration::from_millis(TASK_RESTART_PAUSE_MIN_MS / 2)).await;
         stop.cancel();
-        tokio::time::sleep(Duration::from_millis(PART_RESTART_PAUSE_MAX_MS)).await;
+        tokio::time::sleep(Duration::from_millis(TASK_RESTART_PAUSE_MAX_MS)).await;
         assert!(runs.try_recv().is_err(), "it was started again");
     }
 
     #[tokio::test(start_paused = true)]
-    async fn no_part_runs_any_more_once_the_supervision_has_stopped() {
+    async fn no_task_runs_any_more_once_the_supervision_has_stopped() {
         let (supervision, stop) = supervision().await;
         let [deaf, orderly] = [0, 1].map(|_| CancellationToken::new());
         let begun = Arc::new(tokio::sync::Barrier::new(3));
         let (held, all_begun) = (deaf.clone().drop_guard(), begun.clone());
-        supervision.run(Part::vital("deaf", async move {
+        supervision.run(Task::vital("deaf", async move {
             let _held = held;
             all_begun.wait().await;
             std::future::pending().await
         }));
         let (ended, all_begun) = (orderly.clone(), begun.clone());
-        supervision.run(Part::vital("orderly", async move {
+        supervision.run(Task::vital("orderly", async move {
             all_begun.wait().await;
             stop.cancelled().await;
             tokio::time::sleep(crate::stop_timeout() / 2).await;
@@ -432,10 +432,10 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn parts_that_end_after_the_stop_are_no_failure() {
+    async fn tasks_that_end_after_the_stop_are_no_failure() {
         let (supervision, stop) = supervision().await;
         let waits = stop.clone();
-        supervision.run(Part::vital("waiter", async move {
+        supervision.run(Task::vital("waiter", async move {
             waits.cancelled().await;
             Ok(())
         }));

@@ -14,13 +14,13 @@ use futures::future::{BoxFuture, pending};
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 
-use super::supervisor::{Part, PartResult, Supervision};
-use crate::supervisor::{PART_RESTART_PAUSE_MAX_MS, PART_RESTARTS_WINDOW_MS};
+use super::supervisor::{Supervision, Task, TaskResult};
+use crate::supervisor::{TASK_RESTART_PAUSE_MAX_MS, TASK_RESTARTS_WINDOW_MS};
 
-/// The most restarts of a task within [`PART_RESTARTS_WINDOW_MS`]. After one more failure, the node exits.
-const PART_RESTARTS_MAX_COUNT: usize = 5;
+/// The most restarts of a task within [`TASK_RESTARTS_WINDOW_MS`]. After one more failure, the node exits.
+const TASK_RESTARTS_MAX_COUNT: usize = 5;
 
-const _: () = assert!(PART_RESTART_PAUSE_MAX_MS * (PART_RESTARTS_MAX_COUNT as u64) < PART_RESTARTS_WINDOW_MS);
+const _: () = assert!(TASK_RESTART_PAUSE_MAX_MS * (TASK_RESTARTS_MAX_COUNT as u64) < TASK_RESTARTS_WINDOW_MS);
 
 /// Starts tasks under a supervisor.
 pub(super) struct Tasks<'a> {
@@ -32,12 +32,12 @@ pub(super) struct Tasks<'a> {
 
 impl Tasks<'_> {
     /// Runs a task whose failure makes the node exit. The task must end by itself when the node stops.
-    pub fn serve(&self, name: &'static str, task: impl Future<Output = PartResult> + Send + 'static) {
-        self.supervision.run(Part::vital(name, task));
+    pub fn serve(&self, name: &'static str, task: impl Future<Output = TaskResult> + Send + 'static) {
+        self.supervision.run(Task::vital(name, task));
     }
 
     /// Like [`Self::serve`], for a task that is dropped when the node stops.
-    pub fn vital(&self, name: &'static str, task: impl Future<Output = PartResult> + Send + 'static) {
+    pub fn vital(&self, name: &'static str, task: impl Future<Output = TaskResult> + Send + 'static) {
         let stop = self.stop.clone();
         self.serve(name, async move { stop.run_until_cancelled(task).await.unwrap_or(Ok(())) });
     }
@@ -96,10 +96,10 @@ impl Tasks<'_> {
     fn housekeeping(
         &self,
         name: &'static str,
-        run: Arc<dyn Fn() -> BoxFuture<'static, PartResult> + Send + Sync>,
+        run: Arc<dyn Fn() -> BoxFuture<'static, TaskResult> + Send + Sync>,
     ) {
         let stop = self.stop.clone();
-        self.supervision.run(Part::restarted(name, PART_RESTARTS_MAX_COUNT, move || {
+        self.supervision.run(Task::restarted(name, TASK_RESTARTS_MAX_COUNT, move || {
             let (stop, run) = (stop.clone(), run.clone());
             async move {
                 tokio::select! {

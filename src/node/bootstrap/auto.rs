@@ -7,7 +7,7 @@ use crate::config::Config;
 
 /// Whether a node with this configuration bootstraps a cluster when it starts on an empty directory. `joins`
 /// is whether it has a ticket to join one with.
-pub(crate) fn founds_by_itself(config: &Config, joins: bool) -> bool {
+pub(crate) fn bootstraps_by_itself(config: &Config, joins: bool) -> bool {
     config.starts_alone() && !joins
 }
 

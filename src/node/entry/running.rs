@@ -79,9 +79,9 @@ impl Running {
         node
     }
 
-    pub(super) fn show(&self, sentence: &str) {
+    pub(super) fn show(&self, message: &str) {
         if let Some(progress) = &self.progress {
-            progress.set_message(sentence);
+            progress.set_message(message);
         }
     }
 

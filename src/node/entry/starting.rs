@@ -116,7 +116,7 @@ impl Starting {
             endpoint.close().await;
         }
         match (ended, failure) {
-            (Err(NodeError::Entry(Failure::Unhealed)), Some(failure)) => Err(NodeError::PartFailed(failure)),
+            (Err(NodeError::Entry(Failure::Unhealed)), Some(failure)) => Err(NodeError::TaskFailed(failure)),
             (ended, _) => ended.map(|_| self.repaired.get().cloned()),
         }
     }
@@ -187,7 +187,7 @@ impl Starting {
         let dir = self.dir().to_owned();
         let plan = blocking(move || repair::plan(&dir)).await;
         let plan = plan.map_err(|error| {
-            NodeError::PartFailed(self.failure.clone().unwrap_or_else(|| error.to_string()))
+            NodeError::TaskFailed(self.failure.clone().unwrap_or_else(|| error.to_string()))
         })?;
         let is_lost = matches!(plan.action, Action::RebuildState { .. } | Action::Rejoin { .. })
             && plan.report.damage.iter().all(StorageFault::is_corruption);
@@ -218,8 +218,8 @@ impl Starting {
         repaired.is_ok()
     }
 
-    pub(super) fn show(&self, state: State, sentence: &str) {
-        self.status.set_message(&state.label(sentence));
+    pub(super) fn show(&self, state: State, message: &str) {
+        self.status.set_message(&state.label(message));
         match state {
             // This has a timeout, so systemd's start waits for the outcome.
             State::Redeeming => systemd::show(&self.status.message()),

@@ -52,23 +52,23 @@ impl<S: Subscriber> Layer<S> for RecentProblems {
         if level > Level::WARN {
             return;
         }
-        let mut sentence = Sentence::default();
-        event.record(&mut sentence);
+        let mut message = Message::default();
+        event.record(&mut message);
         let (at_ms, level) = (now_ms(), if level == Level::ERROR { "error" } else { "warn" });
         let target = event.metadata().target().to_owned();
         let mut problems = self.lock();
         if problems.len() == RECENT_PROBLEMS_MAX_COUNT {
             problems.pop_front();
         }
-        problems.push_back(Problem { at_ms, level, target, message: sentence.0 });
+        problems.push_back(Problem { at_ms, level, target, message: message.0 });
     }
 }
 
 /// The message of an event, cut to what is kept of it.
 #[derive(Default)]
-struct Sentence(String);
+struct Message(String);
 
-impl Visit for Sentence {
+impl Visit for Message {
     fn record_debug(&mut self, field: &Field, value: &dyn fmt::Debug) {
         if field.name() == "message" {
             let text = printable::message(&format!("{value:?}"));
@@ -85,7 +85,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_newest_sentences_are_kept_without_their_fields() {
+    fn the_newest_messages_are_kept_without_their_fields() {
         let problems = RecentProblems::default();
         let _guard = tracing_subscriber::registry().with(problems.clone()).set_default();
         tracing::info!("all is well");

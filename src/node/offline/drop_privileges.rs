@@ -30,7 +30,7 @@ pub(crate) fn enter(path: &Path) -> Result<File, DataDirError> {
         return Ok(dir);
     }
     if found.uid() != 0 {
-        become_user(found.uid(), found.gid()).map_err(|source| DataDirError::NotAsOwner {
+        become_user(found.uid(), found.gid()).map_err(|source| DataDirError::CannotSwitchUser {
             path: path.to_owned(),
             uid: found.uid(),
             source,
@@ -38,7 +38,7 @@ pub(crate) fn enter(path: &Path) -> Result<File, DataDirError> {
     } else if found.mode() & WRITABLE_BY_ALL != 0
         || (found.gid() != 0 && found.mode() & WRITABLE_BY_GROUP != 0)
     {
-        return Err(DataDirError::OpenToAll { path: path.to_owned() });
+        return Err(DataDirError::WritableByOthers { path: path.to_owned() });
     }
     Ok(dir)
 }

@@ -24,7 +24,7 @@ const SCARCE_MAPPED_MIN_BYTES: i32 = 256 * 1024;
 
 /// Limits the number of heaps. It must be called while the process has one thread, because a heap that exists
 /// is never removed.
-pub fn bound() {
+pub fn limit_heaps() {
     #[cfg(target_env = "gnu")]
     for (parameter, value) in settings(super::memory::limit_bytes()) {
         set(parameter, value);

@@ -10,7 +10,7 @@ use aspen_store::state::disk_space::Probe;
 /// the server answers.
 pub(crate) fn probe(dir: &Path) -> Probe {
     let dir = dir.to_owned();
-    Box::new(move || room(&dir))
+    Box::new(move || capacity(&dir))
 }
 
 /// The name of a directory's file system, if that keeps its files only in memory.
@@ -23,7 +23,7 @@ pub(crate) fn volatile_kind(dir: &Path) -> Option<&'static str> {
     }
 }
 
-fn room(dir: &Path) -> io::Result<Capacity> {
+fn capacity(dir: &Path) -> io::Result<Capacity> {
     let found = rustix::fs::statvfs(dir)?;
     let bytes = |blocks: u64| blocks.saturating_mul(found.f_frsize);
     // The blocks that are kept for root never count, because root cannot use them in a user namespace or on NFS.
@@ -36,8 +36,8 @@ mod tests {
 
     #[test]
     fn file_system_of_a_directory_has_a_size_and_an_absent_one_is_an_error() {
-        let room = probe(Path::new("/"))().unwrap();
-        assert!(room.total_bytes > 0 && room.free_bytes <= room.total_bytes, "{room:?}");
+        let capacity = probe(Path::new("/"))().unwrap();
+        assert!(capacity.total_bytes > 0 && capacity.free_bytes <= capacity.total_bytes, "{capacity:?}");
         assert!(probe(Path::new("/nowhere/at/all"))().is_err());
     }
 }

@@ -59,15 +59,15 @@ pub(crate) fn still_starting(progress: &str) {
 
 /// Reports that the node's ports are open and its tasks run.
 pub fn ready(status: &ClusterStatus) {
-    notify(&[NotifyState::Ready, NotifyState::Status(&sentence(status))]);
+    notify(&[NotifyState::Ready, NotifyState::Status(&status_line(status))]);
 }
 
 /// Reports a node that waits for its cluster as started and alive, until it is dropped. Otherwise the start of the first
 /// machine would block until the last one is installed.
 pub(crate) async fn keep_waiting(status: BootstrapStatus) {
     loop {
-        let sentence = status.message();
-        notify(&[NotifyState::Ready, NotifyState::Watchdog, NotifyState::Status(&sentence)]);
+        let status_line = status.message();
+        notify(&[NotifyState::Ready, NotifyState::Watchdog, NotifyState::Status(&status_line)]);
         aspen_raft::ticks::pause(Duration::from_millis(SYSTEMD_STATUS_INTERVAL_MS)).await;
     }
 }
@@ -136,13 +136,13 @@ impl Systemd {
     }
 
     /// Sends status changes and keep-alives until it is dropped.
-    pub(crate) async fn keep_told(self) {
+    pub(crate) async fn keep_notifying(self) {
         let status_interval = Duration::from_millis(SYSTEMD_STATUS_INTERVAL_MS);
         // Send three keep-alives in each watchdog period, so that one may be late and one lost.
         let interval = self.watchdog.map_or(status_interval, |watchdog| (watchdog / 3).min(status_interval));
         let mut ticks = tokio::time::interval(interval);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let (mut told, mut named) = (String::new(), None);
+        let (mut last_sent, mut named) = (String::new(), None);
         loop {
             ticks.tick().await;
             let status = self.cluster.status();
@@ -151,23 +151,23 @@ impl Systemd {
                 self.logs.name_node(status.node_id.0, status.term);
                 named = Some(name);
             }
-            let now = sentence(&status);
-            if now != told {
+            let now = status_line(&status);
+            if now != last_sent {
                 notify(&[NotifyState::Status(&now)]);
-                told = now;
+                last_sent = now;
             }
             if let Some(watchdog) = self.watchdog {
-                self.say_alive(watchdog / 2).await;
+                self.send_keep_alive(watchdog / 2).await;
             }
         }
     }
 
-    async fn say_alive(&self, bound: Duration) {
+    async fn send_keep_alive(&self, limit: Duration) {
         let Some(raft) = &self.raft else {
             return notify(&[NotifyState::Watchdog]);
         };
         let asked = Instant::now();
-        match tokio::time::timeout(bound, raft.with_raft_state(|_| ())).await {
+        match tokio::time::timeout(limit, raft.with_raft_state(|_| ())).await {
             Ok(Ok(())) => notify(&[NotifyState::Watchdog]),
             // Raft has stopped. Its actor reports the reason, and the node exits.
             Ok(Err(_)) => {}
@@ -180,7 +180,7 @@ impl Systemd {
 }
 
 /// What `systemctl status` shows.
-fn sentence(status: &ClusterStatus) -> String {
+fn status_line(status: &ClusterStatus) -> String {
     let behind = status.committed_index.unwrap_or(0).saturating_sub(status.applied_index.unwrap_or(0));
     let (detail, state) =
         status.detail.split_at(status.detail.rfind(STATE_LABEL).unwrap_or(status.detail.len()));

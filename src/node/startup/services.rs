@@ -60,9 +60,9 @@ pub(crate) async fn start(
         memory: resources.memory,
     });
     resources.members.borrow().declare(&resources.metadata, &services.replica);
-    if let Some(damage) = &resources.repaired {
+    if let Some(corruption) = &resources.repaired {
         count_step("repair");
-        services.audit.note(&services.replica.declarations.own().name, "repair", damage);
+        services.audit.note(&services.replica.declarations.own().name, "repair", corruption);
     }
     let endpoint = resources.endpoint.clone();
     let own_peer = Arc::new(move || endpoint.own_peer());

@@ -196,6 +196,6 @@ fn process(tasks: &Tasks<'_>, Member { started, cluster, metrics, reload, system
     });
     tasks.keep("reload", reload, |reload| async move { reload.run().await });
     if let Some(systemd) = systemd {
-        tasks.keep("systemd", systemd, |systemd| async move { systemd.keep_told().await });
+        tasks.keep("systemd", systemd, |systemd| async move { systemd.keep_notifying().await });
     }
 }

@@ -39,8 +39,8 @@ pub(super) async fn follow_membership(raft: RaftHandle, dialer: Dialer) -> Resul
                     pending::<()>().await;
                 }
             }
-            told = dialer.learn_of_former_members(awaited.unwrap_or_default()), if awaited.is_some() => {
-                told?;
+            learned = dialer.learn_of_former_members(awaited.unwrap_or_default()), if awaited.is_some() => {
+                learned?;
                 awaited = None;
             }
         }

@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use crate::data_dir::Presence;
-use crate::supervisor::PartResult;
+use crate::supervisor::TaskResult;
 
 /// Pause between two checks. What the node acknowledges in between may be lost on this member.
 const PRESENCE_CHECK_INTERVAL_MS: u64 = 1_000;
 
 /// Checks the directory periodically. It returns only with an error.
-pub(super) async fn watch(presence: Presence) -> PartResult {
+pub(super) async fn watch(presence: Presence) -> TaskResult {
     let mut ticks = aspen_raft::ticks::every(Duration::from_millis(PRESENCE_CHECK_INTERVAL_MS));
     loop {
         ticks.tick().await;

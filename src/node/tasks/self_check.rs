@@ -130,10 +130,10 @@ fn volatile(node: &str, dir: &Path) -> Option<Finding> {
 }
 
 fn kept_copies(node: &str, dir: &Path) -> Option<Finding> {
-    let is_damaged =
+    let is_corrupt_copy =
         |path: &PathBuf| path.extension().is_some_and(|it| it.as_encoded_bytes().starts_with(b"damaged-"));
     let mut copies = [entries(dir), entries(&dir.join(SNAPSHOT_DIR))].concat();
-    copies.retain(is_damaged);
+    copies.retain(is_corrupt_copy);
     copies.extend(entries(&dir.join(SET_ASIDE_DIR)));
     let first = copies.iter().min()?.display();
     let places = match copies.len() - 1 {
