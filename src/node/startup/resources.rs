@@ -41,7 +41,7 @@ pub(crate) struct Resources {
     pub(crate) memory: MemorySizes,
     pub(crate) metadata: Metadata,
     pub(crate) endpoint: Arc<NodeEndpoint>,
-    /// The initial members, if the settings ask for a static bootstrap.
+    /// The initial members, if the node bootstraps with others: those in `peers`, or those found by host name.
     pub(crate) founders: Option<Founders>,
     /// The lists of members that are in force.
     pub(crate) members: watch::Sender<MemberSettings>,
