@@ -16,7 +16,7 @@ struct AuthStatus {
     revision: u64,
 }
 
-/// etcd's JSON has 64-bit numbers as strings.
+/// Parses a 64-bit number, which etcd's JSON encodes as a string.
 fn quoted_number<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u64, D::Error> {
     String::deserialize(deserializer)?.parse().map_err(D::Error::custom)
 }

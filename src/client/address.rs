@@ -1,4 +1,4 @@
-//! Where members listen, and which of them to ask first.
+//! The addresses of members, and the order in which the client tries them.
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -27,7 +27,7 @@ pub struct Address {
     pub(crate) is_unix: bool,
 }
 
-/// A string that is no address.
+/// The error for a string that is not a valid address.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("invalid node address '{given}': {problem}")]
 pub struct ParseAddressError {
@@ -114,7 +114,7 @@ impl Address {
         Some(Self { has_tls: false, authority, is_unix: true })
     }
 
-    /// Host and port, or a host name that stands for a Unix socket.
+    /// The host and port. For a Unix socket, it is the socket's path in hexadecimal digits.
     pub fn authority(&self) -> &str {
         self.authority.as_str()
     }
@@ -160,10 +160,10 @@ impl Address {
     }
 }
 
-/// The addresses of a client, the one that answered last in front.
+/// The addresses of a client. The one that answered last is tried first.
 ///
 /// # Invariants
-/// Holds what the client was given and at most one more, where the leader was said to be.
+/// It holds the configured addresses and at most one more, which a node named as the leader's.
 #[derive(Debug)]
 pub(super) struct Targets {
     given: Vec<Address>,
@@ -179,7 +179,8 @@ impl Targets {
     /// All addresses in the order to try them.
     pub(super) fn in_order(&self) -> Vec<Address> {
         let preferred = self.preferred().clone();
-        // Round-robin from the preferred one, so that clients of a lost member spread as they do.
+        // The others follow in round-robin order, so that the clients of different failed members move to different
+        // members.
         let at = self.given.iter().position(|address| *address == preferred);
         let start = at.map_or(0, |at| at + 1);
         let (before, after) = self.given.split_at(start);
@@ -187,7 +188,7 @@ impl Targets {
         std::iter::once(preferred.clone()).chain(others).collect()
     }
 
-    /// This one answered: ask it first from now on.
+    /// Makes later requests try this address first, because it has answered.
     pub(super) fn prefer(&self, address: &Address) {
         let mut preferred = self.preferred();
         if *preferred != *address {
@@ -195,7 +196,7 @@ impl Targets {
         }
     }
 
-    /// This one did not answer: back to the ones that were given.
+    /// Makes later requests begin at the next configured address, if this failed address was the preferred one.
     pub(super) fn avoid(&self, address: &Address) {
         let mut preferred = self.preferred();
         if *preferred == *address {
@@ -210,9 +211,11 @@ impl Targets {
     }
 }
 
-/// Where `from` says that the leader listens, if it can be meant: a loopback or an unspecified address
-/// of another machine would name this one, and hand the token to whatever listens here. A Unix socket or a plain
-/// loopback port does not show whether the network needs TLS, so no hint leads from there to another machine.
+/// Returns the leader's address from a hint that the node at `from` gave, if it is safe to follow.
+///
+/// Another machine's loopback or unspecified address would lead to this machine, and send the token to whatever listens
+/// here. A Unix socket or a plain loopback port does not show whether the network needs TLS, so a hint from there is
+/// never followed to another machine.
 pub(super) fn hinted(from: &Address, http_addr: SocketAddr) -> Option<Address> {
     let ip = http_addr.ip().to_canonical();
     let is_safe = if ip.is_loopback() { from.is_loopback() } else { from.has_tls || !from.is_loopback() };

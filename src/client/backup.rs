@@ -1,4 +1,4 @@
-//! Backups over HTTP: one is taken from whichever member makes it, and restored a step at a time.
+//! Backups over HTTP. Any member can stream a backup, and a restore is sent one step at a time.
 
 use std::time::Duration;
 
@@ -14,16 +14,16 @@ use serde::de::{DeserializeOwned, IgnoredAny};
 use super::request::{Call, Deadline, Repeat, with_causes};
 use super::{Address, ClientError, Decoded, Effect, KvClient, to_json};
 
-/// Time for the next piece of a backup to arrive. A node may pause for long on a slow disk.
+/// Timeout for the next chunk of a backup. A node with a slow disk may pause for a long time.
 const PIECE_TIMEOUT_MS: u64 = 30_000;
 
-/// The most time that a pause of this process, as by Ctrl-Z, takes from `PIECE_TIMEOUT_MS`.
+/// The most of `PIECE_TIMEOUT_MS` that is used up while this process is suspended, for example by Ctrl-Z.
 const WAIT_STEP_MS: u64 = 1_000;
 
 /// Time to report the progress of a chain. A node answers within a second, and the next report follows in seconds.
 const PROGRESS_TIMEOUT_MS: u64 = 1_500;
 
-/// A backup that comes in, as the node has it; whether it is whole is for a decoder to say.
+/// The bytes of a backup, as a node streams them. The caller must decode them to verify that the backup is complete.
 #[derive(Debug)]
 pub struct BackupBody {
     address: Address,
@@ -52,8 +52,9 @@ impl KvClient {
         self.open_backup("/backup?format=3").await
     }
 
-    /// Begins to take a backup of the keys of an earlier revision. It has the present leases, users and roles. A lease
-    /// that has ended since gets 60 s; a node of release 0.1.3 leaves its keys out.
+    /// Begins to take a backup of the keys at an earlier revision. The backup has the current leases, users and roles.
+    /// A lease that has ended since that revision gets a TTL of 60 s, but a node of release 0.1.3 omits the keys of
+    /// such a lease.
     ///
     /// # Errors
     /// See [`ClientError`].
@@ -61,7 +62,8 @@ impl KvClient {
         self.open_backup(&format!("/backup/at?revision={revision}")).await
     }
 
-    /// [`Self::backup`], or with a revision [`Self::backup_at`], in the given format.
+    /// Begins to take a backup in the given format, like [`Self::backup_at`] if there is a revision, and otherwise like
+    /// [`Self::backup`].
     ///
     /// # Errors
     /// See [`ClientError`].
@@ -124,7 +126,7 @@ impl KvClient {
         self.send::<IgnoredAny>(call).await.map(drop)
     }
 
-    /// Does one step of a restore.
+    /// Runs one step of a restore.
     ///
     /// # Errors
     /// See [`ClientError`].
@@ -134,7 +136,7 @@ impl KvClient {
         Ok(reply)
     }
 
-    /// Does one step of a restore, and returns the report that a commit or a mirror step may have.
+    /// Runs one step of a restore. The reply to a commit or a mirror step may include a report.
     ///
     /// # Errors
     /// See [`ClientError`].
@@ -163,13 +165,12 @@ impl BackupBody {
     /// The HTTP trailer that says why a backup has failed. A request asks for it with a header of the same name.
     pub const ERROR_TRAILER: &str = "aspen-error";
 
-    /// The node that sends it.
+    /// The address of the node that sends the backup.
     pub fn address(&self) -> &Address {
         &self.address
     }
 
-    /// The next bytes; none at the end. It waits no longer than
-    /// `PIECE_TIMEOUT_MS` for them.
+    /// Returns the next chunk, or `None` at the end of the backup. It waits at most `PIECE_TIMEOUT_MS` for a chunk.
     ///
     /// # Errors
     /// [`ClientError::BrokenOff`].

@@ -1,7 +1,6 @@
 //! The cluster over HTTP: status, membership, peers.
 //!
-//! Operations that form or change a cluster are sent again only while it is certain that no node has
-//! begun them.
+//! A request that bootstraps or changes a cluster is retried only if it is certain that no node has begun it.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -21,19 +20,20 @@ use serde::de::DeserializeOwned;
 use super::request::{Call, Deadline, Path, Repeat};
 use super::{ClientError, Effect, KvClient, SLOW_ATTEMPT_TIMEOUT_MS, to_json};
 
-/// Time for one node to say what it knows. A node that hangs must not hide the others from who looks for it.
+/// Timeout for one node to report its view of the cluster. It is short, so that a node that hangs leaves time to ask
+/// the others.
 const GLANCE_ATTEMPT_TIMEOUT_MS: u64 = 2_000;
 
 impl KvClient {
     /// The cluster as the answering node sees it.
     ///
     /// # Errors
-    /// See [`ClientError`]; so for all calls.
+    /// See [`ClientError`].
     pub async fn status(&self) -> Result<ClusterStatus, ClientError> {
         self.glance("/cluster", None).await
     }
 
-    /// The cluster as the answering node sees it, and each member by its own word.
+    /// The cluster as the answering node sees it, with each member's own report.
     ///
     /// # Errors
     /// See [`ClientError`].
@@ -41,7 +41,7 @@ impl KvClient {
         self.glance("/cluster", None).await
     }
 
-    /// Which failures the cluster survives, as the answering node finds. It needs no leader.
+    /// Asks the answering node which failures the cluster would survive. It needs no leader.
     ///
     /// # Errors
     /// See [`ClientError`].
@@ -65,7 +65,7 @@ impl KvClient {
         self.glance("/doctor", None).await
     }
 
-    /// Whether the answering node serves. A node that does not is no error.
+    /// Reports whether the answering node serves requests. An unhealthy node's report is a result, not an error.
     ///
     /// # Errors
     /// See [`ClientError`].
@@ -81,7 +81,7 @@ impl KvClient {
         self.look("/peers").await
     }
 
-    /// Makes the answering node know of others.
+    /// Adds the nodes with these tickets to the answering node's peers.
     ///
     /// # Errors
     /// See [`ClientError`].
@@ -100,13 +100,13 @@ impl KvClient {
         self.send(Call { effect: Effect::Change, probes_first: false, ..call }).await
     }
 
-    /// Makes a new cluster of the answering node: give the client one address, or another node may be the one.
+    /// Bootstraps a new cluster on the answering node. To choose that node, give the client only its address.
     ///
     /// # Errors
     /// See [`ClientError`].
     pub async fn init(&self) -> Result<ClusterStatus, ClientError> {
         let call = self.slow_call("/init", Bytes::new(), Repeat::Never);
-        // The cluster gets its id only now.
+        // The request names no cluster, because it creates the cluster's ID.
         self.send(Call { of_any_cluster: true, probes_first: false, ..call }).await
     }
 
@@ -118,7 +118,7 @@ impl KvClient {
         self.change("/add-learner", to_json(&AddLearnerForm { ticket: ticket.into() })).await
     }
 
-    /// Makes a ticket with which new nodes come in.
+    /// Creates a ticket with which new nodes can join.
     ///
     /// # Errors
     /// See [`ClientError`].
@@ -126,7 +126,7 @@ impl KvClient {
         self.change("/tickets", to_json(&NewTicketForm { ttl_s, uses })).await
     }
 
-    /// The tickets that nodes can still come in with.
+    /// Lists the tickets with which nodes can still join.
     ///
     /// # Errors
     /// See [`ClientError`].
@@ -135,19 +135,19 @@ impl KvClient {
         Ok(tickets)
     }
 
-    /// Has a ticket taken no more.
+    /// Revokes a ticket, so that no more nodes can join with it.
     ///
     /// # Errors
     /// See [`ClientError`].
     pub async fn revoke_ticket(&self, id: TicketId) -> Result<(), ClientError> {
-        // Sent again after a first one that took effect, it would be told that there is no such ticket.
+        // If the first attempt took effect, a retry would fail because the ticket no longer exists.
         let path = format!("/tickets/{id}");
         let call = self.call(Method::DELETE, path, Bytes::new(), Repeat::Never);
         let RevokedForm { .. } = self.send(Call { effect: Effect::Change, ..call }).await?;
         Ok(())
     }
 
-    /// Has a new node, by its ticket, take a member's place.
+    /// Replaces a member with the new node that has this ticket.
     ///
     /// # Errors
     /// See [`ClientError`].
@@ -159,7 +159,7 @@ impl KvClient {
         self.change("/replace-member", to_json(&ReplaceMemberForm { node_id, ticket: ticket.into() })).await
     }
 
-    /// Hands the leadership over, to a certain voter or to the best, and says who leads then.
+    /// Transfers leadership to the given voter, or else to the best candidate. Returns the new leader.
     ///
     /// # Errors
     /// See [`ClientError`].
@@ -218,7 +218,8 @@ impl KvClient {
         self.send(self.call(Method::GET, path, Bytes::new(), Repeat::Concurrently)).await
     }
 
-    /// Asks for what a node knows itself, or learns of the others within a second. A node that serves is preferred.
+    /// Reads one node's view, which includes only what it learns from other nodes within a second. A ready node is
+    /// preferred.
     async fn glance<R: DeserializeOwned>(
         &self,
         path: &'static str,

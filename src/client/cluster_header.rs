@@ -1,9 +1,10 @@
-//! The header that says in a request which cluster it is meant for, and in an answer which one it is of.
+//! The HTTP header with a cluster's ID. A request names the cluster that it is for, and a response names the node's
+//! cluster.
 
 use aspen_model::ClusterId;
 use hyper::header::{HeaderName, HeaderValue};
 
-/// A cluster's id, and the same as it stands in the header, so that no request makes it anew.
+/// A cluster's ID with its encoded header value, so that requests need not encode it again.
 #[derive(Clone, Debug)]
 pub struct ClusterHeader {
     id: ClusterId,

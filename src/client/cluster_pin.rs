@@ -1,7 +1,7 @@
-//! The one cluster that a client is served by.
+//! Pins a client to one cluster.
 //!
-//! A node that lost its data directory may have founded a second, empty cluster at its old address. The client
-//! asks for its own cluster with every request, and takes no answer of another one.
+//! A node that lost its data directory may have bootstrapped a second, empty cluster at its old address. So the client
+//! names its cluster in every request, and rejects responses from any other cluster.
 
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -15,33 +15,33 @@ use super::{Address, BuildError, KnownClusters};
 use crate::cluster_header::ClusterHeader;
 use crate::error::Stray;
 
-/// Time to write down the id of the cluster that answered. Without it the next process accepts any cluster
-/// once.
+/// Timeout for saving the ID of the cluster that answered. If the ID is not saved, the next process accepts any
+/// cluster.
 const REMEMBER_TIMEOUT_MS: u64 = 1_000;
 
-/// The cluster that the client was told or remembers, or else the first one that an answer named. It stays the
-/// same for the client's life.
+/// The client's cluster: the configured one, else the remembered one, else the first that a response names. It never
+/// changes.
 #[derive(Debug, Default)]
 pub(super) struct HeldCluster {
     held: OnceLock<ClusterHeader>,
-    /// Whether `held` was remembered, and not asked for by the caller.
+    /// Whether `held` was remembered from an earlier process, and not given by the caller.
     is_remembered: bool,
     memory: Option<Memory>,
 }
 
-/// Where the client writes down which cluster answers at its addresses.
+/// What the client needs to save its cluster's ID for later processes.
 #[derive(Debug)]
 struct Memory {
     known: KnownClusters,
     addresses: Vec<Address>,
-    /// Set by the first answer of the held cluster.
+    /// Set by the first response from the pinned cluster.
     has_answered: AtomicBool,
-    /// Set once the cluster is written down, or could not be.
+    /// Set when the client begins to save the ID. It tries only once.
     is_settled: AtomicBool,
 }
 
 impl HeldCluster {
-    /// Holds to `told` from the start, or else to the cluster that is known at the addresses.
+    /// Pins the cluster `told`, or else the cluster that is remembered for these addresses, if there is one.
     ///
     /// # Errors
     /// [`BuildError::SeveralClusters`] if more than one is known there.
@@ -64,18 +64,18 @@ impl HeldCluster {
         Ok(Self { held: held.unwrap_or_default(), is_remembered: remembered.is_some(), memory })
     }
 
-    /// The cluster, once there is one.
+    /// The ID of the pinned cluster, or `None` if no cluster is pinned yet.
     pub(super) fn id(&self) -> Option<ClusterId> {
         self.held.get().map(ClusterHeader::id)
     }
 
-    /// The header of a request.
+    /// The value of the cluster header for requests.
     pub(super) fn header(&self) -> Option<&HeaderValue> {
         self.held.get().map(ClusterHeader::value)
     }
 
-    /// Compares the cluster that an answer names. Nodes without a cluster, and those of a backend that gives its
-    /// clusters no id, name none.
+    /// Returns the mismatch if a response names another cluster than the pinned one. If none is pinned yet, it pins the
+    /// named cluster. A node names no cluster if it belongs to none, or if its backend has no cluster IDs.
     pub(super) fn look_at(&self, headers: &HeaderMap) -> Option<Stray> {
         let said = headers.get(ClusterHeader::NAME)?;
         if self.held.get().is_none_or(|held| held.value() != said) {
@@ -91,8 +91,9 @@ impl HeldCluster {
         None
     }
 
-    /// Writes down, after the first answer of the cluster, that it is the one at all addresses of the client: the
-    /// caller gave them as addresses of one cluster. A failure costs only the protection.
+    /// Saves the cluster's ID once the cluster has answered. The ID is saved for all of the client's addresses, because
+    /// the caller gave them as those of one cluster. If saving fails, requests still succeed, but the next process is
+    /// not pinned.
     pub(super) async fn remember(&self) {
         let (Some(memory), Some(cluster_id)) = (&self.memory, self.id()) else { return };
         if !memory.has_answered.load(Ordering::Relaxed) || memory.is_settled.swap(true, Ordering::Relaxed) {

@@ -8,13 +8,14 @@ use super::Address;
 use crate::codes::NO_QUORUM;
 use crate::unix_socket::{denial, is_denial};
 
-/// Failures whose sentence says that the outcome is not known.
+/// Codes whose error message already says that the outcome is unknown.
 const SAY_SO: [&str; 2] = ["outcome_unknown", "timeout"];
 
-/// Advice for when another cluster answers than the remembered one.
+/// Advice for when the cluster that answers is not the remembered one.
 const CHANGED_CLUSTER_ACTION: &str = "the node has probably lost its data directory and bootstrapped a new, empty cluster. Stop it, then put the directory back, or remove the node and let it join again. If you expect the new cluster, as after `aspen-node recover`, confirm its ID once";
 
-/// Advice for when a recovery of the client's cluster answers. The IDs do not show which of the two clusters is the newer one.
+/// Advice for when the answering cluster and the client's are related by a recovery. The IDs do not show which is the
+/// newer one.
 const RECOVERED_ACTION: &str = "`aspen-node recover` keeps the data, and gives the cluster a new ID. If this node is in the recovered cluster, confirm its ID, and restart the clients with it";
 
 /// Why a client could not be made.
@@ -26,7 +27,7 @@ pub enum BuildError {
     /// There is nowhere to send a request to.
     #[error("no node address was given")]
     NoAddress,
-    /// The addresses are not all remembered as those of one cluster.
+    /// The addresses are remembered as belonging to different clusters.
     #[error("the given addresses were last seen in different clusters: {}", each(known))]
     SeveralClusters {
         /// The addresses at which a cluster is known.
@@ -34,12 +35,12 @@ pub enum BuildError {
     },
 }
 
-/// The effect of a request of which it is not known whether it was carried out.
+/// What a request with an unknown outcome may have done.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Effect {
     /// Keys were changed.
     Write,
-    /// The cluster was changed: its members, or who may become one.
+    /// The cluster's configuration was changed, such as its members, tickets or users.
     Change,
     /// A restore was begun, continued or aborted. The keys are as they were.
     Staging,
@@ -48,11 +49,11 @@ pub enum Effect {
 /// Why a call failed.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum ClientError {
-    /// A node refused the request, or could not serve it until time was up. Nothing was changed,
-    /// unless `outcome_unknown` says otherwise.
+    /// A node refused the request, or could not serve it before the timeout. Nothing was changed, unless
+    /// `outcome_unknown` is set.
     #[error("{}{}", .error.message, unsaid(error, *.outcome_unknown))]
     Refused {
-        /// The node's words: code, sentence, what to do.
+        /// The node's error: its code, message and advice.
         error: Box<ErrorBody>,
         /// The node.
         address: Address,
@@ -62,16 +63,16 @@ pub enum ClientError {
     /// No node answered in time.
     #[error("{}{}", unreached(.tried, *.waited_ms, .reason), unknown(*.outcome_unknown))]
     Unreachable {
-        /// Where it was tried.
+        /// The addresses that were tried.
         tried: Vec<Address>,
-        /// For how long, in all.
+        /// The total time of all attempts.
         waited_ms: u64,
         /// The outcome of the last attempt.
         reason: String,
         /// The effect that an attempt may have had.
         outcome_unknown: Option<Effect>,
     },
-    /// Something answered that is no Aspen node, or a newer one.
+    /// The response cannot be parsed. The server is not an Aspen node, or runs a newer version.
     #[error("invalid response from {address} (status {status}): {reason}{}", unknown(*.outcome_unknown))]
     NotUnderstood {
         /// The address that answered.
@@ -83,7 +84,7 @@ pub enum ClientError {
         /// The effect that the request may have had.
         outcome_unknown: Option<Effect>,
     },
-    /// All nodes that answered belong to another cluster than this client.
+    /// All nodes that answered belong to a cluster other than the client's.
     #[error(
         "{address} belongs to cluster {found}, but {}{asked}{}{}{}",
         if *.is_remembered { "previously belonged to cluster " } else { "this client expects cluster " },
@@ -92,30 +93,30 @@ pub enum ClientError {
         unknown_in_either(*.outcome_unknown)
     )]
     OtherCluster {
-        /// The last one.
+        /// The address of the last such node.
         address: Address,
         /// The client's cluster.
         asked: ClusterId,
-        /// The node's.
+        /// The node's cluster.
         found: ClusterId,
-        /// Whether the client remembers its cluster from an earlier run, and was not told it.
+        /// Whether the client's cluster was remembered from an earlier run, and not given by the caller.
         is_remembered: bool,
         /// The failure at an address where nothing answered.
         elsewhere: Option<String>,
-        /// The effect that the request may have had, there or in the client's cluster.
+        /// The effect that the request may have had, in either cluster.
         outcome_unknown: Option<Effect>,
     },
-    /// All of this client's writes in work took until time was up.
+    /// The client is at its limit of writes in flight, and none of them completed before the timeout.
     #[error(
         "this client is at its limit of {in_work} writes in flight, and none completed within {waited_ms} ms"
     )]
     Busy {
-        /// How many are in work.
+        /// The number of writes in flight.
         in_work: usize,
         /// How long it waited.
         waited_ms: u64,
     },
-    /// An answer that came in pieces did not come to its end.
+    /// A streamed response was interrupted.
     #[error("the response from {address} was interrupted: {reason}")]
     BrokenOff {
         /// The node.
@@ -129,10 +130,10 @@ pub enum ClientError {
         /// The key.
         key: Bytes,
     },
-    /// A request that cannot be said over HTTP. Nothing was sent.
+    /// The request cannot be expressed in the HTTP API. Nothing was sent.
     #[error(transparent)]
     Form(#[from] FormError),
-    /// A request that no node would take. Nothing was sent.
+    /// The request is invalid, so every node would refuse it. Nothing was sent.
     #[error(transparent)]
     Invalid(#[from] KvError),
 }
@@ -158,7 +159,7 @@ impl ClientError {
         }
     }
 
-    /// The error's stable name: the node's where a node answered.
+    /// The error's stable code. If a node refused the request, it is the node's code.
     pub fn code(&self) -> &str {
         match self {
             Self::Refused { error, .. } => &error.code,
@@ -214,8 +215,8 @@ impl ClientError {
         }
     }
 
-    /// Whether the cluster could not serve, rather than would not: it was not reached, has no quorum,
-    /// or is not formed yet.
+    /// Whether the cluster was unable to serve the request, as opposed to refusing it. For example, it is unreachable,
+    /// has no quorum, or is not bootstrapped yet.
     pub fn is_unavailable(&self) -> bool {
         match self {
             Self::Unreachable { .. }
@@ -229,9 +230,10 @@ impl ClientError {
         }
     }
 
-    /// Whether waiting may help: the cluster [is unavailable](Self::is_unavailable), and no other one has taken its place.
+    /// Whether waiting may help: the cluster [is unavailable](Self::is_unavailable), and no other cluster has replaced
+    /// it.
     pub fn is_outage(&self) -> bool {
-        // While another address is silent, the client's own cluster may return there, unless it was recovered.
+        // The client's own cluster may still return at an unresponsive address, unless that cluster was recovered.
         let is_replaced = matches!(self, Self::OtherCluster { elsewhere: None, .. });
         self.is_unavailable() && !is_replaced && !self.is_after_recovery()
     }
@@ -288,7 +290,7 @@ fn unknown(outcome_unknown: Option<Effect>) -> &'static str {
     if outcome_unknown.is_some() { "; the request may or may not have taken effect" } else { "" }
 }
 
-/// Says that the outcome is unknown, unless the node has said so.
+/// Returns the note that the outcome is unknown, unless the node's message already says so.
 fn unsaid(error: &ErrorBody, outcome_unknown: Option<Effect>) -> &'static str {
     if SAY_SO.contains(&error.code.as_str()) { "" } else { unknown(outcome_unknown) }
 }
@@ -305,7 +307,7 @@ fn list(tried: &[Address]) -> String {
     if tried.is_empty() { "any node".to_owned() } else { tried.join(", ") }
 }
 
-/// An answer that came from another cluster.
+/// The client's cluster, and the different cluster that a response named.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Stray {
     pub(super) asked: ClusterId,

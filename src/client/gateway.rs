@@ -1,6 +1,6 @@
 //! Translates the errors of etcd's JSON gateway, through which users and roles are managed, into Aspen's own.
 //!
-//! Their texts are stable, because etcd's clients compare them too.
+//! The translation matches etcd's error texts. They are stable, because etcd's clients compare them too.
 
 use aspen_model::AuthNoun::{Role, User};
 use aspen_model::json::{ErrorBody, ErrorForm};

@@ -10,7 +10,7 @@ use super::request::Repeat;
 use super::{ClientError, KvClient, to_json};
 
 impl KvClient {
-    /// The revision that was the newest at the start of a time's second. The time is in milliseconds since 1970.
+    /// The newest revision at a given time, which is in milliseconds since 1970 and is rounded down to a second.
     ///
     /// # Errors
     /// See [`ClientError`]. It needs cluster version 4, and a history that reaches back so far.
@@ -18,7 +18,7 @@ impl KvClient {
         self.look(format!("/revision?at_ms={time_ms}")).await
     }
 
-    /// The same for some time ago, by the cluster's clock.
+    /// Like [`Self::revision_at`], for the time `ago` before the present on the cluster's clock.
     ///
     /// # Errors
     /// Those of [`Self::revision_at`].

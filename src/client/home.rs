@@ -1,9 +1,10 @@
-//! Paths that begin with `~`. A shell expands them in a word of its own, but not in a file or after `--flag=`.
+//! Expands paths that begin with `~`. A shell does that at the start of an argument, but not in a file or after
+//! `--flag=`.
 
 use std::path::{Path, PathBuf};
 
-/// Whether a path that begins with `~` names a file or a directory with content, as it is written. Such a path is never
-/// expanded, because the data would seem to be lost. One that cannot be inspected counts too.
+/// Whether a path with a literal `~` names a file or a directory that is not empty. Such a path is never expanded,
+/// because its data would seem to be lost. A path that cannot be inspected counts as in use.
 pub fn is_in_use(path: &Path) -> bool {
     match path.read_dir() {
         Ok(mut entries) => entries.next().is_some(),

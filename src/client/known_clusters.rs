@@ -1,4 +1,4 @@
-//! Which cluster answers at an address, remembered from one process to the next, as ssh remembers hosts.
+//! Remembers across processes which cluster answers at an address, as ssh remembers hosts.
 //!
 //! A directory holds one file for each address. It is named for the address and contains the cluster's id:
 //!
@@ -28,13 +28,13 @@ pub struct KnownClusters {
 }
 
 impl KnownClusters {
-    /// Remembers them in this directory, which is created when the first cluster is noted.
+    /// Stores the cluster IDs in this directory, which is created when the first ID is saved.
     pub fn in_dir(dir: impl Into<PathBuf>) -> Self {
         Self { dir: dir.into() }
     }
 
-    /// Remembers them for this user, as the command line does: in `aspen/clusters` below `$XDG_STATE_HOME` or
-    /// `~/.local/state`. None if the environment names no home.
+    /// Stores the cluster IDs where the command line does: in `aspen/clusters` under `$XDG_STATE_HOME` or
+    /// `~/.local/state`. Returns `None` if the environment names neither directory.
     pub fn of_user() -> Option<Self> {
         Some(Self::in_dir(state_home()?.join("clusters")))
     }
@@ -44,7 +44,7 @@ impl KnownClusters {
         fs::read_to_string(self.file_of(address)).ok()?.trim().parse().ok()
     }
 
-    /// Remembers the cluster of this address in place of any other.
+    /// Saves the cluster ID for this address, and replaces any earlier one.
     ///
     /// # Errors
     /// The errors of writing the file.

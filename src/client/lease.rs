@@ -1,7 +1,7 @@
-//! Leases, and the locks and offices that clients hold for as long as they have one.
+//! Leases, and the locks and elections that are built on them.
 //!
-//! Whoever has the oldest key under a name holds it. Clients of etcd build the same queues, and exclude each other and
-//! these.
+//! Each contender for a name puts a key with a lease under `NAME/`, and the client with the oldest key holds the name.
+//! etcd's clients build the same queues, so they can compete for a lock with this client.
 
 use std::time::Duration;
 
@@ -19,38 +19,39 @@ use super::{ClientError, KvClient, to_json};
 /// Renewals of a lease within its time to live.
 const RENEWALS_PER_TTL: u32 = 3;
 
-/// Attempts of a renewal that may wait at once. They cost a node little, and a load balancer can choose a failed member repeatedly.
+/// The most attempts of one renewal in flight. They cost a node little, and a load balancer may choose a failed member
+/// repeatedly.
 const RENEWAL_ATTEMPTS_COUNT: usize = 5;
 
-/// Pause before a failed renewal, or a failed look at the held key, is tried again.
+/// Pause before a failed renewal, or a failed check of the held key, is retried.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
 /// Time after which a watched key is read again. A member that lags would not show its deletion.
 const REREAD_INTERVAL: Duration = Duration::from_secs(10);
 
-/// A lease that this client keeps, with the key that it holds by it.
+/// The guard of a lock or a leadership: this client's lease, and the key that is attached to it.
 pub struct Held {
     client: KvClient,
     lease: LeaseForm,
     /// The key.
     pub key: Bytes,
-    /// The revision that created it.
+    /// The revision that created the key.
     pub created: Revision,
-    /// The lease can end from this time on, unless it is renewed before.
+    /// The earliest time at which the lease can expire, unless it is renewed.
     ends_at: Instant,
 }
 
 impl KvClient {
-    /// Grants a lease. Attempts of which the client hears nothing leave leases that expire.
+    /// Grants a lease. An attempt whose response is lost may leave an unused lease, which expires by itself.
     ///
     /// # Errors
-    /// See [`ClientError`]; so for all calls.
+    /// See [`ClientError`].
     pub async fn grant_lease(&self, ttl_s: u64, lease: Option<u64>) -> Result<LeaseForm, ClientError> {
         let body = to_json(&GrantForm { ttl_s, lease });
         self.send(self.call(Method::POST, "/leases", body, Repeat::Freely)).await
     }
 
-    /// Starts the time of a lease anew.
+    /// Renews a lease, which restarts its TTL.
     ///
     /// # Errors
     /// See [`ClientError`].
@@ -85,7 +86,8 @@ impl KvClient {
         self.send(self.call(Method::DELETE, format!("/leases/{lease}"), Bytes::new(), Repeat::Freely)).await
     }
 
-    /// Waits until this client holds a name, with a lease of its own. `value` is what others read there.
+    /// Waits until this client holds the lock or leadership `name`, with a new lease. Other clients can read `value` in
+    /// its key.
     ///
     /// It waits through any outage, but not past a recovery of the cluster. It keeps its place in the queue if its lease
     /// survives, and otherwise queues again.
@@ -126,8 +128,9 @@ impl KvClient {
         self.hold_or_resume(&name.into(), &value.into(), ttl_s, &mut None, give_up).await
     }
 
-    /// Like [`KvClient::hold_unless`], but stores the ID of its lease in `lease`. After an error, another call with that ID
-    /// returns to the same place in the queue, which would otherwise block the name until it expires.
+    /// Like [`KvClient::hold_unless`], but stores the ID of its lease in `lease`. After an error, another call with
+    /// that ID resumes at the same position in the queue. Otherwise the abandoned key would block the name until its
+    /// lease expires.
     ///
     /// # Errors
     /// Those of [`KvClient::hold_unless`].
@@ -149,7 +152,7 @@ impl KvClient {
             turn = Box::pin(self.renew_until_turn(name, &mut held)) => return turn.map(|()| Ok(held)),
             Some(holder) = Box::pin(other_holder) => holder?,
         };
-        // If this fails, the place in the queue expires with its lease.
+        // If this fails, the key leaves the queue when its lease expires.
         held.release().await.ok();
         Ok(Err(holder))
     }
@@ -162,7 +165,7 @@ impl KvClient {
         self.find_in_queue(name, |created| Some(-created)).await
     }
 
-    /// Takes a place in the queue of a name, or returns to the place of the lease `id`. The caller must await its turn.
+    /// Joins the queue of a name, or resumes at the position of the lease `id`. The caller must then wait for its turn.
     async fn enqueue(
         &self,
         name: &[u8],
@@ -200,7 +203,7 @@ impl KvClient {
             }
         };
         tokio::select! {
-            // A lease that may have ended counts more than a turn that has come.
+            // If both branches are ready, the lease may have expired, so the client must not take its turn.
             biased;
             lost = held.renew(Duration::ZERO) => return Err(lost),
             turn = Box::pin(turn) => turn?,
@@ -240,7 +243,7 @@ impl KvClient {
         }
     }
 
-    /// The key of a queue whose revision of creation has the highest rank.
+    /// Returns the key in a queue whose create revision has the highest `rank`. Keys without a rank are skipped.
     async fn find_in_queue(
         &self,
         name: &[u8],
@@ -267,7 +270,7 @@ impl Held {
         self.lease.lease
     }
 
-    /// The lease can end from this time on, unless it is renewed before.
+    /// The earliest time at which the lease can expire, unless it is renewed.
     pub fn ends_at(&self) -> Instant {
         self.ends_at
     }
@@ -277,9 +280,9 @@ impl Held {
         self.lost_but_for(Duration::ZERO).await
     }
 
-    /// Does the same as [`Held::lost`], but gives up while so much of the lease's time is left, in which the caller can
-    /// stop what needs the lease. Where the cluster says that the lease or the key is gone, nothing is left.
-    /// The same holds after a recovery of the cluster, which may have lost the key.
+    /// Like [`Held::lost`], but gives up on renewing when `left` of the TTL remains, so that the caller has time to
+    /// stop the work that needs the lease. No time remains if the cluster reports that the lease or the key is gone, or
+    /// after a recovery of the cluster, which may have lost the key.
     pub async fn lost_but_for(&mut self, left: Duration) -> ClientError {
         let (client, key, created) = (self.client.clone(), self.key.clone(), self.created);
         let deleted = async {
@@ -346,10 +349,10 @@ impl Held {
         }
     }
 
-    /// Sets another value for others to read.
+    /// Replaces the value of the held key. Returns `false`, and changes nothing, if the key is no longer held.
     ///
     /// # Errors
-    /// See [`ClientError`]. The first result says whether the key is still held.
+    /// See [`ClientError`].
     pub async fn proclaim(&self, value: impl Into<Bytes>) -> Result<bool, ClientError> {
         let put =
             PutRequest { lease: self.lease.lease.cast_signed(), ..PutRequest::new(self.key.clone(), value) };
@@ -365,7 +368,7 @@ impl Held {
         Ok(self.client.txn(txn).await?.succeeded())
     }
 
-    /// Lets go.
+    /// Releases the lock or leadership by revoking its lease.
     ///
     /// # Errors
     /// See [`ClientError`]. The lease then ends by itself.

@@ -1,18 +1,18 @@
 //! The client library: a cluster's key-value store over HTTP.
 //!
-//! A [`KvClient`] knows the addresses of some members. It asks the one that answered last, goes on to
-//! the others when that one fails, and follows a node that names the leader. A read or a renewal also goes
-//! to the next member after a second without an answer. Every write carries a session and a sequence, so the cluster applies it once however often
-//! it is sent; where the client cannot learn what became of a write, the error says so
-//! ([`ClientError::is_outcome_unknown`]) and never pretends that nothing happened.
+//! A [`KvClient`] knows the addresses of some members. It asks the member that answered last, fails over to the others,
+//! and follows a node's hint to the leader. A read or a renewal also goes to the next member after a second without an
+//! answer. Every write carries a session and a sequence number, so the cluster applies it once however often it is
+//! sent. If the client cannot learn whether a write took effect, the error says so
+//! ([`ClientError::is_outcome_unknown`]).
 //!
-//! It is a client of one cluster for its whole life: of the one that it was given
-//! ([`KvClientBuilder::cluster_id`]) or remembers ([`KvClientBuilder::known_clusters`]), or else of the one that
-//! answers first. A node that lost its data directory may have founded another cluster: such a node is passed over.
+//! A client uses one cluster for its whole life: the one that it was given ([`KvClientBuilder::cluster_id`]) or
+//! remembers ([`KvClientBuilder::known_clusters`]), or else the one that answers first. It skips nodes of any other
+//! cluster, such as a node that lost its data directory and bootstrapped a new cluster.
 //!
 //! # Invariants
-//! Every call ends within the client's timeout. At most `LANES_MAX_COUNT` writes of
-//! one client are in work; clones share that bound, the connections and the sessions.
+//! Every call ends within the client's timeout. A client has at most `LANES_MAX_COUNT` writes in flight. Its clones
+//! share that limit, the connections and the sessions.
 
 mod access;
 mod address;
@@ -78,24 +78,24 @@ use aspen_model::{
     ResponseOp, Revision, TxnRequest, limits, next_key, signed,
 };
 
-/// Time for a read or a write in all, retries included.
+/// Timeout for a read or a write, including retries.
 const TIMEOUT_MS: u64 = 20_000;
 
-/// Time in all, retries included, for an operation that waits for other nodes, such as adding a learner.
+/// Timeout, including retries, for an operation that waits for other nodes, such as adding a learner.
 const SLOW_TIMEOUT_MS: u64 = 45_000;
 
 /// Time for one attempt of such an operation. The node's own limit is shorter, so that its answer arrives
 /// first.
 const SLOW_ATTEMPT_TIMEOUT_MS: u64 = limits::HTTP_REQUEST_TIMEOUT_MS + 1_000;
 
-/// How often a write of a forgotten session is sent again with a newer `since`. A session is forgotten
-/// between two attempts only while thousands of clients write at once.
+/// The most retries, each with a newer `since`, of a write whose session the cluster may have forgotten. The cluster
+/// forgets sessions between two attempts only while thousands of clients write at once.
 const SINCE_MAX_RETRIES: usize = 5;
 
 const _: () = assert!(limits::CLIENT_ATTEMPT_TIMEOUT_MS * 2 < TIMEOUT_MS);
 const _: () = assert!(SLOW_ATTEMPT_TIMEOUT_MS < SLOW_TIMEOUT_MS);
 
-/// Any bytes go through.
+/// Keys and values are sent in base64, so that they may contain any bytes.
 const ENCODING: Encoding = Encoding::Base64;
 
 /// A client of one cluster. Clones are cheap and share everything.
@@ -128,7 +128,8 @@ pub struct KvClientBuilder {
     patience: Option<Patience>,
 }
 
-// The connector's trait objects would remove these two. The builder only stores it, so no panic leaves it half changed.
+// The connector's trait objects would cost the builder these two auto traits. The builder only stores the connector, so
+// a panic cannot leave it half changed.
 impl UnwindSafe for KvClientBuilder {}
 impl RefUnwindSafe for KvClientBuilder {}
 
@@ -154,27 +155,26 @@ impl KvClientBuilder {
         self
     }
 
-    /// Adds several.
+    /// Adds the addresses of several members.
     pub fn addresses(mut self, addresses: impl IntoIterator<Item = Address>) -> Self {
         self.addresses.extend(addresses);
         self
     }
 
-    /// Is served by this cluster alone. Without it, the client holds to the one that answers first.
+    /// Pins the client to this cluster. By default, the client is pinned to the cluster that answers first.
     pub fn cluster_id(mut self, cluster_id: ClusterId) -> Self {
         self.cluster_id = Some(cluster_id);
         self
     }
 
-    /// Remembers which cluster answers at the addresses, and is served by the same one when the program runs
-    /// again. A cluster that is named by [`KvClientBuilder::cluster_id`] takes the place of the remembered one once
-    /// it answers.
+    /// Saves which cluster answers at the addresses, so that the next run of the program is pinned to the same cluster.
+    /// A cluster that is given to [`KvClientBuilder::cluster_id`] replaces the saved one once it answers.
     pub fn known_clusters(mut self, known: KnownClusters) -> Self {
         self.known_clusters = Some(known);
         self
     }
 
-    /// Bears this token.
+    /// Sends this bearer token with each request.
     pub fn token(mut self, token: HttpToken) -> Self {
         self.token = Some(token);
         self
@@ -198,14 +198,14 @@ impl KvClientBuilder {
         self
     }
 
-    /// Bounds every call, retries included.
+    /// Sets the timeout of every call, including retries.
     pub fn timeout(mut self, timeout: Duration) -> Self {
         self.timeout = Some(timeout);
         self
     }
 
-    /// Gives up soon where waiting seldom helps, for a person who would rather learn what is wrong: if nobody
-    /// listens at any address, or no node that answers finds a quorum.
+    /// Fails early if no address accepts connections, or if no answering node finds a quorum. This suits interactive
+    /// use, in which a prompt error is more useful than a long wait.
     pub fn impatient(mut self) -> Self {
         self.patience = Some(Patience::OF_PEOPLE);
         self
@@ -217,7 +217,7 @@ impl KvClientBuilder {
         self
     }
 
-    /// The client. Nothing is sent yet.
+    /// Builds the client. Nothing is sent yet.
     ///
     /// # Errors
     /// [`BuildError`].
@@ -239,12 +239,12 @@ impl KvClientBuilder {
 }
 
 impl KvClient {
-    /// A client to be given addresses and more.
+    /// Returns a builder, which needs at least one address.
     pub fn builder() -> KvClientBuilder {
         KvClientBuilder::default()
     }
 
-    /// The cluster that this client is served by, once it is known.
+    /// The ID of this client's cluster, once it is known.
     pub fn cluster_id(&self) -> Option<ClusterId> {
         self.inner.http.cluster_id()
     }
@@ -252,7 +252,7 @@ impl KvClient {
     /// Reads a key, linearizably.
     ///
     /// # Errors
-    /// See [`ClientError`]; so for all calls.
+    /// See [`ClientError`].
     pub async fn get(&self, key: impl Into<Bytes>) -> Result<Option<KeyValue>, ClientError> {
         let reply = self.read(RangeRequest::get(key)).await?;
         Ok(reply.range.kvs.into_iter().next())
@@ -266,7 +266,7 @@ impl KvClient {
         self.read(range.into()).await
     }
 
-    /// Runs any read that JSON can say.
+    /// Runs any read that the HTTP API can express.
     ///
     /// # Errors
     /// See [`ClientError`].
@@ -274,8 +274,8 @@ impl KvClient {
         self.read_until(request, Deadline::after(self.inner.timeout)).await
     }
 
-    /// Runs a read as of `revision`, in place of the request's own. Revision 0 is the state before the first write here;
-    /// in a request it means the newest.
+    /// Runs a read at `revision`, and ignores the request's own revision. Here, revision 0 is the state before the
+    /// first write, whereas in a request it means the newest revision.
     ///
     /// # Errors
     /// See [`ClientError`].
@@ -333,7 +333,7 @@ impl KvClient {
         self.delete_range(KeyRange::prefix(prefix)).await
     }
 
-    /// Deletes the keys of a range, in the same way.
+    /// Deletes the keys of a range. Like [`Self::delete_prefix`], it may need several writes.
     ///
     /// # Errors
     /// See [`ClientError`].
@@ -355,7 +355,7 @@ impl KvClient {
                         && !refused.is_outcome_unknown()
                         && (is_all || part_keys > 1) =>
                 {
-                    // A part is still too much where its values are long.
+                    // Even a part of the range can be too large if its values are long.
                     if !is_all {
                         part_keys = (part_keys / 2).max(1);
                     }
@@ -368,7 +368,7 @@ impl KvClient {
         }
     }
 
-    /// The range with its first keys alone, of which there are so many.
+    /// Returns the start of `range` that contains at most its first `keys` keys.
     async fn first_of(
         &self,
         range: &KeyRange,
@@ -402,7 +402,8 @@ impl KvClient {
         self.write(Request::new(txn), Deadline::after(self.inner.timeout)).await
     }
 
-    /// Makes a revision the oldest that can be read, unless a newer one is already.
+    /// Compacts the history, so that `revision` is the oldest readable one. It does nothing if a later revision is the
+    /// oldest already.
     ///
     /// # Errors
     /// See [`ClientError`].
@@ -430,8 +431,8 @@ impl KvClient {
         result
     }
 
-    /// Learns a revision before the first write, by any member's word. A cluster that has forgotten sessions refuses a
-    /// write that is sent again, unless its client had seen a revision before it sent it first.
+    /// Reads a revision from any member before the first write. A cluster that has forgotten sessions accepts the retry
+    /// of a write only if the client had seen a revision before the first attempt.
     async fn see_a_revision(&self, deadline: Deadline) -> Result<(), ClientError> {
         let read = RangeRequest { serializable: true, ..RangeRequest::get(next_key(b"")) };
         match self.read_until(read, deadline).await {
@@ -444,8 +445,8 @@ impl KvClient {
         }
     }
 
-    /// Sends a write in its lane. A session that the cluster may have forgotten is no obstacle to a
-    /// write that was never sent before: it then goes out with a newer `since`.
+    /// Sends a write in the session of its slot. If the cluster may have forgotten the session, and no earlier attempt
+    /// can have taken effect, the write is sent again with a newer `since`.
     async fn write_in(
         &self,
         lane: &Lane<'_>,
@@ -484,8 +485,8 @@ impl KvClient {
     }
 }
 
-/// The `since` to send a write again with that was refused for its session, if it certainly was not
-/// applied by an earlier attempt.
+/// Returns the `since` for retrying a write that was refused with `session_expired`. Returns `None` for other errors,
+/// and if an earlier attempt may have been applied.
 fn newer_since(error: &ClientError) -> Option<Revision> {
     match error {
         ClientError::Refused { error, outcome_unknown: None, .. } if error.code == "session_expired" => {
@@ -495,8 +496,8 @@ fn newer_since(error: &ClientError) -> Option<Revision> {
     }
 }
 
-/// A reply with its keys and values decoded. It is decoded where it is parsed, so that one which cannot
-/// be understood counts as an attempt of unknown outcome.
+/// A reply with its keys and values decoded. Decoding is part of parsing, so that a reply which cannot be decoded
+/// counts as an attempt with an unknown outcome.
 struct Decoded<T>(T);
 
 impl<'de> Deserialize<'de> for Decoded<Reply> {

@@ -23,7 +23,7 @@ pub struct Login {
 }
 
 impl Login {
-    /// Sends nothing yet.
+    /// Stores the credentials. The client logs in when it first needs a token.
     pub fn new(name: impl Into<String>, password: impl Into<String>) -> Self {
         Self { name: name.into(), password: password.into(), session: Arc::default() }
     }
@@ -67,7 +67,8 @@ fn token<'de, D: Deserializer<'de>>(deserializer: D) -> Result<HttpToken, D::Err
     HttpToken::new(&String::deserialize(deserializer)?).map_err(D::Error::custom)
 }
 
-/// Whether an expired token can be the cause. A node without a token of its own then judges the sender by its uid.
+/// Whether an expired token can have caused the error. That includes `not_operator`: a node that has no token
+/// configured falls back to checking the sender's uid.
 pub(super) fn may_have_expired(error: &ClientError) -> bool {
     matches!(error.code(), "unauthenticated" | "unauthorized" | "not_operator")
         || matches!(error, ClientError::NotUnderstood { status: 401, .. })

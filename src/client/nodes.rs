@@ -1,6 +1,6 @@
-//! Single nodes over HTTP, each through whichever node answers.
+//! Operations on a single node. Any member forwards them to that node.
 //!
-//! All operations can be repeated: what is done already is done again, or found done.
+//! All of them are safe to retry: the node repeats the work, or finds it done.
 
 use aspen_model::json::{LogFilterForm, TransferLeaderForm};
 use aspen_model::{Election, FilesCompacted, LogFilterSet, NodeId, NodeReport, SnapshotMade};
@@ -11,15 +11,15 @@ use super::request::Repeat;
 use super::{ClientError, KvClient, to_json};
 
 impl KvClient {
-    /// How a node is.
+    /// Returns a node's report on its own state.
     ///
     /// # Errors
-    /// See [`ClientError`]; so for all calls.
+    /// See [`ClientError`].
     pub async fn node_report(&self, node_id: NodeId) -> Result<NodeReport, ClientError> {
         self.look(format!("/nodes/{node_id}")).await
     }
 
-    /// Has a node make a snapshot of its state, and waits for it.
+    /// Makes a node take a snapshot of its state, and waits until it is done.
     ///
     /// # Errors
     /// See [`ClientError`].
@@ -27,7 +27,7 @@ impl KvClient {
         self.operate(node_id, "snapshot", Bytes::new()).await
     }
 
-    /// Has a node copy its state into a smaller file, and waits for it.
+    /// Makes a node defragment its state file, and waits until it is done.
     ///
     /// # Errors
     /// See [`ClientError`].
@@ -35,7 +35,7 @@ impl KvClient {
         self.operate(node_id, "compact-files", Bytes::new()).await
     }
 
-    /// Has a node stand for election. A leader that a majority hears stays.
+    /// Makes a node start an election. A leader that still reaches a majority stays the leader.
     ///
     /// # Errors
     /// See [`ClientError`].
@@ -43,7 +43,7 @@ impl KvClient {
         self.operate(node_id, "elect", Bytes::new()).await
     }
 
-    /// Has a node, which leads, hand the leadership over.
+    /// Makes a node transfer its leadership. The node must be the leader.
     ///
     /// # Errors
     /// See [`ClientError`].
@@ -55,7 +55,7 @@ impl KvClient {
         self.operate(node_id, "transfer-leader", to_json(&TransferLeaderForm { to })).await
     }
 
-    /// Has a node log by another filter, or by the configured one.
+    /// Sets a node's log filter. `None` restores the configured filter.
     ///
     /// # Errors
     /// See [`ClientError`].
@@ -67,7 +67,7 @@ impl KvClient {
         self.operate(node_id, "log-filter", to_json(&LogFilterForm { filter })).await
     }
 
-    /// All that somebody needs who is to find out what is wrong with a node, as a JSON object.
+    /// Returns a node's support bundle: a JSON object with the information for diagnosing its problems.
     ///
     /// # Errors
     /// See [`ClientError`].

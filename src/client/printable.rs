@@ -1,5 +1,5 @@
-//! Makes text from users and servers safe to show. Terminals and logs call it where they write, so that the code that
-//! builds a message need not.
+//! Makes text from users and servers safe to show. The code that writes to a terminal or a log calls this module, so
+//! the code that builds a message need not.
 //!
 //! # Invariants
 //! - Escaped text cannot move the cursor, send a command to a terminal, or reorder the text around it.
@@ -29,7 +29,7 @@ pub fn lines(text: &str) -> String {
     escape(&text.replace("\r\n", "\n"), &['\n', '\t'], byte_escapes)
 }
 
-/// JSON with the same meaning. Serializers escape only the characters below U+0020.
+/// Escapes JSON text without changing its meaning. Serializers escape only the characters below U+0020.
 pub fn json(text: &str) -> String {
     escape(text, &['\n'], |character| format!("\\u{:04x}", u32::from(character)))
 }

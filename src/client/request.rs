@@ -33,14 +33,15 @@ use crate::token::HttpToken;
 /// Time after which a program's call fails while no address accepts connections. A node restarts faster.
 pub(super) const ABSENT_TIMEOUT_MS: u64 = 5_000;
 
-/// Time after which a call fails while no address accepts connections, where a person waits. A node starts faster.
+/// Time after which an interactive call fails while no address accepts connections. A node starts faster.
 const ABSENT_SHORT_TIMEOUT_MS: u64 = 750;
 
-/// Time after which a call fails while the nodes report that there is no quorum, where a person waits. A node
-/// looks for a quorum for longer than this, so one answer of each node is enough.
+/// Time after which an interactive call fails while the nodes report that there is no quorum. A node waits longer than
+/// this for a quorum, so one answer from each node is enough.
 const QUORUM_SHORT_TIMEOUT_MS: u64 = 4_000;
 
-/// Attempts of a read that may wait at a client's only address. More would multiply the load of a node that is merely slow.
+/// The most attempts of one read in flight at a client's only address. More would multiply the load on a node that is
+/// merely slow.
 const READ_ATTEMPTS_COUNT: usize = 2;
 
 /// Largest reply. A full page in base64 is under 6 MiB, and its records take as much again.
@@ -57,11 +58,11 @@ const _: () = assert!(limits::RANGE_MAX_BYTES * 4 < REPLY_MAX_BYTES);
 pub(super) enum Repeat {
     /// It is a read or a renewal, so it may even go to a second member while the first one has not answered.
     Concurrently,
-    /// It has the same effect each time, if any.
+    /// It is idempotent, so it can be sent again once an attempt has failed.
     Freely,
-    /// The cluster knows it again and applies it once.
+    /// It has a session, by which the cluster recognizes a retry and applies the request only once.
     WithSession,
-    /// It cannot.
+    /// It must not be sent again.
     Never,
 }
 
@@ -75,13 +76,15 @@ pub(super) struct Call {
     pub(super) path: Path,
     pub(super) body: Bytes,
     pub(super) repeat: Repeat,
-    /// While a [`Repeat::Concurrently`] request has no answer, its addresses are asked again until it has had so many attempts.
+    /// While a [`Repeat::Concurrently`] request has no answer, its addresses are asked again, up to this number of
+    /// attempts.
     pub(super) attempts_count: usize,
-    /// The effect that it has, if any.
+    /// The effect that an error reports if the outcome is unknown.
     pub(super) effect: Effect,
-    /// Whether it is meant for a node whichever cluster that belongs to.
+    /// Whether a node of any cluster may serve the request, and not only one of the pinned cluster.
     pub(super) of_any_cluster: bool,
-    /// Whether the client first looks for a member that is ready, because a bad member would cost this request too much.
+    /// Whether the client first probes for a ready member, because an attempt at a failed member would be slow or could
+    /// not be retried.
     pub(super) probes_first: bool,
     /// Whether a member without a leader must refuse it.
     pub(super) needs_leader: bool,
@@ -89,7 +92,7 @@ pub(super) struct Call {
     pub(super) is_stream: bool,
     /// The HTTP trailer in which a streamed reply may end with its error.
     pub(super) error_trailer: Option<&'static str>,
-    /// A status besides success whose body is the answer.
+    /// An error status whose body is parsed as a normal reply, such as 503 from `/health`.
     pub(super) also_answer: Option<StatusCode>,
     /// Set for a route of etcd's gateway, whose errors are then translated.
     pub(super) gateway: Option<Subject>,
@@ -100,7 +103,7 @@ pub(super) struct Call {
 }
 
 impl Call {
-    /// A read or a write, with the time for one attempt that fits it.
+    /// Prepares a request with the attempt timeout of an ordinary read or write.
     pub(super) fn new(
         method: Method,
         path: impl Into<Path>,
@@ -131,22 +134,22 @@ impl Call {
     }
 }
 
-/// How long a call goes on where another attempt is unlikely to help.
+/// How long a call keeps retrying after failures that a retry is unlikely to resolve.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Patience {
-    /// While nobody listens at any address.
+    /// The limit while no address accepts connections.
     pub(super) absent: Duration,
-    /// While no node that answers finds a quorum. A node looks for one for
-    /// [`limits::REQUEST_TIMEOUT_MS`] before it says so.
+    /// The limit while no answering node finds a quorum. A node waits [`limits::REQUEST_TIMEOUT_MS`] for one before it
+    /// answers.
     pub(super) without_quorum: Duration,
 }
 
 impl Patience {
-    /// For programs: a node may be restarted, and a cluster between sites may elect a leader.
+    /// For programs, which should outlast a node's restart, or an election in a cluster that spans sites.
     pub(super) const OF_PROGRAMS: Self =
         Self { absent: Duration::from_millis(ABSENT_TIMEOUT_MS), without_quorum: Duration::MAX };
 
-    /// For people, who rather learn what is wrong.
+    /// For interactive use, in which a prompt error is more useful than a long wait.
     pub(super) const OF_PEOPLE: Self = Self {
         absent: Duration::from_millis(ABSENT_SHORT_TIMEOUT_MS),
         without_quorum: Duration::from_millis(QUORUM_SHORT_TIMEOUT_MS),
@@ -212,7 +215,7 @@ impl Http {
         }
     }
 
-    /// Where members may be asked.
+    /// The addresses of the members, in the order in which they are tried.
     pub(super) fn addresses(&self) -> Vec<Address> {
         self.targets.in_order()
     }
@@ -222,7 +225,7 @@ impl Http {
         self.cluster.id()
     }
 
-    /// Sends the request once, and calls `on_data` for each piece of the answer.
+    /// Sends the request once, and calls `on_data` for each chunk of the response.
     async fn attempt(&self, pool: &Pool, call: &Call, address: &Address, on_data: impl Fn()) -> Attempt {
         let mut request = self.request(call, address);
         let connection = capture_connection(&mut request);
@@ -268,7 +271,7 @@ impl Http {
     }
 }
 
-/// The outcome of an attempt that has failed before the head of an answer.
+/// The outcome of an attempt that failed before the response's headers arrived.
 fn failure(error: &hyper_util::client::legacy::Error) -> Attempt {
     let reason = with_causes(error);
     if refuses_certificate(error) {
@@ -281,7 +284,7 @@ fn failure(error: &hyper_util::client::legacy::Error) -> Attempt {
     }
 }
 
-/// Takes the rest of an answer, which has a bound. It calls `on_data` for each piece.
+/// Reads the body of a response, up to `REPLY_MAX_BYTES`. It calls `on_data` for each chunk.
 async fn take(
     response: Response<Incoming>,
     stray: Option<Stray>,
@@ -289,7 +292,7 @@ async fn take(
 ) -> Result<Attempt, Attempt> {
     let status = response.status();
     if let Some(stray) = stray.filter(|_| status.is_success()) {
-        // The body is of no use, but the status says that the request was carried out there.
+        // The body is not needed: the status already shows that the other cluster ran the request.
         return Ok(Attempt::Astray { stray, status, body: Bytes::new() });
     }
     let body = Limited::new(

@@ -1,7 +1,7 @@
 //! The outcome of one attempt, and what to do next.
 //!
-//! The question that matters for a write is whether it may have taken effect. It has not where no node
-//! saw it, and where the node that answered says so; it may have in every other case.
+//! For a write, the question is whether it may have taken effect. It has not if no node received it, or if the node
+//! that answered says so. In every other case it may have.
 
 use aspen_model::json::{ErrorBody, ErrorForm, OTHER_CLUSTER};
 use bytes::Bytes;
@@ -15,20 +15,20 @@ use crate::codes::{NO_QUORUM, REMOVED, UNCERTAIN, may_pass};
 use crate::error::Stray;
 use crate::unix_socket::is_denial;
 
-/// Transient failures that the node itself does not get over by waiting: only another node may do better.
+/// Transient codes that a retry at the same node will not resolve. Only another node may succeed.
 const LASTING: [&str; 5] = ["not_initialized", "disk_stalled", "member_refused", REMOVED, OTHER_CLUSTER];
 
 /// The outcome of one attempt.
 pub(super) enum Attempt {
-    /// Something answered.
+    /// A server sent a complete response.
     Answered { status: StatusCode, body: Bytes },
-    /// A node of another cluster did.
+    /// A node of another cluster answered.
     Astray { stray: Stray, status: StatusCode, body: Bytes },
     /// A node has begun to send the stream that was asked for.
     Opened(Incoming),
-    /// No node got to see it.
+    /// No node received the request.
     NotSent { reason: String },
-    /// It went out, and nothing whole came back.
+    /// The request was sent, but no complete response came back.
     NoAnswer { reason: String },
 }
 
@@ -38,7 +38,7 @@ impl Attempt {
         if let Self::Answered { status, .. } = self { Some(*status) } else { None }
     }
 
-    /// Whether a node of the cluster, or what stands in its place, got to see it.
+    /// Whether the request may have reached a node of the client's cluster, or a proxy in front of one.
     pub(super) fn was_heard(&self) -> bool {
         !matches!(self, Self::NotSent { .. } | Self::Astray { .. })
     }
@@ -46,51 +46,52 @@ impl Attempt {
 
 /// The next step after an attempt.
 pub(super) enum Verdict<R> {
-    /// It is answered.
+    /// The request has succeeded.
     Done(R),
-    /// Another attempt would end the same.
+    /// A retry would fail in the same way. `unsure` is set if the request may have taken effect.
     Fail { error: ClientError, unsure: bool },
-    /// Another attempt may do better.
+    /// A retry may succeed.
     Again(Again),
 }
 
-/// Whether a further attempt at a node may do better, from never to likely.
+/// How likely a retry at the same node is to succeed, in ascending order.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Hope {
-    /// No amount of waiting forms a cluster, brings a removed node back, or opens a socket to this user.
+    /// Waiting does not help, for example if the cluster is not bootstrapped, the node was removed, or the socket
+    /// denies this user.
     #[default]
     None,
-    /// Nobody listens there, or the node has used up its time for the request already.
+    /// The address accepts no connections, or the node has already waited out its own timeout.
     Little,
     /// The cause may be gone with the next attempt.
     Fair,
 }
 
-/// Why another attempt may do better.
+/// A failed attempt that may be retried.
 pub(super) struct Again {
     /// The node's own error, if a node answered.
     pub(super) error: Option<ClientError>,
-    /// The error for logs, also where no node answered.
+    /// A description of the failure for logs. It is set even if no node answered.
     pub(super) reason: String,
-    /// Where to go.
+    /// The leader's address, if the node named one.
     pub(super) leader: Option<Address>,
     /// Whether the request may have taken effect.
     pub(super) unsure: bool,
 }
 
 impl Again {
-    /// For a refusal that another member may not share.
+    /// Allows a retry after a refusal, because another member may accept the request.
     pub(super) fn after(error: ClientError) -> Self {
         Self { reason: error.to_string(), error: Some(error), leader: None, unsure: false }
     }
 
-    /// The hope for the next attempt at the same node.
+    /// How likely a retry at the same node is to succeed.
     pub(super) fn hope(&self) -> Hope {
         match &self.error {
             Some(error) if LASTING.contains(&error.code()) || !error.is_unavailable() => Hope::None,
             Some(error) if [NO_QUORUM, "read_timed_out"].contains(&error.code()) => Hope::Little,
             None if is_denial(&self.reason) => Hope::None,
-            // No node got to see it.
+            // No node received the request.
             None if !self.unsure => Hope::Little,
             _ => Hope::Fair,
         }
@@ -108,7 +109,7 @@ impl Again {
     }
 }
 
-/// Judges an attempt; `also_answer` is a status besides success that carries an answer.
+/// Decides what follows an attempt. `also_answer` is an error status whose body is parsed as a normal reply.
 pub(super) fn judge<R: DeserializeOwned>(
     also_answer: Option<StatusCode>,
     address: &Address,
@@ -133,7 +134,7 @@ pub(super) fn judge<R: DeserializeOwned>(
     }
     match refusal {
         Ok(form) => judge_refusal(address, form.error),
-        // A proxy in between, whose node may have got the request.
+        // The error probably comes from a proxy, which may have passed the request on to a node.
         Err(_) if status.is_server_error() => {
             let reason = "the body is not an Aspen error".to_owned();
             let error = Some(not_understood(address, status, reason.clone()));
@@ -176,8 +177,8 @@ pub(super) fn judge_membership(
     Verdict::Again(Again { error: None, reason: "no member answers".to_owned(), leader: None, unsure: false })
 }
 
-/// An answer of another cluster says nothing of the own one, but whether the request was carried out there: a
-/// first one may have gone out before the client knew which cluster to ask for.
+/// Judges a response from another cluster, which is always a failure. The response matters only for whether that
+/// cluster ran the request, which can happen if it was sent before the client knew its own cluster's ID.
 fn astray<R>(address: &Address, stray: Stray, status: StatusCode, body: &[u8]) -> Verdict<R> {
     let refusal = serde_json::from_slice::<ErrorForm>(body).ok();
     let unsure = match refusal.map(|form| judge_refusal::<R>(address, form.error)) {

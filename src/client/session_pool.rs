@@ -1,12 +1,12 @@
-//! Sessions for writes in parallel.
+//! The sessions of concurrent writes.
 //!
-//! The cluster applies each (session, sequence) once, as long as a session has at most one write in
-//! work. So every write in work has a session of its own, its lane. A lane whose last write ended
-//! serves the next one, with a sequence higher by one. A lane whose write has an unknown outcome is
-//! dropped, also when the call was dropped midway: that write may still be on its way.
+//! The cluster applies each (session, sequence) once, provided that a session has at most one write in flight. So every
+//! write in flight takes a slot with a session of its own. Once the write's outcome is known, the session serves
+//! another write, with the next sequence number. If the outcome is unknown, or the call was cancelled, the session is
+//! discarded, because the write may still arrive.
 //!
 //! # Invariants
-//! At most `LANES_MAX_COUNT` lanes at a time; further writes wait for one.
+//! At most `LANES_MAX_COUNT` slots are taken at a time. Further writes wait for one.
 
 use std::sync::Mutex;
 
@@ -14,7 +14,7 @@ use aspen_model::{Revision, limits};
 use tokio::sync::{Semaphore, SemaphorePermit};
 use uuid::Uuid;
 
-/// Writes that one client has in work at a time. Each needs a session of its own in the cluster.
+/// The most writes that one client has in flight. Each needs a session of its own in the cluster.
 pub(super) const LANES_MAX_COUNT: usize = 256;
 
 const _: () = assert!((LANES_MAX_COUNT as u64) * 8 < limits::SESSIONS_MAX_COUNT);
@@ -31,7 +31,7 @@ struct Session {
     last_sequence: u64,
 }
 
-/// The right to have one write in work. Dropping it gives the session up.
+/// A permit for one write in flight, with its session. Dropping the slot discards the session.
 #[derive(Debug)]
 pub(super) struct Lane<'a> {
     session: Session,
@@ -43,7 +43,7 @@ impl Lanes {
         Self { idle: Mutex::default(), slots: Semaphore::new(LANES_MAX_COUNT) }
     }
 
-    /// A lane for the next write, once one is free.
+    /// Waits for a free slot, and returns it with the next sequence number of its session.
     pub(super) async fn take(&self) -> Lane<'_> {
         let slot = self.slots.acquire().await.expect("the semaphore is never closed");
         let session = self.lock().pop().unwrap_or_else(|| Session { id: Uuid::new_v4(), last_sequence: 0 });
@@ -51,7 +51,7 @@ impl Lanes {
         Lane { session: Session { last_sequence, ..session }, _slot: slot }
     }
 
-    /// The lane's write ended, one way or the other: its session can serve the next one.
+    /// Returns a session to the pool. The caller must know whether the slot's write took effect.
     pub(super) fn settle(&self, lane: Lane<'_>) {
         let mut idle = self.lock();
         assert!(idle.len() < LANES_MAX_COUNT, "there are no more sessions than slots");
@@ -64,7 +64,7 @@ impl Lanes {
 }
 
 impl Lane<'_> {
-    /// The session and sequence that make the lane's write safe to send again.
+    /// The session and sequence number that make the slot's write safe to retry.
     pub(super) fn session(&self, since: Revision) -> aspen_model::Session {
         aspen_model::Session::of(self.session.id, self.session.last_sequence, since)
     }

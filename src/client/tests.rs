@@ -1,4 +1,4 @@
-//! The client against servers that answer as they are told.
+//! Tests the client against fake nodes with scripted responses.
 
 mod clusters;
 mod failover;
@@ -29,7 +29,7 @@ const FIRST_SEEN: u64 = 1;
 /// What the fake node does with one request.
 enum Act {
     Answer(u16, Json),
-    /// Answers once it is told to.
+    /// Answers once it is notified.
     AnswerLater(Arc<Notify>, u16, Json),
     /// Takes the request and closes the connection.
     HangUp,
@@ -37,12 +37,12 @@ enum Act {
     Hang,
 }
 
-/// A node that plays its acts in order, the last one for ever, and keeps the requests.
+/// A node that performs one act for each request, repeats its last answer, and records the requests.
 #[derive(Clone)]
 struct FakeNode {
     address: SocketAddr,
     requests: Arc<Mutex<Vec<Json>>>,
-    /// The cluster that each of them was meant for.
+    /// The cluster that each request named in its header.
     meant_for: Arc<Mutex<Vec<Option<ClusterId>>>>,
 }
 
@@ -70,7 +70,7 @@ impl FakeNode {
         let (seen, meant) = (requests.clone(), meant_for.clone());
         let router = Router::new().fallback(async move |headers: HeaderMap, body: Body| {
             let request = serde_json::from_slice(&body).unwrap_or(Json::Null);
-            // A client reads a revision before its first write. It learns nothing else here.
+            // A client reads a revision before its first write. That read is not recorded, and uses no act.
             if request["consistency"] == "stale" {
                 let found = json!({"revision": FIRST_SEEN, "kvs": [], "more": false});
                 return (StatusCode::OK, HeaderMap::new(), axum::Json(found));

@@ -1,7 +1,7 @@
-//! Text as editors, mail programs and Windows save it.
+//! Reads text in the forms in which editors, mail programs and Windows save it.
 //!
-//! Every text file of an operator is read through this module, so that it gives the same result as a clean file, or an
-//! error that names the cause. Keys and values of the store are bytes, and must never pass through it.
+//! Every text file from an operator is read through this module. The result is the same as for plain UTF-8, or an error
+//! that names the cause. Keys and values of the store are bytes, and must never pass through it.
 //!
 //! # Invariants
 //! No error quotes the text, which may be a secret.
@@ -74,7 +74,8 @@ fn validate(bytes: &[u8]) -> Result<&str, EncodingError> {
 /// # Errors
 /// The bytes are UTF-32, or invalid UTF-16.
 pub fn to_utf8(bytes: &[u8]) -> Result<Cow<'_, [u8]>, EncodingError> {
-    // Without a mark, the zero bytes of a first ASCII character show the encoding. No text has them in UTF-8.
+    // Without a byte order mark, the zero bytes of a leading ASCII character show the encoding. UTF-8 text has no zero
+    // bytes.
     match bytes {
         [0xef, 0xbb, 0xbf, rest @ ..] => Ok(rest.into()),
         [0xff, 0xfe, 0, 0, ..]
@@ -104,7 +105,7 @@ pub fn lines(text: &str) -> impl Iterator<Item = &str> + Clone {
     text.split(['\r', '\n']).map(|line| line.trim_matches(is_blank)).filter(|line| !line.is_empty())
 }
 
-/// The same without comments, which are lines that begin with `#`.
+/// Like [`lines`], but without comments, which are lines that begin with `#`.
 pub fn content_lines(text: &str) -> impl Iterator<Item = &str> + Clone {
     lines(text).filter(|line| !line.starts_with('#'))
 }
@@ -118,7 +119,8 @@ pub fn secret_lines(text: &str) -> Vec<&str> {
     content_lines(text).collect()
 }
 
-/// Whether a line has no space, and a part between hyphens and dots that is no word: it is long, and has a digit.
+/// Whether a line looks like a generated secret: it has no space, and one of its parts between `-`, `_` and `.` has at
+/// least 10 bytes and a digit.
 fn looks_generated(line: &str) -> bool {
     let is_no_word = |part: &str| part.len() >= 10 && part.contains(|c: char| c.is_ascii_digit());
     !line.contains(is_blank) && line.split(['-', '_', '.']).any(is_no_word)
@@ -133,14 +135,14 @@ fn unquoted(text: &str) -> Option<&str> {
     QUOTES.iter().find_map(|&(open, close)| text.strip_prefix(open)?.strip_suffix(close))
 }
 
-/// A key or a ticket in hex or base32, as it was printed: in lower case, and without comments, line breaks, spaces or
-/// quotes.
+/// Restores a key or a ticket in hex or base32 to its printed form: lower case, without comments, line breaks, spaces
+/// or quotes.
 pub fn encoded_word(text: &str) -> String {
     let word: String = content_lines(text).flat_map(str::chars).filter(|c| !is_blank(*c)).collect();
     unquoted(&word).unwrap_or(&word).to_ascii_lowercase()
 }
 
-/// Names the first character that looks like ASCII or like nothing, and says what to do about it.
+/// Describes the first non-ASCII character that is invisible or resembles an ASCII one, and says what to do about it.
 pub fn lookalike(text: &str) -> Option<String> {
     text.chars().find_map(describe_lookalike)
 }
@@ -164,7 +166,7 @@ fn describe_lookalike(c: char) -> Option<String> {
 /// # Errors
 /// The parser's error, as [`explain_json`] returns it.
 pub fn from_json<T: DeserializeOwned>(bytes: &[u8]) -> serde_json::Result<T> {
-    // The parser refuses what cannot be converted, and its error has a position.
+    // Bytes that cannot be converted go to the parser unchanged, because its error includes a position.
     let json = to_utf8(bytes).unwrap_or(Cow::Borrowed(bytes));
     serde_json::from_slice(&json).map_err(|error| explain_json(&json, error))
 }

@@ -36,7 +36,7 @@ const PEM_FILE_MAX_BYTES: u64 = 16 * 1024 * 1024;
 /// Time to connect to one address. After that, the next address is more likely to answer.
 pub(crate) const CONNECT_TIMEOUT_MS: u64 = 2_000;
 
-/// The cryptography of the client port and of its clients.
+/// The cryptography provider for TLS, which the node's client port and this client share.
 pub fn provider() -> Arc<CryptoProvider> {
     #[allow(deprecated, reason = "ring lacks post-quantum algorithms, but iroh uses it too")]
     let provider = ring::default_provider();
@@ -48,7 +48,7 @@ pub fn provider() -> Arc<CryptoProvider> {
 /// The PEM files of a client.
 #[derive(Clone, Debug, Default)]
 pub struct TlsFiles {
-    /// The authorities that sign the certificates of nodes; absent: those of the system.
+    /// The file of the CAs that sign the nodes' certificates. Without it, the system's CAs are trusted.
     pub authorities: Option<PathBuf>,
     /// The client's certificate and its key, for nodes that ask for one.
     pub identity: Option<(PathBuf, PathBuf)>,
@@ -82,7 +82,7 @@ impl TlsFileError {
         Self::new(key, format!("it is not a key for the certificate in {} ({error})", certificate.display()))
     }
 
-    /// The error of a malformed certificate that has `before` others before it.
+    /// The error for a malformed certificate. `before` is the number of certificates that precede it in the file.
     fn of_entry(path: &Path, before: usize) -> Self {
         Self::new(path, format!("its certificate number {} is truncated or malformed", before + 1))
     }
@@ -137,8 +137,8 @@ pub fn identity(
     possession::pair(chain, key, &provider())
 }
 
-/// Reads the certificates of authorities. Unlike [`CaFile`], the result lets each of them sign others, whatever
-/// its dates and limits.
+/// Reads CA certificates. Unlike [`CaFile`], the result lets each of them sign others, whatever its dates and
+/// constraints.
 ///
 /// # Errors
 /// If the file cannot be read, or one of them is malformed.
@@ -180,7 +180,7 @@ pub(crate) fn refuses_certificate(error: &(dyn Error + 'static)) -> bool {
 pub struct Connector(pub HttpsConnector<HttpConnector>);
 
 impl Connector {
-    /// Reads the files. The authorities of the system are read only if one of the addresses needs them.
+    /// Reads the files. The system's CAs are read only if one of the addresses needs them.
     ///
     /// # Errors
     /// If a file cannot be used.
@@ -188,7 +188,7 @@ impl Connector {
         Self::with(Self::authorities(files, addresses)?, files, Vec::new())
     }
 
-    /// The same for a server of gRPC, which requires that TLS negotiates HTTP/2.
+    /// Like [`Self::new`], for a gRPC server, which requires that TLS negotiates HTTP/2.
     ///
     /// # Errors
     /// If a file cannot be used.
@@ -234,7 +234,8 @@ impl Connector {
             }
         };
         config.alpn_protocols = protocols;
-        // A resumed session skips the certificate, and renews itself, so it would outlive any expiry.
+        // A resumed session skips the certificate check and can be resumed again, so it would outlive the certificate's
+        // expiry.
         config.resumption = Resumption::disabled();
         let mut tcp = HttpConnector::new();
         tcp.enforce_http(false);

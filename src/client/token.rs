@@ -1,7 +1,7 @@
 //! The bearer token of the HTTP API, as the node checks it and as clients send it.
 //!
-//! It comes from a file and never from a command line or an environment, and never gets into a log:
-//! its `Debug` shows nothing of it, and comparing takes the same time wherever two tokens differ.
+//! The token is read from a file, never from a command line or an environment variable. Its `Debug` output hides it, so
+//! that it stays out of logs, and tokens are compared in constant time.
 
 use std::fmt;
 use std::io;
@@ -14,17 +14,17 @@ use crate::text;
 /// Shortest bearer token. Shorter ones can be guessed.
 pub const HTTP_TOKEN_MIN_BYTES: usize = 16;
 
-/// Longest bearer token. It leaves room for other headers in the head of a request.
+/// Longest bearer token. It leaves space for the other headers of a request.
 pub const HTTP_TOKEN_MAX_BYTES: usize = 1024;
 
 /// Largest token file. It leaves ample space for comments.
 const TOKEN_FILE_MAX_BYTES: u64 = 1024 * 1024;
 
-/// A secret that opens the HTTP API.
+/// A secret that grants access to the HTTP API.
 #[derive(Clone)]
 pub struct HttpToken(String);
 
-/// Why there is no token.
+/// Why a token cannot be read or used.
 #[derive(Debug, thiserror::Error)]
 pub enum HttpTokenError {
     /// The file could not be read.
@@ -40,21 +40,21 @@ pub enum HttpTokenError {
         "the token has {bytes} bytes; it must have {HTTP_TOKEN_MIN_BYTES} to {HTTP_TOKEN_MAX_BYTES}, for example from `openssl rand -hex 32`"
     )]
     Length {
-        /// Its length, less the blanks around it.
+        /// The token's length, without the white space around it.
         bytes: usize,
     },
-    /// It would not fit into a header.
+    /// The token has a character that is not allowed in the header.
     #[error(
         "the token has an invalid character at byte {at}; only printable ASCII without spaces is allowed"
     )]
     Character {
-        /// Where, from 0.
+        /// The character's byte offset, from 0.
         at: usize,
     },
 }
 
 impl HttpToken {
-    /// Takes a token, less the blanks and line ends around it.
+    /// Validates a token, and removes the white space around it.
     ///
     /// # Errors
     /// [`HttpTokenError::Length`] and [`HttpTokenError::Character`].
@@ -92,7 +92,7 @@ impl HttpToken {
         text::is_quoted(&self.0)
     }
 
-    /// Whether this is the token, in a time that tells nothing about it but its length.
+    /// Whether `sent` equals the token. The duration of the comparison reveals only the token's length.
     pub fn matches(&self, sent: &[u8]) -> bool {
         self.0.as_bytes().ct_eq(sent).into()
     }

@@ -7,10 +7,12 @@ use std::time::Duration;
 use tokio::fs;
 use tokio::net::UnixStream;
 
-/// Begins the reason of a denial. The released errors have only a text for it.
+/// The start of the reason for a denied connection. Callers search for this text, because the released error type has
+/// no field for it.
 const DENIED: &str = "this user may not use the socket";
 
-/// Pause before a denial is believed. A starting node sets the group and the mode just after it has created the file.
+/// Pause before a denied connection is tried once more. A starting node sets the socket's group and mode just after
+/// creating it.
 const DENIAL_RETRY_MS: u64 = 50;
 
 /// The bit of a mode that lets the group connect.
@@ -36,7 +38,7 @@ pub(super) fn is_denial(reason: &str) -> bool {
     denial(reason).is_some()
 }
 
-/// The denial in a reason, without the HTTP library's words before it.
+/// Returns the part of a reason that describes a denial, without the HTTP library's text before it.
 pub(super) fn denial(reason: &str) -> Option<&str> {
     reason.find(DENIED).map(|start| &reason[start..])
 }
@@ -46,7 +48,7 @@ async fn who_may(path: &str) -> String {
     if file.mode() & GROUP_WRITE == 0 {
         return format!("only its owner, uid {}, may", file.uid());
     }
-    // Static programs cannot load the C library's name services.
+    // The file is read directly, because a static binary cannot load the C library's name services.
     let groups = fs::read_to_string("/etc/group").await.unwrap_or_default();
     let gid = file.gid().to_string();
     format!("it is for the group {}", group_name(&groups, &gid).unwrap_or(&gid))

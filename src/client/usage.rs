@@ -6,7 +6,7 @@ use super::request::Repeat;
 use super::{ClientError, KvClient, to_json};
 
 impl KvClient {
-    /// Has all members count their load for a while, by client and by prefix. It needs no quorum.
+    /// Makes all members measure their load for a while, by client and by prefix. It needs no quorum.
     ///
     /// # Errors
     /// See [`ClientError`]. It needs the permission to read the prefix.

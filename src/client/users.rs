@@ -47,8 +47,8 @@ fn base64<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Bytes, D::Error>
 }
 
 impl KvClient {
-    /// Logs in now instead of at the first request, and returns the token that requests bear. A login gives none while
-    /// authentication is disabled.
+    /// Logs in now instead of at the first request, and returns the bearer token for requests. A login yields no token
+    /// while authentication is disabled.
     ///
     /// # Errors
     /// See [`ClientError`].
@@ -64,7 +64,7 @@ impl KvClient {
         Ok(self.read_auth("status", Subject::default(), json!({})).await?.enabled)
     }
 
-    /// Makes clients log in. The user root must have the role root.
+    /// Enables authentication. The user `root` must have the role `root`.
     ///
     /// # Errors
     /// See [`ClientError`].
@@ -176,7 +176,7 @@ impl KvClient {
         self.change_auth("role/delete", about("", role), json!({ "role": role })).await
     }
 
-    /// Sets a role's access to a range, in place of any that it had to exactly that range.
+    /// Sets a role's access to a range, and replaces any permission that it had on exactly that range.
     ///
     /// # Errors
     /// See [`ClientError`].

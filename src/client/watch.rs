@@ -1,7 +1,7 @@
-//! Watches: changes of keys as they come, whichever member tells them.
+//! Watches, which stream the changes of keys from any member.
 //!
-//! A watch goes on behind the last revision that it has had, at another member where one fails. So it misses nothing and
-//! tells nothing twice.
+//! If its member fails, a watch resumes at another member, after the last revision that it returned. So it misses no
+//! change and returns none twice.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -18,13 +18,13 @@ use tokio::time::Instant;
 use super::request::{Call, Repeat};
 use super::{Address, ClientError, KvClient};
 
-/// Time without a word after which another member is asked. A member says something each 5 s.
+/// Time without data after which the watch moves to another member. A member sends something at least every 5 s.
 const SILENCE_MAX_MS: u64 = 10_000;
 
 /// Time to resume a watch, after which the cluster counts as lost. An election takes less.
 const RESUME_MAX_MS: u64 = 4_000;
 
-/// Beginnings of the lines of an event.
+/// The field prefixes in the lines of a server-sent event.
 const ID: &[u8] = b"id:";
 const DATA: &[u8] = b"data:";
 const KIND: &[u8] = b"event:";
@@ -43,11 +43,13 @@ pub struct Watch {
     client: KvClient,
     /// The path of its request, without the first revision.
     path: String,
-    /// The last revision of which all changes were told; none before the first answer of a watch from now on.
+    /// The revision up to which all changes were returned. A watch without a start revision has none until its first
+    /// message.
     seen: Option<Revision>,
     has_begun: bool,
     body: Option<(Address, Incoming)>,
-    /// When that member last sent something. The silence must also count for a caller that often drops [`Self::next`].
+    /// When the member last sent data. It is kept here so that the timeout also expires if the caller often cancels
+    /// [`Self::next`].
     heard_at: Instant,
     input: BytesMut,
     ready: VecDeque<Told>,
@@ -69,7 +71,7 @@ impl KvClient {
     /// [`ClientError::Form`] for other ranges.
     pub fn watch(&self, range: &KeyRange, from: Option<Revision>) -> Result<Watch, ClientError> {
         let mut path = "/watch?encoding=base64".to_owned();
-        // Of all characters of base64, these mean something else in a query.
+        // These three characters of base64 have a special meaning in a query.
         let key = BASE64.encode(&range.key).replace('+', "%2B").replace('/', "%2F").replace('=', "%3D");
         if range.is_key() {
             path += &format!("&key={key}");
@@ -98,8 +100,8 @@ impl Watch {
         self.seen
     }
 
-    /// Has the watch resume at another member, if there is one. A caller does this if [`Self::revision`] stays behind
-    /// the revision of a linearizable read.
+    /// Makes the watch resume at another member, if there is one. A caller does this if [`Self::revision`] keeps
+    /// lagging behind the revision of a linearizable read.
     pub fn leave_member(&mut self) {
         if let Some((address, _)) = self.body.take() {
             self.client.inner.http.avoid(&address);
@@ -110,8 +112,8 @@ impl Watch {
     /// The next changes. It waits for them as long as it takes, and can be dropped at any time.
     ///
     /// # Errors
-    /// Where changes are compacted that it has not told, and where no member with a leader answers within the client's timeout.
-    /// After an outage, another call goes on without a gap.
+    /// Fails if changes that it has not returned are compacted, or if no member with a leader answers within the
+    /// client's timeout. After an outage, another call resumes without a gap.
     pub async fn next(&mut self) -> Result<Changes, ClientError> {
         self.next_reporting(|| {}).await
     }
@@ -183,7 +185,7 @@ impl Watch {
                         self.ready.extend(parse(&event));
                     }
                 }
-                // The member is silent, stops, or has lost its leader. Another member goes on.
+                // The member is unresponsive, is stopping, or has lost its leader. The watch resumes at another member.
                 Ok(None | Some(Err(_))) | Err(_) => self.leave_member(),
             }
         }

@@ -2,8 +2,8 @@
 //!
 //! No URL parser is used, because the addresses that errors quote are those that a parser has refused.
 //!
-//! In a message alone, a password with spaces or commas cannot be told from other text. Code that reports on a value
-//! therefore passes that value too, to [`without_passwords_of`].
+//! Within a message, a password with spaces or commas cannot be distinguished from other text. Code that reports on a
+//! value therefore also passes that value, to [`without_passwords_of`].
 
 use std::ops::Range;
 
@@ -18,12 +18,12 @@ pub fn without_passwords(message: &str) -> String {
     words.map(|word| hide(word, password_in_word(word).or_else(|| truncated_password(word)))).collect()
 }
 
-/// The same for a value that was given as an address, or as a list of them. In doubt it hides too much.
+/// Hides the passwords in a value that was given as an address, or as a list of addresses. In doubt, it hides too much.
 pub fn address_without_password(address: &str) -> String {
     urls(address).map(|url| hide(url, password(url))).collect()
 }
 
-/// A message without the passwords in a given value, even if it quotes the value escaped, or only a part of it.
+/// Hides the passwords of the value `given` in a message, even if the message quotes the value escaped or only in part.
 pub fn without_passwords_of(message: &str, given: &str) -> String {
     let mut message = message.to_owned();
     for url in urls(given) {
@@ -36,7 +36,8 @@ pub fn without_passwords_of(message: &str, given: &str) -> String {
     message
 }
 
-/// The same for the addresses among this process's arguments. A key such as `user:ann@example.com` stays.
+/// Like [`without_passwords_of`], for each address among this process's arguments. A key such as `user:ann@example.com`
+/// stays.
 pub fn without_passwords_of_arguments(message: &str) -> String {
     let arguments = std::env::args_os().skip(1).map(|argument| argument.to_string_lossy().into_owned());
     let is_address = |argument: &String| argument.contains("://") || password_in_word(argument).is_some();
@@ -45,7 +46,8 @@ pub fn without_passwords_of_arguments(message: &str) -> String {
         .fold(message.to_owned(), |message, given| without_passwords_of(&message, &given))
 }
 
-/// Hides each start of a password after `user`, each end of it before an `@`, and each quoted part between its commas.
+/// Hides each prefix of the password that follows `user`, each suffix that precedes an `@`, and each of its
+/// comma-separated parts that appears in quotes. `forms` has the password in its plain and escaped spellings.
 fn hide_parts(message: &str, user: &str, forms: &[&str]) -> String {
     let mut is_hidden = vec![false; message.len()];
     for form in forms {
@@ -101,7 +103,7 @@ fn password_in_word(word: &str) -> Option<Range<usize>> {
     (has_port || is_in_authority).then_some(found)
 }
 
-/// From the colon after the user's name to the last `@`.
+/// Finds the password of an address: the text between the colon after the user's name and the last `@`.
 fn password(address: &str) -> Option<Range<usize>> {
     let end = address.rfind('@').filter(|_| !is_hiqlite_ticket(address))?;
     let mut colons = address[..end].match_indices(':').map(|(at, _)| at).take(COLONS_MAX_COUNT);
@@ -109,13 +111,13 @@ fn password(address: &str) -> Option<Range<usize>> {
     Some(colon + 1..end)
 }
 
-/// The tickets of that backend are `hiqlite:ID@ADDRESS@ADDRESS`.
+/// Whether the text is a ticket of the hiqlite backend, `hiqlite:ID@ADDRESS@ADDRESS`, which has no password.
 fn is_hiqlite_ticket(text: &str) -> bool {
     text.split_once("hiqlite:")
         .is_some_and(|(before, rest)| !before.contains("://") && rest.matches('@').count() > 1)
 }
 
-/// Whether a colon between these belongs to no scheme and no IPv6 address.
+/// Whether the colon between `before` and `after` can begin a password: it is not part of a scheme or an IPv6 address.
 fn separates_credentials(before: &str, after: &str) -> bool {
     let is_of_ipv6 = |character: char| character.is_ascii_hexdigit() || character == ':';
     let is_in_ipv6 = before.trim_end_matches(is_of_ipv6).ends_with('[')
@@ -126,7 +128,7 @@ fn separates_credentials(before: &str, after: &str) -> bool {
     !(after.is_empty() || is_scheme || is_in_ipv6)
 }
 
-/// The end of a quoted URL that has lost its `@`, because it was shortened, or split at a comma in its password.
+/// Finds the password at the end of a quoted URL that has lost its `@`, because it was shortened or split at a comma.
 fn truncated_password(word: &str) -> Option<Range<usize>> {
     let authority = word.find("://")? + "://".len();
     let end = authority + word[authority..].find(['\'', '"', '\\'])?;

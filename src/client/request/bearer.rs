@@ -30,7 +30,7 @@ impl Http {
         self.login.is_some() && may_have_expired(error)
     }
 
-    /// The token that requests bear.
+    /// Returns the bearer token for requests, and logs in first if necessary.
     pub(crate) async fn token(&self, deadline: Deadline) -> Result<Option<HttpToken>, ClientError> {
         match &self.login {
             Some(login) => self.token_of(login, &login.session(), deadline).await,
@@ -54,7 +54,8 @@ impl Http {
             Ok(user_token) => send(Call { user_token, ..call.clone() }).await,
             Err(error) => Err(error),
         };
-        // An attempt before the refused one may have taken effect. Only a request that is safe to repeat has one.
+        // An attempt before the refused one may have taken effect. Only a request that is safe to repeat can have had
+        // such an attempt.
         result.map_err(|error| if earlier.is_some() { error.with_outcome(earlier) } else { error })
     }
 
@@ -74,7 +75,8 @@ impl Http {
     ) -> Result<Option<HttpToken>, ClientError> {
         let call =
             Call::new(Method::POST, "/v3/auth/authenticate", login.request(), Repeat::Freely, deadline);
-        // Logins queue at a node, and a new attempt starts at the back. So each address gets its share of the time in one piece.
+        // Logins queue at a node, and a retry would start at the back. So each address gets its share of the time as
+        // one long attempt.
         let addresses = u32::try_from(self.addresses().len().max(1)).unwrap_or(u32::MAX);
         let attempt_timeout = call.attempt_timeout.max((deadline.at - deadline.began) / addresses);
         let call = Call { attempt_timeout, probes_first: true, gateway: Some(Subject::default()), ..call };

@@ -15,8 +15,8 @@ use hyper_util::rt::{TokioExecutor, TokioTimer};
 use crate::AnyConnector;
 use crate::session_pool::LANES_MAX_COUNT;
 
-/// Time after which an idle connection is closed. The node closes it later; if it were first, it could do so
-/// while a request is on its way.
+/// Time after which the client closes an idle connection. The node's timeout is longer, because the node could
+/// otherwise close a connection on which a request has just been sent.
 const IDLE_TIMEOUT_MS: u64 = 5_000;
 
 const _: () = assert!(IDLE_TIMEOUT_MS < limits::HTTP_HEADER_TIMEOUT_MS);
@@ -48,7 +48,7 @@ impl Connections {
             .build(self.connector.clone())
     }
 
-    /// Has later requests use this pool, or else an empty one.
+    /// Makes later requests use this pool, or an empty pool if it is `None`.
     pub(super) fn replace_pool(&self, pool: Option<Pool>) {
         *self.current.lock().expect("nothing panics under this lock") = pool;
     }

@@ -1,10 +1,10 @@
 //! Sends a request to one member after the other until it is answered: failover, the leader's hint, and pauses.
 //!
-//! A request that may have reached a node is sent again only if it says that this is safe, and from
-//! then on a failure is reported as an unknown outcome rather than as nothing done.
+//! A request that may have reached a node is sent again only if its [`Repeat`] allows that. From then on, a failure of
+//! a write is reported as an unknown outcome.
 //!
 //! # Invariants
-//! - A call ends at its deadline, or earlier where another attempt is unlikely to help ([`Patience`]).
+//! - A call ends at its deadline, or earlier if a retry is unlikely to help ([`Patience`]).
 //! - Each round asks each address, and each leader that was named in it. Between rounds the call pauses, longer each time.
 //! - Only a [`Repeat::Concurrently`] request has several attempts in flight.
 //! - A further attempt uses a new connection, unless the member was only busy.
@@ -36,10 +36,10 @@ const BACKOFF_MAX_MS: u64 = 1_000;
 /// Time without an answer after which a read or a renewal also goes to the next member.
 const NEXT_MEMBER_AFTER_MS: u64 = 1_000;
 
-/// Time to look for a member that is ready. It is enough to pass two silent members, or for an election.
+/// Timeout for finding a ready member. It is enough to skip two unresponsive members, or to wait for an election.
 const PROBE_TIMEOUT_MS: u64 = 3_500;
 
-/// Pause between two rounds of probes. It is short beside an election.
+/// Pause between two rounds of probes. It is short compared with an election.
 const PROBE_PAUSE_MS: u64 = 200;
 
 /// Turns an attempt into the caller's result, as [`crate::retry::judge`] does.
@@ -49,16 +49,17 @@ type Judge<R> = fn(Option<StatusCode>, &Address, Attempt) -> Verdict<R>;
 #[derive(Default)]
 struct Progress {
     tried: Vec<Address>,
-    /// Whether an attempt got as far as a node, or what stands in its place.
+    /// Whether any attempt reached a node, or a proxy in front of one.
     was_heard: bool,
-    /// The hope that the latest round leaves for the next one.
+    /// The best outlook for a retry among the attempts of the latest round.
     hope: Hope,
     unsure: bool,
     was_token_refused: bool,
     last_refusal: Option<ClientError>,
     /// Whether a member of the client's cluster has said that it cannot serve now.
     has_member_answered: bool,
-    /// The last refusal by another cluster's node. That of a recovered cluster is kept, because it explains the outage.
+    /// The last refusal by a node of another cluster. A refusal by a recovered cluster is never replaced, because it
+    /// explains the outage.
     last_stray: Option<ClientError>,
     last_reason: String,
     /// The failure at the last address where nothing answered.
@@ -66,13 +67,13 @@ struct Progress {
 }
 
 impl Progress {
-    /// Keeps what an attempt taught, and gives the leader that it named.
+    /// Records a failed attempt, and returns the leader's address if the response named one.
     fn note(&mut self, address: &Address, again: Again) -> Option<Address> {
         self.hope = self.hope.max(again.hope());
         self.unsure |= again.unsure;
         self.has_member_answered |= again.is_from_member();
         self.last_reason = again.reason;
-        // A node's own words say more than a later silence.
+        // A node's error is more useful than a later failure to get an answer, so they are kept apart.
         match again.error {
             Some(ClientError::OtherCluster { .. }) if self.has_met_recovery() => {}
             Some(error @ ClientError::OtherCluster { .. }) => self.last_stray = Some(error),
@@ -98,7 +99,7 @@ impl Progress {
             Hope::Fair => Duration::MAX,
         };
         let left = patience.checked_sub(call.deadline.waited()).filter(|left| !left.is_zero())?;
-        // The last round is made when the patience ends.
+        // The last round starts when the retry budget runs out.
         let pause = pause.min(left);
         (Instant::now() + pause < call.deadline.at).then_some(pause)
     }
@@ -109,10 +110,12 @@ impl Progress {
 
     fn error(&mut self, call: &Call) -> ClientError {
         if self.has_met_recovery() && !self.has_member_answered {
-            // The refusal is that of a wiped machine, of a member that the recovery has stopped, or of a proxy.
+            // The refusal would hide the recovery. It came from a wiped machine, a member that the recovery stopped, or
+            // a proxy.
             self.last_refusal = None;
         }
-        // A silent member might have served a client that a wiped one does not know.
+        // A wiped member refuses clients that it no longer knows. Such a refusal is not reported if another member was
+        // unresponsive, because that member might have served the client.
         let refusal =
             self.last_refusal.take().filter(|it| it.is_unavailable() || self.last_silence.is_none());
         let told = refusal.or_else(|| Some(self.last_stray.take()?.beside(&self.last_silence)));
@@ -127,7 +130,7 @@ impl Progress {
         if let ClientError::Refused { error, .. } = &mut error
             && error.code == in_all.code()
         {
-            // The node knows only how long it took over the last attempt.
+            // The node's message has only the duration of the last attempt, so it is replaced with the total.
             **error = ErrorBody::from(&in_all);
         }
         error.with_outcome(self.outcome_unknown(call))
@@ -153,11 +156,12 @@ impl Http {
         }
     }
 
-    /// Has the next request begin at a member that reaches a quorum, or else at one that belongs to a cluster.
+    /// Makes the next request begin at a member that reaches a quorum, or else at one that belongs to a cluster.
     async fn prefer_ready_member(&self, probe: Call) {
         let progress = &mut Progress::default();
         let Some(Ok(member)) = self.round(&probe, judge_membership, progress).await else { return };
-        // This form makes a linearizable read. A member that has just been cut off still passes the plain one.
+        // With `verbose`, the probe makes a linearizable read. A member that has just been cut off still passes the
+        // plain probe.
         let probe = Call { path: "/readyz?verbose".into(), is_stream: true, ..probe };
         while self.round(&probe, judge_stream, progress).await.is_none() {
             if probe.deadline.has_passed() {
@@ -174,13 +178,14 @@ impl Http {
         self.addresses().len() > 1
     }
 
-    /// Has the next request begin at another member, if there is one. That member may be behind the same address.
+    /// Makes the next request begin at another member, if there is one. A load balancer may offer that member at the
+    /// same address.
     pub(crate) fn avoid(&self, address: &Address) {
         self.targets.avoid(address);
         self.connections.replace_pool(None);
     }
 
-    /// Asks each address. None: it is worth another round.
+    /// Tries each address. Returns `None` if no attempt gave a final result, so that another round may follow.
     async fn round<R>(
         &self,
         call: &Call,
@@ -193,7 +198,7 @@ impl Http {
             (Vec::new(), Vec::new(), FuturesUnordered::new());
         progress.hope = Hope::None;
         loop {
-            // An attempt without time would replace the true cause in the error.
+            // No attempt starts after the deadline, because its timeout would replace the true cause in the error.
             if let Some(address) = queue.pop_front_if(|_| is_next_due && !call.deadline.has_passed()) {
                 asked.push(address.clone());
                 if !progress.tried.contains(&address) {
@@ -206,7 +211,7 @@ impl Http {
                 biased;
                 ended = in_flight.next() => ended?,
                 () = tokio::time::sleep(Duration::from_millis(NEXT_MEMBER_AFTER_MS)), if call.repeat == Repeat::Concurrently => {
-                    // A silent member keeps this round open, and must not delay the retries at the others.
+                    // An unresponsive member keeps this round open, and must not delay the retries at the others.
                     queue.extend(std::mem::take(&mut worth_retrying));
                     // A second copy of an answer that is arriving would only compete for the link.
                     is_next_due = !has_received.swap(false, Ordering::Relaxed);
@@ -225,7 +230,8 @@ impl Http {
                     self.cluster.remember().await;
                     return Some(Ok(reply));
                 }
-                // A wiped member may be ready in a new cluster of its own, so a token is refused only the second time.
+                // A wiped member may be ready in a new cluster of its own, so only the second refusal of a token is
+                // final.
                 Verdict::Fail { error, .. }
                     if self.login.is_none()
                         && matches!(error.code(), "not_admitted" | "unauthorized")
@@ -261,7 +267,7 @@ impl Http {
         }
     }
 
-    /// Makes one attempt. Returns its address, whether a node got to see it, and the verdict.
+    /// Makes one attempt. Returns its address, whether it may have reached a node, and the retry decision.
     ///
     /// A new pool replaces the current one only if its attempt is served first, so a slow link keeps its connections.
     async fn ask<R>(

@@ -1,4 +1,4 @@
-//! One cluster for the life of a client, whatever answers at its addresses.
+//! A client uses one cluster for its whole life, whichever nodes answer at its addresses.
 
 use super::*;
 
@@ -84,7 +84,7 @@ async fn own_nodes_that_do_not_answer_are_told_of_beside_the_other_cluster() {
     assert_eq!(error.code(), "no_quorum", "what the own cluster says counts: {error}");
 }
 
-/// A founder that has a request before the client knows its cluster, and answers it when the client does.
+/// Starts a node of another cluster that receives a request before the client is pinned, and answers it afterwards.
 async fn race(own: ClusterId, other: ClusterId, then: [Act; 2]) -> (KvClient, FakeNode, Arc<Notify>) {
     let told = Arc::new(Notify::new());
     let late = Act::AnswerLater(
@@ -140,7 +140,7 @@ async fn init_is_for_a_node_of_whichever_cluster() {
     assert_eq!((error.code(), node.meant_for()), ("already_initialized", vec![None]));
 }
 
-/// What a program does that runs again: it makes a new client, which remembers what an earlier one has noted.
+/// Prepares a client as a program's next run would: it remembers the cluster IDs that earlier clients saved in `dir`.
 fn client_that_remembers(dir: &tempfile::TempDir, nodes: &[&FakeNode]) -> KvClientBuilder {
     let addresses = nodes.iter().map(|node| Address::from(node.address));
     KvClient::builder()

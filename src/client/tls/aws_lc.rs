@@ -1,7 +1,7 @@
 //! Adds the keys and signatures that etcd accepts and ring lacks: P-521, ECDSA with SHA-512, and RSA keys over 4,096 bits.
 //!
 //! # Invariants
-//! ring does all that it can, because the release profile does not optimize aws-lc.
+//! ring handles every algorithm that it supports, because the release profile does not optimize aws-lc.
 
 use std::sync::{Arc, LazyLock};
 

@@ -3,8 +3,8 @@
 //! webpki verifies every chain, name and signature. A certificate that the file lists needs no chain.
 //!
 //! # Invariants
-//! * A listed certificate is held to its dates, purposes, path length and critical extensions, also as the end of a chain,
-//!   of which webpki knows only the name, the key and the name constraints.
+//! * The dates, purposes, path length and critical extensions of a listed certificate are checked, even if it is the
+//!   root of a chain. For a root, webpki checks only the name, the key and the name constraints.
 //! * Only a CA signs others, whether it is listed or an intermediate.
 
 use std::path::Path;
@@ -25,7 +25,8 @@ use super::{TlsFileError, possession, provider, read_certificates, refusal};
 #[derive(Debug)]
 pub struct CaFile {
     listed: Vec<CertificateDer<'static>>,
-    /// Go's clients show a certificate only if its issuer is among these.
+    /// The issuer names that a server sends to clients. Go's clients present a certificate only if its issuer is among
+    /// them.
     hints: Vec<DistinguishedName>,
     issuers: RootCertStore,
     /// The certificate of each of `issuers`, in their order.
@@ -110,7 +111,7 @@ impl CaFile {
             |path: &VerifiedPath<'_>| check_shown(path).and_then(|()| self.check_anchor(path, now, purpose));
         let (issuers, leaves) = (&self.issuers.roots, &self.leaves.roots);
         match shown.verify_for_usage(algorithms, issuers, intermediates, now, purpose, None, Some(&check)) {
-            // An operator who has listed the issuer would not understand that it is unknown.
+            // The issuer is in the file, but is not a CA. The error "unknown issuer" would mislead the operator.
             Err(webpki::Error::UnknownIssuer)
                 if shown
                     .verify_for_usage(algorithms, leaves, intermediates, now, purpose, None, None)
@@ -122,7 +123,8 @@ impl CaFile {
         }
     }
 
-    /// A CA that was renewed with its key may be listed twice, and one of its certificates suffices.
+    /// Checks the root of a chain. A CA that was renewed with the same key may be listed twice, and one valid
+    /// certificate suffices.
     fn check_anchor(
         &self,
         path: &VerifiedPath<'_>,
@@ -149,7 +151,8 @@ impl Extend<CertificateDer<'static>> for CaFile {
     }
 }
 
-/// webpki ignores the key usage of intermediates, and accepts critical names of kinds that etcd does not know.
+/// Checks the presented chain for what webpki misses: the key usage of intermediates, and critical extensions that etcd
+/// refuses.
 fn check_shown(path: &VerifiedPath<'_>) -> Result<(), webpki::Error> {
     for issuer in path.intermediate_certificates() {
         let issuer = issuer.der();
@@ -172,7 +175,7 @@ impl ServerCertVerifier for CaFile {
         _: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        // Even of a listed certificate, webpki must be able to read the names.
+        // webpki must parse even a listed certificate, because it checks the server's name.
         EndEntityCert::try_from(shown)
             .and_then(|_| self.verify(shown, intermediates, now, Purpose::Server))
             .map_err(|cause| refusal::of(cause, shown, Purpose::Server))?;

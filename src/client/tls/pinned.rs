@@ -1,4 +1,4 @@
-//! Recognises a node by the file that has its certificate. The node must still prove that it has the private key.
+//! Trusts only the node whose certificate is in a given file. The node must still prove that it has the private key.
 
 use std::path::{Path, PathBuf};
 
@@ -32,7 +32,7 @@ impl ServerCertVerifier for PinnedCertificate {
         _: &[u8],
         _: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        // A watch or a lock can outlast a renewal.
+        // The file is read again on a mismatch, because the certificate may be renewed while a watch or a lock runs.
         if *shown == self.certificate || Self::read(&self.path).is_ok_and(|now| *shown == now.certificate) {
             return Ok(ServerCertVerified::assertion());
         }

@@ -18,10 +18,10 @@ struct Refused {
     advice: &'static str,
 }
 
-/// The error for rustls, which chooses the alert by it.
+/// Converts webpki's error to one of rustls, whose variant decides which TLS alert is sent.
 pub(super) fn of(cause: Error, certificate: &[u8], purpose: Purpose) -> rustls::Error {
     let parsed = parse(certificate).ok();
-    // rustls' errors for dates would blame a valid certificate for those of its CA.
+    // If the dates of a CA are at fault, rustls's date errors would blame the valid certificate that it signed.
     let is_valid_at = |time| parsed.as_ref().is_some_and(|parsed| check_dates(parsed, time).is_ok());
     let error = match cause {
         Error::UnknownIssuer => CertificateError::UnknownIssuer,

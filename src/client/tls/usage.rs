@@ -1,4 +1,4 @@
-//! What a certificate may be used for, where webpki leaves that to its caller.
+//! Checks what a certificate may be used for, in the cases that webpki leaves to its caller.
 
 use std::time::Duration;
 
@@ -41,8 +41,8 @@ impl ExtendedKeyUsageValidator for Purpose {
     }
 }
 
-/// Whether a certificate may sign others (RFC 5280, 4.2.1.9). Version 1 cannot say so, and counts if it is its own issuer,
-/// as in OpenSSL.
+/// Whether a certificate may sign others (RFC 5280, 4.2.1.9). An X.509 version 1 certificate has no field for that, and
+/// counts as a CA if it is its own issuer, as in OpenSSL.
 pub(super) fn is_ca(certificate: &[u8]) -> bool {
     let Ok(certificate) = parse(certificate) else { return false };
     if certificate.version() == X509Version::V1 {
