@@ -1,8 +1,7 @@
-//! Watches: each change of a range of keys, in order and once.
+//! Watches, which report each change in a range of keys once and in order.
 //!
-//! One thread reads the applied changes, and puts them into the inboxes of the registered watches. A watch whose client
-//! does not keep up leaves the registry, reads the history at its own pace, and comes back once it has caught up. So does one that
-//! begins at an old revision.
+//! One thread reads the applied changes, and puts them into the inboxes of the registered watches. A watch whose client does not keep up,
+//! or that begins at an old revision, is not registered. It reads the history at its client's speed, and registers once it has caught up.
 //!
 //! # Invariants
 //! - A watch gets all changes of one revision together.
@@ -78,8 +77,8 @@ impl Watched {
 pub enum News {
     /// The next events of a watch. With them, it has reported all changes up to `up_to`.
     Changes { id: i64, events: Vec<Event>, up_to: Revision },
-    /// The next revision of a watch has too many events to be held at once. The caller reads them with
-    /// [`WatchStream::chunks`] before it asks for more news, and removes the watch if that fails.
+    /// The next revision of a watch has too many events to be held at once. The caller reads them with [`WatchStream::chunks`] before it
+    /// asks for the next notification, and removes the watch if that fails.
     Large { id: i64, large: LargeRevision },
     /// The watch has ended, because changes that it has not reported are compacted. A new watch can begin at `oldest`.
     Compacted { id: i64, oldest: Revision },
@@ -87,7 +86,7 @@ pub enum News {
     Progress { revision: Revision },
 }
 
-/// A state with its watches.
+/// The open store, together with its watches.
 pub(crate) struct WatchedState {
     state: Arc<OpenStore>,
     watches: Watches,
@@ -165,7 +164,7 @@ struct Watcher {
 /// Starts a thread that delivers the applied changes, unless such a thread is running or no watch is registered.
 pub(crate) fn tell(state: &Arc<WatchedState>) {
     let watches = state.watches();
-    // Applying does not wait for the lock. If it is taken, the thread finds out whether there are watches.
+    // Applying must not wait for the lock. If the lock is taken, the delivering thread checks whether there are watches.
     let is_unwatched = watches.registry.try_lock().is_ok_and(|registry| registry.watchers.is_empty());
     if is_unwatched || watches.is_telling.swap(true, Ordering::AcqRel) {
         return;
@@ -177,7 +176,7 @@ pub(crate) fn tell(state: &Arc<WatchedState>) {
             match watches.tell_some(&state) {
                 Ok(true) => continue,
                 Ok(false) => watches.is_telling.store(false, Ordering::Release),
-                // The alarm, which ends the node, is raised already.
+                // The failed read has already raised the alarm that makes the node exit.
                 Err(_) => return,
             }
             // A write that was applied while `is_telling` was set has started no thread, so this thread checks once more.
@@ -252,7 +251,7 @@ impl Watches {
 }
 
 impl Watcher {
-    /// Puts a delivery into the inbox, and adds the inbox to `filled` if it was empty. Returns whether there was room.
+    /// Puts a delivery into the inbox, and adds the inbox to `filled` if it was empty. Returns whether the delivery fitted.
     fn receive(&self, delivery: Delivery, filled: &mut Vec<Arc<Inbox>>) -> bool {
         let mut queue = self.inbox.queue();
         if queue.is_empty() {
@@ -311,8 +310,8 @@ impl Registry {
         filled
     }
 
-    /// Tells each watcher which changes to read of a revision that is too large for memory. Returns the inboxes whose
-    /// streams must be woken.
+    /// Sends each watcher the span that it must read of a revision that is too large for memory. Returns the inboxes whose streams must be
+    /// woken.
     fn deliver_large(&mut self, revision: Revision, spans: &Spans, retained: &View) -> Vec<Arc<Inbox>> {
         let (mut filled, mut behind) = (Vec::new(), Vec::new());
         for (number, watcher) in self.watchers.iter().filter(|(_, watcher)| watcher.from <= revision) {
@@ -361,7 +360,7 @@ impl Registry {
     }
 }
 
-/// The memory of events, as if they shared none of it.
+/// The memory that events take. Shared keys and values are counted in full for each event.
 fn bytes_of(events: &[Event]) -> usize {
     let kvs = events.iter().flat_map(|event| event.kv.iter().chain(&event.prev_kv));
     size_of_val(events) + kvs.map(|kv| kv.key.len() + kv.value.len()).sum::<usize>()

@@ -17,7 +17,7 @@ use crate::mvcc::value::open_change;
 /// The most rows that one read of the history visits, whether a watch wants them or not. That takes a few milliseconds.
 const PIECE_MAX_ROWS: usize = 10_000;
 
-/// The most memory for the changes from one read of whole revisions, apart from the last change.
+/// The most memory for the changes from one read of complete revisions, not counting the last change.
 pub(super) const PIECE_MAX_BYTES: usize = 1024 * 1024;
 
 /// The most changes of one revision that one read returns. Each live watch gets its own list of them, so the list must stay short.
@@ -106,7 +106,7 @@ pub(super) struct Piece {
     pub(super) rest: Option<Span>,
 }
 
-/// What the history holds from a revision on.
+/// The result of reading complete revisions from the history.
 pub(super) enum Next {
     /// All wanted changes up to a revision.
     Revisions { changes: Vec<Changed>, up_to: Revision },
@@ -129,7 +129,7 @@ pub(super) struct History<'a> {
 }
 
 impl History<'_> {
-    /// Reads whole revisions, from `from` up to `newest` at most.
+    /// Reads complete revisions, beginning at `from` and ending at `newest` or earlier.
     pub(super) fn next(
         &self,
         from: Revision,
@@ -196,7 +196,7 @@ impl History<'_> {
                 _ => None,
             };
             let change = Changed { at, key, live: changed.live, value, previous };
-            // A long key or value is left to the next read, because watches share a memory reservation only if it covers little else.
+            // A long key or value is left to the next read, because watches can share a reservation only if it covers little else.
             if change.shared_bytes() > max_bytes
                 && changes.last().is_some_and(|last| last.at.revision < at.revision)
             {

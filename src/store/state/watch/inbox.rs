@@ -1,8 +1,8 @@
 //! The deliveries that wait for the client of one stream.
 //!
 //! # Invariants
-//! - All inboxes together stay within the limit of [`Inboxes`], apart from a few kilobytes each. A delivery
-//!   counts until its stream asks for the next one, and so while it is sent.
+//! - All inboxes together stay within the limit of [`Inboxes`], apart from a few kilobytes each. A delivery still counts while it is being
+//!   sent, until its stream asks for the next one.
 //! - An inbox holds at most `INBOX_MAX_BYTES` of events and one delivery more. Keys and values are shared with other inboxes.
 
 use std::collections::{BTreeSet, VecDeque};
@@ -19,7 +19,7 @@ use super::{UNCOUNTED_EVENTS_MAX_BYTES, bytes_of};
 /// once its client takes events again, so this limit loses nothing.
 const INBOX_MAX_COUNT: usize = 512;
 
-/// Memory of the events that wait on one stream.
+/// The most memory for the events that wait on one stream.
 const INBOX_MAX_BYTES: usize = 4 * 1024 * 1024;
 
 /// A notification for one watch, which waits in its stream's queue.
@@ -113,7 +113,7 @@ impl Queue {
         self.waiting.iter().map(|(id, _)| *id).collect()
     }
 
-    /// Adds a delivery, and returns true. If the queue is full, it tells the watch to read the history instead, and returns false.
+    /// Adds a delivery, and returns true. If the queue is full, it adds [`Delivery::Behind`] instead, and returns false.
     pub(super) fn put(&mut self, id: i64, delivery: Delivery) -> bool {
         let has_room = self.waiting.len() < INBOX_MAX_COUNT + self.watch_count
             && self.bytes < INBOX_MAX_BYTES
@@ -133,7 +133,7 @@ impl Queue {
         taken
     }
 
-    /// Drops what waits for watches that have ended. Their ids may be used again for other ranges.
+    /// Drops the deliveries of watches that have ended, because their ids may be reused for other ranges.
     pub(super) fn forget(&mut self, has_ended: impl Fn(i64) -> bool) {
         let ended = self.waiting.iter().filter(|(id, _)| has_ended(*id));
         self.release(ended.map(|(_, delivery)| delivery.bytes()).sum());

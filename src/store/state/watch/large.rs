@@ -21,11 +21,11 @@ use super::{Watched, WatchedState, bytes_of};
 use crate::mvcc::error::StateError;
 use crate::state::store::View;
 
-/// Memory of a chunk, apart from its last event. An HTTP stream buffers more than that.
+/// The most memory for one chunk, not counting its last event. An HTTP stream buffers more than that anyway.
 const CHUNK_MAX_BYTES: usize = 128 * 1024;
 
-/// Time for which a revision stays readable despite a compaction: enough for a gigabyte on a slow network. A client that stops reading
-/// keeps pages from being reused only that long.
+/// Time for which a revision stays readable despite a compaction: enough to send a gigabyte over a slow network. It also limits how long a
+/// stalled client keeps the database from reusing pages.
 const RETAINED_MAX_MS: u64 = 120_000;
 
 /// Keeps a revision and the previous values of its keys readable for the watches that are sending it.
@@ -62,7 +62,7 @@ pub enum ChunkError {
     State(#[from] StateError),
 }
 
-/// Reads the events of a large revision. A clone goes on from the same event.
+/// Reads the events of a large revision. A clone continues from the same position.
 ///
 /// If the history is compacted at exactly this revision, events that are read after its view was closed lack their previous values. So two
 /// readers can return the same event with and without that value.
@@ -151,7 +151,7 @@ pub(super) struct Spans {
 }
 
 impl Spans {
-    /// Scans a revision for these watches. It blocks. Returns `None` if the revision is compacted.
+    /// Scans a revision to find the span of each of these watches. It blocks. Returns `None` if the revision is compacted.
     pub(super) fn find(
         state: &WatchedState,
         revision: Revision,

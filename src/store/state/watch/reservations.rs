@@ -1,10 +1,10 @@
-//! Reserves the memory for events from the history, so that slow watchers do not set the pace for fast ones.
+//! Reserves the memory for events from the history, so that slow watchers do not delay fast ones.
 //!
 //! Watches that send the same long value share one reservation. Slow clients together get only a part of the memory.
 //!
 //! # Invariants
-//! A watch that shares a reservation holds at most `UNCOUNTED_EVENTS_MAX_BYTES` of events that are its own. Encoders must
-//! not copy more than that of a long value, unless they charge the copy.
+//! A watch that shares a reservation holds at most `UNCOUNTED_EVENTS_MAX_BYTES` of unshared events. An encoder that copies more than that
+//! of a long value must charge the copy to a memory budget.
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;
@@ -20,7 +20,7 @@ use super::{UNCOUNTED_EVENTS_MAX_BYTES, bytes_of};
 use crate::memory::fair_queue::{FairQueue, Flow};
 use crate::mvcc::encoding::ChangeId;
 
-/// Time after which a watch that gets no memory reads again, and so learns of a compaction.
+/// Time after which a watch stops waiting for memory and reads the history again, so that it notices a compaction.
 const MEMORY_WAIT_MS: u64 = 30_000;
 
 /// A client is slow if it takes longer to read its events than this time, plus the time for their bytes at `FAST_BYTES_PER_MS`.
@@ -30,10 +30,10 @@ const FAST_BYTES_PER_MS: u64 = 2_000;
 /// Waits for the memory. Returns `None` if the wait times out.
 type Grant = BoxFuture<'static, Option<ReplyShare>>;
 
-/// Holds a place in the queue, and then the memory, until its last clone is dropped.
+/// Holds a position in the queue for memory, and then the memory itself, until its last clone is dropped.
 pub(super) type Reservation = Shared<Grant>;
 
-/// The client of a stream, as it waits for memory.
+/// The client of a stream: its flow in the fair queue for memory, and whether it reads slowly.
 #[derive(Clone, Copy)]
 pub(super) struct Recipient {
     flow: Flow,
@@ -64,8 +64,8 @@ pub(crate) struct Reservations {
     pub(super) memory: FairQueue,
     /// The part of `memory` that slow clients may hold. They wait here first.
     slow_part: FairQueue,
-    /// The reservations that more watches may join: by change, by the bytes of its long keys and values, and by whether the clients are
-    /// slow. The bytes differ because some watches also hold the previous value.
+    /// The reservations that more watches may join. The key is the change, the size of its long keys and values, and whether the clients
+    /// are slow. The size varies for one change, because some watches also hold the previous value.
     joinable: Mutex<BTreeMap<(ChangeId, usize, bool), WeakShared<Grant>>>,
 }
 

@@ -1,8 +1,8 @@
 //! The watches of one stream: what they report next, and how far they have come.
 //!
 //! # Invariants
-//! Progress is reported only when no earlier event waits, and is never below a watch's position: the revision before its
-//! start, or the last one that it has read. A client resumes after the reported revision, and would get events twice.
+//! Progress is reported only when no earlier event waits. It is never below a watch's position, which is the revision before its start or
+//! the last one that it has read. Otherwise a client that resumes after the reported revision would get events twice.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::pin::pin;
@@ -20,7 +20,7 @@ use crate::mvcc::error::StateError;
 #[cfg(madsim)]
 use crate::testing::planted::{self, Bug};
 
-/// One read of the history is limited to the memory for all such reads divided by this, so that many watches can catch up at once.
+/// One read of the history takes at most 1/64 of the memory for all such reads, so that many watches can catch up at once.
 const PIECES_MIN_COUNT: usize = 64;
 
 /// The watches of one stream.
@@ -104,7 +104,7 @@ impl WatchStream {
         is_known
     }
 
-    /// Ends several watches, with one pass over what waits for the stream.
+    /// Ends several watches, with one pass over the stream's inbox.
     pub fn remove_all(&mut self, ids: &BTreeSet<i64>) {
         let mut was_any_behind = false;
         for known in ids.iter().filter_map(|id| self.known.remove(id)) {
@@ -144,8 +144,8 @@ impl WatchStream {
         Chunks::new(self.state.clone(), self.recipient, large)
     }
 
-    /// Waits for the next news, without a timeout. Dropping the future loses nothing. The call releases the memory
-    /// of the previous news, so the caller sends that first.
+    /// Waits for the next notification, without a timeout. Dropping the future loses nothing. The call releases the memory of the previous
+    /// notification, so the caller must have sent that one.
     ///
     /// # Errors
     /// Fails if the state cannot be read.
@@ -246,7 +246,7 @@ impl WatchStream {
         }
     }
 
-    /// The revision that all watches have reached, if it answers the progress request. The caller ensures that none reads the history.
+    /// The revision that all watches have reached, if it answers the progress request. No watch may be reading the history.
     fn progress(&self) -> Option<Revision> {
         let asked = self.progress_of?;
         if self.known.is_empty() {
@@ -261,7 +261,7 @@ impl WatchStream {
 
 impl Drop for WatchStream {
     fn drop(&mut self) {
-        // The lock is taken for each watch, so that a stream with very many holds up no other.
+        // The lock is released after each watch, so that a stream with very many watches does not block other streams.
         for number in self.known.values().filter_map(|known| known.number) {
             self.state.watches().registry().remove(number);
         }

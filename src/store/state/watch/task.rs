@@ -1,7 +1,7 @@
 //! Runs the reads of watches as tasks of their own.
 //!
 //! A stream is polled only while its client takes events. A read inside the stream could therefore hold one of the few permits to read the
-//! history for ever, and would lose its place in the queue whenever the wait for the next event is cancelled.
+//! history indefinitely, and would lose its position in the queue whenever the wait for the next event is cancelled.
 
 use std::io;
 use std::sync::Arc;
@@ -16,7 +16,7 @@ use super::reservations::Recipient;
 use crate::mvcc::error::StateError;
 use crate::runtime;
 
-/// A task that ends when this is dropped.
+/// The handle of a task, which aborts the task when it is dropped.
 pub(super) struct Task<T>(JoinHandle<Result<T, StateError>>);
 
 impl<T: Send + 'static> Task<T> {
@@ -24,7 +24,7 @@ impl<T: Send + 'static> Task<T> {
         Self(tokio::spawn(work))
     }
 
-    /// Waits for the result. The wait can be dropped and begun again.
+    /// Waits for the result. Cancelling the wait loses nothing.
     pub(super) async fn result(&mut self) -> Result<T, StateError> {
         (&mut self.0).await.map_err(|error| ended(io::Error::other(error.to_string())))?
     }
